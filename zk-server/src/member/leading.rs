@@ -15,7 +15,7 @@ use crate::zab::wire::{QuorumPacket, kind};
 /// Cache of parsed client identities. Every forwarded request carries its identities, and they mostly repeat.
 #[derive(Debug, Default)]
 pub(super) struct RemoteAuth {
-    known: HashMap<Vec<Identity>, ConnAuth>,
+    known: HashMap<Vec<Identity>, ConnAuth, foldhash::fast::RandomState>,
 }
 
 impl RemoteAuth {
@@ -44,6 +44,8 @@ impl Member {
         {
             self.metrics.ack_received(now, server, Zxid(ack.zxid), &self.history);
         }
+        let requests = packets.iter().filter(|packet| packet.kind == kind::REQUEST);
+        self.replica.reserve(requests.filter_map(|request| Some(request.data.as_ref()?.len())));
         for packet in packets {
             let op = if packet.kind == kind::REQUEST { op_of(&packet) } else { None };
             if op == Some(OpCode::Sync) || packet.kind == kind::REVALIDATE {

@@ -94,8 +94,12 @@ impl Member {
 
     pub(super) fn run_learner(&mut self, now: Now, out: Vec<Output>, shell: &mut dyn MemberShell) {
         let mut todo = std::collections::VecDeque::from(out);
+        let mut in_proposals = false;
         while let Some(output) = todo.pop_front() {
             let Phase::Learning(learner) = &mut self.phase else { return };
+            if !std::mem::replace(&mut in_proposals, proposal_size(&output).is_some()) {
+                self.replica.reserve(std::iter::once(&output).chain(&todo).map_while(proposal_size));
+            }
             let mut more = Vec::new();
             match output {
                 Output::Dial(leader) => {
@@ -283,5 +287,12 @@ impl Member {
             }
         }
         Ok(first_mismatch)
+    }
+}
+
+fn proposal_size(output: &Output) -> Option<usize> {
+    match output {
+        Output::Propose(proposal) => Some(proposal.payload.len()),
+        _ => None,
     }
 }

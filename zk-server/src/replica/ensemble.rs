@@ -294,6 +294,11 @@ impl Replica {
         self.shared.set_last_zxid(epoch.start().max(last));
     }
 
+    /// Makes room in the open batch for proposals or forwarded requests of these sizes.
+    pub(crate) fn reserve(&mut self, sizes: impl Iterator<Item = usize>) {
+        self.pipeline.reserve(sizes);
+    }
+
     /// Appends a proposal from the leader to the open batch.
     ///
     /// # Errors

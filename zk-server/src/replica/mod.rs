@@ -235,6 +235,12 @@ impl Replica {
     fn submit(&mut self, now: Now, submission: Submission) {
         let shared = self.shared.clone();
         let tree = shared.tree.read();
+        if self.decides() {
+            self.pipeline.reserve(submission.items.iter().filter_map(|item| match &item.kind {
+                ItemKind::Write { body, .. } => Some(body.len()),
+                _ => None,
+            }));
+        }
         for Item { conn, kind } in submission.items {
             let bytes = |span: &messages::Span| &submission.bytes[span.start as usize..span.end as usize];
             if self.role == Role::Idle && !matches!(kind, ItemKind::Closed) {

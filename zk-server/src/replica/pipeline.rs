@@ -107,6 +107,9 @@ pub(super) struct Pipeline {
 /// Commit point of a standalone server, on which every durable transaction is committed.
 const ALL_COMMITTED: Zxid = Zxid(i64::MAX);
 
+/// Typical bytes that a record adds to a request: framing, header, digest and a sequence number.
+const RECORD_OVERHEAD: usize = 72;
+
 impl Pipeline {
     /// Everything up to `durable` is applied.
     pub fn new(durable: Zxid) -> Self {
@@ -130,6 +133,13 @@ impl Pipeline {
     /// Position that the next transaction gets, counted from 1.
     pub fn next_position(&self) -> u64 {
         self.appended
+    }
+
+    /// Makes room for transactions with bodies of these sizes, so that the open batch is not copied as it grows.
+    pub fn reserve(&mut self, sizes: impl Iterator<Item = usize>) {
+        let (txns, bytes) = sizes.fold((0, 0), |(txns, bytes), size| (txns + 1, bytes + size + RECORD_OVERHEAD));
+        self.open.reserve(bytes);
+        self.open_txns.reserve(txns);
     }
 
     /// Appends a transaction and returns its size in the log. `encode` writes the payload and returns the zxid, or
@@ -156,8 +166,13 @@ impl Pipeline {
     /// added to `proposals`, sharing the batch's memory.
     pub fn take_batch(&mut self, proposals: Option<&mut Vec<Proposal>>) -> Option<Records> {
         let (first, last) = (self.open_txns.front()?.zxid, self.open_txns.back()?.zxid);
-        let capacity = self.open.len();
-        let bytes = Bytes::from(std::mem::replace(&mut self.open, Vec::with_capacity(capacity.min(1 << 16))));
+        let mut records = std::mem::take(&mut self.open);
+        // The history retains batches and counts only their payloads. Failed requests use little of their
+        // reservation.
+        if records.capacity() > 2 * records.len() {
+            records.shrink_to_fit();
+        }
+        let bytes = Bytes::from(records);
         let txns = std::mem::take(&mut self.open_txns);
         let proposal =
             |txn: &Appended| Proposal { zxid: txn.zxid, payload: bytes.slice(txn.payload.clone()) };

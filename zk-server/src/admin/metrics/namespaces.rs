@@ -40,7 +40,8 @@ impl Namespaces {
 
     fn record(&self, path: &str, record: impl FnOnce(&mut NamespaceSizes)) {
         let below_root = path.strip_prefix('/').unwrap_or(path);
-        let name = below_root.split_once('/').map_or(below_root, |(name, _)| name);
+        // Names are short, so a plain loop is faster than `split_once`.
+        let name = &below_root[..below_root.bytes().position(|b| b == b'/').unwrap_or(below_root.len())];
         if name.is_empty() {
             return;
         }
