@@ -84,6 +84,8 @@ struct Conn {
     announced: bool,
     /// The socket may have unread data.
     readable: bool,
+    /// The poller has reported an EOF or error, which it will not report again.
+    read_closed: bool,
     queued: bool,
     /// The connection is closing.
     discards_input: bool,
@@ -192,6 +194,7 @@ impl EventLoop {
         }
         if event.is_readable() || event.is_read_closed() || event.is_error() {
             state.readable = true;
+            state.read_closed |= event.is_read_closed() || event.is_error();
             self.enqueue(conn);
         }
     }
@@ -353,6 +356,7 @@ impl EventLoop {
                 login: None,
                 announced: true,
                 readable: false,
+                read_closed: false,
                 queued: false,
                 discards_input: false,
                 lingers: false,
@@ -401,7 +405,7 @@ impl EventLoop {
         state.queued = false;
         for _ in 0..READS_PER_TURN {
             // Checked before each read, so that a pause takes effect promptly.
-            if state.socket.paused.load(Ordering::SeqCst) {
+            if !state.readable || state.socket.paused.load(Ordering::SeqCst) {
                 break;
             }
             let received = state.socket.transport.read(&mut self.receive);
@@ -419,7 +423,8 @@ impl EventLoop {
                     return;
                 }
                 Ok(Received::Bytes { len: 0, .. }) => {}
-                Ok(Received::Bytes { len, .. }) => {
+                Ok(Received::Bytes { len, more }) => {
+                    state.readable = more || state.read_closed;
                     let options = &self.shared.options;
                     let mut bytes = self.receive.get(..len).unwrap_or_default();
                     let after_login;
