@@ -152,6 +152,14 @@ impl Recorder {
         self.traffic().request_latency.record(microseconds);
     }
 
+    /// Records the replies to `reads` read requests, which all took this long.
+    pub(crate) fn reads_answered(&self, reads: u64, microseconds: u64) {
+        let traffic = self.traffic();
+        add(&traffic.packets_sent, reads);
+        traffic.request_latency.record_many(microseconds, reads);
+        self.shard.latency(Latency::ReadLatency).record_many(microseconds, reads);
+    }
+
     /// Records the size of a reply.
     pub fn response_size(&self, bytes: u64) {
         let traffic = self.traffic();
@@ -241,8 +249,12 @@ impl Default for SummaryCell {
 
 impl SummaryCell {
     fn record(&self, value: u64) {
-        add(&self.count, 1);
-        add(&self.sum, value);
+        self.record_many(value, 1);
+    }
+
+    fn record_many(&self, value: u64, samples: u64) {
+        add(&self.count, samples);
+        add(&self.sum, value.wrapping_mul(samples));
         if value < self.min.load(Relaxed) {
             self.min.store(value, Relaxed);
         }
@@ -277,8 +289,12 @@ struct HistogramCell {
 
 impl HistogramCell {
     fn record(&self, value: u64) {
-        self.values.record(value);
-        self.histogram.get_or_init(Box::default).record(value);
+        self.record_many(value, 1);
+    }
+
+    fn record_many(&self, value: u64, samples: u64) {
+        self.values.record_many(value, samples);
+        self.histogram.get_or_init(Box::default).record(value, samples);
     }
 }
 
@@ -485,6 +501,21 @@ mod tests {
         let values = snapshot.latency(Latency::ReadLatency).values;
         assert_eq!((values.count, values.min(), values.max, values.avg()), (0, 0, 0, 0.0));
         assert_eq!(snapshot.traffic.last_response_size, None);
+    }
+
+    #[test]
+    fn a_batch_of_reads_counts_like_single_reads() {
+        let (batched, single) = (Metrics::default(), Metrics::default());
+        let (batch_recorder, recorder) = (batched.recorder(), single.recorder());
+        for (reads, us) in [(1, 20), (7, 900)] {
+            batch_recorder.reads_answered(reads, us);
+            for _ in 0..reads {
+                recorder.packet_sent();
+                recorder.request_latency(us);
+                recorder.latency(Latency::ReadLatency, us);
+            }
+        }
+        assert_eq!(batched.snapshot(), single.snapshot());
     }
 
     #[test]

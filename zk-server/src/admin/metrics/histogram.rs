@@ -25,10 +25,10 @@ impl Histogram {
         Histogram { counts: [const { AtomicU64::new(0) }; BUCKETS] }
     }
 
-    /// Records a sample. Only one thread may call this; see [`super::add`].
-    pub fn record(&self, value: u64) {
+    /// Records equal samples. Only one thread may call this; see [`super::add`].
+    pub fn record(&self, value: u64, samples: u64) {
         if let Some(count) = self.counts.get(bucket_of(value)) {
-            super::add(count, 1);
+            super::add(count, samples);
         }
     }
 }
@@ -108,7 +108,7 @@ mod tests {
         sum.add(&histogram);
         assert_eq!(sum.quantile(0.5), 0);
         for value in 1..=1000 {
-            histogram.record(value);
+            histogram.record(value, 1);
         }
         let mut sum = Distribution::new();
         sum.add(&histogram);

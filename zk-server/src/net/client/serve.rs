@@ -246,11 +246,7 @@ impl IoThread<'_> {
                 conn.counters.latency.record(us);
                 conn.counters.sent += u64::from(answered);
                 conn.counters.last_response_ms = self.clock.ms;
-                for _ in 0..answered {
-                    self.recorder.packet_sent();
-                    self.recorder.request_latency(us);
-                    self.recorder.latency(Latency::ReadLatency, us);
-                }
+                self.recorder.reads_answered(u64::from(answered), us);
             }
             if !self.replies.bytes().is_empty() || conn.has_pending_output() || conn.finish {
                 let sent = conn.send(self.replies.bytes());
