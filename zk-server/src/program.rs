@@ -24,6 +24,8 @@ enum Stop {
 
 /// The `main` function of the `zk-server` binary. Changes process-wide state.
 pub fn run_program() -> ExitCode {
+    // Must precede `disable_huge_pages`.
+    crate::storage::aligned::reserve_write_buffers();
     // The allocator requests huge pages, which stay mostly empty when small objects come and go: 4 KB per idle session
     // instead of 0.7 KB.
     platform::disable_huge_pages();

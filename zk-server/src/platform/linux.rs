@@ -50,6 +50,19 @@ pub(crate) fn set_dead_peer_timeout(socket: &Socket, timeout: Duration) -> io::R
     socket.set_tcp_user_timeout(Some(timeout))
 }
 
+/// Allocates 2 MiB that are never freed, as one transparent huge page if the kernel has one.
+pub(crate) fn allocate_huge_page() -> Option<&'static mut [u8]> {
+    const SIZE: usize = 2 << 20;
+    // Twice the size contains an aligned range. The rest is never touched, so it uses no memory.
+    let map = memmap2::MmapMut::map_anon(2 * SIZE).ok()?;
+    let start = map.as_ptr().addr().wrapping_neg() % SIZE;
+    map.advise_range(memmap2::Advice::HugePage, start, SIZE).ok()?;
+    let page = &mut Box::leak(Box::new(map))[start..start + SIZE];
+    // The kernel allocates the page on the first write.
+    page[0] = 1;
+    Some(page)
+}
+
 /// Turns off transparent huge pages for this process, if the kernel allows it.
 pub fn disable_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);

@@ -70,6 +70,11 @@ pub(crate) fn set_dead_peer_timeout(socket: &Socket, timeout: Duration) -> io::R
     )
 }
 
+/// Always `None`: only Linux has transparent huge pages.
+pub(crate) fn allocate_huge_page() -> Option<&'static mut [u8]> {
+    None
+}
+
 /// Does nothing: only Linux has transparent huge pages.
 pub fn disable_huge_pages() {}
 

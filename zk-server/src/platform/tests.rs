@@ -58,6 +58,17 @@ fn the_portable_dead_peer_timeout_enables_keepalive() {
 }
 
 #[test]
+fn a_huge_page_is_aligned_and_available_where_the_kernel_supports_it() {
+    let supported =
+        !cfg!(feature = "portable") && std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists();
+    match platform::allocate_huge_page() {
+        Some(page) => assert_eq!((page.len(), page.as_ptr().addr() % (2 << 20)), (2 << 20, 0)),
+        None => assert!(!supported),
+    }
+    assert!(portable::allocate_huge_page().is_none());
+}
+
+#[test]
 fn only_a_busy_file_is_retried() {
     let mut errors = [io::ErrorKind::ResourceBusy, io::ErrorKind::NotFound].into_iter();
     let result = portable::retry_while_busy(|| Err(errors.next().unwrap().into()));

@@ -137,7 +137,8 @@ impl Pipeline {
 
     /// Makes room for transactions with bodies of these sizes, so that the open batch is not copied as it grows.
     pub fn reserve(&mut self, sizes: impl Iterator<Item = usize>) {
-        let (txns, bytes) = sizes.fold((0, 0), |(txns, bytes), size| (txns + 1, bytes + size + RECORD_OVERHEAD));
+        let (txns, bytes) =
+            sizes.fold((0, 0), |(txns, bytes), size| (txns + 1, bytes + size + RECORD_OVERHEAD));
         self.open.reserve(bytes);
         self.open_txns.reserve(txns);
     }

@@ -5,10 +5,9 @@
 
 use std::io::{self, IoSlice};
 
+use super::aligned::{AlignedBuffer, BUFFER_MAX};
 use super::fs::{BLOCK, DiskFile};
 
-/// Maximum size of one write.
-const BUFFER_MAX: usize = 1 << 20;
 /// Initial buffer size.
 const BUFFER_MIN: usize = 16 << 10;
 
@@ -46,12 +45,12 @@ impl BlockWriter {
         for part in parts {
             let mut rest = part.as_ref();
             while !rest.is_empty() {
-                let room = &mut self.buffer.bytes_mut()[self.len..];
+                let room = &mut self.buffer[self.len..];
                 let (now, later) = rest.split_at(rest.len().min(room.len()));
                 room[..now.len()].copy_from_slice(now);
                 self.len += now.len();
                 rest = later;
-                if self.len == self.buffer.len {
+                if self.len == self.buffer.len() {
                     self.flush(file)?;
                 }
             }
@@ -59,11 +58,21 @@ impl BlockWriter {
         if self.len > 0 { self.flush(file) } else { Ok(()) }
     }
 
+    /// Writes `len` zeros after the last block. `len` must be whole blocks and less than [`BUFFER_MAX`].
+    pub(crate) fn write_zeros_ahead(&mut self, file: &dyn DiskFile, len: usize) -> io::Result<()> {
+        self.reserve(BLOCK + len);
+        let offset = round_up(self.end());
+        // The first block holds the partial block that the next append rewrites.
+        let zeros = &mut self.buffer[BLOCK..BLOCK + len];
+        zeros.fill(0);
+        file.write_at(&[IoSlice::new(zeros)], offset)
+    }
+
     fn reserve(&mut self, bytes: usize) {
         let wanted = self.len.saturating_add(bytes).min(BUFFER_MAX);
-        if wanted > self.buffer.len {
+        if wanted > self.buffer.len() {
             let mut buffer = AlignedBuffer::new(wanted.next_power_of_two().min(BUFFER_MAX));
-            buffer.bytes_mut()[..self.len].copy_from_slice(&self.buffer.bytes()[..self.len]);
+            buffer[..self.len].copy_from_slice(&self.buffer[..self.len]);
             self.buffer = buffer;
         }
     }
@@ -71,7 +80,7 @@ impl BlockWriter {
     /// Writes the buffer and retains its last partial block.
     fn flush(&mut self, file: &dyn DiskFile) -> io::Result<()> {
         let whole = self.len.next_multiple_of(BLOCK);
-        let bytes = self.buffer.bytes_mut();
+        let bytes = &mut *self.buffer;
         bytes[self.len..whole].fill(0);
         file.write_at(&[IoSlice::new(&bytes[..whole])], self.offset)?;
         let full = self.len - self.len % BLOCK;
@@ -82,35 +91,30 @@ impl BlockWriter {
     }
 }
 
-/// A buffer aligned to [`BLOCK`].
-#[derive(Debug)]
-struct AlignedBuffer {
-    memory: Vec<u8>,
-    start: usize,
-    len: usize,
-}
-
-impl AlignedBuffer {
-    fn new(len: usize) -> Self {
-        let memory = vec![0; len + BLOCK];
-        // `align_offset` may decline to align; writes then fall back to buffered I/O.
-        let start = memory.as_ptr().align_offset(BLOCK).min(BLOCK);
-        AlignedBuffer { memory, start, len }
-    }
-
-    fn bytes(&self) -> &[u8] {
-        &self.memory[self.start..self.start + self.len]
-    }
-
-    fn bytes_mut(&mut self) -> &mut [u8] {
-        &mut self.memory[self.start..self.start + self.len]
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::{Fs, RealFs};
     use super::*;
+
+    #[test]
+    fn a_used_buffer_leaks_nothing_and_padding_keeps_the_partial_block() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let file = RealFs.create_in_blocks(&path).unwrap();
+        let mut writer = BlockWriter::new();
+        writer.buffer.fill(0xff);
+        let mut expected = Vec::new();
+        // The second padding replaces the buffer with a larger one.
+        for zeros in [BLOCK, 2 * BUFFER_MIN] {
+            writer.append(&*file, &[b"before"]).unwrap();
+            writer.write_zeros_ahead(&*file, zeros).unwrap();
+            writer.append(&*file, &[b"after"]).unwrap();
+            expected.extend_from_slice(b"beforeafter");
+            let mut padded = expected.clone();
+            padded.resize(BLOCK + zeros, 0);
+            assert!(std::fs::read(&path).unwrap() == padded);
+        }
+    }
 
     #[test]
     fn what_is_appended_stands_there_whatever_its_size() {

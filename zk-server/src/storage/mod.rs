@@ -15,6 +15,7 @@
 //! All disk access goes through [`Fs`], so that tests and the simulator can lose unsynced writes, tear
 //! sectors, and fail any call.
 
+pub(crate) mod aligned;
 mod blocks;
 mod dirs;
 mod file_name;

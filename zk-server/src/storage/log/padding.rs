@@ -5,9 +5,10 @@
 //! while batches are small, and in short steps as part of a commit: no background I/O competes with its syncs, and
 //! a roll discards at most one step.
 
-use std::io::{self, ErrorKind, IoSlice};
+use std::io::{self, ErrorKind};
 
-use super::super::blocks::round_up;
+use super::super::aligned::BUFFER_MAX;
+use super::super::blocks::{BlockWriter, round_up};
 use super::super::fs::{BLOCK, DiskFile};
 
 /// Maximum padding added at once.
@@ -16,13 +17,7 @@ const STEP: usize = 256 << 10;
 /// Average batch size from which the log is not padded.
 const LARGE_BATCH: u64 = 16 << 10;
 
-/// Aligned for direct writes.
-#[repr(align(4096))]
-struct Zeros([u8; STEP]);
-
-static ZEROS: Zeros = Zeros([0; STEP]);
-
-const _: () = assert!(align_of::<Zeros>() >= BLOCK && STEP.is_multiple_of(BLOCK));
+const _: () = assert!(STEP < BUFFER_MAX && STEP.is_multiple_of(BLOCK));
 
 /// Decides when to pad, and writes the zeros.
 #[derive(Debug)]
@@ -43,13 +38,13 @@ impl Padding {
         self.average_batch = (self.average_batch * 7 + bytes) / 8;
     }
 
-    /// Pads a file whose records end at `end`, if that pays off. Returns the offset up to which it is allocated.
-    pub(super) fn extend(&self, file: &dyn DiskFile, end: u64) -> io::Result<u64> {
-        let from = round_up(end);
+    /// Pads a file after its records, if that pays off. Returns the offset up to which it is allocated.
+    pub(super) fn extend(&self, file: &dyn DiskFile, writer: &mut BlockWriter) -> io::Result<u64> {
+        let from = round_up(writer.end());
         if !self.enabled || self.step == 0 || self.average_batch >= LARGE_BATCH {
             return Ok(from);
         }
-        match file.write_at(&[IoSlice::new(&ZEROS.0[..self.step])], from) {
+        match writer.write_zeros_ahead(file, self.step) {
             Ok(()) => Ok(from + self.step as u64),
             // Padding is optional: records may still fit into the remaining space.
             Err(e) if matches!(e.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => Ok(from),
