@@ -157,7 +157,7 @@ const SESSION_TIMEOUT_MS: i32 = 30_000;
 
 /// Benchmarks that the no-op server can serve.
 const NO_OP_BENCHMARKS: &[Benchmark] =
-    &[Get, GetUnpipelined, GetLatency, SetLatency, Connect, IdleCpu, Fanout];
+    &[Get, GetUnpipelined, GetLatency, SetLatency, SetTail, Connect, IdleCpu, Fanout];
 /// These need settings that only zk-server has, or more heap than the reference gets.
 const CANDIDATE_ONLY: &[Benchmark] = &[ManyNodes, ScaleThreads, ScaleVoters, ScaleNodes];
 
@@ -195,11 +195,12 @@ const GROUPS: &[Group] = &[
     ("watches", states::watches, &[WatchMemory]),
     ("1 million nodes", states::nodes, &[NodeMemory, RestartMemory, Restart, Snapshot]),
     ("10 million nodes", states::many_nodes, &[ManyNodes]),
-    ("ensemble", ensembles::uniform, &[EnsembleSet, EnsembleLatency, EnsembleGet]),
+    ("ensemble", ensembles::uniform, &[EnsembleSet, EnsembleLatency, EnsembleGet, EnsembleTail]),
     ("mixed ensemble", ensembles::mixed, &[MixedEnsemble]),
     ("failover", ensembles::kill_leaders, &[Failover]),
     ("TLS", loads::tls, &[TlsGet]),
     ("TLS sessions", states::tls_sessions, &[TlsMemory]),
+    ("flush delay", loads::flush_delay, &[FlushDelayTail]),
     ("slow disk", loads::slow_disk, &[SlowDisk]),
     ("scaling", scaling::run, &[ScaleThreads, ScaleVoters, ScaleNodes]),
 ];

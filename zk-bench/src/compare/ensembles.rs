@@ -3,7 +3,9 @@
 use serde_json::json;
 
 use super::SESSION_TIMEOUT_MS;
-use super::metrics::Benchmark::{EnsembleGet, EnsembleLatency, EnsembleSet, Failover, MixedEnsemble};
+use super::metrics::Benchmark::{
+    EnsembleGet, EnsembleLatency, EnsembleSet, EnsembleTail, Failover, MixedEnsemble,
+};
 use super::sample::Role;
 use super::turn::{CONNECTIONS, PIPELINED, Turn, VALUE_BYTES};
 use crate::ensemble::Ensemble;
@@ -21,6 +23,9 @@ pub fn uniform(turn: &mut Turn<'_>) -> Result<()> {
         if turn.wants(benchmark) {
             turn.throughput(&target, benchmark, key, workload, PIPELINED)?;
         }
+    }
+    if turn.wants(EnsembleTail) {
+        super::loads::set_tail(turn, &target, EnsembleTail)?;
     }
     if turn.wants(EnsembleLatency) {
         // A single connection goes to the first member, which is a follower.

@@ -35,7 +35,7 @@ type Measure = fn(&mut Turn<'_>, &Target) -> Result<()>;
 const OTHERS: &[(Benchmark, Measure)] = &[
     (GetLatency, |turn, target| turn.latency(target, GetLatency, Workload::Get)),
     (SetLatency, |turn, target| turn.latency(target, SetLatency, Workload::Set)),
-    (SetTail, |turn, target| tail(turn, target, SetTail, ("set", Workload::Set), turn.scale().tail_rate)),
+    (SetTail, |turn, target| set_tail(turn, target, SetTail)),
     (HalfLoadTail, half_load_tail),
     (DiskBytes, disk_bytes),
     (MixedLatency, mixed_latency),
@@ -68,7 +68,20 @@ pub fn tls(turn: &mut Turn<'_>) -> Result<()> {
 pub fn slow_disk(turn: &mut Turn<'_>) -> Result<()> {
     let target = turn.warm("slow disk", &[&turn.definition().with_slow_disk()?], 0)?;
     turn.throughput(&target, SlowDisk, "set", Workload::Set, PIPELINED)?;
-    turn.latency(&target, SlowDisk, Workload::Set)
+    turn.latency(&target, SlowDisk, Workload::Set)?;
+    set_tail(turn, &target, SlowDisk)
+}
+
+pub fn flush_delay(turn: &mut Turn<'_>) -> Result<()> {
+    let mut definition = turn.definition();
+    definition.config += "\nflushDelay=1\n";
+    let target = turn.warm("flush delay", &[&definition], 0)?;
+    set_tail(turn, &target, FlushDelayTail)
+}
+
+/// The latency of sets at the standard fixed rate.
+pub fn set_tail(turn: &mut Turn<'_>, target: &Target, benchmark: Benchmark) -> Result<()> {
+    tail(turn, target, benchmark, ("set", Workload::Set), turn.scale().tail_rate)
 }
 
 /// A fixed number of sets, so that both servers roll their logs and take snapshots about equally often.
@@ -125,6 +138,7 @@ fn tail(
     }
     let outcome = turn.run(target, VALUE_BYTES, workload, &load)?;
     let summary = outcome.latencies(0).summary();
+    turn.record(benchmark, &format!("{key}-p50"), summary.p50_us, detail(&outcome))?;
     turn.record(benchmark, &format!("{key}-p99"), summary.p99_us, detail(&outcome))?;
     turn.record(benchmark, &format!("{key}-p999"), summary.p999_us, detail(&outcome))
 }

@@ -27,6 +27,8 @@ benchmarks! {
     Mixed = "M2",
     HalfLoadTail = "T1",
     SetTail = "T2",
+    FlushDelayTail = "T3",
+    EnsembleTail = "T4",
     Connect = "S1",
     ConnectBurst = "S2",
     SessionMemory = "S3",
@@ -166,12 +168,6 @@ fn definitions() -> Vec<(Benchmark, String, String, Unit)> {
         (MixedLatency, "beside-pure", "get p50 with ÷ without 10% sets, at a fixed rate", Ratio),
         (Mixed, "9:1", "90% get, 10% set, 50 × 4", Rate),
         (Mixed, "1:1", "50% get, 50% set, 50 × 4", Rate),
-        (HalfLoadTail, "get-p99", "get at half the reference's peak, p99", Micros),
-        (HalfLoadTail, "get-p999", "get at half the reference's peak, p99.9", Micros),
-        (HalfLoadTail, "set-p99", "set at half the reference's peak, p99", Micros),
-        (HalfLoadTail, "set-p999", "set at half the reference's peak, p99.9", Micros),
-        (SetTail, "set-p99", "set at 10,000 a second, p99", Micros),
-        (SetTail, "set-p999", "set at 10,000 a second, p99.9", Micros),
         (Connect, "visits", "connect, exists and close", Rate),
         (ConnectBurst, "open-p99", "10,000 sessions opened at once, p99", Millis),
         (SessionMemory, "bytes", "memory per idle session", Bytes),
@@ -206,6 +202,18 @@ fn definitions() -> Vec<(Benchmark, String, String, Unit)> {
     ];
     let mut rows: Vec<_> =
         fixed.map(|(benchmark, key, title, unit)| (benchmark, key.into(), title.into(), unit)).into();
+    for (benchmark, op, title) in [
+        (HalfLoadTail, "get", "get at half the reference's peak"),
+        (HalfLoadTail, "set", "set at half the reference's peak"),
+        (SetTail, "set", "set at 10,000 a second"),
+        (FlushDelayTail, "set", "flushDelay=1: set at 10,000 a second"),
+        (SlowDisk, "set", "slow disk: set at 10,000 a second"),
+        (EnsembleTail, "set", "three servers: set at 10,000 a second"),
+    ] {
+        rows.extend([("p50", "p50"), ("p99", "p99"), ("p999", "p99.9")].map(|(key, percentile)| {
+            (benchmark, format!("{op}-{key}"), format!("{title}, {percentile}"), Micros)
+        }));
+    }
     for (benchmark, size, title) in super::scaling::VARIANTS {
         rows.extend(
             ["get", "set"]
