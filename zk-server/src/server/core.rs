@@ -6,6 +6,7 @@
 
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Weak};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -21,7 +22,7 @@ use crate::config::{HostPort, ServerSpec};
 use crate::member::{self, Dial, DiskOp, Member, MemberShell, Serving};
 use crate::net::Inbox;
 use crate::replica::Replica;
-use crate::replica::messages::{Input, IoThread, Now, OutboundBatch, Shell};
+use crate::replica::messages::{Input, IoThread, Now, OutboundBatch, Shell, thread_of};
 use crate::storage::{FlushHandle, LogThread};
 use crate::supervisor::Supervisor;
 use crate::tree::SnapshotPin;
@@ -31,6 +32,10 @@ use crate::zab::PeerConn;
 pub(super) struct Core {
     queue: Mutex<Vec<Event>>,
     running: Mutex<Running>,
+    inboxes: Arc<[Inbox]>,
+    /// The I/O thread that submitted the latest requests.
+    last_submitter: AtomicUsize,
+    standalone: bool,
     started: Instant,
     supervisor: Supervisor,
 }
@@ -147,7 +152,7 @@ impl Core {
     ) -> Self {
         let shell = ServerShell {
             log: Log::Memory,
-            inboxes,
+            inboxes: inboxes.clone(),
             snapshots,
             log_work: Vec::new(),
             log_needs_wake: false,
@@ -157,6 +162,9 @@ impl Core {
         };
         Core {
             queue: Mutex::default(),
+            inboxes,
+            last_submitter: AtomicUsize::new(0),
+            standalone: matches!(node, Node::Standalone(_)),
             running: Mutex::new(Running {
                 broken: false,
                 begun: false,
@@ -238,12 +246,33 @@ impl Core {
 
     /// Submits an input to the replica. Must not be called with the tree or an inbox locked.
     pub(super) fn submit(&self, input: Input) {
-        let event = match input {
-            Input::Submit(_) => Event::Requests(input, Instant::now()),
+        let event = match &input {
+            Input::Submit(submission) => {
+                if let Some(item) = submission.items.first() {
+                    self.last_submitter.store(thread_of(item.conn), Relaxed);
+                }
+                Event::Requests(input, Instant::now())
+            }
             _ => Event::Replica(input),
         };
         self.queue.lock().push(event);
         self.work();
+    }
+
+    /// Reports a completed sync from the log thread.
+    ///
+    /// If the log has a backlog, an I/O thread applies the transactions while the disk works on the next sync. Should
+    /// that thread be busy or stopped, the next report finds this one still queued and processes both. An ensemble
+    /// member always processes the report at once, because other servers wait for its ACK or COMMIT.
+    pub(super) fn report_durable(&self, zxid: Zxid, log_has_backlog: bool) {
+        let mut queue = self.queue.lock();
+        let delegate = self.standalone && log_has_backlog && queue.is_empty();
+        queue.push(Event::Replica(Input::Durable(zxid)));
+        drop(queue);
+        match self.inboxes.get(self.last_submitter.load(Relaxed)) {
+            Some(inbox) if delegate => inbox.request_replica_run(),
+            _ => self.work(),
+        }
     }
 
     /// Submits network or disk events to an ensemble member.
@@ -292,7 +321,7 @@ impl Core {
     }
 
     /// Drains the queue, unless another thread holds the lock and will do so.
-    fn work(&self) {
+    pub(super) fn work(&self) {
         while !self.queue.lock().is_empty() {
             let Some(mut running) =
                 self.running.try_lock().filter(|running| running.begun && !running.broken)
@@ -305,10 +334,9 @@ impl Core {
                 return self.supervisor.fail("the replica panicked");
             }
             let to_wake = std::mem::take(&mut running.shell.to_wake);
-            let inboxes = running.shell.inboxes.clone();
             let log = running.shell.take_waiting_log();
             drop(running);
-            to_wake.into_iter().for_each(|thread| inboxes[thread].wake());
+            to_wake.into_iter().for_each(|thread| self.inboxes[thread].wake());
             if let Some(log) = log {
                 log.wake();
             }
@@ -487,33 +515,4 @@ impl MemberShell for ServerShell {
 pub(super) type WeakCore = Weak<Core>;
 
 #[cfg(test)]
-mod tests {
-    use super::super::options;
-    use super::*;
-    use crate::admin::metrics::Metrics;
-    use crate::replica::Shared;
-    use crate::replica::messages::{Item, ItemKind, Submission, conn_id};
-    use crate::tree::Tree;
-
-    #[test]
-    fn inputs_that_arrive_during_startup_wait_for_begin() {
-        let config = crate::Server::builder().memory().start().unwrap().server_config().clone();
-        let options = options::replica(&config, &options::providers(&config), 1, 1, 1);
-        let replica = Replica::new(Arc::new(Shared::new(Tree::new(1))), options, Now::default());
-        let node = Node::Standalone(Box::new(replica));
-        let recorder = Metrics::default().recorder();
-        let core = Core::new(
-            node,
-            Arc::new([]),
-            SnapshotQueue::none(),
-            Instant::now(),
-            Supervisor::default(),
-            recorder,
-        );
-        let item = Item { conn: conn_id(0, 0), kind: ItemKind::CreateSession { timeout_ms: 10_000 } };
-        core.submit(Input::Submit(Submission { bytes: Vec::new(), items: vec![item] }));
-        assert_eq!(core.with(Replica::last_zxid), Zxid(0));
-        core.begin();
-        assert_eq!(core.with(Replica::last_zxid), Zxid(1));
-    }
-}
+mod tests;

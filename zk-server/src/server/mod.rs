@@ -118,6 +118,10 @@ impl Upstream for ToCore {
         self.core.submit(input);
     }
 
+    fn run_queued(&self) {
+        self.core.work();
+    }
+
     fn four_letter(&self, request: FourLetterRequest) {
         let refused = match &*self.words.lock() {
             Some(words) => match words.try_send(request) {

@@ -29,13 +29,14 @@ use crate::net::peer::PeerOptions;
 use crate::net::{
     ClientLimits, Command, Inbox, IoThread, Listeners, Net, Serving, ServingState, Throttle, bind, poller,
 };
-use crate::replica::messages::{Input, Now};
+use crate::replica::messages::Now;
 use crate::replica::{Replica, Shared};
 use crate::security::Security;
 use crate::storage::member::MemberStore;
 use crate::storage::sim::SimDisk;
 use crate::storage::{
-    Base, DataDirs, DirLock, Fs, LogThread, RealFs, SnapshotOptions, TxnLog, abort_process, recover,
+    Base, DataDirs, DirLock, FlushStats, Fs, LogThread, RealFs, SnapshotOptions, TxnLog, abort_process,
+    recover,
 };
 use crate::supervisor::Supervisor;
 use crate::tree::{SnapshotPin, Tree, TreeLoader};
@@ -394,10 +395,10 @@ fn start_disk(
     let core = Arc::downgrade(&state.core);
     let recorder = state.metrics.recorder();
     record_recovery(&recorder, dirs, *replayed);
-    let on_flush = move |zxid, stats| {
+    let on_flush = move |zxid, stats: FlushStats| {
         record_flush(&recorder, stats);
         if let Some(core) = core.upgrade() {
-            core.submit(Input::Durable(zxid));
+            core.report_durable(zxid, stats.has_backlog);
         }
     };
     state.core.set_log(Log::Disk(LogThread::spawn_with(log, group_commit(config), on_flush, abort_process)?));

@@ -64,7 +64,7 @@ impl RequestBatch {
         }
         // The next batch will be about as large; preallocating avoids repeated copying as it grows.
         let next = Submission {
-            bytes: Vec::with_capacity(self.submission.bytes.len().min(SUBMISSION_BYTES)),
+            bytes: Vec::with_capacity(self.submission.bytes.len().min(SUBMISSION_BYTES).next_power_of_two()),
             items: Vec::with_capacity(self.submission.items.len().min(SUBMISSION_ITEMS)),
         };
         Some((std::mem::replace(&mut self.submission, next), std::mem::take(&mut self.pending_replies)))

@@ -45,6 +45,9 @@ impl<'a> IoThread<'a> {
 
     /// Delivers the messages in the inbox and flushes the connections that received any.
     pub(super) fn take_outbound(&mut self) {
+        if self.net.inboxes[self.index].take_replica_run() {
+            self.net.upstream.run_queued();
+        }
         if self.net.inboxes[self.index].has_outbound() {
             self.deliver_outbound();
         }

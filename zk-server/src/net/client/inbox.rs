@@ -17,6 +17,8 @@ pub(crate) struct Inbox {
     has_outbound: AtomicBool,
     commands: Mutex<Vec<Command>>,
     has_commands: AtomicBool,
+    /// Another thread has left inputs in the replica's queue for this one to process.
+    run_replica: AtomicBool,
     /// The thread is blocked in its poller, or about to be.
     parked: AtomicBool,
     waker: Waker,
@@ -29,6 +31,7 @@ impl Inbox {
             has_outbound: AtomicBool::new(false),
             commands: Mutex::default(),
             has_commands: AtomicBool::new(false),
+            run_replica: AtomicBool::new(false),
             parked: AtomicBool::new(false),
             waker,
         }
@@ -48,6 +51,17 @@ impl Inbox {
         self.has_commands.store(true, Ordering::SeqCst);
         drop(commands);
         self.wake();
+    }
+
+    /// Asks the thread to process the replica's queued inputs, and wakes it.
+    pub(crate) fn request_replica_run(&self) {
+        self.run_replica.store(true, Ordering::SeqCst);
+        self.wake();
+    }
+
+    /// Whether [`Inbox::request_replica_run`] was called since the last call.
+    pub(crate) fn take_replica_run(&self) -> bool {
+        self.run_replica.swap(false, Ordering::SeqCst)
     }
 
     /// Wakes the thread if it sleeps.
@@ -89,7 +103,9 @@ impl Inbox {
     }
 
     fn is_empty(&self) -> bool {
-        !self.has_outbound() && !self.has_commands.load(Ordering::SeqCst)
+        !self.has_outbound()
+            && !self.has_commands.load(Ordering::SeqCst)
+            && !self.run_replica.load(Ordering::SeqCst)
     }
 
     /// Marks the thread as awake.

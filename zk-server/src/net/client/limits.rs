@@ -74,8 +74,8 @@ pub(super) const OUTBOUND_RETAINED_BYTES: usize = 4 << 20;
 /// A batch is submitted before the round ends once it has this many items or bytes.
 pub(super) const SUBMISSION_ITEMS: usize = 1024;
 
-/// See [`SUBMISSION_ITEMS`].
-pub(super) const SUBMISSION_BYTES: usize = 1 << 20;
+/// See [`SUBMISSION_ITEMS`]. Small enough that the requests are still in the CPU cache when they are prepared.
+pub(super) const SUBMISSION_BYTES: usize = 48 << 10;
 
 /// Connections accepted per round.
 pub(super) const ACCEPTS_PER_ROUND: usize = 64;

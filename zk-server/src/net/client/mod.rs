@@ -67,6 +67,8 @@ pub(crate) use throttle::Throttle;
 pub(crate) trait Upstream: Send + Sync {
     /// Submits an input to the replica, which may run on this thread. Must not be called with the tree locked.
     fn submit(&self, input: Input);
+    /// Processes the inputs that other threads queued for the replica. Must not be called with the tree locked.
+    fn run_queued(&self);
     /// Queues a four-letter word, to be answered with [`FourLetterRequest::reply`].
     fn four_letter(&self, request: FourLetterRequest);
 }

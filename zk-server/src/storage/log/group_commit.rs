@@ -43,6 +43,8 @@ pub(crate) struct FlushStats {
     pub(crate) sync_time: Duration,
     /// Time from dequeuing until durability, which may include opening a new file.
     pub(crate) flush_time: Duration,
+    /// More records are queued, so another sync and its report will follow.
+    pub(crate) has_backlog: bool,
 }
 
 /// Consecutive framed records that wait to be written.

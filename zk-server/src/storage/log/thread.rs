@@ -308,7 +308,11 @@ impl Writer {
         self.last_sync = Instant::now();
         metrics.record_sync(sync_time, self.log.options().slow_sync, bytes as u64);
         let flush_time = self.last_sync - started;
-        (self.on_flush)(last, FlushStats { txns, queued_txns, queue_time, sync_time, flush_time });
+        let has_backlog = metrics.queued_bytes.load(Relaxed) > 0;
+        (self.on_flush)(
+            last,
+            FlushStats { txns, queued_txns, queue_time, sync_time, flush_time, has_backlog },
+        );
         Ok(())
     }
 }

@@ -42,6 +42,8 @@ impl Upstream for Recorded {
         }
     }
 
+    fn run_queued(&self) {}
+
     fn four_letter(&self, request: FourLetterRequest) {
         self.words.lock().push(request);
     }
