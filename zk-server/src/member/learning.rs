@@ -40,7 +40,7 @@ impl Member {
         if let Phase::Learning(learner) = &mut self.phase {
             learner.touched(touched);
         }
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(packets.len());
         for packet in packets {
             let Phase::Learning(learner) = &mut self.phase else { return };
             match ToLearner::try_from(packet) {
@@ -71,6 +71,9 @@ impl Member {
     /// Forwards the requests of local clients to the leader.
     pub(super) fn learn_upstream(&mut self, now: Now, upstream: Vec<Upstream>, shell: &mut dyn MemberShell) {
         let mut out = Vec::new();
+        if let Phase::Learning(learner) = &self.phase {
+            learner.reserve_requests(upstream.iter().filter_map(request_size), &mut out);
+        }
         for request in upstream {
             self.track_local_request(&request);
             let Phase::Learning(learner) = &mut self.phase else { return };
@@ -293,6 +296,13 @@ impl Member {
 fn proposal_size(output: &Output) -> Option<usize> {
     match output {
         Output::Propose(proposal) => Some(proposal.payload.len()),
+        _ => None,
+    }
+}
+
+fn request_size(upstream: &Upstream) -> Option<usize> {
+    match upstream {
+        Upstream::Request { body, .. } => Some(body.len()),
         _ => None,
     }
 }

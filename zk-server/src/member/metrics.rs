@@ -183,8 +183,10 @@ impl MemberMetrics {
         let record = |latency, watermark: fn(Progress) -> Zxid| {
             let (from, to) = (watermark(before), watermark(after));
             if from < to {
-                let passed = history.since(from).take_while(|txn| txn.zxid <= to);
-                passed.filter_map(|txn| age_us(now, txn)).for_each(|us| recorder.latency(latency, us));
+                let passed = history.times_ms(from, to);
+                passed
+                    .filter_map(|time_ms| elapsed_us(now, time_ms))
+                    .for_each(|us| recorder.latency(latency, us));
             }
         };
         if role != ActiveRole::Observer {
@@ -214,7 +216,11 @@ impl MemberMetrics {
 /// Time since the leader prepared `txn`, or `None` if its timestamp is in the future.
 fn age_us(now: Now, txn: &Proposal) -> Option<u64> {
     let header = RecordHeader::read(&mut Reader::new(&txn.payload)).ok()?;
-    u64::try_from(now.wall_ms.checked_sub(header.time_ms)?).ok()?.checked_mul(1000)
+    elapsed_us(now, header.time_ms)
+}
+
+fn elapsed_us(now: Now, wall_ms: i64) -> Option<u64> {
+    u64::try_from(now.wall_ms.checked_sub(wall_ms)?).ok()?.checked_mul(1000)
 }
 
 #[cfg(test)]

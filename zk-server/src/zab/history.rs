@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use zk_proto::Zxid;
 
 use super::Proposal;
+use crate::format::record::RecordHeader;
 
 /// Size limit for retaining applied transactions, in addition to the count limit.
 const FINISHED_BYTES_MAX: usize = 64 << 20;
@@ -29,6 +30,8 @@ pub struct History {
     /// The zxid before the first transaction of the window.
     base: Zxid,
     txns: VecDeque<Proposal>,
+    /// The timestamps of `txns`. Reading them from the payloads would cost the latency metrics a cache miss each.
+    times_ms: VecDeque<Option<i64>>,
     finished: Zxid,
     keep: usize,
     /// Payload bytes in the window.
@@ -39,7 +42,7 @@ impl History {
     /// Creates an empty window after `base`, the log's last zxid. It retains `keep` applied transactions
     /// (`commitLogCount`).
     pub fn new(base: Zxid, keep: usize) -> Self {
-        History { base, txns: VecDeque::new(), finished: base, keep, bytes: 0 }
+        History { base, txns: VecDeque::new(), times_ms: VecDeque::new(), finished: base, keep, bytes: 0 }
     }
 
     /// Adds a transaction that was just appended to the local log.
@@ -51,6 +54,7 @@ impl History {
         let last = self.last();
         assert!(follows(last, txn.zxid), "{} does not follow {last} in the history", txn.zxid);
         self.bytes += txn.payload.len();
+        self.times_ms.push_back(RecordHeader::decode(&txn.payload).ok().map(|header| header.time_ms));
         self.txns.push_back(txn);
     }
 
@@ -61,6 +65,7 @@ impl History {
         while count > 0 && (count > self.keep || self.bytes > FINISHED_BYTES_MAX) {
             let Some(txn) = self.txns.pop_front() else { break };
             self.bytes -= txn.payload.len();
+            self.times_ms.pop_front();
             self.base = txn.zxid;
             count -= 1;
         }
@@ -71,6 +76,7 @@ impl History {
         while self.txns.back().is_some_and(|txn| txn.zxid > zxid) {
             self.bytes -= self.txns.pop_back().map_or(0, |txn| txn.payload.len());
         }
+        self.times_ms.truncate(self.txns.len());
         if zxid < self.base {
             self.base = zxid;
         }
@@ -124,6 +130,11 @@ impl History {
     /// The transactions of the window after `from`, oldest first.
     pub fn since(&self, from: Zxid) -> impl Iterator<Item = &Proposal> {
         self.txns.range(self.position(from)..)
+    }
+
+    /// The timestamps of the window's transactions after `from` and up to `to`, in ms since the Unix epoch.
+    pub(crate) fn times_ms(&self, from: Zxid, to: Zxid) -> impl Iterator<Item = i64> {
+        self.times_ms.range(self.position(from.min(to))..self.position(to)).flatten().copied()
     }
 
     /// How many transactions of the window are not after `zxid`.
@@ -212,5 +223,23 @@ mod tests {
     #[should_panic(expected = "does not follow")]
     fn a_gap_never_gets_in() {
         window([1, 3], 9);
+    }
+
+    #[test]
+    fn timestamps_follow_eviction_and_truncation() {
+        let zxid = |counter| Zxid::new(1, counter);
+        let txn = |counter, time_ms| {
+            let mut payload = Vec::new();
+            RecordHeader { client_id: 0, cxid: 0, zxid: zxid(counter), time_ms, kind: 0 }
+                .encode(&mut payload);
+            Proposal { zxid: zxid(counter), payload: payload.into() }
+        };
+        let mut history = History::new(zxid(0), 1);
+        (1..=4).for_each(|counter| history.push(txn(counter, i64::from(counter) * 10)));
+        history.finish(zxid(2));
+        history.truncate_after(zxid(3));
+        history.push(txn(4, 45));
+        let times = |from, to| history.times_ms(zxid(from), zxid(to)).collect::<Vec<_>>();
+        assert_eq!([times(0, 9), times(2, 3), times(4, 2)], [vec![20, 30, 45], vec![30], vec![]]);
     }
 }

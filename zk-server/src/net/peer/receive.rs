@@ -83,7 +83,7 @@ fn decode(buffer: &mut BytesMut, data_max: usize, packets: &mut Vec<QuorumPacket
 
 /// Converts a leader's stream into events, merging consecutive packets into one.
 fn emit_items(conn: PeerConn, items: Vec<StreamItem>, events: &mut Vec<PeerEvent>) {
-    let mut packets = Vec::new();
+    let mut packets = Vec::with_capacity(items.len());
     for item in items {
         match item {
             StreamItem::Packet(packet) => packets.push(packet),

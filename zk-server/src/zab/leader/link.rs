@@ -149,6 +149,8 @@ impl Link {
     /// Queues live packets, holding them back before UPTODATE.
     pub(super) fn forward(&mut self, packets: &[u8]) {
         let to = if self.up_to_date { &mut self.outbox } else { &mut self.held };
+        // Leave room for the COMMITs that often follow, because growing the buffer copies the proposals.
+        to.reserve(packets.len() + packets.len() / 4);
         to.extend_from_slice(packets);
     }
 

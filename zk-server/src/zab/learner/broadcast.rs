@@ -151,6 +151,16 @@ impl Learner {
         resync
     }
 
+    /// Starts a write with room for requests whose bodies have these sizes, so that it is not copied as it grows.
+    pub(crate) fn reserve_requests(&self, sizes: impl Iterator<Item = usize>, out: &mut Vec<Output>) {
+        /// Typical bytes of the packet header and the client's identities.
+        const OVERHEAD: usize = 96;
+        let capacity = sizes.map(|size| size + OVERHEAD).sum();
+        if let Some(conn) = self.conn.filter(|_| capacity > 0 && self.is_established()) {
+            out.push(Output::Send { conn, bytes: Vec::with_capacity(capacity) });
+        }
+    }
+
     /// Forwards a client request. Returns `false` if no leader is established.
     pub fn request(&mut self, request: Forward, out: &mut Vec<Output>) -> bool {
         let Forward { session, cxid, op, body, auth } = request;
