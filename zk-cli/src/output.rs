@@ -27,7 +27,8 @@ pub fn write_stdout(print: impl FnOnce(&mut StdoutLock<'_>) -> io::Result<()>) -
 
 /// Prints an escaped diagnostic on standard error, ignoring write errors.
 pub fn note(text: &str) {
-    let _ = writeln!(io::stderr(), "{}", escape_multiline(text));
+    // Standard error is unbuffered. A single write keeps a child process's output out of the line.
+    let _ = io::stderr().write_all((escape_multiline(text) + "\n").as_bytes());
 }
 
 /// Control characters, line separators, and characters that reorder text.

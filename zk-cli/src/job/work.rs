@@ -51,8 +51,9 @@ pub fn run(args: &WorkArgs) -> Result<ExitCode> {
         let handler = move |payload: Bytes, attempt: Attempt| {
             let (command, report_fatal) = (command.clone(), report_fatal.clone());
             async move {
-                let stdin = prepare_stdin(&payload).map_err(|error| format!("failed to buffer the payload: {error}"))?;
-match spawn(&command, stdin, &attempt) {
+                let stdin = prepare_stdin(&payload)
+                    .map_err(|error| format!("failed to buffer the payload: {error}"))?;
+                match spawn(&command, stdin, &attempt) {
                     Ok(group) => collect(group, &attempt).await,
                     // The worker is at fault, not the job. Exit, so that the backlog keeps its attempts.
                     Err(error) if matches!(error.exit, Exit::CommandNotFound | Exit::CannotExecute) => {
@@ -150,5 +151,5 @@ async fn relay_stderr(stderr: ChildStderr, attempt: &Attempt) -> Result<String, 
 /// Writes on a blocking thread, because a stalled terminal must not stop the session's heartbeats.
 async fn log(attempt: &Attempt, text: &str) {
     let line = escape(format!("{}: {text}", attempt.job_id()));
-    let _ = tokio::task::spawn_blocking(move || writeln!(io::stderr(), "{line}")).await;
+    let _ = tokio::task::spawn_blocking(move || note(&line)).await;
 }

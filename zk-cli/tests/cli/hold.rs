@@ -49,6 +49,23 @@ fn loss_kills_the_whole_process_group() {
     }
 }
 
+/// The command shares standard error with `zk`, and could write between the parts of a line.
+#[test]
+fn each_event_is_a_single_write() {
+    let zk = Fixture::new();
+    // A datagram socket preserves the boundaries of writes.
+    let (reader, writer) = std::os::unix::net::UnixDatagram::pair().unwrap();
+    let mut command = zk.command(&["lock", "/l", "--json", "--", "true"]);
+    assert!(command.stderr(std::os::fd::OwnedFd::from(writer)).status().unwrap().success());
+    reader.set_nonblocking(true).unwrap();
+    for event in ["started", "finished"] {
+        let mut buffer = [0; 1024];
+        let len = reader.recv(&mut buffer).unwrap();
+        let line = String::from_utf8_lossy(&buffer[..len]);
+        assert!(line.contains(event) && line.ends_with("}\n"), "{line:?}");
+    }
+}
+
 #[test]
 fn the_command_does_not_outlive_zk() {
     use nix::sys::signal::{Signal, kill};
