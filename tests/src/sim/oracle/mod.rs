@@ -264,7 +264,7 @@ impl Oracle {
             return Ok(Ok(Response::Multi(results)));
         }
         let judged = match request {
-            Request::CloseSession => Ok(self.closing(header.client_id)),
+            Request::CloseSession => self.judge_close(write(false, Some(actual))),
             request => self.judge(write(false, Some(actual)), request),
         };
         match judged {

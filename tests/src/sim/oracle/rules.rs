@@ -61,6 +61,13 @@ impl Oracle {
         self.judge(write, request)
     }
 
+    /// A close may be refused only if the session has already ended or has moved.
+    pub(super) fn judge_close(&self, write: Write<'_>) -> Result<Txn<'static>, ErrorCode> {
+        allow(self.sessions.contains(&write.session) || !write.says_expired, ErrorCode::SESSION_EXPIRED)?;
+        allow(!write.says_moved, ErrorCode::SESSION_MOVED)?;
+        Ok(self.closing(write.session))
+    }
+
     fn open_session(&self, write: Write<'_>) -> Result<(), ErrorCode> {
         let open = self.sessions.contains(&write.session);
         let local = self.is_local(write.session) && !write.says_expired;
