@@ -15,21 +15,31 @@ import struct
 AFFECTED = "3.9.3"
 
 
-def logged(server):
-    """The zxids of all records in a server's directory, as they stand there: file by file, record by record."""
+def log_files(server):
+    """The paths of a server's transaction logs, oldest first."""
     paths = glob.glob(f"{server.directory}/data/version-2/log.*")
-    for path in sorted(paths, key=lambda path: int(path.rpartition(".")[2], 16)):
-        with open(path, "rb") as file:
-            content = file.read()
-        at = 16
-        while at + 12 <= len(content):
-            (length,) = struct.unpack_from(">i", content, at + 8)
-            # Padding, or a write that a kill has cut short.
-            if length < 20 or at + 12 + length >= len(content) or content[at + 12 + length] != 0x42:
-                break
-            # Session and request come before the zxid.
-            yield struct.unpack_from(">q", content, at + 12 + 12)[0]
-            at += 12 + length + 1
+    return sorted(paths, key=lambda path: int(path.rpartition(".")[2], 16))
+
+
+def records(path):
+    """The framed records of a transaction log."""
+    with open(path, "rb") as file:
+        content = file.read()
+    at = 16
+    while at + 12 <= len(content):
+        (length,) = struct.unpack_from(">i", content, at + 8)
+        end = at + 12 + length + 1
+        # Padding or a torn write.
+        if length < 20 or end > len(content) or content[end - 1] != 0x42:
+            break
+        yield content[at:end]
+        at = end
+
+
+def logged(server):
+    """The zxids of all records in a server's directory, in file order."""
+    # The checksum, length, session id and xid precede the zxid.
+    return (struct.unpack_from(">q", record, 24)[0] for path in log_files(server) for record in records(path))
 
 
 def not_logged(ensemble, server):

@@ -11,6 +11,7 @@ import time
 import traceback
 from datetime import datetime, timezone
 
+from duplicates import remove_duplicates
 from holes import left_out
 from ports import free_ports
 
@@ -72,7 +73,8 @@ def run(main):
 
 
 class Server:
-    def __init__(self, sid, kind, observer=False):
+    def __init__(self, ensemble, sid, kind, observer=False):
+        self.ensemble = ensemble
         self.sid, self.kind, self.observer = sid, kind, observer
         self.process, self.paused, self.starts = None, False, 0
         # When it was started as which kind.
@@ -103,6 +105,8 @@ class Server:
 
     def start(self):
         assert self.process is None
+        if removed := remove_duplicates(self.ensemble, self):
+            say(f"  removed {removed} duplicate records of {self} (ZOOKEEPER-4394)")
         self.starts += 1
         self.lives.append((datetime.now(timezone.utc).strftime("%H:%M:%S.%f"), self.kind))
         log = open(self.log_path(), "wb")
@@ -186,7 +190,7 @@ class Ensemble:
         members = []
         for sid, kind in enumerate(kinds, 1):
             kind, _, role = kind.partition(" ")
-            server = Server(sid, kind, role == "observer")
+            server = Server(self, sid, kind, role == "observer")
             self.servers.append(server)
             members.append(f"server.{sid}=127.0.0.{sid if own_hosts else 1}:{first + 3 * sid - 2}:{first + 3 * sid - 1}"
                            + (":observer" if server.observer else ""))

@@ -30,7 +30,7 @@ def main() -> None:
             session.create("/data")
             members = session.get("/zookeeper/config")[0].decode().splitlines()[:3]
 
-        new, port, directory = Server(4, "ours"), free_ports(3), f"{ensemble.directory}/4"
+        new, port, directory = Server(ensemble, 4, "ours"), free_ports(3), f"{ensemble.directory}/4"
         line = f"server.4=127.0.0.1:{port + 1}:{port + 2};127.0.0.1:{port}"
         shared = [setting for setting in Path(ensemble[1].directory, "zoo.cfg").read_text().splitlines()
                   if not setting.startswith(("dataDir", "clientPort", "server.", "dynamicConfigFile"))]
