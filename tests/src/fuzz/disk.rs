@@ -103,6 +103,7 @@ pub const SMALL_FILES: Target = Target {
             (SEALED | 4, "committed 0000000000000005\n"),
             (SEALED | 5, "log 0000000000000001\nsynced 00000000000000000016\n"),
             (SEALED | 6, "zk-truncate 1\ntarget 5\nfile log.6 16\n"),
+            (SEALED | 7, "link 100000001 1a2b 5\n"),
         ];
         contents.map(|(name, content)| [&[name][..], content.as_bytes()].concat()).into()
     },
@@ -125,7 +126,7 @@ pub const SMALL_FILES: Target = Target {
 };
 
 const SEALED: u8 = 0x80;
-const SMALL_FILE_NAMES: [&str; 7] = [
+const SMALL_FILE_NAMES: [&str; 8] = [
     "acceptedEpoch",
     "currentEpoch",
     "currentEpoch.tmp",
@@ -133,6 +134,7 @@ const SMALL_FILE_NAMES: [&str; 7] = [
     ".zk-committed",
     ".zk-synced",
     "truncate.5",
+    ".zk-epoch-links",
 ];
 
 /// What a member finds: last zxid, epochs, base and what is committed.

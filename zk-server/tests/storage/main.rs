@@ -3,6 +3,7 @@
 mod ahead;
 mod crash;
 mod damage;
+mod epoch_change;
 mod history;
 mod member;
 mod member_crash;

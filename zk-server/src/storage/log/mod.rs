@@ -8,6 +8,7 @@
 //! after its first zxid. The header is synced under a temporary name before the rename, so a crash never
 //! leaves a log that Apache cannot open.
 
+mod epoch_links;
 mod group_commit;
 mod padding;
 pub(super) mod read;
@@ -15,6 +16,7 @@ mod thread;
 mod txn_log;
 mod watermark;
 
+pub(super) use epoch_links::EpochLinks;
 pub(crate) use group_commit::{FlushStats, GroupCommit};
 pub(super) use read::first_needed;
 pub use thread::{FlushHandle, LogMetrics, LogThread, abort_process};

@@ -12,6 +12,7 @@ use super::super::blocks::{BlockWriter, round_up};
 use super::super::fs::{At, DiskFile, Fs, IoError};
 use super::super::record::follows;
 use super::HEADER;
+use super::epoch_links::EpochLink;
 use super::padding::Padding;
 use super::watermark::WatermarkWriter;
 
@@ -175,6 +176,7 @@ impl TxnLog {
         let current = match &mut self.current {
             Some(current) => current,
             None => {
+                self.link_epoch(records, first)?;
                 let opened = self.open(first)?;
                 self.current.insert(opened)
             }
@@ -195,6 +197,17 @@ impl TxnLog {
     fn exceeds_size_limit(&self) -> bool {
         let end = self.current.as_ref().map_or(0, |current| current.writer.end());
         self.options.file_bytes_max.is_some_and(|max| end > max)
+    }
+
+    /// Records the predecessor of a new file that starts an epoch.
+    fn link_epoch(&self, records: &[Bytes], first: Zxid) -> Result<(), IoError> {
+        // Counter 0 marks the start of an epoch and is not a transaction.
+        if first.epoch() == self.last.epoch() || self.last.counter() == 0 {
+            return Ok(());
+        }
+        // A frame starts with its checksum, widened to eight big-endian bytes.
+        let checksum = records.iter().flatten().take(8).fold(0, |sum, &byte| sum << 8 | u32::from(byte));
+        EpochLink { first, checksum, previous: self.last }.save(&*self.fs, &self.dir)
     }
 
     fn open(&self, first: Zxid) -> Result<Current, IoError> {

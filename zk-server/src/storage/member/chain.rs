@@ -3,7 +3,7 @@
 //! Within an epoch, consecutive zxids are the proof. Across epochs they are not: the end of an epoch or whole
 //! epochs may be missing, for example after Apache installed a leader's snapshot and kept its old logs
 //! (ZOOKEEPER-2099). An epoch change therefore counts as a gap if it spans a snapshot or the corrupt end of a
-//! file, or lies below the base (`.zk-base`).
+//! file, contradicts `.zk-epoch-links`, or lies below the base (`.zk-base`).
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -12,8 +12,8 @@ use bytes::Bytes;
 use zk_proto::Zxid;
 
 use super::super::fs::IoError;
-use super::super::log::first_needed;
 use super::super::log::read::{Head, LogReader};
+use super::super::log::{EpochLinks, first_needed};
 use super::super::record::follows;
 use super::super::{DataDirs, RecordHeader};
 use super::files::{DataFile, FileList};
@@ -96,7 +96,8 @@ pub(crate) fn walk(
     let snapshots: Vec<Zxid> = files.snapshots().map(|name| name.zxid).collect();
     let mut logs: Vec<_> = files.logs().collect();
     logs.sort();
-    let mut links = Links { last: from, known: snapshots.contains(&from), clean: true, snapshots };
+    let epochs = EpochLinks::read(fs, dirs.log())?;
+    let mut links = Links { last: from, known: snapshots.contains(&from), clean: true, snapshots, epochs };
     let first = first_needed(fs, dirs.log(), &logs, from)?;
     for &name in &logs[first..] {
         let path = DataFile::Log(name).path(dirs);
@@ -111,7 +112,7 @@ pub(crate) fn walk(
                     links.known = true;
                     continue;
                 }
-                links.step(&path, header.zxid)?;
+                links.step(&path, header.zxid, payload)?;
                 if visit(header, payload).is_break() {
                     return Ok(links.last);
                 }
@@ -131,16 +132,20 @@ struct Links {
     /// Whether every file since `last` ended cleanly.
     clean: bool,
     snapshots: Vec<Zxid>,
+    epochs: EpochLinks,
 }
 
 impl Links {
-    fn step(&mut self, log: &Path, next: Zxid) -> Result<(), Broken> {
+    fn step(&mut self, log: &Path, next: Zxid, payload: &[u8]) -> Result<(), Broken> {
         let same_epoch = self.last.next() == Some(next);
         if !self.known && !same_epoch {
             return Err(Broken::NotContained(self.last));
         }
         let between = |&snapshot: &Zxid| self.last < snapshot && snapshot < next;
-        let new_epoch = self.clean && follows(self.last, next) && !self.snapshots.iter().any(between);
+        let new_epoch = self.clean
+            && follows(self.last, next)
+            && !self.snapshots.iter().any(between)
+            && !self.epochs.proves_gap(self.last, next, payload);
         if !same_epoch && !new_epoch {
             return Err(Broken::Gap { log: log.to_owned(), last: self.last, found: next });
         }

@@ -16,7 +16,7 @@ const SMALL_MAX: usize = 1 << 20;
 pub(in super::super) const RETIRED_DIR: &str = "retired";
 
 /// Replaces a file atomically and durably.
-pub(super) fn replace(fs: &dyn Fs, dir: &Path, name: &str, content: &[u8]) -> Result<(), IoError> {
+pub(crate) fn replace(fs: &dyn Fs, dir: &Path, name: &str, content: &[u8]) -> Result<(), IoError> {
     let temporary = dir.join(format!(".tmp-{name}"));
     write_synced(fs, &temporary, content)?;
     let path = dir.join(name);

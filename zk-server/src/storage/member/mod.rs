@@ -33,7 +33,7 @@ pub(crate) use chain::walk;
 pub use epochs::EpochError;
 use epochs::EpochFiles;
 pub(super) use files::RETIRED_DIR;
-pub(crate) use files::{parse_zxid, read_small, seal, unseal, value};
+pub(crate) use files::{parse_zxid, read_small, replace, seal, unseal, value};
 pub(crate) use set_aside::set_aside;
 pub use truncate::{CannotTruncate, TruncateError};
 

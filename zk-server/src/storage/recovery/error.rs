@@ -107,7 +107,7 @@ pub enum RecoveryError {
     /// Transactions are missing between two records.
     #[error(
         "{} has zxid {found} at byte {offset}, but history so far ends at {last}: transactions are missing in \
-         between. Restore the missing logs, or a snapshot at or above {last}", log.display()
+         between. Restore the missing logs, or a snapshot that includes those transactions", log.display()
     )]
     Gap {
         /// File of the later record.

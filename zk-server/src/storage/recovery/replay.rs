@@ -9,7 +9,7 @@ use zk_proto::Zxid;
 
 use super::super::fs::{Fs, IoError};
 use super::super::log::read::{Chunk, Head, LogReader};
-use super::super::log::{SyncWatermark, first_needed};
+use super::super::log::{EpochLinks, SyncWatermark, first_needed};
 use super::super::record::follows;
 use super::super::{DataDirs, LogName, Replay};
 use super::tail::{Tail, classify, starts_unwritten};
@@ -62,10 +62,11 @@ pub(super) fn replay_logs(
     let fs = &*dirs.fs;
     let first = first_needed(fs, dirs.log(), logs, base)?;
     let mark = SyncWatermark::read(fs, dirs.log())?;
+    let epoch_links = EpochLinks::read(fs, dirs.log())?;
     let (tx, rx) = sync_channel(CHUNKS_AHEAD);
     std::thread::scope(|scope| {
         let reader = std::thread::Builder::new().name("zk-log-read".into()).spawn_scoped(scope, move || {
-            let mut chain = Chain::new(base, lost, mark, options);
+            let mut chain = Chain::new(base, lost, mark, epoch_links, options);
             for (i, &log) in logs.iter().enumerate().skip(first) {
                 if !read_file(fs, dirs, log, i + 1 == logs.len(), &mut chain, &tx)? {
                     break;
@@ -138,11 +139,11 @@ fn read_file(
     loop {
         match log.next_chunk()? {
             Ok(chunk) => {
-                for (header, offset, _) in chunk.iter() {
+                for (header, offset, payload) in chunk.iter() {
                     if std::mem::take(&mut first) && header.zxid != name.0 {
                         return Err(RecoveryError::Misnamed { log: path, found: header.zxid });
                     }
-                    chain.link(&path, offset, header.zxid)?;
+                    chain.link(&path, offset, header.zxid, payload)?;
                 }
                 chain.last_log = Some((path.clone(), log.offset));
                 if out.send((path.clone(), chunk)).is_err() {
@@ -163,6 +164,7 @@ struct Chain<'a> {
     base: Zxid,
     lost: &'a [Zxid],
     mark: Option<SyncWatermark>,
+    epoch_links: EpochLinks,
     options: &'a RecoveryOptions,
     /// Last record read, also below the base.
     seen: Option<Zxid>,
@@ -180,30 +182,48 @@ struct InvalidTail {
 }
 
 impl<'a> Chain<'a> {
-    fn new(base: Zxid, lost: &'a [Zxid], mark: Option<SyncWatermark>, options: &'a RecoveryOptions) -> Self {
+    fn new(
+        base: Zxid,
+        lost: &'a [Zxid],
+        mark: Option<SyncWatermark>,
+        epoch_links: EpochLinks,
+        options: &'a RecoveryOptions,
+    ) -> Self {
         let (torn_inside, last_log, incomplete) = (Vec::new(), None, None);
-        Chain { base, lost, mark, options, seen: None, defect: None, torn_inside, last_log, incomplete }
+        Chain {
+            base,
+            lost,
+            mark,
+            epoch_links,
+            options,
+            seen: None,
+            defect: None,
+            torn_inside,
+            last_log,
+            incomplete,
+        }
     }
 
     fn last(&self) -> Zxid {
         self.seen.map_or(self.base, |seen| seen.max(self.base))
     }
 
-    fn link(&mut self, log: &Path, offset: u64, zxid: Zxid) -> Result<(), RecoveryError> {
+    fn link(&mut self, log: &Path, offset: u64, zxid: Zxid, payload: &[u8]) -> Result<(), RecoveryError> {
         if let Some(seen) = self.seen.filter(|&seen| zxid <= seen) {
             return Err(RecoveryError::OutOfOrder { log: log.to_owned(), offset, last: seen, found: zxid });
         }
         let last = self.last();
         if let Some(broken) = self.defect.take() {
             // Apache leaves a torn tail in place and starts a new file. Consecutive zxids prove that nothing
-            // is missing; at an epoch change, only the classification of the tail can.
+            // is missing; at an epoch change, the tail's classification and the epoch links decide.
             if last.next() != Some(zxid) && matches!(broken.tail, Tail::Damaged(_)) {
                 return Err(broken.into_error(last));
             }
             self.torn_inside.push(RecoveryWarning::TornTailInside { log: broken.log, offset: broken.offset });
         }
         let over_lost = self.lost.iter().any(|&lost| last < lost && lost < zxid);
-        if zxid > self.base && (over_lost || !follows(last, zxid)) {
+        let gap = over_lost || !follows(last, zxid) || self.epoch_links.proves_gap(last, zxid, payload);
+        if zxid > self.base && gap {
             return Err(RecoveryError::Gap { log: log.to_owned(), offset, last, found: zxid });
         }
         self.seen = Some(zxid);
