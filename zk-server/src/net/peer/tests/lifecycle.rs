@@ -1,0 +1,229 @@
+//! Opening and closing connections.
+
+use super::*;
+
+#[test]
+fn whoever_says_nothing_is_closed() {
+    let options = PeerOptions { first_packet_ms: 300, ..defaults() };
+    let node = Node::new(options);
+    for port in [Port::Election, Port::Quorum] {
+        let address = node.listen(port);
+        let connect = || TcpStream::connect((address.host.as_str(), address.port)).unwrap();
+        let _silent = connect();
+        let silent = node.accepted();
+        assert_eq!(node.closed(silent), "timed out waiting for the first packet");
+
+        // A stall can delay the first packet beyond the timeout; try again then.
+        let attempt = |_| {
+            let mut talker = connect();
+            let _ = talker.write_all(&encoded(&QuorumPacket::bare(5, 1)));
+            let heard = node.accepted();
+            match (port, node.next()) {
+                (Port::Election, PeerEvent::Received { .. }) | (Port::Quorum, PeerEvent::Packets { .. }) => {
+                    Some((talker, heard))
+                }
+                (_, PeerEvent::Closed { .. }) => None,
+                other => panic!("{other:?}"),
+            }
+        };
+        let (talker, heard) = (0..100).find_map(attempt).unwrap();
+        node.nothing_for(450);
+        drop(talker);
+        assert_eq!(node.closed(heard), "closed by the peer");
+    }
+    // Half a packet is none.
+    let address = node.listen(Port::Quorum);
+    let mut half = TcpStream::connect((address.host.as_str(), address.port)).unwrap();
+    let conn = node.accepted();
+    half.write_all(&[0; 10]).unwrap();
+    assert_eq!(node.closed(conn), "timed out waiting for the first packet");
+}
+
+#[test]
+fn a_dial_takes_the_first_address_that_answers_or_tells_what_failed() {
+    let (a, b) = (Node::new(defaults()), Node::new(defaults()));
+    let failed = |addresses: Vec<HostPort>| {
+        a.handle.dial(1, Port::Election, addresses, None, DIAL_MS);
+        match a.next() {
+            PeerEvent::Dialed { token: 1, result: Err(reason) } => reason,
+            other => panic!("{other:?}"),
+        }
+    };
+    let host = |host: &str, port| HostPort { host: host.into(), port };
+    let nobody = ReservedPort::new().unwrap();
+    let free = nobody.number();
+    assert_eq!(failed(vec![]), "no address is known");
+    assert!(failed(vec![host("127.0.0.1", free)]).contains(&format!("127.0.0.1:{free}")));
+    let reason = failed(vec![host("typo.invalid", 1), host("127.0.0.1", free)]);
+    assert!(reason.contains("cannot resolve typo.invalid") && reason.contains(&free.to_string()), "{reason}");
+
+    let there = b.listen(Port::Election);
+    a.handle.dial(
+        2,
+        Port::Election,
+        vec![host("127.0.0.1", free), host("peer.invalid", there.port)],
+        None,
+        DIAL_MS,
+    );
+    let PeerEvent::Dialed { token: 2, result: Ok((conn, _)) } = a.next() else { panic!() };
+    let accepted = b.accepted();
+    a.send(conn, "here");
+    assert_eq!(b.bytes(accepted, 4), b"here");
+}
+
+#[test]
+fn more_dials_than_threads_wait_for_their_turn() {
+    let (a, b) = (Node::new(defaults()), Node::new(defaults()));
+    let there = b.listen(Port::Election);
+    (0..120).for_each(|token| a.handle.dial(token, Port::Election, vec![there.clone()], None, DIAL_MS));
+    let mut tokens = BTreeSet::new();
+    for _ in 0..120 {
+        let PeerEvent::Dialed { token, result: Ok(_) } = a.next() else { panic!() };
+        tokens.insert(token);
+    }
+    assert_eq!(tokens.len(), 120);
+}
+
+#[test]
+fn each_connection_is_closed_once_whoever_closes_it() {
+    let (a, to_b, b, to_a) = pair(Port::Election, &defaults());
+    a.handle.close(to_b, "the other one stays");
+    a.handle.close(to_b, "again");
+    assert_eq!(a.closed(to_b), "the other one stays");
+    assert_eq!(b.closed(to_a), "closed by the peer");
+    a.send(to_b, "nobody hears this");
+    a.handle.close(to_b, "once more");
+    a.handle.close_after_flush(to_b);
+    a.handle.stream_snapshot(to_b, |_| panic!("there is nobody to send it to"));
+    assert_eq!(a.handle.backlog(to_b), 0);
+    a.nothing_for(50);
+    b.nothing_for(1);
+}
+
+/// As in elections: the server with the smaller id connects, says who it is, and closes.
+#[test]
+fn a_hello_is_heard_though_the_connection_is_closed_at_once() {
+    for options in all_ways() {
+        let (a, to_b, b, to_a) = pair(Port::Election, &options);
+        a.handle.send(to_b, b"hello".to_vec());
+        a.handle.close_after_flush(to_b);
+        assert_eq!(b.bytes(to_a, 5), b"hello");
+        assert_eq!(b.closed(to_a), "closed by the peer");
+        a.closed(to_b);
+    }
+}
+
+#[test]
+fn closing_after_a_flush_loses_nothing() {
+    const BYTES: usize = 16 << 20;
+    let (a, to_b, b, to_a) = pair(Port::Election, &defaults());
+    b.handle.pause(to_a);
+    b.send(to_a, "never looked at");
+    a.bytes(to_b, 15);
+    a.handle.send(to_b, vec![9; BYTES]);
+    a.handle.close_after_flush(to_b);
+    a.send(to_b, "too late");
+    // Commands run in order, so after this event the connection discards input.
+    a.handle.dial(1, Port::Election, vec![], None, 1);
+    assert!(matches!(a.next(), PeerEvent::Dialed { .. }));
+    b.send(to_a, "thrown away");
+    b.handle.resume(to_a);
+    assert_eq!(b.bytes(to_a, BYTES).len(), BYTES);
+    assert_eq!(b.closed(to_a), "closed by the peer");
+    assert_eq!(a.closed(to_b), "closed by the peer");
+    a.nothing_for(20);
+
+    // A peer that does not close is not waited for for ever.
+    let node = Node::new(PeerOptions { linger_ms: 1, ..defaults() });
+    let address = node.listen(Port::Election);
+    let mut peer = TcpStream::connect((address.host.as_str(), address.port)).unwrap();
+    let conn = node.accepted();
+    node.handle.send(conn, b"bye".to_vec());
+    node.handle.close_after_flush(conn);
+    let mut all = String::new();
+    peer.read_to_string(&mut all).unwrap();
+    assert_eq!(all, "bye");
+    assert_eq!(node.closed(conn), "closed after the last byte");
+}
+
+#[test]
+fn many_connections_at_once() {
+    const COUNT: usize = 200;
+    let options = PeerOptions { connections_per_address_max: COUNT, ..defaults() };
+    let (a, b) = (Node::new(options.clone()), Node::new(options));
+    let there = b.listen(Port::Quorum);
+    let mut mine = Vec::new();
+    let mut theirs = Vec::new();
+    for _ in 0..COUNT {
+        mine.push(a.dial(Port::Quorum, there.clone()));
+        theirs.push(b.accepted());
+    }
+    for round in 0..10 {
+        for conn in &mine {
+            (0..10).for_each(|i| a.handle.send(*conn, encoded(&packet(round * 10 + i, b"x"))));
+        }
+        a.handle.flush();
+        let mut seen = 0;
+        while seen < COUNT * 10 {
+            let PeerEvent::Packets { conn, packets } = b.next() else { panic!() };
+            seen += packets.len();
+            for packet in packets {
+                b.handle.send(conn, encoded(&packet));
+            }
+            b.handle.flush();
+        }
+        let mut back = 0;
+        while back < COUNT * 10 {
+            let PeerEvent::Packets { packets, .. } = a.next() else { panic!() };
+            back += packets.len();
+        }
+    }
+    // One more is too many, until one is gone.
+    let refused = TcpStream::connect((there.host.as_str(), there.port)).unwrap();
+    refused.set_read_timeout(Some(PATIENCE)).unwrap();
+    assert!(matches!((&refused).read(&mut [0; 1]), Ok(0) | Err(_)));
+    b.nothing_for(20);
+    a.handle.close(mine[0], "");
+    b.closed(theirs[0]);
+    a.closed(mine[0]);
+    a.dial(Port::Quorum, there);
+    b.accepted();
+}
+
+#[test]
+fn an_address_is_free_when_nobody_listens_any_more() {
+    let node = Node::new(defaults());
+    let reserved = ReservedPort::new().unwrap();
+    let address = node.handle.listen(Port::Quorum, (Ipv4Addr::LOCALHOST, reserved.number()).into()).unwrap();
+    assert!(node.handle.listen(Port::Quorum, address).is_err(), "in use");
+    let election = node.listen(Port::Election);
+    let kept = TcpStream::connect(address).unwrap();
+    let conn = node.accepted();
+    node.handle.unlisten(Port::Quorum);
+    assert!(TcpStream::connect(address).is_err());
+    (&kept).write_all(&encoded(&QuorumPacket::bare(5, 1))).unwrap();
+    node.packets(conn, 1);
+    assert_eq!(node.handle.listen(Port::Quorum, address).unwrap(), address);
+    TcpStream::connect((election.host.as_str(), election.port)).unwrap();
+    node.accepted();
+}
+
+#[test]
+fn nothing_happens_after_a_shutdown() {
+    let (to, events) = channel();
+    let net = PeerNet::start(defaults(), move |batch| to.send(batch).unwrap_or_default()).unwrap();
+    let handle = net.handle();
+    let reserved = ReservedPort::new().unwrap();
+    let address = handle.listen(Port::Election, (Ipv4Addr::LOCALHOST, reserved.number()).into()).unwrap();
+    let mut peer = TcpStream::connect(address).unwrap();
+    let accepted = events.recv_timeout(PATIENCE).unwrap();
+    let [PeerEvent::Accepted { conn, .. }] = accepted[..] else { panic!() };
+    net.shutdown();
+    assert!(matches!(peer.read(&mut [0; 1]), Ok(0) | Err(_)));
+    assert!(TcpStream::connect(address).is_err());
+    assert!(handle.listen(Port::Election, SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).is_err());
+    handle.send(conn, vec![1]);
+    handle.flush();
+    handle.dial(1, Port::Election, vec![], None, 1);
+    assert!(events.recv_timeout(PATIENCE).is_err(), "the callback is gone");
+}

@@ -1,0 +1,124 @@
+//! TLS and SASL between servers.
+
+use super::*;
+
+#[test]
+fn tls_is_needed_unless_the_port_takes_both() {
+    let [plain, tls, both] = all_ways();
+    // Who dials speaks first, and without TLS.
+    let (dialer, acceptor) = (Node::new(plain.clone()), Node::new(tls.clone()));
+    let dialed = dialer.dial(Port::Election, acceptor.listen(Port::Election));
+    dialer.send(dialed, "hello, I am server 7");
+    // What TLS says to it.
+    assert!(matches!(dialer.next(), PeerEvent::Received { .. }));
+    dialer.closed(dialed);
+    acceptor.nothing_for(20);
+    // The port that takes both.
+    let (dialer, acceptor) = (Node::new(plain.clone()), Node::new(both));
+    let dialed = dialer.dial(Port::Election, acceptor.listen(Port::Election));
+    let accepted = acceptor.accepted();
+    // Answers wait until it is known how.
+    acceptor.send(accepted, "hello, 7");
+    dialer.send(dialed, "hello");
+    assert_eq!(acceptor.bytes(accepted, 5), b"hello");
+    assert_eq!(dialer.bytes(dialed, 8), b"hello, 7");
+    // Another server under this address.
+    let (dialer, acceptor) = (Node::new(all_ways()[1].clone()), Node::new(tls));
+    let dialed = dialer.dial(Port::Quorum, acceptor.listen(Port::Quorum));
+    assert!(dialer.closed(dialed).contains("TLS"));
+    acceptor.nothing_for(20);
+}
+
+/// Servers that have to log in as `zk`, and do that by this password.
+fn with_sasl(password: &str, options: PeerOptions) -> PeerOptions {
+    let users = [("zk".to_owned(), Password::new("zkpw"))].into();
+    let initiator = Some(Initiator::Digest { user: "zk".into(), password: Password::new(password) });
+    let config = QuorumSaslConfig { acceptor: Acceptor::Digest(users), required: true, initiator };
+    PeerOptions { sasl: Some(PeerSasl { config, member_hosts: Vec::new() }), ..options }
+}
+
+/// What an election port hears first.
+fn hello() -> Vec<u8> {
+    let addresses = vec![HostPort { host: "127.0.0.1".into(), port: 3888 }];
+    let mut bytes = Vec::new();
+    Hello { server: ServerId(7), form: HelloForm::V1, addresses }.encode(&mut bytes);
+    bytes
+}
+
+#[test]
+fn servers_log_in_before_anything_else() {
+    for options in all_ways().map(|options| with_sasl("zkpw", options)) {
+        let (a, b) = (Node::new(options.clone()), Node::new(options));
+        let to_b = a.dial(Port::Election, b.listen(Port::Election));
+        a.handle.send(to_b, hello());
+        a.send(to_b, "vote for me");
+        let to_a = b.accepted();
+        let all = [&hello()[..], b"vote for me"].concat();
+        assert_eq!(b.bytes(to_a, all.len()), all);
+        b.send(to_a, "no");
+        assert_eq!(a.bytes(to_b, 2), b"no");
+
+        let to_b = a.dial(Port::Quorum, b.listen(Port::Quorum));
+        a.send(to_b, encoded(&packet(1, b"x")));
+        let to_a = b.accepted();
+        assert_eq!(b.packets(to_a, 1), [packet(1, b"x")]);
+        b.send(to_a, encoded(&packet(2, b"y")));
+        assert_eq!(a.packets(to_b, 1), [packet(2, b"y")]);
+
+        // The server with the smaller id says hello and leaves; the other one has to know who that was.
+        let to_b = a.dial(Port::Election, b.listen(Port::Election));
+        a.handle.send(to_b, hello());
+        a.handle.close_after_flush(to_b);
+        let to_a = b.accepted();
+        assert_eq!(b.bytes(to_a, hello().len()), hello());
+        b.closed(to_a);
+        a.closed(to_b);
+    }
+}
+
+#[test]
+fn who_does_not_log_in_is_nobody() {
+    let plain = defaults();
+    let good = Node::new(with_sasl("zkpw", plain.clone()));
+    let (election, quorum) = (good.listen(Port::Election), good.listen(Port::Quorum));
+    for options in [plain.clone(), with_sasl("other", plain.clone())] {
+        let bad = Node::new(options);
+        let dialed = bad.dial(Port::Election, election.clone());
+        bad.send(dialed, [&hello()[..], b"vote for me"].concat());
+        bad.closed(dialed);
+        let dialed = bad.dial(Port::Quorum, quorum.clone());
+        bad.send(dialed, encoded(&packet(1, b"x")));
+        bad.closed(dialed);
+    }
+    good.nothing_for(20);
+    // Unless nobody has to: ensembles are moved one server after the other.
+    lax();
+}
+
+fn lax() {
+    let plain = defaults();
+    let mut lax = with_sasl("zkpw", plain.clone());
+    lax.sasl.as_mut().unwrap().config.required = false;
+    let (old, new) = (Node::new(plain), Node::new(lax));
+    let dialed = old.dial(Port::Quorum, new.listen(Port::Quorum));
+    old.send(dialed, encoded(&packet(1, b"x")));
+    let accepted = new.accepted();
+    assert_eq!(new.packets(accepted, 1), [packet(1, b"x")]);
+    // Who says hello may have nothing to add, or leave, to be dialled.
+    for leaves in [true, false] {
+        let dialed = old.dial(Port::Election, new.listen(Port::Election));
+        old.send(dialed, hello());
+        if leaves {
+            old.handle.close_after_flush(dialed);
+        }
+        let accepted = new.accepted();
+        assert_eq!(new.bytes(accepted, hello().len()), hello());
+        if leaves {
+            new.closed(accepted);
+            old.closed(dialed);
+        } else {
+            new.send(accepted, "now vote");
+            assert_eq!(old.bytes(dialed, 8), b"now vote");
+        }
+    }
+}
