@@ -98,10 +98,11 @@ impl Checker {
         self.acknowledged
     }
 
-    /// A server that serves has heard of a session.
-    pub fn heard(&mut self, session: SessionId, now: Us, leads: bool) {
+    /// Records session activity on a serving server. `leads` is its epoch if it considers itself the leader.
+    pub fn heard(&mut self, session: SessionId, now: Us, leads: Option<Epoch>) {
         self.heard.insert(session.0, now);
-        if leads {
+        // A leader that has already been replaced cannot extend a session.
+        if leads.is_some_and(|epoch| self.leaders.range(epoch.0 + 1..).next().is_none()) {
             self.heard_by_leader.insert(session.0, now);
         }
     }

@@ -261,7 +261,7 @@ impl World {
         let known = self.links[link].client < self.clients.len();
         // Behind a pause, what was sent long ago is heard at last, perhaps too late.
         if serves && known && self.now > self.nodes[node].resumed_at + 200 * MS {
-            let leads = self.active_epoch(node).is_some();
+            let leads = self.active_epoch(node);
             self.checker.heard(session, self.now, leads);
         }
         let Some(process) = &mut self.nodes[node].process else { return };
