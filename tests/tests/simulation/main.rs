@@ -18,7 +18,7 @@ use zk_tests::sim::{Answers, Faults, Report, SECOND, Swarm, Tracing, run, run_sc
 
 /// Seeds that once found a bug. A seed's schedule changes with the simulator, so each bug also has a test of
 /// its own next to the fixed code.
-const REGRESSIONS: [(u64, &str); 9] = [
+const REGRESSIONS: [(u64, &str); 11] = [
     (12, "a sync was answered with a newer zxid than the write behind it"),
     (30, "the same on a server that is slow to hear of commits"),
     (23, "the answer to a handshake reached the next client in the slot"),
@@ -28,6 +28,8 @@ const REGRESSIONS: [(u64, &str); 9] = [
     (3000031, "the best candidate was a stranger to a server whose vote it needed"),
     (1798186296, "recovery took a lost sector at the end of an epoch for a torn write"),
     (1798186194, "the oracle expected a second closeSession to succeed"),
+    (1798187855, "query rounds never ended while only some voters knew a joining candidate"),
+    (1798187903, "the checker expected a replaced leader to keep a session alive"),
 ];
 
 fn number_from_environment(name: &str) -> Option<u64> {

@@ -55,7 +55,7 @@ impl FastElection {
         self.established.clear();
         self.absent.clear();
         self.interval_ms = m.options.notification_interval_min_ms;
-        self.propose(m, now_ms, m.opening_vote(), out);
+        self.propose(m, now_ms, m.opening_vote(m.round), out);
         self.tally(m, now_ms, out);
     }
 
@@ -145,7 +145,7 @@ impl FastElection {
         if n.round > m.round {
             m.round = n.round;
             self.received.clear();
-            let opening = m.opening_vote();
+            let opening = m.opening_vote(m.round);
             let better = m.electorate.better(&vote, &opening);
             self.propose(m, now_ms, if better { vote } else { opening }, out);
         } else if m.electorate.better(&vote, &m.vote) {

@@ -102,12 +102,12 @@ impl Member {
         self.votes() && !self.electorate.committed().is_voter(self.me)
     }
 
-    /// The first vote of a round of fast leader election. In odd rounds a newcomer casts the worst possible
-    /// vote, so that it supports whichever candidate the members agree on. In even rounds it is a candidate,
-    /// because its history may be the most recent.
-    pub fn opening_vote(&self) -> Vote {
+    /// The first vote of an election round. In odd rounds a newcomer casts the worst possible vote, so that it
+    /// supports whichever candidate the members agree on. In even rounds it is a candidate, because its history
+    /// may be the most recent.
+    pub fn opening_vote(&self, round: i64) -> Vote {
         let someone = self.electorate.committed().voters().min();
-        match someone.filter(|_| self.is_newcomer() && self.has_history() && self.round % 2 != 0) {
+        match someone.filter(|_| self.is_newcomer() && self.has_history() && round % 2 != 0) {
             Some(member) => Vote { peer_epoch: 0, zxid: 0, leader: member.0 },
             None => self.initial_vote(),
         }

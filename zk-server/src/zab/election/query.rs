@@ -22,6 +22,9 @@ use super::vote::{Report, Vote, ZXID_NO_VOTE};
 use crate::zab::wire::Notification;
 use crate::zab::{Epoch, PeerState, ServerId};
 
+/// A newcomer alternates between abstention and candidacy after this many queries. See [`Member::opening_vote`].
+const NEWCOMER_QUERIES: i64 = 16;
+
 /// The zxid in the votes for an established leader: the end of its epoch.
 pub(super) fn established_zxid(epoch: Epoch) -> i64 {
     Zxid::new(epoch.0, u32::MAX).0
@@ -31,6 +34,8 @@ pub(super) fn established_zxid(epoch: Epoch) -> i64 {
 pub(super) struct QueryElection {
     /// Number of the running or last query.
     number: i64,
+    /// Queries sent since this server started.
+    queries: i64,
     answers: BTreeMap<ServerId, Report>,
     /// Whether replies are awaited; otherwise `until_ms` is the time of the next query.
     awaiting_replies: bool,
@@ -40,12 +45,12 @@ pub(super) struct QueryElection {
 impl QueryElection {
     /// `number` must be positive and differ after each restart.
     pub fn new(number: i64) -> Self {
-        QueryElection { number, answers: BTreeMap::new(), awaiting_replies: false, until_ms: 0 }
+        QueryElection { number, queries: 0, answers: BTreeMap::new(), awaiting_replies: false, until_ms: 0 }
     }
 
-    /// Starts an election with a vote for this server.
+    /// Starts an election with the opening vote.
     pub fn begin(&mut self, m: &mut Member, now_ms: u64, out: &mut Vec<Output>) {
-        m.vote = m.initial_vote();
+        m.vote = self.opening_vote(m);
         self.send_query(m, now_ms, out);
     }
 
@@ -95,6 +100,7 @@ impl QueryElection {
     fn send_query(&mut self, m: &mut Member, now_ms: u64, out: &mut Vec<Output>) {
         // Cannot overflow: the first number is below 2^62.
         self.number += 1;
+        self.queries += 1;
         self.answers.clear();
         self.awaiting_replies = true;
         self.until_ms = now_ms + m.options.notification_interval_min_ms;
@@ -121,13 +127,23 @@ impl QueryElection {
         }
     }
 
+    fn opening_vote(&self, m: &Member) -> Vote {
+        m.opening_vote(1 + self.queries / NEWCOMER_QUERIES)
+    }
+
+    /// Whether a candidate replied. A newcomer must also vote for itself: otherwise its supporters would keep
+    /// adopting each other's votes after it has withdrawn.
+    fn is_available(&self, m: &Member, candidate: ServerId) -> bool {
+        let is_member = m.electorate.committed().is_voter(candidate);
+        self.answers.get(&candidate).is_some_and(|own| is_member || own.vote.candidate() == candidate)
+    }
+
     /// The best vote for a candidate that replied. Votes for this server are ignored, because they may
     /// describe data that it has since lost.
     fn best_vote(&self, m: &Member) -> Vote {
-        let initial = m.initial_vote();
+        let initial = self.opening_vote(m);
         let looking = self.answers.values().filter(|answer| answer.state == PeerState::Looking);
-        let present =
-            looking.map(|answer| answer.vote).filter(|vote| self.answers.contains_key(&vote.candidate()));
+        let present = looking.map(|answer| answer.vote).filter(|vote| self.is_available(m, vote.candidate()));
         let candidates =
             present.filter(|vote| m.electorate.is_voter(vote.candidate()) && vote.zxid != ZXID_NO_VOTE);
         candidates.fold(initial, |best, vote| if m.electorate.better(&vote, &best) { vote } else { best })
@@ -156,7 +172,7 @@ impl QueryElection {
             m.electorate.is_quorum(&backers)
         };
         let leaders = self.answers.iter().filter(leads).map(|(_, answer)| answer.vote);
-        let initial = m.initial_vote();
+        let initial = self.opening_vote(m);
         let ahead = leaders.filter(|vote| (vote.peer_epoch, vote.zxid) >= (initial.peer_epoch, initial.zxid));
         ahead.filter(|vote| m.electorate.is_voter(vote.candidate())).filter(has_quorum).max()
     }

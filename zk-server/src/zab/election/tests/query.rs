@@ -1,5 +1,7 @@
 //! The rules of the election by rounds of queries.
 
+use std::collections::VecDeque;
+
 use super::*;
 
 /// The number of the query that was sent.
@@ -110,4 +112,55 @@ fn an_observer_finds_the_leader() {
     scene.hear(1, following(-query, 3, 1, 1));
     scene.hear(3, leading(-query, 3, 1, 1));
     assert_eq!(scene.pass(200), "decided: observing 3");
+}
+
+/// Runs an election over an instant network while server 5 is being added to four voters. Only the `informed`
+/// servers know the proposal, and server 5 is among those with the longest history. Returns each server's leader.
+fn elect_during_reconfiguration(informed: &[i64]) -> Vec<Option<i64>> {
+    let committed = ensemble(4, 0);
+    let proposed = parsed(&ensemble(5, 0).to_text().replace("version=0", "version=100000002"));
+    let mut outputs = VecDeque::new();
+    let mut servers = Vec::new();
+    for id in 1..=5 {
+        let last_seen = informed.contains(&id).then(|| proposed.clone());
+        let history = start(&committed, 1, if last_seen.is_some() { 2 } else { 1 });
+        let (mut election, mut out) = (Scene::query(id, committed.clone()).election, Vec::new());
+        election.start(0, Start { last_seen, ..history }, &mut out);
+        outputs.push_back((id, out));
+        servers.push(election);
+    }
+    let mut leaders = vec![None; 5];
+    for now_ms in (0..20_000).step_by(50) {
+        while let Some((from, batch)) = outputs.pop_front() {
+            for output in batch {
+                match output {
+                    Output::Send { to, notification } => {
+                        let mut out = Vec::new();
+                        servers[to.0 as usize - 1].notification(
+                            now_ms,
+                            ServerId(from),
+                            notification,
+                            &mut out,
+                        );
+                        outputs.push_back((to.0, out));
+                    }
+                    Output::Decided { leader, .. } => leaders[from as usize - 1] = Some(leader.0),
+                    _ => {}
+                }
+            }
+        }
+        for (id, server) in (1..).zip(&mut servers) {
+            let mut out = Vec::new();
+            server.tick(now_ms, &mut out);
+            outputs.push_back((id, out));
+        }
+    }
+    leaders
+}
+
+#[test]
+fn a_newcomer_known_to_some_voters_does_not_block_the_election() {
+    for (informed, leader) in [(&[2, 3, 5][..], 3), (&[1, 5], 1), (&[5], 4)] {
+        assert_eq!(elect_during_reconfiguration(informed), [Some(leader); 5], "{informed:?}");
+    }
 }
