@@ -81,10 +81,9 @@ impl AdminServer {
         let request = async {
             loop {
                 match self.get("snapshot?streaming=true").await {
-                    // The server is writing a periodic snapshot, and takes one at a time.
+                    // Earlier releases also reply this while they write a periodic snapshot.
                     Err(error)
-                        if error.exit == Exit::Unavailable
-                            && error.to_string().contains("another snapshot") =>
+                        if error.exit == Exit::Unavailable && error.to_string().contains("not in sync") =>
                     {
                         tokio::time::sleep(POLL_INTERVAL).await;
                     }

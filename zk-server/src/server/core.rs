@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Weak};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -209,10 +209,19 @@ impl Core {
         self.running.lock().shell.snapshots.request(pin);
     }
 
-    /// Starts a snapshot. Returns its zxid and a channel that signals completion, or `None` if another snapshot is in
-    /// progress or the tree may contain uncommitted transactions.
+    /// Waits for any snapshot in progress, then starts one. Returns its zxid and a channel that signals completion, or
+    /// `None` if the server is stopping or the tree may contain uncommitted transactions.
     pub(super) fn snapshot_now(&self) -> Option<(Zxid, Receiver<()>)> {
-        let running = self.running.lock();
+        let mut running = self.running.lock();
+        // Under write load, periodic snapshots can follow each other without a pause.
+        running.shell.snapshots.waiting += 1;
+        while running.shell.snapshots.is_busy() {
+            drop(running);
+            self.work();
+            std::thread::sleep(Duration::from_millis(10));
+            running = self.running.lock();
+        }
+        running.shell.snapshots.waiting -= 1;
         let settled = match &running.node {
             Node::Standalone(_) => true,
             Node::Member(member) => member.leads().is_some() || member.status().serving == Serving::Yes,
@@ -417,7 +426,7 @@ impl Shell for ServerShell {
     }
 
     fn takes_snapshot(&self) -> bool {
-        matches!(self.log, Log::Disk(_)) && self.snapshots.is_ready()
+        matches!(self.log, Log::Disk(_)) && self.snapshots.is_ready() && self.snapshots.waiting == 0
     }
 
     fn snapshot(&mut self, pin: Arc<SnapshotPin>) {

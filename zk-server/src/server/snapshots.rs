@@ -20,6 +20,8 @@ pub(super) struct SnapshotQueue {
     to: Option<SyncSender<Request>>,
     /// A snapshot is queued or being written.
     busy: Arc<AtomicBool>,
+    /// Administrators that wait for the next snapshot. Periodic snapshots yield to them.
+    pub(super) waiting: usize,
     stopping: Arc<AtomicBool>,
     gate: Arc<SnapshotGate>,
 }
@@ -46,12 +48,18 @@ impl SnapshotQueue {
     /// A queue for [`Snapshots::run`]. Setting `stopping` cancels the snapshot being written.
     pub(super) fn new(stopping: Arc<AtomicBool>, gate: Arc<SnapshotGate>) -> (Self, Receiver<Request>) {
         let (sender, receiver) = sync_channel(1);
-        (SnapshotQueue { to: Some(sender), busy: Arc::default(), stopping, gate }, receiver)
+        (SnapshotQueue { to: Some(sender), busy: Arc::default(), waiting: 0, stopping, gate }, receiver)
     }
 
     /// A queue that rejects all requests, for an in-memory server.
     pub(super) fn none() -> Self {
-        SnapshotQueue { to: None, busy: Arc::default(), stopping: Arc::default(), gate: Arc::default() }
+        SnapshotQueue {
+            to: None,
+            busy: Arc::default(),
+            waiting: 0,
+            stopping: Arc::default(),
+            gate: Arc::default(),
+        }
     }
 
     /// Cancels the current snapshot and lets the thread exit.
@@ -64,6 +72,11 @@ impl SnapshotQueue {
     /// would retain every node changed in the meantime.
     pub(super) fn is_ready(&self) -> bool {
         self.to.is_some() && !self.busy.load(Ordering::Relaxed)
+    }
+
+    /// Whether only a snapshot in progress prevents a request.
+    pub(super) fn is_busy(&self) -> bool {
+        self.to.is_some() && !self.is_ready()
     }
 
     /// Requests a snapshot. Returns `false` unless [`SnapshotQueue::is_ready`].

@@ -289,7 +289,7 @@ fn a_busy_http_port_does_not_prevent_the_start() {
     Wire::connect(&server).ok(&create("/served", b"", 0));
 }
 
-/// Asks again while another snapshot is being written.
+/// Retries until the server is in sync.
 fn snapshot(address: SocketAddr, query: &str) -> Answer {
     snapshot_as(address, query, AS_SUPER)
 }
@@ -326,6 +326,22 @@ fn a_snapshot_holds_the_tree_of_one_moment() {
     assert_eq!(kept.json(), serde_json::json!({"command": "snapshot", "error": null}));
     let file = dir.path().join("a/version-2").join(format!("snapshot.{:x}", server.last_zxid().0));
     assert_eq!(kept.headers["snapshot_size"], file.metadata().unwrap().len().to_string());
+}
+
+#[test]
+fn periodic_snapshots_do_not_starve_a_requested_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = start(config(dir.path(), &format!("{SUPER}\nadmin.rateLimiterIntervalInMS=0\nsnapCount=2")));
+    let address = server.admin_addr().unwrap();
+    let mut wire = Wire::connect(&server);
+    wire.ok(&create("/large", &vec![b'x'; 500_000], 0));
+    let status = move |_| ask(address, "GET", "/commands/snapshot?streaming=false", Some(AS_SUPER)).status;
+    let admin = std::thread::spawn(move || std::array::from_fn(status));
+    for i in (0..u32::MAX).take_while(|_| !admin.is_finished()) {
+        wire.ok(&create(&format!("/node-{i}"), b"", 0));
+    }
+    let statuses: [_; 5] = admin.join().unwrap();
+    assert_eq!(statuses, [200; 5]);
 }
 
 #[test]

@@ -21,8 +21,8 @@ pub(super) fn snapshot(state: &State, dirs: &DataDirs, request: &Request) -> Res
     if !state.config.serialize_last_processed_zxid {
         return Err(Rejection::internal("snapshot requires serializeLastProcessedZxid.enabled=true"));
     }
-    let busy = "another snapshot is in progress, or the server is not in sync; retry later";
-    let (zxid, written) = state.core.snapshot_now().ok_or_else(|| Rejection::unavailable(busy))?;
+    let reason = "the server is not in sync; retry later";
+    let (zxid, written) = state.core.snapshot_now().ok_or_else(|| Rejection::unavailable(reason))?;
     written.recv().map_err(|_| Rejection::internal("failed to write the snapshot; see the server log"))?;
     let (name, file, size) = open(dirs, zxid)
         .map_err(|error| Rejection::internal(format!("cannot open snapshot {zxid}: {error}")))?;
