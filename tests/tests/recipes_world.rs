@@ -39,6 +39,7 @@ const REGRESSIONS: &[(Recipe, u64, &str)] = &[
     (Recipe::Ids, 6, "a name behind the last number was refused with NodeExists"),
     (Recipe::Lease, 111, "a lease whose lock was lost said that somebody had deleted a node"),
     (Recipe::Naming, 104, "the model ruled out a timeout on a connection that was still blocked"),
+    (Recipe::Refused, 1_798_196_695, "the model ruled out a lapsed lease just after a delayed handshake"),
 ];
 
 fn assert_fine(report: &Report) {

@@ -15,9 +15,9 @@ use zk_recipes::dubbo::{Registry, Url};
 use zk_recipes::naming::{Endpoint, Resolver};
 use zk_recipes::{
     AtomicLong, Barrier, BarrierQueue, ConfigWatch, Counter, DistributedLock, DoubleBarrier, FifoQueue,
-    GroupMember, IdGenerator, Json, LeaderElection, LeaderLatch, Migration, Migrations, MultiLock,
-    NonBlockingLease, PersistentNode, RecipeError, Result, RwLock, Semaphore, SemaphoreMutex, SharedValue,
-    SingleNodeLock, Utf8, WorkQueue, stm,
+    GroupMember, IdGenerator, Json, LeaderElection, LeaderLatch, LossReason, Migration, Migrations,
+    MultiLock, NonBlockingLease, PersistentNode, RecipeError, Result, RwLock, Semaphore, SemaphoreMutex,
+    SharedValue, SingleNodeLock, Utf8, WorkQueue, stm,
 };
 use zk_server::tree::Tree;
 
@@ -181,6 +181,9 @@ impl RefusedModel {
         actor.doing(format!("is refused: {name} in {dir}, unreadable: {unreadable}"));
         // What begins while things go wrong may fail by that, and takes longer.
         let is_calm = actor.is_healthy();
+        // After a delayed handshake, the client needs 3/8 of the session timeout to prove a newer lease.
+        let plan = &actor.stage.plan;
+        let lease_may_lapse = actor.stage.now_us() < plan.faulty_us + plan.session_timeout_ms * 1000 / 2;
         let attempt = actor.fate().befall(operation(actor.client().clone(), dir.clone()));
         if !unreadable {
             self.refused.borrow_mut().push(dir.clone());
@@ -194,6 +197,7 @@ impl RefusedModel {
             Ok(Some(Err(error))) if is_refusal(&error) => {}
             Ok(Some(Err(RecipeError::Unknown { .. } | RecipeError::Lost(_) | RecipeError::Timeout(_))))
                 if !is_calm => {}
+            Ok(Some(Err(RecipeError::Lost(LossReason::LeaseDeadline)))) if lease_may_lapse => {}
             Ok(Some(Err(error))) if is_loss(&error) && !is_calm => {}
             Ok(Some(Err(error))) => return actor.violation(format!("{name} is refused, and says: {error}")),
         }
