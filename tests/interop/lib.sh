@@ -66,31 +66,66 @@ need_kazoo() {
     fi
 }
 
-# Extracts Apache's 3.9 jars from a 450 MB PyPI package.
-need_jars() { # 3.9.5 | 3.9.3
-    local jars=$cache/$1 download=$cache/download package
-    [ -e "$jars/complete" ] && return 0
-    case $1 in
-    3.9.5) package=pyspark==4.3.0 ;;
-    3.9.3) package=pyspark==4.0.1 ;;
-    *) say "unsupported ZooKeeper version $1"; return 1 ;;
-    esac
-    need_venv || return 1
-    mkdir -p "$jars" "$download"
-    say "fetching ZooKeeper $1 (450 MB, once)"
-    if ! TMPDIR=$download "$python" -m pip download -q --no-cache-dir --no-deps --no-binary pyspark -d "$download" "$package" \
-        >"$work/pip.log" 2>&1; then
-        tail -n 3 "$work/pip.log" >&2
-        rm -rf "$download"
-        say "ZooKeeper $1 is unavailable; its checks are skipped"
-        return 1
-    fi
-    local wanted='jars/(zookeeper|curator|slf4j-api|log4j|netty|guava|failureaccess|commons-cli|commons-io|metrics-core|jackson|snappy-java)[^/]*\.jar$'
-    # shellcheck disable=SC2046
-    tar -xzf "$download"/pyspark-* -C "$jars" --strip-components=3 $(tar -tzf "$download"/pyspark-* | grep -E "$wanted")
-    rm -rf "$download"
-    compgen -G "$jars/zookeeper-$1.jar" >/dev/null || return 1
-    touch "$jars/complete"
+# Resolves pinned artifacts and their runtime dependencies from Maven Central into "$cache/maven/NAME". An artifact is
+# group:artifact:version[:classifier], and -group:artifact excludes a transitive dependency (`*` matches any).
+need_maven() { # name artifact...
+    resolve_jars "$cache/maven/$1" "${@:2}"
+}
+
+# Fills DIR with jars. DIR/complete lists the artifacts, so that a changed list is resolved again.
+resolve_jars() { # dir artifact...
+    local dir=$1
+    shift
+    [ "$(cat "$dir/complete" 2>/dev/null)" != "$*" ] || return 0
+    mkdir -p "$cache/maven"
+    (
+        # One lock for all directories: Maven's local repository does not support concurrent writers.
+        flock 9 || exit 1
+        [ "$(cat "$dir/complete" 2>/dev/null)" != "$*" ] || exit 0
+        need_java && { command -v mvn >/dev/null || need_packages maven; } || exit 1
+        say "fetching ${dir#"$cache/"} from Maven Central"
+        rm -rf "$dir.partial"
+        maven_pom "$@" >"$work/pom.xml" || exit 1
+        if ! MAVEN_OPTS="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC ${MAVEN_OPTS:-}" mvn -B -q -U -f "$work/pom.xml" \
+            "-Dmaven.repo.local=$cache/maven-repository" -DincludeScope=runtime "-DoutputDirectory=$dir.partial" \
+            org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies >"$work/maven.log" 2>&1 </dev/null; then
+            head -n 10 "$work/maven.log" >&2
+            say "failed to fetch ${dir#"$cache/"} from Maven Central"
+            exit 1
+        fi
+        printf '%s\n' "$*" >"$dir.partial/complete" && rm -rf "$dir" "$dir.jsa" && mv "$dir.partial" "$dir"
+    ) 9>"$cache/maven.lock"
+}
+
+# Prints a project that depends on the artifacts.
+maven_pom() { # artifact...
+    local item group artifact version classifier exclusions=
+    for item; do
+        [[ $item == -* ]] || continue
+        IFS=: read -r group artifact <<<"${item#-}"
+        exclusions+="<exclusion><groupId>$group</groupId><artifactId>$artifact</artifactId></exclusion>"
+    done
+    echo '<project><modelVersion>4.0.0</modelVersion><groupId>interop</groupId><artifactId>jars</artifactId>'
+    echo '<version>1</version><dependencies>'
+    for item; do
+        [[ $item != -* ]] || continue
+        IFS=: read -r group artifact version classifier <<<"$item"
+        [ -n "$version" ] || { say "invalid artifact '$item': expected group:artifact:version"; return 1; }
+        echo "<dependency><groupId>$group</groupId><artifactId>$artifact</artifactId><version>$version</version>"
+        echo "${classifier:+<classifier>$classifier</classifier>}<exclusions>$exclusions</exclusions></dependency>"
+    done
+    echo '</dependencies></project>'
+}
+
+# Installs an Apache 3.9 release into "$cache/VERSION", with the libraries that its server and zkCli expect the
+# distribution to provide, and Curator 5.9.0.
+need_jars() { # version
+    [[ $1 == 3.9.* ]] || { say "unsupported ZooKeeper version $1"; return 1; }
+    resolve_jars "$cache/$1" "org.apache.zookeeper:zookeeper:$1" \
+        org.apache.curator:curator-{recipes,x-discovery}:5.9.0 \
+        io.dropwizard.metrics:metrics-core:4.1.12.1 org.xerial.snappy:snappy-java:1.1.10.5 commons-cli:commons-cli:1.5.0 \
+        com.fasterxml.jackson.core:jackson-databind:2.18.2 \
+        org.slf4j:slf4j-api:2.0.17 org.apache.logging.log4j:log4j-slf4j2-impl:2.24.3 '-ch.qos.logback:*'
 }
 
 # Builds the programs under test into `bin`, unless ZK_INTEROP_PREBUILT is set.
@@ -100,18 +135,18 @@ build_programs() {
         --bin zk-server --bin zk --bin recipe_peer
 }
 
-# Installs the newest Apache jars, with Curator 5.9.0. Sets `newest`.
+# Installs the reference Apache release, with Curator 5.9.0. Sets `newest`.
 need_newest() {
     newest=$cache/3.9.5
     need_jars 3.9.5
 }
 
-# Installs an Apache version. The check is skipped if it is unavailable.
+# Installs an Apache version.
 need_apache() { # kind
     case $1 in
     ours) ;;
     3.8) need_java && need_packages libzookeeper-java ;;
-    *) need_java && { need_jars "$1" || exit "$skipped"; } ;;
+    *) need_java && need_jars "$1" ;;
     esac
 }
 
@@ -131,24 +166,23 @@ classpath() { # 3.8 | 3.9.5
     esac
 }
 
-# Curator 5.4.0 comes from Debian, and 5.9.0 with the newest Apache. Both use Debian's service discovery jar.
-# Sets `curator_jars`.
+# Curator 5.4.0 comes from Debian, and 5.9.0 with Apache 3.9.5. Sets `curator_jars`.
 need_curator() { # 5.4.0 | 5.9.0
     local jar
-    need_java && need_packages libcurator-recipes-java libcurator-discovery-java || return 1
+    need_java || return 1
     case $1 in
     5.4.0)
+        need_packages libcurator-recipes-java libcurator-discovery-java || return 1
         curator_jars=$(classpath 3.8)
-        for jar in curator-client curator-framework curator-recipes guava; do
+        for jar in curator-client curator-framework curator-recipes curator-x-discovery guava; do
             curator_jars+=:/usr/share/java/$jar.jar
         done
         ;;
     *)
-        need_newest || exit "$skipped"
+        need_newest || return 1
         curator_jars=$(classpath 3.9.5)
         ;;
     esac
-    curator_jars+=:/usr/share/java/curator-x-discovery.jar
 }
 
 # A free port, or the first of N in a row.
@@ -263,9 +297,10 @@ start() {
     wait_serving "$port" "$pid" || { tail -n 20 "$dir/server.log" >&2; return 1; }
 }
 
-# The newest available Apache: 3.9.5, or else Debian's 3.8.
+# Installs and prints the Apache release that comparisons use. If the download fails, so does starting that release.
 newest_apache() {
-    if need_newest; then echo 3.9.5; else echo 3.8; fi
+    need_newest
+    echo 3.9.5
 }
 
 stop_hard() { # pid
