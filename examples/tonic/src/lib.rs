@@ -1,0 +1,1 @@
+//! A tonic provider and consumer that meet in Dubbo's registry.
