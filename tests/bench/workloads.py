@@ -1,0 +1,162 @@
+"""Runs the job and lock workloads in interleaved rounds, and prints a Markdown table. `workloads` starts it.
+
+A peer is a program that reads one command per line and replies with one line. It exits at the first wrong result.
+
+    work QUEUE CONCURRENCY          starts a worker                     ready
+    stop                            stops it                            HANDLER_CALLS
+    jobs QUEUE IN_FLIGHT MILLIS     runs one job, then the timed ones   TIMED_JOBS MICROS MEDIAN_MICROS
+    locks NAME CONTENDERS MILLIS    contends for a lock                 TIMED_HANDOVERS MICROS ALL_HANDOVERS
+"""
+
+import argparse
+import itertools
+import os
+import select
+import shlex
+import socket
+import statistics
+import subprocess
+import sys
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+WORKER_CONCURRENCY = 100
+REPLY_TIMEOUT = 300
+NAMES = (f"bench-{number}" for number in itertools.count())
+
+
+@dataclass(frozen=True)
+class Row:
+    title: str
+    command: str
+    parallelism: int
+    is_latency: bool = False
+
+    def format(self, value: float) -> str:
+        return f"{value:.2f}" if self.is_latency else f"{value:,.0f}"
+
+
+ROWS = {
+    "jobs": Row("jobs per second", "jobs", 500),
+    "latency": Row("one job at a time, p50 in ms", "jobs", 1, is_latency=True),
+    "locks-10": Row("lock handovers per second, 10 contenders", "locks", 10),
+    "locks-300": Row("lock handovers per second, 300 contenders", "locks", 300),
+}
+
+
+def cpu_micros(pid: int) -> float:
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) * 1e6 / os.sysconf("SC_CLK_TCK")
+
+
+def call(process: subprocess.Popen, command: str, seconds: float = 0) -> list[str]:
+    print(command, file=process.stdin, flush=True)
+    if not select.select([process.stdout], [], [], seconds + REPLY_TIMEOUT)[0]:
+        sys.exit(f"{process.args[0]} did not reply to '{command}'")
+    return process.stdout.readline().split() or sys.exit(f"{process.args[0]} failed during '{command}'")
+
+
+class System:
+    """A running server, and the peer processes that use it."""
+
+    def __init__(self, stack: ExitStack, name: str, port: str, pid: str, command: str, *, warmup: float, has_mntr=True):
+        self.stack, self.name, self.port, self.warmup, self.has_mntr = stack, name, int(port), warmup, has_mntr
+        self.command = [*shlex.split(command), f"127.0.0.1:{port}"]
+        self.server_pid = int(pid)
+        self.processes: dict[str, subprocess.Popen] = {}
+
+    def process(self, role: str) -> subprocess.Popen:
+        if role not in self.processes:
+            process = subprocess.Popen(self.command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+            self.stack.enter_context(process)
+            self.stack.callback(process.kill)
+            self.processes[role] = process
+        return self.processes[role]
+
+    def usage(self, roles: list[str]) -> dict[str, float]:
+        """The CPU time and the requests so far."""
+        usage = {"server µs": cpu_micros(self.server_pid)}
+        usage |= {f"{role} µs": cpu_micros(self.process(role).pid) for role in roles}
+        if self.has_mntr:
+            with socket.create_connection(("127.0.0.1", self.port)) as connection:
+                connection.sendall(b"mntr")
+                values = dict(line.split("\t", 1) for line in connection.makefile() if "\t" in line)
+            usage |= {"reads": int(values["zk_cnt_readlatency"]), "writes": int(values["zk_cnt_updatelatency"])}
+        return usage
+
+    def measure(self, row: Row, seconds: float, label: str) -> float:
+        name = next(NAMES)
+        roles = ["client", "worker"] if row.command == "jobs" else ["client"]
+        os.sync()
+        if "worker" in roles:
+            call(self.process("worker"), f"work {name} {WORKER_CONCURRENCY}")
+        before = self.usage(roles)
+        reply = call(self.process("client"), f"{row.command} {name} {row.parallelism} {seconds * 1000:.0f}", seconds)
+        after = self.usage(roles)
+        count, micros, last = map(int, reply)
+        total = count + 1 if "worker" in roles else last
+        if "worker" in roles and (calls := int(call(self.process("worker"), "stop")[0])) != total:
+            sys.exit(f"{self.name} called the handler {calls} times for {total} jobs")
+        value = last / 1000 if row.is_latency else count * 1e6 / micros
+        costs = ", ".join(f"{(after[key] - before[key]) / total:.1f} {key}" for key in before)
+        print(f"{label}, {self.name}, {row.title}: {row.format(value)}; each: {costs}", file=sys.stderr)
+        return value
+
+
+def summary(values: list[float], show) -> str:
+    return f"{show(statistics.median(values))} ({show(min(values))}–{show(max(values))})"
+
+
+def compare(row: Row, systems: list[System], args: argparse.Namespace) -> str:
+    """Measures one row. The first system is ours."""
+    for system in systems:
+        system.measure(row, max(system.warmup * args.warmup, 0.1), "warm-up")
+    samples = {system: [] for system in systems}
+    for number in range(args.rounds):
+        first = number % len(systems)
+        for system in systems[first:] + systems[:first]:
+            samples[system].append(system.measure(row, args.seconds, f"round {number + 1}"))
+    ours = samples.pop(systems[0])
+    cells = [row.title, summary(ours, row.format)]
+    if samples:
+        # The peer is represented by its best configuration.
+        best = (min if row.is_latency else max)(samples, key=lambda system: statistics.median(samples[system]))
+        ratios = [our / their for our, their in zip(ours, samples[best])]
+        cells += [summary(samples[best], row.format), summary(ratios, "{:.2f}".format), best.name]
+    return f"| {' | '.join(cells)} |"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="workloads")
+    for system in ("--ours", "--bullmq", "--curator"):
+        parser.add_argument(system, nargs=4, help=argparse.SUPPRESS)  # name, port, server's process ID, peer's command
+    parser.add_argument("--rows", default=",".join(ROWS), help="default: %(default)s")
+    parser.add_argument("--rounds", type=int, default=5, help="default: %(default)s")
+    parser.add_argument("--seconds", type=float, default=2, help="length of each measurement; default: %(default)s")
+    parser.add_argument("--warmup", type=float, default=1, help="factor for the warm-up times; default: %(default)s")
+    args = parser.parse_args()
+    if unknown := set(args.rows.split(",")) - set(ROWS):
+        parser.error(f"unknown rows {sorted(unknown)}; choose from {', '.join(ROWS)}")
+    if args.rounds < 1 or args.seconds < 0.1:
+        parser.error("--rounds must be at least 1, and --seconds at least 0.1")
+
+    with ExitStack() as stack:
+        ours = System(stack, *args.ours, warmup=1)
+        peers = {"jobs": [], "locks": []}
+        if args.bullmq:
+            name, port, pid, command = args.bullmq
+            for note, flag in ("", ""), (", auto-pipelining", " --pipelining"):
+                peers["jobs"].append(System(stack, name + note, port, pid, command + flag, warmup=5, has_mntr=False))
+        if args.curator:
+            peers["locks"].append(System(stack, *args.curator, warmup=30))
+        rows = [ROWS[name] for name in args.rows.split(",")]
+        lines = [compare(row, [ours, *peers[row.command]], args) for row in rows]
+    if any(peers.values()):
+        print("| | zk-recipes | peer | ratio | peer's versions |\n|---|--:|--:|--:|---|")
+    else:
+        print("| | zk-recipes |\n|---|--:|")
+    print("\n".join(lines))
+
+
+main()
