@@ -265,6 +265,24 @@ server_command() { # kind dir
     esac
 }
 
+# Installs the Apache versions among the arguments, and tells ensemble/servers.py how to start them and zk-server.
+export_server_commands() { # argument...
+    local kind commands=
+    for kind in ours "$@"; do
+        case $kind in
+        ours) commands+="\"ours\": [\"$zk_server\"]" ;;
+        3.*)
+            need_apache "$kind" || return 1
+            commands+=", \"$kind\": [\"java\", \"-Xmx256m\", \"-XX:+UseSerialGC\", \"-XX:TieredStopAtLevel=1\",
+                \"-XX:SharedArchiveFile=$cache/$kind.jsa\", \"-Dlog4j2.level=INFO\",
+                \"-Dorg.slf4j.simpleLogger.showDateTime=true\", \"-Dorg.slf4j.simpleLogger.dateTimeFormat=HH:mm:ss.SSS\",
+                \"-cp\", \"$(classpath "$kind")\", \"org.apache.zookeeper.server.quorum.QuorumPeerMain\"]"
+            ;;
+        esac
+    done
+    export ZK_INTEROP_WORK=$work ZK_INTEROP_COMMANDS="{$commands}"
+}
+
 # Creates a class data sharing archive, which speeds up the hundreds of Apache starts in the checks.
 # An incompatible JVM ignores it.
 archive_classes() { # kind
