@@ -290,7 +290,8 @@ impl ConnectBuilder {
 fn start(config: Config, root: Root) -> Client {
     let shared = Shared::new(config);
     tokio::spawn(crate::driver::run(shared.clone()));
-    Client { handle: Arc::new(Handle { shared }), root, pin: None, linearizable: false }
+    let default_acl = shared.config.default_acl.clone();
+    Client { handle: Arc::new(Handle { shared }), root, pin: None, linearizable: false, default_acl }
 }
 
 impl IntoFuture for ConnectBuilder {

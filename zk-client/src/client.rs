@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use zk_proto::SessionId;
 
 use crate::builder::ConnectBuilder;
+use crate::config::AclProvider;
 use crate::error::{Error, Failure, Result};
 use crate::metrics::MetricsSink;
 use crate::root::Root;
@@ -26,6 +27,8 @@ pub struct Client {
     pub(crate) root: Root,
     pub(crate) pin: Option<SessionId>,
     pub(crate) linearizable: bool,
+    /// `None`: `world:anyone` may do everything.
+    pub(crate) default_acl: Option<Arc<dyn AclProvider>>,
 }
 
 impl Client {
@@ -57,6 +60,16 @@ impl Client {
     /// serve stale data. Use a write if you need a strict guarantee.
     pub fn linearizable(&self) -> Client {
         Client { linearizable: true, ..self.clone() }
+    }
+
+    /// Returns a handle to the same session with another [default ACL](ConnectBuilder::default_acl).
+    pub fn with_default_acl(&self, acl: impl AclProvider) -> Client {
+        Client { default_acl: Some(Arc::new(acl)), ..self.clone() }
+    }
+
+    /// Whether this handle was given a [default ACL](ConnectBuilder::default_acl).
+    pub fn has_default_acl(&self) -> bool {
+        self.default_acl.is_some()
     }
 
     /// Returns a handle bound to the current session. Once that session is gone, or if there is none now, its

@@ -27,6 +27,10 @@ use super::MetricsSink;
 /// | `zk_recipe_hold_seconds` | histogram | `kind` |
 /// | `zk_recipe_ended_total` | counter | `kind`, `reason`: `released`, or why it was lost |
 /// | `zk_recipe_latch_transitions_total` | counter | `state`: `waiting`, `leading`, `suspended`, `lost`, `closed` |
+/// | `zk_job_attempt_seconds` | histogram | `queue`, `outcome` |
+/// | `zk_job_finished_total` | counter | `queue`, `state` |
+/// | `zk_job_depth` | gauge | `queue`, `state` |
+/// | `zk_job_oldest_waiting_seconds` | gauge | `queue` |
 ///
 /// ```no_run
 /// # async fn example() -> zk_client::Result<()> {
@@ -97,6 +101,23 @@ impl MetricsSink for MetricsFacade {
     fn leadership(&self, state: &'static str) {
         counter!("zk_recipe_latch_transitions_total", "state" => state).increment(1);
     }
+
+    fn job_attempt(&self, queue: &str, outcome: &'static str, duration: Duration) {
+        histogram!("zk_job_attempt_seconds", "queue" => queue.to_owned(), "outcome" => outcome)
+            .record(duration);
+    }
+
+    fn job_finished(&self, queue: &str, state: &'static str) {
+        counter!("zk_job_finished_total", "queue" => queue.to_owned(), "state" => state).increment(1);
+    }
+
+    fn job_depth(&self, queue: &str, state: &'static str, jobs: usize) {
+        gauge!("zk_job_depth", "queue" => queue.to_owned(), "state" => state).set(jobs as f64);
+    }
+
+    fn job_age(&self, queue: &str, age: Duration) {
+        gauge!("zk_job_oldest_waiting_seconds", "queue" => queue.to_owned()).set(age);
+    }
 }
 
 #[cfg(test)]
@@ -118,6 +139,10 @@ mod tests {
             sink.acquired("lock", Duration::from_millis(5));
             sink.released("lock", Duration::from_millis(7), "released");
             sink.leadership("leading");
+            sink.job_attempt("/q", "failed", Duration::from_millis(1));
+            sink.job_finished("/q", "failed");
+            sink.job_depth("/q", "pending", 4);
+            sink.job_age("/q", Duration::from_secs(2));
         });
         let mut found: Vec<String> = snapshotter
             .snapshot()
@@ -141,6 +166,10 @@ mod tests {
             format!("zk_client_requests_total getData {no_node}: 1"),
             "zk_client_requests_total getData lost: 1".to_owned(),
             "zk_client_requests_total getData ok: 1".to_owned(),
+            "zk_job_attempt_seconds /q failed: 1 times".to_owned(),
+            "zk_job_depth /q pending: 4".to_owned(),
+            "zk_job_finished_total /q failed: 1".to_owned(),
+            "zk_job_oldest_waiting_seconds /q: 2".to_owned(),
             "zk_recipe_ended_total lock released: 1".to_owned(),
             "zk_recipe_hold_seconds lock: 1 times".to_owned(),
             "zk_recipe_latch_transitions_total leading: 1".to_owned(),

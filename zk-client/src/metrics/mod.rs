@@ -41,4 +41,13 @@ pub trait MetricsSink: Send + Sync + 'static {
     fn released(&self, kind: &'static str, held: Duration, reason: &'static str) {}
     /// A latch changed state to `waiting`, `leading`, `suspended`, `lost` or `closed`.
     fn leadership(&self, state: &'static str) {}
+    /// A worker's handler ended. `outcome` is `succeeded`, `failed`, `timed_out`, `interrupted`, `revoked` or
+    /// `declined`.
+    fn job_attempt(&self, queue: &str, outcome: &'static str, duration: Duration) {}
+    /// This client recorded that a job `succeeded`, `failed` or was `cancelled`.
+    fn job_finished(&self, queue: &str, state: &'static str) {}
+    /// The number of a queue's jobs in a state, or `delayed`. The active master reports it every 5 s.
+    fn job_depth(&self, queue: &str, state: &'static str, jobs: usize) {}
+    /// How long the oldest job that could run has been waiting for a worker. Reported with the depth.
+    fn job_age(&self, queue: &str, age: Duration) {}
 }

@@ -204,7 +204,7 @@ pub(super) enum AclOf<'a> {
 impl<'a> AclOf<'a> {
     pub(super) fn new(client: &Client, given: Option<&'a [Acl]>, path: &str) -> Self {
         const OPEN: &[Acl] = &[Acl::open()];
-        match (given, &client.handle.config.default_acl) {
+        match (given, &client.default_acl) {
             (Some(acl), _) => AclOf::Given(acl),
             (None, Some(provider)) => AclOf::Provided(provider.acl(path)),
             (None, None) => AclOf::Given(OPEN),
