@@ -6,17 +6,22 @@ use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tokio::time::{Instant, sleep_until};
-use zk_client::{Client, Multi, Result};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+use zk_client::{Client, Result};
 
-use super::record::{Assignment, Job, Record, truncate, without_nonce};
-use super::store::{Backoff, Store, is_conflict, retrying};
-use super::{Failure, JobError, MAX_DATA_BYTES};
-use crate::{Codec, FencingToken};
+use super::acl::ACL_MAX_AGE;
+use super::context::stop_requested;
+use super::options::to_millis;
+use super::record::{Assignment, Job, JobKind, Record, without_nonce};
+use super::store::{Backoff, Store, is_conflict, is_node_error, retrying};
+use super::{Attempt, Failure, MAX_DATA_BYTES};
+use crate::Codec;
 
 /// A handler that works on encoded payloads and results.
 pub(super) type Handler =
@@ -27,97 +32,150 @@ pub(super) struct Codecs<P, R> {
     pub result: Box<dyn Codec<R>>,
 }
 
-/// The context that a handler receives with its payload.
-#[derive(Debug, Clone)]
-pub struct Attempt {
-    store: Store,
-    path: String,
-    id: String,
-    number: u32,
-    token: FencingToken,
+/// Runs the attempts of one worker registration.
+pub(super) struct Executor {
+    /// Pinned to the worker's session.
+    pub store: Store,
+    /// The handle that handlers get.
+    pub client: Client,
+    pub handler: Handler,
+    pub grace: Duration,
+    /// Enforces the concurrency even while a revoked handler is stopping, or blocks its thread.
+    pub slots: Arc<Semaphore>,
 }
 
-impl Attempt {
-    /// The job's ID.
-    pub fn job_id(&self) -> &str {
-        &self.id
-    }
+enum Outcome {
+    Returned(Result<Bytes, Failure>),
+    TimedOut,
+    /// The session may have expired.
+    Interrupted,
+    /// The assignment was deleted, so there is nothing to report.
+    Revoked,
+}
 
-    /// The number of this attempt, starting at 1.
-    pub fn number(&self) -> u32 {
-        self.number
-    }
-
-    /// The zxid of the assignment. It is greater than the token of every earlier attempt, so an external resource
-    /// can reject writes from a superseded one.
-    pub fn token(&self) -> FencingToken {
-        self.token
-    }
-
-    /// Starts a transaction that commits only while this attempt owns the job.
-    pub fn fenced(&self) -> Multi<'_> {
-        self.store.client.multi().check(&self.path, None)
-    }
-
-    /// Publishes a [progress message](super::JobStatus::progress), at the cost of one write.
-    /// Fails if this attempt no longer owns the job.
-    pub async fn progress(&self, message: &str) -> Result<(), JobError> {
-        retrying!(self.store, self.store.client.set(&self.path, truncate(message).to_owned()))?;
-        Ok(())
+impl Outcome {
+    fn name(&self) -> &'static str {
+        match self {
+            Outcome::Returned(Ok(_)) => "succeeded",
+            Outcome::Returned(Err(failure)) if failure.is_worker_fault() || failure.is_unsupported() => {
+                "declined"
+            }
+            Outcome::Returned(Err(_)) => "failed",
+            Outcome::TimedOut => "timed_out",
+            Outcome::Interrupted => "interrupted",
+            Outcome::Revoked => "revoked",
+        }
     }
 }
 
-/// Runs an assignment to its end. `store` is pinned to the worker's session.
-pub(super) async fn run(store: &Store, assignment: &Assignment, handler: Handler) -> Result<()> {
-    let path = store.assignment(assignment);
-    let job = store.job(without_nonce(&assignment.node)).await?;
-    if let Some(job) = job.filter(|job| job.record.running() == Some(assignment)) {
-        match run_job(store, &path, &job, handler).await {
+impl Executor {
+    /// Runs an assignment to its end. `stop` is set when the assignment is deleted. Fails only if the session does.
+    pub async fn run(&self, assignment: &Assignment, stop: &watch::Sender<bool>) -> Result<()> {
+        let (store, _slot) = (&self.store, self.slots.acquire().await);
+        let path = store.assignment(assignment);
+        match self.run_job(assignment, &path, stop).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
             Err(error) if is_conflict(&error) => {}
-            result => return result,
+            Err(error) if error.is_session_fatal() => return Err(error),
+            Err(error) => tracing::warn!(assignment = path, %error, "failed to run or report a job"),
+        }
+        // The assignment is normally gone by now. It remains if nodes were changed by hand, and without it the
+        // master requeues the job.
+        match retrying!(store, store.client.delete(&path).recursive().if_exists()) {
+            Err(error) if is_node_error(&error) => {
+                tracing::warn!(assignment = path, %error, "skipping an assignment that cannot be deleted");
+                Ok(())
+            }
+            deleted => deleted,
         }
     }
-    // The assignment is normally gone by now. It remains if the job's nodes were changed by hand.
-    retrying!(store, store.client.delete(&path).if_exists())
-}
 
-async fn run_job(store: &Store, path: &str, job: &Job, handler: Handler) -> Result<()> {
-    let payload_path = store.payload(&job.id);
-    let payload = match retrying!(store, store.client.get(&payload_path)) {
-        Ok((payload, _)) => payload,
-        Err(error) if error.is_session_fatal() => return Err(error),
-        Err(error) => {
-            let next = job.record.failed(&format!("failed to read the payload: {error}").into());
-            return report(store, path, job, &next, Bytes::new()).await;
+    /// Returns whether it has reported an outcome.
+    async fn run_job(&self, assignment: &Assignment, path: &str, stop: &watch::Sender<bool>) -> Result<bool> {
+        let (store, id) = (&self.store, without_nonce(&assignment.node));
+        let read = async |path: String| retrying!(store, store.client.get(&path));
+        let (job, payload) = tokio::join!(store.job(id), read(store.payload(id)));
+        let Some(job) = job?.filter(|job| job.record.running() == Some(assignment)) else { return Ok(false) };
+        let payload = match if job.kind == JobKind::Plain { read(store.task(id)).await } else { payload } {
+            Ok((payload, _)) => payload,
+            Err(error) if error.is_session_fatal() => return Err(error),
+            Err(error) => {
+                let next = job.record.failed(&format!("failed to read the payload: {error}").into());
+                return self.report(path, &job, &next, Bytes::new()).await;
+            }
+        };
+        if !job.record.starts_eagerly() || store.client.lease_deadline() <= Instant::now() {
+            mark_started(store, path).await?;
         }
-    };
-    mark_started(store, path).await?;
-    let attempt = Attempt {
-        store: store.clone(),
-        path: path.to_owned(),
-        id: job.id.clone(),
-        number: job.record.attempts,
-        token: FencingToken(job.stat.mzxid as u64),
-    };
-    let deadline = Instant::now() + job.record.options.time_limit();
-    let (next, result) = tokio::select! {
-        // Check the lease before every poll of the handler: the process may have been suspended since the last one.
-        biased;
-        () = lease_expired(&store.client) => (job.record.interrupted(), Bytes::new()),
-        outcome = call(handler, payload, attempt) => match outcome {
-            Ok(result) => (job.record.succeeded(), result),
-            Err(failure) => (job.record.failed(&failure), Bytes::new()),
-        },
-        () = sleep_until(deadline) => (job.record.timed_out(), Bytes::new()),
-    };
-    store.client.gate("jobs: report").await;
-    match report(store, path, job, &next, result).await {
-        // For example, the result exceeds a quota or the client's request limit.
-        Err(error) if !is_conflict(&error) && !error.is_session_fatal() => {
-            let next = job.record.failed(&format!("failed to store the result: {error}").into());
-            report(store, path, job, &next, Bytes::new()).await
+        let started = Instant::now();
+        let outcome = self.supervise(path, &job, payload, stop).await;
+        let duration = started.elapsed();
+        if let Some(metrics) = store.client.metrics() {
+            metrics.job_attempt(store.name(), outcome.name(), duration);
         }
-        reported => reported,
+        let (mut next, result) = match outcome {
+            Outcome::Returned(Ok(result)) => (job.record.succeeded(), result),
+            Outcome::Returned(Err(failure)) => (job.record.failed(&failure), Bytes::new()),
+            Outcome::TimedOut => (job.record.timed_out(), Bytes::new()),
+            Outcome::Interrupted => (job.record.interrupted(), Bytes::new()),
+            Outcome::Revoked => return Ok(false),
+        };
+        next.duration_ms = Some(to_millis(duration));
+        store.client.gate("jobs: report").await;
+        match self.report(path, &job, &next, result).await {
+            // For example, the result exceeds a quota or the client's request limit.
+            Err(error) if !is_conflict(&error) && !error.is_session_fatal() => {
+                let next = job.record.failed(&format!("failed to store the result: {error}").into());
+                self.report(path, &job, &next, Bytes::new()).await
+            }
+            reported => reported,
+        }
+    }
+
+    /// Runs the handler, and drops it before it returns.
+    async fn supervise(&self, path: &str, job: &Job, payload: Bytes, stop: &watch::Sender<bool>) -> Outcome {
+        if *stop.borrow() {
+            return Outcome::Revoked;
+        }
+        let attempt = Attempt::new(&self.store, &self.client, path, job, stop);
+        let deadline = Instant::now() + job.record.options.time_limit();
+        let mut lease_expired = pin!(lease_expired(&self.store.client));
+        let mut handler = pin!(call(&self.handler, payload, attempt));
+        let stopped = tokio::select! {
+            // Check the lease before every poll of the handler: the process may have been suspended since the last one.
+            biased;
+            () = &mut lease_expired => return Outcome::Interrupted,
+            result = &mut handler => return if *stop.borrow() { Outcome::Revoked } else { Outcome::Returned(result) },
+            () = stop_requested(stop) => Outcome::Revoked,
+            () = sleep_until(deadline) => Outcome::TimedOut,
+        };
+        stop.send_replace(true);
+        if !self.grace.is_zero() {
+            tokio::select! {
+                biased;
+                () = lease_expired => {}
+                _ = handler => {}
+                () = sleep(self.grace) => {}
+            }
+        }
+        stopped
+    }
+
+    async fn report(&self, path: &str, job: &Job, next: &Record, result: Bytes) -> Result<bool> {
+        match (&next.error, next.returned) {
+            (Some(error), Some(_)) => {
+                tracing::warn!(job = job.id, error, "returned a job without running it")
+            }
+            (Some(error), None) => {
+                tracing::warn!(job = job.id, attempt = next.attempts, error, "job attempt failed")
+            }
+            (None, _) => {}
+        }
+        let store = &self.store;
+        store.refresh_acl(ACL_MAX_AGE).await?;
+        store.transition(|| store.notifying(&job.id).delete(path, None), job, next, result).await?;
+        Ok(true)
     }
 }
 
@@ -133,7 +191,7 @@ async fn mark_started(store: &Store, path: &str) -> Result<()> {
     }
 }
 
-async fn call(handler: Handler, payload: Bytes, attempt: Attempt) -> Result<Bytes, Failure> {
+async fn call(handler: &Handler, payload: Bytes, attempt: Attempt) -> Result<Bytes, Failure> {
     let outcome = AssertUnwindSafe(handler(payload, attempt)).catch_unwind().await;
     let result = outcome.map_err(|panic| format!("handler panicked: {}", panic_message(&*panic)))??;
     if result.len() > MAX_DATA_BYTES {
@@ -148,17 +206,6 @@ async fn call(handler: Handler, payload: Bytes, attempt: Attempt) -> Result<Byte
 fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let formatted = panic.downcast_ref::<String>().map(String::as_str);
     formatted.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message")
-}
-
-async fn report(store: &Store, path: &str, job: &Job, next: &Record, result: Bytes) -> Result<()> {
-    if let Some(error) = &next.error {
-        tracing::warn!(job = job.id, attempt = next.attempts, error, "job attempt failed");
-    }
-    retrying!(
-        store,
-        store.transition(store.notifying(&job.id), job, next, result.clone()).delete(path, None)
-    )?;
-    Ok(())
 }
 
 /// Resolves when the session can no longer be proven alive. Reads the clock on every poll, because a timer that is

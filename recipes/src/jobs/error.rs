@@ -39,6 +39,12 @@ pub enum JobError {
     /// The encoded payload has this many bytes, more than [`MAX_DATA_BYTES`].
     #[error("payload of {0} bytes exceeds the limit of {MAX_DATA_BYTES} bytes")]
     PayloadTooLarge(usize),
+    /// A running job cannot be deleted.
+    #[error("job {0:?} is running; cancel it first")]
+    Running(String),
+    /// A cron expression, time zone or schedule name is invalid.
+    #[error("invalid schedule: {0}")]
+    InvalidSchedule(String),
 }
 
 impl From<zk_client::Error> for JobError {
@@ -48,21 +54,65 @@ impl From<zk_client::Error> for JobError {
 }
 
 /// The error that a handler returns. `?` and `into()` turn any error or string into a retryable failure.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     pub(super) message: String,
-    pub(super) permanent: bool,
+    pub(super) kind: FailureKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FailureKind {
+    Retryable,
+    Permanent,
+    WorkerFault,
+    Unsupported,
 }
 
 impl Failure {
     /// Fails the job without further attempts.
     pub fn permanent(error: impl Display) -> Self {
-        Failure { permanent: true, ..Failure::from(error) }
+        Failure { kind: FailureKind::Permanent, ..Failure::from(error) }
+    }
+
+    /// This worker cannot run any job at the moment, for example because its disk is full. The job is requeued
+    /// without using an attempt, and the worker gets no jobs for 1 s, doubling up to 30 s while the fault persists.
+    ///
+    /// Return it only before the job has had any effect, because the next attempt reuses this one's number.
+    pub fn worker_fault(error: impl Display) -> Self {
+        Failure { kind: FailureKind::WorkerFault, ..Failure::from(error) }
+    }
+
+    /// This worker does not understand the job, but another may. The job goes to the other workers in turn, and uses
+    /// an attempt only once all have declined it. A payload that cannot be decoded has the same effect.
+    ///
+    /// Return it only before the job has had any effect, because the next attempt reuses this one's number.
+    pub fn unsupported(error: impl Display) -> Self {
+        Failure { kind: FailureKind::Unsupported, ..Failure::from(error) }
+    }
+
+    /// The text that is recorded as the job's error.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Whether this was created by [`Failure::permanent`].
+    pub fn is_permanent(&self) -> bool {
+        self.kind == FailureKind::Permanent
+    }
+
+    /// Whether this was created by [`Failure::worker_fault`].
+    pub fn is_worker_fault(&self) -> bool {
+        self.kind == FailureKind::WorkerFault
+    }
+
+    /// Whether this was created by [`Failure::unsupported`].
+    pub fn is_unsupported(&self) -> bool {
+        self.kind == FailureKind::Unsupported
     }
 }
 
 impl<E: Display> From<E> for Failure {
     fn from(error: E) -> Self {
-        Failure { message: format!("{error:#}"), permanent: false }
+        Failure { message: format!("{error:#}"), kind: FailureKind::Retryable }
     }
 }

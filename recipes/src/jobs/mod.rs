@@ -5,11 +5,13 @@
 //! use zk_recipes::jobs::JobQueue;
 //!
 //! let queue = JobQueue::<String, usize>::new(zk, "/jobs");
-//! let worker = queue.worker("worker-1").concurrency(4);
-//! tokio::spawn(worker.run(|text, _attempt| async move { Ok(text.len()) }));
-//!
 //! queue.submit("greeting", &"hello".to_owned()).await?;
-//! assert_eq!(queue.wait("greeting").await?, 5);
+//!
+//! let worker = queue.worker("worker-1").concurrency(4);
+//! tokio::select! {
+//!     stopped = worker.run(|text, _attempt| async move { Ok(text.len()) }) => stopped?,
+//!     length = queue.wait("greeting") => assert_eq!(length?, 5),
+//! }
 //! # Ok(())
 //! # }
 //! ```
@@ -20,26 +22,34 @@
 //!   idempotent or use the fencing token.
 //! * **Exactly one result** is recorded. Only [`JobQueue::retry`] discards one, and never a success.
 //! * Each attempt has a [fencing token](Attempt::token) greater than those of the job's earlier attempts.
+//! * Each occurrence of a [`Schedule`] is submitted at most once, and is skipped only as its policies say.
 //!
 //! Every state change is one transaction that is conditional on the version of the job's record, so a stale master
 //! or worker changes nothing.
 
+mod acl;
 mod attempt;
+mod context;
+mod control;
 mod error;
 mod master;
 mod options;
+mod plain;
 mod queue;
 mod record;
 mod schedule;
+mod settings;
 mod status;
 mod store;
 mod worker;
 
-pub use attempt::Attempt;
+pub use context::{Attempt, TestAttempt};
 pub use error::{Failure, JobError};
 pub use options::JobOptions;
 pub use queue::JobQueue;
-pub use status::{JobState, JobStatus, WorkerInfo};
+pub use schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleStatus};
+pub use settings::{QueueSettings, RateLimit};
+pub use status::{JobState, JobStatus, Submission, WorkerInfo};
 pub use worker::Worker;
 
 /// Maximum size of an encoded payload or result. Leaves room for the rest of a 1 MiB request.

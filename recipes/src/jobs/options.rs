@@ -1,8 +1,10 @@
-//! Retry, timeout and retention settings of a job.
+//! Priority, delay, retry, timeout and retention settings of a job.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
+
+use super::record::is_default;
 
 const HOUR_MS: u64 = 3_600_000;
 /// Longer durations are clamped, so that deadlines cannot overflow the clock.
@@ -21,6 +23,12 @@ pub struct JobOptions {
     max_backoff_ms: u64,
     retention_ms: u64,
     failed_retention_ms: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) priority: i32,
+    #[serde(skip_serializing_if = "is_default")]
+    delay_ms: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    run_at_ms: Option<i64>,
 }
 
 impl Default for JobOptions {
@@ -33,6 +41,9 @@ impl Default for JobOptions {
             max_backoff_ms: 60_000,
             retention_ms: 24 * HOUR_MS,
             failed_retention_ms: 7 * 24 * HOUR_MS,
+            priority: 0,
+            delay_ms: 0,
+            run_at_ms: None,
         }
     }
 }
@@ -70,6 +81,29 @@ impl JobOptions {
         JobOptions { failed_retention_ms: to_millis(retention), ..self }
     }
 
+    /// Jobs with a higher priority are assigned first. Running jobs are not preempted. Default 0.
+    pub fn priority(self, priority: i32) -> Self {
+        JobOptions { priority, ..self }
+    }
+
+    /// The job starts no earlier than this long after its submission.
+    pub fn delay(self, delay: Duration) -> Self {
+        JobOptions { delay_ms: to_millis(delay), ..self }
+    }
+
+    /// The job starts no earlier than `time`, by the clock of the ZooKeeper servers.
+    pub fn run_at(self, time: SystemTime) -> Self {
+        let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let millis = since_epoch.as_nanos().div_ceil(1_000_000);
+        JobOptions { run_at_ms: Some(i64::try_from(millis).unwrap_or(i64::MAX)), ..self }
+    }
+
+    /// The earliest start of a delayed job that was submitted at `submitted_ms`.
+    pub(super) fn start_ms(&self, submitted_ms: i64) -> Option<i64> {
+        let delay_ms = Some(self.delay_ms.min(MAX_MS) as i64).filter(|delay_ms| *delay_ms > 0);
+        delay_ms.map(|delay_ms| submitted_ms.saturating_add(delay_ms)).max(self.run_at_ms)
+    }
+
     pub(super) fn time_limit(&self) -> Duration {
         from_millis(self.timeout_ms)
     }
@@ -84,11 +118,11 @@ impl JobOptions {
     }
 }
 
-fn to_millis(duration: Duration) -> u64 {
+pub(super) fn to_millis(duration: Duration) -> u64 {
     duration.as_millis().min(MAX_MS.into()) as u64
 }
 
-fn from_millis(millis: u64) -> Duration {
+pub(super) fn from_millis(millis: u64) -> Duration {
     Duration::from_millis(millis.min(MAX_MS))
 }
 

@@ -1,29 +1,41 @@
-//! The client API: submit, await, inspect, cancel and retry jobs.
+//! The client API: submit, await, inspect, cancel, retry and delete jobs.
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
+use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use zk_client::{Client, Mode};
+use zk_client::Client;
 
 use super::attempt::Codecs;
 use super::error::Result;
-use super::record::{Job, Record, to_json, without_nonce};
+use super::record::{FORMAT, Job, JobKind, without_nonce};
 use super::store::{
-    ASSIGN, Backoff, INBOX, MASTER, Store, TASKS, WORKERS, decode_job, retrying, validate_name,
+    ASSIGN, BATCH, Backoff, INBOX, MASTER, PAYLOAD, Store, TASKS, WORKERS, is_conflict, is_node_error,
+    retrying, validate_name,
 };
-use super::{JobError, JobOptions, JobState, JobStatus, MAX_DATA_BYTES, Worker, WorkerInfo, master};
+use super::{
+    JobError, JobOptions, JobState, JobStatus, MAX_DATA_BYTES, Submission, Worker, WorkerInfo, master,
+};
 use crate::{Codec, Json, Raw, RecipeError};
+
+/// How long `wait` watches only for the result, before it follows every change to the record.
+const QUICK_WAIT: Duration = Duration::from_secs(1);
 
 /// A queue of jobs with payloads of type `P` and results of type `R`. Cheap to clone.
 ///
 /// All methods retry across connection loss and session expiry for as long as it takes. Dropping the future of a
 /// write leaves it either fully applied or not applied.
+///
+/// New nodes get the client's default ACL if it has one. Otherwise they get the ACL of the queue's `tasks` node, or
+/// that of the queue's root if `tasks` is missing or open to everyone.
 pub struct JobQueue<P, R> {
-    store: Store,
-    options: JobOptions,
+    pub(super) store: Store,
+    pub(super) options: JobOptions,
     codecs: Arc<Codecs<P, R>>,
 }
 
@@ -68,9 +80,9 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         JobQueue { options, ..self }
     }
 
-    /// Configures a worker. Give each worker its own name: retries prefer a worker with another name.
+    /// Configures a worker. Workers may share a name, but a retry prefers a worker with another one.
     pub fn worker(&self, name: &str) -> Worker<P, R> {
-        Worker::new(self.store.clone(), self.codecs.clone(), name)
+        Worker::new(self.store.clone(), self.codecs.clone(), name, self.options)
     }
 
     /// Runs a dedicated master, which stands by until it is elected. Workers do this too by default.
@@ -83,61 +95,93 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// Submits a job. Idempotent while the job is retained: repeating the call has no effect, and another
     /// encoded payload under the same ID fails with [`JobError::Conflict`]. [`Client::guid`] makes a unique ID.
     pub async fn submit(&self, id: &str, payload: &P) -> Result<()> {
+        self.submit_with(id, payload, self.options).await.map(drop)
+    }
+
+    /// Like [`submit`](JobQueue::submit), with options for this job. Returns whether the job already existed.
+    pub async fn submit_with(&self, id: &str, payload: &P, options: JobOptions) -> Result<Submission> {
         validate_name(id)?;
-        let payload = (self.codecs.payload.encode(payload))
-            .map_err(|error| bad_data(format!("failed to encode the payload of job {id:?}: {error}")))?;
-        if payload.len() > MAX_DATA_BYTES {
-            return Err(JobError::PayloadTooLarge(payload.len()));
-        }
-        let store = &self.store;
-        let create = || {
-            let record = to_json(&Record::new(self.options));
-            let multi = store.notifying(id).create(&store.task(id), record, Mode::Persistent);
-            multi.create(&store.payload(id), payload.clone(), Mode::Persistent)
-        };
+        let (store, payload) = (&self.store, self.encode(id, payload)?);
+        store.refresh_acl(Duration::ZERO).await?;
         store.client.gate("jobs: submit").await;
         loop {
-            match retrying!(store, create()) {
-                Ok(_) => return Ok(()),
+            match retrying!(store, store.creating(store.notifying(id), id, options, &payload).commit()) {
+                Ok(_) => return Ok(Submission::Created),
                 Err(error) if error.is_no_node() => store.ensure(&[TASKS, INBOX]).await?,
                 Err(error) if error.is_node_exists() => break,
                 Err(error) => return Err(error.into()),
             }
         }
-        let same = match store.get(&store.payload(id)).await? {
-            Some((stored, _)) => stored == payload,
-            // Either the job's retention has just expired, or the node is not a job.
-            None => store.job(id).await?.is_none_or(|job| job.valid),
-        };
-        if same { Ok(()) } else { Err(JobError::Conflict(id.to_owned())) }
+        let (stored, job) = (store.get(&store.payload(id)).await?, store.job(id).await?);
+        let is_same = stored.is_none_or(|(stored, _)| stored == payload);
+        match job {
+            Some(job) if is_same && job.kind == JobKind::Regular => {
+                Ok(Submission::Existing(job.record.state))
+            }
+            // The job has just been deleted. It may be this call's own, so it must not be submitted again.
+            None if is_same => Ok(Submission::Created),
+            _ => Err(JobError::Conflict(id.to_owned())),
+        }
+    }
+
+    pub(super) fn encode(&self, id: &str, payload: &P) -> Result<Bytes> {
+        let payload = (self.codecs.payload.encode(payload))
+            .map_err(|error| bad_data(format!("failed to encode the payload of job {id:?}: {error}")))?;
+        if payload.len() > MAX_DATA_BYTES {
+            return Err(JobError::PayloadTooLarge(payload.len()));
+        }
+        Ok(payload)
     }
 
     /// Waits for a job to finish and returns its result, or [`JobError::Failed`], [`JobError::Cancelled`] or
-    /// [`JobError::NotFound`]. Any process may wait. Dropping the future does not cancel the job.
+    /// [`JobError::NotFound`]. Any process may wait. Dropping the future does not cancel the job, so
+    /// `tokio::time::timeout` can limit the wait.
     pub async fn wait(&self, id: &str) -> Result<R> {
-        let (store, path) = (&self.store, self.store.task(id));
-        let mut job = self.find(id).await?;
-        while !job.record.state.is_finished() {
-            let (data, stat, changed) = match retrying!(store, store.client.get(&path).watched()) {
-                Err(error) if error.is_no_node() => return Err(JobError::NotFound(id.to_owned())),
-                read => read?,
-            };
-            job = decode_job(id, &data, stat);
-            // `data` would keep the whole receive buffer alive during the wait.
-            drop(data);
-            if !job.record.state.is_finished() {
-                changed.fired().await;
-            }
+        validate_name(id)?;
+        let (store, result_path) = (&self.store, self.store.result(id));
+        let (mut job, mut result) = (None, None);
+        // Most jobs are short, and this watch does not fire for their assignment.
+        if let Ok((children, changed)) = store.watch_children(&[TASKS, id]).await
+            && children == [PAYLOAD]
+            && tokio::time::timeout(QUICK_WAIT, changed).await.is_ok()
+        {
+            (job, result) = tokio::try_join!(store.job(id), store.get(&result_path))?;
         }
-        match job.record.state {
-            JobState::Succeeded => match store.get(&store.result(id)).await? {
-                Some((data, stat)) if stat.czxid == job.stat.mzxid => (self.codecs.result.decode(&data))
-                    .map_err(|error| bad_data(format!("failed to decode the result of job {id:?}: {error}"))),
-                _ => Err(JobError::NotFound(job.id)),
-            },
-            JobState::Cancelled => Err(JobError::Cancelled(job.id)),
+        let job = match job.filter(|job| job.record.state == JobState::Succeeded && result.is_some()) {
+            Some(job) => job,
+            None => {
+                let job = Box::pin(self.finished(id)).await?;
+                result = store.get(&result_path).await?;
+                job
+            }
+        };
+        // A result that is newer than the record belongs to a new job with the same ID, unless it was imported.
+        if result.as_ref().is_some_and(|(_, stat)| stat.czxid > job.stat.mzxid) {
+            let current = store.stat(&store.record(&job)).await?;
+            result = result.filter(|_| current.is_some_and(|stat| stat.czxid == job.stat.czxid));
+        }
+        match (job.record.state, result) {
+            (JobState::Succeeded, Some((data, _))) => (self.codecs.result.decode(&data))
+                .map_err(|error| bad_data(format!("failed to decode the result of job {id:?}: {error}"))),
+            (JobState::Succeeded, _) => Err(JobError::NotFound(job.id)),
+            (JobState::Cancelled, _) => Err(JobError::Cancelled(job.id)),
             _ => Err(JobError::Failed { id: job.id, error: job.record.error.unwrap_or_default() }),
         }
+    }
+
+    /// Follows a job's record until the job has finished.
+    async fn finished(&self, id: &str) -> Result<Job> {
+        let store = &self.store;
+        let mut job = self.find(id).await?;
+        while !job.record.state.is_finished() {
+            let path = store.record(&job);
+            let (stat, changed) = retrying!(store, store.client.exists(&path).watched())?;
+            if stat.is_some_and(|stat| stat.mzxid == job.stat.mzxid) {
+                changed.await;
+            }
+            job = store.job(id).await?.ok_or_else(|| JobError::NotFound(id.to_owned()))?;
+        }
+        Ok(job)
     }
 
     /// Returns the status of a job, or [`JobError::NotFound`].
@@ -157,35 +201,59 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         ids.truncate(limit);
         let mut jobs: Vec<Job> = self.store.jobs(&ids).await?.into_iter().flatten().collect();
         jobs.sort_by_key(|job| job.stat.czxid);
-        let mut statuses = Vec::with_capacity(jobs.len());
-        for job in jobs {
-            statuses.push(self.describe(job).await?);
-        }
-        Ok(statuses)
+        stream::iter(jobs).map(|job| self.describe(job)).buffered(BATCH).try_collect().await
     }
 
-    /// Cancels a job. A running handler is dropped as soon as its worker is notified, and cannot record a result.
+    /// Cancels a job. A running handler is stopped as soon as its worker is notified, and cannot record a result.
     /// Returns `false` if the job had already succeeded or failed.
     pub async fn cancel(&self, id: &str) -> Result<bool> {
+        self.cancel_if(id, |_| true).await
+    }
+
+    /// Cancels every pending job, and with `running` also every running one. Returns their IDs. Jobs that are submitted
+    /// meanwhile may be missed. If a job cannot be cancelled, the others still are, and its error is returned.
+    pub async fn cancel_all(&self, running: bool) -> Result<Vec<String>> {
+        let jobs = self.list().await?;
+        let mut cancelled = Vec::new();
+        let mut first_error = None;
+        // Pending jobs go first, so that none is assigned to a slot that a cancellation frees.
+        for state in [JobState::Pending, JobState::Running].into_iter().take(1 + usize::from(running)) {
+            let ids: Vec<_> =
+                jobs.iter().filter(|job| job.state == state).map(|job| job.id.clone()).collect();
+            let cancel = |id: String| async move {
+                (self.cancel_if(&id, |state| running || state == JobState::Pending).await, id)
+            };
+            let mut results = stream::iter(ids).map(cancel).buffered(BATCH);
+            while let Some((result, id)) = results.next().await {
+                match result {
+                    Ok(true) => cancelled.push(id),
+                    Ok(false) | Err(JobError::NotFound(_)) => {}
+                    Err(error) => drop(first_error.get_or_insert(error)),
+                }
+            }
+        }
+        first_error.map_or(Ok(cancelled), Err)
+    }
+
+    async fn cancel_if(&self, id: &str, wanted: impl Fn(JobState) -> bool) -> Result<bool> {
         let store = &self.store;
         let mut backoff = Backoff::default();
         loop {
             let job = self.find(id).await?;
-            if job.record.state.is_finished() {
+            if job.record.state.is_finished() || !wanted(job.record.state) {
                 return Ok(job.record.state == JobState::Cancelled);
             }
-            let mut multi =
-                store.transition(store.notifying(id), &job, &job.record.cancelled(), Bytes::new());
-            if let Some(assignment) = job.record.running() {
-                let path = store.assignment(assignment);
-                if store.stat(&path).await?.is_some() {
-                    multi = multi.delete(&path, None);
-                }
-            }
-            match multi.await {
-                Ok(_) => return Ok(true),
+            store.refresh_acl(Duration::ZERO).await?;
+            let assignment = match job.record.running().map(|assignment| store.assignment(assignment)) {
+                Some(path) => store.stat(&path).await?.map(|_| path),
+                None => None,
+            };
+            let begin =
+                || assignment.iter().fold(store.notifying(id), |multi, path| multi.delete(path, None));
+            match store.transition(begin, &job, &job.record.cancelled(), Bytes::new()).await {
+                Ok(()) => return Ok(true),
                 Err(error) if error.is_no_node() => store.ensure(&[INBOX]).await?,
-                Err(error) if error.is_bad_version() || store.is_transient(&error) => {}
+                Err(error) if error.is_bad_version() => {}
                 Err(error) => return Err(error.into()),
             }
             backoff.wait().await;
@@ -194,21 +262,60 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
 
     /// Requeues a failed or cancelled job with a fresh budget of attempts. Returns `false` in any other state.
     pub async fn retry(&self, id: &str) -> Result<bool> {
-        let (store, job) = (&self.store, self.find(id).await?);
-        if !job.valid {
-            return Err(bad_data(format!("{} is not a job record", store.task(id))));
-        }
+        let (store, job) = (&self.store, self.find_own(id).await?);
         if !matches!(job.record.state, JobState::Failed | JobState::Cancelled) {
             return Ok(false);
         }
+        store.refresh_acl(Duration::ZERO).await?;
         store.ensure(&[INBOX]).await?;
-        let next = job.record.retried();
-        match retrying!(store, store.transition(store.notifying(id), &job, &next, Bytes::new())) {
-            Ok(_) => Ok(true),
+        match store.transition(|| store.notifying(id), &job, &job.record.retried(), Bytes::new()).await {
+            Ok(()) => Ok(true),
             // Only a retry changes a finished job: a concurrent one, or this one if its reply was lost.
             Err(error) if error.is_bad_version() => Ok(true),
             Err(error) if error.is_no_node() => Err(JobError::NotFound(id.to_owned())),
             Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Deletes a pending or finished job with its payload and result, which frees its ID. Fails with
+    /// [`JobError::Running`] if the job is running. Those who wait for it get [`JobError::NotFound`].
+    pub async fn delete(&self, id: &str) -> Result<()> {
+        self.delete_matching(id, None).await.map(drop)
+    }
+
+    /// Like [`delete`](JobQueue::delete), but only if the job is still in `state`. Returns whether it was.
+    pub async fn delete_if(&self, id: &str, state: JobState) -> Result<bool> {
+        self.delete_matching(id, Some(state)).await
+    }
+
+    async fn delete_matching(&self, id: &str, state: Option<JobState>) -> Result<bool> {
+        let (store, mut job) = (&self.store, self.find_own(id).await?);
+        let mut backoff = Backoff::default();
+        loop {
+            if state.is_some_and(|state| state != job.record.state) {
+                return Ok(false);
+            }
+            if job.record.state == JobState::Running {
+                return Err(JobError::Running(job.id));
+            }
+            store.refresh_acl(Duration::ZERO).await?;
+            let children = store.list(&[TASKS, id]).await?;
+            // Not repeated blindly: after a lost reply, the ID may already belong to a new job.
+            match store.deleting(store.notifying(id), &job, &children).commit().await {
+                Ok(_) => return Ok(true),
+                Err(error) if is_conflict(&error) || store.is_transient(&error) => {
+                    store.ensure(&[INBOX]).await?
+                }
+                Err(error) => return Err(error.into()),
+            }
+            backoff.wait().await;
+            match store.synced().job(id).await? {
+                Some(current) if current.stat.czxid == job.stat.czxid => job = current,
+                _ => return Ok(true),
+            }
+            if job.kind == JobKind::Foreign {
+                return Err(not_a_job(store, id));
+            }
         }
     }
 
@@ -220,16 +327,29 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
 
     /// Lists the registered workers. A crashed worker is listed until its session expires.
     pub async fn workers(&self) -> Result<Vec<WorkerInfo>> {
+        let (store, nodes) = (&self.store, self.store.list(&[WORKERS]).await?);
         let mut workers = Vec::new();
-        for (node, record) in self.store.workers(self.store.list(&[WORKERS]).await?).await? {
-            workers.push(WorkerInfo {
-                name: without_nonce(&node).to_owned(),
-                concurrency: record.concurrency,
-                running: self.store.list(&[ASSIGN, &node]).await?.len(),
-                draining: record.draining,
-            });
+        for (record, node) in
+            try_join_all(nodes.iter().map(|node| store.worker(node))).await?.into_iter().zip(&nodes)
+        {
+            let Some(Ok(record)) = record else { continue };
+            let running = match store.list(&[ASSIGN, node]).await {
+                Err(error) if is_node_error(&error) => 0,
+                assignments => assignments?.len(),
+            };
+            workers.push((
+                node,
+                WorkerInfo {
+                    name: without_nonce(node).to_owned(),
+                    concurrency: record.concurrency,
+                    running,
+                    draining: record.draining,
+                    outdated: record.format < FORMAT,
+                },
+            ));
         }
-        Ok(workers)
+        workers.sort_by_key(|(node, _)| *node);
+        Ok(workers.into_iter().map(|(_, worker)| worker).collect())
     }
 
     async fn find(&self, id: &str) -> Result<Job> {
@@ -237,10 +357,20 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         self.store.synced().job(id).await?.ok_or_else(|| JobError::NotFound(id.to_owned()))
     }
 
+    /// Finds a job that may be modified.
+    async fn find_own(&self, id: &str) -> Result<Job> {
+        let job = self.find(id).await?;
+        if job.kind == JobKind::Foreign { Err(not_a_job(&self.store, id)) } else { Ok(job) }
+    }
+
     async fn describe(&self, job: Job) -> Result<JobStatus> {
+        let run_at_ms = job.start_ms();
         let Job { id, record, stat, .. } = job;
         let assignment = match record.running() {
-            Some(assignment) => self.store.get(&self.store.assignment(assignment)).await?,
+            Some(assignment) => match self.store.get(&self.store.assignment(assignment)).await {
+                Err(error) if is_node_error(&error) => None,
+                read => read?,
+            },
             None => None,
         };
         let progress = assignment.map(|(data, _)| String::from_utf8_lossy(&data).into_owned());
@@ -253,10 +383,17 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             progress: progress.filter(|message| !message.is_empty()),
             submitted_ms: stat.ctime,
             updated_ms: stat.mtime,
+            priority: record.options.priority,
+            run_at_ms,
+            duration_ms: record.duration_ms,
         })
     }
 }
 
-fn bad_data(message: String) -> JobError {
+fn not_a_job(store: &Store, id: &str) -> JobError {
+    bad_data(format!("{} is not a job record", store.task(id)))
+}
+
+pub(super) fn bad_data(message: String) -> JobError {
     RecipeError::BadData(message).into()
 }

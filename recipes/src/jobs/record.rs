@@ -1,14 +1,27 @@
 //! The JSON records of jobs and workers, and the state transitions of a job. No I/O.
+//!
+//! Every field is optional on input. The fields of format version 2 are always written, because its readers require
+//! them.
 
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use zk_client::Stat;
 
+use super::error::FailureKind;
+use super::options::from_millis;
 use super::{Failure, JobOptions, JobState, MAX_MESSAGE_BYTES};
 
+/// The format version that this code writes into worker records. Version 2 wrote none.
+pub(super) const FORMAT: u32 = 3;
 /// Maximum number of workers that a job remembers to avoid.
 const MAX_AVOIDED: usize = 8;
+/// A job that this many workers have declined is treated as declined by all.
+pub(super) const MAX_DECLINED: usize = 1000;
+/// A job runs alone after this many interruptions, because it may be what crashes its workers.
+const ISOLATE_AFTER: u32 = 2;
 /// Extra time for a worker to start an attempt and report its timeout before the master revokes it.
 const REPORT_GRACE: Duration = Duration::from_secs(5);
 
@@ -17,13 +30,23 @@ const REPORT_GRACE: Duration = Duration::from_secs(5);
 pub(super) struct Job {
     pub id: String,
     pub record: Record,
+    /// Of the node that holds the record.
     pub stat: Stat,
-    /// False if the node is unreadable or holds foreign data. It is shown as failed and never modified.
-    pub valid: bool,
+    pub kind: JobKind,
 }
 
-/// The data of `tasks/<id>`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum JobKind {
+    /// `tasks/<id>` holds the record.
+    Regular,
+    /// `tasks/<id>` holds the payload, and `plain-tasks/<id>` the record.
+    Plain,
+    /// `tasks/<id>` is unreadable or holds other data. It is shown as failed and never modified.
+    Foreign,
+}
+
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct Record {
     pub state: JobState,
     pub options: JobOptions,
@@ -35,6 +58,27 @@ pub(super) struct Record {
     /// Names of the workers of unsuccessful attempts, oldest first.
     pub avoid: Vec<String>,
     pub error: Option<String>,
+    /// Like `avoid`, but by nonce, which distinguishes workers that share a name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub tried: Vec<String>,
+    /// Nonces of the workers that do not support the job, since it last used an attempt.
+    #[serde(skip_serializing_if = "is_default")]
+    pub declined: Vec<String>,
+    /// Why the last assignment's worker returned the job without running it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub returned: Option<Returned>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub duration_ms: Option<u64>,
+    /// For a plain task, the `czxid` of its node. A later node of the same name is another task.
+    #[serde(skip_serializing_if = "is_default")]
+    pub task_zxid: Option<i64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Returned {
+    WorkerFault,
+    Unsupported,
 }
 
 /// Identifies the node `assign/<worker>/<node>`. Neither name is ever reused.
@@ -49,6 +93,36 @@ pub(super) struct Assignment {
 pub(super) struct WorkerRecord {
     pub concurrency: usize,
     pub draining: bool,
+    #[serde(default)]
+    pub grace_ms: u64,
+    #[serde(default)]
+    pub format: u32,
+}
+
+impl WorkerRecord {
+    /// How much the grace period can delay a report: the attempt may wait for a slot that a stopping handler holds,
+    /// and then has to stop itself.
+    pub fn report_delay(&self) -> Duration {
+        2 * from_millis(self.grace_ms)
+    }
+}
+
+impl Job {
+    pub fn foreign(id: &str, stat: Stat, error: &str) -> Self {
+        let record = Record::default().failed(&Failure::permanent(error));
+        Job { id: id.to_owned(), record, stat, kind: JobKind::Foreign }
+    }
+
+    /// The earliest start by the server's clock, if the job is delayed.
+    pub fn start_ms(&self) -> Option<i64> {
+        self.record.options.start_ms(self.stat.ctime)
+    }
+}
+
+impl Default for Record {
+    fn default() -> Self {
+        Record::new(JobOptions::default())
+    }
 }
 
 impl Record {
@@ -62,7 +136,29 @@ impl Record {
             assignment: None,
             avoid: Vec::new(),
             error: None,
+            tried: Vec::new(),
+            declined: Vec::new(),
+            returned: None,
+            duration_ms: None,
+            task_zxid: None,
         }
+    }
+
+    /// Decodes a record, and returns whether it has a `state` field.
+    pub fn decode(data: &[u8]) -> serde_json::Result<(Record, bool)> {
+        let own_format = data.starts_with(br#"{"state":""#).then(|| serde_json::from_slice(data).ok());
+        let (mut record, has_state): (Record, bool) = match own_format.flatten() {
+            Some(record) => (record, true),
+            None => {
+                let object = object_without_nulls(data)?;
+                let has_state = object.contains_key("state");
+                (serde_json::from_value(object.into())?, has_state)
+            }
+        };
+        if record.state == JobState::Running && record.assignment.is_none() {
+            record.state = JobState::Pending;
+        }
+        Ok((record, has_state))
     }
 
     /// The assignment, if the job is running.
@@ -70,10 +166,22 @@ impl Record {
         self.assignment.as_ref().filter(|_| self.state == JobState::Running)
     }
 
+    /// Whether the current assignment counts as started without a write by the worker, which saves most jobs that
+    /// write. It applies only where charging an attempt that never ran cannot fail the job.
+    pub fn starts_eagerly(&self) -> bool {
+        let has_spare_attempts = self.options.max_attempts > 1 && self.options.max_interruptions > 1;
+        self.attempts == 1 && self.avoid.is_empty() && has_spare_attempts
+    }
+
+    /// Whether the job must be its worker's only job. At the latest, this applies to its last attempt.
+    pub fn runs_alone(&self) -> bool {
+        self.interruptions >= self.options.max_interruptions.saturating_sub(1).clamp(1, ISOLATE_AFTER)
+    }
+
     /// Time from the last state change until the master must assign, revoke or delete the job.
     pub fn due_after(&self) -> Duration {
         match self.state {
-            JobState::Pending if self.error.is_none() => Duration::ZERO,
+            JobState::Pending if self.error.is_none() || self.returned.is_some() => Duration::ZERO,
             JobState::Pending => self.options.delay_after(self.failures),
             JobState::Running => self.options.time_limit() + REPORT_GRACE,
             state => self.options.retained_for(state == JobState::Failed),
@@ -81,16 +189,16 @@ impl Record {
     }
 
     pub fn assigned(&self, assignment: Assignment) -> Self {
-        let attempts = self.attempts.saturating_add(1);
-        Record { state: JobState::Running, attempts, assignment: Some(assignment), ..self.clone() }
+        let (attempts, assignment) = (self.attempts.saturating_add(1), Some(assignment));
+        Record { state: JobState::Running, attempts, assignment, returned: None, ..self.clone() }
     }
 
     pub fn succeeded(&self) -> Self {
-        Record { state: JobState::Succeeded, error: None, ..self.clone() }
+        Record { state: JobState::Succeeded, error: None, declined: Vec::new(), ..self.clone() }
     }
 
     pub fn cancelled(&self) -> Self {
-        Record { state: JobState::Cancelled, ..self.clone() }
+        Record { state: JobState::Cancelled, declined: Vec::new(), returned: None, ..self.clone() }
     }
 
     /// Restores the budget of failures and interruptions. Attempt numbers continue.
@@ -99,9 +207,32 @@ impl Record {
     }
 
     pub fn failed(&self, failure: &Failure) -> Self {
-        let failures = self.failures.saturating_add(1);
-        let is_final = failure.permanent || failures >= self.options.max_attempts;
-        Record { failures, ..self.unsuccessful(&failure.message, is_final) }
+        let returned = match failure.kind {
+            FailureKind::WorkerFault => Returned::WorkerFault,
+            FailureKind::Unsupported => Returned::Unsupported,
+            FailureKind::Retryable | FailureKind::Permanent => {
+                let failures = self.failures.saturating_add(1);
+                let is_final = failure.is_permanent() || failures >= self.options.max_attempts;
+                return Record {
+                    failures,
+                    declined: Vec::new(),
+                    ..self.unsuccessful(&failure.message, is_final)
+                };
+            }
+        };
+        let mut next = self.unassigned();
+        next.error = Some(truncate(&failure.message).to_owned());
+        next.returned = Some(returned);
+        if let (Returned::Unsupported, Some(assignment)) = (returned, &self.assignment) {
+            push_unique(&mut next.declined, nonce(&assignment.worker), MAX_DECLINED);
+        }
+        next
+    }
+
+    /// Every worker has declined the job, which counts as one failed attempt.
+    pub fn declined_by_all(&self) -> Self {
+        let failure = Failure::from(self.error.as_deref().unwrap_or("no worker supports the job"));
+        Record { attempts: self.attempts.saturating_add(1), ..self.failed(&failure) }
     }
 
     pub fn timed_out(&self) -> Self {
@@ -124,14 +255,20 @@ impl Record {
         let mut next = self.clone();
         next.state = if is_final { JobState::Failed } else { JobState::Pending };
         next.error = Some(truncate(error).to_owned());
+        next.returned = None;
         if let Some(assignment) = &self.assignment {
-            let worker = without_nonce(&assignment.worker);
-            next.avoid.retain(|name| name != worker);
-            next.avoid.push(worker.to_owned());
-            next.avoid.drain(..next.avoid.len().saturating_sub(MAX_AVOIDED));
+            push_unique(&mut next.avoid, without_nonce(&assignment.worker), MAX_AVOIDED);
+            push_unique(&mut next.tried, nonce(&assignment.worker), MAX_AVOIDED);
         }
         next
     }
+}
+
+/// Moves `item` to the end of a list, and drops the oldest items beyond `limit`.
+fn push_unique(list: &mut Vec<String>, item: &str, limit: usize) {
+    list.retain(|other| other != item);
+    list.push(item.to_owned());
+    list.drain(..list.len().saturating_sub(limit));
 }
 
 /// Returns the job ID or worker name in a node name of the form `<name>@<nonce>`.
@@ -139,17 +276,46 @@ pub(super) fn without_nonce(node: &str) -> &str {
     node.rsplit_once('@').map_or(node, |(name, _)| name)
 }
 
+pub(super) fn nonce(node: &str) -> &str {
+    node.rsplit_once('@').map_or(node, |(_, nonce)| nonce)
+}
+
 pub(super) fn truncate(message: &str) -> &str {
     (0..=MAX_MESSAGE_BYTES.min(message.len())).rev().find_map(|end| message.get(..end)).unwrap_or_default()
 }
 
 pub(super) fn to_json(record: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(record).expect("records contain only strings and numbers")
+    let mut json = Vec::with_capacity(512);
+    serde_json::to_writer(&mut json, record).expect("records contain only strings and numbers");
+    json
+}
+
+/// Decodes a JSON object in which `null` means the same as a missing field. Empty data is an empty object.
+pub(super) fn from_json<T: DeserializeOwned>(data: &[u8]) -> serde_json::Result<T> {
+    serde_json::from_value(object_without_nulls(data)?.into())
+}
+
+fn object_without_nulls(data: &[u8]) -> serde_json::Result<Map<String, Value>> {
+    fn strip(object: &mut Map<String, Value>) {
+        object.retain(|_, value| !value.is_null());
+        object.values_mut().filter_map(Value::as_object_mut).for_each(strip);
+    }
+    let mut object = if data.is_empty() { Map::new() } else { serde_json::from_slice(data)? };
+    strip(&mut object);
+    Ok(object)
+}
+
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn assigned_to(record: &Record, worker: &str) -> Record {
+        record.assigned(Assignment { worker: worker.to_owned(), node: "job@1".to_owned() })
+    }
 
     #[test]
     fn failures_and_interruptions_have_separate_budgets() {
@@ -159,6 +325,52 @@ mod tests {
         assert_eq!(record.timed_out().state, JobState::Failed);
         assert_eq!(record.interrupted().state, JobState::Failed);
         assert_eq!(record.timed_out().retried().timed_out().state, JobState::Pending);
+    }
+
+    #[test]
+    fn an_eager_start_is_never_the_last_chance_of_a_job() {
+        for (attempts, interruptions) in [(1, 1), (1, 2), (2, 1), (2, 2)] {
+            let options = JobOptions::default().max_attempts(attempts).max_interruptions(interruptions);
+            let first = assigned_to(&Record::new(options), "w@1");
+            assert_eq!(first.starts_eagerly(), (attempts, interruptions) == (2, 2));
+            assert!(!assigned_to(&first.unassigned(), "w@1").starts_eagerly());
+        }
+    }
+
+    #[test]
+    fn the_last_attempt_after_an_interruption_runs_alone() {
+        for (limit, alone_after) in [(2, 1), (3, 2), (10, 2)] {
+            let record = Record::new(JobOptions::default().max_interruptions(limit));
+            let history = std::iter::successors(Some(record), |record| Some(record.interrupted()));
+            assert_eq!(history.take_while(|record| !record.runs_alone()).count(), alone_after);
+        }
+    }
+
+    #[test]
+    fn every_field_is_optional_and_may_be_null() {
+        for (json, has_state) in [
+            (r#"{"state":"pending","options":{},"attempts":0,"error":null}"#, true),
+            (r#"{"state":"pending","options":{"priority":null},"avoid":null,"note":1}"#, true),
+            (r#"{ "attempts": 0, "state": "running" }"#, true),
+            (r#"{"options":null}"#, false),
+            ("", false),
+        ] {
+            let (record, found) = Record::decode(json.as_bytes()).unwrap();
+            assert_eq!((to_json(&record), found), (to_json(&Record::default()), has_state), "{json}");
+        }
+        for json in ["[]", "cmd", "7", r#"{"state":"open"}"#] {
+            assert!(Record::decode(json.as_bytes()).is_err(), "{json}");
+        }
+    }
+
+    #[test]
+    fn a_new_record_has_exactly_the_fields_of_format_2() {
+        let expected = concat!(
+            r#"{"state":"pending","options":{"max_attempts":3,"max_interruptions":10,"timeout_ms":3600000,"#,
+            r#""backoff_ms":1000,"max_backoff_ms":60000,"retention_ms":86400000,"failed_retention_ms":604800000},"#,
+            r#""attempts":0,"failures":0,"interruptions":0,"assignment":null,"avoid":[],"error":null}"#
+        );
+        assert_eq!(String::from_utf8(to_json(&Record::default())).unwrap(), expected);
     }
 
     #[test]

@@ -1,104 +1,304 @@
-//! The master's in-memory index of jobs: which are due, and which worker gets which. No I/O.
+//! Recurring jobs: cron schedules, and which of their occurrences is due. No I/O.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule};
+use jiff::tz::{TimeZone, TimeZoneDatabase};
+use jiff::{Timestamp, ZonedDateTime};
+use serde::{Deserialize, Serialize};
 
-use tokio::time::Instant;
+use super::{JobError, JobOptions};
 
-use super::JobState;
-use super::record::{Assignment, Job, WorkerRecord, without_nonce};
+/// Leaves room for the timestamp in the IDs of a schedule's jobs.
+pub(super) const MAX_SCHEDULE_NAME_BYTES: usize = 180;
+const MAX_CRON_BYTES: usize = 1000;
+/// [`MissedPolicy::All`] submits at most this many of the most recent occurrences.
+const MAX_CATCH_UP: usize = 1000;
+/// [`MissedPolicy::Skip`] still submits an occurrence that is this late.
+const MAX_LATENESS_MS: i64 = 60_000;
 
-#[derive(Default)]
-pub(super) struct Schedule {
-    jobs: HashMap<String, (Job, Instant)>,
-    timers: BTreeSet<(Instant, String)>,
-    /// Assignable jobs by creation zxid, grouped by the workers that they avoid. The grouping lets a backlog that
-    /// waits for a busy worker be skipped in one step.
-    ready: BTreeMap<Vec<String>, BTreeSet<(i64, String)>>,
-    running: BTreeMap<Assignment, String>,
+/// What happens to occurrences that could not be submitted on time: there was no master, the queue was paused, or
+/// [`OverlapPolicy::Wait`] held them back.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum MissedPolicy {
+    /// Submit only the most recent one.
+    #[default]
+    Latest,
+    /// Submit each, oldest first, up to the 1,000 most recent.
+    All,
+    /// Submit the most recent one if it is at most a minute late, and otherwise none.
+    Skip,
+}
+
+/// What happens to an occurrence while the schedule's previous job is still pending or running.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum OverlapPolicy {
+    /// Submit it anyway.
+    #[default]
+    Allow,
+    /// Drop it.
+    Skip,
+    /// Hold it until that job has finished. The [`MissedPolicy`] then applies.
+    Wait,
+}
+
+/// When a recurring job runs. Register it with [`JobQueue::schedule`](super::JobQueue::schedule).
+///
+/// ```
+/// use zk_recipes::jobs::{OverlapPolicy, Schedule};
+///
+/// let nightly = Schedule::cron("30 2 * * MON-FRI")?.time_zone("Europe/Berlin")?.overlap(OverlapPolicy::Skip);
+/// # Ok::<(), zk_recipes::jobs::JobError>(())
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[must_use]
+pub struct Schedule {
+    cron: String,
+    #[serde(default = "utc")]
+    time_zone: String,
+    #[serde(default)]
+    missed: MissedPolicy,
+    #[serde(default)]
+    overlap: OverlapPolicy,
+}
+
+fn utc() -> String {
+    "UTC".to_owned()
 }
 
 impl Schedule {
-    pub fn get(&self, id: &str) -> Option<&Job> {
-        self.jobs.get(id).map(|(job, _)| job)
+    /// Parses a cron expression: five fields, six with leading seconds, seven with a trailing year, or a name such as
+    /// `@daily`. Sunday is 0 or 7. The time zone is UTC unless changed.
+    pub fn cron(expression: &str) -> Result<Self, JobError> {
+        let (missed, overlap) = Default::default();
+        Schedule { cron: expression.trim().to_owned(), time_zone: utc(), missed, overlap }.validated()
     }
 
-    /// Adds or replaces a job that next needs the master's attention at `due`.
-    pub fn insert(&mut self, job: Job, due: Instant) {
-        self.remove(&job.id);
-        self.timers.insert((due, job.id.clone()));
-        if let Some(assignment) = job.record.running() {
-            self.running.insert(assignment.clone(), job.id.clone());
-        }
-        self.jobs.insert(job.id.clone(), (job, due));
+    /// Sets the IANA time zone, such as `Asia/Shanghai`.
+    ///
+    /// When the clocks change, a job at a fixed time runs once: at the end of a skipped hour, or in the first pass of
+    /// a repeated one. A job with a wildcard or step in its time of day follows the wall clock.
+    pub fn time_zone(self, name: &str) -> Result<Self, JobError> {
+        Schedule { time_zone: name.to_owned(), ..self }.validated()
     }
 
-    pub fn remove(&mut self, id: &str) {
-        let Some((job, due)) = self.jobs.remove(id) else { return };
-        self.timers.remove(&(due, job.id.clone()));
-        if let Some(assignment) = job.record.running() {
-            self.running.remove(assignment);
-        }
-        if let Some(group) = self.ready.get_mut(&job.record.avoid) {
-            group.remove(&(job.stat.czxid, job.id));
-        }
+    /// Sets the policy for missed occurrences. Default: [`MissedPolicy::Latest`].
+    pub fn missed(self, missed: MissedPolicy) -> Self {
+        Schedule { missed, ..self }
     }
 
-    pub fn running(&self) -> impl Iterator<Item = (&Assignment, &Job)> {
-        self.running.iter().filter_map(|(assignment, id)| Some((assignment, self.get(id)?)))
+    /// Sets the policy for overlapping occurrences. Default: [`OverlapPolicy::Allow`].
+    pub fn overlap(self, overlap: OverlapPolicy) -> Self {
+        Schedule { overlap, ..self }
     }
 
-    pub fn next_due(&self) -> Option<Instant> {
-        self.timers.first().map(|(due, _)| *due)
+    fn validated(self) -> Result<Self, JobError> {
+        let timetable = self.timetable().map_err(JobError::InvalidSchedule)?;
+        if timetable.next_after(0).is_none() {
+            return Err(JobError::InvalidSchedule(format!(
+                "cron expression {:?} matches no date",
+                self.cron
+            )));
+        }
+        Ok(self)
     }
 
-    /// Makes due pending jobs assignable, and returns up to `limit` other due jobs: timed out or past their
-    /// retention. The caller must insert or remove each of those.
-    pub fn take_due(&mut self, now: Instant, limit: usize) -> Vec<Job> {
-        let mut due = Vec::new();
-        while due.len() < limit && self.next_due().is_some_and(|next| next <= now) {
-            let Some((_, id)) = self.timers.pop_first() else { break };
-            let Some((job, _)) = self.jobs.get(&id) else { continue };
-            if job.record.state == JobState::Pending {
-                self.ready.entry(job.record.avoid.clone()).or_default().insert((job.stat.czxid, id));
-            } else {
-                due.push(job.clone());
-            }
+    pub(super) fn timetable(&self) -> Result<Timetable, String> {
+        if self.cron.len() > MAX_CRON_BYTES {
+            return Err(format!("cron expression exceeds the limit of {MAX_CRON_BYTES} bytes"));
         }
-        due
-    }
-
-    /// Pairs the oldest assignable jobs with free workers. The caller must insert or remove each returned job.
-    pub fn take_assignments(&mut self, workers: &BTreeMap<String, WorkerRecord>) -> Vec<(Job, String)> {
-        let accepting = workers.iter().filter(|(_, worker)| !worker.draining);
-        let mut free: BTreeMap<&str, usize> =
-            accepting.map(|(node, worker)| (node.as_str(), worker.concurrency)).collect();
-        for assignment in self.running.keys() {
-            if let Some(slots) = free.get_mut(assignment.worker.as_str()) {
-                *slots = slots.saturating_sub(1);
-            }
-        }
-        self.ready.retain(|_, group| !group.is_empty());
-        let mut assignments = Vec::new();
-        loop {
-            let candidates = self
-                .ready
-                .iter_mut()
-                .filter_map(|(avoid, group)| Some((group.first()?.0, choose_worker(&free, avoid)?, group)));
-            let Some((_, worker, group)) = candidates.min_by_key(|(czxid, ..)| *czxid) else { break };
-            free.entry(worker).and_modify(|slots| *slots -= 1);
-            if let Some((job, _)) = group.pop_first().and_then(|(_, id)| self.jobs.get(&id)) {
-                assignments.push((job.clone(), worker.to_owned()));
-            }
-        }
-        assignments
+        let parser = CronParser::builder().sloppy_ranges(true).fixed_time_rule(FixedTimeRule::NoWildcard);
+        let cron = parser.build().parse(&self.cron);
+        let cron = cron.map_err(|error| format!("cron expression {:?}: {error}", self.cron))?;
+        let name = &self.time_zone;
+        let zone = jiff::tz::db().get(name).or_else(|_| TimeZoneDatabase::bundled().get(name));
+        let zone =
+            zone.map_err(|_| format!("unknown time zone {name:?}; expected a name such as Europe/Berlin"))?;
+        Ok(Timetable { cron, zone })
     }
 }
 
-/// Chooses a worker that has not tried the job, or else the one that tried it longest ago. If those are busy the job
-/// waits: a broken worker fails fast, so it is always free and would use up every job's attempts.
-fn choose_worker<'a>(free: &BTreeMap<&'a str, usize>, avoid: &[String]) -> Option<&'a str> {
-    let tried = |node: &str| avoid.iter().position(|name| name == without_nonce(node));
-    let (worker, slots) =
-        free.iter().min_by_key(|(node, slots)| (tried(node), std::cmp::Reverse(**slots)))?;
-    (*slots > 0).then_some(*worker)
+/// A registered schedule.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ScheduleStatus {
+    /// The name that the schedule was registered with.
+    pub name: String,
+    /// The cron expression.
+    pub cron: String,
+    /// The time zone.
+    pub time_zone: String,
+    /// The policy for missed occurrences.
+    pub missed: MissedPolicy,
+    /// The policy for overlapping occurrences.
+    pub overlap: OverlapPolicy,
+    /// The ID of the last job that it submitted.
+    pub last_job: Option<String>,
+    /// The first occurrence that the master has not handled, in milliseconds since the Unix epoch.
+    pub next_ms: Option<i64>,
+    /// Why the schedule cannot run, if its node is unreadable or was edited by hand.
+    pub error: Option<String>,
+}
+
+/// The data of `job-schedules/<name>`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct ScheduleRecord {
+    #[serde(flatten)]
+    pub schedule: Schedule,
+    #[serde(default)]
+    pub options: JobOptions,
+    /// Occurrences up to this time have been handled. If absent, it is the node's `mtime`.
+    pub handled_ms: Option<i64>,
+    pub last_job: Option<String>,
+}
+
+impl ScheduleRecord {
+    /// The record that replaces `old`. Missed occurrences stay due only if the timetable is the same.
+    pub fn new(schedule: &Schedule, options: JobOptions, old: Option<(&ScheduleRecord, i64)>) -> Self {
+        let same_times =
+            |old: &Schedule| (&old.cron, &old.time_zone) == (&schedule.cron, &schedule.time_zone);
+        let kept = old.filter(|(old, _)| same_times(&old.schedule));
+        ScheduleRecord {
+            schedule: schedule.clone(),
+            options,
+            handled_ms: kept.map(|(old, mtime)| old.handled_ms.unwrap_or(mtime)),
+            last_job: old.and_then(|(old, _)| old.last_job.clone()),
+        }
+    }
+
+    pub fn policies(&self) -> (MissedPolicy, OverlapPolicy) {
+        (self.schedule.missed, self.schedule.overlap)
+    }
+
+    pub fn status(name: &str, read: Result<(ScheduleRecord, i64), String>) -> ScheduleStatus {
+        let next = read.as_ref().map_err(String::clone).and_then(|(record, mtime)| {
+            Ok(record.schedule.timetable()?.next_after(record.handled_ms.unwrap_or(*mtime)))
+        });
+        let (schedule, last_job) = read.ok().map(|(record, _)| (record.schedule, record.last_job)).unzip();
+        let (cron, time_zone, missed, overlap) =
+            schedule.map(|s| (s.cron, s.time_zone, s.missed, s.overlap)).unwrap_or_default();
+        ScheduleStatus {
+            name: name.to_owned(),
+            cron,
+            time_zone,
+            missed,
+            overlap,
+            last_job: last_job.flatten(),
+            next_ms: next.clone().unwrap_or_default(),
+            error: next.err(),
+        }
+    }
+}
+
+/// An occurrence that the master must handle.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Occurrence {
+    pub time_ms: i64,
+    /// Whether the policy forbids submitting it.
+    pub too_late: bool,
+}
+
+impl Occurrence {
+    pub fn job_id(&self, schedule: &str) -> String {
+        let time = Timestamp::from_millisecond(self.time_ms).unwrap_or_default();
+        format!("{schedule}-{}", time.strftime("%Y%m%dT%H%M%SZ"))
+    }
+}
+
+/// A parsed schedule. Times are milliseconds since the Unix epoch.
+pub(super) struct Timetable {
+    cron: Cron,
+    zone: TimeZone,
+}
+
+impl Timetable {
+    pub fn next_after(&self, time_ms: i64) -> Option<i64> {
+        self.after(time_ms).next()
+    }
+
+    /// The next occurrence to handle among those after `handled_ms` and up to `now_ms`.
+    pub fn due(&self, missed: MissedPolicy, handled_ms: i64, now_ms: i64) -> Option<Occurrence> {
+        let limit = if missed == MissedPolicy::All { MAX_CATCH_UP } else { 1 };
+        // The backward search only bounds the work after a long outage. The forward search defines the occurrences.
+        let recent = self.cron.iter_before(self.zoned(now_ms)?).map(|time| time.timestamp().as_millisecond());
+        let start_ms =
+            recent.take_while(|time_ms| *time_ms > handled_ms).nth(limit + 1).unwrap_or(handled_ms);
+        let due: Vec<_> = self.after(start_ms).take_while(|time_ms| *time_ms <= now_ms).collect();
+        let time_ms = *due.get(due.len().saturating_sub(limit))?;
+        Some(Occurrence {
+            time_ms,
+            too_late: missed == MissedPolicy::Skip && now_ms - time_ms > MAX_LATENESS_MS,
+        })
+    }
+
+    fn after(&self, time_ms: i64) -> impl Iterator<Item = i64> {
+        let times = self.zoned(time_ms).into_iter().flat_map(|start| self.cron.iter_after(start));
+        times.map(|time| time.timestamp().as_millisecond())
+    }
+
+    fn zoned(&self, time_ms: i64) -> Option<ZonedDateTime> {
+        Some(Timestamp::from_second(time_ms.div_euclid(1000)).ok()?.to_zoned_datetime(self.zone.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ms(time: &str) -> i64 {
+        time.parse::<Timestamp>().unwrap().as_millisecond()
+    }
+
+    /// The job IDs that a master submits if it starts at `now` and finds everything up to `handled` done.
+    fn submitted(schedule: &Schedule, missed: MissedPolicy, handled: &str, now: &str) -> Vec<String> {
+        let (timetable, now_ms) = (schedule.timetable().unwrap(), ms(now));
+        let first = timetable.due(missed, ms(handled), now_ms);
+        let due = std::iter::successors(first, |last| timetable.due(missed, last.time_ms, now_ms));
+        due.filter(|occurrence| !occurrence.too_late).map(|occurrence| occurrence.job_id("s")).collect()
+    }
+
+    #[test]
+    fn missed_occurrences_follow_the_policy() {
+        let hourly = Schedule::cron("@hourly").unwrap();
+        let run = |missed, now| submitted(&hourly, missed, "2027-01-01T00:00:00.5Z", now);
+        let all = ["s-20270101T010000Z", "s-20270101T020000Z", "s-20270101T030000Z"];
+        assert_eq!(run(MissedPolicy::All, "2027-01-01T03:00:00Z"), all);
+        assert_eq!(run(MissedPolicy::All, "2027-01-01T02:59:59.999Z"), all[..2]);
+        assert_eq!(run(MissedPolicy::Latest, "2027-01-01T03:30:00Z"), all[2..]);
+        assert_eq!(run(MissedPolicy::Skip, "2027-01-01T03:01:00Z"), all[2..]);
+        assert!(run(MissedPolicy::Skip, "2027-01-01T03:01:01Z").is_empty());
+        assert!(run(MissedPolicy::All, "2026-12-31T00:00:00Z").is_empty());
+    }
+
+    #[test]
+    fn catching_up_is_limited_to_the_most_recent_occurrences() {
+        let timetable = Schedule::cron("* * * * * *").unwrap().timetable().unwrap();
+        let now_ms = ms("2037-01-01T00:00:00Z");
+        assert_eq!(timetable.due(MissedPolicy::All, 0, now_ms).unwrap().time_ms, now_ms - 999_000);
+    }
+
+    #[test]
+    fn a_fixed_time_runs_once_when_the_clocks_change() {
+        let schedule = Schedule::cron("30 2 * * *").unwrap().time_zone("Europe/Berlin").unwrap();
+        let run = |from, to| submitted(&schedule, MissedPolicy::All, from, to);
+        let spring = run("2027-03-27T12:00:00Z", "2027-03-29T12:00:00Z");
+        assert_eq!(spring, ["s-20270328T010000Z", "s-20270329T003000Z"]);
+        let autumn = run("2027-10-30T12:00:00Z", "2027-11-01T12:00:00Z");
+        assert_eq!(autumn, ["s-20271031T003000Z", "s-20271101T013000Z"]);
+    }
+
+    #[test]
+    fn invalid_schedules_are_rejected_with_their_cause() {
+        for (cron, cause) in
+            [("* * *", "* * *"), ("61 * * * *", "61 * * * *"), ("0 0 30 2 *", "matches no date")]
+        {
+            let error = Schedule::cron(cron).unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
+        let error = Schedule::cron("0 0/5 * * * ?").unwrap().time_zone("Mars/Olympus").unwrap_err();
+        assert!(error.to_string().contains("unknown time zone \"Mars/Olympus\""));
+    }
 }

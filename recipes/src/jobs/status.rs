@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum JobState {
-    /// Waiting for a worker, or for its backoff to expire.
+    /// Waiting for a worker, its start time or the end of its backoff.
     Pending,
     /// Assigned to a worker.
     Running,
@@ -26,17 +26,21 @@ impl JobState {
     pub fn is_finished(self) -> bool {
         !matches!(self, JobState::Pending | JobState::Running)
     }
-}
 
-impl fmt::Display for JobState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
+    pub(super) fn name(self) -> &'static str {
+        match self {
             JobState::Pending => "pending",
             JobState::Running => "running",
             JobState::Succeeded => "succeeded",
             JobState::Failed => "failed",
             JobState::Cancelled => "cancelled",
-        })
+        }
+    }
+}
+
+impl fmt::Display for JobState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
     }
 }
 
@@ -60,6 +64,23 @@ pub struct JobStatus {
     pub submitted_ms: i64,
     /// Time of the last state change, by the same clock.
     pub updated_ms: i64,
+    /// The job's [priority](super::JobOptions::priority).
+    pub priority: i32,
+    /// The earliest start of a delayed job, by the same clock.
+    pub run_at_ms: Option<i64>,
+    /// How long the handler ran in the last attempt that reported an outcome.
+    pub duration_ms: Option<u64>,
+}
+
+/// The effect of [`JobQueue::submit_with`](super::JobQueue::submit_with).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Submission {
+    /// The job was created.
+    Created,
+    /// A job with this ID and payload exists in this state, so nothing changed. A finished job does not run again.
+    /// After a connection loss, it may be the job that this call created.
+    Existing(JobState),
 }
 
 /// A registered worker.
@@ -74,4 +95,7 @@ pub struct WorkerInfo {
     pub running: usize,
     /// Whether it is shutting down and accepts no new jobs.
     pub draining: bool,
+    /// Whether it runs a release without delays, priorities, schedules and queue settings. As master, such a worker
+    /// ignores them.
+    pub outdated: bool,
 }

@@ -3,32 +3,44 @@
 //! | node | data |
 //! |---|---|
 //! | `master` | ephemeral: the active master's name |
+//! | `master-ext/state` | recent job starts, for the rate limit; its `mtime` tells the master the server's time |
 //! | `workers/<name>@<nonce>` | ephemeral: a `WorkerRecord`; version 0 until the worker drains |
-//! | `tasks/<id>` | a `Record` |
+//! | `tasks/<id>` | a `Record`, or the payload of a plain task |
 //! | `tasks/<id>/payload` | the payload |
 //! | `tasks/<id>/status` | the result; exists exactly while the job is finished |
-//! | `assign/<worker>/<id>@<nonce>` | progress; version 0 until the attempt starts |
+//! | `plain-tasks/<id>` | the `Record` of a plain task |
+//! | `assign/<worker>/<id>@<nonce>` | progress; version 0 until the attempt starts, unless it starts eagerly |
 //! | `inbox/<id>@<nonce>` | empty: notifies the master that a client or worker changed the job |
+//! | `job-settings` | the `QueueSettings`; every assignment is conditional on their version |
+//! | `job-schedules` | empty; written with each change to a schedule, to notify the master |
+//! | `job-schedules/<name>`, `job-schedules/<name>/payload` | a `ScheduleRecord`, and the payload of its jobs |
 //!
 //! The inbox keeps the cost per job independent of the backlog. A watch on `tasks` would force the master to reread
 //! every job after each reconnect and each overflow of its event buffer.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::try_join_all;
-use zk_client::{Client, Error, Mode, Multi, Result, RetryPolicy, ServerCode, Stat};
+use zk_client::{Client, Error, Mode, Multi, OneShot, Result, RetryPolicy, ServerCode, Stat};
 
-use super::record::{Assignment, Job, Record, WorkerRecord, to_json};
-use super::{Failure, JobError, JobOptions, MAX_NAME_BYTES};
+use super::acl::InheritedAcl;
+use super::record::{Assignment, Job, JobKind, Record, WorkerRecord, to_json};
+use super::{JobError, JobOptions, JobState, MAX_NAME_BYTES};
 
 pub(super) const MASTER: &str = "master";
+pub(super) const MASTER_STATE: &str = "master-ext/state";
 pub(super) const WORKERS: &str = "workers";
 pub(super) const TASKS: &str = "tasks";
+pub(super) const PLAIN_TASKS: &str = "plain-tasks";
 pub(super) const ASSIGN: &str = "assign";
 pub(super) const INBOX: &str = "inbox";
+pub(super) const SETTINGS: &str = "job-settings";
+pub(super) const SCHEDULES: &str = "job-schedules";
+pub(super) const PAYLOAD: &str = "payload";
+pub(super) const STATUS: &str = "status";
 
 /// Number of jobs per batch of reads or deletions.
 pub(super) const BATCH: usize = 200;
@@ -66,6 +78,19 @@ pub(super) fn is_conflict(error: &Error) -> bool {
     error.is_bad_version() || error.is_no_node() || error.is_node_exists()
 }
 
+/// Whether an error concerns only the nodes of one request, for example their ACL. Other nodes can still be used.
+pub(super) fn is_node_error(error: &Error) -> bool {
+    !error.is_session_fatal() && (error.code().is_some() || matches!(error, Error::InvalidArgument(_)))
+}
+
+/// The position of the operation that made a transaction fail.
+pub(super) fn failed_operation(error: &Error) -> Option<usize> {
+    match error {
+        Error::Multi { index, .. } | Error::MultiOp { index, .. } => Some(*index),
+        _ => None,
+    }
+}
+
 pub(super) fn validate_name(name: &str) -> Result<(), JobError> {
     let forbidden = name.contains(|c: char| c == '/' || c.is_control());
     if forbidden || matches!(name, "" | "." | "..") || name.len() > MAX_NAME_BYTES {
@@ -76,17 +101,42 @@ pub(super) fn validate_name(name: &str) -> Result<(), JobError> {
 
 #[derive(Debug, Clone)]
 pub(super) struct Store {
+    /// Creates nodes with the queue's ACL, as of the last [`refresh_acl`](Store::refresh_acl).
     pub client: Client,
-    root: String,
+    root: Arc<str>,
+    /// `None` if the application has chosen a default ACL.
+    acl: Option<InheritedAcl>,
 }
 
 impl Store {
     pub fn new(client: &Client, root: &str) -> Self {
-        Store { client: client.clone(), root: root.trim_end_matches('/').to_owned() }
+        let root = root.trim_end_matches('/');
+        let acl =
+            (!client.has_default_acl()).then(|| InheritedAcl::new(client, root, format!("{root}/{TASKS}")));
+        let client = acl.clone().map_or_else(|| client.clone(), |acl| client.with_default_acl(acl));
+        Store { client, root: root.into(), acl }
     }
 
     pub fn with_client(&self, client: Client) -> Self {
-        Store { client, root: self.root.clone() }
+        Store { client, root: self.root.clone(), acl: self.acl.clone() }
+    }
+
+    /// The client with the application's own default ACL, for nodes outside the queue.
+    pub fn application_client(&self) -> Client {
+        match self.acl {
+            Some(_) => self.client.with_default_acl(vec![zk_client::Acl::open()]),
+            None => self.client.clone(),
+        }
+    }
+
+    pub async fn refresh_acl(&self, max_age: Duration) -> Result<()> {
+        let Some(acl) = &self.acl else { return Ok(()) };
+        retrying!(self, acl.refresh(max_age))
+    }
+
+    /// The queue's path, for logs and metrics.
+    pub fn name(&self) -> &str {
+        if self.root.is_empty() { "/" } else { &self.root }
     }
 
     /// A store whose reads see all committed writes.
@@ -108,19 +158,27 @@ impl Store {
     }
 
     pub fn path(&self, segments: &[&str]) -> String {
-        format!("{}/{}", self.root, segments.join("/"))
+        let length = self.root.len() + segments.iter().map(|segment| segment.len() + 1).sum::<usize>();
+        let mut path = String::with_capacity(length);
+        path.push_str(&self.root);
+        path.extend(segments.iter().flat_map(|segment| ["/", segment]));
+        path
     }
 
     pub fn task(&self, id: &str) -> String {
         self.path(&[TASKS, id])
     }
 
+    pub fn record(&self, job: &Job) -> String {
+        self.path(&[if job.kind == JobKind::Plain { PLAIN_TASKS } else { TASKS }, &job.id])
+    }
+
     pub fn payload(&self, id: &str) -> String {
-        self.path(&[TASKS, id, "payload"])
+        self.path(&[TASKS, id, PAYLOAD])
     }
 
     pub fn result(&self, id: &str) -> String {
-        self.path(&[TASKS, id, "status"])
+        self.path(&[TASKS, id, STATUS])
     }
 
     pub fn assignment(&self, assignment: &Assignment) -> String {
@@ -137,6 +195,7 @@ impl Store {
         for dir in dirs {
             let path = self.path(&[dir]);
             if self.stat(&path).await?.is_none() {
+                self.refresh_acl(Duration::ZERO).await?;
                 retrying!(self, self.client.ensure_path(&path))?;
             }
         }
@@ -160,8 +219,29 @@ impl Store {
         }
     }
 
+    pub async fn watch_children(&self, segments: &[&str]) -> Result<(Vec<String>, OneShot)> {
+        let path = self.path(segments);
+        let (names, _, changed) = retrying!(self, self.client.children(&path).watched())?;
+        Ok((names, changed))
+    }
+
     pub async fn job(&self, id: &str) -> Result<Option<Job>> {
-        Ok(self.get(&self.task(id)).await?.map(|(data, stat)| decode_job(id, &data, stat)))
+        let Some((data, stat)) = self.get(&self.task(id)).await? else { return Ok(None) };
+        // Other applications' data can be a JSON object too. A job has a state or a payload.
+        let error = match Record::decode(&data) {
+            Ok((record, has_state)) if has_state || self.stat(&self.payload(id)).await?.is_some() => {
+                return Ok(Some(Job { id: id.to_owned(), record, stat, kind: JobKind::Regular }));
+            }
+            Ok(_) => "it has neither a state nor a payload node".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        let plain = self.get(&self.path(&[PLAIN_TASKS, id])).await?;
+        Ok(Some(match plain.and_then(|(data, stat)| Some((Record::decode(&data).ok()?.0, stat))) {
+            Some((record, own_stat)) if record.task_zxid == Some(stat.czxid) => {
+                Job { id: id.to_owned(), record, stat: own_stat, kind: JobKind::Plain }
+            }
+            _ => Job::foreign(id, stat, &format!("invalid job record: {error}")),
+        }))
     }
 
     /// Reads jobs in pipelined batches, in the order of `ids`. An unreadable job does not fail the others.
@@ -176,47 +256,100 @@ impl Store {
 
     async fn job_or_placeholder(&self, id: &str) -> Result<Option<Job>> {
         match self.job(id).await {
-            Err(error) if error.code() == Some(ServerCode::NO_AUTH) => {
-                Ok(Some(invalid_job(id, Stat::default(), &error.to_string())))
-            }
             // A foreign inbox entry can name an invalid path.
             Err(Error::InvalidArgument(_)) => Ok(None),
+            Err(error) if is_node_error(&error) => {
+                Ok(Some(Job::foreign(id, Stat::default(), &error.to_string())))
+            }
             job => job,
         }
     }
 
-    /// Reads worker records, skipping nodes that have vanished or hold foreign data.
-    pub async fn workers(&self, nodes: Vec<String>) -> Result<BTreeMap<String, WorkerRecord>> {
-        let paths: Vec<_> = nodes.iter().map(|node| self.path(&[WORKERS, node])).collect();
-        let reads = try_join_all(paths.iter().map(|path| self.get(path)));
-        let found = reads.await?.into_iter().zip(nodes);
-        Ok(found.filter_map(|(read, node)| Some((node, serde_json::from_slice(&read?.0).ok()?))).collect())
+    /// Reads a worker's registration. The inner error says why the node is not one.
+    pub async fn worker(&self, node: &str) -> Result<Option<Result<WorkerRecord, String>>> {
+        Ok(match self.get(&self.path(&[WORKERS, node])).await {
+            Ok(None) => None,
+            Ok(Some((_, stat))) if stat.ephemeral_owner == 0 => Some(Err("it is not ephemeral".to_owned())),
+            Ok(Some((data, stat))) => Some(match serde_json::from_slice::<WorkerRecord>(&data) {
+                // Assignments are conditional on version 0, so any write to the node drains the worker.
+                Ok(record) => Ok(WorkerRecord { draining: record.draining || stat.version != 0, ..record }),
+                Err(error) => Err(format!("invalid worker record: {error}")),
+            }),
+            Err(error) if is_node_error(&error) => Some(Err(error.to_string())),
+            Err(error) => return Err(error),
+        })
     }
 
     /// Starts a transaction that notifies the master of a change to a job.
     pub fn notifying(&self, id: &str) -> Multi<'_> {
-        self.client.multi().create(&self.path(&[INBOX, &self.with_nonce(id)]), "", Mode::Persistent)
+        self.notify(self.client.multi(), id)
     }
 
-    /// Adds the transition of `job` to `next`, conditional on the version that was read.
-    pub fn transition<'a>(&self, multi: Multi<'a>, job: &Job, next: &Record, result: Bytes) -> Multi<'a> {
-        let multi = multi.set(&self.task(&job.id), to_json(next), Some(job.stat.version));
-        match (job.record.state.is_finished(), next.state.is_finished()) {
-            (false, true) => multi.create(&self.result(&job.id), result, Mode::Persistent),
-            (true, false) => multi.delete(&self.result(&job.id), None),
-            _ => multi,
+    pub fn notify<'a>(&self, multi: Multi<'a>, id: &str) -> Multi<'a> {
+        multi.create(&self.path(&[INBOX, &self.with_nonce(id)]), "", Mode::Persistent)
+    }
+
+    /// Adds the creation of a job.
+    pub fn creating<'a>(
+        &self,
+        multi: Multi<'a>,
+        id: &str,
+        options: JobOptions,
+        payload: &Bytes,
+    ) -> Multi<'a> {
+        multi.create(&self.task(id), to_json(&Record::new(options)), Mode::Persistent).create(
+            &self.payload(id),
+            payload.clone(),
+            Mode::Persistent,
+        )
+    }
+
+    /// Adds the deletion of a job whose task node has `children`, conditional on the version that was read.
+    pub fn deleting<'a>(&self, multi: Multi<'a>, job: &Job, children: &[impl AsRef<str>]) -> Multi<'a> {
+        let paths = children.iter().map(|child| self.path(&[TASKS, &job.id, child.as_ref()]));
+        let multi = paths.fold(multi, |multi, path| multi.delete(&path, None));
+        let multi = multi.delete(&self.record(job), Some(job.stat.version));
+        if job.kind == JobKind::Plain { multi.delete(&self.task(&job.id), None) } else { multi }
+    }
+
+    /// Commits the operations of `begin` and the transition of `job` to `next`, conditional on the version that was
+    /// read.
+    pub async fn transition<'a>(
+        &self,
+        begin: impl Fn() -> Multi<'a>,
+        job: &Job,
+        next: &Record,
+        result: Bytes,
+    ) -> Result<()> {
+        // The submitter of a plain task sees only its status node.
+        let result = match (job.kind, next.state) {
+            (JobKind::Plain, JobState::Failed) => {
+                format!("failed: {}", next.error.as_deref().unwrap_or_default()).into()
+            }
+            (JobKind::Plain, JobState::Cancelled) => "cancelled".into(),
+            _ => result,
+        };
+        let status = self.result(&job.id);
+        let multi = |has_status: bool| {
+            let multi = begin().set(&self.record(job), to_json(next), Some(job.stat.version));
+            let multi = if has_status { multi.delete(&status, None) } else { multi };
+            if next.state.is_finished() {
+                multi.create(&status, result.clone(), Mode::Persistent)
+            } else {
+                multi
+            }
+        };
+        let was_finished = job.record.state.is_finished();
+        match retrying!(self, multi(was_finished)) {
+            // The status node was created or deleted by hand.
+            Err(error) if is_conflict(&error) && failed_operation(&error) > Some(begin().len()) => {
+                retrying!(self, multi(!was_finished))?
+            }
+            result => result?,
+        };
+        if let Some(metrics) = self.client.metrics().filter(|_| next.state.is_finished()) {
+            metrics.job_finished(self.name(), next.state.name());
         }
+        Ok(())
     }
-}
-
-pub(super) fn decode_job(id: &str, data: &[u8], stat: Stat) -> Job {
-    match serde_json::from_slice(data) {
-        Ok(record) => Job { id: id.to_owned(), record, stat, valid: true },
-        Err(error) => invalid_job(id, stat, &format!("invalid job record: {error}")),
-    }
-}
-
-fn invalid_job(id: &str, stat: Stat, error: &str) -> Job {
-    let record = Record::new(JobOptions::default()).failed(&Failure::permanent(error));
-    Job { id: id.to_owned(), record, stat, valid: false }
 }

@@ -4,19 +4,24 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use tokio::sync::{Semaphore, watch};
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 use zk_client::{Mode, Result};
 
-use super::attempt::{self, Codecs, Handler, lease_expired};
-use super::record::{Assignment, WorkerRecord, to_json};
-use super::store::{ASSIGN, Backoff, Store, WORKERS, retrying, validate_name};
-use super::{Attempt, Failure, JobError, master};
+use super::attempt::{Codecs, Executor, Handler, lease_expired};
+use super::options::{from_millis, to_millis};
+use super::record::{Assignment, FORMAT, WorkerRecord, to_json};
+use super::store::{ASSIGN, Backoff, Store, WORKERS, is_node_error, retrying, validate_name};
+use super::{Attempt, Failure, JobError, JobOptions, master, plain};
 
 const MAX_CONCURRENCY: usize = 1024;
+/// Interval at which a worker checks that it can still read its nodes. A change of ACL triggers no watch.
+const ACL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A worker that is not running yet. Created by [`JobQueue::worker`](super::JobQueue::worker).
 #[must_use = "call run or run_until"]
@@ -26,6 +31,10 @@ pub struct Worker<P, R> {
     name: String,
     concurrency: usize,
     stand_for_master: bool,
+    grace: Duration,
+    plain_tasks: bool,
+    /// For plain tasks.
+    options: JobOptions,
 }
 
 impl<P, R> fmt::Debug for Worker<P, R> {
@@ -35,8 +44,18 @@ impl<P, R> fmt::Debug for Worker<P, R> {
 }
 
 impl<P, R> Worker<P, R> {
-    pub(super) fn new(store: Store, codecs: Arc<Codecs<P, R>>, name: &str) -> Self {
-        Worker { store, codecs, name: name.to_owned(), concurrency: 1, stand_for_master: true }
+    pub(super) fn new(store: Store, codecs: Arc<Codecs<P, R>>, name: &str, options: JobOptions) -> Self {
+        let (name, grace) = (name.to_owned(), Duration::ZERO);
+        Worker {
+            store,
+            codecs,
+            name,
+            concurrency: 1,
+            stand_for_master: true,
+            grace,
+            plain_tasks: false,
+            options,
+        }
     }
 
     /// Maximum number of jobs that run at once. Default 1, clamped to between 1 and 1024.
@@ -48,13 +67,29 @@ impl<P, R> Worker<P, R> {
     pub fn stand_for_master(self, stand_for_master: bool) -> Self {
         Worker { stand_for_master, ..self }
     }
+
+    /// How long a handler may clean up after [`Attempt::stop_requested`] before its future is dropped. It keeps its
+    /// slot meanwhile. Default zero. It does not apply once the session can no longer be proven alive.
+    pub fn grace(self, grace: Duration) -> Self {
+        Worker { grace: from_millis(to_millis(grace)), ..self }
+    }
+
+    /// Whether other nodes in `tasks` become jobs, such as those of `create -s /tasks/task- "cmd"`. Default `false`.
+    ///
+    /// The node's data is the payload, and the job has the [options](super::JobQueue::options) of this queue handle.
+    /// The node gets a child `status` with the result, and is deleted after the retention period. Nodes that are
+    /// ephemeral or already have a `status` are left alone. Requires server 3.6.
+    pub fn plain_tasks(self, plain_tasks: bool) -> Self {
+        Worker { plain_tasks, ..self }
+    }
 }
 
 impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
-    /// Runs jobs, and registers again after each session expiry. Returns only on a permanent error.
+    /// Runs jobs, and registers again after each session expiry. Returns only on a permanent error, which it also
+    /// logs. Do not discard the result: a worker that has stopped runs no jobs.
     ///
-    /// Each attempt runs in its own task. The handler's future is dropped when the job is cancelled or times out,
-    /// and when the session can no longer be proven alive. A panic fails only that attempt.
+    /// Each attempt runs in its own task. The handler's future is dropped when the job is cancelled or times out
+    /// (after the [grace period](Worker::grace)), and when the session can no longer be proven alive. A panic fails only that attempt.
     /// Dropping the returned future aborts the running attempts, which are then requeued.
     pub async fn run<F, Fut>(self, handler: F) -> Result<(), JobError>
     where
@@ -75,22 +110,28 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
         F: Fn(P, Attempt) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<R, Failure>> + Send + 'static,
     {
-        let Worker { store, codecs, name, concurrency, stand_for_master } = self;
-        validate_name(&name)?;
+        let Worker { store, codecs, name, concurrency, stand_for_master, grace, plain_tasks, options } = self;
         let (drain, draining) = watch::channel(false);
-        let slots = Arc::new(Semaphore::new(concurrency));
-        let runner =
-            Runner { store, name, concurrency, slots, handler: with_codecs(handler, codecs), draining };
+        let (slots, handler) = (Arc::new(Semaphore::new(concurrency)), with_codecs(handler, codecs));
+        let runner = Runner { store, name, concurrency, grace, slots, handler, draining };
+        let (store, name) = (&runner.store, runner.name.as_str());
         let abandoned = async {
             shutdown.await;
             drain.send_replace(true);
-            lease_expired(&runner.store.client).await;
+            lease_expired(&store.client).await;
         };
-        tokio::select! {
-            result = runner.run().boxed() => Ok(result?),
-            result = master::run(&runner.store, &runner.name).boxed(), if stand_for_master => Ok(result?),
-            () = abandoned => Ok(()),
-        }
+        let run = async {
+            validate_name(name)?;
+            tokio::select! {
+                result = runner.run().boxed() => Ok(result?),
+                result = master::run(store, name).boxed(), if stand_for_master => Ok(result?),
+                result = plain::adopt(store, options).boxed(), if plain_tasks => Ok(result?),
+                () = abandoned => Ok(()),
+            }
+        };
+        run.await.inspect_err(
+            |error| tracing::error!(queue = store.name(), worker = name, %error, "job worker stopped"),
+        )
     }
 }
 
@@ -106,9 +147,9 @@ where
     Arc::new(move |data: Bytes, attempt| {
         let (handler, codecs) = (handler.clone(), codecs.clone());
         Box::pin(async move {
-            // Retryable: during a rolling upgrade another worker may understand the payload.
-            let payload =
-                codecs.payload.decode(&data).map_err(|e| format!("failed to decode the payload: {e}"))?;
+            // During a rolling upgrade, another worker may understand the payload.
+            let payload = (codecs.payload.decode(&data))
+                .map_err(|e| Failure::unsupported(format!("failed to decode the payload: {e}")))?;
             let result = handler(payload, attempt).await?;
             codecs
                 .result
@@ -122,7 +163,7 @@ struct Runner {
     store: Store,
     name: String,
     concurrency: usize,
-    /// Enforces the concurrency even while a revoked handler blocks its thread and cannot be dropped.
+    grace: Duration,
     slots: Arc<Semaphore>,
     handler: Handler,
     draining: watch::Receiver<bool>,
@@ -144,85 +185,129 @@ impl Runner {
     async fn run(&self) -> Result<()> {
         let mut backoff = Backoff::default();
         while !*self.draining.borrow() {
-            match self.run_registered().await {
-                Err(error) if self.store.is_transient(&error) || error.is_no_node() => {
-                    tracing::warn!(worker = self.name, %error, "job worker lost its registration");
-                    backoff.wait().await;
-                }
-                result => return result,
-            }
+            let error = match self.register().await {
+                Ok((registration, worker)) => match self.work(&registration.store, &worker).await {
+                    Ok(()) => continue,
+                    // The worker's own nodes were changed by hand. A new registration has new ones.
+                    Err(error) if is_node_error(&error) || self.store.is_transient(&error) => error,
+                    Err(error) => return Err(error),
+                },
+                Err(error) if error.is_no_node() || self.store.is_transient(&error) => error,
+                Err(error) => return Err(error),
+            };
+            tracing::warn!(worker = self.name, %error, "job worker lost its registration");
+            backoff.wait().await;
         }
         Ok(())
     }
 
     fn record(&self, draining: bool) -> Vec<u8> {
-        to_json(&WorkerRecord { concurrency: self.concurrency, draining })
+        let (concurrency, grace_ms) = (self.concurrency, to_millis(self.grace));
+        to_json(&WorkerRecord { concurrency, draining, grace_ms, format: FORMAT })
     }
 
-    /// Works under one registration, until it is drained or lost.
-    async fn run_registered(&self) -> Result<()> {
+    /// Returns the registration and the name of its node.
+    async fn register(&self) -> Result<(Registration, String)> {
+        self.store.refresh_acl(Duration::ZERO).await?;
         self.store.ensure(&[WORKERS, ASSIGN]).await?;
         let store = self.store.with_client(self.store.client.pinned());
-        let client = &store.client;
         // With a fresh nonce, a restarted worker need not wait for its previous session to expire.
         let worker = store.with_nonce(&self.name);
         let (path, dir) = (store.path(&[WORKERS, &worker]), store.path(&[ASSIGN, &worker]));
-        let _registration = Registration { store: store.clone(), path: path.clone() };
+        let registration = Registration { store: store.clone(), path: path.clone() };
         let register = || {
-            client.multi().create(&path, self.record(false), Mode::Ephemeral).create(
-                &dir,
-                "",
-                Mode::Persistent,
-            )
+            let multi = store.client.multi().create(&path, self.record(false), Mode::Ephemeral);
+            multi.create(&dir, "", Mode::Persistent).commit()
         };
         match retrying!(store, register()) {
             Err(error) if !error.is_node_exists() => return Err(error),
             _ => tracing::info!(worker, "job worker registered"),
         }
-        let _lease = client.hold_lease(&path);
-        self.follow_assignments(&store, &worker).await?;
-        retrying!(store, client.multi().delete(&dir, None).delete(&path, None))?;
+        Ok((registration, worker))
+    }
+
+    /// Works under one registration, until it is drained or lost.
+    async fn work(&self, store: &Store, worker: &str) -> Result<()> {
+        let (path, dir) = (store.path(&[WORKERS, worker]), store.path(&[ASSIGN, worker]));
+        let _lease = store.client.hold_lease(&path);
+        self.follow_assignments(store, worker).await?;
+        retrying!(store, store.client.multi().delete(&dir, None).delete(&path, None))?;
         Ok(())
     }
 
-    /// Keeps one task running per assignment. Returns when the worker is drained.
+    /// Keeps one task running per assignment. Returns when the registration is drained.
     async fn follow_assignments(&self, store: &Store, worker: &str) -> Result<()> {
-        let (path, dir) = (store.path(&[WORKERS, worker]), store.path(&[ASSIGN, worker]));
-        let (mut drain_requested, mut draining) = (self.draining.clone(), false);
+        let path = store.path(&[WORKERS, worker]);
+        let executor = Arc::new(Executor {
+            store: store.clone(),
+            client: store.application_client(),
+            handler: self.handler.clone(),
+            grace: self.grace,
+            slots: self.slots.clone(),
+        });
+        let mut drain_requested = self.draining.clone();
+        // The master assigns only to version 0 of the registration. If someone else writes to it, the worker finishes
+        // its jobs and registers again.
+        let mut must_drain = std::pin::pin!(async {
+            tokio::select! {
+                _ = drain_requested.wait_for(|requested| *requested).map(drop) => Ok(()),
+                modified = modified(store, worker) => modified,
+            }
+        });
+        let mut draining = false;
         let mut tasks = JoinSet::new();
-        let mut started: BTreeMap<String, AbortHandle> = BTreeMap::new();
+        let mut stop_signals: BTreeMap<String, watch::Sender<bool>> = BTreeMap::new();
         loop {
-            if !draining && *drain_requested.borrow_and_update() {
-                // The master assigns only to version 0 of this node, so no job arrives after this write.
-                retrying!(store, store.client.set(&path, self.record(true)))?;
-                draining = true;
-            }
-            let (nodes, _, mut changed) = retrying!(store, store.client.children(&dir).watched())?;
-            if draining && nodes.is_empty() {
-                return Ok(());
-            }
-            let mut revoked = std::mem::take(&mut started);
+            let (nodes, mut changed) = store.watch_children(&[ASSIGN, worker]).await?;
+            let mut revoked = std::mem::take(&mut stop_signals);
             for node in nodes {
-                let task = revoked.remove(&node).unwrap_or_else(|| {
+                let stop = revoked.remove(&node).unwrap_or_else(|| {
                     let assignment = Assignment { worker: worker.to_owned(), node: node.clone() };
-                    let (store, slots, handler) = (store.clone(), self.slots.clone(), self.handler.clone());
-                    tasks.spawn(async move {
-                        let _slot = slots.acquire().await;
-                        attempt::run(&store, &assignment, handler).await
-                    })
+                    let (executor, stop) = (executor.clone(), watch::Sender::new(false));
+                    let signal = stop.clone();
+                    tasks.spawn(async move { executor.run(&assignment, &signal).await });
+                    stop
                 });
-                started.insert(node, task);
+                stop_signals.insert(node, stop);
             }
-            revoked.values().for_each(AbortHandle::abort);
+            for stop in revoked.into_values() {
+                stop.send_replace(true);
+            }
             loop {
+                if draining && tasks.is_empty() {
+                    return Ok(());
+                }
                 tokio::select! {
                     biased;
-                    // A join error means that the attempt was aborted above.
+                    // Handlers' panics are caught, so a join error means that the runtime is shutting down.
                     Some(joined) = tasks.join_next() => joined.unwrap_or(Ok(()))?,
+                    result = &mut must_drain, if !draining => {
+                        result?;
+                        // No job arrives after this write, so the next listing is complete.
+                        retrying!(store, store.client.set(&path, self.record(true)))?;
+                        draining = true;
+                        break;
+                    }
                     _ = &mut changed => break,
-                    _ = drain_requested.changed(), if !draining => break,
                 }
             }
+        }
+    }
+}
+
+/// Resolves when a worker's registration has been written to. Fails if it is deleted, or if its nodes become
+/// unreadable.
+async fn modified(store: &Store, worker: &str) -> Result<()> {
+    let path = store.path(&[WORKERS, worker]);
+    loop {
+        let (stat, mut changed) =
+            retrying!(store, store.client.get(&path).watched()).map(|read| (read.1, read.2))?;
+        if stat.version != 0 {
+            return Ok(());
+        }
+        while timeout(ACL_CHECK_INTERVAL, &mut changed).await.is_err() {
+            store.get(&path).await?;
+            store.get(&store.path(&[ASSIGN, worker])).await?;
         }
     }
 }

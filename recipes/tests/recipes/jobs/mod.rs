@@ -1,5 +1,9 @@
 //! The job system on a real server.
 
+mod control;
+mod isolation;
+mod other_writers;
+
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,0 +1,169 @@
+//! The context that a handler receives, and its stand-in for unit tests.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use zk_client::{Client, Multi};
+
+use super::JobError;
+use super::record::{Job, truncate};
+use super::store::{Store, retrying};
+use crate::FencingToken;
+
+/// The context that a handler receives with its payload. [`TestAttempt`] builds one for a unit test.
+#[derive(Debug, Clone)]
+pub struct Attempt {
+    id: String,
+    number: u32,
+    token: FencingToken,
+    stop: watch::Sender<bool>,
+    backend: Backend,
+}
+
+#[derive(Debug, Clone)]
+enum Backend {
+    Queue { store: Store, client: Client, assignment: String },
+    Test { client: Option<Client>, progress: Arc<Mutex<Vec<String>>> },
+}
+
+impl Attempt {
+    pub(super) fn new(
+        store: &Store,
+        client: &Client,
+        path: &str,
+        job: &Job,
+        stop: &watch::Sender<bool>,
+    ) -> Self {
+        Attempt {
+            id: job.id.clone(),
+            number: job.record.attempts,
+            token: FencingToken(job.stat.mzxid as u64),
+            stop: stop.clone(),
+            backend: Backend::Queue {
+                store: store.clone(),
+                client: client.clone(),
+                assignment: path.to_owned(),
+            },
+        }
+    }
+
+    /// The job's ID.
+    pub fn job_id(&self) -> &str {
+        &self.id
+    }
+
+    /// The number of this attempt, starting at 1.
+    pub fn number(&self) -> u32 {
+        self.number
+    }
+
+    /// The zxid of the assignment. It is greater than the token of every earlier attempt at this job, so an external
+    /// resource can reject writes from a superseded one. Different jobs can have the same token.
+    pub fn token(&self) -> FencingToken {
+        self.token
+    }
+
+    /// Starts a transaction that commits only while this attempt owns the job.
+    ///
+    /// # Panics
+    ///
+    /// If the attempt comes from a [`TestAttempt`] without a [client](TestAttempt::client).
+    pub fn fenced(&self) -> Multi<'_> {
+        match &self.backend {
+            Backend::Queue { client, assignment, .. } => client.multi().check(assignment, None),
+            Backend::Test { client, .. } => client.as_ref().expect("call TestAttempt::client first").multi(),
+        }
+    }
+
+    /// Publishes a [progress message](super::JobStatus::progress), at the cost of one write.
+    /// Fails if this attempt no longer owns the job.
+    pub async fn progress(&self, message: &str) -> Result<(), JobError> {
+        let message = truncate(message);
+        match &self.backend {
+            Backend::Queue { store, assignment, .. } => {
+                retrying!(store, store.client.set(assignment, message.to_owned()))?;
+            }
+            Backend::Test { progress, .. } => progress.lock().push(message.to_owned()),
+        }
+        Ok(())
+    }
+
+    /// Resolves when the attempt is cancelled, revoked or timed out. The handler then has the worker's
+    /// [grace period](super::Worker::grace) to clean up, and its result is ignored. Cancel safe.
+    pub async fn stop_requested(&self) {
+        stop_requested(&self.stop).await;
+    }
+}
+
+pub(super) async fn stop_requested(stop: &watch::Sender<bool>) {
+    // The channel cannot close while `stop` is borrowed.
+    let _ = stop.subscribe().wait_for(|requested| *requested).await;
+}
+
+/// Builds an [`Attempt`] that needs no queue, and records what a handler does with it.
+///
+/// ```
+/// use zk_recipes::jobs::{Attempt, Failure, TestAttempt};
+///
+/// async fn parse(text: String, attempt: Attempt) -> Result<u64, Failure> {
+///     attempt.progress("parsing").await?;
+///     text.parse().map_err(Failure::permanent)
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")] async fn main() {
+/// let test = TestAttempt::new("order-17").number(2);
+/// let failure = parse("x".to_owned(), test.attempt()).await.unwrap_err();
+/// assert!(failure.is_permanent() && failure.message().contains("invalid digit"));
+/// assert_eq!(test.progress(), ["parsing"]);
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct TestAttempt {
+    id: String,
+    number: u32,
+    token: FencingToken,
+    stop: watch::Sender<bool>,
+    client: Option<Client>,
+    progress: Arc<Mutex<Vec<String>>>,
+}
+
+impl TestAttempt {
+    /// The first attempt at a job, with fencing token 1.
+    pub fn new(job_id: &str) -> Self {
+        let (id, stop) = (job_id.to_owned(), watch::Sender::new(false));
+        TestAttempt { id, number: 1, token: FencingToken(1), stop, client: None, progress: Arc::default() }
+    }
+
+    /// Sets [`Attempt::number`].
+    pub fn number(self, number: u32) -> Self {
+        TestAttempt { number, ..self }
+    }
+
+    /// Sets [`Attempt::token`].
+    pub fn token(self, token: FencingToken) -> Self {
+        TestAttempt { token, ..self }
+    }
+
+    /// Sets the client on which [`Attempt::fenced`] starts its transactions. They are unconditional.
+    pub fn client(self, client: &Client) -> Self {
+        TestAttempt { client: Some(client.clone()), ..self }
+    }
+
+    /// The context to pass to a handler.
+    pub fn attempt(&self) -> Attempt {
+        let TestAttempt { id, number, token, stop, client, progress } = self.clone();
+        Attempt { id, number, token, stop, backend: Backend::Test { client, progress } }
+    }
+
+    /// The progress messages so far.
+    pub fn progress(&self) -> Vec<String> {
+        self.progress.lock().clone()
+    }
+
+    /// Makes [`Attempt::stop_requested`] resolve.
+    pub fn request_stop(&self) {
+        self.stop.send_replace(true);
+    }
+}

@@ -1,0 +1,446 @@
+//! The master: assigns jobs, submits scheduled ones, revokes lost and overdue attempts, and deletes jobs after their
+//! retention. This module has the election and the main loop, and keeps the index in step with the records.
+
+mod assign;
+mod clock;
+mod inbox;
+mod index;
+mod metrics;
+mod rate;
+mod retention;
+mod schedules;
+mod workers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use tokio::time::{Instant, sleep, sleep_until};
+use zk_client::{Multi, MultiResult, OneShot};
+
+use self::clock::{ServerClock, span};
+use self::inbox::Inbox;
+use self::index::Index;
+use self::rate::RateLog;
+use self::schedules::ActiveSchedule;
+use self::workers::Workers;
+use super::acl::ACL_MAX_AGE;
+use super::plain::is_adoptable;
+use super::record::{Job, JobKind, Record, Returned, from_json, to_json};
+use super::store::{
+    ASSIGN, BATCH, Backoff, INBOX, MASTER, MASTER_STATE, PLAIN_TASKS, Store, TASKS, WORKERS,
+    failed_operation, is_conflict, retrying,
+};
+use super::{JobState, QueueSettings};
+use crate::{Held, LossReason, OnSuspend, RecipeError, Result, SingleNodeGuard, SingleNodeLock};
+
+/// Interval of the check for changes that trigger no watch: draining workers, and nodes created or deleted by hand.
+const AUDIT_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which the master reads the server's clock, and tries the jobs that it has skipped again.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// Delay before a job is handled again after a write conflict.
+const CONFLICT_DELAY: Duration = Duration::from_secs(1);
+
+/// Stands for election, term after term. Returns only on a permanent error.
+pub(super) async fn run(store: &Store, name: &str) -> Result<()> {
+    // Every write of a master is fenced, so it can keep its term and its index through a long disconnection.
+    let lock = SingleNodeLock::new(&store.client, &store.path(&[MASTER])).on_suspend(OnSuspend::Never);
+    let mut backoff = Backoff::default();
+    loop {
+        match run_term(store, &lock, name).await {
+            Err(RecipeError::Client(error)) if store.is_transient(&error) || error.is_no_node() => {}
+            Ok(()) | Err(RecipeError::Lost(_) | RecipeError::NodeDeleted) => {}
+            Err(error) => return Err(error),
+        }
+        tracing::info!(master = name, "rejoining the job master election");
+        backoff.wait().await;
+    }
+}
+
+async fn run_term(store: &Store, lock: &SingleNodeLock, name: &str) -> Result<()> {
+    store.refresh_acl(Duration::ZERO).await?;
+    let guard = tokio::select! {
+        guard = lock.acquire(name.to_owned()) => guard?,
+        error = stand_by(store) => return Err(error.into()),
+    };
+    tracing::info!(master = name, "elected job master");
+    let store = store.with_client(guard.client().clone());
+    store.ensure(&[TASKS, INBOX, WORKERS, ASSIGN]).await?;
+    let elected_ms = store.stat(guard.path()).await?.ok_or(RecipeError::NodeDeleted)?.ctime;
+    let (lost, now) = (guard.lost(), Instant::now());
+    let mut term = Term {
+        store,
+        guard,
+        started: now,
+        elected_ms,
+        clock: ServerClock::new(elected_ms),
+        index: Index::default(),
+        skipped: BTreeSet::new(),
+        inbox: Inbox::default(),
+        workers: Workers::default(),
+        undeletable_dirs: BTreeSet::new(),
+        settings: QueueSettings::default(),
+        settings_version: None,
+        rate_log: RateLog::default(),
+        schedules: BTreeMap::new(),
+        watches: Watches::default(),
+        tasks_zxid: None,
+        next_audit: now,
+        next_refresh: now + REFRESH_INTERVAL,
+        next_settings_read: None,
+        next_schedules_read: None,
+        has_more_work: false,
+    };
+    tokio::select! {
+        result = term.lead().boxed() => result,
+        _ = lost => Ok(()),
+    }
+}
+
+/// Keeps a candidate's ACL current for its master node, and reports a node that blocks the election for good.
+async fn stand_by(store: &Store) -> zk_client::Error {
+    let path = store.path(&[MASTER]);
+    let mut reported = false;
+    loop {
+        sleep(AUDIT_INTERVAL).await;
+        if let Err(error) = store.refresh_acl(ACL_MAX_AGE).await {
+            return error;
+        }
+        if !reported
+            && store.stat(&path).await.is_ok_and(|stat| stat.is_some_and(|stat| stat.ephemeral_owner == 0))
+        {
+            tracing::error!(
+                node = path,
+                "no job master can be elected until this persistent node is deleted"
+            );
+            reported = true;
+        }
+    }
+}
+
+/// The outcome of a fenced write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Write {
+    Applied,
+    Conflict,
+    Refused,
+}
+
+/// A watch is `None` if its nodes must be read again.
+#[derive(Default)]
+struct Watches {
+    inbox: Option<OneShot>,
+    workers: Option<OneShot>,
+    settings: Option<OneShot>,
+    schedules: Option<OneShot>,
+}
+
+impl Watches {
+    fn reset(&mut self) {
+        *self = Watches::default();
+    }
+
+    /// Waits until a watch fires, and clears all that have.
+    async fn fired(&mut self) {
+        poll_fn(|cx| {
+            let watches = [&mut self.inbox, &mut self.workers, &mut self.settings, &mut self.schedules];
+            let fired = watches
+                .into_iter()
+                .filter_map(|watch| watch.take_if(|watch| watch.poll_unpin(cx).is_ready()));
+            if fired.count() > 0 { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+}
+
+struct Term {
+    store: Store,
+    guard: SingleNodeGuard,
+    started: Instant,
+    /// Start of the term by the server's clock. Gives the age of older records without using this host's clock.
+    elected_ms: i64,
+    clock: ServerClock,
+    index: Index,
+    /// Nodes in `tasks` that are not jobs, or that the server refused to change.
+    skipped: BTreeSet<String>,
+    inbox: Inbox,
+    workers: Workers,
+    /// Directories of dead workers that the server refused to delete.
+    undeletable_dirs: BTreeSet<String>,
+    settings: QueueSettings,
+    /// `None` if the settings cannot be read.
+    settings_version: Option<i32>,
+    rate_log: RateLog,
+    schedules: BTreeMap<String, ActiveSchedule>,
+    watches: Watches,
+    /// The last change to the children of `tasks`, as of the last audit.
+    tasks_zxid: Option<i64>,
+    next_audit: Instant,
+    next_refresh: Instant,
+    /// Set while the node cannot be watched.
+    next_settings_read: Option<Instant>,
+    /// Set while the node cannot be watched.
+    next_schedules_read: Option<Instant>,
+    has_more_work: bool,
+}
+
+impl Term {
+    async fn lead(&mut self) -> Result<()> {
+        if let Ok(Some((data, _))) = self.store.get(&self.store.path(&[MASTER_STATE])).await {
+            self.rate_log = from_json(&data).unwrap_or_default();
+            self.rate_log.settle(self.elected_ms);
+        }
+        self.write_state().await?;
+        self.read_workers().await?;
+        self.load_unknown_jobs().await?;
+        loop {
+            let round = Instant::now();
+            self.read_changes(round).await?;
+            self.submit_occurrences().await?;
+            self.handle_due_jobs().await?;
+            self.fail_declined_jobs().await?;
+            self.assign_jobs().await?;
+            let wake = self.next_wake(round);
+            tokio::select! {
+                biased;
+                () = self.watches.fired() => {}
+                // A timer would round up to the next millisecond.
+                () = std::future::ready(()), if wake <= Instant::now() => {}
+                () = sleep_until(wake) => {}
+            }
+        }
+    }
+
+    async fn read_changes(&mut self, now: Instant) -> Result<()> {
+        if self.next_refresh <= now {
+            self.refresh().await?;
+        }
+        if self.watches.settings.is_none() && self.next_settings_read.is_none_or(|due| due <= now) {
+            self.read_settings().await?;
+        }
+        if self.watches.schedules.is_none() && self.next_schedules_read.is_none_or(|due| due <= now) {
+            self.read_schedules().await?;
+        }
+        if self.next_audit <= now {
+            self.audit_tasks().await?;
+            metrics::report(&self.store, self.index.jobs(), self.clock.now_ms());
+            self.watches.workers = None;
+            self.next_audit = Instant::now() + AUDIT_INTERVAL;
+        } else if self.watches.inbox.is_none() {
+            self.read_inbox().await?;
+        }
+        if self.watches.workers.is_none() {
+            self.store.refresh_acl(ACL_MAX_AGE).await?;
+            self.audit_workers().await?;
+        }
+        Ok(())
+    }
+
+    fn next_wake(&mut self, round: Instant) -> Instant {
+        let timers = [
+            std::mem::take(&mut self.has_more_work).then_some(round),
+            self.watches.inbox.is_none().then_some(round),
+            self.index.next_due(),
+            self.inbox.delete_at,
+            self.workers.next_resumption(round),
+            self.next_rate_slot(),
+            self.next_occurrence(),
+        ];
+        timers.into_iter().flatten().fold(self.next_audit, Instant::min)
+    }
+
+    /// Reads the inbox, and then finds jobs that were created or deleted without an entry in it.
+    async fn audit_tasks(&mut self) -> Result<()> {
+        let tasks = self.store.stat(&self.store.path(&[TASKS])).await?.ok_or(RecipeError::NodeDeleted)?;
+        self.read_inbox().await?;
+        // The index can be ahead of the count, unless nothing has changed for a while.
+        let (known, actual) = (self.index.len() + self.skipped.len(), tasks.num_children as usize);
+        let is_quiet = self.tasks_zxid.replace(tasks.pzxid) == Some(tasks.pzxid);
+        if known < actual || (is_quiet && known > actual) {
+            self.load_unknown_jobs().await?;
+        }
+        Ok(())
+    }
+
+    /// Lists `tasks`, and loads the IDs on which it differs from the index.
+    async fn load_unknown_jobs(&mut self) -> Result<()> {
+        let listed: BTreeSet<String> = self.store.list(&[TASKS]).await?.into_iter().collect();
+        let known: BTreeSet<String> =
+            self.index.jobs().map(|job| &job.id).chain(&self.skipped).cloned().collect();
+        self.load(&listed.symmetric_difference(&known).cloned().collect::<Vec<_>>()).await
+    }
+
+    /// Follows the server's clock, and rereads what may have been repaired by hand.
+    async fn refresh(&mut self) -> Result<()> {
+        self.write_state().await?;
+        let now = Instant::now();
+        let is_delayed = |job: &&Job| {
+            job.record.state == JobState::Pending && job.record.error.is_none() && job.start_ms().is_some()
+        };
+        let mut delayed: Vec<_> = self.index.jobs().filter(is_delayed).map(|job| job.id.clone()).collect();
+        delayed.sort_unstable();
+        for id in delayed {
+            if let Some(job) = self.index.remove(&id) {
+                self.track(job);
+            }
+        }
+        self.load(&self.skipped.iter().cloned().collect::<Vec<_>>()).await?;
+        self.watches.schedules = None;
+        self.next_refresh = now + REFRESH_INTERVAL;
+        Ok(())
+    }
+
+    /// Saves the rate log, and sets the clock from the write's timestamp.
+    async fn write_state(&mut self) -> Result<()> {
+        let (store, path) = (&self.store, self.store.path(&[MASTER_STATE]));
+        let write = async || retrying!(store, self.fenced().set(&path, to_json(&self.rate_log), None));
+        let result = match write().await {
+            Err(error) if error.is_no_node() && !self.is_fenced_off(&error) => {
+                match store.ensure(&[MASTER_STATE]).await {
+                    Ok(()) => write().await,
+                    Err(error) => Err(error),
+                }
+            }
+            result => result,
+        };
+        if let Ok([.., MultiResult::Set { stat }]) = result.as_deref() {
+            self.clock = ServerClock::new(stat.mtime);
+        }
+        self.outcome(&path, result).map(drop)
+    }
+
+    /// Updates the index from the current records. An unchanged job keeps its timer.
+    async fn load(&mut self, ids: &[String]) -> Result<()> {
+        for (job, id) in self.store.jobs(ids).await?.into_iter().zip(ids) {
+            match job {
+                None => {
+                    self.index.remove(id);
+                    self.skipped.remove(id);
+                }
+                Some(job) if job.kind == JobKind::Foreign => {
+                    // Where plain tasks are in use, a worker is about to adopt such a node.
+                    let plain_tasks = self.store.path(&[PLAIN_TASKS]);
+                    if self.skip(id)
+                        && !(is_adoptable(&job) && matches!(self.store.stat(&plain_tasks).await, Ok(Some(_))))
+                    {
+                        tracing::warn!(
+                            node = self.store.task(id),
+                            error = job.record.error,
+                            "skipping a node that is not a job"
+                        );
+                    }
+                }
+                Some(job) if self.is_current(&job) => {}
+                Some(job) => {
+                    self.note_report(&job.record);
+                    self.skipped.remove(id);
+                    self.track(job);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the job was not skipped already.
+    fn skip(&mut self, id: &str) -> bool {
+        self.index.remove(id);
+        self.skipped.insert(id.to_owned())
+    }
+
+    /// Suspends a worker that reports a fault of its own, until it completes a job.
+    fn note_report(&mut self, record: &Record) {
+        match (&record.assignment, record.returned) {
+            (Some(assignment), Some(Returned::WorkerFault)) => self.workers.suspend(&assignment.worker),
+            (Some(assignment), None) if record.state == JobState::Succeeded => {
+                self.workers.recovered(&assignment.worker)
+            }
+            _ => {}
+        }
+    }
+
+    fn is_current(&self, job: &Job) -> bool {
+        self.index.get(&job.id).is_some_and(|known| known.stat.mzxid == job.stat.mzxid)
+    }
+
+    /// Adds a job to the index, with the time at which its state requires an action.
+    fn track(&mut self, job: Job) {
+        let inherited = (job.stat.mzxid as u64) < self.guard.token().0;
+        let age = if inherited { span(job.stat.mtime, self.elected_ms) } else { Duration::ZERO };
+        let worker = job.record.running().and_then(|assignment| self.workers.record(&assignment.worker));
+        let wait = job.record.due_after() + worker.map(|worker| worker.report_delay()).unwrap_or_default();
+        let due = Instant::now() + wait.saturating_sub(age);
+        let due = match (job.record.state, job.start_ms()) {
+            (JobState::Pending, Some(start_ms)) => due.max(self.clock.instant(start_ms)),
+            (JobState::Pending | JobState::Running, _) => due,
+            // Round up to a whole second, so that deletions form batches.
+            _ => self.started + Duration::from_secs((due - self.started).as_secs() + 1),
+        };
+        self.index.insert(job, due);
+    }
+
+    /// Reloads jobs after attempts to change them, and postpones those for which the attempt failed.
+    async fn reload(&mut self, writes: Vec<(Job, Write)>) -> Result<()> {
+        let ids: Vec<_> = writes.iter().map(|(job, _)| job.id.clone()).collect();
+        ids.iter().for_each(|id| drop(self.index.remove(id)));
+        self.load(&ids).await?;
+        for (job, write) in writes {
+            match write {
+                Write::Conflict if self.is_current(&job) => {
+                    self.index.insert(job, Instant::now() + CONFLICT_DELAY)
+                }
+                Write::Refused if self.is_current(&job) => drop(self.skip(&job.id)),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn handle_due_jobs(&mut self) -> Result<()> {
+        let due = self.index.take_due(Instant::now(), BATCH);
+        let (expired, overdue) = due.into_iter().partition(|job| job.record.state.is_finished());
+        self.revoke_all(overdue, Record::timed_out).await?;
+        self.delete_jobs(expired).await
+    }
+
+    fn fenced(&self) -> Multi<'_> {
+        self.guard.fenced()
+    }
+
+    fn is_fenced_off(&self, error: &zk_client::Error) -> bool {
+        failed_operation(error).is_some_and(|index| index < self.fenced().len())
+    }
+
+    async fn transition(&self, job: &Job, next: &Record) -> Result<Write> {
+        self.outcome(&job.id, self.store.transition(|| self.fenced(), job, next, Bytes::new()).await)
+    }
+
+    /// Separates errors that end the term from those that concern only the nodes of one write.
+    fn classify<T>(&self, result: &zk_client::Result<T>) -> Result<Write> {
+        match result {
+            Ok(_) => Ok(Write::Applied),
+            Err(error) if error.is_session_fatal() => Err(error.clone().into()),
+            Err(error) if self.is_fenced_off(error) => Err(RecipeError::Lost(LossReason::NodeDeleted)),
+            Err(error) if is_conflict(error) => Ok(Write::Conflict),
+            Err(_) => Ok(Write::Refused),
+        }
+    }
+
+    /// Like [`classify`](Term::classify), and logs a refusal.
+    fn outcome<T>(&self, node: &str, result: zk_client::Result<T>) -> Result<Write> {
+        let write = self.classify(&result)?;
+        if let (Write::Refused, Err(error)) = (write, result) {
+            tracing::warn!(node, %error, "job master failed to update a node; skipping it");
+        }
+        Ok(write)
+    }
+}
+
+impl Drop for Term {
+    /// A former master must not keep exporting the figures of its last audit.
+    fn drop(&mut self) {
+        metrics::report(&self.store, std::iter::empty(), 0);
+    }
+}

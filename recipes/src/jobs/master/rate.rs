@@ -1,0 +1,84 @@
+//! The sliding window of a queue's rate limit. No I/O.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::RateLimit;
+
+/// Starts within this fraction of the period share an entry, which bounds the log's size.
+const ENTRIES_PER_PERIOD: i64 = 32;
+
+/// Recent assignments as pairs of server time and count, oldest first. An entry has the time of its last assignment,
+/// so the limit errs on the safe side.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct RateLog {
+    starts: VecDeque<(i64, u32)>,
+    /// Whether the newest entry was saved before its assignments were committed, so that its time is too early.
+    unsettled: bool,
+}
+
+impl RateLog {
+    /// The number of assignments that the limit allows now.
+    pub fn available(&mut self, limit: RateLimit, now_ms: i64) -> usize {
+        self.starts.retain_mut(|(time_ms, _)| {
+            // After the clock is set back, old entries must still expire soon.
+            *time_ms = now_ms.saturating_add(period_ms(limit)).min(*time_ms);
+            now_ms.saturating_sub(*time_ms) <= period_ms(limit)
+        });
+        let used = self.starts.iter().fold(0u32, |used, (_, count)| used.saturating_add(*count));
+        limit.jobs().saturating_sub(used) as usize
+    }
+
+    /// When the oldest entry expires.
+    pub fn next_expiry_ms(&self, limit: RateLimit) -> Option<i64> {
+        self.starts.front().map(|(time_ms, _)| time_ms.saturating_add(period_ms(limit) + 1))
+    }
+
+    pub fn record(&mut self, limit: RateLimit, now_ms: i64, count: usize) {
+        self.unsettled = true;
+        let width_ms = (period_ms(limit) / ENTRIES_PER_PERIOD).max(1);
+        match self.starts.back_mut() {
+            Some(last) if last.0 / width_ms >= now_ms / width_ms => {
+                *last = (now_ms.max(last.0), last.1.saturating_add(count as u32));
+            }
+            _ => self.starts.push_back((now_ms, count as u32)),
+        }
+    }
+
+    /// Moves the newest entry to a time by which its assignments were committed.
+    pub fn settle(&mut self, committed_ms: i64) {
+        if let Some((time_ms, _)) = self.starts.back_mut().filter(|_| self.unsettled) {
+            *time_ms = committed_ms.max(*time_ms);
+        }
+        self.unsettled = false;
+    }
+}
+
+fn period_ms(limit: RateLimit) -> i64 {
+    limit.period().as_millis() as i64
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn no_period_contains_more_than_the_limit_and_little_capacity_is_wasted() {
+        let (limit, mut log) = (RateLimit::new(100, Duration::from_secs(1)), RateLog::default());
+        let (mut rng, mut starts) = (fastrand::Rng::with_seed(1), Vec::new());
+        for now_ms in 0..20_000 {
+            let count = log.available(limit, now_ms).min(rng.usize(0..3));
+            if count > 0 {
+                log.record(limit, now_ms, count);
+            }
+            starts.extend(std::iter::repeat_n(now_ms, count));
+            assert!(log.starts.len() <= 2 * ENTRIES_PER_PERIOD as usize);
+        }
+        assert!(starts.windows(101).all(|window| window[100] - window[0] > 1000));
+        assert!(starts.len() >= 1900, "{}", starts.len());
+    }
+}

@@ -1,0 +1,189 @@
+//! Submits the occurrences of recurring jobs. One transaction creates a job and advances its schedule, so no failover
+//! repeats or loses an occurrence.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use tokio::time::Instant;
+use zk_client::{MultiResult, Stat};
+
+use super::{Term, Write};
+use crate::Result;
+use crate::jobs::OverlapPolicy;
+use crate::jobs::acl::ACL_MAX_AGE;
+use crate::jobs::control::read_schedule;
+use crate::jobs::record::to_json;
+use crate::jobs::schedule::{Occurrence, ScheduleRecord, Timetable};
+use crate::jobs::store::{PAYLOAD, SCHEDULES, failed_operation, is_node_error, retrying};
+
+/// Delay before a schedule is tried again after the server refused its job.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+pub(super) struct ActiveSchedule {
+    record: ScheduleRecord,
+    stat: Stat,
+    timetable: Timetable,
+    /// The first occurrence that has not been handled.
+    next_ms: Option<i64>,
+    postponed_until: Option<Instant>,
+}
+
+impl ActiveSchedule {
+    fn handled_ms(&self) -> i64 {
+        self.record.handled_ms.unwrap_or(self.stat.mtime)
+    }
+
+    fn update(&mut self, record: ScheduleRecord, stat: Stat) {
+        (self.record, self.stat) = (record, stat);
+        self.next_ms = self.timetable.next_after(self.handled_ms());
+    }
+}
+
+enum Handled {
+    Advanced(Box<ScheduleRecord>, Stat),
+    Failed(Write),
+}
+
+impl Term {
+    pub(super) async fn read_schedules(&mut self) -> Result<()> {
+        let (store, dir) = (&self.store, self.store.path(&[SCHEDULES]));
+        let list = async {
+            let (_, changed) = retrying!(store, store.client.exists(&dir).watched())?;
+            Ok((store.list(&[SCHEDULES]).await?, changed))
+        };
+        let names = match list.await {
+            Ok((names, changed)) => {
+                (self.watches.schedules, self.next_schedules_read) = (Some(changed), None);
+                names
+            }
+            Err(error) if is_node_error(&error) => {
+                tracing::warn!(node = dir, %error, "failed to list the schedules");
+                self.next_schedules_read = Some(Instant::now() + RETRY_DELAY);
+                Vec::new()
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let reads = try_join_all(names.iter().map(|name| read_schedule(store, name))).await?;
+        let mut schedules = BTreeMap::new();
+        for (name, read) in names.into_iter().zip(reads) {
+            let parsed = read.map(|read| read.and_then(|read| Ok((read.0.schedule.timetable()?, read))));
+            match parsed {
+                None => {}
+                Some(Err(error)) => tracing::warn!(schedule = name, error, "skipping an unusable schedule"),
+                Some(Ok((timetable, (record, stat)))) => {
+                    let next_ms = timetable.next_after(record.handled_ms.unwrap_or(stat.mtime));
+                    schedules.insert(
+                        name,
+                        ActiveSchedule { record, stat, timetable, next_ms, postponed_until: None },
+                    );
+                }
+            }
+        }
+        self.schedules = schedules;
+        Ok(())
+    }
+
+    pub(super) fn next_occurrence(&self) -> Option<Instant> {
+        self.schedules.values().filter_map(|schedule| self.wake_time(schedule)).min()
+    }
+
+    /// When a schedule needs attention, unless it waits for something other than time.
+    fn wake_time(&self, schedule: &ActiveSchedule) -> Option<Instant> {
+        let is_held = schedule.record.policies().1 == OverlapPolicy::Wait && self.overlaps(schedule);
+        let next_ms = schedule.next_ms.filter(|_| !self.settings.paused && !is_held)?;
+        Some(self.clock.instant(next_ms)).max(schedule.postponed_until)
+    }
+
+    fn overlaps(&self, schedule: &ActiveSchedule) -> bool {
+        let last_job = schedule.record.last_job.as_ref().and_then(|id| self.index.get(id));
+        last_job.is_some_and(|job| !job.record.state.is_finished())
+    }
+
+    /// Handles one due occurrence of each schedule.
+    pub(super) async fn submit_occurrences(&mut self) -> Result<()> {
+        let now = Instant::now();
+        let now_ms = self.clock.now_ms();
+        let is_due = |schedule| self.wake_time(schedule).is_some_and(|wake| wake <= now);
+        let due: Vec<_> = self.schedules.iter().filter(|(_, schedule)| is_due(schedule)).collect();
+        if due.is_empty() {
+            return Ok(());
+        }
+        self.store.refresh_acl(ACL_MAX_AGE).await?;
+        let writes = due.into_iter().map(async |(name, schedule)| {
+            let handled =
+                match schedule.timetable.due(schedule.record.policies().0, schedule.handled_ms(), now_ms) {
+                    Some(occurrence) => self.handle_occurrence(name, schedule, occurrence).await?,
+                    None => Handled::Failed(Write::Refused),
+                };
+            Ok::<_, crate::RecipeError>((name.clone(), handled))
+        });
+        let mut jobs = Vec::new();
+        for (name, handled) in try_join_all(writes).await? {
+            let Some(schedule) = self.schedules.get_mut(&name) else { continue };
+            match handled {
+                Handled::Advanced(record, stat) => {
+                    jobs.extend(record.last_job.clone());
+                    schedule.update(*record, stat);
+                }
+                Handled::Failed(Write::Refused) => schedule.postponed_until = Some(now + RETRY_DELAY),
+                // The inbox announces the job, if the write was applied and only its reply was lost.
+                Handled::Failed(_) => self.watches.reset(),
+            }
+        }
+        self.load(&jobs).await
+    }
+
+    async fn handle_occurrence(
+        &self,
+        name: &str,
+        schedule: &ActiveSchedule,
+        occurrence: Occurrence,
+    ) -> Result<Handled> {
+        let (store, id) = (&self.store, occurrence.job_id(name));
+        let overlaps = schedule.record.policies().1 == OverlapPolicy::Skip && self.overlaps(schedule);
+        let mut record = ScheduleRecord { handled_ms: Some(occurrence.time_ms), ..schedule.record.clone() };
+        if schedule.next_ms.is_some_and(|next_ms| next_ms < occurrence.time_ms) || occurrence.too_late {
+            tracing::warn!(schedule = name, up_to = id, "skipping missed occurrences");
+        }
+        let mut payload = None;
+        if overlaps {
+            tracing::info!(job = id, "skipping an occurrence because the previous one has not finished");
+        } else if !occurrence.too_late {
+            let payload_path = store.path(&[SCHEDULES, name, PAYLOAD]);
+            match retrying!(store, store.client.get(&payload_path)) {
+                Ok((data, _)) => payload = Some(data),
+                Err(error) if is_node_error(&error) => {
+                    tracing::warn!(schedule = name, %error, "failed to read the payload of a schedule");
+                    return Ok(Handled::Failed(Write::Refused));
+                }
+                Err(error) => return Err(error.into()),
+            }
+            record.last_job = Some(id.clone());
+        }
+        let (path, own_operation) = (store.path(&[SCHEDULES, name]), self.under_settings().len());
+        let write = |payload: &Option<bytes::Bytes>| {
+            let multi = self.under_settings().set(&path, to_json(&record), Some(schedule.stat.version));
+            payload.iter().fold(multi, |multi, payload| {
+                store.creating(store.notify(multi, &id), &id, record.options, payload)
+            })
+        };
+        store.client.gate("jobs: schedule").await;
+        let result = match retrying!(store, write(&payload)) {
+            // A client has submitted this occurrence's ID itself.
+            Err(error) if error.is_node_exists() => retrying!(store, write(&None)),
+            result => result,
+        };
+        if let Some(MultiResult::Set { stat }) =
+            result.as_ref().ok().and_then(|results| results.get(own_operation))
+        {
+            return Ok(Handled::Advanced(Box::new(record), *stat));
+        }
+        let is_stale =
+            result.as_ref().err().and_then(failed_operation).is_some_and(|index| index <= own_operation);
+        Ok(Handled::Failed(match self.outcome(&path, result)? {
+            Write::Conflict if is_stale => Write::Conflict,
+            _ => Write::Refused,
+        }))
+    }
+}
