@@ -1,5 +1,9 @@
 //! `zk job`: submit, run and manage the jobs of a `zk_recipes::jobs` queue.
 
+mod manage;
+mod options;
+mod report;
+mod schedule;
 mod submit;
 mod work;
 
@@ -9,11 +13,12 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use zk_client::Client;
-use zk_recipes::jobs::{JobError, JobQueue, JobState, JobStatus};
+use zk_recipes::jobs::{JobError, JobQueue};
 
+use crate::acl::{AclList, parse_list};
 use crate::connect::Common;
 use crate::error::{Error, Result};
-use crate::output::{escape, print_json, print_line, table};
+use crate::output::{escape, note, print_json, print_line};
 
 type Queue = JobQueue<Bytes, Bytes>;
 
@@ -28,30 +33,33 @@ pub enum JobCommand {
     /// The first SIGINT or SIGTERM drains the worker; the second kills its commands.
     Work(work::WorkArgs),
     /// Wait for a job and print its result.
-    Wait(OneJob),
+    Wait(submit::WaitArgs),
     /// List jobs in submission order.
-    List {
-        /// List only jobs in this state.
-        #[arg(long, value_parser = ["pending", "running", "succeeded", "failed", "cancelled"])]
-        state: Option<String>,
-        #[command(flatten)]
-        queue: QueueArgs,
-    },
+    List(report::ListArgs),
     /// Show the state, progress and last error of a job.
-    Status(OneJob),
-    /// Cancel a job and kill its command.
-    Cancel(OneJob),
-    /// Requeue a failed or cancelled job.
-    Retry {
+    Status {
         /// The job's ID.
-        #[arg(required_unless_present = "all_failed")]
-        id: Option<String>,
-        /// Requeue every failed job.
-        #[arg(long, conflicts_with = "id")]
-        all_failed: bool,
+        id: String,
         #[command(flatten)]
         queue: QueueArgs,
     },
+    /// Show the queue's settings, depth, age, durations and outcomes.
+    Stats(report::StatsArgs),
+    /// Cancel jobs and stop their commands.
+    Cancel(manage::CancelArgs),
+    /// Requeue a failed or cancelled job.
+    Retry(manage::RetryArgs),
+    /// Delete pending or finished jobs with their results, which frees their IDs.
+    Delete(manage::DeleteArgs),
+    /// Stop assigning jobs. Running jobs continue, and submissions are still accepted.
+    Pause(QueueArgs),
+    /// Resume a paused queue.
+    Resume(QueueArgs),
+    /// Set or show the limits that apply across all workers.
+    Limit(manage::LimitArgs),
+    /// Manage recurring jobs.
+    #[command(subcommand)]
+    Schedule(schedule::ScheduleCommand),
 }
 
 #[derive(Args)]
@@ -59,13 +67,32 @@ pub struct QueueArgs {
     /// Root node of the job queue.
     #[arg(long = "queue", value_name = "PATH", default_value = "/jobs")]
     root: String,
+    /// ACL of the nodes that are created, such as `auth::cdrwa` [default: the queue's ACL].
+    #[arg(long, value_parser = parse_list)]
+    acl: Option<AclList>,
     #[command(flatten)]
     common: Common,
 }
 
 impl QueueArgs {
     fn run<T>(&self, command: impl AsyncFnOnce(&Client, Queue) -> Result<T>) -> Result<T> {
-        self.common.run(async |zk| command(zk, JobQueue::raw(zk, &self.root)).await)
+        self.common.run(async |zk| command(zk, self.queue(zk)).await)
+    }
+
+    fn queue(&self, zk: &Client) -> Queue {
+        let zk = self.acl.clone().map_or_else(|| zk.clone(), |acl| zk.with_default_acl(acl));
+        JobQueue::raw(&zk, &self.root)
+    }
+
+    /// Like [`run`](Self::run), for commands that would report success on a mistyped path.
+    fn run_on_existing<T>(&self, command: impl AsyncFnOnce(Queue) -> Result<T>) -> Result<T> {
+        self.run(async |zk, queue| {
+            let tasks = format!("{}/tasks", self.root.trim_end_matches('/'));
+            if zk.linearizable().exists(&tasks).await?.is_none() {
+                return Err(format!("there is no job queue at {}; check --queue", self.root).into());
+            }
+            command(queue).await
+        })
     }
 
     /// Prints the ID of a job that the command created or changed.
@@ -74,68 +101,30 @@ impl QueueArgs {
     }
 }
 
-#[derive(Args)]
-pub struct OneJob {
-    /// The job's ID.
-    id: String,
-    #[command(flatten)]
-    queue: QueueArgs,
-}
-
 pub fn run(command: JobCommand) -> Result<ExitCode> {
     match command {
         JobCommand::Work(args) => return work::run(&args),
         JobCommand::Submit(args) => submit::run(&args),
-        JobCommand::Wait(OneJob { id, queue: args }) => args.run(async |_, queue| {
-            submit::print_result(&id, &queue.wait(&id).await.map_err(job_error)?, args.common.json)
-        }),
-        JobCommand::List { state, queue: args } => args.run(async |_, queue| {
-            let mut jobs = queue.list().await.map_err(job_error)?;
-            jobs.retain(|job| state.as_ref().is_none_or(|state| job.state.to_string() == *state));
-            Ok(if args.common.json { print_json(&json!(jobs)) } else { print_line(&job_table(jobs)) }?)
-        }),
-        JobCommand::Status(OneJob { id, queue: args }) => args.run(async |_, queue| {
-            let job = queue.status(&id).await.map_err(job_error)?;
-            Ok(if args.common.json { print_json(&json!(job)) } else { print_line(&job_table(vec![job])) }?)
-        }),
-        JobCommand::Cancel(OneJob { id, queue: args }) => args.run(async |_, queue| {
-            if !queue.cancel(&id).await.map_err(job_error)? {
-                return Err(format!("job {id:?} has already finished").into());
-            }
-            args.print_id(&id)
-        }),
-        JobCommand::Retry { id: Some(id), queue: args, .. } => args.run(async |_, queue| {
-            if !queue.retry(&id).await.map_err(job_error)? {
-                return Err(format!("job {id:?} is neither failed nor cancelled").into());
-            }
-            args.print_id(&id)
-        }),
-        JobCommand::Retry { id: None, queue: args, .. } => {
-            args.run(async |_, queue| retry_failed(&queue, &args).await)
-        }
+        JobCommand::Wait(args) => submit::wait(&args),
+        JobCommand::List(args) => report::list(&args),
+        JobCommand::Status { id, queue } => report::status(&id, &queue),
+        JobCommand::Stats(args) => report::stats(&args),
+        JobCommand::Cancel(args) => manage::cancel(&args),
+        JobCommand::Retry(args) => manage::retry(&args),
+        JobCommand::Delete(args) => manage::delete(&args),
+        JobCommand::Pause(args) => manage::set_paused(&args, true),
+        JobCommand::Resume(args) => manage::set_paused(&args, false),
+        JobCommand::Limit(args) => manage::limit(&args),
+        JobCommand::Schedule(command) => schedule::run(&command),
     }?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Retries all failed jobs, and returns the first error only after trying the rest.
-async fn retry_failed(queue: &Queue, args: &QueueArgs) -> Result<()> {
-    let mut result = Ok(());
-    for job in queue.list().await.map_err(job_error)?.iter().filter(|job| job.state == JobState::Failed) {
-        match queue.retry(&job.id).await {
-            Ok(true) => args.print_id(&job.id)?,
-            Ok(false) | Err(JobError::NotFound(_)) => {}
-            Err(error) => result = result.and(Err(job_error(error))),
-        }
+/// Warns if a worker of an earlier release could become master and ignore `feature`.
+async fn warn_of_outdated_workers(queue: &Queue, feature: &str) {
+    if let Some(worker) = queue.workers().await.unwrap_or_default().iter().find(|worker| worker.outdated) {
+        note(&format!("zk: worker {} runs an earlier release; as master, it ignores {feature}", worker.name));
     }
-    result
-}
-
-fn job_table(jobs: Vec<JobStatus>) -> String {
-    let rows = jobs.into_iter().map(|job| {
-        let detail = job.progress.or(job.error).unwrap_or_default();
-        [job.id, job.state.to_string(), job.attempts.to_string(), job.worker.unwrap_or_default(), detail]
-    });
-    table(["ID", "STATE", "ATTEMPTS", "WORKER", "DETAIL"], rows)
 }
 
 /// Unwraps ZooKeeper errors so that they get their usual exit codes.

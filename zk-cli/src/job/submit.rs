@@ -1,24 +1,26 @@
-//! `zk job submit`: reads payloads, submits them and prints IDs or results.
+//! `zk job submit` and `zk job wait`: reads payloads, submits them and prints IDs or results.
 
-use std::io::{self, IsTerminal, Read, Write};
-use std::time::Duration;
+use std::io::{self, IsTerminal, Write};
+use std::time::{Duration, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use clap::Args;
 use futures::StreamExt;
+use jiff::Timestamp;
 use serde_json::json;
-use zk_recipes::jobs::{JobOptions, MAX_DATA_BYTES};
+use tokio::time::{Instant, timeout, timeout_at};
+use zk_recipes::jobs::{JobOptions, JobState, MAX_DATA_BYTES, Submission};
 
-use super::{Queue, QueueArgs, job_error};
+use super::options::{OptionArgs, read_payload, read_stdin};
+use super::{Queue, QueueArgs, job_error, warn_of_outdated_workers};
 use crate::connect::parse_timeout;
-use crate::error::Result;
+use crate::error::{Error, Exit, Result};
 use crate::output::{escape_multiline, note, print_json, write_stdout};
 
 const MAX_INPUT_BYTES: usize = 64 << 20;
 const MAX_LINES: usize = 100_000;
 const SUBMISSIONS_IN_FLIGHT: usize = 128;
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 #[derive(Args)]
 pub struct SubmitArgs {
@@ -34,82 +36,181 @@ pub struct SubmitArgs {
     /// Wait for the result and print it. Exits with 1 if a job fails or is cancelled.
     #[arg(long)]
     wait: bool,
-    /// Fail the job after this many failed attempts.
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
-    max_attempts: u32,
-    /// Time limit of each attempt.
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_timeout)]
-    attempt_timeout: Duration,
-    /// Delay before the second attempt. It doubles with each failure, up to a minute.
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_timeout)]
-    backoff: Duration,
-    /// How long to retain the job after it succeeds or is cancelled.
-    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_timeout)]
-    retention: Duration,
-    /// How long to retain the job after it fails.
-    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_timeout)]
-    failed_retention: Duration,
+    /// Stop waiting after this time, and exit with 75. The job is not cancelled.
+    #[arg(long, value_name = "TIME", requires = "wait", value_parser = parse_timeout)]
+    timeout: Option<Duration>,
+    /// Start the job no earlier than this long from now.
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
+    delay: Option<Duration>,
+    /// Start the job no earlier than this time, such as 2027-01-31T09:00:00+01:00.
+    #[arg(long, value_name = "DATE_TIME", conflicts_with = "delay", value_parser = parse_time)]
+    at: Option<SystemTime>,
+    #[command(flatten)]
+    options: OptionArgs,
     #[command(flatten)]
     queue: QueueArgs,
+}
+
+#[derive(Args)]
+pub struct WaitArgs {
+    /// The job's ID.
+    id: String,
+    /// Stop waiting after this time, and exit with 75. The job is not cancelled.
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
+    timeout: Option<Duration>,
+    #[command(flatten)]
+    queue: QueueArgs,
+}
+
+fn parse_time(text: &str) -> Result<SystemTime, String> {
+    let since_epoch = |time: Timestamp| Duration::from_millis(time.as_millisecond().max(0) as u64);
+    text.parse().map(|time| SystemTime::UNIX_EPOCH + since_epoch(time)).map_err(|_| {
+        "expected a date and time with Z or a UTC offset, such as 2027-01-31T09:00:00+01:00".to_owned()
+    })
+}
+
+/// The end of `--timeout`.
+#[derive(Clone, Copy)]
+struct Deadline {
+    at: Instant,
+    /// The time allowed for a request that must be made even after the deadline.
+    request_timeout: Duration,
+}
+
+impl Deadline {
+    fn after(timeout: Option<Duration>, args: &QueueArgs) -> Option<Self> {
+        timeout
+            .map(|time| Deadline { at: Instant::now() + time, request_timeout: args.common.connect_timeout })
+    }
+}
+
+pub fn wait(args: &WaitArgs) -> Result<()> {
+    args.queue.run(async |_, queue| {
+        let result = result_of(&queue, &args.id, Deadline::after(args.timeout, &args.queue)).await?;
+        print_result(&args.id, &result, args.queue.common.json)
+    })
+}
+
+async fn result_of(queue: &Queue, id: &str, deadline: Option<Deadline>) -> Result<Bytes> {
+    let Some(deadline) = deadline else { return queue.wait(id).await.map_err(job_error) };
+    if let Ok(result) = timeout_at(deadline.at, queue.wait(id)).await {
+        return result.map_err(job_error);
+    }
+    // Even with a timeout of zero, a finished job has a result.
+    let last_check = async {
+        match queue.status(id).await.map_err(job_error)?.state {
+            state if state.is_finished() => queue.wait(id).await.map_err(job_error),
+            state => Err(Error::new(Exit::Timeout, format!("timed out: job {id:?} is still {state}"))),
+        }
+    };
+    let unknown =
+        || Error::new(Exit::Timeout, format!("timed out: no server reports the state of job {id:?}"));
+    timeout(deadline.request_timeout, last_check).await.unwrap_or_else(|_| Err(unknown()))
 }
 
 pub fn run(args: &SubmitArgs) -> Result<()> {
     // Pairs of ID suffix and payload. All input is validated before anything is submitted.
     let jobs = match args.payload.as_deref() {
         None => split_lines(&read_stdin(MAX_INPUT_BYTES)?)?,
-        Some("-") => vec![(String::new(), read_stdin(MAX_DATA_BYTES)?)],
-        Some(text) => vec![(String::new(), text.to_owned().into())],
+        Some(argument) => vec![(String::new(), read_payload(argument)?)],
     };
-    let options = JobOptions::default()
-        .max_attempts(args.max_attempts)
-        .timeout(args.attempt_timeout)
-        .backoff(args.backoff, MAX_BACKOFF)
-        .retention(args.retention)
-        .failed_retention(args.failed_retention);
+    let options = args.options.options().delay(args.delay.unwrap_or_default());
+    let options = args.at.map_or(options, |time| options.run_at(time));
+    if args.at.is_some_and(|time| time < SystemTime::now()) {
+        note("zk: --at is in the past, so the job is not delayed");
+    }
     args.queue.run(async |zk, queue| {
+        if args.delay.is_some() || args.at.is_some() || args.options.priority != 0 {
+            warn_of_outdated_workers(&queue, "delays and priorities").await;
+        }
         let prefix = args.id.clone().unwrap_or_else(|| zk.guid());
         let jobs = jobs.into_iter().map(|(suffix, payload)| (format!("{prefix}{suffix}"), payload));
-        submit_all(args, &queue.options(options), jobs).await
+        submit_all(args, &queue, options, jobs).await
     })
 }
 
 async fn submit_all(
     args: &SubmitArgs,
     queue: &Queue,
+    options: JobOptions,
     jobs: impl Iterator<Item = (String, Bytes)>,
 ) -> Result<()> {
-    let mut submitted = futures::stream::iter(jobs)
-        .map(|(id, payload)| async move { queue.submit(&id, &payload).await.map(|()| id) })
-        .buffered(SUBMISSIONS_IN_FLIGHT);
+    let deadline = Deadline::after(args.timeout, &args.queue);
+    let submit = async |(id, payload): (String, Bytes)| {
+        let submission = queue.submit_with(&id, &payload, options);
+        let submission = match deadline {
+            None => submission.await,
+            Some(Deadline { at, request_timeout }) => {
+                let unknown = |_| {
+                    Error::new(Exit::Timeout, format!("timed out: job {id:?} may not have been submitted"))
+                };
+                timeout_at(at.max(Instant::now() + request_timeout), submission).await.map_err(unknown)?
+            }
+        };
+        Ok::<_, Error>((submission.map_err(job_error)?, id))
+    };
+    let mut submitted = futures::stream::iter(jobs).map(submit).buffered(SUBMISSIONS_IN_FLIGHT);
     let mut waits = Vec::new();
-    while let Some(id) = submitted.next().await {
-        let (id, queue) = (id.map_err(job_error)?, queue.clone());
+    while let Some(submitted) = submitted.next().await {
+        let ((submission, id), queue) = (submitted?, queue.clone());
+        let existing = if let Submission::Existing(state) = submission { Some(state) } else { None };
+        if let Some(state) = existing.filter(|state| state.is_finished()) {
+            let (verb, remedy) = match state {
+                JobState::Succeeded => ("has already succeeded", "delete"),
+                JobState::Failed => ("has already failed", "retry"),
+                _ => ("was already cancelled", "retry"),
+            };
+            note(&format!("zk: job {id:?} {verb} and does not run again; see `zk job {remedy}`"));
+        }
         if args.wait {
             // Collect each result at once: its retention may expire while an earlier job still runs.
-            waits.push(tokio::spawn(async move { queue.wait(&id).await.map(|result| (id, result)) }));
+            waits.push(tokio::spawn(async move {
+                result_of(&queue, &id, deadline).await.map(|result| (id, result))
+            }));
+        } else if let Some(state) = existing.filter(|_| args.queue.common.json) {
+            print_json(&json!({ "id": id, "existing": state }))?;
         } else {
             args.queue.print_id(&id)?;
         }
     }
-    if !waits.is_empty() && queue.workers().await.is_ok_and(|workers| workers.is_empty()) {
-        note("zk: waiting for a worker; start one with `zk job work -- COMMAND`");
-    }
-    let (total, mut failed) = (waits.len(), 0);
-    for wait in waits {
-        match wait.await? {
-            Ok((id, result)) => print_result(&id, &result, args.queue.common.json)?,
-            Err(error) if !args.lines => return Err(job_error(error)),
-            Err(error) => {
-                note(&format!("zk: {error}"));
-                failed += 1;
+    let results = async {
+        let (total, mut errors) = (waits.len(), Vec::new());
+        for wait in waits {
+            match wait.await? {
+                Ok((id, result)) => print_result(&id, &result, args.queue.common.json)?,
+                Err(error) if !args.lines => return Err(error),
+                Err(error) => {
+                    note(&format!("zk: {error}"));
+                    errors.push(error.exit);
+                }
             }
         }
+        let exit =
+            if errors.iter().all(|exit| *exit == Exit::Timeout) { Exit::Timeout } else { Exit::Failure };
+        match errors.len() {
+            0 => Ok(()),
+            failed => Err(Error::new(exit, format!("{failed} of {total} jobs did not succeed"))),
+        }
+    };
+    tokio::select! {
+        biased;
+        result = results => result,
+        result = explain_wait(queue) => result,
     }
-    if failed == 0 { Ok(()) } else { Err(format!("{failed} of {total} jobs did not succeed").into()) }
+}
+
+/// Says why no job will start, if so. Never returns.
+async fn explain_wait(queue: &Queue) -> Result<()> {
+    if queue.workers().await.is_ok_and(|workers| workers.is_empty()) {
+        note("zk: waiting for a worker; start one with `zk job work -- COMMAND`");
+    } else if queue.settings().await.is_ok_and(|settings| settings.paused) {
+        note("zk: waiting for `zk job resume`; the queue is paused");
+    }
+    std::future::pending().await
 }
 
 /// Prints a result byte for byte, except on a terminal, where control characters are escaped.
-pub fn print_result(id: &str, result: &[u8], json: bool) -> Result<()> {
+fn print_result(id: &str, result: &[u8], json: bool) -> Result<()> {
     if json {
         print_json(&match std::str::from_utf8(result) {
             Ok(text) => json!({ "id": id, "result": text }),
@@ -121,15 +222,6 @@ pub fn print_result(id: &str, result: &[u8], json: bool) -> Result<()> {
         write_stdout(|out| out.write_all(result))?;
     }
     Ok(())
-}
-
-fn read_stdin(limit: usize) -> Result<Bytes> {
-    let mut input = Vec::new();
-    io::stdin().take(limit as u64 + 1).read_to_end(&mut input)?;
-    if input.len() > limit {
-        return Err(format!("standard input exceeds the limit of {limit} bytes").into());
-    }
-    Ok(input.into())
 }
 
 /// Each payload ends with one `\n`, so that line-oriented commands can read it.

@@ -6,6 +6,7 @@ mod ensemble;
 mod hold;
 mod inspect;
 mod job;
+mod job_queue;
 mod nodes;
 mod security;
 mod shell;

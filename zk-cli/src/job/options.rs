@@ -1,0 +1,65 @@
+//! The flags that set a job's options, and the input of payloads.
+
+use std::io::{self, Read};
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use zk_recipes::jobs::{JobOptions, MAX_DATA_BYTES};
+
+use crate::connect::parse_timeout;
+use crate::error::Result;
+
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+
+#[derive(Args)]
+pub struct OptionArgs {
+    /// Jobs with a higher priority are assigned first.
+    #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
+    pub priority: i32,
+    /// Fail the job after this many failed attempts.
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    max_attempts: u32,
+    /// Fail the job after this many attempts have lost their worker.
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    max_interruptions: u32,
+    /// Time limit of each attempt.
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_timeout)]
+    attempt_timeout: Duration,
+    /// Delay before the second attempt. It doubles with each failure, up to a minute.
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_timeout)]
+    backoff: Duration,
+    /// How long to retain the job after it succeeds or is cancelled.
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_timeout)]
+    retention: Duration,
+    /// How long to retain the job after it fails.
+    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_timeout)]
+    failed_retention: Duration,
+}
+
+impl OptionArgs {
+    pub fn options(&self) -> JobOptions {
+        JobOptions::default()
+            .priority(self.priority)
+            .max_attempts(self.max_attempts)
+            .max_interruptions(self.max_interruptions)
+            .timeout(self.attempt_timeout)
+            .backoff(self.backoff, MAX_BACKOFF)
+            .retention(self.retention)
+            .failed_retention(self.failed_retention)
+    }
+}
+
+/// The payload that an argument gives: its text, or stdin for `-`.
+pub fn read_payload(argument: &str) -> Result<Bytes> {
+    if argument == "-" { read_stdin(MAX_DATA_BYTES) } else { Ok(argument.to_owned().into()) }
+}
+
+pub fn read_stdin(limit: usize) -> Result<Bytes> {
+    let mut input = Vec::new();
+    io::stdin().take(limit as u64 + 1).read_to_end(&mut input)?;
+    if input.len() > limit {
+        return Err(format!("standard input exceeds the limit of {limit} bytes").into());
+    }
+    Ok(input.into())
+}

@@ -1,0 +1,181 @@
+//! The `zk job` commands that only read: `list`, `status` and `stats`.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use jiff::Timestamp;
+use serde::Serialize;
+use serde_json::json;
+use zk_recipes::jobs::{JobState, JobStatus, QueueSettings};
+
+use super::{QueueArgs, job_error};
+use crate::error::Result;
+use crate::output::{escape, print_json, print_line, table};
+
+/// The states of `stats`, which counts delayed jobs apart from the other pending ones.
+const STATES: [&str; 6] = ["delayed", "pending", "running", "succeeded", "failed", "cancelled"];
+
+#[derive(Args)]
+pub struct ListArgs {
+    /// List only jobs in this state.
+    #[arg(long, value_parser = parse_state(&STATES[1..]))]
+    state: Option<JobState>,
+    #[command(flatten)]
+    queue: QueueArgs,
+}
+
+#[derive(Args)]
+pub struct StatsArgs {
+    /// Print Prometheus text, for example for the node exporter's textfile collector.
+    #[arg(long, conflicts_with = "json")]
+    prometheus: bool,
+    #[command(flatten)]
+    queue: QueueArgs,
+}
+
+pub fn parse_state(names: &'static [&'static str]) -> impl TypedValueParser<Value = JobState> {
+    PossibleValuesParser::new(names).try_map(|name| serde_json::from_value::<JobState>(name.into()))
+}
+
+pub fn list(args: &ListArgs) -> Result<()> {
+    args.queue.run(async |_, queue| {
+        let mut jobs = queue.list().await.map_err(job_error)?;
+        jobs.retain(|job| args.state.is_none_or(|state| job.state == state));
+        Ok(if args.queue.common.json { print_json(&json!(jobs)) } else { print_line(&job_table(jobs)) }?)
+    })
+}
+
+pub fn status(id: &str, args: &QueueArgs) -> Result<()> {
+    args.run(async |_, queue| {
+        let job = queue.status(id).await.map_err(job_error)?;
+        Ok(if args.common.json { print_json(&json!(job)) } else { print_line(&job_table(vec![job])) }?)
+    })
+}
+
+fn job_table(jobs: Vec<JobStatus>) -> String {
+    let now_ms = Timestamp::now().as_millisecond();
+    let rows = jobs.into_iter().map(|job| {
+        let delay =
+            delayed_until(&job, now_ms).map(|time_ms| format!("delayed until {}", format_time(time_ms)));
+        let detail = job.progress.or(job.error).or(delay).unwrap_or_default();
+        [job.id, job.state.to_string(), job.attempts.to_string(), job.worker.unwrap_or_default(), detail]
+    });
+    table(["ID", "STATE", "ATTEMPTS", "WORKER", "DETAIL"], rows)
+}
+
+fn delayed_until(job: &JobStatus, now_ms: i64) -> Option<i64> {
+    job.run_at_ms.filter(|time_ms| job.state == JobState::Pending && *time_ms > now_ms)
+}
+
+pub fn format_time(time_ms: i64) -> String {
+    format!("{:.0}", Timestamp::from_millisecond(time_ms).unwrap_or(Timestamp::MAX))
+}
+
+pub fn describe_limits(settings: QueueSettings) -> String {
+    let concurrency = settings.concurrency.map_or("none".to_owned(), |jobs| jobs.to_string());
+    let rate = (settings.rate).map_or("none".to_owned(), |rate| {
+        format!("{}/{}", rate.jobs(), humantime::format_duration(rate.period()))
+    });
+    let state = if settings.paused { "paused" } else { "active" };
+    format!("{state}; concurrency limit {concurrency}; rate limit {rate}")
+}
+
+#[derive(Serialize)]
+struct Stats {
+    settings: QueueSettings,
+    master: Option<String>,
+    workers: usize,
+    slots: usize,
+    jobs: BTreeMap<String, usize>,
+    oldest_waiting_ms: u64,
+    /// Of the retained jobs that succeeded, by percentile.
+    duration_ms: BTreeMap<u8, u64>,
+}
+
+pub fn stats(args: &StatsArgs) -> Result<()> {
+    let stats = args.queue.run_on_existing(async |queue| {
+        let read = tokio::try_join!(queue.settings(), queue.master(), queue.workers(), queue.list());
+        let (settings, master, workers, list) = read.map_err(job_error)?;
+        let now_ms = Timestamp::now().as_millisecond();
+        let mut jobs = BTreeMap::from(STATES.map(|state| (state.to_owned(), 0)));
+        let (mut oldest_ms, mut durations) = (now_ms, Vec::new());
+        for job in list {
+            let is_delayed = delayed_until(&job, now_ms).is_some();
+            *jobs
+                .entry(if is_delayed { "delayed".to_owned() } else { job.state.to_string() })
+                .or_default() += 1;
+            match job.state {
+                JobState::Pending => {
+                    oldest_ms = oldest_ms.min(job.updated_ms.max(job.run_at_ms.unwrap_or(0)))
+                }
+                JobState::Succeeded => durations.extend(job.duration_ms),
+                _ => {}
+            }
+        }
+        durations.sort_unstable();
+        let percentile = |percent: u8| {
+            let rank = (durations.len() * usize::from(percent)).div_ceil(100);
+            Some((percent, *durations.get(rank.checked_sub(1)?)?))
+        };
+        Ok(Stats {
+            settings,
+            master,
+            workers: workers.len(),
+            slots: workers.iter().map(|worker| worker.concurrency).sum(),
+            jobs,
+            oldest_waiting_ms: now_ms.abs_diff(oldest_ms),
+            duration_ms: [50, 99, 100].into_iter().filter_map(percentile).collect(),
+        })
+    })?;
+    Ok(match (args.queue.common.json, args.prometheus) {
+        (true, _) => print_json(&json!(stats)),
+        (_, true) => print_line(stats.prometheus(&args.queue.root).trim_end()),
+        _ => print_line(&stats.text(&args.queue.root)),
+    }?)
+}
+
+impl Stats {
+    fn text(&self, queue: &str) -> String {
+        let time = |millis| humantime::format_duration(Duration::from_millis(millis));
+        let master = self.master.as_deref().unwrap_or("none");
+        let durations =
+            self.duration_ms.iter().map(|(percent, millis)| format!("p{percent} {}", time(*millis)));
+        let lines = [
+            format!("{queue}: {}", describe_limits(self.settings)),
+            format!("workers: {}; slots: {}; master: {master}", self.workers, self.slots),
+            format!("jobs: {}", STATES.map(|state| format!("{} {state}", self.jobs[state])).join(", ")),
+            format!("longest wait: {}", time(self.oldest_waiting_ms / 1000 * 1000)),
+            format!(
+                "durations: {}",
+                durations.reduce(|all, next| all + ", " + &next).as_deref().unwrap_or("none")
+            ),
+        ];
+        lines.map(escape).join("\n")
+    }
+
+    fn prometheus(&self, queue: &str) -> String {
+        let queue = queue.replace('\\', r"\\").replace('"', "\\\"");
+        let mut text = String::new();
+        let mut gauge = |name: &str, samples: Vec<(String, f64)>| {
+            let _ = writeln!(text, "# TYPE zk_job_{name} gauge");
+            for (labels, value) in samples {
+                let _ = writeln!(text, "zk_job_{name}{{queue=\"{queue}\"{labels}}} {value}");
+            }
+        };
+        let single = |value: f64| vec![(String::new(), value)];
+        gauge(
+            "depth",
+            self.jobs.iter().map(|(state, jobs)| (format!(",state=\"{state}\""), *jobs as f64)).collect(),
+        );
+        gauge("oldest_waiting_seconds", single(self.oldest_waiting_ms as f64 / 1e3));
+        let duration =
+            |(percent, millis): (&u8, &u64)| (format!(",percentile=\"{percent}\""), *millis as f64 / 1e3);
+        gauge("duration_seconds", self.duration_ms.iter().map(duration).collect());
+        gauge("workers", single(self.workers as f64));
+        gauge("paused", single(u8::from(self.settings.paused).into()));
+        text
+    }
+}

@@ -1,0 +1,94 @@
+//! The `zk job` commands that manage a queue.
+#![cfg(unix)]
+
+use std::process::Stdio;
+
+use serde_json::json;
+
+use crate::support::{Fixture, Started, wait_until};
+
+fn upper_case_worker(zk: &Fixture, options: &[&str]) -> Started {
+    let args = [&["job", "work"], options, &["--", "tr", "a-z", "A-Z"]].concat();
+    Started(zk.command(&args).stderr(Stdio::null()).spawn().unwrap())
+}
+
+#[test]
+fn a_paused_queue_holds_its_jobs_and_waits_time_out() {
+    let zk = Fixture::new();
+    assert!(zk.fail(&["job", "pause"]).contains("there is no job queue at /jobs"));
+    let limits = zk.run(&["job", "limit", "--concurrency", "2", "--rate", "100/m"]);
+    assert_eq!(limits, "/jobs: active; concurrency limit 2; rate limit 100/1m\n");
+    zk.run(&["job", "pause"]);
+    let _worker = upper_case_worker(&zk, &[]);
+    let (code, _, stderr) = zk.pipe(&["job", "submit", "a", "--id", "a", "--wait", "--timeout", "100ms"], "");
+    assert!(code == 75 && stderr.contains(r#"job "a" is still pending"#), "{stderr}");
+    assert_eq!(zk.pipe(&["job", "wait", "a", "--timeout", "0s"], "").0, 75);
+    zk.run(&["job", "resume"]);
+    assert_eq!(zk.run(&["job", "wait", "a"]), "A");
+    assert_eq!(zk.run(&["job", "wait", "a", "--timeout", "0s"]), "A");
+    let settings = zk.json(&["job", "limit", "--rate", "none"]);
+    assert_eq!(settings, json!({ "paused": false, "concurrency": 2, "rate": null }));
+}
+
+#[test]
+fn finished_jobs_are_reported_counted_and_deleted() {
+    let zk = Fixture::new();
+    let _worker = upper_case_worker(&zk, &[]);
+    zk.run(&["job", "submit", "a", "--id", "done", "--wait"]);
+    let (code, stdout, stderr) = zk.pipe(&["job", "submit", "a", "--id", "done"], "");
+    assert_eq!((code, stdout.as_str()), (0, "done\n"));
+    assert!(stderr.contains("has already succeeded and does not run again"), "{stderr}");
+
+    zk.run(&["job", "submit", "b", "--id", "b", "--delay", "1h"]);
+    zk.run(&["job", "submit", "c", "--id", "c", "--at", "2999-01-01T01:00:00+01:00", "--priority", "-1"]);
+    assert!(zk.run(&["job", "status", "c"]).contains("delayed until 2999-01-01T00:00:00Z"));
+    let stats = zk.json(&["job", "stats"]);
+    assert_eq!([&stats["jobs"]["delayed"], &stats["jobs"]["succeeded"], &stats["workers"]], [2, 1, 1]);
+    assert!(
+        zk.run(&["job", "stats", "--prometheus"])
+            .contains("zk_job_depth{queue=\"/jobs\",state=\"delayed\"} 2\n")
+    );
+
+    assert_eq!(zk.run(&["job", "cancel", "--all-pending"]), "b\nc\n");
+    assert_eq!(zk.run(&["job", "delete", "--state", "cancelled"]), "b\nc\n");
+    let (code, stdout, stderr) = zk.pipe(&["job", "delete", "missing", "done"], "");
+    assert!(code == 1 && stdout == "done\n" && stderr.contains("1 of 2 jobs were not changed"), "{stderr}");
+    assert_eq!(zk.json(&["job", "list"]), json!([]));
+}
+
+#[test]
+fn a_schedule_submits_jobs_until_it_is_removed() {
+    let zk = Fixture::new();
+    let add = |cron, zone| {
+        zk.pipe(&["job", "schedule", "add", "tick", "a", "--cron", cron, "--time-zone", zone], "")
+    };
+    assert_eq!([add("* * *", "UTC").0, add("@daily", "Nowhere").0], [2, 2]);
+    assert_eq!(add("* * * * * *", "Asia/Shanghai").0, 0);
+    let _worker = upper_case_worker(&zk, &[]);
+    let last_job = || zk.json(&["job", "schedule", "list"])[0]["last_job"].as_str().map(str::to_owned);
+    wait_until("an occurrence is submitted", || last_job().is_some());
+    assert_eq!(zk.run(&["job", "wait", &last_job().unwrap()]), "A");
+    zk.run(&["job", "schedule", "remove", "tick"]);
+    assert!(zk.fail(&["job", "schedule", "remove", "tick"]).contains("not found"));
+}
+
+#[test]
+fn a_task_created_in_the_shell_gets_its_status() {
+    let zk = Fixture::new();
+    zk.script("create /workers \"\"\ncreate /tasks \"\"\ncreate /assign \"\"\n");
+    let _worker = upper_case_worker(&zk, &["--queue", "/", "--plain-tasks"]);
+    assert_eq!(zk.script("create -s /tasks/task- \"cmd\"\n"), "Created /tasks/task-0000000000\n");
+    wait_until("the task has a status", || zk.script("ls /tasks/task-0000000000\n") == "[status]\n");
+    assert_eq!(zk.script("get /tasks/task-0000000000\nget /tasks/task-0000000000/status\n"), "cmd\nCMD\n");
+}
+
+#[test]
+fn a_protected_queue_protects_new_payloads() {
+    let (zk, auth) = (Fixture::new(), ["--auth", "digest:ann:secret"]);
+    zk.run(&["job", "submit", "a"]);
+    zk.run(&[&["acl", "set", "/jobs", "auth::cdrwa", "--recursive"], &auth[..]].concat());
+    zk.run(&[&["job", "submit", "secret", "--id", "b"], &auth[..]].concat());
+    assert!(zk.fail(&["get", "/jobs/tasks/b/payload"]).contains("permission denied"));
+    assert!(zk.fail(&["set", "/jobs/tasks/b/payload", "forged"]).contains("permission denied"));
+    assert_eq!(zk.pipe(&["job", "submit", "c"], "").0, 77);
+}
