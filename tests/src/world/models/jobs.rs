@@ -1,5 +1,6 @@
 //! `jobs`: every accepted job gets exactly one result, which comes from its last attempt. No job is assigned twice at
-//! once, fencing tokens grow with the attempts, and retention removes everything.
+//! once, fencing tokens grow with the attempts, and retention removes everything. A schedule submits each occurrence
+//! exactly once, and assignments respect the pause, the concurrency limit and priorities.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
-use zk_recipes::jobs::{Attempt, Failure, JobError, JobOptions, JobQueue};
+use zk_recipes::jobs::{Attempt, Failure, JobError, JobOptions, JobQueue, MissedPolicy, RateLimit, Schedule};
 use zk_server::tree::Tree;
 
 use super::{Act, Actor, Model, Plan, Stage, below, no_ephemerals, nothing_below};
@@ -17,6 +18,10 @@ use super::{Act, Actor, Model, Plan, Stage, below, no_ephemerals, nothing_below}
 const ROOT: &str = "/jobs";
 const TASKS: &str = "/jobs/tasks";
 const ASSIGN: &str = "/jobs/assign";
+const INBOX: &str = "/jobs/inbox";
+const SETTINGS: &str = "/jobs/job-settings";
+const SCHEDULES: &str = "/jobs/job-schedules";
+const SCHEDULE_PERIOD_S: u32 = 3;
 
 /// The payload selects the handler's behaviour. The result is the attempt's fencing token.
 type Queue = JobQueue<u64, u64>;
@@ -34,7 +39,28 @@ pub(super) struct JobsModel {
     /// Every successful result seen on the servers, by job ID and creation zxid. Resubmitting an ID after its
     /// retention creates a new job.
     results: RefCell<BTreeMap<(String, i64), u64>>,
+    /// The creation zxid of each scheduled job, by its second of the day.
+    occurrences: RefCell<BTreeMap<u32, i64>>,
+    /// The jobs that the master knew to be assignable at the last check, with their priority.
+    assignable: RefCell<BTreeMap<String, i64>>,
     checked_zxid: Cell<Option<zk_proto::Zxid>>,
+}
+
+fn options() -> JobOptions {
+    JobOptions::default()
+        .max_attempts(u32::MAX)
+        .max_interruptions(u32::MAX)
+        .timeout(Duration::from_secs(2))
+        .backoff(Duration::from_millis(100), Duration::from_secs(1))
+        .retention(Duration::from_secs(5))
+}
+
+fn json(stage: &Stage, path: &str) -> serde_json::Value {
+    serde_json::from_slice(&stage.data(path).unwrap_or_default()).unwrap_or_default()
+}
+
+fn priority(record: &serde_json::Value) -> i64 {
+    record["options"]["priority"].as_i64().unwrap_or_default()
 }
 
 async fn handle(attempts: Attempts, behaviour: u64, attempt: Attempt) -> Result<u64, Failure> {
@@ -85,9 +111,12 @@ impl JobsModel {
         let stage = &actor.stage;
         let count = |dir| stage.children(dir).map(|children| children.len());
         actor.is_finishing()
-            && !stage.unfinished().iter().any(|actor| actor.contains("submitting"))
+            && !stage
+                .unfinished()
+                .iter()
+                .any(|actor| actor.contains("submitting") || actor.contains("administering"))
             && count(TASKS) == Some(0)
-            && count("/jobs/inbox") == Some(0)
+            && count(INBOX) == Some(0)
             && count(ASSIGN) == count("/jobs/workers")
     }
 
@@ -95,8 +124,10 @@ impl JobsModel {
         let id = format!("job-{}", self.next_id.replace(self.next_id.get() + 1));
         let behaviour = actor.below(8);
         actor.doing(format!("submitting {id}"));
-        actor.fate().befall(queue.submit(&id, &behaviour)).await.transpose()?;
-        queue.submit(&id, &behaviour).await?;
+        let delay = if actor.chance(0.2) { actor.some_time(3000) } else { Duration::ZERO };
+        let options = options().priority(actor.below(3) as i32 - 1).delay(delay);
+        actor.fate().befall(queue.submit_with(&id, &behaviour, options)).await.transpose()?;
+        queue.submit_with(&id, &behaviour, options).await?;
         self.accepted.borrow_mut().insert(id.clone());
         if !actor.is_healthy() && actor.chance(0.3) {
             actor.pause(1000).await;
@@ -115,6 +146,93 @@ impl JobsModel {
         Ok(())
     }
 
+    /// Changes the settings at random while there are faults, then restores them. Removes the schedule at the end.
+    async fn administer(actor: &Actor, queue: &Queue) -> Result<(), JobError> {
+        actor.doing("administering");
+        let schedule = Schedule::cron(&format!("*/{SCHEDULE_PERIOD_S} * * * * *"))?.missed(MissedPolicy::All);
+        while !actor.is_healthy() {
+            let (choice, jobs) = (actor.below(10), 1 + actor.below(2) as usize);
+            let change = async {
+                match choice {
+                    0 => queue.pause().await,
+                    1..=3 => queue.resume().await,
+                    4 | 5 => queue.limit_concurrency(Some(jobs)).await,
+                    6 => queue.limit_concurrency(None).await,
+                    7 => {
+                        queue.limit_rate((jobs == 1).then(|| RateLimit::new(3, Duration::from_secs(1)))).await
+                    }
+                    _ => queue.schedule("tick", &schedule, &3).await,
+                }
+            };
+            actor.fate().befall(Box::pin(change)).await.transpose()?;
+            actor.pause(4000).await;
+        }
+        queue.resume().await?;
+        queue.limit_concurrency(None).await?;
+        queue.limit_rate(None).await?;
+        actor.succeeded();
+        actor.until_finishing().await;
+        queue.unschedule("tick").await.map(drop)
+    }
+
+    /// Checks the assignments that were made after `checked_zxid` against the settings, which they must postdate.
+    fn check_settings(&self, stage: &Stage, assignments: &[String], checked_zxid: i64) -> Result<(), String> {
+        let Some(Some(changed)) = stage.stat(SETTINGS) else { return Ok(()) };
+        let settings = json(stage, SETTINGS);
+        let is_new = |path: &&String| {
+            stage.stat(path).flatten().is_some_and(|stat| stat.czxid > changed.mzxid.max(checked_zxid))
+        };
+        let tasks = stage.children(TASKS).unwrap_or_default();
+        let is_untouched = |task: &str| stage.stat(task).flatten().is_some_and(|stat| stat.version == 0);
+        let mut assignable = self.assignable.borrow_mut();
+        assignable.retain(|task, _| is_untouched(task));
+        for path in assignments.iter().filter(is_new) {
+            let Some((id, _)) = path.split('/').nth(4).and_then(|node| node.split_once('@')) else {
+                continue;
+            };
+            let running = tasks.iter().filter(|task| json(stage, task)["state"] == "running").count() as u64;
+            if settings["paused"] == true
+                || settings["concurrency"].as_u64().is_some_and(|limit| running > limit)
+            {
+                return Err(format!("{id} was assigned as one of {running} under the settings {settings}"));
+            }
+            // Within a batch, the assignment of a job with a higher priority can fail while another succeeds.
+            let own = priority(&json(stage, &format!("{TASKS}/{id}")));
+            if let Some((task, _)) = assignable.iter().find(|(_, other)| **other > own)
+                && settings["concurrency"] == 1
+            {
+                return Err(format!("{id} was assigned before {task}, which has a higher priority"));
+            }
+        }
+        // The master deletes an inbox entry only after it has loaded the job. An operator can delete the inbox too.
+        let inbox = stage.children(INBOX).unwrap_or_default();
+        for task in tasks.iter().filter(|task| !stage.has_operators() && is_untouched(task)) {
+            let (entry, record) = (format!("{INBOX}{}@", &task[TASKS.len()..]), json(stage, task));
+            if record["options"]["delay_ms"].is_null() && !inbox.iter().any(|path| path.starts_with(&entry)) {
+                assignable.insert(task.clone(), priority(&record));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_occurrence(&self, id: &str, czxid: i64) -> Result<(), String> {
+        let Some(time) = id.strip_prefix("tick-").and_then(|time| time.get(9..15)?.parse::<u32>().ok())
+        else {
+            return Ok(());
+        };
+        let second = time / 10_000 * 3600 + time / 100 % 100 * 60 + time % 100;
+        let mut occurrences = self.occurrences.borrow_mut();
+        let last = occurrences.last_key_value().map(|(last, _)| *last);
+        if *occurrences.entry(second).or_insert(czxid) != czxid {
+            return Err(format!("{id} was submitted twice"));
+        }
+        if last.is_some_and(|last| second > last + SCHEDULE_PERIOD_S) {
+            return Err(format!("the occurrence before {id} was lost"));
+        }
+        self.accepted.borrow_mut().insert(id.to_owned());
+        Ok(())
+    }
+
     fn has_succeeded(&self, id: &str) -> bool {
         self.results.borrow().keys().any(|(job, _)| job == id)
     }
@@ -122,6 +240,7 @@ impl JobsModel {
     fn check_job(&self, stage: &Stage, path: &str) -> Result<(), String> {
         let id = &path[TASKS.len() + 1..];
         let Some(Some(stat)) = stage.stat(path) else { return Ok(()) };
+        self.check_occurrence(id, stat.czxid)?;
         let mut attempts = self.attempts.lock().get(id).cloned().unwrap_or_default();
         attempts.retain(|(token, _)| *token > stat.czxid as u64);
         attempts.sort_unstable();
@@ -143,15 +262,19 @@ impl Model for JobsModel {
         ROOT
     }
 
+    fn roles(&self) -> usize {
+        3
+    }
+
     fn act(self: Rc<Self>, actor: Actor) -> Act {
         Box::pin(async move {
-            let options = JobOptions::default()
-                .max_attempts(u32::MAX)
-                .max_interruptions(u32::MAX)
-                .timeout(Duration::from_secs(2))
-                .backoff(Duration::from_millis(100), Duration::from_secs(1))
-                .retention(Duration::from_secs(5));
-            let queue = Queue::new(actor.client(), ROOT).options(options);
+            let queue = Queue::new(actor.client(), ROOT).options(options());
+            if actor.role == 2 {
+                Self::administer(&actor, &queue)
+                    .await
+                    .unwrap_or_else(|error| actor.violation(error.to_string()));
+                return actor.doing("finished");
+            }
             loop {
                 actor.pause(1000).await;
                 let result = match actor.role {
@@ -174,14 +297,18 @@ impl Model for JobsModel {
     /// Operators may delete anything that the roles can rebuild.
     fn targets(&self, tree: &Tree) -> Vec<String> {
         let mut nodes = below(tree, ROOT);
-        nodes.retain(|path| !path.starts_with(TASKS) && !path.starts_with("/jobs/inbox/"));
+        nodes.retain(|path| {
+            ![TASKS, SETTINGS, SCHEDULES, "/jobs/inbox/"].iter().any(|kept| path.starts_with(kept))
+        });
         nodes
     }
 
     fn check(&self, stage: &Stage) -> Result<(), String> {
-        if self.checked_zxid.replace(stage.last_zxid()) == stage.last_zxid() {
+        let (Some(zxid), checked_zxid) = (stage.last_zxid(), self.checked_zxid.get()) else { return Ok(()) };
+        if Some(zxid) <= checked_zxid {
             return Ok(());
         }
+        self.checked_zxid.set(Some(zxid));
         let assignments = stage.sim.borrow().newest(|tree| below(tree, ASSIGN)).unwrap_or_default();
         let mut assigned = BTreeSet::new();
         for (id, _) in assignments.iter().filter_map(|path| path.split('/').nth(4)?.split_once('@')) {
@@ -189,11 +316,14 @@ impl Model for JobsModel {
                 return Err(format!("{id} is assigned twice: {assignments:?}"));
             }
         }
-        stage.children(TASKS).unwrap_or_default().iter().try_for_each(|path| self.check_job(stage, path))
+        self.check_settings(stage, &assignments, checked_zxid.map_or(0, |zxid| zxid.0))?;
+        let mut tasks = stage.children(TASKS).unwrap_or_default();
+        tasks.sort_unstable();
+        tasks.iter().try_for_each(|path| self.check_job(stage, path))
     }
 
     fn settled(&self, stage: &Stage) -> Result<(), String> {
-        [TASKS, ASSIGN, "/jobs/inbox"].iter().try_for_each(|dir| nothing_below(stage, dir))?;
+        [TASKS, ASSIGN, INBOX, SCHEDULES].iter().try_for_each(|dir| nothing_below(stage, dir))?;
         no_ephemerals(stage)
     }
 
