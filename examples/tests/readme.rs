@@ -60,10 +60,13 @@ async fn jobs() -> Result {
 
     let zk = Client::connect(&server.connect_string()).await?;
     let queue = JobQueue::<u64, u64>::new(&zk, "/jobs");
-    tokio::spawn(queue.worker("worker-1").run(|number, _attempt| async move { Ok(number * number) }));
-
     queue.submit("square-12", &12).await?;
-    assert_eq!(queue.wait("square-12").await?, 144);
+
+    let worker = queue.worker("worker-1").run(|number, _attempt| async move { Ok(number * number) });
+    tokio::select! {
+        stopped = worker => stopped?, // returns only on a permanent error
+        square = queue.wait("square-12") => assert_eq!(square?, 144),
+    }
     zk.close().await?;
     Ok(())
 }
