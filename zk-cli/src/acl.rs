@@ -10,8 +10,8 @@ use crate::connect::Common;
 use crate::error::{Error, Exit, Result};
 use crate::nodes::show;
 use crate::output::print_json;
-use crate::progress;
 use crate::subtree::walk;
+use crate::{lockout, progress};
 
 #[derive(Subcommand)]
 pub enum AclCommand {
@@ -35,6 +35,9 @@ pub enum AclCommand {
         /// Fail unless the ACL has this version (`aclVersion` of `zk stat`).
         #[arg(long, value_name = "VERSION")]
         if_version: Option<i32>,
+        /// Set the ACL even if it locks you out.
+        #[arg(short, long)]
+        force: bool,
         #[command(flatten)]
         common: Common,
     },
@@ -56,7 +59,10 @@ pub fn run(command: &AclCommand) -> Result<ExitCode> {
                     false => show::names(&format(&acl), false)?,
                 }
             }
-            AclCommand::Set { path, acl, recursive, if_version, .. } => {
+            AclCommand::Set { path, acl, recursive, if_version, force, .. } => {
+                if !force {
+                    lockout::check(zk, &common.security.credentials()?, path, acl, *recursive).await?;
+                }
                 let nodes = match recursive {
                     true => set_recursively(zk, path, acl).await?,
                     false => zk.set_acl(path, acl, *if_version).await.map(|_| 1)?,

@@ -6,15 +6,18 @@ mod connect;
 mod digest;
 mod ensemble;
 mod error;
+mod history;
 mod hold;
 mod inspect;
 mod job;
+mod lockout;
 mod nodes;
 mod output;
 mod platform;
 mod progress;
 mod security;
 mod shell;
+mod source;
 mod subtree;
 mod ui;
 
@@ -38,6 +41,8 @@ enum Command {
     Job(job::JobCommand),
     #[command(flatten)]
     Backup(backup::BackupCommand),
+    /// List the changes of a node or subtree, from a server's transaction logs.
+    History(history::HistoryArgs),
     /// Open an interactive shell with zkCli's commands, or run commands from a pipe.
     Shell(shell::ShellArgs),
     /// Serve the web console on this machine.
@@ -60,7 +65,7 @@ enum Command {
     Tree(subtree::report::ReportArgs),
     /// Print the node count and data size of subtrees, largest first.
     Du(subtree::report::ReportArgs),
-    /// Write a subtree to a file.
+    /// Write a subtree to a file, as it is now or as it was earlier.
     Export(subtree::export::ExportArgs),
     /// Create a subtree from a file written by `zk export`.
     Import(subtree::import::ImportArgs),
@@ -93,6 +98,7 @@ fn main() -> ExitCode {
         Command::Job(command) => job::run(command),
         Command::Nodes(command) => nodes::run(command),
         Command::Backup(command) => backup::run(command),
+        Command::History(args) => history::run(&args),
         Command::Shell(args) => shell::run(args),
         Command::Ui(args) => ui::run(args),
         Command::Lock(args) => hold::lock(&args),

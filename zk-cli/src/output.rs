@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::io::{self, ErrorKind, StdoutLock, Write};
+use std::path::Path;
 
 use serde_json::Value;
 use unicode_width::UnicodeWidthStr;
@@ -29,6 +30,11 @@ pub fn write_stdout(print: impl FnOnce(&mut StdoutLock<'_>) -> io::Result<()>) -
 pub fn note(text: &str) {
     // Standard error is unbuffered. A single write keeps a child process's output out of the line.
     let _ = io::stderr().write_all((escape_multiline(text) + "\n").as_bytes());
+}
+
+/// The directory in which the output file `file` is created.
+pub fn directory_of(file: &Path) -> &Path {
+    file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Control characters, line separators, and characters that reorder text.

@@ -79,7 +79,7 @@ impl SecurityArgs {
     }
 
     /// Returns the credentials from the options, or else from `ZK_AUTH`.
-    fn credentials(&self) -> Result<Vec<Auth>> {
+    pub fn credentials(&self) -> Result<Vec<Auth>> {
         self.loaded.get_or_init(|| self.load()).clone()
     }
 

@@ -1,5 +1,9 @@
 //! Loads, saves and restores a whole tree outside a running server. Supports the `zk` command; not a stable API.
 
+mod live;
+mod summary;
+mod timeline;
+
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -7,11 +11,14 @@ use std::sync::Arc;
 
 use zk_proto::Zxid;
 
+pub use self::live::{Marker, last_logged};
+pub use self::timeline::{Position, Range, Timeline, operations};
+pub use crate::config::installation::Installation;
 use crate::storage::member::{Broken, walk};
 use crate::storage::{
-    At, Base, Compression, DataDirs, DirError, DirLock, Fs, IoError, RealFs, RecordHeader, RecoveryError,
-    RecoveryWarning, Replay, ReplayError, SnapshotError, SnapshotName, VERSION_DIR, read_snapshot,
-    recover_read_only, scan_log,
+    At, Base, Compression, DataDirs, DirError, DirLock, Fs, IoError, LogName, RealFs, RecordHeader,
+    RecoveryError, RecoveryWarning, Replay, ReplayError, SnapshotError, SnapshotName, VERSION_DIR,
+    read_snapshot, recover_read_only, scan_log,
 };
 use crate::tree::{Ignore, Tree, TreeLoader};
 use crate::tree_file::write_tree;
@@ -43,6 +50,16 @@ pub enum BackupError {
     NotEmpty(PathBuf),
     #[error("the new epoch must be between {} and {}", u64::from(*.0) + 1, EPOCH_MAX)]
     Epoch(u32),
+    #[error("the logs end at {0}: this server is stopped, lags behind, or belongs to another ensemble")]
+    Behind(Zxid),
+    #[error(
+        "the logs lack a transaction that the ensemble has just committed: they belong to another ensemble, or to an old copy"
+    )]
+    OtherHistory,
+    #[error("the snapshots before {0} already include later changes; choose a later point")]
+    Fuzzy(Zxid),
+    #[error("{} contains myid, so it is the dataDir and not the dataLogDir", .0.display())]
+    Swapped(PathBuf),
 }
 
 /// The highest epoch to restore into; the rest of the range is left for later elections.
@@ -51,10 +68,46 @@ const EPOCH_MAX: u32 = 2_000_000_000;
 /// Opens data directories for reading. Each path is a `version-2` directory, a copy of one, or its parent.
 pub fn open_dirs(data: &Path, log: Option<&Path>) -> Result<DataDirs, BackupError> {
     let resolve = |dir: &Path| {
-        let nested = dir.join(VERSION_DIR);
-        std::fs::canonicalize(if nested.is_dir() { &nested } else { dir }).at("open", dir)
+        let files = files_dir(dir);
+        std::fs::canonicalize(if files.is_dir() { &files } else { dir }).at("open", dir)
     };
     Ok(DataDirs::existing(Arc::new(RealFs), resolve(data)?, resolve(log.unwrap_or(data))?)?)
+}
+
+/// The directory that holds, or will hold, the snapshots or logs of `dir`: `dir` itself or its `version-2`.
+fn files_dir(dir: &Path) -> PathBuf {
+    let holds_data = |dir: &Path| {
+        let is_data = |name: &str| SnapshotName::parse(name).is_some() || LogName::parse(name).is_some();
+        RealFs.list(dir).is_ok_and(|files| files.iter().any(|file| is_data(&file.name)))
+    };
+    let nested = dir.join(VERSION_DIR);
+    let is_itself =
+        match dir.ends_with(VERSION_DIR) || dir.canonicalize().is_ok_and(|dir| dir.ends_with(VERSION_DIR)) {
+            true => holds_data(dir) || !holds_data(&nested),
+            false => holds_data(dir) && !nested.is_dir(),
+        };
+    if is_itself { dir.to_owned() } else { nested }
+}
+
+/// The dataDir or dataLogDir for a restore into `dir`, which has the same meaning as in [`open_dirs`].
+fn restore_target(dir: &Path) -> Result<PathBuf, BackupError> {
+    let mut files = files_dir(dir);
+    if !files.ends_with(VERSION_DIR) {
+        files = files.canonicalize().at("open", dir)?;
+    }
+    match files.parent() {
+        Some(parent) if files.ends_with(VERSION_DIR) => Ok(Path::new(".").join(parent)),
+        // A copy of `version-2` under another name.
+        _ => Err(BackupError::NotEmpty(files)),
+    }
+}
+
+/// The snapshots of a data directory, oldest first.
+pub fn snapshot_names(dirs: &DataDirs) -> Result<Vec<SnapshotName>, BackupError> {
+    let files = dirs.fs().list(dirs.data()).at("list", dirs.data())?;
+    let mut names: Vec<_> = files.iter().filter_map(|file| SnapshotName::parse(&file.name)).collect();
+    names.sort_by_key(|name| name.zxid);
+    Ok(names)
 }
 
 /// Loads the directories of a stopped server without modifying them.
@@ -101,11 +154,8 @@ pub fn load_live_dirs(
 /// Loads the newest intact snapshot, and returns the last transaction that it may include. Apache writes snapshots
 /// under their final names, so the newest may be incomplete.
 fn load_newest_snapshot(dirs: &DataDirs) -> Result<(TreeLoader, Zxid), BackupError> {
-    let files = dirs.fs().list(dirs.data()).at("list", dirs.data())?;
-    let mut names: Vec<_> = files.iter().filter_map(|file| SnapshotName::parse(&file.name)).collect();
-    names.sort_by_key(|name| std::cmp::Reverse(name.zxid));
     let mut error = BackupError::NoData(dirs.data().to_owned());
-    for name in names {
+    for name in snapshot_names(dirs)?.into_iter().rev() {
         let mut loader = new_loader();
         match read_snapshot(
             &**dirs.fs(),
@@ -165,7 +215,14 @@ pub fn restore(mut tree: Tree, epoch: u32, data: &Path, log: Option<&Path>) -> R
     if epoch <= old_epoch || epoch > EPOCH_MAX {
         return Err(BackupError::Epoch(old_epoch));
     }
-    let dirs = DataDirs::open(Arc::new(RealFs), data, log, true)?;
+    let (data, log) = (restore_target(data)?, log.map(restore_target).transpose()?);
+    if let Some(log) = log.as_ref().filter(|log| log.join("myid").exists() && !data.join("myid").exists()) {
+        return Err(BackupError::Swapped(log.clone()));
+    }
+    // Two spellings of one directory must not lock it twice.
+    let log =
+        log.filter(|log| log.canonicalize().ok().is_none_or(|log| data.canonicalize().ok() != Some(log)));
+    let dirs = DataDirs::open(Arc::new(RealFs), &data, log.as_deref(), true)?;
     let _lock = DirLock::acquire(&dirs)?;
     for dir in [dirs.data(), dirs.log()] {
         let files = RealFs.list(dir).at("list", dir)?;

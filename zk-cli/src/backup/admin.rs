@@ -14,10 +14,10 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use zk_proto::Zxid;
 
-use super::create::POLL_INTERVAL;
 use super::spinner;
 use crate::error::{Error, Exit, Result};
 use crate::progress;
+use crate::source::POLL_INTERVAL;
 
 /// Maximum size of a JSON reply.
 const JSON_BYTES_MAX: usize = 1 << 20;

@@ -74,7 +74,7 @@ fn load(path: &Path) -> Result<(Tree, Option<bool>)> {
     zk_server::backup::load_file(path, compression).map_err(corrupt)
 }
 
-fn corrupt(error: impl ToString) -> Error {
+pub fn corrupt(error: impl ToString) -> Error {
     Error::new(Exit::Unhealthy, error.to_string())
 }
 
@@ -94,18 +94,22 @@ impl Report {
         }
     }
 
-    fn print(mut self, path: &Path, status: &str, json: bool) -> Result<()> {
+    fn render(mut self, path: &Path, status: &str, json: bool) -> String {
         if json {
             self.json["path"] = path.display().to_string().into();
             self.json["status"] = status.into();
-            return Ok(output::print_json(&self.json)?);
+            return output::to_json(&self.json);
         }
-        Ok(output::print_line(&output::escape(format!("{}: {status}: {}", path.display(), self.text)))?)
+        output::escape(format!("{}: {status}: {}", path.display(), self.text))
+    }
+
+    fn print(self, path: &Path, status: &str, json: bool) -> Result<()> {
+        Ok(output::print_line(&self.render(path, status, json))?)
     }
 }
 
 /// Shows the current phase and its elapsed time until dropped.
-fn spinner(message: &str) -> indicatif::ProgressBar {
+pub fn spinner(message: &str) -> indicatif::ProgressBar {
     let style = indicatif::ProgressStyle::with_template("{spinner} {msg} ({elapsed})");
     progress::items(message, None).with_style(style.expect("the template is valid"))
 }

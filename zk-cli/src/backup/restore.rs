@@ -1,25 +1,33 @@
 //! `zk restore`.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use clap::Args;
+use clap::{ArgGroup, Args};
+use futures::future::join_all;
+use zk_server::backup::Installation;
 
 use super::{Report, corrupt, load, spinner};
-use crate::error::Result;
+use crate::connect::block_on;
+use crate::ensemble::safety::connect_to_election_port;
+use crate::error::{Context, Result};
+use crate::output::note;
+use crate::source::DirArgs;
 
 /// Elections that the lost ensemble may have held after the backup without zxids repeating.
 const EPOCH_STEP: u32 = 1000;
 
+/// A member that does not accept a connection within this time counts as stopped.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
 #[derive(Args)]
+#[command(group(ArgGroup::new("target").required(true).args(["data_dir", "config"])))]
 pub struct RestoreArgs {
-    /// A backup or snapshot, optionally gzipped.
+    /// A backup or snapshot, optionally gzipped; `-` is standard input.
     file: PathBuf,
-    /// The server's dataDir. Its `version-2` must be empty or missing.
-    #[arg(long, value_name = "DIR")]
-    data_dir: PathBuf,
-    /// The server's dataLogDir, if it has one. It is checked for old logs.
-    #[arg(long, value_name = "DIR")]
-    data_log_dir: Option<PathBuf>,
+    #[command(flatten)]
+    dirs: DirArgs,
     /// The epoch to start in; by default the backup's plus 1000. It must exceed the old ensemble's last epoch, so
     /// that zxids and fencing tokens keep increasing.
     #[arg(long, value_name = "N")]
@@ -27,13 +35,26 @@ pub struct RestoreArgs {
     /// Accept a snapshot that may include only part of the writes made while it was taken.
     #[arg(long)]
     allow_fuzzy: bool,
+    /// Restore even if a member listed in the --config file is running.
+    #[arg(long)]
+    force: bool,
     /// Print JSON.
     #[arg(long)]
     json: bool,
 }
 
 pub(super) fn run(args: &RestoreArgs) -> Result<()> {
-    let (tree, exact) = load(&args.file)?;
+    let target = args.dirs.locate()?;
+    if let Some(installation) = target.installation.as_ref().filter(|_| !args.force) {
+        ensure_stopped(installation)?;
+    }
+    let (tree, exact) = if args.file == Path::new("-") {
+        let mut copy = tempfile::Builder::new().prefix("zk-stdin-").tempfile()?;
+        io::copy(&mut io::stdin().lock(), &mut copy).context("standard input")?;
+        load(copy.path())?
+    } else {
+        load(&args.file)?
+    };
     if exact != Some(true) && !args.allow_fuzzy {
         return Err(corrupt(format!(
             "{} may be inconsistent: its digest is missing or does not match its nodes. If you have its logs, \
@@ -43,7 +64,29 @@ pub(super) fn run(args: &RestoreArgs) -> Result<()> {
     }
     let epoch = args.epoch.unwrap_or(tree.last_zxid().epoch().saturating_add(EPOCH_STEP));
     let progress = spinner(&format!("Restoring {} nodes", tree.len()));
-    let tree = zk_server::backup::restore(tree, epoch, &args.data_dir, args.data_log_dir.as_deref())?;
+    let is_new =
+        target.installation.is_none() && !target.data.exists() && !target.data.ends_with("version-2");
+    let tree = zk_server::backup::restore(tree, epoch, &target.data, target.log.as_deref())?;
     drop(progress);
-    Report::of_tree(&tree).print(&args.data_dir, "restored", args.json)
+    if is_new {
+        note(&format!("Created {}. Check that this is the server's dataDir.", target.data.display()));
+    }
+    Report::of_tree(&tree).print(&target.data, "restored", args.json)
+}
+
+/// A restored member has the highest epoch, so it would roll a running ensemble back.
+fn ensure_stopped(installation: &Installation) -> Result<()> {
+    let probes = installation.servers.iter().map(async |(id, spec)| {
+        connect_to_election_port(spec, PROBE_TIMEOUT).await.is_ok().then(|| format!("server.{id}"))
+    });
+    let running: Vec<_> = block_on(async { Ok(join_all(probes).await) })?.into_iter().flatten().collect();
+    if running.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "still running: {}. A restored member would win the next election and roll the ensemble back, so stop \
+         every member first. If those servers were already restored from this file, pass --force",
+        running.join(", ")
+    )
+    .into())
 }

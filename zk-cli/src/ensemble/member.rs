@@ -26,6 +26,9 @@ pub enum MemberCommand {
         /// Change the address or role of an existing member with this ID.
         #[arg(long)]
         replace: bool,
+        /// Do not check that the server is running and follows the leader.
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         common: Common,
     },
@@ -33,6 +36,9 @@ pub enum MemberCommand {
     Remove {
         /// Its server ID.
         id: u64,
+        /// Do not check that the remaining servers are running.
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         common: Common,
     },
@@ -62,6 +68,9 @@ pub fn run(command: &MemberCommand) -> Result<ExitCode> {
             Remove { id, .. } if has(id) => change.leaving = Some(id.to_string()),
             Remove { id, .. } => return Err(format!("server {id} is not a member").into()),
         }
+        if matches!(command, Add { force: false, .. } | Remove { force: false, .. }) {
+            Box::pin(super::safety::check(zk, common, &config, &change)).await?;
+        }
         let error = match zk.reconfig(&change).await {
             Ok((data, _)) => return Ok(Membership::parse(&data)),
             Err(error) => error,
@@ -87,7 +96,8 @@ pub fn run(command: &MemberCommand) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn read(zk: &Client) -> Result<Membership> {
+/// The current membership.
+pub async fn read(zk: &Client) -> Result<Membership> {
     zk.sync("/").await?;
     Ok(Membership::parse(&zk.config().await?.0))
 }

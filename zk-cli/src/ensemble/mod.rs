@@ -3,4 +3,5 @@
 pub mod config;
 pub mod member;
 mod probe;
+pub mod safety;
 pub mod status;

@@ -74,6 +74,9 @@ pub enum NodeCommand {
         /// Fail unless the data has this version (`dataVersion` of `zk stat`).
         #[arg(long, value_name = "VERSION")]
         if_version: Option<i32>,
+        /// Erase the data if standard input is empty.
+        #[arg(short, long)]
+        force: bool,
         #[command(flatten)]
         common: Common,
     },
@@ -87,6 +90,9 @@ pub enum NodeCommand {
         /// Fail unless the data has this version (`dataVersion` of `zk stat`).
         #[arg(long, value_name = "VERSION")]
         if_version: Option<i32>,
+        /// Delete the subtree even if it is a whole chroot, or other sessions have ephemeral nodes in it.
+        #[arg(short, long)]
+        force: bool,
         #[command(flatten)]
         common: Common,
     },
@@ -192,7 +198,17 @@ async fn execute(zk: &Client, command: &NodeCommand, data: Vec<u8>) -> Result<()
                 false => print_line(&escape(&created.path))?,
             }
         }
-        NodeCommand::Set { path, if_version, .. } => {
+        NodeCommand::Set { path, data: argument, if_version, force, .. } => {
+            // In `generate | zk set PATH -`, empty input usually means that the first command failed.
+            if argument == "-"
+                && data.is_empty()
+                && !force
+                && zk.exists(path).await.is_ok_and(|stat| stat.is_some_and(|stat| stat.data_length > 0))
+            {
+                return Err(
+                    format!("standard input is empty; pass --force to erase the data of {path}").into()
+                );
+            }
             let mut set = zk.set(path, data);
             if let Some(version) = if_version {
                 set = set.version(*version);
@@ -202,7 +218,11 @@ async fn execute(zk: &Client, command: &NodeCommand, data: Vec<u8>) -> Result<()
                 print_json(&show::node(path, None, &stat))?;
             }
         }
-        NodeCommand::Delete { path, recursive, if_version, .. } => {
+        NodeCommand::Delete { path, recursive, if_version, force, .. } => {
+            if *recursive && !force {
+                let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
+                crate::subtree::delete::check(zk, path, is_interactive).await?;
+            }
             let mut delete = zk.delete(path);
             if let Some(version) = if_version {
                 delete = delete.version(*version);

@@ -61,18 +61,20 @@ pub fn event(event: &Event, json: bool) -> String {
     }
 }
 
+/// Milliseconds since the Unix epoch in RFC 3339, or as a number if they are out of its range.
+pub fn time(ms: i64) -> String {
+    match u64::try_from(ms) {
+        Ok(since) if ms < YEAR_10000_MS => {
+            humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(since)).to_string()
+        }
+        _ => ms.to_string(),
+    }
+}
+
 /// The name, display text and JSON value of each stat field.
 pub fn fields(stat: &Stat) -> [(&'static str, String, Value); 11] {
     let hex = |name, value: i64| (name, format!("{value:#x}"), value.into());
-    let time = |name, ms: i64| {
-        let text = match u64::try_from(ms) {
-            Ok(since) if ms < YEAR_10000_MS => {
-                humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(since)).to_string()
-            }
-            _ => ms.to_string(),
-        };
-        (name, text, ms.into())
-    };
+    let time = |name, ms: i64| (name, time(ms), ms.into());
     let number = |name, value: i32| (name, value.to_string(), value.into());
     [
         hex("cZxid", stat.czxid),

@@ -11,15 +11,29 @@ use super::quota;
 use super::reply::{Reply, hex_dump};
 use super::syntax::{Command, Read, ReconfigArgs};
 use super::watches::{Kind, Watches};
-use crate::acl;
+use crate::connect::Common;
 use crate::ensemble::config::Membership;
-use crate::ensemble::member;
+use crate::ensemble::{member, safety};
 use crate::error::{Context, Result};
 use crate::inspect::{DEFAULT_LIMIT, Inspector};
 use crate::nodes::show;
 use crate::subtree::walk::Walk;
+use crate::{acl, lockout, subtree};
 
-pub async fn execute(zk: &Client, watches: &mut Watches, command: Command) -> Result<Reply> {
+/// What the commands need to know about the shell, to check a change before making it.
+pub struct Environment<'a> {
+    pub common: &'a Common,
+    /// The credentials of the current session.
+    pub credentials: &'a mut Vec<Auth>,
+    pub is_interactive: bool,
+}
+
+pub async fn execute(
+    zk: &Client,
+    watches: &mut Watches,
+    shell: Environment<'_>,
+    command: Command,
+) -> Result<Reply> {
     Ok(match command {
         Command::Ls { read, recursive: false } => list(zk, watches, &read, read.stat).await?,
         Command::Ls2(read) => list(zk, watches, &read, true).await?,
@@ -77,7 +91,10 @@ pub async fn execute(zk: &Client, watches: &mut Watches, command: Command) -> Re
             zk.delete(&path).version(version.get()).await.map(|_| Reply::done())?
         }
         Command::Deleteall { path, .. } if path == "/" => return Err("the root cannot be deleted".into()),
-        Command::Deleteall { path, .. } => {
+        Command::Deleteall { path, force, .. } => {
+            if !force {
+                subtree::delete::check(zk, &path, shell.is_interactive).await?;
+            }
             let _spinner = crate::progress::waiting("Deleting");
             zk.delete(&path).recursive().await?;
             Reply::done()
@@ -90,14 +107,20 @@ pub async fn execute(zk: &Client, watches: &mut Watches, command: Command) -> Re
             Reply::new(lines.collect::<Vec<_>>().join("\n"), json!({ "acl": acl::format(&entries) }))
                 .with_stat(&stat, print)
         }
-        Command::SetAcl { recursive: true, path, acl, .. } => {
-            acl::set_recursively(zk, &path, &acl).await.map(|_| Reply::done())?
-        }
-        Command::SetAcl { stat, path, acl, version, .. } => {
-            Reply::done().with_stat(&zk.set_acl(&path, &acl, Some(version.get())).await?, stat)
+        Command::SetAcl { stat, recursive, force, path, acl, version } => {
+            if !force {
+                lockout::check(zk, shell.credentials, &path, &acl, recursive).await?;
+            }
+            match recursive {
+                true => acl::set_recursively(zk, &path, &acl).await.map(|_| Reply::done())?,
+                false => Reply::done().with_stat(&zk.set_acl(&path, &acl, Some(version.get())).await?, stat),
+            }
         }
         Command::Addauth { scheme, token } => {
-            zk.authenticate(Auth::new(scheme, token.unwrap_or_default())).await.map(|_| Reply::done())?
+            let auth = Auth::new(scheme, token.unwrap_or_default());
+            zk.authenticate(auth.clone()).await?;
+            shell.credentials.push(auth);
+            Reply::done()
         }
         Command::Whoami => {
             let identities = zk.who_am_i().await?;
@@ -134,7 +157,7 @@ pub async fn execute(zk: &Client, watches: &mut Watches, command: Command) -> Re
             let text = if clients { format!("{} {}", config.version, hosts.join(",")).into() } else { data };
             Reply::new(text, json!(config)).with_stat(&stat, print)
         }
-        Command::Reconfig(args) => reconfig(zk, args).await?,
+        Command::Reconfig(args) => reconfig(zk, shell.common, args).await?,
         Command::GetAllChildrenNumber { path } => {
             let count = zk.count_descendants(&path).await?;
             Reply::new(count.to_string(), count.into())
@@ -160,7 +183,7 @@ async fn list(zk: &Client, watches: &mut Watches, read: &Read, print_stat: bool)
     Ok(Reply::list("children", names).with_stat(&stat, print_stat))
 }
 
-async fn reconfig(zk: &Client, mut args: ReconfigArgs) -> Result<Reply> {
+async fn reconfig(zk: &Client, common: &Common, mut args: ReconfigArgs) -> Result<Reply> {
     if let Some(file) = &args.file {
         let text = std::fs::read_to_string(file).context(file.display())?;
         let lines = text.trim_start_matches('\u{feff}').lines().map(|line| line.replace([' ', '\t'], ""));
@@ -175,6 +198,9 @@ async fn reconfig(zk: &Client, mut args: ReconfigArgs) -> Result<Reply> {
         members: args.members,
         from_version: args.version,
     };
+    if !args.force {
+        Box::pin(safety::check(zk, common, &member::read(zk).await?, &change)).await?;
+    }
     let (data, stat) = zk.reconfig(&change).await.map_err(member::explain)?;
     let text = format!("Committed new configuration:\n{}", String::from_utf8_lossy(&data));
     Ok(Reply::new(text, json!(Membership::parse(&data))).with_stat(&stat, args.stat))

@@ -13,7 +13,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser};
 use serde_json::json;
-use zk_client::{Client, SessionState, SessionStates};
+use zk_client::{Auth, Client, SessionState, SessionStates};
 
 use self::input::{HISTORY_LINES, Input, has_credentials};
 use self::reply::Reply;
@@ -39,6 +39,7 @@ struct Shell {
     args: ShellArgs,
     input: Input,
     zk: Option<Client>,
+    credentials: Vec<Auth>,
     states: Option<SessionStates>,
     watches: Watches,
     print_watches: bool,
@@ -49,7 +50,16 @@ struct Shell {
 pub fn run(args: ShellArgs) -> Result<ExitCode> {
     block_on(async {
         let (input, watches, history) = (Input::start()?, Watches::default(), BTreeMap::new());
-        let mut shell = Shell { args, input, zk: None, states: None, watches, print_watches: true, history };
+        let mut shell = Shell {
+            args,
+            input,
+            zk: None,
+            credentials: Vec::new(),
+            states: None,
+            watches,
+            print_watches: true,
+            history,
+        };
         shell.connect().await?;
         let result = shell.run().await;
         shell.close().await;
@@ -148,7 +158,12 @@ impl Shell {
                     .ok_or_else(|| Error::new(Exit::Unavailable, "not connected; use `connect`"))?;
                 let connected = tokio::time::timeout(self.args.common.connect_timeout, zk.connected()).await;
                 connected.map_err(|_| Error::new(Exit::Unavailable, "no server is reachable"))??;
-                reply = Box::pin(execute::execute(zk, &mut self.watches, command)).await?;
+                let environment = execute::Environment {
+                    common: &self.args.common,
+                    credentials: &mut self.credentials,
+                    is_interactive: self.input.is_interactive,
+                };
+                reply = Box::pin(execute::execute(zk, &mut self.watches, environment, command)).await?;
             }
             Line::Printwatches { state: Some(state) } => self.print_watches = state == "on",
             Line::Printwatches { state: None } => {
@@ -187,6 +202,7 @@ impl Shell {
 
     async fn connect(&mut self) -> Result<()> {
         let zk = self.args.common.builder()?.read_only(self.args.allow_read_only).await?;
+        self.credentials = self.args.common.security.credentials()?;
         self.states = Some(zk.states());
         self.zk = Some(zk);
         Ok(())

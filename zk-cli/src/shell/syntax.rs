@@ -105,6 +105,9 @@ pub enum Command {
         /// Ignored: deletions are always pipelined.
         #[arg(short = 'b', value_name = "BATCH")]
         _batch: Option<u32>,
+        /// Delete it even if other sessions have ephemeral nodes in it.
+        #[arg(short, long)]
+        force: bool,
     },
     /// Print the ACL of a node.
     GetAcl {
@@ -121,6 +124,9 @@ pub enum Command {
         /// Apply it to the whole subtree.
         #[arg(short = 'R', conflicts_with_all = ["expected", "version"])]
         recursive: bool,
+        /// Set the ACL even if it locks you out.
+        #[arg(short, long)]
+        force: bool,
         path: String,
         #[arg(value_parser = parse_list)]
         acl: AclList,
@@ -283,6 +289,9 @@ pub struct ReconfigArgs {
     /// A file with the whole new membership.
     #[arg(long, conflicts_with_all = ["add", "remove", "members"])]
     pub file: Option<PathBuf>,
+    /// Do not check that the servers of the new membership are running.
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// Splits a line into arguments. Only a quote at the start of a word is special and there are no escapes, so
@@ -299,7 +308,7 @@ pub fn split(line: &str) -> Result<Vec<String>> {
         };
         // zkCli spells these long options with one dash.
         let is_long = words.first().is_some_and(|name| name == "reconfig")
-            && matches!(word, "-add" | "-remove" | "-members" | "-file");
+            && matches!(word, "-add" | "-remove" | "-members" | "-file" | "-force");
         words.push(if is_long { format!("-{word}") } else { word.to_owned() });
         rest = tail.trim_start();
     }

@@ -25,7 +25,8 @@ pub fn trailer(nodes: u64) -> Value {
 pub struct Record {
     /// Relative to the exported node, which is `/`.
     pub path: String,
-    pub data: Bytes,
+    /// `None` if an edited file omits it: a new node is then empty, and an existing one keeps its data.
+    pub data: Option<Bytes>,
     pub acl: Option<Vec<Acl>>,
 }
 
@@ -41,7 +42,9 @@ struct RawRecord {
 impl Record {
     pub fn to_json(&self) -> Value {
         let mut value = json!({ "path": self.path });
-        crate::nodes::show::add_data(&mut value, &self.data);
+        if let Some(data) = &self.data {
+            crate::nodes::show::add_data(&mut value, data);
+        }
         if let Some(entries) = &self.acl {
             value["acl"] = acl::format(entries).into();
         }
@@ -53,8 +56,8 @@ impl Record {
         zk_proto::path::validate(&raw.path)?;
         let data = match (raw.data, raw.base64) {
             (Some(_), Some(_)) => return Err("a node cannot have both `data` and `base64`".into()),
-            (None, Some(encoded)) => BASE64_STANDARD.decode(encoded).context("invalid base64")?,
-            (text, None) => text.unwrap_or_default().into_bytes(),
+            (None, Some(encoded)) => Some(BASE64_STANDARD.decode(encoded).context("invalid base64")?),
+            (text, None) => text.map(String::into_bytes),
         };
         let acl = match raw.acl {
             Some(entries) if entries.is_empty() => return Err("the ACL is empty".into()),
@@ -63,7 +66,7 @@ impl Record {
             }
             None => None,
         };
-        Ok(Record { path: raw.path, data: data.into(), acl })
+        Ok(Record { path: raw.path, data: data.map(Bytes::from), acl })
     }
 }
 
@@ -77,7 +80,7 @@ pub struct Reader<R> {
 impl<R: BufRead> Reader<R> {
     pub fn new(input: R) -> Result<Self> {
         let mut reader = Reader { input, line: 0, nodes: 0 };
-        let first = reader.read_line()?.unwrap_or_default();
+        let first = reader.read_line()?.ok_or("the input is empty; did `zk export` fail?")?;
         if serde_json::from_str::<Value>(&first).ok() != Some(header()) {
             return Err(format!("not a file of `zk export`: the first line must be {}", header()).into());
         }

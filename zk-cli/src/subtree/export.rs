@@ -4,20 +4,26 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::Args;
+use bytes::Bytes;
+use clap::{ArgGroup, Args};
 use futures::future::try_join_all;
 use serde_json::json;
 use tempfile::NamedTempFile;
 use zk_client::Client;
+use zk_server::storage::{Fs, RealFs};
+use zk_server::tree::{NodeIdx, ROOT, Tree};
 
 use super::archive::{self, Record};
 use super::walk::{BATCH, Walk, unless_deleted};
 use crate::connect::Common;
 use crate::error::{Context, Result};
-use crate::output::{note, print_json, to_json};
-use crate::progress;
+use crate::history::point::PointArgs;
+use crate::output::{directory_of, note, print_json, to_json};
+use crate::source::{SourceArgs, below_root};
+use crate::{history, progress};
 
 #[derive(Args)]
+#[command(group(ArgGroup::new("source").args(["data_dir", "config", "offline"]).multiple(true).requires("point")))]
 pub struct ExportArgs {
     /// Root of the subtree.
     path: String,
@@ -28,25 +34,30 @@ pub struct ExportArgs {
     #[arg(long)]
     no_acl: bool,
     #[command(flatten)]
+    point: PointArgs,
+    #[command(flatten)]
+    files: SourceArgs,
+    #[command(flatten)]
     common: Common,
 }
 
 pub fn run(args: &ExportArgs) -> Result<ExitCode> {
     let to_stdout = args.file == Path::new("-");
-    let (nodes, ephemeral) = args.common.run(async |zk| {
-        if to_stdout {
-            return export(zk, args, io::stdout()).await;
-        }
+    let (nodes, ephemeral) = if to_stdout {
+        export(args, io::stdout())?
+    } else {
         let name = args.file.display();
         if args.file.exists() {
             return Err(format!("{name} already exists").into());
         }
-        let mut file = NamedTempFile::new_in(args.file.parent().unwrap_or(Path::new("."))).context(&name)?;
-        let counts = export(zk, args, &mut file).await?;
+        let directory = directory_of(&args.file);
+        let mut file = NamedTempFile::new_in(directory).context(&name)?;
+        let counts = export(args, &mut file)?;
         file.as_file().sync_all().context(&name)?;
         file.persist_noclobber(&args.file).context(&name)?;
-        Ok(counts)
-    })?;
+        RealFs.sync_dir(directory).context(directory.display())?;
+        counts
+    };
     match args.common.json && !to_stdout {
         true => print_json(&json!({ "nodes": nodes, "skipped_ephemeral": ephemeral }))?,
         false => note(&format!("Nodes exported: {nodes}. Ephemeral nodes skipped: {ephemeral}.")),
@@ -55,7 +66,49 @@ pub fn run(args: &ExportArgs) -> Result<ExitCode> {
 }
 
 /// Returns the numbers of exported and of skipped ephemeral nodes.
-async fn export(zk: &Client, args: &ExportArgs, out: impl Write) -> Result<(u64, u64)> {
+fn export(args: &ExportArgs, out: impl Write) -> Result<(u64, u64)> {
+    let Some(point) = args.point.get() else {
+        return args.common.run(async |zk| export_current(zk, args, out).await);
+    };
+    zk_proto::path::validate(&args.path)?;
+    let source = args.files.open(&args.common)?;
+    let tree = history::tree_at(&source, point, history::CATCH_UP_TIMEOUT)?;
+    let path = below_root(&source.chroot(), &args.path);
+    let root = tree.find(&path).ok_or_else(|| format!("{path} did not exist {point}"))?;
+    export_past(&tree, root, args.no_acl, out)
+}
+
+/// Writes the same records as [`export_current`] would have, in the same order.
+fn export_past(tree: &Tree, root: NodeIdx, no_acl: bool, out: impl Write) -> Result<(u64, u64)> {
+    let mut out = BufWriter::new(out);
+    let bar = progress::items("Exporting nodes", None);
+    let (mut nodes, mut ephemeral) = (0, 0);
+    let (prefix_len, system_root) = (tree.path(root).len(), tree.find("/zookeeper").filter(|_| root == ROOT));
+    writeln!(out, "{}", archive::header())?;
+    let mut pending = vec![root];
+    while let Some(node) = pending.pop() {
+        if tree.stat(node).ephemeral_owner != 0 {
+            ephemeral += 1;
+            continue;
+        }
+        let record = Record {
+            path: format!("/{}", tree.path(node)[prefix_len..].trim_start_matches('/')),
+            data: Some(Bytes::copy_from_slice(tree.data(node).unwrap_or_default())),
+            acl: (!no_acl).then(|| tree.acl(node).to_vec()),
+        };
+        writeln!(out, "{}", to_json(&record.to_json()))?;
+        nodes += 1;
+        bar.inc(1);
+        let first_child = pending.len();
+        pending.extend(tree.children(node).filter(|&child| Some(child) != system_root));
+        pending[first_child..].sort_by_key(|&child| std::cmp::Reverse(tree.name(child)));
+    }
+    writeln!(out, "{}", archive::trailer(nodes))?;
+    out.flush()?;
+    Ok((nodes, ephemeral))
+}
+
+async fn export_current(zk: &Client, args: &ExportArgs, out: impl Write) -> Result<(u64, u64)> {
     zk.sync(&args.path).await?;
     let mut out = BufWriter::new(out);
     let mut walk = Walk::new(zk, &args.path).without_system_nodes();
@@ -104,5 +157,5 @@ async fn read(zk: &Client, args: &ExportArgs, path: &str) -> Result<Option<Recor
         acl = Some(entries);
     }
     let relative = path[args.path.len()..].trim_start_matches('/');
-    Ok(Some(Record { path: format!("/{relative}"), data, acl }))
+    Ok(Some(Record { path: format!("/{relative}"), data: Some(data), acl }))
 }

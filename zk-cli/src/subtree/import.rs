@@ -1,6 +1,5 @@
 //! `zk import`: validates a whole export file, then creates its nodes.
 
-use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, BufReader, Seek};
 use std::path::{Path, PathBuf};
@@ -10,15 +9,18 @@ use clap::Args;
 use futures::future::join_all;
 use serde_json::json;
 use zk_client::{Acl, Auth, Client, Perms, ServerCode};
-use zk_proto::path::{join, split};
+use zk_proto::path::split;
 
 use super::archive::{Reader, Record};
+use super::plan::{Counts, Entry, Plan};
+use super::sequence;
 use super::walk::BATCH;
 use crate::connect::Common;
 use crate::digest::random_secret;
 use crate::error::{Context, Result};
-use crate::output::{note, print_json};
+use crate::output::{escape, note, print_json, print_line};
 use crate::progress;
+use crate::source::below_root;
 
 #[derive(Args)]
 pub struct ImportArgs {
@@ -30,6 +32,12 @@ pub struct ImportArgs {
     /// Replace the data and ACLs of existing nodes. Nodes that are not in the file remain.
     #[arg(long)]
     overwrite: bool,
+    /// Create only the nodes that are missing, and leave existing ones as they are.
+    #[arg(long, conflicts_with = "overwrite")]
+    skip_existing: bool,
+    /// Write nothing; list the nodes that are missing or differ from the file.
+    #[arg(long)]
+    dry_run: bool,
     /// Ignore the ACLs in the file. New nodes are open to everyone.
     #[arg(long)]
     no_acl: bool,
@@ -39,33 +47,79 @@ pub struct ImportArgs {
 
 pub fn run(args: &ImportArgs) -> Result<ExitCode> {
     let mut file = spool(&args.file).context(args.file.display())?;
-    let has_children = validate(&file).context(args.file.display())?;
-    let nodes = has_children.len();
-    file.rewind()?;
-    args.common.run(async |zk| {
-        if zk.exists(&args.path).await?.is_some() {
-            if !args.overwrite {
-                return Err(
-                    format!("{} already exists; pass --overwrite to import into it", args.path).into()
-                );
-            }
-        } else if let Some((parent, _)) = split(&args.path) {
-            zk.ensure_path(parent).await?;
+    let mut plan = Plan::read(&file, args.no_acl).context(args.file.display())?;
+    let Counts { nodes, missing, different } = args.common.run(async |zk| {
+        let exists = match zk.exists(&args.path).await {
+            Err(error) if error.code() == Some(ServerCode::NO_AUTH) => true,
+            stat => stat?.is_some(),
+        };
+        if exists && !(args.overwrite || args.skip_existing || args.dry_run) {
+            return Err(format!(
+                "{} already exists; pass --skip-existing to create only the missing nodes, or --overwrite to also \
+                 replace data and ACLs. --dry-run lists the differences",
+                args.path
+            )
+            .into());
         }
-        let mut import = Import { zk, args, has_children, deferred_acls: Vec::new() };
+        if exists {
+            plan.compare(zk, &args.path, &file, args.no_acl, args.overwrite).await?;
+        }
+        if args.dry_run {
+            return print_differences(args, &plan).map(|()| plan.counts());
+        }
+        if let Some((parent, _)) = split(&args.path).filter(|_| !exists)
+            && matches!(zk.exists(parent).await, Ok(None))
+        {
+            zk.ensure_path(parent).await?;
+            note(&format!("Created the missing parent {parent}, empty and open to everyone."));
+        }
+        file.rewind()?;
+        let mut import = Import { zk, args, plan: &plan, deferred_acls: Vec::new() };
         let mut result = import.write_nodes(&file).await;
+        if result.is_ok() {
+            import.advance_sequence_counters().await;
+        }
         for batch in import.deferred_acls.chunks(BATCH) {
             for set in join_all(batch.iter().map(|(path, acl)| zk.set_acl(path, acl, None))).await {
                 result = result.and(set.map(drop).map_err(Into::into));
             }
         }
-        result.context("the import is incomplete")
+        result.context("the import is incomplete").map(|()| plan.counts())
     })?;
-    match args.common.json {
-        true => print_json(&json!({ "nodes": nodes }))?,
-        false => note(&format!("Nodes imported: {nodes}.")),
+    let (overwritten, skipped) = if args.overwrite { (different, 0) } else { (0, different) };
+    match (args.dry_run, args.common.json) {
+        (true, _) => {
+            note(&format!("Nodes in the file: {nodes}. Missing: {missing}. Different: {different}."))
+        }
+        (false, true) => print_json(
+            &json!({ "nodes": nodes, "created": missing, "overwritten": overwritten, "skipped_different": skipped }),
+        )?,
+        (false, false) if missing == nodes => note(&format!("Nodes imported: {nodes}.")),
+        (false, false) => note(&format!(
+            "Nodes in the file: {nodes}. Created: {missing}. Overwritten: {overwritten}. Different but skipped: {skipped}."
+        )),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn print_differences(args: &ImportArgs, plan: &Plan) -> Result<()> {
+    let mut entries: Vec<_> = plan.0.iter().collect();
+    entries.sort_unstable_by_key(|(path, _)| *path);
+    for (path, entry) in entries {
+        let difference = match entry.existing.map(|node| (node.same_data, node.same_acl)) {
+            None => "missing",
+            Some((false, false)) => "data,acl",
+            Some((false, true)) => "data",
+            Some((true, false)) => "acl",
+            Some((true, true)) => continue,
+        };
+        let path = below_root(&args.path, path);
+        match args.common.json {
+            true => print_json(&json!({ "path": path, "difference": difference }))?,
+            false => print_line(&format!("{difference:8}  {}", escape(path)))?,
+        }
+    }
+    Ok(())
 }
 
 /// Opens the input so that it can be read twice: a pipe is copied to a temporary file.
@@ -81,56 +135,46 @@ fn spool(path: &Path) -> io::Result<File> {
     Ok(copy)
 }
 
-/// Returns every path of the file, and whether it has children.
-fn validate(file: &File) -> Result<HashMap<String, bool>> {
-    let bar = progress::bytes("Validating", Some(file.metadata()?.len()));
-    let mut reader = Reader::new(BufReader::new(bar.wrap_read(file)))?;
-    let mut has_children = HashMap::new();
-    while let Some(Record { path, .. }) = reader.next()? {
-        let invalid = |reason| format!("line {}: {path} {reason}", reader.line);
-        if let Some((parent, _)) = split(&path) {
-            *has_children.get_mut(parent).ok_or_else(|| invalid("is not preceded by its parent"))? = true;
-        }
-        if has_children.insert(path.clone(), false).is_some() {
-            return Err(invalid("appears twice").into());
-        }
-    }
-    Ok(has_children)
-}
-
 struct Import<'a> {
     zk: &'a Client,
     args: &'a ImportArgs,
-    has_children: HashMap<String, bool>,
-    /// Final ACLs of the parents on which this session has granted itself CREATE and ADMIN for the import.
+    plan: &'a Plan,
+    /// Final ACLs of the parents on which this session has granted itself permissions for the import.
     deferred_acls: Vec<(String, Vec<Acl>)>,
 }
 
 impl Import<'_> {
     async fn write_nodes(&mut self, file: &File) -> Result<()> {
-        let bar = progress::items("Importing nodes", Some(self.has_children.len() as u64));
+        let bar = progress::items("Importing nodes", Some(self.plan.0.len() as u64));
         let mut reader = Reader::new(BufReader::new(file))?;
         let mut batch = Vec::new();
         while let Some(mut record) = reader.next()? {
-            let is_parent = self.has_children.get(&record.path) == Some(&true);
-            record.path = match &record.path[1..] {
-                "" => self.args.path.clone(),
-                relative => join(&self.args.path, relative),
-            };
+            let mut entry = *self.plan.0.get(&record.path).ok_or("the file changed during the import")?;
+            record.path = below_root(&self.args.path, &record.path);
             record.acl = record.acl.filter(|_| !self.args.no_acl);
-            let is_open = |entry: &Acl| entry.is_world() && entry.perms.intersects(Perms::CREATE);
-            let deferred = record.acl.clone().filter(|acl| is_parent && !acl.iter().any(is_open));
-            if let Some(acl) = deferred {
+            let is_writable = entry.existing.is_none() || self.args.overwrite;
+            let needed = match entry.last_sequence {
+                Some(_) => Perms::CREATE | Perms::DELETE | Perms::READ,
+                None => Perms::CREATE,
+            };
+            let is_open = |entry: &Acl| entry.is_world() && entry.perms.0 & needed.0 == needed.0;
+            let deferred = record.acl.clone().filter(|acl| gains_children(entry) && !acl.iter().any(is_open));
+            if let Some(acl) = deferred.filter(|_| is_writable) {
                 if self.deferred_acls.is_empty() {
                     self.ensure_identity().await?;
                 }
-                record.acl.get_or_insert_default().push(Acl::new(Perms::CREATE | Perms::ADMIN, "auth", ""));
+                record.acl.get_or_insert_default().push(Acl::new(needed | Perms::ADMIN, "auth", ""));
+                entry.existing.iter_mut().for_each(|node| node.same_acl = false);
                 let path = record.path.clone();
                 self.flush(std::mem::take(&mut batch)).await?;
-                self.flush(vec![record]).await?;
+                self.flush(vec![(record, entry)]).await?;
                 self.deferred_acls.push((path, acl));
-            } else {
-                batch.push(record);
+            } else if is_writable {
+                batch.push((record, entry));
+                // The children may depend on the new ACL.
+                if entry.has_missing_children && entry.existing.is_some_and(|node| !node.same_acl) {
+                    self.flush(std::mem::take(&mut batch)).await?;
+                }
             }
             // The root goes alone, so nothing is written below a node that another client has just created.
             if batch.len() == BATCH || bar.position() == 0 {
@@ -149,29 +193,61 @@ impl Import<'_> {
         Ok(())
     }
 
-    async fn flush(&self, batch: Vec<Record>) -> Result<()> {
+    /// A failure is only a warning, because a name that ends in digits need not be sequential.
+    async fn advance_sequence_counters(&self) {
+        let parents = self.plan.0.iter().filter(|(_, entry)| gains_children(**entry));
+        for (path, last) in parents.filter_map(|(path, entry)| Some((path, entry.last_sequence?))) {
+            let path = below_root(&self.args.path, path);
+            if let Err(error) = sequence::advance_past(self.zk, &path, last).await {
+                note(&format!(
+                    "Cannot advance the sequence counter of {path} past {last}: {error}. New sequential children \
+                     may sort before the imported ones, or collide with them."
+                ));
+            }
+        }
+    }
+
+    async fn flush(&self, batch: Vec<(Record, Entry)>) -> Result<()> {
         let zk = self.zk;
         // `send` enqueues at once, which keeps parents ahead of their children.
-        let creates = batch.iter().map(|Record { path, data, acl }| {
-            zk.create(path, data.clone()).acl(acl.clone().unwrap_or_else(|| vec![Acl::open()])).send()
+        let creates = batch.iter().map(|(Record { path, data, acl }, entry)| {
+            let create = zk
+                .create(path, data.clone().unwrap_or_default())
+                .acl(acl.clone().unwrap_or_else(|| vec![Acl::open()]));
+            entry.existing.is_none().then(|| create.send())
         });
-        let results = join_all(creates).await;
-        let updates = batch.iter().zip(results).map(async |(record, created)| match created {
-            Err(error) if self.args.overwrite => {
-                // The server checks the parent's ACL before it checks whether the node exists.
-                let denied = error.code() == Some(ServerCode::NO_AUTH);
-                let exists = error.is_node_exists() || (denied && zk.exists(&record.path).await?.is_some());
-                if !exists {
-                    return Err(error);
-                }
-                zk.set(&record.path, record.data.clone()).await?;
-                match &record.acl {
-                    Some(acl) => zk.set_acl(&record.path, acl, None).await.map(drop),
-                    None => Ok(()),
+        let creates: Vec<_> = creates.collect();
+        let updates = batch.iter().zip(creates).map(async |((record, entry), create)| {
+            if let Some(create) = create {
+                match create.await {
+                    // Another client has just created it.
+                    Err(error) if error.is_node_exists() && self.args.skip_existing => return Ok(()),
+                    Err(error) if error.is_node_exists() && self.args.overwrite => {}
+                    created => return created.map(drop),
                 }
             }
-            created => created.map(drop),
+            // Identical nodes are not written, so their versions stay and no watch fires.
+            let existing = entry.existing.unwrap_or_default();
+            let set_data = async || match record.data.clone().filter(|_| !existing.same_data) {
+                Some(data) => zk.set(&record.path, data).await.map(drop),
+                None => Ok(()),
+            };
+            let written = set_data().await;
+            let Some(acl) = record.acl.as_ref().filter(|_| !existing.same_acl) else { return written };
+            match written {
+                // The new ACL may allow what the old one denies.
+                Err(error) if error.code() == Some(ServerCode::NO_AUTH) => {
+                    zk.set_acl(&record.path, acl, None).await?;
+                    set_data().await
+                }
+                Err(error) => Err(error),
+                Ok(()) => zk.set_acl(&record.path, acl, None).await.map(drop),
+            }
         });
         Ok(join_all(updates).await.into_iter().collect::<zk_client::Result<()>>()?)
     }
+}
+
+fn gains_children(entry: Entry) -> bool {
+    if entry.existing.is_some() { entry.has_missing_children } else { entry.has_children }
 }

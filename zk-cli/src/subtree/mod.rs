@@ -1,7 +1,10 @@
 //! Commands that work on a whole subtree.
 
 mod archive;
+pub mod delete;
 pub mod export;
 pub mod import;
+mod plan;
 pub mod report;
+mod sequence;
 pub mod walk;

@@ -2,17 +2,18 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use serde_json::Value;
 use zk_server::Server;
+use zk_server::config::{Overrides, ServerConfig};
 
 use crate::support::Fixture;
 
-const APACHE_DIRS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vectors/storage/dirs");
+pub const APACHE_DIRS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vectors/storage/dirs");
 
 /// Runs `zk` in `dir`, checks the exit code, and returns standard output on success and all output otherwise.
-fn zk(dir: &Path, line: &str, code: i32) -> String {
+pub fn zk(dir: &Path, line: &str, code: i32) -> String {
     let output =
         Command::new(env!("CARGO_BIN_EXE_zk")).current_dir(dir).args(line.split(' ')).output().unwrap();
     let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
@@ -20,7 +21,7 @@ fn zk(dir: &Path, line: &str, code: i32) -> String {
     if code == 0 { stdout } else { stdout + &stderr }
 }
 
-fn start(dir: &Path) -> Fixture {
+pub fn start(dir: &Path) -> Fixture {
     Fixture { server: Server::builder().data_dir(dir).start().unwrap() }
 }
 
@@ -129,4 +130,111 @@ fn files_written_by_apache_are_verified() {
     fs::copy(dirs.join("11-393-plain/data/version-2/snapshot.45"), dir.path().join("snapshot.45")).unwrap();
     assert!(zk(dir.path(), "restore snapshot.45 --data-dir new", 3).contains("--allow-fuzzy"));
     zk(dir.path(), "restore snapshot.45 --data-dir new --allow-fuzzy", 0);
+}
+
+#[test]
+fn a_restore_accepts_every_spelling_of_a_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    backed_up(dir).server.shutdown_blocking();
+    fs::create_dir_all(dir.join("b/version-2")).unwrap();
+    zk(dir, "restore backup --data-dir a/version-2 --data-log-dir a", 0);
+    zk(&dir.join("b/version-2"), "restore ../../backup --data-dir .", 0);
+    for name in ["a", "b"] {
+        assert_eq!(start(&dir.join(name)).run(&["ls"]), "before\nzookeeper\n");
+    }
+    fs::rename(dir.join("old/version-2"), dir.join("copy")).unwrap();
+    assert!(zk(dir, "restore backup --data-dir copy", 1).contains("refusing to overwrite"));
+    fs::write(dir.join("old/myid"), "1").unwrap();
+    assert!(zk(dir, "restore backup --data-dir logs --data-log-dir old", 1).contains("contains myid"));
+}
+
+#[test]
+fn a_restore_beside_a_running_member_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    backed_up(dir);
+    let member = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (port, data) = (member.local_addr().unwrap().port(), dir.join("new"));
+    let config = format!("dataDir={}\nserver.2=127.0.0.1:1:{port}\n", data.display());
+    fs::write(dir.join("zoo.cfg"), config.replace('\\', "/")).unwrap();
+    assert!(zk(dir, "restore backup --config zoo.cfg", 1).contains("still running: server.2"));
+    assert!(!data.exists());
+    zk(dir, "restore backup --config zoo.cfg --force", 0);
+    assert_eq!(start(&data).run(&["ls"]), "before\nzookeeper\n");
+}
+
+#[test]
+fn the_directory_of_another_ensemble_is_refused_although_it_has_the_zxid() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    start(&dir.join("other")).script(&"create -s /n\n".repeat(30));
+    let ensemble = Fixture::new();
+    let connect = ensemble.server.connect_string();
+    for command in ["backup file", "backup file --at 0x1", "history /", "export / --at 0x1"] {
+        let output = zk(dir, &format!("{command} --data-dir other --connect {connect}"), 1);
+        assert!(output.contains("another ensemble"), "{output}");
+    }
+    assert!(!dir.join("file").exists());
+}
+
+/// Starts a server from `dir/zoo.cfg`, with separate directories and further `settings`.
+fn start_configured(dir: &Path, settings: &str) -> Fixture {
+    let path = dir.join("zoo.cfg");
+    let dirs = format!("dataDir={0}/data\ndataLogDir={0}/logs\n", dir.display()).replace('\\', "/");
+    fs::write(&path, format!("{dirs}{settings}clientPortAddress=127.0.0.1\nclientPort=1\n")).unwrap();
+    let (config, _) = ServerConfig::load(&path, &Overrides::default(), false).unwrap();
+    let server = Server::builder().server_config(config).client_port(0).start().unwrap();
+    fs::write(&path, format!("{dirs}clientPort={}\n", server.local_addr().port())).unwrap();
+    Fixture { server }
+}
+
+#[test]
+fn logs_in_another_directory_are_not_silently_omitted() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let server = start_configured(dir, "admin.enableServer=false\n");
+    server.run(&["create", "/logged"]);
+    assert!(zk(dir, "backup live --config zoo.cfg", 0).contains(" 5 nodes"));
+    server.server.shutdown_blocking();
+    assert!(zk(dir, "backup file --offline --data-dir data", 3).contains("--snapshot-only"));
+    assert!(zk(dir, "history /logged --data-dir data", 3).contains("--data-log-dir"));
+    assert!(zk(dir, "backup file --offline --config zoo.cfg", 0).contains(" 5 nodes"));
+    assert!(zk(dir, "backup snapshot --offline --snapshot-only --data-dir data", 0).contains(" 4 nodes"));
+}
+
+#[test]
+fn the_admin_server_of_another_ensemble_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let port = zk_server::ReservedPort::new().unwrap();
+    let settings = format!(
+        "admin.enableServer=true\nadmin.serverAddress=127.0.0.1\nadmin.serverPort={}\nadmin.snapshot.enabled=true\n\
+         admin.rateLimiterIntervalInMS=0\nDigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=\n",
+        port.number()
+    );
+    let (server, other) = (start_configured(dir, &settings), Fixture::new());
+    server.script(&"create -s /n\n".repeat(30));
+    let admin = format!("--admin 127.0.0.1:{} --admin-auth digest:super:test --connect", port.number());
+    assert!(
+        zk(dir, &format!("backup a {admin} {}", other.server.connect_string()), 1)
+            .contains("different ensembles")
+    );
+    assert!(
+        zk(dir, &format!("backup a {admin} {}", server.server.connect_string()), 0).contains(" 34 nodes")
+    );
+}
+
+#[test]
+fn a_backup_can_be_piped_into_a_restore() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let old = backed_up(dir);
+    let mut backup = old.command(&["backup", "-", "--data-dir", "old"]);
+    let mut backup = backup.current_dir(dir).stdout(Stdio::piped()).spawn().unwrap();
+    let mut restore = Command::new(env!("CARGO_BIN_EXE_zk"));
+    restore.current_dir(dir).args(["restore", "-", "--data-dir", "new"]).stdin(backup.stdout.take().unwrap());
+    assert!(restore.output().unwrap().status.success() && backup.wait().unwrap().success());
+    assert!(!dir.join("-").exists());
+    assert_eq!(start(&dir.join("new")).run(&["ls"]), "before\nzookeeper\n");
 }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use zk_server::Ensemble;
 
-use crate::support::wait_until;
+use crate::support::{Fixture, wait_until};
 
 #[test]
 fn status_follows_membership_changes_and_failures() {
@@ -38,4 +38,46 @@ fn status_follows_membership_changes_and_failures() {
     ensemble.kill(1);
     ensemble.kill(2);
     wait_until("the quorum is lost", || zk(&["status", "--connect-timeout", "1s"]).0 == 69);
+}
+
+#[test]
+fn changes_that_endanger_the_quorum_need_force() {
+    let builder = Ensemble::builder().voters(4).setting("reconfigEnabled", "true").setting("skipACL", "yes");
+    let mut ensemble = builder.setting("initLimit", "1000").setting("syncLimit", "1000").start().unwrap();
+    let leader = ensemble.leader().unwrap();
+    let connect = ensemble.server(leader).unwrap().connect_string();
+    let dir = tempfile::tempdir().unwrap();
+    let zk = |line: &str, code| {
+        crate::backup::zk(
+            dir.path(),
+            &format!("member {line} --connect {connect} --connect-timeout 60s"),
+            code,
+        )
+    };
+    let added = ensemble.add_server().unwrap();
+    wait_until("the new server has synchronised", || ensemble.all_serve());
+    let line = ensemble.server_line(added).unwrap();
+    assert!(zk(&format!("add {}", line.replace("server.5", "server.6")), 1).contains("has the server ID 5"));
+    let standalone = Fixture::new();
+    let (peer_addresses, _) = line.split_once(';').unwrap();
+    let foreign = format!("add {peer_addresses};{}", standalone.server.connect_string());
+    assert!(zk(&foreign, 1).contains("is standalone"));
+
+    ensemble.kill(added);
+    assert!(zk(&format!("add {line}"), 1).contains("server 5 is not ready to join"));
+    let mut shell = std::process::Command::new(env!("CARGO_BIN_EXE_zk"));
+    std::fs::write(dir.path().join("script"), format!("reconfig -add {line}")).unwrap();
+    shell
+        .args(["shell", "--connect", &connect])
+        .stdin(std::fs::File::open(dir.path().join("script")).unwrap());
+    assert!(
+        String::from_utf8_lossy(&shell.output().unwrap().stderr).contains("server 5 is not ready to join")
+    );
+    assert_eq!(zk("list", 0).lines().count(), 1 + 4);
+    zk(&format!("add {line} --force"), 0);
+
+    // Four of five voters run. Removing one of them, instead of the stopped one, leaves no spare.
+    let follower = (leader + 1) % 4 + 1;
+    assert!(zk(&format!("remove {follower}"), 1).contains("not running: server 5"));
+    assert_eq!(zk("remove 5", 0).lines().count(), 1 + 4);
 }

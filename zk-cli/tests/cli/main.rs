@@ -3,6 +3,8 @@
 mod backup;
 mod bench;
 mod ensemble;
+mod history;
+mod history_edges;
 mod hold;
 mod inspect;
 mod job;

@@ -73,3 +73,95 @@ fn overwriting_needs_no_permission_on_the_parent() {
     assert_eq!(zk.run(&["get", "/a/b"]), "22");
     assert_eq!(zk.pipe(&["import", "/a/missing", "--overwrite"], &export).0, 77);
 }
+
+#[test]
+fn an_import_into_a_partly_existing_subtree_writes_only_what_it_must() {
+    let zk = sample();
+    let export = zk.run(&["export", "/a"]);
+    zk.script("delete /a/b/c\nset /a/b new\ncreate /a/added");
+    assert_eq!(zk.pipe(&["import", "/a", "--dry-run"], &export).1, "data      /a/b\nmissing   /a/b/c\n");
+    zk.fail(&["get", "/a/b/c"]);
+    let (_, counts, _) = zk.pipe(&["import", "/a", "--skip-existing", "--json"], &export);
+    assert_eq!(counts.trim(), r#"{"nodes":4,"created":1,"overwritten":0,"skipped_different":1}"#);
+    assert_eq!(zk.run(&["get", "/a/b"]), "new");
+
+    let without_data = export.replace(r#""data":"22","#, "");
+    assert_eq!(zk.pipe(&["import", "/a", "--overwrite"], &without_data).0, 0);
+    assert_eq!(zk.run(&["get", "/a/b"]), "new");
+
+    // The ACL of the file must be in place before the data and the child can be written.
+    zk.script("delete /a/b/c\nsetAcl /a/b world:anyone:a");
+    assert_eq!(zk.pipe(&["import", "/a", "--overwrite"], &export).0, 0);
+    zk.run(&["delete", "/a/added"]);
+    assert_eq!(zk.run(&["export", "/a"]), export);
+    let stat = &zk.json(&["stat", "/a"])["stat"];
+    assert_eq!((&stat["dataVersion"], &stat["aclVersion"]), (&json!(0), &json!(0)));
+}
+
+#[test]
+fn an_import_that_would_do_harm_is_refused_before_it_writes() {
+    let zk = sample();
+    let export = zk.run(&["export", "/a"]);
+    let mut owner = zk.start(&["shell"]);
+    owner.send("set /a new\ndeleteall /a/b\ncreate -e /a/b");
+    owner.expect("Created /a/b");
+    let masked = export.replace("world:anyone", "digest:ann:x");
+    for (path, file, reason) in [
+        ("/a", &*export, "/a/b is now an ephemeral node"),
+        ("/a", &masked, "without its hash"),
+        ("/a", "", "empty"),
+        ("/", &export.replace("\"/b", "\"/zookeeper"), "belongs to the server"),
+    ] {
+        let (code, _, stderr) = zk.pipe(&["import", path, "--overwrite"], file);
+        assert!(code == 1 && stderr.contains(reason), "{reason}: {stderr}");
+    }
+    assert_eq!(zk.run(&["get", "/a"]), "new");
+}
+
+#[test]
+fn sequence_numbers_continue_after_the_imported_ones() {
+    let zk = Fixture::new();
+    zk.script("create /q '' world:anyone:cra\ncreate /q/n-0000002000\ncreate /t\ncreate /t/1700000000");
+    let export = zk.run(&["export", "/"]);
+    let (code, _, stderr) = zk.pipe(&["import", "/x"], &export);
+    assert!(code == 0 && stderr.contains("Cannot advance the sequence counter of /x/t"), "{stderr}");
+    assert_eq!(zk.run(&["export", "/x"]), export);
+    assert_eq!(zk.run(&["create", "-s", "/x/q/n-"]), "/x/q/n-0000002001\n");
+}
+
+#[test]
+fn an_acl_that_locks_its_author_out_needs_force() {
+    let zk = sample();
+    let ann = zk_server::auth::digest_id(Default::default(), "ann:secret");
+    let only_ann = format!("digest:{ann}:cdrwa");
+    for (args, reason) in [
+        (&["/a", &only_ann][..], "neither read"),
+        (&["/a", &only_ann, "--auth", "digest:ann:typo"], "neither read"),
+        (&["/a", "ip:10.0.0.0/8:cdrwa"], "neither read"),
+        (&["/a", "digest:ann:secret:cdrwa,world:anyone:ra"], "no password hash"),
+        (&["/a", "world:anyone:cdrw", "-r"], "never change it again"),
+    ] {
+        assert!(zk.fail(&[&["acl", "set"], args].concat()).contains(reason), "{args:?}");
+    }
+    assert!(zk.pipe(&["shell"], &format!("setAcl /a {only_ann}")).2.contains("--force"));
+    assert_eq!(zk.json(&["acl", "get", "/a"])["aclVersion"], 0);
+    zk.run(&["acl", "set", "/a", "ip:127.0.0.0/8:cdrwa"]);
+    zk.script(&format!("addauth digest ann:secret\nsetAcl /a/b {only_ann}"));
+    zk.run(&["acl", "set", "/a/b/c", &only_ann, "--auth", "digest:ann:secret"]);
+    zk.run(&["acl", "set", "/a", &only_ann, "--force"]);
+    zk.fail(&["get", "/a"]);
+}
+
+#[test]
+fn empty_input_and_an_empty_path_do_not_erase_data() {
+    let zk = sample();
+    assert!(zk.pipe(&["set", "/a", "-"], "").2.contains("standard input is empty"));
+    assert_eq!(zk.run(&["get", "/a"]), "1");
+    assert_eq!(zk.pipe(&["set", "/a", "-", "--force"], "").0, 0);
+    assert_eq!(zk.pipe(&["set", "/a", "-"], "").0, 0);
+    let delete_root = format!("delete / -r --connect {}/a", zk.server.connect_string());
+    assert!(crate::backup::zk(&std::env::temp_dir(), &delete_root, 1).contains("whole chroot /a"));
+    assert_eq!(zk.run(&["get", "/a/b"]), "22");
+    crate::backup::zk(&std::env::temp_dir(), &format!("{delete_root} --force"), 0);
+    assert_eq!(zk.run(&["ls"]), "zookeeper\n");
+}

@@ -31,6 +31,7 @@ mod assemble;
 mod ensemble;
 mod error;
 mod four_letter;
+pub(crate) mod installation;
 mod jaas;
 pub mod keys;
 mod load;

@@ -35,6 +35,7 @@ pub use dirs::{DataDirs, DirError, DirLock};
 pub use file_name::{Compression, LogName, SnapshotName};
 pub(crate) use fs::At;
 pub use fs::{BLOCK, DiskFile, FileEntry, Fs, IoError, RealFs};
+pub(crate) use log::read::LogReader;
 pub use log::{FlushHandle, LogMetrics, LogOptions, LogThread, TxnLog, abort_process};
 pub(crate) use log::{FlushStats, GroupCommit};
 pub use purge::{PurgeError, Purger, RETAIN_MIN};

@@ -68,7 +68,7 @@ impl BaseFile {
 /// The highest zxid known to be committed. Updates are not synced, so after a power loss the file may be
 /// stale or missing.
 #[derive(Debug)]
-pub(super) struct CommitWatermark {
+pub(crate) struct CommitWatermark {
     zxid: Zxid,
     /// Opened when first written.
     file: Option<Box<dyn DiskFile>>,
@@ -76,7 +76,7 @@ pub(super) struct CommitWatermark {
 
 impl CommitWatermark {
     /// Reads the watermark, at least `base`. A value above `last` belongs to a different log and is ignored.
-    pub(super) fn open(dirs: &DataDirs, base: Zxid, last: Zxid) -> Result<Self, IoError> {
+    pub(crate) fn open(dirs: &DataDirs, base: Zxid, last: Zxid) -> Result<Self, IoError> {
         let content = read_small(&*dirs.fs, &dirs.data().join(COMMITTED_FILE))?;
         let found = content.as_deref().and_then(Self::parse).filter(|&zxid| zxid <= last);
         Ok(CommitWatermark { zxid: found.unwrap_or(base).max(base), file: None })
@@ -86,7 +86,7 @@ impl CommitWatermark {
         value(unseal(content)?.next(), "committed").and_then(parse_zxid)
     }
 
-    pub(super) fn zxid(&self) -> Zxid {
+    pub(crate) fn zxid(&self) -> Zxid {
         self.zxid
     }
 

@@ -96,7 +96,7 @@ pub enum SnapshotError {
 impl SnapshotError {
     /// Whether this file is corrupt or on unreadable media, so that an older snapshot and its logs may
     /// replace it.
-    pub(in crate::storage) fn is_corruption(&self) -> bool {
+    pub(crate) fn is_corruption(&self) -> bool {
         match self {
             SnapshotError::Damaged { .. } | SnapshotError::Refused { .. } => true,
             SnapshotError::Io(error) => is_unreadable(error),
