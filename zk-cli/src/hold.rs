@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use serde_json::json;
-use tokio::process::Command;
+use tokio::sync::watch;
 use zk_client::Client;
 use zk_recipes::{DistributedLock, Held, Layout, LeaderLatch};
 
+use crate::acl::{AclList, parse_list};
 use crate::connect::{Common, parse_timeout};
 use crate::error::{Error, Exit, Result};
 use crate::output::{note, to_json};
-use crate::platform::{ProcessGroup, Signals, exit_code, host_name};
+use crate::platform::{Invocation, SignalRelay, Termination, host_name};
 use crate::progress;
+use crate::supervise::{Leftovers, Supervised};
 
 #[derive(Args)]
 pub struct HoldArgs {
@@ -32,6 +34,9 @@ pub struct HoldArgs {
     /// Time between SIGTERM and SIGKILL. After a loss it is at most 5% of the session timeout.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_timeout)]
     grace: Duration,
+    /// ACL of the nodes that are created, including missing parents, such as `auth::cdrwa`. Default: open to all.
+    #[arg(long, value_parser = parse_list)]
+    acl: Option<AclList>,
     /// Node layout, which all participants must share.
     #[arg(long, value_enum, default_value = "curator")]
     layout: LayoutArg,
@@ -46,7 +51,7 @@ enum LayoutArg {
 }
 
 pub fn lock(args: &HoldArgs) -> Result<ExitCode> {
-    args.common.run(async |zk| {
+    args.in_session(async |zk, signals| {
         let lock = DistributedLock::builder(zk, &args.path).layout(args.layout()).id(args.id()).build();
         let acquire = async {
             Ok(match args.timeout {
@@ -55,12 +60,12 @@ pub fn lock(args: &HoldArgs) -> Result<ExitCode> {
                 Some(timeout) => lock.acquire_timeout(timeout).await?,
             })
         };
-        args.run(zk, "lock", acquire).await
+        args.run(zk, signals, "lock", acquire).await
     })
 }
 
 pub fn elect(args: &HoldArgs) -> Result<ExitCode> {
-    args.common.run(async |zk| {
+    args.in_session(async |zk, signals| {
         let latch = LeaderLatch::builder(zk, &args.path, &args.id()).layout(args.layout()).start().await?;
         let timeout = async {
             match args.timeout {
@@ -81,7 +86,7 @@ pub fn elect(args: &HoldArgs) -> Result<ExitCode> {
                 () = timeout => Ok(None),
             }
         };
-        args.run(zk, "leadership", acquire).await
+        args.run(zk, signals, "leadership", acquire).await
     })
 }
 
@@ -103,19 +108,32 @@ impl HoldArgs {
         }
     }
 
-    /// Runs the command once `acquire` yields a guard, and drops the guard only after the command has exited.
+    /// Closes the session, which releases its nodes, before `zk` terminates by a signal.
+    fn in_session(
+        &self,
+        body: impl AsyncFnOnce(&Client, SignalRelay) -> Result<Termination>,
+    ) -> Result<ExitCode> {
+        let termination = self.common.run(async |zk| {
+            let zk = self.acl.clone().map_or_else(|| zk.clone(), |acl| zk.with_default_acl(acl));
+            body(&zk, SignalRelay::new()?).await
+        });
+        termination.map(Termination::apply)
+    }
+
+    /// Runs the command once `acquire` yields a guard, and drops the guard only after all its processes have ended.
     async fn run<H: Held>(
         &self,
         zk: &Client,
+        mut signals: SignalRelay,
         what: &str,
         acquire: impl Future<Output = Result<Option<H>>>,
-    ) -> Result<ExitCode> {
+    ) -> Result<Termination> {
         let what = format!("{what} at {}", self.path);
-        let mut signals = Signals::new()?;
         let spinner = progress::waiting(&format!("Waiting for the {what}"));
         let guard = tokio::select! {
+            biased;
+            signal = signals.fatal() => return Ok(Termination::Signal(signal)),
             guard = acquire => guard?,
-            code = signals.recv() => return Ok(code.into()),
         };
         drop(spinner);
         let guard =
@@ -124,30 +142,51 @@ impl HoldArgs {
             return Err(Error::new(Exit::Lost, format!("lost the {what} before the command started")));
         }
 
-        // The lease ends 10% of the session timeout before the session can expire. Using half of that margin
-        // kills the command before a successor can start.
-        let loss_grace = self.grace.min(zk.session_timeout() / 20);
-        let mut command = Command::new(&self.command[0]);
-        command.args(&self.command[1..]).env("ZK_FENCING_TOKEN", guard.token().0.to_string());
-        let mut group = ProcessGroup::spawn_foreground(command.env("ZK_LOCK_NODE", guard.path()))?;
+        let env =
+            [("ZK_FENCING_TOKEN", guard.token().0.to_string()), ("ZK_LOCK_NODE", guard.path().to_owned())];
+        let invocation = Invocation { command: &self.command, env: &env, input: None };
+        let (command, _) =
+            Supervised::spawn(invocation, zk, self.grace).await.map_err(|failure| failure.error)?;
         self.report("started", &guard);
         let supervise = async {
             tokio::select! {
-                status = group.wait() => status,
-                _ = signals.recv() => group.stop(self.grace).await,
+                biased;
+                () = signals.until_stop(&command.process) => {}
+                // The output is not captured, so there is no activity to follow.
+                leftovers = command.finish(watch::channel(0).1) => return Some(leftovers),
+            }
+            let relay = async {
+                loop {
+                    signals.until_stop(&command.process).await;
+                }
+            };
+            tokio::select! {
+                () = command.kill_after(self.grace) => None,
+                never = relay => never,
             }
         };
-        tokio::select! {
+        let ending = tokio::select! {
             biased;
-            reason = guard.lost() => {
-                group.stop(loss_grace).await?;
-                self.report("lost", &guard);
-                Err(Error::new(Exit::Lost, format!("lost the {what} and stopped the command: {reason}")))
+            reason = guard.lost() => Err(reason.to_string()),
+            leftovers = supervise => match command.process.has_expired() {
+                true => Err("zk was suspended for too long".to_owned()),
+                false => Ok(leftovers),
             }
-            status = supervise => {
-                self.report("finished", &guard);
-                Ok(exit_code(status?).into())
+        };
+        if ending.is_err() {
+            command.terminate(command.loss_grace).await;
+        }
+        self.report(if ending.is_ok() { "finished" } else { "lost" }, &guard);
+        let leftovers = ending.map_err(|reason| {
+            Error::new(Exit::Lost, format!("lost the {what} and stopped the command: {reason}"))
+        })?;
+        match (signals.termination(command.process.exited().await?), leftovers) {
+            (Termination::Code(0), Some(Leftovers::Unfinished(reason))) => Err(reason.into()),
+            (termination, Some(Leftovers::Stopped { .. })) if !self.common.json => {
+                note("zk: stopped the background processes that the command left running");
+                Ok(termination)
             }
+            (termination, _) => Ok(termination),
         }
     }
 

@@ -19,6 +19,7 @@ mod security;
 mod shell;
 mod source;
 mod subtree;
+mod supervise;
 mod ui;
 
 use std::process::ExitCode;
@@ -94,6 +95,9 @@ fn print_completions(shell: clap_complete::Shell) -> error::Result<ExitCode> {
 }
 
 fn main() -> ExitCode {
+    if let Some(code) = platform::run_helper() {
+        return code;
+    }
     let done = match Cli::parse().command {
         Command::Job(command) => job::run(command),
         Command::Nodes(command) => nodes::run(command),

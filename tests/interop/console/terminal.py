@@ -1,6 +1,7 @@
 """Drives `zk shell` and `zk lock` on a pseudo-terminal. Usage: terminal.py ZK CONNECT HISTORY_FILE"""
 
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -47,5 +48,5 @@ lock = spawn("lock", "/terminal", "--json", "--", "sh", "-c", "while read -r lin
 lock.expect_exact("started")
 enter(lock, "one\r", "got one")
 enter(lock, "\x03")
-assert exit_code(lock) == 130
+assert exit_code(lock) is None and lock.signalstatus == signal.SIGINT
 print("ok terminal")

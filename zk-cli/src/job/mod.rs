@@ -30,7 +30,7 @@ pub enum JobCommand {
     ///
     /// The command also gets ZK_JOB_ID, ZK_JOB_ATTEMPT and ZK_FENCING_TOKEN. A non-zero exit fails the attempt, and
     /// exit code 65 fails the job without further attempts. A line `progress: TEXT` on stderr publishes progress.
-    /// The first SIGINT or SIGTERM drains the worker; the second kills its commands.
+    /// The first SIGINT or SIGTERM drains the worker; the second stops its commands, and the third kills them.
     Work(work::WorkArgs),
     /// Wait for a job and print its result.
     Wait(submit::WaitArgs),

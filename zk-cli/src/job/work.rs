@@ -1,21 +1,28 @@
-//! `zk job work`: runs one child process per attempt.
+//! `zk job work`: runs one supervised command per attempt.
+
+mod log;
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::io::{self, Seek, Write};
-use std::process::{ExitCode, Stdio};
-use std::sync::Arc;
+use std::process::ExitCode;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
-use tokio::process::{ChildStderr, ChildStdout, Command};
-use tokio::sync::{Notify, mpsc};
+use tokio::process::{ChildStderr, ChildStdout};
+use tokio::sync::{Notify, watch};
+use zk_client::Client;
 use zk_recipes::jobs::{Attempt, Failure, MAX_DATA_BYTES};
 
 use super::{QueueArgs, job_error};
-use crate::error::{Exit, Result};
+use crate::connect::parse_timeout;
+use crate::error::{Error, Result};
 use crate::output::{escape, note};
-use crate::platform::{ProcessGroup, Signals, host_name};
+use crate::platform::{Invocation, Signal, Signals, Termination, host_name};
+use crate::supervise::{DRAIN, Leftovers, StartFailure, Supervised, check_executable};
 
 /// `EX_DATAERR` of sysexits.h: the payload is invalid, so another attempt is pointless.
 const EXIT_PERMANENT: i32 = 65;
@@ -23,6 +30,8 @@ const EXIT_PERMANENT: i32 = 65;
 const PIPE_BYTES: usize = 512;
 /// Longer lines of stderr are split.
 const MAX_LINE_BYTES: u64 = 1024;
+/// Time for killed processes to end, during which their attempt keeps its slot.
+const KILL_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Args)]
 pub struct WorkArgs {
@@ -35,6 +44,9 @@ pub struct WorkArgs {
     /// Do not stand for master. Another worker must.
     #[arg(long)]
     no_master: bool,
+    /// Time between SIGTERM and SIGKILL when a command is stopped.
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_timeout)]
+    grace: Duration,
     #[command(flatten)]
     queue: QueueArgs,
     /// The program and its arguments. No shell is involved.
@@ -43,113 +55,245 @@ pub struct WorkArgs {
 }
 
 pub fn run(args: &WorkArgs) -> Result<ExitCode> {
-    args.queue.run(async |_, queue| {
+    check_executable(&args.command[0])?;
+    let log = log::Log::install()?;
+    let termination = args.queue.run(async |zk, queue| {
         let mut signals = Signals::new()?;
         let name = args.name.clone().unwrap_or_else(|| format!("{}:{}", host_name(), std::process::id()));
-        let command: Arc<[OsString]> = args.command.as_slice().into();
-        let (report_fatal, mut fatal) = mpsc::channel(1);
-        let handler = move |payload: Bytes, attempt: Attempt| {
-            let (command, report_fatal) = (command.clone(), report_fatal.clone());
-            async move {
-                let stdin = prepare_stdin(&payload)
-                    .map_err(|error| format!("failed to buffer the payload: {error}"))?;
-                match spawn(&command, stdin, &attempt) {
-                    Ok(group) => collect(group, &attempt).await,
-                    // The worker is at fault, not the job. Exit, so that the backlog keeps its attempts.
-                    Err(error) if matches!(error.exit, Exit::CommandNotFound | Exit::CannotExecute) => {
-                        let _ = report_fatal.try_send(error);
-                        std::future::pending().await
-                    }
-                    Err(error) => Err(error.into()),
-                }
-            }
-        };
-        let drain = Notify::new();
-        let second_signal = async {
-            signals.recv().await;
-            note("zk: finishing the running jobs; signal again to kill them");
-            drain.notify_one();
-            signals.recv().await
+        let runner = Arc::new(Runner {
+            zk: zk.clone(),
+            command: args.command.clone(),
+            grace: args.grace,
+            drain: Notify::new(),
+            fatal: OnceLock::new(),
+            shutdown: watch::Sender::new(Shutdown::None),
+        });
+        let handler = {
+            let runner = runner.clone();
+            move |payload, attempt| runner.clone().run(payload, attempt)
         };
         note(&format!("zk: worker {name} is taking jobs from {}", args.queue.root));
-        let worker = queue.worker(&name).concurrency(args.concurrency.into()).stand_for_master(!args.no_master);
-        tokio::select! {
-            result = worker.run_until(drain.notified(), handler) => result.map(|()| ExitCode::SUCCESS).map_err(job_error),
-            code = second_signal => Ok(code.into()),
-            Some(error) = fatal.recv() => Err(error),
+        tokio::spawn(log.clone().follow_connection(zk.states()));
+        let worker = queue.worker(&name).concurrency(args.concurrency.into()).grace(args.grace + KILL_TIME);
+        let worker = worker.stand_for_master(!args.no_master).run_until(runner.drain.notified(), handler);
+        let result = tokio::select! {
+            biased;
+            signal = runner.handle_signals(&mut signals, &log) => return Ok(Termination::Signal(signal)),
+            result = worker => result.map_err(job_error),
+        };
+        runner.fatal.get().cloned().map_or(result.map(|()| Termination::Code(0)), Err)
+    });
+    log.flush();
+    termination.map(Termination::apply)
+}
+
+/// What to do to the running commands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shutdown {
+    None,
+    Terminate,
+    Kill,
+}
+
+struct Runner {
+    zk: Client,
+    command: Vec<OsString>,
+    grace: Duration,
+    drain: Notify,
+    /// Why the command cannot run any more.
+    fatal: OnceLock<Error>,
+    /// Each attempt holds a receiver until its processes have ended.
+    shutdown: watch::Sender<Shutdown>,
+}
+
+impl Runner {
+    /// Escalates with each signal. Returns once the commands have been stopped.
+    async fn handle_signals(&self, signals: &mut Signals, log: &log::Log) -> Signal {
+        let mut signal = signals.recv().await;
+        self.drain.notify_one();
+        if !signal.is_hangup() {
+            log.print("finishing the running jobs; signal again to stop them");
+            signal = signals.recv().await;
         }
-    })
+        self.shutdown.send_replace(Shutdown::Terminate);
+        loop {
+            tokio::select! {
+                () = self.shutdown.closed() => return signal,
+                // A closing terminal may send SIGHUP twice.
+                next = signals.recv() => if !next.is_hangup() {
+                    self.shutdown.send_replace(Shutdown::Kill);
+                },
+            }
+        }
+    }
+
+    async fn run(self: Arc<Self>, payload: Bytes, attempt: Attempt) -> Result<Bytes, Failure> {
+        let shutdown = self.shutdown.subscribe();
+        if *shutdown.borrow() != Shutdown::None {
+            return Err(Failure::worker_fault("the worker is shutting down"));
+        }
+        let (command, stdout, stderr) = self.spawn(&payload, &attempt).await?;
+        let ((output_len, output), (ended, has_ended)) = (watch::channel(0), watch::channel(false));
+        let overflow = Notify::new();
+        let reaches = async |stage| drop(shutdown.clone().wait_for(|now| *now as u8 >= stage as u8).await);
+        let supervise = async {
+            let outcome = tokio::select! {
+                biased;
+                leftovers = command.finish(output) => Some(leftovers),
+                () = attempt.stop_requested() => None,
+                () = reaches(Shutdown::Terminate) => None,
+                () = overflow.notified() => None,
+            };
+            tokio::select! {
+                () = command.terminate(self.grace) => {}
+                () = reaches(Shutdown::Kill) => command.kill_after(Duration::ZERO).await,
+            }
+            ended.send_replace(true);
+            outcome
+        };
+        let read = async {
+            read_result(stdout, output_len, &has_ended).await.inspect_err(|_| overflow.notify_one())
+        };
+        // The pipes are read to the end in any case, so that a command can still write while it cleans up.
+        let (leftovers, result, last_line) =
+            tokio::join!(supervise, read, relay_stderr(stderr, &attempt, &has_ended));
+        if command.process.has_expired() {
+            return Err("the command was killed because the worker was suspended".into());
+        }
+        let result = result?;
+        if leftovers.is_none() && *shutdown.borrow() != Shutdown::None {
+            // The worker exits next, and the master then requeues the job as interrupted.
+            drop(shutdown);
+            return std::future::pending().await;
+        }
+        let leftovers = leftovers.ok_or("the command was stopped")?;
+        let status = command.process.exited().await?;
+        if let Leftovers::Stopped { .. } = leftovers {
+            tracing::warn!(
+                job = attempt.job_id(),
+                "stopped the background processes that the command left running"
+            );
+        }
+        if status.success() {
+            return complete_result(result, leftovers);
+        }
+        let message =
+            if last_line.is_empty() { status.to_string() } else { format!("{last_line} ({status})") };
+        Err(if status.code() == Some(EXIT_PERMANENT) { Failure::permanent(message) } else { message.into() })
+    }
+
+    /// No failure here is the job's fault, so none uses up an attempt.
+    async fn spawn(
+        &self,
+        payload: &[u8],
+        attempt: &Attempt,
+    ) -> Result<(Supervised, ChildStdout, ChildStderr), Failure> {
+        let input = buffer_payload(payload)
+            .map_err(|error| Failure::worker_fault(format!("failed to buffer the payload: {error}")))?;
+        let env = [
+            ("ZK_JOB_ID", attempt.job_id().to_owned()),
+            ("ZK_JOB_ATTEMPT", attempt.number().to_string()),
+            ("ZK_FENCING_TOKEN", attempt.token().0.to_string()),
+        ];
+        let invocation = Invocation { command: &self.command, env: &env, input: Some(input) };
+        match Supervised::spawn(invocation, &self.zk, self.grace).await {
+            Ok((command, pipes)) => {
+                let (stdout, stderr) = pipes.expect("a command with an input has pipes");
+                Ok((command, stdout, stderr))
+            }
+            Err(StartFailure { error, temporary }) => {
+                if !temporary && self.fatal.set(error.clone()).is_ok() {
+                    self.drain.notify_one();
+                }
+                Err(Failure::worker_fault(error))
+            }
+        }
+    }
 }
 
 /// Buffers the whole payload before the command starts. If it were streamed, the death of this process would look
 /// like the end of the input, and the command could act on a truncated payload.
-fn prepare_stdin(payload: &[u8]) -> io::Result<Stdio> {
+fn buffer_payload(payload: &[u8]) -> io::Result<File> {
     if payload.len() <= PIPE_BYTES {
         let (reader, mut writer) = io::pipe()?;
         writer.write_all(payload)?;
-        return Ok(reader.into());
+        #[cfg(unix)]
+        return Ok(std::os::fd::OwnedFd::from(reader).into());
+        #[cfg(windows)]
+        return Ok(std::os::windows::io::OwnedHandle::from(reader).into());
     }
     let mut file = tempfile::tempfile()?;
     file.write_all(payload)?;
     file.rewind()?;
-    Ok(file.into())
+    Ok(file)
 }
 
-fn spawn(command: &[OsString], stdin: Stdio, attempt: &Attempt) -> Result<ProcessGroup> {
-    ProcessGroup::spawn(
-        Command::new(&command[0])
-            .args(&command[1..])
-            .env("ZK_JOB_ID", attempt.job_id())
-            .env("ZK_JOB_ATTEMPT", attempt.number().to_string())
-            .env("ZK_FENCING_TOKEN", attempt.token().0.to_string())
-            .stdin(stdin)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped()),
-    )
-}
-
-/// Collects the result. Dropping the future kills the process group.
-async fn collect(mut group: ProcessGroup, attempt: &Attempt) -> Result<Bytes, Failure> {
-    let child = &mut group.child;
-    let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("both streams are piped");
-    let exit = async { Ok(group.wait().await?) };
-    let (result, last_line, status) =
-        tokio::try_join!(read_result(stdout), relay_stderr(stderr, attempt), exit)?;
-    if status.success() {
-        return Ok(result);
-    }
-    log(attempt, &format!("attempt {} failed ({status})", attempt.number())).await;
-    let message = if last_line.is_empty() { status.to_string() } else { format!("{last_line} ({status})") };
-    Err(if status.code() == Some(EXIT_PERMANENT) { Failure::permanent(message) } else { message.into() })
-}
-
-async fn read_result(stdout: ChildStdout) -> Result<Bytes, Failure> {
-    let mut result = Vec::new();
-    stdout.take(MAX_DATA_BYTES as u64 + 1).read_to_end(&mut result).await?;
-    if result.len() > MAX_DATA_BYTES {
-        return Err(Failure::permanent(format!("stdout exceeds the result limit of {MAX_DATA_BYTES} bytes")));
+/// The result of a command that succeeded, unless it may be incomplete.
+fn complete_result(mut result: Vec<u8>, leftovers: Leftovers) -> Result<Bytes, Failure> {
+    match leftovers {
+        Leftovers::Exited => {}
+        Leftovers::Stopped { output_len, filters: true } if result.len() > output_len => {
+            let reason = "the output may be incomplete: a pipeline wrote to stdout after a background process \
+                had been stopped; wait for that process, or redirect its output";
+            return Err(reason.into());
+        }
+        // What a daemon prints in response to SIGTERM is not part of the result.
+        Leftovers::Stopped { output_len, .. } => result.truncate(output_len),
+        Leftovers::Unfinished(reason) => return Err(reason.into()),
     }
     Ok(result.into())
 }
 
+/// Gives up a read after the command's processes have ended, because an untracked process may hold the pipe.
+async fn unless_abandoned(
+    read: impl Future<Output = io::Result<usize>>,
+    has_ended: &watch::Receiver<bool>,
+) -> io::Result<usize> {
+    let abandoned = async {
+        let _ = has_ended.clone().wait_for(|ended| *ended).await;
+        tokio::time::sleep(DRAIN).await;
+    };
+    tokio::select! {
+        biased;
+        result = read => result,
+        () = abandoned => Err(io::Error::other("the output may be incomplete: another process keeps stdout open")),
+    }
+}
+
+async fn read_result(
+    mut stdout: ChildStdout,
+    output_len: watch::Sender<usize>,
+    has_ended: &watch::Receiver<bool>,
+) -> Result<Vec<u8>, Failure> {
+    let mut result = Vec::new();
+    while unless_abandoned(stdout.read_buf(&mut result), has_ended).await? > 0 {
+        if result.len() > MAX_DATA_BYTES {
+            return Err(Failure::permanent(format!(
+                "stdout exceeds the result limit of {MAX_DATA_BYTES} bytes"
+            )));
+        }
+        output_len.send_replace(result.len());
+    }
+    Ok(result)
+}
+
 /// Publishes progress lines, logs the other lines, and returns the last of those.
-async fn relay_stderr(stderr: ChildStderr, attempt: &Attempt) -> Result<String, Failure> {
+async fn relay_stderr(stderr: ChildStderr, attempt: &Attempt, has_ended: &watch::Receiver<bool>) -> String {
     let (mut stderr, mut line, mut last) = (BufReader::new(stderr), Vec::new(), String::new());
-    while (&mut stderr).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await? > 0 {
+    while let Ok(1..) =
+        unless_abandoned((&mut stderr).take(MAX_LINE_BYTES).read_until(b'\n', &mut line), has_ended).await
+    {
         let text = String::from_utf8_lossy(&line).trim_end().to_owned();
         line.clear();
         if let Some(progress) = text.strip_prefix("progress: ") {
-            attempt.progress(progress).await?;
+            // This fails after a cancellation, while the command still has its grace period.
+            let _ = attempt.progress(progress).await;
         } else if !text.is_empty() {
-            log(attempt, &text).await;
+            let entry = escape(format!("{}: {text}", attempt.job_id()));
+            // On a blocking thread, because a stalled terminal must not stop the session's heartbeats.
+            let _ = tokio::task::spawn_blocking(move || note(&entry)).await;
             last = text;
         }
     }
-    Ok(last)
-}
-
-/// Writes on a blocking thread, because a stalled terminal must not stop the session's heartbeats.
-async fn log(attempt: &Attempt, text: &str) {
-    let line = escape(format!("{}: {text}", attempt.job_id()));
-    let _ = tokio::task::spawn_blocking(move || note(&line)).await;
+    last
 }

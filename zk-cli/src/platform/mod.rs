@@ -1,59 +1,68 @@
-//! Operating-system specifics: process groups, signals and the host name.
+//! Operating-system specifics: process trees, signals and the host name.
 
-#[cfg_attr(unix, path = "unix.rs")]
+#[cfg_attr(unix, path = "unix/mod.rs")]
 #[cfg_attr(windows, path = "windows.rs")]
 mod os;
 
-use std::io::{self, ErrorKind};
-use std::process::ExitStatus;
-use std::time::Duration;
+use std::ffi::OsString;
+use std::fs::File;
+use std::io;
+use std::process::ExitCode;
 
-pub use os::{Signals, exit_code, host_name};
-use tokio::process::{Child, Command};
+pub use os::{Process, Signal, SignalRelay, Signals, check_executable, host_name, is_temporary, run_helper};
+use tokio::process::{ChildStderr, ChildStdout};
 
-use crate::error::{Error, Exit, Result};
+/// Whether [`Process::signal_background`] can tell filters from other processes.
+pub const DETECTS_FILTERS: bool = cfg!(target_os = "linux");
 
-/// A child process and its descendants. Dropping the value kills them all; on Unix, so does the death of `zk`.
-pub struct ProcessGroup {
-    group: os::Group,
-    /// The group leader, for access to its pipes.
-    pub child: Child,
+/// A command to run.
+pub struct Invocation<'a> {
+    /// The program and its arguments.
+    pub command: &'a [OsString],
+    /// Additions to the environment.
+    pub env: &'a [(&'a str, String)],
+    /// With an input, the command is detached from the terminal and its output is captured. Without one, it shares
+    /// the standard streams and the process group of `zk`.
+    pub input: Option<File>,
 }
 
-impl ProcessGroup {
-    /// Starts `command` in a new background process group. It must not read from the terminal.
-    pub fn spawn(command: &mut Command) -> Result<Self> {
-        Self::start(command, false)
-    }
+/// The captured output of a command.
+pub type Pipes = Option<(ChildStdout, ChildStderr)>;
 
-    /// Like [`spawn`](Self::spawn), but hands the terminal to the command while it runs.
-    pub fn spawn_foreground(command: &mut Command) -> Result<Self> {
-        Self::start(command, true)
-    }
+/// Why a command did not start.
+pub enum SpawnError {
+    /// Executing the command failed.
+    Command(io::Error),
+    /// A step that does not depend on the command failed.
+    Setup(io::Error),
+}
 
-    fn start(command: &mut Command, foreground: bool) -> Result<Self> {
-        let (child, group) = os::Group::spawn(command.kill_on_drop(true), foreground).map_err(|error| {
-            let exit =
-                if error.kind() == ErrorKind::NotFound { Exit::CommandNotFound } else { Exit::CannotExecute };
-            Error::new(exit, format!("cannot run {}: {error}", command.as_std().get_program().display()))
-        })?;
-        Ok(ProcessGroup { group, child })
+impl From<io::Error> for SpawnError {
+    fn from(error: io::Error) -> Self {
+        SpawnError::Setup(error)
     }
+}
 
-    /// Waits for the leader to exit, then kills the processes that it left running. Cancel safe.
-    pub async fn wait(&mut self) -> io::Result<ExitStatus> {
-        let status = self.child.wait().await?;
-        self.group.kill();
-        Ok(status)
-    }
+/// The remaining processes of a command, by kind. A filter reads a pipe other than the command's standard input,
+/// or descends from a process that does.
+#[derive(Clone, Copy, Default)]
+pub struct Census {
+    pub has_filters: bool,
+    pub has_background: bool,
+}
 
-    /// Sends SIGTERM to the group, and SIGKILL once the leader has exited or `grace` has elapsed.
-    pub async fn stop(&mut self, grace: Duration) -> io::Result<ExitStatus> {
-        self.group.terminate();
-        let _ = tokio::time::timeout(grace, self.child.wait()).await;
-        self.group.kill();
-        // The leader may have moved to another group.
-        let _ = self.child.start_kill();
-        self.child.wait().await
+/// How `zk` exits.
+pub enum Termination {
+    Code(u8),
+    Signal(Signal),
+}
+
+impl Termination {
+    /// Call this after the session is closed, because it may not return.
+    pub fn apply(self) -> ExitCode {
+        match self {
+            Termination::Code(code) => code.into(),
+            Termination::Signal(signal) => signal.raise().into(),
+        }
     }
 }

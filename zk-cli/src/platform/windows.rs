@@ -1,40 +1,98 @@
-//! Process trees and console signals on Windows.
+//! Process trees and console signals on Windows. Descendants are known only while the command itself runs.
 
-use std::io;
-use std::process::{ExitStatus, Stdio};
+use std::ffi::OsStr;
+use std::io::{self, ErrorKind};
+use std::process::{ExitCode, ExitStatus, Stdio};
+use std::time::Duration;
 
 use tokio::process::{Child, Command};
 use tokio::signal::windows;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
-pub struct Group {
-    id: Option<u32>,
+use super::{Census, Invocation, Pipes, SpawnError, Termination};
+
+/// A command and its descendants. Dropping the handle kills them.
+pub struct Process {
+    status: watch::Receiver<Option<ExitStatus>>,
+    kill: mpsc::Sender<()>,
 }
 
-impl Group {
-    pub fn spawn(command: &mut Command, _foreground: bool) -> io::Result<(Child, Group)> {
-        let child = command.spawn()?;
-        let id = child.id();
-        Ok((child, Group { id }))
+impl Process {
+    pub async fn spawn(
+        invocation: Invocation<'_>,
+        _drop_grace: Duration,
+        _deadline: impl Fn() -> Instant + Send + 'static,
+    ) -> Result<(Self, Pipes), SpawnError> {
+        let mut command = Command::new(&invocation.command[0]);
+        command.args(&invocation.command[1..]).envs(invocation.env.iter().cloned()).kill_on_drop(true);
+        if let Some(input) = invocation.input {
+            command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped());
+        }
+        let mut child = command.spawn().map_err(SpawnError::Command)?;
+        let pipes = child.stdout.take().zip(child.stderr.take());
+        let ((publish, status), (kill, mut kill_requests)) = (watch::channel(None), mpsc::channel(1));
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = child.wait() => {}
+                _ = kill_requests.recv() => kill_tree(&mut child).await,
+            }
+            publish.send_replace(child.wait().await.ok());
+        });
+        Ok((Process { status, kill }, pipes))
+    }
+
+    pub async fn exited(&self) -> io::Result<ExitStatus> {
+        self.ended().await;
+        self.status.borrow().ok_or_else(|| io::Error::other("failed to wait for the command"))
+    }
+
+    pub async fn ended(&self) {
+        let _ = self.status.clone().wait_for(Option::is_some).await;
+    }
+
+    pub fn has_expired(&self) -> bool {
+        false
+    }
+
+    pub fn kill(&self) {
+        let _ = self.kill.try_send(());
     }
 
     /// Console programs have no equivalent of SIGTERM, so this kills the process tree at once.
-    pub fn terminate(&self) {
-        if let Some(id) = self.id {
-            let mut taskkill = std::process::Command::new("taskkill");
-            taskkill.args(["/T", "/F", "/PID", &id.to_string()]);
-            let _ = taskkill.stdout(Stdio::null()).stderr(Stdio::null()).status();
-        }
+    pub async fn signal_all(&self, _signal: Signal) {
+        self.kill();
     }
 
-    /// Forgets the process, which has exited or been terminated: its ID may now be reused.
-    pub fn kill(&mut self) {
-        self.id = None;
+    pub async fn signal_background(&self, _signal: Option<Signal>) -> Census {
+        Census::default()
     }
 }
 
-impl Drop for Group {
-    fn drop(&mut self) {
-        self.terminate();
+async fn kill_tree(child: &mut Child) {
+    if let Some(id) = child.id() {
+        let mut taskkill = Command::new("taskkill");
+        taskkill.args(["/T", "/F", "/PID", &id.to_string()]).stdout(Stdio::null()).stderr(Stdio::null());
+        let _ = taskkill.status().await;
+    }
+    let _ = child.start_kill();
+}
+
+/// Ctrl-C, or a request to kill.
+#[derive(Clone, Copy)]
+pub struct Signal;
+
+impl Signal {
+    pub const TERMINATE: Signal = Signal;
+    pub const KILL: Signal = Signal;
+
+    pub fn is_hangup(self) -> bool {
+        false
+    }
+
+    /// Returns the conventional exit code.
+    pub fn raise(self) -> u8 {
+        130
     }
 }
 
@@ -46,16 +104,51 @@ impl Signals {
         windows::ctrl_c().map(Signals)
     }
 
-    /// Waits for Ctrl-C and returns the conventional exit code. Cancel safe.
-    pub async fn recv(&mut self) -> u8 {
+    /// Waits for Ctrl-C. Cancel safe.
+    pub async fn recv(&mut self) -> Signal {
         self.0.recv().await;
-        130
+        Signal
     }
 }
 
-/// The exit code, or 1 if it does not fit in a byte.
-pub fn exit_code(status: ExitStatus) -> u8 {
-    status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
+/// The console sends Ctrl-C to the command too, so it only starts the grace period.
+pub struct SignalRelay(Signals);
+
+impl SignalRelay {
+    pub fn new() -> io::Result<Self> {
+        Signals::new().map(SignalRelay)
+    }
+
+    pub async fn fatal(&mut self) -> Signal {
+        self.0.recv().await
+    }
+
+    pub async fn until_stop(&mut self, _process: &Process) {
+        self.0.recv().await;
+    }
+
+    /// The exit code, or 1 if it does not fit in a byte.
+    pub fn termination(&mut self, status: ExitStatus) -> Termination {
+        Termination::Code(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
+    }
+}
+
+/// There are no helper processes.
+pub fn run_helper() -> Option<ExitCode> {
+    None
+}
+
+/// The search rules are left to the first attempt to start the command.
+pub fn check_executable(_program: &OsStr) -> io::Result<()> {
+    Ok(())
+}
+
+/// Whether executing the same command may succeed later.
+pub fn is_temporary(error: &io::Error) -> bool {
+    const ERROR_TOO_MANY_OPEN_FILES: i32 = 4;
+    const ERROR_SHARING_VIOLATION: i32 = 32;
+    error.kind() == ErrorKind::OutOfMemory
+        || matches!(error.raw_os_error(), Some(ERROR_TOO_MANY_OPEN_FILES | ERROR_SHARING_VIOLATION))
 }
 
 pub fn host_name() -> String {

@@ -84,3 +84,19 @@ fn the_command_does_not_outlive_zk() {
         assert_eq!(holder.finish(), code);
     }
 }
+
+#[test]
+fn the_acl_option_protects_the_nodes() {
+    for recipe in ["lock", "elect"] {
+        let zk = Fixture::new();
+        let options = [recipe, "/l", "--auth", "digest:ann:secret", "--acl", "auth::cdrwa,world:anyone:r"];
+        let mut holder =
+            zk.start(&[&options[..], &["--", "sh", "-c", "echo $ZK_LOCK_NODE; read line"]].concat());
+        let node = holder.expect("/l/");
+        assert!(zk.fail(&["set", &node, "x"]).contains("permission denied"));
+        assert!(zk.fail(&["delete", &node]).contains("permission denied"));
+        assert_eq!(zk.pipe(&[recipe, "/l", "--timeout", "30s", "--", "true"], "").0, 77);
+        holder.send("");
+        assert_eq!(holder.finish(), Some(0));
+    }
+}

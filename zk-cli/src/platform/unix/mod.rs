@@ -1,0 +1,101 @@
+//! Process trees and signals on Unix.
+//!
+//! ```text
+//! zk ─┬─ supervisor ── command ── descendants
+//!     └─ witness
+//! ```
+//!
+//! Both helpers are `zk` itself, executed again. The [`supervisor`] adopts the command's orphans, and kills
+//! everything if `zk` dies or stalls. The witness (see [`signals`]) exists only for `zk lock` and `zk elect`.
+
+mod process;
+mod signals;
+mod supervisor;
+mod tree;
+
+use std::ffi::{CStr, OsStr, OsString};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, ExitStatus};
+
+use nix::errno::Errno;
+use nix::unistd::{AccessFlags, access};
+pub use process::Process;
+pub use signals::{Signal, SignalRelay, Signals};
+
+/// The first argument of a helper process. The second is the helper's name.
+const HELPER_FLAG: &str = "--internal-helper";
+// The names do not contain "zk", so that signalling `zk` by name does not reach its helpers.
+const SUPERVISOR: &CStr = c"run-command";
+const WITNESS: &CStr = c"signal-witness";
+
+fn helper(name: &CStr) -> Command {
+    // This link still works after an upgrade has replaced the program.
+    let program = Some(PathBuf::from("/proc/self/exe"))
+        .filter(|link| link.exists())
+        .or_else(|| std::env::current_exe().ok())
+        .unwrap_or_else(|| std::env::args_os().next().unwrap_or_default().into());
+    let (mut command, name) = (Command::new(program), OsStr::from_bytes(name.to_bytes()));
+    command.arg0(name).arg(HELPER_FLAG).arg(name);
+    command
+}
+
+/// Runs the helper that the command line names, if any.
+pub fn run_helper() -> Option<ExitCode> {
+    let mut args = std::env::args_os().skip(1);
+    args.next().filter(|flag| flag == HELPER_FLAG)?;
+    let requested = args.next()?;
+    let name = [SUPERVISOR, WITNESS].into_iter().find(|name| name.to_bytes() == requested.as_bytes())?;
+    #[cfg(target_os = "linux")]
+    let _ = nix::sys::prctl::set_name(name);
+    let args: Vec<OsString> = args.collect();
+    let result = if name == SUPERVISOR { supervisor::run(&args) } else { signals::run_witness() };
+    Some(if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Fails with the error that executing `program` would cause, as far as file permissions tell.
+pub fn check_executable(program: &OsStr) -> io::Result<()> {
+    resolve(program).map(drop)
+}
+
+/// Searches for `program` as `execvp` does.
+fn resolve(program: &OsStr) -> io::Result<PathBuf> {
+    let check = |path: PathBuf| {
+        if !path.metadata()?.is_file() {
+            return Err(io::Error::from(Errno::EACCES));
+        }
+        access(&path, AccessFlags::X_OK)?;
+        Ok(path)
+    };
+    if program.is_empty() || program.as_bytes().contains(&b'/') {
+        return check(program.into());
+    }
+    let mut failure = io::Error::from(Errno::ENOENT);
+    for directory in std::env::split_paths(&std::env::var_os("PATH").unwrap_or("/bin:/usr/bin".into())) {
+        match check(Path::new(".").join(directory).join(program)) {
+            Ok(path) => return Ok(path),
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => failure = error,
+            Err(_) => {}
+        }
+    }
+    Err(failure)
+}
+
+/// Whether executing the same command may succeed later.
+pub fn is_temporary(error: &io::Error) -> bool {
+    use Errno::{EAGAIN, EINTR, EIO, EMFILE, ENFILE, ENOMEM, ESTALE, ETXTBSY};
+    let errno = error.raw_os_error().map(Errno::from_raw);
+    matches!(errno, Some(EAGAIN | EINTR | EIO | EMFILE | ENFILE | ENOMEM | ESTALE | ETXTBSY))
+}
+
+/// The exit code as a shell reports it: 128 plus the signal number for a killed process.
+fn exit_code(status: ExitStatus) -> u8 {
+    let code = status.code().or(status.signal().map(|signal| 128 + signal));
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
+}
+
+pub fn host_name() -> String {
+    nix::unistd::gethostname().map_or_else(|_| "localhost".into(), |name| name.to_string_lossy().into_owned())
+}
