@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use zk_client::Client;
 use zk_examples::stage::{Result, Stage};
-use zk_recipes::discovery::balance::{Call, RoundRobin};
+use zk_recipes::discovery::balance::{Call, RoundRobin, Tried};
 use zk_recipes::dubbo::{Directory, Export, Registry, Url};
 
 const SERVICE: &str = "com.example.Greeter";
@@ -32,10 +32,13 @@ async fn request(address: &str) -> io::Result<String> {
     Ok(reply)
 }
 
-/// Makes one call. A dead provider stays registered until its session expires, so a failed request is retried.
+/// Makes one call. A dead provider stays registered until its session expires, so a failed request is retried
+/// on a provider that has not been tried.
 async fn call(directory: &Directory, balancer: &RoundRobin) -> Result<String> {
+    let mut tried = Tried::default();
     for _ in 0..3 {
-        let provider = directory.pick(balancer, Call::new("greet")).ok_or("no provider")?;
+        let provider =
+            directory.pick_untried(balancer, Call::new("greet"), &mut tried).ok_or("no provider left")?;
         if let Ok(reply) = request(provider.address()).await {
             return Ok(reply);
         }

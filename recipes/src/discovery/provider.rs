@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::balance::{Call, Candidates, InFlight, Load, LoadBalance, Random, Subset};
+use super::balance::{Call, Candidates, InFlight, Load, LoadBalance, Random, Subset, Tried};
 use super::clock::Clock;
 use super::service_cache::{Instances, TrackedInstance};
 use super::{Instance, ServiceCache, ServiceDiscovery};
@@ -91,14 +91,35 @@ impl ProviderBuilder {
 
 impl ServiceProvider {
     /// Chooses an instance without blocking. Returns `None` if none is [in service](Instance::is_in_service).
-    pub fn pick(&self, mut call: Call<'_>) -> Option<Picked> {
+    /// For a call that may be retried, use [`pick_untried`](Self::pick_untried).
+    pub fn pick(&self, call: Call<'_>) -> Option<Picked> {
+        self.pick_where(call, &|_, _| true)
+    }
+
+    /// Like [`pick`](Self::pick), but chooses an instance that is not in `tried`, and adds it. Returns `None` once
+    /// all have been tried.
+    pub fn pick_untried(&self, call: Call<'_>, tried: &mut Tried) -> Option<Picked> {
+        let picked = self.pick_where(call, &|key, _| !tried.contains(key))?;
+        tried.insert(&picked.tracked.key);
+        Some(picked)
+    }
+
+    /// Chooses among the instances that are `eligible`, which also receives the node name.
+    pub(crate) fn pick_where(
+        &self,
+        mut call: Call<'_>,
+        eligible: &dyn Fn(&str, &Instance) -> bool,
+    ) -> Option<Picked> {
         if call.now_ms == 0 {
             call.now_ms = self.options.clock.now_ms();
         }
         let instances = self.cache.instances();
         let weighted = Weighted { of: &instances, weight: self.options.weight.as_deref() };
-        let enabled =
-            |at: usize| instances.tracked(at).is_some_and(|tracked| tracked.instance.is_in_service());
+        let enabled = |at: usize| {
+            instances
+                .tracked(at)
+                .is_some_and(|it| it.instance.is_in_service() && eligible(&it.key, &it.instance))
+        };
         let up = {
             let mut down = self.down.lock();
             down.forget_before(Instant::now(), self.options.within);
@@ -109,6 +130,11 @@ impl ServiceProvider {
         let at = from.original_index(self.options.balancer.choose(&from, &call)?)?;
         let down = self.down.clone();
         instances.tracked(at).map(|tracked| Picked { tracked: tracked.clone(), down })
+    }
+
+    #[cfg(feature = "tonic")]
+    pub(crate) fn set_balancer(&mut self, balancer: Box<dyn LoadBalance>) {
+        self.options.balancer = balancer;
     }
 
     /// The current instances.

@@ -8,7 +8,7 @@ use zk_client::Error;
 use super::inputs::AbortOnDrop;
 use super::subscription::{Subscription, View};
 use super::{Provider, Providers, Url};
-use crate::discovery::balance::{Call, LoadBalance};
+use crate::discovery::balance::{Call, LoadBalance, Subset, Tried};
 use crate::discovery::clock::Clock;
 use crate::error::Result;
 
@@ -20,11 +20,15 @@ use crate::error::Result;
 pub struct Directory {
     views: watch::Receiver<Arc<View>>,
     clock: Clock,
+    #[cfg(feature = "tonic")]
+    consumer: Arc<Url>,
     _task: Arc<AbortOnDrop>,
 }
 
 impl Directory {
     pub(super) async fn start(mut subscription: Subscription, clock: Clock) -> Result<Self> {
+        #[cfg(feature = "tonic")]
+        let consumer = Arc::new(subscription.consumer.clone());
         let saved = subscription.saved_view().await;
         let must_load = saved.is_none();
         let (publish, mut views) = watch::channel(Arc::new(saved.unwrap_or_default()));
@@ -45,7 +49,13 @@ impl Directory {
                 return Err(error);
             }
         }
-        Ok(Directory { views, clock, _task: task })
+        Ok(Directory {
+            views,
+            clock,
+            #[cfg(feature = "tonic")]
+            consumer,
+            _task: task,
+        })
     }
 
     /// The matching providers, sorted, with overrides applied and regardless of tags. Drained providers are omitted
@@ -79,12 +89,58 @@ impl Directory {
     /// Chooses a provider by the call's [tag](Call::tag) and then by the balancer, without blocking. Never returns a
     /// drained provider. If no provider is registered, chooses from the last list unless that is
     /// [disabled](super::Registry::keep_last_when_empty).
-    pub fn pick(&self, balancer: &dyn LoadBalance, mut call: Call<'_>) -> Option<Arc<Provider>> {
+    ///
+    /// For a call that may be retried, use [`pick_untried`](Self::pick_untried).
+    pub fn pick(&self, balancer: &dyn LoadBalance, call: Call<'_>) -> Option<Arc<Provider>> {
+        self.pick_where(balancer, call, &|_| true)
+    }
+
+    /// Like [`pick`](Self::pick), but chooses a provider whose address is not in `tried`, and adds it. Returns `None`
+    /// once all that the routing rules allow have been tried.
+    ///
+    /// A dead provider stays registered until its session expires, and may have nearly all the weight while its
+    /// replacement warms up. A retry with `pick` would then choose it again.
+    pub fn pick_untried(
+        &self,
+        balancer: &dyn LoadBalance,
+        call: Call<'_>,
+        tried: &mut Tried,
+    ) -> Option<Arc<Provider>> {
+        let provider = self.pick_where(balancer, call, &|provider| !tried.contains(provider.address()))?;
+        tried.insert(provider.address());
+        Some(provider)
+    }
+
+    /// Filters after routing, so that an exclusion never triggers a rule's fallback to other providers.
+    pub(crate) fn pick_where(
+        &self,
+        balancer: &dyn LoadBalance,
+        call: Call<'_>,
+        eligible: &dyn Fn(&Provider) -> bool,
+    ) -> Option<Arc<Provider>> {
+        self.with_routed(call, |providers, routed, call| {
+            let provider = |at| providers.get(routed.original_index(at)?);
+            let from = Subset::new(routed, |at| provider(at).is_some_and(|provider| eligible(provider)));
+            provider(from.original_index(balancer.choose(&from, call)?)?).cloned()
+        })
+    }
+
+    /// Passes the usable providers, those of them that `call` is routed to, and the call with its time set.
+    pub(crate) fn with_routed<T>(
+        &self,
+        mut call: Call<'_>,
+        read: impl FnOnce(&Providers, &Subset<'_>, &Call<'_>) -> T,
+    ) -> T {
         if call.now_ms == 0 {
             call.now_ms = self.clock.now_ms();
         }
         let view = self.views.borrow().clone();
         let routed = view.router.route(&view.usable, &call);
-        view.usable.get(routed.original_index(balancer.choose(&routed, &call)?)?).cloned()
+        read(&view.usable, &routed, &call)
+    }
+
+    #[cfg(feature = "tonic")]
+    pub(crate) fn consumer(&self) -> &Url {
+        &self.consumer
     }
 }

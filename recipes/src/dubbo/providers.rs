@@ -15,7 +15,10 @@ pub struct Provider {
     url: Url,
     address: String,
     weight: u32,
+    /// When it started by its own clock; 0 if unknown.
     timestamp: i64,
+    /// When this consumer first listed it with that timestamp, by the consumer's clock.
+    first_seen: i64,
     warmup: u32,
     /// Whether some method has a weight of its own.
     method_weights: bool,
@@ -23,18 +26,18 @@ pub struct Provider {
 }
 
 impl Provider {
-    fn new(url: Url, load: Arc<Load>) -> Self {
-        let weight = |key: &str| url.number::<i64>(key).map(|weight| weight.clamp(0, i32::MAX.into()) as u32);
+    fn new(url: Url, load: Arc<Load>, now_ms: i64) -> Self {
         let method_weights = url.parameters().any(|(key, _)| key.ends_with(".weight"));
         Provider {
             address: url.address(),
-            weight: weight("weight").unwrap_or(DEFAULT_WEIGHT),
+            weight: non_negative(&url, "weight").unwrap_or(DEFAULT_WEIGHT),
             timestamp: match url.number("timestamp").unwrap_or(0) {
                 // dubbo-go writes seconds. As milliseconds, ten digits would mean early 1970.
                 seconds @ 1_000_000_000..=9_999_999_999 => seconds * 1000,
                 millis => millis,
             },
-            warmup: url.number("warmup").unwrap_or(WARMUP_MS),
+            first_seen: now_ms,
+            warmup: non_negative(&url, "warmup").unwrap_or(WARMUP_MS),
             method_weights,
             url,
             load,
@@ -51,12 +54,19 @@ impl Provider {
         &self.address
     }
 
-    /// The weight for a call: the parameter `<method>.weight`, else `weight`, else 100. Reduced during warm-up.
+    /// The weight for a call: the parameter `<method>.weight`, else `weight`, else 100. Reduced during warm-up,
+    /// which starts at the provider's `timestamp`, or when it was first listed if its clock is ahead.
     pub fn weight(&self, call: &Call<'_>) -> u32 {
-        let own = self.method_weights.then(|| self.url.number(&format!("{}.weight", call.method))).flatten();
+        let own = self
+            .method_weights
+            .then(|| non_negative(&self.url, &format!("{}.weight", call.method)))
+            .flatten();
         let weight = own.unwrap_or(self.weight);
         match self.timestamp {
             ..=0 => weight,
+            since if since > self.first_seen => {
+                warming_up(weight, call.now_ms.saturating_sub(self.first_seen).max(1), self.warmup)
+            }
             since => warming_up(weight, call.now_ms.saturating_sub(since), self.warmup),
         }
     }
@@ -70,6 +80,11 @@ impl Provider {
     pub fn begin(&self) -> InFlight {
         self.load.begin()
     }
+}
+
+/// A numeric parameter, limited to the non-negative values of a Java `int`.
+fn non_negative(url: &Url, key: &str) -> Option<u32> {
+    url.number::<i64>(key).map(|number| number.clamp(0, i32::MAX.into()) as u32)
 }
 
 /// A sorted snapshot of the providers of a service.
@@ -86,15 +101,20 @@ impl Default for Providers {
 }
 
 impl Providers {
-    /// Builds a list that inherits each address's call statistics from `before`.
-    pub(super) fn new(urls: Vec<Url>, before: &Providers) -> Self {
+    /// Builds a list that inherits each address's call statistics and warm-up from `before`.
+    pub(super) fn new(urls: Vec<Url>, before: &Providers, now_ms: i64) -> Self {
+        let first_seen: HashMap<_, _> =
+            before.iter().map(|p| ((p.address(), p.timestamp), p.first_seen)).collect();
         let loads: HashMap<&str, &Arc<Load>> = before.list.iter().map(|p| (p.address(), &p.load)).collect();
         let mut new: HashMap<String, Arc<Load>> = HashMap::new();
         let list = urls.into_iter().map(|url| {
             let address = url.address();
             let known = loads.get(address.as_str()).map(|load| Arc::clone(load));
             let load = new.entry(address).or_insert_with(|| known.unwrap_or_default());
-            Arc::new(Provider::new(url, load.clone()))
+            let mut provider = Provider::new(url, load.clone(), now_ms);
+            provider.first_seen =
+                *first_seen.get(&(provider.address(), provider.timestamp)).unwrap_or(&now_ms);
+            Arc::new(provider)
         });
         Providers { id: next_list_id(), list: list.collect() }
     }
@@ -140,7 +160,7 @@ mod tests {
     fn weights_are_those_of_the_url() {
         let provider = |query: &str| {
             let url: Url = format!("dubbo://10.0.0.1:20880/a.B?{query}").parse().unwrap();
-            Provider::new(url, Arc::default())
+            Provider::new(url, Arc::default(), 1_700_000_060_000)
         };
         let call = Call::new("hello").at(1_000_000);
         assert_eq!(provider("").weight(&call), 100);
@@ -149,6 +169,8 @@ mod tests {
         assert_eq!(provider("weight=x").weight(&call), 100);
         assert_eq!(provider("weight=7&hello.weight=3").weight(&call), 3);
         assert_eq!(provider("weight=7&other.weight=3").weight(&call), 7);
+        assert_eq!(provider("weight=7&hello.weight=-3").weight(&call), 0);
+        assert_eq!(provider("timestamp=940000&warmup=-1").weight(&call), 100);
         assert_eq!(provider("timestamp=940000").weight(&call), 10);
         assert_eq!(provider("timestamp=940000&warmup=120000").weight(&call), 50);
         assert_eq!(provider("default.weight=7").weight(&call), 7);
@@ -161,9 +183,9 @@ mod tests {
         let urls = |ports: &[u16]| {
             ports.iter().map(|port| Url::new("dubbo", "h").with_port(*port)).collect::<Vec<_>>()
         };
-        let first = Providers::new(urls(&[1, 2]), &Providers::default());
+        let first = Providers::new(urls(&[1, 2]), &Providers::default(), 0);
         let _call = first.get(1).unwrap().begin();
-        let second = Providers::new(urls(&[2, 3]), &first);
+        let second = Providers::new(urls(&[2, 3]), &first, 0);
         assert_eq!(second.get(0).unwrap().load().active(), 1);
         assert_eq!(second.get(1).unwrap().load().active(), 0);
         assert_ne!(first.id(), second.id());

@@ -32,7 +32,7 @@ pub(super) struct View {
 
 pub(super) struct Subscription {
     registry: Registry,
-    consumer: Url,
+    pub consumer: Url,
     /// Categories and their directories.
     dirs: Vec<(String, String)>,
     instances: InstanceResolver,
@@ -103,11 +103,12 @@ impl Subscription {
         let router = self.rules.tag_router(inputs, &self.consumer, &in_service);
         self.rules.end_pass(inputs);
 
-        let usable = Arc::new(Providers::new(in_service, &previous.usable));
+        let now_ms = self.registry.clock.now_ms();
+        let usable = Arc::new(Providers::new(in_service, &previous.usable, now_ms));
         let providers = if nothing_registered {
             Arc::default()
         } else if self.consumer.get("enabled") == Some(ANY) {
-            Arc::new(Providers::new(configured, &usable))
+            Arc::new(Providers::new(configured, &usable, now_ms))
         } else {
             usable.clone()
         };

@@ -13,6 +13,7 @@ mod dubbo3;
 mod elections;
 mod environments;
 mod failing_items;
+mod failover;
 mod foreign_trees;
 mod groups;
 mod jobs;

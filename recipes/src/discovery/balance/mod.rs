@@ -9,6 +9,7 @@ mod shortest_response;
 mod sticky;
 #[cfg(test)]
 mod tests;
+mod tried;
 
 pub use consistent_hash::ConsistentHash;
 pub use least_active::LeastActive;
@@ -17,6 +18,7 @@ pub use random::Random;
 pub use round_robin::RoundRobin;
 pub use shortest_response::ShortestResponse;
 pub use sticky::Sticky;
+pub use tried::Tried;
 
 /// The weight of an instance that declares none.
 pub const DEFAULT_WEIGHT: u32 = 100;
@@ -142,9 +144,9 @@ impl Candidates for Subset<'_> {
 }
 
 /// The weight of an instance that started `uptime_ms` ago. It grows linearly to `weight` over `warmup_ms`, with
-/// Dubbo's 32-bit float rounding.
+/// Dubbo's 32-bit float rounding. Without a warm-up, the uptime is ignored; Dubbo gives weight 1 for a negative one.
 pub fn warming_up(weight: u32, uptime_ms: i64, warmup_ms: u32) -> u32 {
-    if weight == 0 || uptime_ms == 0 || uptime_ms >= i64::from(warmup_ms) {
+    if weight == 0 || warmup_ms == 0 || uptime_ms == 0 || uptime_ms >= i64::from(warmup_ms) {
         return weight;
     }
     if uptime_ms < 0 {

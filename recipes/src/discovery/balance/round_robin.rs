@@ -6,6 +6,9 @@ use parking_lot::Mutex;
 
 use super::{Call, Candidates, LoadBalance};
 
+/// A candidate's credit is forgotten once it has been absent from this many successive lists.
+const ABSENCES_MAX: u32 = 100;
+
 /// Gives each candidate turns in proportion to its weight, evenly interleaved (`a b a c a`, not `a a a b c`).
 /// Deterministic, with a separate rotation per method.
 #[derive(Debug, Default)]
@@ -17,14 +20,22 @@ struct Rotation {
     addresses: Vec<String>,
     /// The accumulated credit of each candidate.
     credits: Vec<i64>,
+    /// The credit and the number of absences of recent candidates. A retry or a tag leaves a candidate out only
+    /// briefly, and resetting its credit would skew the shares.
+    absent: HashMap<String, (i64, u32)>,
 }
 
 impl Rotation {
-    /// Switches to another list. Remaining candidates keep their credit.
+    /// Switches to another list. Remaining and returning candidates keep their credit.
     fn switch_to(&mut self, from: &dyn Candidates) {
-        let old: HashMap<String, i64> = self.addresses.drain(..).zip(self.credits.drain(..)).collect();
+        self.absent.extend(self.addresses.drain(..).zip(self.credits.drain(..).map(|credit| (credit, 0))));
         self.addresses = (0..from.len()).map(|at| from.address(at).to_owned()).collect();
-        self.credits = self.addresses.iter().map(|address| old.get(address).copied().unwrap_or(0)).collect();
+        let credit = |address| self.absent.remove(address).map_or(0, |(credit, _)| credit);
+        self.credits = self.addresses.iter().map(credit).collect();
+        self.absent.retain(|_, (_, absences)| {
+            *absences += 1;
+            *absences < ABSENCES_MAX
+        });
         self.list = from.id();
     }
 

@@ -223,5 +223,22 @@ fn weights_grow_while_warming_up() {
     assert_eq!(warming_up(100, 10 * minute - 1, 10 * 60_000), 99);
     assert_eq!(warming_up(100, 10 * minute, 10 * 60_000), 100);
     assert_eq!(warming_up(100, -5, 10 * 60_000), 1, "a clock that is ahead");
+    assert_eq!(warming_up(100, -15 * minute, 0), 100, "a clock that is ahead, without a warm-up");
     assert_eq!(warming_up(0, minute, 10 * 60_000), 0);
+}
+
+#[test]
+fn round_robin_restores_the_share_of_a_candidate_that_retries_excluded() {
+    let (list, robin) = (List::new([1, 1, 1]), RoundRobin::default());
+    let others = Subset::new(&list, |at| at != 0);
+    let mut retries = 0;
+    for _ in 0..3000 {
+        if robin.choose(&list, &CALL) == Some(0) {
+            robin.choose(&others, &CALL).unwrap();
+            retries += 1;
+        }
+    }
+    assert_eq!(retries, 1000);
+    let turns = (0..30).filter(|_| robin.choose(&list, &CALL) == Some(0)).count();
+    assert_eq!(turns, 10);
 }
