@@ -20,7 +20,8 @@
 //! * Heartbeats, signals, events, scheduling and progress: [`coordination`].
 //!
 //! The `testing` feature adds in-process servers and fault injection. The features `metrics`, `serde`, `tls`
-//! and `sasl` enable those of the client.
+//! and `sasl` enable those of the client. `tonic` adds the module `grpc`, a channel that follows a registry, and
+//! `tower` adds `discover` to [`dubbo::Directory`] and [`discovery::ServiceDiscovery`].
 
 mod barrier;
 mod cache;
@@ -33,6 +34,8 @@ pub mod dubbo;
 mod election;
 mod error;
 mod group;
+#[cfg(feature = "tonic")]
+pub mod grpc;
 mod held;
 mod ids;
 mod internal;
@@ -103,3 +106,8 @@ pub use value::{
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/recipes.md")]
 struct Manual;
+
+/// Compiles the snippets of the tonic manual. Its complete programs are those of `examples/tonic`.
+#[cfg(all(doctest, feature = "tonic", feature = "tls"))]
+#[doc = include_str!("../../docs/tonic.md")]
+struct TonicManual;

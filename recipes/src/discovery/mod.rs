@@ -2,6 +2,8 @@
 //! watch them and choose one with a [load balancer](balance).
 
 pub mod balance;
+#[cfg(feature = "tower")]
+mod changes;
 pub(crate) mod clock;
 mod instance;
 mod provider;
@@ -11,6 +13,8 @@ mod service;
 mod service_cache;
 mod uri_spec;
 
+#[cfg(feature = "tower")]
+pub use changes::Changes;
 pub use instance::{Instance, ServiceType};
 pub use provider::{Picked, ProviderBuilder, ServiceProvider};
 pub use registration::Registration;

@@ -1,0 +1,73 @@
+//! The deadline of a call, and the `grpc-timeout` header that carries it.
+
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue};
+use tokio::time::Instant;
+use tonic::Status;
+
+const HEADER: &str = "grpc-timeout";
+/// A timeout has at most eight digits.
+const VALUE_MAX: u128 = 99_999_999;
+/// The units, with their length in nanoseconds.
+const UNITS: [(char, u128); 6] = [
+    ('n', 1),
+    ('u', 1_000),
+    ('m', 1_000_000),
+    ('S', 1_000_000_000),
+    ('M', 60_000_000_000),
+    ('H', 3_600_000_000_000),
+];
+
+/// The deadline of a request that starts now. One too distant to represent counts as none.
+pub(super) fn of(headers: &HeaderMap, default: Option<Duration>) -> Result<Option<Instant>, Status> {
+    let invalid = |value| Status::invalid_argument(format!("invalid {HEADER} {value:?}"));
+    let own = headers.get(HEADER).map(|value| parse(value).ok_or_else(|| invalid(value))).transpose()?;
+    Ok(own.or(default).and_then(|timeout| Instant::now().checked_add(timeout)))
+}
+
+/// Passes the remaining time to the provider.
+pub(super) fn propagate(deadline: Option<Instant>, headers: &mut HeaderMap) {
+    if let Some(value) = deadline.and_then(|at| format(at.saturating_duration_since(Instant::now()))) {
+        headers.insert(HEADER, value);
+    }
+}
+
+fn parse(value: &HeaderValue) -> Option<Duration> {
+    let value = value.to_str().ok()?;
+    let (digits, unit) = UNITS.iter().find_map(|(name, unit)| Some((value.strip_suffix(*name)?, unit)))?;
+    let nanos = digits.parse().ok().filter(|count: &u128| *count <= VALUE_MAX)? * unit;
+    Some(Duration::new((nanos / 1_000_000_000) as u64, (nanos % 1_000_000_000) as u32))
+}
+
+/// Rounds up, so that the provider's timer does not fire before the caller's. Uses no unit below milliseconds,
+/// which Dubbo would round down.
+fn format(timeout: Duration) -> Option<HeaderValue> {
+    let mut counts = UNITS[2..].iter().map(|(name, unit)| (timeout.as_nanos().div_ceil(*unit), name));
+    let (count, name) = counts.find(|(count, _)| *count <= VALUE_MAX)?;
+    HeaderValue::try_from(format!("{count}{name}")).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeouts_are_parsed_in_every_unit() {
+        let parsed = |text| parse(&HeaderValue::from_static(text));
+        for (text, millis) in [("2000000n", 2), ("3000u", 3), ("4m", 4), ("5S", 5_000), ("2M", 120_000)] {
+            assert_eq!(parsed(text), Some(Duration::from_millis(millis)), "{text}");
+        }
+        assert_eq!(parsed("99999999H"), Some(Duration::from_secs(99_999_999 * 3600)));
+        for text in ["", "S", "5", "5s", "-5S", "100000000S"] {
+            assert_eq!(parsed(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn timeouts_are_rounded_up_to_eight_digits() {
+        assert_eq!(format(Duration::from_micros(1001)).unwrap(), "2m");
+        assert_eq!(format(Duration::from_millis(100_000_001)).unwrap(), "100001S");
+        assert_eq!(format(Duration::MAX), None);
+    }
+}

@@ -1,0 +1,218 @@
+//! A tonic channel that follows a registry. Needs the feature `tonic`.
+//!
+//! For each call, a [`Channel`] applies the routing rules and weights, and chooses among the providers that it can
+//! reach. It repeats a call only if no provider can have processed it, unless the method is declared
+//! [idempotent](ChannelBuilder::idempotent). `docs/tonic.md` builds a provider and a consumer step by step.
+//!
+//! ```no_run
+//! # async fn example(zk: &zk_recipes::Client) -> Result<(), Box<dyn std::error::Error>> {
+//! use std::time::Duration;
+//! use zk_recipes::{dubbo::Registry, grpc::Channel};
+//!
+//! let directory = Registry::new(zk).subscribe(&"consumer://10.0.0.2/shop.Cart?protocol=tri".parse()?).await?;
+//! let channel = Channel::dubbo(directory).timeout(Duration::from_secs(3)).build();
+//! // let cart = CartClient::new(channel);
+//! # Ok(()) }
+//! ```
+
+mod call;
+mod connection;
+mod deadline;
+mod pool;
+mod replay;
+mod response;
+mod source;
+
+use std::fmt;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::transport::Endpoint;
+
+use self::connection::Connector;
+use self::pool::Pool;
+use self::source::Source;
+use crate::discovery::ServiceProvider;
+use crate::discovery::balance::{LoadBalance, Random};
+use crate::dubbo::Directory;
+
+/// A transport for tonic clients that spreads calls over the providers of one service. Cheap to clone; the
+/// connections close when the last clone is dropped and its calls are over.
+///
+/// A call that finds no provider or loses its connection fails with `UNAVAILABLE`. One that runs out of time fails
+/// with `DEADLINE_EXCEEDED`.
+#[derive(Clone)]
+pub struct Channel(Arc<Shared>);
+
+struct Shared {
+    pool: Pool,
+    policy: Policy,
+}
+
+/// How calls wait and retry.
+struct Policy {
+    timeout: Option<Duration>,
+    provider_wait: Duration,
+    is_idempotent: Box<dyn Fn(&str) -> bool + Send + Sync>,
+    retries: u32,
+    replay_limit: usize,
+}
+
+/// A request extension that sets the [key](crate::discovery::balance::Call::key) for
+/// [`ConsistentHash`](crate::discovery::balance::ConsistentHash).
+#[derive(Debug, Clone)]
+pub struct HashKey(String);
+
+impl HashKey {
+    /// Calls with equal keys go to the same provider while it is reachable.
+    pub fn new(key: impl Into<String>) -> Self {
+        HashKey(key.into())
+    }
+}
+
+impl Channel {
+    /// Calls the `tri` and `grpc` providers of a Dubbo service, with the Triple headers for their group and version.
+    /// The request metadata `dubbo.tag` and `dubbo.force.tag` override the consumer's parameters of those names.
+    pub fn dubbo(directory: Directory) -> ChannelBuilder {
+        ChannelBuilder::new(Source::Dubbo(directory, Box::new(Random::default())), Duration::from_secs(10))
+    }
+
+    /// Calls the instances of a Curator or Spring Cloud service, with the provider's balancer and weights.
+    pub fn discovery(provider: ServiceProvider) -> ChannelBuilder {
+        // By default, grpc-java and grpc-go close a connection that pings more often.
+        ChannelBuilder::new(Source::Discovery(provider), Duration::from_secs(5 * 60))
+    }
+}
+
+impl tower::Service<http::Request<Body>> for Channel {
+    type Response = http::Response<Body>;
+    type Error = Status;
+    type Future = BoxFuture<'static, Result<Self::Response, Status>>;
+
+    /// Always ready: a call waits in its own future, not in a queue.
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        Box::pin(call::run(self.0.clone(), request))
+    }
+}
+
+impl fmt::Debug for Channel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Channel").finish_non_exhaustive()
+    }
+}
+
+/// Options of a [`Channel`].
+#[must_use = "call build"]
+pub struct ChannelBuilder {
+    source: Source,
+    connector: Connector,
+    policy: Policy,
+}
+
+impl ChannelBuilder {
+    fn new(source: Source, ping_interval: Duration) -> Self {
+        let policy = Policy {
+            timeout: None,
+            provider_wait: Duration::from_secs(5),
+            is_idempotent: Box::new(|_| false),
+            retries: 2,
+            replay_limit: 4 << 20,
+        };
+        ChannelBuilder { source, connector: Connector::new(ping_interval), policy }
+    }
+
+    /// Sets the load balancer. The default is [`Random`] for Dubbo, and otherwise that of the [`ServiceProvider`].
+    pub fn balancer(mut self, balancer: impl LoadBalance + 'static) -> Self {
+        match &mut self.source {
+            Source::Dubbo(_, current) => *current = Box::new(balancer),
+            Source::Discovery(provider) => provider.set_balancer(Box::new(balancer)),
+        }
+        self
+    }
+
+    /// Sets the deadline of calls that have none from [`tonic::Request::set_timeout`]. A deadline covers the wait for
+    /// a provider, all attempts and the whole response stream. There is none by default.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.policy.timeout = Some(timeout);
+        self
+    }
+
+    /// How long a call waits while no provider is registered or all are known to be unreachable; 5 s by default.
+    /// With zero, it waits only for providers to which no connection attempt has failed yet.
+    pub fn wait_for_provider(mut self, wait: Duration) -> Self {
+        self.policy.provider_wait = wait;
+        self
+    }
+
+    /// Declares the methods that may run more than once, by their name in the `.proto` file. Their calls are also
+    /// retried if the connection fails before the response begins, or if the provider replies only `UNAVAILABLE`.
+    pub fn idempotent(mut self, is_idempotent: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
+        self.policy.is_idempotent = Box::new(is_idempotent);
+        self
+    }
+
+    /// How often an [idempotent](Self::idempotent) call is retried after it may have been processed; 2 by default,
+    /// as in Dubbo.
+    pub fn retries(mut self, retries: u32) -> Self {
+        self.policy.retries = retries;
+        self
+    }
+
+    /// How many bytes of a request are retained for a retry until the response begins; 4 MiB by default. A call that
+    /// has sent more continues, but is not retried.
+    pub fn replay_limit(mut self, bytes: usize) -> Self {
+        self.policy.replay_limit = bytes;
+        self
+    }
+
+    /// Connects with TLS, to an instance's `ssl_port` if it has one. A certificate must be valid for the registered
+    /// host unless `config` has a `domain_name`. Needs the feature `tls`.
+    #[cfg(feature = "tls")]
+    pub fn tls(mut self, config: tonic::transport::ClientTlsConfig) -> Self {
+        self.connector.tls = Some(config);
+        self
+    }
+
+    /// Adjusts the endpoint of each new connection: its connect timeout (3 s by default), pings, windows and limits.
+    /// [`Endpoint::timeout`] limits each attempt. TCP options have no effect, and TLS must be set with `tls`.
+    pub fn endpoint(mut self, adjust: impl Fn(Endpoint) -> Endpoint + Send + Sync + 'static) -> Self {
+        self.connector.adjust = Box::new(adjust);
+        self
+    }
+
+    /// Creates the channel, which connects to a provider when a call first chooses it.
+    ///
+    /// # Panics
+    ///
+    /// Outside a tokio runtime.
+    pub fn build(self) -> Channel {
+        Channel(Arc::new(Shared { pool: Pool::start(self.source, self.connector), policy: self.policy }))
+    }
+}
+
+impl fmt::Debug for ChannelBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ChannelBuilder").finish_non_exhaustive()
+    }
+}
+
+/// An error with its causes, because tonic's own message is only "transport error".
+fn describe(error: &(dyn std::error::Error + 'static)) -> String {
+    let mut messages: Vec<String> = causes(error).map(ToString::to_string).collect();
+    messages.dedup();
+    messages.join(": ")
+}
+
+fn causes<'a>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> impl Iterator<Item = &'a (dyn std::error::Error + 'static)> {
+    std::iter::successors(Some(error), |error| error.source())
+}

@@ -1,0 +1,230 @@
+//! One connection per provider address, and the choice of a provider that is reachable.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::connection::{Connection, Connector};
+use super::describe;
+use super::source::{Source, Target};
+use crate::discovery::balance::{Call, Tried};
+
+/// How long a new connection may hold up the calls that chose it before they go to other providers.
+const CONNECT_GRACE: Duration = Duration::from_millis(250);
+const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(5);
+
+pub(super) struct Pool {
+    inner: Arc<Inner>,
+    follower: AbortHandle,
+}
+
+struct Inner {
+    source: Source,
+    connector: Connector,
+    /// The source is read under this lock, so an address that is added from an old list is still pruned.
+    slots: Mutex<HashMap<String, Slot>>,
+    /// Signals an update of the registry or of a slot.
+    changed: Notify,
+    /// Signals an update of the registry, which may be the return of an unreachable provider.
+    registry_changed: Notify,
+}
+
+/// The connection to one address. Dropping it stops reconnecting, but lets the calls in flight finish.
+struct Slot {
+    state: watch::Receiver<State>,
+    grace_ends: Instant,
+    task: AbortHandle,
+}
+
+enum State {
+    /// The first attempt is in progress.
+    Connecting,
+    Connected(Connection),
+    /// Why the last attempt failed. Attempts continue in the background.
+    Unreachable(String),
+}
+
+/// The result of one pass over the providers.
+enum Choice {
+    Provider(Target, watch::Receiver<State>, Instant),
+    /// Only slow first attempts are left.
+    Connecting,
+    Unavailable(String),
+}
+
+impl Pool {
+    pub fn start(source: Source, connector: Connector) -> Self {
+        let mut updates = source.updates();
+        let inner = Arc::new(Inner {
+            source,
+            connector,
+            slots: Mutex::default(),
+            changed: Notify::new(),
+            registry_changed: Notify::new(),
+        });
+        let followed = inner.clone();
+        let follower = tokio::spawn(async move {
+            while updates.next().await.is_some() {
+                followed.prune();
+                followed.registry_changed.notify_waiters();
+                followed.changed.notify_waiters();
+            }
+        });
+        Pool { inner, follower: follower.abort_handle() }
+    }
+
+    pub fn source(&self) -> &Source {
+        &self.inner.source
+    }
+
+    /// Chooses a reachable provider, if possible an untried one, and waits up to `wait` for there to be one.
+    /// `obstacle` is kept up to date with the reason for waiting, for the caller's error message.
+    pub async fn acquire(
+        &self,
+        call: Call<'_>,
+        tried: &Tried,
+        wait: Duration,
+        obstacle: &mut String,
+    ) -> Option<(Target, Connection)> {
+        let started = Instant::now();
+        // A call that has waited for one slow provider does not wait for the next if another is connected.
+        let mut has_waited = false;
+        loop {
+            let changed = self.inner.changed.notified();
+            match self.inner.choose(call, tried, has_waited) {
+                Choice::Provider(target, mut state, grace_ends) => {
+                    let settled = state.wait_for(|state| !matches!(state, State::Connecting));
+                    match timeout_at(grace_ends, settled).await.as_ref().map(Result::as_deref) {
+                        Ok(Ok(State::Connected(connection))) => return Some((target, connection.clone())),
+                        Ok(_) => {}
+                        Err(_) => has_waited = true,
+                    }
+                }
+                Choice::Connecting => {
+                    "no provider has accepted a connection yet".clone_into(obstacle);
+                    changed.await;
+                }
+                Choice::Unavailable(why) => {
+                    *obstacle = why;
+                    let left = wait.checked_sub(started.elapsed())?;
+                    timeout(left, changed).await.ok()?;
+                }
+            }
+        }
+    }
+
+    /// Stops using a connection that takes no new calls. The next call to its address opens another.
+    pub fn retire(&self, address: &str, connection: &Connection) {
+        let mut slots = self.inner.slots.lock();
+        let is_current = |slot: &Slot| matches!(&*slot.state.borrow(), State::Connected(current) if current.is_same(connection));
+        if slots.get(address).is_some_and(is_current) {
+            slots.remove(address);
+        }
+    }
+}
+
+impl Drop for Pool {
+    fn drop(&mut self) {
+        // The tasks own references to `inner`.
+        self.follower.abort();
+        self.inner.slots.lock().clear();
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Inner {
+    fn prune(&self) {
+        let mut slots = self.slots.lock();
+        let listed = self.source.addresses(self.connector.uses_tls());
+        slots.retain(|address, _| listed.contains(address));
+    }
+
+    fn choose(self: &Arc<Self>, call: Call<'_>, tried: &Tried, prefer_connected: bool) -> Choice {
+        let mut slots = self.slots.lock();
+        let now = Instant::now();
+        let (connecting, unreachable) = (Cell::new(false), RefCell::new(None));
+        let is_available = |address: &str| {
+            let Some(slot) = slots.get(address) else { return true };
+            match &*slot.state.borrow() {
+                State::Connected(_) => true,
+                State::Connecting => {
+                    connecting.set(true);
+                    now < slot.grace_ends
+                }
+                State::Unreachable(why) => {
+                    unreachable.borrow_mut().get_or_insert_with(|| why.clone());
+                    false
+                }
+            }
+        };
+        let is_connected = |address: &str| {
+            slots
+                .get(address)
+                .is_some_and(|slot| matches!(&*slot.state.borrow(), State::Connected(c) if c.is_open()))
+        };
+        let pick =
+            |eligible: &dyn Fn(&str) -> bool| self.source.pick(call, self.connector.uses_tls(), eligible);
+        let untried =
+            |eligible: &dyn Fn(&str) -> bool| pick(&|address| !tried.contains(address) && eligible(address));
+        let connected = if prefer_connected { untried(&is_connected) } else { None };
+        let mut target = connected.or_else(|| untried(&is_available));
+        // A tried provider is the last resort, after any untried one that is still connecting.
+        if target.is_none() && !connecting.get() {
+            target = pick(&is_available);
+        }
+        let Some(target) = target else {
+            return match unreachable.into_inner() {
+                _ if connecting.get() => Choice::Connecting,
+                Some(why) => Choice::Unavailable(format!("no provider is reachable: {why}")),
+                None => Choice::Unavailable(self.source.why_empty(call)),
+            };
+        };
+        let is_closed = |slot: &Slot| matches!(&*slot.state.borrow(), State::Connected(c) if !c.is_open());
+        if slots.get(&target.address).is_none_or(is_closed) {
+            let (publish, state) = watch::channel(State::Connecting);
+            let task = tokio::spawn(self.clone().connect(target.address.clone(), publish)).abort_handle();
+            slots.insert(target.address.clone(), Slot { state, grace_ends: now + CONNECT_GRACE, task });
+        }
+        let slot = &slots[&target.address];
+        let (state, grace_ends) = (slot.state.clone(), slot.grace_ends);
+        Choice::Provider(target, state, grace_ends)
+    }
+
+    /// Tries to connect until it succeeds.
+    async fn connect(self: Arc<Self>, address: String, state: watch::Sender<State>) {
+        let mut delay = RECONNECT_DELAY_MIN;
+        loop {
+            let registry_changed = self.registry_changed.notified();
+            let why = match self.connector.connect(&address).await {
+                Ok(connection) => {
+                    state.send_replace(State::Connected(connection));
+                    return self.changed.notify_waiters();
+                }
+                Err(error) => format!("cannot connect to {address}: {}", describe(&*error)),
+            };
+            if matches!(*state.borrow(), State::Connecting) {
+                tracing::warn!("grpc: {why}; the provider gets no calls until it is reachable");
+            }
+            state.send_replace(State::Unreachable(why));
+            self.changed.notify_waiters();
+            tokio::select! {
+                () = sleep(delay.mul_f64(0.5 + fastrand::f64() / 2.0)) => {}
+                () = registry_changed => {}
+            }
+            delay = RECONNECT_DELAY_MAX.min(delay * 2);
+        }
+    }
+}

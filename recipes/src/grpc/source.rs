@@ -1,0 +1,163 @@
+//! The registries behind a channel: choosing a provider, and addressing a request to it.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use futures::stream::{self, BoxStream, StreamExt};
+use http::request::Parts;
+use http::{HeaderValue, Uri};
+use tonic::Status;
+
+use super::HashKey;
+use crate::discovery::balance::{Call, Candidates, InFlight, LoadBalance};
+use crate::discovery::{Instance, Picked, ServiceProvider};
+use crate::dubbo::{Directory, Provider};
+
+const TAG: &str = "dubbo.tag";
+const FORCE_TAG: &str = "dubbo.force.tag";
+
+pub(super) enum Source {
+    Dubbo(Directory, Box<dyn LoadBalance>),
+    Discovery(ServiceProvider),
+}
+
+/// The provider of one attempt.
+pub(super) struct Target {
+    pub address: String,
+    entry: Entry,
+}
+
+enum Entry {
+    Dubbo(Arc<Provider>),
+    Discovery(Picked),
+}
+
+impl Target {
+    pub fn begin(&self) -> InFlight {
+        match &self.entry {
+            Entry::Dubbo(provider) => provider.begin(),
+            Entry::Discovery(instance) => instance.begin(),
+        }
+    }
+}
+
+/// The routing inputs of a request.
+pub(super) fn call_of(head: &Parts) -> Call<'_> {
+    let header = |name| head.headers.get(name).and_then(|value| str::from_utf8(value.as_bytes()).ok());
+    let call = Call::new(head.uri.path().rsplit('/').next().unwrap_or_default())
+        .key(head.extensions.get::<HashKey>().map_or("", |key| &key.0))
+        .tag(header(TAG).unwrap_or_default());
+    header(FORCE_TAG).map_or(call, |force| call.force_tag(force.eq_ignore_ascii_case("true")))
+}
+
+impl Source {
+    /// Chooses among the routed providers whose address is `eligible`.
+    pub fn pick(&self, call: Call<'_>, tls: bool, eligible: &dyn Fn(&str) -> bool) -> Option<Target> {
+        match self {
+            Source::Dubbo(directory, balancer) => {
+                let provider = directory.pick_where(&**balancer, call, &|provider| {
+                    speaks_grpc(provider) && eligible(provider.address())
+                })?;
+                Some(Target { address: provider.address().to_owned(), entry: Entry::Dubbo(provider) })
+            }
+            Source::Discovery(provider) => {
+                let instance = provider.pick_where(call, &|_, instance| {
+                    address_of(instance, tls).is_some_and(|address| eligible(&address))
+                })?;
+                Some(Target { address: address_of(&instance, tls)?, entry: Entry::Discovery(instance) })
+            }
+        }
+    }
+
+    /// The addresses that some call could be sent to.
+    pub fn addresses(&self, tls: bool) -> HashSet<String> {
+        match self {
+            Source::Dubbo(directory, _) => directory.with_routed(Call::default(), |providers, _, _| {
+                providers.iter().map(|provider| provider.address().to_owned()).collect()
+            }),
+            Source::Discovery(provider) => {
+                provider.instances().iter().filter_map(|instance| address_of(instance, tls)).collect()
+            }
+        }
+    }
+
+    /// Yields after each update of the providers or their rules.
+    pub fn updates(&self) -> BoxStream<'static, ()> {
+        match self {
+            Source::Dubbo(directory, _) => stream::unfold(directory.clone(), |mut directory| async move {
+                directory.changed().await.ok().map(|_| ((), directory))
+            })
+            .boxed(),
+            Source::Discovery(provider) => stream::unfold(provider.cache(), |mut cache| async move {
+                cache.changed().await.ok().map(|_| ((), cache))
+            })
+            .boxed(),
+        }
+    }
+
+    /// Why a call has no candidate, whatever the state of the connections.
+    pub fn why_empty(&self, call: Call<'_>) -> String {
+        match self {
+            Source::Dubbo(directory, _) => directory.with_routed(call, |providers, routed, _| {
+                let service = directory.consumer().service_key();
+                if providers.is_empty() {
+                    format!("no enabled provider of {service} is registered")
+                } else if routed.is_empty() {
+                    format!("tags or routing rules exclude every provider of {service}")
+                } else {
+                    format!("no routed provider of {service} has the protocol tri or grpc")
+                }
+            }),
+            Source::Discovery(provider) if provider.instances().is_empty() => {
+                "no instance is registered".into()
+            }
+            Source::Discovery(_) => "no instance is in service and has a port".into(),
+        }
+    }
+
+    /// Adds what a Dubbo provider needs to find the service, which may be one of several on its port.
+    pub fn address_request(&self, target: &Target, head: &mut Parts) -> Result<(), Status> {
+        let (Source::Dubbo(directory, _), Entry::Dubbo(provider)) = (self, &target.entry) else {
+            return Ok(());
+        };
+        let (url, consumer) = (provider.url(), directory.consumer());
+        let invalid = |what: &str, value: &str| Status::internal(format!("invalid {what} {value:?}"));
+        // The group and version are the provider's, because the consumer's may be a list or `*`. The caller's own
+        // values for them are replaced: forwarded metadata would name another service.
+        for (name, value, replace) in [
+            ("tri-service-group", url.decoded("group"), true),
+            ("tri-service-version", url.decoded("version"), true),
+            ("tri-consumer-appname", consumer.decoded("application"), true),
+            (TAG, consumer.decoded(TAG), false),
+            (FORCE_TAG, consumer.decoded(FORCE_TAG), false),
+        ] {
+            if replace {
+                head.headers.remove(name);
+            }
+            if let Some(value) = value.filter(|value| !value.is_empty()) {
+                let value = HeaderValue::from_str(&value).map_err(|_| invalid(name, &value))?;
+                head.headers.entry(name).or_insert(value);
+            }
+        }
+        // A provider with a context path registers `<context>/<service>`.
+        if let Some((context, service)) = url.path().rsplit_once('/')
+            && head.uri.path().split('/').nth(1) == Some(service)
+        {
+            let path = format!("/{context}{}", head.uri.path());
+            head.uri = Uri::try_from(&path).map_err(|_| invalid("path", &path))?;
+        }
+        Ok(())
+    }
+}
+
+fn speaks_grpc(provider: &Provider) -> bool {
+    matches!(provider.url().protocol(), "tri" | "grpc")
+}
+
+fn address_of(instance: &Instance, tls: bool) -> Option<String> {
+    let port = instance.ssl_port.filter(|_| tls).or(instance.port)?;
+    Some(match &instance.address {
+        host if host.contains(':') && !host.starts_with('[') => format!("[{host}]:{port}"),
+        host => format!("{host}:{port}"),
+    })
+}
