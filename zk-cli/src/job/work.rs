@@ -44,6 +44,9 @@ pub struct WorkArgs {
     /// Do not stand for master. Another worker must.
     #[arg(long)]
     no_master: bool,
+    /// Also run the nodes that other programs create in the queue's `tasks` node. Each gets a child `status`.
+    #[arg(long)]
+    plain_tasks: bool,
     /// Time between SIGTERM and SIGKILL when a command is stopped.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_timeout)]
     grace: Duration,
@@ -75,7 +78,10 @@ pub fn run(args: &WorkArgs) -> Result<ExitCode> {
         note(&format!("zk: worker {name} is taking jobs from {}", args.queue.root));
         tokio::spawn(log.clone().follow_connection(zk.states()));
         let worker = queue.worker(&name).concurrency(args.concurrency.into()).grace(args.grace + KILL_TIME);
-        let worker = worker.stand_for_master(!args.no_master).run_until(runner.drain.notified(), handler);
+        let worker = worker
+            .plain_tasks(args.plain_tasks)
+            .stand_for_master(!args.no_master)
+            .run_until(runner.drain.notified(), handler);
         let result = tokio::select! {
             biased;
             signal = runner.handle_signals(&mut signals, &log) => return Ok(Termination::Signal(signal)),
