@@ -48,6 +48,11 @@ impl Client {
         Ok(Client { root, ..self.clone() })
     }
 
+    /// Whether both handles come from the same [`connect`](Client::connect), and so share its sessions.
+    pub fn same_client(&self, other: &Client) -> bool {
+        Arc::ptr_eq(&self.handle, &other.handle)
+    }
+
     /// The absolute path of this handle's chroot, or `""` if it has none.
     pub fn root(&self) -> &str {
         self.root.as_str()

@@ -1,15 +1,18 @@
 //! Service instances in the JSON format of Curator's x-discovery.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::UriSpec;
 use crate::error::{RecipeError, Result};
 
 /// The key under which Java readers look for the class of a payload.
 const CLASS: &str = "@class";
+const SPRING_CLASS: &str = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance";
 
 /// How long an instance stays registered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
@@ -137,6 +140,15 @@ impl Instance {
             (payload, _) => payload,
         };
         Ok(self)
+    }
+
+    /// Sets the payload that Spring Cloud Zookeeper writes, with this metadata, and its URI template unless one is set.
+    /// A payload of any other class makes Spring's query of the whole service fail.
+    pub fn spring_cloud<'a>(mut self, metadata: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
+        let metadata: BTreeMap<_, _> = metadata.into_iter().collect();
+        self.payload = json!({CLASS: SPRING_CLASS, "id": self.id, "name": self.name, "metadata": metadata});
+        self.uri_spec = self.uri_spec.or_else(|| UriSpec::parse("{scheme}://{address}:{port}").ok());
+        self
     }
 
     /// Deserializes the payload.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use zk_client::Client;
 
+use super::metadata::REVISION;
 use crate::discovery::{Instance, Registration, ServiceCache, ServiceDiscovery};
 use crate::error::Result;
 
@@ -59,7 +60,15 @@ impl ApplicationRegistry {
         port: u16,
         metadata: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Registration> {
-        self.services.register(instance(application, host, port, metadata)?).await
+        let instance = instance(application, host, port, metadata)?;
+        if matches!(instance.metadata(REVISION), None | Some("" | "0")) {
+            tracing::warn!(
+                application,
+                instance = instance.id,
+                "dubbo: consumers skip this instance because it has no metadata revision; use Registry::export"
+            );
+        }
+        self.services.register(instance).await
     }
 
     /// The instances of an application, kept up to date. Cancel safe.

@@ -7,7 +7,7 @@ use zk_client::Error;
 
 use super::inputs::AbortOnDrop;
 use super::subscription::{Subscription, View};
-use super::{Provider, Providers, Url};
+use super::{Provider, Providers, UnresolvedInstance, Url};
 use crate::discovery::balance::{Call, LoadBalance, Subset, Tried};
 use crate::discovery::clock::Clock;
 use crate::error::Result;
@@ -58,7 +58,7 @@ impl Directory {
         })
     }
 
-    /// The matching providers, sorted, with overrides applied and regardless of tags. Drained providers are omitted
+    /// The matching providers, sorted, with overrides applied and regardless of routing rules. Drained providers are omitted
     /// unless the consumer has `enabled=*`.
     pub fn providers(&self) -> Arc<Providers> {
         self.views.borrow().providers.clone()
@@ -68,6 +68,12 @@ impl Directory {
     /// registered.
     pub fn urls(&self, category: &str) -> Vec<Url> {
         self.views.borrow().urls.get(category).cloned().unwrap_or_default()
+    }
+
+    /// The registered instances of the service's applications that get no calls because their metadata is unavailable
+    /// and they have no interface-level URL. Each is also logged as a warning.
+    pub fn unresolved(&self) -> Vec<UnresolvedInstance> {
+        self.views.borrow().unresolved.clone()
     }
 
     /// Whether the list came from a server rather than from the [cache file](super::Registry::cache_file).

@@ -1,21 +1,57 @@
 //! Application-level discovery: from an interface to its applications, their instances and their provider URLs.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::center::split;
 use super::inputs::{Inputs, Slot};
-use super::matching::{ANY, list_contains, offers_protocol};
+use super::matching::{ANY, PREFERRED_PROTOCOL, is_extra, list_contains, offers_protocol};
 use super::metadata::{REVISION, STORAGE_TYPE, url_host};
 use super::{MetadataInfo, MetadataSource, Registry, Url};
 use crate::discovery::Instance;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const FETCH_RETRY: Duration = Duration::from_secs(10);
+/// Instances that are asked before a fetch reports a failure and pauses.
+const FETCH_ATTEMPTS: usize = 3;
+
+const PENDING: &str = "its metadata is being fetched";
+const NO_SOURCE: &str = "it serves its metadata only by RPC; enable the feature `tonic` of zk-recipes, or set \
+                         metadata-type=remote or register-mode=all on the provider";
+
+/// A registered instance whose services are unknown, from [`Directory::unresolved`](super::Directory::unresolved).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UnresolvedInstance {
+    /// The application.
+    pub application: String,
+    /// The instance's ID, usually `host:port`.
+    pub id: String,
+    /// Why its metadata is unavailable.
+    pub reason: String,
+}
+
+impl UnresolvedInstance {
+    pub(super) fn log(&self, consumer: &Url) {
+        if self.reason != PENDING {
+            tracing::warn!(service = consumer.service_key(), "dubbo: {self}");
+        }
+    }
+}
+
+impl fmt::Display for UnresolvedInstance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "instance {:?} of {:?} gets no calls: {}", self.id, self.application, self.reason)
+    }
+}
+
+/// Identifies one run of a provider process: its application, instance ID and start time.
+type Process = (String, String, Option<String>);
 
 #[derive(Default)]
 pub(super) struct InstanceResolver {
@@ -23,6 +59,10 @@ pub(super) struct InstanceResolver {
     fetches: BTreeMap<String, watch::Sender<Vec<Instance>>>,
     /// Only the first list waits for metadata fetches. Later a slow one must not delay a drain.
     pub loaded: bool,
+    /// The last metadata of each process. It bridges the time until a new revision is available.
+    known: BTreeMap<Process, Arc<MetadataInfo>>,
+    /// A result of the last pass.
+    pub unresolved: Vec<UnresolvedInstance>,
 }
 
 impl InstanceResolver {
@@ -46,19 +86,40 @@ impl InstanceResolver {
         };
         self.fetches.retain(|_, instances| !instances.is_closed());
         let (mut resolved, mut substitutes) = (Vec::new(), Vec::new());
+        let mut known = BTreeMap::new();
         for application in split(applications.as_bytes()) {
             let dir = format!("{}/{application}", registry.instances_root());
             for (revision, instances) in by_revision(&inputs.instances(&dir)) {
-                if let Some(metadata) = self.metadata(registry, inputs, &application, &revision, &instances) {
-                    resolved
-                        .extend(instances.iter().flat_map(|instance| metadata.urls(&interface, instance)));
-                    continue;
+                let current =
+                    self.metadata(registry, inputs, &application, &revision, &instances).map(Arc::new);
+                for instance in &instances {
+                    let started = instance.metadata("timestamp").map(str::to_owned);
+                    let process = (application.clone(), instance.id.clone(), started);
+                    match current.as_ref().or_else(|reason| self.known.get(&process).ok_or(reason)) {
+                        Ok(metadata) => {
+                            resolved.extend(preferred(consumer, metadata.urls(&interface, instance)));
+                            known.insert(process, metadata.clone());
+                        }
+                        Err(reason) if instance.is_in_service() => {
+                            let (host, before) = (url_host(instance), substitutes.len());
+                            let is_own = |url: &&Url| url.application() == application && url.host() == host;
+                            substitutes.extend(interface_level.iter().filter(is_own));
+                            if substitutes.len() == before {
+                                let (application, id, _) = process;
+                                self.unresolved.push(UnresolvedInstance {
+                                    application,
+                                    id,
+                                    reason: reason.clone(),
+                                });
+                            }
+                        }
+                        Err(_) => {}
+                    }
                 }
-                let hosts: Vec<_> = instances.iter().filter(|i| i.is_in_service()).map(url_host).collect();
-                substitutes.extend(interface_level.iter().filter(|url| {
-                    url.application() == application && hosts.iter().any(|host| host == url.host())
-                }));
             }
+        }
+        if inputs.is_complete() {
+            self.known = known;
         }
         let accepts = |list: &str, value: &str| list_contains(list, ANY) || list_contains(list, value);
         resolved.retain(|url| {
@@ -82,14 +143,20 @@ impl InstanceResolver {
         application: &str,
         revision: &str,
         instances: &[Instance],
-    ) -> Option<MetadataInfo> {
+    ) -> Result<MetadataInfo, String> {
         let json = if instances.iter().any(|instance| instance.metadata(STORAGE_TYPE) == Some("remote")) {
-            inputs.text(&registry.node("metadata", &[application, revision]).ok()?)
+            let path =
+                registry.node("metadata", &[application, revision]).map_err(|error| error.to_string())?;
+            let json = inputs.text(&path);
+            if json.trim().is_empty() {
+                return Err(format!("its metadata node {path:?} is missing, empty or unreadable"));
+            }
+            json
         } else {
             let key = format!("fetched:{application}/{revision}");
             let targets = self.fetches.entry(key.clone()).or_default();
             targets.send_replace(instances.to_vec());
-            let mut fetched = inputs.read(&key, |_, slot| {
+            let fetched = inputs.read(&key, |_, slot| {
                 if self.loaded {
                     slot.set(Ok(Vec::new()));
                 }
@@ -100,15 +167,29 @@ impl InstanceResolver {
                     slot,
                 ))
             });
-            fetched.pop()?
+            match &fetched[..] {
+                [] => return Err(PENDING.to_owned()),
+                [json] => json.clone(),
+                [reason, ..] => return Err(reason.clone()),
+            }
         };
-        if json.trim().is_empty() {
-            return None;
-        }
-        serde_json::from_str(&json)
-            .inspect_err(|error| tracing::warn!(application, revision, %error, "dubbo: invalid metadata"))
-            .ok()
+        serde_json::from_str(&json).map_err(|error| format!("its metadata is invalid: {error}"))
     }
+}
+
+/// Reduces the protocols of each service and port to the preferred one, or else to those that are not additional. A
+/// consumer that names its protocols gets all of them.
+fn preferred(consumer: &Url, urls: Vec<Url>) -> Vec<Url> {
+    if consumer.get("protocol").is_some_and(|list| !list.is_empty()) {
+        return urls;
+    }
+    let is_preferred = |url: &Url| url.get(PREFERRED_PROTOCOL) == Some(url.protocol());
+    let is_used = |url: &&Url| {
+        let mut siblings =
+            urls.iter().filter(|u| u.port() == url.port() && u.service_key() == url.service_key());
+        if siblings.any(is_preferred) { is_preferred(url) } else { !is_extra(url) }
+    };
+    urls.iter().filter(is_used).cloned().collect()
 }
 
 /// Groups instances by revision. Like Dubbo, skips instances that have none.
@@ -126,36 +207,34 @@ fn by_revision(nodes: &[String]) -> BTreeMap<String, Vec<Instance>> {
     groups
 }
 
-/// Calls the instances of a revision in turn until one returns the metadata.
+/// Calls the instances of a revision in turn until one returns the metadata. The slot holds either the JSON, or the
+/// reason for a failure followed by an empty string, which earlier readers of the cache file take for missing JSON.
 async fn fetch(
     source: Option<Arc<dyn MetadataSource>>,
     revision: String,
-    instances: watch::Receiver<Vec<Instance>>,
+    mut instances: watch::Receiver<Vec<Instance>>,
     slot: Slot,
 ) {
-    let Some(source) = source else {
-        tracing::info!(
-            revision,
-            "dubbo: metadata is not in ZooKeeper and no MetadataSource is set; using interface-level URLs"
-        );
-        return slot.set(Ok(Vec::new()));
-    };
+    let fail = |reason: String| slot.set(Ok(vec![reason, String::new()]));
+    let Some(source) = source else { return fail(NO_SOURCE.to_owned()) };
+    let mut attempts = 0;
     for turn in 0usize.. {
-        let instance = {
-            let instances = instances.borrow();
-            instances[turn % instances.len()].clone()
-        };
-        let call = futures::FutureExt::catch_unwind(std::panic::AssertUnwindSafe(
-            source.fetch(&instance, &revision),
-        ));
+        let targets = instances.borrow_and_update().clone();
+        let instance = &targets[turn % targets.len()];
+        let call =
+            futures::FutureExt::catch_unwind(std::panic::AssertUnwindSafe(source.fetch(instance, &revision)));
         let error = match timeout(FETCH_TIMEOUT, call).await {
             Ok(Ok(Ok(metadata))) => return slot.set(Ok(vec![metadata.to_json()])),
             Ok(Ok(Err(error))) => error.to_string(),
             Ok(Err(_)) => "the MetadataSource panicked".to_owned(),
             Err(_) => "timed out".to_owned(),
         };
-        tracing::warn!(revision, instance = instance.id, error, "dubbo: failed to fetch metadata");
-        slot.set(Ok(Vec::new()));
-        sleep(FETCH_RETRY).await;
+        tracing::debug!(revision, instance = instance.id, error, "dubbo: failed to fetch metadata");
+        attempts += 1;
+        if attempts >= targets.len().min(FETCH_ATTEMPTS) {
+            attempts = 0;
+            fail(format!("fetching its metadata from {:?} failed: {error}", instance.id));
+            let _ = timeout(FETCH_RETRY, instances.wait_for(|current| *current != targets)).await;
+        }
     }
 }

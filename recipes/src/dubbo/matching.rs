@@ -4,6 +4,7 @@ use super::Url;
 
 /// The wildcard.
 pub(super) const ANY: &str = "*";
+pub(super) const PREFERRED_PROTOCOL: &str = "preferred.protocol";
 
 /// Whether a registered URL is enabled and matches the consumer's interface, category, protocol, group, version and
 /// classifier.
@@ -58,6 +59,23 @@ pub(super) fn offers_protocol(consumer: &Url, provider: &Url) -> bool {
     let list = consumer.decoded("protocol").unwrap_or_default();
     provider.protocol() != "empty"
         && (list.is_empty() || list_contains(&list, ANY) || list_contains(&list, provider.protocol()))
+}
+
+/// The URL that a consumer calls. A port with several protocols registers one interface-level URL, which names the
+/// others in `preferred.protocol` and `ext.protocol`.
+pub(super) fn effective_url(consumer: &Url, provider: &Url) -> Url {
+    let (wanted, extra) = (consumer.decoded("protocol"), provider.decoded("ext.protocol"));
+    let first = wanted.as_deref().and_then(|list| list.split(',').next()).filter(|first| {
+        !first.is_empty()
+            && (*first == provider.protocol() || list_contains(extra.as_deref().unwrap_or(""), first))
+    });
+    let preferred = provider.get(PREFERRED_PROTOCOL).filter(|protocol| !protocol.is_empty());
+    provider.clone().with_protocol(first.or(preferred).unwrap_or(provider.protocol()))
+}
+
+/// Whether the URL describes an additional protocol of a port. Only the application level lists those.
+pub(super) fn is_extra(provider: &Url) -> bool {
+    provider.get("isExtra").is_some_and(|value| !value.is_empty())
 }
 
 /// Whether a provider is out of service. `disabled` takes precedence over `enabled`.

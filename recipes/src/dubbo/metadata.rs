@@ -20,10 +20,13 @@ const PROCESS_PARAMETERS: [&str; 7] =
 
 /// Fetches metadata that is not in ZooKeeper. Java providers keep it in the process by default
 /// (`metadata-type=local`) and serve it through the RPC `MetadataService.getMetadataInfo`.
+///
+/// With the feature `tonic`, a registry makes that call over plaintext Triple by default. Implement this trait for other
+/// transports.
 #[async_trait::async_trait]
 pub trait MetadataSource: Send + Sync + 'static {
     /// Requests the metadata of `revision` from `instance`. A subscription needs one success per revision. After an
-    /// error or a timeout of 5 s, it tries the next instance 10 s later.
+    /// error or a timeout of 5 s, it tries the next instance, and pauses for 10 s after every third attempt.
     async fn fetch(
         &self,
         instance: &Instance,
@@ -93,6 +96,12 @@ impl MetadataInfo {
         serde_json::json!(self).to_string()
     }
 
+    /// Whether `json` is valid metadata that lists the same services.
+    pub(super) fn is_described_by(&self, json: &str) -> bool {
+        serde_json::from_str::<MetadataInfo>(json)
+            .is_ok_and(|other| other.services.keys().eq(self.services.keys()))
+    }
+
     /// The provider URLs of one interface on an instance of this revision.
     pub(super) fn urls(&self, interface: &str, instance: &Instance) -> Vec<Url> {
         self.services
@@ -136,16 +145,16 @@ impl ServiceInfo {
         let mut url = Url::new(&self.protocol, url_host(instance))
             .with_port(port)
             .with_path(self.path.as_ref().unwrap_or(&self.name));
-        for (key, value) in self.params.iter().flatten() {
-            url = url.with(key, value);
-        }
-        // The instance's own parameters, such as `timestamp` and `dubbo.tag`, take precedence.
         for (key, value) in instance.payload["metadata"].as_object().into_iter().flatten() {
             if let Some(value) =
                 value.as_str().filter(|_| key != ENDPOINTS && !key.starts_with("dubbo.metadata"))
             {
                 url = url.with(key, value);
             }
+        }
+        // The service's parameters take precedence over those of the instance.
+        for (key, value) in self.params.iter().flatten() {
+            url = url.with(key, value);
         }
         for (key, value) in [("group", &self.group), ("version", &self.version)] {
             if let Some(value) = value.as_ref().filter(|value| !value.is_empty()) {

@@ -10,7 +10,10 @@ mod center;
 mod directory;
 mod dirs;
 mod export;
+mod exporter;
 mod form;
+#[cfg(feature = "tonic")]
+mod hessian;
 mod inputs;
 mod instances;
 mod listing;
@@ -24,11 +27,14 @@ mod saved;
 mod services;
 mod simplified;
 mod subscription;
+#[cfg(feature = "tonic")]
+mod triple;
 mod url;
 
 pub use application::{ApplicationInstance, ApplicationRegistry};
 pub use directory::Directory;
 pub use export::Export;
+pub use instances::UnresolvedInstance;
 pub use metadata::{MetadataInfo, MetadataSource};
 pub use providers::{Provider, Providers};
 pub use registration::Registration;

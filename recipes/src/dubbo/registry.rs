@@ -1,5 +1,6 @@
 //! The entry point for providers and consumers.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -40,6 +41,7 @@ use crate::error::{RecipeError, Result};
 pub struct Registry {
     pub(super) client: Client,
     root: String,
+    instances_root: String,
     local_address: Option<String>,
     pub(super) keep_last: bool,
     pub(super) saved: Option<Arc<CacheFile>>,
@@ -62,16 +64,20 @@ pub enum DiscoveryLevel {
 }
 
 impl Registry {
-    /// The registry of the group `dubbo`.
+    /// The registry without a group: interfaces are in `/dubbo` and instances in `/services`.
     pub fn new(client: &Client) -> Self {
         Registry {
             client: client.clone(),
             root: "/dubbo".to_owned(),
+            instances_root: "/services".to_owned(),
             local_address: None,
             keep_last: true,
             saved: None,
             clock: Clock::default(),
             level: DiscoveryLevel::default(),
+            #[cfg(feature = "tonic")]
+            metadata_source: Some(Arc::new(super::triple::TripleMetadata)),
+            #[cfg(not(feature = "tonic"))]
             metadata_source: None,
         }
     }
@@ -82,19 +88,22 @@ impl Registry {
         self
     }
 
-    /// Sets how to fetch metadata that is not in ZooKeeper. Without it, such instances are found only through their
-    /// interface-level URLs.
+    /// Sets how to fetch metadata that is not in ZooKeeper. The default is Triple with the feature `tonic`, and
+    /// otherwise nothing: such instances are then found only through their interface-level URLs, or reported by
+    /// [`Directory::unresolved`].
     pub fn metadata_source(mut self, source: impl MetadataSource) -> Self {
         self.metadata_source = Some(Arc::new(source));
         self
     }
 
-    /// Sets the registry group, which replaces both `/dubbo` and `/services` as the root.
+    /// Sets the registry group, which replaces both `/dubbo` and `/services` as the root. As in Java, that includes
+    /// the group `dubbo`, which moves the instances to `/dubbo`.
     pub fn group(mut self, group: &str) -> Self {
         self.root = match group.trim_matches('/') {
             "" => String::new(),
             group => format!("/{group}"),
         };
+        self.instances_root.clone_from(&self.root);
         self
     }
 
@@ -129,9 +138,11 @@ impl Registry {
     /// node of the same name from another session, such as an earlier run of this process, is replaced atomically.
     /// Providers with Dubbo 3 consumers need [`export`](Registry::export) instead.
     ///
+    /// Rejects a URL that consumers would misread, and a provider on a wildcard address such as `0.0.0.0`.
     /// Cancel safe for dynamic URLs: only directories remain.
     pub async fn register(&self, url: &Url) -> Result<Registration> {
         let dir = self.dir(&url.interface(), &category(url))?;
+        check_usable(url).map_err(|why| RecipeError::BadData(format!("cannot register {url}: {why}")))?;
         let data = self.data(url);
         ensure(&self.client, &dir, &data).await?;
         Registration::start(&self.client, url, format!("{dir}/{}", url.node_name()), data).await
@@ -148,7 +159,7 @@ impl Registry {
         Ok(self.client.delete(&path).if_exists().idempotent().await?)
     }
 
-    /// Watches a consumer's providers at [both levels](DiscoveryLevel), with their overrides and tag rules, and
+    /// Watches a consumer's providers at [both levels](DiscoveryLevel), with their overrides and routing rules, and
     /// returns after the first read. The parameter `category` selects the interface-level directories (default
     /// `providers`, `configurators` and `routers`). Writes nothing, and does not [register](Registry::register) the
     /// consumer.
@@ -204,12 +215,24 @@ impl Registry {
         &self.root
     }
 
-    /// A group other than the default also replaces the root of the instances.
     pub(super) fn instances_root(&self) -> &str {
-        if self.root == "/dubbo" { "/services" } else { &self.root }
+        &self.instances_root
     }
 
     fn data(&self, url: &Url) -> String {
         self.local_address.clone().unwrap_or_else(|| url.host().to_owned())
     }
+}
+
+/// Checks that consumers can read a URL and, if it is a provider, connect to it.
+pub(super) fn check_usable(url: &Url) -> Result<(), String> {
+    let host = url.host().trim_matches(['[', ']']);
+    let is_wildcard = host.is_empty() || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
+    if category(url) == "providers" && url.protocol() != "empty" && is_wildcard {
+        return Err(format!("consumers cannot connect to the host {host:?}; use an address of this machine"));
+    }
+    if url.host().contains(':') && !url.host().starts_with('[') {
+        return Err("the host contains ':'; use with_port for the port, and brackets for IPv6".into());
+    }
+    url.check_round_trip()
 }

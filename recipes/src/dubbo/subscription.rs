@@ -1,5 +1,5 @@
 //! Computes a consumer's providers from the registry's nodes: choose the level, apply overrides, remove drained
-//! providers and attach tags.
+//! providers and build the router chain.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,9 +7,9 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::inputs::{Inputs, Values};
-use super::instances::InstanceResolver;
-use super::matching::{ANY, is_drained, is_match, parse_names};
-use super::rules::{Override, Rules, Side, TagRouter};
+use super::instances::{InstanceResolver, UnresolvedInstance};
+use super::matching::{ANY, effective_url, is_drained, is_match, parse_names};
+use super::rules::{Override, Router, Rules, Side};
 use super::{DiscoveryLevel, Providers, Registry, Url};
 use crate::error::{RecipeError, Result};
 
@@ -19,7 +19,8 @@ pub(super) struct View {
     pub providers: Arc<Providers>,
     /// The candidates for calls. Differs from `providers` while nothing is registered and the last list is retained.
     pub usable: Arc<Providers>,
-    pub router: TagRouter,
+    pub router: Router,
+    pub unresolved: Vec<UnresolvedInstance>,
     /// The matching interface-level URLs, by category.
     pub urls: BTreeMap<String, Vec<Url>>,
     /// The URLs that `usable` was computed from. Rules still apply to them after they are unregistered.
@@ -63,6 +64,9 @@ impl Subscription {
                     let keep_providers = view.nothing_registered && self.registry.keep_last;
                     saved.store(&self.consumer.service_key(), values.clone(), keep_providers);
                 }
+                for instance in view.unresolved.iter().filter(|new| !previous.unresolved.contains(new)) {
+                    instance.log(&self.consumer);
+                }
                 views.send_replace(Arc::new(View { loaded: true, ..view }));
                 self.instances.loaded = true;
                 published = values;
@@ -95,13 +99,23 @@ impl Subscription {
             registered
         };
 
-        let configurators = Override::from_urls(urls.get("configurators").cloned().unwrap_or_default());
+        // Dubbo Admin mirrors YAML rules as URLs for Dubbo 2.6, which must not apply a second time.
+        let rule_urls = |category: &str| -> Vec<Url> {
+            let listed = urls.get(category).into_iter().flatten();
+            listed.filter(|url| url.get("compatible_config").is_none_or(str::is_empty)).cloned().collect()
+        };
+        let configurators = Override::from_urls(rule_urls("configurators"));
         let side = Side::Consumer(&self.consumer);
         let configured: Vec<Url> =
             candidates.iter().map(|url| self.rules.configure(inputs, side, url, &configurators)).collect();
-        let in_service: Vec<Url> = configured.iter().filter(|url| !is_drained(url)).cloned().collect();
-        let router = self.rules.tag_router(inputs, &self.consumer, &in_service);
+        let pairs: Vec<_> = candidates.iter().zip(&configured).filter(|(_, url)| !is_drained(url)).collect();
+        let in_service = pairs.iter().map(|(_, url)| (*url).clone()).collect();
+        let consumer =
+            self.consumer.clone().with("side", "consumer").with("interface", self.consumer.interface());
+        let consumer = self.rules.configure(inputs, side, &consumer, &configurators);
+        let router = self.rules.router(inputs, consumer, &pairs, &rule_urls("routers"));
         self.rules.end_pass(inputs);
+        let unresolved = std::mem::take(&mut self.instances.unresolved);
 
         let now_ms = self.registry.clock.now_ms();
         let usable = Arc::new(Providers::new(in_service, &previous.usable, now_ms));
@@ -112,7 +126,17 @@ impl Subscription {
         } else {
             usable.clone()
         };
-        View { providers, usable, router, urls, candidates, nothing_registered, loaded: false, error: None }
+        View {
+            providers,
+            usable,
+            router,
+            unresolved,
+            urls,
+            candidates,
+            nothing_registered,
+            loaded: false,
+            error: None,
+        }
     }
 
     /// The providers of the chosen level. Includes drained ones: draining all providers must not look like an empty
@@ -120,7 +144,8 @@ impl Subscription {
     fn registered(&mut self, inputs: &mut Inputs, listed: &[Url]) -> Vec<Url> {
         let (level, consumer) = (self.registry.level, self.consumer.clone().with("enabled", ANY));
         let wanted = |url: &&Url| level != DiscoveryLevel::Application && is_match(&consumer, url);
-        let interface_level: Vec<Url> = listed.iter().filter(wanted).cloned().collect();
+        let interface_level: Vec<Url> =
+            listed.iter().filter(wanted).map(|url| effective_url(&consumer, url)).collect();
         if level == DiscoveryLevel::Interface {
             return interface_level;
         }

@@ -59,6 +59,26 @@ impl Url {
         Url { protocol: protocol.into(), host: host.into(), ..Url::default() }
     }
 
+    pub(super) fn with_protocol(mut self, protocol: &str) -> Self {
+        protocol.clone_into(&mut self.protocol);
+        self
+    }
+
+    /// Checks that a consumer reads this URL back as it is. Its syntax has no escapes.
+    pub(super) fn check_round_trip(&self) -> Result<(), String> {
+        let is_mangled = |(key, value): &(&str, &str)| key.contains(['&', '=']) || value.contains('&');
+        if let Some((key, _)) = self.parameters().find(is_mangled) {
+            return Err(format!(
+                "parameter {key:?} contains '&', or its name contains '='; use with_encoded"
+            ));
+        }
+        let parsed: Url = self.to_full_string().parse().map_err(|error: UrlError| error.why)?;
+        if (parsed.protocol(), parsed.host(), parsed.path()) != (self.protocol(), self.host(), self.path()) {
+            return Err("its protocol, host or path contains a delimiter".into());
+        }
+        Ok(())
+    }
+
     /// Sets the port; 0 means none.
     pub fn with_port(mut self, port: u16) -> Self {
         self.port = (port > 0).then_some(port);

@@ -69,6 +69,9 @@ async fn export_writes_and_restores_the_nodes_of_both_levels() {
             "params": {"application": "shop", "group": "g", "interface": "a.B", "side": "provider", "version": "1.0"},
         }}})
     );
+    let created = async |path: &str| zk.get(path).await.unwrap().1.czxid;
+    assert!(created(&path).await < created("/services/shop/10.0.0.1:1").await);
+    assert!(created("/services/shop/10.0.0.1:1").await < created("/dubbo/mapping/a.B").await);
     zk.multi().delete(&path, None).delete("/dubbo/mapping/a.B", None).await.unwrap();
     for level in [DiscoveryLevel::Interface, DiscoveryLevel::Application] {
         let registry = registry.clone().discovery_level(level);
@@ -126,6 +129,12 @@ async fn local_metadata_comes_from_the_source_or_from_the_interface_level() {
         );
     }
     let fetches = Arc::new(AtomicUsize::new(0));
+    let unresolved = subscribe(&registry, "provided-by=java").await.unresolved();
+    assert_eq!(
+        unresolved.iter().map(|instance| &*instance.id).collect::<Vec<_>>(),
+        ["10.0.0.1:9", "10.0.0.2:9"]
+    );
+    assert!(unresolved[0].to_string().contains("metadata"), "{}", unresolved[0]);
     let with_source = registry.clone().metadata_source(CountingSource(fetches.clone()));
     assert_eq!(called(&subscribe(&with_source, "provided-by=java").await, Call::default()), [1, 2]);
     assert_eq!(fetches.load(Ordering::SeqCst), 1);
@@ -248,4 +257,161 @@ async fn only_the_providers_directory_needs_permissions() {
     restrict("/dubbo/a.B/providers", Perms::ADMIN).await;
     let error = soon(registry.subscribe(&"consumer://h/a.B".parse().unwrap())).await.unwrap_err();
     assert!(error.to_string().contains("/dubbo/a.B/providers"), "{error}");
+}
+
+#[tokio::test]
+async fn exports_on_one_port_share_the_instance() {
+    let (zk, registry) = setup().await;
+    let other_client = connect().await.chroot(zk.root()).unwrap();
+    let services = ["group=a", "group=b", "group=c"].map(|query| [provider(1, query)]);
+    let other_registry = Registry::new(&zk);
+    let (a, b) =
+        tokio::join!(registry.export("shop", &services[0]), other_registry.export("shop", &services[1]));
+    let (a, b) = (a.unwrap(), b.unwrap());
+    assert_eq!(children(&zk, "/services/shop").await, ["10.0.0.1:1"]);
+    let c = Registry::new(&other_client).export("shop", &services[2]).await.unwrap();
+    let instances = registry.clone().discovery_level(DiscoveryLevel::Application);
+    let groups = async || -> Vec<String> {
+        let providers = subscribe(&instances, "group=*").await.providers();
+        providers.iter().map(|provider| provider.url().group().into_owned()).collect()
+    };
+    assert_eq!(groups().await, ["a", "b", "c"]);
+    eventually(async || [&a, &b, &c].iter().all(|export| export.is_registered())).await;
+
+    a.unregister().await.unwrap();
+    c.unregister().await.unwrap();
+    assert_eq!(groups().await, ["b"]);
+    // The new export arrives while the instance of the dropped one is being deleted.
+    drop(b);
+    let a = registry.export("shop", &services[0]).await.unwrap();
+    assert_eq!(groups().await, ["a"]);
+    a.unregister().await.unwrap();
+    assert!(children(&zk, "/services/shop").await.is_empty());
+}
+
+#[tokio::test]
+async fn a_failed_export_leaves_the_other_services_of_its_instance() {
+    let (zk, registry) = setup().await;
+    let export = registry.export("shop", &[provider(1, "")]).await.unwrap();
+    let no_create = [Acl::new(Perms::READ | Perms::DELETE, "world", "anyone")];
+    zk.set_acl("/dubbo/mapping", &no_create, None).await.unwrap();
+    assert!(registry.export("shop", &[provider(1, "interface=a.C")]).await.is_err());
+    eventually(async || export.is_registered()).await;
+    assert_eq!(called(&subscribe(&registry, "").await, Call::default()), [1]);
+
+    // Consumers cannot find the instance without its mapping, which can no longer be restored.
+    zk.delete("/dubbo/mapping/a.B").await.unwrap();
+    eventually(async || !export.is_registered()).await;
+}
+
+#[tokio::test]
+async fn registrations_that_consumers_cannot_use_are_rejected() {
+    let (zk, registry) = setup().await;
+    let at = |host: &str| Url::new("tri", host).with_port(1).with_path("a.B");
+    for (url, cause) in [
+        (at("0.0.0.0"), "cannot connect"),
+        (at("[::]"), "cannot connect"),
+        (at("fd00::1"), "brackets"),
+        (at("h").with("token", "a&disabled=true"), "contains '&'"),
+        (at("h").with_path("a.B?x"), "delimiter"),
+    ] {
+        let errors =
+            [registry.register(&url).await.unwrap_err(), registry.export("shop", &[url]).await.unwrap_err()];
+        assert!(errors.iter().all(|error| error.to_string().contains(cause)), "{errors:?}");
+    }
+    assert!(registry.export("shop", &[provider(1, "version=*")]).await.is_err());
+    assert!(zk.exists("/dubbo").await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn an_explicit_group_also_holds_the_instances() {
+    let (zk, registry) = setup().await;
+    let _export = registry.group("dubbo").export("shop", &[provider(1, "")]).await.unwrap();
+    assert_eq!(children(&zk, "/dubbo/shop").await, ["10.0.0.1:1"]);
+}
+
+#[tokio::test]
+async fn a_port_with_several_protocols_is_listed_once() {
+    for (preferred, expected) in [("", "dubbo"), ("preferred.protocol=tri", "tri")] {
+        let (_, registry) = setup().await;
+        let main = format!("dubbo://10.0.0.1:1/a.B?ext.protocol=tri&{preferred}").parse().unwrap();
+        let extra = provider(1, &format!("isExtra=true&{preferred}"));
+        let _export = registry.export("shop", &[main, extra]).await.unwrap();
+        let protocols = async |level, query| -> Vec<String> {
+            let providers = subscribe(&registry.clone().discovery_level(level), query).await.providers();
+            providers.iter().map(|provider| provider.url().protocol().to_owned()).collect()
+        };
+        assert_eq!(protocols(DiscoveryLevel::Application, "").await, [expected]);
+        assert_eq!(protocols(DiscoveryLevel::Interface, "").await, [expected]);
+        assert_eq!(protocols(DiscoveryLevel::Application, "protocol=tri").await, ["tri"]);
+    }
+}
+
+/// Serves only revision `r`, and only from the instance on port 2.
+struct PartialSource;
+
+#[zk_recipes::async_trait]
+impl MetadataSource for PartialSource {
+    async fn fetch(
+        &self,
+        instance: &Instance,
+        revision: &str,
+    ) -> Result<MetadataInfo, Box<dyn Error + Send + Sync>> {
+        match (instance.port, revision) {
+            (Some(2), "r") => Ok(MetadataInfo::new("java", &[Url::new("tri", "h").with_path("a.B")])),
+            _ => Err("connection refused".into()),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_dead_instance_or_a_pending_revision_does_not_hide_providers() {
+    let (zk, registry) = setup().await;
+    let register = async |port, revision: &str| {
+        let metadata = [("dubbo.metadata.revision".into(), revision.into())];
+        ApplicationRegistry::new(&zk).register("java", "10.0.0.1", port, metadata).await.unwrap()
+    };
+    let (_dead, live) = (register(1, "r").await, register(2, "r").await);
+    let directory = subscribe(&registry.metadata_source(PartialSource), "provided-by=java").await;
+    assert_eq!(called(&directory, Call::default()), [1, 2]);
+
+    let mut changed = live.instance();
+    changed.payload["metadata"]["dubbo.metadata.revision"] = "next".into();
+    live.update(changed).await.unwrap();
+    let _new = register(3, "next").await;
+    eventually(async || directory.unresolved().iter().any(|it| it.reason.contains("connection refused")))
+        .await;
+    assert_eq!(called(&directory, Call::default()), [1, 2]);
+}
+
+#[tokio::test]
+async fn conditions_of_every_scope_narrow_the_providers() {
+    let (zk, registry) = setup().await;
+    let mut exports = Vec::new();
+    for (port, application) in
+        [(1, "shop"), (2, "shop"), (3, "shop"), (4, "shop"), (5, "shop"), (6, "outlet")]
+    {
+        exports.push(registry.export(application, &[provider(port, "")]).await.unwrap());
+    }
+    let directory = subscribe(&registry, "application=web").await;
+    let rule = |condition: &str| format!("conditions: ['{condition}']");
+    put_rule(&zk, "a.B::.condition-router", &rule("=> port != 1")).await;
+    until_called(&directory, &[2, 3, 4, 5, 6]).await;
+    // The rule of one application does not affect the providers of another.
+    put_rule(&zk, "shop.condition-router", &rule("=> port != 2,6")).await;
+    until_called(&directory, &[3, 4, 5, 6]).await;
+    put_rule(&zk, "web.condition-router", &rule("method != audit => port != 3")).await;
+    until_called(&directory, &[4, 5, 6]).await;
+    assert_eq!(called(&directory, Call::new("audit")), [3, 4, 5, 6]);
+
+    let router = |rule| {
+        let url = Url::new("condition", "0.0.0.0").with_path("a.B").with("category", "routers");
+        url.with_encoded("rule", rule)
+    };
+    let _mirror = registry.register(&router("=> false").with("compatible_config", true)).await.unwrap();
+    put_rule(&zk, "a.B::.condition-router", &rule("=> port == 1")).await;
+    let _router = registry.register(&router("=> port != 4")).await.unwrap();
+    until_called(&directory, &[5, 6]).await;
+    zk.delete("/dubbo/config/dubbo/a.B::.condition-router").await.unwrap();
+    until_called(&directory, &[1, 5, 6]).await;
 }

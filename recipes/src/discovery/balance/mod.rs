@@ -32,6 +32,8 @@ pub struct Call<'a> {
     pub(crate) now_ms: i64,
     pub(crate) tag: &'a str,
     pub(crate) force_tag: Option<bool>,
+    pub(crate) arguments: &'a [&'a str],
+    pub(crate) attachments: &'a [(&'a str, &'a str)],
 }
 
 impl<'a> Call<'a> {
@@ -57,6 +59,24 @@ impl<'a> Call<'a> {
     pub fn force_tag(mut self, force: bool) -> Self {
         self.force_tag = Some(force);
         self
+    }
+
+    /// Sets the arguments, as text, that Dubbo's conditions test with `arguments[i]`.
+    pub fn arguments(mut self, arguments: &'a [&'a str]) -> Self {
+        self.arguments = arguments;
+        self
+    }
+
+    /// Sets the names and values that Dubbo's conditions test with `attachments[name]`. `dubbo.tag` and
+    /// `dubbo.force.tag` among them take effect unless [`tag`](Call::tag) or [`force_tag`](Call::force_tag) is set.
+    pub fn attachments(mut self, attachments: &'a [(&'a str, &'a str)]) -> Self {
+        self.attachments = attachments;
+        self
+    }
+
+    /// Names are case-insensitive, because Triple sends attachments as HTTP/2 headers.
+    pub(crate) fn attachment(&self, name: &str) -> Option<&'a str> {
+        self.attachments.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| *value)
     }
 
     /// Sets the time for warm-up weights, in milliseconds since the Unix epoch.

@@ -1,15 +1,21 @@
-//! Governance rules from Dubbo's configuration centre: overrides and tag routing.
+//! Governance rules from Dubbo's configuration centre: overrides, tag routing and condition routing.
 
+mod conditions;
+mod expression;
 mod overrides;
 mod patterns;
+mod router;
 mod tags;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use conditions::{Condition, ConditionRouter};
 pub(super) use overrides::{Override, Side};
+pub(super) use router::Router;
+use router::Step;
 use serde::de::DeserializeOwned;
-pub(super) use tags::TagRouter;
-use tags::TagRule;
+use tags::{TagRouter, TagRule};
 
 use super::inputs::Inputs;
 use super::{Registry, Url};
@@ -18,16 +24,31 @@ const MAX_RULE_BYTES: usize = 256 << 10;
 /// Each YAML alias can multiply the memory that a rule takes.
 const MAX_ALIASES: usize = 8;
 
+/// Positions in the router chain, on the scale of the `priority` of a `routers` URL.
+const TAG_PRIORITY: i64 = 100;
+const SERVICE_PRIORITY: i64 = 140;
+const PROVIDER_APPLICATION_PRIORITY: i64 = 145;
+const CONSUMER_APPLICATION_PRIORITY: i64 = 150;
+
 /// The parsed rules that a subscription or an export currently uses.
 pub(super) struct Rules {
     registry: Registry,
     overrides: Cache<Vec<Override>>,
     tags: Cache<TagRule>,
+    conditions: Cache<Vec<Arc<Condition>>>,
+    /// The `routers` URLs of the last pass. `None` marks an invalid one, which has been logged.
+    router_urls: Vec<(Url, Option<Arc<Condition>>)>,
 }
 
 impl Rules {
     pub fn new(registry: &Registry) -> Self {
-        Rules { registry: registry.clone(), overrides: Cache::default(), tags: Cache::default() }
+        Rules {
+            registry: registry.clone(),
+            overrides: Cache::default(),
+            tags: Cache::default(),
+            conditions: Cache::default(),
+            router_urls: Vec::new(),
+        }
     }
 
     /// Applies `configurators`, then the rule of this process's application, then the rule of the service.
@@ -38,7 +59,7 @@ impl Rules {
         provider: &Url,
         configurators: &[Override],
     ) -> Url {
-        let service = format!("{}:{}:{}", provider.interface(), provider.version(), provider.group());
+        let service = service_rule_key(provider);
         let mut url = Override::apply_all(configurators, side, provider.clone());
         for key in [&*side.own_url(provider).application(), &service] {
             if let Some(path) = self.path(key, "configurators") {
@@ -48,27 +69,89 @@ impl Rules {
         url
     }
 
-    /// Tags each provider by the rule of its own application.
-    pub fn tag_router(&mut self, inputs: &mut Inputs, consumer: &Url, providers: &[Url]) -> TagRouter {
-        let mut router = TagRouter::new(consumer);
-        for provider in providers {
-            match self.path(&provider.application(), "tag-router") {
-                Some(path) => router.add(provider, self.tags.get(inputs, &path, from_yaml)),
-                None => router.add(provider, &TagRule::default()),
+    /// Builds the router chain. Each provider is given as registered and with overrides applied.
+    pub fn router(
+        &mut self,
+        inputs: &mut Inputs,
+        consumer: Url,
+        providers: &[(&Url, &Url)],
+        router_urls: &[Url],
+    ) -> Router {
+        let mut tags = TagRouter::new(&consumer);
+        for (registered, configured) in providers {
+            match self.path(&registered.application(), "tag-router") {
+                Some(path) => tags.add(registered, configured, self.tags.get(inputs, &path, from_yaml)),
+                None => tags.add(registered, configured, &TagRule::default()),
             }
         }
-        router
+        let mut steps = vec![(TAG_PRIORITY, Step::Tags(tags))];
+        let registered: Vec<&Url> = providers.iter().map(|(registered, _)| *registered).collect();
+        let mut add = |priority, condition: &Arc<Condition>, in_scope: &Arc<[bool]>| {
+            let router = ConditionRouter::new(condition.clone(), &consumer, &registered, in_scope.clone());
+            steps.push((priority, Step::Condition(router)));
+        };
+        let scopes: [(i64, &dyn Fn(&Url) -> String); 3] = [
+            (SERVICE_PRIORITY, &service_rule_key),
+            (PROVIDER_APPLICATION_PRIORITY, &|provider| match provider.application() {
+                // The next scope applies that rule.
+                name if name == consumer.application() => String::new(),
+                name => name.into_owned(),
+            }),
+            (CONSUMER_APPLICATION_PRIORITY, &|_| consumer.application().into_owned()),
+        ];
+        for (priority, key_of) in scopes {
+            let keys: Vec<String> = registered.iter().map(|provider| key_of(provider)).collect();
+            for key in keys.iter().collect::<BTreeSet<_>>() {
+                let Some(path) = self.path(key, "condition-router") else { continue };
+                let in_scope: Arc<[bool]> = keys.iter().map(|own| own == key).collect();
+                for condition in self.conditions.get(inputs, &path, Condition::parse_rule) {
+                    add(priority, condition, &in_scope);
+                }
+            }
+        }
+        self.parse_router_urls(router_urls);
+        let all: Arc<[bool]> = vec![true; providers.len()].into();
+        for (url, condition) in &self.router_urls {
+            if let Some(condition) = condition {
+                add(url.number("priority").unwrap_or(0), condition, &all);
+            }
+        }
+        steps.sort_by_key(|(priority, _)| *priority);
+        Router { consumer, steps: steps.into_iter().map(|(_, step)| step).collect() }
+    }
+
+    fn parse_router_urls(&mut self, urls: &[Url]) {
+        let urls = urls.iter().filter(|url| url.protocol() != "empty" && url.flag("enabled", true));
+        if urls.clone().eq(self.router_urls.iter().map(|(url, _)| url)) {
+            return;
+        }
+        let parse = |url: &Url| {
+            let condition = Condition::from_url(url)
+                .inspect_err(|error| tracing::warn!(%url, error, "dubbo: ignoring an invalid router"));
+            (url.clone(), condition.ok().map(Arc::new))
+        };
+        self.router_urls = urls.map(parse).collect();
     }
 
     /// Call after each pass over the inputs. Forgets the rules that a complete pass did not use.
     pub fn end_pass(&mut self, inputs: &Inputs) {
         self.overrides.end_pass(inputs);
         self.tags.end_pass(inputs);
+        self.conditions.end_pass(inputs);
     }
 
     fn path(&self, key: &str, kind: &str) -> Option<String> {
         self.registry.config_path("", &format!("{key}.{kind}")).ok().filter(|_| !key.is_empty())
     }
+}
+
+fn service_rule_key(url: &Url) -> String {
+    format!("{}:{}:{}", url.interface(), url.version(), url.group())
+}
+
+/// Whether a rule's `match` clauses take effect. Dubbo reads them only at `configVersion: v3.0`.
+fn reads_match(config_version: Option<&str>) -> bool {
+    config_version.is_none_or(|version| version.starts_with("v3.0"))
 }
 
 #[derive(Default)]

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
-use super::from_yaml;
 use super::patterns::{ANY_HOST, AddressMatch, Flag, ParamMatch, TextMatch, address_matches};
+use super::{from_yaml, reads_match};
 use crate::dubbo::Url;
 use crate::dubbo::matching::ANY;
 
@@ -53,7 +53,9 @@ impl<'a> Side<'a> {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Document {
+    config_version: Option<String>,
     scope: Option<String>,
     key: Option<String>,
     enabled: Option<Flag>,
@@ -114,8 +116,11 @@ impl Condition {
         let one_of = |list: &Option<OneOf>, text: &str| {
             list.as_ref().is_none_or(|list| list.oneof.iter().any(|pattern| pattern.matches(Some(text))))
         };
-        self.address.as_ref().is_none_or(|address| address.matches(own))
-            && self.provider_address.as_ref().is_none_or(|address| address.matches(provider))
+        self.address.as_ref().is_none_or(|address| address.matches(own, own.host()))
+            && self
+                .provider_address
+                .as_ref()
+                .is_none_or(|address| address.matches(provider, &provider.address()))
             && one_of(&self.service, &provider.service_key())
             && one_of(&self.app, &own.application())
             && self.param.iter().flatten().all(|param| param.matches(provider))
@@ -129,7 +134,8 @@ impl Override {
             let urls: Result<Vec<Url>, _> = urls.iter().map(|url| url.parse()).collect();
             return urls.map(Override::from_urls).map_err(|error| error.to_string());
         }
-        let Document { scope, key, enabled, mut configs } = from_yaml(text)?;
+        let Document { config_version, scope, key, enabled, mut configs } = from_yaml(text)?;
+        let is_application = scope.as_deref() == Some("application");
         let scope = match (scope.as_deref(), key.filter(|key| key != ANY)) {
             (_, None) => Scope::Any,
             (Some("application"), Some(key)) => Scope::Application(key.into()),
@@ -137,30 +143,49 @@ impl Override {
         };
         configs.retain_mut(|item| {
             item.scope = scope.clone();
+            // The key already names the application or the service.
+            *if is_application { &mut item.applications } else { &mut item.services } = None;
+            if !reads_match(config_version.as_deref()) {
+                if item.condition.take().is_some() {
+                    tracing::warn!("dubbo: ignoring the `match` of an override without configVersion v3.0");
+                }
+            } else if config_version.is_some() {
+                // `match` replaces the `~key` conditions.
+                item.parameters.retain(|key, _| !key.starts_with('~'));
+            }
             let has_side = matches!(item.side.as_deref(), Some("consumer" | "provider"));
             if !has_side {
                 tracing::warn!("dubbo: ignoring an override whose `side` is neither consumer nor provider");
             }
             let is_general = item.kind.as_ref().is_none_or(|kind| kind == "general");
-            has_side && (if is_general { enabled } else { item.enabled }) != Some(Flag(false))
+            has_side
+                && if is_general { enabled != Some(Flag(false)) } else { item.enabled == Some(Flag(true)) }
         });
-        configs.sort_by_key(|item| {
-            item.addresses.iter().flatten().any(|address| !address.starts_with(ANY_HOST))
-        });
+        configs.sort_by_cached_key(Override::priority);
         Ok(configs)
     }
 
-    /// Converts URLs and sorts them in the order of application: those for all hosts first, then by priority.
-    /// An `empty://` URL cancels all of them.
+    /// Converts URLs and sorts them by priority. An `empty://` URL cancels all of them.
     pub fn from_urls(mut urls: Vec<Url>) -> Vec<Override> {
         if urls.iter().any(|url| url.protocol() == "empty") {
             return Vec::new();
         }
         urls.retain(|url| matches!(url.protocol(), "override" | "absent") && url.flag("enabled", true));
-        urls.sort_by_cached_key(|url| {
-            (url.host() != ANY_HOST, url.number::<i64>("priority").unwrap_or(0), url.host().to_owned())
-        });
-        urls.iter().map(Override::from_url).collect()
+        let mut overrides: Vec<_> = urls.iter().map(Override::from_url).collect();
+        overrides.sort_by_cached_key(Override::priority);
+        overrides
+    }
+
+    fn priority(&self) -> i64 {
+        self.parameters.get("priority").and_then(|priority| priority.parse().ok()).unwrap_or(0)
+    }
+
+    /// Whether the override names the host explicitly. It then wins over those for all hosts.
+    fn names_host(&self, own: &Url, provider: &Url) -> bool {
+        match &self.scope {
+            Scope::ProviderAddress(address) => host_of(address) == provider.host(),
+            _ => self.addresses.iter().flatten().any(|address| host_of(address) == own.host()),
+        }
     }
 
     fn from_url(url: &Url) -> Override {
@@ -183,7 +208,9 @@ impl Override {
 
     pub(super) fn apply_all(overrides: &[Override], side: Side<'_>, provider: Url) -> Url {
         let mut url = provider.clone();
-        for item in overrides.iter().filter(|item| item.applies(side, &provider)) {
+        let mut applying: Vec<_> = overrides.iter().filter(|item| item.applies(side, &provider)).collect();
+        applying.sort_by_key(|item| item.names_host(side.own_url(&provider), &provider));
+        for item in applying {
             for (key, value) in &item.parameters {
                 let copied = !NOT_COPIED.contains(&key.as_str()) && !key.starts_with('~');
                 if copied && (!item.only_absent || url.decoded(key).is_none()) {
@@ -205,15 +232,25 @@ impl Override {
         };
         let mut required =
             self.parameters.iter().filter_map(|(key, value)| Some((key.strip_prefix('~')?, value.as_str())));
+        // The port of an `addresses` entry counts only for a provider, and only without `providerAddresses`.
+        let has_providers = self.provider_addresses.as_ref().is_some_and(|list| !list.is_empty());
+        let is_own = |address: &str| match side {
+            Side::Provider if !has_providers => address_matches(address, own),
+            _ => [ANY_HOST, own.host()].contains(&host_of(address)),
+        };
         in_scope
             && self.side.as_ref().is_none_or(|name| name == side.name())
-            && allows(&self.addresses, |address| address_matches(address, own))
+            && allows(&self.addresses, is_own)
             && allows(&self.provider_addresses, |address| address_matches(address, provider))
             && allows(&self.applications, |name| name == application)
             && allows(&self.services, |key| key == service)
             && self.condition.as_ref().is_none_or(|condition| condition.holds(own, provider))
             && required.all(|(key, value)| matches!(value, "" | ANY) || provider.get(key) == Some(value))
     }
+}
+
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').filter(|(_, port)| !port.contains(']')).map_or(address, |(host, _)| host)
 }
 
 fn allows(list: &Option<Vec<String>>, matches: impl Fn(&str) -> bool) -> bool {
@@ -269,7 +306,13 @@ mod tests {
             ("!!org.example.Rule", "addresses:", true),
             ("key: g/a.B", "", false),
             ("enabled: 'false'", "", false),
-            ("enabled: no", "type: weight", true),
+            ("enabled: no", "type: weight\n  enabled: true", true),
+            ("", "type: weight", false),
+            ("configVersion: v2.7", "match: {app: {oneof: [{exact: x}]}}", true),
+            ("configVersion: v3.0", "match: {app: {oneof: [{exact: x}]}}", false),
+            ("", "match: {app: {oneof: [{wildcard: 'f*'}]}}", false),
+            ("", "addresses: ['10.0.0.2:1']", true),
+            ("", "providerAddresses: ['10.0.0.*']", false),
             ("scope: application\nkey: foo", "services: [a.B]", true),
             ("scope: application\nkey: bar", "", false),
             ("", "applications: [bar]", false),
@@ -279,7 +322,7 @@ mod tests {
             ("", "providerAddresses: ['10.0.0.1:2088']", false),
             ("", "match: {providerAddress: {cird: 10.0.0.0/31}}", true),
             ("", "match: {address: {cird: 10.0.0.0/31}}", false),
-            ("", "match: {address: {wildcard: '10.*.*.2'}}", true),
+            ("", "match: {address: {wildcard: '10.*.2'}}", true),
             ("", "match: {app: {oneof: [{exact: x}, {prefix: f}]}}", true),
             ("", "match: {service: {oneof: [{regex: a}]}}", false),
             (

@@ -52,13 +52,16 @@ pub struct TextMatch {
 }
 
 impl TextMatch {
+    /// Only the first field that is set counts. Dubbo's `wildcard` is either `*` or an exact value.
     pub fn matches(&self, text: Option<&str>) -> bool {
-        let Some(text) = text else { return self.empty.is_some() };
-        self.exact.as_deref() == Some(text)
-            || self.prefix.as_ref().is_some_and(|prefix| text.starts_with(prefix))
-            || self.regex.as_ref().is_some_and(|regex| regex.0.is_match(text))
-            || self.wildcard.as_ref().is_some_and(|pattern| wildcard_matches(pattern, text))
-            || if text.is_empty() { self.empty.is_some() } else { self.noempty.is_some() }
+        match (self, text) {
+            (TextMatch { exact: Some(exact), .. }, Some(text)) => exact == text,
+            (TextMatch { prefix: Some(prefix), .. }, Some(text)) => text.starts_with(prefix),
+            (TextMatch { regex: Some(regex), .. }, Some(text)) => regex.0.is_match(text),
+            (TextMatch { wildcard: Some(pattern), .. }, Some(text)) => pattern == "*" || pattern == text,
+            (TextMatch { empty: Some(_), .. }, _) => text.is_none_or(str::is_empty),
+            _ => self.noempty.is_some() && text.is_some_and(|text| !text.is_empty()),
+        }
     }
 }
 
@@ -84,29 +87,103 @@ pub struct AddressMatch {
 }
 
 impl AddressMatch {
-    pub fn matches(&self, url: &Url) -> bool {
-        self.exact.as_ref().is_some_and(|exact| *exact == url.address() || exact == url.host())
-            || self.wildcard.iter().chain(&self.cird).any(|pattern| address_matches(pattern, url))
+    /// `text` is the host or the address of `url`. Only the first field that is set counts.
+    pub fn matches(&self, url: &Url, text: &str) -> bool {
+        match self {
+            AddressMatch { cird: Some(pattern), .. } => ip_matches(pattern, url),
+            AddressMatch { wildcard: Some(pattern), .. } => {
+                pattern == ANY_HOST || glob_matches(pattern, text)
+            }
+            _ => self.exact.as_deref() == Some(text),
+        }
     }
 }
 
-/// Matches `host`, `host:port`, `0.0.0.0[:port]`, any of these with `*`, or a CIDR range.
+/// Matches `host`, `host:port`, `0.0.0.0`, `0.0.0.0:port` or `0.0.0.0:*`.
 pub fn address_matches(pattern: &str, url: &Url) -> bool {
-    let pattern = pattern.trim();
-    if let Ok(range) = pattern.parse::<IpNet>() {
-        return url.host().trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| range.contains(&ip));
-    }
-    let pattern = pattern.strip_suffix(":*").unwrap_or(pattern);
-    let pattern = pattern.strip_prefix(ANY_HOST).map_or(pattern.to_owned(), |port| format!("*{port}"));
-    wildcard_matches(&pattern, url.host()) || wildcard_matches(&pattern, &url.address())
+    let on_host = |host: &str| match pattern.strip_prefix(host) {
+        Some("") => true,
+        Some(":*") => host == ANY_HOST,
+        Some(port) => {
+            port.strip_prefix(':').is_some_and(|port| port.parse().ok() == Some(url.port().unwrap_or(0)))
+        }
+        None => false,
+    };
+    on_host(url.host()) || on_host(ANY_HOST)
 }
 
-/// `*` matches any sequence of characters.
-fn wildcard_matches(pattern: &str, text: &str) -> bool {
-    let mut parts = pattern.split('*');
-    let (Some(first), Some(last)) = (parts.next(), parts.next_back()) else { return pattern == text };
-    let Some(middle) = text.strip_prefix(first).and_then(|rest| rest.strip_suffix(last)) else {
-        return false;
+/// Matches a CIDR range, `*`, `0.0.0.0:port`, or a host with an optional port. Each part of an IP address may be `*` or
+/// a range such as `1-9`.
+pub fn ip_matches(pattern: &str, url: &Url) -> bool {
+    let (pattern, host) = (pattern.trim(), url.host().trim_matches(['[', ']']));
+    let ip = host.parse::<IpAddr>().ok();
+    if let Ok(range) = pattern.parse::<IpNet>() {
+        return ip.is_some_and(|ip| range.contains(&ip));
+    }
+    let (pattern, port) = match pattern.rsplit_once(':') {
+        Some((host, port)) if host.ends_with(']') || !host.contains(':') => (host, Some(port)),
+        _ => (pattern, None),
     };
-    parts.try_fold(middle, |rest, part| Some(rest.split_once(part)?.1)).is_some()
+    if port.is_some_and(|port| port.parse().ok() != Some(url.port().unwrap_or(0))) {
+        return false;
+    }
+    let pattern = pattern.trim_matches(['[', ']']);
+    if matches!(pattern, "*" | "*.*.*.*") || (pattern == ANY_HOST && port.is_some()) || pattern == host {
+        return true;
+    }
+    let (parts, separator, radix) = match ip {
+        Some(ip) if pattern.parse::<IpAddr>().is_ok_and(|other| other.to_canonical() == ip) => return true,
+        Some(IpAddr::V4(ip)) => (ip.octets().map(u16::from).to_vec(), '.', 10),
+        Some(IpAddr::V6(ip)) => (ip.segments().to_vec(), ':', 16),
+        None => return false,
+    };
+    let part_matches = |(mask, part): (&str, &u16)| {
+        let (min, max) = mask.split_once('-').unwrap_or((mask, mask));
+        let bounds = u16::from_str_radix(min, radix).ok().zip(u16::from_str_radix(max, radix).ok());
+        mask == "*" || bounds.is_some_and(|(min, max)| (min..=max).contains(part))
+    };
+    pattern.split(separator).count() == parts.len() && pattern.split(separator).zip(&parts).all(part_matches)
+}
+
+/// The last `*` of the pattern matches any text. As in Dubbo, the parts before and after it may overlap.
+pub fn glob_matches(pattern: &str, text: &str) -> bool {
+    match pattern.rsplit_once('*') {
+        Some((prefix, suffix)) => text.starts_with(prefix) && text.ends_with(suffix),
+        None => pattern == text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ip_patterns_have_ranges_wildcards_and_ports() {
+        for (address, matching, other) in [
+            (
+                "10.0.0.7:80",
+                &[
+                    "10.0.0.7",
+                    "[::ffff:10.0.0.7]:80",
+                    "10.0.0.1-9:80",
+                    "10.*.0.*",
+                    "10.0.0.0/29",
+                    "0.0.0.0:80",
+                    "*",
+                ][..],
+                &["10.0.0.7:8", "10.0.0.1-6", "10.*", "10.0.0.0/30", "0.0.0.0"][..],
+            ),
+            (
+                "[fd00::a]:80",
+                &["fd00:0::a", "[fd00::a]:80", "fd00:0:0:0:0:0:*:1-f"],
+                &["[fd00::a]:8", "10.0.0.*"],
+            ),
+            ("shop-1:80", &["shop-1", "shop-1:80"], &["shop-2"]),
+        ] {
+            let url = format!("tri://{address}").parse().unwrap();
+            for pattern in matching.iter().chain(other) {
+                assert_eq!(ip_matches(pattern, &url), matching.contains(pattern), "{pattern} for {address}");
+            }
+        }
+    }
 }

@@ -4,14 +4,18 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::patterns::{Flag, ParamMatch, address_matches};
-use crate::discovery::balance::{Call, Candidates, Subset};
-use crate::dubbo::{Providers, Url};
+use super::patterns::{Flag, ParamMatch, ip_matches};
+use super::reads_match;
+use crate::discovery::balance::Call;
+use crate::dubbo::Url;
 
 const TAG: &str = "dubbo.tag";
+const FORCE_TAG: &str = "dubbo.force.tag";
 
 #[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct TagRule {
+    config_version: Option<String>,
     enabled: Option<Flag>,
     force: Option<Flag>,
     tags: Vec<Tag>,
@@ -25,18 +29,9 @@ struct Tag {
     params: Option<Vec<ParamMatch>>,
 }
 
-impl Tag {
-    fn includes(&self, provider: &Url) -> bool {
-        let by_params =
-            |params: &Vec<ParamMatch>| !params.is_empty() && params.iter().all(|p| p.matches(provider));
-        self.addresses.iter().flatten().any(|address| address_matches(address, provider))
-            || self.params.as_ref().is_some_and(by_params)
-    }
-}
-
 /// The tags of a provider list, in the order of that list.
 #[derive(Debug, Clone, Default)]
-pub struct TagRouter {
+pub(super) struct TagRouter {
     consumer_tag: String,
     consumer_forces: bool,
     /// The tags that rules define, and whether the rule forbids the fallback to untagged providers.
@@ -54,44 +49,57 @@ impl TagRouter {
     pub(super) fn new(consumer: &Url) -> Self {
         TagRouter {
             consumer_tag: consumer.decoded(TAG).unwrap_or_default().into_owned(),
-            consumer_forces: consumer.flag("dubbo.force.tag", false),
+            consumer_forces: consumer.flag(FORCE_TAG, false),
             ..TagRouter::default()
         }
     }
 
-    pub(super) fn add(&mut self, provider: &Url, rule: &TagRule) {
+    pub(super) fn add(&mut self, registered: &Url, configured: &Url, rule: &TagRule) {
         let mut by_rule = Vec::new();
         for tag in rule.tags.iter().filter(|_| rule.enabled != Some(Flag(false))) {
-            *self.defined.entry(tag.name.clone()).or_default() |= rule.force == Some(Flag(true));
-            if tag.includes(provider) {
+            let addresses = tag.addresses.as_deref().unwrap_or_default();
+            let is_member = if addresses.is_empty() {
+                let params = tag.params.as_ref().filter(|_| reads_match(rule.config_version.as_deref()));
+                params.is_some_and(|params| params.iter().all(|param| param.matches(registered)))
+            } else {
+                addresses.iter().any(|address| ip_matches(address, registered))
+            };
+            // A `match` that selects no provider does not define its tag.
+            if is_member || !addresses.is_empty() {
+                *self.defined.entry(tag.name.clone()).or_default() |= rule.force == Some(Flag(true));
+            }
+            if is_member {
                 by_rule.push(tag.name.clone());
             }
         }
         self.providers.push(ProviderTags {
-            by_parameter: provider.decoded(TAG).unwrap_or_default().into_owned(),
+            by_parameter: configured.decoded(TAG).unwrap_or_default().into_owned(),
             by_rule,
         });
     }
 
-    pub(crate) fn route<'a>(&self, providers: &'a Providers, call: &Call<'_>) -> Subset<'a> {
-        let select = |wanted: &dyn Fn(&ProviderTags) -> bool| {
-            Subset::new(providers, |index| wanted(&self.providers[index]))
-        };
-        let tag = if call.tag.is_empty() { &self.consumer_tag } else { call.tag };
-        let call_forces = call.force_tag.unwrap_or(self.consumer_forces);
-        if !tag.is_empty() {
+    /// Removes the indices of the providers that must not receive the call.
+    pub(super) fn route(&self, selected: &mut Vec<usize>, call: &Call<'_>) {
+        let tags = [call.tag, call.attachment(TAG).unwrap_or_default(), &self.consumer_tag];
+        let attached_force = || call.attachment(FORCE_TAG).map(|force| force.eq_ignore_ascii_case("true"));
+        let call_forces = call.force_tag.or_else(attached_force).unwrap_or(self.consumer_forces);
+        if let Some(tag) = tags.into_iter().find(|tag| !tag.is_empty()) {
             // `a|b` falls back to the rule's `a`.
             let mut levels = std::iter::successors(Some(tag), |tag| {
                 Some(tag.rsplit_once('|').filter(|_| !call_forces)?.0)
             });
-            let (tagged, rule_forces) = match levels.find_map(|tag| self.defined.get_key_value(tag)) {
-                Some((tag, force)) => (select(&|tags| tags.by_rule.contains(tag)), *force),
-                None => (select(&|tags| tags.by_parameter == tag), false),
+            let defined = levels.find_map(|tag| self.defined.get_key_value(tag));
+            let is_tagged = |index: &usize| match defined {
+                Some((tag, _)) => self.providers[*index].by_rule.contains(tag),
+                None => self.providers[*index].by_parameter == tag,
             };
-            if !tagged.is_empty() || call_forces || rule_forces {
-                return tagged;
+            if call_forces || defined.is_some_and(|(_, force)| *force) || selected.iter().any(is_tagged) {
+                return selected.retain(is_tagged);
             }
         }
-        select(&|tags| tags.by_parameter.is_empty() && tags.by_rule.is_empty())
+        selected.retain(|index| {
+            let tags = &self.providers[*index];
+            tags.by_parameter.is_empty() && tags.by_rule.is_empty()
+        });
     }
 }

@@ -1,5 +1,5 @@
 //! `dubbo::Registry`: a provider that lives is listed, one that is gone is not; consumers see what is there, with what the
-//! overrides change; and no application is lost from a mapping.
+//! overrides change; and no application is lost from a mapping. Exports that share an instance are both described by it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
+use zk_recipes::discovery::Instance;
 use zk_recipes::discovery::balance::{Call, Candidates, Random};
 use zk_recipes::dubbo::{Directory, Registry, Url};
 use zk_server::tree::Tree;
@@ -18,12 +19,14 @@ const SERVICE: &str = "com.foo.BarService";
 const PROVIDERS: &str = "/dubbo/com.foo.BarService/providers";
 const CONFIGURATORS: &str = "/dubbo/com.foo.BarService/configurators";
 const MAPPING: &str = "/dubbo/mapping/com.foo.BarService";
+const INSTANCES: &str = "/dubbo/shop";
 
 #[derive(Default)]
 pub(super) struct DubboModel {
     next: Cell<u64>,
     /// Whether consumers go on with the last providers.
     keep_last: bool,
+    seed: u64,
     /// Overrides of those who may have gone without taking them back.
     may_stay: RefCell<BTreeSet<String>>,
     /// Applications that are certainly in the mapping.
@@ -37,13 +40,21 @@ fn urls(stage: &Stage, dir: &str) -> Option<Vec<Url>> {
     names.iter().map(|path| Url::parse_node_name(path.rsplit('/').next()?).ok()).collect()
 }
 
+/// The services in the metadata that the instance on `host` refers to.
+fn described_services(stage: &Stage, host: &str) -> Option<Vec<String>> {
+    let instance = Instance::decode(&stage.data(&format!("{INSTANCES}/{host}:1"))?).ok()?;
+    let path = format!("/dubbo/metadata/shop/{}", instance.metadata("dubbo.metadata.revision")?);
+    let metadata: serde_json::Value = serde_json::from_slice(&stage.data(&path)?).ok()?;
+    Some(metadata["services"].as_object()?.keys().cloned().collect())
+}
+
 impl DubboModel {
     pub fn preset(_sequence_end: bool) -> Vec<(String, i32)> {
         Vec::new()
     }
 
     pub fn new(plan: &Plan) -> Self {
-        DubboModel { keep_last: plan.seed.is_multiple_of(2), ..DubboModel::default() }
+        DubboModel { keep_last: plan.seed.is_multiple_of(2), seed: plan.seed, ..DubboModel::default() }
     }
 
     fn number(&self) -> u64 {
@@ -80,6 +91,44 @@ impl DubboModel {
         if actor.chance(0.5) {
             actor.doing("withdraws");
             if let Some(Err(error)) = actor.fate().befall(registration.unregister()).await {
+                actor.violation(format!("unregister fails: {error}"));
+            }
+        }
+    }
+
+    /// Two concurrent exports on one port, either of which may be cancelled.
+    async fn export(&self, actor: &Actor) {
+        // Exports meet in a table of the whole process, which also runs other seeds.
+        let host = format!("host-{}-{}", self.seed, self.number());
+        let registry = self.registry(actor).group("dubbo");
+        let services =
+            ["shop.Cart", "shop.Stock"].map(|name| [Url::new("tri", &host).with_port(1).with_path(name)]);
+        actor.doing(format!("exports on {host}"));
+        let export = |index: usize| actor.fate().befall(registry.export("shop", &services[index]));
+        let (first, second) = tokio::join!(Box::pin(export(0)), Box::pin(export(1)));
+        let mut exports = Vec::new();
+        for (result, [url]) in [first, second].into_iter().zip(&services) {
+            match result {
+                None => {}
+                Some(Ok(export)) => exports.push((export, url.path())),
+                Some(Err(error)) => return actor.violation(format!("export fails: {error}")),
+            }
+        }
+        while !exports.is_empty() {
+            actor.succeeded();
+            actor.pause(3000).await;
+            if actor.is_healthy() {
+                let expected: Vec<_> = exports.iter().map(|(_, name)| format!("{name}:tri")).collect();
+                agree(actor, "the exported services", || {
+                    let found = described_services(&actor.stage, &host);
+                    let is_registered = exports.iter().all(|(export, _)| export.is_registered());
+                    (!is_registered || found.as_ref() != Some(&expected))
+                        .then(|| format!("{found:?} instead of {expected:?}; registered: {is_registered}"))
+                })
+                .await;
+            }
+            let (export, _) = exports.remove(0);
+            if let Some(Err(error)) = actor.fate().befall(export.unregister()).await {
                 actor.violation(format!("unregister fails: {error}"));
             }
         }
@@ -209,6 +258,7 @@ impl Model for DubboModel {
                     _ => match actor.below(5) {
                         0 => self.override_timeout(&actor).await,
                         1 => self.map(&actor).await,
+                        2 | 3 if !self.seed.is_multiple_of(3) => Box::pin(self.export(&actor)).await,
                         _ => self.provide(&actor).await,
                     },
                 }
@@ -231,6 +281,7 @@ impl Model for DubboModel {
     fn settled(&self, stage: &Stage) -> Result<(), String> {
         let mut left = stage.children(PROVIDERS).ok_or("nobody serves")?;
         left.extend(stage.children(CONFIGURATORS).ok_or("nobody serves")?);
+        left.extend(stage.children(INSTANCES).ok_or("nobody serves")?);
         left.retain(|path| !self.may_stay.borrow().contains(path));
         if left.is_empty() { Ok(()) } else { Err(format!("URLs remain: {}", left.join(", "))) }
     }

@@ -1,0 +1,327 @@
+//! The task that registers one instance at both levels and keeps it in line with its exports and with provider-side
+//! overrides.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::sync::{Mutex, watch};
+use zk_client::{Error, Parents};
+
+use super::application::instance;
+use super::center::split;
+use super::inputs::Inputs;
+use super::matching::{is_extra, parse_names};
+use super::metadata::{ENDPOINTS, Endpoint, REVISION, STORAGE_TYPE, match_key};
+use super::rules::{Override, Rules, Side};
+use super::{MetadataInfo, Registration, Registry, Url};
+use crate::discovery::{self, Instance, ServiceDiscovery};
+use crate::error::{RecipeError, Result};
+use crate::internal::retry::reconnected;
+
+/// Delay before an update that the server refused is tried again, unless a watched node changes earlier.
+const RETRY_PERIOD: Duration = Duration::from_secs(60);
+
+/// The instances of this process. Exports meet here, because they need not share a [`Registry`].
+static INSTANCES: parking_lot::Mutex<Vec<Weak<SharedInstance>>> = parking_lot::Mutex::new(Vec::new());
+
+/// An instance node and the exports that it describes.
+#[derive(Debug)]
+pub(super) struct SharedInstance {
+    registry: Registry,
+    application: String,
+    /// The first exported URL, which provides the address.
+    first: Url,
+    exports: watch::Sender<Exports>,
+    /// The version of `exports` that the last update was for, and its result.
+    outcome: watch::Receiver<(u64, Result<()>)>,
+    nodes: Mutex<Nodes>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Exports {
+    version: u64,
+    /// The URLs before overrides, by the version that added them.
+    services: BTreeMap<u64, Vec<Url>>,
+}
+
+#[derive(Debug, Default)]
+struct Nodes {
+    urls: Vec<Registration>,
+    instance: Option<discovery::Registration>,
+}
+
+impl SharedInstance {
+    /// Adds services to the instance at the first one's address, which is started if necessary. Returns the ID of the
+    /// export, which is also the version that includes it.
+    pub fn join(
+        registry: &Registry,
+        application: &str,
+        services: Vec<Url>,
+    ) -> Result<(Arc<Self>, u64), String> {
+        let mut instances = INSTANCES.lock();
+        instances.retain(|instance| instance.upgrade().is_some_and(|it| it.outcome.has_changed().is_ok()));
+        let existing = instances.iter().filter_map(Weak::upgrade).find(|other| {
+            other.has_node(registry, application, &services[0])
+                && other.registry.client.same_client(&registry.client)
+        });
+        let instance = existing.unwrap_or_else(|| {
+            let instance = Exporter::spawn(registry, application, &services[0]);
+            instances.push(Arc::downgrade(&instance));
+            instance
+        });
+        for other in instance.exports.borrow().services.values().flatten() {
+            if services.iter().any(|url| match_key(url) == match_key(other) && url.port() != other.port()) {
+                return Err(format!("{} is already exported at {}", match_key(other), other.address()));
+            }
+        }
+        let id = instance.change(|exports| drop(exports.services.insert(exports.version, services)));
+        Ok((instance, id))
+    }
+
+    fn has_node(&self, registry: &Registry, application: &str, url: &Url) -> bool {
+        self.application == application
+            && self.first.address() == url.address()
+            && self.registry.client.root() == registry.client.root()
+            && (self.registry.root(), self.registry.instances_root())
+                == (registry.root(), registry.instances_root())
+    }
+
+    /// Removes an export, and returns a version without it.
+    pub fn remove(&self, id: u64) -> u64 {
+        if !self.exports.borrow().services.contains_key(&id) {
+            return self.exports.borrow().version;
+        }
+        self.change(|exports| drop(exports.services.remove(&id)))
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Exports)) -> u64 {
+        let mut version = 0;
+        self.exports.send_modify(|exports| {
+            exports.version += 1;
+            version = exports.version;
+            change(exports);
+        });
+        version
+    }
+
+    /// Waits for the result of an update that includes `version`.
+    pub async fn applied(&self, version: u64) -> Result<()> {
+        let mut outcome = self.outcome.clone();
+        let outcome = outcome.wait_for(|(applied, _)| *applied >= version).await;
+        outcome.map_err(|_| Error::Closed)?.1.clone()
+    }
+
+    pub fn is_registered(&self) -> bool {
+        self.outcome.borrow().1.is_ok()
+            && self.nodes.try_lock().is_ok_and(|nodes| {
+                nodes.urls.iter().all(Registration::is_registered)
+                    && nodes.instance.as_ref().is_some_and(discovery::Registration::is_registered)
+            })
+    }
+
+    fn service_keys(&self) -> BTreeSet<String> {
+        self.exports.borrow().services.values().flatten().map(match_key).collect()
+    }
+
+    /// Whether the node at `path` belongs to another client of this process that exports other services. Any other
+    /// owner is an earlier run of this provider.
+    async fn has_sibling_at(&self, path: &str) -> Result<bool> {
+        let instances: Vec<_> = INSTANCES.lock().iter().filter_map(Weak::upgrade).collect();
+        let own = self.service_keys();
+        let siblings: Vec<_> = instances
+            .iter()
+            .filter(|other| other.has_node(&self.registry, &self.application, &self.first))
+            .filter(|other| other.service_keys().is_disjoint(&own))
+            .collect();
+        if siblings.is_empty() {
+            return Ok(false);
+        }
+        loop {
+            match self.registry.client.linearizable().exists(path).await {
+                Ok(stat) => {
+                    let owner = stat.map(|stat| stat.ephemeral_owner);
+                    return Ok(siblings
+                        .iter()
+                        .any(|other| Some(other.registry.client.session_id().0) == owner));
+                }
+                Err(error) => reconnected(&self.registry.client, error).await?,
+            }
+        }
+    }
+}
+
+struct Exporter {
+    shared: Arc<SharedInstance>,
+    started_ms: i64,
+    inputs: Inputs,
+    rules: Rules,
+}
+
+/// The wanted state, and the persistent nodes that are missing for it.
+struct Plan {
+    urls: Vec<Url>,
+    metadata: MetadataInfo,
+    missing_metadata: Option<String>,
+    unmapped: Vec<String>,
+}
+
+impl Exporter {
+    fn spawn(registry: &Registry, application: &str, first: &Url) -> Arc<SharedInstance> {
+        let (publish, outcome) = watch::channel((0, Ok(())));
+        let shared = Arc::new(SharedInstance {
+            registry: registry.clone(),
+            application: application.to_owned(),
+            first: first.clone(),
+            exports: watch::Sender::default(),
+            outcome,
+            nodes: Mutex::default(),
+        });
+        let exporter = Exporter {
+            shared: shared.clone(),
+            started_ms: registry.clock.now_ms(),
+            inputs: Inputs::new(&registry.client),
+            rules: Rules::new(registry),
+        };
+        tokio::spawn(exporter.run(publish));
+        shared
+    }
+
+    async fn run(mut self, outcome: watch::Sender<(u64, Result<()>)>) {
+        let shared = self.shared.clone();
+        let mut changes = shared.exports.subscribe();
+        loop {
+            let Exports { version, services } = changes.borrow_and_update().clone();
+            let services: Vec<Url> = services.into_values().flatten().collect();
+            let result = if services.is_empty() {
+                self.unregister().await
+            } else {
+                tokio::select! {
+                    biased;
+                    _ = changes.wait_for(|exports| exports.services.is_empty()) => continue,
+                    result = Box::pin(self.update(&services)) => result,
+                }
+            };
+            let is_fatal = matches!(&result, Err(RecipeError::Client(error)) if error.is_session_fatal());
+            if let (Err(error), false) = (&result, is_fatal) {
+                tracing::error!(application = shared.application, %error, "dubbo: failed to update the registration");
+            }
+            let failed = result.is_err();
+            outcome.send_modify(|outcome| *outcome = (version, result));
+            {
+                // `join` holds this lock until its services are added, so that none arrives after the task has ended.
+                let mut instances = INSTANCES.lock();
+                let is_current = shared.exports.borrow().version == version;
+                if is_fatal || (is_current && services.is_empty()) {
+                    return instances.retain(|other| other.as_ptr() != Arc::as_ptr(&shared));
+                }
+            }
+            tokio::select! {
+                biased;
+                _ = changes.wait_for(|exports| exports.version != version) => {}
+                () = self.inputs.changed() => {}
+                () = tokio::time::sleep(RETRY_PERIOD), if failed => {}
+            }
+        }
+    }
+
+    async fn unregister(&self) -> Result<()> {
+        let Nodes { urls, instance } = std::mem::take(&mut *self.shared.nodes.lock().await);
+        // The instance goes last, or consumers would fall back to the URLs.
+        for url in urls {
+            url.unregister().await?;
+        }
+        match instance {
+            Some(instance) => instance.unregister().await,
+            None => Ok(()),
+        }
+    }
+
+    fn plan(&mut self, services: &[Url]) -> Result<Option<Plan>> {
+        let Exporter { shared, inputs, rules, .. } = self;
+        let SharedInstance { registry, application, .. } = &**shared;
+        let (mut urls, mut unmapped) = (Vec::new(), Vec::new());
+        for url in services {
+            let interface = url.interface();
+            let dir = registry.dir(&interface, "configurators")?;
+            let configurators = Override::from_urls(parse_names(&inputs.names(&dir, &dir, false)));
+            urls.push(rules.configure(inputs, Side::Provider, url, &configurators));
+            if !split(inputs.text(&registry.node("mapping", &[&interface])?).as_bytes()).contains(application)
+            {
+                unmapped.push(interface.into_owned());
+            }
+        }
+        rules.end_pass(inputs);
+        let metadata = MetadataInfo::new(application, &urls);
+        let path = registry.node("metadata", &[application, metadata.revision()])?;
+        let missing_metadata = (!metadata.is_described_by(&inputs.text(&path))).then_some(path);
+        Ok(inputs.end_pass()?.map(|_| Plan { urls, metadata, missing_metadata, unmapped }))
+    }
+
+    async fn update(&mut self, services: &[Url]) -> Result<()> {
+        let plan = loop {
+            if let Some(plan) = self.plan(services)? {
+                break plan;
+            }
+            self.inputs.changed().await;
+        };
+        let SharedInstance { registry, application, nodes, .. } = &*self.shared;
+        let client = &registry.client;
+        if let Some(path) = &plan.missing_metadata {
+            let write = || client.create(path, plan.metadata.to_json()).parents(Parents::Persistent).or_set();
+            while let Err(error) = write().await {
+                if !error.is_no_node() {
+                    reconnected(client, error).await?;
+                }
+            }
+        }
+        let mut nodes = nodes.lock().await;
+        for url in plan.urls.iter().filter(|url| !is_extra(url)) {
+            if !nodes.urls.iter().any(|registered| registered.url() == url) {
+                nodes.urls.push(registry.register(url).await?);
+            }
+        }
+        // Outdated URLs go only now, so that consumers never see a gap.
+        while let Some(index) = nodes.urls.iter().position(|registered| !plan.urls.contains(registered.url()))
+        {
+            nodes.urls.swap_remove(index).unregister().await?;
+        }
+        // Consumers that see the instance expect its metadata.
+        let mut instance = self.instance(services, plan.metadata.revision())?;
+        match &nodes.instance {
+            Some(registered) if registered.instance().payload == instance.payload => {}
+            Some(registered) => {
+                instance.id = registered.instance().id;
+                registered.update(instance).await?;
+            }
+            None => {
+                let root = registry.instances_root();
+                if self.shared.has_sibling_at(&format!("{root}/{application}/{}", instance.id)).await? {
+                    instance.id = format!("{}-{}", instance.id, plan.metadata.revision());
+                }
+                nodes.instance = Some(ServiceDiscovery::new(client, root).register(instance).await?);
+            }
+        }
+        // The mappings come last. A Java consumer that learns of an application lists its instances and only then
+        // watches them, so it would miss one that appears just after the mapping.
+        for interface in &plan.unmapped {
+            registry.map(interface, application).await?;
+        }
+        Ok(())
+    }
+
+    fn instance(&self, services: &[Url], revision: &str) -> Result<Instance> {
+        let endpoint = |url: &Url| Some(Endpoint { port: url.port()?, protocol: url.protocol().to_owned() });
+        let endpoints: BTreeSet<_> = services.iter().filter_map(endpoint).collect();
+        let SharedInstance { application, first, .. } = &*self.shared;
+        let metadata = [
+            (REVISION, revision),
+            (STORAGE_TYPE, "remote"),
+            (ENDPOINTS, &serde_json::json!(endpoints).to_string()),
+            ("timestamp", services[0].get("timestamp").unwrap_or_default()),
+        ]
+        .map(|(key, value)| (key.to_owned(), value.to_owned()));
+        Ok(instance(application, first.host(), first.port().unwrap_or(0), metadata)?
+            .registered_at(self.started_ms))
+    }
+}

@@ -1,0 +1,35 @@
+//! The router chain, which narrows the providers of each call before load balancing.
+
+use super::conditions::ConditionRouter;
+use super::tags::TagRouter;
+use crate::discovery::balance::{Call, Candidates, Subset};
+use crate::dubbo::{Providers, Url};
+
+/// The routing rules of one consumer, resolved for one provider list.
+#[derive(Debug, Clone, Default)]
+pub struct Router {
+    /// With overrides applied.
+    pub(super) consumer: Url,
+    /// In the order of application.
+    pub(super) steps: Vec<Step>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum Step {
+    Tags(TagRouter),
+    Condition(ConditionRouter),
+}
+
+impl Router {
+    /// The providers that may receive a call. A rule with weighted destinations chooses one of them at random.
+    pub(crate) fn route<'a>(&self, providers: &'a Providers, call: &Call<'_>) -> Subset<'a> {
+        let mut selected: Vec<usize> = (0..providers.len()).collect();
+        for step in &self.steps {
+            match step {
+                Step::Tags(tags) => tags.route(&mut selected, call),
+                Step::Condition(condition) => condition.route(&mut selected, &self.consumer, call),
+            }
+        }
+        Subset::new(providers, |index| selected.binary_search(&index).is_ok())
+    }
+}
