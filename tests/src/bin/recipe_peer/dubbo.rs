@@ -1,24 +1,48 @@
-//! Dubbo's registry, for the checks in `tests/interop/dubbo`.
+//! Dubbo's registry, for the checks in `tests/interop/dubbo` and `tests/interop/dubbo-java`.
 
-use serde_json::Value;
-use zk_recipes::dubbo::{Directory, Export, Registry};
+use std::collections::BTreeMap;
 
+use parking_lot::Mutex;
+use serde_json::{Map, Value, json};
+use zk_recipes::discovery::balance::{Call, Candidates, LoadBalance, RoundRobin};
+use zk_recipes::dubbo::{Directory, DiscoveryLevel, Export, Registry, Url};
+
+use crate::triple::{self, TripleServer};
 use crate::{Answer, Args, Failure, Thing, World, unknown};
 
 pub async fn make(world: &World, kind: &str, args: &Args) -> Result<Option<Box<dyn Thing>>, Failure> {
-    let registry = Registry::new(&world.client);
-    Ok(match kind {
-        "dubbo-provider" => Some(Box::new(Some(registry.export("shop", &[args.text(0)?.parse()?]).await?))),
-        "dubbo-consumer" => Some(Box::new(registry.subscribe(&args.text(0)?.parse()?).await?)),
-        _ => None,
-    })
+    let registry = |group: Option<&str>| match group.filter(|group| !group.is_empty()) {
+        Some(group) => Registry::new(&world.client).group(group),
+        None => Registry::new(&world.client),
+    };
+    Ok(Some(match kind {
+        "dubbo-provider" => Box::new(Some(registry(None).export("shop", &[args.text(0)?.parse()?]).await?)),
+        // APPLICATION[?group=GROUP] URL
+        "dubbo-export" => {
+            let options: Url = format!("application://{}", args.text(0)?).parse()?;
+            let registry = registry(options.get("group"));
+            Box::new(Some(registry.export(options.host(), &[args.text(1)?.parse()?]).await?))
+        }
+        // URL [LEVEL [GROUP]]
+        "dubbo-consumer" => {
+            let registry = registry(args.text(2).ok()).discovery_level(match args.text(1) {
+                Ok("interface") => DiscoveryLevel::Interface,
+                Ok("application") => DiscoveryLevel::Application,
+                _ => DiscoveryLevel::ApplicationFirst,
+            });
+            let directory = registry.keep_last_when_empty(false).subscribe(&args.text(0)?.parse()?).await?;
+            Box::new(Some(directory))
+        }
+        "triple-server" => Box::new(TripleServer::start(args.text(0)?)?),
+        _ => return Ok(None),
+    }))
 }
 
 impl Thing for Option<Export> {
     fn call<'a>(&'a mut self, method: &'a str, _: &'a Args) -> Answer<'a> {
         Box::pin(async move {
             match method {
-                "unregister" => self.take().ok_or("not registered")?.unregister().await?,
+                "unregister" | "stop" => self.take().ok_or("not registered")?.unregister().await?,
                 _ => return Err(unknown(method)),
             }
             Ok(Value::Null)
@@ -26,12 +50,54 @@ impl Thing for Option<Export> {
     }
 }
 
-impl Thing for Directory {
+/// Records the candidates that routing has left, with their weights.
+#[derive(Default)]
+struct Recorder(Mutex<Map<String, Value>>);
+
+impl LoadBalance for Recorder {
+    fn choose(&self, from: &dyn Candidates, call: &Call<'_>) -> Option<usize> {
+        let entry = |at| (from.address(at).to_owned(), from.weight(at, call).into());
+        *self.0.lock() = (0..from.len()).map(entry).collect();
+        None
+    }
+}
+
+impl Thing for Option<Directory> {
     fn call<'a>(&'a mut self, method: &'a str, args: &'a Args) -> Answer<'a> {
         Box::pin(async move {
+            let directory = self.as_ref().ok_or("not subscribed")?;
+            let attachments: Vec<_> = args.0.iter().skip(2).filter_map(|word| word.split_once('=')).collect();
             match method {
-                "providers" => Ok(self.providers().iter().map(|provider| provider.address()).collect()),
-                "urls" => Ok(self.urls(args.text(0)?).iter().map(ToString::to_string).collect()),
+                "providers" => Ok(directory.providers().iter().map(|provider| provider.address()).collect()),
+                "urls" => Ok(directory.urls(args.text(0)?).iter().map(ToString::to_string).collect()),
+                "unresolved" => Ok(directory.unresolved().iter().map(ToString::to_string).collect()),
+                // METHOD ARGUMENT NAME=VALUE...
+                "routed" => {
+                    let (recorder, arguments) = (Recorder::default(), [args.text(1)?]);
+                    directory.pick(
+                        &recorder,
+                        Call::new(args.text(0)?).arguments(&arguments).attachments(&attachments),
+                    );
+                    Ok(recorder.0.into_inner().into())
+                }
+                // COUNT METHOD NAME=VALUE...
+                "calls" => {
+                    let (balancer, method) = (RoundRobin::default(), args.text(1)?);
+                    let mut replies: BTreeMap<String, u32> = BTreeMap::new();
+                    for _ in 0..args.number::<u32>(0)? {
+                        let reply =
+                            match directory.pick(&balancer, Call::new(method).attachments(&attachments)) {
+                                Some(provider) => triple::call(provider.url(), method).await.ok(),
+                                None => None,
+                            };
+                        *replies.entry(reply.unwrap_or("failed".into())).or_default() += 1;
+                    }
+                    Ok(json!(replies))
+                }
+                "stop" => {
+                    *self = None;
+                    Ok(Value::Null)
+                }
                 _ => Err(unknown(method)),
             }
         })

@@ -10,6 +10,8 @@ mod nodes;
 mod partitions;
 mod queues;
 mod services;
+mod spring;
+mod triple;
 mod values;
 
 use std::collections::HashMap;
@@ -104,6 +106,9 @@ impl World {
         }
         if thing.is_none() {
             thing = dubbo::make(self, kind, args).await?;
+        }
+        if thing.is_none() {
+            thing = spring::make(self, kind, args).await?;
         }
         thing.ok_or_else(|| format!("ours has no {kind}").into())
     }

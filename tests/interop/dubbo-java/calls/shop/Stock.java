@@ -1,0 +1,4 @@
+package shop;
+
+/** A second service for the same process. */
+public interface Stock extends Cart {}
