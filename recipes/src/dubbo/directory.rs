@@ -92,7 +92,7 @@ impl Directory {
         }
     }
 
-    /// Chooses a provider by the call's [tag](Call::tag) and then by the balancer, without blocking. Never returns a
+    /// Chooses a provider by the tag and condition rules and then by the balancer, without blocking. Never returns a
     /// drained provider. If no provider is registered, chooses from the last list unless that is
     /// [disabled](super::Registry::keep_last_when_empty).
     ///

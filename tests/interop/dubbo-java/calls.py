@@ -72,6 +72,8 @@ class Scenario(ExitStack):
             level = service.partition("migration.step=FORCE_")[2].lower() or "default"
             self.directories[url] = self.rust.new("dubbo-consumer", url, level, self.group)
             self.callback(self.directories[url], "stop")
+        if side == "tonic":
+            return self.directories[url]("channel-calls", count, f"/{service.partition('?')[0]}/{method}")
         return self.directories[url]("calls", count, method, *attachments)
 
     def expect(self, what, providers, service=CART, key=CART, sides=("Rust", "Java"), **call):
@@ -126,7 +128,7 @@ def groups_and_versions(s):
     other = s.provider(s.rust, f"{CART}?group=us&version=1.0")
     for level in ("application", "interface"):
         for service, key in services.items():
-            s.expect(f"{key} at {level} level", both, at_level(level, service), key)
+            s.expect(f"{key} at {level} level", both, at_level(level, service), key, ["Rust", "tonic", "Java"])
         s.expect("another group", [other], at_level(level, f"{CART}?group=us&version=1.0"), f"us/{CART}:1.0")
         s.expect("an unknown version", [], at_level(level, f"{CART}?version=3.0"))
     both[1].handles.pop(0)("stop")

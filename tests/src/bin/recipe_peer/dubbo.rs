@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use zk_recipes::discovery::balance::{Call, Candidates, LoadBalance, RoundRobin};
 use zk_recipes::dubbo::{Directory, DiscoveryLevel, Export, Registry, Url};
+use zk_recipes::grpc::Channel;
 
 use crate::triple::{self, TripleServer};
 use crate::{Answer, Args, Failure, Thing, World, unknown};
@@ -91,6 +92,19 @@ impl Thing for Option<Directory> {
                                 None => None,
                             };
                         *replies.entry(reply.unwrap_or("failed".into())).or_default() += 1;
+                    }
+                    Ok(json!(replies))
+                }
+                // COUNT PATH
+                "channel-calls" => {
+                    let channel = Channel::dubbo(directory.clone()).balancer(RoundRobin::default()).build();
+                    let mut grpc = tonic::client::Grpc::new(channel);
+                    let mut replies: BTreeMap<String, u32> = BTreeMap::new();
+                    for _ in 0..args.number::<u32>(0)? {
+                        grpc.ready().await?;
+                        let (request, path) = (tonic::Request::new(String::new()), args.text(1)?.parse()?);
+                        let reply = grpc.unary(request, path, tonic_prost::ProstCodec::default()).await?;
+                        *replies.entry(reply.into_inner()).or_default() += 1;
                     }
                     Ok(json!(replies))
                 }
