@@ -14,7 +14,7 @@ use zk_proto::Zxid;
 pub use self::live::{Marker, last_logged};
 pub use self::timeline::{Position, Range, Timeline, operations};
 pub use crate::config::installation::Installation;
-use crate::storage::member::{Broken, walk};
+use crate::storage::member::{Broken, EpochError, check_epochs, walk};
 use crate::storage::{
     At, Base, Compression, DataDirs, DirError, DirLock, Fs, IoError, LogName, RealFs, RecordHeader,
     RecoveryError, RecoveryWarning, Replay, ReplayError, SnapshotError, SnapshotName, VERSION_DIR,
@@ -38,6 +38,8 @@ pub enum BackupError {
     Recovery(#[from] RecoveryError),
     #[error(transparent)]
     Gap(#[from] Broken),
+    #[error(transparent)]
+    EpochFiles(#[from] EpochError),
     #[error(transparent)]
     Replay(#[from] ReplayError),
     #[error("{} contains no snapshot", .0.display())]
@@ -117,6 +119,13 @@ pub fn load_dirs(dirs: &DataDirs) -> Result<(Tree, Vec<RecoveryWarning>), Backup
         return Err(BackupError::NoData(dirs.data().to_owned()));
     }
     Ok((finish(recovered.sink)?, recovered.incidents))
+}
+
+/// Like [`load_dirs`], but also checks the epoch files. Succeeds if a server would start and vote with these files.
+pub fn verify_dirs(dirs: &DataDirs) -> Result<(Tree, Vec<RecoveryWarning>), BackupError> {
+    let (tree, warnings) = load_dirs(dirs)?;
+    check_epochs(dirs, tree.last_zxid())?;
+    Ok((tree, warnings))
 }
 
 /// Loads the directories of a running server up to `committed`, or up to its newest snapshot if that is later. Later

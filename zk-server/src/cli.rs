@@ -340,8 +340,8 @@ struct Line {
     #[arg(long)]
     check_config: bool,
 
-    /// Truncate the transaction log at the first corrupt record, then start. Acknowledged writes from that record
-    /// onward are lost. Standalone servers only; an ensemble member recovers from the leader
+    /// Truncate the transaction log at the first corrupt record, or accept that its end is missing, then start.
+    /// Acknowledged writes from that point onward are lost. Standalone servers only; an ensemble member recovers from the leader
     #[arg(long, alias = "cut-damaged-log")]
     truncate_corrupt_log: bool,
 

@@ -52,7 +52,7 @@ fn verify(path: &Path, log_dir: Option<&Path>) -> Result<(Report, Vec<String>)> 
     if path.is_dir() {
         let _progress = spinner("Replaying the snapshot and logs");
         let dirs = backup::open_dirs(path, log_dir)?;
-        let (tree, warnings) = backup::load_dirs(&dirs)?;
+        let (tree, warnings) = backup::verify_dirs(&dirs)?;
         let no_logs = (!has_logs(&dirs)?).then(|| NO_LOGS.to_owned());
         return Ok((
             Report::of_tree(&tree),

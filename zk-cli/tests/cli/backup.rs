@@ -100,6 +100,17 @@ fn a_directory_that_lags_behind_the_ensemble_is_refused() {
 }
 
 #[test]
+fn a_directory_that_lost_its_log_fails_verification() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    backed_up(dir).server.shutdown_blocking();
+    fs::write(dir.join("old/version-2/acceptedEpoch"), "").unwrap();
+    assert!(zk(dir, "verify old", 3).contains("acceptedEpoch does not contain a valid epoch"));
+    fs::remove_file(dir.join("old/version-2/log.1")).unwrap();
+    assert!(zk(dir, "verify old", 3).contains("log.1 is missing"));
+}
+
+#[test]
 fn dumps_show_data_without_terminal_escapes() {
     let dir = tempfile::tempdir().unwrap();
     backed_up(dir.path()).server.shutdown_blocking();

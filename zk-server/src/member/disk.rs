@@ -102,7 +102,7 @@ impl StorageWorker {
                 return Err(error.into());
             }
             Err(error) => {
-                tracing::error!(%error, "local history is damaged; waiting for a snapshot from a leader");
+                tracing::error!(%error, "local history is damaged; waiting for a snapshot from a leader. This server does not vote until then; see docs/recovery.md");
                 return Ok(Opened::without_history(MemberStore::open_without_history(dirs)?, seed));
             }
         };
@@ -256,7 +256,11 @@ impl StorageWorker {
 
     /// Opens a log that continues after `last`.
     pub fn open_log(&self, last: Zxid) -> TxnLog {
-        TxnLog::new(self.dirs.fs().clone(), self.dirs.log(), self.log.clone(), last)
+        match self.damaged {
+            // The proof of the loss must outlast a restart.
+            true => TxnLog::new(self.dirs.fs().clone(), self.dirs.log(), self.log.clone(), last),
+            false => TxnLog::in_dirs(&self.dirs, self.log.clone(), last),
+        }
     }
 
     /// The epochs and watermarks.

@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
+use zk_proto::Zxid;
+
+use super::StartError;
 use crate::admin::metrics::{Counter, Latency, Recorder, Summary};
 use crate::config::ServerConfig;
 use crate::storage::{
-    DataDirs, FlushStats, GroupCommit, Recovered, RecoveryWarning, SnapshotError, SnapshotSink,
+    DataDirs, DurableZxid, FlushStats, GroupCommit, Recovered, RecoveryError, RecoveryWarning, SnapshotError,
+    SnapshotSink,
 };
 use crate::tree::{Tree, TreeLoader};
 use crate::tree_file::write_tree;
@@ -40,6 +44,23 @@ pub(super) fn finish_recovery(
         tree.all_ephemerals().map(|(owner, _)| owner).filter(|&owner| !tree.has_session(owner)).collect();
     orphans.into_iter().for_each(|owner| loader.session(owner, ORPHAN_TIMEOUT_MS));
     write_tree(loader.finish(), dirs)
+}
+
+/// Handles a digest mismatch in the recovered history of a standalone server. In a history that this server wrote, it
+/// proves that a file was replaced. Apache's own histories can have mismatches, which it only logs.
+pub(super) fn check_digest_mismatch(
+    config: &ServerConfig,
+    dirs: &DataDirs,
+    last: Zxid,
+) -> Result<(), StartError> {
+    if let Some(durable) = DurableZxid::read(dirs).map_err(RecoveryError::Io)?
+        && durable.is_standalone_history(dirs).map_err(RecoveryError::Io)?
+        && !config.cut_damaged_log
+    {
+        return Err(StartError::DigestMismatch(config.data_dir.display().to_string()));
+    }
+    // The next start may replay the same mismatch, and must accept it too.
+    Ok(DurableZxid::withdraw(dirs, last).map_err(RecoveryError::Io)?)
 }
 
 pub(super) fn record_recovery(recorder: &Recorder, dirs: &DataDirs, replayed: u64) {

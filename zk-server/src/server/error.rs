@@ -49,6 +49,12 @@ pub enum StartError {
          server"
     )]
     Uninitialized(String),
+    /// The replayed tree differs from the one that this server had when it wrote the log.
+    #[error(
+        "the tree replayed from {0} does not match the digests in the log: a snapshot or log belongs to another \
+         server. Restore the original files. To serve this tree anyway, start once with --truncate-corrupt-log"
+    )]
+    DigestMismatch(String),
     /// The first snapshot cannot be written.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
@@ -71,6 +77,7 @@ impl StartError {
             StartError::Peers(_) => ExitCode::QuorumPortBindFailed,
             StartError::Listen(_)
             | StartError::Recovery(_)
+            | StartError::DigestMismatch(_)
             | StartError::Disk(_)
             | StartError::Threads(_) => ExitCode::Unexpected,
         }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::core::{Core, Log, Node};
 use super::descriptors::ConnectionBudget;
-use super::disk::{finish_recovery, group_commit, record_flush, record_recovery};
+use super::disk::{check_digest_mismatch, finish_recovery, group_commit, record_flush, record_recovery};
 use super::peers::PeerParts;
 use super::snapshots::{PurgeSchedule, SnapshotGate, SnapshotQueue, Snapshots};
 use super::{Server, StartError, State, Threads, ToCore, four_letter, options, peers, snapshots, web};
@@ -77,6 +77,8 @@ struct Disk {
     member: Option<(MemberStore, Vec<Proposal>)>,
     /// The history of a member is damaged.
     damaged: bool,
+    /// Whether the history passed every check, so that its last durable zxid can be recorded.
+    verified: bool,
 }
 
 pub(super) fn start(
@@ -355,7 +357,7 @@ fn open_data(
         let member = Some((store, recovered.recent));
         return Ok(Opened {
             tree: recovered.tree,
-            disk: Some(Disk { dirs, lock, base, replayed, member, damaged }),
+            disk: Some(Disk { dirs, lock, base, replayed, member, damaged, verified: !damaged }),
         });
     }
     let recovered = recover(&dirs, &options::recovery(config), || TreeLoader::new(seed))?;
@@ -364,7 +366,14 @@ fn open_data(
     }
     let (base, replayed) = (recovered.base, recovered.replayed);
     let tree = finish_recovery(recovered, &dirs)?;
-    Ok(Opened { tree, disk: Some(Disk { dirs, lock, base, replayed, member: None, damaged: false }) })
+    let verified = tree.digest_mismatches() == 0;
+    if !verified {
+        check_digest_mismatch(config, &dirs, tree.last_zxid())?;
+    }
+    Ok(Opened {
+        tree,
+        disk: Some(Disk { dirs, lock, base, replayed, member: None, damaged: false, verified }),
+    })
 }
 
 /// Starts the log and snapshot threads, and returns the latter.
@@ -391,7 +400,10 @@ fn start_disk(
         state.core.request_snapshot(first_pin);
     }
 
-    let log = TxnLog::new(dirs.fs().clone(), dirs.log(), options::log(config), last_zxid);
+    let log = match disk.verified {
+        true => TxnLog::in_dirs(dirs, options::log(config), last_zxid),
+        false => TxnLog::new(dirs.fs().clone(), dirs.log(), options::log(config), last_zxid),
+    };
     let core = Arc::downgrade(&state.core);
     let recorder = state.metrics.recorder();
     record_recovery(&recorder, dirs, *replayed);

@@ -18,6 +18,7 @@
 pub(crate) mod aligned;
 mod blocks;
 mod dirs;
+mod durable;
 mod file_name;
 mod fs;
 mod log;
@@ -32,6 +33,7 @@ pub use crate::format::{
     LoadError, NodeStat, NodeSums, RecordHeader, Replay, ReplayError, SnapshotDigest, SnapshotSink, record,
 };
 pub use dirs::{DataDirs, DirError, DirLock};
+pub(crate) use durable::DurableZxid;
 pub use file_name::{Compression, LogName, SnapshotName};
 pub(crate) use fs::At;
 pub use fs::{BLOCK, DiskFile, FileEntry, Fs, IoError, RealFs};

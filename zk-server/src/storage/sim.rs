@@ -9,9 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fmt;
 use std::io::{self, ErrorKind, IoSlice};
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::path::{Path, PathBuf, is_separator};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use fastrand::Rng;
 use parking_lot::Mutex;
@@ -69,6 +71,14 @@ struct File {
     durable: Vec<u8>,
     unsynced_sectors: Sectors,
     synced: bool,
+    /// See [`DiskFile::identity`].
+    identity: Option<NonZeroU64>,
+}
+
+/// An identity that no file on any simulated disk has. Only its equality to others is observable.
+fn new_identity() -> Option<NonZeroU64> {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    NonZeroU64::new(NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// A set of sectors: one bit for each.
@@ -196,11 +206,13 @@ impl SimDisk {
         state.names.get(path.as_os_str()).map(|&file| state.files[file].data.clone())
     }
 
-    /// Durably creates or replaces a file.
+    /// Durably creates or overwrites a file. An existing file keeps its identity.
     pub fn put(&self, path: &Path, data: Vec<u8>) {
         let mut state = self.state.lock();
         let file = state.files.len();
-        state.files.push(File { durable: data.clone(), data, synced: true, ..File::default() });
+        let existing = state.names.get(path.as_os_str());
+        let identity = existing.map_or_else(new_identity, |&old| state.files[old].identity);
+        state.files.push(File { durable: data.clone(), data, synced: true, identity, ..File::default() });
         state.names.insert(path.into(), file);
         state.durable_names.insert(path.into(), file);
     }
@@ -342,7 +354,7 @@ impl File {
                 data[start..end].copy_from_slice(&self.data[start..end]);
             }
         }
-        File { durable: data.clone(), data, synced: true, ..File::default() }
+        File { durable: data.clone(), data, synced: true, identity: self.identity, ..File::default() }
     }
 }
 
@@ -369,7 +381,7 @@ impl Fs for SimDisk {
             }
             None => {
                 let file = state.files.len();
-                state.files.push(File { synced: true, ..File::default() });
+                state.files.push(File { synced: true, identity: new_identity(), ..File::default() });
                 state.change_name(path, None, Some(file));
                 file
             }
@@ -481,6 +493,10 @@ impl DiskFile for SimFile {
         let state = self.disk.state.lock();
         state.readable()?;
         Ok(state.files[self.file].data.len() as u64)
+    }
+
+    fn identity(&self) -> Option<NonZeroU64> {
+        self.disk.state.lock().files[self.file].identity
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -53,7 +53,7 @@ impl<'a> Server<'a> {
         if recovered.base == Base::New && write_snapshot(&dirs, self.history.last()).is_err() {
             return false;
         }
-        let mut log = TxnLog::new(Arc::clone(dirs.fs()), dirs.log(), log_options(), self.acked);
+        let mut log = TxnLog::in_dirs(&dirs, log_options(), self.acked);
         (0..steps).all(|_| self.step(&dirs, &mut log).is_ok())
     }
 

@@ -5,6 +5,7 @@ mod crash;
 mod damage;
 mod epoch_change;
 mod history;
+mod lost_history;
 mod member;
 mod member_crash;
 mod model;

@@ -70,7 +70,7 @@ pub fn member(disk: &SimDisk, dirs: &DataDirs) -> History {
     write_snapshot(dirs, history.last()).unwrap();
     let mut store = Member::start(dirs.clone()).unwrap().store;
     store.write_accepted(Epoch(1)).unwrap();
-    let mut log = open_log(dirs, Zxid::ZERO);
+    let mut log = TxnLog::in_dirs(dirs, log_options(), Zxid::ZERO);
     store.commit_sync(&mut log, &[], Epoch(1)).unwrap();
     for counter in 1..=20 {
         if [4, 9, 15].contains(&counter) {
@@ -84,6 +84,7 @@ pub fn member(disk: &SimDisk, dirs: &DataDirs) -> History {
             write_snapshot(dirs, history.last()).unwrap();
         }
     }
+    log.on_idle();
     store.write_accepted(Epoch(2)).unwrap();
     assert!(!disk.is_off());
     history
@@ -193,6 +194,7 @@ fn truncated_at_every_operation(target: Zxid, open: fn(&SimDisk) -> DataDirs) {
             let member = Member::start(dirs.clone()).unwrap();
             let last = member.recovered.last_zxid;
             assert!(last == target || last == old && !ended, "{context}: {last}");
+            assert_eq!(member.recovered.incidents, [], "{context}");
             assert_at(&member.recovered, &history, context);
             member.check_epochs(context);
             if last == target {

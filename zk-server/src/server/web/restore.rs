@@ -125,7 +125,7 @@ fn install(state: &Arc<State>, dirs: &DataDirs, mut tree: Tree) -> Result<Zxid, 
         let last = result.as_ref().map_or(previous, Tree::last_zxid);
         // The receiver is gone only if the handler panicked.
         let _ = sender.send(result);
-        Ok(TxnLog::new(dirs.fs().clone(), dirs.log(), options::log(&server.config), last))
+        Ok(TxnLog::in_dirs(&dirs, options::log(&server.config), last))
     };
     state.core.with_log(|log| {
         log.run(replace);

@@ -73,9 +73,21 @@ impl EpochLinks {
 
     /// Whether transactions are known to lie between `last` and the record with zxid `next` and `payload`.
     pub(crate) fn proves_gap(&self, last: Zxid, next: Zxid, payload: &[u8]) -> bool {
+        self.predecessor(last, next, payload).is_some_and(|previous| last < previous)
+    }
+
+    /// The record's true predecessor, if `last` is a later transaction and thus was never committed.
+    pub(crate) fn proves_fork(&self, last: Zxid, next: Zxid, payload: &[u8]) -> Option<Zxid> {
+        // Counter 0 marks the start of an epoch and is not a transaction.
+        self.predecessor(last, next, payload).filter(|&previous| previous < last && last.counter() > 0)
+    }
+
+    fn predecessor(&self, last: Zxid, next: Zxid, payload: &[u8]) -> Option<Zxid> {
+        if last.epoch() >= next.epoch() {
+            return None;
+        }
         let describes_record =
             |link: &&EpochLink| link.first == next && link.checksum == record::checksum(payload);
-        last.epoch() < next.epoch()
-            && self.0.iter().find(describes_record).is_some_and(|link| last < link.previous)
+        self.0.iter().find(describes_record).map(|link| link.previous)
     }
 }

@@ -21,7 +21,7 @@ pub(crate) use group_commit::{FlushStats, GroupCommit};
 pub(super) use read::first_needed;
 pub use thread::{FlushHandle, LogMetrics, LogThread, abort_process};
 pub use txn_log::{LogOptions, TxnLog};
-pub(super) use watermark::SyncWatermark;
+pub(super) use watermark::{SYNCS_PER_UPDATE, SyncWatermark};
 
 /// Length of the file header.
 pub(super) const HEADER_LEN: u64 = 16;

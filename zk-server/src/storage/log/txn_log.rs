@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use zk_proto::Zxid;
 
-use super::super::LogName;
 use super::super::blocks::{BlockWriter, round_up};
+use super::super::durable::DurableZxidWriter;
 use super::super::fs::{At, DiskFile, Fs, IoError};
 use super::super::record::follows;
+use super::super::{DataDirs, LogName};
 use super::HEADER;
 use super::epoch_links::EpochLink;
 use super::padding::Padding;
@@ -56,6 +57,7 @@ pub struct TxnLog {
     last: Zxid,
     current: Option<Current>,
     padding: Padding,
+    durable: Option<DurableZxidWriter>,
     failed: bool,
 }
 
@@ -67,6 +69,8 @@ struct Current {
     /// File length: the records and the zero padding after them.
     filled: u64,
     synced: bool,
+    /// No record of this file has been synced yet.
+    is_new: bool,
     /// `None` after a failed update: the watermark is optional.
     mark: Option<WatermarkWriter>,
     /// Time spent writing since the last sync. Direct writes wait for the disk, so this counts as sync time.
@@ -83,7 +87,22 @@ impl TxnLog {
             options,
             last,
             current: None,
+            durable: None,
             failed: false,
+        }
+    }
+
+    /// Like [`TxnLog::new`], but also records the last durable zxid, so that recovery detects a loss of the
+    /// newest log. The history in `dirs` must be intact, and durable up to `last`.
+    pub fn in_dirs(dirs: &DataDirs, options: LogOptions, last: Zxid) -> Self {
+        let durable = options.force_sync.then(|| DurableZxidWriter::new(dirs.clone(), last));
+        TxnLog { durable, ..TxnLog::new(dirs.fs().clone(), dirs.log(), options, last) }
+    }
+
+    /// Updates the record of the last durable zxid after `currentEpoch` has changed.
+    pub(in super::super) fn epoch_changed(&mut self) {
+        if let Some(durable) = &mut self.durable {
+            durable.rewrite();
         }
     }
 
@@ -135,17 +154,17 @@ impl TxnLog {
 
     /// Makes all appended records durable. Returns the time spent writing and syncing them.
     pub fn sync(&mut self) -> Result<Duration, IoError> {
-        self.guarded(|log| match &mut log.current {
-            Some(current) => current.sync(&log.options),
-            None => Ok(Duration::ZERO),
-        })
+        self.guarded(TxnLog::sync_file)
     }
 
-    /// Updates the sync watermark, so that recovery does not mistake corruption of the last records for a
-    /// torn write. Call it when the log is idle.
+    /// Updates the sync watermark and the durable zxid, so that recovery does not mistake a loss of the last
+    /// records for a torn write. Call it when the log is idle.
     pub fn on_idle(&mut self) {
         if let Some(current) = &mut self.current {
             current.flush_watermark();
+        }
+        if let Some(durable) = &mut self.durable {
+            durable.settle();
         }
     }
 
@@ -229,13 +248,23 @@ impl TxnLog {
             self.fs.sync_dir(&self.dir).at("sync", &self.dir)?;
         }
         let filled = round_up(writer.end());
-        Ok(Current { file, path, writer, filled, synced: true, mark, writing: Duration::ZERO })
+        Ok(Current { file, path, writer, filled, synced: true, is_new: true, mark, writing: Duration::ZERO })
+    }
+
+    fn sync_file(&mut self) -> Result<Duration, IoError> {
+        let unsynced = self.current.as_mut().filter(|current| !current.synced && self.options.force_sync);
+        let Some(current) = unsynced else { return Ok(Duration::ZERO) };
+        let took = current.sync()?;
+        if let Some(durable) = &mut self.durable {
+            durable.synced(self.last, std::mem::take(&mut current.is_new));
+        }
+        Ok(took)
     }
 
     fn finish_file(&mut self) -> Result<(), IoError> {
-        let Some(mut current) = self.current.take() else { return Ok(()) };
-        current.sync(&self.options)?;
-        current.flush_watermark();
+        self.sync_file()?;
+        self.on_idle();
+        let Some(current) = self.current.take() else { return Ok(()) };
         if let Err(e) = current.file.set_len(current.writer.end()) {
             tracing::warn!("failed to trim the padding of {}: {e}", current.path.display());
         }
@@ -255,10 +284,7 @@ impl Current {
         }
     }
 
-    fn sync(&mut self, options: &LogOptions) -> Result<Duration, IoError> {
-        if self.synced || !options.force_sync {
-            return Ok(Duration::ZERO);
-        }
+    fn sync(&mut self) -> Result<Duration, IoError> {
         let started = Instant::now();
         self.file.sync().at("sync", &self.path)?;
         self.synced = true;

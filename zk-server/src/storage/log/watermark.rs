@@ -6,12 +6,14 @@
 //! watermark, data below it must be intact, and data above it may be torn.
 //!
 //! The watermark is updated every few syncs and when the log is idle. It is synced only when a log file is
-//! created: a stale value merely covers less. It identifies one log file, so it does not apply to logs that
-//! Apache wrote later, and a copy or a restored backup may end below it.
+//! created or truncated: a stale value merely covers less. It identifies one log file, so it does not apply to
+//! logs that Apache wrote later, and a copy or a restored backup may end below it.
 
 use std::io::{self, IoSlice};
 use std::num::NonZeroU64;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use zk_proto::Zxid;
 
 use super::super::LogName;
 use super::super::fs::{At, DiskFile, Fs, IoError};
@@ -21,7 +23,7 @@ use super::HEADER_LEN;
 const MARK: &str = ".zk-synced";
 
 /// The watermark is updated once per this many syncs.
-const SYNCS_PER_UPDATE: u32 = 16;
+pub(crate) const SYNCS_PER_UPDATE: u32 = 16;
 
 /// The content of the watermark file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,16 +35,20 @@ pub(crate) struct SyncWatermark {
 }
 
 impl SyncWatermark {
+    pub(crate) fn path(dir: &Path) -> PathBuf {
+        dir.join(MARK)
+    }
+
     /// Reads the watermark of a log directory; `None` if it is missing or torn.
     pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Self>, IoError> {
         let content = read_small(fs, &dir.join(MARK))?;
         Ok(content.as_deref().and_then(Self::decode))
     }
 
-    /// The synced length of `log`, which is `len` bytes long; `None` if it is unknown. A shorter log was truncated
-    /// deliberately: a crash does not undo a synced length.
+    /// The synced length of `log`, which is `len` bytes long; `None` if it is unknown. Without an identity, a
+    /// shorter log may be a restored copy.
     pub(crate) fn covers(&self, log: LogName, len: u64) -> Option<u64> {
-        (self.log == log && self.synced <= len).then_some(self.synced)
+        (self.log == log && (self.synced <= len || self.identity.is_some())).then_some(self.synced)
     }
 
     /// Whether `file` is known not to be the file that the watermark was written for.
@@ -51,20 +57,45 @@ impl SyncWatermark {
     }
 
     /// Records that recovery made `log` durable up to `synced`, if the watermark names that log.
-    pub(crate) fn raise(fs: &dyn Fs, log: &Path, synced: u64) -> Result<(), IoError> {
+    pub(crate) fn set(fs: &dyn Fs, log: &Path, synced: u64) -> Result<(), IoError> {
+        Self::update(fs, log, |_| synced)
+    }
+
+    /// Durably lowers the watermark before `log` is truncated to `len` bytes.
+    pub(crate) fn lower(fs: &dyn Fs, log: &Path, len: u64) -> Result<(), IoError> {
+        Self::update(fs, log, |synced| synced.min(len))
+    }
+
+    /// The first zxid of the log, if it is after `last` and was durable.
+    pub(crate) fn durable_after(&self, last: Zxid) -> Option<Zxid> {
+        (self.log.0 > last && self.synced > HEADER_LEN).then_some(self.log.0)
+    }
+
+    /// Durably lowers the watermark before the logs after `last` are removed.
+    pub(crate) fn clear_after(fs: &dyn Fs, dir: &Path, last: Zxid) -> Result<(), IoError> {
+        match Self::read(fs, dir)?.filter(|mark| mark.durable_after(last).is_some()) {
+            Some(mark) => SyncWatermark { synced: HEADER_LEN, ..mark }.save(fs, dir),
+            None => Ok(()),
+        }
+    }
+
+    fn update(fs: &dyn Fs, log: &Path, change: impl FnOnce(u64) -> u64) -> Result<(), IoError> {
         let (Some(dir), Some(name)) = (log.parent(), log.file_name().and_then(|name| name.to_str())) else {
             return Ok(());
         };
         let Some(mark) = Self::read(fs, dir)?.filter(|mark| Some(mark.log) == LogName::parse(name)) else {
             return Ok(());
         };
-        let identity = fs.open(log).at("open", log)?.identity();
-        if mark.synced >= synced && mark.identity == identity {
-            return Ok(());
-        }
-        let path = dir.join(MARK);
-        let raised = SyncWatermark { synced, identity, ..mark }.encode();
-        fs.open_write(&path).and_then(|file| file.write_at(&[IoSlice::new(&raised)], 0)).at("write", &path)
+        let (synced, identity) = (change(mark.synced), fs.open(log).at("open", log)?.identity());
+        // Save an unchanged value too: the previous process may have been killed before it synced a lower one.
+        SyncWatermark { synced, identity, ..mark }.save(fs, dir)
+    }
+
+    fn save(&self, fs: &dyn Fs, dir: &Path) -> Result<(), IoError> {
+        let path = Self::path(dir);
+        let file = fs.open_write(&path).at("open", &path)?;
+        file.write_at(&[IoSlice::new(&self.encode())], 0).at("write", &path)?;
+        file.sync().at("sync", &path)
     }
 
     /// The encoding has a fixed length, so that it can be overwritten in place.
@@ -136,13 +167,11 @@ impl WatermarkWriter {
 
 #[cfg(test)]
 mod tests {
-    use zk_proto::Zxid;
-
     use super::super::super::fs::RealFs;
     use super::*;
 
     #[test]
-    fn a_mark_speaks_of_its_own_log_as_long_as_nobody_cut_it() {
+    fn a_watermark_covers_its_own_log_and_a_shorter_one_only_with_an_identity() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(SyncWatermark::read(&RealFs, dir.path()).unwrap(), None);
         let (log, other) = (LogName(Zxid(0x1_0000_0005)), LogName(Zxid(5)));
@@ -154,6 +183,8 @@ mod tests {
         writer.write(5000).unwrap();
         assert_eq!(covers(log, 1 << 20), Some(5000));
         assert_eq!((covers(log, 4999), covers(other, 1 << 20)), (None, None));
+        WatermarkWriter::begin(&RealFs, dir.path(), log, NonZeroU64::new(9)).unwrap().write(5000).unwrap();
+        assert_eq!(covers(log, 4999), Some(5000));
     }
 
     #[test]

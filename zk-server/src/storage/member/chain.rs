@@ -145,7 +145,8 @@ impl Links {
         let new_epoch = self.clean
             && follows(self.last, next)
             && !self.snapshots.iter().any(between)
-            && !self.epochs.proves_gap(self.last, next, payload);
+            && !self.epochs.proves_gap(self.last, next, payload)
+            && self.epochs.proves_fork(self.last, next, payload).is_none();
         if !same_epoch && !new_epoch {
             return Err(Broken::Gap { log: log.to_owned(), last: self.last, found: next });
         }

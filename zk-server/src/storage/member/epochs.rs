@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use zk_proto::Zxid;
 
-use super::super::DataDirs;
 use super::super::fs::{At, Fs, IoError};
+use super::super::{DataDirs, DurableZxid};
 use super::files::{read_small, remove_if_exists, seal, unseal, write_synced};
 use crate::format::{Epoch, Epochs};
 
@@ -28,7 +28,7 @@ pub enum EpochError {
     )]
     Unreadable(PathBuf),
     /// The current epoch exceeds the accepted one, so one of the files is not from this server's last run.
-    #[error("in {} acceptedEpoch {accepted} is less than currentEpoch {current}: restore the newer acceptedEpoch", dir.display())]
+    #[error("in {} acceptedEpoch {accepted} is less than currentEpoch {current}: restore the newer acceptedEpoch, or delete currentEpoch if it came from another server", dir.display())]
     Inverted {
         /// Directory of the files.
         dir: PathBuf,
@@ -70,30 +70,21 @@ impl EpochFiles {
     /// epoch of `last`, as in Apache. If `last` is in a later epoch than the current one, the server crashed
     /// between writing the log and the file. The current epoch then becomes that of `last`, because a
     /// transaction is logged only after the complete history of earlier epochs. Apache uses
-    /// `currentEpoch.tmp` instead, although that synchronization may be incomplete.
+    /// `currentEpoch.tmp` instead, although that synchronization may be incomplete. A file that is older than
+    /// `.zk-durable` gets the epoch recorded there: with a lower one, a stale member could win an election.
     pub(super) fn open(dirs: &DataDirs, last: Option<Zxid>) -> Result<Self, EpochError> {
         let (fs, dir) = (&*dirs.fs, dirs.data());
-        let accepted = read(fs, dir, ACCEPTED)?;
-        let current = match read(fs, dir, CURRENT) {
-            Err(EpochError::Unreadable(_)) if last.is_none() && accepted.is_some() => Some(Epoch::default()),
-            read => read?,
-        };
-        let found = (accepted, current);
-        let of_last = last.map(Epoch::of).unwrap_or_default();
-        let mut current = found.1.unwrap_or(of_last);
-        let accepted = found.0.unwrap_or(current.max(of_last));
-        if accepted < current {
-            return Err(EpochError::Inverted { dir: dir.to_owned(), accepted, current });
-        }
-        if let Some(last) = last.filter(|_| of_last > accepted) {
-            return Err(EpochError::Behind { dir: dir.to_owned(), last, accepted });
-        }
-        if of_last > current {
-            current = of_last;
-            tracing::warn!(%current, "recovery: currentEpoch raised to the epoch of the last logged transaction");
+        let found = StoredEpochs::read(dirs, last)?;
+        let recorded = DurableZxid::read(dirs)?.map(|durable| durable.epoch()).unwrap_or_default();
+        let reached = last.map(|last| Epoch::of(last).max(recorded));
+        let current = found.current.max(reached).unwrap_or_default();
+        let accepted = found.accepted.unwrap_or_default().max(current);
+        if found.current.is_some_and(|found| found < current) {
+            tracing::warn!(%current, "recovery: currentEpoch raised to the epoch of the history");
         }
         // Write the accepted epoch first, so that it is never below the current one.
-        for (name, found, epoch) in [(ACCEPTED, found.0, accepted), (CURRENT, found.1, current)] {
+        for (name, found, epoch) in [(ACCEPTED, found.accepted, accepted), (CURRENT, found.current, current)]
+        {
             if found != Some(epoch) {
                 write(fs, dir, name, epoch)?;
             }
@@ -157,14 +148,47 @@ impl EpochFiles {
     }
 }
 
+/// The content of the epoch files; `None` for a missing one.
+struct StoredEpochs {
+    accepted: Option<Epoch>,
+    current: Option<Epoch>,
+}
+
+impl StoredEpochs {
+    /// Reads the files and checks them against each other and `last`; see [`EpochFiles::open`].
+    fn read(dirs: &DataDirs, last: Option<Zxid>) -> Result<Self, EpochError> {
+        let (fs, dir) = (&*dirs.fs, dirs.data());
+        let accepted = read(fs, dir, ACCEPTED)?;
+        let current = match read(fs, dir, CURRENT) {
+            Err(EpochError::Unreadable(_)) if last.is_none() && accepted.is_some() => Some(Epoch::default()),
+            read => read?,
+        };
+        if let Some(accepted) = accepted {
+            if let Some(current) = current.or(last.map(Epoch::of)).filter(|&current| current > accepted) {
+                return Err(EpochError::Inverted { dir: dir.to_owned(), accepted, current });
+            }
+            if let Some(last) = last.filter(|&last| Epoch::of(last) > accepted) {
+                return Err(EpochError::Behind { dir: dir.to_owned(), last, accepted });
+            }
+        }
+        Ok(StoredEpochs { accepted, current })
+    }
+}
+
+/// Checks, without changing them, that a member could vote with these epoch files and a history that ends at `last`.
+pub(crate) fn check_epochs(dirs: &DataDirs, last: Zxid) -> Result<(), EpochError> {
+    StoredEpochs::read(dirs, Some(last)).map(drop)
+}
+
+/// The content of `currentEpoch`; `None` if it is missing or unreadable.
+pub(in super::super) fn current_epoch(dirs: &DataDirs) -> Result<Option<Epoch>, IoError> {
+    Ok(read_small(&*dirs.fs, &dirs.data().join(CURRENT))?.as_deref().and_then(parse))
+}
+
 /// Writes `epoch` to `currentEpoch.tmp` unless it is already current. Returns whether it wrote.
 pub(super) fn stage_current(dirs: &DataDirs, epoch: Epoch) -> Result<bool, IoError> {
-    let behind = match read(&*dirs.fs, dirs.data(), CURRENT) {
-        Ok(current) => current.is_none_or(|current| current < epoch),
-        Err(EpochError::Io(e)) => return Err(e),
-        // The unreadable file belongs to the history being replaced.
-        Err(_) => true,
-    };
+    // An unreadable file belongs to the history being replaced.
+    let behind = current_epoch(dirs)?.is_none_or(|current| current < epoch);
     if behind {
         stage(&*dirs.fs, dirs.data(), CURRENT, epoch)?;
     }

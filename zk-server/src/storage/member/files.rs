@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use zk_proto::Zxid;
 
 use super::super::fs::{At, DiskFile, Fs, IoError};
+use super::super::log::SyncWatermark;
 use super::super::{DataDirs, LogName, SnapshotName};
 
 /// Maximum bytes read from a metadata file; far above any valid size.
@@ -46,7 +47,7 @@ pub(crate) fn read_small(fs: &dyn Fs, path: &Path) -> Result<Option<Vec<u8>>, Io
 }
 
 /// Removes a file. Returns whether it existed.
-pub(super) fn remove_if_exists(fs: &dyn Fs, path: &Path) -> Result<bool, IoError> {
+pub(in super::super) fn remove_if_exists(fs: &dyn Fs, path: &Path) -> Result<bool, IoError> {
     match fs.remove(path) {
         Ok(()) => Ok(true),
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(false),
@@ -54,8 +55,9 @@ pub(super) fn remove_if_exists(fs: &dyn Fs, path: &Path) -> Result<bool, IoError
     }
 }
 
-/// Truncates and syncs a file.
-pub(super) fn cut(file: &dyn DiskFile, path: &Path, len: u64) -> Result<(), IoError> {
+/// Truncates and syncs a log, after lowering its sync watermark.
+pub(in super::super) fn cut(fs: &dyn Fs, file: &dyn DiskFile, path: &Path, len: u64) -> Result<(), IoError> {
+    SyncWatermark::lower(fs, path, len)?;
     file.set_len(len).at("truncate", path)?;
     file.sync().at("sync", path)
 }
@@ -88,13 +90,13 @@ pub(crate) fn parse_zxid(hex: &str) -> Option<Zxid> {
 
 /// A file that recovery reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum DataFile {
+pub(in super::super) enum DataFile {
     Log(LogName),
     Snapshot(SnapshotName),
 }
 
 impl DataFile {
-    pub(super) fn parse(name: &str) -> Option<Self> {
+    pub(in super::super) fn parse(name: &str) -> Option<Self> {
         LogName::parse(name).map(DataFile::Log).or_else(|| SnapshotName::parse(name).map(DataFile::Snapshot))
     }
 
@@ -106,7 +108,7 @@ impl DataFile {
         }
     }
 
-    pub(super) fn is_log(self) -> bool {
+    pub(in super::super) fn is_log(self) -> bool {
         matches!(self, DataFile::Log(_))
     }
 
@@ -115,7 +117,7 @@ impl DataFile {
         if self.is_log() { dirs.log() } else { dirs.data() }
     }
 
-    pub(super) fn path(self, dirs: &DataDirs) -> PathBuf {
+    pub(in super::super) fn path(self, dirs: &DataDirs) -> PathBuf {
         self.dir(dirs).join(self.to_string())
     }
 
@@ -137,11 +139,11 @@ impl fmt::Display for DataFile {
 /// The files and sizes on which an operation was planned. Recovery resumes the operation only if they still
 /// match: an Apache server may have run in the meantime and acknowledged new writes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct FileList(pub(super) Vec<(DataFile, u64)>);
+pub(in super::super) struct FileList(pub(super) Vec<(DataFile, u64)>);
 
 impl FileList {
     /// All logs and snapshots, newest first.
-    pub(super) fn scan(dirs: &DataDirs) -> Result<Self, IoError> {
+    pub(in super::super) fn scan(dirs: &DataDirs) -> Result<Self, IoError> {
         let mut list = Vec::new();
         for dir in dirs.distinct() {
             let files = dirs.fs.list(dir).at("list", dir)?;
@@ -156,7 +158,7 @@ impl FileList {
     }
 
     /// The logs' names, newest first.
-    pub(super) fn logs(&self) -> impl Iterator<Item = LogName> {
+    pub(in super::super) fn logs(&self) -> impl Iterator<Item = LogName> {
         self.files().filter_map(|file| match file {
             DataFile::Log(name) => Some(name),
             DataFile::Snapshot(_) => None,
@@ -164,7 +166,7 @@ impl FileList {
     }
 
     /// The snapshots' names, newest first.
-    pub(super) fn snapshots(&self) -> impl Iterator<Item = SnapshotName> {
+    pub(in super::super) fn snapshots(&self) -> impl Iterator<Item = SnapshotName> {
         self.files().filter_map(|file| match file {
             DataFile::Snapshot(name) => Some(name),
             DataFile::Log(_) => None,

@@ -3,7 +3,7 @@
 //! 1. Write and sync `.install-snapshot`.
 //! 2. Record the installation and the replaced files in `.zk-base`. This is the commit point: recovery
 //!    discards the snapshot before it, and completes the installation after it.
-//! 3. Write the epoch to `currentEpoch.tmp`, in case Apache starts on the directory after a crash.
+//! 3. Remove `.zk-durable`. Write the epoch to `currentEpoch.tmp`, in case Apache starts here after a crash.
 //! 4. Move logs newer than the snapshot to `retired/`, newest first, and truncate the log that spans it.
 //! 5. Rename the snapshot into place. Retire the other snapshots, then the other logs.
 //! 6. Set the commit watermark, rename `currentEpoch.tmp`, and mark `.zk-base` as done.
@@ -18,7 +18,7 @@ use zk_proto::Zxid;
 use super::super::fs::{At, IoError};
 use super::super::log::read::LogReader;
 use super::super::recovery::copy_if_room;
-use super::super::{Compression, DataDirs, SnapshotName};
+use super::super::{Compression, DataDirs, DurableZxid, SnapshotName};
 use super::base::{BaseFile, CommitWatermark};
 use super::epochs::{publish_current, stage_current};
 use super::files::{DataFile, FileList, RETIRED_DIR, cut, remove_if_exists};
@@ -108,6 +108,7 @@ fn execute(dirs: &DataDirs, base: BaseFile) -> Result<CommitWatermark, IoError> 
     let fs = &*dirs.fs;
     let BaseFile { zxid, epoch, installing } = base;
     let replaced = installing.unwrap_or_default();
+    DurableZxid::withdraw(dirs, zxid)?;
     let epoch_is_new = stage_current(dirs, epoch)?;
 
     for log in replaced.files().filter(|file| file.is_log() && file.zxid() > zxid) {
@@ -167,5 +168,5 @@ fn cut_straddling(dirs: &DataDirs, zxid: Zxid) -> Result<(), IoError> {
     }
     let copy: PathBuf = dirs.log().join(RETIRED_DIR).join(format!("whole-{log}"));
     copy_if_room(&*dirs.fs, &*file, &path, 0..content_end, &copy)?;
-    cut(&*file, &path, end)
+    cut(&*dirs.fs, &*file, &path, end)
 }

@@ -25,7 +25,7 @@ use zk_proto::{Acl, Zxid};
 use super::fs::IoError;
 use super::record;
 use super::snapshot::SnapshotWriter;
-use super::{Base, DataDirs, SnapshotError, TxnLog};
+use super::{Base, DataDirs, DurableZxid, SnapshotError, TxnLog};
 use crate::format::{Epoch, Epochs, Proposal};
 use base::BaseFile;
 pub(crate) use base::CommitWatermark;
@@ -33,7 +33,9 @@ pub use chain::Broken;
 pub(crate) use chain::walk;
 pub use epochs::EpochError;
 use epochs::EpochFiles;
-pub(super) use files::RETIRED_DIR;
+pub(crate) use epochs::check_epochs;
+pub(super) use epochs::current_epoch;
+pub(super) use files::{DataFile, FileList, RETIRED_DIR, cut, remove_if_exists};
 pub(crate) use files::{parse_zxid, read_small, replace, seal, unseal, value};
 pub(crate) use set_aside::set_aside;
 pub use truncate::{CannotTruncate, TruncateError};
@@ -63,10 +65,7 @@ impl MemberStore {
             // First start as a member, or the files were replaced since. Only the history from the loaded
             // snapshot onward is known to have no gaps.
             _ => {
-                let zxid = match base {
-                    Base::Snapshot(name) => name.zxid,
-                    _ => Zxid::ZERO,
-                };
+                let zxid = base.zxid();
                 BaseFile { zxid, epoch: epochs.epochs().current, installing: None }.write(dirs)?;
                 zxid
             }
@@ -79,6 +78,7 @@ impl MemberStore {
     /// [`MemberStore::install`] may change the history, and until then the member must neither vote for
     /// itself nor count toward a quorum.
     pub fn open_without_history(dirs: &DataDirs) -> Result<Self, EpochError> {
+        DurableZxid::sync(dirs)?;
         let epochs = EpochFiles::open(dirs, None)?;
         // No part of the logs can be trusted.
         let base = Zxid(i64::MAX);
@@ -149,7 +149,9 @@ impl MemberStore {
             }
         }
         log.sync()?;
-        self.epochs.write_current(epoch)
+        self.epochs.write_current(epoch)?;
+        log.epoch_changed();
+        Ok(())
     }
 
     /// Truncates the history after `target`. Afterwards, rebuild the tree with [`recover`](super::recover)

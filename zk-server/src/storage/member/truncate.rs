@@ -11,7 +11,9 @@ use zk_proto::Zxid;
 
 use super::super::fs::{At, IoError};
 use super::super::log::read::{Head, LogReader};
-use super::super::{DataDirs, LogName, SnapshotError, SnapshotInfo, SnapshotName, verify_snapshot};
+use super::super::{
+    DataDirs, DurableZxid, LogName, SnapshotError, SnapshotInfo, SnapshotName, verify_snapshot,
+};
 use super::chain::{Broken, walk};
 use super::files::{
     DataFile, FileList, cut, parse_zxid, read_small, remove_if_exists, replace, seal, unseal, value,
@@ -135,6 +137,7 @@ impl Plan {
 
     fn execute(&self, dirs: &DataDirs) -> Result<(), IoError> {
         let fs = &*dirs.fs;
+        DurableZxid::withdraw(dirs, self.target)?;
         for file in self.drop.files() {
             if remove_if_exists(fs, &file.path(dirs))? {
                 let dir = file.dir(dirs);
@@ -144,7 +147,7 @@ impl Plan {
         let straddling = FileList::scan(dirs)?.logs().find(|log| log.0 <= self.target);
         if let Some(log) = straddling {
             let (file, path, end) = end_of(dirs, log, self.target)?;
-            cut(&*file, &path, end)?;
+            cut(fs, &*file, &path, end)?;
             fs.sync_dir(dirs.log()).at("sync", dirs.log())?;
         }
         remove_marker(dirs, self.target)

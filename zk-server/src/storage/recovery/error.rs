@@ -120,8 +120,46 @@ pub enum RecoveryError {
         found: Zxid,
     },
 
+    /// Transactions that were durable are missing from the end of the history.
+    #[error(
+        "{} {problem}: transactions up to zxid {durable} were durable here, and the files end at {last}. \
+         Acknowledged transactions are lost. Restore the file from a backup. To accept the files as they are, \
+         start a standalone server once with --truncate-corrupt-log, or delete {} and {}",
+        file.display(), record.display(), watermark.display()
+    )]
+    #[non_exhaustive]
+    LostTransactions {
+        /// The log or snapshot that held the last durable transaction.
+        file: PathBuf,
+        /// What happened to it.
+        problem: &'static str,
+        /// The last transaction that was recovered.
+        last: Zxid,
+        /// A transaction that was durable.
+        durable: Zxid,
+        /// The file that records `durable`.
+        record: PathBuf,
+        /// The sync watermark.
+        watermark: PathBuf,
+    },
+
+    /// The files before a log contain transactions that its history does not include.
+    #[error(
+        "{} continues after zxid {previous}, but the files before it end at {last}: one of them is an outdated copy \
+         or belongs to another server. Restore the original", log.display()
+    )]
+    #[non_exhaustive]
+    Fork {
+        /// The later log.
+        log: PathBuf,
+        /// The transaction that precedes its first record.
+        previous: Zxid,
+        /// The last transaction of the earlier files.
+        last: Zxid,
+    },
+
     /// A zxid is not above the one before it.
-    #[error("{} has zxid {found} at byte {offset} after {last}: the log is out of order", log.display())]
+    #[error("{} has zxid {found} at byte {offset} after {last}: the log is out of order. Restore the original files", log.display())]
     OutOfOrder {
         /// The file.
         log: PathBuf,
@@ -134,7 +172,7 @@ pub enum RecoveryError {
     },
 
     /// The zxid of the first record does not match the file name.
-    #[error("{} begins with zxid {found}: it was renamed, or its beginning is lost", log.display())]
+    #[error("{} begins with zxid {found}: it was renamed, or its beginning is lost. Restore the original file", log.display())]
     Misnamed {
         /// The file.
         log: PathBuf,

@@ -19,7 +19,8 @@ use zk_proto::Zxid;
 use super::fs::{At, DiskFile, Fs, IoError};
 use super::log::SyncWatermark;
 use super::{
-    DataDirs, LogName, Replay, SnapshotError, SnapshotInfo, SnapshotName, SnapshotSink, member, read_snapshot,
+    DataDirs, DurableZxid, LogName, Replay, SnapshotError, SnapshotInfo, SnapshotName, SnapshotSink, member,
+    read_snapshot,
 };
 use crate::format::Proposal;
 pub use error::RecoveryError;
@@ -33,8 +34,8 @@ pub struct RecoveryOptions {
     pub trust_empty: bool,
     /// `db.autocreate`: a directory without any files is a new database even without the `initialize` marker.
     pub autocreate: bool,
-    /// Explicit repair: truncates the last log at its first corrupt record, and accepts a fuzzy snapshot
-    /// whose logs are missing. Acknowledged writes may be lost.
+    /// Explicit repair: truncates the last log at its first corrupt record, and accepts a history whose end is
+    /// missing or a fuzzy snapshot without its logs. Acknowledged writes may be lost.
     pub cut_damaged_log: bool,
     /// Bound on a snapshot's size after decompression; see [`read_snapshot`] for the default.
     pub snapshot_bytes_max: Option<u64>,
@@ -66,6 +67,16 @@ pub enum Base {
     /// No files, and neither `autocreate` nor an `initialize` marker. An ensemble member must not vote with
     /// this empty history, and a standalone server must not start.
     Uninitialized,
+}
+
+impl Base {
+    /// The zxid after which the logs are replayed.
+    pub(super) fn zxid(self) -> Zxid {
+        match self {
+            Base::Snapshot(name) => name.zxid,
+            _ => Zxid::ZERO,
+        }
+    }
 }
 
 /// A problem that recovery handled and logged as a warning.
@@ -102,6 +113,15 @@ pub enum RecoveryWarning {
         /// The last transaction that may be partly included.
         zxid: Zxid,
     },
+    /// The history lacks transactions that were durable, and was accepted: it is a copy, it was restored, reset or
+    /// truncated by another server, or [`RecoveryOptions::cut_damaged_log`] was set.
+    #[non_exhaustive]
+    RollbackAccepted {
+        /// The last transaction that was recovered.
+        last: Zxid,
+        /// A transaction that was durable.
+        durable: Zxid,
+    },
 }
 
 /// An opened data directory.
@@ -137,6 +157,9 @@ pub fn recover<S: SnapshotSink + Replay>(
     member::finish_interrupted(dirs)?;
     let files = Files::scan(dirs)?;
     let (mut recovered, end) = load(dirs, &files, options, make_sink)?;
+    if !check_durable(dirs, &files, options, &mut recovered)? {
+        DurableZxid::withdraw(dirs, recovered.last_zxid)?;
+    }
     if let Base::Snapshot(name) = recovered.base {
         // Apache does not sync its snapshots.
         let path = name.path(dirs);
@@ -154,7 +177,10 @@ pub(crate) fn recover_read_only<S: SnapshotSink + Replay>(
     dirs: &DataDirs,
     make_sink: impl FnMut() -> S,
 ) -> Result<Recovered<S>, RecoveryError> {
-    Ok(load(dirs, &Files::scan(dirs)?, &RecoveryOptions::default(), make_sink)?.0)
+    let (files, options) = (Files::scan(dirs)?, RecoveryOptions::default());
+    let (mut recovered, _) = load(dirs, &files, &options, make_sink)?;
+    check_durable(dirs, &files, &options, &mut recovered)?;
+    Ok(recovered)
 }
 
 /// Durations of the phases of a recovery.
@@ -173,14 +199,17 @@ fn load<S: SnapshotSink + Replay>(
 ) -> Result<(Recovered<S>, LogEnd), RecoveryError> {
     let started = Instant::now();
     let mut loaded = load_snapshot(dirs, files, options, make_sink)?;
-    let base_zxid = match loaded.base {
-        Base::Snapshot(name) => name.zxid,
-        _ => Zxid::ZERO,
-    };
+    let base_zxid = loaded.base.zxid();
     loaded.sink.snapshot_loaded(base_zxid, loaded.info.and_then(|info| info.digest));
     let snapshot = started.elapsed();
     let lost: Vec<Zxid> = loaded.damaged.iter().map(|(name, _)| name.zxid).collect();
-    let mut end = replay_logs(dirs, &files.logs, base_zxid, &lost, options, &mut loaded.sink)?;
+    let mut replayed = replay_logs(dirs, &files.logs, base_zxid, &lost, options, &mut loaded.sink);
+    if let Err(RecoveryError::DamagedLog { last, reason, .. }) = &mut replayed
+        && let Some(durable) = files.durable.filter(|durable| durable.zxid > *last)
+    {
+        reason.push_str(&format!("; transactions up to zxid {} were durable", durable.zxid));
+    }
+    let mut end = replayed?;
     *dirs.recovery_times.lock() = RecoveryTimes { snapshot, replay: started.elapsed() - snapshot };
 
     let skipped = loaded.damaged.iter().map(|(name, _)| RecoveryWarning::SnapshotSkipped(name.path(dirs)));
@@ -211,13 +240,23 @@ struct Files {
     strays: Vec<PathBuf>,
     /// The `initialize` file, with which an operator marks a new database.
     initialize: Option<PathBuf>,
+    /// These two are read first, so that they are never ahead of the files of a running server.
+    durable: Option<DurableZxid>,
+    watermark: Option<SyncWatermark>,
 }
 
 impl Files {
     fn scan(dirs: &DataDirs) -> Result<Self, IoError> {
         let fs = &*dirs.fs;
-        let mut files =
-            Files { snapshots: Vec::new(), logs: Vec::new(), strays: Vec::new(), initialize: None };
+        let (durable, watermark) = (DurableZxid::read(dirs)?, SyncWatermark::read(fs, dirs.log())?);
+        let mut files = Files {
+            snapshots: Vec::new(),
+            logs: Vec::new(),
+            strays: Vec::new(),
+            initialize: None,
+            durable,
+            watermark,
+        };
         for dir in dirs.distinct() {
             for file in fs.list(dir).at("list", dir)? {
                 if let Some(name) = SnapshotName::parse(&file.name) {
@@ -306,6 +345,30 @@ fn check_completeness<S>(dirs: &DataDirs, loaded: &mut Loaded<S>, last: Zxid) ->
     Ok(())
 }
 
+/// Checks that the history reaches the zxid that was recorded as durable. Returns whether the records of
+/// durability remain valid.
+fn check_durable<S>(
+    dirs: &DataDirs,
+    files: &Files,
+    options: &RecoveryOptions,
+    recovered: &mut Recovered<S>,
+) -> Result<bool, RecoveryError> {
+    let (last, mut valid) = (recovered.last_zxid, true);
+    // The watermark alone proves nothing, because restores and earlier releases leave it behind.
+    let mut missing = files.watermark.and_then(|mark| mark.durable_after(last));
+    if let Some(durable) = files.durable {
+        let declared_new = recovered.base == Base::New && files.initialize.is_some();
+        valid = !declared_new && durable.applies(dirs)?;
+        match durable.find_loss(dirs, recovered.base.zxid(), last)? {
+            None => {}
+            Some(error) if valid && !options.cut_damaged_log => return Err(error),
+            Some(_) => missing = missing.max(Some(durable.zxid)),
+        }
+    }
+    recovered.incidents.extend(missing.map(|durable| RecoveryWarning::RollbackAccepted { last, durable }));
+    Ok(valid && missing.is_none())
+}
+
 /// Removes crash leftovers and makes the recovered data durable.
 fn clean_up(
     dirs: &DataDirs,
@@ -319,7 +382,7 @@ fn clean_up(
     }
     if let Some((log, end)) = &end.last_log {
         rewrite_tail(fs, log, *end)?;
-        SyncWatermark::raise(fs, log, *end)?;
+        SyncWatermark::set(fs, log, *end)?;
     }
     // Logs named after the last zxid have no records. Left in place, they could later hide records of an
     // older file.
@@ -371,8 +434,7 @@ fn truncate_tail(fs: &dyn Fs, dir: &Path, torn: &TornTail) -> Result<RecoveryWar
     // The copy is only a diagnostic aid.
     let copied = copy_if_room(fs, &*log, &torn.log, torn.offset..torn.content_end, &path)?;
     let copy = copied.then_some(path);
-    log.set_len(torn.offset).at("truncate", &torn.log)?;
-    log.sync().at("sync", &torn.log)?;
+    member::cut(fs, &*log, &torn.log, torn.offset)?;
     Ok(RecoveryWarning::TornTailCut { log: torn.log.clone(), offset: torn.offset, copy })
 }
 
@@ -455,6 +517,11 @@ impl std::fmt::Display for RecoveryWarning {
                 "accepted {} without its logs: transactions after {complete} up to {zxid} may be missing or \
                  partly applied",
                 snapshot.display()
+            ),
+            RecoveryWarning::RollbackAccepted { last, durable } => write!(
+                f,
+                "the history ends at zxid {last} and lacks transactions up to {durable} that were once durable; \
+                 accepted as a copy, restore, reset or deliberate truncation"
             ),
             RecoveryWarning::Removed(path) => {
                 write!(f, "removed empty or incomplete file {}", path.display())

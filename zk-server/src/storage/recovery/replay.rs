@@ -226,11 +226,16 @@ impl<'a> Chain<'a> {
         if zxid > self.base && gap {
             return Err(RecoveryError::Gap { log: log.to_owned(), offset, last, found: zxid });
         }
+        if let Some(previous) = self.epoch_links.proves_fork(last, zxid, payload).filter(|_| zxid > self.base)
+        {
+            return Err(RecoveryError::Fork { log: log.to_owned(), previous, last });
+        }
         self.seen = Some(zxid);
         Ok(())
     }
 
-    /// Classifies the bytes after the last valid record of a file.
+    /// Classifies the bytes after the last valid record of a file. A file that ends exactly with a record may have
+    /// been truncated by another server, so only `.zk-durable` can prove a loss there.
     fn classify_end(&mut self, log: &LogReader, name: LogName, newest: bool) -> Result<(), IoError> {
         let mut synced = self.mark.and_then(|mark| mark.covers(name, log.size));
         if synced > Some(log.offset) && self.mark.is_some_and(|mark| mark.is_copy(&*log.file)) {
