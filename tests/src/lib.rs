@@ -1,6 +1,7 @@
 //! What the whole-system tests share: the server under test, whole ensembles, a client of the bare wire, recorded
 //! frames, fuzz targets, the explorer of the recipes.
 
+pub mod accident;
 #[cfg(feature = "whole")]
 pub mod ensemble;
 pub mod fuzz;

@@ -38,6 +38,7 @@ enum Kind {
     SlowNetwork,
     MuteLeader,
     Reconfig,
+    Accident,
 }
 
 impl World {
@@ -62,6 +63,7 @@ impl World {
             (f.slow_network, Kind::SlowNetwork),
             (f.mute_leader, Kind::MuteLeader),
             (f.reconfig, Kind::Reconfig),
+            (f.accident, Kind::Accident),
         ];
         let mut at = self.rng.f64() * f.total();
         for (rate, kind) in rates {
@@ -110,6 +112,7 @@ impl World {
                 self.end_soon(Ending::FullDisk(node));
             }
             Kind::BitRot => self.rot(node),
+            Kind::Accident => self.random_accident(node),
             Kind::SlowDisk => {
                 self.trace.tell(|| format!("the disk of node {} is slow", node + 1));
                 self.nodes[node].disk_factor = self.rng.u64(10..200);

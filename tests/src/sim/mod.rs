@@ -20,6 +20,7 @@
 //! | `guest` | clients from outside: bytes in, bytes out |
 //! | `faults` | what goes wrong, and its end |
 //! | `rot` | what changes on a disk by itself |
+//! | `accidents` | files that are deleted, cut or replaced |
 //! | `membership` | an administrator who changes who belongs to the ensemble |
 //! | `check` | the observer who knows everything, and what must never happen |
 //! | `reply_order` | checks that each learner gets its replies in request order |
@@ -28,6 +29,7 @@
 //! | `trace` | what happened, for people, and its hash |
 
 mod accent;
+mod accidents;
 mod check;
 mod client;
 mod disk;
@@ -131,6 +133,8 @@ pub struct Counts {
     pub installs: u64,
     /// Starts that found a history that a power loss has damaged.
     pub damaged: u64,
+    /// Files that were deleted, cut or replaced.
+    pub accidents: u64,
     /// Answers of servers that nobody led.
     pub read_only: u64,
     /// Configurations that were decided.

@@ -27,6 +27,7 @@ use zk_server::zab::leader::LeaderOptions;
 use zk_server::zab::{Epoch, Epochs, PeerConn, PeerType, ServerId, learner};
 
 use super::accent::Accent;
+use super::accidents::AffectedFile;
 use super::disk::{DiskItem, SnapshotWork};
 use super::ledger::Model;
 use super::membership::Config;
@@ -59,6 +60,10 @@ pub(super) struct Node {
     pub disk_full: bool,
     /// Files that have changed by themselves, and nobody has noticed.
     pub rotten: Vec<DamagedFile>,
+    /// The file that an accident has deleted, cut or replaced.
+    pub accident: Option<AffectedFile>,
+    /// An earlier state of the disk.
+    pub older_disk: SimDisk,
     /// Slow disks: factors that apply now.
     pub disk_factor: u64,
     /// Its history cannot be read; it has to fetch a leader's.
@@ -207,6 +212,8 @@ impl Node {
             disk_error: false,
             disk_full: false,
             rotten: Vec::new(),
+            accident: None,
+            older_disk: SimDisk::new(),
             disk_factor: 1,
             damaged: false,
             model: Model::default(),
@@ -221,12 +228,13 @@ impl Node {
 
     /// Whether anything that has changed by itself is still there to be read.
     pub fn is_rotten(&self) -> bool {
-        self.rotten.iter().any(|file| self.disk.has_damaged(file))
+        self.accident.is_some() || self.rotten.iter().any(|file| self.disk.has_damaged(file))
     }
 
     /// Whether a start finds a file that has changed by itself.
     pub fn has_rotten(&self, path: &Path) -> bool {
-        self.rotten.iter().any(|file| file.path == path && self.disk.has_damaged(file))
+        self.accident.as_ref().is_some_and(|file| file.path == path)
+            || self.rotten.iter().any(|file| file.path == path && self.disk.has_damaged(file))
     }
 
     /// A time span of the node's clock, as the world measures it.
@@ -369,8 +377,19 @@ impl World {
         if !powered_before {
             self.wake_connections();
         }
-        match self.open(node) {
+        // The last steps of a start only log their failure, even if the power is gone.
+        let opened = self.open(node).and_then(|process| match self.nodes[node].disk.is_off() {
+            true => Err("power loss".into()),
+            false => Ok(process),
+        });
+        match opened {
             Ok(process) => {
+                if let Some(file) = &mut self.nodes[node].accident {
+                    file.original = None;
+                }
+                if !self.nodes[node].is_rotten() && !self.nodes[node].damaged {
+                    self.copy_files(node + 1);
+                }
                 self.trace.tell(|| "starts".into());
                 self.nodes[node].process = Some(process);
                 self.nodes[node].disk.inject(u64::MAX, Fault::PowerLoss);
@@ -388,7 +407,7 @@ impl World {
                 self.plan(100 * MS, Event::Start { node });
                 Ok(())
             }
-            Err(error) if self.restore_promise(node) => {
+            Err(error) if self.restore_epoch_file(node) || self.restore_promise(node) => {
                 self.trace.tell(|| format!("does not start: {error}"));
                 self.plan(500 * MS, Event::Start { node });
                 Ok(())
@@ -471,6 +490,7 @@ impl World {
             place.model.current = epochs.current;
         }
         place.rotten.clear();
+        place.accident = None;
         place.model.lost();
         let healthy = |other: NodeId| other != node && !self.nodes[other].damaged;
         let enough = |config: &Config| config.is_quorum(healthy);

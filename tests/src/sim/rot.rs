@@ -8,10 +8,10 @@ use super::membership::Config;
 use super::node::{Crash, Node};
 use super::{NodeId, World};
 
-const DIR: &str = "/data/version-2";
+pub(super) const DIR: &str = "/data/version-2";
 
 /// Where the promise to follow no older epoch stands.
-const ACCEPTED: &str = "/data/version-2/acceptedEpoch";
+pub(super) const ACCEPTED: &str = "/data/version-2/acceptedEpoch";
 /// Whose history it has.
 pub(super) const CURRENT: &str = "/data/version-2/currentEpoch";
 /// Up to where the newest log was synced.
@@ -22,7 +22,7 @@ const SECTOR: usize = 512;
 
 impl Node {
     /// Snapshots and then logs, each from the oldest to the newest.
-    fn history_files(&self) -> Vec<String> {
+    pub(super) fn history_files(&self) -> Vec<String> {
         let files = self.disk.list(Path::new(DIR)).unwrap_or_default();
         let mut files: Vec<String> = files.into_iter().map(|file| file.name).collect();
         files.retain(|name| name.starts_with("log.") || name.starts_with("snapshot."));
@@ -33,12 +33,17 @@ impl Node {
 }
 
 impl World {
-    /// Something changes in a file of a node, if the others can do without it: what a majority loses is lost.
-    pub(super) fn rot(&mut self, node: NodeId) {
+    /// Whether a node has a history that the others can do without: what a majority loses is lost.
+    pub(super) fn can_spare(&self, node: NodeId) -> bool {
         let is_sound = |node: &Node| !node.damaged && !node.is_rotten();
         let sound: Vec<bool> = self.nodes.iter().map(is_sound).collect();
         let spared = |config: &Config| config.is_quorum(|other| other != node && sound[other]);
-        if self.nodes[node].damaged || !self.configs_that_may_decide().iter().all(spared) {
+        !self.nodes[node].damaged && self.configs_that_may_decide().iter().all(spared)
+    }
+
+    /// Something changes in a file of a node, if the others can do without it.
+    pub(super) fn rot(&mut self, node: NodeId) {
+        if self.nodes[node].accident.is_some() || !self.can_spare(node) {
             return;
         }
         let Some(path) = self.draw_file(node) else { return };

@@ -23,6 +23,8 @@ pub struct Faults {
     pub disk_full: f64,
     /// A bit changes in a log or snapshot.
     pub bit_rot: f64,
+    /// A file of a stopped server is deleted, cut or replaced.
+    pub accident: f64,
     /// A disk is slow for a while.
     pub slow_disk: f64,
     /// A leader's disk takes nothing for many seconds.
@@ -73,6 +75,7 @@ impl Faults {
             + self.mute_leader
             + self.stop_disk
             + self.reconfig
+            + self.accident
     }
 
     fn draw(rng: &mut Rng) -> Faults {
@@ -102,6 +105,7 @@ impl Faults {
             mute_leader: 0.0,
             stop_disk: 0.0,
             reconfig: 0.0,
+            accident: 0.0,
         }
     }
 }
@@ -280,6 +284,7 @@ impl Swarm {
             let faster = *rng.choice(&[1_000_000, 300_000, -500_000]).unwrap_or(&1_000_000);
             swarm.odd_clock = Some((rng.usize(0..swarm.servers()), faster));
         }
+        swarm.faults.accident = *rng.choice(&[0.0, 0.0, 0.5, 2.0]).unwrap_or(&0.0);
         swarm
     }
 

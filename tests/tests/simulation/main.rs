@@ -10,6 +10,7 @@
 //! seed; `cargo run --profile sim -p zk-tests --bin simulate -- --seed 17 --trace` does the same, faster.
 
 mod accents;
+mod accidents;
 mod logs;
 mod scenarios;
 
@@ -98,6 +99,19 @@ fn repeated_disk_stalls_on_leaders_lose_nothing() {
         let faults = Faults { stop_disk: 2.0, ..Faults::default() };
         assert_fine(&run(Swarm { faults, ..Swarm::calm(seed) }, Tracing::Off));
     }
+}
+
+#[test]
+fn accidents_to_files_among_crashes_lose_nothing() {
+    let (mut accidents, mut detected) = (0, 0);
+    for seed in 1..=6 {
+        let faults = Faults { accident: 10.0, power: 2.0, crash_in_operation: 2.0, ..Faults::default() };
+        let report = run(Swarm { faults, snap_count: 100, ..Swarm::calm(seed) }, Tracing::Off);
+        assert_eq!(report.violation, None, "seed {seed}");
+        accidents += report.counts.accidents;
+        detected += report.counts.damaged;
+    }
+    assert!(accidents >= 6 && detected >= 3, "{accidents} accidents, {detected} starts without a history");
 }
 
 /// Every operation is asked for, and succeeds, and fails in its ways.
