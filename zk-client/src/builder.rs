@@ -94,6 +94,9 @@ impl ConnectBuilder {
     }
 
     /// Sets the timeout of [`Client::close`]. Default: the session timeout.
+    ///
+    /// It also limits how long a runtime that shuts down waits for the session to be closed. That default is one
+    /// second.
     pub fn close_timeout(mut self, timeout: Duration) -> Self {
         self.config.close_timeout = Some(timeout);
         self

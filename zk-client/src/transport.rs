@@ -1,10 +1,14 @@
 //! Pluggable transports. The default is TCP.
 
-use std::io;
+use std::cell::Cell;
+use std::io::{self, IoSlice, Read, Write};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::io::{AsyncRead, AsyncWrite};
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 use crate::hosts::Host;
@@ -41,7 +45,7 @@ impl Connector for TcpConnector {
             match tokio::time::timeout(share, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => {
                     stream.set_nodelay(true)?;
-                    return Ok(Box::new(stream));
+                    return Ok(Box::new(Tcp(stream)));
                 }
                 Ok(Err(e)) => last = io::Error::new(e.kind(), format!("{address}: {e}")),
                 Err(_) => {
@@ -50,5 +54,82 @@ impl Connector for TcpConnector {
             }
         }
         Err(last)
+    }
+}
+
+thread_local! {
+    /// `Some` inside [`without_reactor`]: whether a [`Tcp`] has been polled.
+    static BYPASSED: Cell<Option<bool>> = const { Cell::new(None) };
+}
+
+/// Runs `poll` so that TCP connections make their system calls directly, even below TLS or another wrapper. A
+/// runtime that is shutting down no longer reports readiness. Also returns whether such a connection was polled.
+pub(crate) fn without_reactor<T>(poll: impl FnOnce() -> T) -> (T, bool) {
+    BYPASSED.set(Some(false));
+    (poll(), BYPASSED.take() == Some(true))
+}
+
+/// A TCP stream that supports [`without_reactor`].
+struct Tcp(TcpStream);
+
+impl Tcp {
+    /// Runs `call` on a non-blocking duplicate of the socket. Returns `None` outside [`without_reactor`].
+    fn bypass(
+        &self,
+        call: impl FnOnce(std::net::TcpStream) -> io::Result<usize>,
+    ) -> Option<Poll<io::Result<usize>>> {
+        BYPASSED.get()?;
+        BYPASSED.set(Some(true));
+        let result = SockRef::from(&self.0).try_clone().and_then(|socket| {
+            socket.set_nonblocking(true)?;
+            call(socket.into())
+        });
+        Some(match result {
+            Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
+                Poll::Pending
+            }
+            result => Poll::Ready(result),
+        })
+    }
+}
+
+impl AsyncRead for Tcp {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match self.bypass(|mut socket| socket.read(buf.initialize_unfilled())) {
+            Some(read) => Poll::Ready(ready!(read).map(|bytes| buf.advance(bytes))),
+            None => Pin::new(&mut self.0).poll_read(cx, buf),
+        }
+    }
+}
+
+impl AsyncWrite for Tcp {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.bypass(|mut socket| socket.write(buf))
+            .unwrap_or_else(|| Pin::new(&mut self.0).poll_write(cx, buf))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.bypass(|mut socket| socket.write_vectored(bufs))
+            .unwrap_or_else(|| Pin::new(&mut self.0).poll_write_vectored(cx, bufs))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }

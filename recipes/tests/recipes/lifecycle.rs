@@ -1,5 +1,7 @@
 //! Process exit, and servers that restart without their data.
 
+use std::time::Duration;
+
 use tokio::runtime::Builder;
 use zk_client::Error;
 use zk_recipes::*;
@@ -43,6 +45,95 @@ async fn runtime_shutdown_closes_the_session_unless_it_was_exported() {
     let resumed = Client::connect(&address).resume(ticket.clone()).await.unwrap();
     assert_eq!(resumed.session_id(), ticket.id());
     assert_eq!(children(&resumed, "/lock").await.len(), 1);
+}
+
+/// Runs `main` as a program's main function would: its variables are dropped, and then its runtime.
+fn run_main(mut runtime: Builder, address: &str, main: impl AsyncFnOnce(Client) + Send) {
+    let process = move || {
+        runtime.enable_all().build().unwrap().block_on(async {
+            let builder = Client::connect(address).session_timeout(SESSION_TIMEOUT);
+            main(builder.close_timeout(SESSION_TIMEOUT).await.unwrap()).await
+        })
+    };
+    std::thread::scope(|scope| scope.spawn(process).join().unwrap());
+}
+
+/// Exits from `main` repeatedly, on both runtime flavours. Each exit must have emptied `dirs` when it completes.
+async fn assert_exits_leave_nothing(dirs: &[&str], main: impl AsyncFn(Client) + Send + Sync) {
+    let server = server_builder().start().unwrap();
+    let address = server.connect_string();
+    let zk = connect_to(&address).await;
+    for (exit, runtime) in
+        [Builder::new_current_thread, Builder::new_multi_thread].repeat(20).iter().enumerate()
+    {
+        run_main(runtime(), &address, &main);
+        for dir in dirs {
+            assert_eq!(
+                zk.children(dir).await.map(|(names, _)| names).unwrap_or_default(),
+                [""; 0],
+                "exit {exit}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn returning_from_main_removes_a_lock_a_latch_and_a_registration() {
+    assert_exits_leave_nothing(&["/lock", "/leader", "/dubbo/Service/providers"], async |zk| {
+        let url = dubbo::Url::new("dubbo", "10.0.0.1").with_port(20880).with_path("Service");
+        let _registration = dubbo::Registry::new(&zk).register(&url).await.unwrap();
+        assert_eq!(children(&zk, "/dubbo/Service/providers").await.len(), 1);
+        let _guard = DistributedLock::new(&zk, "/lock").acquire().await.unwrap();
+        let latch = LeaderLatch::start(&zk, "/leader", "a").await.unwrap();
+        latch.await_leadership().await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn returning_from_main_closes_a_session_whose_last_handle_was_just_dropped() {
+    assert_exits_leave_nothing(&["/members"], async |zk| {
+        zk.create("/members/a", "").ephemeral().parents(client::Parents::Persistent).await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn returning_from_main_closes_the_session_behind_unanswered_requests() {
+    assert_exits_leave_nothing(&["/members"], async |zk| {
+        let member = zk.create("/members/a", "").ephemeral().parents(client::Parents::Persistent);
+        member.await.unwrap();
+        for _ in 0..20 {
+            drop((zk.set("/members/a", vec![0; 100_000]).send(), zk.children("/members").send()));
+        }
+        // This task keeps a handle, so only the shutdown closes the session.
+        tokio::spawn(async move { zk.states().wait_for(|_| false).await });
+        tokio::task::yield_now().await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn returning_from_main_releases_a_durable_lock_whose_guard_was_dropped() {
+    assert_exits_leave_nothing(&["/lock"], async |zk| {
+        let _guard = DistributedLock::builder(&zk, "/lock").durable(true).build().acquire().await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn runtime_shutdown_gives_up_on_a_server_that_does_not_respond() {
+    let server = testing::TestServer::start().unwrap();
+    let proxy = server.proxy().await.unwrap();
+    let process = tokio::task::spawn_blocking(move || {
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let zk =
+            runtime.block_on(proxy.client().close_timeout(Duration::from_millis(10)).into_future()).unwrap();
+        proxy.hold(testing::Direction::ToServer);
+        drop(runtime);
+        zk.state()
+    });
+    assert_eq!(soon(process).await.unwrap(), client::SessionState::Closed);
 }
 
 #[tokio::test]

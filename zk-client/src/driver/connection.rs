@@ -5,9 +5,8 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
-use zk_proto::{OpCode, RequestHeader};
 
 use super::frames::{Frames, Incoming};
 use crate::shared::Shared;
@@ -138,11 +137,27 @@ impl Connection {
         })
     }
 
-    /// Writes closeSession if the transport accepts it without waiting. The reply is never read.
-    pub(crate) fn try_close_session(&mut self) {
-        let header = RequestHeader { xid: i32::MAX, op: OpCode::CloseSession as i32 };
-        zk_proto::jute::frame(&mut self.output, |w| header.encode(w));
-        let _ = self.poll_write(self.last_sent, &mut Context::from_waker(Waker::noop()));
+    pub(crate) fn append_output(&mut self, frames: &[u8]) {
+        self.output.extend_from_slice(frames);
+    }
+
+    /// Writes the remaining output and discards the input. Ready once the connection has ended.
+    pub(crate) fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if let Poll::Ready(Err(_)) = self.poll_write(self.last_sent, cx) {
+            return Poll::Ready(());
+        }
+        let mut discarded = [0; 16 * 1024];
+        // Bounded, so that the caller can enforce its timeout.
+        for _ in 0..64 {
+            let mut input = ReadBuf::new(&mut discarded);
+            if ready!(Pin::new(&mut self.stream).poll_read(cx, &mut input)).is_err()
+                || input.filled().is_empty()
+            {
+                return Poll::Ready(());
+            }
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
     }
 
     fn poll_write(&mut self, now: Instant, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {

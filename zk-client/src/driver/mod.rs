@@ -5,6 +5,7 @@ mod connection;
 mod dial;
 mod frames;
 mod probe;
+mod shutdown;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ pub(crate) use dial::ask;
 pub(crate) use dial::attempt;
 #[cfg(feature = "sasl")]
 pub(crate) use frames::Frames;
+use shutdown::CloseOnShutdown;
 
 /// Fails all waiters when the task ends or is dropped with its runtime.
 struct EndGuard(Arc<Shared>);
@@ -49,23 +51,6 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         serve(shared, connection, &mut dialer).instrument(span).await;
         if shared.with(|session| session.is_terminated()) {
             break;
-        }
-    }
-}
-
-/// Closes the session if the driver is dropped while connected, as happens when `main` returns. Its ephemeral
-/// nodes would otherwise remain until the session expires.
-struct CloseOnShutdown<'a> {
-    shared: &'a Shared,
-    connection: Connection,
-}
-
-impl Drop for CloseOnShutdown<'_> {
-    fn drop(&mut self) {
-        if self.shared.with(|session| session.closes_on_shutdown()) {
-            // Guards must report the loss before a successor can acquire.
-            self.shared.with(|session| session.finish(Failure::Closed, u64::MAX));
-            self.connection.try_close_session();
         }
     }
 }

@@ -155,6 +155,14 @@ impl CleanupQueue {
         Some((item.id, item.job.clone()))
     }
 
+    /// The persistent nodes that can be deleted without a lookup.
+    pub(crate) fn persistent_paths(&self) -> impl Iterator<Item = &str> {
+        self.items.iter().filter_map(|item| match &item.job {
+            Job::Delete { path, czxid: None } if item.session.is_none() => Some(&**path),
+            _ => None,
+        })
+    }
+
     /// When the next retry is due.
     pub(crate) fn next_retry(&self) -> Option<Instant> {
         let waiting = self.items.iter().take(ACTIVE_MAX).filter(|item| item.outstanding == 0);

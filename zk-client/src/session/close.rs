@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use zk_proto::OpCode;
+use zk_proto::jute::{Writer, frame};
+use zk_proto::{OpCode, RequestHeader};
 
 use super::outbox::Target;
 use super::slots::Completion;
@@ -56,10 +57,29 @@ impl Session {
         self.driver.wake();
     }
 
-    /// Whether to close the session when the runtime shuts down: not if another process may resume it.
-    pub(crate) fn closes_on_shutdown(&self) -> bool {
-        let already_sent = self.closing.as_ref().is_some_and(|closing| closing.sent);
-        self.is_up() && !already_sent && !self.is_detaching() && !self.identity.is_exported()
+    /// Terminates the client because its runtime is shutting down, and returns the last frames to send: the
+    /// unsent requests, the queued deletions of persistent nodes, and closeSession. Returns `None` without a
+    /// connection, or if another process may resume the session.
+    pub(crate) fn close_on_shutdown(&mut self) -> Option<Vec<u8>> {
+        if !self.is_up() || self.is_detaching() || self.identity.is_exported() {
+            return None;
+        }
+        let mut frames = Vec::new();
+        self.outbox.take(&mut frames, self.clock);
+        if !self.closing.as_ref().is_some_and(|closing| closing.sent) {
+            let header = |op: OpCode| RequestHeader { xid: i32::MAX, op: op as i32 };
+            for path in self.cleanup.persistent_paths() {
+                frame(&mut frames, |w| {
+                    header(OpCode::Delete).encode(w);
+                    w.put_str(path);
+                    w.put_int(-1);
+                });
+            }
+            frame(&mut frames, |w| header(OpCode::CloseSession).encode(w));
+        }
+        // Guards must report the loss before a successor can acquire.
+        self.finish(Failure::Closed, u64::MAX);
+        Some(frames)
     }
 
     pub(super) fn is_detaching(&self) -> bool {

@@ -201,3 +201,21 @@ async fn a_configuration_of_ones_own() {
     assert!(Tls::new("/no/such/file").to_rustls().is_err());
     server.shutdown().await;
 }
+
+#[tokio::test]
+async fn runtime_shutdown_closes_the_session_over_tls() {
+    let (server, authority) = (server(), Authority::new());
+    let rules = Rules { versions: &[&TLS13], clients: None };
+    let proxy = Proxy::start(&server.connect_string(), &authority.issue(&["localhost"]), rules).await;
+    let builder = Client::connect(&format!("localhost:{}", proxy.port)).tls(authority.tls_with_identity());
+    let process = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let zk = builder.close_timeout(Duration::from_secs(60)).await.unwrap();
+            zk.create("/member", "").ephemeral().await.unwrap();
+        });
+    };
+    soon(tokio::task::spawn_blocking(process)).await.unwrap();
+    let zk = Client::connect(&server.connect_string()).await.unwrap();
+    assert_eq!(zk.exists("/member").await.unwrap(), None);
+}
