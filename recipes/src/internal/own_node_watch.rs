@@ -2,8 +2,9 @@
 
 use std::future::pending;
 
+use futures::FutureExt;
 use tokio::time::{Instant, sleep_until};
-use zk_client::{OneShot, ServerCode};
+use zk_client::{EventKind, OneShot, ServerCode};
 
 use crate::error::{RecipeError, Result};
 use crate::internal::owned_node::OwnedNode;
@@ -12,7 +13,7 @@ use crate::internal::retry::reconnected;
 /// What Curator's `Revoker` writes into the node of a holder.
 pub(crate) const REVOKE: &[u8] = b"__REVOKE__";
 
-/// A lazily set watch. Most waits and holds are too short to need it.
+/// A lazily set watch. Most uncontended holds are too short to need it.
 #[derive(Debug, Default)]
 pub(crate) enum OwnNodeWatch {
     /// Not set.
@@ -32,25 +33,28 @@ pub(crate) enum OwnNodeWatch {
 impl OwnNodeWatch {
     /// Sets the watch once it is due. Fails with `NodeDeleted` if the node is gone. Cancel safe.
     pub async fn arm(&mut self, node: &OwnedNode) -> Result<()> {
-        if let OwnNodeWatch::Unset = self {
-            *self = OwnNodeWatch::Later(Instant::now());
+        match self {
+            OwnNodeWatch::Unset => {}
+            OwnNodeWatch::Later(at) => sleep_until(*at).await,
+            OwnNodeWatch::Set { .. } | OwnNodeWatch::Unreadable => return Ok(()),
         }
-        if let OwnNodeWatch::Later(at) = self {
-            sleep_until(*at).await;
-            *self = OwnNodeWatch::set(node).await?;
-        }
+        *self = OwnNodeWatch::set(node).await?;
         Ok(())
+    }
+
+    /// Whether the watch is set and has not fired. Fails with `NodeDeleted` if it has reported that.
+    pub fn is_quiet(&mut self, node: &OwnedNode) -> Result<bool> {
+        let is_set = matches!(self, OwnNodeWatch::Set { .. });
+        Ok(is_set && self.changed(node).now_or_never().transpose()?.is_none())
     }
 
     /// [Sets](OwnNodeWatch::arm) the watch once it is due, and waits for it to fire. Cancel safe.
     pub async fn changed(&mut self, node: &OwnedNode) -> Result<()> {
         self.arm(node).await?;
-        match self {
-            OwnNodeWatch::Set { watch, .. } => drop(watch.await),
-            _ => pending().await,
-        }
+        let OwnNodeWatch::Set { watch, .. } = self else { return pending().await };
+        let event = watch.await;
         *self = OwnNodeWatch::Unset;
-        Ok(())
+        if event.kind == EventKind::Deleted { Err(RecipeError::NodeDeleted) } else { Ok(()) }
     }
 
     async fn set(node: &OwnedNode) -> Result<OwnNodeWatch> {

@@ -1,13 +1,19 @@
-//! The wait queue of locks and elections. Each contender creates a sequential node and watches only its
-//! closest blocking predecessor, which avoids a herd effect.
+//! The wait queue of locks and elections. Each contender creates a sequential node and watches only its two
+//! closest blocking predecessors, which avoids a herd effect.
 
-use std::future::pending;
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{join, join_all};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::Instrument;
-use zk_client::{Client, Error, Mode, Parents, RetryPolicy, ServerCode, SessionState, SessionStates};
+use zk_client::{
+    Client, Error, Event, EventKind, Mode, OneShot, Parents, RetryPolicy, ServerCode, SessionState,
+    SessionStates,
+};
 
 use crate::error::{RecipeError, Result};
 use crate::internal::contender::Contender;
@@ -19,8 +25,6 @@ use crate::layout::{Kind, Layout, QueueEntry};
 
 /// Fallback polling interval, because servers send no events for nodes that the client may not read.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// Delay before a waiter also watches its own node for deletion.
-const OWN_WATCH_DELAY: Duration = Duration::from_secs(1);
 /// Polling interval when the predecessor's ACL denies reading.
 pub(crate) const UNREADABLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -97,13 +101,10 @@ impl WaitQueue {
             Some(children) => self.layout.contenders(self.kind, &self.dir, children)?,
             None => self.entries(&contender.client).await?,
         };
-        match self.predecessor(&contender, &queue, &blocks) {
-            Predecessor::Nobody => {
-                contender.prove_alive().await?;
-                Ok(Some(contender))
-            }
-            Predecessor::Gone | Predecessor::QueueEntry(_) => Ok(None),
-            Predecessor::Exhausted => Err(self.exhausted(&contender).await),
+        match position(&contender, &queue) {
+            Position::After(ahead) if !ahead.iter().any(&blocks) => Ok(Some(contender)),
+            Position::After(_) | Position::Gone => Ok(None),
+            Position::Exhausted => Err(self.exhausted(&contender).await),
         }
     }
 
@@ -177,7 +178,9 @@ impl WaitQueue {
 
     /// Waits until no predecessor `blocks`. Cancel safe; dropping the contender leaves the queue.
     ///
-    /// Costs one listing, plus a read and a listing for each predecessor that it waits for, usually one.
+    /// A predecessor can leave without having held, so only a listing shows that it is the last one. The waiter
+    /// takes that listing one turn early, when the second closest predecessor leaves. No contender can join ahead
+    /// of it, so the handover itself needs only the event.
     pub async fn wait_turn(
         &self,
         contender: &Contender,
@@ -195,8 +198,11 @@ impl WaitQueue {
     ) -> Result<()> {
         let client = &contender.client;
         let mut states = client.states();
-        let mut own = OwnNodeWatch::Later(Instant::now() + OWN_WATCH_DELAY);
+        let mut own = OwnNodeWatch::Unset;
+        let mut watches = Vec::new();
+        let looks_ahead = !self.can_be_overtaken();
         loop {
+            let connection = client.state();
             let children = match listing.take() {
                 Some(children) => children,
                 None => match client.children(&self.dir).await {
@@ -209,64 +215,66 @@ impl WaitQueue {
                 },
             };
             let queue = self.layout.contenders(self.kind, &self.dir, children)?;
-            let predecessor = match self.predecessor(contender, &queue, &blocks) {
-                Predecessor::Nobody => {
-                    contender.store_watch(own);
-                    return contender.prove_alive().await;
+            let closest: Vec<String> = match position(contender, &queue) {
+                Position::After(ahead) => {
+                    let blocking = ahead.iter().rev().filter(|entry| blocks(entry));
+                    blocking
+                        .take(if looks_ahead { 2 } else { 1 })
+                        .map(|entry| self.path(&entry.name))
+                        .collect()
                 }
-                Predecessor::Gone => return Err(RecipeError::NodeDeleted),
-                Predecessor::Exhausted => return Err(self.exhausted(contender).await),
-                Predecessor::QueueEntry(place) => place,
+                Position::Gone => return Err(RecipeError::NodeDeleted),
+                Position::Exhausted => return Err(self.exhausted(contender).await),
             };
+            drop(queue);
+            if closest.is_empty() {
+                // A name without a GUID may belong to another contender in a recreated directory.
+                own.is_quiet(contender)?;
+                break;
+            }
 
             client.gate("line: watch").await;
-            // getData, not exists: on a missing node it leaves no watch behind.
-            let (gone, again) = match client.get(&self.path(&predecessor.name)).watched().await {
-                Ok((_, _, watch)) => (Some(watch.fired()), RECHECK_INTERVAL),
+            let (watched, armed) = join(watch_only(client, &closest, &mut watches), own.arm(contender)).await;
+            armed?;
+            let again = match watched {
+                Ok(()) => RECHECK_INTERVAL,
                 Err(error) if error.is_no_node() => continue,
-                Err(error) if error.code() == Some(ServerCode::NO_AUTH) => (None, UNREADABLE_POLL_INTERVAL),
+                Err(error) if error.code() == Some(ServerCode::NO_AUTH) => UNREADABLE_POLL_INTERVAL,
                 Err(error) => {
                     reconnected(client, error).await?;
                     continue;
                 }
             };
             client.gate("line: watched").await;
-            let gone = async {
-                match gone {
-                    Some(gone) => drop(gone.await),
-                    None => pending().await,
-                }
+            let event = tokio::select! {
+                event = first_event(&mut watches) => Some(event),
+                changed = own.changed(contender) => changed.map(|()| None)?,
+                () = sleep_until(Instant::now() + jittered(client, again)) => None,
+                generation = next_connection(&mut states, self.durable) => generation.map(|()| None)?,
             };
-            tokio::select! {
-                () = gone => {}
-                changed = own.changed(contender) => changed?,
-                () = sleep_until(Instant::now() + jittered(client, again)) => {}
-                generation = next_connection(&mut states, self.durable) => generation?,
-            }
             client.gate("line: woken").await;
+            let last_has_left = looks_ahead
+                && closest.len() == 1
+                && event.is_some_and(|event| event.kind == EventKind::Deleted);
+            // One connection delivers events in order, so a quiet watch shows that our node has outlived the
+            // predecessor's. The events that a reconnect replays are in no such order.
+            if own.is_quiet(contender)?
+                && last_has_left
+                && connection.connected_session().is_some()
+                && client.state() == connection
+            {
+                break;
+            }
         }
+        contender.store_watch(own);
+        Ok(())
     }
 
-    /// Finds the closest predecessor that blocks.
-    fn predecessor<'a>(
-        &self,
-        contender: &OwnedNode,
-        queue: &'a [QueueEntry],
-        blocks: impl Fn(&QueueEntry) -> bool,
-    ) -> Predecessor<'a> {
-        let Some(at) = queue.iter().position(|place| place.name == contender.name) else {
-            return Predecessor::Gone;
-        };
-        let ours = queue[at].sequence;
-        // A duplicate number means that the counter is exhausted.
-        let twice = queue.iter().filter(|place| place.sequence == ours).count() > 1;
-        if ours.is_exhausted() || twice {
-            return Predecessor::Exhausted;
-        }
-        match queue[..at].iter().rev().find(|place| blocks(place)) {
-            Some(place) => Predecessor::QueueEntry(place),
-            None => Predecessor::Nobody,
-        }
+    /// Whether a blocking node can appear ahead of a waiter. A downgrade replaces a writer's node with a reader's
+    /// of the same number, and the foreign bases of a custom layout may be those of a read-write lock.
+    fn can_be_overtaken(&self) -> bool {
+        self.kind == Kind::Write
+            || matches!(&self.layout, Layout::Custom { foreign, .. } if !foreign.is_empty())
     }
 
     /// Leaves the queue, and deletes the directory if it is empty, which resets the exhausted counter.
@@ -277,16 +285,62 @@ impl WaitQueue {
     }
 }
 
-/// The result of looking for a blocking predecessor.
-enum Predecessor<'a> {
-    /// No predecessor blocks.
-    Nobody,
-    /// This predecessor blocks.
-    QueueEntry(&'a QueueEntry),
-    /// Our node is not there any more.
+/// Where a contender is in its queue.
+enum Position<'a> {
+    /// After these contenders.
+    After(&'a [QueueEntry]),
+    /// Its node is not there any more.
     Gone,
-    /// Our sequence number is exhausted.
+    /// Its sequence number is exhausted.
     Exhausted,
+}
+
+fn position<'a>(contender: &OwnedNode, queue: &'a [QueueEntry]) -> Position<'a> {
+    let Some(at) = queue.iter().rposition(|entry| entry.name == contender.name) else {
+        return Position::Gone;
+    };
+    let ours = queue[at].sequence;
+    // A duplicate number means that the counter is exhausted.
+    let twice = queue.iter().filter(|entry| entry.sequence == ours).count() > 1;
+    if ours.is_exhausted() || twice { Position::Exhausted } else { Position::After(&queue[..at]) }
+}
+
+/// Makes `watches` cover exactly `paths`, in at most one round trip. Retains those that it could set on failure.
+async fn watch_only(
+    client: &Client,
+    paths: &[String],
+    watches: &mut Vec<(String, OneShot)>,
+) -> Result<(), Error> {
+    watches.retain(|(path, _)| paths.contains(path));
+    let mut reads = Vec::new();
+    for path in paths {
+        if watches.iter().all(|(watched, _)| watched != path) {
+            // getData, not exists: on a missing node it leaves no watch behind.
+            reads.push(async move { (path, client.get(path).watched().await) });
+        }
+    }
+    let mut result = Ok(());
+    for (path, read) in join_all(reads).await {
+        match read {
+            Ok((_, _, watch)) => watches.push((path.clone(), watch)),
+            Err(error) => result = result.and(Err(error)),
+        }
+    }
+    result
+}
+
+/// Waits until a watch fires, and removes it. Cancel safe.
+async fn first_event(watches: &mut Vec<(String, OneShot)>) -> Event {
+    poll_fn(|cx| {
+        for at in 0..watches.len() {
+            if let Poll::Ready(event) = watches[at].1.poll_unpin(cx) {
+                drop(watches.remove(at));
+                return Poll::Ready(event);
+            }
+        }
+        Poll::Pending
+    })
+    .await
 }
 
 /// Randomizes `wait`, so that waiters do not poll at the same time.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::task::JoinSet;
 use zk_client::{Client, MetricsSink, OpCode};
 use zk_recipes::{DistributedLock, Held, LeaderLatch, Utf8, WorkQueue};
 
@@ -82,26 +81,38 @@ async fn a_lock_that_nobody_else_wants_costs_two_writes_and_a_listing() {
 }
 
 #[tokio::test]
-async fn a_hand_over_costs_one_read_whatever_the_number_of_waiters() {
+async fn a_successor_acquires_without_a_request_whatever_the_number_of_waiters() {
     for waiters in [2, 40] {
-        let ((zk, counted), path) = (counting().await, fresh_path("hand-over"));
-        let holder = DistributedLock::new(&connect().await, &path).acquire().await.unwrap();
-        let mut line = JoinSet::new();
+        let path = fresh_path("hand-over");
+        let mut holder = DistributedLock::new(&connect().await, &path).acquire().await.unwrap();
+        let mut queue = Vec::new();
         for _ in 0..waiters {
-            let lock = DistributedLock::new(&zk, &path);
-            line.spawn(async move { lock.acquire().await.unwrap() });
+            let (zk, counted) = counting().await;
+            let (lock, watched) =
+                (DistributedLock::new(&zk, &path), zk.testing().close_gate("line: watched"));
+            let waiter = tokio::spawn(async move { lock.acquire().await.unwrap() });
+            soon(watched.reached(1)).await;
+            drop(watched);
+            counted.requests();
+            queue.push((waiter, counted));
         }
-        // Each on its own node and on the one in front, where neighbours share.
-        eventually(async || zk.testing().server_watches() == waiters + 1).await;
-        counted.requests();
-        holder.release().await.unwrap();
-        let next = soon(line.join_next()).await.unwrap().unwrap();
-        let mut requests = counted.requests();
-        // Proves the session alive, which waiting did not.
-        requests.remove("multi");
-        assert_eq!(requests, [("getChildren2", 1)].into(), "{waiters} waiters");
-        assert!(next.is_held());
-        line.abort_all();
+        for (place, (waiter, counted)) in queue.into_iter().enumerate() {
+            // All but the first list the queue once more, when their predecessor acquires.
+            let mut listed = Requests::new();
+            eventually(async || {
+                listed.extend(counted.requests());
+                place == 0 || !listed.is_empty()
+            })
+            .await;
+            assert!(place == 0 || listed == [("getChildren2", 1)].into(), "{listed:?}");
+            holder.release().await.unwrap();
+            holder = soon(waiter).await.unwrap();
+            let mut requests = counted.requests();
+            // Renews the lease if the machine has made the wait long.
+            requests.remove("multi");
+            assert_eq!(requests, Requests::new(), "waiter {place} of {waiters}");
+            assert!(holder.is_held());
+        }
     }
 }
 

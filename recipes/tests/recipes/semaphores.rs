@@ -267,9 +267,9 @@ async fn only_the_first_in_line_watches_the_leases() {
         waiters.push((waiting(&Semaphore::new(&client, &path, 1), 1), client));
         in_line(&zk, &path, SemaphoreLayout::Curator, number).await;
     }
-    // Its own node and the leases; the others: their own node and the one in front.
-    for (_, client) in &waiters {
-        eventually(async || client.testing().server_watches() == 2).await;
+    // Each watches its own node. The first also watches the leases, and the others up to two predecessors.
+    for ((_, client), watches) in waiters.iter().zip([2, 2, 3, 3]) {
+        eventually(async || client.testing().server_watches() == watches).await;
     }
     drop(holder);
     for (waiter, _client) in waiters {

@@ -143,23 +143,85 @@ async fn a_waiter_whose_node_or_directory_is_deleted_is_told() {
 }
 
 #[tokio::test]
-async fn a_predecessor_that_dies_in_the_middle_wakes_only_the_one_behind_it() {
+async fn a_waiter_that_is_next_does_not_acquire_once_its_node_is_deleted() {
+    for (disconnects, recreates) in [(false, false), (true, false), (false, true), (true, true)] {
+        let (zk, operator, path) = (connect().await, connect().await, fresh_path("next"));
+        let holder = DistributedLock::new(&operator, &path).acquire().await.unwrap();
+        let watched = zk.testing().close_gate("line: watched");
+        let waiting = acquire(&zk, &path);
+        soon(watched.reached(1)).await;
+        let ours = DistributedLock::new(&operator, &path).contenders().await.unwrap().pop().unwrap();
+        if disconnects {
+            zk.testing().pause_dialing(true);
+            zk.testing().kill_connection();
+            until(async || zk.state().connected_session().is_none()).await;
+        }
+        operator.delete(&ours.path).await.unwrap();
+        holder.release().await.unwrap();
+        if recreates {
+            operator.delete(&path).if_exists().await.unwrap();
+        }
+        let _successor = DistributedLock::new(&operator, &path).acquire().await.unwrap();
+        zk.testing().pause_dialing(false);
+        // Both events have arrived before the waiter continues.
+        zk.linearizable().exists(&path).await.unwrap();
+        drop(watched);
+        assert!(matches!(soon(waiting).await.unwrap(), Err(RecipeError::NodeDeleted)));
+    }
+}
+
+#[tokio::test]
+async fn a_waiter_does_not_acquire_when_its_last_predecessor_only_changes() {
+    let (zk, other, path) = (connect().await, connect().await, fresh_path("changes"));
+    let writer = RwLock::new(&other, &path).write().await.unwrap();
+    let lock = RwLock::new(&zk, &path);
+    let watched = zk.testing().close_gate("line: watched");
+    let reader = spawn({
+        let lock = lock.clone();
+        async move { lock.read().await }
+    });
+    soon(watched.reached(1)).await;
+    drop(watched);
+    // A waiter that stays in the queue comes back to this gate.
+    let again = zk.testing().close_gate("line: watch");
+    other.set(writer.path(), "new data").await.unwrap();
+    soon(again.reached(1)).await;
+    reader.abort();
+    drop(again);
+    until_children(&other, &path, 1).await;
+
+    let watched = zk.testing().close_gate("line: watched");
+    let next_writer = spawn(async move { lock.write().await });
+    soon(watched.reached(1)).await;
+    drop(watched);
+    let again = zk.testing().close_gate("line: watch");
+    let downgraded = writer.downgrade().await.unwrap();
+    soon(again.reached(1)).await;
+    drop((again, downgraded));
+    assert!(soon(next_writer).await.unwrap().unwrap().is_held());
+}
+
+#[tokio::test]
+async fn a_predecessor_that_dies_in_the_middle_wakes_only_the_two_after_it() {
     let (path, mut line) = (fresh_path("middle"), Vec::new());
-    for place in 1..=4 {
+    for place in 1..=5 {
         let zk = connect().await;
         let task = acquire(&zk, &path);
         until_children(&zk, &path, place).await;
         line.push((zk, task));
     }
-    let [(first, one), (second, two), (third, three), (fourth, four)] = <[_; 4]>::try_from(line).unwrap();
+    let [(first, one), (second, two), (third, three), (fourth, four), (fifth, five)] =
+        <[_; 5]>::try_from(line).unwrap();
     let holder = soon(one).await.unwrap().unwrap();
-    for zk in [&second, &third, &fourth] {
-        until(async || zk.testing().server_watches() == 2).await;
+    for (zk, watches) in [(&second, 2), (&third, 3), (&fourth, 3), (&fifth, 3)] {
+        until(async || zk.testing().server_watches() == watches).await;
     }
-    let woken = [&third, &fourth].map(|zk| zk.testing().close_gate("line: woken"));
+    let woken = [&third, &fourth, &fifth].map(|zk| zk.testing().close_gate("line: woken"));
     end_session(&second).await;
     soon(woken[0].reached(1)).await;
-    assert!(timeout(Duration::from_millis(50), woken[1].reached(1)).await.is_err(), "a herd");
+    soon(woken[1].reached(1)).await;
+    assert!(timeout(Duration::from_millis(50), woken[2].reached(1)).await.is_err(), "a herd");
+    five.abort();
     assert!(soon(two).await.unwrap().is_err_and(|error| error.is_session_expired()));
     drop(woken);
     until_children(&first, &path, 3).await;
@@ -175,17 +237,17 @@ async fn a_predecessor_that_dies_in_the_middle_wakes_only_the_one_behind_it() {
 }
 
 #[tokio::test]
-async fn a_release_wakes_one() {
+async fn a_release_wakes_the_successor_and_the_waiter_after_it() {
     const WAITERS: usize = 20;
     let (zk, waiters, path) = (connect().await, connect().await, fresh_path("herd"));
     let holder = DistributedLock::new(&zk, &path).acquire().await.unwrap();
     let tasks: Vec<_> = (0..WAITERS).map(|_| acquire(&waiters, &path)).collect();
-    // One on its own node and one on the one in front, where neighbours share.
+    // The waiters share their watches: one on each node.
     until(async || waiters.testing().server_watches() == WAITERS + 1).await;
     let woken = waiters.testing().close_gate("line: woken");
     holder.release().await.unwrap();
-    soon(woken.reached(1)).await;
-    assert!(timeout(Duration::from_millis(100), woken.reached(2)).await.is_err(), "a herd");
+    soon(woken.reached(2)).await;
+    assert!(timeout(Duration::from_millis(100), woken.reached(3)).await.is_err(), "a herd");
     tasks.iter().for_each(tokio::task::JoinHandle::abort);
     drop(woken);
     until_empty(&zk, &path).await;

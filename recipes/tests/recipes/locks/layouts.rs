@@ -80,8 +80,8 @@ async fn we_wait_for_the_last_of_a_recorded_line() {
         until_children(&zk, &path, line.len() + 1).await;
         assert_eq!(lock.contenders().await.unwrap().last().unwrap().id, "me", "{file}");
         let ours = lock.contenders().await.unwrap().pop().unwrap().path;
-        // The last of theirs, as the next of theirs would have watched; our own node only after a while.
-        super::until(async || (1..=2).contains(&zk.testing().server_watches())).await;
+        // The last two of theirs, and our own node.
+        super::until(async || zk.testing().server_watches() == 3).await;
         for node in &line[..line.len() - 1] {
             leaves(&sessions, node).await;
         }
