@@ -19,8 +19,8 @@ use crate::state::{SessionState, SessionStates, SessionTicket, connected};
 /// sent in the order in which they were enqueued.
 ///
 /// Call [`close`](Client::close) to end the session and get confirmation. Otherwise it is closed in the
-/// background when the last handle is dropped (including watches and pending requests), or on a best-effort
-/// basis when the runtime shuts down.
+/// background when the last handle is dropped (including watches and pending requests), or when the runtime
+/// shuts down while connected. The shutdown [waits briefly](ConnectBuilder::close_timeout) for the server.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) handle: Arc<Handle>,
@@ -172,6 +172,19 @@ impl Client {
                 session.detect_suspend(now);
                 session.lease_deadline(now)
             }
+        })
+    }
+
+    /// Whether the [lease](Client::lease_deadline) is valid, and a [hold](Client::hold_lease) that starts now
+    /// keeps it valid while the server responds.
+    ///
+    /// After a long time without writes, one write restores this. After a stall, it takes two writes that are
+    /// three eighths of the session timeout apart.
+    pub fn lease_is_renewable(&self) -> bool {
+        let now = Instant::now();
+        self.handle.with(|session| {
+            session.detect_suspend(now);
+            self.pin.is_none_or(|pin| pin == session.id()) && session.lease_is_renewable(now)
         })
     }
 

@@ -135,8 +135,7 @@ impl DoubleBarrier {
             self.client.gate("barrier.joined").await;
             match round.gather(&client, &member).await? {
                 Gathered::Complete { ready } => {
-                    member.prove_alive().await?;
-                    let holding = Holding::begin(member, "barrier", self.on_suspend);
+                    let holding = Holding::begin(member, "barrier", self.on_suspend).await?;
                     return Ok(BarrierGuard { client, holding, round, ready });
                 }
                 Gathered::TooLate => {

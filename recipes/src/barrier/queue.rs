@@ -120,8 +120,8 @@ impl BarrierQueue {
         let roster = check_until_done!(&client, self.check_start(&client, &member));
         client.gate("turn.started").await;
         check_until_done!(&client, self.check_turn(&client, &member, &roster));
-        member.prove_alive().await?;
-        Ok(TurnGuard::new(self.clone(), Holding::begin(member, "turn", self.on_suspend), roster))
+        let holding = Holding::begin(member, "turn", self.on_suspend).await?;
+        Ok(TurnGuard::new(self.clone(), holding, roster))
     }
 
     /// Like [`join`](BarrierQueue::join), but withdraws and returns `None` after `within`.

@@ -84,9 +84,7 @@ impl Task {
         };
         let mut states = contender.client.states();
         self.publish(Leadership::Waiting, None);
-        self.wait(&contender, listing, &mut states).await?;
-        self.client.gate("latch.won").await;
-        let holding = Arc::new(Holding::begin(contender, "latch", self.on_suspend));
+        let holding = Arc::new(self.wait(contender, listing, &mut states).await?);
         let reason = self.lead(&holding, &mut states).await;
         // Enqueue the delete now, before any from close(), so that the node does not block its successors.
         drop(holding.release());
@@ -95,11 +93,15 @@ impl Task {
 
     async fn wait(
         &self,
-        contender: &Contender,
+        contender: Contender,
         listing: Option<Vec<String>>,
         states: &mut SessionStates,
-    ) -> Result<()> {
-        let turn = self.queue.wait_turn(contender, listing, always_blocks);
+    ) -> Result<Holding> {
+        let turn = async {
+            self.queue.wait_turn(&contender, listing, always_blocks).await?;
+            self.client.gate("latch.won").await;
+            Holding::begin(contender, "latch", self.on_suspend).await
+        };
         tokio::pin!(turn);
         loop {
             let state = tokio::select! {

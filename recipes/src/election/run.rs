@@ -234,7 +234,7 @@ impl LeaderElection {
         self.take_over(&contender, &seen).await?;
         self.client.gate("election.won").await;
         Ok(TermGuard {
-            holding: Arc::new(Holding::begin(contender, "election", self.on_suspend)),
+            holding: Arc::new(Holding::begin(contender, "election", self.on_suspend).await?),
             shared: Arc::new(SharedTermState { election: self.clone(), state: Mutex::new(TermState::Taken) }),
         })
     }

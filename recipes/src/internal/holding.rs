@@ -146,13 +146,30 @@ impl Signals {
 }
 
 impl Holding {
-    /// Starts holding the node of a successful contender. `kind` is the metrics label.
-    pub fn begin(contender: Contender, kind: &'static str, options: impl Into<HoldOptions>) -> Self {
+    /// Starts holding the node of a successful contender, as soon as the hold would not count as lost. `kind` is
+    /// the metrics label. Cancel safe: dropping the future drops the contender.
+    pub async fn begin(
+        contender: Contender,
+        kind: &'static str,
+        options: impl Into<HoldOptions>,
+    ) -> Result<Self> {
+        let options = options.into();
+        let needs_connection = options.on_suspend == OnSuspend::Strict && !contender.is_durable();
+        loop {
+            contender.secure_lease().await?;
+            if !needs_connection || contender.client.state().connected_session().is_some() {
+                return Ok(Self::start(contender, kind, options));
+            }
+            contender.client.connected().await?;
+        }
+    }
+
+    fn start(contender: Contender, kind: &'static str, options: HoldOptions) -> Self {
         let own = contender.take_watch();
         if let Some(metrics) = contender.client.metrics() {
             metrics.acquired(kind, contender.since().elapsed());
         }
-        let (node, options) = (contender.disarm(), options.into());
+        let node = contender.disarm();
         let deadline = options.max_hold.map(|max| Instant::now() + max);
         let signals = Arc::new(Signals {
             kind,
@@ -262,8 +279,8 @@ impl Holding {
     /// Releases in the background. The returned future resolves when the node is deleted.
     pub fn release(&self) -> Deletion {
         let lost = *self.signals.lost.borrow();
+        // The watcher keeps running: the deletion consumes its watch, which saves a request to remove it.
         self.signals.lost(LossReason::Released);
-        self.watcher.abort();
         match lost {
             None => self.node.leave(),
             Some(_) => self.node.abandon(),

@@ -2,8 +2,8 @@
 
 use std::pin::Pin;
 
-use tokio::time::Instant;
-use zk_client::{Cleanup, Client, Error};
+use tokio::time::{Instant, sleep};
+use zk_client::{Cleanup, Client, Error, ServerCode};
 
 use crate::error::{RecipeError, Result};
 use crate::internal::retry::{back_off, reconnected};
@@ -74,15 +74,32 @@ impl OwnedNode {
         }))
     }
 
-    /// Renews the lease if little of it is left. Waiters send no writes, so after a long wait the hold would
-    /// otherwise be lost immediately.
-    pub async fn prove_alive(&self) -> Result<()> {
-        let enough = self.client.session_timeout() / 3;
-        while !self.is_durable() && self.client.lease_deadline() <= Instant::now() + enough {
-            match self.client.multi().check(&self.path, None).await {
-                Ok(_) => break,
+    /// Waits until the session has a lease that a hold can keep. Usually sends nothing. Waiters send no writes,
+    /// so a long wait costs one; a stall costs several, over three eighths of the session timeout.
+    pub async fn secure_lease(&self) -> Result<()> {
+        let client = &self.client;
+        // When the first renewal succeeded.
+        let mut renewed: Option<Instant> = None;
+        let mut warned = false;
+        while !self.is_durable() && !client.lease_is_renewable() {
+            if let Some(since) = renewed {
+                let timeout = client.session_timeout();
+                if since.elapsed() > timeout / 2 {
+                    // With a large lease margin or a slow server, the lease never gets any better.
+                    if client.lease_deadline() > Instant::now() {
+                        break;
+                    }
+                    if !std::mem::replace(&mut warned, true) {
+                        tracing::warn!(path = %self.path, "no valid lease yet; the server is slow or the lease margin is too large");
+                    }
+                }
+                sleep(timeout / 24).await;
+            }
+            match client.multi().check(&self.path, None).await {
                 Err(error) if error.is_no_node() => return Err(RecipeError::NodeDeleted),
-                Err(error) => reconnected(&self.client, error).await?,
+                Err(error) if error.code() != Some(ServerCode::NO_AUTH) => reconnected(client, error).await?,
+                // A check that the node's ACL denies is committed too.
+                _ => renewed = renewed.or(Some(Instant::now())),
             }
         }
         Ok(())

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use serde_json::Value;
 use zk_client::{Client, Error, Mode, MultiResult, ServerCode};
 
-use crate::error::{RecipeError, Result};
+use crate::error::{LossReason, RecipeError, Result};
 use crate::held::Held;
 use crate::internal::retry::reconnected;
 use crate::layout::Layout;
@@ -18,6 +18,8 @@ use crate::token::FencingToken;
 
 /// The record format version shared with kazoo.
 const VERSION: u64 = 1;
+/// Maximum number of times that one call takes a lease that runs out before the call returns.
+const LAPSES_MAX: u32 = 3;
 
 /// A lease that lasts until a given time, even if its process exits. Use it for work that must not repeat for
 /// a while, such as a daily report. Compatible with kazoo's `NonBlockingLease`.
@@ -92,24 +94,32 @@ impl NonBlockingLease {
     }
 
     /// Takes or renews the lease for `duration` from now; a renewal can shorten it. Returns `None` if another
-    /// holder has it or the node has an unknown format.
+    /// holder has it or the node has an unknown format. A lease that runs out during the call is taken again; the
+    /// third such attempt fails with [`RecipeError::Lost`].
     ///
     /// Waits for concurrent callers, but not for the lease to expire. Not cancel safe: the lease may still be
     /// taken, which calling again reveals.
     pub async fn try_take(&self, duration: Duration) -> Result<Option<TimedLease>> {
         self.client.ensure_path(&self.path).await?;
-        loop {
+        let mut lapses = 0;
+        while lapses < LAPSES_MAX {
             let lock = self.lock().await?;
+            let began = (self.clock.0)();
             match self.take(&lock, duration).await {
                 // Nothing was written.
                 Err(RecipeError::Client(error)) if lock_was_lost(&error) => {}
                 Ok(Some(lease)) => {
                     lock.release().await?;
-                    return Ok(Some(lease));
+                    // The end is rounded down, so a very short lease can be over from the start.
+                    if lease.until <= began || lease.until > (self.clock.0)() {
+                        return Ok(Some(lease));
+                    }
+                    lapses += 1;
                 }
                 refused => return refused,
             }
         }
+        Err(RecipeError::Lost(LossReason::LeaseDeadline))
     }
 
     /// Takes the lease under the lock.

@@ -99,8 +99,6 @@ pub(super) async fn take_over(
             Err(error) => reconnected(&client, error).await?,
         }
     }
-    // The wait may have been long.
-    contender.prove_alive().await?;
     Ok(Some(contender))
 }
 

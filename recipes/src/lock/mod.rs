@@ -29,7 +29,7 @@ pub use read_write::{ReadGuard, RwLock, RwLockBuilder, WriteGuard};
 pub use reentrant::{ReentrantGuard, ReentrantLock};
 pub use single_node::{SingleNodeGuard, SingleNodeLock};
 
-/// A fair exclusive lock. Each waiter watches only its predecessor.
+/// A fair exclusive lock. Each waiter watches only its two closest predecessors.
 ///
 /// ```no_run
 /// # async fn example(zk: &zk_client::Client) -> Result<(), zk_recipes::RecipeError> {
@@ -114,7 +114,7 @@ impl DistributedLock {
             Some(delay) => delay::take_over(&self.queue, contender, delay, true).await?,
             None => Some(contender),
         };
-        contender.map(|contender| self.guard(contender)).ok_or(RecipeError::NodeDeleted)
+        self.guard(contender.ok_or(RecipeError::NodeDeleted)?).await
     }
 
     /// Acquires the lock if it has no holder, no waiters and no running [delay](LockBuilder::lock_delay).
@@ -125,7 +125,8 @@ impl DistributedLock {
             (Some(contender), Some(delay)) => delay::take_over(&self.queue, contender, delay, false).await?,
             (contender, _) => contender,
         };
-        Ok(contender.map(|contender| self.guard(contender)))
+        let Some(contender) = contender else { return Ok(None) };
+        self.guard(contender).await.map(Some)
     }
 
     /// Like [`acquire`](DistributedLock::acquire), but returns `None` after `within`. Cancel safe.
@@ -185,7 +186,7 @@ impl DistributedLock {
         // This call did not create the node, so cancelling must not delete it.
         let contender = Contender::adopt_durable(&self.client, path.to_owned(), stat.czxid).without_cleanup();
         self.queue.wait_turn(&contender, None, always_blocks).await?;
-        Ok(self.guard(contender))
+        self.guard(contender).await
     }
 
     /// Deletes any contender's node, typically a durable one whose owner is gone. Returns whether it existed.
@@ -203,10 +204,10 @@ impl DistributedLock {
         }
     }
 
-    fn guard(&self, contender: Contender) -> LockGuard {
+    async fn guard(&self, contender: Contender) -> Result<LockGuard> {
         let Options { on_suspend, max_hold, .. } = self.options;
         let options = HoldOptions { on_suspend, max_hold, ..HoldOptions::default() };
-        LockGuard { holding: Holding::begin(contender, "lock", options) }
+        Ok(LockGuard { holding: Holding::begin(contender, "lock", options).await? })
     }
 }
 

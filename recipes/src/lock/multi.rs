@@ -63,10 +63,10 @@ impl MultiLock {
                 }
             }
         }
-        Ok(held)
+        held.verified().await
     }
 
-    /// Acquires all the locks if all are free. Cancel safe.
+    /// Acquires all the locks if all are free. Fails if one is lost meanwhile. Cancel safe.
     pub async fn try_acquire(&self) -> Result<Option<MultiGuard>> {
         let mut held = MultiGuard { guards: Vec::with_capacity(self.locks.len()) };
         for lock in &self.locks {
@@ -78,7 +78,7 @@ impl MultiLock {
                 }
             }
         }
-        Ok(Some(held))
+        held.verified().await.map(Some)
     }
 }
 
@@ -95,6 +95,15 @@ pub struct MultiGuard {
 }
 
 impl MultiGuard {
+    /// Releases the locks and fails if an earlier one was lost while the last was acquired.
+    async fn verified(self) -> Result<Self> {
+        let Some(reason) = self.guards.iter().find_map(|guard| guard.holding.loss_reason()) else {
+            return Ok(self);
+        };
+        let _ = self.release().await;
+        Err(RecipeError::Lost(reason))
+    }
+
     /// The guards of the single locks, in the order in which they were taken. Each has a token of its own.
     pub fn guards(&self) -> &[LockGuard] {
         &self.guards

@@ -96,31 +96,29 @@ impl RwLock {
     /// Acquires the read lock, after all earlier writers. Survives connection losses. Cancel safe.
     pub async fn read(&self) -> Result<ReadGuard> {
         let contender = self.queue.acquire(&self.client, &self.data, is_writer).await?;
-        Ok(ReadGuard { holding: Holding::begin(contender, "read", self.on_suspend) })
+        Ok(ReadGuard { holding: Holding::begin(contender, "read", self.on_suspend).await? })
     }
 
     /// Acquires the write lock, after all earlier contenders. Survives connection losses. Cancel safe.
     pub async fn write(&self) -> Result<WriteGuard> {
         let queue = self.writers();
         let contender = queue.acquire(&self.client, &self.data, always_blocks).await?;
-        Ok(WriteGuard { holding: Holding::begin(contender, "write", self.on_suspend), queue })
+        Ok(WriteGuard { holding: Holding::begin(contender, "write", self.on_suspend).await?, queue })
     }
 
     /// Acquires the read lock if no writer is holding or waiting. Cancel safe.
     pub async fn try_read(&self) -> Result<Option<ReadGuard>> {
         let contender = self.queue.try_acquire(&self.client, &self.data, is_writer).await?;
-        Ok(contender
-            .map(|contender| ReadGuard { holding: Holding::begin(contender, "read", self.on_suspend) }))
+        let Some(contender) = contender else { return Ok(None) };
+        Ok(Some(ReadGuard { holding: Holding::begin(contender, "read", self.on_suspend).await? }))
     }
 
     /// Acquires the write lock if there is no other contender. Cancel safe.
     pub async fn try_write(&self) -> Result<Option<WriteGuard>> {
         let queue = self.writers();
         let contender = queue.try_acquire(&self.client, &self.data, always_blocks).await?;
-        Ok(contender.map(|contender| WriteGuard {
-            holding: Holding::begin(contender, "write", self.on_suspend),
-            queue,
-        }))
+        let Some(contender) = contender else { return Ok(None) };
+        Ok(Some(WriteGuard { holding: Holding::begin(contender, "write", self.on_suspend).await?, queue }))
     }
 
     /// Like [`read`](RwLock::read), but returns `None` after `within`.
@@ -237,6 +235,11 @@ impl WriteGuard {
             }
         }
         let options = HoldOptions { token: Some(self.token()), ..self.holding.options().clone() };
-        Ok(ReadGuard { holding: Holding::begin(read, "read", options) })
+        match Holding::begin(read, "read", options).await {
+            Ok(holding) => Ok(ReadGuard { holding }),
+            Err(RecipeError::NodeDeleted) => Err(RecipeError::Lost(LossReason::NodeDeleted)),
+            Err(error) if error.is_session_expired() => Err(RecipeError::Lost(LossReason::SessionExpired)),
+            Err(error) => Err(error),
+        }
     }
 }

@@ -108,10 +108,9 @@ impl SingleNodeLock {
         };
         let taken = run_to_completion(attempt.run()).await.unwrap_or(Err(Error::Closed.into()))?;
         let Some((contender, epoch)) = taken else { return Ok(None) };
-        contender.prove_alive().await?;
         let options =
             HoldOptions { on_suspend: self.on_suspend, epoch: Some(epoch), ..HoldOptions::default() };
-        Ok(Some(SingleNodeGuard { holding: Holding::begin(contender, "single", options) }))
+        Ok(Some(SingleNodeGuard { holding: Holding::begin(contender, "single", options).await? }))
     }
 }
 

@@ -176,7 +176,7 @@ impl Task {
             let queue = WaitQueue::new(&dir, Layout::Kazoo, Kind::Lock);
             let queue = WaitQueue { parents: Parents::Persistent, ..queue };
             let lock = queue.acquire(client, &Bytes::new(), always_blocks).await?;
-            let holding = Arc::new(Holding::begin(lock, "partition", self.options.on_suspend));
+            let holding = Arc::new(Holding::begin(lock, "partition", self.options.on_suspend).await?);
             self.held.insert(item, PartitionItem { holding });
         }
         self.publish.send_replace(PartitionState::Acquired(Partition { items: self.held.clone() }));

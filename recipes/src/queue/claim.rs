@@ -122,11 +122,16 @@ impl<T> Claim<T> {
 }
 
 impl Claimed {
-    pub fn new(node: Node, lock: Contender, on_suspend: OnSuspend) -> Self {
+    /// Returns `None` if an operator has deleted the lock meanwhile.
+    pub async fn begin(node: Node, lock: Contender, on_suspend: OnSuspend) -> Result<Option<Self>> {
         // A claim on a deleted item must not complete a later item with the same name.
         let subject = Some(Subject { path: node.path.clone(), czxid: node.czxid });
         let options = HoldOptions { on_suspend, subject, ..HoldOptions::default() };
-        Claimed { node, holding: Holding::begin(lock, "claim", options) }
+        match Holding::begin(lock, "claim", options).await {
+            Ok(holding) => Ok(Some(Claimed { node, holding })),
+            Err(RecipeError::NodeDeleted) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     pub async fn done(self) -> Result<()> {

@@ -147,7 +147,8 @@ impl<T, C: Codec<T>> WorkQueue<T, C> {
         for entry in entries(shared.layout, names).into_iter().filter(|entry| entry.id() == Some(&id)) {
             if let Locked::Ours(lock, item) = shared.take_lock(&client, &entry).await? {
                 let node = Node::new(&shared.items, &entry, item);
-                match Claimed::new(node, lock, shared.on_suspend).done().await {
+                let Some(claimed) = Claimed::begin(node, lock, shared.on_suspend).await? else { continue };
+                match claimed.done().await {
                     Ok(()) => removed += 1,
                     Err(RecipeError::Lost(_)) => {}
                     Err(error) => return Err(error),
@@ -193,13 +194,15 @@ impl<T, C: Codec<T>> WorkQueue<T, C> {
         }
     }
 
-    /// Decodes a locked item. Returns `None` if it is empty or undecodable.
+    /// Decodes a locked item. Returns `None` if it is empty, undecodable or no longer locked.
     async fn open(&self, entry: &Entry, lock: Contender, item: (Bytes, Stat)) -> Result<Option<Claim<T>>> {
         let shared = &self.shared;
         let node = Node::new(&shared.items, entry, item);
         match shared.decode(&node.data) {
             Ok(items) => {
-                let claimed = Claimed::new(node, lock, shared.on_suspend);
+                let Some(claimed) = Claimed::begin(node, lock, shared.on_suspend).await? else {
+                    return Ok(None);
+                };
                 if items.is_empty() {
                     claimed.done().await?;
                     return Ok(None);
@@ -228,25 +231,17 @@ impl<C: Send + Sync + 'static> Shared<C> {
 
 /// Creates the lock, finds out whether it is ours, and reads the item.
 async fn lock_and_read(client: Client, lock: String, item: String) -> Result<Locked> {
+    let Some(contender) = create_lock(&client, lock).await? else {
+        client.gate("claim.refused").await;
+        return Ok(Locked::Theirs);
+    };
+    client.gate("claim.locked").await;
     loop {
-        let Some(contender) = create_lock(&client, lock.clone()).await? else {
-            client.gate("claim.refused").await;
-            return Ok(Locked::Theirs);
-        };
-        client.gate("claim.locked").await;
-        let item = loop {
-            match client.get(&item).optional().await {
-                Ok(Some(item)) => break item,
-                // Another consumer completed it after the listing. Dropping the contender deletes our lock.
-                Ok(None) => return Ok(Locked::Gone),
-                Err(error) => recover(&client, error.into()).await?,
-            }
-        };
-        match contender.prove_alive().await {
-            Ok(()) => return Ok(Locked::Ours(contender, item)),
-            // An operator deleted the lock before work started. Lock again.
-            Err(RecipeError::NodeDeleted) => drop(contender.disarm()),
-            Err(error) => return Err(error),
+        match client.get(&item).optional().await {
+            Ok(Some(item)) => return Ok(Locked::Ours(contender, item)),
+            // Another consumer completed it after the listing. Dropping the contender deletes our lock.
+            Ok(None) => return Ok(Locked::Gone),
+            Err(error) => recover(&client, error.into()).await?,
         }
     }
 }

@@ -26,14 +26,17 @@ pub struct Lease {
 
 impl Lease {
     /// `None` if there are no nodes.
-    pub(super) fn begin(
-        nodes: impl Iterator<Item = Contender>,
+    pub(super) async fn begin(
+        nodes: Vec<Contender>,
         permits: u32,
         on_suspend: OnSuspend,
-    ) -> Option<Self> {
-        let mut holdings = nodes.map(|node| Holding::begin(node, "semaphore", on_suspend));
-        let first = holdings.next()?;
-        Some(Lease { first, others: holdings.collect(), permits })
+    ) -> Result<Option<Self>> {
+        let mut holdings = Vec::new();
+        for node in nodes {
+            holdings.push(Holding::begin(node, "semaphore", on_suspend).await?);
+        }
+        let mut holdings = holdings.into_iter();
+        Ok(holdings.next().map(|first| Lease { first, others: holdings.collect(), permits }))
     }
 
     /// The number of permits.

@@ -353,14 +353,9 @@ impl Semaphore {
         let nodes = created
             .into_iter()
             .map(|(path, czxid)| Contender::adopt(client, path, czxid).waiting_since(lock.since()));
-        let nodes: Vec<_> = nodes.collect();
-        if let Some(first) = nodes.first() {
-            // Sends a request only if recovering the outcome used up the lease.
-            first.prove_alive().await?;
-        }
-        let lease = Lease::begin(nodes.into_iter(), permits, self.on_suspend);
+        let nodes = nodes.collect();
         self.client.gate("semaphore.granted").await;
-        Ok(lease)
+        Lease::begin(nodes, permits, self.on_suspend).await
     }
 }
 

@@ -1,14 +1,16 @@
-//! A holder that resumes after its lease has run out takes no further step.
+//! A holder that resumes after its lease has run out takes no further step, and no hold begins with such a lease.
 
 use std::cell::Cell;
 use std::future::poll_fn;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use futures::FutureExt;
+use futures::{FutureExt, TryFutureExt};
+use tokio::time::Instant;
 use zk_recipes::*;
 
-use crate::scene::{children, connect, eventually, fresh_path, soon};
+use crate::scene::{children, connect, eventually, fast_forward, fresh_path, soon, stall};
 
 /// Expires the lease without letting any background task run.
 fn suspend(zk: &Client) {
@@ -100,4 +102,110 @@ async fn an_owned_term_keeps_its_latch_for_exactly_one_term() {
     soon(first.lost()).await;
     lead().await.release().await.unwrap();
     eventually(async || children(&zk, &path).await.is_empty()).await;
+}
+
+/// Stalls the client for longer than its lease while `acquire` is at `gate`, and returns what it then yields.
+async fn stalled_at<T>(zk: &Client, gate: &'static str, acquire: impl Future<Output = Result<T>>) -> T {
+    let gate = zk.testing().close_gate(gate);
+    let done = &Cell::new(false);
+    let interrupt = async move {
+        gate.reached(1).await;
+        zk.exists("/").await.unwrap();
+        // Two stalls that are each too short to end the connection, and together outlast the lease.
+        for _ in 0..2 {
+            stall(zk.session_timeout().mul_f64(0.6)).await;
+            zk.exists("/").await.unwrap();
+        }
+        assert!(zk.lease_deadline() <= Instant::now());
+        drop(gate);
+        while !done.get() {
+            fast_forward(&[zk], zk.session_timeout() / 20).await;
+        }
+    };
+    tokio::join!(acquire.inspect(|_| done.set(true)), interrupt).0.unwrap()
+}
+
+/// Checks that a guard is held, and that renewals keep it held.
+async fn assert_stays_held(zk: &Client, is_held: impl Fn() -> bool) {
+    assert!(is_held(), "the guard was lost before it was returned");
+    fast_forward(&[zk], zk.session_timeout()).await;
+    assert!(is_held(), "the lease could not be renewed");
+}
+
+macro_rules! acquires_a_valid_lease_after_a_stall {
+    ($($name:ident: $gate:literal, |$zk:ident, $path:ident| $acquire:expr;)*) => {$(
+        #[tokio::test]
+        async fn $name() {
+            let ($zk, $path) = (&connect().await, &fresh_path("lapsed"));
+            let guard = stalled_at($zk, $gate, async { $acquire.await }).await;
+            assert_stays_held($zk, || guard.is_held()).await;
+        }
+    )*};
+}
+
+mod acquired_after_a_stall_is_valid {
+    use super::*;
+
+    acquires_a_valid_lease_after_a_stall! {
+        lock: "line: joined", |zk, path| DistributedLock::new(zk, path).acquire();
+        try_lock: "line: joined", |zk, path| DistributedLock::new(zk, path).try_acquire().map_ok(Option::unwrap);
+        delayed_lock: "lock: take over", |zk, path|
+            DistributedLock::builder(zk, path).lock_delay(Duration::from_secs(1)).build().acquire();
+        multi_lock: "line: joined", |zk, path| MultiLock::new([DistributedLock::new(zk, path)]).acquire();
+        read_lock: "line: joined", |zk, path| RwLock::new(zk, path).read();
+        write_lock: "line: joined", |zk, path| RwLock::new(zk, path).write();
+        single_node_lock: "single node: create", |zk, path| SingleNodeLock::new(zk, path).acquire("");
+        semaphore: "semaphore.granted", |zk, path| Semaphore::new(zk, path, 2).acquire_many(2);
+        barrier: "barrier.joined", |zk, path| DoubleBarrier::new(zk, path, 1).enter();
+        turn: "turn.started", |zk, path| BarrierQueue::create(zk, path, 1).await?.join("");
+        claim: "claim.locked", |zk, path| {
+            let queue = WorkQueue::<u32>::new(zk, path);
+            queue.put(&1).await?;
+            async move { queue.claim().await }
+        };
+    }
+
+    #[tokio::test]
+    async fn election() {
+        let (zk, path) = (connect().await, fresh_path("lapsed"));
+        let election = LeaderElection::builder(&zk, &path, "a").requeue(Requeue::Never).build();
+        assert!(stalled_at(&zk, "election.won", election.run(|term| async move { term.is_held() })).await);
+    }
+
+    #[tokio::test]
+    async fn latch() {
+        let (zk, path) = (connect().await, fresh_path("lapsed"));
+        let lead = async { LeaderLatch::start(&zk, &path, "a").await?.into_leadership().await };
+        let term = stalled_at(&zk, "latch.won", lead).await;
+        assert!(term.path().ends_with("0000000000"), "the latch lost its first term");
+        assert_stays_held(&zk, || term.is_held()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_strict_guard_is_returned_only_while_connected() {
+    let (zk, path) = (connect().await, fresh_path("strict"));
+    let gate = zk.testing().close_gate("election.won");
+    let election =
+        LeaderElection::builder(&zk, &path, "a").requeue(Requeue::Never).on_suspend(OnSuspend::Strict);
+    let run = tokio::spawn(async move { election.build().run(|term| async move { term.is_held() }).await });
+    gate.reached(1).await;
+    zk.testing().pause_dialing(true);
+    zk.testing().kill_connection();
+    eventually(async || zk.state().connected_session().is_none()).await;
+    drop(gate);
+    tokio::task::yield_now().await;
+    zk.testing().pause_dialing(false);
+    assert!(soon(run).await.unwrap().unwrap());
+}
+
+#[tokio::test]
+async fn a_timed_lease_that_runs_out_during_the_call_is_taken_again() {
+    let (zk, path) = (connect().await, fresh_path("timed"));
+    let at = |seconds| UNIX_EPOCH + Duration::from_secs(1_700_000_000 + seconds);
+    // The clock jumps after the first attempt has computed the end.
+    let readings = AtomicU64::new(0);
+    let clock = move || at(if readings.fetch_add(1, Ordering::Relaxed) < 2 { 0 } else { 100 });
+    let lease = NonBlockingLease::new(&zk, &path, "a").with_clock(clock);
+    assert_eq!(lease.try_take(Duration::from_secs(10)).await.unwrap().unwrap().until, at(110));
 }

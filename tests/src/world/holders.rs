@@ -49,6 +49,14 @@ pub struct Holders {
 impl Holders {
     /// Somebody has got it. `ordered`: tokens grow from holder to holder.
     pub fn add<G: Held + 'static>(&self, actor: &Actor, guard: &Rc<G>, kind: Kind, ordered: bool) {
+        if !guard.is_held() {
+            actor.violation(format!("{} was lost before it was handed out", guard.path()));
+        }
+        self.add_published(actor, guard, kind, ordered);
+    }
+
+    /// Like [`add`](Self::add), for a guard that a background task has published and may have lost since.
+    pub fn add_published<G: Held + 'static>(&self, actor: &Actor, guard: &Rc<G>, kind: Kind, ordered: bool) {
         let weak: Weak<G> = Rc::downgrade(guard);
         let (token, path) = (guard.token().0, guard.path().to_owned());
         actor.stage.look_at(&path);

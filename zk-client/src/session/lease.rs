@@ -140,6 +140,23 @@ impl Lease {
         next.clamp(now + self.timeout / 12, latest)
     }
 
+    /// Whether renewals that start `now` keep the lease from running out. After a gap in the replies they may
+    /// not, even if it is still valid, because the first message after the gap is not provable in time.
+    pub(crate) fn is_renewable(&self, now: Instant) -> bool {
+        let Some(mut deadline) = self.deadline() else { return false };
+        if !self.needs_writes() {
+            return deadline > now + self.timeout / 3;
+        }
+        for &(sent, answered) in self.candidates.iter().chain([&(now, now)]) {
+            // Renewals are at least a twelfth of the timeout apart.
+            if deadline <= now.max(answered + self.timeout * REPORTED / 8) + self.timeout / 12 {
+                return false;
+            }
+            deadline = self.until(Some(sent)).map_or(deadline, |renewed| renewed.max(deadline));
+        }
+        true
+    }
+
     fn until(&self, from: Option<Instant>) -> Option<Instant> {
         let margin = self.margin.unwrap_or((self.timeout / 10).max(Duration::from_millis(100)));
         from.map(|from| from + self.timeout.saturating_sub(margin))
@@ -258,6 +275,7 @@ mod tests {
                 lease.answered(now, now + round_trip, true);
                 now += round_trip;
             }
+            assert!(lease.is_renewable(now), "{phase}");
             let mut next = if lease.deadline().unwrap() - now > T / 4 { now + T / 12 } else { now };
             while next < begin + 3 * T {
                 let write = next;
@@ -267,6 +285,17 @@ mod tests {
                 lease.answered(write, write + round_trip, true);
             }
         }
+    }
+
+    #[test]
+    fn a_valid_lease_is_not_renewable_until_a_gap_in_the_replies_is_bridged() {
+        let (mut lease, t0) = lease(LeaseProof::Commit);
+        assert!(lease.is_renewable(t0 + SEC));
+        lease.answered(t0 + 7 * SEC, t0 + 7 * SEC, true);
+        assert_eq!(lease.deadline(), Some(t0 + 11 * SEC));
+        assert!(!lease.is_renewable(t0 + 7 * SEC), "the write is provable only at 11.5 s");
+        lease.answered(t0 + 12 * SEC, t0 + 12 * SEC, true);
+        assert!(lease.is_renewable(t0 + 12 * SEC));
     }
 
     #[test]

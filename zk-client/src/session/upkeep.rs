@@ -124,6 +124,10 @@ impl Session {
         self.lease.deadline().unwrap_or(now)
     }
 
+    pub(crate) fn lease_is_renewable(&self, now: Instant) -> bool {
+        self.lease.is_renewable(now)
+    }
+
     /// Queues a deletion of nodes owned by `session`. Returns `None` if there is nothing to wait for.
     pub(crate) fn clean_up(
         &mut self,

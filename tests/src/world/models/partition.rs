@@ -136,7 +136,7 @@ impl PartitionModel {
                 continue;
             }
             let item = Rc::new(item.clone());
-            self.holders[at].add(actor, &item, Kind::Exclusive, true);
+            self.holders[at].add_published(actor, &item, Kind::Exclusive, true);
             work.insert(name.to_owned(), item);
         }
     }
