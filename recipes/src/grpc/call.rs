@@ -9,7 +9,7 @@ use tonic::body::Body;
 use tonic::{Code, Status, TimeoutExpired, transport};
 
 use super::replay::Replay;
-use super::source::call_of;
+use super::source::{attachments, call_of};
 use super::{Shared, causes, deadline, describe, response};
 use crate::discovery::balance::Tried;
 
@@ -40,7 +40,8 @@ async fn attempts(
     deadline: Option<Instant>,
     obstacle: &mut String,
 ) -> Result<Response<Body>, Status> {
-    let call = call_of(head);
+    let attachments = attachments(head);
+    let call = call_of(head, &attachments);
     let body = Replay::new(body, policy.replay_limit);
     let mut tried = Tried::default();
     let mut unprocessed_retries = UNPROCESSED_RETRIES;

@@ -41,13 +41,19 @@ impl Target {
     }
 }
 
+/// A request's metadata, which is what Triple calls attachments.
+pub(super) fn attachments(head: &Parts) -> Vec<(&str, &str)> {
+    let headers = head.headers.iter();
+    headers
+        .filter_map(|(name, value)| Some((name.as_str(), str::from_utf8(value.as_bytes()).ok()?)))
+        .collect()
+}
+
 /// The routing inputs of a request.
-pub(super) fn call_of(head: &Parts) -> Call<'_> {
-    let header = |name| head.headers.get(name).and_then(|value| str::from_utf8(value.as_bytes()).ok());
-    let call = Call::new(head.uri.path().rsplit('/').next().unwrap_or_default())
+pub(super) fn call_of<'a>(head: &'a Parts, attachments: &'a [(&'a str, &'a str)]) -> Call<'a> {
+    Call::new(head.uri.path().rsplit('/').next().unwrap_or_default())
         .key(head.extensions.get::<HashKey>().map_or("", |key| &key.0))
-        .tag(header(TAG).unwrap_or_default());
-    header(FORCE_TAG).map_or(call, |force| call.force_tag(force.eq_ignore_ascii_case("true")))
+        .attachments(attachments)
 }
 
 impl Source {

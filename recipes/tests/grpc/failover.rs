@@ -227,6 +227,21 @@ async fn any_call_is_retried_if_the_provider_declares_it_unprocessed() {
 }
 
 #[tokio::test]
+async fn a_call_that_is_always_refused_fails_after_sixteen_retries() {
+    let fixture = Fixture::new().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let _registration = fixture.register(listener.local_addr().unwrap().port(), "").await;
+    let call = spawn_call(&fixture.channel().build(), "Put", "hello".into());
+    let mut connections = Vec::new();
+    for _ in 0..17 {
+        let mut stream = soon(receive_call(&listener)).await;
+        stream.write_all(&frame(7, 0, &[0, 0])).await.unwrap();
+        connections.push(stream);
+    }
+    assert_fails(call.await.unwrap(), Code::Unavailable, "the call to 127.0.0.1");
+}
+
+#[tokio::test]
 async fn calls_continue_while_a_provider_recycles_its_connections() {
     let fixture = Fixture::new().await;
     let server = Server::builder().max_connection_age(Duration::from_millis(50));

@@ -88,6 +88,26 @@ async fn request_metadata_selects_the_tag() {
 }
 
 #[tokio::test]
+async fn conditions_see_the_method_and_the_metadata() {
+    let fixture = Fixture::new().await;
+    let rule = "configVersion: v3.0\nscope: service\nkey: test.Echo\nconditions:\n  \
+                - method = Get & attachments[user] = ann => env = canary\n  - method = Put => env = stable\n";
+    let path = "/dubbo/config/dubbo/test.Echo::.condition-router";
+    fixture.zk.create(path, rule).parents(Parents::Persistent).await.unwrap();
+    let (stable, _stable) = fixture.provider("env=stable").await;
+    let (canary, _canary) = fixture.provider("env=canary").await;
+    // A new subscription has the rule when it returns.
+    let consumer = "consumer://127.0.0.1/test.Echo".parse().unwrap();
+    let directory = fixture.registry.subscribe(&consumer).await.unwrap();
+    let channel = Channel::dubbo(directory).wait_for_provider(LONG).build();
+    for _ in 0..20 {
+        for (method, port) in [("Get", canary.port), ("Put", stable.port)] {
+            assert_eq!(send(&channel, method, with_metadata(&[("user", "ann")])).await.unwrap(), port);
+        }
+    }
+}
+
+#[tokio::test]
 async fn calls_with_the_same_hash_key_go_to_the_same_provider() {
     let fixture = Fixture::new().await;
     let _providers = [fixture.provider("").await, fixture.provider("").await];

@@ -46,7 +46,8 @@ impl Candidates for List {
     }
 }
 
-const CALL: Call<'static> = Call { method: "m", key: "", now_ms: 0, tag: "", force_tag: None };
+const CALL: Call<'static> =
+    Call { method: "m", key: "", now_ms: 0, tag: "", force_tag: None, arguments: &[], attachments: &[] };
 
 fn every() -> Vec<Box<dyn LoadBalance>> {
     vec![
