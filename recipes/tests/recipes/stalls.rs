@@ -202,7 +202,7 @@ async fn a_strict_guard_is_returned_only_while_connected() {
 #[tokio::test]
 async fn a_timed_lease_that_runs_out_during_the_call_is_taken_again() {
     let (zk, path) = (connect().await, fresh_path("timed"));
-    let at = |seconds| UNIX_EPOCH + Duration::from_secs(1_700_000_000 + seconds);
+    let at = |seconds: u64| UNIX_EPOCH + Duration::from_secs(1_700_000_000 + seconds);
     // The clock jumps after the first attempt has computed the end.
     let readings = AtomicU64::new(0);
     let clock = move || at(if readings.fetch_add(1, Ordering::Relaxed) < 2 { 0 } else { 100 });
