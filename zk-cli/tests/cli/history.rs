@@ -108,15 +108,20 @@ fn a_log_that_the_server_would_refuse_is_refused() {
     server.script("create /first\ncreate /second\ncreate /third");
     server.server.shutdown_blocking();
     let path = dir.join("data/version-2/log.1");
-    let mut log = fs::read(&path).unwrap();
-    let offset = log.windows(7).position(|bytes| bytes == b"/second").unwrap();
-    log[offset] ^= 1;
-    fs::write(&path, &log).unwrap();
-    for command in
-        ["history /first", "export /first --at 0x2", "backup file --at 0x2", "backup file --offline"]
-    {
-        assert!(zk(dir, &format!("{command} --data-dir data"), 3).contains("log.1"), "{command}");
+    let intact = fs::read(&path).unwrap();
+    let offset = intact.windows(7).position(|bytes| bytes == b"/second").unwrap();
+    let mut flipped = intact.clone();
+    flipped[offset] ^= 1;
+    for log in [&flipped[..], &intact[..offset], &[]] {
+        fs::write(&path, log).unwrap();
+        for command in
+            ["history /first", "export /first --at 0x2", "backup file --at 0x2", "backup file --offline"]
+        {
+            assert!(zk(dir, &format!("{command} --data-dir data"), 3).contains("log.1"), "{command}");
+        }
     }
+    fs::remove_file(&path).unwrap();
+    zk(dir, "history /first --data-dir data", 3);
 }
 
 /// The digest of the tree at every zxid that the directory covers.
