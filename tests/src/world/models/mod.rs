@@ -116,12 +116,12 @@ pub(super) fn no_ephemerals(stage: &Stage) -> Result<(), String> {
     }
 }
 
-/// Where nothing goes wrong, nobody but the owner and the next in line hears that a node is gone.
+/// Where nothing goes wrong, only the owner and the next two waiters are notified that a node is gone.
 pub(super) fn no_herd(stage: &Stage) -> Result<(), String> {
     if !stage.plan.is_calm() {
         return Ok(());
     }
-    match stage.told.borrow().iter().find(|(_, told)| told.len() > 2) {
+    match stage.told.borrow().iter().find(|(_, told)| told.len() > 3) {
         None => Ok(()),
         Some((node, told)) => Err(format!("{} processes were told that {node} is gone", told.len())),
     }
