@@ -65,7 +65,7 @@ class Scenario(ExitStack):
         url = f"consumer://127.0.0.1/{service}{'&' if '?' in service else '?'}application=web"
         if side == "Java":
             if not self.java_consumer:
-                self.java_consumer = self.consumer_jvm.new("application", f"web?group={self.group}")
+                self.java_consumer = self.consumer_jvm.new("application", f"web?group={self.group}&metadata-service-port={free_ports(1)}")
                 self.callback(self.java_consumer, "stop")
             return self.java_consumer("calls", url, count, method, *attachments)
         if url not in self.directories:
@@ -166,7 +166,8 @@ def extra_protocol(s):
 
 
 def metadata_without_triple(s):
-    java = s.provider(s.java, options="register-mode=instance&metadata-service-protocol=dubbo")
+    options = f"register-mode=instance&metadata-service-protocol=dubbo&metadata-service-port={free_ports(1)}"
+    java = s.provider(s.java, options=options)
     directory = s.rust.new("dubbo-consumer", f"consumer://127.0.0.1/{CART}")
     until("the instance is reported", lambda: directory("unresolved"), TIMEOUT)
     report = str(directory("unresolved"))

@@ -45,6 +45,9 @@ public class DubboPeer implements LinePeer.Handle {
         application.setRegisterMode(options.getParameter("register-mode"));
         application.setMetadataType(options.getParameter("metadata-type"));
         application.setMetadataServiceProtocol(options.getParameter("metadata-service-protocol"));
+        if (options.hasParameter("metadata-service-port")) {
+            application.setMetadataServicePort(options.getParameter("metadata-service-port", 0));
+        }
         RegistryConfig registry = new RegistryConfig("zookeeper://" + hosts.replaceFirst(",", "?backup="));
         registry.setGroup(options.getParameter("group"));
         registry.setParameters(new HashMap<>(Map.of("session", "" + sessionTimeout, "delay-notification", "100")));
