@@ -157,6 +157,9 @@ def extra_protocol(s):
     """The port also speaks the `dubbo` protocol, which must not double the provider's share."""
     java, rust = s.provider(s.java, f"{CART}?ext.protocol=dubbo"), s.provider(s.rust)
     s.expect("calls over Triple", [java, rust], f"{CART}?protocol=tri")
+    if VERSION.startswith("3.2."):
+        # This line does not mark extra protocols.
+        return
     s.expect("one share per provider", [java, rust], sides=["Rust"])
     # Java may reach that port with either protocol, and this service's messages work only with Triple.
     until("one share per provider in Java", lambda: s.calls("Java").get(f"{rust.port} {CART}") == 6, TIMEOUT)

@@ -50,7 +50,7 @@ def expression(patterns):
     words = [word for term in terms for word in ["&", *term]][1:]
     if chance(0.08):
         # A typing mistake.
-        words[rng.randrange(len(words))] = rng.choice(["", "==", "&", ",", "!", "= =", "region"])
+        words[rng.randrange(len(words))] = rng.choice(["", "==", "&", ",", "!", "= =", "missing" if IS_LEGACY else "region"])
     return rng.choice([" ", " ", ""]).join(words)
 
 
