@@ -163,7 +163,12 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         match (job.record.state, result) {
             (JobState::Succeeded, Some((data, _))) => (self.codecs.result.decode(&data))
                 .map_err(|error| bad_data(format!("failed to decode the result of job {id:?}: {error}"))),
-            (JobState::Succeeded, _) => Err(JobError::NotFound(job.id)),
+            (JobState::Succeeded, _) => match store.stat(&store.record(&job)).await? {
+                Some(stat) if stat.czxid == job.stat.czxid => {
+                    Err(bad_data(format!("job {id:?} succeeded, but its result {result_path} was deleted")))
+                }
+                _ => Err(JobError::NotFound(job.id)),
+            },
             (JobState::Cancelled, _) => Err(JobError::Cancelled(job.id)),
             _ => Err(JobError::Failed { id: job.id, error: job.record.error.unwrap_or_default() }),
         }
@@ -211,15 +216,20 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     }
 
     /// Cancels every pending job, and with `running` also every running one. Returns their IDs. Jobs that are submitted
-    /// meanwhile may be missed. If a job cannot be cancelled, the others still are, and its error is returned.
+    /// meanwhile may be missed. If a job cannot be read or cancelled, the others still are, and its error is returned.
     pub async fn cancel_all(&self, running: bool) -> Result<Vec<String>> {
         let jobs = self.list().await?;
         let mut cancelled = Vec::new();
         let mut first_error = None;
+        // Such a job is listed as failed, but may be pending.
+        let is_unreadable = |job: &JobStatus| job.submitted_ms == 0;
         // Pending jobs go first, so that none is assigned to a slot that a cancellation frees.
         for state in [JobState::Pending, JobState::Running].into_iter().take(1 + usize::from(running)) {
-            let ids: Vec<_> =
-                jobs.iter().filter(|job| job.state == state).map(|job| job.id.clone()).collect();
+            let ids: Vec<_> = jobs
+                .iter()
+                .filter(|job| job.state == state || (state == JobState::Pending && is_unreadable(job)))
+                .map(|job| job.id.clone())
+                .collect();
             let cancel = |id: String| async move {
                 (self.cancel_if(&id, |state| running || state == JobState::Pending).await, id)
             };

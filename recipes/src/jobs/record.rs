@@ -16,6 +16,9 @@ use super::{Failure, JobOptions, JobState, MAX_MESSAGE_BYTES};
 
 /// The format version that this code writes into worker records. Version 2 wrote none.
 pub(super) const FORMAT: u32 = 3;
+/// The fields of a [`Record`].
+const FIELDS: &str = "state options attempts failures interruptions assignment avoid error tried declined returned \
+    duration_ms task_zxid";
 /// Maximum number of workers that a job remembers to avoid.
 const MAX_AVOIDED: usize = 8;
 /// A job that this many workers have declined is treated as declined by all.
@@ -144,21 +147,26 @@ impl Record {
         }
     }
 
-    /// Decodes a record, and returns whether it has a `state` field.
+    /// Decodes a record, and returns whether it is recognizable as one: it has a `state` and no unknown field.
     pub fn decode(data: &[u8]) -> serde_json::Result<(Record, bool)> {
-        let own_format = data.starts_with(br#"{"state":""#).then(|| serde_json::from_slice(data).ok());
-        let (mut record, has_state): (Record, bool) = match own_format.flatten() {
+        let after_state =
+            data.strip_prefix(br#"{"state":""#).map(|rest| rest.splitn(2, |byte| *byte == b'"'));
+        let rest = after_state.and_then(|mut parts| parts.nth(1)).unwrap_or_default();
+        let own_format =
+            rest.starts_with(br#","options":{"max_attempts":"#).then(|| serde_json::from_slice(data).ok());
+        let (mut record, recognizable): (Record, bool) = match own_format.flatten() {
             Some(record) => (record, true),
             None => {
                 let object = object_without_nulls(data)?;
-                let has_state = object.contains_key("state");
-                (serde_json::from_value(object.into())?, has_state)
+                let is_known = |key: &String| FIELDS.split(' ').any(|field| field == key);
+                let recognizable = object.contains_key("state") && object.keys().all(is_known);
+                (serde_json::from_value(object.into())?, recognizable)
             }
         };
         if record.state == JobState::Running && record.assignment.is_none() {
             record.state = JobState::Pending;
         }
-        Ok((record, has_state))
+        Ok((record, recognizable))
     }
 
     /// The assignment, if the job is running.
@@ -348,15 +356,16 @@ mod tests {
 
     #[test]
     fn every_field_is_optional_and_may_be_null() {
-        for (json, has_state) in [
+        for (json, recognizable) in [
             (r#"{"state":"pending","options":{},"attempts":0,"error":null}"#, true),
-            (r#"{"state":"pending","options":{"priority":null},"avoid":null,"note":1}"#, true),
+            (r#"{"state":"pending","options":{"priority":null},"avoid":null}"#, true),
+            (r#"{"state":"pending","order":17}"#, false),
             (r#"{ "attempts": 0, "state": "running" }"#, true),
             (r#"{"options":null}"#, false),
             ("", false),
         ] {
             let (record, found) = Record::decode(json.as_bytes()).unwrap();
-            assert_eq!((to_json(&record), found), (to_json(&Record::default()), has_state), "{json}");
+            assert_eq!((to_json(&record), found), (to_json(&Record::default()), recognizable), "{json}");
         }
         for json in ["[]", "cmd", "7", r#"{"state":"open"}"#] {
             assert!(Record::decode(json.as_bytes()).is_err(), "{json}");

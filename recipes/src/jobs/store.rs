@@ -227,12 +227,12 @@ impl Store {
 
     pub async fn job(&self, id: &str) -> Result<Option<Job>> {
         let Some((data, stat)) = self.get(&self.task(id)).await? else { return Ok(None) };
-        // Other applications' data can be a JSON object too. A job has a state or a payload.
+        // Other applications' data can be a JSON object too. A job has a payload, unless it was deleted.
         let error = match Record::decode(&data) {
-            Ok((record, has_state)) if has_state || self.stat(&self.payload(id)).await?.is_some() => {
+            Ok((record, recognizable)) if recognizable || self.stat(&self.payload(id)).await?.is_some() => {
                 return Ok(Some(Job { id: id.to_owned(), record, stat, kind: JobKind::Regular }));
             }
-            Ok(_) => "it has neither a state nor a payload node".to_owned(),
+            Ok(_) => "it has no payload node".to_owned(),
             Err(error) => error.to_string(),
         };
         let plain = self.get(&self.path(&[PLAIN_TASKS, id])).await?;

@@ -8,7 +8,7 @@ use zk_recipes::jobs::{JobError, JobState, QueueSettings, RateLimit};
 use super::report::{describe_limits, parse_state};
 use super::{Queue, QueueArgs, job_error, warn_of_outdated_workers};
 use crate::connect::parse_timeout;
-use crate::error::{Error, Result};
+use crate::error::{Context, Error, Result};
 use crate::output::{note, print_json, print_line};
 
 const CHANGES_IN_FLIGHT: usize = 128;
@@ -96,7 +96,8 @@ fn parse_rate(text: &str) -> Result<Limit<RateLimit>, String> {
 pub fn cancel(args: &CancelArgs) -> Result<()> {
     if args.ids.is_empty() {
         return args.queue.run_on_existing(async |queue| {
-            let cancelled = queue.cancel_all(args.all).await.map_err(job_error)?;
+            let cancelled =
+                queue.cancel_all(args.all).await.map_err(job_error).context("not every job was cancelled")?;
             cancelled.iter().try_for_each(|id| args.queue.print_id(id))
         });
     }
@@ -110,7 +111,7 @@ pub fn cancel(args: &CancelArgs) -> Result<()> {
 }
 
 pub fn retry(args: &RetryArgs) -> Result<()> {
-    args.queue.run(async |_, queue| {
+    args.queue.run_noting_missing(async |queue| {
         let ids = if args.all_failed { ids_in(&queue, JobState::Failed).await? } else { args.ids.clone() };
         for_each_job(&args.queue, &ids, async |id| match queue.retry(id).await {
             Ok(false) | Err(JobError::NotFound(_)) if args.all_failed => Ok(false),
@@ -181,7 +182,7 @@ pub fn set_paused(args: &QueueArgs, paused: bool) -> Result<()> {
 }
 
 pub fn limit(args: &LimitArgs) -> Result<()> {
-    args.queue.run(async |_, queue| {
+    args.queue.run_noting_missing(async |queue| {
         if let Some(Limit(jobs)) = args.concurrency {
             queue.limit_concurrency(jobs).await.map_err(job_error)?;
         }

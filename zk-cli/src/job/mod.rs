@@ -17,7 +17,7 @@ use zk_recipes::jobs::{JobError, JobQueue};
 
 use crate::acl::{AclList, parse_list};
 use crate::connect::Common;
-use crate::error::{Error, Result};
+use crate::error::{Error, Exit, Result};
 use crate::output::{escape, note, print_json, print_line};
 
 type Queue = JobQueue<Bytes, Bytes>;
@@ -87,12 +87,26 @@ impl QueueArgs {
     /// Like [`run`](Self::run), for commands that would report success on a mistyped path.
     fn run_on_existing<T>(&self, command: impl AsyncFnOnce(Queue) -> Result<T>) -> Result<T> {
         self.run(async |zk, queue| {
-            let tasks = format!("{}/tasks", self.root.trim_end_matches('/'));
-            if zk.linearizable().exists(&tasks).await?.is_none() {
-                return Err(format!("there is no job queue at {}; check --queue", self.root).into());
+            self.require_queue(zk).await?;
+            command(queue).await
+        })
+    }
+
+    /// Like [`run`](Self::run), for commands to which a queue that has not been used yet is an empty one.
+    fn run_noting_missing<T>(&self, command: impl AsyncFnOnce(Queue) -> Result<T>) -> Result<T> {
+        self.run(async |zk, queue| {
+            if let Err(error) = self.require_queue(zk).await
+                && error.exit == Exit::Failure
+            {
+                note(&format!("zk: {error}"));
             }
             command(queue).await
         })
+    }
+
+    async fn require_queue(&self, zk: &Client) -> Result<()> {
+        let tasks = zk.linearizable().exists(&format!("{}/tasks", self.root.trim_end_matches('/'))).await?;
+        tasks.map(drop).ok_or_else(|| format!("there is no job queue at {}; check --queue", self.root).into())
     }
 
     /// Prints the ID of a job that the command created or changed.

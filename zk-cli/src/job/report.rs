@@ -41,7 +41,7 @@ pub fn parse_state(names: &'static [&'static str]) -> impl TypedValueParser<Valu
 }
 
 pub fn list(args: &ListArgs) -> Result<()> {
-    args.queue.run(async |_, queue| {
+    args.queue.run_noting_missing(async |queue| {
         let mut jobs = queue.list().await.map_err(job_error)?;
         jobs.retain(|job| args.state.is_none_or(|state| job.state == state));
         Ok(if args.queue.common.json { print_json(&json!(jobs)) } else { print_line(&job_table(jobs)) }?)

@@ -9,7 +9,7 @@ use super::options::{OptionArgs, read_payload};
 use super::report::format_time;
 use super::{QueueArgs, job_error, warn_of_outdated_workers};
 use crate::error::{Exit, Result};
-use crate::output::{print_json, print_line, table};
+use crate::output::{note, print_json, print_line, table};
 
 #[derive(Subcommand)]
 pub enum ScheduleCommand {
@@ -74,7 +74,7 @@ enum Overlap {
 pub fn run(command: &ScheduleCommand) -> Result<()> {
     match command {
         ScheduleCommand::Add(args) => add(args),
-        ScheduleCommand::List(args) => args.run(async |_, queue| {
+        ScheduleCommand::List(args) => args.run_noting_missing(async |queue| {
             let schedules = queue.schedules().await.map_err(job_error)?;
             Ok(if args.common.json {
                 print_json(&json!(schedules))
@@ -111,6 +111,9 @@ fn add(args: &AddArgs) -> Result<()> {
         warn_of_outdated_workers(&queue, "schedules").await;
         let mut added = queue.schedules().await.map_err(job_error)?;
         added.retain(|schedule| schedule.name == args.name);
+        if added.iter().any(|schedule| schedule.next_ms.is_none()) {
+            note("zk: the cron expression matches no time in the future, so the schedule never runs");
+        }
         Ok(if args.queue.common.json {
             print_json(&json!(added.first()))
         } else {

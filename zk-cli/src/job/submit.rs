@@ -10,7 +10,7 @@ use futures::StreamExt;
 use jiff::Timestamp;
 use serde_json::json;
 use tokio::time::{Instant, timeout, timeout_at};
-use zk_recipes::jobs::{JobOptions, JobState, MAX_DATA_BYTES, Submission};
+use zk_recipes::jobs::{JobError, JobOptions, JobState, MAX_DATA_BYTES, Submission};
 
 use super::options::{OptionArgs, read_payload, read_stdin};
 use super::{Queue, QueueArgs, job_error, warn_of_outdated_workers};
@@ -147,12 +147,22 @@ async fn submit_all(
                 timeout_at(at.max(Instant::now() + request_timeout), submission).await.map_err(unknown)?
             }
         };
-        Ok::<_, Error>((submission.map_err(job_error)?, id))
+        Ok::<_, Error>((submission, id))
     };
     let mut submitted = futures::stream::iter(jobs).map(submit).buffered(SUBMISSIONS_IN_FLIGHT);
-    let mut waits = Vec::new();
+    let (mut waits, mut conflicts) = (Vec::new(), 0);
     while let Some(submitted) = submitted.next().await {
-        let ((submission, id), queue) = (submitted?, queue.clone());
+        let (submission, id) = match submitted {
+            Ok((Ok(submission), id)) => (submission, id),
+            Ok((Err(error @ JobError::Conflict(_)), _)) if args.lines => {
+                note(&format!("zk: {error}"));
+                conflicts += 1;
+                continue;
+            }
+            Ok((Err(error), _)) => return Err(incomplete(args, job_error(error))),
+            Err(error) => return Err(incomplete(args, error)),
+        };
+        let queue = queue.clone();
         let existing = if let Submission::Existing(state) = submission { Some(state) } else { None };
         if let Some(state) = existing.filter(|state| state.is_finished()) {
             let (verb, remedy) = match state {
@@ -161,6 +171,8 @@ async fn submit_all(
                 _ => ("was already cancelled", "retry"),
             };
             note(&format!("zk: job {id:?} {verb} and does not run again; see `zk job {remedy}`"));
+        } else if let Some(state) = existing {
+            note(&format!("zk: job {id:?} is already {state}, and keeps its options"));
         }
         if args.wait {
             // Collect each result at once: its retention may expire while an earlier job still runs.
@@ -174,7 +186,7 @@ async fn submit_all(
         }
     }
     let results = async {
-        let (total, mut errors) = (waits.len(), Vec::new());
+        let (total, mut errors) = (waits.len() + conflicts, vec![Exit::Failure; conflicts]);
         for wait in waits {
             match wait.await? {
                 Ok((id, result)) => print_result(&id, &result, args.queue.common.json)?,
@@ -189,6 +201,9 @@ async fn submit_all(
             if errors.iter().all(|exit| *exit == Exit::Timeout) { Exit::Timeout } else { Exit::Failure };
         match errors.len() {
             0 => Ok(()),
+            _ if !args.wait => {
+                Err(format!("{conflicts} of the lines were not submitted; the others were").into())
+            }
             failed => Err(Error::new(exit, format!("{failed} of {total} jobs did not succeed"))),
         }
     };
@@ -197,6 +212,14 @@ async fn submit_all(
         result = results => result,
         result = explain_wait(queue) => result,
     }
+}
+
+/// Says what an error in the middle of `--lines` leaves behind.
+fn incomplete(args: &SubmitArgs, error: Error) -> Error {
+    if !args.lines {
+        return error;
+    }
+    Error::new(error.exit, format!("{error}\nonly some lines may have been submitted; see `zk job list`"))
 }
 
 /// Says why no job will start, if so. Never returns.

@@ -92,3 +92,18 @@ fn a_protected_queue_protects_new_payloads() {
     assert!(zk.fail(&["set", "/jobs/tasks/b/payload", "forged"]).contains("permission denied"));
     assert_eq!(zk.pipe(&["job", "submit", "c"], "").0, 77);
 }
+
+#[test]
+fn bulk_commands_report_what_they_could_not_do() {
+    let zk = Fixture::new();
+    assert!(zk.pipe(&["job", "list"], "").2.contains("there is no job queue at /jobs"));
+    assert_eq!(zk.pipe(&["job", "submit", "--lines", "--id", "n"], "a\n").0, 0);
+    let (code, stdout, stderr) = zk.pipe(&["job", "submit", "--lines", "--id", "n"], "other\nb\nc\n");
+    assert_eq!((code, stdout.as_str()), (1, "n-2\nn-3\n"));
+    assert!(stderr.contains("1 of the lines were not submitted; the others were"), "{stderr}");
+
+    zk.run(&["job", "submit", "d", "--auth", "digest:ann:secret", "--acl", "auth::cdrwa"]);
+    let (code, _, stderr) = zk.pipe(&["job", "cancel", "--all"], "");
+    assert!(code == 77 && stderr.contains("not every job was cancelled"), "{stderr}");
+    assert_eq!(zk.json(&["job", "list", "--state", "cancelled"]).as_array().unwrap().len(), 3);
+}

@@ -222,6 +222,8 @@ async fn a_status_node_that_was_created_or_deleted_by_hand_is_repaired() {
     assert!(queue.retry("1").await.unwrap());
     tokio::spawn(queue.worker("w").run(double));
     assert_doubled(&queue, 2).await;
+    zk.delete(&format!("{root}/tasks/1/status")).await.unwrap();
+    assert!(error_of(&queue, "1").await.contains("succeeded, but its result"));
 }
 
 #[tokio::test]

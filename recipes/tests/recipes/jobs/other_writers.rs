@@ -52,7 +52,7 @@ async fn plain_tasks_run_only_on_request_and_keep_their_data() {
     let create = async |data: &'static str| {
         zk.create(&format!("{root}/tasks/task-"), data).sequential().await.unwrap().path
     };
-    let (text, json) = (create("cmd").await, create(r#"{"cmd":1}"#).await);
+    let (text, json) = (create("cmd").await, create(r#"{"state":"pending","cmd":1}"#).await);
     tokio::spawn(queue.worker("regular").run(upper_case));
     queue.submit("regular", &"a".into()).await.unwrap();
     soon(queue.wait("regular")).await.unwrap();
@@ -65,7 +65,7 @@ async fn plain_tasks_run_only_on_request_and_keep_their_data() {
         tokio::spawn(queue.worker(name).plain_tasks(true).run(upper_case));
     }
     assert_eq!(status_of(&zk, &text).await, "CMD");
-    assert_eq!(status_of(&zk, &json).await, r#"{"CMD":1}"#);
+    assert_eq!(status_of(&zk, &json).await, r#"{"STATE":"PENDING","CMD":1}"#);
     assert_eq!(status_of(&zk, &create("bad").await).await, "failed: bad command");
     let (data, stat) = zk.get(&text).await.unwrap();
     assert_eq!((&data[..], stat.version, stat.cversion), (&b"cmd"[..], 0, 1));
