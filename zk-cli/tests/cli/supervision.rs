@@ -204,6 +204,13 @@ fn stopping_a_filter_is_a_failure() {
     assert!(sandbox.read("log").contains("may be incomplete"));
 }
 
+#[test]
+fn stopping_the_source_of_a_pipeline_is_a_failure() {
+    let sandbox = Sandbox::new();
+    assert_eq!(lock(&sandbox, "1h", "(echo a; await never) | sort >out &").exit_status().code(), Some(1));
+    assert!(sandbox.read("log").contains("may be incomplete"));
+}
+
 /// An interactive shell on a pseudo-terminal, in which `$LOCK` runs a command under the lock.
 struct Terminal {
     master: Arc<PtyMaster>,
@@ -259,8 +266,8 @@ fn ctrl_c_stops_the_calling_script() {
     let sandbox = Sandbox::new();
     sandbox.script("main", "$LOCK ./child; echo continued >out");
     let terminal = Terminal::open(&sandbox);
-    // A background process ignores SIGINT, and must not hold the lock for the whole grace period.
-    for prefix in ["", "trap 'exit 1' INT;", "await never &"] {
+    // A process that ignores SIGINT must not hold the lock for the whole grace period.
+    for prefix in ["", "trap 'exit 1' INT;", "trap '' INT; sleep 120 & trap - INT;"] {
         sandbox.script("child", &format!("{prefix} {ECHO}"));
         terminal.enter("./main\n", "ready");
         terminal.enter("\x03", "prompt> ");
