@@ -182,6 +182,11 @@ impl HoldArgs {
         })?;
         match (signals.termination(command.process.exited().await?), leftovers) {
             (Termination::Code(0), Some(Leftovers::Unfinished(reason))) => Err(reason.into()),
+            // Unlike a job's output, this output is not seen, so a pipeline may have written after losing its input.
+            (Termination::Code(0), Some(Leftovers::Stopped { filters: true, .. })) => Err(
+                "the output may be incomplete: a background process was stopped while a pipeline was open"
+                    .into(),
+            ),
             (termination, Some(Leftovers::Stopped { .. })) if !self.common.json => {
                 note("zk: stopped the background processes that the command left running");
                 Ok(termination)
