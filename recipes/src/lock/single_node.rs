@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use tokio::time::sleep;
-use zk_client::{Client, Error, Mode, MultiResult, Parents, ServerCode};
+use zk_client::{Cleanup, Client, Error, Mode, MultiResult, Parents, ServerCode};
 
 use super::released;
 use crate::error::{RecipeError, Result};
@@ -182,10 +182,22 @@ impl Attempt {
     /// Whether the node is ours: the owner alone is not enough, two tasks may share a session.
     async fn find_created(&self) -> zk_client::Result<Option<(Contender, Epoch)>> {
         let Some(stat) = self.client.linearizable().exists(&self.path).await? else { return Ok(None) };
-        let Some((guid, epoch)) = self.client.get(&self.epoch).optional().await? else { return Ok(None) };
-        let same_session = self.client.pinned_session().is_some_and(|s| s.0 == stat.ephemeral_owner);
-        let ours = same_session && guid[..] == *self.guid.as_bytes();
-        Ok(ours.then(|| self.taken(stat.czxid, epoch.version)))
+        if self.client.pinned_session().is_none_or(|session| session.0 != stat.ephemeral_owner) {
+            return Ok(None);
+        }
+        if let Some((guid, epoch)) = self.client.get(&self.epoch).optional().await?
+            && epoch.czxid < stat.czxid
+        {
+            return Ok((guid[..] == *self.guid.as_bytes()).then(|| self.taken(stat.czxid, epoch.version)));
+        }
+        // The epoch was deleted by hand, and the GUID with it. If the node is ours, nothing would ever delete it. If it is
+        // another task's, that task can no longer fence its writes.
+        if self.client.get(&self.path).optional().await?.is_some_and(|(data, _)| data == self.data) {
+            self.client
+                .clean_up(Cleanup::Delete { path: self.path.clone(), czxid: Some(stat.czxid) })
+                .await?;
+        }
+        Ok(None)
     }
 
     fn taken(&self, czxid: i64, version: i32) -> (Contender, Epoch) {

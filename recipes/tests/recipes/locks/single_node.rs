@@ -7,7 +7,7 @@ use zk_client::{Acl, Mode, Perms};
 use zk_recipes::{Held, LossReason, SingleNodeLock};
 
 use super::{soon, spawn, until};
-use crate::scene::{connect, end_session, fresh_path};
+use crate::scene::{connect, end_session, fresh_path, lose_the_answer};
 
 #[tokio::test]
 async fn one_node_has_one_holder_after_the_other() {
@@ -91,6 +91,19 @@ async fn an_answer_that_is_lost_is_told_apart_from_another_task_of_the_session()
     let token = first.token();
     first.release().await.unwrap();
     assert!(soon(rest).await.unwrap().token() > token);
+}
+
+#[tokio::test]
+async fn a_lost_reply_and_a_deleted_epoch_do_not_block_the_lock() {
+    let (zk, operator, path) = (connect().await, connect().await, fresh_path("single-epoch"));
+    let lock = SingleNodeLock::new(&zk, &path);
+    lock.acquire("first").await.unwrap().release().await.unwrap();
+    let fault = lose_the_answer(&zk, zk.testing().close_gate("single node: create"), async || {
+        let created = operator.exists(&path).await.unwrap().is_some();
+        created && operator.delete(&format!("{path}-ext")).recursive().await.is_ok()
+    });
+    let guard = soon(async { tokio::join!(fault, lock.acquire("second")) }).await.1.unwrap();
+    guard.fenced().await.unwrap();
 }
 
 #[tokio::test]
