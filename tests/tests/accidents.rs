@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use zk_server::Server;
-use zk_server::backup::{open_dirs, verify_dirs};
+use zk_server::backup::{open_dirs, restore, verify_dirs};
 use zk_server::config::{Config, Overrides};
-use zk_server::storage::RealFs;
+use zk_server::member::StorageWorker;
+use zk_server::storage::{DataDirs, RealFs, RecoveryOptions};
 use zk_tests::accident::{Accident, Kind, log_records};
 use zk_tests::wire::Session;
 
@@ -108,6 +109,25 @@ impl Standalone {
     fn write(&self, files: &Files, wanted: impl Fn(&str) -> bool) {
         for (path, content) in files.iter().filter(|(path, _)| wanted(name(path))) {
             fs::write(self.path(path), content).unwrap();
+        }
+    }
+
+    fn dirs(&self) -> DataDirs {
+        open_dirs(&self.path("data"), Some(&self.path(self.log_dir))).unwrap()
+    }
+
+    /// Whether an ensemble member would vote with these files, or why it would exit.
+    fn member_votes(&self) -> Result<bool, String> {
+        let opened = StorageWorker::open(&self.dirs(), &RecoveryOptions::default(), 0);
+        opened.map(|opened| !opened.damaged).map_err(|error| error.to_string())
+    }
+
+    /// Replaces every file of dataDir with a copy.
+    fn copy_data_dir(&self) {
+        fs::rename(self.path("data"), self.path("original")).unwrap();
+        fs::create_dir_all(self.path("data/version-2")).unwrap();
+        for file in fs::read_dir(self.path("original/version-2")).unwrap().map(Result::unwrap) {
+            fs::copy(file.path(), self.path("data/version-2").join(file.file_name())).unwrap();
         }
     }
 
@@ -231,6 +251,81 @@ fn losing_all_logs_is_detected() {
     assert!(server.outcome("not configured").unwrap_err().contains("dataLogDir"));
     server.log_dir = "unmounted";
     assert_eq!(server.outcome("mounted"), Ok(NODES));
+}
+
+#[test]
+fn a_copied_data_directory_without_its_log_directory_is_refused() {
+    let mut server = Standalone::new("logs", "", 1);
+    server.copy_data_dir();
+    fs::rename(server.path("logs"), server.path("unmounted")).unwrap();
+    fs::create_dir_all(server.path("logs/version-2")).unwrap();
+    // Left from a time without a dataLogDir.
+    fs::copy(server.path("unmounted/version-2/.zk-synced"), server.path("data/version-2/.zk-synced"))
+        .unwrap();
+    for log_dir in ["logs", "data"] {
+        server.log_dir = log_dir;
+        assert!(server.outcome(log_dir).unwrap_err().contains("dataLogDir"));
+        assert_eq!(server.member_votes(), Ok(false), "{log_dir}");
+    }
+    server.log_dir = "unmounted";
+    assert_eq!(server.outcome("mounted"), Ok(NODES));
+}
+
+#[test]
+fn a_restored_copy_that_has_no_logs_is_accepted() {
+    let server = Standalone::new("logs", "", 1);
+    server.copy_data_dir();
+    server.remove(|name| name.starts_with("log."));
+    assert!(server.warns_of_rollback());
+    assert_eq!(server.outcome("snapshots only"), Ok(IN_SNAPSHOT));
+}
+
+#[test]
+fn logs_from_before_a_restore_are_refused_if_they_would_change_it() {
+    let server = Standalone::new("logs", "", 1);
+    let source = Standalone::new("data", "", 1);
+    let (marker, snapshot) =
+        (server.path("data/version-2/.zk-restored"), server.path("data/version-2/snapshot.3e800000001"));
+    let set_modified = |path: &Path, time| {
+        fs::File::options().write(true).open(path).unwrap().set_modified(time).unwrap();
+    };
+    // Restores dataDir alone, and dates the newest log a minute before or after that.
+    let restore_data_dir = |log_is_older: bool| {
+        fs::remove_dir_all(server.path("data")).unwrap();
+        restore(verify_dirs(&source.dirs()).unwrap().0, 1000, &server.path("data"), None).unwrap();
+        let (restored, minute) = (snapshot.metadata().unwrap().modified().unwrap(), Duration::from_secs(60));
+        set_modified(&server.newest_log(), if log_is_older { restored - minute } else { restored + minute });
+    };
+
+    // These logs end in an earlier epoch.
+    restore_data_dir(true);
+    assert!(marker.exists());
+    let running = server.start(false).unwrap();
+    assert!(!marker.exists());
+    server.create(&mut Session::open(running.local_addr()), NODES..NODES + 1);
+    running.kill();
+
+    // As if Apache or an earlier release had run first.
+    restore_data_dir(false);
+    assert_eq!(server.outcome("logs written after the restore"), Ok(NODES + 1));
+    restore_data_dir(true);
+    fs::write(server.path("data/version-2/currentEpoch"), "1000").unwrap();
+    assert!(verify_dirs(&server.dirs()).is_ok(), "a member has run, and the clock went back");
+    restore_data_dir(true);
+    set_modified(&snapshot, std::time::UNIX_EPOCH);
+    assert!(verify_dirs(&server.dirs()).is_ok(), "the snapshot was replaced");
+
+    restore_data_dir(true);
+    for error in [server.outcome("old logs").unwrap_err(), server.member_votes().unwrap_err()] {
+        let dir = Path::new("logs").join("version-2");
+        assert!(error.contains("before `zk restore`") && error.contains(dir.to_str().unwrap()), "{error}");
+    }
+    assert!(server.start(true).is_err());
+    server.remove(|name| name.starts_with("log."));
+    assert_eq!(server.member_votes(), Ok(true));
+    for _ in 0..2 {
+        assert_eq!(server.outcome("logs moved away"), Ok(NODES));
+    }
 }
 
 #[test]

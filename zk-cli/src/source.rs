@@ -10,7 +10,7 @@ use zk_client::{Client, Host};
 use zk_proto::Zxid;
 use zk_server::backup::{self, BackupError, Installation, Marker};
 use zk_server::config::HostPort;
-use zk_server::storage::{DataDirs, LogName, VERSION_DIR};
+use zk_server::storage::{DataDirs, LogName, RecoveryError, VERSION_DIR};
 
 use crate::backup::{corrupt, spinner};
 use crate::connect::Common;
@@ -150,6 +150,13 @@ impl Source {
         let marker = self.common.run(commit_marker)?;
         // A server that has just started writes its first log for the marker.
         if let Err(no_logs) = self.require_logs("Waiting for a log to appear") {
+            // The files refer to logs, so the server has written some elsewhere.
+            if let Err(BackupError::Recovery(
+                RecoveryError::LostTransactions { .. } | RecoveryError::LogEndsInsideSnapshot { .. },
+            )) = backup::last_logged(&self.dirs)
+            {
+                self.require_logs("Nothing was read")?;
+            }
             note(&no_logs.to_string());
         }
         let (dir, committed) = (self.dirs.data().display(), marker.committed);

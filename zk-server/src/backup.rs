@@ -17,8 +17,8 @@ pub use crate::config::installation::Installation;
 use crate::storage::member::{Broken, EpochError, check_epochs, walk};
 use crate::storage::{
     At, Base, Compression, DataDirs, DirError, DirLock, Fs, IoError, LogName, RealFs, RecordHeader,
-    RecoveryError, RecoveryWarning, Replay, ReplayError, SnapshotError, SnapshotName, VERSION_DIR,
-    read_snapshot, recover_read_only, scan_log,
+    RecoveryError, RecoveryWarning, Replay, ReplayError, RestoreMarker, SnapshotError, SnapshotName,
+    VERSION_DIR, read_snapshot, recover_read_only, scan_log,
 };
 use crate::tree::{Ignore, Tree, TreeLoader};
 use crate::tree_file::write_tree;
@@ -235,15 +235,18 @@ pub fn restore(mut tree: Tree, epoch: u32, data: &Path, log: Option<&Path>) -> R
     let _lock = DirLock::acquire(&dirs)?;
     for dir in [dirs.data(), dirs.log()] {
         let files = RealFs.list(dir).at("list", dir)?;
-        // An interrupted restore leaves only these.
-        let is_data = |name: &String| name != ".zk-lock" && !name.starts_with(".tmp-");
+        // An interrupted or removed restore leaves only these.
+        let is_data =
+            |name: &String| name != ".zk-lock" && name != RestoreMarker::FILE && !name.starts_with(".tmp-");
         if let Some(name) = files.into_iter().map(|file| file.name).filter(is_data).max() {
             return Err(BackupError::NotEmpty(dir.join(name)));
         }
     }
     start_new_history(&mut tree, Zxid::new(epoch, 1));
     // Both servers derive missing epoch files from the snapshot, so its rename completes the restore atomically.
-    Ok(write_tree(tree, &dirs)?)
+    let tree = write_tree(tree, &dirs)?;
+    RestoreMarker::write(&dirs, tree.last_zxid())?;
+    Ok(tree)
 }
 
 /// Advances a restored tree to `zxid`, clears its membership and closes its sessions. A surviving session could

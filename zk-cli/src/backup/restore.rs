@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use futures::future::join_all;
+use zk_client::{Connector, TcpConnector};
 use zk_server::backup::Installation;
 
 use super::{Report, corrupt, load, spinner};
@@ -13,7 +14,7 @@ use crate::connect::block_on;
 use crate::ensemble::safety::connect_to_election_port;
 use crate::error::{Context, Result};
 use crate::output::note;
-use crate::source::DirArgs;
+use crate::source::{DirArgs, client_host};
 
 /// Elections that the lost ensemble may have held after the backup without zxids repeating.
 const EPOCH_STEP: u32 = 1000;
@@ -35,7 +36,7 @@ pub struct RestoreArgs {
     /// Accept a snapshot that may include only part of the writes made while it was taken.
     #[arg(long)]
     allow_fuzzy: bool,
-    /// Restore even if a member listed in the --config file is running.
+    /// Restore even if the server of the --config file, or a member listed there, is running.
     #[arg(long)]
     force: bool,
     /// Print JSON.
@@ -74,18 +75,28 @@ pub(super) fn run(args: &RestoreArgs) -> Result<()> {
     Report::of_tree(&tree).print(&target.data, "restored", args.json)
 }
 
-/// A restored member has the highest epoch, so it would roll a running ensemble back.
+/// A restored member has the highest epoch, so it could roll a running ensemble back. A server whose directories were
+/// moved away holds no lock on the new ones, and would go on acknowledging writes that its next start lacks.
 fn ensure_stopped(installation: &Installation) -> Result<()> {
     let probes = installation.servers.iter().map(async |(id, spec)| {
         connect_to_election_port(spec, PROBE_TIMEOUT).await.is_ok().then(|| format!("server.{id}"))
     });
-    let running: Vec<_> = block_on(async { Ok(join_all(probes).await) })?.into_iter().flatten().collect();
+    let mut running: Vec<_> = block_on(async { Ok(join_all(probes).await) })?.into_iter().flatten().collect();
+    // A standalone server has no election port.
+    if let Some(address) = installation.client.as_ref().filter(|_| running.is_empty()) {
+        let host = client_host(address, "127.0.0.1");
+        let connect =
+            async { tokio::time::timeout(PROBE_TIMEOUT, TcpConnector.connect(&host, PROBE_TIMEOUT)).await };
+        if block_on(async { Ok(matches!(connect.await, Ok(Ok(_)))) })? {
+            running.push(format!("the server at {host}"));
+        }
+    }
     if running.is_empty() {
         return Ok(());
     }
     Err(format!(
-        "still running: {}. A restored member would win the next election and roll the ensemble back, so stop \
-         every member first. If those servers were already restored from this file, pass --force",
+        "still running: {}. Either the restore or the writes acknowledged from now on would be lost, so stop \
+         every server first. If those servers were already restored from this file, pass --force",
         running.join(", ")
     )
     .into())

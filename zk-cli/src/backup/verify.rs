@@ -52,8 +52,11 @@ fn verify(path: &Path, log_dir: Option<&Path>) -> Result<(Report, Vec<String>)> 
     if path.is_dir() {
         let _progress = spinner("Replaying the snapshot and logs");
         let dirs = backup::open_dirs(path, log_dir)?;
-        let (tree, warnings) = backup::verify_dirs(&dirs)?;
         let no_logs = (!has_logs(&dirs)?).then(|| NO_LOGS.to_owned());
+        let (tree, warnings) = match backup::verify_dirs(&dirs) {
+            verified if no_logs.is_some() && log_dir.is_none() => verified.context(NO_LOGS)?,
+            verified => verified?,
+        };
         return Ok((
             Report::of_tree(&tree),
             warnings.iter().map(ToString::to_string).chain(no_logs).collect(),

@@ -17,7 +17,7 @@ use super::point::Moment;
 use super::{CATCH_UP_TIMEOUT, scan, warn_if_unconfirmed};
 use crate::backup::corrupt;
 use crate::connect::Common;
-use crate::error::Result;
+use crate::error::{Error, Exit, Result};
 use crate::nodes::show;
 use crate::output::{escape, note, to_json, write_stdout};
 use crate::source::{SourceArgs, below_root};
@@ -59,6 +59,9 @@ struct Change<'a> {
 
 pub fn run(args: &HistoryArgs) -> Result<ExitCode> {
     zk_proto::path::validate(&args.path)?;
+    if args.is_period_reversed() {
+        return Err(Error::new(Exit::Usage, "--since is later than --until; swap them"));
+    }
     let source = args.files.open(&args.common)?;
     let timeline = scan(&source, CATCH_UP_TIMEOUT, |_, _| {})?;
     let chroot = source.chroot();
@@ -111,6 +114,14 @@ pub fn run(args: &HistoryArgs) -> Result<ExitCode> {
 }
 
 impl HistoryArgs {
+    fn is_period_reversed(&self) -> bool {
+        match (self.since, self.until) {
+            (Some(Moment::Time(since)), Some(Moment::Time(until))) => since > until,
+            (Some(Moment::Zxid(since)), Some(Moment::Zxid(until))) => since > until,
+            _ => false,
+        }
+    }
+
     fn includes(&self, position: Position) -> bool {
         self.since.is_none_or(|since| since.compare(position) != Some(Ordering::Less))
             && self.until.is_none_or(|until| until.compare(position) != Some(Ordering::Greater))

@@ -32,6 +32,9 @@ pub struct ImportArgs {
     /// Replace the data and ACLs of existing nodes. Nodes that are not in the file remain.
     #[arg(long)]
     overwrite: bool,
+    /// With --overwrite: replace the ACL of an existing node even if the new one locks you out.
+    #[arg(long, requires = "overwrite")]
+    force: bool,
     /// Create only the nodes that are missing, and leave existing ones as they are.
     #[arg(long, conflicts_with = "overwrite")]
     skip_existing: bool,
@@ -66,6 +69,10 @@ pub fn run(args: &ImportArgs) -> Result<ExitCode> {
         }
         if args.dry_run {
             return print_differences(args, &plan).map(|()| plan.counts());
+        }
+        if args.overwrite && !args.force && !args.no_acl {
+            let credentials = args.common.security.credentials()?;
+            plan.check_lockout(zk, &credentials, &args.path, &file).await.context("nothing was imported")?;
         }
         if let Some((parent, _)) = split(&args.path).filter(|_| !exists)
             && matches!(zk.exists(parent).await, Ok(None))

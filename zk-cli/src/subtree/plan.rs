@@ -1,18 +1,18 @@
 //! Compares an export file with the existing nodes, before an import writes anything.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::{BufReader, Seek};
 
 use futures::future::try_join_all;
-use zk_client::{Client, ServerCode};
+use zk_client::{Auth, Client, ServerCode};
 use zk_proto::path::split;
 
 use super::archive::{Reader, Record};
 use super::walk::{BATCH, is_system_root};
 use crate::error::{Context, Result};
-use crate::progress;
 use crate::source::below_root;
+use crate::{lockout, progress};
 
 /// Digits that a server appends to the name of a sequential node.
 const SEQUENCE_DIGITS: usize = 10;
@@ -126,6 +126,32 @@ impl Plan {
                 return Ok(());
             }
         }
+    }
+
+    /// Fails if `zk acl set` would refuse an ACL that replaces that of an existing node.
+    pub async fn check_lockout(
+        &self,
+        zk: &Client,
+        credentials: &[Auth],
+        root: &str,
+        mut file: &File,
+    ) -> Result<()> {
+        let changes_acl = |entry: &Entry| entry.existing.is_some_and(|node| !node.same_acl);
+        if !self.0.values().any(changes_acl) {
+            return Ok(());
+        }
+        file.rewind()?;
+        let mut reader = Reader::new(BufReader::new(file))?;
+        // One check per ACL suffices: only `/` has a stricter rule, and it comes first.
+        let mut checked = HashSet::new();
+        while let Some(Record { path, acl, .. }) = reader.next()? {
+            if let Some(acl) = acl.filter(|_| self.0.get(&path).is_some_and(changes_acl))
+                && checked.insert(crate::acl::format(&acl))
+            {
+                lockout::check(zk, credentials, &below_root(root, &path), &acl, false).await?;
+            }
+        }
+        Ok(())
     }
 
     pub fn counts(&self) -> Counts {

@@ -5,8 +5,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
+use zk_proto::Zxid;
 use zk_server::Server;
 use zk_server::config::{Overrides, ServerConfig};
+use zk_server::storage::Base;
+use zk_server::storage::member::MemberStore;
+use zk_server::zab::Epoch;
 
 use crate::support::Fixture;
 
@@ -190,7 +194,7 @@ fn the_directory_of_another_ensemble_is_refused_although_it_has_the_zxid() {
 }
 
 /// Starts a server from `dir/zoo.cfg`, with separate directories and further `settings`.
-fn start_configured(dir: &Path, settings: &str) -> Fixture {
+pub fn start_configured(dir: &Path, settings: &str) -> Fixture {
     let path = dir.join("zoo.cfg");
     let dirs = format!("dataDir={0}/data\ndataLogDir={0}/logs\n", dir.display()).replace('\\', "/");
     fs::write(&path, format!("{dirs}{settings}clientPortAddress=127.0.0.1\nclientPort=1\n")).unwrap();
@@ -207,7 +211,12 @@ fn logs_in_another_directory_are_not_silently_omitted() {
     let server = start_configured(dir, "admin.enableServer=false\n");
     server.run(&["create", "/logged"]);
     assert!(zk(dir, "backup live --config zoo.cfg", 0).contains(" 5 nodes"));
+    let output =
+        zk(dir, &format!("backup file --data-dir data --connect {}", server.server.connect_string()), 3);
+    assert!(output.contains("pass --config or --data-log-dir"), "{output}");
+    assert!(!output.contains("lost") && !output.contains(".zk-durable"), "{output}");
     server.server.shutdown_blocking();
+    assert!(zk(dir, "verify data", 3).contains("pass --data-log-dir"));
     assert!(zk(dir, "backup file --offline --data-dir data", 3).contains("--snapshot-only"));
     assert!(zk(dir, "history /logged --data-dir data", 3).contains("--data-log-dir"));
     assert!(zk(dir, "backup file --offline --config zoo.cfg", 0).contains(" 5 nodes"));
@@ -248,4 +257,55 @@ fn a_backup_can_be_piped_into_a_restore() {
     assert!(restore.output().unwrap().status.success() && backup.wait().unwrap().success());
     assert!(!dir.join("-").exists());
     assert_eq!(start(&dir.join("new")).run(&["ls"]), "before\nzookeeper\n");
+}
+
+#[test]
+fn a_restore_beside_a_running_standalone_server_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let server = start_configured(dir, "admin.enableServer=false\n");
+    zk(dir, "backup backup --config zoo.cfg", 0);
+    // The new directories are not locked, as when the server's own have been moved away.
+    let port = server.server.local_addr().port();
+    let config = format!("dataDir={}/new\nclientPort={port}\n", dir.display());
+    fs::write(dir.join("zoo.cfg"), config.replace('\\', "/")).unwrap();
+    let output = zk(dir, "restore backup --config zoo.cfg", 1);
+    assert!(output.contains(&format!("still running: the server at 127.0.0.1:{port}")), "{output}");
+    assert!(!dir.join("new").exists());
+    zk(dir, "restore backup --config zoo.cfg --force", 0);
+}
+
+#[test]
+fn a_restore_can_be_repeated_after_removing_its_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    backed_up(dir);
+    zk(dir, "restore backup --data-dir new", 0);
+    fs::remove_file(dir.join("new/version-2/snapshot.3e800000001")).unwrap();
+    zk(dir, "restore backup --data-dir new", 0);
+    assert_eq!(start(&dir.join("new")).run(&["ls"]), "before\nzookeeper\n");
+}
+
+#[test]
+fn the_help_of_restore_warns_that_empty_members_can_elect_a_leader() {
+    let help =
+        zk(&std::env::temp_dir(), "restore --help", 0).split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(help.contains("even empty ones, can elect a leader"), "{help}");
+}
+
+#[test]
+fn a_history_that_a_leader_replaced_can_be_saved_from_the_retired_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let old = backed_up(dir);
+    let last = old.server.last_zxid();
+    old.server.shutdown_blocking();
+    let dirs = zk_server::backup::open_dirs(&dir.join("old"), None).unwrap();
+    let mut store = MemberStore::open(&dirs, Base::New, last).unwrap();
+    // The leader's tree is empty.
+    fs::copy(dirs.data().join("snapshot.0"), dirs.data().join(".install-snapshot")).unwrap();
+    store.write_accepted(Epoch(5)).unwrap();
+    store.install(Zxid::new(5, 0), Epoch(5)).unwrap();
+    zk(dir, "backup saved --offline --data-dir old/version-2/retired", 0);
+    assert!(zk(dir, "dump saved", 0).contains("path=/before"));
 }

@@ -180,3 +180,13 @@ fn every_recorded_directory_of_apache_is_covered_without_a_gap() {
         timeline.transactions(range, |_, _, _| std::ops::ControlFlow::Continue(())).unwrap();
     }
 }
+
+#[test]
+fn a_period_that_ends_before_it_starts_is_a_usage_error() {
+    let data = Path::new(APACHE_DIRS).join("02-393-log");
+    for period in ["--since 1sago --until 5hago", "--since 0x3 --until 0x2"] {
+        let output = zk(&data, &format!("history / -r --data-dir data {period}"), 2);
+        assert!(output.contains("--since is later than --until"), "{output}");
+    }
+    zk(&data, "history / -r --data-dir data --since 0x2 --until 0x2", 0);
+}

@@ -165,3 +165,51 @@ fn empty_input_and_an_empty_path_do_not_erase_data() {
     crate::backup::zk(&std::env::temp_dir(), &format!("{delete_root} --force"), 0);
     assert_eq!(zk.run(&["ls"]), "zookeeper\n");
 }
+
+#[test]
+fn an_import_that_locks_its_author_out_needs_force() {
+    let zk = sample();
+    let export = zk.run(&["export", "/"]);
+    zk.run(&["set", "/a", "new"]);
+    for (acl, reason) in [("ip:192.0.2.1:cdrwa", "neither read"), ("world:anyone:r", "never change it again")]
+    {
+        let (code, _, stderr) =
+            zk.pipe(&["import", "/", "--overwrite"], &export.replace("world:anyone:cdrwa", acl));
+        assert!(code == 1 && stderr.contains(reason) && stderr.contains("--force"), "{acl}: {stderr}");
+    }
+    assert_eq!(
+        (zk.run(&["get", "/a"]), zk.run(&["acl", "get", "/"])),
+        ("new".into(), "world:anyone:cdrwa\n".into())
+    );
+
+    let locked = zk.run(&["export", "/a/b/c"]).replace("world:anyone", "ip:192.0.2.1");
+    assert_eq!(zk.pipe(&["import", "/a/b/c", "--overwrite"], &locked).0, 1);
+    for args in [
+        &["/a/b/c", "--overwrite", "--no-acl"][..],
+        &["/a/b/c", "--overwrite", "--dry-run"],
+        &["/a/b/c", "--skip-existing"],
+        &["/new", "--overwrite"],
+        &["/a/b/c", "--overwrite", "--force"],
+    ] {
+        let (code, _, stderr) = zk.pipe(&[&["import"], args].concat(), &locked);
+        assert_eq!(code, 0, "{args:?}: {stderr}");
+    }
+    assert!(zk.fail(&["get", "/a/b/c"]).contains("permission denied"));
+}
+
+#[test]
+fn the_owner_and_the_super_user_can_import_the_original_acls() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = "admin.enableServer=false\nDigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=\n";
+    let zk = crate::backup::start_configured(dir.path(), settings);
+    let owner = "digest:ann:secret";
+    zk.script("addauth digest ann:secret\ncreate /a 1 auth::cdrwa\ncreate /a/b 2 auth::cdrwa");
+    let export = zk.run(&["export", "/a", "--auth", owner]);
+    for auth in [owner, "digest:super:test"] {
+        zk.run(&["acl", "set", "/a", "world:anyone:cdrwa", "-r", "--auth", owner]);
+        assert_eq!(zk.pipe(&["import", "/a", "--overwrite"], &export).0, 1);
+        let (code, _, stderr) = zk.pipe(&["import", "/a", "--overwrite", "--auth", auth], &export);
+        assert_eq!(code, 0, "{auth}: {stderr}");
+        assert_eq!(zk.run(&["export", "/a", "--auth", owner]), export);
+    }
+}

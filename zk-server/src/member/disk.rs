@@ -101,6 +101,8 @@ impl StorageWorker {
             Err(error @ (RecoveryError::Io(_) | RecoveryError::Snapshot(SnapshotError::Io(_)))) => {
                 return Err(error.into());
             }
+            // After a restore there is no leader to wait for, and the restored snapshot must stay usable.
+            Err(error @ RecoveryError::LogsPredateRestore { .. }) => return Err(error.into()),
             Err(error) => {
                 tracing::error!(%error, "local history is damaged; waiting for a snapshot from a leader. This server does not vote until then; see docs/recovery.md");
                 return Ok(Opened::without_history(MemberStore::open_without_history(dirs)?, seed));

@@ -10,6 +10,8 @@
 //! | restore over the existing files | the operator has deleted `.zk-synced` |
 //! | truncation by Apache or an earlier release | `currentEpoch` is higher than recorded |
 //!
+//! A copy that has no logs, and lacks the separate log directory that held them, is incomplete: its record applies.
+//!
 //! This server removes the record before it shortens the history itself. Updates follow the sync that they report and
 //! are not synced themselves: a stale record merely proves less.
 
@@ -86,19 +88,25 @@ impl DurableZxid {
 
     /// Whether the record describes these files, rather than ones that were replaced on purpose.
     pub(super) fn applies(&self, dirs: &DataDirs) -> Result<bool, IoError> {
-        let Fingerprint { snapshots, has_watermark, has_log_dir, .. } = self.directory;
+        let Fingerprint { holder, snapshots, has_watermark, has_log_dir, .. } = self.directory;
         let (files, epoch) = (FileList::scan(dirs)?, current_epoch(dirs)?.unwrap_or_default());
         let watermark = SyncWatermark::path(dirs.log());
         // A dataLogDir that was wiped, not mounted or not configured takes the watermark with it.
         let log_dir_lost = has_log_dir && files.logs().next().is_none();
-        let revoked =
-            has_watermark && !log_dir_lost && !dirs.fs.exists(&watermark).at("access", &watermark)?;
+        let watermark_exists = dirs.fs.exists(&watermark).at("access", &watermark)?;
+        let revoked = has_watermark && !log_dir_lost && !watermark_exists;
         if revoked || epoch > self.epoch() {
             return Ok(false);
         }
         if files.snapshots().next().is_none() {
             // A reset removes the epoch files too. With them, an empty history would win elections.
             return Ok(epoch == self.epoch() && epoch > Epoch(0));
+        }
+        // Restoring a copy that has no logs leaves the watermark in dataLogDir. One in dataDir is from before the
+        // directories were separated.
+        let log_dir_emptied = watermark_exists && dirs.log() != dirs.data();
+        if log_dir_lost && holder.is_log() && !log_dir_emptied {
+            return Ok(true);
         }
         Ok(snapshot_identities(dirs, &files).any(|found| found.is_some() && snapshots.contains(&found)))
     }

@@ -25,6 +25,7 @@ mod log;
 pub mod member;
 mod purge;
 mod recovery;
+mod restored;
 pub mod sim;
 pub(crate) mod snapshot;
 
@@ -43,6 +44,7 @@ pub(crate) use log::{FlushStats, GroupCommit};
 pub use purge::{PurgeError, Purger, RETAIN_MIN};
 pub use recovery::{Base, Recovered, RecoveryError, RecoveryOptions, RecoveryWarning, recover};
 pub(crate) use recovery::{recover_read_only, scan_log};
+pub(crate) use restored::RestoreMarker;
 pub use snapshot::{
     SnapshotError, SnapshotInfo, SnapshotOptions, SnapshotWriter, read_snapshot, verify_snapshot,
 };

@@ -143,6 +143,19 @@ pub enum RecoveryError {
         watermark: PathBuf,
     },
 
+    /// The logs belong to the history that `zk restore` replaced.
+    #[error(
+        "the logs in {} were written before `zk restore` ran, and would undo the restore. Move them away and start \
+         again. Only if a server wrote them after the restore, delete {} instead", dir.display(), marker.display()
+    )]
+    #[non_exhaustive]
+    LogsPredateRestore {
+        /// Directory of the logs.
+        dir: PathBuf,
+        /// The file that records the restore.
+        marker: PathBuf,
+    },
+
     /// The files before a log contain transactions that its history does not include.
     #[error(
         "{} continues after zxid {previous}, but the files before it end at {last}: one of them is an outdated copy \

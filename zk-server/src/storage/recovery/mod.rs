@@ -19,8 +19,8 @@ use zk_proto::Zxid;
 use super::fs::{At, DiskFile, Fs, IoError};
 use super::log::SyncWatermark;
 use super::{
-    DataDirs, DurableZxid, LogName, Replay, SnapshotError, SnapshotInfo, SnapshotName, SnapshotSink, member,
-    read_snapshot,
+    DataDirs, DurableZxid, LogName, Replay, RestoreMarker, SnapshotError, SnapshotInfo, SnapshotName,
+    SnapshotSink, member, read_snapshot,
 };
 use crate::format::Proposal;
 pub use error::RecoveryError;
@@ -190,8 +190,25 @@ pub(crate) struct RecoveryTimes {
     pub(crate) replay: Duration,
 }
 
-/// Reads and validates the history.
+/// Reads and validates the history. Logs from before a restore are tolerated only if they have no effect.
 fn load<S: SnapshotSink + Replay>(
+    dirs: &DataDirs,
+    files: &Files,
+    options: &RecoveryOptions,
+    make_sink: impl FnMut() -> S,
+) -> Result<(Recovered<S>, LogEnd), RecoveryError> {
+    let loaded = load_history(dirs, files, options, make_sink);
+    if let (Some(restore), Some(&newest)) = (files.restore, files.logs.last())
+        && restore.is_newer_than(dirs, newest)
+        && !loaded.as_ref().is_ok_and(|(recovered, _)| recovered.last_zxid == restore.zxid)
+    {
+        let (dir, marker) = (dirs.log().to_owned(), RestoreMarker::path(dirs));
+        return Err(RecoveryError::LogsPredateRestore { dir, marker });
+    }
+    loaded
+}
+
+fn load_history<S: SnapshotSink + Replay>(
     dirs: &DataDirs,
     files: &Files,
     options: &RecoveryOptions,
@@ -236,8 +253,10 @@ struct Files {
     snapshots: Vec<SnapshotName>,
     /// Oldest first.
     logs: Vec<LogName>,
-    /// Leftovers of interrupted writes.
+    /// Leftovers of interrupted writes, and the marker of a restore.
     strays: Vec<PathBuf>,
+    /// Set if this is the first recovery after `zk restore`.
+    restore: Option<RestoreMarker>,
     /// The `initialize` file, with which an operator marks a new database.
     initialize: Option<PathBuf>,
     /// These two are read first, so that they are never ahead of the files of a running server.
@@ -253,6 +272,7 @@ impl Files {
             snapshots: Vec::new(),
             logs: Vec::new(),
             strays: Vec::new(),
+            restore: None,
             initialize: None,
             durable,
             watermark,
@@ -263,6 +283,9 @@ impl Files {
                     files.snapshots.push(name);
                 } else if let Some(name) = LogName::parse(&file.name) {
                     files.logs.push(name);
+                } else if file.name == RestoreMarker::FILE {
+                    files.restore = RestoreMarker::read(dirs)?;
+                    files.strays.push(dir.join(file.name));
                 } else if is_stray(&file.name) {
                     files.strays.push(dir.join(file.name));
                 }
