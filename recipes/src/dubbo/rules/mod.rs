@@ -90,7 +90,8 @@ impl Rules {
             let router = ConditionRouter::new(condition.clone(), &consumer, &registered, in_scope.clone());
             steps.push((priority, Step::Condition(router)));
         };
-        let scopes: [(i64, &dyn Fn(&Url) -> String); 3] = [
+        type RuleKey<'a> = &'a dyn Fn(&Url) -> String;
+        let scopes: [(i64, RuleKey<'_>); 3] = [
             (SERVICE_PRIORITY, &service_rule_key),
             (PROVIDER_APPLICATION_PRIORITY, &|provider| match provider.application() {
                 // The next scope applies that rule.
