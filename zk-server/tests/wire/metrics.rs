@@ -199,6 +199,8 @@ fn storage_and_process() {
     checksum.write(&log[28..end]);
     log[20..24].copy_from_slice(&checksum.finish().to_be_bytes());
     std::fs::write(path, log).unwrap();
+    // A mismatch stops the start if this server wrote the history. In Apache's, which has no such record, it is counted.
+    std::fs::remove_file(dir.path().join("version-2/.zk-durable")).unwrap();
 
     let (server, mut moved) = (start(dir.path(), "snapCount=2"), Moved::default());
     assert!(word(&server, "mntr").contains("zk_digest_mismatches_count\t1\n"));
