@@ -1,4 +1,4 @@
-//! Usage: consumer ZOOKEEPER NAME...
+//! Usage: `consumer ZOOKEEPER NAME...`
 
 use std::error::Error;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Usage: provider ZOOKEEPER IP:PORT [DRAIN_SECONDS]
+//! Usage: `provider ZOOKEEPER IP:PORT [DRAIN_SECONDS]`
 
 use std::error::Error;
 use std::net::SocketAddr;
