@@ -2,7 +2,7 @@
 
 /** Resolves to the JSON reply. A rejection has a `status` unless `zk ui` is unreachable. */
 export async function api(route, query = {}, options = {}) {
-  const headers = { Authorization: `Bearer ${sessionStorage.getItem("token")}` };
+  const headers = { Authorization: `Bearer ${localStorage.getItem("token")}` };
   const response = await fetch(`/api/${route}?${new URLSearchParams(query)}`, { headers, ...options }).catch(() => {
     throw new Error("No connection to `zk ui`. Check that it is still running.");
   });
@@ -19,6 +19,24 @@ export const isOffline = (error) =>
 export async function poll(intervalMs, signal, step) {
   while (!signal?.aborted) {
     if (!document.hidden) await step().catch(reportError);
-    await new Promise((resolve) => setTimeout(resolve, intervalMs));
+    await new Promise((resolve) => setTimeout(resolve, document.hidden ? 250 : intervalMs));
   }
+}
+
+/**
+ * Polls a route and passes each reply to `draw`, or an error to `fail`. Returns a function that reloads at once,
+ * after merging its argument into the query.
+ */
+export function live({ route, query, signal, intervalMs = 1000 }, draw, fail) {
+  let request;
+  const reload = (changes) => {
+    Object.assign(query, changes);
+    request?.abort();
+    request = new AbortController();
+    const active = AbortSignal.any([signal, request.signal]);
+    poll(intervalMs, active, () => api(route, query, { signal: active })
+      .then(draw, (error) => active.aborted || isOffline(error) || fail(error)));
+  };
+  reload();
+  return reload;
 }

@@ -1,42 +1,89 @@
-// Entry point: the access token, routing and the connection banner.
+// Entry point: the access token, routing, scroll restoration and the connection banner.
 
 import { api, poll } from "./api.js";
 import { coordinationPage } from "./coordination.js";
-import { render } from "./dom.js";
+import { h, notice, render } from "./dom.js";
 import { ensemblePage, sampleEnsemble } from "./ensemble.js";
 import { treePage } from "./tree.js";
 
-const PAGES = { ensemble: ensemblePage, coordination: coordinationPage, tree: treePage };
+/**
+ * Routes have the form `#/PAGE[/ID][?PARAMS]`; the slash after `#` is optional. A page is a function from
+ * `{ id, params, path, session, signal }` to an element. `signal` aborts when the user leaves the page.
+ */
+const PAGES = {
+  ensemble: ensemblePage,
+  coordination: coordinationPage,
+  tree: treePage,
+};
+const main = document.querySelector("main");
 const session = { write: false };
 let current;
 
 function route() {
   if (location.hash.startsWith("#token=")) {
-    sessionStorage.setItem("token", location.hash.slice("#token=".length));
-    history.replaceState(null, "", "#ensemble");
+    // Shared by the tabs of this origin, so that links open in a new tab. It expires with the process.
+    localStorage.setItem("token", location.hash.slice("#token=".length));
+    history.replaceState(null, "", "#/ensemble");
   }
-  const [name, query] = location.hash.slice(1).split("?");
+  const [, name, id, query] = location.hash.match(/^#?\/?([^/?]*)\/?([^?]*)\??(.*)/);
   const page = Object.hasOwn(PAGES, name) ? name : "ensemble";
   for (const tab of document.querySelectorAll("nav a")) {
-    tab.setAttribute("aria-current", tab.hash === `#${page}` && "page");
+    tab.setAttribute("aria-current", tab.hash === `#/${page}` && "page");
   }
   current?.abort();
   current = new AbortController();
-  const path = new URLSearchParams(query).get("path") || "/";
   document.querySelector("dialog")?.close();
-  document.querySelector("main").replaceChildren(PAGES[page]({ path, session, signal: current.signal }));
+  const params = new URLSearchParams(query);
+  const context = { params, path: params.get("path") || "/", session, signal: current.signal };
+  try {
+    main.replaceChildren(PAGES[page]({ ...context, id: decodeURIComponent(id) }));
+  } catch (error) {
+    if (!(error instanceof URIError)) throw error;
+    main.replaceChildren(h("div.stack", notice("This address is malformed.")));
+  }
+  document.title = `${main.querySelector("h1")?.textContent ?? page} · zk console`;
+  restoreScroll(current.signal);
+}
+
+/** Scroll positions by history entry. Content arrives after the browser's own restoration has given up. */
+const positions = new Map();
+
+function restoreScroll(signal) {
+  if (!history.state?.key) history.replaceState({ key: crypto.randomUUID() }, "");
+  const { key } = history.state;
+  const pane = () => main.querySelector(".pane");
+  const read = () => [Math.round(scrollY), Math.round(pane()?.scrollTop ?? 0)];
+  let target = positions.get(key) ?? [0, 0];
+  const restore = () => {
+    if (!target) return;
+    scrollTo(0, target[0]);
+    pane()?.scrollTo(0, target[1]);
+    if (String(read()) === String(target)) target = null;
+  };
+  const observer = new MutationObserver(restore);
+  observer.observe(main, { childList: true, subtree: true });
+  signal.addEventListener("abort", () => observer.disconnect());
+  const options = { signal, capture: true, passive: true };
+  for (const input of ["wheel", "pointerdown", "keydown"]) addEventListener(input, () => { target = null; }, options);
+  for (const event of ["scroll", "click"]) {
+    addEventListener(event, () => target || history.state?.key !== key || positions.set(key, read()), options);
+  }
+  restore();
 }
 
 async function checkConnection() {
-  const request = api("session", {}, { signal: AbortSignal.timeout(5000) });
+  const request = api("session", {}, { signal: AbortSignal.timeout(15_000) });
   const { problem, server, write } = Object.assign(session, await request.catch((error) => ({ problem: error.message })));
   document.body.classList.toggle("offline", Boolean(problem));
+  document.body.classList.toggle("writable", write);
   render(document.querySelector("#offline"), problem);
   render(document.querySelector("#connection"), problem ? "Disconnected" : `Connected to ${server}`);
   render(document.querySelector("#mode"), write ? "Read-write" : "Read-only");
 }
 
+history.scrollRestoration = "manual";
 addEventListener("hashchange", route);
 route();
 poll(1000, null, checkConnection);
-poll(2000, null, sampleEnsemble);
+// Slowly on every page, so that the plots have a history.
+poll(10_000, null, () => sampleEnsemble(10_000));

@@ -43,18 +43,89 @@ export function render(parent, ...children) {
   before.slice(after.length).forEach((node) => node.remove());
 }
 
-export const href = (page, path) => `#${page}?${new URLSearchParams({ path })}`;
-export const link = (page, path, ...children) => h("a", { href: href(page, path) }, children);
+/** The address of a page. `params` is an object, whose empty values are omitted, or just a path. */
+export function href(page, params = {}) {
+  const pairs = Object.entries(typeof params === "string" ? { path: params } : params);
+  const query = String(new URLSearchParams(pairs.filter(([, value]) => value)));
+  return `#/${page}${query && "?"}${query}`;
+}
+
+/** Records filters and page numbers in the address, so that Back, reload and a copied link return to them. */
+export function setParams(changes) {
+  const [, page, query] = location.hash.match(/^#?\/?([^?]*)\??(.*)/);
+  history.replaceState(history.state, "", href(page, { ...Object.fromEntries(new URLSearchParams(query)), ...changes }));
+}
+
+export const link = (page, params, ...children) => h("a", { href: href(page, params) }, children);
+export const sessionLink = (id) => id && h("a.mono.link", { href: href(`sessions/${id}`) }, id);
 export const number = (value, digits = 0) => value?.toLocaleString("en", { maximumFractionDigits: digits }) ?? "–";
+export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 export const badge = (text, tone = "muted") => h(`span.badge.${tone}`, text);
 export const notice = (text, tone = "bad") => h(`div.notice.${tone}`, text);
 export const toggle = (label, pressed, onclick, disabled = false) =>
-  h("button", { "aria-pressed": String(pressed), onclick, disabled }, label);
+  h("button", { type: "button", "aria-pressed": String(pressed), onclick, disabled }, label);
+/** A button that is displayed only with `--write`. */
+export const action = (label, onclick, tone = "plain") => h(`button.write.${tone}`, { type: "button", onclick }, label);
+export const tile = (name, value) => h("div.card.tile", h("span.muted", name), h("strong", value));
 export const card = (title, aside, ...body) => h("section.card", h("div.head.row", h("h2.grow", title), aside), body);
 
+/** A grid of `[name, value]` pairs. Pairs without a value are omitted. */
+export const facts = (pairs) => h("dl", pairs.filter(([, value]) => value || value === 0)
+  .map(([name, value]) => h("div", h("dt.muted", name), h("dd", value))));
+
+/** On a narrow screen, each row becomes a block whose cells are labelled with the header. */
 export const table = (header, rows) => h("div.scroll", h("table",
   h("thead", h("tr", header.map((name) => h("th", name)))),
-  h("tbody", rows.map((cells) => h("tr", cells.map((cell) => h("td", cell)))))));
+  h("tbody", rows.map((cells) => h("tr", cells.map((cell, index) =>
+    h("td", { "data-label": typeof header[index] === "string" && header[index] }, cell)))))));
+
+/** The footer of a paged list. `page` counts from 0. */
+export function pager({ total, page, pages }, noun, turnTo) {
+  const turn = (symbol, name, to) => h("button",
+    { "aria-label": `${name} page`, disabled: to === page || to < 0 || to >= pages, onclick: () => turnTo(to) }, symbol);
+  return total > 0 && h("div.foot.row.pager",
+    h("span.grow.muted", count(total, noun), pages > 1 && ` · page ${number(page + 1)} of ${number(pages)}`),
+    pages > 1 && [turn("«", "First", 0), turn("‹", "Previous", page - 1), turn("›", "Next", page + 1), turn("»", "Last", pages - 1)]);
+}
+
+/** A search field that reports its text once typing pauses, unless the user has left the page. */
+export function searchBox(label, value, onchange) {
+  let timer;
+  const oninput = () => {
+    clearTimeout(timer);
+    timer = setTimeout(() => input.isConnected && onchange(input.value), 150);
+  };
+  const input = h("input.grow", { type: "search", value: value ?? "", placeholder: label, "aria-label": label, spellcheck: "false", oninput });
+  return input;
+}
+
+export function duration(ms) {
+  const seconds = Math.max(0, ms) / 1000;
+  const [d, hours, m, s] = [seconds / 86400, (seconds / 3600) % 24, (seconds / 60) % 60, seconds % 60].map(Math.floor);
+  if (d) return `${d}d ${hours}h`;
+  if (hours) return `${hours}h ${m}m`;
+  return m ? `${m}m ${s}s` : `${s}s`;
+}
+
+export const age = (sinceMs) => duration(Date.now() - sinceMs);
+
+/** Opens a modal form. If `submit` fails, the form stays open with its input and shows the error. */
+export function openDialog(title, action, fields, submit) {
+  const errors = h("div", { role: "alert" });
+  const confirm = h("button.primary", action);
+  const onsubmit = async (event) => {
+    event.preventDefault();
+    confirm.disabled = true;
+    await submit().then(() => dialog.close(), (error) => render(errors, notice(error.message)));
+    confirm.disabled = false;
+  };
+  const dialog = h("dialog", { onclose: () => dialog.remove(), "aria-label": title },
+    h("form.stack", { onsubmit }, h("h2", title), fields, errors,
+      h("div.row", h("span.grow"), h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"), confirm)));
+  document.body.append(dialog);
+  dialog.showModal();
+  return dialog;
+}
 
 /** A form that opens a path on the given page. */
 export function pathForm(page, path) {
@@ -63,5 +134,5 @@ export function pathForm(page, path) {
     event.preventDefault();
     location.hash = href(page, "/" + input.value.split("/").filter(Boolean).join("/"));
   };
-  return h("form.row", { onsubmit }, input, h("button", "Go to path"));
+  return h("form.row.path", { onsubmit }, input, h("button", "Go to path"));
 }

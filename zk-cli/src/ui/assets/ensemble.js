@@ -1,26 +1,30 @@
 // The ensemble page: health, members, and plots of requests and latency.
 
-import { api } from "./api.js";
-import { badge, card, h, notice, number, render, table } from "./dom.js";
+import { api, poll } from "./api.js";
+import { badge, card, h, notice, number, render, table, tile } from "./dom.js";
 
 const HISTORY_MS = 300_000;
 /** Samples further apart than this are not joined by a line. */
-const GAP_MS = 15_000;
+const GAP_MS = 25_000;
 const TONES = { healthy: "good", degraded: "warn", unavailable: "bad" };
 const content = h("div.stack", h("div.empty", "Loading…"));
 let samples = [];
 
-export const ensemblePage = () => h("div.stack", h("h1", "Ensemble"), content);
+export function ensemblePage({ signal }) {
+  poll(2000, signal, () => sampleEnsemble(1500));
+  return h("div.stack", h("h1", "Ensemble"), content);
+}
 
-/** Runs on every page, so that the plots have a history. */
-export async function sampleEnsemble() {
+/** `zk ui` reuses a sample younger than `maxAgeMs`, so that more tabs cause no more requests. */
+export async function sampleEnsemble(maxAgeMs) {
   let status;
   try {
-    status = await api("ensemble");
+    status = await api("ensemble", { max_age_ms: maxAgeMs });
   } catch (error) {
     return render(content, notice(error.message));
   }
-  const [time, previous] = [Date.now(), samples.at(-1)];
+  const [time, previous] = [status.sampled_ms ?? Date.now(), samples.at(-1)];
+  if (time <= previous?.time) return draw(previous);
   for (const member of status.members) {
     // NaN if either sample is missing, and negative after a restart.
     const packets = (member.received ?? NaN) - (find(previous, member.address)?.received ?? NaN);
@@ -32,7 +36,6 @@ export async function sampleEnsemble() {
 
 const find = (sample, address) => sample?.members.find((member) => member.address === address);
 const label = (member) => (member.id === null ? member.address : `Server ${member.id}`);
-const tile = (name, value) => h("div.card.tile", h("span.muted", name), h("strong", value));
 
 function draw({ health, problems, members }) {
   const combine = (key, merge = (a, b) => a + b) =>

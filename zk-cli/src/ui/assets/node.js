@@ -1,7 +1,7 @@
 // One node: its data as text, JSON or hex, its stat and ACL, and the dialogs that change it.
 
 import { api, isOffline, poll } from "./api.js";
-import { card, h, href, notice, number, render, toggle, visible } from "./dom.js";
+import { card, h, href, notice, number, openDialog, render, toggle, visible } from "./dom.js";
 
 /** Longer data is shown in full only on request, because laying it out stalls the page. */
 const PREVIEW_CHARS = 65_536;
@@ -84,23 +84,6 @@ function hexDump(bytes) {
     lines.push(`${offset.toString(16).padStart(8, "0")}  ${toHex(row).padEnd(47)}  ${text}`);
   }
   return lines.join("\n");
-}
-
-/** Opens a modal form. If `submit` fails, the form stays open with its input and shows the error. */
-function openDialog(title, action, fields, submit) {
-  const errors = h("div", { role: "alert" });
-  const confirm = h("button.primary", action);
-  const onsubmit = async (event) => {
-    event.preventDefault();
-    confirm.disabled = true;
-    await submit().then(() => dialog.close(), (error) => render(errors, notice(error.message)));
-    confirm.disabled = false;
-  };
-  const dialog = h("dialog", { onclose: () => dialog.remove(), "aria-label": title },
-    h("form.stack", { onsubmit }, h("h2", title), fields, errors,
-      h("div.row", h("span.grow"), h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"), confirm)));
-  document.body.append(dialog);
-  dialog.showModal();
 }
 
 const dataField = (value) =>
