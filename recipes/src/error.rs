@@ -24,7 +24,7 @@ pub enum RecipeError {
         /// The data being written or removed, if known.
         data: Option<Bytes>,
     },
-    /// This contender's node was deleted while it was waiting.
+    /// This contender's node was deleted while it was waiting, and its session is still alive.
     #[error("the contender's node was deleted while waiting")]
     NodeDeleted,
     /// The directory holds contenders of another library's layout: the two would not exclude each other.
@@ -96,7 +96,8 @@ pub enum LossReason {
     LeaseDeadline,
     /// A server confirmed that the session expired.
     SessionExpired,
-    /// The holder's node was deleted.
+    /// The holder's node was deleted. A guard reports this at once, so the cause may be the end of its session,
+    /// which the client learns of later.
     NodeDeleted,
     /// It was released.
     Released,

@@ -176,8 +176,8 @@ impl BarrierGuard {
         let mut wakeup = Wakeup::new(&self.client);
         let mut inside = true;
         loop {
-            if let (true, Some(reason)) = (inside, self.holding.loss_reason()) {
-                return Err(RecipeError::Lost(reason));
+            if inside {
+                self.holding.ensure_held().await?;
             }
             match self.check(&mut inside).await {
                 Ok(Check::Done(())) => return Ok(()),

@@ -117,9 +117,10 @@ impl BarrierQueue {
             Some(number) if !number.is_exhausted() => {}
             _ => return Err(RecipeError::SequenceExhausted(self.path.clone())),
         }
-        let roster = check_until_done!(&client, self.check_start(&client, &member));
+        let roster =
+            check_until_done!(&client, member.detect_expiry(self.check_start(&client, &member).await));
         client.gate("turn.started").await;
-        check_until_done!(&client, self.check_turn(&client, &member, &roster));
+        check_until_done!(&client, member.detect_expiry(self.check_turn(&client, &member, &roster).await));
         let holding = Holding::begin(member, "turn", self.on_suspend).await?;
         Ok(TurnGuard::new(self.clone(), holding, roster))
     }

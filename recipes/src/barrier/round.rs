@@ -114,7 +114,7 @@ impl Round {
 
     /// Waits until all members are there. Cancel safe.
     pub async fn gather(&self, client: &Client, member: &Contender) -> Result<Gathered> {
-        Ok(check_until_done!(client, self.check(client, member)))
+        Ok(check_until_done!(client, member.detect_expiry(self.check(client, member).await)))
     }
 
     async fn check(&self, client: &Client, member: &Contender) -> Result<Check<Gathered>> {

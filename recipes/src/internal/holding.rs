@@ -298,6 +298,15 @@ impl Holding {
         self.signals.check()
     }
 
+    /// Fails with `Lost` if the hold has ended. Unlike [`loss_reason`](Holding::loss_reason), it sends a request if
+    /// the node was deleted, to find out whether it went with its session.
+    pub async fn ensure_held(&self) -> Result<()> {
+        let Some(reason) = self.loss_reason() else { return Ok(()) };
+        let expired = reason == LossReason::NodeDeleted
+            && self.node.check_session().await.is_err_and(|error| error.is_session_expired());
+        Err(RecipeError::Lost(if expired { LossReason::SessionExpired } else { reason }))
+    }
+
     /// Stops monitoring, before the caller deletes the node itself.
     pub fn stop_watching(&self) {
         self.signals.delete_on_loss.store(false, Ordering::Relaxed);

@@ -7,7 +7,7 @@ use zk_client::{Cleanup, Client, Error, Mode, MultiResult};
 
 use crate::error::{RecipeError, Result};
 use crate::internal::contender::Contender;
-use crate::internal::owned_node::{OwnedNode, ReleaseMode};
+use crate::internal::owned_node::{OwnedNode, ReleaseMode, check_session};
 use crate::internal::paths::child;
 use crate::internal::retry::{needs_quorum, reconnected, writable};
 use crate::internal::task::run_to_completion;
@@ -42,7 +42,11 @@ async fn create(dir: &str, base: &str, client: &Client, data: Bytes) -> Result<C
                             Ok(stat) => break stat,
                         }
                     };
-                    break (path, stat.ok_or(RecipeError::NodeDeleted)?.czxid);
+                    let Some(stat) = stat else {
+                        check_session(client, &path).await?;
+                        return Err(RecipeError::NodeDeleted);
+                    };
+                    break (path, stat.czxid);
                 }
                 _ => return Err(Error::Protocol("multi reply lacks the expected results".into()).into()),
             },
@@ -63,7 +67,10 @@ async fn create(dir: &str, base: &str, client: &Client, data: Bytes) -> Result<C
         }
         match find(dir, client, &marker).await? {
             Found::Node(path, czxid) => break (path, czxid),
-            Found::MarkerOnly => return Err(RecipeError::NodeDeleted),
+            Found::MarkerOnly => {
+                check_session(client, &marker).await?;
+                return Err(RecipeError::NodeDeleted);
+            }
             // Not applied, and it never will be: servers take the requests of a session in order.
             Found::Nothing => {}
         }

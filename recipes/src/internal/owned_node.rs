@@ -105,6 +105,19 @@ impl OwnedNode {
         Ok(())
     }
 
+    /// Passes `result` on, but replaces `NodeDeleted` with `SessionExpired` if the node went with its session.
+    pub async fn detect_expiry<T>(&self, result: Result<T>) -> Result<T> {
+        if matches!(result, Err(RecipeError::NodeDeleted)) {
+            self.check_session().await?;
+        }
+        result
+    }
+
+    /// Fails if a session owns the node and has expired. See [`check_session`].
+    pub async fn check_session(&self) -> Result<()> {
+        if self.is_durable() { Ok(()) } else { check_session(&self.client, &self.path).await }
+    }
+
     /// Whether it outlives sessions.
     pub fn is_durable(&self) -> bool {
         self.exit == ReleaseMode::DeletePersistent
@@ -118,5 +131,20 @@ impl OwnedNode {
         };
         owner.is_none_or(|owner| stat.ephemeral_owner == owner)
             && self.czxid.is_none_or(|czxid| stat.czxid == czxid)
+    }
+}
+
+/// Fails if the session that `client` is pinned to has expired. Call it when its node at `path` is found missing.
+///
+/// A server deletes a session's nodes before it closes the connection, so a watch event or a read can show the
+/// deletion while the session still seems alive. A write cannot, because the leader rejects it.
+pub(crate) async fn check_session(client: &Client, path: &str) -> Result<()> {
+    loop {
+        match client.multi().check(path, None).await {
+            Err(error) if !error.is_no_node() && error.code() != Some(ServerCode::NO_AUTH) => {
+                reconnected(client, error).await?
+            }
+            _ => return Ok(()),
+        }
     }
 }

@@ -106,7 +106,8 @@ impl WaitQueue {
         };
         match position(&contender, &queue) {
             Position::After(ahead) if !ahead.iter().any(&blocks) => Ok(Some(contender)),
-            Position::After(_) | Position::Gone => Ok(None),
+            Position::After(_) => Ok(None),
+            Position::Gone => contender.check_session().await.map(|()| None),
             Position::Exhausted => Err(self.exhausted(&contender).await),
         }
     }
@@ -180,7 +181,9 @@ impl WaitQueue {
         listing: Option<Vec<String>>,
         blocks: impl Fn(&QueueEntry) -> bool,
     ) -> Result<()> {
-        self.watch_predecessor(contender, listing, blocks).instrument(self.span(&contender.name)).await
+        let span = self.span(&contender.name);
+        let turn = self.watch_predecessor(contender, listing, blocks).instrument(span.clone()).await;
+        contender.detect_expiry(turn).instrument(span).await
     }
 
     async fn watch_predecessor(

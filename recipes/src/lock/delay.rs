@@ -57,7 +57,7 @@ pub(super) async fn take_over(
         }
         if data.starts_with(b"gone:") && data != waited_for {
             let own = match client.exists(&contender.path).await {
-                Ok(own) => own.ok_or(RecipeError::NodeDeleted)?,
+                Ok(own) => contender.detect_expiry(own.ok_or(RecipeError::NodeDeleted)).await?,
                 Err(error) => {
                     reconnected(&client, error).await?;
                     continue;

@@ -52,7 +52,7 @@ impl MultiLock {
         for lock in &self.locks {
             let next = tokio::select! {
                 biased;
-                reason = held.lost() => Err(RecipeError::Lost(reason)),
+                reason = held.lost() => held.ensure_held().await.and(Err(RecipeError::Lost(reason))),
                 next = lock.acquire() => next,
             };
             match next {
@@ -97,11 +97,16 @@ pub struct MultiGuard {
 impl MultiGuard {
     /// Releases the locks and fails if an earlier one was lost while the last was acquired.
     async fn verified(self) -> Result<Self> {
-        let Some(reason) = self.guards.iter().find_map(|guard| guard.holding.loss_reason()) else {
-            return Ok(self);
-        };
+        let Err(error) = self.ensure_held().await else { return Ok(self) };
         let _ = self.release().await;
-        Err(RecipeError::Lost(reason))
+        Err(error)
+    }
+
+    async fn ensure_held(&self) -> Result<()> {
+        for guard in &self.guards {
+            guard.holding.ensure_held().await?;
+        }
+        Ok(())
     }
 
     /// The guards of the single locks, in the order in which they were taken. Each has a token of its own.

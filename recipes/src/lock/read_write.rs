@@ -197,9 +197,7 @@ impl WriteGuard {
     ///
     /// Fails with [`RecipeError::Lost`] if the lock was lost. Dropping the future releases the lock.
     pub async fn downgrade(self) -> Result<ReadGuard> {
-        if let Some(reason) = self.holding.loss_reason() {
-            return Err(RecipeError::Lost(reason));
-        }
+        self.holding.ensure_held().await?;
         let (write, client) = (self.holding.node(), self.holding.client().clone());
         let number = Sequence::behind(&write.name, self.queue.layout.base(Kind::Write));
         let number = number.ok_or_else(|| RecipeError::BadData(write.name.clone()))?;

@@ -171,9 +171,7 @@ impl Claimed {
     where
         F: for<'m> Fn(Multi<'m>) -> Multi<'m>,
     {
-        if let Some(reason) = self.holding.loss_reason() {
-            return Err(RecipeError::Lost(reason));
-        }
+        self.holding.ensure_held().await?;
         // The transaction checks the lock itself, and our own delete must not be reported as a loss.
         self.holding.stop_watching();
         let client = self.holding.client();

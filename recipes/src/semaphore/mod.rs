@@ -299,7 +299,7 @@ impl Semaphore {
             let Some(leases) = leases else { return Ok(Capacity::Full(limit, None)) };
             return match client.exists(&lock.path).watched().await? {
                 (Some(_), own) => Ok(Capacity::Full(limit, Some(Watches { leases, own }))),
-                (None, _) => Err(RecipeError::NodeDeleted),
+                (None, _) => lock.detect_expiry(Err(RecipeError::NodeDeleted)).await,
             };
         }
     }
@@ -347,7 +347,7 @@ impl Semaphore {
         let created = match created.iter().all(|(_, czxid)| *czxid != 0) {
             true => created,
             // Servers before 3.9 return no `Stat` for nodes created in a multi.
-            false => batch.find(client).await?.ok_or(RecipeError::NodeDeleted)?,
+            false => lock.detect_expiry(batch.find(client).await?.ok_or(RecipeError::NodeDeleted)).await?,
         };
         pending.armed = false;
         let nodes = created

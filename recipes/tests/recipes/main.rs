@@ -12,6 +12,7 @@ mod dubbo;
 mod dubbo3;
 mod elections;
 mod environments;
+mod expiry;
 mod failing_items;
 mod failover;
 mod fixtures;

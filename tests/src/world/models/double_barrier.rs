@@ -71,7 +71,6 @@ impl DoubleBarrierModel {
             Some(Ok(guard)) => Rc::new(guard),
             Some(Err(error)) if error.is_session_expired() => return,
             Some(Err(RecipeError::NodeDeleted)) if actor.env.plan.faults.delete > 0.0 => return,
-            Some(Err(RecipeError::NodeDeleted)) if actor.env.plan.faults.expire > 0.0 => return,
             Some(Err(error)) => return actor.violation(format!("enter failed: {error}")),
         };
         actor.record_success();
