@@ -83,6 +83,9 @@ op_codes! {
     AddWatch = 106, "addWatch";
     /// Identities of the connection.
     WhoAmI = 107, "whoAmI";
+    /// An extension of zk-server: runs an administrative command. The request is the command's name and a buffer with
+    /// its arguments in JSON, and the reply is a buffer with JSON. It has no [`Request`](crate::Request) variant.
+    Admin = 0x7a6b, "admin";
     /// Internal: opens a session.
     CreateSession = -10, "createSession";
     /// Closes the session.

@@ -242,6 +242,7 @@ impl<'a> Request<'a> {
                 Request::AddWatch { path, mode }
             }
             OpCode::WhoAmI => Request::WhoAmI,
+            OpCode::Admin => return Err(DecodeError::Unexpected { what: "operation", value: op as i64 }),
             OpCode::CreateSession => Request::CreateSession { timeout_ms: r.i32()? },
             OpCode::CloseSession => Request::CloseSession,
         })

@@ -84,6 +84,7 @@ impl<'a> Response<'a> {
                 })?
                 .unwrap_or_default(),
             ),
+            OpCode::Admin => return Err(DecodeError::Unexpected { what: "operation", value: op as i64 }),
             OpCode::Delete
             | OpCode::DeleteContainer
             | OpCode::Ping

@@ -74,6 +74,18 @@ impl Client {
         Call::submit(plan, |_, _| {})?.await
     }
 
+    /// Runs an administrative command of zk-server, for the `zk` program. The arguments and the reply are JSON. Other
+    /// servers reply with `Unimplemented` and close the connection.
+    #[doc(hidden)]
+    pub async fn admin_command(&self, command: &str, arguments: &[u8]) -> Result<Bytes> {
+        let plan = self.plan(OpCode::Admin, command, decode_buffer as Decode<_>, false);
+        Call::submit(plan, |w, _| {
+            w.put_str(command);
+            w.put_buffer(Some(arguments));
+        })?
+        .await
+    }
+
     /// Lists the session's ephemeral nodes below the chroot whose paths start with the string `prefix`.
     /// Requires server 3.6.
     pub async fn ephemerals(&self, prefix: &str) -> Result<Vec<String>> {
@@ -127,6 +139,11 @@ fn decode_identities(reply: &Reply<'_>) -> Result<Vec<(String, String)>> {
         Ok((scheme.unwrap_or_default().into_owned(), user.unwrap_or_default().into_owned()))
     });
     identities.map(Option::unwrap_or_default).map_err(|e| reply.decode_error(e))
+}
+
+fn decode_buffer(reply: &Reply<'_>) -> Result<Bytes> {
+    reply.ok()?;
+    reply.reader().buffer().map(|buffer| reply.share(buffer)).map_err(|e| reply.decode_error(e))
 }
 
 fn decode_paths(reply: &Reply<'_>) -> Result<Vec<String>> {

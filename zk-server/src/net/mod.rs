@@ -11,8 +11,8 @@ mod resolver;
 mod secure;
 
 pub(crate) use client::{
-    ClientLimits, ClientPort, Command, ConnReport, FourLetterRequest, Inbox, IoThread, Listeners, Net,
-    NetOptions, Serving, ServingState, Throttle, Upstream, poller,
+    AdminRequest, ClientLimits, ClientPort, Command, ConnReport, FourLetterRequest, Inbox, IoThread,
+    Listeners, Net, NetOptions, Serving, ServingState, Throttle, Upstream, poller,
 };
 pub use listener::ListenError;
 pub(crate) use listener::{bind, is_local_peer};

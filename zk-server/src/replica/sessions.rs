@@ -1,9 +1,9 @@
 //! Creation, resumption and expiry of client sessions.
 
-use zk_proto::SessionId;
+use zk_proto::{OpCode, SessionId};
 
 use super::Replica;
-use super::ensemble::Role;
+use super::ensemble::{Role, Upstream};
 use super::messages::{Now, OutboundMessage};
 use super::pipeline::Origin;
 use crate::session::{self, SessionTracker};
@@ -86,7 +86,18 @@ impl Replica {
             tracing::info!(%session, "session expired on request");
             let shared = self.shared.clone();
             self.expire(&shared.tree.read(), now, session);
+        } else if !decides && self.role == Role::Learning {
+            self.close_through_leader(session);
         }
+    }
+
+    /// The leader accepts closeSession only from the session's server, so a learner first takes the session over.
+    fn close_through_leader(&mut self, session: SessionId) {
+        let known = self.shared.tree.read().sessions().find(|(id, _)| *id == session.0);
+        let Some((_, timeout_ms)) = known else { return };
+        let (op, body, auth) = (OpCode::CloseSession, Default::default(), Vec::new());
+        self.upstream.push(Upstream::Revalidate { session, timeout_ms });
+        self.upstream.push(Upstream::Request { session, cxid: 0, op, body, auth });
     }
 
     pub(super) fn expire(&mut self, tree: &Tree, now: Now, session: SessionId) {

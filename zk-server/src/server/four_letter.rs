@@ -5,9 +5,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::thread::Scope;
 use std::time::{Duration, Instant};
 
-use super::{State, reports};
+use super::{AdminWork, State, admin_commands, reports};
 use crate::admin::four_letter;
 use crate::admin::mntr::mntr;
 use crate::config::FourLetterWord;
@@ -19,16 +20,17 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// Starts the `zk-admin` thread.
 pub(super) fn spawn(
     state: Arc<State>,
-    requests: Receiver<FourLetterRequest>,
+    requests: Receiver<AdminWork>,
 ) -> std::io::Result<std::thread::JoinHandle<()>> {
     state.supervisor.clone().spawn("zk-admin", move || {
-        run(&state, &requests);
+        std::thread::scope(|scope| run(scope, &state, &requests));
         Ok(())
     })
 }
 
 /// Executes commands until the channel closes. Also reloads TLS credentials, since this thread may block.
-fn run(state: &State, requests: &Receiver<FourLetterRequest>) {
+fn run<'scope>(scope: &'scope Scope<'scope, '_>, state: &'scope State, requests: &Receiver<AdminWork>) {
+    let mut commands = Vec::new();
     let mut next_reload = Instant::now() + RELOAD_INTERVAL;
     loop {
         if Instant::now() >= next_reload {
@@ -37,13 +39,12 @@ fn run(state: &State, requests: &Receiver<FourLetterRequest>) {
             }
             next_reload = Instant::now() + RELOAD_INTERVAL;
         }
-        let request = match requests.recv_timeout(next_reload.saturating_duration_since(Instant::now())) {
-            Ok(request) => request,
-            Err(RecvTimeoutError::Timeout) => continue,
+        match requests.recv_timeout(next_reload.saturating_duration_since(Instant::now())) {
+            Ok(AdminWork::FourLetter(request)) => request.reply(&state.net.inboxes, execute(state, &request)),
+            Ok(AdminWork::Command(request)) => admin_commands::start(scope, state, &mut commands, request),
+            Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
-        };
-        let text = execute(state, &request);
-        request.reply(&state.net.inboxes, text);
+        }
     }
 }
 

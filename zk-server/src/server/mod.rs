@@ -6,11 +6,12 @@
 //! | `zk-peer` | carries election and quorum traffic, in an ensemble |
 //! | `zk-log` | writes and syncs the transaction log |
 //! | `zk-snapshot` | writes snapshots and purges old files |
-//! | `zk-admin` | answers four-letter words |
+//! | `zk-admin` | answers four-letter words, and starts a `zk-command` thread for each administrative command |
 //! | `zk-http` | serves HTTP, if configured |
 //!
 //! The replica runs on whichever thread submits input to it ([`core`]). If any of these threads fails, the server stops.
 
+mod admin_commands;
 mod builder;
 mod core;
 mod descriptors;
@@ -24,6 +25,7 @@ mod port;
 mod reports;
 #[cfg(test)]
 mod serving_tests;
+mod sessions;
 mod snapshots;
 mod start;
 #[cfg_attr(not(feature = "http"), path = "web/disabled.rs")]
@@ -51,7 +53,7 @@ use crate::config::{Config, ServerConfig};
 use crate::member::{Member, MemberStatus};
 pub use crate::net::ListenError;
 use crate::net::peer::PeerNet;
-use crate::net::{Command, FourLetterRequest, Net, Upstream};
+use crate::net::{AdminRequest, Command, FourLetterRequest, Net, Upstream};
 use crate::replica::messages::Input;
 use crate::storage::{DataDirs, DirLock};
 use crate::supervisor::Supervisor;
@@ -110,7 +112,32 @@ struct Threads {
 struct ToCore {
     core: Arc<Core>,
     inboxes: Arc<[crate::net::Inbox]>,
-    words: Mutex<Option<SyncSender<FourLetterRequest>>>,
+    words: Mutex<Option<SyncSender<AdminWork>>>,
+}
+
+/// A request for the admin thread.
+enum AdminWork {
+    FourLetter(FourLetterRequest),
+    Command(AdminRequest),
+}
+
+impl ToCore {
+    fn queue(&self, work: AdminWork) {
+        let refused = match &*self.words.lock() {
+            Some(words) => match words.try_send(work) {
+                Ok(()) => return,
+                Err(TrySendError::Full(work) | TrySendError::Disconnected(work)) => work,
+            },
+            None => work,
+        };
+        // The queue is full or closed.
+        match refused {
+            AdminWork::FourLetter(request) => request.reply(&self.inboxes, String::new()),
+            AdminWork::Command(request) => {
+                request.reply(&self.inboxes, admin_commands::encode(Err(admin_commands::Refusal::busy())));
+            }
+        }
+    }
 }
 
 impl Upstream for ToCore {
@@ -123,15 +150,11 @@ impl Upstream for ToCore {
     }
 
     fn four_letter(&self, request: FourLetterRequest) {
-        let refused = match &*self.words.lock() {
-            Some(words) => match words.try_send(request) {
-                Ok(()) => return,
-                Err(TrySendError::Full(request) | TrySendError::Disconnected(request)) => request,
-            },
-            None => request,
-        };
-        // The queue is full or closed, so close the connection without a reply.
-        refused.reply(&self.inboxes, String::new());
+        self.queue(AdminWork::FourLetter(request));
+    }
+
+    fn admin(&self, request: AdminRequest) {
+        self.queue(AdminWork::Command(request));
     }
 }
 

@@ -20,6 +20,8 @@ pub(crate) enum Command {
     Adopt(Accepted),
     /// Send the reply to a four-letter word, then close the connection.
     FourLetterReply { conn: ConnId, ticket: u32, text: String },
+    /// Send the reply to an administrative command.
+    AdminReply(super::admin::ReplyTo, String),
     /// Send a report for each connection.
     Report(Sender<ConnReport>),
     /// Reset the per-connection counters.

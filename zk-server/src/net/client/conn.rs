@@ -78,6 +78,8 @@ pub(super) struct Conn {
     pub(super) session: SessionId,
     pub(super) host: Arc<ClientHost>,
     pub(super) auth: Arc<ConnAuth>,
+    /// The administrative command that is running. Later requests wait for its reply.
+    pub(super) admin_ticket: Option<u32>,
     /// A SASL exchange under way.
     pub(super) sasl: Option<Box<zk_security::sasl::ServerExchange>>,
     /// Time of the last complete frame, or of the last change of phase (monotonic ms).
@@ -194,6 +196,7 @@ impl Conn {
             session: SessionId::NONE,
             host,
             auth,
+            admin_ticket: None,
             sasl: None,
             last_active_ms: now_ms,
             input: Vec::new(),
@@ -210,6 +213,7 @@ impl Conn {
         match self.phase {
             Phase::New | Phase::Open => {
                 self.unsent() < OUTPUT_PAUSE_BYTES
+                    && self.admin_ticket.is_none()
                     && (self.pending_replies == 0 || (!overloaded && self.pending_cost < PENDING_COST_MAX))
             }
             // Input is read and discarded.

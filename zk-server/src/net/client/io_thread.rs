@@ -326,6 +326,7 @@ impl<'a> IoThread<'a> {
                 Command::FourLetterReply { conn, ticket, text } => {
                     self.send_four_letter_reply(conn, ticket, &text)
                 }
+                Command::AdminReply(to, json) => self.send_admin_reply(to, &json),
                 Command::Report(to) => self.report(&to),
                 Command::ResetCounters => self.slots.iter_mut().for_each(|conn| conn.counters.reset()),
                 Command::DropConnections(session) => {

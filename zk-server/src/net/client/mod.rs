@@ -14,6 +14,7 @@
 //! An idle connection owns no buffer. Incomplete frames and unsent output are buffered within the bounds in [`limits`].
 
 mod accept;
+mod admin;
 mod audit;
 mod authenticate;
 mod batch;
@@ -55,6 +56,7 @@ use crate::security::Authenticator;
 use crate::session::TimeoutLimits;
 use crate::tls::Credentials;
 
+pub(crate) use admin::AdminRequest;
 pub(crate) use client_limits::ClientLimits;
 pub(crate) use command::{Command, ConnReport, FourLetterRequest};
 pub(crate) use inbox::Inbox;
@@ -72,6 +74,8 @@ pub(crate) trait Upstream: Send + Sync {
     fn run_queued(&self);
     /// Queues a four-letter word, to be answered with [`FourLetterRequest::reply`].
     fn four_letter(&self, request: FourLetterRequest);
+    /// Queues an administrative command, to be answered with [`AdminRequest::reply`].
+    fn admin(&self, request: AdminRequest);
 }
 
 /// State shared by the I/O threads of a server.

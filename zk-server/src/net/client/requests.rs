@@ -6,6 +6,7 @@
 //! | sync | submitted; completes after all earlier writes | the same |
 //! | write | submitted | submitted |
 //! | malformed write, unknown operation | rejected here | the error passes through the replica, to preserve order |
+//! | administrative command | passed to the admin thread | the same; the reply passes through the replica |
 //! | auth, SASL | answered immediately | answered immediately, out of order |
 
 use std::sync::atomic::Ordering;
@@ -29,7 +30,7 @@ use crate::tree::Tree;
 use crate::watch::ConnId;
 
 /// Placeholder in a deferred error reply. The replica replaces it with its last zxid when it sends the reply.
-const CURRENT_ZXID: Zxid = Zxid(i64::MIN);
+pub(super) const CURRENT_ZXID: Zxid = Zxid(i64::MIN);
 
 /// How a request is handled.
 enum Route {
@@ -37,6 +38,7 @@ enum Route {
     Write,
     Auth,
     Sasl,
+    Admin,
     Refuse,
 }
 
@@ -48,6 +50,7 @@ impl Route {
             | Multi | Reconfig | CloseSession => Route::Write,
             Auth => Route::Auth,
             Sasl => Route::Sasl,
+            Admin => Route::Admin,
             // A new session on an open connection (which Apache allows), or an operation valid only inside a multi.
             CreateSession | Check => Route::Refuse,
             Exists | GetData | GetAcl | GetChildren | GetChildren2 | Sync | Ping | MultiRead
@@ -101,6 +104,7 @@ impl<'a> IoThread<'a> {
             _ if needs_leader(op) && self.net.serving.serving() == Serving::ReadOnly => {
                 self.refuse(slot, xid, ErrorCode::NOT_READ_ONLY, tree);
             }
+            Route::Admin => self.on_admin(slot, xid, body, tree),
             Route::Read => self.on_read(slot, xid, op, body, tree),
             Route::Write => self.on_write(slot, xid, op, body, tree),
         }
@@ -209,7 +213,11 @@ impl<'a> IoThread<'a> {
 
     /// Locks the tree for a reply, after queuing every earlier event for the connection. Returns `None` if the
     /// connection was closed meanwhile.
-    fn tree_for<'t>(&mut self, slot: u32, tree: &'t mut Option<TreeGuard<'a>>) -> Option<&'t TreeGuard<'a>> {
+    pub(super) fn tree_for<'t>(
+        &mut self,
+        slot: u32,
+        tree: &'t mut Option<TreeGuard<'a>>,
+    ) -> Option<&'t TreeGuard<'a>> {
         if tree.is_none() {
             // Replies produced under the previous lock must precede newer events, because a client registers a watch
             // when it receives the reply that set it.
@@ -283,7 +291,7 @@ impl<'a> IoThread<'a> {
     }
 
     /// Replies with an error, in request order. The connection stays open.
-    fn refuse(&mut self, slot: u32, xid: i32, code: ErrorCode, tree: &mut Option<TreeGuard<'a>>) {
+    pub(super) fn refuse(&mut self, slot: u32, xid: i32, code: ErrorCode, tree: &mut Option<TreeGuard<'a>>) {
         let Some(conn) = self.slots.get(slot) else { return };
         if conn.pending_replies > 0 {
             let frame = self.batch.error_reply(xid, CURRENT_ZXID, code);
@@ -310,7 +318,7 @@ impl<'a> IoThread<'a> {
     }
 
     /// Adds a request to the batch and charges it to its connection.
-    fn submit_item(&mut self, slot: u32, kind: ItemKind, cost: u32, large_bytes: u32) {
+    pub(super) fn submit_item(&mut self, slot: u32, kind: ItemKind, cost: u32, large_bytes: u32) {
         let id = self.id(slot);
         let now_us = self.clock.us;
         let Some(conn) = self.slots.get(slot) else { return };

@@ -238,7 +238,7 @@ impl IoThread<'_> {
     }
 
     /// Writes the replies that this thread produced, and records their latency.
-    fn send_inline_replies(&mut self, slot: u32) {
+    pub(super) fn send_inline_replies(&mut self, slot: u32) {
         let answered = self.replies.count();
         if let Some(conn) = self.slots.get(slot) {
             if answered > 0 {

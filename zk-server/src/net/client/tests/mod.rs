@@ -44,6 +44,10 @@ impl Upstream for Recorded {
 
     fn run_queued(&self) {}
 
+    fn admin(&self, request: AdminRequest) {
+        panic!("unexpected {request:?}");
+    }
+
     fn four_letter(&self, request: FourLetterRequest) {
         self.words.lock().push(request);
     }
