@@ -180,3 +180,60 @@ fn check_config_says_whether_the_server_would_start() {
         assert_eq!(output.status.code(), Some(code), "{output:?}");
     }
 }
+
+#[test]
+fn the_check_finds_directories_that_cannot_be_written() {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
+    use std::os::unix::process::CommandExt;
+
+    let dir = tempfile::tempdir().unwrap();
+    let set_mode =
+        |name: &str, mode| fs::set_permissions(dir.path().join(name), Permissions::from_mode(mode)).unwrap();
+    for name in ["open", "closed", "inner/version-2", "locked/version-2"] {
+        fs::create_dir_all(dir.path().join(name)).unwrap();
+    }
+    fs::write(dir.path().join("locked/version-2/.zk-lock"), "").unwrap();
+    for name in [".", "open", "inner", "locked", "locked/version-2"] {
+        set_mode(name, 0o777);
+    }
+    for name in ["closed", "inner/version-2", "locked/version-2/.zk-lock"] {
+        set_mode(name, 0o555);
+    }
+    // Root may write anywhere, so the check runs as another user, who may not be able to reach the original program.
+    let is_root = dir.path().metadata().unwrap().uid() == 0;
+    let mut program = std::path::PathBuf::from(BINARY);
+    if is_root {
+        assert!(Command::new("cp").arg(&program).arg(dir.path()).status().unwrap().success());
+        program = dir.path().join("zk-server");
+        set_mode("zk-server", 0o755);
+    }
+    for (settings, finding) in [
+        ("dataDir=open/new", None),
+        ("dataDir=closed/new", Some("closed is not writable")),
+        ("dataDir=open\ndataLogDir=inner", Some("inner/version-2 is not writable")),
+        ("dataDir=locked", Some(".zk-lock is not writable")),
+    ] {
+        let settings = settings.replace('=', &format!("={}/", dir.path().display()));
+        fs::write(
+            dir.path().join("zoo.cfg"),
+            format!("clientPort=2181\nclientPortAddress=127.0.0.1\n{settings}\n"),
+        )
+        .unwrap();
+        set_mode("zoo.cfg", 0o644);
+        let mut command = Command::new(&program);
+        if is_root {
+            command.uid(65534).gid(65534);
+        }
+        let output =
+            command.args(["--check-config", "zoo.cfg"]).env_clear().current_dir(&dir).output().unwrap();
+        let findings = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(
+            output.status.code(),
+            Some(if finding.is_some() { 2 } else { 0 }),
+            "{settings}: {findings}"
+        );
+        assert!(findings.contains(finding.unwrap_or_default()), "{settings}: {findings}");
+    }
+    assert!(!dir.path().join("open/new").exists());
+}

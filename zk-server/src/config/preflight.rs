@@ -1,11 +1,14 @@
 //! Findings of `--check-config` that loading does not report: a start fails on them later, or succeeds but cannot join.
 
+use std::io;
 use std::net::IpAddr;
+use std::path::Path;
 
 use zk_security::sasl::{Acceptor, Initiator};
 
 use super::{SanitizedText, ServerConfig};
 use crate::StartError;
+use crate::storage::{LOCK_FILE, VERSION_DIR};
 
 /// A port that the server listens on.
 struct Listener<'a> {
@@ -33,8 +36,8 @@ pub(crate) fn check(config: &ServerConfig) -> Result<(), StartError> {
     let mut prevents_start = false;
     let log_dir = (config.data_log_dir != config.data_dir).then_some(("dataLogDir", &config.data_log_dir));
     for (key, dir) in [("dataDir", &config.data_dir)].into_iter().chain(log_dir) {
-        if let Some(file) = dir.ancestors().find(|path| path.exists()).filter(|path| !path.is_dir()) {
-            findings.push(format!("{key}: {} is not a directory", SanitizedText::path(file)));
+        if let Err(finding) = check_directory(dir) {
+            findings.push(format!("{key}: {finding}"));
             prevents_start = true;
         }
     }
@@ -61,6 +64,38 @@ pub(crate) fn check(config: &ServerConfig) -> Result<(), StartError> {
     } else {
         Err(StartError::Preflight { findings: findings.join("\n"), prevents_start })
     }
+}
+
+/// Checks that this user can write to the `version-2` directory in `dir`, or create it. Writes nothing.
+fn check_directory(dir: &Path) -> Result<(), String> {
+    let files = dir.join(VERSION_DIR);
+    let existing = files.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+    if !existing.is_dir() {
+        return Err(format!("{} is not a directory", SanitizedText::path(existing)));
+    }
+    // A start as another user leaves its lock file behind.
+    let lock = files.join(LOCK_FILE);
+    [existing].into_iter().chain(lock.exists().then_some(lock.as_path())).try_for_each(|path| {
+        check_writable(path).map_err(|error| {
+            format!(
+                "{} is not writable: {error}; give the server's user write access, and run the check as that user",
+                SanitizedText::path(path)
+            )
+        })
+    })
+}
+
+#[cfg(unix)]
+fn check_writable(path: &Path) -> io::Result<()> {
+    use rustix::fs::{Access, access};
+    let search = if path.is_dir() { Access::EXEC_OK } else { Access::empty() };
+    Ok(access(path, Access::WRITE_OK | search)?)
+}
+
+/// Windows has no check that leaves the directory unchanged.
+#[cfg(not(unix))]
+fn check_writable(_: &Path) -> io::Result<()> {
+    Ok(())
 }
 
 fn listeners(config: &ServerConfig) -> Vec<Listener<'_>> {

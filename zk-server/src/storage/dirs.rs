@@ -148,7 +148,7 @@ pub struct DirLock {
 }
 
 /// Name of the lock file in `version-2`; Apache ignores it.
-const LOCK_FILE: &str = ".zk-lock";
+pub(crate) const LOCK_FILE: &str = ".zk-lock";
 
 impl DirLock {
     /// Locks the directories against a second zk-server; Apache ignores the lock. Always uses the real file

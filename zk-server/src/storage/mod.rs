@@ -33,6 +33,7 @@ pub use crate::compat::storage::*;
 pub use crate::format::{
     LoadError, NodeStat, NodeSums, RecordHeader, Replay, ReplayError, SnapshotDigest, SnapshotSink, record,
 };
+pub(crate) use dirs::LOCK_FILE;
 pub use dirs::{DataDirs, DirError, DirLock};
 pub(crate) use durable::DurableZxid;
 pub use file_name::{Compression, LogName, SnapshotName};
