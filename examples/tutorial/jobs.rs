@@ -4,7 +4,15 @@ use zk_recipes::Client;
 use zk_recipes::jobs::JobQueue;
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
+async fn main() {
+    // An error returned from `main` would be printed in its terse `Debug` form.
+    if let Err(error) = run().await {
+        eprintln!("error: {error}");
+        std::process::exit(1);
+    }
+}
+
+async fn run() -> Result<(), Box<dyn std::error::Error>> {
     let servers = std::env::var("ZK_CONNECT").unwrap_or("127.0.0.1:2181".into());
     let zk = Client::connect(&servers).await?;
     let queue = JobQueue::<String, usize>::new(&zk, "/jobs");

@@ -67,7 +67,7 @@ impl fmt::Display for HistoryReset {
 #[non_exhaustive]
 pub enum Error {
     /// The server rejected the operation.
-    #[error("{op} {path}: {code}")]
+    #[error("{op} {path}: {code}{}", likely_cause(op, *code))]
     Server {
         /// The operation.
         op: &'static str,
@@ -191,6 +191,16 @@ pub enum Error {
     /// [`fail_on_history_reset`](crate::ConnectBuilder::fail_on_history_reset) is set. The client is closed.
     #[error("{0}")]
     HistoryReset(HistoryReset),
+}
+
+/// Explains a code whose name does not point to its cause.
+fn likely_cause(op: &str, code: ServerCode) -> &'static str {
+    match code {
+        ServerCode::UNIMPLEMENTED if op.starts_with("create") => {
+            "; TTL nodes require extendedTypesEnabled=true on every server"
+        }
+        _ => "",
+    }
 }
 
 impl Error {

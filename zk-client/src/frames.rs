@@ -21,9 +21,16 @@ pub(crate) struct BadLength {
 }
 
 impl BadLength {
-    /// Whether the supposed length is the start of a TLS alert record.
-    fn is_tls_alert(self) -> bool {
-        self.length >> 16 == 0x1503
+    /// Names the protocol whose first bytes were mistaken for a length.
+    fn explain(self) -> io::Error {
+        match (self.length as i32).to_be_bytes() {
+            [0x15, 0x03, ..] => io::Error::other(TlsError::Required),
+            [b'H', b'T', b'T', b'P'] => io::Error::other("this is an HTTP port, not a ZooKeeper client port"),
+            text if text.iter().all(|byte| byte.is_ascii_graphic() || *byte == b' ') => io::Error::other(
+                format!("not a ZooKeeper client port: the reply starts with \"{}\"", text.escape_ascii()),
+            ),
+            _ => io::Error::other(self),
+        }
     }
 }
 
@@ -126,9 +133,7 @@ pub(crate) async fn next_frame(
     closed: impl FnOnce() -> io::Error,
 ) -> io::Result<Bytes> {
     loop {
-        if let Some(frame) = frames.next().map_err(|error| {
-            if error.is_tls_alert() { io::Error::other(TlsError::Required) } else { io::Error::other(error) }
-        })? {
+        if let Some(frame) = frames.next().map_err(BadLength::explain)? {
             return Ok(frame);
         }
         if stream.read_buf(frames.space()).await? == 0 {

@@ -18,7 +18,7 @@ pub enum JobError {
     #[error("job {0:?} not found: it was never submitted, or its retention has expired")]
     NotFound(String),
     /// The ID belongs to a job with another payload.
-    #[error("job {0:?} already exists with a different payload")]
+    #[error("job {0:?} already exists with a different payload; use another ID, or delete that job first")]
     Conflict(String),
     /// The job failed and will not be retried automatically.
     #[error("job {id:?} failed: {error}")]

@@ -213,7 +213,10 @@ fn connect_timeout(shared: &Shared, hosts: usize) -> Duration {
 /// The server closed the connection without a connect response: it is not serving, or its last zxid is lower
 /// than the client's.
 #[derive(Debug, thiserror::Error)]
-#[error("server closed the connection during the handshake")]
+#[error(
+    "the server closed the connection without granting a session; it may have no quorum, be at its connection \
+     limit, or lag behind this client"
+)]
 struct HandshakeRejected;
 
 fn is_rejected<T>(attempted: &io::Result<T>) -> bool {
@@ -230,7 +233,7 @@ async fn resume_or_start_afresh(
     may_reset: bool,
 ) -> io::Result<Attached> {
     let attempt = async |fresh| {
-        let late = || Err(io::Error::new(io::ErrorKind::TimedOut, "handshake timed out"));
+        let late = || Err(io::Error::new(io::ErrorKind::TimedOut, "no reply to the connection attempt"));
         timeout(wait, attempt(shared, host, wait, fresh)).await.unwrap_or_else(|_| late())
     };
     let first = attempt(false).await;
