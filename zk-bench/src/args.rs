@@ -93,7 +93,7 @@ pub(super) enum BenchCommand<T: TlsOptions> {
         #[arg(long, default_value = "2", value_parser = seconds)]
         warmup: Duration,
         /// Length of the measurement, in seconds.
-        #[arg(long, default_value = "5", value_parser = seconds)]
+        #[arg(long, default_value = "5", value_parser = nonzero_seconds)]
         duration: Duration,
     },
     /// Open many sessions at once.
@@ -115,7 +115,7 @@ pub(super) enum BenchCommand<T: TlsOptions> {
         #[arg(long, default_value = "4", value_parser = ping_interval)]
         interval: Duration,
         /// Length of the measurement, in seconds.
-        #[arg(long, default_value = "20", value_parser = seconds)]
+        #[arg(long, default_value = "20", value_parser = nonzero_seconds)]
         duration: Duration,
         #[command(flatten)]
         server: ServerArgs<T>,
@@ -126,7 +126,7 @@ pub(super) enum BenchCommand<T: TlsOptions> {
         #[arg(long, default_value_t = 1000, value_parser = at_least_one())]
         watchers: usize,
         /// Number of sets.
-        #[arg(long, default_value_t = 30)]
+        #[arg(long, default_value_t = 30, value_parser = at_least_one())]
         rounds: usize,
         #[command(flatten)]
         target: TargetArgs<T>,
@@ -164,7 +164,7 @@ pub(super) enum BenchCommand<T: TlsOptions> {
         #[arg(long, default_value_t = 20_000.0, value_parser = per_second)]
         rate: f64,
         /// Length of the load, in seconds.
-        #[arg(long, default_value = "20", value_parser = seconds)]
+        #[arg(long, default_value = "20", value_parser = nonzero_seconds)]
         duration: Duration,
         /// Print JSON.
         #[arg(long)]
@@ -176,7 +176,7 @@ pub(super) enum BenchCommand<T: TlsOptions> {
         #[arg(long, default_value = ".")]
         dir: PathBuf,
         /// Length of each measurement, in seconds.
-        #[arg(long, default_value = "5", value_parser = seconds)]
+        #[arg(long, default_value = "5", value_parser = nonzero_seconds)]
         duration: Duration,
         /// Print JSON.
         #[arg(long)]
@@ -245,7 +245,7 @@ pub(super) struct RunArgs<T: TlsOptions> {
     #[arg(long, default_value = "2", value_parser = seconds)]
     pub(super) warmup: Duration,
     /// Length of the measurement, in seconds.
-    #[arg(long, default_value = "5", value_parser = seconds)]
+    #[arg(long, default_value = "5", value_parser = nonzero_seconds)]
     pub(super) duration: Duration,
     /// Send and measure this many requests instead of running for a duration. Rounded up to a multiple of the number
     /// of connections.
@@ -306,6 +306,10 @@ fn seconds(text: &str) -> Result<Duration, String> {
         time if time <= YEAR => Ok(time),
         _ => Err("longer than a year".into()),
     }
+}
+
+fn nonzero_seconds(text: &str) -> Result<Duration, String> {
+    Some(seconds(text)?).filter(|time| !time.is_zero()).ok_or_else(|| "nothing can be measured in 0 s".into())
 }
 
 fn ping_interval(text: &str) -> Result<Duration, String> {

@@ -3,7 +3,7 @@
 use std::fmt::{self, Display};
 use std::process::ExitCode;
 
-use zk_client::ServerCode;
+use zk_client::{Outcome, ServerCode, TlsError};
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -30,6 +30,8 @@ pub enum Exit {
     CannotExecute = 126,
     /// The child command was not found.
     CommandNotFound = 127,
+    /// The reader of a backup or export went away. Shells report this code for a process that SIGPIPE ended.
+    BrokenPipe = 141,
 }
 
 impl From<Exit> for ExitCode {
@@ -44,12 +46,26 @@ pub struct Error {
     pub exit: Exit,
     /// The server's error code, if the server rejected a request.
     pub code: Option<ServerCode>,
+    /// Whether the connection was lost while a request was in flight.
+    pub is_connection_loss: bool,
     message: String,
+    /// The next step.
+    hint: Option<String>,
 }
 
 impl Error {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Error { exit, code: None, message: message.into() }
+        Error { exit, code: None, is_connection_loss: false, message: message.into(), hint: None }
+    }
+
+    /// The error of a request for a missing node.
+    pub fn no_node(path: &str) -> Self {
+        zk_client::Error::Server { op: "exists", path: path.to_owned(), code: ServerCode::NO_NODE }.into()
+    }
+
+    /// Sets or replaces the next step.
+    pub fn with_hint(self, hint: impl Into<String>) -> Self {
+        Error { hint: Some(hint.into()), ..self }
     }
 
     pub fn with_exit(self, exit: Exit) -> Self {
@@ -61,16 +77,26 @@ impl Error {
         let exit = match error {
             Connect { .. } | ConnectionLoss { .. } | SessionExpired(_) | Timeout { .. } => Exit::Unavailable,
             AuthFailed(_) | zk_client::Error::Tls { .. } => Exit::Denied,
-            _ if error.code() == Some(ServerCode::NO_AUTH) => Exit::Denied,
-            _ => Exit::Failure,
+            _ => match error.code() {
+                Some(ServerCode::NO_AUTH | ServerCode::SESSION_CLOSED_REQUIRE_SASL_AUTH) => Exit::Denied,
+                _ => Exit::Failure,
+            },
         };
-        Error { exit, code: error.code(), message: describe(error) }
+        let (message, hint) = describe(error);
+        Error {
+            exit,
+            code: error.code(),
+            is_connection_loss: matches!(error, ConnectionLoss { outcome: Outcome::Unknown, .. }),
+            message,
+            hint: hint.map(str::to_owned),
+        }
     }
 }
 
 impl Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
+        f.write_str(&self.message)?;
+        self.hint.iter().try_for_each(|hint| write!(f, "; {hint}"))
     }
 }
 
@@ -94,22 +120,98 @@ pub trait Context<T> {
 impl<T, E: Into<Error>> Context<T> for Result<T, E> {
     fn context(self, what: impl Display) -> Result<T> {
         self.map_err(Into::into)
-            .map_err(|error: Error| Error { message: format!("{what}: {error}"), ..error })
+            .map_err(|error: Error| Error { message: format!("{what}: {}", error.message), ..error })
     }
 }
 
-fn describe(error: &zk_client::Error) -> String {
-    let zk_client::Error::Server { op, path, code, .. } = error else { return error.to_string() };
-    let reason = match *code {
-        ServerCode::NO_NODE if op.starts_with("create") => "parent node does not exist",
-        ServerCode::NO_NODE => "node does not exist",
-        ServerCode::NODE_EXISTS => "node already exists",
-        ServerCode::NOT_EMPTY => "node has children; delete them first, or delete recursively",
-        ServerCode::INVALID_ACL => "invalid ACL: unknown scheme, malformed ID, or `auth` without credentials",
-        ServerCode::BAD_VERSION => "version mismatch",
-        ServerCode::NO_AUTH => "permission denied by the ACL; pass credentials with --auth",
-        ServerCode::NO_CHILDREN_FOR_EPHEMERALS => "ephemeral nodes cannot have children",
-        _ => return error.to_string(),
+/// The next step for a request above the client's limit.
+pub const REQUEST_SIZE_HINT: &str = "if the servers' jute.maxbuffer allows more, raise --max-request-bytes";
+
+/// The cause of an error and, where that does not imply it, the next step.
+fn describe(error: &zk_client::Error) -> (String, Option<&'static str>) {
+    use zk_client::Error::{
+        AuthFailed, ConnectionLoss, InvalidArgument, MultiOp, ReplyTooLarge, Server, SessionExpired, Timeout,
+        Tls,
     };
-    format!("{path}: {reason}")
+    const CHECK_ENSEMBLE: &str = "check the ensemble with `zk status`";
+    let unanswered = |op, path, what: &str, outcome: &Outcome| {
+        let effect = match outcome {
+            Outcome::NotSent => "the request was not sent",
+            Outcome::Unknown => "the request may have been executed",
+        };
+        (format!("{op} {path}: {what}, and {effect}"), Some(CHECK_ENSEMBLE))
+    };
+    let hint = match error {
+        Server { op, path, code } | MultiOp { op, path, code, .. } => match describe_code(op, *code) {
+            Some((reason, hint)) => return (format!("{path}: {reason}"), hint),
+            None => None,
+        },
+        ConnectionLoss { op, path, outcome } => {
+            return unanswered(op, path, "the connection was lost", outcome);
+        }
+        Timeout { op, path, after, outcome } => {
+            return unanswered(op, path, &format!("there was no reply within {after:?}"), outcome);
+        }
+        InvalidArgument(reason) => {
+            let too_large = reason.strip_suffix(" (max_request_bytes)");
+            return (too_large.unwrap_or(reason).to_owned(), too_large.map(|_| REQUEST_SIZE_HINT));
+        }
+        ReplyTooLarge { .. } => Some("raising --max-request-bytes raises this limit too"),
+        SessionExpired(_) => Some(CHECK_ENSEMBLE),
+        AuthFailed(_) => Some(
+            "check the credentials: digest:USER:PASSWORD, or sasl:USER:PASSWORD for a user in the server's JAAS file",
+        ),
+        Tls { cause, .. } => match cause {
+            TlsError::Required => Some("pass --tls-ca, or connect to the plaintext client port"),
+            TlsError::NotTls(_) => Some("connect to the secureClientPort, or omit --tls-ca"),
+            TlsError::Certificate(_) => Some("check --tls-ca and the server's certificate"),
+            TlsError::HostName(_) => Some("connect by a name that the certificate lists"),
+            TlsError::ClientCertificate(_) => Some("pass a --tls-cert that the server trusts"),
+            _ => None,
+        },
+        _ => None,
+    };
+    (error.to_string(), hint)
+}
+
+fn describe_code(op: &str, code: ServerCode) -> Option<(&'static str, Option<&'static str>)> {
+    let is_create = op.starts_with("create");
+    Some(match code {
+        ServerCode::NO_NODE if is_create => {
+            ("parent node does not exist", Some("create it first, or use `zk create --parents`"))
+        }
+        ServerCode::NO_NODE => ("node does not exist", None),
+        ServerCode::NODE_EXISTS => ("node already exists", None),
+        ServerCode::NOT_EMPTY => ("node has children", Some("delete them first, or delete recursively")),
+        ServerCode::INVALID_ACL => {
+            ("invalid ACL: unknown scheme, malformed ID, or `auth` without credentials", None)
+        }
+        ServerCode::BAD_VERSION => ("version mismatch", Some("`zk stat` shows the current version")),
+        ServerCode::NO_AUTH if is_create || op == "delete" => {
+            ("permission denied by the ACL of the parent", Some("check the credentials"))
+        }
+        ServerCode::NO_AUTH => ("permission denied by the ACL", Some("check the credentials")),
+        ServerCode::NO_CHILDREN_FOR_EPHEMERALS => ("ephemeral nodes cannot have children", None),
+        ServerCode::UNIMPLEMENTED if is_create => {
+            ("TTL nodes are disabled", Some("set extendedTypesEnabled=true on every server"))
+        }
+        ServerCode::UNIMPLEMENTED => {
+            ("the server does not support this operation", Some("`zk status` shows its version"))
+        }
+        ServerCode::BAD_ARGUMENTS if op == "delete" => {
+            ("the root and the server's own nodes cannot be deleted", None)
+        }
+        ServerCode::QUOTA_EXCEEDED => {
+            ("a hard quota would be exceeded", Some("see `listquota` in `zk shell`"))
+        }
+        ServerCode::NOT_READ_ONLY => {
+            ("the server is read-only because it has no quorum", Some("check the ensemble with `zk status`"))
+        }
+        ServerCode::THROTTLED_OP => ("the server is overloaded and skipped the request", Some("try again")),
+        ServerCode::SESSION_CLOSED_REQUIRE_SASL_AUTH => (
+            "the server requires authentication",
+            Some("pass credentials with --auth, --auth-file or ZK_AUTH"),
+        ),
+        _ => return None,
+    })
 }

@@ -136,8 +136,14 @@ impl HoldArgs {
             guard = acquire => guard?,
         };
         drop(spinner);
-        let guard =
-            guard.ok_or_else(|| Error::new(Exit::Timeout, format!("timed out waiting for the {what}")))?;
+        let guard = guard.ok_or_else(|| {
+            Error::new(Exit::Timeout, format!("timed out waiting for the {what}")).with_hint(
+                match zk.state().connected_session() {
+                    Some(_) => format!("`zk inspect {}` shows who holds it", self.path),
+                    None => "the connection is down; check the ensemble with `zk status`".to_owned(),
+                },
+            )
+        })?;
         if !guard.is_held() {
             return Err(Error::new(Exit::Lost, format!("lost the {what} before the command started")));
         }

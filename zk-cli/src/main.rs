@@ -1,6 +1,8 @@
 //! `zk`: ZooKeeper from the command line.
 
 mod acl;
+mod admin;
+mod arguments;
 mod backup;
 mod connect;
 mod digest;
@@ -9,10 +11,12 @@ mod ensemble;
 mod error;
 mod history;
 mod hold;
+mod input;
 mod inspect;
 mod job;
 mod lockout;
 mod nodes;
+mod outage;
 mod output;
 mod platform;
 mod progress;
@@ -26,10 +30,11 @@ mod ui;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
 #[command(name = "zk", version, about = "ZooKeeper from the command line", propagate_version = true)]
+#[command(after_help = arguments::HELP)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -57,7 +62,7 @@ enum Command {
     /// Show who holds a lock and who waits, or the state of another recipe.
     Inspect(inspect::InspectArgs),
     /// Show the role, lag and health of every member of the ensemble.
-    Status(ensemble::status::StatusArgs),
+    Status(ensemble::status::StatusCommand),
     /// Check an ensemble and a member's configuration for problems, and say which member is safe to stop next.
     Doctor(doctor::DoctorArgs),
     /// List, add or remove members of the ensemble.
@@ -95,7 +100,7 @@ impl zk_bench::TlsOptions for security::TlsArgs {
 fn print_completions(shell: clap_complete::Shell) -> error::Result<ExitCode> {
     // The generator panics on write errors, such as a closed pipe.
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "zk", &mut script);
+    clap_complete::generate(shell, &mut arguments::command::<Cli>(), "zk", &mut script);
     output::print_line(String::from_utf8_lossy(&script).trim_end())?;
     Ok(ExitCode::SUCCESS)
 }
@@ -104,7 +109,7 @@ fn main() -> ExitCode {
     if let Some(code) = platform::run_helper() {
         return code;
     }
-    let done = match Cli::parse().command {
+    let done = match arguments::parse::<Cli>().command {
         Command::Job(command) => job::run(command),
         Command::Nodes(command) => nodes::run(command),
         Command::Backup(command) => backup::run(command),
@@ -132,6 +137,7 @@ fn main() -> ExitCode {
     };
     match done {
         Ok(code) => code,
+        Err(error) if error.exit == error::Exit::BrokenPipe => error.exit.into(),
         Err(error) => {
             output::note(&format!("zk: {error}"));
             error.exit.into()

@@ -1,4 +1,4 @@
-//! Writes text, tables and JSON, and escapes untrusted text. A closed pipe is not an error.
+//! Writes text, tables and JSON, and escapes untrusted text. A closed pipe is an error only in [`stream_stdout`].
 
 use std::fmt::Write as _;
 use std::io::{self, ErrorKind, StdoutLock, Write};
@@ -6,6 +6,9 @@ use std::path::Path;
 
 use serde_json::Value;
 use unicode_width::UnicodeWidthStr;
+
+use crate::error::{Error, Exit, Result};
+use crate::platform;
 
 /// Prints a line unchanged. Pass node names and data through [`escape`] first.
 pub fn print_line(text: &str) -> io::Result<()> {
@@ -22,7 +25,43 @@ pub fn write_stdout(print: impl FnOnce(&mut StdoutLock<'_>) -> io::Result<()>) -
     let mut out = io::stdout().lock();
     match print(&mut out).and_then(|()| out.flush()) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
-        printed => printed.map(|()| true),
+        Err(error) => Err(io::Error::new(error.kind(), format!("cannot write to standard output: {error}"))),
+        Ok(()) => Ok(true),
+    }
+}
+
+/// Fails if standard output was closed when `zk` started, in which case writes succeed and are discarded.
+pub fn ensure_stdout_is_open() -> Result<()> {
+    match platform::was_stdout_closed() {
+        true => Err("standard output is closed; name a file, or redirect the output".into()),
+        false => Ok(()),
+    }
+}
+
+/// Writes data that is useless unless it is complete. Fails with [`Exit::BrokenPipe`] if the reader goes away.
+pub fn stream_stdout<T>(write: impl FnOnce(&mut dyn Write) -> Result<T>) -> Result<T> {
+    let mut out = CheckedStdout(None);
+    let result = write(&mut out).and_then(|value| Ok(out.flush().map(|()| value)?));
+    out.0.map_or(result, Err)
+}
+
+/// Standard output, which records its first error so that it can be told from those of the data's source.
+struct CheckedStdout(Option<Error>);
+
+impl CheckedStdout {
+    fn record(&mut self, error: &io::Error) {
+        let exit = if error.kind() == ErrorKind::BrokenPipe { Exit::BrokenPipe } else { Exit::Failure };
+        self.0.get_or_insert_with(|| Error::new(exit, format!("cannot write to standard output: {error}")));
+    }
+}
+
+impl Write for CheckedStdout {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        io::stdout().write_all(bytes).map(|()| bytes.len()).inspect_err(|error| self.record(error))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stdout().flush().inspect_err(|error| self.record(error))
     }
 }
 

@@ -21,7 +21,7 @@ pub struct CheckRuleArgs {
 
 pub fn check(CheckRuleArgs { file }: &CheckRuleArgs) -> Result<ExitCode> {
     let input: Box<dyn Read> = match file.to_str() {
-        Some("-") => Box::new(io::stdin()),
+        Some("-") => Box::new(crate::input::stdin()),
         _ => Box::new(File::open(file).context(file.display())?),
     };
     let text = io::read_to_string(input.take(READ_LIMIT_BYTES)).context(file.display())?;

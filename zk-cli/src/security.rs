@@ -10,6 +10,7 @@ use clap::Args;
 use zk_client::{Auth, ConnectBuilder, Tls};
 
 use crate::error::{Context, Error, Exit, Result};
+use crate::input::Lines;
 
 const AUTH_FILE_BYTES_MAX: u64 = 64 << 10;
 const HEADING: &str = "Security";
@@ -83,6 +84,19 @@ impl SecurityArgs {
         self.loaded.get_or_init(|| self.load()).clone()
     }
 
+    /// The next step after an ACL has denied an operation to a session with `credentials`.
+    pub fn denial_hint(&self, credentials: &[Auth]) -> &'static str {
+        match credentials {
+            all if all.iter().any(|auth| auth.scheme == "digest") => {
+                "the password is wrong, or this user lacks the permission (servers accept any digest password at login)"
+            }
+            all if all.is_empty() && self.tls.tls_cert.is_none() => {
+                "pass credentials with --auth, --auth-file or ZK_AUTH"
+            }
+            _ => "your identities lack the permission; `zk whoami` lists them",
+        }
+    }
+
     fn load(&self) -> Result<Vec<Auth>> {
         let mut all =
             self.auth.iter().map(|text| parse_auth(text)).collect::<Result<Vec<_>>>().context("--auth")?;
@@ -91,7 +105,7 @@ impl SecurityArgs {
         }
         match env::var_os("ZK_AUTH") {
             Some(value) if all.is_empty() => {
-                parse_lines(value.to_str().ok_or("ZK_AUTH is not UTF-8")?).context("ZK_AUTH")
+                parse_lines(value.to_str().ok_or("ZK_AUTH is not UTF-8")?.as_bytes()).context("ZK_AUTH")
             }
             _ => Ok(all),
         }
@@ -99,22 +113,25 @@ impl SecurityArgs {
 }
 
 fn read_auth_file(path: &Path) -> Result<Vec<Auth>> {
-    let mut text = String::new();
-    if File::open(path)?.take(AUTH_FILE_BYTES_MAX + 1).read_to_string(&mut text)? as u64 > AUTH_FILE_BYTES_MAX
-    {
+    let mut text = Vec::new();
+    if File::open(path)?.take(AUTH_FILE_BYTES_MAX + 1).read_to_end(&mut text)? as u64 > AUTH_FILE_BYTES_MAX {
         return Err(format!("the file exceeds the limit of {AUTH_FILE_BYTES_MAX} bytes").into());
     }
-    let all = parse_lines(text.trim_start_matches('\u{feff}'))?;
+    let all = parse_lines(&text)?;
     if all.is_empty() { Err("no credentials found".into()) } else { Ok(all) }
 }
 
 /// Skips blank lines and `#` comments. Trailing spaces are part of the password.
-fn parse_lines(text: &str) -> Result<Vec<Auth>> {
-    let lines = text.lines().flat_map(|line| line.split('\r')).map(str::trim_start).enumerate();
-    lines
-        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
-        .map(|(index, line)| parse_auth(line).context(format!("line {}", index + 1)))
-        .collect()
+fn parse_lines(text: &[u8]) -> Result<Vec<Auth>> {
+    let mut all = Vec::new();
+    for (line, number) in Lines::new(text, text.len()).zip(1..) {
+        let line = line?;
+        let line = line.trim_start();
+        if !line.is_empty() && !line.starts_with('#') {
+            all.push(parse_auth(line).context(format_args!("line {number}"))?);
+        }
+    }
+    Ok(all)
 }
 
 /// Not a clap value parser, because clap would print the rejected value, which may be a password.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
-use zk_client::{Client, Host};
+use zk_client::{Client, ConnectString, Host};
 use zk_proto::Zxid;
 use zk_server::backup::{self, BackupError, Installation, Marker};
 use zk_server::config::HostPort;
@@ -116,7 +116,9 @@ impl SourceArgs {
         if let Some(address) =
             location.installation.and_then(|server| server.client).filter(|_| !self.connect.0)
         {
-            common.connect = client_host(&address, "127.0.0.1").to_string();
+            // A path must mean the same here as in the other commands, so the chroot of ZK_CONNECT still applies.
+            let chroot = common.connect.parse::<ConnectString>().map(|servers| servers.chroot);
+            common.connect = format!("{}{}", client_host(&address, "127.0.0.1"), chroot.unwrap_or_default());
         }
         let dirs = backup::open_dirs(&location.data, location.log.as_deref())?;
         Ok(Source { dirs, wants_connection: self.connect.0 && !self.offline, common })
@@ -126,7 +128,7 @@ impl SourceArgs {
 impl Source {
     /// The chroot of the connect string; empty if it has none.
     pub fn chroot(&self) -> Result<String> {
-        Ok(self.common.connect.parse::<zk_client::ConnectString>()?.chroot)
+        Ok(self.common.connect.parse::<ConnectString>()?.chroot)
     }
 
     /// Fails if there are no logs, which usually means that they are in another directory.

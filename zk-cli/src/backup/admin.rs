@@ -104,16 +104,20 @@ impl AdminServer {
     }
 
     async fn get(&self, command: &str) -> Result<Incoming> {
+        const HINT: &str =
+            "check that --admin names the admin.serverAddress and admin.serverPort of a running server";
         let stream = TcpStream::connect(&self.address)
             .await
-            .map_err(|error| Error::new(Exit::Unavailable, error.to_string()))?;
+            .map_err(|error| Error::new(Exit::Unavailable, error.to_string()).with_hint(HINT))?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
         let request = Request::get(format!("{}/{command}", self.prefix))
             .header(HOST, &self.address)
             .header(AUTHORIZATION, &self.authorization)
             .body(Empty::<Bytes>::new())?;
-        let (head, body) = sender.send_request(request).await?.into_parts();
+        let response =
+            sender.send_request(request).await.map_err(|error| Error::from(error).with_hint(HINT))?;
+        let (head, body) = response.into_parts();
         let exit = match head.status {
             StatusCode::OK => return Ok(body),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Exit::Denied,

@@ -1,7 +1,7 @@
 //! `zk backup`.
 
 use std::fs::File;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -55,8 +55,16 @@ pub(super) fn run(args: &BackupArgs) -> Result<()> {
     if to_stdout && io::stdout().is_terminal() {
         return Err(Error::new(Exit::Usage, "refusing to write a backup to a terminal; redirect the output"));
     }
+    if to_stdout {
+        output::ensure_stdout_is_open()?;
+    }
+    if args.admin.is_some() && args.timeout.is_zero() {
+        return Err(Error::new(Exit::Usage, "with --admin, --timeout limits each reply and cannot be zero"));
+    }
     if !to_stdout && file.symlink_metadata().is_ok() {
-        return Err(format!("refusing to overwrite {}", file.display()).into());
+        return Err(
+            format!("refusing to overwrite {}; delete it, or name another file", file.display()).into()
+        );
     }
     let parent = if to_stdout { std::env::temp_dir() } else { output::directory_of(file).to_owned() };
     let staging =
@@ -69,9 +77,7 @@ pub(super) fn run(args: &BackupArgs) -> Result<()> {
     let progress = spinner(&format!("Writing and verifying {} nodes", tree.len()));
     let written = backup::save(tree, staging.path())?;
     if to_stdout {
-        // Unlike for a listing, a closed pipe is an error: the reader has only part of the backup.
-        let mut out = io::stdout().lock();
-        io::copy(&mut File::open(written)?, &mut out).and_then(|_| out.flush()).context("standard output")?;
+        output::stream_stdout(|out| Ok(io::copy(&mut File::open(written)?, out)?))?;
         drop(progress);
         output::note(&report.render(file, "saved", args.common.json));
         return Ok(());
@@ -125,7 +131,11 @@ fn read_newest_snapshot(dirs: &DataDirs) -> Result<Tree> {
 
 fn download(args: &BackupArgs, url: &hyper::Uri, staging: &Path) -> Result<Tree> {
     let credentials = args.admin_auth.clone().or_else(|| std::env::var("ZK_ADMIN_AUTH").ok());
-    let server = AdminServer::new(url, credentials.as_deref(), args.timeout)?;
+    let server = AdminServer::new(
+        url,
+        credentials.as_deref().map(|text| text.trim_end_matches(['\r', '\n'])),
+        args.timeout,
+    )?;
     let committed = args.common.run(commit_marker)?.committed;
     let mut file = tempfile::NamedTempFile::new_in(staging)?;
     block_on(async {

@@ -51,7 +51,9 @@ pub(super) fn run(args: &RestoreArgs) -> Result<()> {
     }
     let (tree, exact) = if args.file == Path::new("-") {
         let mut copy = tempfile::Builder::new().prefix("zk-stdin-").tempfile()?;
-        io::copy(&mut io::stdin().lock(), &mut copy).context("standard input")?;
+        if io::copy(&mut crate::input::stdin(), &mut copy).context("standard input")? == 0 {
+            return Err(corrupt("standard input is empty; did `zk backup` fail?"));
+        }
         load(copy.path())?
     } else {
         load(&args.file)?

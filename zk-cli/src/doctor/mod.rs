@@ -27,7 +27,7 @@ use self::config::LocalMember;
 use self::report::{Check, Report, Status, list};
 use self::survey::{Member, Prober, Survey};
 use self::tree::TreeSummary;
-use crate::connect::{Common, block_on, parse_timeout};
+use crate::connect::{Common, block_on, parse_nonzero_timeout};
 use crate::ensemble::config::hosts;
 use crate::error::Result;
 use crate::output::{escape, print_json, print_line, table};
@@ -58,7 +58,7 @@ pub struct DoctorArgs {
     #[arg(long)]
     no_discover: bool,
     /// How long a member may take to reply, and to catch up with the leader.
-    #[arg(long, value_name = "TIME", default_value = "3s", value_parser = parse_timeout)]
+    #[arg(long, value_name = "TIME", default_value = "3s", value_parser = parse_nonzero_timeout)]
     probe_timeout: Duration,
     /// How many nodes to list through a session, when the tree is not read from a member's files.
     #[arg(long, value_name = "COUNT", default_value_t = 100_000)]

@@ -76,21 +76,13 @@ impl Member {
         self.conf.as_ref().ok()?.settings.get("serverId")?.parse().ok().map(ServerId)
     }
 
-    /// The version of zk-server, which follows the Apache version that it emulates.
-    fn zk_server_version(&self) -> Option<&str> {
-        Some(self.srvr.version.as_ref()?.split_once("-zk-server-")?.1)
-    }
-
     pub fn is_apache(&self) -> bool {
-        self.zk_server_version().is_none()
+        self.srvr.zk_server_version().is_none()
     }
 
     /// Such as `Apache 3.9.5` or `zk-server 0.3.0`.
     pub fn product(&self) -> Option<String> {
-        Some(match self.zk_server_version() {
-            Some(version) => format!("zk-server {version}"),
-            None => format!("Apache {}", self.srvr.version.as_ref()?.split('-').next()?),
-        })
+        self.srvr.product()
     }
 }
 

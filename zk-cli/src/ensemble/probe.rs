@@ -41,6 +41,31 @@ impl Report {
         matches!(&*self.role, "leader" | "standalone")
     }
 
+    /// Why the server at `host` is not serving.
+    pub fn problem(&self, host: &Host) -> Option<String> {
+        Some(match &self.error {
+            Some(error) => {
+                format!("{host} is unreachable: {}", error.trim_start_matches(&format!("{host}: ")))
+            }
+            None if self.is_serving() => return None,
+            None if self.role == "read-only" => format!("{host} is read-only because it has no quorum"),
+            None => format!("{host} is running, but is not part of a quorum"),
+        })
+    }
+
+    /// The version of zk-server, which follows the Apache version that it emulates.
+    pub fn zk_server_version(&self) -> Option<&str> {
+        Some(self.version.as_ref()?.split_once("-zk-server-")?.1)
+    }
+
+    /// Such as `Apache 3.9.5` or `zk-server 0.3.0`.
+    pub fn product(&self) -> Option<String> {
+        Some(match self.zk_server_version() {
+            Some(version) => format!("zk-server {version}"),
+            None => format!("Apache {}", self.version.as_ref()?.split('-').next()?),
+        })
+    }
+
     pub fn last_zxid(&self) -> Option<u64> {
         u64::from_str_radix(self.zxid.as_ref()?.strip_prefix("0x")?, 16).ok()
     }
@@ -51,7 +76,7 @@ impl Report {
         let latency = |index| field("Latency min/avg/max")?.split('/').nth(index)?.parse().ok();
         let role = field("Mode").or(text.contains("not currently serving").then_some("not serving"));
         Ok(Report {
-            role: role.ok_or("no valid reply to `srvr`; check the port and the TLS options")?.to_owned(),
+            role: role.ok_or_else(|| describe_foreign_reply(text))?.to_owned(),
             error: None,
             version: field("Zookeeper version").and_then(|text| text.split(',').next()).map(str::to_owned),
             zxid: field("Zxid").map(str::to_owned),
@@ -64,6 +89,19 @@ impl Report {
             max_proposal_bytes: field("Proposal sizes last/min/max")
                 .and_then(|sizes| sizes.rsplit('/').next()?.parse().ok()),
         })
+    }
+}
+
+fn describe_foreign_reply(text: &str) -> &'static str {
+    match text.as_bytes() {
+        [] => {
+            "it closed the connection without a reply, as a TLS port or a server at its connection limit does"
+        }
+        [0x15, 0x03, ..] => "this port requires TLS (--tls-ca)",
+        _ if text.starts_with("HTTP/") || text.starts_with('<') => {
+            "this is an HTTP port, not a ZooKeeper client port"
+        }
+        _ => "this is not a ZooKeeper client port",
     }
 }
 
@@ -92,6 +130,11 @@ pub async fn four_letter(
         stream.write_all(word.as_bytes()).await?;
         stream.flush().await?;
         let mut reply = Vec::new();
+        // An HTTP server replies only to a complete line. ZooKeeper gets none at first, because closing a connection
+        // with unread input resets it, which can truncate the reply.
+        if word == "srvr" && tokio::time::timeout(timeout / 2, stream.read_buf(&mut reply)).await.is_err() {
+            let _ = stream.write_all(b"\r\n\r\n").await;
+        }
         let read = stream.take(MAX_REPLY_BYTES).read_to_end(&mut reply).await;
         // A server may close the connection abruptly after a complete reply.
         if reply.is_empty() {
@@ -99,5 +142,7 @@ pub async fn four_letter(
         }
         Ok(String::from_utf8_lossy(&reply).into_owned())
     };
-    tokio::time::timeout(timeout, query).await.unwrap_or_else(|_| Err("timed out".into()))
+    tokio::time::timeout(timeout, query)
+        .await
+        .unwrap_or_else(|_| Err(format!("timed out after {timeout:?}").into()))
 }

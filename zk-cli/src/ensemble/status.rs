@@ -5,16 +5,25 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use futures::future::join_all;
+use futures::future::{join_all, select_ok};
 use serde::Serialize;
 use serde_json::json;
 use zk_client::Host;
 
 use super::config::{Membership, hosts};
 use super::probe::{Report, probe};
-use crate::connect::{Common, block_on};
-use crate::error::{Exit, Result};
+use crate::connect::{Common, block_on, parse_nonzero_timeout};
+use crate::error::{Error, Exit, Result};
 use crate::output::{escape, print_json, print_line, table};
+
+#[derive(Args)]
+pub struct StatusCommand {
+    /// How long a member may take to reply, and to open a session. At most --connect-timeout.
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_nonzero_timeout)]
+    probe_timeout: Duration,
+    #[command(flatten)]
+    args: StatusArgs,
+}
 
 #[derive(Args, Clone)]
 pub struct StatusArgs {
@@ -35,6 +44,13 @@ pub struct Status {
     members: Vec<MemberStatus>,
 }
 
+impl Status {
+    fn add_unknown_membership(&mut self, reason: &str) {
+        self.health = Health::Degraded;
+        self.problems.push(format!("cannot read the membership: {reason}"));
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Health {
@@ -53,39 +69,24 @@ struct MemberStatus {
     report: Report,
 }
 
-pub fn run(args: &StatusArgs) -> Result<ExitCode> {
-    let status = block_on(async {
-        let timeout = args.common.connect_timeout;
-        let zk = args.common.builder()?.request_timeout(timeout).lazy()?;
-        // Without a quorum there is no session, so ask the given servers first.
-        let mut status = args.collect(&Membership::default(), timeout).await?;
-        if status.health != Health::Unavailable {
-            match async { zk.sync("/").await.and(zk.config().await) }.await {
-                Ok((config, _)) => status = args.collect(&Membership::parse(&config), timeout).await?,
-                // Servers before 3.5 have no such node.
-                Err(error) if error.is_no_node() => {}
-                Err(error) => {
-                    status.health = Health::Degraded;
-                    status.problems.push(format!("cannot read the membership: {error}"));
-                }
-            }
-            let _ = zk.close().await;
+pub fn run(StatusCommand { probe_timeout, args }: &StatusCommand) -> Result<ExitCode> {
+    // Rejects an invalid connect string or credentials file.
+    drop(args.common.builder()?);
+    let status = block_on(Box::pin(args.survey(args.common.connect_timeout.min(*probe_timeout))))?;
+    let is_any_running = status.members.iter().any(|member| member.report.error.is_none());
+    let (verdict, exit) = match status.health {
+        Health::Healthy => ("The ensemble is healthy.", ExitCode::SUCCESS),
+        Health::Degraded => ("The ensemble is degraded.", Exit::Unhealthy.into()),
+        Health::Unavailable if !is_any_running => {
+            ("No server replied, so the state of the ensemble is unknown.", Exit::Unavailable.into())
         }
-        Ok(status)
-    })?;
-    let (label, exit) = match status.health {
-        Health::Healthy => ("healthy", ExitCode::SUCCESS),
-        Health::Degraded => ("degraded", Exit::Unhealthy.into()),
-        Health::Unavailable => ("unavailable", Exit::Unavailable.into()),
+        Health::Unavailable => ("None of these servers can serve clients.", Exit::Unavailable.into()),
     };
     if args.common.json {
         print_json(&json!(status))?;
     } else {
-        let header = ["ID", "ADDRESS", "ROLE", "HEALTH", "ZXID", "LAG", "NODES", "CONNECTIONS"];
-        print_line(&format!(
-            "{}\n\nThe ensemble is {label}.",
-            table(header, status.members.iter().map(row))
-        ))?;
+        let header = ["ID", "ADDRESS", "ROLE", "HEALTH", "ZXID", "LAG", "NODES", "CONNECTIONS", "VERSION"];
+        print_line(&format!("{}\n\n{verdict}", table(header, status.members.iter().map(row))))?;
         for problem in &status.problems {
             print_line(&format!("  {}", escape(problem)))?;
         }
@@ -93,7 +94,7 @@ pub fn run(args: &StatusArgs) -> Result<ExitCode> {
     Ok(exit)
 }
 
-fn row(MemberStatus { id, address, healthy, lag, report }: &MemberStatus) -> [String; 8] {
+fn row(MemberStatus { id, address, healthy, lag, report }: &MemberStatus) -> [String; 9] {
     let cell = |value: Option<u64>| value.map_or("-".into(), |value| value.to_string());
     let health = if *healthy { "ok" } else { "unhealthy" }.into();
     let zxid = report.zxid.clone().unwrap_or("-".into());
@@ -106,10 +107,69 @@ fn row(MemberStatus { id, address, healthy, lag, report }: &MemberStatus) -> [St
         cell(*lag),
         cell(report.nodes),
         cell(report.connections),
+        report.product().unwrap_or("-".into()),
     ]
 }
 
 impl StatusArgs {
+    /// Probes the given servers and, at the same time, discovers and probes all members. A stalled server therefore
+    /// costs `timeout` once.
+    async fn survey(&self, timeout: Duration) -> Result<Status> {
+        let unknown = Membership::default();
+        let (given, discovered) =
+            tokio::join!(self.collect(&unknown, timeout), self.collect_discovered(timeout));
+        let mut status = given?;
+        match discovered {
+            Ok(Some(discovered)) => return Ok(discovered),
+            _ if status.health == Health::Unavailable => {
+                if status.members.iter().all(|member| member.report.error.is_some()) {
+                    status.problems.push(self.common.address_hint());
+                }
+                status
+                    .problems
+                    .push("other members may be serving; list every member in --connect".to_owned());
+            }
+            Ok(None) => status.add_unknown_membership("no server was serving a moment ago"),
+            Err(error) if error.exit == Exit::Unavailable => {
+                status.add_unknown_membership(&format!("no session within {timeout:?} (--probe-timeout)"));
+                if !status.members.iter().any(|member| member.report.is_leader()) {
+                    status.health = Health::Unavailable;
+                    status
+                        .problems
+                        .push("opening a session needs the leader, which may have stalled".to_owned());
+                }
+            }
+            Err(error) => status.add_unknown_membership(&error.to_string()),
+        }
+        Ok(status)
+    }
+
+    /// Reads the membership from the first server that is serving, and probes the members. `None` without such a server.
+    async fn collect_discovered(&self, timeout: Duration) -> Result<Option<Status>> {
+        let tls = &self.common.security.tls.tls().map(|tls| tls.to_rustls()).transpose()?;
+        let serving = hosts(&self.common.connect).into_iter().map(|host| {
+            Box::pin(async move {
+                probe(&host, tls.clone(), timeout).await.is_serving().then_some(host).ok_or(())
+            })
+        });
+        let Ok((host, _)) = select_ok(serving).await else { return Ok(None) };
+        let common = Common { connect: host.to_string(), ..self.common.clone() };
+        let zk = common.builder()?.close_timeout(timeout).lazy()?;
+        let read = async {
+            zk.connected().await?;
+            zk.sync("/").await?;
+            zk.config().await
+        };
+        let membership = match tokio::time::timeout(timeout, read).await {
+            Ok(Ok((config, _))) => Membership::parse(&config),
+            // Servers before 3.5 have no such node.
+            Ok(Err(error)) if error.is_no_node() => Membership::default(),
+            Ok(Err(error)) => return Err(error.into()),
+            Err(_) => return Err(Error::new(Exit::Unavailable, "timed out")),
+        };
+        tokio::join!(self.collect(&membership, timeout), zk.close()).0.map(Some)
+    }
+
     /// Probes all members concurrently.
     pub async fn collect(&self, config: &Membership, timeout: Duration) -> Result<Status> {
         let tls = self.common.security.tls.tls().map(|tls| tls.to_rustls()).transpose()?;
@@ -132,15 +192,9 @@ impl StatusArgs {
         let mut members = Vec::new();
         for ((id, host), report) in targets.into_iter().zip(reports) {
             let lag = leader_zxid.zip(report.last_zxid()).map(|(leader, member)| lag(leader, member));
-            let problem = match &report.error {
-                Some(error) => {
-                    Some(format!("{host} is unreachable: {}", error.trim_start_matches(&format!("{host}: "))))
-                }
-                None if !report.is_serving() => Some(format!("{host} is not part of a quorum")),
-                None => lag
-                    .filter(|&lag| lag > self.max_lag)
-                    .map(|lag| format!("{host} lags by {lag} transactions")),
-            };
+            let problem = report.problem(&host).or_else(|| {
+                lag.filter(|&lag| lag > self.max_lag).map(|lag| format!("{host} lags by {lag} transactions"))
+            });
             members.push(MemberStatus {
                 id,
                 address: host.to_string(),

@@ -1,13 +1,12 @@
 //! The flags that set a job's options, and the input of payloads.
 
-use std::io::{self, Read};
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
 use zk_recipes::jobs::{JobOptions, MAX_DATA_BYTES};
 
-use crate::connect::parse_timeout;
+use crate::connect::{parse_nonzero_timeout, parse_timeout};
 use crate::error::Result;
 
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
@@ -24,7 +23,7 @@ pub struct OptionArgs {
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     max_interruptions: u32,
     /// Time limit of each attempt.
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_timeout)]
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_nonzero_timeout)]
     attempt_timeout: Duration,
     /// Delay before the second attempt. It doubles with each failure, up to a minute.
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_timeout)]
@@ -56,10 +55,6 @@ pub fn read_payload(argument: &str) -> Result<Bytes> {
 }
 
 pub fn read_stdin(limit: usize) -> Result<Bytes> {
-    let mut input = Vec::new();
-    io::stdin().take(limit as u64 + 1).read_to_end(&mut input)?;
-    if input.len() > limit {
-        return Err(format!("standard input exceeds the limit of {limit} bytes").into());
-    }
-    Ok(input.into())
+    let input = crate::input::read_stdin(limit)?;
+    Ok(input.ok_or_else(|| format!("standard input exceeds the limit of {limit} bytes"))?.into())
 }

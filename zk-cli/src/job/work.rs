@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::io::{AsyncReadExt, BufReader};
 use tokio::process::{ChildStderr, ChildStdout};
 use tokio::sync::{Notify, watch};
 use zk_client::Client;
@@ -29,7 +29,7 @@ const EXIT_PERMANENT: i32 = 65;
 /// This much fits into an empty pipe on every platform.
 const PIPE_BYTES: usize = 512;
 /// Longer lines of stderr are split.
-const MAX_LINE_BYTES: u64 = 1024;
+const MAX_LINE_BYTES: usize = 1024;
 /// Time for killed processes to end, during which their attempt keeps its slot.
 const KILL_TIME: Duration = Duration::from_secs(1);
 
@@ -283,12 +283,21 @@ async fn read_result(
     Ok(result)
 }
 
+/// Reads up to and including the next LF or CR, with which progress meters end their lines. Returns the length.
+async fn read_line(stderr: &mut BufReader<ChildStderr>, line: &mut Vec<u8>) -> io::Result<usize> {
+    while line.len() < MAX_LINE_BYTES && !matches!(line.last(), Some(b'\n' | b'\r')) {
+        match stderr.read_u8().await {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
+            byte => line.push(byte?),
+        }
+    }
+    Ok(line.len())
+}
+
 /// Publishes progress lines, logs the other lines, and returns the last of those.
 async fn relay_stderr(stderr: ChildStderr, attempt: &Attempt, has_ended: &watch::Receiver<bool>) -> String {
     let (mut stderr, mut line, mut last) = (BufReader::new(stderr), Vec::new(), String::new());
-    while let Ok(1..) =
-        unless_abandoned((&mut stderr).take(MAX_LINE_BYTES).read_until(b'\n', &mut line), has_ended).await
-    {
+    while let Ok(1..) = unless_abandoned(read_line(&mut stderr, &mut line), has_ended).await {
         let text = String::from_utf8_lossy(&line).trim_end().to_owned();
         line.clear();
         if let Some(progress) = text.strip_prefix("progress: ") {

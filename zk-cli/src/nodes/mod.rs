@@ -2,17 +2,17 @@
 
 pub mod show;
 
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Subcommand;
 use zk_client::{Client, EventKind, Mode, Parents};
 
-use crate::connect::Common;
-use crate::error::{Exit, Result};
+use crate::connect::{Common, at_least_one_millisecond};
+use crate::error::{Error, Exit, REQUEST_SIZE_HINT, Result};
 use crate::output::{escape, escape_multiline, print_json, print_line, write_stdout};
-use crate::progress;
+use crate::{input, platform, progress};
 
 /// The node commands.
 #[derive(Subcommand)]
@@ -60,7 +60,7 @@ pub enum NodeCommand {
         container: bool,
         /// Delete the node once it has no children and was not modified for this long, such as `90s` or
         /// `2h`. Requires servers with `extendedTypesEnabled=true`.
-        #[arg(long, value_parser = humantime::parse_duration)]
+        #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
         ttl: Option<Duration>,
         #[command(flatten)]
         common: Common,
@@ -81,6 +81,7 @@ pub enum NodeCommand {
         common: Common,
     },
     /// Delete a node.
+    #[command(visible_alias = "rm")]
     Delete {
         /// Path of the node.
         path: String,
@@ -113,6 +114,10 @@ pub enum NodeCommand {
     },
 }
 
+fn parse_ttl(text: &str) -> Result<Duration, String> {
+    humantime::parse_duration(text).map_err(|error| error.to_string()).and_then(at_least_one_millisecond)
+}
+
 impl NodeCommand {
     fn common(&self) -> &Common {
         match self {
@@ -128,11 +133,14 @@ impl NodeCommand {
     }
 
     /// The data to write, from the argument or standard input.
-    fn data(&self) -> io::Result<Vec<u8>> {
+    fn data(&self) -> Result<Vec<u8>> {
         match self {
             NodeCommand::Create { data, .. } | NodeCommand::Set { data, .. } if data == "-" => {
-                let mut bytes = Vec::new();
-                io::stdin().lock().read_to_end(&mut bytes).map(|_| bytes)
+                let limit = self.common().max_request_bytes;
+                input::read_stdin(limit)?.ok_or_else(|| {
+                    format!("standard input exceeds the request limit of {limit} bytes; {REQUEST_SIZE_HINT}")
+                        .into()
+                })
             }
             NodeCommand::Create { data, .. } | NodeCommand::Set { data, .. } => Ok(data.clone().into_bytes()),
             _ => Ok(Vec::new()),
@@ -171,9 +179,7 @@ async fn execute(zk: &Client, command: &NodeCommand, data: Vec<u8>) -> Result<()
             }
         }
         NodeCommand::Stat { path, .. } => {
-            let Some(stat) = zk.exists(path).await? else {
-                return Err(format!("{path}: node does not exist").into());
-            };
+            let stat = zk.exists(path).await?.ok_or_else(|| Error::no_node(path))?;
             match json {
                 true => print_json(&show::node(path, None, &stat))?,
                 false => print_line(&show::stat(&stat))?,
@@ -192,7 +198,10 @@ async fn execute(zk: &Client, command: &NodeCommand, data: Vec<u8>) -> Result<()
             if *parents {
                 create = create.parents(Parents::Persistent);
             }
-            let created = create.await?;
+            let created = create.await.map_err(|error| match error.is_node_exists() {
+                true => Error::from(error).with_hint("`zk set` changes its data"),
+                false => error.into(),
+            })?;
             match json {
                 true => print_json(&show::node(&created.path, None, &created.stat))?,
                 false => print_line(&escape(&created.path))?,
@@ -233,7 +242,11 @@ async fn execute(zk: &Client, command: &NodeCommand, data: Vec<u8>) -> Result<()
             let _spinner = recursive.then(|| progress::waiting("Deleting"));
             delete.await?;
         }
-        NodeCommand::Watch { path, recursive, .. } => watch(zk, path, *recursive, json).await?,
+        NodeCommand::Watch { path, recursive, .. } => tokio::select! {
+            watched = watch(zk, path, *recursive, json) => watched?,
+            // `zk watch | head -1` must not wait for a second event.
+            () = platform::stdout_reader_gone() => {}
+        },
         NodeCommand::Whoami { .. } => {
             let identities = zk.who_am_i().await?.into_iter().map(|(scheme, id)| format!("{scheme}:{id}"));
             show::names(&identities.collect::<Vec<_>>(), json)?;

@@ -158,3 +158,13 @@ pub fn disk_space(_path: &std::path::Path) -> io::Result<(u64, u64)> {
 pub fn host_name() -> String {
     std::env::var("COMPUTERNAME").unwrap_or_else(|_| "localhost".into())
 }
+
+/// Whether the process has no standard output, in which case writes are discarded.
+pub fn was_stdout_closed() -> bool {
+    std::os::windows::io::AsRawHandle::as_raw_handle(&io::stdout()).is_null()
+}
+
+/// Never returns: only the next write reveals that a pipe's reader has gone.
+pub async fn stdout_reader_gone() {
+    std::future::pending().await
+}

@@ -14,7 +14,8 @@ use super::watches::{Kind, Watches};
 use crate::connect::Common;
 use crate::ensemble::config::Membership;
 use crate::ensemble::{member, safety};
-use crate::error::{Context, Result};
+use crate::error::{Context, Error, Result};
+use crate::input::Lines;
 use crate::inspect::{DEFAULT_LIMIT, Inspector};
 use crate::nodes::show;
 use crate::subtree::walk::Walk;
@@ -68,7 +69,7 @@ pub async fn execute(
             } else {
                 zk.exists(&read.path).await?
             };
-            Reply::done().with_stat(&stat.ok_or_else(|| format!("{}: node does not exist", read.path))?, true)
+            Reply::done().with_stat(&stat.ok_or_else(|| Error::no_node(&read.path))?, true)
         }
         Command::Create { sequential, ephemeral, container, ttl, path, data, acl } => {
             let mode = match ttl {
@@ -185,9 +186,9 @@ async fn list(zk: &Client, watches: &mut Watches, read: &Read, print_stat: bool)
 
 async fn reconfig(zk: &Client, common: &Common, mut args: ReconfigArgs) -> Result<Reply> {
     if let Some(file) = &args.file {
-        let text = std::fs::read_to_string(file).context(file.display())?;
-        let lines = text.trim_start_matches('\u{feff}').lines().map(|line| line.replace([' ', '\t'], ""));
-        let lines = lines.filter(|line| {
+        let text = std::fs::read(file).context(file.display())?;
+        let lines = Lines::new(&text[..], text.len()).collect::<Result<Vec<_>>>().context(file.display())?;
+        let lines = lines.iter().map(|line| line.replace([' ', '\t'], "")).filter(|line| {
             !line.is_empty() && !line.starts_with(['#', '!']) && !line.starts_with("version=")
         });
         args.members = Some(lines.collect::<Vec<_>>().join(","));

@@ -1,6 +1,6 @@
 //! Reads shell input on its own thread: with line editing, history and completion on a terminal, or from a pipe.
 
-use std::io::{self, BufRead, IsTerminal, Read};
+use std::io::{self, BufReader, IsTerminal};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
@@ -16,10 +16,10 @@ use zk_client::Client;
 
 use super::syntax::Line;
 use crate::error::Result;
+use crate::input::Lines;
 use crate::output::escape;
 
 pub const HISTORY_LINES: usize = 1000;
-const MAX_LINE_BYTES: u64 = 4 << 20;
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(2);
 
 struct Request {
@@ -47,18 +47,20 @@ pub struct Input {
 }
 
 impl Input {
-    pub fn start() -> Result<Self> {
+    /// `max_line_bytes` applies to piped input.
+    pub fn start(max_line_bytes: usize) -> Result<Self> {
         let (requests, receiver) = mpsc::channel::<Request>();
         let mut editor = io::stdin().is_terminal().then(LineEditor::new).transpose()?;
         let draft = Draft::default();
         let input = Input { requests, draft: draft.clone(), is_interactive: editor.is_some() };
         let runtime = Handle::current();
         std::thread::Builder::new().name("zk-input".into()).spawn(move || {
+            let mut piped = Lines::new(BufReader::new(io::stdin()), max_line_bytes);
             for Request { prompt, zk, reply } in receiver {
                 let _ = reply.send(match &mut editor {
                     Some(editor) => editor
                         .read(&prompt, Completion { zk, runtime: runtime.clone(), draft: draft.clone() }),
-                    None => read_piped(),
+                    None => piped.next().transpose(),
                 });
             }
         })?;
@@ -82,15 +84,6 @@ impl Input {
         let (reply, line) = oneshot::channel();
         let _ = self.requests.send(Request { prompt, zk, reply });
         line
-    }
-}
-
-fn read_piped() -> Result<Option<String>> {
-    let mut line = String::new();
-    match io::stdin().lock().take(MAX_LINE_BYTES).read_line(&mut line)? as u64 {
-        0 => Ok(None),
-        MAX_LINE_BYTES => Err("the line exceeds 4 MiB".into()),
-        _ => Ok(Some(line)),
     }
 }
 

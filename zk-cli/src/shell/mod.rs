@@ -13,15 +13,18 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser};
 use serde_json::json;
-use zk_client::{Auth, Client, SessionState, SessionStates};
+use zk_client::{Auth, Client, ServerCode, SessionState, SessionStates};
 
 use self::input::{HISTORY_LINES, Input, has_credentials};
 use self::reply::Reply;
 use self::syntax::Line;
 use self::watches::Watches;
-use crate::connect::{Common, block_on};
+use crate::connect::{self, Common, block_on};
 use crate::error::{Context, Error, Exit, Result};
+use crate::outage::Outage;
 use crate::output::{escape, note, print_json, write_stdout};
+
+const MIN_LINE_LIMIT_BYTES: usize = 4 << 20;
 
 #[derive(Args)]
 pub struct ShellArgs {
@@ -49,7 +52,9 @@ struct Shell {
 
 pub fn run(args: ShellArgs) -> Result<ExitCode> {
     block_on(async {
-        let (input, watches, history) = (Input::start()?, Watches::default(), BTreeMap::new());
+        // Room for the largest value in Base64.
+        let input = Input::start(MIN_LINE_LIMIT_BYTES.max(2 * args.common.max_request_bytes))?;
+        let (watches, history) = (Watches::default(), BTreeMap::new());
         let mut shell = Shell {
             args,
             input,
@@ -77,7 +82,7 @@ impl Shell {
         let mut failure = None;
         for number in 1u64.. {
             let Some(line) = self.read_line().await.context(format_args!("line {number}"))? else { break };
-            let line = line.trim_start_matches('\u{feff}').trim();
+            let line = line.trim();
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
@@ -157,13 +162,30 @@ impl Shell {
                     .as_ref()
                     .ok_or_else(|| Error::new(Exit::Unavailable, "not connected; use `connect`"))?;
                 let connected = tokio::time::timeout(self.args.common.connect_timeout, zk.connected()).await;
-                connected.map_err(|_| Error::new(Exit::Unavailable, "no server is reachable"))??;
+                let Ok(connected) = connected else {
+                    return Err(match Box::pin(Outage::diagnose(&self.args.common)).await {
+                        Some(outage) => {
+                            Error::new(Exit::Unavailable, outage.cause).with_hint(outage.next_step)
+                        }
+                        None => Error::new(Exit::Unavailable, "not connected yet; try again"),
+                    });
+                };
+                connected?;
                 let environment = execute::Environment {
                     common: &self.args.common,
                     credentials: &mut self.credentials,
                     is_interactive: self.input.is_interactive,
                 };
-                reply = Box::pin(execute::execute(zk, &mut self.watches, environment, command)).await?;
+                reply = match Box::pin(execute::execute(zk, &mut self.watches, environment, command)).await {
+                    Ok(reply) => reply,
+                    Err(error) if error.code == Some(ServerCode::NO_AUTH) => {
+                        return Err(error.with_hint(match self.credentials.is_empty() {
+                            true => "authenticate with `addauth digest USER:PASSWORD`",
+                            false => self.args.common.security.denial_hint(&self.credentials),
+                        }));
+                    }
+                    Err(error) => return Err(self.args.common.explain(zk, error).await),
+                };
             }
             Line::Printwatches { state: Some(state) } => self.print_watches = state == "on",
             Line::Printwatches { state: None } => {
@@ -201,7 +223,8 @@ impl Shell {
     }
 
     async fn connect(&mut self) -> Result<()> {
-        let zk = self.args.common.builder()?.read_only(self.args.allow_read_only).await?;
+        let builder = self.args.common.builder()?.read_only(self.args.allow_read_only);
+        let zk = Box::pin(self.args.common.open(builder)).await?;
         self.credentials = self.args.common.security.credentials()?;
         self.states = Some(zk.states());
         self.zk = Some(zk);
@@ -212,7 +235,7 @@ impl Shell {
         self.watches = Watches::default();
         self.states = None;
         if let Some(zk) = self.zk.take() {
-            let _ = zk.close().await;
+            connect::close(zk).await;
         }
     }
 }

@@ -93,6 +93,7 @@ pub enum Command {
         version: Version,
     },
     /// Delete a node.
+    #[command(visible_alias = "rm")]
     Delete {
         path: String,
         #[command(flatten)]

@@ -1,6 +1,6 @@
 //! The export format: JSON Lines with a header, one record per node (parents first), and the node count.
 
-use std::io::{BufRead, Read};
+use std::io::BufRead;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -10,9 +10,12 @@ use zk_client::Acl;
 
 use crate::acl;
 use crate::error::{Context, Result};
+use crate::input::Lines;
 
-/// Fits 1 MiB of data with every byte escaped.
-const MAX_LINE_BYTES: u64 = 16 << 20;
+/// Applies until the header has shown that the file is an export.
+const MAX_HEADER_BYTES: usize = 16 << 20;
+/// Fits the largest value that a default export reads, 64 MiB, with every byte escaped.
+const MAX_LINE_BYTES: usize = 512 << 20;
 
 pub fn header() -> Value {
     json!({ "format": "zk-export", "version": 1 })
@@ -71,7 +74,7 @@ impl Record {
 }
 
 pub struct Reader<R> {
-    input: R,
+    lines: Lines<R>,
     /// Number of the last line read.
     pub line: u64,
     nodes: u64,
@@ -79,11 +82,12 @@ pub struct Reader<R> {
 
 impl<R: BufRead> Reader<R> {
     pub fn new(input: R) -> Result<Self> {
-        let mut reader = Reader { input, line: 0, nodes: 0 };
+        let mut reader = Reader { lines: Lines::new(input, MAX_HEADER_BYTES), line: 0, nodes: 0 };
         let first = reader.read_line()?.ok_or("the input is empty; did `zk export` fail?")?;
         if serde_json::from_str::<Value>(&first).ok() != Some(header()) {
             return Err(format!("not a file of `zk export`: the first line must be {}", header()).into());
         }
+        reader.lines.max_bytes = MAX_LINE_BYTES;
         Ok(reader)
     }
 
@@ -115,13 +119,10 @@ impl<R: BufRead> Reader<R> {
     /// The next line that is not blank, without a byte order mark.
     fn read_line(&mut self) -> Result<Option<String>> {
         loop {
-            let mut text = String::new();
             self.line += 1;
-            match self.input.by_ref().take(MAX_LINE_BYTES).read_line(&mut text)? as u64 {
-                0 => return Ok(None),
-                MAX_LINE_BYTES => return Err("the line exceeds 16 MiB".into()),
-                _ if text.trim().is_empty() => {}
-                _ => return Ok(Some(text.trim_start_matches('\u{feff}').trim().to_owned())),
+            match self.lines.next().transpose()? {
+                Some(text) if text.trim().is_empty() => {}
+                text => return Ok(text.map(|text| text.trim().to_owned())),
             }
         }
     }

@@ -1,6 +1,6 @@
 //! `zk export`: writes the persistent nodes of a subtree to a file.
 
-use std::io::{self, BufWriter, Write};
+use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -18,7 +18,7 @@ use super::walk::{BATCH, Walk, unless_deleted};
 use crate::connect::Common;
 use crate::error::{Context, Result};
 use crate::history::point::PointArgs;
-use crate::output::{directory_of, note, print_json, to_json};
+use crate::output::{directory_of, ensure_stdout_is_open, note, print_json, stream_stdout, to_json};
 use crate::source::{SourceArgs, below_root};
 use crate::{history, progress};
 
@@ -44,11 +44,12 @@ pub struct ExportArgs {
 pub fn run(args: &ExportArgs) -> Result<ExitCode> {
     let to_stdout = args.file == Path::new("-");
     let (nodes, ephemeral) = if to_stdout {
-        export(args, io::stdout())?
+        ensure_stdout_is_open()?;
+        stream_stdout(|out| export(args, out))?
     } else {
         let name = args.file.display();
         if args.file.exists() {
-            return Err(format!("{name} already exists").into());
+            return Err(format!("{name} already exists; delete it, or name another file").into());
         }
         let directory = directory_of(&args.file);
         let mut file = NamedTempFile::new_in(directory).context(&name)?;

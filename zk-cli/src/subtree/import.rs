@@ -49,8 +49,12 @@ pub struct ImportArgs {
 }
 
 pub fn run(args: &ImportArgs) -> Result<ExitCode> {
-    let mut file = spool(&args.file).context(args.file.display())?;
-    let mut plan = Plan::read(&file, args.no_acl).context(args.file.display())?;
+    let name = if args.file == Path::new("-") { Path::new("standard input") } else { &args.file }.display();
+    let mut file = spool(&args.file).context(&name)?;
+    // These modes may not have to write an oversized node.
+    let may_skip = args.dry_run || args.skip_existing || args.overwrite;
+    let max_data_bytes = if may_skip { usize::MAX } else { args.common.max_request_bytes };
+    let mut plan = Plan::read(&file, args.no_acl, max_data_bytes).context(&name)?;
     let Counts { nodes, missing, different } = args.common.run(async |zk| {
         let exists = match zk.exists(&args.path).await {
             Err(error) if error.code() == Some(ServerCode::NO_AUTH) => true,
@@ -132,7 +136,7 @@ fn print_differences(args: &ImportArgs, plan: &Plan) -> Result<()> {
 /// Opens the input so that it can be read twice: a pipe is copied to a temporary file.
 fn spool(path: &Path) -> io::Result<File> {
     let mut input: Box<dyn io::Read> = match path {
-        _ if path == Path::new("-") => Box::new(io::stdin()),
+        _ if path == Path::new("-") => Box::new(crate::input::stdin()),
         _ if path.is_file() => return File::open(path),
         _ => Box::new(File::open(path)?),
     };

@@ -10,7 +10,7 @@ use zk_proto::path::split;
 
 use super::archive::{Reader, Record};
 use super::walk::{BATCH, is_system_root};
-use crate::error::{Context, Result};
+use crate::error::{Context, REQUEST_SIZE_HINT, Result};
 use crate::source::below_root;
 use crate::{lockout, progress};
 
@@ -53,12 +53,17 @@ pub struct Plan(pub HashMap<String, Entry>);
 
 impl Plan {
     /// Validates the file. All nodes count as missing until [`Plan::compare`] has run.
-    pub fn read(file: &File, no_acl: bool) -> Result<Self> {
+    pub fn read(file: &File, no_acl: bool, max_data_bytes: usize) -> Result<Self> {
         let bar = progress::bytes("Validating", Some(file.metadata()?.len()));
         let mut reader = Reader::new(BufReader::new(bar.wrap_read(file)))?;
         let mut entries: HashMap<String, Entry> = HashMap::new();
-        while let Some(Record { path, acl, .. }) = reader.next()? {
-            let invalid = |reason| format!("line {}: {path} {reason}", reader.line);
+        while let Some(Record { path, acl, data }) = reader.next()? {
+            let invalid = |reason: &str| format!("line {}: {path} {reason}", reader.line);
+            if data.is_some_and(|data| data.len() > max_data_bytes) {
+                let reason =
+                    format!("exceeds the request limit of {max_data_bytes} bytes; {REQUEST_SIZE_HINT}");
+                return Err(invalid(&reason).into());
+            }
             if let Some((parent, name)) = split(&path) {
                 let parent =
                     entries.get_mut(parent).ok_or_else(|| invalid("is not preceded by its parent"))?;

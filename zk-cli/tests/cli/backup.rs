@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use serde_json::Value;
 use zk_proto::Zxid;
@@ -18,8 +18,7 @@ pub const APACHE_DIRS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vec
 
 /// Runs `zk` in `dir`, checks the exit code, and returns standard output on success and all output otherwise.
 pub fn zk(dir: &Path, line: &str, code: i32) -> String {
-    let output =
-        Command::new(env!("CARGO_BIN_EXE_zk")).current_dir(dir).args(line.split(' ')).output().unwrap();
+    let output = crate::support::zk_command().current_dir(dir).args(line.split(' ')).output().unwrap();
     let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
     assert_eq!(output.status.code(), Some(code), "{line}: {stdout}{stderr}");
     if code == 0 { stdout } else { stdout + &stderr }
@@ -252,7 +251,7 @@ fn a_backup_can_be_piped_into_a_restore() {
     let old = backed_up(dir);
     let mut backup = old.command(&["backup", "-", "--data-dir", "old"]);
     let mut backup = backup.current_dir(dir).stdout(Stdio::piped()).spawn().unwrap();
-    let mut restore = Command::new(env!("CARGO_BIN_EXE_zk"));
+    let mut restore = crate::support::zk_command();
     restore.current_dir(dir).args(["restore", "-", "--data-dir", "new"]).stdin(backup.stdout.take().unwrap());
     assert!(restore.output().unwrap().status.success() && backup.wait().unwrap().success());
     assert!(!dir.join("-").exists());

@@ -2,12 +2,12 @@
 
 #![cfg(target_os = "linux")]
 
-use std::process::{Command, Output};
+use std::process::Output;
 
 use zk_server::Server;
 
 fn zk(server: &Server, args: &str) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_zk"));
+    let mut command = crate::support::zk_command();
     command.args(args.split(' ')).args(["--connect", &server.connect_string()]).output().expect("zk starts")
 }
 
@@ -32,6 +32,14 @@ fn a_benchmark_deletes_only_the_nodes_that_it_created() {
     // A failed benchmark cleans up too. This one fails because its data exceeds `jute.maxbuffer`.
     assert!(!zk(&server, "bench get --count 1 --keys 1 --size 3000000").status.success());
     assert_eq!(run(&server, "ls"), "app\nzookeeper\n");
+}
+
+#[test]
+fn a_benchmark_that_would_measure_nothing_is_a_usage_error() {
+    let server = Server::builder().memory().start().expect("a server");
+    for args in ["bench get --duration 0", "bench storm --duration 0", "bench fanout --rounds 0"] {
+        assert_eq!(zk(&server, args).status.code(), Some(2), "{args}");
+    }
 }
 
 #[test]

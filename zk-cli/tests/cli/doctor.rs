@@ -18,7 +18,7 @@ pub struct Diagnosis {
 
 impl Diagnosis {
     pub fn command(args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_zk"));
+        let mut command = crate::support::zk_command();
         command.arg("doctor").args(args).env_remove("SERVER_JVMFLAGS").env_remove("JVMFLAGS");
         for (option, default) in
             [("--probe-timeout", "60s"), ("--connect-timeout", "60s"), ("--min-free", "0")]

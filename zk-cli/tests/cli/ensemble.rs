@@ -12,11 +12,12 @@ fn status_follows_membership_changes_and_failures() {
     let mut ensemble = builder.start().unwrap();
     let connect = std::cell::RefCell::new(ensemble.connect_string());
     let zk = |args: &[&str]| {
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_zk"));
+        let mut command = crate::support::zk_command();
         let timeout = (!args.contains(&"--connect-timeout")).then_some("--connect-timeout=60s");
         let output = command
             .args(args)
             .args(timeout)
+            .args((args[0] == "status").then_some("--probe-timeout=60s"))
             .args(["--json", "--connect", &connect.borrow()])
             .output()
             .unwrap();
@@ -65,7 +66,7 @@ fn changes_that_endanger_the_quorum_need_force() {
 
     ensemble.kill(added);
     assert!(zk(&format!("add {line}"), 1).contains("server 5 is not ready to join"));
-    let mut shell = std::process::Command::new(env!("CARGO_BIN_EXE_zk"));
+    let mut shell = crate::support::zk_command();
     std::fs::write(dir.path().join("script"), format!("reconfig -add {line}")).unwrap();
     shell
         .args(["shell", "--connect", &connect])

@@ -1,10 +1,12 @@
 //! End-to-end tests of the `zk` binary.
 
+mod arguments;
 mod backup;
 mod bench;
 mod doctor;
 mod doctor_member;
 mod ensemble;
+mod errors;
 mod history;
 mod history_edges;
 mod hold;
@@ -13,6 +15,7 @@ mod job;
 mod job_commands;
 mod job_queue;
 mod nodes;
+mod pipes;
 mod processes;
 mod released_files;
 mod rule;

@@ -57,7 +57,7 @@ impl Sandbox {
 
     /// A program with default signal dispositions, which finds `zk` in `$ZK` and the server in `$SERVER`.
     pub fn command(&self, program: &str) -> Command {
-        let mut command = Command::new("env");
+        let mut command = crate::support::isolated("env");
         command.args(["--default-signal", program]).current_dir(&self.dir).stdin(Stdio::null());
         command.env("ZK", env!("CARGO_BIN_EXE_zk")).env("SERVER", self.zk.server.connect_string());
         command

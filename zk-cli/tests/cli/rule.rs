@@ -1,13 +1,11 @@
 //! `zk check-rule`.
 
-use std::process::Command;
-
 #[test]
 fn the_exit_code_distinguishes_valid_rules_invalid_rules_and_missing_files() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("rule.yaml");
     let check = || {
-        let output = Command::new(env!("CARGO_BIN_EXE_zk")).arg("check-rule").arg(&file).output().unwrap();
+        let output = crate::support::zk_command().arg("check-rule").arg(&file).output().unwrap();
         (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
     };
     assert_eq!(check(), (1, String::new()));

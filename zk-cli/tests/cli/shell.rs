@@ -54,7 +54,6 @@ fn quotas_are_set_listed_and_removed() {
 
 #[test]
 fn completions_cover_the_options() {
-    let output =
-        std::process::Command::new(env!("CARGO_BIN_EXE_zk")).args(["completions", "bash"]).output().unwrap();
+    let output = crate::support::zk_command().args(["completions", "bash"]).output().unwrap();
     assert!(String::from_utf8_lossy(&output.stdout).contains("--fail-fast"), "{output:?}");
 }

@@ -5,6 +5,27 @@ use std::process::{Child, Command, Output, Stdio};
 
 use zk_server::Server;
 
+/// `program` without the environment variables that would give `zk` an address or credentials.
+pub fn isolated(program: &str) -> Command {
+    let mut command = Command::new(program);
+    for name in ["ZK_CONNECT", "ZK_AUTH", "ZK_ADMIN_AUTH", "ZK_TLS_PASSWORD"] {
+        command.env_remove(name);
+    }
+    command
+}
+
+/// The `zk` binary, in an [`isolated`] environment.
+pub fn zk_command() -> Command {
+    isolated(env!("CARGO_BIN_EXE_zk"))
+}
+
+/// Runs a command. Returns its exit code, standard output and standard error.
+pub fn outcome(command: &mut Command) -> (i32, String, String) {
+    let Output { status, stdout, stderr } = command.output().expect("zk starts");
+    let text = |bytes| String::from_utf8(bytes).expect("text");
+    (status.code().expect("an exit code"), text(stdout), text(stderr))
+}
+
 pub struct Fixture {
     pub server: Server,
 }
@@ -15,7 +36,7 @@ impl Fixture {
     }
 
     pub fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_zk"));
+        let mut command = zk_command();
         let (own, child) = args.split_at(args.iter().position(|arg| *arg == "--").unwrap_or(args.len()));
         command.args(own).args(["--connect", &self.server.connect_string()]);
         if !own.contains(&"--connect-timeout") {
@@ -41,9 +62,7 @@ impl Fixture {
     pub fn pipe(&self, args: &[&str], input: &str) -> (i32, String, String) {
         let mut file = tempfile::tempfile().expect("a temporary file");
         file.write_all(input.as_bytes()).and_then(|()| file.rewind()).expect("written");
-        let Output { status, stdout, stderr } = self.command(args).stdin(file).output().expect("zk starts");
-        let text = |bytes| String::from_utf8(bytes).expect("text");
-        (status.code().expect("an exit code"), text(stdout), text(stderr))
+        outcome(self.command(args).stdin(file))
     }
 
     /// The output of shell commands that must all succeed.
@@ -91,6 +110,11 @@ impl Running {
         let line = self.lines.recv_timeout(std::time::Duration::from_secs(60));
         assert_ne!(line, Err(std::sync::mpsc::RecvTimeoutError::Timeout));
         line.ok()
+    }
+
+    /// Discards the lines that have arrived, and says whether one of them contains `text`.
+    pub fn has_printed(&self, text: &str) -> bool {
+        self.lines.try_iter().any(|line| line.contains(text))
     }
 
     /// Skips to the next line that contains `text`.

@@ -105,3 +105,25 @@ pub fn disk_space(path: &Path) -> io::Result<(u64, u64)> {
 pub fn host_name() -> String {
     nix::unistd::gethostname().map_or_else(|_| "localhost".into(), |name| name.to_string_lossy().into_owned())
 }
+
+/// Whether standard output was closed when the process started. The Rust runtime then opens `/dev/null` for reading
+/// and writing in its place, whereas a shell's `>/dev/null` opens it for writing only.
+pub fn was_stdout_closed() -> bool {
+    use rustix::fs::{OFlags, fcntl_getfl, fstat, stat};
+    let is_null = fstat(io::stdout())
+        .and_then(|out| stat("/dev/null").map(|null| (out.st_dev, out.st_ino) == (null.st_dev, null.st_ino)));
+    is_null == Ok(true) && fcntl_getfl(io::stdout()).is_ok_and(|flags| flags.contains(OFlags::RDWR))
+}
+
+/// Returns when standard output is a pipe whose reader has gone. Where that is not signalled, never returns.
+pub async fn stdout_reader_gone() {
+    use std::os::fd::AsFd;
+    use tokio::net::unix::pipe::Sender;
+    // The checked constructor would make standard output non-blocking.
+    if let Ok(out) = io::stdout().as_fd().try_clone_to_owned().and_then(Sender::from_owned_fd_unchecked)
+        && out.ready(tokio::io::Interest::ERROR).await.is_ok()
+    {
+        return;
+    }
+    std::future::pending().await
+}
