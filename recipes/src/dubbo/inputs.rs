@@ -55,6 +55,8 @@ pub(super) struct Inputs {
     values: Values,
     loading: BTreeSet<String>,
     error: Option<RecipeError>,
+    /// When replaying: the nodes that were wanted but have no value, by key.
+    pub missing: BTreeMap<String, (String, Content)>,
 }
 
 impl Inputs {
@@ -83,6 +85,9 @@ impl Inputs {
     }
 
     fn watched(&mut self, key: &str, path: &str, content: Content, required: bool) -> Vec<String> {
+        if self.client.is_none() && !self.values.contains_key(key) {
+            self.missing.insert(key.to_owned(), (path.to_owned(), content));
+        }
         self.read(key, |client, slot| {
             let (client, path) = (client.clone(), path.to_owned());
             Box::pin(async move {

@@ -13,7 +13,8 @@ const RECHECK: Duration = Duration::from_secs(60);
 
 /// What to read at a path. Each kind yields a list of strings, which is empty while the node is missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Content {
+#[non_exhaustive]
+pub enum Content {
     /// The sorted names of the children.
     Names,
     /// The node's data.

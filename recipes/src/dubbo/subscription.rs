@@ -25,6 +25,8 @@ pub(super) struct View {
     pub urls: BTreeMap<String, Vec<Url>>,
     /// The URLs that `usable` was computed from. Rules still apply to them after they are unregistered.
     pub candidates: Vec<Url>,
+    /// The `candidates` with overrides applied.
+    pub configured: Vec<Url>,
     /// While nothing matches the consumer: the interface's providers of other groups, versions and protocols.
     #[cfg_attr(not(feature = "tonic"), allow(dead_code))]
     pub offered: Vec<Url>,
@@ -78,7 +80,7 @@ impl Subscription {
         }
     }
 
-    fn resolve(&mut self, inputs: &mut Inputs, previous: &View) -> View {
+    pub fn resolve(&mut self, inputs: &mut Inputs, previous: &View) -> View {
         let mut urls = BTreeMap::new();
         let (mut registered, mut offered) = (Vec::new(), Vec::new());
         for (category, dir) in self.dirs.clone() {
@@ -137,7 +139,7 @@ impl Subscription {
         let providers = if nothing_registered {
             Arc::default()
         } else if self.consumer.get("enabled") == Some(ANY) {
-            Arc::new(Providers::new(configured, &usable, now_ms))
+            Arc::new(Providers::new(configured.clone(), &usable, now_ms))
         } else {
             usable.clone()
         };
@@ -148,6 +150,7 @@ impl Subscription {
             unresolved,
             urls,
             candidates,
+            configured,
             offered,
             nothing_registered,
             loaded: false,

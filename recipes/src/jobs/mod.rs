@@ -31,6 +31,7 @@ mod acl;
 mod attempt;
 mod context;
 mod control;
+mod details;
 mod error;
 mod master;
 mod options;
@@ -44,6 +45,7 @@ mod store;
 mod worker;
 
 pub use context::{Attempt, TestAttempt};
+pub use details::JobDetails;
 pub use error::{Failure, JobError};
 pub use options::JobOptions;
 pub use queue::JobQueue;

@@ -204,7 +204,13 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         let mut ids = self.store.synced().list(&[TASKS]).await?;
         ids.sort_unstable();
         ids.truncate(limit);
-        let mut jobs: Vec<Job> = self.store.jobs(&ids).await?.into_iter().flatten().collect();
+        self.list_by_id(&ids).await
+    }
+
+    /// Like [`list`](JobQueue::list), but reads only these jobs, and omits those that do not exist. It does not
+    /// `sync` first, so it suits a caller that learns of changes from watches.
+    pub async fn list_by_id(&self, ids: &[String]) -> Result<Vec<JobStatus>> {
+        let mut jobs: Vec<Job> = self.store.jobs(ids).await?.into_iter().flatten().collect();
         jobs.sort_by_key(|job| job.stat.czxid);
         stream::iter(jobs).map(|job| self.describe(job)).buffered(BATCH).try_collect().await
     }
@@ -373,7 +379,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         if job.kind == JobKind::Foreign { Err(not_a_job(&self.store, id)) } else { Ok(job) }
     }
 
-    async fn describe(&self, job: Job) -> Result<JobStatus> {
+    pub(super) async fn describe(&self, job: Job) -> Result<JobStatus> {
         let run_at_ms = job.start_ms();
         let Job { id, record, stat, .. } = job;
         let assignment = match record.running() {

@@ -54,8 +54,8 @@ pub(super) struct Record {
     pub state: JobState,
     pub options: JobOptions,
     pub attempts: u32,
-    failures: u32,
-    interruptions: u32,
+    pub failures: u32,
+    pub interruptions: u32,
     /// The current or last assignment.
     pub assignment: Option<Assignment>,
     /// Names of the workers of unsuccessful attempts, oldest first.

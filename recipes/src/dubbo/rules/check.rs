@@ -5,6 +5,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use super::conditions::Condition;
 use super::overrides::Override;
 use super::tags::TagRule;
+use crate::dubbo::Url;
 
 const MAX_RULE_BYTES: usize = 256 << 10;
 /// Each YAML alias can multiply the memory that a rule takes.
@@ -48,8 +49,15 @@ pub fn check_rule(text: &str) -> Vec<String> {
     parsed.map_or_else(|error| vec![format!("invalid rule: {error}")], |()| warnings)
 }
 
+/// Like [`check_rule`], for a `routers` URL.
+pub fn check_router(url: &Url) -> Vec<String> {
+    let mut warnings = Warnings::new();
+    let parsed = Condition::from_url(url, &mut warnings);
+    parsed.map_or_else(|error| vec![format!("invalid rule: {error}")], |_| warnings)
+}
+
 /// Parses YAML of a bounded size. An unknown key is a warning, or an error if it is a misspelt restriction.
-pub(super) fn from_yaml<T: DeserializeOwned>(text: &str, warnings: &mut Warnings) -> Result<T, String> {
+pub fn from_yaml<T: DeserializeOwned>(text: &str, warnings: &mut Warnings) -> Result<T, String> {
     if text.len() > MAX_RULE_BYTES {
         return Err(format!("the rule exceeds {MAX_RULE_BYTES} bytes"));
     }

@@ -13,8 +13,10 @@ use std::sync::Arc;
 
 use check::Warnings;
 pub use check::check_rule;
+pub(super) use check::{check_router, from_yaml};
 use conditions::{Condition, ConditionRouter};
 pub(super) use overrides::{Override, Side};
+pub(super) use patterns::Flag;
 pub(super) use router::Router;
 use router::Step;
 use tags::{TagRouter, TagRule};

@@ -21,6 +21,14 @@ pub(super) enum Step {
 }
 
 impl Router {
+    /// The tags that at least one provider has.
+    pub(crate) fn tags(&self) -> impl Iterator<Item = &str> {
+        self.steps.iter().flat_map(|step| match step {
+            Step::Tags(tags) => tags.names(),
+            Step::Condition(_) => Default::default(),
+        })
+    }
+
     /// The providers that may receive a call. A rule with weighted destinations chooses one of them at random,
     /// if possible one with an `eligible` provider.
     pub(crate) fn route<'a>(

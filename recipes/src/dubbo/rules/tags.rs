@@ -1,6 +1,6 @@
 //! Tag routing: narrows the providers of each call by `dubbo.tag` and by `<application>.tag-router` rules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
@@ -92,6 +92,11 @@ impl TagRouter {
             by_parameter: configured.decoded(TAG).unwrap_or_default().into_owned(),
             by_rule,
         });
+    }
+
+    pub(super) fn names(&self) -> BTreeSet<&str> {
+        let names = self.providers.iter().flat_map(|tags| tags.by_rule.iter().chain([&tags.by_parameter]));
+        names.map(String::as_str).filter(|name| !name.is_empty()).collect()
     }
 
     /// Removes the indices of the providers that must not receive the call.

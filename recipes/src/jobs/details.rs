@@ -1,0 +1,51 @@
+//! Reads everything that is stored about one job, for tools that display it.
+
+use bytes::Bytes;
+
+use super::error::Result;
+use super::record::JobKind;
+use super::store::{is_node_error, validate_name};
+use super::{JobError, JobOptions, JobQueue, JobStatus};
+
+/// A job with its data, from [`JobQueue::details`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct JobDetails {
+    /// Its state and its current or last attempt.
+    pub status: JobStatus,
+    /// The options that it was submitted with.
+    pub options: JobOptions,
+    /// Attempts that have failed or timed out since it was submitted or last retried.
+    pub failures: u32,
+    /// Attempts that have lost their worker in that time.
+    pub interruptions: u32,
+    /// The most recent workers on which an attempt did not succeed, oldest first.
+    pub unsuccessful_workers: Vec<String>,
+    /// The encoded payload, unless it is missing or unreadable.
+    pub payload: Option<Bytes>,
+    /// The encoded result of a finished job, unless it is missing or unreadable.
+    pub result: Option<Bytes>,
+}
+
+impl<P: 'static, R: 'static> JobQueue<P, R> {
+    /// Returns a job with its options, payload and result, or [`JobError::NotFound`]. Not an atomic snapshot.
+    pub async fn details(&self, id: &str) -> Result<JobDetails> {
+        validate_name(id)?;
+        let store = &self.store;
+        let job = store.synced().job(id).await?.ok_or_else(|| JobError::NotFound(id.to_owned()))?;
+        let read = async |path: String| match store.get(&path).await {
+            Err(error) if is_node_error(&error) => Ok(None),
+            node => node.map(|node| node.map(|(data, _)| data)),
+        };
+        let payload = if job.kind == JobKind::Regular { store.payload(id) } else { store.task(id) };
+        Ok(JobDetails {
+            options: job.record.options,
+            failures: job.record.failures,
+            interruptions: job.record.interruptions,
+            unsuccessful_workers: job.record.avoid.clone(),
+            payload: read(payload).await?,
+            result: read(store.result(id)).await?,
+            status: self.describe(job).await?,
+        })
+    }
+}
