@@ -1,75 +1,267 @@
-//! Builds the view of a job queue: its master and workers, then failed, running and pending jobs.
+//! An index of all jobs of a queue, which rereads only the jobs that have changed, and the queue's view.
 
+use std::cell::{Cell, RefCell};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use jiff::Timestamp;
+use serde::Serialize;
 use zk_client::Client;
 use zk_proto::path::join;
-use zk_recipes::jobs::{JobQueue, JobState};
+use zk_recipes::jobs::{JobError, JobQueue, JobState, JobStatus, QueueSettings, ScheduleStatus, WorkerInfo};
 
 use super::view::{Entry, Kind, View, count, preview};
 use crate::error::{Error, Exit, Result};
 
-/// Jobs read for the counts, unless the limit on entries is higher.
-const MAX_JOBS: usize = 1000;
+/// Jobs per step of a refresh.
+const STEP: usize = 1000;
+/// The states in the order of their urgency. `delayed` jobs are pending, but not due yet.
+pub const STATES: [&str; 6] = ["failed", "running", "pending", "delayed", "succeeded", "cancelled"];
 
-pub async fn describe(zk: &Client, view: &mut View, limit: usize) -> Result<()> {
-    let queue = JobQueue::raw(zk, &view.path);
-    let max_jobs = limit.max(MAX_JOBS);
-    let read = async { tokio::try_join!(queue.master(), queue.workers(), queue.list_at_most(max_jobs)) };
-    // These calls retry for as long as the client is disconnected.
-    let mut states = zk.states();
-    let (master, workers, jobs) = tokio::select! {
-        result = read => result?,
-        _ = states.wait_for(|state| state.connected_session().is_none()) => {
-            return Err(Error::new(Exit::Unavailable, "connection lost"));
+/// Everything about a queue except its jobs.
+#[derive(Default, Serialize)]
+pub struct Overview {
+    master: Option<String>,
+    workers: Vec<WorkerInfo>,
+    schedules: Vec<ScheduleStatus>,
+    settings: QueueSettings,
+    /// Why some of the above could not be read.
+    #[serde(skip)]
+    problems: Vec<String>,
+}
+
+#[derive(Default)]
+struct Jobs {
+    /// Most recently changed first.
+    ordered: BTreeMap<(Reverse<i64>, String), JobStatus>,
+    updated_ms: HashMap<String, i64>,
+}
+
+impl Jobs {
+    fn remove(&mut self, id: &str) {
+        if let Some((id, time)) = self.updated_ms.remove_entry(id) {
+            self.ordered.remove(&(Reverse(time), id));
         }
-    };
-    let entry = |state, id: &str, node: &str, detail: String| Entry {
-        state,
-        id: preview(id.as_bytes()),
-        node: join(&view.path, node),
-        detail: preview(detail.as_bytes()),
-        ..Entry::default()
-    };
-    let mut entries: Vec<_> =
-        master.iter().map(|name| entry("master", name, "master", String::new())).collect();
-    for worker in &workers {
-        let detail = format!("{} of {} busy", worker.running, count(worker.concurrency, "slot"));
-        entries.push(entry(
-            if worker.draining { "draining" } else { "worker" },
-            &worker.name,
-            "workers",
-            detail,
-        ));
     }
-    let mut summary = vec![count(workers.len(), "worker")];
-    for (state, label) in [
-        (JobState::Failed, "failed"),
-        (JobState::Running, "running"),
-        (JobState::Pending, "pending"),
-        (JobState::Succeeded, "succeeded"),
-        (JobState::Cancelled, "cancelled"),
-    ] {
-        let jobs: Vec<_> = jobs.iter().filter(|job| job.state == state).collect();
-        summary.extend((!jobs.is_empty()).then(|| format!("{} {label}", jobs.len())));
-        for job in jobs.iter().filter(|_| state == JobState::Failed || !state.is_finished()) {
-            let attempt = job.worker.as_ref().map(|worker| format!("attempt {} on {worker}", job.attempts));
-            let detail: Vec<_> =
-                attempt.into_iter().chain(job.progress.clone().or(job.error.clone())).collect();
-            let node = format!("tasks/{}", job.id);
-            entries.push(Entry {
-                created_ms: Some(job.submitted_ms),
-                ..entry(label, &job.id, &node, detail.join(": "))
+
+    fn insert(&mut self, job: JobStatus) {
+        self.updated_ms.insert(job.id.clone(), job.updated_ms);
+        self.ordered.insert((Reverse(job.updated_ms), job.id.clone()), job);
+    }
+}
+
+pub struct JobIndex {
+    zk: Client,
+    path: String,
+    jobs: RefCell<Jobs>,
+    pub overview: RefCell<Overview>,
+    /// Changes that have been reported but not read yet.
+    stale_jobs: RefCell<BTreeSet<String>>,
+    stale_list: Cell<bool>,
+    stale_overview: Cell<bool>,
+    /// Whether the first refresh has finished.
+    complete: Cell<bool>,
+    /// Jobs that the running refresh has yet to read.
+    unread: RefCell<Vec<String>>,
+    refreshing: tokio::sync::Mutex<()>,
+}
+
+impl JobIndex {
+    pub fn new(zk: &Client, path: &str) -> Self {
+        JobIndex {
+            zk: zk.clone(),
+            path: path.to_owned(),
+            jobs: RefCell::default(),
+            overview: RefCell::default(),
+            stale_jobs: RefCell::default(),
+            stale_list: Cell::new(true),
+            stale_overview: Cell::new(true),
+            complete: Cell::new(false),
+            unread: RefCell::default(),
+            refreshing: tokio::sync::Mutex::new(()),
+        }
+    }
+
+    /// Records a change to the node at `relative`, a path below the queue's root without the leading slash.
+    pub fn invalidate(&self, relative: &str) {
+        let mut names = relative.split('/');
+        let id = match (names.next().unwrap_or(""), names.next(), names.next()) {
+            ("inbox" | "master-ext", ..) => return,
+            ("tasks" | "plain-tasks", Some(id), _) => id,
+            ("assign", _, Some(node)) => {
+                self.stale_overview.set(true);
+                node.rsplit_once('@').map_or(node, |(id, _)| id)
+            }
+            _ => return self.stale_overview.set(true),
+        };
+        self.stale_jobs.borrow_mut().insert(id.to_owned());
+    }
+
+    pub fn invalidate_all(&self) {
+        self.stale_list.set(true);
+        self.stale_overview.set(true);
+    }
+
+    pub fn is_refreshing(&self) -> bool {
+        self.refreshing.try_lock().is_err()
+    }
+
+    /// Reads what has changed. Not cancel safe.
+    pub async fn refresh(&self) -> Result<()> {
+        let _exclusive = self.refreshing.lock().await;
+        let result = while_connected(&self.zk, Box::pin(self.read_changes())).await;
+        result.inspect_err(|_| self.invalidate_all())
+    }
+
+    async fn read_changes(&self) -> Result<(), JobError> {
+        let queue = JobQueue::raw(&self.zk, &self.path);
+        if self.stale_overview.replace(false) {
+            let (master, workers, schedules, settings) =
+                tokio::join!(queue.master(), queue.workers(), queue.schedules(), queue.settings());
+            let errors = [
+                master.as_ref().err(),
+                workers.as_ref().err(),
+                schedules.as_ref().err(),
+                settings.as_ref().err(),
+            ];
+            self.overview.replace(Overview {
+                problems: errors.into_iter().flatten().map(JobError::to_string).collect(),
+                master: master.unwrap_or_default(),
+                workers: workers.unwrap_or_default(),
+                schedules: schedules.unwrap_or_default(),
+                settings: settings.unwrap_or_default(),
             });
         }
+        let mut ids = BTreeSet::new();
+        if self.stale_list.replace(false) {
+            ids.extend(self.zk.children(&join(&self.path, "tasks")).await?.0);
+            ids.extend(self.jobs.borrow().updated_ms.keys().cloned());
+        }
+        ids.append(&mut self.stale_jobs.take());
+        ids.extend(self.unread.take());
+        self.unread.replace(ids.into_iter().collect());
+        loop {
+            let step: Vec<_> = self.unread.borrow().iter().rev().take(STEP).cloned().collect();
+            if step.is_empty() {
+                self.complete.set(true);
+                return Ok(());
+            }
+            let found = queue.list_by_id(&step).await?;
+            let (mut jobs, mut unread) = (self.jobs.borrow_mut(), self.unread.borrow_mut());
+            step.iter().for_each(|id| jobs.remove(id));
+            found.into_iter().for_each(|job| jobs.insert(job));
+            let left = unread.len() - step.len();
+            unread.truncate(left);
+        }
     }
-    if jobs.len() == max_jobs {
-        view.warning = Some(format!("only the first {max_jobs} jobs by ID are counted"));
-    } else if master.is_none() && jobs.iter().any(|job| !job.state.is_finished()) {
-        view.warning = Some("there is no master to assign jobs".into());
+
+    pub fn status(&self, id: &str) -> Option<JobStatus> {
+        let jobs = self.jobs.borrow();
+        jobs.ordered.get(&(Reverse(*jobs.updated_ms.get(id)?), id.to_owned())).cloned()
     }
-    view.kind = Kind::Jobs;
-    view.summary = summary.join(", ");
-    view.omitted = entries.len().saturating_sub(limit);
-    entries.truncate(limit);
-    view.entries = entries;
-    Ok(())
+
+    /// While the first refresh runs: the numbers of jobs read and in total.
+    pub fn progress(&self) -> Option<(usize, usize)> {
+        let read = self.jobs.borrow().ordered.len();
+        (!self.complete.get()).then(|| (read, read + self.unread.borrow().len()))
+    }
+
+    /// Calls `read` with the jobs and their entries of [`STATES`], most recently changed first.
+    pub fn with_jobs<T>(
+        &self,
+        read: impl FnOnce(&mut dyn Iterator<Item = (&'static str, &JobStatus)>) -> T,
+    ) -> T {
+        let (jobs, now_ms) = (self.jobs.borrow(), Timestamp::now().as_millisecond());
+        read(&mut jobs.ordered.values().map(|job| (state_of(job, now_ms), job)))
+    }
+
+    /// The queue's view, with at most `limit` jobs per state. Finished jobs are only counted, unless they failed.
+    pub fn view(&self, limit: usize) -> View {
+        let (mut view, overview) = (View::new(&self.path), self.overview.borrow());
+        let entry = |state, id: &str, node: &str, detail: String| Entry {
+            detail: preview(detail.as_bytes()),
+            ..Entry::new(state, join(&self.path, node)).named(id)
+        };
+        view.kind = Kind::Jobs;
+        view.add(overview.master.iter().map(|name| entry("master", name, "master", String::new())));
+        view.add(overview.workers.iter().map(|worker| {
+            let detail = format!("{} of {} busy", worker.running, count(worker.concurrency, "slot"));
+            entry(if worker.draining { "draining" } else { "worker" }, &worker.name, "workers", detail)
+        }));
+        let mut summary = vec![count(overview.workers.len(), "worker")];
+        if let Some((read, total)) = self.progress() {
+            view.summary = format!("{}, counting jobs: {read} of {total}", summary[0]);
+            return view;
+        }
+        let mut states: [(usize, Vec<Entry>); STATES.len()] = Default::default();
+        self.with_jobs(|jobs| {
+            for (state, job) in jobs {
+                let (total, entries) =
+                    &mut states[STATES.iter().position(|name| *name == state).unwrap_or(0)];
+                *total += 1;
+                if is_listed(state) && entries.len() < limit {
+                    let attempt =
+                        job.worker.as_ref().map(|worker| format!("attempt {} on {worker}", job.attempts));
+                    let detail: Vec<_> =
+                        attempt.into_iter().chain(job.progress.clone().or(job.error.clone())).collect();
+                    let entry = entry(state, &job.id, &format!("tasks/{}", job.id), detail.join(": "));
+                    entries.push(Entry { created_ms: Some(job.submitted_ms), ..entry });
+                }
+            }
+        });
+        for (state, (total, entries)) in STATES.into_iter().zip(states).filter(|(_, (total, _))| *total > 0) {
+            summary.push(format!("{total} {state}"));
+            view.omitted += if is_listed(state) { total - entries.len() } else { 0 };
+            view.add(entries);
+            view.counts.insert(state, total);
+        }
+        view.summary = summary.join(", ");
+        let has = |state| view.counts.contains_key(state);
+        let (has_work, has_worker) = (has("pending") || has("running") || has("delayed"), has("worker"));
+        if overview.settings.paused {
+            view.warn("the queue is paused");
+        }
+        if has_work && overview.master.is_none() {
+            view.warn("there is no master to assign jobs");
+        } else if has_work && !has_worker {
+            view.warn("no worker accepts jobs");
+        }
+        for schedule in &overview.schedules {
+            schedule.error.iter().for_each(|error| view.warn(format!("schedule {}: {error}", schedule.name)));
+        }
+        overview.problems.iter().for_each(|problem| view.warn(problem));
+        view
+    }
+}
+
+fn is_listed(state: &str) -> bool {
+    !matches!(state, "succeeded" | "cancelled")
+}
+
+pub fn state_of(job: &JobStatus, now_ms: i64) -> &'static str {
+    match job.state {
+        JobState::Pending if job.run_at_ms.is_some_and(|time_ms| time_ms > now_ms) => "delayed",
+        JobState::Pending => "pending",
+        JobState::Running => "running",
+        JobState::Succeeded => "succeeded",
+        JobState::Cancelled => "cancelled",
+        _ => "failed",
+    }
+}
+
+/// Runs a job operation, which on its own would retry for as long as the client is disconnected.
+pub async fn while_connected<T>(
+    zk: &Client,
+    operation: impl Future<Output = Result<T, JobError>>,
+) -> Result<T> {
+    let mut states = zk.states();
+    tokio::select! {
+        result = operation => result.map_err(|error| match error {
+            JobError::Recipe(error) => error.into(),
+            error => error.into(),
+        }),
+        _ = states.wait_for(|state| state.connected_session().is_none()) => {
+            Err(Error::new(Exit::Unavailable, "connection lost"))
+        }
+    }
 }

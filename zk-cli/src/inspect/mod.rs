@@ -1,31 +1,34 @@
 //! `zk inspect`: recognises the recipe at a path and describes its participants. It only reads.
 
-mod jobs;
-mod listings;
+pub mod cache;
+mod dubbo;
+pub mod jobs;
 mod names;
 mod recipes;
-mod scan;
-mod view;
+pub mod scan;
+pub mod shape;
+pub mod view;
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Args;
-use futures::future::try_join_all;
+use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
-use zk_client::{Client, ServerCode, Stat};
-use zk_proto::path::join;
+use zk_client::{Client, ServerCode};
 
-use self::listings::{Listings, Names};
-pub use self::scan::Scan;
-use self::view::{Kind, View};
+use self::cache::{Cache, Reader};
+use self::jobs::JobIndex;
+use self::shape::Shape;
+use self::view::{Filter, Kind, View, count};
 use crate::connect::Common;
-use crate::error::Result;
+use crate::error::{Error, Exit, Result};
 use crate::output::{note, print_json, print_line};
 use crate::progress;
 
 pub const DEFAULT_LIMIT: usize = 100;
-/// Children whose metadata is read to recognise a group.
-const GROUP_SAMPLE: usize = 16;
+/// Recipes that are read at once.
+pub const CONCURRENCY: usize = 64;
 
 #[derive(Args)]
 pub struct InspectArgs {
@@ -34,7 +37,19 @@ pub struct InspectArgs {
     /// Search the subtree and show every recipe in it.
     #[arg(short, long)]
     recursive: bool,
-    /// Maximum number of entries to show per recipe.
+    /// Show only recipes of this kind.
+    #[arg(long, requires = "recursive")]
+    kind: Option<Kind>,
+    /// Show only recipes whose path or participants contain this text, such as a host or a session ID.
+    #[arg(long, value_name = "TEXT", requires = "recursive")]
+    search: Option<String>,
+    /// Show only recipes that have a warning.
+    #[arg(long, requires = "recursive")]
+    warnings: bool,
+    /// Stop searching after this many nodes, and exit with 4. The nodes inside a recipe do not count.
+    #[arg(long, value_name = "N", default_value_t = scan::MAX_NODES, requires = "recursive")]
+    max_nodes: usize,
+    /// Maximum number of entries to show per recipe. Counts and warnings cover all of them.
     #[arg(long, default_value_t = DEFAULT_LIMIT)]
     limit: usize,
     #[command(flatten)]
@@ -42,130 +57,111 @@ pub struct InspectArgs {
 }
 
 pub fn run(args: &InspectArgs) -> Result<ExitCode> {
-    let views = args.common.run(async |zk| {
+    args.common.run(async |zk| {
         zk.sync(&args.path).await?;
         let inspector = Inspector::new(zk);
-        if !args.recursive {
-            return Ok(vec![inspector.inspect(&args.path, args.limit).await?]);
+        if args.recursive {
+            return Box::pin(inspect_subtree(&inspector, args)).await;
         }
-        let spinner = progress::waiting("Searching");
-        let scan = inspector.scan(&args.path).await?;
-        let views = inspector.inspect_all(&scan.paths, args.limit).await?;
-        drop(spinner);
-        scan.notes().iter().for_each(|text| note(text));
-        Ok(views)
-    })?;
-    match (args.common.json, args.recursive) {
-        (true, true) => print_json(&json!(views))?,
-        (true, false) => print_json(&json!(views[0]))?,
-        _ if views.is_empty() => note("No recipes found."),
-        _ => print_line(&views.iter().map(View::to_string).collect::<Vec<_>>().join("\n\n"))?,
+        let view = inspector.inspect(&args.path, args.limit).await?;
+        if args.common.json { print_json(&json!(view)) } else { print_line(&view.to_string()) }?;
+        Ok(ExitCode::SUCCESS)
+    })
+}
+
+async fn inspect_subtree(inspector: &Inspector, args: &InspectArgs) -> Result<ExitCode> {
+    let spinner = progress::waiting("Searching");
+    let scan = scan::scan(&inspector.cache.reader(), &args.path, args.max_nodes).await?;
+    let filter = Filter::new(args.kind, args.search.as_deref().unwrap_or(""), args.warnings);
+    // Job queues are the slowest to read.
+    let wanted = scan.recipes.iter().filter(|(_, shape)| {
+        *shape != Shape::Jobs || args.kind.is_none_or(|kind| matches!(kind, Kind::Jobs | Kind::Unknown))
+    });
+    let read_limit = if args.search.is_some() { usize::MAX } else { args.limit };
+    let views: Vec<_> = stream::iter(wanted)
+        .map(async |(path, _)| or_unreadable(path, inspector.read(path, read_limit).await))
+        .buffer_unordered(CONCURRENCY)
+        .try_collect()
+        .await?;
+    drop(spinner);
+    let mut views: Vec<_> = views
+        .iter()
+        .flatten()
+        .filter(|view| filter.matches(view))
+        .map(|view| filter.excerpt(view, args.limit))
+        .collect();
+    views.sort_by(|a, b| (a.kind, &a.path).cmp(&(b.kind, &b.path)));
+    if args.common.json {
+        print_json(&json!(views))?;
+    } else if views.is_empty() {
+        note("No recipes found.");
+    } else {
+        print_line(&views.iter().map(View::to_string).collect::<Vec<_>>().join("\n\n"))?;
+        note(&totals(&views));
     }
-    Ok(ExitCode::SUCCESS)
+    scan.gaps.notes().iter().for_each(|text| note(text));
+    Ok(if scan.gaps.is_truncated() { Exit::Incomplete.into() } else { ExitCode::SUCCESS })
 }
 
-/// The structures that the inspector recognises.
-enum Shape {
-    WaitQueue,
-    Semaphore,
-    KazooSemaphore,
-    Queue,
-    LockingQueue,
-    Dubbo,
-    Jobs,
-    Group,
-    Ephemeral,
+fn totals(views: &[View]) -> String {
+    let mut kinds = BTreeMap::new();
+    views.iter().for_each(|view| *kinds.entry(view.kind).or_insert(0) += 1);
+    let kinds: Vec<_> = kinds.into_iter().map(|(kind, number)| count(number, kind.noun())).collect();
+    let warnings = views.iter().filter(|view| view.warning.is_some()).count();
+    format!("Found {}; {warnings} with a warning.", kinds.join(", "))
 }
 
+/// The view of a recipe that a search has found: none if it has gone, and only a warning if it is unreadable.
+pub fn or_unreadable(path: &str, result: Result<View>) -> Result<Option<View>> {
+    match result {
+        Ok(view) => Ok(Some(view).filter(|view| view.kind != Kind::Unknown)),
+        Err(error) if error.code == Some(ServerCode::NO_NODE) => Ok(None),
+        Err(error @ Error { exit: Exit::Unavailable, .. }) => Err(error),
+        Err(error) => Ok(Some(View { warning: Some(error.to_string()), ..View::new(path) })),
+    }
+}
+
+/// Reads each node once, so its views describe one moment.
 pub struct Inspector {
-    zk: Client,
-    listings: Listings,
+    cache: Cache,
 }
 
 impl Inspector {
     pub fn new(zk: &Client) -> Self {
-        Inspector { zk: zk.clone(), listings: Listings::default() }
-    }
-
-    /// The sorted children of a node.
-    pub async fn children(&self, path: &str) -> zk_client::Result<(Names, Stat)> {
-        self.listings.children(&self.zk, path).await
+        Inspector { cache: Cache::new(zk) }
     }
 
     /// Describes the recipe at `path` with at most `limit` entries.
     pub async fn inspect(&self, path: &str, limit: usize) -> Result<View> {
-        let (names, stat) = self.children(path).await?;
-        let mut builder = recipes::Builder::new(self, path, limit);
-        match self.recognise(path, &names, &stat).await? {
-            Some(Shape::WaitQueue) => builder.wait_queue(&names).await?,
-            Some(Shape::Semaphore) => {
-                builder.semaphore("Curator", &join(path, "leases"), &join(path, "locks")).await?
+        Ok(Filter::default().excerpt(&self.read(path, limit).await?, limit))
+    }
+
+    async fn read(&self, path: &str, limit: usize) -> Result<View> {
+        let reader = self.cache.reader();
+        match shape_of(&reader, path).await? {
+            Some(Shape::Jobs) => {
+                let index = JobIndex::new(&self.cache.zk, path);
+                index.refresh().await?;
+                Ok(index.view(limit))
             }
-            Some(Shape::KazooSemaphore) => {
-                builder.semaphore("kazoo", path, &format!("{path}-__lock__")).await?
-            }
-            Some(Shape::Queue) => builder.queue(path, &format!("{path}-locks")).await?,
-            Some(Shape::LockingQueue) => builder.queue(&join(path, "entries"), &join(path, "taken")).await?,
-            Some(Shape::Dubbo) => builder.dubbo().await?,
-            Some(Shape::Jobs) => Box::pin(jobs::describe(&self.zk, &mut builder.view, limit)).await?,
-            Some(Shape::Group) => builder.group(&names).await?,
-            Some(Shape::Ephemeral) => builder.ephemeral().await?,
-            None if names.is_empty() => builder.view.summary = "no children, so no holders or waiters".into(),
-            None => builder.view.summary = "no recipe here; --recursive searches the subtree".into(),
+            shape => describe(&reader, path, shape, limit).await,
         }
-        Ok(builder.view)
     }
+}
 
-    /// Describes the recipes that still exist at `paths`, sorted by kind. An unreadable one has only a warning.
-    pub async fn inspect_all(&self, paths: &[String], limit: usize) -> Result<Vec<View>> {
-        let inspect = async |path: &String| match self.inspect(path, limit).await {
-            Ok(view) => Ok(Some(view).filter(|view| view.kind != Kind::Unknown)),
-            Err(error) if error.code == Some(ServerCode::NO_NODE) => Ok(None),
-            Err(error) if error.exit == crate::error::Exit::Unavailable => Err(error),
-            Err(error) => Ok(Some(View {
-                warning: Some(error.to_string()),
-                ..recipes::Builder::new(self, path, 0).view
-            })),
-        };
-        let mut views: Vec<_> =
-            try_join_all(paths.iter().map(inspect)).await?.into_iter().flatten().collect();
-        views.sort_by(|a, b| (a.kind, &a.path).cmp(&(b.kind, &b.path)));
-        Ok(views)
-    }
+pub async fn shape_of(reader: &Reader<'_>, path: &str) -> Result<Option<Shape>> {
+    let listing = reader.children(path).await?;
+    Ok(shape::recognise(reader, path, &listing).await?)
+}
 
-    async fn recognise(&self, path: &str, names: &[String], stat: &Stat) -> zk_client::Result<Option<Shape>> {
-        let has = |name: &str| names.binary_search_by(|child| child.as_str().cmp(name)).is_ok();
-        let only = |allowed: &[&str]| names.iter().all(|name| allowed.contains(&name.as_str()));
-        let sample = |size: usize| names.iter().step_by(names.len().div_ceil(size).max(1));
-        Ok(Some(if stat.ephemeral_owner != 0 {
-            Shape::Ephemeral
-        } else if names.is_empty() {
-            return Ok(None);
-        } else if has("tasks") && has("inbox") {
-            Shape::Jobs
-        } else if has("leases") && only(&["leases", "locks", "max"]) {
-            Shape::Semaphore
-        } else if has("entries") && only(&["entries", "taken"]) {
-            Shape::LockingQueue
-        } else if only(&["providers", "consumers", "configurators", "routers"]) {
-            Shape::Dubbo
-        } else if sample(1000).any(|name| names::contender(name).is_some()) {
-            Shape::WaitQueue
-        } else if sample(1000).any(|name| names::item_order(name).is_some()) {
-            Shape::Queue
-        } else if names::after_guid(&names[0]) == Some("")
-            && self.zk.exists(&format!("{path}-__lock__")).await?.is_some()
-        {
-            Shape::KazooSemaphore
-        } else {
-            for name in sample(GROUP_SAMPLE) {
-                match self.zk.exists(&join(path, name)).await {
-                    Ok(stat) if stat.is_none_or(|stat| stat.ephemeral_owner != 0) => {}
-                    Err(error) if error.code().is_none() => return Err(error),
-                    _ => return Ok(None),
-                }
-            }
-            Shape::Group
-        }))
-    }
+/// Describes any recipe except a job queue. Reads all its participants, but only `max_items` items of a queue.
+pub async fn describe(
+    reader: &Reader<'_>,
+    path: &str,
+    shape: Option<Shape>,
+    max_items: usize,
+) -> Result<View> {
+    let mut builder = recipes::Builder { reader, view: View::new(path) };
+    Box::pin(builder.build(shape, max_items)).await?;
+    Ok(builder.view)
 }

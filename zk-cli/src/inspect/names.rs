@@ -17,6 +17,22 @@ pub enum Role {
     Candidate,
 }
 
+/// What the names in a directory identify it as.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Pattern {
+    Contenders,
+    Items,
+}
+
+pub fn pattern(names: &[String]) -> Option<Pattern> {
+    // Most names are rejected by this cheap test for a sequence number.
+    let numbered = || names.iter().filter(|name| split_sequence(name, "").is_some());
+    if numbered().any(|name| contender(name).is_some()) {
+        return Some(Pattern::Contenders);
+    }
+    numbered().any(|name| item_order(name).is_some()).then_some(Pattern::Items)
+}
+
 /// Splits off the sequence number, which is negative once the server's counter has overflowed.
 fn split_sequence<'a>(name: &'a str, base: &str) -> Option<(&'a str, i32)> {
     [10, 11].into_iter().find_map(|length| {

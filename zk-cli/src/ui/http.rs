@@ -30,16 +30,21 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(120);
 const POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 const JSON: &str = "application/json";
 
-const ASSETS: [(&str, &str, &str); 10] = [
+const ASSETS: &[(&str, &str, &str)] = &[
     ("/", "text/html", include_str!("assets/index.html")),
     ("/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
     ("/style.css", "text/css", include_str!("assets/style.css")),
     ("/api.js", "text/javascript", include_str!("assets/api.js")),
     ("/app.js", "text/javascript", include_str!("assets/app.js")),
     ("/coordination.js", "text/javascript", include_str!("assets/coordination.js")),
+    ("/data.js", "text/javascript", include_str!("assets/data.js")),
     ("/dom.js", "text/javascript", include_str!("assets/dom.js")),
     ("/ensemble.js", "text/javascript", include_str!("assets/ensemble.js")),
+    ("/job.js", "text/javascript", include_str!("assets/job.js")),
+    ("/jobs.js", "text/javascript", include_str!("assets/jobs.js")),
     ("/node.js", "text/javascript", include_str!("assets/node.js")),
+    ("/recipe.js", "text/javascript", include_str!("assets/recipe.js")),
+    ("/services.js", "text/javascript", include_str!("assets/services.js")),
     ("/tree.js", "text/javascript", include_str!("assets/tree.js")),
 ];
 

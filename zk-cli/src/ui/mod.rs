@@ -2,7 +2,10 @@
 
 mod api;
 mod coordination;
+mod edit;
 mod http;
+mod jobs;
+mod live;
 mod tree;
 
 use std::net::Ipv4Addr;
@@ -26,7 +29,7 @@ pub struct UiArgs {
     /// Port to listen on, at 127.0.0.1. Default: any free port.
     #[arg(long)]
     port: Option<u16>,
-    /// Allow creating, editing and deleting nodes.
+    /// Allow changes: to nodes and ACLs, and to jobs and their queues.
     #[arg(long)]
     write: bool,
     #[command(flatten)]

@@ -1,108 +1,135 @@
 //! The tree page's data: pages of children, search, and node details.
 
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::future::join_all;
 use serde_json::{Value, json};
-use zk_client::{Client, ServerCode};
+use zk_client::{Acl, SessionId, Stat};
 use zk_proto::path::join;
 
-use super::api::Query;
-use crate::error::{Error, Result};
-use crate::inspect::Inspector;
+use super::api::{Page, Query};
+use super::live::Live;
+use crate::error::Result;
+use crate::inspect::cache::{Listing, is_denied};
+use crate::inspect::scan;
+use crate::inspect::view::Filter;
 use crate::nodes::show;
-use crate::subtree::walk::BATCH;
 
 const PAGE_SIZE: usize = 100;
 /// Nodes whose children a search lists.
 const MAX_SEARCHED_NODES: usize = 20_000;
+/// Watches report neither changes to ACLs nor unreadable children, so an open node is checked at this interval.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_CHECKED_NODES: usize = 64;
 
-fn matching<'a>(names: &'a [String], query: &Query) -> impl Iterator<Item = &'a String> {
-    let text = query.text("filter").to_lowercase();
-    names.iter().filter(move |name| text.is_empty() || name.to_lowercase().contains(&text))
+#[derive(Clone)]
+struct Check {
+    time: Instant,
+    /// `None` if reading the ACL is denied.
+    acl: Option<(Vec<Acl>, Stat)>,
 }
 
-pub async fn children(zk: &Client, inspector: &Inspector, query: &Query) -> Result<Value> {
-    let parent = query.text("path");
-    let (names, _) = inspector.children(parent).await?;
-    let names: Vec<_> = matching(&names, query).collect();
-    let pages = names.len().div_ceil(PAGE_SIZE).max(1);
-    let page = query.number::<usize>("page")?.min(pages - 1);
-    let rows = names.iter().skip(page * PAGE_SIZE).take(PAGE_SIZE).map(async |name| {
+/// The last check of each open node.
+#[derive(Default)]
+pub struct Nodes(RefCell<HashMap<String, Check>>);
+
+impl Nodes {
+    pub fn forget(&self, path: &str) {
+        self.0.borrow_mut().remove(path);
+    }
+}
+
+/// Returns a node's ACL, and drops the node from the cache unless its stat is the same as at the last check.
+pub async fn revalidate(live: &Live, path: &str) -> Result<Option<(Vec<Acl>, Stat)>> {
+    let last = live.nodes.0.borrow().get(path).cloned();
+    if let Some(last) = last.as_ref().filter(|last| last.time.elapsed() < CHECK_INTERVAL) {
+        return Ok(last.acl.clone());
+    }
+    let acl = match live.cache.zk.acl(path).await {
+        Err(error) if is_denied(&error) => None,
+        result => Some(result?),
+    };
+    if last.is_none_or(|last| last.acl != acl) {
+        live.cache.invalidate(path);
+    }
+    let mut nodes = live.nodes.0.borrow_mut();
+    if nodes.len() >= MAX_CHECKED_NODES {
+        nodes.retain(|_, check| check.time.elapsed() < CHECK_INTERVAL);
+    }
+    nodes.insert(path.to_owned(), Check { time: Instant::now(), acl: acl.clone() });
+    Ok(acl)
+}
+
+fn reply(rows: Vec<Value>, page: Page) -> Value {
+    let mut reply = json!(page);
+    reply["rows"] = rows.into();
+    reply
+}
+
+pub async fn children(live: &Live, query: &Query) -> Result<Value> {
+    let (parent, reader) = (query.text("path"), live.cache.reader());
+    // Fails from the cache while the node is missing.
+    if matches!(reader.stat(parent).await, Ok(None)) {
+        reader.children(parent).await?;
+    }
+    revalidate(live, parent).await?;
+    let (listing, filter) = (reader.children(parent).await?, Filter::new(None, query.text("filter"), false));
+    let names: Vec<_> = listing.names.iter().filter(|name| filter.matches_text(name)).collect();
+    let page = Page::new(query, names.len(), PAGE_SIZE);
+    let rows = page.of(names.iter()).map(async |name| {
         let path = join(parent, name);
         // A child is listed even if its own metadata is unreadable.
-        let stat = zk.exists(&path).await.ok().flatten().unwrap_or_default();
+        let stat = reader.stat(&path).await.ok().flatten().unwrap_or_default();
         json!({ "name": name, "path": path, "children": stat.num_children, "ephemeral": stat.ephemeral_owner != 0 })
     });
-    let rows = join_all(rows).await;
-    Ok(json!({ "rows": rows, "total": names.len(), "page": page, "pages": pages }))
+    Ok(reply(join_all(rows).await, page))
 }
 
-/// Searches names, always descending into the smallest directory first, so that a huge one hides nothing else.
-pub async fn search(inspector: &Inspector, query: &Query) -> Result<Value> {
-    // Each element holds siblings that have not been listed yet.
-    let mut pending = vec![vec![query.text("path").to_owned()]];
-    let (mut rows, mut searched, mut partial) = (Vec::new(), 0, false);
-    while !pending.is_empty() && searched < MAX_SEARCHED_NODES && rows.len() <= PAGE_SIZE {
-        pending.sort_by_key(|siblings| std::cmp::Reverse(siblings.len()));
-        let batch: Vec<_> = pending
-            .iter_mut()
-            .rev()
-            .flat_map(|siblings| std::iter::from_fn(|| siblings.pop()))
-            .take(BATCH)
-            .collect();
-        searched += batch.len();
-        for (parent, listing) in
-            batch.iter().zip(join_all(batch.iter().map(|path| inspector.children(path))).await)
-        {
-            match listing {
-                Ok((names, _)) => {
-                    let found = matching(&names, query).take(PAGE_SIZE + 1).map(|name| join(parent, name));
-                    rows.extend(found.map(|path| json!({ "name": path, "path": path })));
-                    pending
-                        .push(names.iter().take(MAX_SEARCHED_NODES).map(|name| join(parent, name)).collect());
-                    partial |= names.len() > MAX_SEARCHED_NODES;
-                }
-                Err(error) if error.is_no_node() => {}
-                Err(error) if error.code() == Some(ServerCode::NO_AUTH) => partial = true,
-                Err(error) => return Err(error.into()),
-            }
-        }
-        pending.retain(|siblings| !siblings.is_empty());
+pub async fn search(live: &Live, query: &Query) -> Result<Value> {
+    let (found, filter) = (RefCell::new(Vec::new()), Filter::new(None, query.text("filter"), false));
+    let visit = async |parent: &str, listing: &Listing| {
+        let names = listing.names.iter().filter(|name| filter.matches_text(name));
+        found.borrow_mut().extend(names.map(|name| join(parent, name)));
+        Ok(true)
+    };
+    let notes =
+        scan::search(&live.cache.reader(), query.text("path"), MAX_SEARCHED_NODES, visit).await?.notes();
+    let mut found = found.into_inner();
+    found.sort_unstable();
+    let page = Page::new(query, found.len(), PAGE_SIZE);
+    let mut reply =
+        reply(page.of(found.iter()).map(|path| json!({ "name": path, "path": path })).collect(), page);
+    (reply["partial"], reply["notes"]) = (json!(!notes.is_empty()), json!(notes));
+    Ok(reply)
+}
+
+pub async fn node(live: &Live, path: &str) -> Result<Value> {
+    let reader = live.cache.reader();
+    // Fails from the cache while the node is missing.
+    if matches!(reader.stat(path).await, Ok(None)) {
+        reader.get(path).await?;
     }
-    partial |= !pending.is_empty() || rows.len() > PAGE_SIZE;
-    rows.truncate(PAGE_SIZE);
-    Ok(json!({ "total": rows.len(), "rows": rows, "page": 0, "pages": 1, "partial": partial }))
-}
-
-pub async fn node(zk: &Client, path: &str) -> Result<Value> {
-    let (data, stat) = zk.get(path).await?;
-    let (acl, _) = zk.acl(path).await?;
+    let mut acl = revalidate(live, path).await?;
+    let (data, stat) = reader.get(path).await?;
+    if acl
+        .as_ref()
+        .is_none_or(|(_, checked)| (checked.czxid, checked.aversion) != (stat.czxid, stat.aversion))
+    {
+        live.nodes.forget(path);
+        acl = revalidate(live, path).await?;
+    }
+    let (acl, checked) = acl.unwrap_or_default();
     Ok(json!({
         "base64": BASE64_STANDARD.encode(data),
         "stat": show::fields(&stat).map(|(name, text, _)| (name, text)),
         "acl": crate::acl::format(&acl),
         "version": stat.version,
+        "acl_version": checked.aversion,
+        "children": stat.num_children,
+        "session": (stat.ephemeral_owner != 0).then(|| SessionId(stat.ephemeral_owner).to_string()),
         "czxid": stat.czxid.to_string(),
     }))
-}
-
-/// Creates a node with its parent's ACL: ZooKeeper's default would leave it open inside a protected subtree.
-pub async fn create(zk: &Client, path: &str, data: bytes::Bytes) -> Result<Value> {
-    let parent = zk_proto::path::split(path).map_or("/", |(parent, _)| parent);
-    let (acl, _) = zk.acl(parent).await?;
-    crate::acl::ensure_unmasked(parent, &acl)?;
-    Ok(json!({ "path": zk.create(path, data).acl(acl).await?.path }))
-}
-
-/// The version that an edit requires. Also compares the creation zxid, because a recreated node reuses versions.
-pub async fn expected_version(zk: &Client, query: &Query) -> Result<i32> {
-    let (version, czxid): (i32, i64) = (query.number("version")?, query.number("czxid")?);
-    let stat = zk.exists(query.text("path")).await?;
-    if stat.is_none_or(|stat| (stat.version, stat.czxid) != (version, czxid)) {
-        let mut error =
-            Error::from("Another client has changed this node since you opened it. Nothing was written.");
-        error.code = Some(ServerCode::BAD_VERSION);
-        return Err(error);
-    }
-    Ok(version)
 }

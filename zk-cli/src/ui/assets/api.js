@@ -1,4 +1,6 @@
-// Requests to `zk ui`, and polling.
+// Requests to `zk ui`, and polling. Polls are served from its cache, and cause no requests to ZooKeeper.
+
+import { notice, render, setParams } from "./dom.js";
 
 /** Resolves to the JSON reply. A rejection has a `status` unless `zk ui` is unreachable. */
 export async function api(route, query = {}, options = {}) {
@@ -39,4 +41,19 @@ export function live({ route, query, signal, intervalMs = 1000 }, draw, fail) {
   };
   reload();
   return reload;
+}
+
+/**
+ * Polls a list whose filters and page are kept in the address. Returns the filters, and a function that changes them
+ * and returns to the first page. An error replaces the children of `content`.
+ */
+export function liveList({ params, signal }, { route, query, filters, content }, draw) {
+  const state = Object.fromEntries([...filters, "page"].map((name) => [name, params.get(name) ?? ""]));
+  const reload = live({ route, query: { ...state, ...query }, signal }, draw, (error) => render(content, notice(error.message)));
+  const change = (changes) => {
+    setParams(Object.assign(state, { page: 0 }, changes));
+    if (changes.page !== undefined) scrollTo(0, 0);
+    reload({ ...state, ...query });
+  };
+  return [state, change];
 }

@@ -4,6 +4,8 @@ import { api, poll } from "./api.js";
 import { coordinationPage } from "./coordination.js";
 import { h, notice, render } from "./dom.js";
 import { ensemblePage, sampleEnsemble } from "./ensemble.js";
+import { jobsPage } from "./jobs.js";
+import { servicesPage } from "./services.js";
 import { treePage } from "./tree.js";
 
 /**
@@ -13,6 +15,8 @@ import { treePage } from "./tree.js";
 const PAGES = {
   ensemble: ensemblePage,
   coordination: coordinationPage,
+  jobs: jobsPage,
+  services: servicesPage,
   tree: treePage,
 };
 const main = document.querySelector("main");

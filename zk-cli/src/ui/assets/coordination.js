@@ -1,64 +1,58 @@
-// The coordination page: the views of `zk inspect`, refreshed every second.
+// The coordination page: the recipes under a path, by kind.
 
-import { api, isOffline, poll } from "./api.js";
-import { badge, h, link, notice, number, pathForm, render, table, toggle } from "./dom.js";
+import { liveList } from "./api.js";
+import { h, link, notice, number, pager, pathForm, render, searchBox, tab, toolbar } from "./dom.js";
+import { recipeCard, recipeHref, recipePage } from "./recipe.js";
 
 const KINDS = {
-  lock: "Locks", election: "Elections", semaphore: "Semaphores", jobs: "Jobs", queue: "Queues",
+  lock: "Locks", election: "Elections", semaphore: "Semaphores", jobs: "Job queues", queue: "Queues",
   service: "Services", group: "Groups", ephemeral: "Ephemeral nodes", unknown: "Unreadable",
 };
-const TONES = {
-  holder: "good", leader: "good", master: "good", owner: "good", lease: "good", provider: "good", member: "good",
-  running: "accent", claimed: "accent", waiter: "warn", draining: "warn", failed: "bad",
-};
 
-export function coordinationPage({ path, signal }) {
-  const content = h("div.stack.live", h("div.empty", "Searching…"));
-  let selected = null;
+const sum = (counts) => Object.values(counts).reduce((a, b) => a + b, 0);
+/** Marks a count as a lower bound if the search was incomplete. */
+export const found = (reply, total = 0) => `${number(total)}${reply.complete ? "" : "+"}`;
+export const searchNotes = (reply) => reply.notes.map((note) => notice(note, "warn"));
 
-  function draw({ views, notes }) {
-    const ofKind = (kind) => views.filter((view) => !kind || view.kind === kind);
-    const filters = [[null, "All"], ...Object.entries(KINDS)].filter(([kind]) => kind === selected || ofKind(kind).length);
+export function coordinationPage(context) {
+  if (context.id) return recipePage(context, link("coordination", {}, "Coordination"));
+  const { path } = context;
+  const [tabs, content] = [h("div.row"), h("div.stack.live", h("div.empty", "Searching…"))];
+  const filters = ["kind", "warnings", "search"];
+  const [state, change] = liveList(context, { route: "recipes", query: { path }, filters, content }, draw);
+
+  function draw(reply) {
+    const { views, kinds, warnings, paging } = reply;
+    if (views[0]?.path === path) return location.replace(recipeHref(views[0]));
+    const shownKinds = Object.keys(KINDS).filter((kind) => kinds[kind] || kind === state.kind);
+    const kindTab = (label, kind, total) =>
+      tab(label, found(reply, total), kind === state.kind && !state.warnings, () => change({ kind, warnings: "" }));
+    render(tabs,
+      kindTab("All", "", sum(kinds)),
+      shownKinds.map((kind) => kindTab(KINDS[kind], kind, kinds[kind])),
+      (sum(warnings) > 0 || state.warnings) && tab(h("span.warn", "Warnings"), found(reply, sum(warnings)),
+        Boolean(state.warnings), () => change({ kind: "", warnings: true })));
+    const cards = (shown) => h("div.grid.cards", shown.map(recipeCard));
+    const section = (kind) => {
+      const shown = views.filter((view) => view.kind === kind);
+      return [
+        h("div.row.section", h("h2", KINDS[kind]),
+          h("span.grow.muted", `${number(shown.length)} of ${found(reply, kinds[kind])}`,
+            warnings[kind] > 0 && ` · ${number(warnings[kind])} with a warning`),
+          kinds[kind] > shown.length && h("span.link", link("coordination", { path, kind, search: state.search }, "Show all"))),
+        cards(shown),
+      ];
+    };
     render(content,
-      h("div.row", filters.map(([kind, name]) => toggle(`${name} · ${ofKind(kind).length}`, kind === selected, () => {
-        selected = kind;
-        draw({ views, notes });
-      }))),
-      h("div.grid", ofKind(selected).map(recipe)),
-      !views.length && h("div.card.empty",
-        `No locks, elections, queues, groups, services or jobs are in use under ${path}. New ones appear automatically.`),
-      notes.map((note) => h("div.muted", note)));
+      searchNotes(reply),
+      reply.overview ? shownKinds.map(section) : cards(views),
+      !views.length && h("div.card.empty", filters.some((name) => state[name]) ? "No matches"
+        : `No locks, elections, queues, groups, services or jobs are in use under ${path}. New ones appear automatically.`),
+      paging.pages > 1 && h("div.card.bare", pager(paging, "recipe", (page) => change({ page }))));
   }
 
-  poll(1000, signal, () => api("coordination", { path }, { signal })
-    .then(draw, (error) => isOffline(error) || render(content, notice(error.message))));
-  return h("div.stack", h("div.row", h("h1.grow", "Coordination"), pathForm("coordination", path)), content);
-}
-
-function recipe(view) {
-  let position = 0;
-  const row = (entry) => [
-    badge(entry.state === "waiter" ? `waiter ${++position}` : entry.state, TONES[entry.state]),
-    [link("tree", entry.node, entry.id), h("span.muted", entry.detail)],
-    h("span.mono.muted", entry.session),
-    h("span.muted", entry.created_ms !== null && age(entry.created_ms)),
-  ];
-  const hasSessions = view.entries.some((entry) => entry.session);
-  return h("section.card.recipe", { "aria-label": view.path },
-    h("div.head.row",
-      h("div.grow",
-        h("h2", link("coordination", view.path, view.path)),
-        h("span.muted", view.summary, view.layout && ` · ${view.layout} layout`)),
-      badge(view.kind, "accent")),
-    view.warning && notice(`Warning: ${view.warning}`, "warn"),
-    view.entries.length > 0 && table(["State", "Name", hasSessions && "Session", "Age"], view.entries.map(row)),
-    view.omitted > 0 && h("div.foot.muted", link("coordination", view.path, `${number(view.omitted)} more…`)));
-}
-
-function age(sinceMs) {
-  const seconds = Math.max(0, Date.now() - sinceMs) / 1000;
-  const [d, hours, m, s] = [seconds / 86400, (seconds / 3600) % 24, (seconds / 60) % 60, seconds % 60].map(Math.floor);
-  if (d) return `${d}d ${hours}h`;
-  if (hours) return `${hours}h ${m}m`;
-  return m ? `${m}m ${s}s` : `${s}s`;
+  return h("div.stack",
+    h("div.row", h("h1.grow", "Coordination"), pathForm("coordination", path)),
+    toolbar(tabs, searchBox("Search by path, participant or session", state.search, (search) => change({ search }))),
+    content);
 }

@@ -24,7 +24,7 @@ export function h(selector, ...children) {
   return element;
 }
 
-/** Updates the children in place, so that focus, selection and scroll position survive a refresh. */
+/** Updates the children in place, so that focus, selection, scroll position and open details survive a refresh. */
 export function render(parent, ...children) {
   const [before, after] = [[...parent.childNodes], toNodes(children)];
   after.forEach((node, index) => {
@@ -34,7 +34,7 @@ export function render(parent, ...children) {
     else if (old instanceof Text) {
       if (old.data !== node.data) old.data = node.data;
     } else {
-      for (const name of old.getAttributeNames()) if (!node.hasAttribute(name)) old.removeAttribute(name);
+      for (const name of old.getAttributeNames()) if (!node.hasAttribute(name) && name !== "open") old.removeAttribute(name);
       for (const { name, value } of node.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
       old.onclick = node.onclick;
       render(old, [...node.childNodes]);
@@ -82,7 +82,7 @@ export const table = (header, rows) => h("div.scroll", h("table",
 /** The footer of a paged list. `page` counts from 0. */
 export function pager({ total, page, pages }, noun, turnTo) {
   const turn = (symbol, name, to) => h("button",
-    { "aria-label": `${name} page`, disabled: to === page || to < 0 || to >= pages, onclick: () => turnTo(to) }, symbol);
+    { type: "button", "aria-label": `${name} page`, disabled: to === page || to < 0 || to >= pages, onclick: () => turnTo(to) }, symbol);
   return total > 0 && h("div.foot.row.pager",
     h("span.grow.muted", count(total, noun), pages > 1 && ` · page ${number(page + 1)} of ${number(pages)}`),
     pages > 1 && [turn("«", "First", 0), turn("‹", "Previous", page - 1), turn("›", "Next", page + 1), turn("»", "Last", pages - 1)]);
@@ -99,6 +99,12 @@ export function searchBox(label, value, onchange) {
   return input;
 }
 
+/** Filter buttons beside a search field. */
+export const toolbar = (tabs, search) => h("div.row.toolbar", tabs, h("div.search", search));
+export const tab = (label, total, pressed, onclick) => toggle([label, " ", h("span.count", total)], pressed, onclick);
+/** A page title, after links to the pages above it. */
+export const heading = (parents, title) => h("h1.grow.crumbs", parents.map((parent) => [parent, h("span", "›")]), title);
+
 export function duration(ms) {
   const seconds = Math.max(0, ms) / 1000;
   const [d, hours, m, s] = [seconds / 86400, (seconds / 3600) % 24, (seconds / 60) % 60, seconds % 60].map(Math.floor);
@@ -107,12 +113,13 @@ export function duration(ms) {
   return m ? `${m}m ${s}s` : `${s}s`;
 }
 
+export const dateTime = (ms) => new Date(ms).toLocaleString("sv");
 export const age = (sinceMs) => duration(Date.now() - sinceMs);
 
 /** Opens a modal form. If `submit` fails, the form stays open with its input and shows the error. */
-export function openDialog(title, action, fields, submit) {
+export function openDialog(title, verb, fields, submit) {
   const errors = h("div", { role: "alert" });
-  const confirm = h("button.primary", action);
+  const confirm = h("button.primary", verb);
   const onsubmit = async (event) => {
     event.preventDefault();
     confirm.disabled = true;

@@ -1,7 +1,7 @@
 // The tree page: breadcrumbs, and a paged, searchable list of children beside the node's details.
 
 import { api, isOffline, poll } from "./api.js";
-import { badge, h, link, notice, number, pathForm, render } from "./dom.js";
+import { badge, h, link, notice, number, pager, pathForm, render, setParams } from "./dom.js";
 import { nodePanel } from "./node.js";
 
 export function treePage(context) {
@@ -12,44 +12,46 @@ export function treePage(context) {
     h("div.split.live", childList(context), nodePanel(context)));
 }
 
-function childList({ path, signal }) {
-  const list = h("div.children.scroll", h("div.empty", "Loading…"));
+function childList({ path, params, signal }) {
+  const list = h("div.children.scroll.pane", h("div.empty", "Loading…"));
   const footer = h("div");
-  const input = h("input.grow", { type: "search", placeholder: "Filter children", "aria-label": "Filter", required: true });
+  const input = h("input.grow",
+    { type: "search", placeholder: "Filter children", "aria-label": "Filter", required: true, value: params.get("filter") ?? "" });
   let request, debounce;
 
   /** Replaces the current query. A listing is refreshed periodically; a search runs once. */
   function show(route, page = 0) {
     clearTimeout(debounce);
+    if (signal.aborted) return;
     request?.abort();
     request = new AbortController();
     const active = AbortSignal.any([signal, request.signal]);
     const query = { path, page, filter: input.value };
-    const load = () => api(route, query, { signal: active }).then(draw, (error) => {
+    setParams({ page, filter: input.value, subtree: route === "search" });
+    const load = () => api(route, query, { signal: active }).then((reply) => draw(route, reply), (error) => {
       if (active.aborted || isOffline(error)) return;
       render(list, h("div.empty", error.message));
       render(footer);
     });
     list.scrollTop = 0;
-    if (route === "children") return poll(2000, active, load);
-    render(list, h("div.empty", "Searching…"));
-    render(footer);
-    return load();
+    if (route === "children") {
+      poll(1000, active, load);
+    } else {
+      render(list, h("div.empty", "Searching…"));
+      render(footer);
+      load();
+    }
   }
 
-  function draw({ rows, total, page, pages, partial }) {
-    const turn = (symbol, name, to) => h("button",
-      { "aria-label": `${name} page`, disabled: to === page || to < 0 || to >= pages, onclick: () => show("children", to) }, symbol);
+  function draw(route, reply) {
     render(list,
-      partial && notice("Partial result: the search reached a limit or an unreadable node.", "warn"),
-      rows.map((row) => link("tree", row.path,
+      reply.notes?.map((note) => notice(note, "warn")),
+      reply.rows.map((row) => link("tree", row.path,
         h("span.grow.mono", { title: row.name }, row.name),
         row.ephemeral && badge("ephemeral", "accent"),
         row.children > 0 && h("span.muted", `${number(row.children)} ›`))),
-      !total && h("div.empty", input.value ? "No matches" : "No children"));
-    render(footer, total > 0 && h("div.foot.row",
-      h("span.grow.muted", number(total), total === 1 ? " node" : " nodes", pages > 1 && ` · page ${number(page + 1)}`),
-      pages > 1 && [turn("«", "First", 0), turn("‹", "Previous", page - 1), turn("›", "Next", page + 1), turn("»", "Last", pages - 1)]));
+      !reply.total && h("div.empty", input.value ? "No matches" : "No children"));
+    render(footer, pager(reply, "node", (page) => show(route, page)));
   }
 
   input.oninput = () => {
@@ -60,6 +62,6 @@ function childList({ path, signal }) {
     event.preventDefault();
     show("search");
   };
-  show("children");
+  show(params.has("subtree") ? "search" : "children", Number(params.get("page")));
   return h("section.card", h("form.head.row", { onsubmit }, input, h("button", "Search subtree")), list, footer);
 }

@@ -1,0 +1,82 @@
+// One job's page, and the dialog that retries or cancels jobs.
+
+import { api, live } from "./api.js";
+import { dataCard } from "./data.js";
+import { action, age, card, dateTime, duration, facts, h, heading, href, link, notice, number, openDialog, render } from "./dom.js";
+import { stateBadge } from "./recipe.js";
+
+const IDS_PER_REQUEST = 200;
+const EFFECTS = {
+  Retry: "A retried job is queued again with a fresh budget of attempts.",
+  Cancel: "A cancelled job does not start. If it is running, its handler is stopped.",
+};
+
+/** `verb` is Retry or Cancel. Submitting again continues with the jobs that have not been sent. */
+export function changeJobs(path, verb, ids, description) {
+  const progress = h("div.muted", { role: "status" });
+  let [sent, changed] = [0, 0];
+  const errors = [];
+  const title = `${verb} ${description}?`;
+  const dialog = openDialog(title, `${verb} job${ids.length === 1 ? "" : "s"}`, [h("div", EFFECTS[verb]), progress], async () => {
+    while (sent < ids.length && dialog.open) {
+      const batch = ids.slice(sent, sent + IDS_PER_REQUEST);
+      const reply = await api(`jobs/${verb.toLowerCase()}`, { path }, { method: "POST", body: JSON.stringify(batch) });
+      sent += batch.length;
+      changed += reply.changed;
+      errors.push(...reply.errors);
+      render(progress, `${number(changed)} of ${number(ids.length)} changed`);
+    }
+    if (errors.length) throw new Error(`${number(errors.length)} not changed: ${errors.slice(0, 3).join("; ")}${errors.length > 3 ? "; …" : ""}`);
+  });
+}
+
+export function jobAction(queue, { id, state }) {
+  const verb = ["failed", "cancelled"].includes(state) ? "Retry" : "Cancel";
+  return state !== "succeeded" && action(verb, () => changeJobs(queue, verb, [id], `job ${id}`));
+}
+
+const span = (ms) => (ms < 60_000 ? `${number(ms / 1000, 3)} s` : duration(ms));
+const time = (ms) => ms > 0 && [dateTime(ms), ms <= Date.now() && h("div.muted", `${age(ms)} ago`)];
+
+export function jobPage({ id, signal }, queue) {
+  const [controls, content] = [h("div.row"), h("div.stack.live", h("div.empty", "Loading…"))];
+  const [payloadView, resultView] = ["Payload", "Result"].map((title) => dataCard(title, () => draw(last)));
+  let last;
+
+  function draw(reply) {
+    last = reply;
+    const { job, options, payload, result } = reply;
+    const missing = (title, text) => card(title, null, h("div.empty", text));
+    render(controls, stateBadge(job.state), h("a.link", { href: href("tree", reply.node) }, "Show in the tree"), jobAction(queue, job));
+    render(content,
+      job.error && card("Last error", null, h("pre.bad", job.error)),
+      job.progress && card("Progress", null, h("pre", job.progress)),
+      h("div.grid",
+        card("Attempts", null, facts([
+          ["Attempts", number(job.attempts)],
+          ["Failures", `${number(reply.failures)} of ${number(options.max_attempts)} allowed`],
+          ["Interruptions", `${number(reply.interruptions)} of ${number(options.max_interruptions)} allowed`],
+          [job.state === "running" ? "Worker" : "Last worker", job.worker],
+          ["Last duration", job.duration_ms !== null && span(job.duration_ms)],
+          ["Unsuccessful on", reply.unsuccessful_workers.join(", ")],
+        ])),
+        card("Timing", null, facts([
+          ["Submitted", time(job.submitted_ms)],
+          ["Updated", time(job.updated_ms)],
+          ["Earliest start", time(job.run_at_ms)],
+          ["Priority", String(job.priority)],
+          ["Timeout", span(options.timeout_ms)],
+          ["Backoff", `${span(options.backoff_ms)} to ${span(options.max_backoff_ms)}`],
+          ["Retained for", span(job.state === "failed" ? options.failed_retention_ms : options.retention_ms)],
+        ])),
+        payload === null ? missing("Payload", "Missing or unreadable") : payloadView(payload),
+        job.state !== "succeeded" ? missing("Result", "Only a job that has succeeded has a result")
+          : result === null ? missing("Result", "Missing or unreadable") : resultView(result)));
+  }
+
+  live({ route: "job", query: { path: queue, id }, signal }, draw, (error) => {
+    render(controls);
+    render(content, notice(error.message));
+  });
+  return h("div.stack", h("div.row", heading([link("jobs", {}, "Jobs"), link("jobs", { queue }, queue)], id), controls), content);
+}

@@ -1,0 +1,135 @@
+// The jobs page: the job queues, and one queue with its jobs, workers and schedules.
+
+import { api, liveList } from "./api.js";
+import { found, searchNotes } from "./coordination.js";
+import {
+  action, age, badge, card, count, dateTime, duration, h, heading, link, notice, number, openDialog, pager, pathForm, render,
+  searchBox, tab, table, toolbar,
+} from "./dom.js";
+import { changeJobs, jobAction, jobPage } from "./job.js";
+import { jobHref, recipeCard, recipeHref, stateBadge, warningNotice } from "./recipe.js";
+
+const STATES = { failed: "Failed", running: "Running", pending: "Pending", delayed: "Delayed", succeeded: "Succeeded", cancelled: "Cancelled" };
+const DETAIL_CHARS = 160;
+
+export function jobsPage(context) {
+  const queue = context.params.get("queue");
+  if (!queue) return queueList(context);
+  return context.id ? jobPage(context, queue) : queuePage(context, queue);
+}
+
+function queueList(context) {
+  const { path } = context;
+  const [total, content] = [h("div.muted"), h("div.stack.live", h("div.empty", "Searching…"))];
+  const list = { route: "recipes", query: { path, kind: "jobs" }, filters: ["search"], content };
+  const [state, change] = liveList(context, list, (reply) => {
+    const { views, paging } = reply;
+    if (views.length === 1 && !state.search && !reply.notes.length) return location.replace(recipeHref(views[0]));
+    render(total, `Job queues: ${found(reply, paging.total)}`);
+    render(content,
+      searchNotes(reply),
+      h("div.grid.cards", views.map(recipeCard)),
+      !views.length && h("div.card.empty", state.search ? "No matches" : `There are no job queues under ${path}.`),
+      paging.pages > 1 && h("div.card.bare", pager(paging, "queue", (page) => change({ page }))));
+  });
+  return h("div.stack",
+    h("div.row", h("h1.grow", "Jobs"), pathForm("jobs", path)),
+    toolbar(total, searchBox("Search by path", state.search, (search) => change({ search }))),
+    content);
+}
+
+function queuePage(context, path) {
+  const [controls, notes, tabs] = [h("div.row"), h("div.stack"), h("div.row")];
+  const [content, overview] = [h("div.stack.live", h("div.empty", "Loading…")), h("div.grid.live")];
+  const [state, change] = liveList(context, { route: "jobs", query: { path }, filters: ["state", "search"], content }, draw);
+
+  function draw({ queue, warning, loading, counts, jobs, paging, ...reply }) {
+    const { paused } = queue.settings;
+    const total = (value) => `${number(value)}${loading ? "+" : ""}`;
+    const stateTab = (label, name, value) => tab(label, total(value), name === state.state, () => change({ state: name }));
+    const bulk = (verb, name) => !loading && counts[name] > 0
+      && action(`${verb} ${number(counts[name])} ${name}`, () => changeAll(path, verb, name, state.search));
+    render(controls,
+      badge(paused ? "paused" : "active", paused ? "warn" : "good"),
+      bulk("Retry", state.state === "cancelled" ? "cancelled" : "failed"),
+      ["pending", "delayed", "running"].includes(state.state) && bulk("Cancel", state.state),
+      action(paused ? "Resume queue" : "Pause queue", () => setPaused(path, !paused)));
+    render(notes,
+      loading && notice(`Reading jobs: ${number(loading[0])} of ${number(loading[1])} so far.`, "accent"),
+      searchNotes(reply),
+      warningNotice(warning));
+    render(tabs,
+      stateTab("All", "", Object.values(counts).reduce((a, b) => a + b)),
+      Object.entries(STATES).map(([name, label]) => stateTab(label, name, counts[name])));
+    render(content, h("section.card.list", { "aria-label": "Jobs" },
+      jobs.length ? table(["State", "Job", "Attempts", "Worker", "Updated", ""], jobs.map((job) => jobRow(path, job)))
+        : h("div.empty", state.search ? "No matches" : `No ${state.state} jobs`),
+      pager(paging, "job", (page) => change({ page }))));
+    render(overview, workers(queue), schedules(path, queue.schedules));
+  }
+
+  return h("div.stack",
+    h("div.row", heading([link("jobs", {}, "Jobs")], path), controls),
+    notes,
+    overview,
+    toolbar(tabs, searchBox("Search by ID, worker or error", state.search, (search) => change({ search }))),
+    content);
+}
+
+function jobRow(queue, job) {
+  const detail = job.progress ?? job.error ?? (job.state === "delayed" ? `starts ${dateTime(job.run_at_ms)}` : "");
+  return [
+    stateBadge(job.state),
+    [
+      h("a", { href: jobHref(queue, job.id) }, job.id),
+      h("span.muted", detail.length > DETAIL_CHARS ? `${detail.slice(0, DETAIL_CHARS)}…` : detail),
+    ],
+    number(job.attempts),
+    job.worker,
+    job.updated_ms > 0 && h("span.muted", { title: dateTime(job.updated_ms) }, `${age(job.updated_ms)} ago`),
+    jobAction(queue, job),
+  ];
+}
+
+function workers({ master, workers: all, settings: { concurrency, rate } }) {
+  const limits = [
+    master && `master ${master}`,
+    concurrency !== null && `at most ${number(concurrency)} at once`,
+    rate && `at most ${number(rate.jobs)} per ${rate.period_ms < 1000 ? `${rate.period_ms} ms` : duration(rate.period_ms)}`,
+  ];
+  const row = (worker) => [
+    stateBadge(worker.draining ? "draining" : "worker"),
+    [worker.name, worker.outdated && [" ", h("span.muted", "older release: as master, it ignores the pause and limits")]],
+    `${number(worker.running)} of ${number(worker.concurrency)}`,
+  ];
+  return card(count(all.length, "worker"), h("span.muted.wrap", limits.filter(Boolean).join(" · ")),
+    all.length ? h("div.list.short", table(["State", "Name", "Busy slots"], all.map(row))) : h("div.empty.slim", "No workers are running"));
+}
+
+function schedules(queue, all) {
+  const row = (schedule) => [
+    schedule.error ? badge("invalid", "bad") : h("span.mono", schedule.cron),
+    [
+      schedule.last_job ? h("a", { href: jobHref(queue, schedule.last_job), title: "Last job" }, schedule.name) : [schedule.name, " "],
+      h("span.muted", { title: `missed: ${schedule.missed}, overlap: ${schedule.overlap}` }, schedule.error ?? schedule.time_zone),
+    ],
+    schedule.next_ms !== null && h("span", { title: dateTime(schedule.next_ms) },
+      schedule.next_ms > Date.now() ? `in ${duration(schedule.next_ms - Date.now())}` : `due for ${age(schedule.next_ms)}`),
+  ];
+  return card(count(all.length, "schedule"), null,
+    all.length ? h("div.list.short", table(["Cron", "Name", "Next run"], all.map(row))) : h("div.empty.slim", "No recurring jobs"));
+}
+
+function setPaused(path, paused) {
+  const verb = paused ? "Pause" : "Resume";
+  const effect = paused
+    ? "No job is assigned until the queue is resumed. Running jobs finish, and schedules miss their occurrences."
+    : "Pending jobs are assigned again.";
+  openDialog(`${verb} ${path}?`, verb, h("div", effect), () => api(`jobs/${verb.toLowerCase()}`, { path }, { method: "POST" }));
+}
+
+async function changeAll(path, verb, state, search) {
+  const ids = await api("jobs/ids", { path, state, search }).catch((error) => error);
+  if (ids instanceof Error) openDialog("The jobs could not be listed", "Close", notice(ids.message), async () => {});
+  else changeJobs(path, verb, ids, `${count(ids.length, `${state} job`)}${search && ` that match “${search}”`}`);
+}
