@@ -18,6 +18,7 @@
 
 #![cfg_attr(not(feature = "http"), allow(dead_code, reason = "some accessors serve only the HTTP ports"))]
 
+mod activity;
 #[doc(hidden)]
 pub mod admin;
 #[doc(hidden)]

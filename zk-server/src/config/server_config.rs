@@ -43,6 +43,12 @@ pub struct ServerConfig {
     /// `netty.server.outstandingHandshake.limit`: concurrent TLS handshakes with clients. `None`: the built-in limit.
     pub max_outstanding_handshakes: Option<u32>,
 
+    /// `activity.enabled`: keep the summaries that `zk top` shows.
+    pub(crate) activity_enabled: bool,
+    /// `activity.slowRequestMs`.
+    pub(crate) slow_request_ms: u32,
+    /// `activity.largeRequestBytes`.
+    pub(crate) large_request_bytes: u32,
     /// `client.portUnification`: the plaintext client port also accepts TLS.
     pub(crate) client_port_unification: bool,
     /// `ssl.*`, if a client port accepts TLS.
@@ -128,6 +134,9 @@ pub(super) fn assemble(s: &mut Settings, file: &str, reader: Option<Reader<'_>>)
         secure_client_port: secure.port,
         secure_client_port_address: secure.address,
         max_outstanding_handshakes: Some(s.u32("netty.server.outstandingHandshake.limit")).filter(|n| *n > 0),
+        activity_enabled: s.bool("activity.enabled"),
+        slow_request_ms: s.u32("activity.slowRequestMs"),
+        large_request_bytes: s.u32("activity.largeRequestBytes"),
         client_port_unification,
         client_tls: client_tls(s, file, accepts_tls),
         ssl_quorum: s.bool("sslQuorum"),
@@ -209,6 +218,9 @@ pub(super) fn restrict_to_core(config: &ServerConfig, s: &mut Settings) {
         "ioThreads",
         "flushDelay",
         "maxBatchSize",
+        "activity.enabled",
+        "activity.slowRequestMs",
+        "activity.largeRequestBytes",
         "admin.rateLimiterIntervalInMS",
         "admin.snapshot.enabled",
         "admin.restore.enabled",

@@ -10,7 +10,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::{State, sessions};
+use super::visibility::require_cons;
+use super::{State, activity, sessions};
 use crate::config::SanitizedText;
 use crate::net::AdminRequest;
 
@@ -23,6 +24,9 @@ type Handler = fn(&State, &AdminRequest) -> Result<Value, Refusal>;
 
 fn route(command: &str) -> Option<(Guard, Handler)> {
     Some(match command {
+        "activity" => (require_cons, activity::report),
+        "session.list" => (require_cons, sessions::list),
+        "session.show" => (require_cons, sessions::show),
         "session.close" => (require_administrator, sessions::close),
         _ => return None,
     })

@@ -11,6 +11,7 @@
 //!
 //! The replica runs on whichever thread submits input to it ([`core`]). If any of these threads fails, the server stops.
 
+mod activity;
 mod admin_commands;
 mod builder;
 mod core;
@@ -28,6 +29,7 @@ mod serving_tests;
 mod sessions;
 mod snapshots;
 mod start;
+mod visibility;
 #[cfg_attr(not(feature = "http"), path = "web/disabled.rs")]
 mod web;
 

@@ -115,6 +115,10 @@ pub(super) fn net(config: &ServerConfig) -> NetOptions {
         unified_port: config.client_port_unification,
         handshakes_max: config.max_outstanding_handshakes.map_or(HANDSHAKES_MAX, |limit| limit as usize),
         resolver: Resolver::default(),
+        activity: config.activity_enabled.then_some(crate::activity::Thresholds {
+            slow_us: u64::from(config.slow_request_ms) * 1000,
+            large_bytes: u64::from(config.large_request_bytes),
+        }),
         four_letter_whitelist: config.four_letter_whitelist.clone(),
         report_every: (tick / 4).clamp(STEP_MIN, REPORT_MAX),
         tick_every: if config.is_distributed() {

@@ -170,6 +170,10 @@ impl Watchers {
         }
     }
 
+    pub(super) fn len(self, lists: &WatcherLists) -> usize {
+        self.unpack().map_or_else(|id| lists.get(id).set.len(), |_| 1)
+    }
+
     /// Visits the entries in connection order.
     pub(super) fn for_each(self, lists: &WatcherLists, mut visit: impl FnMut(Entry)) {
         match self.unpack() {
@@ -303,6 +307,10 @@ impl TargetSet {
                 self
             }
         }
+    }
+
+    pub(super) fn len(self, lists: &TargetLists) -> usize {
+        self.unpack().map_or_else(|id| lists.get(id).len(), |_| 1)
     }
 
     /// Returns all targets and frees the list.

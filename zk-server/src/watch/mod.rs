@@ -20,6 +20,7 @@
 
 mod entry;
 mod fire;
+mod load;
 mod report;
 mod slab;
 mod sorted_set;

@@ -86,7 +86,7 @@ impl WatchTable {
         });
     }
 
-    fn path(&self, target_id: TargetId, path_of: &mut impl FnMut(u32) -> String) -> String {
+    pub(super) fn path(&self, target_id: TargetId, path_of: &mut impl FnMut(u32) -> String) -> String {
         match target_id {
             TargetId::Node(node) => path_of(node),
             TargetId::Path(id) => self.paths.slots.get(id).path.to_string(),

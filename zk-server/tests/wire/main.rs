@@ -1,5 +1,6 @@
 //! Tests of the server through its sockets, with a raw protocol client.
 
+mod activity;
 mod admin_commands;
 mod advisories;
 mod audit;

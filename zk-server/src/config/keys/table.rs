@@ -225,6 +225,12 @@ pub(super) const ROWS: &[Row] = &[
     // Monitoring and administration.
     used("4lw.commands.whitelist", Text, "",
         "Comma-separated four-letter words that clients may use, or `*` for all. `srvr` is always allowed."),
+    used("activity.enabled", Bool, "true",
+        "Keeps the summaries of busy sessions and paths, and of slow and large requests, that `zk top` shows."),
+    used("activity.slowRequestMs", int(0, I32, MS), "100",
+        "Latency from which `zk top` lists a request as slow."),
+    used("activity.largeRequestBytes", int(0, I32, "bytes"), "262144",
+        "Size from which `zk top` lists a request or its reply as large."),
     used("admin.enableServer", Bool, "false",
         "Starts the HTTP admin server. If unset, setting its address or port starts it too."),
     used("admin.serverAddress", Text, "",

@@ -1,6 +1,7 @@
 //! Commands that other threads send to an I/O thread.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use zk_proto::SessionId;
@@ -9,6 +10,7 @@ use super::Inbox;
 use super::accept::Accepted;
 use super::ports::ClientPort;
 use crate::admin::ConnectionStats;
+use crate::auth::ConnAuth;
 use crate::config::{FourLetterWord, HostPort};
 use crate::replica::messages::thread_of;
 use crate::watch::ConnId;
@@ -24,6 +26,8 @@ pub(crate) enum Command {
     AdminReply(super::admin::ReplyTo, String),
     /// Send a report for each connection.
     Report(Sender<ConnReport>),
+    /// Send the activity summary, with prefixes of this depth. Nothing is sent if summaries are off.
+    Activity { depth: usize, to: Sender<crate::activity::Summary> },
     /// Reset the per-connection counters.
     ResetCounters,
     /// Open or move client ports, or close those without an address. Only the accepting thread acts on this.
@@ -52,6 +56,9 @@ pub(crate) struct ConnReport {
     pub(crate) stats: ConnectionStats,
     /// Whether it was accepted on the secure client port.
     pub(crate) secure: bool,
+    pub(crate) auth: Arc<ConnAuth>,
+    /// Time since its last request or ping.
+    pub(crate) idle_ms: u64,
 }
 
 /// A four-letter word received from a client.

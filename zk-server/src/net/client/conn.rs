@@ -11,6 +11,7 @@ use super::client_limits::ClientHost;
 use super::limits::{OUTPUT_PAUSE_BYTES, PENDING_COST_MAX};
 use super::pending::PendingRequests;
 use super::transport::Transport;
+use crate::activity::Client;
 use crate::admin::{ConnectionSession, ConnectionStats};
 use crate::auth::ConnAuth;
 
@@ -305,6 +306,12 @@ impl Conn {
     /// The client's address.
     pub(super) fn remote(&self) -> SocketAddr {
         SocketAddr::new(self.host.ip, self.port)
+    }
+
+    /// The connection as the activity summaries know it.
+    #[inline]
+    pub(super) fn client(&self) -> Client {
+        Client { session: self.session, remote: self.remote() }
     }
 
     /// Statistics for `cons` and `stat`.

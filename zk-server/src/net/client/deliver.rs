@@ -145,6 +145,9 @@ impl<'a> IoThread<'a> {
             conn.counters.latency.record(us);
             self.recorder.request_latency(us);
             self.recorder.latency(kind, us);
+            if let Some(activity) = &mut self.activity {
+                activity.replied(self.clock.ms, conn.client(), frame, us);
+            }
         }
         self.recorder.packet_sent();
         self.recorder.response_size(frame.len() as u64);
@@ -198,6 +201,9 @@ impl<'a> IoThread<'a> {
         conn.counters.sent += 1;
         self.recorder.packet_sent();
         self.recorder.add(Counter::WatchBytes, frame.len() as u64);
+        if let Some(activity) = &mut self.activity {
+            activity.notified(self.clock.ms, conn.client(), frame);
+        }
     }
 
     fn session_ready(&mut self, slot: u32, session: SessionId, timeout_ms: i32, passwd: &[u8; 16]) {

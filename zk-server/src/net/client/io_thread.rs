@@ -24,6 +24,7 @@ use super::slots::Slots;
 use super::timers::{Clock, Timers};
 use super::transport::Transport;
 use super::{Command, ConnReport, Inbox, Net, ServingGeneration};
+use crate::activity::Activity;
 use crate::admin::metrics::{Recorder, Summary};
 use crate::replica::messages::{Input, ItemKind, OutboundBatch, conn_id};
 use crate::watch::ConnId;
@@ -66,6 +67,8 @@ pub(crate) struct IoThread<'a> {
     pub(super) faults: FaultLog,
     /// Present if the audit log is enabled.
     pub(super) audit: Option<Audit>,
+    /// Present if activity summaries are enabled.
+    pub(super) activity: Option<Activity>,
     pub(super) handshakes: HandshakeLimiter<'a>,
     paused: bool,
     /// Set during shutdown: reading has stopped, and the thread exits at this time or once all replies are sent.
@@ -111,6 +114,7 @@ impl<'a> IoThread<'a> {
             recorder,
             faults: FaultLog::default(),
             audit: net.options.audit.then(Audit::default),
+            activity: net.options.activity.map(|thresholds| Activity::new(thresholds, fastrand::u64(..))),
             handshakes: HandshakeLimiter::new(&net.handshakes, net.options.handshakes_max),
             paused: false,
             stop_at_ms: None,
@@ -328,6 +332,12 @@ impl<'a> IoThread<'a> {
                 }
                 Command::AdminReply(to, json) => self.send_admin_reply(to, &json),
                 Command::Report(to) => self.report(&to),
+                Command::Activity { depth, to } => {
+                    if let Some(activity) = &mut self.activity {
+                        // The receiver is gone if the server is stopping.
+                        let _ = to.send(activity.summary(self.clock.ms, depth));
+                    }
+                }
                 Command::ResetCounters => self.slots.iter_mut().for_each(|conn| conn.counters.reset()),
                 Command::DropConnections(session) => {
                     let selected = |conn: &Conn| session.is_none_or(|session| conn.session == session);
@@ -371,6 +381,8 @@ impl<'a> IoThread<'a> {
         for (slot, conn) in self.slots.iter() {
             let report = ConnReport {
                 secure: conn.secure,
+                auth: conn.auth.clone(),
+                idle_ms: self.clock.ms.saturating_sub(conn.last_active_ms),
                 conn: conn_id(self.index, slot),
                 session: conn.session,
                 silent_until_ms: conn.last_active_ms + self.idle_timeout_ms(conn),

@@ -26,6 +26,8 @@ pub(crate) struct NetOptions {
     pub(crate) large_requests: Option<(u64, i64)>,
     /// Whether there is an audit log.
     pub(crate) audit: bool,
+    /// `None` if activity summaries are off.
+    pub(crate) activity: Option<crate::activity::Thresholds>,
     /// TCP keep-alive.
     pub(crate) keep_alive: bool,
     /// Whether the plaintext port also accepts TLS.

@@ -68,6 +68,9 @@ impl<'a> IoThread<'a> {
         conn.counters.received += 1;
         self.recorder.packet_received();
         if conn.phase == Phase::New {
+            if let Some(activity) = &mut self.activity {
+                activity.connecting(self.clock.ms, conn.client());
+            }
             self.on_connect_request(slot, frame);
             return;
         }
@@ -207,6 +210,9 @@ impl<'a> IoThread<'a> {
         answer(env, &request, self.replies.begin_reply());
         conn.counters.last_zxid = tree.last_zxid().0;
         let bytes = (self.replies.bytes().len() - start) as u64;
+        if let Some(activity) = &mut self.activity {
+            activity.read(self.clock.ms, conn.client(), xid, op, body, bytes);
+        }
         self.recorder.response_size(bytes);
         self.recorder.add(Counter::ResponseBytes, bytes);
     }
@@ -324,6 +330,11 @@ impl<'a> IoThread<'a> {
         let Some(conn) = self.slots.get(slot) else { return };
         let write = matches!(kind, ItemKind::Write { .. });
         conn.pending.push(PendingRequest { arrived_us: now_us, write, large_bytes });
+        if let Some(activity) = &mut self.activity
+            && let ItemKind::Write { xid, op, body, .. } | ItemKind::Read { xid, op, body, .. } = &kind
+        {
+            activity.submitted(self.clock.ms, conn.client(), *xid, *op, self.batch.get(body), write);
+        }
         if let Some(audit) = &mut self.audit {
             let write = match &kind {
                 ItemKind::Write { session, op, body, auth, .. } => {

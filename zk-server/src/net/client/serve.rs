@@ -247,6 +247,10 @@ impl IoThread<'_> {
                 conn.counters.sent += u64::from(answered);
                 conn.counters.last_response_ms = self.clock.ms;
                 self.recorder.reads_answered(u64::from(answered), us);
+                if let Some(activity) = &mut self.activity {
+                    let (xid, op) = (conn.counters.last_cxid, conn.counters.last_op);
+                    activity.reads_sent(self.clock.ms, conn.client(), xid, op, us);
+                }
             }
             if !self.replies.bytes().is_empty() || conn.has_pending_output() || conn.finish {
                 let sent = conn.send(self.replies.bytes());

@@ -7,7 +7,7 @@ mod monitor;
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use zk_proto::SessionId;
@@ -89,8 +89,15 @@ fn stats_with(state: &State, traffic: Traffic) -> ServerStats {
 
 /// Lists the connections of all I/O threads. Each thread first executes the commands queued before this call.
 pub(super) fn connections(state: &State) -> Vec<ConnReport> {
+    let mut all = collect(state, Command::Report);
+    all.sort_by_key(|report| report.conn);
+    all
+}
+
+/// Sends a command to every I/O thread, and returns what they send back.
+pub(super) fn collect<T>(state: &State, command: impl Fn(Sender<T>) -> Command) -> Vec<T> {
     let (to, reports) = channel();
-    state.net.inboxes.iter().for_each(|inbox| inbox.command(Command::Report(to.clone())));
+    state.net.inboxes.iter().for_each(|inbox| inbox.command(command(to.clone())));
     drop(to);
     let deadline = Instant::now() + REPORT_TIMEOUT;
     let mut all = Vec::new();
@@ -103,7 +110,6 @@ pub(super) fn connections(state: &State) -> Vec<ConnReport> {
             Err(_) => break,
         }
     }
-    all.sort_by_key(|report: &ConnReport| report.conn);
     all
 }
 
