@@ -39,6 +39,20 @@ pub fn disk_bytes_of(pids: &[u32]) -> Option<u64> {
     pids.iter().map(written).sum()
 }
 
+/// Bytes written by all readable processes except `servers`, including their exited children.
+pub(crate) fn disk_bytes_of_others(servers: &[u32]) -> u64 {
+    other_pids(servers).filter_map(|pid| disk_bytes_of(&[pid])).sum()
+}
+
+/// Skips kernel threads, which have no command line: they write the file system's journal on behalf of the servers.
+fn other_pids(servers: &[u32]) -> impl Iterator<Item = u32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .filter(|pid| !servers.contains(pid))
+        .filter(|pid| fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty()))
+}
+
 /// The memory of several processes together.
 pub fn memory_of(pids: &[u32]) -> Result<Memory> {
     let add = |sum: Memory, each: Memory| Memory { rss: sum.rss + each.rss, pss: sum.pss + each.pss };
@@ -145,6 +159,13 @@ mod tests {
     fn parses_memory_sizes_in_kib() {
         assert_eq!(parse_kib("x\nRss:    12 kB\nPss:  3 kB\n", "Pss:"), Some(3));
         assert_eq!(parse_kib("Rss: 12 pages", "Rss:"), None);
+    }
+
+    #[test]
+    fn other_processes_exclude_the_servers() {
+        let own = std::process::id();
+        assert!(other_pids(&[]).any(|pid| pid == own));
+        assert!(other_pids(&[own]).all(|pid| pid != own));
     }
 
     #[test]

@@ -12,7 +12,10 @@ use crate::output::progress;
 use crate::space::Space;
 use crate::swarm::Swarm;
 use crate::workload::{Target, Workload};
-use crate::{fanout, storm};
+use crate::{fanout, process, storm};
+
+/// Disk writes of other processes, in MiB, from which a tail latency gets a note.
+const NOTICEABLE_OTHER_WRITES_MIB: u64 = 16;
 
 /// Benchmark, key, workload and pipeline depth.
 const THROUGHPUTS: &[(Benchmark, &str, Workload, usize)] = &[
@@ -136,10 +139,23 @@ fn tail(
     if let Extent::Time { duration, .. } = &mut load.extent {
         *duration *= 2;
     }
+    // A sync flushes the whole device, so one write-back by another process can decide the tail.
+    let before = process::disk_bytes_of_others(&target.pids);
     let outcome = turn.run(target, VALUE_BYTES, workload, &load)?;
+    let other_mib = process::disk_bytes_of_others(&target.pids).saturating_sub(before) >> 20;
     let summary = outcome.latencies(0).summary();
+    let mut p99_detail = detail(&outcome);
+    if workload == Workload::Set && other_mib >= NOTICEABLE_OTHER_WRITES_MIB {
+        let (server, round) = (turn.definition().name, turn.round);
+        let note = format!(
+            "{server}, round {round}: other processes wrote {other_mib} MiB during a latency measurement, \
+             which can stall the log's syncs"
+        );
+        progress(&format!("  {note}"));
+        p99_detail["note"] = note.into();
+    }
     turn.record(benchmark, &format!("{key}-p50"), summary.p50_us, detail(&outcome))?;
-    turn.record(benchmark, &format!("{key}-p99"), summary.p99_us, detail(&outcome))?;
+    turn.record(benchmark, &format!("{key}-p99"), summary.p99_us, p99_detail)?;
     turn.record(benchmark, &format!("{key}-p999"), summary.p999_us, detail(&outcome))
 }
 
