@@ -22,14 +22,14 @@ fn start(settings: &[(&str, &str)]) -> Ensemble {
 }
 
 /// The index of the observer's master, according to the observer. `None` while it is not serving.
-fn served_by(ensemble: &Ensemble, observer: usize) -> Option<usize> {
+fn master_index(ensemble: &Ensemble, observer: usize) -> Option<usize> {
     let status = ensemble.server(observer)?.member_status()?;
     let serves = status.state == PeerState::Observing && status.serving == Serving::Yes;
     status.master.filter(|_| serves).map(|master| master.0 as usize - 1)
 }
 
 fn master(ensemble: &Ensemble, observer: usize) -> usize {
-    served_by(ensemble, observer).unwrap_or_else(|| panic!("{:?}", statuses(ensemble)))
+    master_index(ensemble, observer).unwrap_or_else(|| panic!("{:?}", statuses(ensemble)))
 }
 
 async fn client_of(ensemble: &Ensemble, index: usize) -> Client {
@@ -117,7 +117,7 @@ async fn an_observer_fails_over_to_another_master() {
         zk.create("/base", &b""[..]).await.unwrap();
         let lost = master(&ensemble, 3);
         ensemble.kill(lost);
-        let another = |ensemble: &Ensemble| served_by(ensemble, 3).is_some_and(|master| master != lost);
+        let another = |ensemble: &Ensemble| master_index(ensemble, 3).is_some_and(|master| master != lost);
         assert!(ensemble.wait(TIMEOUT, another), "{:?}", statuses(&ensemble));
         // The observer misses more transactions than its master caches in memory.
         ensemble.kill(3);

@@ -295,9 +295,9 @@ async fn a_reconfiguration_survives_a_restart_of_all_servers() {
     ensemble.restart(2).unwrap();
     assert_config_active(&ensemble, &text);
     let zk = client(&ensemble.connect_string()).await;
-    let shown = zk.config().await.unwrap();
-    assert_eq!(String::from_utf8(shown.0.to_vec()).unwrap(), text);
-    assert!(text.ends_with(&format!("version={:x}", shown.1.mzxid)));
+    let reported = zk.config().await.unwrap();
+    assert_eq!(String::from_utf8(reported.0.to_vec()).unwrap(), text);
+    assert!(text.ends_with(&format!("version={:x}", reported.1.mzxid)));
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ mod proxy;
 
 #[path = "tls/connections.rs"]
 mod connections;
-#[path = "tls/mistakes.rs"]
-mod mistakes;
+#[path = "tls/errors.rs"]
+mod errors;
 #[path = "tls/track_ensemble.rs"]
 mod track_ensemble;

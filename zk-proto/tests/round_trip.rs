@@ -217,7 +217,7 @@ fn encoded(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 }
 
 /// Decodes all of `bytes`.
-fn whole<'a, T>(
+fn decode_all<'a, T>(
     bytes: &'a [u8],
     decode: impl FnOnce(&mut Reader<'a>) -> Result<T, DecodeError>,
 ) -> Result<T, TestCaseError> {
@@ -238,7 +238,7 @@ proptest! {
             protocol_version, last_zxid_seen: Zxid(zxid), timeout_ms, session_id: SessionId(id), passwd, read_only,
         };
         let bytes = encoded(|w| record.encode(w));
-        prop_assert_eq!(whole(&bytes, ConnectRequest::decode)?, record);
+        prop_assert_eq!(decode_all(&bytes, ConnectRequest::decode)?, record);
     }
 
     #[test]
@@ -248,23 +248,23 @@ proptest! {
         let record =
             ConnectResponse { protocol_version, timeout_ms, session_id: SessionId(id), passwd, read_only };
         let bytes = encoded(|w| record.encode(w));
-        prop_assert_eq!(whole(&bytes, ConnectResponse::decode)?, record);
+        prop_assert_eq!(decode_all(&bytes, ConnectResponse::decode)?, record);
     }
 
     #[test]
     fn headers(xid: i32, op: i32, zxid: i64, err: i32) {
         let request = RequestHeader { xid, op };
-        prop_assert_eq!(whole(&encoded(|w| request.encode(w)), RequestHeader::decode)?, request);
+        prop_assert_eq!(decode_all(&encoded(|w| request.encode(w)), RequestHeader::decode)?, request);
         let reply = ReplyHeader { xid, zxid: Zxid(zxid), err: ErrorCode(err) };
         let bytes = encoded(|w| reply.encode(w));
         prop_assert_eq!(bytes.len(), ReplyHeader::WIRE_LEN);
-        prop_assert_eq!(whole(&bytes, ReplyHeader::decode)?, reply);
+        prop_assert_eq!(decode_all(&bytes, ReplyHeader::decode)?, reply);
     }
 
     #[test]
     fn requests(record in request()) {
         let bytes = encoded(|w| record.encode(w));
-        prop_assert_eq!(whole(&bytes, |r| Request::decode(record.op(), r))?, record.clone());
+        prop_assert_eq!(decode_all(&bytes, |r| Request::decode(record.op(), r))?, record.clone());
         // Every strict prefix of a record fails to decode.
         for cut in 0..bytes.len() {
             prop_assert!(Request::decode(record.op(), &mut Reader::new(&bytes[..cut])).is_err());
@@ -274,7 +274,7 @@ proptest! {
     #[test]
     fn responses((op, record) in response()) {
         let bytes = encoded(|w| record.encode(w));
-        prop_assert_eq!(whole(&bytes, |r| Response::decode(op, r))?, record.clone());
+        prop_assert_eq!(decode_all(&bytes, |r| Response::decode(op, r))?, record.clone());
         for cut in 0..bytes.len() {
             prop_assert!(Response::decode(op, &mut Reader::new(&bytes[..cut])).is_err());
         }
@@ -285,16 +285,16 @@ proptest! {
         let kind = EventType::from_i32(kind).expect("1 to 4 are event types");
         let record = WatcherEvent { kind, state, path };
         let bytes = encoded(|w| record.encode(w));
-        prop_assert_eq!(whole(&bytes, WatcherEvent::decode)?, record);
+        prop_assert_eq!(decode_all(&bytes, WatcherEvent::decode)?, record);
     }
 
     #[test]
     fn stats_and_acls(stat in stat(), list in acls()) {
         let bytes = encoded(|w| stat.encode(w));
         prop_assert_eq!(bytes.len(), Stat::WIRE_LEN);
-        prop_assert_eq!(whole(&bytes, Stat::decode)?, stat);
+        prop_assert_eq!(decode_all(&bytes, Stat::decode)?, stat);
         let bytes = encoded(|w| Acl::encode_list(list.as_deref(), w));
-        prop_assert_eq!(whole(&bytes, Acl::decode_list)?, list);
+        prop_assert_eq!(decode_all(&bytes, Acl::decode_list)?, list);
     }
 
     #[test]

@@ -43,7 +43,7 @@ impl Element {
     }
 
     /// Whether the vector file marks this element as not being a well-formed record.
-    fn is_marked(&self) -> bool {
+    fn is_malformed(&self) -> bool {
         ["decodeError", "trailing", "note"].iter().any(|key| self.decoded().get(key).is_some())
     }
 }
@@ -79,15 +79,15 @@ fn every_frame_decodes_to_its_fields_and_encodes_back() {
     for file in FILES {
         for element in elements(file) {
             let Some(frame) = element.frame() else { continue };
-            if element.is_marked() {
+            if element.is_malformed() {
                 continue;
             }
             let label = element.label();
             let (fields, bytes) = match element.text("part") {
-                "connect-request" => connect_request_both_ways(&frame),
-                "connect-response" => connect_response_both_ways(&frame),
+                "connect-request" => round_trip_connect_request(&frame),
+                "connect-response" => round_trip_connect_response(&frame),
                 // Apache answers createSession with the record of the handshake, without a reply header.
-                "response" if element.op() == "createSession" => connect_response_both_ways(&frame),
+                "response" if element.op() == "createSession" => round_trip_connect_response(&frame),
                 "request" => {
                     let expected = semantic_error(element.text("name"), element.op());
                     if let Some(expected) = expected {
@@ -98,10 +98,10 @@ fn every_frame_decodes_to_its_fields_and_encodes_back() {
                         continue;
                     }
                     ops.insert(element.op().to_owned());
-                    request_both_ways(&frame)
+                    round_trip_request(&frame)
                 }
-                "response" => response_both_ways(element.op(), &frame),
-                "event" => event_both_ways(&frame),
+                "response" => round_trip_response(element.op(), &frame),
+                "event" => round_trip_event(&frame),
                 other => panic!("{label}: a frame in part {other}"),
             }
             .unwrap_or_else(|e: DecodeError| panic!("{label}: {e}"));
@@ -118,23 +118,23 @@ fn every_frame_decodes_to_its_fields_and_encodes_back() {
     }
 }
 
-type BothWays = Result<(Value, Vec<u8>), DecodeError>;
+type RoundTrip = Result<(Value, Vec<u8>), DecodeError>;
 
-fn connect_request_both_ways(frame: &[u8]) -> BothWays {
+fn round_trip_connect_request(frame: &[u8]) -> RoundTrip {
     let mut r = Reader::new(frame);
     let record = ConnectRequest::decode(&mut r)?;
     assert_eq!(r.remaining(), 0);
     Ok((connect_request(&record), encoded(|w| record.encode(w))))
 }
 
-fn connect_response_both_ways(frame: &[u8]) -> BothWays {
+fn round_trip_connect_response(frame: &[u8]) -> RoundTrip {
     let mut r = Reader::new(frame);
     let record = ConnectResponse::decode(&mut r)?;
     assert_eq!(r.remaining(), 0);
     Ok((connect_response(&record), encoded(|w| record.encode(w))))
 }
 
-fn request_both_ways(frame: &[u8]) -> BothWays {
+fn round_trip_request(frame: &[u8]) -> RoundTrip {
     let mut r = Reader::new(frame);
     let header = RequestHeader::decode(&mut r)?;
     let op = OpCode::from_i32(header.op).expect("a known operation");
@@ -146,7 +146,7 @@ fn request_both_ways(frame: &[u8]) -> BothWays {
 }
 
 /// A response has a body when bytes follow the header, whatever the error code says.
-fn response_both_ways(op: &str, frame: &[u8]) -> BothWays {
+fn round_trip_response(op: &str, frame: &[u8]) -> RoundTrip {
     let mut r = Reader::new(frame);
     let header = ReplyHeader::decode(&mut r)?;
     let mut fields = reply_header(&header);
@@ -165,7 +165,7 @@ fn response_both_ways(op: &str, frame: &[u8]) -> BothWays {
     Ok((fields.into(), bytes))
 }
 
-fn event_both_ways(frame: &[u8]) -> BothWays {
+fn round_trip_event(frame: &[u8]) -> RoundTrip {
     let mut r = Reader::new(frame);
     let header = ReplyHeader::decode(&mut r)?;
     let record = WatcherEvent::decode(&mut r)?;
@@ -183,7 +183,7 @@ fn event_both_ways(frame: &[u8]) -> BothWays {
 #[test]
 fn marked_frames_have_the_expected_outcome() {
     let mut seen = Vec::new();
-    for element in FILES.into_iter().flat_map(elements).filter(Element::is_marked) {
+    for element in FILES.into_iter().flat_map(elements).filter(Element::is_malformed) {
         let frame = element.frame().expect("marked elements have frames");
         let mut r = Reader::new(&frame);
         match element.text("name") {
@@ -230,7 +230,7 @@ fn trailing_bytes_after_any_request_are_tolerated() {
     let mut checked = 0;
     for element in FILES.into_iter().flat_map(elements) {
         if element.text("part") != "request"
-            || element.is_marked()
+            || element.is_malformed()
             || semantic_error(element.text("name"), element.op()).is_some()
         {
             continue;
@@ -252,7 +252,7 @@ fn trailing_bytes_after_any_request_are_tolerated() {
 #[test]
 fn a_truncated_request_is_an_error() {
     for element in FILES.into_iter().flat_map(elements) {
-        if element.text("part") != "request" || element.is_marked() {
+        if element.text("part") != "request" || element.is_malformed() {
             continue;
         }
         let frame = element.frame().expect("a request has a frame");

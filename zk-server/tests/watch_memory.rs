@@ -41,13 +41,13 @@ fn memory_per_watch_is_bounded() {
         // The worst case: one list for every two watches.
         ("two connections on every node", 48.0, &|i| (i / 2, i % 2)),
     ];
-    for (name, at_most, place) in cases {
+    for (name, max_bytes, target_of) in cases {
         let bytes = bytes_per_watch(COUNT, |table, i| {
-            let (node, conn) = place(i);
+            let (node, conn) = target_of(i);
             assert!(table.add(Target::Node(node), ConnId(conn), WatchMode::Data));
         });
         println!("{name}: {bytes:.1} bytes");
-        assert!(bytes <= at_most, "{name}: {bytes:.1} bytes");
+        assert!(bytes <= max_bytes, "{name}: {bytes:.1} bytes");
     }
 
     let bytes = bytes_per_watch(COUNT, |table, i| {

@@ -309,15 +309,15 @@ mod tests {
         (0..10_000).for_each(|i| nodes.insert(node(&format!("/{i}"), 1, 1)));
         let before = nodes.clone();
         nodes.insert(node("/5000", 1, 2));
-        fn own(a: &Link, b: &Link) -> usize {
+        fn unshared(a: &Link, b: &Link) -> usize {
             match (a, b) {
                 (Some(a), Some(b)) if !Arc::ptr_eq(a, b) => {
-                    1 + own(&a.left, &b.left) + own(&a.right, &b.right)
+                    1 + unshared(&a.left, &b.left) + unshared(&a.right, &b.right)
                 }
                 _ => 0,
             }
         }
-        let copied = own(&before.0, &nodes.0);
+        let copied = unshared(&before.0, &nodes.0);
         assert!((1..100).contains(&copied), "{copied} branches copied");
     }
 }

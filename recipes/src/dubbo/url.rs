@@ -336,7 +336,7 @@ mod tests {
         serde_json::from_str(include_str!("../../../tests/vectors/recipes/dubbo/urls.json")).unwrap()
     }
 
-    fn python() -> Url {
+    fn python_url() -> Url {
         let dump = include_str!("../../../tests/vectors/recipes/dubbo/python-registry.json");
         let dump: Value = serde_json::from_str(dump).unwrap();
         let path = dump["nodes"].as_array().unwrap().last().unwrap()["path"].as_str().unwrap();
@@ -373,7 +373,7 @@ mod tests {
 
     #[test]
     fn individually_encoded_parameter_values_are_decoded() {
-        let url = python();
+        let url = python_url();
         assert_eq!(url.get("methods"), Some("hello%2CsayHi"));
         assert_eq!(url.methods(), ["hello", "sayHi"]);
         assert_eq!(url.interface(), "com.foo.PyService");

@@ -154,8 +154,8 @@ async fn a_member_that_expires_before_the_round_starts_is_not_counted() {
 async fn a_round_whose_members_all_expired_does_not_block_the_queue() {
     let (zk, expiring, path) = (connect().await, connect().await, fresh_path("all-dead"));
     let queue = BarrierQueue::create(&zk, &path, 2).await.unwrap();
-    let doomed = BarrierQueue::open(&expiring, &path);
-    let first = start_round_of_two(&doomed, &zk, &path).await;
+    let expiring_queue = BarrierQueue::open(&expiring, &path);
+    let first = start_round_of_two(&expiring_queue, &zk, &path).await;
     // One member joins during the round, the other after the round's members have expired.
     let waiting = join(&queue, &zk, &path, "waiting").await;
     assert!(children(&zk, &path).await.contains(&"start".to_owned()));

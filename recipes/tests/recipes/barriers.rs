@@ -13,27 +13,27 @@ use crate::fixtures::{children, connect, end_session, fresh_path};
 #[tokio::test]
 async fn a_barrier_blocks_all_waiters_until_it_is_removed() {
     let (zk, other, path) = (connect().await, connect().await, fresh_path("barrier"));
-    let (here, there) = (Barrier::new(&zk, &path), Barrier::new(&other, &path));
-    soon(here.wait()).await.unwrap();
-    here.set().await.unwrap();
-    there.set().await.unwrap();
-    assert!(there.is_set().await.unwrap());
-    assert!(!there.wait_timeout(Duration::from_millis(20)).await.unwrap());
+    let (local, remote) = (Barrier::new(&zk, &path), Barrier::new(&other, &path));
+    soon(local.wait()).await.unwrap();
+    local.set().await.unwrap();
+    remote.set().await.unwrap();
+    assert!(remote.is_set().await.unwrap());
+    assert!(!remote.wait_timeout(Duration::from_millis(20)).await.unwrap());
     let waiters: Vec<_> = (0..3)
         .map(|_| {
-            let there = there.clone();
-            tokio::spawn(async move { there.wait().await })
+            let remote = remote.clone();
+            tokio::spawn(async move { remote.wait().await })
         })
         .collect();
     eventually(async || other.testing().server_watches() > 0).await;
-    assert!(here.remove().await.unwrap());
+    assert!(local.remove().await.unwrap());
     // Setting the barrier again does not block the waiters that were already released.
-    here.set().await.unwrap();
+    local.set().await.unwrap();
     for waiter in waiters {
         soon(waiter).await.unwrap().unwrap();
     }
-    assert!(here.remove().await.unwrap());
-    assert!(!here.remove().await.unwrap());
+    assert!(local.remove().await.unwrap());
+    assert!(!local.remove().await.unwrap());
     eventually(async || other.testing().server_watches() == 0).await;
 }
 
@@ -259,14 +259,14 @@ async fn enter_fails_on_session_expiry_or_node_deletion() {
 async fn a_double_barrier_survives_connection_loss() {
     for layout in LAYOUTS {
         let (zk, other, path) = (connect().await, connect().await, fresh_path("reconnect"));
-        let here = DoubleBarrier::builder(&zk, &path, 2).layout(layout).build();
-        let there = DoubleBarrier::builder(&other, &path, 2).layout(layout).build();
+        let local = DoubleBarrier::builder(&zk, &path, 2).layout(layout).build();
+        let remote = DoubleBarrier::builder(&other, &path, 2).layout(layout).build();
         let dir = members_dir(&path, layout, 0);
-        let entering = enter(&here);
+        let entering = enter(&local);
         eventually(async || children(&other, &dir).await.len() == 1).await;
         zk.testing().pause_dialing(true);
         zk.testing().kill_connection();
-        let second = soon(there.enter()).await.unwrap();
+        let second = soon(remote.enter()).await.unwrap();
         zk.testing().pause_dialing(false);
         let first = soon(entering).await.unwrap().unwrap();
         let leaving = leave(second);
@@ -286,14 +286,14 @@ async fn a_member_that_cancels_during_a_concurrent_count_is_not_counted() {
         let joined = other.testing().close_gate("barrier.joined");
         let cancelled = enter(&barrier(&other));
         joined.reached(1).await;
-        let looked = zk.testing().close_gate("barrier.looked");
+        let listed = zk.testing().close_gate("barrier.looked");
         let entering = enter(&barrier(&zk));
-        looked.reached(1).await;
+        listed.reached(1).await;
         cancelled.abort();
         eventually(async || children(&zk, &dir).await.len() == 1).await;
         // The remaining member lists the children again instead of entering.
         let again = zk.testing().close_gate("barrier.looked");
-        drop(looked);
+        drop(listed);
         soon(again.reached(1)).await;
         drop((again, joined));
         let second = soon(barrier(&other).enter()).await.unwrap();

@@ -145,10 +145,12 @@ async fn a_lagging_consumer_receives_the_number_of_missed_events() {
     let mut new = soon(bus.consumer("new")).await.unwrap();
     assert_eq!(next(&mut new).await, "7 7");
     // Of two concurrent consumers with the same name, the second to commit gets an error.
-    let mut twin = soon(bus.consumer("slow")).await.unwrap();
-    assert_eq!(next(&mut twin).await, "lagged 6");
+    let mut same_name = soon(bus.consumer("slow")).await.unwrap();
+    assert_eq!(next(&mut same_name).await, "lagged 6");
     soon(slow.commit()).await.unwrap();
-    assert!(matches!(soon(twin.commit()).await, Err(RecipeError::Client(error)) if error.is_bad_version()));
+    assert!(
+        matches!(soon(same_name.commit()).await, Err(RecipeError::Client(error)) if error.is_bad_version())
+    );
     // The event directory is deleted and recreated.
     zk.delete(&dir).recursive().await.unwrap();
     publish(&bus, "again").await;
@@ -300,9 +302,9 @@ async fn a_tick_happens_at_most_once() {
     soon(second.close()).await.unwrap();
     let refused = soon(scheduler.tick(&new, "clean", 300, "w", "{}")).await;
     assert!(matches!(&refused, Err(RecipeError::Client(error)) if error.is_no_node()), "{refused:?}");
-    let mut given = children(&b, &format!("{root}/assign/w")).await;
-    given.sort();
-    assert_eq!(given, ["clean-100", "clean-200"]);
+    let mut assigned = children(&b, &format!("{root}/assign/w")).await;
+    assigned.sort();
+    assert_eq!(assigned, ["clean-100", "clean-200"]);
 }
 
 /// Exactly one of several concurrent calls for the same tick assigns the job.

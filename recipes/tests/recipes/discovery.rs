@@ -31,17 +31,17 @@ fn ids(instances: &Instances) -> Vec<String> {
 
 /// Waits until the cache holds exactly these instance IDs.
 async fn until(cache: &mut ServiceCache, expected: &[&str]) -> Arc<Instances> {
-    let shown = async {
+    let observed = async {
         while ids(&cache.instances()) != expected {
             cache.changed().await.unwrap();
         }
         cache.instances()
     };
-    let shown = timeout(TIMEOUT, shown).await;
-    shown.unwrap_or_else(|_| panic!("expected {expected:?}, found {:?}", ids(&cache.instances())))
+    let observed = timeout(TIMEOUT, observed).await;
+    observed.unwrap_or_else(|_| panic!("expected {expected:?}, found {:?}", ids(&cache.instances())))
 }
 
-async fn found(services: &ServiceDiscovery) -> Vec<String> {
+async fn queried_ids(services: &ServiceDiscovery) -> Vec<String> {
     services.query("orders").await.unwrap().into_iter().map(|instance| instance.id).collect()
 }
 
@@ -75,7 +75,7 @@ async fn an_instance_is_discoverable_until_it_is_unregistered() {
     assert!(cache.instances().is_empty());
     let a = services.register(order("a")).await.unwrap();
     let b = services.register(order("b")).await.unwrap();
-    assert_eq!(found(&services).await, ["a", "b"]);
+    assert_eq!(queried_ids(&services).await, ["a", "b"]);
     assert!(services.query_one("orders", "a").await.unwrap().unwrap().registration_time_utc > 0);
     assert_eq!(services.names().await.unwrap(), ["orders"]);
     until(&mut cache, &["a", "b"]).await;
@@ -87,11 +87,11 @@ async fn an_instance_is_discoverable_until_it_is_unregistered() {
     // A node that cannot be decoded is skipped and reported.
     zk.create(&format!("{base}/orders/notes"), "no json").await.unwrap();
     a.unregister().await.unwrap();
-    assert_eq!(found(&services).await, ["b"]);
+    assert_eq!(queried_ids(&services).await, ["b"]);
     // Wait until the invalid node is read.
     eventually(async || !cache.instances().unreadable().is_empty()).await;
-    let shown = until(&mut cache, &["b"]).await;
-    assert_eq!(shown.unreadable(), [format!("{base}/orders/notes")]);
+    let observed = until(&mut cache, &["b"]).await;
+    assert_eq!(observed.unreadable(), [format!("{base}/orders/notes")]);
     drop(b);
     until(&mut cache, &[]).await;
     for bad in ["", ".", "..", "a/b"] {
@@ -130,7 +130,7 @@ async fn an_instance_is_registered_again_after_session_expiry() {
     }
     numbered.unregister().await.unwrap();
     registration.unregister().await.unwrap();
-    assert!(found(&watcher).await.is_empty());
+    assert!(queried_ids(&watcher).await.is_empty());
 }
 
 #[tokio::test]
@@ -149,8 +149,8 @@ async fn a_rejected_update_leaves_the_instance_unchanged() {
     end_session(&zk).await;
     // Wait for the re-registration.
     eventually(async || {
-        let found = other.linearizable().get(registration.path()).optional().await.unwrap();
-        zk.session_id() != session && found.is_some_and(|(data, _)| data == before)
+        let queried_ids = other.linearizable().get(registration.path()).optional().await.unwrap();
+        zk.session_id() != session && queried_ids.is_some_and(|(data, _)| data == before)
     })
     .await;
     timeout(TIMEOUT, registration.update(registered.port(9090))).await.unwrap().unwrap();
@@ -174,7 +174,7 @@ async fn an_instance_is_registered_again_after_an_operator_deletes_it() {
     // Delete the whole service directory too.
     operator.multi().delete(registration.path(), None).delete(&format!("{base}/orders"), None).await.unwrap();
     // Wait for the re-registration.
-    eventually(async || !found(&services).await.is_empty()).await;
+    eventually(async || !queried_ids(&services).await.is_empty()).await;
 }
 
 /// CURATOR-164, 617: a reconnect does not restore an unregistered instance.
@@ -189,12 +189,12 @@ async fn an_instance_stays_unregistered_across_reconnects() {
     tokio::task::yield_now().await;
     zk.testing().pause_dialing(false);
     timeout(TIMEOUT, leaving).await.unwrap().unwrap().unwrap();
-    assert!(found(&watcher).await.is_empty());
+    assert!(queried_ids(&watcher).await.is_empty());
     zk.testing().kill_connection();
     zk.connected().await.unwrap();
     end_session(&zk).await;
     zk.connected().await.unwrap();
-    assert!(found(&watcher).await.is_empty());
+    assert!(queried_ids(&watcher).await.is_empty());
 }
 
 /// Instances of two services can have the same ID without conflict.
@@ -230,7 +230,7 @@ async fn a_restarted_process_takes_over_the_node_and_its_predecessor_yields() {
     // Wait until the predecessor registers again.
     eventually(async || mine.is_registered()).await;
     mine.unregister().await.unwrap();
-    assert!(found(&watcher).await.is_empty());
+    assert!(queried_ids(&watcher).await.is_empty());
 }
 
 #[tokio::test]
@@ -243,7 +243,7 @@ async fn a_registration_cancelled_at_any_point_leaks_no_node() {
             drop(timeout(Duration::from_micros(micros), registered).await);
         }
         // Wait until no instance remains.
-        eventually(async || found(&services).await.is_empty()).await;
+        eventually(async || queried_ids(&services).await.is_empty()).await;
     }
 }
 

@@ -41,13 +41,13 @@ fn addresses(directory: &Directory) -> Vec<String> {
 
 /// Waits until the directory lists exactly these providers.
 async fn until(directory: &mut Directory, expected: &[&str]) {
-    let shown = async {
+    let observed = async {
         while addresses(directory) != expected {
             directory.changed().await.unwrap();
         }
     };
-    let shown = timeout(TIMEOUT, shown).await;
-    shown.unwrap_or_else(|_| panic!("expected {expected:?}, found {:?}", addresses(directory)));
+    let observed = timeout(TIMEOUT, observed).await;
+    observed.unwrap_or_else(|_| panic!("expected {expected:?}, found {:?}", addresses(directory)));
 }
 
 /// Deletes a tree in one transaction. Deleted one by one, its nodes would be recreated before it is empty.
@@ -79,8 +79,8 @@ async fn the_registry_tree_matches_dubbo() {
         registration.push(registry.register(&url).await.unwrap());
     }
     assert_eq!(registration.len(), 5);
-    let everyone: Url = "consumer://127.0.0.1/com.foo.BarService?group=*&version=*".parse().unwrap();
-    let directory = registry.subscribe(&everyone).await.unwrap();
+    let any_group: Url = "consumer://127.0.0.1/com.foo.BarService?group=*&version=*".parse().unwrap();
+    let directory = registry.subscribe(&any_group).await.unwrap();
     let mut ours = BTreeMap::new();
     for node in zk.walk(&group).await.unwrap() {
         let path = node.path.replacen(&group, "/dubbo", 1);

@@ -32,14 +32,14 @@ async fn subscribe(registry: &Registry, query: &str) -> Directory {
 }
 
 /// The ports that receive a call.
-fn called(directory: &Directory, call: Call<'_>) -> Vec<u16> {
+fn routed_ports(directory: &Directory, call: Call<'_>) -> Vec<u16> {
     let balancer = RoundRobin::default();
     let ports: BTreeSet<_> = (0..12).filter_map(|_| directory.pick(&balancer, call)?.url().port()).collect();
     ports.into_iter().collect()
 }
 
-async fn until_called(directory: &Directory, ports: &[u16]) {
-    eventually(async || called(directory, Call::default()) == ports).await;
+async fn until_routed_to(directory: &Directory, ports: &[u16]) {
+    eventually(async || routed_ports(directory, Call::default()) == ports).await;
 }
 
 async fn put_rule(zk: &Client, key: &str, rule: &str) {
@@ -76,9 +76,9 @@ async fn export_writes_and_restores_the_nodes_of_both_levels() {
     zk.multi().delete(&path, None).delete("/dubbo/mapping/a.B", None).await.unwrap();
     for level in [DiscoveryLevel::Interface, DiscoveryLevel::Application] {
         let registry = registry.clone().discovery_level(level);
-        until_called(&subscribe(&registry, "group=f,g&version=*").await, &[1]).await;
+        until_routed_to(&subscribe(&registry, "group=f,g&version=*").await, &[1]).await;
         for other in ["group=g", "version=1.0", "group=g&version=1.0&protocol=dubbo,rest"] {
-            assert!(called(&subscribe(&registry, other).await, Call::default()).is_empty(), "{other}");
+            assert!(routed_ports(&subscribe(&registry, other).await, Call::default()).is_empty(), "{other}");
         }
     }
     eventually(async || export.is_registered()).await;
@@ -97,11 +97,11 @@ async fn the_application_level_wins_while_it_has_a_provider() {
     let (_, registry) = setup().await;
     let directory = subscribe(&registry, "").await;
     let _python = registry.register(&"tri://127.0.0.1:1?service=a.B".parse().unwrap()).await.unwrap();
-    until_called(&directory, &[1]).await;
+    until_routed_to(&directory, &[1]).await;
     let export = registry.export("shop", &[provider(2, "")]).await.unwrap();
-    until_called(&directory, &[2]).await;
+    until_routed_to(&directory, &[2]).await;
     drop(export);
-    until_called(&directory, &[1]).await;
+    until_routed_to(&directory, &[1]).await;
 }
 
 struct CountingSource(Arc<AtomicUsize>);
@@ -137,13 +137,13 @@ async fn local_metadata_comes_from_the_source_or_from_the_interface_level() {
     );
     assert!(unresolved[0].to_string().contains("metadata"), "{}", unresolved[0]);
     let with_source = registry.clone().metadata_source(CountingSource(fetches.clone()));
-    assert_eq!(called(&subscribe(&with_source, "provided-by=java").await, Call::default()), [1, 2]);
+    assert_eq!(routed_ports(&subscribe(&with_source, "provided-by=java").await, Call::default()), [1, 2]);
     assert_eq!(fetches.load(Ordering::SeqCst), 1);
 
     registry.map("a.B", "java").await.unwrap();
     let _java = registry.register(&provider(1, "application=java")).await.unwrap();
     let _rust = registry.export("shop", &[provider(4, "")]).await.unwrap();
-    assert_eq!(called(&subscribe(&registry, "").await, Call::default()), [1, 4]);
+    assert_eq!(routed_ports(&subscribe(&registry, "").await, Call::default()), [1, 4]);
 }
 
 #[tokio::test]
@@ -153,15 +153,15 @@ async fn the_empty_list_fallback_never_restores_a_drained_provider() {
         let serving = registry.register(&provider(1, "enabled=false&disabled=false")).await.unwrap();
         let _placeholder = registry.register(&"empty://10.0.0.2:2/a.B".parse().unwrap()).await.unwrap();
         let mut directory = subscribe(&registry, "").await;
-        assert_eq!(called(&directory, Call::default()), [1]);
+        assert_eq!(routed_ports(&directory, Call::default()), [1]);
         let drained = registry.register(&provider(1, query)).await.unwrap();
         serving.unregister().await.unwrap();
-        while !called(&directory, Call::default()).is_empty() {
+        while !routed_ports(&directory, Call::default()).is_empty() {
             soon(directory.changed()).await.unwrap();
         }
         drained.unregister().await.unwrap();
         soon(directory.changed()).await.unwrap();
-        assert!(called(&directory, Call::default()).is_empty(), "{query}");
+        assert!(routed_ports(&directory, Call::default()).is_empty(), "{query}");
     }
 }
 
@@ -172,13 +172,13 @@ async fn consumer_rules_apply_in_order_and_survive_a_typo() {
     let _export = registry.export("shop", &[provider(1, "")]).await.unwrap();
     put_rule(&zk, "web.configurators", &rule(true)).await;
     let mut directory = subscribe(&registry, "application=web").await;
-    assert!(called(&directory, Call::default()).is_empty());
+    assert!(routed_ports(&directory, Call::default()).is_empty());
     put_rule(&zk, "web.configurators", "configs: [").await;
     assert_eq!(soon(directory.changed()).await.unwrap().iter().count(), 0);
     put_rule(&zk, "a.B::.configurators", &rule(false)).await;
-    until_called(&directory, &[1]).await;
+    until_routed_to(&directory, &[1]).await;
     zk.delete("/dubbo/config/dubbo/a.B::.configurators").await.unwrap();
-    until_called(&directory, &[]).await;
+    until_routed_to(&directory, &[]).await;
 }
 
 #[tokio::test]
@@ -190,7 +190,7 @@ async fn a_provider_applies_its_own_overrides_at_both_levels() {
     for (rule, ports) in [(drain, &[2][..]), ("", &[1, 2])] {
         put_rule(&zk, "shop.configurators", rule).await;
         for level in [DiscoveryLevel::Interface, DiscoveryLevel::Application] {
-            until_called(&subscribe(&registry.clone().discovery_level(level), "").await, ports).await;
+            until_routed_to(&subscribe(&registry.clone().discovery_level(level), "").await, ports).await;
         }
     }
 }
@@ -203,20 +203,20 @@ async fn calls_are_routed_by_tag() {
         exports.push(registry.export("shop", &[provider(port, query)]).await.unwrap());
     }
     let (directory, tag) = (subscribe(&registry, "").await, |tag| Call::default().tag(tag));
-    assert_eq!(called(&directory, tag("")), [1, 3, 4]);
-    assert_eq!(called(&directory, tag("gray")), [2]);
-    assert_eq!(called(&directory, tag("other")), [1, 3, 4]);
-    assert!(called(&directory, tag("other").force_tag(true)).is_empty());
-    assert_eq!(called(&subscribe(&registry, "dubbo.tag=gray").await, tag("")), [2]);
+    assert_eq!(routed_ports(&directory, tag("")), [1, 3, 4]);
+    assert_eq!(routed_ports(&directory, tag("gray")), [2]);
+    assert_eq!(routed_ports(&directory, tag("other")), [1, 3, 4]);
+    assert!(routed_ports(&directory, tag("other").force_tag(true)).is_empty());
+    assert_eq!(routed_ports(&subscribe(&registry, "dubbo.tag=gray").await, tag("")), [2]);
 
     let rule = "force: true\ntags:\n- {name: gray, addresses: ['10.0.0.4:4']}\n- {name: none, addresses: [10.9.9.9]}\n\
                 - {name: test, match: [{key: env, value: {exact: test}}]}";
     put_rule(&zk, "shop.tag-router", rule).await;
-    until_called(&directory, &[1]).await;
-    assert_eq!(called(&directory, tag("gray")), [4]);
-    assert_eq!(called(&directory, tag("test|eu")), [3]);
-    assert!(called(&directory, tag("test|eu").force_tag(true)).is_empty());
-    assert!(called(&directory, tag("none")).is_empty());
+    until_routed_to(&directory, &[1]).await;
+    assert_eq!(routed_ports(&directory, tag("gray")), [4]);
+    assert_eq!(routed_ports(&directory, tag("test|eu")), [3]);
+    assert!(routed_ports(&directory, tag("test|eu").force_tag(true)).is_empty());
+    assert!(routed_ports(&directory, tag("none")).is_empty());
 }
 
 #[tokio::test]
@@ -235,8 +235,8 @@ async fn the_cache_file_keeps_instances_and_rules_and_reads_the_first_format() {
 
     zk.testing().pause_dialing(true);
     zk.testing().kill_connection();
-    assert_eq!(called(&subscribe(&instances.cache_file(&new), "").await, Call::default()), [2]);
-    assert_eq!(called(&subscribe(&registry.cache_file(&old), "").await, Call::default()), [7]);
+    assert_eq!(routed_ports(&subscribe(&instances.cache_file(&new), "").await, Call::default()), [2]);
+    assert_eq!(routed_ports(&subscribe(&registry.cache_file(&old), "").await, Call::default()), [7]);
 }
 
 #[tokio::test]
@@ -253,7 +253,7 @@ async fn only_the_providers_directory_needs_permissions() {
     }
     let directory = subscribe(&registry, "").await;
     let _registered = soon(registry.register(&provider(1, ""))).await.unwrap();
-    until_called(&directory, &[1]).await;
+    until_routed_to(&directory, &[1]).await;
 
     restrict("/dubbo/a.B/providers", Perms::ADMIN).await;
     let error = soon(registry.subscribe(&"consumer://h/a.B".parse().unwrap())).await.unwrap_err();
@@ -298,7 +298,7 @@ async fn a_failed_export_leaves_the_other_services_of_its_instance() {
     zk.set_acl("/dubbo/mapping", &no_create, None).await.unwrap();
     assert!(registry.export("shop", &[provider(1, "interface=a.C")]).await.is_err());
     eventually(async || export.is_registered()).await;
-    assert_eq!(called(&subscribe(&registry, "").await, Call::default()), [1]);
+    assert_eq!(routed_ports(&subscribe(&registry, "").await, Call::default()), [1]);
 
     // Consumers cannot find the instance without its mapping, which can no longer be restored.
     zk.delete("/dubbo/mapping/a.B").await.unwrap();
@@ -374,7 +374,7 @@ async fn a_dead_instance_or_a_pending_revision_does_not_hide_providers() {
     };
     let (_dead, live) = (register(1, "r").await, register(2, "r").await);
     let directory = subscribe(&registry.metadata_source(PartialSource), "provided-by=java").await;
-    assert_eq!(called(&directory, Call::default()), [1, 2]);
+    assert_eq!(routed_ports(&directory, Call::default()), [1, 2]);
 
     let mut changed = live.instance();
     changed.payload["metadata"]["dubbo.metadata.revision"] = "next".into();
@@ -382,7 +382,7 @@ async fn a_dead_instance_or_a_pending_revision_does_not_hide_providers() {
     let _new = register(3, "next").await;
     eventually(async || directory.unresolved().iter().any(|it| it.reason.contains("connection refused")))
         .await;
-    assert_eq!(called(&directory, Call::default()), [1, 2]);
+    assert_eq!(routed_ports(&directory, Call::default()), [1, 2]);
 }
 
 #[tokio::test]
@@ -397,13 +397,13 @@ async fn conditions_of_every_scope_narrow_the_providers() {
     let directory = subscribe(&registry, "application=web").await;
     let rule = |condition: &str| format!("conditions: ['{condition}']");
     put_rule(&zk, "a.B::.condition-router", &rule("=> port != 1")).await;
-    until_called(&directory, &[2, 3, 4, 5, 6]).await;
+    until_routed_to(&directory, &[2, 3, 4, 5, 6]).await;
     // The rule of one application does not affect the providers of another.
     put_rule(&zk, "shop.condition-router", &rule("=> port != 2,6")).await;
-    until_called(&directory, &[3, 4, 5, 6]).await;
+    until_routed_to(&directory, &[3, 4, 5, 6]).await;
     put_rule(&zk, "web.condition-router", &rule("method != audit => port != 3")).await;
-    until_called(&directory, &[4, 5, 6]).await;
-    assert_eq!(called(&directory, Call::new("audit")), [3, 4, 5, 6]);
+    until_routed_to(&directory, &[4, 5, 6]).await;
+    assert_eq!(routed_ports(&directory, Call::new("audit")), [3, 4, 5, 6]);
 
     let router = |rule| {
         let url = Url::new("condition", "0.0.0.0").with_path("a.B").with("category", "routers");
@@ -412,7 +412,7 @@ async fn conditions_of_every_scope_narrow_the_providers() {
     let _mirror = registry.register(&router("=> false").with("compatible_config", true)).await.unwrap();
     put_rule(&zk, "a.B::.condition-router", &rule("=> port == 1")).await;
     let _router = registry.register(&router("=> port != 4")).await.unwrap();
-    until_called(&directory, &[5, 6]).await;
+    until_routed_to(&directory, &[5, 6]).await;
     zk.delete("/dubbo/config/dubbo/a.B::.condition-router").await.unwrap();
-    until_called(&directory, &[1, 5, 6]).await;
+    until_routed_to(&directory, &[1, 5, 6]).await;
 }

@@ -403,11 +403,11 @@ async fn a_hand_over_skips_earlier_candidates() {
     let (_, term) = soon(a.recv()).await.unwrap();
     let mut others = Vec::new();
     let mut tasks = vec![task_a];
-    for (id, upto) in [("b", 2), ("c", 3), ("d", 4)] {
+    for (id, queue_len) in [("b", 2), ("c", 3), ("d", 4)] {
         let (terms, task) = participant(&connect().await, &path, id, Requeue::Always);
         others.push(terms);
         tasks.push(task);
-        wait_for_participants(&zk, &path, &["a", "b", "c", "d"][..upto]).await;
+        wait_for_participants(&zk, &path, &["a", "b", "c", "d"][..queue_len]).await;
     }
     assert!(!soon(term.hand_over("nobody", TIMEOUT)).await.unwrap());
     assert!(!soon(term.hand_over("a", TIMEOUT)).await.unwrap(), "a leader cannot hand over to itself");

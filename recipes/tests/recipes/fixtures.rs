@@ -111,11 +111,7 @@ pub async fn end_session(zk: &Client) {
 }
 
 /// Opens `gate`, then drops the connection after the pending write is applied but before its reply is read.
-pub async fn lose_the_answer(
-    zk: &Client,
-    gate: zk_client::testing::Gate,
-    applied: impl AsyncFnMut() -> bool,
-) {
+pub async fn drop_reply(zk: &Client, gate: zk_client::testing::Gate, applied: impl AsyncFnMut() -> bool) {
     gate.reached(1).await;
     zk.testing().pause_reads(true);
     drop(gate);

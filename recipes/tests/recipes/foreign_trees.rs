@@ -74,7 +74,7 @@ impl Tree {
     }
 
     /// Closes a recorded session, as if its process had exited.
-    async fn end(&mut self, session: &str) {
+    async fn close_session(&mut self, session: &str) {
         self.sessions.remove(session).unwrap().close().await.unwrap();
     }
 
@@ -143,7 +143,7 @@ async fn elections_queue_after_candidates_from_other_libraries() {
             assert!(!task.is_finished());
             let line: Vec<_> = if is_latch { Vec::new() } else { election.participants().await.unwrap() };
             assert!(line.last().is_none_or(|last| last.path.ends_with(&ours)));
-            tree.end(&label).await;
+            tree.close_session(&label).await;
         }
         assert!(soon(led).await.unwrap().ends_with(&ours));
         soon(task).await.unwrap();
@@ -175,7 +175,7 @@ async fn semaphores_wait_for_the_leases_and_locks_of_others() {
         }
         for label in ends {
             assert!(!task.is_finished());
-            tree.end(label).await;
+            tree.close_session(label).await;
         }
         let lease = soon(task).await.unwrap();
         let name = lease.path().rsplit('/').next().unwrap();
@@ -193,9 +193,9 @@ async fn a_mutex_waits_for_a_curator_holder() {
     let before = tree.children("/v/semmutex/locks").await;
     let task = tokio::spawn(async move { mutex.acquire().await.unwrap() });
     tree.wait_for_new_child("/v/semmutex/locks", &before).await;
-    tree.end("B").await;
+    tree.close_session("B").await;
     assert!(!task.is_finished(), "A holds it");
-    tree.end("A").await;
+    tree.close_session("A").await;
     soon(task).await.unwrap().release().await.unwrap();
 }
 
@@ -232,8 +232,8 @@ async fn partitions_are_shared_with_kazoo_members() {
     let lock = tree.wait_for_new_child("/kz/part/locks/q-3", &locks).await;
     assert!(same_format(&lock, &locks[0]), "{lock}");
     assert!(matches!(partitioner.state(), PartitionState::Allocating));
-    tree.end("A").await;
-    tree.end("B").await;
+    tree.close_session("A").await;
+    tree.close_session("B").await;
     let all = ["q-1", "q-2", "q-3"];
     eventually(async || match partitioner.state() {
         PartitionState::Acquired(items) => items.names() == all,

@@ -25,12 +25,12 @@ async fn next(events: &mut GroupEvents) -> String {
 
 async fn until_members(member: &GroupMember, wanted: &[&str]) {
     let ids = || member.members().into_iter().map(|member| member.id).collect::<Vec<_>>();
-    let there = async {
+    let present = async {
         while ids() != wanted {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    soon(there).await;
+    soon(present).await;
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ use crate::fixtures::{children, connect, fresh_path};
 struct ConnectionKiller(JoinHandle<()>);
 
 impl ConnectionKiller {
-    fn of(clients: &[Client]) -> Self {
+    fn start(clients: &[Client]) -> Self {
         let clients = clients.to_vec();
         ConnectionKiller(tokio::spawn(async move {
             let mut state = u64::from(std::process::id()) | 1;
@@ -45,7 +45,7 @@ async fn exact_offers_and_takes_deliver_each_item_once() {
     const ITEMS: usize = 60;
     let path = fresh_path("exact");
     let clients = [connect().await, connect().await, connect().await];
-    let killer = ConnectionKiller::of(&clients);
+    let killer = ConnectionKiller::start(&clients);
     let queue = |client: &Client| FifoQueue::<String, Utf8>::with_codec(client, &path, Utf8);
     let takers = [&clients[1], &clients[2]].map(|client| {
         let queue = queue(client);
@@ -90,7 +90,7 @@ async fn work_queue_effects_are_applied_exactly_once() {
         .await
         .unwrap();
     let clients = [connect().await, connect().await];
-    let killer = ConnectionKiller::of(&clients);
+    let killer = ConnectionKiller::start(&clients);
     // Two of the workers share a session.
     let workers = [&clients[0], &clients[1], &clients[1]].map(|client| {
         let (queue, path) = (WorkQueue::<String>::new(client, &path), path.clone());
@@ -128,7 +128,7 @@ async fn barrier_queue_turns_are_exclusive_and_unique() {
     let stable_client = connect().await;
     BarrierQueue::create(&stable_client, &path, SIZE).await.unwrap();
     let clients = [connect().await, connect().await, connect().await];
-    let killer = ConnectionKiller::of(&clients);
+    let killer = ConnectionKiller::start(&clients);
     let running = Arc::new(AtomicUsize::new(0));
     let members = clients.clone().map(|client| {
         let (queue, running) = (BarrierQueue::open(&client, &path), running.clone());
@@ -160,7 +160,7 @@ async fn double_barrier_rounds_do_not_overlap() {
     const ROUNDS: usize = 6;
     let path = fresh_path("rounds");
     let clients = [connect().await, connect().await, connect().await];
-    let killer = ConnectionKiller::of(&clients);
+    let killer = ConnectionKiller::start(&clients);
     let inside = Arc::new([const { AtomicUsize::new(0) }; ROUNDS]);
     let members = clients.clone().map(|client| {
         let barrier = DoubleBarrier::builder(&client, &path, SIZE);

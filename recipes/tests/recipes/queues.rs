@@ -9,7 +9,7 @@ use zk_client::Client;
 use zk_recipes::{FifoQueue, Raw, RecipeError, Utf8};
 use zk_test_support::{eventually, soon};
 
-use crate::fixtures::{self, children, connect, fresh_path, lose_the_answer};
+use crate::fixtures::{self, children, connect, drop_reply, fresh_path};
 
 type Texts = FifoQueue<String, Utf8>;
 
@@ -237,7 +237,7 @@ async fn lost_reply_is_resolved_by_take_exactly_but_unknown_for_take() {
         let queue = queue.clone();
         async move { queue.take_exactly_once().await }
     });
-    lose_the_answer(&zk, gate, async || left(1).await).await;
+    drop_reply(&zk, gate, async || left(1).await).await;
     assert_eq!(soon(taking).await.unwrap().unwrap(), "two");
     assert!(left(1).await);
 
@@ -246,7 +246,7 @@ async fn lost_reply_is_resolved_by_take_exactly_but_unknown_for_take() {
         let queue = queue.clone();
         async move { queue.take().await }
     });
-    lose_the_answer(&zk, gate, async || left(0).await).await;
+    drop_reply(&zk, gate, async || left(0).await).await;
     match soon(taking).await.unwrap() {
         Err(RecipeError::Unknown { data: Some(data) }) => assert_eq!(&data[..], b"three"),
         other => panic!("{other:?}"),
@@ -264,7 +264,7 @@ async fn offer_exactly_is_applied_once_after_a_lost_reply() {
         let queue = queue.clone();
         async move { queue.put_exactly_once(&"second".to_owned()).await }
     });
-    lose_the_answer(&zk, gate, async || children(&other, &path).await.len() == 2).await;
+    drop_reply(&zk, gate, async || children(&other, &path).await.len() == 2).await;
     soon(offering).await.unwrap().unwrap();
     assert_eq!(drain(&texts(&other, &path)).await, ["first", "second"]);
     eventually(async || children(&other, &format!("{path}-ops")).await.is_empty()).await;

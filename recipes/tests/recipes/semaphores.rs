@@ -241,11 +241,11 @@ async fn waiter_detects_node_deletion_and_session_expiry() {
     let waiter = wait(false);
     soon(full.reached(1)).await;
     drop(full);
-    let place = children(&other, &format!("{path}/locks")).await.remove(0);
-    other.delete(&format!("{path}/locks/{place}")).await.unwrap();
+    let lock_node = children(&other, &format!("{path}/locks")).await.remove(0);
+    other.delete(&format!("{path}/locks/{lock_node}")).await.unwrap();
     // The waiter rejoins at the back of the wait queue.
     let locks = format!("{path}/locks");
-    eventually(async || children(&other, &locks).await.first().is_some_and(|now| *now != place)).await;
+    eventually(async || children(&other, &locks).await.first().is_some_and(|now| *now != lock_node)).await;
     waiter.abort();
     wait_for_contenders(&other, &path, layout, 0).await;
 

@@ -70,13 +70,13 @@ async fn clients_reconnect_after_one_or_all_connections_are_dropped() {
     );
     let sessions = (a.session_id(), b.session_id());
     let suspended = |state: &SessionState| matches!(state, SessionState::Suspended { .. });
-    let (mut of_a, mut of_b) = (a.states(), b.states());
+    let (mut states_a, mut states_b) = (a.states(), b.states());
     server.drop_connection(a.session_id());
-    soon(of_a.wait_for(suspended)).await;
+    soon(states_a.wait_for(suspended)).await;
     soon(a.connected()).await.unwrap();
-    assert!(matches!(of_b.current(), SessionState::Connected { .. }));
+    assert!(matches!(states_b.current(), SessionState::Connected { .. }));
     server.drop_connections();
-    soon(of_b.wait_for(suspended)).await;
+    soon(states_b.wait_for(suspended)).await;
     soon(get_with_retry(&a, "/")).await.unwrap();
     soon(get_with_retry(&b, "/")).await.unwrap();
     assert_eq!((a.session_id(), b.session_id()), sessions);

@@ -32,12 +32,12 @@ async fn transactions_are_serializable() {
     for path in accounts.iter() {
         zk.create(path, "100").parents(Parents::Persistent).await.unwrap();
     }
-    let mut movers = Vec::new();
-    for mover in 0..4 {
+    let mut tasks = Vec::new();
+    for task in 0..4 {
         let (zk, accounts) = (connect().await, accounts.clone());
-        movers.push(tokio::spawn(async move {
+        tasks.push(tokio::spawn(async move {
             for round in 0..6 {
-                let (from, to) = ((mover + round) % 3, (mover + round + 1) % 3);
+                let (from, to) = ((task + round) % 3, (task + round + 1) % 3);
                 let accounts = accounts.clone();
                 let sum = stm(&zk, |tx| {
                     let accounts = accounts.clone();
@@ -56,8 +56,8 @@ async fn transactions_are_serializable() {
             }
         }));
     }
-    for mover in movers {
-        timeout(TIMEOUT, mover).await.unwrap().unwrap();
+    for task in tasks {
+        timeout(TIMEOUT, task).await.unwrap().unwrap();
     }
     let mut writes = 0;
     for path in accounts.iter() {
@@ -104,12 +104,12 @@ async fn creating_a_node_that_was_read_as_absent_causes_a_retry() {
     assert_eq!(read(&zk, &copy).await.as_deref(), Some("up"));
 
     // An absence check leaves no trace except in the parents' counters.
-    let (missing, made) = (format!("{root}/a/b/c"), format!("{root}/a/made"));
+    let (missing, created) = (format!("{root}/a/b/c"), format!("{root}/a/made"));
     stm(&zk, |tx| {
-        let (missing, made) = (missing.clone(), made.clone());
+        let (missing, created) = (missing.clone(), created.clone());
         async move {
             assert!(tx.get(&missing).await?.is_none());
-            tx.set(&made, "x");
+            tx.set(&created, "x");
             Ok(())
         }
     })
@@ -122,20 +122,20 @@ async fn creating_a_node_that_was_read_as_absent_causes_a_retry() {
 async fn deleted_nodes_are_absent_but_keep_their_version() {
     let (zk, path) = (connect().await, fresh_path("tombstone"));
     for round in 0..3 {
-        let there = stm(&zk, |tx| {
+        let present = stm(&zk, |tx| {
             let path = path.clone();
             async move {
-                let there = tx.get(&path).await?.is_some();
-                if there {
+                let present = tx.get(&path).await?.is_some();
+                if present {
                     tx.delete(&path)
                 } else {
                     tx.set(&path, "here")
                 }
-                assert_eq!(tx.get(&path).await?.is_some(), !there);
-                Ok(there)
+                assert_eq!(tx.get(&path).await?.is_some(), !present);
+                Ok(present)
             }
         });
-        assert_eq!(there.await.unwrap(), round == 1);
+        assert_eq!(present.await.unwrap(), round == 1);
     }
     assert_eq!(read(&zk, &path).await.as_deref(), Some("here"));
     assert_eq!(zk.exists(&path).await.unwrap().unwrap().version, 2);

@@ -11,7 +11,7 @@ use zk_client::{Acl, Client, Error, Mode, Perms};
 use zk_recipes::{Claim, ErrorMode, Held, LossReason, QueueLayout, RecipeError, Utf8, WorkQueue};
 use zk_test_support::{eventually, soon};
 
-use crate::fixtures::{self, children, connect, end_session, fresh_path, lose_the_answer};
+use crate::fixtures::{self, children, connect, drop_reply, end_session, fresh_path};
 
 type Texts = WorkQueue<String, Utf8>;
 
@@ -120,7 +120,7 @@ async fn session_expiry_redelivers_the_item_and_fences_the_stale_claim() {
     let queue = texts(&zk, &path, QueueLayout::Plain);
     put(&queue, &["a", "b"]).await;
     let stale = soon(texts(&expiring, &path, QueueLayout::Plain).claim()).await.unwrap();
-    let stale_too = soon(texts(&expiring, &path, QueueLayout::Plain).claim()).await.unwrap();
+    let other_stale = soon(texts(&expiring, &path, QueueLayout::Plain).claim()).await.unwrap();
     let waiting = tokio::spawn({
         let queue = queue.clone();
         async move { queue.claim().await }
@@ -135,7 +135,7 @@ async fn session_expiry_redelivers_the_item_and_fences_the_stale_claim() {
     assert!(stale.fenced().set("/effects", "late", None).await.is_err());
     let late = stale.done_with(|multi| multi.set("/effects", "late", None)).await;
     assert!(matches!(late, Err(RecipeError::Lost(LossReason::SessionExpired))), "{late:?}");
-    drop(stale_too);
+    drop(other_stale);
     claim.fenced().await.unwrap();
     claim.done().await.unwrap();
     other.done().await.unwrap();
@@ -283,8 +283,8 @@ async fn items_are_claimed_in_priority_order() {
         let (zk, path) = (connect().await, fresh_path("priority"));
         let queue = texts(&zk, &path, layout);
         for priority in priorities {
-            for twin in ["first", "second"] {
-                queue.put_with_priority(&format!("{priority} {twin}"), *priority).await.unwrap();
+            for ordinal in ["first", "second"] {
+                queue.put_with_priority(&format!("{priority} {ordinal}"), *priority).await.unwrap();
             }
         }
         let mut expected = priorities.to_vec();
@@ -536,7 +536,7 @@ async fn lost_error_reply_is_not_mistaken_for_success() {
         tokio::time::sleep(Duration::from_millis(50)).await;
         true
     };
-    lose_the_answer(&zk, gate, sent).await;
+    drop_reply(&zk, gate, sent).await;
     assert!(matches!(soon(done).await.unwrap(), Err(RecipeError::Lost(LossReason::NodeDeleted))));
     assert_eq!(drain(&queue).await, ["item"]);
 }
@@ -556,7 +556,7 @@ async fn outcomes_are_recovered_after_lost_replies() {
         let queue = queue.clone();
         async move { queue.put(&"b".to_owned()).await }
     });
-    lose_the_answer(&zk, gate, async || children(&other, &path).await.len() == 2).await;
+    drop_reply(&zk, gate, async || children(&other, &path).await.len() == 2).await;
     soon(putting).await.unwrap().unwrap();
     assert_eq!(children(&other, &path).await.len(), 2);
 
@@ -566,14 +566,14 @@ async fn outcomes_are_recovered_after_lost_replies() {
         let queue = queue.clone();
         async move { queue.claim().await }
     });
-    lose_the_answer(&zk, gate, async || children(&other, &locks).await.len() == 1).await;
+    drop_reply(&zk, gate, async || children(&other, &locks).await.len() == 1).await;
     let claim = soon(claiming).await.unwrap().unwrap();
     assert_eq!(claim.item(), "a");
 
     // A `done` that was applied is reported as successful.
     let gate = zk.testing().close_gate("claim.done");
     let done = tokio::spawn(claim.done());
-    lose_the_answer(&zk, gate, async || children(&other, &path).await.len() == 1).await;
+    drop_reply(&zk, gate, async || children(&other, &path).await.len() == 1).await;
     soon(done).await.unwrap().unwrap();
     assert!(children(&other, &locks).await.is_empty());
 

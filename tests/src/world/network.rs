@@ -199,10 +199,10 @@ impl Network {
                 Err(_) => format!("p{} -> malformed request", link.process),
             });
             let is_ping = header.is_ok_and(|header| header.op == OpCode::Ping as i32);
-            let breaks_here = env.phase() == Phase::Faulty && !is_ping && {
+            let should_break = env.phase() == Phase::Faulty && !is_ping && {
                 env.rng.borrow_mut().f64() < env.plan.faults.break_at_request
             };
-            if !breaks_here {
+            if !should_break {
                 sim.send_external_request(link.server_link, &frame, delay)?;
                 continue;
             }

@@ -97,8 +97,8 @@ impl World {
     fn watch(&mut self, want: WatchKind, path: &'static str) {
         let stream = matches!(want, WatchKind::Persistent | WatchKind::Recursive);
         let id = self.registry.listen(path.into(), Root::default(), stream);
-        let (registration, ask) = self.registry.begin(want, id);
-        self.to_server.push_back(ToServer::Watch(registration, ask));
+        let (registration, request) = self.registry.begin(want, id);
+        self.to_server.push_back(ToServer::Watch(registration, request));
         self.expected.insert(id, Expected { want, path, active: false, events: Vec::new() });
     }
 
@@ -124,12 +124,12 @@ impl World {
                     other => panic!("older servers do not support {other:?}"),
                 }
             }
-            Some(ToServer::Watch(registration, ask)) => self.serve(registration, ask),
+            Some(ToServer::Watch(registration, request)) => self.serve(registration, request),
             Some(ToServer::Change(kind, path)) => self.change(kind, path),
         }
     }
 
-    fn serve(&mut self, registration: Registration, ask: WatchRequest) {
+    fn serve(&mut self, registration: Registration, request: WatchRequest) {
         let path = registration.path.clone();
         let exists = self.nodes.iter().any(|&node| node == &*path);
         let answer = match registration.want {
@@ -138,7 +138,7 @@ impl World {
             _ => Answer::Ok,
         };
         if answer != Answer::Failed {
-            match (ask, registration.want) {
+            match (request, registration.want) {
                 (WatchRequest::Nothing, _) => {}
                 (WatchRequest::OneShot, WatchKind::Child) => self.child.add(&path, STANDARD, self.stacks),
                 (WatchRequest::OneShot, _) => self.data.add(&path, STANDARD, self.stacks),
@@ -192,17 +192,19 @@ impl World {
     fn expect(&mut self, kind: EventType, path: &str) {
         use EventType::*;
         for expected in self.expected.values_mut().filter(|expected| expected.active) {
-            let here = expected.path == path;
-            let concerns = match (expected.want, kind) {
-                (WatchKind::Data | WatchKind::Exists, NodeCreated | NodeDataChanged | NodeDeleted) => here,
-                (WatchKind::Child, NodeChildrenChanged | NodeDeleted) => here,
-                (WatchKind::Persistent, _) => here,
+            let same_path = expected.path == path;
+            let is_affected = match (expected.want, kind) {
+                (WatchKind::Data | WatchKind::Exists, NodeCreated | NodeDataChanged | NodeDeleted) => {
+                    same_path
+                }
+                (WatchKind::Child, NodeChildrenChanged | NodeDeleted) => same_path,
+                (WatchKind::Persistent, _) => same_path,
                 (WatchKind::Recursive, NodeCreated | NodeDataChanged | NodeDeleted) => {
-                    here || expected.path == "/" || path.starts_with(&format!("{}/", expected.path))
+                    same_path || expected.path == "/" || path.starts_with(&format!("{}/", expected.path))
                 }
                 _ => false,
             };
-            if concerns {
+            if is_affected {
                 expected.events.push((kind.into(), path.to_owned()));
                 expected.active = matches!(expected.want, WatchKind::Persistent | WatchKind::Recursive);
             }
@@ -245,8 +247,8 @@ impl World {
         for id in ids {
             let received_events = self.received_events(id);
             let expected = self.expected.get_mut(&id).expect("listed");
-            let should = std::mem::take(&mut expected.events);
-            assert_eq!(received_events, should, "{what}: {:?} {}", expected.want, expected.path);
+            let expected_events = std::mem::take(&mut expected.events);
+            assert_eq!(received_events, expected_events, "{what}: {:?} {}", expected.want, expected.path);
         }
     }
 

@@ -33,7 +33,7 @@ async fn create_get_set_delete() {
     assert_eq!(zk.get("/").await.unwrap().1.num_children, 1);
     zk.sync("/").await.unwrap();
     zk.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -62,7 +62,7 @@ async fn every_create_mode_is_supported() {
     assert_eq!(zk.count_descendants("/").await.unwrap(), 7);
     zk.close().await.unwrap();
     assert_eq!(fixture.admin.exists(&format!("{}/e", fixture.root)).await.unwrap(), None);
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -96,7 +96,7 @@ async fn multi_is_all_or_nothing() {
     assert!(matches!(&reads[1], Ok(ReadResult::Children(names)) if names.len() == 1));
     assert_eq!(reads[2], Err(ServerCode::NO_NODE));
     zk.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -113,13 +113,13 @@ async fn acl_and_auth() {
     zk.set_acl("/mine", &acl, Some(0)).await.unwrap();
     assert!(other.get("/mine").await.is_ok());
     assert!(zk.set_acl("/mine", &acl, Some(0)).await.unwrap_err().is_bad_version());
-    let who = zk.who_am_i().await.unwrap();
-    assert!(who.contains(&("digest".to_owned(), "ann".to_owned())), "{who:?}");
+    let identities = zk.who_am_i().await.unwrap();
+    assert!(identities.contains(&("digest".to_owned(), "ann".to_owned())), "{identities:?}");
     let bad = fixture.builder().auth(Auth::new("nonsense", "x")).await;
     assert!(matches!(bad, Err(Error::AuthFailed(_))), "{bad:?}");
     zk.close().await.unwrap();
     other.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -143,7 +143,7 @@ async fn ensure_path_walk_and_recursive_delete_handle_subtrees() {
     zk.create("/u", "1").or_set().await.unwrap();
     assert_eq!(zk.create("/u", "2").or_set().await.unwrap().stat.version, 1);
     zk.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -159,7 +159,7 @@ async fn thousands_of_pipelined_requests_keep_their_order() {
     assert_eq!(&last.await.unwrap().0[..], b"2999");
     zk.close().await.unwrap();
     assert!(matches!(fixture.admin.chroot("/a").unwrap().get("/").await, Err(Error::Server { .. })));
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -185,5 +185,5 @@ async fn one_shot_watches() {
     deleted.unwrap();
     zk.close().await.unwrap();
     other.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }

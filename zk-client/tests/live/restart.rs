@@ -103,9 +103,9 @@ async fn a_hung_server_is_detected() {
     server.resume();
     soon(zk.connected()).await.unwrap();
     server.expire_session(zk.session_id());
-    let over = |state: &SessionState| matches!(state, SessionState::Expired { confirmed: true, .. });
+    let is_expired = |state: &SessionState| matches!(state, SessionState::Expired { confirmed: true, .. });
     let new = |state: &SessionState| state.connected_session().is_some_and(|id| id != session);
-    soon(states.wait_for(|state| over(state) || new(state))).await.unwrap();
+    soon(states.wait_for(|state| is_expired(state) || new(state))).await.unwrap();
     soon(zk.connected()).await.unwrap();
     zk.close().await.unwrap();
     server.shutdown().await;

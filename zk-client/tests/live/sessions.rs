@@ -38,7 +38,7 @@ async fn a_reconnect_keeps_session_watches_and_auth() {
     zk.set("/mine", "still mine").await.unwrap();
     zk.close().await.unwrap();
     other.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -68,7 +68,7 @@ async fn expiry_starts_a_new_session_or_fails_as_configured() {
     assert!(matches!(fails.exists("/").await, Err(Error::SessionExpired(e)) if e == id));
     assert!(matches!(soon(fails.connected()).await, Err(Error::SessionExpired(e)) if e == id));
     zk.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -92,7 +92,7 @@ async fn a_session_can_be_handed_over() {
     let zk = fixture.builder().resume(ticket.clone()).await.unwrap();
     assert_ne!(zk.session_id(), ticket.id());
     zk.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -103,7 +103,7 @@ async fn dropping_the_last_handle_closes_the_session() {
     drop(zk);
     let path = format!("{}/e", fixture.root);
     soon(fixture.admin.exists(&path).until_deleted()).await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -136,7 +136,7 @@ async fn the_cleanup_queue_deletes_only_its_own_nodes() {
     assert_eq!(other.exists("/master").await.unwrap(), None);
     zk.close().await.unwrap();
     other.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -176,7 +176,7 @@ async fn protected_creates_survive_a_lost_connection() {
     assert_eq!(other.linearizable().children("/l").await.unwrap().0.len(), 21);
     zk.close().await.unwrap();
     other.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -199,7 +199,7 @@ async fn idempotent_writes_are_retried_after_a_connection_loss() {
         soon(delete).await.unwrap();
     }
     zk.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -224,7 +224,7 @@ async fn retry_repeats_only_retryable_errors() {
     let failed = zk.retry(&policy, |zk| async move { zk.get("/nope").await }).await;
     assert!(failed.unwrap_err().is_no_node());
     zk.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -250,7 +250,7 @@ async fn the_lease_is_renewed_only_while_it_is_held() {
     assert!(zk.lease_deadline() <= tokio::time::Instant::now());
     assert!(matches!(zk.state(), SessionState::Connected { .. }));
     zk.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -284,9 +284,9 @@ async fn until_created_continues_in_a_new_session() {
     resumed_client.close().await.unwrap();
     zk.testing().pause_dialing(false);
     let other = fixture.client().await;
-    let (found, made) = tokio::join!(soon(created), other.create("/later", ""));
-    assert_eq!(found.unwrap().czxid, made.unwrap().stat.czxid);
+    let (found, create_result) = tokio::join!(soon(created), other.create("/later", ""));
+    assert_eq!(found.unwrap().czxid, create_result.unwrap().stat.czxid);
     zk.close().await.unwrap();
     other.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }

@@ -62,7 +62,7 @@ impl Fixture {
     }
 
     /// Deletes the test's nodes and closes the admin client.
-    pub async fn end(self) {
+    pub async fn clean_up(self) {
         self.admin.delete(&self.root).recursive().if_exists().await.expect("the root is deleted");
         self.admin.close().await.expect("a clean close");
     }

@@ -26,7 +26,7 @@ async fn json_values_are_stored_read_and_updated_atomically() {
     assert!(zk.update("/none", |_: Option<u32>| None).await.unwrap_err().is_no_node());
     assert!(zk.update("/none/below", |_| Some(1u32)).await.unwrap_err().is_no_node());
     zk.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -46,7 +46,7 @@ async fn the_state_stream_ends_with_closed() {
     let seen: Vec<_> = soon(states.collect::<Vec<_>>()).await;
     // A slow receiver may miss intermediate states, but never the last one.
     assert_eq!(seen.last(), Some(&SessionState::Closed));
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -61,7 +61,7 @@ async fn the_configuration_is_readable_and_reconfig_is_rejected() {
     let refused = [ServerCode::RECONFIG_DISABLED, ServerCode::UNIMPLEMENTED, ServerCode::NO_AUTH];
     assert!(code.is_some_and(|code| refused.contains(&code)), "{code:?}");
     zk.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -80,5 +80,5 @@ async fn linearizable_reads_see_the_writes_of_other_clients() {
     assert!(zk.exists("/n0/x").await.unwrap().is_some());
     zk.close().await.unwrap();
     other.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }

@@ -61,7 +61,7 @@ async fn persistent_and_recursive_watches_deliver_events_across_a_reconnect() {
     assert_eq!(zk.testing().server_watches(), 0);
     zk.close().await.unwrap();
     other.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -83,15 +83,15 @@ async fn one_shot_watches_coexist_with_a_recursive_watch() {
     // Triggering the one-shot watches did not consume the recursive one.
     other.set("/w", "2").await.unwrap();
     assert_eq!(next(&mut tree).await.0, EventKind::DataChanged);
-    let (_, _, shot) = zk.get("/w").watched().await.unwrap();
+    let (_, _, one_shot) = zk.get("/w").watched().await.unwrap();
     drop(tree);
     other.set("/w", "3").await.unwrap();
-    assert_eq!(soon(shot).await.kind, EventKind::DataChanged);
+    assert_eq!(soon(one_shot).await.kind, EventKind::DataChanged);
     settle(&zk).await;
     assert_eq!(zk.testing().server_watches(), 0);
     zk.close().await.unwrap();
     other.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
@@ -120,19 +120,19 @@ async fn dropped_watches_are_removed_from_the_server() {
     assert_eq!(zk.testing().server_watches(), 0);
     zk.close().await.unwrap();
     other.close().await.unwrap();
-    fixture.end().await;
+    fixture.clean_up().await;
 }
 
 #[tokio::test]
 async fn closing_ends_watches() {
     let fixture = fixture("closing").await;
     let zk = fixture.client().await;
-    let (_, _, shot) = zk.get("/").watched().await.unwrap();
+    let (_, _, one_shot) = zk.get("/").watched().await.unwrap();
     let mut stream = zk.watch("/").await.unwrap();
     zk.clone().close().await.unwrap();
-    assert_eq!(soon(shot).await.kind, EventKind::Closed);
+    assert_eq!(soon(one_shot).await.kind, EventKind::Closed);
     assert_eq!(soon(stream.next()).await.unwrap().kind, EventKind::Closed);
     assert!(soon(stream.next()).await.is_none());
     assert!(matches!(zk.get("/").await, Err(zk_client::Error::Closed)));
-    fixture.end().await;
+    fixture.clean_up().await;
 }

@@ -13,7 +13,7 @@ async fn a_request_dropped_before_its_first_poll_is_not_sent() {
     let (zk, mut peer, _listener) = connected().await;
     drop(zk.get("/a"));
     drop(zk.set("/a", "").into_future());
-    assert!(peer.is_quiet(Duration::from_secs(1)).await);
+    assert!(peer.is_idle(Duration::from_secs(1)).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -28,7 +28,7 @@ async fn dropping_an_unwritten_request_cancels_it_unless_send_was_called() {
     assert_eq!(peer.serve().await.path(), "/sent");
     assert_eq!(peer.serve().await.path(), "/kept");
     kept.await.unwrap();
-    assert!(peer.is_quiet(Duration::from_secs(1)).await);
+    assert!(peer.is_idle(Duration::from_secs(1)).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -46,7 +46,7 @@ async fn a_request_dropped_while_suspended_is_cancelled() {
     assert!(futures::poll!(&mut read).is_pending());
     let kept = zk.get("/c").send();
     drop(read);
-    let mut peer = listener.accept_again().await;
+    let mut peer = listener.accept_reconnect().await;
     assert_eq!(peer.serve().await.path(), "/c");
     kept.await.unwrap();
 }
@@ -58,9 +58,9 @@ async fn the_reply_to_a_dropped_request_is_discarded() {
     let request = peer.next().await;
     drop(first);
     let second = zk.get("/b").send();
-    peer.answer(&request).await;
+    peer.reply_ok(&request).await;
     let request = peer.next().await;
-    peer.fail(&request, ErrorCode::NO_NODE).await;
+    peer.reply_error(&request, ErrorCode::NO_NODE).await;
     assert!(second.await.unwrap_err().is_no_node(), "must not receive the reply to the first request");
 }
 
@@ -71,29 +71,29 @@ async fn a_watch_of_a_dropped_read_is_removed() {
     assert!(futures::poll!(&mut read).is_pending());
     let request = peer.next().await;
     drop(read);
-    assert!(peer.is_quiet(Duration::from_secs(1)).await, "no removal before the watch is confirmed");
-    peer.answer(&request).await;
+    assert!(peer.is_idle(Duration::from_secs(1)).await, "no removal before the watch is confirmed");
+    peer.reply_ok(&request).await;
     peer.expect(OpCode::RemoveWatches, "/a").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn cancelling_a_wait_for_an_event_loses_no_event() {
     let (zk, mut peer, _listener) = connected().await;
-    let (shot, _) = tokio::join!(zk.get("/a").watched(), peer.serve());
-    let mut shot = shot.unwrap().2;
+    let (one_shot, _) = tokio::join!(zk.get("/a").watched(), peer.serve());
+    let mut one_shot = one_shot.unwrap().2;
     let (stream, _) = tokio::join!(async { zk.watch("/b").await }, peer.serve());
     let mut stream = stream.unwrap();
     for _ in 0..3 {
         tokio::select! {
             biased;
-            _ = &mut shot => unreachable!(),
+            _ = &mut one_shot => unreachable!(),
             _ = stream.next() => unreachable!(),
             () = sleep(Duration::from_millis(1)) => {}
         }
     }
     peer.event(EventType::NodeDataChanged, "/a").await;
     peer.event(EventType::NodeDataChanged, "/b").await;
-    shot.fired().await;
+    one_shot.fired().await;
     stream.next().await.unwrap();
 }
 
@@ -107,7 +107,7 @@ async fn dropping_a_request_parked_by_backpressure_cancels_it() {
     assert!(futures::poll!(&mut parked).is_pending());
     let last = zk.get("/c").send();
     drop(parked);
-    peer.answer(&request).await;
+    peer.reply_ok(&request).await;
     assert_eq!(peer.serve().await.path(), "/c");
     first.await.unwrap();
     last.await.unwrap();

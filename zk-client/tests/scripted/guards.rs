@@ -5,9 +5,9 @@ use std::time::Duration;
 use zk_client::{Cleanup, Client, Error, OpCode, SessionId};
 use zk_proto::{ErrorCode, Request, Response, Stat};
 
-use crate::peer::{Peer, SESSION, T, connect, connected, script};
+use crate::peer::{Peer, SESSION, SESSION_TIMEOUT, connect, connected, script};
 
-fn mine() -> Stat {
+fn owned_stat() -> Stat {
     Stat { ephemeral_owner: SESSION.0, ..Stat::default() }
 }
 
@@ -34,13 +34,13 @@ async fn a_protected_create_finds_its_node_after_a_connection_loss() {
     let name = path.strip_prefix("/l/").unwrap();
     assert!(name.starts_with("_c_") && name.ends_with("-lock-") && name.len() == 3 + 36 + 6, "{name}");
     drop(peer);
-    let mut peer = listener.accept_again().await;
+    let mut peer = listener.accept_reconnect().await;
     assert_eq!(peer.serve().await.op, OpCode::Sync, "the new server may be lagging");
     let (low, high) = (format!("{name}0000000003"), format!("{name}0000000007"));
     children(&mut peer, OpCode::GetChildren2, &[&high, "_c_other-lock-0000000001", &low]).await;
     for _ in 0..2 {
         let exists = peer.next().await;
-        peer.reply(&exists, &Response::Stat(mine())).await;
+        peer.reply(&exists, &Response::Stat(owned_stat())).await;
     }
     let created = create.await.unwrap().unwrap();
     assert_eq!(created.path, format!("/l/{low}"));
@@ -53,7 +53,7 @@ async fn a_protected_create_that_was_not_applied_is_repeated() {
     let create = tokio::spawn(protected(&zk));
     let path = peer.next().await.path();
     drop(peer);
-    let mut peer = listener.accept_again().await;
+    let mut peer = listener.accept_reconnect().await;
     peer.serve().await;
     children(&mut peer, OpCode::GetChildren2, &[]).await;
     assert_eq!(peer.serve().await.path(), path, "the retry uses the same GUID");
@@ -68,15 +68,15 @@ async fn a_protected_create_never_adopts_the_node_of_another_session() {
     drop(peer);
     let mut peer = listener.accept().await;
     peer.connect_request().await;
-    peer.refuse().await;
+    peer.reply_expired().await;
     let mut peer = listener.accept().await;
-    peer.welcome(SessionId(0x5678)).await;
+    peer.accept_new_session(SessionId(0x5678)).await;
     let again = peer.next().await;
     assert_eq!(again.op, OpCode::Create2);
     assert_ne!(again.path(), path, "the new session uses a new GUID");
-    peer.answer(&again).await;
+    peer.reply_ok(&again).await;
     create.await.unwrap().unwrap();
-    assert!(peer.is_quiet(Duration::from_secs(1)).await, "the old session's node is not touched");
+    assert!(peer.is_idle(Duration::from_secs(1)).await, "the old session's node is not touched");
 }
 
 #[tokio::test(start_paused = true)]
@@ -87,11 +87,11 @@ async fn a_pinned_protected_create_fails_when_its_session_expires() {
     drop(peer);
     let mut peer = listener.accept().await;
     peer.connect_request().await;
-    peer.refuse().await;
+    peer.reply_expired().await;
     let mut peer = listener.accept().await;
-    peer.welcome(SessionId(0x5678)).await;
+    peer.accept_new_session(SessionId(0x5678)).await;
     assert!(matches!(create.await.unwrap(), Err(Error::SessionExpired(SESSION))));
-    assert!(peer.is_quiet(Duration::from_secs(1)).await);
+    assert!(peer.is_idle(Duration::from_secs(1)).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -105,17 +105,17 @@ async fn a_dropped_protected_create_deletes_its_node() {
     assert_eq!(peer.next().await.op, OpCode::GetChildren);
     // The connection is lost before any reply, so the cleanup starts over.
     drop(peer);
-    let mut peer = listener.accept_again().await;
+    let mut peer = listener.accept_reconnect().await;
     peer.serve().await;
     let node = format!("{name}0000000001");
     let foreign = format!("{name}0000000002");
     children(&mut peer, OpCode::GetChildren, &[&node, "other", &foreign]).await;
     let (first, second) = (peer.next().await, peer.next().await);
-    peer.reply(&first, &Response::Stat(mine())).await;
+    peer.reply(&first, &Response::Stat(owned_stat())).await;
     peer.reply(&second, &Response::Stat(Stat { ephemeral_owner: 99, ..Stat::default() })).await;
     let delete = peer.expect(OpCode::Delete, &format!("/l/{node}")).await;
-    peer.answer(&delete).await;
-    assert!(peer.is_quiet(Duration::from_secs(1)).await);
+    peer.reply_ok(&delete).await;
+    assert!(peer.is_idle(Duration::from_secs(1)).await);
     assert_eq!(zk.testing().cleanup_backlog(), 0);
 }
 
@@ -124,8 +124,8 @@ async fn an_idempotent_write_is_retried_after_session_moved() {
     let (zk, mut peer, mut listener) = connected().await;
     let create = tokio::spawn(zk.create("/l", "data").idempotent().send());
     let refused = peer.expect(OpCode::Create2, "/l").await;
-    peer.fail(&refused, ErrorCode::SESSION_MOVED).await;
-    let mut peer = listener.accept_again().await;
+    peer.reply_error(&refused, ErrorCode::SESSION_MOVED).await;
+    let mut peer = listener.accept_reconnect().await;
     assert_eq!(peer.serve().await.op, OpCode::Create2);
     create.await.unwrap().unwrap();
 }
@@ -137,15 +137,15 @@ async fn ensure_path_continues_in_a_new_session_unless_pinned() {
     drop(peer);
     states.changed().await.unwrap();
     let ensure = |zk: Client| tokio::spawn(async move { zk.ensure_path("/l").await });
-    let (made, pinned) = (ensure(zk.clone()), ensure(zk.pinned()));
+    let (unpinned, pinned) = (ensure(zk.clone()), ensure(zk.pinned()));
     let mut peer = listener.accept().await;
     peer.connect_request().await;
-    peer.refuse().await;
+    peer.reply_expired().await;
     let mut peer = listener.accept().await;
-    peer.welcome(SessionId(0x5678)).await;
+    peer.accept_new_session(SessionId(0x5678)).await;
     let create = peer.expect(OpCode::Create2, "/l").await;
-    peer.answer(&create).await;
-    made.await.unwrap().unwrap();
+    peer.reply_ok(&create).await;
+    unpinned.await.unwrap().unwrap();
     assert!(matches!(pinned.await.unwrap(), Err(Error::SessionExpired(SESSION))));
 }
 
@@ -157,12 +157,12 @@ async fn an_idempotent_create_retries_its_ownership_check_after_node_exists() {
     // The connection is lost during the first check; at the second check the node is gone.
     for gone in [false, true] {
         drop(peer);
-        peer = listener.accept_again().await;
+        peer = listener.accept_reconnect().await;
         let again = peer.expect(OpCode::Create2, "/l").await;
-        peer.fail(&again, ErrorCode::NODE_EXISTS).await;
-        let look = peer.expect(OpCode::GetData, "/l").await;
+        peer.reply_error(&again, ErrorCode::NODE_EXISTS).await;
+        let read_request = peer.expect(OpCode::GetData, "/l").await;
         if gone {
-            peer.fail(&look, ErrorCode::NO_NODE).await;
+            peer.reply_error(&read_request, ErrorCode::NO_NODE).await;
         }
     }
     assert_eq!(peer.serve().await.op, OpCode::Create2);
@@ -175,15 +175,15 @@ async fn an_idempotent_set_retries_its_verification_read_after_a_connection_loss
     let set = tokio::spawn(zk.set("/l", "data").version(0).idempotent().send());
     peer.expect(OpCode::SetData, "/l").await;
     drop(peer);
-    let mut peer = listener.accept_again().await;
+    let mut peer = listener.accept_reconnect().await;
     let again = peer.expect(OpCode::SetData, "/l").await;
-    peer.fail(&again, ErrorCode::BAD_VERSION).await;
+    peer.reply_error(&again, ErrorCode::BAD_VERSION).await;
     peer.expect(OpCode::GetData, "/l").await;
     drop(peer);
-    let mut peer = listener.accept_again().await;
-    let look = peer.expect(OpCode::GetData, "/l").await;
+    let mut peer = listener.accept_reconnect().await;
+    let read_request = peer.expect(OpCode::GetData, "/l").await;
     let stat = Stat { version: 1, ..Stat::default() };
-    peer.reply(&look, &Response::Data { data: Some(b"data"), stat }).await;
+    peer.reply(&read_request, &Response::Data { data: Some(b"data"), stat }).await;
     assert_eq!(set.await.unwrap().unwrap().version, 1);
 }
 
@@ -194,7 +194,7 @@ async fn an_idempotent_recursive_delete_continues_after_a_reconnect() {
     // The connection is lost first while listing the children, then while deleting them.
     for lists in [true, false] {
         let first = peer.expect(OpCode::Delete, "/l").await;
-        peer.fail(&first, ErrorCode::NOT_EMPTY).await;
+        peer.reply_error(&first, ErrorCode::NOT_EMPTY).await;
         if lists {
             peer.expect(OpCode::GetChildren2, "/l").await;
         } else {
@@ -202,7 +202,7 @@ async fn an_idempotent_recursive_delete_continues_after_a_reconnect() {
             peer.expect(OpCode::Delete, "/l/a").await;
         }
         drop(peer);
-        peer = listener.accept_again().await;
+        peer = listener.accept_reconnect().await;
     }
     peer.serve().await;
     delete.await.unwrap().unwrap();
@@ -219,14 +219,14 @@ async fn a_recursive_delete_gives_up_if_children_keep_appearing() {
                 let request = peer.next().await;
                 match request.request() {
                     Request::Delete { path, .. } if filled.starts_with(&*path) => {
-                        peer.fail(&request, ErrorCode::NOT_EMPTY).await;
+                        peer.reply_error(&request, ErrorCode::NOT_EMPTY).await;
                     }
                     Request::GetChildren2 { path, .. } if path != filled => {
                         let response =
                             Response::Children2 { children: vec!["a".into()], stat: Stat::default() };
                         peer.reply(&request, &response).await;
                     }
-                    _ => peer.answer(&request).await,
+                    _ => peer.reply_ok(&request).await,
                 }
             }
         };
@@ -247,29 +247,29 @@ async fn background_deletes_are_retried_until_they_get_a_final_reply() {
     let b = zk.clean_up(Cleanup::Delete { path: "/b".to_owned(), czxid: Some(5) });
     let x = peer.expect(OpCode::GetData, "/x").await;
     // Requests sent while holding a lock arrive before its release, even when the queue is full.
-    assert!(peer.is_quiet(Duration::from_millis(100)).await);
-    peer.answer(&x).await;
+    assert!(peer.is_idle(Duration::from_millis(100)).await);
+    peer.reply_ok(&x).await;
     peer.expect(OpCode::GetData, "/y").await;
     peer.expect(OpCode::Delete, "/a").await;
     drop(peer);
-    let mut peer = listener.accept_again().await;
+    let mut peer = listener.accept_reconnect().await;
     let delete = peer.expect(OpCode::Delete, "/a").await;
-    peer.fail(&delete, ErrorCode::NO_NODE).await;
+    peer.reply_error(&delete, ErrorCode::NO_NODE).await;
     a.await.unwrap();
     // A reusable path is deleted only if it still refers to the same node (same czxid).
     let (sync, exists) = (peer.expect(OpCode::Sync, "/b").await, peer.expect(OpCode::Exists, "/b").await);
-    peer.answer(&sync).await;
+    peer.reply_ok(&sync).await;
     peer.reply(&exists, &Response::Stat(Stat { czxid: 6, ..Stat::default() })).await;
     b.await.unwrap();
     let denied = zk.delete("/c").in_background();
     let delete = peer.expect(OpCode::Delete, "/c").await;
-    peer.fail(&delete, ErrorCode::NO_AUTH).await;
+    peer.reply_error(&delete, ErrorCode::NO_AUTH).await;
     assert!(denied.await.is_err());
     let throttled = zk.delete("/d").in_background();
     let delete = peer.expect(OpCode::Delete, "/d").await;
-    peer.fail(&delete, ErrorCode::THROTTLED_OP).await;
+    peer.reply_error(&delete, ErrorCode::THROTTLED_OP).await;
     let delete = peer.expect(OpCode::Delete, "/d").await;
-    peer.answer(&delete).await;
+    peer.reply_ok(&delete).await;
     throttled.await.unwrap();
 }
 
@@ -284,17 +284,17 @@ async fn only_deletes_of_persistent_nodes_outlive_the_session() {
     let marker = zk.clean_up(Cleanup::DeletePersistent { path: "/marker".to_owned() });
     let mut peer = listener.accept().await;
     peer.connect_request().await;
-    peer.refuse().await;
+    peer.reply_expired().await;
     mine.await.unwrap();
     let mut peer = listener.accept().await;
     peer.connect_request().await;
-    peer.answer_connect(SessionId(0x5678), T).await;
+    peer.reply_connect(SessionId(0x5678), SESSION_TIMEOUT).await;
     let delete = peer.expect(OpCode::Delete, "/marker").await;
-    peer.answer(&delete).await;
+    peer.reply_ok(&delete).await;
     marker.await.unwrap();
     // A guard of the old session has nothing to delete in the new one.
     pinned.delete("/mine").in_background().await.unwrap();
-    assert!(peer.is_quiet(Duration::from_secs(1)).await);
+    assert!(peer.is_idle(Duration::from_secs(1)).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -303,8 +303,8 @@ async fn closing_drains_the_cleanup_queue() {
     let done = zk.delete("/a").in_background();
     let close = tokio::spawn(zk.close());
     let delete = peer.expect(OpCode::Delete, "/a").await;
-    assert!(peer.is_quiet(Duration::from_secs(1)).await, "the deletes complete before closeSession");
-    peer.answer(&delete).await;
+    assert!(peer.is_idle(Duration::from_secs(1)).await, "the deletes complete before closeSession");
+    peer.reply_ok(&delete).await;
     done.await.unwrap();
     assert_eq!(peer.serve().await.op, OpCode::CloseSession);
     close.await.unwrap().unwrap();
@@ -318,8 +318,8 @@ async fn an_unanswered_delete_does_not_block_close() {
     let delete = peer.expect(OpCode::Delete, "/a").await;
     let end = peer.next().await;
     assert_eq!(end.op, OpCode::CloseSession);
-    peer.answer(&delete).await;
-    peer.answer(&end).await;
+    peer.reply_ok(&delete).await;
+    peer.reply_ok(&end).await;
     close.await.unwrap().unwrap();
     done.await.unwrap();
 }

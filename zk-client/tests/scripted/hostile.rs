@@ -17,7 +17,7 @@ async fn assert_closes_connection(name: &str, bytes: &[u8]) {
     let error = read.await.unwrap_err();
     assert!(matches!(error, Error::ConnectionLoss { .. }), "{name}: {error:?}");
     peer.closed().await;
-    let mut peer = listener.accept_again().await;
+    let mut peer = listener.accept_reconnect().await;
     let read = zk.get("/a").send();
     peer.serve().await;
     read.await.unwrap_or_else(|e| panic!("{name}: {e}"));
@@ -106,9 +106,9 @@ async fn a_malformed_reply_body_fails_only_its_own_request() {
     // Unknown error codes are passed through.
     let read = zk.get("/a").send();
     let request = peer.next().await;
-    peer.fail(&request, ErrorCode(-4711)).await;
+    peer.reply_error(&request, ErrorCode(-4711)).await;
     assert_eq!(read.await.unwrap_err().code(), Some(ErrorCode(-4711)));
-    assert!(listener.is_quiet());
+    assert!(listener.is_idle());
 }
 
 #[tokio::test(start_paused = true)]
@@ -145,11 +145,11 @@ async fn a_malformed_handshake_counts_as_a_failed_attempt() {
     peer.closed().await;
     let mut peer = listener.accept().await;
     peer.connect_request().await;
-    peer.refuse().await;
+    peer.reply_expired().await;
     peer.closed().await;
     drop(listener.accept().await);
     let mut peer = listener.accept().await;
-    peer.welcome(crate::peer::SESSION).await;
+    peer.accept_new_session(crate::peer::SESSION).await;
     assert_eq!(zk.connected().await.unwrap(), crate::peer::SESSION);
 }
 
@@ -159,10 +159,10 @@ async fn reconnects_back_off_from_a_server_that_accepts_and_then_disconnects() {
     let zk = builder.lazy().unwrap();
     let start = tokio::time::Instant::now();
     let mut peer = listener.accept().await;
-    peer.welcome(crate::peer::SESSION).await;
+    peer.accept_new_session(crate::peer::SESSION).await;
     for _ in 0..20 {
         drop(peer);
-        peer = listener.accept_again().await;
+        peer = listener.accept_reconnect().await;
     }
     assert!(start.elapsed() > Duration::from_secs(20), "{:?}", start.elapsed());
     assert!(!matches!(zk.state(), SessionState::Closed));
@@ -240,7 +240,7 @@ async fn the_client_survives_corrupted_frames() {
         assert!(!matches!(answered, Ok(Ok(Err(Error::Closed)))), "round {round}: the driver exited");
         if ended {
             drop(peer);
-            peer = listener.accept_again().await;
+            peer = listener.accept_reconnect().await;
         }
     }
     let read = zk.get("/a").send();

@@ -6,16 +6,16 @@ use tokio::time::{Instant, sleep, timeout};
 use zk_client::{Error, LeaseProof, OpCode, Outcome, RetryPolicy, SessionState};
 use zk_proto::{ErrorCode, xid};
 
-use crate::peer::{PASSWORD, SESSION, T, connect, connected, script, script_of};
+use crate::peer::{PASSWORD, SESSION, SESSION_TIMEOUT, connect, connected, script, script_of};
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_connection_is_pinged() {
     let (zk, mut peer, _listener) = connected().await;
     let start = Instant::now();
     for i in 1..=5 {
-        let ping = peer.any().await;
+        let ping = peer.next_including_pings().await;
         assert_eq!((ping.op, ping.xid, ping.len()), (OpCode::Ping, xid::PING, 8));
-        assert_eq!(start.elapsed().as_secs(), (T / 3 * i).as_secs());
+        assert_eq!(start.elapsed().as_secs(), (SESSION_TIMEOUT / 3 * i).as_secs());
         peer.reply_raw(xid::PING, 0, ErrorCode::OK, |_| {}).await;
     }
     assert!(matches!(zk.state(), SessionState::Connected { generation: 1, .. }));
@@ -28,12 +28,12 @@ async fn a_silent_connection_is_closed_after_two_thirds_of_the_session_timeout()
     let mut states = zk.states();
     let read = zk.get("/a").send();
     peer.closed().await;
-    assert_eq!(start.elapsed().as_secs(), (T * 2 / 3).as_secs());
+    assert_eq!(start.elapsed().as_secs(), (SESSION_TIMEOUT * 2 / 3).as_secs());
     let state = states.changed().await.unwrap();
     let SessionState::Suspended { lease_deadline, since } = state else { panic!("{state:?}") };
-    assert!(since < lease_deadline && lease_deadline < start + T);
+    assert!(since < lease_deadline && lease_deadline < start + SESSION_TIMEOUT);
     assert!(matches!(read.await, Err(Error::ConnectionLoss { outcome: Outcome::Unknown, .. })));
-    listener.accept_again().await;
+    listener.accept_reconnect().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -51,7 +51,7 @@ async fn states_follow_the_session() {
     };
     assert_eq!(expired, SessionState::Expired { session: SESSION, confirmed: false });
     // The session turns out to be alive.
-    let _peer = listener.accept_again().await;
+    let _peer = listener.accept_reconnect().await;
     let back = states.changed().await.unwrap();
     assert!(matches!(back, SessionState::Connected { session: SESSION, generation: 2, .. }), "{back:?}");
 }
@@ -60,14 +60,14 @@ async fn states_follow_the_session() {
 async fn requests_wait_for_a_connection_no_longer_than_the_timeout() {
     // The reconnect backoff must be shorter than the gap between the deadlines of the two requests.
     let (builder, listener) = script();
-    let reconnect = RetryPolicy { max: T / 8, ..RetryPolicy::default() };
+    let reconnect = RetryPolicy { max: SESSION_TIMEOUT / 8, ..RetryPolicy::default() };
     let (zk, peer, mut listener) = connect(builder.reconnect(reconnect), listener).await;
     let mut states = zk.states();
     drop(peer);
     states.changed().await.unwrap();
     let start = Instant::now();
     let (first, second) = (zk.set("/a", "").send(), async {
-        sleep(T / 2).await;
+        sleep(SESSION_TIMEOUT / 2).await;
         zk.get("/b").await
     });
     let mut first = Box::pin(first);
@@ -79,11 +79,11 @@ async fn requests_wait_for_a_connection_no_longer_than_the_timeout() {
             peer = listener.accept() => drop(peer),
         }
     };
-    assert_eq!(start.elapsed().as_secs(), T.as_secs());
+    assert_eq!(start.elapsed().as_secs(), SESSION_TIMEOUT.as_secs());
     assert!(matches!(first, Err(Error::ConnectionLoss { outcome: Outcome::NotSent, .. })));
     // The second request has not timed out yet.
     let server = async {
-        let mut peer = listener.accept_again().await;
+        let mut peer = listener.accept_reconnect().await;
         assert_eq!(peer.serve().await.path(), "/b");
         peer
     };
@@ -99,15 +99,15 @@ async fn each_unresponsive_server_gets_an_equal_share_of_the_session_timeout() {
     let mut hosts = Vec::new();
     for i in 0..3 {
         let (host, peer) = listener.accept_from().await;
-        assert_eq!(start.elapsed().as_secs(), (T / 3 * i).as_secs());
+        assert_eq!(start.elapsed().as_secs(), (SESSION_TIMEOUT / 3 * i).as_secs());
         hosts.push(host.to_string());
         tokio::spawn(peer.closed());
     }
     hosts.sort();
     assert_eq!(hosts, ["a:1", "b:2", "c:3"], "every server is tried once before any is retried");
     let mut peer = listener.accept().await;
-    assert!(start.elapsed() > T, "the client backs off after a full round");
-    peer.welcome(SESSION).await;
+    assert!(start.elapsed() > SESSION_TIMEOUT, "the client backs off after a full round");
+    peer.accept_new_session(SESSION).await;
     zk.connected().await.unwrap();
 }
 
@@ -130,8 +130,8 @@ async fn close_waits_for_requests_in_flight() {
     assert!(matches!(zk.get("/b").await, Err(Error::Closed)));
     let end = peer.next().await;
     assert_eq!(end.op, OpCode::CloseSession);
-    peer.answer(&request).await;
-    peer.answer(&end).await;
+    peer.reply_ok(&request).await;
+    peer.reply_ok(&end).await;
     write.await.unwrap();
     close.await.unwrap().unwrap();
     assert_eq!(zk.state(), SessionState::Closed);
@@ -151,7 +151,7 @@ async fn closing_without_a_server_gives_up_after_the_timeout() {
     sleep(Duration::from_millis(10)).await;
     let start = Instant::now();
     assert!(matches!(zk.close().await, Err(Error::Timeout { .. })));
-    assert_eq!(start.elapsed().as_secs(), T.as_secs());
+    assert_eq!(start.elapsed().as_secs(), SESSION_TIMEOUT.as_secs());
     accept.abort();
 }
 
@@ -163,7 +163,7 @@ async fn a_close_whose_reply_was_lost_is_confirmed_by_the_next_connection() {
     drop(peer);
     let mut peer = listener.accept().await;
     assert_eq!(peer.connect_request().await.session_id, SESSION);
-    peer.refuse().await;
+    peer.reply_expired().await;
     close.await.unwrap().unwrap();
 }
 
@@ -175,8 +175,8 @@ async fn dropping_the_last_handle_closes_the_session() {
     drop((zk, clone));
     let request = peer.next().await;
     assert_eq!(request.op, OpCode::GetData);
-    assert!(peer.is_quiet(Duration::from_secs(1)).await, "a pending request counts as a handle");
-    peer.answer(&request).await;
+    assert!(peer.is_idle(Duration::from_secs(1)).await, "a pending request counts as a handle");
+    peer.reply_ok(&request).await;
     pending.await.unwrap();
     assert_eq!(peer.serve().await.op, OpCode::CloseSession);
     peer.closed().await;
@@ -190,7 +190,7 @@ async fn detach_keeps_the_session_open_for_resumption() {
     peer.serve().await;
     read.await.unwrap();
     let ticket = detach.await.unwrap().unwrap();
-    assert_eq!((ticket.id(), ticket.last_zxid(), ticket.timeout()), (SESSION, 101, T));
+    assert_eq!((ticket.id(), ticket.last_zxid(), ticket.timeout()), (SESSION, 101, SESSION_TIMEOUT));
     let mut rest = Vec::new();
     tokio::io::AsyncReadExt::read_to_end(&mut peer.stream, &mut rest).await.unwrap();
     assert!(rest.is_empty(), "no closeSession");
@@ -201,7 +201,7 @@ async fn detach_keeps_the_session_open_for_resumption() {
     let connect_req = peer.connect_request().await;
     assert_eq!((connect_req.session_id, connect_req.last_zxid), (SESSION, 101));
     assert_eq!(connect_req.passwd, PASSWORD);
-    peer.answer_connect(SESSION, T).await;
+    peer.reply_connect(SESSION, SESSION_TIMEOUT).await;
     assert_eq!(zk.connected().await.unwrap(), SESSION);
 }
 
@@ -232,9 +232,12 @@ async fn held_leases_are_renewed_by_writes() {
     sleep(Duration::from_millis(1)).await;
     // The last write confirms the message sent at 4 s.
     let left = zk.lease_deadline() - Instant::now();
-    assert!(left > T * 2 / 5 && left < T, "{left:?}");
+    assert!(left > SESSION_TIMEOUT * 2 / 5 && left < SESSION_TIMEOUT, "{left:?}");
     drop(hold);
-    assert!(timeout(T / 4, peer.any()).await.is_err(), "no writes once the hold is dropped");
+    assert!(
+        timeout(SESSION_TIMEOUT / 4, peer.next_including_pings()).await.is_err(),
+        "no writes once the hold is dropped"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -243,12 +246,12 @@ async fn a_briefly_held_lease_causes_no_write() {
     for _ in 0..10 {
         drop(zk.hold_lease("/held"));
     }
-    assert!(peer.is_quiet(T).await);
+    assert!(peer.is_idle(SESSION_TIMEOUT).await);
     // By now the lease has lapsed, so a new hold renews it at once.
     let start = Instant::now();
     let _hold = zk.hold_lease("/held");
     assert_eq!(peer.serve().await.op, OpCode::Multi);
-    assert!(start.elapsed() < T / 12);
+    assert!(start.elapsed() < SESSION_TIMEOUT / 12);
 }
 
 #[tokio::test(start_paused = true)]
@@ -257,8 +260,8 @@ async fn lease_proof_by_ping_causes_no_write() {
     let (zk, mut peer, _listener) = connect(builder.lease_proof(LeaseProof::Ping), listener).await;
     let _hold = zk.hold_lease("/held");
     let start = Instant::now();
-    assert!(peer.is_quiet(T).await);
-    assert!(zk.lease_deadline() > start + T, "answered pings are enough");
+    assert!(peer.is_idle(SESSION_TIMEOUT).await);
+    assert!(zk.lease_deadline() > start + SESSION_TIMEOUT, "answered pings are enough");
 }
 
 #[tokio::test(start_paused = true)]
@@ -268,18 +271,18 @@ async fn an_unanswered_ping_is_not_repeated() {
     let mut listener = listener;
     let mut peer = listener.accept().await;
     peer.connect_request().await;
-    peer.answer_connect(SESSION, Duration::from_secs(60)).await;
+    peer.reply_connect(SESSION, Duration::from_secs(60)).await;
     zk.connected().await.unwrap();
     let start = Instant::now();
-    assert_eq!(peer.any().await.op, OpCode::Ping);
+    assert_eq!(peer.next_including_pings().await.op, OpCode::Ping);
     assert_eq!(start.elapsed().as_secs(), 10);
     // Events reset the read timeout, but do not count as a ping reply.
     for _ in 0..5 {
         sleep(Duration::from_secs(15)).await;
         peer.event(zk_proto::EventType::NodeCreated, "/x").await;
     }
-    assert!(timeout(Duration::from_secs(39), peer.any()).await.is_err());
-    assert!(listener.is_quiet());
+    assert!(timeout(Duration::from_secs(39), peer.next_including_pings()).await.is_err());
+    assert!(listener.is_idle());
     listener.accept().await;
     assert_eq!(start.elapsed().as_secs(), 10 + 75 + 40);
 }
@@ -295,9 +298,9 @@ async fn close_waits_for_a_server_without_spinning() {
     let testing = zk.clone();
     let close = tokio::spawn(zk.close());
     // Sleep past the half of the timeout reserved for deletes. A busy wait would stop virtual time.
-    sleep(T * 3 / 4).await;
+    sleep(SESSION_TIMEOUT * 3 / 4).await;
     testing.testing().pause_dialing(false);
-    let mut peer = listener.accept_again().await;
+    let mut peer = listener.accept_reconnect().await;
     let mut seen = vec![peer.serve().await.op, peer.serve().await.op];
     seen.sort_by_key(|op| *op as i32);
     assert_eq!(seen, [OpCode::CloseSession, OpCode::Delete]);
@@ -311,15 +314,15 @@ async fn background_deletes_are_not_sent_to_a_read_only_server() {
     let zk = builder.read_only(true).lazy().unwrap();
     let mut peer = listener.accept().await;
     peer.connect_request().await;
-    peer.answer_connect(SESSION, T).await;
+    peer.reply_connect(SESSION, SESSION_TIMEOUT).await;
     zk.connected().await.unwrap();
     let _cleaned = zk.delete("/a").in_background();
     let delete = peer.expect(OpCode::Delete, "/a").await;
-    peer.fail(&delete, ErrorCode::THROTTLED_OP).await;
+    peer.reply_error(&delete, ErrorCode::THROTTLED_OP).await;
     drop(peer);
     let mut peer = listener.accept().await;
     peer.connect_request().await;
-    peer.answer_connect_mode(SESSION, T, true).await;
+    peer.reply_connect_with_mode(SESSION, SESSION_TIMEOUT, true).await;
     let quiet = async {
         let mut probes = 0;
         while probes < 5 {

@@ -53,14 +53,14 @@ async fn a_wrong_xid_closes_the_connection() {
     let (zk, mut peer, mut listener) = connected().await;
     let (a, b) = (zk.get("/a").send(), zk.get("/b").send());
     let (_, second) = (peer.next().await, peer.next().await);
-    peer.answer(&second).await;
+    peer.reply_ok(&second).await;
     for lost in [a.await, b.await] {
         let lost = lost.unwrap_err();
         assert!(matches!(lost, Error::ConnectionLoss { outcome: Outcome::Unknown, .. }), "{lost:?}");
         assert!(lost.is_retryable() && lost.may_have_been_applied());
     }
     peer.closed().await;
-    let mut peer = listener.accept_again().await;
+    let mut peer = listener.accept_reconnect().await;
     let read = zk.get("/c").send();
     peer.serve().await;
     read.await.unwrap();
@@ -74,11 +74,11 @@ async fn the_queue_is_bounded_and_keeps_its_order() {
     assert!(matches!(zk.get("/x").try_send(), Err(Error::Overloaded)));
     let first = peer.expect(OpCode::GetData, "/0").await;
     let second = peer.expect(OpCode::GetData, "/1").await;
-    assert!(peer.is_quiet(Duration::from_secs(1)).await, "at most two requests are in flight");
+    assert!(peer.is_idle(Duration::from_secs(1)).await, "at most two requests are in flight");
     // Each reply admits one parked request. Dropping one would cancel it only if `send` was not used.
-    peer.answer(&first).await;
+    peer.reply_ok(&first).await;
     peer.expect(OpCode::GetData, "/2").await;
-    peer.answer(&second).await;
+    peer.reply_ok(&second).await;
     let third = peer.expect(OpCode::GetData, "/3").await;
     assert_eq!(third.xid, 4);
     drop(reads);
@@ -95,7 +95,7 @@ async fn bytes_in_flight_are_bounded_too() {
     }
     assert_eq!(requests.len(), 9, "8 MiB plus the request that crosses the limit");
     for request in &requests {
-        peer.answer(request).await;
+        peer.reply_ok(request).await;
     }
     for _ in 9..12 {
         peer.serve().await;
@@ -130,8 +130,8 @@ async fn unwritten_requests_fail_as_not_sent_on_connection_loss() {
         assert_eq!(found, outcome);
     }
     // What was enqueued on the lost connection is not sent on the next one.
-    peer = listener.accept_again().await;
-    assert!(peer.is_quiet(Duration::from_secs(1)).await);
+    peer = listener.accept_reconnect().await;
+    assert!(peer.is_idle(Duration::from_secs(1)).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -145,7 +145,7 @@ async fn a_timeout_keeps_the_connection_and_drops_the_late_reply() {
     assert!(matches!(error, Error::Timeout { outcome: Outcome::Unknown, .. }), "{error:?}");
     assert!(error.may_have_been_applied());
     let next = zk.get("/next").send();
-    peer.answer(&request).await;
+    peer.reply_ok(&request).await;
     peer.serve().await;
     assert_eq!(&next.await.unwrap().0[..], b"data");
 }
@@ -161,10 +161,10 @@ async fn a_timeout_cancels_an_unwritten_request() {
     sleep(Duration::from_millis(1100)).await;
     let error = parked.await.unwrap_err();
     assert!(matches!(error, Error::Timeout { outcome: Outcome::NotSent, .. }), "{error:?}");
-    peer.answer(&request).await;
+    peer.reply_ok(&request).await;
     sleep(Duration::from_millis(1)).await;
     assert!(first.await.is_ok(), "a received reply is returned even if polled after the timeout");
-    assert!(peer.is_quiet(Duration::from_secs(1)).await);
+    assert!(peer.is_idle(Duration::from_secs(1)).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -174,8 +174,8 @@ async fn linearizable_reads_are_pipelined_after_a_sync() {
     let read = zk.get("/a").send();
     let sync = peer.expect(OpCode::Sync, "/a").await;
     let get = peer.expect(OpCode::GetData, "/a").await;
-    peer.answer(&sync).await;
-    peer.answer(&get).await;
+    peer.reply_ok(&sync).await;
+    peer.reply_ok(&get).await;
     read.await.unwrap();
     let write = zk.set("/a", "").send();
     assert_eq!(peer.serve().await.op, OpCode::SetData);
@@ -184,8 +184,8 @@ async fn linearizable_reads_are_pipelined_after_a_sync() {
     let read = zk.get("/a").send();
     let sync = peer.next().await;
     let get = peer.next().await;
-    peer.fail(&sync, ErrorCode::NOT_READ_ONLY).await;
-    peer.answer(&get).await;
+    peer.reply_error(&sync, ErrorCode::NOT_READ_ONLY).await;
+    peer.reply_ok(&get).await;
     assert_eq!(read.await.unwrap_err().code(), Some(ServerCode::NOT_READ_ONLY));
 }
 

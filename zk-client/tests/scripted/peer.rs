@@ -15,7 +15,7 @@ use zk_proto::{
     Response, WatcherEvent, Zxid, xid,
 };
 
-pub const T: Duration = Duration::from_secs(12);
+pub const SESSION_TIMEOUT: Duration = Duration::from_secs(12);
 pub const SESSION: SessionId = SessionId(0x1234);
 pub const PASSWORD: [u8; 16] = [7; 16];
 
@@ -50,7 +50,7 @@ pub fn script() -> (ConnectBuilder, Listener) {
 pub fn script_of(connect: &str, window: usize) -> (ConnectBuilder, Listener) {
     let (sender, connections) = mpsc::unbounded_channel();
     let connector = InMemory { connections: sender, window: Arc::new(AtomicUsize::new(window)) };
-    let builder = Client::connect(connect).connector(connector).session_timeout(T).seed(1);
+    let builder = Client::connect(connect).connector(connector).session_timeout(SESSION_TIMEOUT).seed(1);
     (builder, Listener { connections })
 }
 
@@ -63,7 +63,7 @@ pub async fn connected() -> (Client, Peer, Listener) {
 pub async fn connect(builder: ConnectBuilder, mut listener: Listener) -> (Client, Peer, Listener) {
     let client = builder.lazy().expect("a valid builder");
     let mut peer = listener.accept().await;
-    peer.welcome(SESSION).await;
+    peer.accept_new_session(SESSION).await;
     client.connected().await.expect("a session");
     (client, peer, listener)
 }
@@ -80,16 +80,16 @@ impl Listener {
     }
 
     /// Whether no connection has arrived.
-    pub fn is_quiet(&mut self) -> bool {
+    pub fn is_idle(&mut self) -> bool {
         self.connections.try_recv().is_err()
     }
 
     /// Accepts a reconnect in the same session.
-    pub async fn accept_again(&mut self) -> Peer {
+    pub async fn accept_reconnect(&mut self) -> Peer {
         let mut peer = self.accept().await;
         let request = peer.connect_request().await;
         assert_eq!(request.session_id, SESSION);
-        peer.answer_connect(SESSION, T).await;
+        peer.reply_connect(SESSION, SESSION_TIMEOUT).await;
         peer
     }
 }
@@ -153,11 +153,16 @@ impl Peer {
         }
     }
 
-    pub async fn answer_connect(&mut self, session_id: SessionId, timeout: Duration) {
-        self.answer_connect_mode(session_id, timeout, false).await;
+    pub async fn reply_connect(&mut self, session_id: SessionId, timeout: Duration) {
+        self.reply_connect_with_mode(session_id, timeout, false).await;
     }
 
-    pub async fn answer_connect_mode(&mut self, session_id: SessionId, timeout: Duration, read_only: bool) {
+    pub async fn reply_connect_with_mode(
+        &mut self,
+        session_id: SessionId,
+        timeout: Duration,
+        read_only: bool,
+    ) {
         let response = ConnectResponse {
             protocol_version: 0,
             timeout_ms: timeout.as_millis() as i32,
@@ -171,15 +176,15 @@ impl Peer {
     }
 
     /// Completes the handshake for a new session.
-    pub async fn welcome(&mut self, session_id: SessionId) {
+    pub async fn accept_new_session(&mut self, session_id: SessionId) {
         let connect_req = self.connect_request().await;
         assert_eq!(connect_req.session_id, SessionId::NONE);
         assert_eq!(connect_req.passwd, [0; 16]);
-        self.answer_connect(session_id, T).await;
+        self.reply_connect(session_id, SESSION_TIMEOUT).await;
     }
 
     /// Replies that the session has expired.
-    pub async fn refuse(&mut self) {
+    pub async fn reply_expired(&mut self) {
         let mut out = Vec::new();
         frame(&mut out, |w| ConnectResponse::refused(true).encode(w));
         self.write(&out).await;
@@ -190,7 +195,7 @@ impl Peer {
     }
 
     /// The next request, pings included.
-    pub async fn any(&mut self) -> Received {
+    pub async fn next_including_pings(&mut self) -> Received {
         let frame = self.read_frame().await.expect("a request");
         let header = RequestHeader::decode(&mut Reader::new(&frame)).expect("a request header");
         let op = OpCode::from_i32(header.op).expect("a known operation");
@@ -200,7 +205,7 @@ impl Peer {
     /// The next request that is not a ping; pings are answered.
     pub async fn next(&mut self) -> Received {
         loop {
-            let received = self.any().await;
+            let received = self.next_including_pings().await;
             if received.op != OpCode::Ping {
                 return received;
             }
@@ -234,13 +239,13 @@ impl Peer {
         self.reply_raw(to.xid, self.zxid, ErrorCode::OK, |w| response.encode(w)).await;
     }
 
-    pub async fn fail(&mut self, to: &Received, err: ErrorCode) {
+    pub async fn reply_error(&mut self, to: &Received, err: ErrorCode) {
         self.zxid += 1;
         self.reply_raw(to.xid, self.zxid, err, |_| {}).await;
     }
 
     /// Sends a successful reply of the right type for the operation, with placeholder content.
-    pub async fn answer(&mut self, to: &Received) {
+    pub async fn reply_ok(&mut self, to: &Received) {
         let stat = Stat { ephemeral_owner: SESSION.0, ..Stat::default() };
         let path = || to.path().into();
         let response = match to.op {
@@ -260,7 +265,7 @@ impl Peer {
     /// Receives and answers one request.
     pub async fn serve(&mut self) -> Received {
         let received = self.next().await;
-        self.answer(&received).await;
+        self.reply_ok(&received).await;
         received
     }
 
@@ -279,7 +284,7 @@ impl Peer {
     }
 
     /// Whether the client has written nothing for `time` (besides pings).
-    pub async fn is_quiet(&mut self, time: Duration) -> bool {
+    pub async fn is_idle(&mut self, time: Duration) -> bool {
         tokio::time::timeout(time, self.next()).await.is_err()
     }
 }

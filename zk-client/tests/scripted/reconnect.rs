@@ -5,7 +5,7 @@ use std::time::Duration;
 use zk_client::{Auth, Error, EventKind, OnExpired, OpCode, SessionId, SessionState};
 use zk_proto::{ErrorCode, EventType, Request, xid};
 
-use crate::peer::{SESSION, T, connect, connected, script, script_of};
+use crate::peer::{SESSION, SESSION_TIMEOUT, connect, connected, script, script_of};
 
 #[tokio::test(start_paused = true)]
 async fn a_reconnect_sends_credentials_then_watches_then_requests() {
@@ -13,7 +13,7 @@ async fn a_reconnect_sends_credentials_then_watches_then_requests() {
     let client = builder.auth(Auth::digest("a", "1")).lazy().unwrap();
     let (zk, mut listener) = (client, listener);
     let mut peer = listener.accept().await;
-    peer.welcome(SESSION).await;
+    peer.accept_new_session(SESSION).await;
     assert_eq!(peer.next().await.op, OpCode::Auth);
     assert!(!matches!(zk.state(), SessionState::Connected { .. }), "not connected until auth succeeds");
     peer.reply_raw(xid::AUTH, 0, ErrorCode::OK, |_| {}).await;
@@ -35,7 +35,7 @@ async fn a_reconnect_sends_credentials_then_watches_then_requests() {
         peer.serve().await;
         peer.serve().await;
         let exists = peer.next().await;
-        peer.fail(&exists, ErrorCode::NO_NODE).await;
+        peer.reply_error(&exists, ErrorCode::NO_NODE).await;
     };
     let (_watches, ()) = tokio::join!(watched, server);
     let last_zxid = peer.zxid;
@@ -49,7 +49,7 @@ async fn a_reconnect_sends_credentials_then_watches_then_requests() {
     let mut peer = listener.accept().await;
     let connect_req = peer.connect_request().await;
     assert_eq!((connect_req.session_id, connect_req.last_zxid), (SESSION, last_zxid));
-    peer.answer_connect(SESSION, T).await;
+    peer.reply_connect(SESSION, SESSION_TIMEOUT).await;
     for user in ["a:1", "b:2"] {
         let auth = peer.next().await;
         assert_eq!((auth.op, auth.xid), (OpCode::Auth, xid::AUTH));
@@ -69,7 +69,7 @@ async fn a_reconnect_sends_credentials_then_watches_then_requests() {
     peer.reply_raw(xid::AUTH, 0, ErrorCode::OK, |_| {}).await;
     peer.reply_raw(xid::AUTH, 0, ErrorCode::OK, |_| {}).await;
     for request in [&set, &first, &second] {
-        peer.answer(request).await;
+        peer.reply_ok(request).await;
     }
     queued.0.await.unwrap();
     queued.1.await.unwrap();
@@ -88,7 +88,7 @@ async fn many_watches_are_restored_in_several_requests() {
     let (stream, _) = tokio::join!(async { zk.watch("/stream").await }, peer.serve());
     let _stream = stream.unwrap();
     drop(peer);
-    let mut peer = listener.accept_again().await;
+    let mut peer = listener.accept_reconnect().await;
     let (mut seen, mut requests) = (0, Vec::new());
     while seen < 401 {
         let request = peer.next().await;
@@ -99,11 +99,11 @@ async fn many_watches_are_restored_in_several_requests() {
             Request::SetWatches2(w) => w.data.unwrap().len() + w.persistent.unwrap().len(),
             other => panic!("{other:?}"),
         };
-        peer.answer(&request).await;
+        peer.reply_ok(&request).await;
     }
     let plain = OpCode::SetWatches;
     assert_eq!(requests, [plain, plain, OpCode::SetWatches2]);
-    assert!(peer.is_quiet(Duration::from_secs(1)).await);
+    assert!(peer.is_idle(Duration::from_secs(1)).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -112,11 +112,11 @@ async fn a_rejected_set_watches_is_retried_on_a_new_connection() {
     let (watch, _) = tokio::join!(zk.get("/a").watched(), peer.serve());
     let watch = watch.unwrap().2;
     drop(peer);
-    let mut peer = listener.accept_again().await;
+    let mut peer = listener.accept_reconnect().await;
     let set = peer.next().await;
-    peer.fail(&set, ErrorCode::THROTTLED_OP).await;
+    peer.reply_error(&set, ErrorCode::THROTTLED_OP).await;
     peer.closed().await;
-    let mut peer = listener.accept_again().await;
+    let mut peer = listener.accept_reconnect().await;
     peer.serve().await;
     peer.event(EventType::NodeDataChanged, "/a").await;
     assert_eq!(watch.fired().await.kind, EventKind::DataChanged);
@@ -133,14 +133,14 @@ async fn an_expired_session_is_replaced() {
     let queued = zk.set("/a", "").send();
     let mut peer = listener.accept().await;
     peer.connect_request().await;
-    peer.refuse().await;
+    peer.reply_expired().await;
     let mut peer = listener.accept().await;
     assert!(matches!(queued.await, Err(Error::SessionExpired(SESSION))));
     assert_eq!(watch.unwrap().2.fired().await.kind, EventKind::SessionLost);
     let waiting = zk.get("/b").send();
     assert!(matches!(pinned.get("/b").await, Err(Error::SessionExpired(SESSION))));
     let new = SessionId(0x5678);
-    peer.welcome(new).await;
+    peer.accept_new_session(new).await;
     assert_eq!(peer.serve().await.path(), "/b", "no watches are restored");
     waiting.await.unwrap();
     assert_eq!(zk.session_id(), new);
@@ -158,7 +158,7 @@ async fn a_different_session_id_in_the_handshake_means_expiry() {
     let new = SessionId(0x9999);
     let mut peer = listener.accept().await;
     peer.connect_request().await;
-    peer.answer_connect(new, T).await;
+    peer.reply_connect(new, SESSION_TIMEOUT).await;
     assert!(matches!(queued.await, Err(Error::SessionExpired(SESSION))));
     assert_eq!(zk.connected().await.unwrap(), new);
     let read = zk.get("/a").send();
@@ -174,7 +174,7 @@ async fn on_expired_fail_makes_expiry_terminal() {
     drop(peer);
     let mut peer = listener.accept().await;
     peer.connect_request().await;
-    peer.refuse().await;
+    peer.reply_expired().await;
     let last = states.wait_for(|s| matches!(s, SessionState::Expired { .. })).await.unwrap();
     assert_eq!(last, SessionState::Expired { session: SESSION, confirmed: true });
     assert_eq!(states.changed().await, None);
@@ -188,7 +188,7 @@ async fn a_read_only_client_probes_for_a_read_write_server() {
     let zk = builder.read_only(true).lazy().unwrap();
     let (first, mut peer) = listener.accept_from().await;
     assert_eq!(peer.connect_request().await.read_only, Some(true));
-    peer.answer_connect_mode(SESSION, T, true).await;
+    peer.reply_connect_with_mode(SESSION, SESSION_TIMEOUT, true).await;
     zk.connected().await.unwrap();
     assert!(matches!(zk.state(), SessionState::Connected { read_only: true, .. }));
     let mut probes = Vec::new();
@@ -205,7 +205,7 @@ async fn a_read_only_client_probes_for_a_read_write_server() {
     assert!(probes.contains(&first));
     // A session ID issued by a read-only server is not sent to other servers.
     assert_eq!(peer.connect_request().await.session_id, SessionId::NONE);
-    peer.answer_connect(SessionId(0x77), T).await;
+    peer.reply_connect(SessionId(0x77), SESSION_TIMEOUT).await;
     zk.states().wait_for(|s| s.connected_session() == Some(SessionId(0x77))).await.unwrap();
 }
 
@@ -214,7 +214,7 @@ async fn track_ensemble_follows_configuration_changes() {
     let (builder, mut listener) = script();
     let zk = builder.track_ensemble(true).lazy().unwrap();
     let mut peer = listener.accept().await;
-    peer.welcome(SESSION).await;
+    peer.accept_new_session(SESSION).await;
     let config = peer.expect(OpCode::GetData, "/zookeeper/config").await;
     let data = b"server.1=n1:2888:3888:participant;0.0.0.0:2181\nversion=1".as_slice();
     let stat = zk_client::Stat::default();

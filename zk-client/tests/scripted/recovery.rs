@@ -4,7 +4,7 @@ use tokio::time::Instant;
 use zk_client::{OpCode, Parents, SessionId};
 use zk_proto::ErrorCode;
 
-use crate::peer::{SESSION, T, connect, connected, script_of};
+use crate::peer::{SESSION, SESSION_TIMEOUT, connect, connected, script_of};
 
 #[tokio::test(start_paused = true)]
 async fn a_lagging_server_is_not_mistaken_for_a_history_reset() {
@@ -20,13 +20,13 @@ async fn a_lagging_server_is_not_mistaken_for_a_history_reset() {
             break peer;
         }
     };
-    assert!(lost.elapsed() > T, "the session could still have been alive");
-    probe.answer_connect(SessionId(9), T).await;
+    assert!(lost.elapsed() > SESSION_TIMEOUT, "the session could still have been alive");
+    probe.reply_connect(SessionId(9), SESSION_TIMEOUT).await;
     // The sync shows that the server's leader has everything that the client has seen.
     probe.zxid = 500;
     assert_eq!(probe.serve().await.op, OpCode::Sync);
     assert_eq!(probe.serve().await.op, OpCode::CloseSession);
-    let _peer = listener.accept_again().await;
+    let _peer = listener.accept_reconnect().await;
     assert_eq!((zk.connected().await.unwrap(), zk.history_resets()), (SESSION, 0));
 }
 
@@ -39,9 +39,9 @@ async fn reconnects_back_off_from_a_server_that_answers_and_then_disconnects() {
         peer.serve().await;
         read.await.unwrap();
         drop(peer);
-        peer = listener.accept_again().await;
+        peer = listener.accept_reconnect().await;
     }
-    assert!(start.elapsed() > T, "{:?}", start.elapsed());
+    assert!(start.elapsed() > SESSION_TIMEOUT, "{:?}", start.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -57,11 +57,11 @@ async fn a_missing_chroot_is_created_as_persistent() {
     let server = async {
         for &(op, path) in chain[1..].iter().rev() {
             let request = peer.expect(op, path).await;
-            peer.fail(&request, ErrorCode::NO_NODE).await;
+            peer.reply_error(&request, ErrorCode::NO_NODE).await;
         }
         for (op, path) in chain {
             let request = peer.expect(op, path).await;
-            peer.answer(&request).await;
+            peer.reply_ok(&request).await;
         }
     };
     tokio::join!(zk.create("/dir/x", "").parents(Parents::Container).send(), server).0.unwrap();

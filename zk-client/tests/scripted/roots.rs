@@ -87,8 +87,8 @@ async fn parents_are_created_down_to_the_chroot() {
         ] {
             let request = peer.expect(op, path).await;
             match answer {
-                ErrorCode::OK => peer.answer(&request).await,
-                code => peer.fail(&request, code).await,
+                ErrorCode::OK => peer.reply_ok(&request).await,
+                code => peer.reply_error(&request, code).await,
             }
         }
     };
@@ -112,8 +112,8 @@ async fn a_chroot_is_created_with_all_its_parents() {
         ] {
             let request = peer.expect(OpCode::Create2, path).await;
             match answer {
-                ErrorCode::OK => peer.answer(&request).await,
-                code => peer.fail(&request, code).await,
+                ErrorCode::OK => peer.reply_ok(&request).await,
+                code => peer.reply_error(&request, code).await,
             }
         }
     };

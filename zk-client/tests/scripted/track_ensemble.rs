@@ -5,7 +5,7 @@ use std::time::Duration;
 use zk_client::{Client, ConnectBuilder, ConnectString, Host, OpCode, RetryPolicy, Stat};
 use zk_proto::Response;
 
-use crate::peer::{Listener, SESSION, T, script_of};
+use crate::peer::{Listener, SESSION, SESSION_TIMEOUT, script_of};
 
 /// Connects, publishes `membership` and drops the connection.
 async fn publish(
@@ -14,7 +14,7 @@ async fn publish(
 ) -> (Client, Listener) {
     let zk = builder.track_ensemble(true).lazy().unwrap();
     let mut peer = listener.accept().await;
-    peer.welcome(SESSION).await;
+    peer.accept_new_session(SESSION).await;
     let request = peer.expect(OpCode::GetData, "/zookeeper/config").await;
     peer.reply(&request, &Response::Data { data: Some(membership.as_bytes()), stat: Stat::default() }).await;
     // Replies are processed in order, so this one proves that the client has read the membership.
@@ -96,8 +96,8 @@ async fn the_session_survives_unreachable_published_addresses() {
     let (host, _unresponsive) = listener.accept_from().await;
     assert_eq!(host.name, "private");
     let (host, mut peer) = listener.accept_from().await;
-    assert!(disconnected.elapsed() < T, "the fallback must come before the session expires");
+    assert!(disconnected.elapsed() < SESSION_TIMEOUT, "the fallback must come before the session expires");
     assert_eq!((host.name.as_str(), peer.connect_request().await.session_id), ("public", SESSION));
-    peer.answer_connect(SESSION, T).await;
+    peer.reply_connect(SESSION, SESSION_TIMEOUT).await;
     assert_eq!(zk.connected().await.unwrap(), SESSION);
 }

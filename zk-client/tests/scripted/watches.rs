@@ -19,7 +19,7 @@ async fn expect_removal(peer: &mut Peer, path: &str, kind: WatcherType) {
     let removal = peer.expect(OpCode::RemoveWatches, path).await;
     let Request::RemoveWatches { kind: found, .. } = removal.request() else { unreachable!() };
     assert_eq!(found, kind);
-    peer.fail(&removal, ErrorCode::NO_WATCHER).await;
+    peer.reply_error(&removal, ErrorCode::NO_WATCHER).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -38,11 +38,11 @@ async fn an_event_reaches_every_listener_before_the_next_reply() {
     peer.write(&bytes).await;
     read.await.unwrap();
     let (mut a, mut b) = (a, b);
-    for shot in [&mut a, &mut b] {
-        assert!(futures::poll!(shot).is_ready(), "the event is delivered before the reply");
+    for one_shot in [&mut a, &mut b] {
+        assert!(futures::poll!(one_shot).is_ready(), "the event is delivered before the reply");
     }
     drop((a, b));
-    assert!(peer.is_quiet(Duration::from_secs(1)).await, "a triggered watch needs no removal");
+    assert!(peer.is_idle(Duration::from_secs(1)).await, "a triggered watch needs no removal");
 }
 
 #[tokio::test(start_paused = true)]
@@ -53,7 +53,7 @@ async fn the_last_listener_removes_the_watch_of_its_kind() {
     let (c, _) = tokio::join!(zk.children("/a").watched(), peer.serve());
     let (a, b, c) = (a.unwrap().2, b.unwrap().1, c.unwrap().2);
     drop(a);
-    assert!(peer.is_quiet(Duration::from_secs(1)).await, "exists shares the watch");
+    assert!(peer.is_idle(Duration::from_secs(1)).await, "exists shares the watch");
     drop(c);
     expect_removal(&mut peer, "/a", WatcherType::Children).await;
     // A registration in flight also keeps the watch in use.
@@ -62,9 +62,9 @@ async fn the_last_listener_removes_the_watch_of_its_kind() {
     drop(b);
     let request = peer.next().await;
     assert_eq!(request.op, OpCode::GetData);
-    peer.answer(&request).await;
+    peer.reply_ok(&request).await;
     let d = read.await.unwrap().2;
-    assert!(peer.is_quiet(Duration::from_secs(1)).await);
+    assert!(peer.is_idle(Duration::from_secs(1)).await);
     drop(d);
     expect_removal(&mut peer, "/a", WatcherType::Data).await;
 }
@@ -76,18 +76,18 @@ async fn no_node_registers_a_watch_for_exists_but_not_for_get() {
     let server = async {
         let request = peer.next().await;
         assert!(has_watch_flag(&request));
-        peer.fail(&request, ErrorCode::NO_NODE).await;
+        peer.reply_error(&request, ErrorCode::NO_NODE).await;
     };
     let (read, ()) = tokio::join!(read, server);
     assert!(read.unwrap_err().is_no_node());
     let server = async {
         let request = peer.next().await;
-        peer.fail(&request, ErrorCode::NO_NODE).await;
+        peer.reply_error(&request, ErrorCode::NO_NODE).await;
     };
     let (exists, ()) = tokio::join!(zk.exists("/a").watched(), server);
-    let (none, shot) = exists.unwrap();
+    let (none, one_shot) = exists.unwrap();
     assert!(none.is_none());
-    drop(shot);
+    drop(one_shot);
     expect_removal(&mut peer, "/a", WatcherType::Data).await;
 }
 
@@ -106,12 +106,12 @@ async fn a_persistent_watch_covers_one_shot_ones() {
     assert_eq!(stream.next().await.unwrap().kind, EventKind::DataChanged);
     // After the stream is dropped, the server-side watch remains for the one-shot listener.
     drop(stream);
-    assert!(peer.is_quiet(Duration::from_secs(1)).await);
+    assert!(peer.is_idle(Duration::from_secs(1)).await);
     // The server does not replay missed events for a persistent watch after a reconnect.
     drop(peer);
-    let mut peer = listener.accept_again().await;
+    let mut peer = listener.accept_reconnect().await;
     assert_eq!(children.unwrap().2.fired().await.kind, EventKind::Resync);
-    assert!(peer.is_quiet(Duration::from_secs(1)).await, "no watch remains to be restored");
+    assert!(peer.is_idle(Duration::from_secs(1)).await, "no watch remains to be restored");
 }
 
 #[tokio::test(start_paused = true)]
@@ -150,7 +150,7 @@ async fn a_recursive_watch_covers_a_persistent_one() {
         ]
     );
     drop(tree);
-    assert!(peer.is_quiet(Duration::from_secs(1)).await);
+    assert!(peer.is_idle(Duration::from_secs(1)).await);
     drop(node);
     expect_removal(&mut peer, "/a", WatcherType::Any).await;
 }
@@ -165,8 +165,8 @@ async fn dependent_watches_get_resync_when_the_covering_watch_fails() {
     let add = peer.next().await;
     let get = peer.next().await;
     assert!(!has_watch_flag(&get));
-    peer.fail(&add, ErrorCode::UNIMPLEMENTED).await;
-    peer.answer(&get).await;
+    peer.reply_error(&add, ErrorCode::UNIMPLEMENTED).await;
+    peer.reply_ok(&get).await;
     assert!(matches!(watch.await, Err(Error::Unsupported(_))));
     assert_eq!(read.await.unwrap().2.fired().await.kind, EventKind::Resync);
 }
@@ -195,15 +195,15 @@ async fn a_slow_consumer_gets_resync() {
 #[tokio::test(start_paused = true)]
 async fn remove_watches_is_not_sent_again_after_unimplemented() {
     let (zk, mut peer, mut listener) = connected().await;
-    let (shot, _) = tokio::join!(zk.get("/a").watched(), peer.serve());
-    drop(shot);
+    let (one_shot, _) = tokio::join!(zk.get("/a").watched(), peer.serve());
+    drop(one_shot);
     let removal = peer.next().await;
-    peer.fail(&removal, ErrorCode::UNIMPLEMENTED).await;
+    peer.reply_error(&removal, ErrorCode::UNIMPLEMENTED).await;
     drop(peer);
-    let mut peer = listener.accept_again().await;
-    let (shot, _) = tokio::join!(zk.get("/b").watched(), peer.serve());
-    drop(shot);
-    assert!(peer.is_quiet(Duration::from_secs(1)).await);
+    let mut peer = listener.accept_reconnect().await;
+    let (one_shot, _) = tokio::join!(zk.get("/b").watched(), peer.serve());
+    drop(one_shot);
+    assert!(peer.is_idle(Duration::from_secs(1)).await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -48,7 +48,7 @@ impl Authority {
     }
 
     /// The CA's own certificate and key, for a server to present.
-    pub fn itself(&self) -> Identity {
+    pub fn own_identity(&self) -> Identity {
         Identity { cert: self.pem(), key: self.issuer.key().serialize_pem() }
     }
 

@@ -17,7 +17,7 @@ use zk_server::Server;
 use zk_test_support::soon;
 
 use crate::certs::Authority;
-use crate::proxy::{Proxy, Rules, certificate};
+use crate::proxy::{ClientPolicy, Proxy, certificate};
 
 pub fn server() -> Server {
     Server::builder().memory().start().expect("a server")
@@ -28,8 +28,8 @@ async fn sessions_watches_and_large_data_work_over_tls_1_2_and_1_3() {
     let (server, authority) = (server(), Authority::new());
     let identity = authority.issue(&["localhost", "127.0.0.1"]);
     for version in [&TLS12, &TLS13] {
-        let rules = Rules { versions: &[version], clients: Some(&authority) };
-        let proxy = Proxy::start(&server.connect_string(), &identity, rules).await;
+        let policy = ClientPolicy { versions: &[version], clients: Some(&authority) };
+        let proxy = Proxy::start(&server.connect_string(), &identity, policy).await;
         // An unreachable server is skipped, and the chroot works as it does without TLS.
         let hosts = format!("127.0.0.1:1,localhost:{}/app", proxy.port);
         let zk = soon(Client::connect(&hosts).tls(authority.tls_with_identity())).await.unwrap();
@@ -63,7 +63,8 @@ async fn sessions_watches_and_large_data_work_over_tls_1_2_and_1_3() {
 async fn an_idle_session_stays_connected() {
     let (server, authority) = (server(), Authority::new());
     let proxy =
-        Proxy::start(&server.connect_string(), &authority.issue(&["127.0.0.1"]), Rules::default()).await;
+        Proxy::start(&server.connect_string(), &authority.issue(&["127.0.0.1"]), ClientPolicy::default())
+            .await;
     // A stalled machine may lose a short session. Missing pings would lose the longer ones too.
     for seconds in [4, 15, 60] {
         let builder = Client::connect(&format!("127.0.0.1:{}", proxy.port)).tls(authority.tls());
@@ -80,7 +81,8 @@ async fn an_idle_session_stays_connected() {
 #[tokio::test]
 async fn a_server_may_present_the_trusted_certificate_itself() {
     let (server, authority) = (server(), Authority::new());
-    let proxy = Proxy::start(&server.connect_string(), &authority.itself(), Rules::default()).await;
+    let proxy =
+        Proxy::start(&server.connect_string(), &authority.own_identity(), ClientPolicy::default()).await;
     let connect = Client::connect(&format!("127.0.0.1:{}", proxy.port));
     let zk = soon(connect.tls(authority.tls().accept_any_host_name())).await.unwrap();
     soon(zk.close()).await.unwrap();
@@ -90,8 +92,8 @@ async fn a_server_may_present_the_trusted_certificate_itself() {
 #[tokio::test]
 async fn a_renewed_certificate_is_used_from_the_next_connection_on() {
     let (server, authority) = (server(), Authority::new());
-    let rules = Rules { clients: Some(&authority), ..Rules::default() };
-    let proxy = Proxy::start(&server.connect_string(), &authority.issue(&["127.0.0.1"]), rules).await;
+    let policy = ClientPolicy { clients: Some(&authority), ..ClientPolicy::default() };
+    let proxy = Proxy::start(&server.connect_string(), &authority.issue(&["127.0.0.1"]), policy).await;
     let connect = Client::connect(&format!("127.0.0.1:{}", proxy.port));
     let zk = soon(connect.tls(authority.tls_with_identity())).await.unwrap();
     let reconnected = async || {
@@ -106,15 +108,17 @@ async fn a_renewed_certificate_is_used_from_the_next_connection_on() {
     // If the file is only half written, the client keeps its previous certificate.
     authority.file("client.pem", &renewed.cert);
     reconnected().await;
-    let seen = proxy.seen();
+    let presented = proxy.client_certificates();
     let renewed = Some(certificate(&renewed.cert));
-    assert!(seen.len() == 3 && seen[0] != renewed && seen[1] == renewed && seen[2] == renewed);
+    assert!(
+        presented.len() == 3 && presented[0] != renewed && presented[1] == renewed && presented[2] == renewed
+    );
     soon(zk.close()).await.unwrap();
     server.shutdown().await;
 }
 
 /// A TCP connector with fault injection: once armed, the next write succeeds and all later I/O fails.
-struct Breaking {
+struct BreakingConnector {
     armed: Arc<AtomicBool>,
 }
 
@@ -125,7 +129,7 @@ struct BreakingStream {
 }
 
 #[async_trait]
-impl Connector for Breaking {
+impl Connector for BreakingConnector {
     async fn connect(&self, host: &Host, timeout: Duration) -> io::Result<Box<dyn Transport>> {
         let stream = TcpConnector.connect(host, timeout).await?;
         let armed = self.armed.clone();
@@ -169,10 +173,11 @@ impl AsyncWrite for BreakingStream {
 async fn a_partially_failed_tls_write_reports_an_unknown_outcome() {
     let (server, authority) = (server(), Authority::new());
     let proxy =
-        Proxy::start(&server.connect_string(), &authority.issue(&["127.0.0.1"]), Rules::default()).await;
+        Proxy::start(&server.connect_string(), &authority.issue(&["127.0.0.1"]), ClientPolicy::default())
+            .await;
     let armed = Arc::new(AtomicBool::new(false));
     let connect = Client::connect(&format!("127.0.0.1:{}", proxy.port)).tls(authority.tls());
-    let zk = soon(connect.connector(Breaking { armed: armed.clone() })).await.unwrap();
+    let zk = soon(connect.connector(BreakingConnector { armed: armed.clone() })).await.unwrap();
     zk.create("/n", "").await.unwrap();
     armed.store(true, Ordering::Relaxed);
     // The driver writes one buffer, which TLS splits into two records. Only the first record arrives, and it
@@ -190,7 +195,8 @@ async fn a_partially_failed_tls_write_reports_an_unknown_outcome() {
 async fn a_custom_rustls_configuration_is_used() {
     let (server, authority) = (server(), Authority::new());
     let proxy =
-        Proxy::start(&server.connect_string(), &authority.issue(&["127.0.0.1"]), Rules::default()).await;
+        Proxy::start(&server.connect_string(), &authority.issue(&["127.0.0.1"]), ClientPolicy::default())
+            .await;
     let config = authority.tls().to_rustls().unwrap();
     let connect = Client::connect(&format!("tcp+tls://127.0.0.1:{}", proxy.port));
     let zk = soon(connect.tls_config(config)).await.unwrap();
@@ -202,8 +208,8 @@ async fn a_custom_rustls_configuration_is_used() {
 #[tokio::test]
 async fn runtime_shutdown_closes_the_session_over_tls() {
     let (server, authority) = (server(), Authority::new());
-    let rules = Rules { versions: &[&TLS13], clients: None };
-    let proxy = Proxy::start(&server.connect_string(), &authority.issue(&["localhost"]), rules).await;
+    let policy = ClientPolicy { versions: &[&TLS13], clients: None };
+    let proxy = Proxy::start(&server.connect_string(), &authority.issue(&["localhost"]), policy).await;
     let builder = Client::connect(&format!("localhost:{}", proxy.port)).tls(authority.tls_with_identity());
     let process = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

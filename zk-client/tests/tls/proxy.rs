@@ -28,32 +28,32 @@ struct Shared {
     /// The tasks that forward the open connections.
     connections: Mutex<JoinSet<()>>,
     /// The certificate that each client presented, if any.
-    seen: Mutex<Vec<Option<CertificateDer<'static>>>>,
+    client_certificates: Mutex<Vec<Option<CertificateDer<'static>>>>,
 }
 
 /// The proxy's requirements for clients.
 #[derive(Clone, Copy)]
-pub struct Rules<'a> {
+pub struct ClientPolicy<'a> {
     pub versions: &'a [&'static SupportedProtocolVersion],
     /// If set, clients must present a certificate issued by this CA.
     pub clients: Option<&'a Authority>,
 }
 
-impl Default for Rules<'_> {
+impl Default for ClientPolicy<'_> {
     fn default() -> Self {
-        Rules { versions: ALL_VERSIONS, clients: None }
+        ClientPolicy { versions: ALL_VERSIONS, clients: None }
     }
 }
 
 impl Proxy {
     /// Starts a proxy that presents `identity` and forwards connections to `server`.
-    pub async fn start(server: &str, identity: &Identity, rules: Rules<'_>) -> Proxy {
+    pub async fn start(server: &str, identity: &Identity, policy: ClientPolicy<'_>) -> Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("bound").port();
         let shared = Arc::new(Shared {
-            acceptor: Mutex::new(acceptor(identity, rules)),
+            acceptor: Mutex::new(acceptor(identity, policy)),
             connections: Mutex::default(),
-            seen: Mutex::default(),
+            client_certificates: Mutex::default(),
         });
         let mut accepting = JoinSet::new();
         accepting.spawn(accept(listener, server.to_owned(), shared.clone()));
@@ -66,30 +66,30 @@ impl Proxy {
     }
 
     /// The certificates of the clients so far, in the order of their connections.
-    pub fn seen(&self) -> Vec<Option<CertificateDer<'static>>> {
-        self.shared.seen.lock().clone()
+    pub fn client_certificates(&self) -> Vec<Option<CertificateDer<'static>>> {
+        self.shared.client_certificates.lock().clone()
     }
 }
 
 async fn accept(listener: TcpListener, server: String, shared: Arc<Shared>) {
     while let Ok((socket, _)) = listener.accept().await {
-        let (acceptor, server, seen) = (shared.acceptor.lock().clone(), server.clone(), shared.clone());
+        let (acceptor, server, state) = (shared.acceptor.lock().clone(), server.clone(), shared.clone());
         shared.connections.lock().spawn(async move {
             let Ok(mut client) = acceptor.accept(socket).await else { return };
-            let shown = client.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-            seen.seen.lock().push(shown.map(|cert| cert.clone().into_owned()));
+            let presented = client.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+            state.client_certificates.lock().push(presented.map(|cert| cert.clone().into_owned()));
             let Ok(mut server) = TcpStream::connect(&server).await else { return };
             let _ = copy_bidirectional(&mut client, &mut server).await;
         });
     }
 }
 
-fn acceptor(identity: &Identity, rules: Rules<'_>) -> TlsAcceptor {
+fn acceptor(identity: &Identity, policy: ClientPolicy<'_>) -> TlsAcceptor {
     let provider = provider();
     let builder = ServerConfig::builder_with_provider(provider.clone())
-        .with_protocol_versions(rules.versions)
+        .with_protocol_versions(policy.versions)
         .expect("TLS versions that ring supports");
-    let builder = match rules.clients {
+    let builder = match policy.clients {
         None => builder.with_no_client_auth(),
         Some(authority) => {
             let mut roots = RootCertStore::empty();

@@ -9,7 +9,7 @@ use zk_proto::jute::frame;
 use zk_proto::{ConnectResponse, ErrorCode, Reader, ReplyHeader, RequestHeader, Response, Zxid};
 
 use crate::certs::Authority;
-use crate::proxy::{Proxy, Rules};
+use crate::proxy::{ClientPolicy, Proxy};
 
 /// Grants a session, and answers every `getData` with `membership`.
 async fn serve(mut stream: TcpStream, membership: String) -> std::io::Result<()> {
@@ -42,8 +42,8 @@ async fn a_tls_client_follows_the_tls_ports() {
     let identity = authority.issue(&["127.0.0.1"]);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let plain = listener.local_addr().unwrap();
-    let seed = Proxy::start(&plain.to_string(), &identity, Rules::default()).await;
-    let member = Proxy::start(&plain.to_string(), &identity, Rules::default()).await;
+    let seed = Proxy::start(&plain.to_string(), &identity, ClientPolicy::default()).await;
+    let member = Proxy::start(&plain.to_string(), &identity, ClientPolicy::default()).await;
     let membership =
         format!("server.1=127.0.0.1:1:2:participant;0.0.0.0:{};0.0.0.0:{}", plain.port(), member.port);
     tokio::spawn(async move {

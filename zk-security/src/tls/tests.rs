@@ -41,17 +41,21 @@ fn recorded(key_store: &str, trust_store: &str) -> Result<Credentials, TlsError>
 
 /// The server's view of a connection.
 #[derive(Debug)]
-struct Seen {
+struct Negotiated {
     version: ProtocolVersion,
     subject: Option<String>,
 }
 
-fn handshake(server: &Credentials, client: &Credentials, host: &str) -> Result<Seen, String> {
-    handshake_of(&server.server(), client.client(), host)
+fn handshake(server: &Credentials, client: &Credentials, host: &str) -> Result<Negotiated, String> {
+    handshake_with_configs(&server.server(), client.client(), host)
 }
 
 /// Runs a handshake in memory. An error names the side that rejected it.
-fn handshake_of(server: &Arc<ServerConfig>, client: Arc<ClientConfig>, host: &str) -> Result<Seen, String> {
+fn handshake_with_configs(
+    server: &Arc<ServerConfig>,
+    client: Arc<ClientConfig>,
+    host: &str,
+) -> Result<Negotiated, String> {
     let host = ServerName::try_from(host.to_owned()).unwrap();
     let mut client = ClientConnection::new(client, host).unwrap();
     let mut server = ServerConnection::new(Arc::clone(server)).unwrap();
@@ -77,7 +81,7 @@ fn handshake_of(server: &Arc<ServerConfig>, client: Arc<ClientConfig>, host: &st
     }
     assert!(!server.is_handshaking() && !client.is_handshaking());
     let subject = server.peer_certificates().and_then(|chain| subject_name(chain.first()?));
-    Ok(Seen { version: server.protocol_version().unwrap(), subject })
+    Ok(Negotiated { version: server.protocol_version().unwrap(), subject })
 }
 
 /// A CA for one test, and a temporary directory for its files.
@@ -191,8 +195,8 @@ fn invalid_certificates_are_rejected() {
         error.contains("client: invalid peer certificate: certificate not valid for name \"zk2\""),
         "{error}"
     );
-    let anywhere = TlsConfig { verify_host: false, ..authority.config("zk1") };
-    handshake(&good, &Credentials::load(&anywhere).unwrap(), "zk2").unwrap();
+    let any_host = TlsConfig { verify_host: false, ..authority.config("zk1") };
+    handshake(&good, &Credentials::load(&any_host).unwrap(), "zk2").unwrap();
 
     // The common name is not a host name.
     let unnamed = authority.sign("zk1", |params| params.subject_alt_names.clear());
@@ -213,13 +217,13 @@ fn invalid_certificates_are_rejected() {
     );
 
     // Issued by a different CA with the same name.
-    let stranger = Authority::new();
-    let stranger = Credentials::load(&config(&stranger.sign("zk1", |_| {}), &authority.file)).unwrap();
+    let untrusted = Authority::new();
+    let untrusted = Credentials::load(&config(&untrusted.sign("zk1", |_| {}), &authority.file)).unwrap();
     assert!(
-        handshake(&stranger, &good, "zk1").unwrap_err().starts_with("client: invalid peer certificate: ")
+        handshake(&untrusted, &good, "zk1").unwrap_err().starts_with("client: invalid peer certificate: ")
     );
     assert!(
-        handshake(&good, &stranger, "zk1").unwrap_err().starts_with("server: invalid peer certificate: ")
+        handshake(&good, &untrusted, "zk1").unwrap_err().starts_with("server: invalid peer certificate: ")
     );
 }
 
@@ -239,15 +243,15 @@ fn only_a_ca_can_issue_trusted_certificates() {
         let key = KeyPair::generate().unwrap();
         fs::write(&forger.file, key.serialize_pem() + &params.self_signed(&key).unwrap().pem()).unwrap();
         forger.issuer = Issuer::new(params, key);
-        let itself = Credentials::load(&config(&forger.file, &forger.file)).unwrap();
-        handshake(&itself, &itself, "zk1").unwrap();
+        let self_signed_ca = Credentials::load(&config(&forger.file, &forger.file)).unwrap();
+        handshake(&self_signed_ca, &self_signed_ca, "zk1").unwrap();
         let forged = Credentials::load(&config(&forger.sign("zk1", |_| {}), &forger.file)).unwrap();
         assert_eq!(
-            handshake(&forged, &itself, "zk1").unwrap_err(),
+            handshake(&forged, &self_signed_ca, "zk1").unwrap_err(),
             "client: invalid peer certificate: UnknownIssuer"
         );
         assert_eq!(
-            handshake(&itself, &forged, "zk1").unwrap_err(),
+            handshake(&self_signed_ca, &forged, "zk1").unwrap_err(),
             "server: invalid peer certificate: UnknownIssuer"
         );
     }
@@ -311,7 +315,7 @@ fn client_auth_modes() {
         assert_eq!(handshake(&server, &client, "zk1").unwrap().subject.as_deref(), subject);
         let mut anonymous = ClientConfig::clone(&client.client());
         anonymous.client_auth_cert_resolver = Arc::new(Anonymous);
-        let seen = handshake_of(&server.server(), Arc::new(anonymous), "zk1");
+        let seen = handshake_with_configs(&server.server(), Arc::new(anonymous), "zk1");
         match client_auth {
             ClientAuth::Need => assert_eq!(seen.unwrap_err(), "server: peer sent no certificates"),
             _ => assert_eq!(seen.unwrap().subject, None),

@@ -24,7 +24,7 @@ fn ids(auth: &ConnAuth) -> Vec<(String, String)> {
     auth.identities().map(|identity| (identity.scheme.to_string(), identity.id.clone())).collect()
 }
 
-fn shown(auth: &ConnAuth) -> Vec<(String, String)> {
+fn reported_ids(auth: &ConnAuth) -> Vec<(String, String)> {
     who_am_i(auth).into_iter().map(|info| (info.auth_scheme.into_owned(), info.user.into_owned())).collect()
 }
 
@@ -116,13 +116,13 @@ fn a_super_digest_of_another_algorithm_does_not_match() {
 #[test]
 fn who_am_i_shows_users() {
     let providers = with_super();
-    assert_eq!(shown(&peer()), pairs(&[("ip", "127.0.0.1")]));
+    assert_eq!(reported_ids(&peer()), pairs(&[("ip", "127.0.0.1")]));
     let auth = digest(&providers, &peer(), "alice:secret");
-    assert_eq!(shown(&auth), pairs(&[("digest", "alice"), ("ip", "127.0.0.1")]));
+    assert_eq!(reported_ids(&auth), pairs(&[("digest", "alice"), ("ip", "127.0.0.1")]));
     let auth = digest(&providers, &peer(), "super:secret");
-    assert_eq!(shown(&auth), pairs(&[("super", ""), ("digest", "super"), ("ip", "127.0.0.1")]));
+    assert_eq!(reported_ids(&auth), pairs(&[("super", ""), ("digest", "super"), ("ip", "127.0.0.1")]));
     let auth = digest(&providers, &ConnAuth::new("[::1]:1".parse().expect("an address")), ":x");
-    assert_eq!(shown(&auth), pairs(&[("digest", ""), ("ip", "0:0:0:0:0:0:0:1")]));
+    assert_eq!(reported_ids(&auth), pairs(&[("digest", ""), ("ip", "0:0:0:0:0:0:0:1")]));
 }
 
 #[test]

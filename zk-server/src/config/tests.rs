@@ -143,9 +143,11 @@ admin.title=d\\u00e9p\\u00f4t\r
     assert!(config.four_letter_whitelist.allows(FourLetterWord::Mntr, false));
     assert!(!config.four_letter_whitelist.allows(FourLetterWord::Dump, true));
     assert_eq!(config.admin.port, 8081);
-    let shown = &config.written;
-    assert!(shown.file.contains("\nclientPort=2181\n") && shown.file.ends_with("\nadmin.title=<redacted>\n"));
-    assert!(shown.properties.contains(&("zookeeper.preAllocSize".into(), "131072".into())));
+    let written = &config.written;
+    assert!(
+        written.file.contains("\nclientPort=2181\n") && written.file.ends_with("\nadmin.title=<redacted>\n")
+    );
+    assert!(written.properties.contains(&("zookeeper.preAllocSize".into(), "131072".into())));
     assert!(config.admin.enabled && config.metrics.prometheus);
     assert_eq!(config.request_throttle.max_requests, Some(1000));
     assert_eq!((config.min_session_timeout_ms, config.max_session_timeout_ms), (4000, 60000));

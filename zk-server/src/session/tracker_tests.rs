@@ -164,7 +164,7 @@ fn removed_sessions_do_not_leak_memory() {
 }
 
 #[derive(Debug, Clone)]
-struct Simple {
+struct ModelSession {
     timeout_ms: i32,
     owner: u64,
     closing: bool,
@@ -176,7 +176,7 @@ fn run(seed: u64, tick: u64, start_ms: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let round_up = |ms: u64| (ms / tick + 1) * tick;
     let mut ours = SessionTracker::new(tick);
-    let mut model: BTreeMap<SessionId, Simple> = BTreeMap::new();
+    let mut model: BTreeMap<SessionId, ModelSession> = BTreeMap::new();
     let mut now_ms = start_ms;
     for step in 0..4_000 {
         let id = SessionId(rng.i64(1..40));
@@ -189,7 +189,7 @@ fn run(seed: u64, tick: u64, start_ms: u64) {
                 assert_eq!(added, !model.contains_key(&id));
                 match model.get_mut(&id) {
                     None => {
-                        model.insert(id, Simple { timeout_ms, owner: 5, closing: false, expires_ms });
+                        model.insert(id, ModelSession { timeout_ms, owner: 5, closing: false, expires_ms });
                     }
                     Some(known) if !known.closing => {
                         (known.timeout_ms, known.expires_ms) = (timeout_ms, expires_ms);

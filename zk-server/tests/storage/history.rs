@@ -36,7 +36,7 @@ impl History {
     }
 
     /// Discards the states after `zxid`.
-    pub fn cut(&mut self, zxid: Zxid) {
+    pub fn truncate_after(&mut self, zxid: Zxid) {
         self.states.retain(|state| state.last_zxid <= zxid);
     }
 

@@ -108,7 +108,7 @@ fn a_copy_of_a_log_from_before_its_truncation_is_rejected() {
     let path = dirs.log().join("log.100000001");
     let with_uncommitted_tail = disk.content(&path).unwrap();
     store.truncate(Zxid::new(1, 1)).unwrap();
-    history.cut(Zxid::new(1, 1));
+    history.truncate_after(Zxid::new(1, 1));
     append(&mut history, Zxid::new(2, 1));
     assert_eq!(recover_from(&disk).unwrap().replayed, 3);
 

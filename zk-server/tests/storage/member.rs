@@ -209,7 +209,7 @@ fn a_range_across_a_snapshot_between_epochs_is_rejected() {
         drop(old);
         let dirs = open(&disk);
         let mut leader = history.clone();
-        leader.cut(Zxid::new(1, 19));
+        leader.truncate_after(Zxid::new(1, 19));
         leader.next_at(snapshot, b"");
         write_snapshot(&dirs, leader.last()).unwrap();
         let mut log = open_log(&dirs, snapshot);
@@ -246,7 +246,7 @@ fn a_truncated_history_continues_from_the_target() {
     let target = Zxid::new(1, 13);
     member.store.truncate(target).unwrap();
     let recovered = recover(&member.dirs, &RecoveryOptions::default(), Model::new).unwrap();
-    history.cut(target);
+    history.truncate_after(target);
     assert_at(&recovered, &history, "truncated");
     let mut log = open_log(&member.dirs, target);
     let next = Zxid::new(2, 1);
@@ -300,7 +300,7 @@ fn truncation_removes_a_fuzzy_snapshot_with_effects_after_the_target() {
     let target = Zxid::new(1, 14);
     member.store.truncate(target).unwrap();
     assert!(!disk.exists(&path("snapshot.10000000d")).unwrap());
-    history.cut(target);
+    history.truncate_after(target);
     assert_at(&recover_from(&disk).unwrap(), &history, "truncated");
 }
 

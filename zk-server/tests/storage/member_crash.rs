@@ -128,7 +128,7 @@ fn check_apache_continues(disk: &SimDisk, histories: &[&History], context: &str)
     let last = found.last_zxid;
     let mut history =
         (*histories.iter().find(|h| h.states.iter().any(|s| s.last_zxid == last)).unwrap()).clone();
-    history.cut(last);
+    history.truncate_after(last);
     let disk = disk.after_kill();
     let dirs = open(&disk);
     for name in ["acceptedEpoch", "currentEpoch"] {

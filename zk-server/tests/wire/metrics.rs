@@ -37,9 +37,9 @@ fn documented(heading: &str) -> BTreeSet<&'static str> {
 
 /// The metrics that have been seen above zero.
 #[derive(Default)]
-pub struct Moved(BTreeSet<&'static str>);
+pub struct MetricCoverage(BTreeSet<&'static str>);
 
-impl Moved {
+impl MetricCoverage {
     pub fn observe(&mut self, server: &Server) {
         let (all, constant) = (documented(""), documented("Constant"));
         for (key, value) in four_letter_word(server, "mntr").lines().filter_map(|line| line.split_once('\t'))
@@ -70,7 +70,7 @@ impl Moved {
     }
 
     /// Repeats `step` until all metrics of a section have moved.
-    pub fn cover(mut self, heading: &str, step: impl FnMut(&mut Self)) {
+    pub fn assert_section_changes(mut self, heading: &str, step: impl FnMut(&mut Self)) {
         self.0.extend(TESTED_ELSEWHERE);
         self.until(&Vec::from_iter(documented(heading)), step);
     }
@@ -111,7 +111,7 @@ fn data_and_session_metrics_move() {
     }
     assert_eq!(wire.call(&set("/app", &[0; 99])).err, ErrorCode::QUOTA_EXCEEDED);
     server.expire_session(expiring.session);
-    Moved::default().cover("Data", |moved| moved.observe(&server));
+    MetricCoverage::default().assert_section_changes("Data", |coverage| coverage.observe(&server));
     let text = four_letter_word(&server, "mntr");
     assert!(text.contains("zk_app_quota_exceeded_error_per_namespace\t1\n"), "{text}");
     assert!(text.contains("zk_stale_sessions_expired\t1\n"), "{text}");
@@ -124,9 +124,9 @@ fn request_metrics_move() {
     let server = start(dir.path(), limits);
     let mut wire = open_session(&server);
     wire.ok(&get("/", false));
-    Moved::default().cover("Requests", |moved| {
+    MetricCoverage::default().assert_section_changes("Requests", |coverage| {
         let xids = wire.pipeline(&vec![set("/", b""); 1000]);
-        moved.observe(&server);
+        coverage.observe(&server);
         xids.iter().for_each(|_| drop(wire.reply()));
         // The large request closes the connection before the first one is durable.
         let mut rejected = open_session(&server);
@@ -137,13 +137,13 @@ fn request_metrics_move() {
 
 #[test]
 fn connection_metrics_move() {
-    let (dir, mut moved) = (tempfile::tempdir().unwrap(), Moved::default());
+    let (dir, mut coverage) = (tempfile::tempdir().unwrap(), MetricCoverage::default());
     let server = start(dir.path(), "nio.sessionlessCnxnTimeout=200");
     assert_eq!(connect(&server).read_to_end(), b"");
     // Read in process: with this timeout, the connection of `mntr` could expire too.
     let expired = zk_server::admin::metrics::Counter::SessionlessConnectionsExpired;
     wait_until(expired.name(), || server.metrics().snapshot().counter(expired) == 1);
-    moved.0.insert(expired.name());
+    coverage.0.insert(expired.name());
     drop(server);
 
     let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
@@ -173,13 +173,13 @@ fn connection_metrics_move() {
         socket
     };
     let mut stalled = start_handshake();
-    moved.until(&["outstanding_tls_handshake"], |moved| moved.observe(&server));
+    coverage.until(&["outstanding_tls_handshake"], |coverage| coverage.observe(&server));
     let _excess = start_handshake();
-    moved.until(&["tls_handshake_exceeded"], |moved| moved.observe(&server));
+    coverage.until(&["tls_handshake_exceeded"], |coverage| coverage.observe(&server));
     stalled.write_all(&[0xff; 64]).unwrap();
-    moved.cover("Connections", |moved| {
+    coverage.assert_section_changes("Connections", |coverage| {
         assert_connect_is_rejected(&server);
-        moved.observe(&server);
+        coverage.observe(&server);
     });
 }
 
@@ -203,30 +203,30 @@ fn storage_and_process_metrics_move() {
     // A mismatch stops the start if this server wrote the history. In Apache's, which has no such record, it is counted.
     std::fs::remove_file(dir.path().join("version-2/.zk-durable")).unwrap();
 
-    let (server, mut moved) = (start(dir.path(), "snapCount=2"), Moved::default());
+    let (server, mut coverage) = (start(dir.path(), "snapCount=2"), MetricCoverage::default());
     assert!(four_letter_word(&server, "mntr").contains("zk_digest_mismatches_count\t1\n"));
-    moved.until(&["snapshottime"], |moved| moved.observe(&server));
+    coverage.until(&["snapshottime"], |coverage| coverage.observe(&server));
     let mut wire = open_session(&server);
     let mut zxid = wire.ok(&set("/a", b"")).zxid;
-    moved.cover("Storage", |moved| {
+    coverage.assert_section_changes("Storage", |coverage| {
         // A directory in place of its temporary file makes the next snapshot fail.
         std::fs::create_dir(dir.path().join(format!("version-2/.tmp-snapshot.{:x}", zxid + 1))).unwrap();
         zxid = wire.ok(&set("/a", b"")).zxid;
-        moved.observe(&server);
+        coverage.observe(&server);
     });
 }
 
 #[test]
 fn ensemble_metrics_move() {
     let builder = Ensemble::builder().tick_time(Duration::from_secs(4));
-    let mut moved = Moved::default();
+    let mut coverage = MetricCoverage::default();
     let mut pair = builder.clone().voters(2).setting("forceSnapshotSync", "true").start().unwrap();
     pair.kill(0);
     assert!(pair.wait(TIMEOUT, |pair| four_letter_word(pair.server(1).unwrap(), "isro") == "null"));
     assert_connect_is_rejected(pair.server(1).unwrap());
     pair.restart(0).unwrap();
     assert!(pair.wait(TIMEOUT, Ensemble::all_serve));
-    pair.servers().for_each(|server| moved.observe(server));
+    pair.servers().for_each(|server| coverage.observe(server));
     drop(pair);
 
     let keys = ["reconfigEnabled", "localSessionsEnabled", "localSessionsUpgradingEnabled"];
@@ -238,10 +238,10 @@ fn ensemble_metrics_move() {
     let [mut local, mut global] = [(); 2].map(|()| open_session(leader));
     global.ok(&create("/e", b"", 1));
     global.reattach(ensemble.server(3).unwrap().connect_string()).unwrap();
-    moved.cover("Ensemble", |moved| {
+    coverage.assert_section_changes("Ensemble", |coverage| {
         let xids = local.pipeline(&vec![Request::Sync { path: Some("/".into()) }; 500]);
-        moved.observe(leader);
+        coverage.observe(leader);
         xids.iter().for_each(|_| drop(local.reply()));
-        ensemble.servers().for_each(|server| moved.observe(server));
+        ensemble.servers().for_each(|server| coverage.observe(server));
     });
 }

@@ -128,8 +128,8 @@ impl TlsClient {
     }
 
     /// Sends a four-letter word and returns the response.
-    fn send_word(mut self, send_word: &str) -> String {
-        self.stream.write_all(send_word.as_bytes()).unwrap();
+    fn four_letter_word(mut self, word: &str) -> String {
+        self.stream.write_all(word.as_bytes()).unwrap();
         let mut text = String::new();
         self.stream.read_to_string(&mut text).unwrap();
         text
@@ -180,8 +180,8 @@ fn the_unified_port_serves_plaintext_and_tls() {
     let mut tls = TlsClient::connect(server.local_addr(), authority.client(Some("ada")));
     tls.call(&get("/plain", false)).unwrap();
     let ada = authority.client(Some("ada"));
-    assert_eq!(TlsClient::dial(server.local_addr(), ada.clone()).send_word("ruok"), "imok");
-    let conf = TlsClient::dial(server.secure_addr().unwrap(), ada).send_word("conf");
+    assert_eq!(TlsClient::dial(server.local_addr(), ada.clone()).four_letter_word("ruok"), "imok");
+    let conf = TlsClient::dial(server.secure_addr().unwrap(), ada).four_letter_word("conf");
     assert!(conf.contains(&format!("secureClientPort={}\n", server.secure_addr().unwrap().port())), "{conf}");
     assert_eq!(four_letter_word(&server, "ruok"), "imok");
 }

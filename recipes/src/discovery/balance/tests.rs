@@ -182,18 +182,18 @@ fn consistent_hash_places_keys_like_dubbo() {
 #[test]
 fn consistent_hash_moves_only_the_keys_of_a_removed_candidate() {
     let (list, hash, n) = (List::new([1; 10]), ConsistentHash::default(), 5_000);
-    let place = |list: &List, key: usize| {
+    let address_for = |list: &List, key: usize| {
         let key = format!("key-{key}");
         hash.choose(list, &CALL.key(&key)).map(|at| list.address(at).to_owned()).unwrap()
     };
-    let before: Vec<_> = (0..n).map(|key| place(&list, key)).collect();
+    let before: Vec<_> = (0..n).map(|key| address_for(&list, key)).collect();
     let mut counts = HashMap::new();
     before.iter().for_each(|address| *counts.entry(address).or_insert(0) += 1);
     assert!(counts.len() == 10 && counts.values().all(|count| *count < n / 5), "{counts:?}");
     let gone = list.address(3).to_owned();
     let fewer = list.without(3);
     for (key, address) in before.iter().enumerate().filter(|(_, address)| **address != gone) {
-        assert_eq!(place(&fewer, key), *address);
+        assert_eq!(address_for(&fewer, key), *address);
     }
 }
 

@@ -10,8 +10,8 @@ use zk_recipes::jobs::{
 };
 use zk_test_support::{eventually, soon};
 
-use super::{Manual, Queue, double, new_queue, options};
-use crate::fixtures::{SESSION_TIMEOUT, fresh_path, lose_the_answer, server};
+use super::{ManualWorker, Queue, double, new_queue, options};
+use crate::fixtures::{SESSION_TIMEOUT, drop_reply, fresh_path, server};
 
 fn every_second() -> Schedule {
     Schedule::cron("* * * * * *").unwrap()
@@ -40,7 +40,7 @@ async fn jobs_run_by_priority_and_then_in_submission_order() {
     for (id, priority) in [("d", -1), ("b", 0), ("a", 5), ("c", 0)] {
         queue.submit_with(id, &0, options().priority(priority)).await.unwrap();
     }
-    let mut worker = Manual::start(queue.worker("w"));
+    let mut worker = ManualWorker::start(queue.worker("w"));
     for id in ["a", "b", "c", "d"] {
         let (attempt, reply) = worker.next().await;
         assert_eq!(attempt.job_id(), id);
@@ -92,7 +92,7 @@ async fn the_concurrency_limit_applies_across_workers() {
     for id in ["a", "b", "c", "d"] {
         queue.submit(id, &0).await.unwrap();
     }
-    let _workers = ["v", "w"].map(|name| Manual::start(queue.worker(name).concurrency(4)));
+    let _workers = ["v", "w"].map(|name| ManualWorker::start(queue.worker(name).concurrency(4)));
     use JobState::{Cancelled, Pending, Running};
     eventually(async || states(&queue).await == [Running, Running, Pending, Pending]).await;
     queue.cancel("a").await.unwrap();
@@ -108,7 +108,7 @@ async fn the_rate_limit_holds_across_a_failover() {
     for n in 0..6 {
         queue.submit(&n.to_string(), &n).await.unwrap();
     }
-    let mut worker = Manual::start(queue.worker("w").concurrency(6).stand_for_master(false));
+    let mut worker = ManualWorker::start(queue.worker("w").concurrency(6).stand_for_master(false));
     let mut running = Vec::new();
     for _ in 0..3 {
         tokio::select! {
@@ -128,7 +128,7 @@ async fn resubmission_reports_the_existing_job_until_it_is_deleted() {
         [submit().await, submit().await],
         [Submission::Created, Submission::Existing(JobState::Pending)]
     );
-    let mut worker = Manual::start(queue.worker("w"));
+    let mut worker = ManualWorker::start(queue.worker("w"));
     let (_, reply) = worker.next().await;
     assert!(matches!(queue.delete("a").await, Err(JobError::Running(_))));
     reply.send(Ok(2)).unwrap();
@@ -156,7 +156,7 @@ async fn bulk_cancellation_can_spare_running_jobs() {
     for id in ["a", "b", "c"] {
         queue.submit(id, &0).await.unwrap();
     }
-    let mut worker = Manual::start(queue.worker("w"));
+    let mut worker = ManualWorker::start(queue.worker("w"));
     let (_, mut reply) = worker.next().await;
     assert_eq!(queue.cancel_all(false).await.unwrap(), ["b", "c"]);
     assert_eq!(queue.cancel_all(true).await.unwrap(), ["a"]);
@@ -172,7 +172,7 @@ async fn each_occurrence_is_submitted_once_across_lost_replies_failovers_and_rep
     for round in 1..=2 {
         let gate = zk.testing().close_gate("jobs: schedule");
         let progress = async {
-            lose_the_answer(&zk, gate, async || occurrences(&observer).await.len() >= 2 * round - 1).await;
+            drop_reply(&zk, gate, async || occurrences(&observer).await.len() >= 2 * round - 1).await;
             eventually(async || occurrences(&observer).await.len() >= 2 * round).await;
         };
         tokio::select! {

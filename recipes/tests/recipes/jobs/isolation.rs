@@ -11,7 +11,7 @@ use zk_client::{Acl, Auth, Client, Perms};
 use zk_recipes::jobs::{Failure, JobError, JobQueue, JobState};
 use zk_test_support::{eventually, soon};
 
-use super::{Manual, Queue, double, error_of, new_queue, options};
+use super::{ManualWorker, Queue, double, error_of, new_queue, options};
 use crate::fixtures::{SESSION_TIMEOUT, children, connect, fresh_path, server};
 
 async fn submit_range(queue: &Queue, count: u32) {
@@ -50,19 +50,18 @@ async fn a_job_that_kills_its_worker_fails_alone() {
     submit_range(&queue, 3).await;
     let supervisor = async {
         loop {
-            let (crash, killer_is_here) = (Arc::new(Notify::new()), Arc::new(AtomicBool::new(false)));
+            let (crash, runs_killer) = (Arc::new(Notify::new()), Arc::new(AtomicBool::new(false)));
             let (crashed, observer) = (crash.clone(), queue.clone());
             let worker = queue.worker("w").concurrency(4).stand_for_master(false).run(move |n, _| {
-                let (crash, killer_is_here, observer) =
-                    (crash.clone(), killer_is_here.clone(), observer.clone());
+                let (crash, runs_killer, observer) = (crash.clone(), runs_killer.clone(), observer.clone());
                 async move {
                     if n == 100 {
-                        killer_is_here.store(true, Ordering::SeqCst);
+                        runs_killer.store(true, Ordering::SeqCst);
                         crash.notify_one();
                     }
                     // A healthy job that shares the worker with the killer job is still running when the worker crashes.
                     let killer = observer.status("killer").await?;
-                    if killer.state == JobState::Running || killer_is_here.load(Ordering::SeqCst) {
+                    if killer.state == JobState::Running || runs_killer.load(Ordering::SeqCst) {
                         pending::<()>().await;
                     }
                     Ok(2 * n)
@@ -118,7 +117,7 @@ async fn a_broken_worker_that_shares_its_name_fails_no_job() {
 async fn a_worker_fault_consumes_no_attempt_and_suspends_the_worker() {
     let (_, _, queue) = new_queue().await;
     let queue = queue.options(options().max_attempts(1).max_interruptions(1));
-    let mut worker = Manual::start(queue.worker("w"));
+    let mut worker = ManualWorker::start(queue.worker("w"));
     queue.submit("a", &0).await.unwrap();
     let (_, reply) = worker.next().await;
     let failed = std::time::Instant::now();
@@ -133,7 +132,7 @@ async fn a_worker_fault_consumes_no_attempt_and_suspends_the_worker() {
 #[tokio::test]
 async fn a_stopping_handler_keeps_its_slot_and_records_no_result() {
     let (_, _, queue) = new_queue().await;
-    let mut worker = Manual::start(queue.worker("w").grace(Duration::from_secs(600)));
+    let mut worker = ManualWorker::start(queue.worker("w").grace(Duration::from_secs(600)));
     queue.submit("cancelled", &0).await.unwrap();
     let limited = options().timeout(Duration::from_millis(1)).max_attempts(1);
     queue.submit_with("slow", &0, limited).await.unwrap();
@@ -156,7 +155,7 @@ async fn a_stopping_handler_keeps_its_slot_and_records_no_result() {
 #[tokio::test]
 async fn a_handler_that_ignores_the_stop_request_is_dropped_after_the_grace_period() {
     let (_, _, queue) = new_queue().await;
-    let mut worker = Manual::start(queue.worker("w").grace(Duration::from_millis(10)));
+    let mut worker = ManualWorker::start(queue.worker("w").grace(Duration::from_millis(10)));
     queue.submit("a", &0).await.unwrap();
     let (_, mut reply) = worker.next().await;
     queue.cancel("a").await.unwrap();
@@ -262,9 +261,9 @@ async fn an_existing_handle_follows_a_new_acl_unless_its_client_has_a_default() 
     owner.set_acl(&format!("{root}/tasks"), &[Acl::creator_all()], None).await.unwrap();
     try_join_all(["a", "b"].map(|id| queue.submit(id, &0))).await.unwrap();
     Queue::new(&owner.with_default_acl(vec![Acl::open()]), &root).submit("public", &0).await.unwrap();
-    let stranger = connect().await;
+    let anonymous = connect().await;
     for (id, readable) in [("a", false), ("b", false), ("public", true)] {
-        assert_eq!(stranger.get(&format!("{root}/tasks/{id}/payload")).await.is_ok(), readable, "{id}");
+        assert_eq!(anonymous.get(&format!("{root}/tasks/{id}/payload")).await.is_ok(), readable, "{id}");
     }
 }
 

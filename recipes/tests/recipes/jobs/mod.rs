@@ -18,7 +18,7 @@ use zk_recipes::jobs::{Attempt, Failure, JobError, JobOptions, JobQueue, JobStat
 use zk_server::{ReservedPort, Server};
 use zk_test_support::{eventually, soon};
 
-use crate::fixtures::{children, connect, end_session, fresh_path, lose_the_answer, server};
+use crate::fixtures::{children, connect, drop_reply, end_session, fresh_path, server};
 
 type Queue = JobQueue<u32, u32>;
 type Reply = oneshot::Sender<Result<u32, Failure>>;
@@ -42,13 +42,13 @@ async fn error_of<P: 'static, R: std::fmt::Debug + 'static>(queue: &JobQueue<P, 
 }
 
 /// A worker whose attempts are completed manually by the test.
-struct Manual {
+struct ManualWorker {
     attempts: mpsc::UnboundedReceiver<(Attempt, Reply)>,
     drain: oneshot::Sender<()>,
     task: JoinHandle<Result<(), JobError>>,
 }
 
-impl Manual {
+impl ManualWorker {
     fn start(worker: Worker<u32, u32>) -> Self {
         let (started, attempts) = mpsc::unbounded_channel();
         let (drain, shutdown) = oneshot::channel();
@@ -60,7 +60,7 @@ impl Manual {
                 async { result.await? }
             },
         ));
-        Manual { attempts, drain, task }
+        ManualWorker { attempts, drain, task }
     }
 
     async fn next(&mut self) -> (Attempt, Reply) {
@@ -127,7 +127,7 @@ async fn payloads_and_results_can_reach_the_limit() {
 #[tokio::test]
 async fn a_broken_worker_fails_no_job_while_a_healthy_one_is_busy() {
     let (_, _, queue) = new_queue().await;
-    let mut healthy = Manual::start(queue.worker("healthy"));
+    let mut healthy = ManualWorker::start(queue.worker("healthy"));
     queue.submit("busy", &0).await.unwrap();
     let (_, mut reply) = healthy.next().await;
     tokio::spawn(queue.worker("broken").run(|_, _| async { Err("misconfigured".into()) }));
@@ -171,7 +171,7 @@ async fn the_master_revokes_the_job_of_a_hung_worker() {
 #[tokio::test]
 async fn cancel_stops_and_fences_the_attempt_and_retry_starts_another() {
     let (_, _, queue) = new_queue().await;
-    let mut worker = Manual::start(queue.worker("w"));
+    let mut worker = ManualWorker::start(queue.worker("w"));
     queue.submit("a", &0).await.unwrap();
     let (first, mut reply) = worker.next().await;
     first.progress("half").await.unwrap();
@@ -192,7 +192,7 @@ async fn cancel_stops_and_fences_the_attempt_and_retry_starts_another() {
 #[tokio::test]
 async fn a_draining_worker_finishes_its_jobs_and_takes_no_more() {
     let (zk, root, queue) = new_queue().await;
-    let mut worker = Manual::start(queue.worker("w").concurrency(2));
+    let mut worker = ManualWorker::start(queue.worker("w").concurrency(2));
     for id in ["a", "b", "c"] {
         queue.submit(id, &0).await.unwrap();
     }
@@ -213,7 +213,7 @@ async fn a_draining_worker_finishes_its_jobs_and_takes_no_more() {
 async fn session_expiry_stops_the_handler_without_using_up_attempts() {
     let (zk, _, queue) = new_queue().await;
     let queue = queue.options(options().max_attempts(1).max_interruptions(2));
-    let mut worker = Manual::start(queue.worker("w"));
+    let mut worker = ManualWorker::start(queue.worker("w"));
     queue.submit("a", &0).await.unwrap();
     for _ in 0..2 {
         let (_, mut reply) = worker.next().await;
@@ -261,7 +261,7 @@ async fn lost_replies_do_not_duplicate_jobs_or_attempts() {
         ("jobs: report", JobState::Succeeded),
     ] {
         let applied = async || observer.status(step).await.is_ok_and(|job| job.state >= state);
-        let fault = lose_the_answer(&zk, zk.testing().close_gate(step), applied);
+        let fault = drop_reply(&zk, zk.testing().close_gate(step), applied);
         tokio::join!(fault, queue.submit(step, &1)).1.unwrap();
         assert_eq!(soon(queue.wait(step)).await.unwrap(), 2);
         assert_eq!(queue.status(step).await.unwrap().attempts, 1, "{step}");

@@ -205,10 +205,10 @@ async fn a_waiter_does_not_acquire_when_its_last_predecessor_only_changes() {
 #[tokio::test]
 async fn expiry_of_a_waiter_wakes_only_the_two_after_it() {
     let (path, mut queue) = (fresh_path("middle"), Vec::new());
-    for place in 1..=5 {
+    for position in 1..=5 {
         let zk = connect().await;
         let task = acquire(&zk, &path);
-        until_children(&zk, &path, place).await;
+        until_children(&zk, &path, position).await;
         queue.push((zk, task));
     }
     let [(first, one), (second, two), (third, three), (fourth, four), (fifth, five)] =

@@ -8,7 +8,7 @@ use zk_recipes::{Held, LossReason, SingleNodeLock};
 use zk_test_support::soon;
 
 use super::{spawn, until};
-use crate::fixtures::{connect, end_session, fresh_path, lose_the_answer};
+use crate::fixtures::{connect, drop_reply, end_session, fresh_path};
 
 #[tokio::test]
 async fn lock_has_one_holder_at_a_time() {
@@ -102,7 +102,7 @@ async fn a_lost_reply_and_a_deleted_epoch_do_not_block_the_lock() {
     let (zk, operator, path) = (connect().await, connect().await, fresh_path("single-epoch"));
     let lock = SingleNodeLock::new(&zk, &path);
     lock.acquire("first").await.unwrap().release().await.unwrap();
-    let fault = lose_the_answer(&zk, zk.testing().close_gate("single node: create"), async || {
+    let fault = drop_reply(&zk, zk.testing().close_gate("single node: create"), async || {
         let created = operator.exists(&path).await.unwrap().is_some();
         created && operator.delete(&format!("{path}-ext")).recursive().await.is_ok()
     });

@@ -155,13 +155,13 @@ impl QueueOrderChecker {
             return;
         }
         let due = actor.env.now_ms().saturating_sub((actor.env.now_us() - started).div_ceil(1000));
-        let better = |(name, since): &(&String, &Micros)| {
+        let ranks_earlier = |(name, since): &(&String, &Micros)| {
             **since < started && self.rank(name).is_some_and(|other| other < rank && self.is_due(other, due))
         };
-        if let Some((better, since)) = self.available.borrow().iter().find(better) {
+        if let Some((ranks_earlier, since)) = self.available.borrow().iter().find(ranks_earlier) {
             let since = (actor.env.now_us() - since) / 1000;
             actor.violation(format!(
-                "claimed {item} although {better} ranks first and has been available for {since} ms"
+                "claimed {item} although {ranks_earlier} ranks first and has been available for {since} ms"
             ));
         }
     }

@@ -7,6 +7,19 @@
 //! each job's result is recorded once.
 //!
 //! Assigning a job, issuing a tick and completing a job each return `Ok(false)` if that was already done.
+//!
+//! The checks read these nodes:
+//!
+//! | node | content | written |
+//! |---|---|---|
+//! | `/app/jobs/<job>` | the job's spec | on assignment; it remains, so that an ID cannot be used twice |
+//! | `/app/assign/<worker>/<job>` | empty | created with the job, and deleted on completion |
+//! | `/app/done/<job>` | the result | in the transaction that deletes the assignment |
+//! | `/app/ticks/tick` | the last [`Tick`], as JSON: `time_ms`, and the token in `by` | with the job `tick-<time_ms>` |
+//! | `/app/jobs-ops/<guid>` | empty | an ephemeral marker that shows, after a lost reply, whether a write was applied |
+//! | `/leader/*` | the contenders for the leader lock | by `DistributedLock` |
+//!
+//! A worker is named `w<process ID>`, and a one-off job `job-<number>`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +44,8 @@ type Tick = (u64, u64);
 
 #[derive(Default)]
 pub(super) struct SchedulerModel {
-    next: Cell<u64>,
+    /// Makes job IDs and results unique.
+    next_number: Cell<u64>,
     /// The times of the ticks that were acknowledged as issued.
     issued_ticks: RefCell<BTreeSet<u64>>,
     /// Ticks that were reported as failed.
@@ -44,6 +58,7 @@ pub(super) struct SchedulerModel {
     results: RefCell<BTreeMap<String, String>>,
     /// The latest tick seen on the servers, with its zxid.
     last_tick: Cell<(i64, Tick)>,
+    /// The actors that may still assign jobs. Agents run until there are none.
     schedulers: ActiveCount,
 }
 
@@ -66,8 +81,10 @@ impl SchedulerModel {
     }
 
     async fn assign(&self, actor: &Actor, scheduler: &Scheduler) {
-        let (job, worker) =
-            (format!("job-{}", self.next.replace(self.next.get() + 1)), self.random_worker(actor));
+        let (job, worker) = (
+            format!("job-{}", self.next_number.replace(self.next_number.get() + 1)),
+            self.random_worker(actor),
+        );
         actor.set_status(format!("assigning {job} to {worker}"));
         match actor.maybe_cancel(scheduler.assign(&job, &worker, job.clone())).await {
             None | Some(Err(RecipeError::Unknown { .. })) => {}
@@ -101,6 +118,8 @@ impl SchedulerModel {
     }
 
     async fn tick(&self, actor: &Actor, scheduler: &Scheduler, guard: &LockGuard) {
+        // Rounded to 500 ms, so that successive leaders try to issue the same tick. It is never 0, which stands for
+        // no tick in `last_tick`.
         let (time, FencingToken(token)) = (actor.env.now_us() / 500_000 * 500 + 1, guard.token());
         if self.failed_ticks.borrow().contains(&(time, token)) {
             return;
@@ -150,7 +169,7 @@ impl SchedulerModel {
             if !job.id.starts_with(RECURRING_JOB) && job.spec != job.id.as_bytes() {
                 actor.violation(format!("the job's spec differs from the assigned one: {job:?}"));
             }
-            let result = format!("{}-{}", actor.name(), self.next.replace(self.next.get() + 1));
+            let result = format!("{}-{}", actor.name(), self.next_number.replace(self.next_number.get() + 1));
             actor.set_status(format!("completing {}", job.id));
             match actor.maybe_cancel(agent.done(&job, result.clone())).await {
                 None | Some(Err(RecipeError::Unknown { .. })) => {}
@@ -226,12 +245,12 @@ impl Model for SchedulerModel {
             return Ok(());
         };
         let tick = tick.ok_or("the tick node is malformed")?;
-        let (seen, before) = self.last_tick.get();
+        let (last_zxid, previous) = self.last_tick.get();
         // If the most up-to-date server crashes, an older tick can be visible for a while.
-        if mzxid > seen {
+        if mzxid > last_zxid {
             self.last_tick.set((mzxid, tick));
-            if tick.0 <= before.0 || tick.1 < before.1 {
-                return Err(format!("tick {tick:x?} must not follow {before:x?}"));
+            if tick.0 <= previous.0 || tick.1 < previous.1 {
+                return Err(format!("tick {tick:x?} must not follow {previous:x?}"));
             }
         }
         if !has_job {

@@ -26,7 +26,7 @@ fn version_1(certificate: &[u8], signer: &KeyPair) -> Vec<u8> {
 impl Authority {
     /// Writes a key store with a version 1 certificate that names this CA as its issuer and is signed by
     /// `signer`. `change` can corrupt the encoded certificate.
-    fn sign_old(
+    fn sign_v1(
         &self,
         signer: &KeyPair,
         change_params: impl FnOnce(&mut CertificateParams),
@@ -45,56 +45,56 @@ impl Authority {
 }
 
 /// Handshakes in both versions of TLS and both directions without host name verification.
-fn handshake_results(trust_store: &Path, other: &Path, old: &Path) -> Vec<Result<Seen, String>> {
-    let mut seen = Vec::new();
+fn handshake_results(trust_store: &Path, other: &Path, v1_store: &Path) -> Vec<Result<Negotiated, String>> {
+    let mut results = Vec::new();
     for version in [TlsVersion::V1_2, TlsVersion::V1_3] {
         let validator =
             TlsConfig { versions: vec![version], verify_host: false, ..config(other, trust_store) };
         let validator = Credentials::load(&validator).unwrap();
-        let old = TlsConfig { verify_host: false, ..config(old, trust_store) };
-        let old = Credentials::load_unchecked(&old).unwrap();
-        seen.push(handshake(&validator, &old, "zk1"));
-        seen.push(handshake(&old, &validator, "zk1"));
+        let v1_store = TlsConfig { verify_host: false, ..config(v1_store, trust_store) };
+        let v1_store = Credentials::load_unchecked(&v1_store).unwrap();
+        results.push(handshake(&validator, &v1_store, "zk1"));
+        results.push(handshake(&v1_store, &validator, "zk1"));
     }
-    seen
+    results
 }
 
 #[test]
 fn are_accepted_if_a_trusted_authority_has_signed_them() {
     let authority = Authority::new();
-    let old = authority.sign_old(authority.issuer.key(), |_| {}, |_| {});
-    let seen = handshake_results(&authority.file, &authority.sign("zk1", |_| {}), &old);
-    let subjects: Vec<_> = seen.into_iter().map(|seen| seen.unwrap().subject.unwrap()).collect();
+    let v1_store = authority.sign_v1(authority.issuer.key(), |_| {}, |_| {});
+    let results = handshake_results(&authority.file, &authority.sign("zk1", |_| {}), &v1_store);
+    let subjects: Vec<_> = results.into_iter().map(|outcome| outcome.unwrap().subject.unwrap()).collect();
     assert_eq!(subjects, ["CN=old", "CN=zk1", "CN=old", "CN=zk1"]);
 
     let folder = Path::new(VECTORS);
-    let of_openssl = handshake_results(
+    let openssl_results = handshake_results(
         &folder.join("authority.pem"),
         &folder.join("version1.pem"),
         &folder.join("version1.pem"),
     );
-    for seen in of_openssl {
-        assert_eq!(seen.unwrap().subject.as_deref(), Some("CN=old.example.org"));
+    for outcome in openssl_results {
+        assert_eq!(outcome.unwrap().subject.as_deref(), Some("CN=old.example.org"));
     }
 
     // It has no subject alternative names, so it is not valid for any host.
     let validator = Credentials::load(&authority.config("zk1")).unwrap();
-    let old = Credentials::load(&config(&old, &authority.file)).unwrap();
-    let error = handshake(&old, &validator, "old").unwrap_err();
+    let v1_store = Credentials::load(&config(&v1_store, &authority.file)).unwrap();
+    let error = handshake(&v1_store, &validator, "old").unwrap_err();
     assert!(error.starts_with("client: invalid peer certificate: certificate not valid for name"), "{error}");
 }
 
 #[test]
 fn are_accepted_if_they_are_trusted_themselves() {
     let authority = Authority::new();
-    let stranger = KeyPair::generate().unwrap();
-    let old = authority.sign_old(&stranger, |_| {}, |_| {});
-    for seen in handshake_results(&old, &old, &old) {
-        assert_eq!(seen.unwrap().subject.as_deref(), Some("CN=old"));
+    let untrusted_key = KeyPair::generate().unwrap();
+    let v1_store = authority.sign_v1(&untrusted_key, |_| {}, |_| {});
+    for outcome in handshake_results(&v1_store, &v1_store, &v1_store) {
+        assert_eq!(outcome.unwrap().subject.as_deref(), Some("CN=old"));
     }
     // Its common name is not a host name.
-    let old = Credentials::load(&config(&old, &old)).unwrap();
-    let error = handshake(&old, &old, "old").unwrap_err();
+    let v1_store = Credentials::load(&config(&v1_store, &v1_store)).unwrap();
+    let error = handshake(&v1_store, &v1_store, "old").unwrap_err();
     assert!(error.starts_with("client: invalid peer certificate: certificate not valid for name"), "{error}");
 }
 
@@ -102,21 +102,21 @@ fn are_accepted_if_they_are_trusted_themselves() {
 fn are_rejected_if_untrusted_or_outside_their_validity_period() {
     let authority = Authority::new();
     let own = authority.issuer.key();
-    let stranger = KeyPair::generate().unwrap();
+    let untrusted_key = KeyPair::generate().unwrap();
     let flip_last_byte = |certificate: &mut Vec<u8>| *certificate.last_mut().unwrap() ^= 1;
     let other = authority.sign("zk1", |_| {});
-    for (old, expected) in [
-        (authority.sign_old(&stranger, |_| {}, |_| {}), "UnknownIssuer"),
-        (authority.sign_old(own, |_| {}, flip_last_byte), "UnknownIssuer"),
-        (authority.sign_old(own, |p| p.not_after = date_time_ymd(2020, 1, 1), |_| {}), "certificate expired"),
+    for (v1_store, expected) in [
+        (authority.sign_v1(&untrusted_key, |_| {}, |_| {}), "UnknownIssuer"),
+        (authority.sign_v1(own, |_| {}, flip_last_byte), "UnknownIssuer"),
+        (authority.sign_v1(own, |p| p.not_after = date_time_ymd(2020, 1, 1), |_| {}), "certificate expired"),
         (
-            authority.sign_old(own, |p| p.not_before = date_time_ymd(2900, 1, 1), |_| {}),
+            authority.sign_v1(own, |p| p.not_before = date_time_ymd(2900, 1, 1), |_| {}),
             "certificate not valid yet",
         ),
     ] {
-        let seen = handshake_results(&authority.file, &other, &old);
-        for (seen, validator) in seen.into_iter().zip(["server", "client"].into_iter().cycle()) {
-            let error = seen.unwrap_err();
+        let results = handshake_results(&authority.file, &other, &v1_store);
+        for (outcome, validator) in results.into_iter().zip(["server", "client"].into_iter().cycle()) {
+            let error = outcome.unwrap_err();
             let expected = format!("{validator}: invalid peer certificate: {expected}");
             assert!(error.starts_with(&expected), "{error} instead of {expected}");
         }
@@ -125,9 +125,9 @@ fn are_rejected_if_untrusted_or_outside_their_validity_period() {
 
 /// Presents a certificate without having its private key.
 #[derive(Debug)]
-struct Thief(Arc<CertifiedKey>);
+struct WrongKeyResolver(Arc<CertifiedKey>);
 
-impl ResolvesClientCert for Thief {
+impl ResolvesClientCert for WrongKeyResolver {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.0))
     }
@@ -137,7 +137,7 @@ impl ResolvesClientCert for Thief {
     }
 }
 
-impl rustls::server::ResolvesServerCert for Thief {
+impl rustls::server::ResolvesServerCert for WrongKeyResolver {
     fn resolve(&self, _: rustls::server::ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.0))
     }
@@ -146,27 +146,28 @@ impl rustls::server::ResolvesServerCert for Thief {
 #[test]
 fn are_rejected_without_the_matching_private_key() {
     let authority = Authority::new();
-    let old = authority.sign_old(authority.issuer.key(), |_| {}, |_| {});
-    let certificate = section(&old, "CERTIFICATE");
+    let v1_store = authority.sign_v1(authority.issuer.key(), |_| {}, |_| {});
+    let certificate = section(&v1_store, "CERTIFICATE");
     let key = KeyPair::generate().unwrap();
-    let file = authority.folder.path().join("thief.pem");
+    let file = authority.folder.path().join("wrong-key.pem");
     fs::write(&file, key.serialize_pem() + &pem("CERTIFICATE", &certificate)).unwrap();
     let error = Credentials::load(&config(&file, &authority.file)).unwrap_err().to_string();
     assert!(error.contains("the first certificate does not belong to the private key"), "{error}");
 
     let key =
         rustls::crypto::ring::sign::any_supported_type(&PrivateKeyDer::Pkcs8(key.serialize_der().into()));
-    let thief = Arc::new(Thief(Arc::new(CertifiedKey::new(vec![certificate.into()], key.unwrap()))));
+    let resolver =
+        Arc::new(WrongKeyResolver(Arc::new(CertifiedKey::new(vec![certificate.into()], key.unwrap()))));
     for version in [TlsVersion::V1_2, TlsVersion::V1_3] {
         let validator = TlsConfig { versions: vec![version], verify_host: false, ..authority.config("zk1") };
         let validator = Credentials::load(&validator).unwrap();
         let mut client = ClientConfig::clone(&validator.client());
-        client.client_auth_cert_resolver = Arc::clone(&thief) as _;
-        let error = handshake_of(&validator.server(), Arc::new(client), "zk1").unwrap_err();
+        client.client_auth_cert_resolver = Arc::clone(&resolver) as _;
+        let error = handshake_with_configs(&validator.server(), Arc::new(client), "zk1").unwrap_err();
         assert_eq!(error, "server: invalid peer certificate: BadSignature");
         let mut server = ServerConfig::clone(&validator.server());
-        server.cert_resolver = Arc::clone(&thief) as _;
-        let error = handshake_of(&Arc::new(server), validator.client(), "zk1").unwrap_err();
+        server.cert_resolver = Arc::clone(&resolver) as _;
+        let error = handshake_with_configs(&Arc::new(server), validator.client(), "zk1").unwrap_err();
         assert_eq!(error, "client: invalid peer certificate: BadSignature");
     }
 }
@@ -175,9 +176,9 @@ fn are_rejected_without_the_matching_private_key() {
 #[test]
 fn cannot_issue_certificates() {
     let authority = Authority::new();
-    let file = authority.sign_old(authority.issuer.key(), |_| {}, |_| {});
+    let file = authority.sign_v1(authority.issuer.key(), |_| {}, |_| {});
     let text = fs::read_to_string(&file).unwrap();
-    let (key, old) = text.split_at(text.find("-----BEGIN CERTIFICATE").unwrap());
+    let (key, v1_store) = text.split_at(text.find("-----BEGIN CERTIFICATE").unwrap());
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "old");
     let middle = Authority {
@@ -186,12 +187,12 @@ fn cannot_issue_certificates() {
         file: file.clone(),
     };
     let other = authority.sign("zk1", |_| {});
-    let leaves = [middle.sign("leaf", |_| {}), middle.sign_old(middle.issuer.key(), |_| {}, |_| {})];
+    let leaves = [middle.sign("leaf", |_| {}), middle.sign_v1(middle.issuer.key(), |_| {}, |_| {})];
     for leaf in leaves {
-        let chain = fs::read_to_string(&leaf).unwrap() + old;
+        let chain = fs::read_to_string(&leaf).unwrap() + v1_store;
         fs::write(&leaf, chain).unwrap();
-        for seen in handshake_results(&authority.file, &other, &leaf) {
-            let error = seen.unwrap_err();
+        for outcome in handshake_results(&authority.file, &other, &leaf) {
+            let error = outcome.unwrap_err();
             assert!(error.contains(": invalid peer certificate: "), "{error}");
         }
     }
@@ -201,7 +202,7 @@ fn cannot_issue_certificates() {
 #[test]
 fn are_rejected_after_any_corruption() {
     let authority = Authority::new();
-    let good = authority.sign_old(authority.issuer.key(), |_| {}, |_| {});
+    let good = authority.sign_v1(authority.issuer.key(), |_| {}, |_| {});
     let good = section(&good, "CERTIFICATE");
     let roots = Roots::new(&[CertificateDer::from(section(&authority.file, "CERTIFICATE"))]);
     let is_accepted = |certificate: &[u8]| {

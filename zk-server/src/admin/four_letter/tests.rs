@@ -215,7 +215,7 @@ fn bucket<T>(time: [i64; 3], members: Vec<T>) -> ExpiryBucket<T> {
     ExpiryBucket { expires_ms: time_of_capture(time[0], time[1], time[2]), members }
 }
 
-fn dumped(port: u16, session: i64) -> DumpedConnection {
+fn dumped_connection(port: u16, session: i64) -> DumpedConnection {
     let session = Some(SessionId(session)).filter(|id| id.0 != 0);
     DumpedConnection { remote: ([127, 0, 0, 1], port).into(), session }
 }
@@ -231,8 +231,8 @@ fn dump_matches_apache_in_every_role() {
         ]),
         ephemerals: vec![(SessionId(a), vec!["/app/eph".into(), "/app/lock-0000000001".into()])],
         connections: vec![
-            bucket([9, 21, 33], vec![dumped(50064, a), dumped(50082, 0)]),
-            bucket([9, 21, 53], vec![dumped(50048, b)]),
+            bucket([9, 21, 33], vec![dumped_connection(50064, a), dumped_connection(50082, 0)]),
+            bucket([9, 21, 53], vec![dumped_connection(50048, b)]),
         ],
     };
     assert_eq!(dump(&standalone), capture("standalone-dump"));
@@ -241,7 +241,7 @@ fn dump_matches_apache_in_every_role() {
         local: None,
         sessions: SessionDump::Known(Vec::new()),
         ephemerals: Vec::new(),
-        connections: vec![bucket([9, 26, 13], vec![dumped(52786, 0)])],
+        connections: vec![bucket([9, 26, 13], vec![dumped_connection(52786, 0)])],
     };
     assert_eq!(dump(&read_only), capture("readonly-dump"));
 
@@ -251,8 +251,8 @@ fn dump_matches_apache_in_every_role() {
         sessions: SessionDump::Known(vec![(SessionId(c), 30_000), (SessionId(d), 30_000)]),
         ephemerals: vec![(SessionId(c), vec!["/q/e2".into()]), (SessionId(d), vec!["/q/e".into()])],
         connections: vec![
-            bucket([9, 21, 33], vec![dumped(54158, 0)]),
-            bucket([9, 21, 53], vec![dumped(54130, c)]),
+            bucket([9, 21, 33], vec![dumped_connection(54158, 0)]),
+            bucket([9, 21, 53], vec![dumped_connection(54130, c)]),
         ],
     };
     assert_eq!(dump(&follower), capture("follower-dump"));

@@ -25,7 +25,7 @@ fn quorum(config: &ServerConfig) -> &TlsConfig {
 }
 
 /// `lines`, followed by settings that enable TLS on both sides.
-fn secured(lines: &str) -> Fixture {
+fn with_tls(lines: &str) -> Fixture {
     minimal(&format!("{lines}\nsecureClientPort=1\nsslQuorum=true\n{STORES}{QUORUM_STORES}"))
 }
 
@@ -72,7 +72,7 @@ fn every_key_sets_its_field() {
         ("ssl.clientHostnameVerification=false\nssl.quorum.crl=false\nssl.ocsp=false", |_| true),
     ];
     for (lines, check) in cases {
-        let config = secured(lines).config();
+        let config = with_tls(lines).config();
         assert!(check(&config), "{lines}\n{config:#?}");
     }
 }
@@ -80,7 +80,7 @@ fn every_key_sets_its_field() {
 #[test]
 fn an_empty_value_equals_an_absent_key() {
     let lines = "ssl.keyStore.passwordPath=\nssl.clientAuth=";
-    assert_eq!(secured(lines).config().client_tls, secured("").config().client_tls);
+    assert_eq!(with_tls(lines).config().client_tls, with_tls("").config().client_tls);
 }
 
 /// A `server.N` line with a secure client port, as Apache writes it since 3.10.
@@ -155,7 +155,7 @@ fn obsolete_protocols_and_cipher_suites_are_skipped_with_a_warning() {
         "ssl.enabledProtocols=TLSv1,TLSv1.2\nssl.ciphersuites={suite},TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
     );
     assert_eq!(
-        secured(&lines).warnings(),
+        with_tls(&lines).warnings(),
         [
             "zoo.cfg:3: `ssl.enabledProtocols=TLSv1` has no effect: only TLSv1.2 and TLSv1.3 are supported",
             &format!("zoo.cfg:4: `ssl.ciphersuites={suite}` has no effect: unsupported cipher suite"),

@@ -40,7 +40,7 @@ fn server_lines_are_parsed_and_validated() {
         assert_eq!((spec.to_string().as_str(), &spec.secure_client), (expected, &secure), "{line}");
         assert_eq!(ServerSpec::parse(expected), Ok(spec));
     }
-    for (line, part_of_error) in [
+    for (line, fragment) in [
         ("", "host:quorumPort"),
         ("h", "host:quorumPort"),
         ("h:1", "host:quorumPort"),
@@ -62,7 +62,7 @@ fn server_lines_are_parsed_and_validated() {
         ("h:1:2;1;2;", "at most one client address"),
     ] {
         let error = ServerSpec::parse(line).expect_err(line);
-        assert!(error.contains(part_of_error), "{line}: {error}");
+        assert!(error.contains(fragment), "{line}: {error}");
     }
 }
 

@@ -141,8 +141,8 @@ fn a_missing_key_error_mentions_the_misspelt_key() {
         ServerConfig::from_bytes(Path::new("zoo.cfg"), text, &Overrides::default(), false, &|_| Ok(None))
     };
     let error = load(b"dataDir=/d\nCLIENTPORT=2181\n").expect_err("refused").to_string();
-    let said = "zoo.cfg:2: unknown key `CLIENTPORT` ignored; did you mean `clientPort`?";
-    assert_eq!(error.lines().skip(1).collect::<Vec<_>>(), [said]);
+    let expected_warning = "zoo.cfg:2: unknown key `CLIENTPORT` ignored; did you mean `clientPort`?";
+    assert_eq!(error.lines().skip(1).collect::<Vec<_>>(), [expected_warning]);
 }
 
 /// Windows editors save files with a byte order mark.

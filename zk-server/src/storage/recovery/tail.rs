@@ -263,13 +263,13 @@ mod tests {
         let record = framed(6, &[7; 3000]);
         // The record starts at offset 100, so sector boundaries fall at its bytes 412, 924, ...
         for start in [0, 412, 924, 1436] {
-            let mut holed = record.clone();
-            holed[start..(start + 512).min(if start == 0 { 412 } else { record.len() })].fill(0);
-            assert!(matches!(classify_at(100, &holed), Tail::Torn { .. }), "sector at {start}");
+            let mut torn = record.clone();
+            torn[start..(start + 512).min(if start == 0 { 412 } else { record.len() })].fill(0);
+            assert!(matches!(classify_at(100, &torn), Tail::Torn { .. }), "sector at {start}");
         }
-        let mut holed = record;
-        holed[1000..1400].fill(0);
-        is_damaged(classify_at(100, &holed), "content has changed");
+        let mut damaged = record;
+        damaged[1000..1400].fill(0);
+        is_damaged(classify_at(100, &damaged), "content has changed");
     }
 
     #[test]

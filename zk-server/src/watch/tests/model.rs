@@ -23,7 +23,7 @@ struct Model {
 }
 
 /// `path` and its ancestors, the root last.
-fn self_and_above(path: &str) -> Vec<&str> {
+fn path_and_ancestors(path: &str) -> Vec<&str> {
     let mut all = vec![path];
     let mut rest = path;
     while rest != "/" {
@@ -38,10 +38,10 @@ fn self_and_above(path: &str) -> Vec<&str> {
 
 fn trigger(table: &mut Table, path: &str, minus: &BTreeSet<u32>) -> BTreeSet<u32> {
     let mut notified = BTreeSet::new();
-    for place in self_and_above(path) {
-        let Some(conns) = table.get_mut(place) else { continue };
+    for watched_path in path_and_ancestors(path) {
+        let Some(conns) = table.get_mut(watched_path) else { continue };
         for (conn, modes) in conns.iter_mut() {
-            if place == path {
+            if watched_path == path {
                 notified.insert(*conn);
                 modes.remove(&Mode::Standard);
             } else if modes.contains(&Mode::Recursive) {
@@ -106,7 +106,7 @@ impl Model {
 
     fn created(&mut self, path: &str) -> Vec<Line> {
         let none = BTreeSet::new();
-        let parent = self_and_above(path)[1].to_owned();
+        let parent = path_and_ancestors(path)[1].to_owned();
         lines_of([
             (EventType::NodeCreated, path, trigger(&mut self.data, path, &none)),
             (EventType::NodeChildrenChanged, &parent, trigger(&mut self.child, &parent, &none)),
@@ -115,7 +115,7 @@ impl Model {
 
     fn deleted(&mut self, path: &str) -> Vec<Line> {
         let none = BTreeSet::new();
-        let parent = self_and_above(path)[1].to_owned();
+        let parent = path_and_ancestors(path)[1].to_owned();
         let notified = trigger(&mut self.data, path, &none);
         let late = trigger(&mut self.child, path, &notified);
         lines_of([
@@ -222,7 +222,7 @@ fn run(seed: u64, conns: u32, names: u32, steps: u32) {
                     assert_eq!(fixture.delete(&path), model.deleted(&path), "seed {seed} step {step}");
                 }
             }
-            13..20 if path.starts_with("/n") && fixture.index(self_and_above(&path)[1]).is_some() => {
+            13..20 if path.starts_with("/n") && fixture.index(path_and_ancestors(&path)[1]).is_some() => {
                 assert_eq!(fixture.create(&path), model.created(&path), "seed {seed} step {step}");
             }
             _ => {}

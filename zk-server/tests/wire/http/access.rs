@@ -39,8 +39,8 @@ fn secrets_are_not_shown() {
     let server = start(config(dir.path(), &format!("{SUPER}\n#old=hunter2\nmy.pw=hunter2\nsuperUser=a")));
     let address = server.admin_addr().unwrap();
     let properties = http_get(address, "/commands/system_properties");
-    let shown = &properties.json()["zookeeper.DigestAuthenticationProvider.superDigest"];
-    assert_eq!(shown, "<redacted>");
+    let reported = &properties.json()["zookeeper.DigestAuthenticationProvider.superDigest"];
+    assert_eq!(reported, "<redacted>");
     assert_eq!(properties.json()["zookeeper.tickTime"], "2000");
     let written = http_get(address, "/commands/icfg");
     let text = written.json()["initial_configuration"].as_str().unwrap().to_owned();

@@ -104,5 +104,6 @@ fn admin_server_metrics_move() {
     let (server, _, backup) = after_backup(dir.path(), "");
     assert_eq!(snapshot(server.admin_addr().unwrap(), "").status, 429);
     assert_eq!([&[][..], &backup, &[]].map(|file| restore(&server, file).status), [400, 200, 429]);
-    crate::metrics::Moved::default().cover("AdminServer", |moved| moved.observe(&server));
+    crate::metrics::MetricCoverage::default()
+        .assert_section_changes("AdminServer", |coverage| coverage.observe(&server));
 }

@@ -10,10 +10,10 @@ use zk_test_support::soon;
 
 use crate::certs::Authority;
 use crate::connections::server;
-use crate::proxy::{Proxy, Rules};
+use crate::proxy::{ClientPolicy, Proxy};
 
 /// Returns why `connect` fails. Retries with a longer timeout if no handshake finished in time.
-async fn reason(connect: impl Fn() -> ConnectBuilder) -> TlsError {
+async fn tls_error(connect: impl Fn() -> ConnectBuilder) -> TlsError {
     let mut timeout = Duration::from_millis(250);
     let (last, tls) = loop {
         match soon(connect().initial_connect_timeout(timeout)).await.unwrap_err() {
@@ -28,29 +28,29 @@ async fn reason(connect: impl Fn() -> ConnectBuilder) -> TlsError {
 
 #[tokio::test]
 async fn failed_handshakes_report_their_cause() {
-    let (server, authority, stranger) = (server(), Authority::new(), Authority::new());
+    let (server, authority, other_authority) = (server(), Authority::new(), Authority::new());
     let plain = server.connect_string();
     let identity = authority.issue(&["localhost", "10.0.0.1"]);
-    let proxy = Proxy::start(&plain, &identity, Rules::default()).await;
+    let proxy = Proxy::start(&plain, &identity, ClientPolicy::default()).await;
     let hosts = format!("127.0.0.1:{}", proxy.port);
 
     let (name, issuer, protocol) = tokio::join!(
-        reason(|| Client::connect(&hosts).tls(authority.tls())),
-        reason(|| Client::connect(&hosts).tls(stranger.tls().accept_any_host_name())),
-        reason(|| Client::connect(&plain).tls(authority.tls())),
+        tls_error(|| Client::connect(&hosts).tls(authority.tls())),
+        tls_error(|| Client::connect(&hosts).tls(other_authority.tls().accept_any_host_name())),
+        tls_error(|| Client::connect(&plain).tls(authority.tls())),
     );
     assert!(matches!(&name, TlsError::HostName(names) if names.contains("localhost")), "{name}");
     assert!(matches!(issuer, TlsError::Certificate(_)), "{issuer}");
     assert!(matches!(protocol, TlsError::NotTls(_)), "{protocol}");
-    assert_eq!(reason(|| Client::connect(&hosts)).await, TlsError::Required);
+    assert_eq!(tls_error(|| Client::connect(&hosts)).await, TlsError::Required);
 
     for versions in [&[&TLS12][..], &[&TLS13]] {
-        let rules = Rules { versions, clients: Some(&authority) };
-        let proxy = Proxy::start(&plain, &authority.issue(&["127.0.0.1"]), rules).await;
+        let policy = ClientPolicy { versions, clients: Some(&authority) };
+        let proxy = Proxy::start(&plain, &authority.issue(&["127.0.0.1"]), policy).await;
         let hosts = format!("127.0.0.1:{}", proxy.port);
         let (none, unknown) = tokio::join!(
-            reason(|| Client::connect(&hosts).tls(authority.tls())),
-            reason(|| Client::connect(&hosts).tls(authority.tls().identity_of(&stranger))),
+            tls_error(|| Client::connect(&hosts).tls(authority.tls())),
+            tls_error(|| Client::connect(&hosts).tls(authority.tls().identity_of(&other_authority))),
         );
         assert!(matches!(none, TlsError::ClientCertificate(_)), "{none}");
         assert!(matches!(unknown, TlsError::ClientCertificate(_)), "{unknown}");
@@ -70,17 +70,17 @@ async fn only_a_ca_can_issue_trusted_server_certificates() {
         (authority, vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign], true),
         (authority, vec![], true),
     ] {
-        let told = format!("{is_ca:?} {usages:?}");
+        let description = format!("{is_ca:?} {usages:?}");
         let signer = Authority::with(|params| (params.is_ca, params.key_usages) = (is_ca, usages));
         let identity = signer.issue(&["127.0.0.1"]);
-        let proxy = Proxy::start(&server.connect_string(), &identity, Rules::default()).await;
+        let proxy = Proxy::start(&server.connect_string(), &identity, ClientPolicy::default()).await;
         let connect = || Client::connect(&format!("127.0.0.1:{}", proxy.port)).tls(signer.tls());
         if can_issue {
-            let zk = soon(connect()).await.unwrap_or_else(|error| panic!("{told}: {error}"));
+            let zk = soon(connect()).await.unwrap_or_else(|error| panic!("{description}: {error}"));
             soon(zk.close()).await.unwrap();
         } else {
-            let reason = reason(connect).await;
-            assert!(matches!(reason, TlsError::Certificate(_)), "{told}: {reason}");
+            let cause = tls_error(connect).await;
+            assert!(matches!(cause, TlsError::Certificate(_)), "{description}: {cause}");
         }
     }
     server.shutdown().await;
@@ -104,10 +104,11 @@ async fn a_stalled_tls_handshake_times_out_and_the_next_server_is_tried() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent_at = silent.local_addr().unwrap();
     let proxy =
-        Proxy::start(&server.connect_string(), &authority.issue(&["127.0.0.1"]), Rules::default()).await;
+        Proxy::start(&server.connect_string(), &authority.issue(&["127.0.0.1"]), ClientPolicy::default())
+            .await;
 
-    let alone = Client::connect(&silent_at.to_string()).tls(authority.tls());
-    let error = alone.initial_connect_timeout(Duration::from_millis(300)).await.unwrap_err();
+    let silent_only = Client::connect(&silent_at.to_string()).tls(authority.tls());
+    let error = silent_only.initial_connect_timeout(Duration::from_millis(300)).await.unwrap_err();
     assert!(matches!(error, Error::Connect { .. }), "{error:?}");
 
     let hosts = format!("{silent_at},127.0.0.1:{}", proxy.port);
@@ -133,7 +134,7 @@ async fn invalid_tls_settings_fail_before_connecting() {
     let encrypted = authority.file("encrypted.pem", encrypted);
     let empty = authority.file("empty.pem", "");
     let connect = || Client::connect("127.0.0.1:1");
-    for (builder, told) in [
+    for (builder, description) in [
         (connect().tls(Tls::new("/none/ca.pem")), "/none/ca.pem: cannot be read"),
         (connect().tls(Tls::new(&empty)), "empty.pem: not a PEM"),
         (connect().tls(authority.tls().identity(&cert, &cert)), "cert.pem: no private key"),
@@ -144,7 +145,7 @@ async fn invalid_tls_settings_fail_before_connecting() {
         (connect().tls(authority.tls().identity(&cert, &other_key)), "does not belong to the private key"),
         (Client::connect("tcp+tls://127.0.0.1:1"), "given no TLS"),
     ] {
-        let Err(Error::InvalidArgument(why)) = builder.lazy() else { panic!("{told}") };
-        assert!(why.contains(told), "{why}");
+        let Err(Error::InvalidArgument(why)) = builder.lazy() else { panic!("{description}") };
+        assert!(why.contains(description), "{why}");
     }
 }
