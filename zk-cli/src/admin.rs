@@ -33,12 +33,9 @@ pub async fn call<T: DeserializeOwned>(zk: &Client, command: &str, arguments: Va
     }
 }
 
-fn refusal(kind: &str, mut message: String) -> Error {
+fn refusal(kind: &str, message: String) -> Error {
     let (exit, code) = match kind {
-        "denied" => {
-            message += "; pass digest:super:PASSWORD with --auth-file or ZK_AUTH, or check the password";
-            (Exit::Denied, Some(ServerCode::NO_AUTH))
-        }
+        "denied" => (Exit::Denied, Some(ServerCode::NO_AUTH)),
         "unknown_command" => (Exit::Failure, Some(ServerCode::UNIMPLEMENTED)),
         "not_found" => (Exit::Failure, Some(ServerCode::NO_NODE)),
         "unavailable" => (Exit::Unavailable, None),
@@ -46,5 +43,7 @@ fn refusal(kind: &str, mut message: String) -> Error {
     };
     let mut error = Error::new(exit, message);
     error.code = code;
-    error
+    let credentials = "pass digest:super:PASSWORD with --auth-file or ZK_AUTH; if you did, the password does not match \
+                       the server's DigestAuthenticationProvider.superDigest";
+    if exit == Exit::Denied { error.with_hint(credentials) } else { error }
 }

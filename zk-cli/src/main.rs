@@ -1,6 +1,7 @@
 //! `zk`: ZooKeeper from the command line.
 
 mod acl;
+mod activity;
 mod admin;
 mod arguments;
 mod backup;
@@ -63,6 +64,11 @@ enum Command {
     Inspect(inspect::InspectArgs),
     /// Show the role, lag and health of every member of the ensemble.
     Status(ensemble::status::StatusCommand),
+    /// Show the busiest sessions and paths of all members, and recent slow or large requests.
+    Top(activity::top::TopArgs),
+    /// List sessions, show what one holds, or close it.
+    #[command(subcommand)]
+    Session(activity::session_command::SessionCommand),
     /// Check an ensemble and a member's configuration for problems, and say which member is safe to stop next.
     Doctor(doctor::DoctorArgs),
     /// List, add or remove members of the ensemble.
@@ -120,6 +126,8 @@ fn main() -> ExitCode {
         Command::Elect(args) => hold::elect(&args),
         Command::Inspect(args) => inspect::run(&args),
         Command::Status(args) => ensemble::status::run(&args),
+        Command::Top(args) => activity::top::run(&args),
+        Command::Session(command) => activity::session_command::run(&command),
         Command::Doctor(args) => doctor::run(&args),
         Command::Member(command) => ensemble::member::run(&command),
         Command::Acl(command) => acl::run(&command),

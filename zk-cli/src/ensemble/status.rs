@@ -29,7 +29,7 @@ pub struct StatusCommand {
 pub struct StatusArgs {
     /// Query only the servers in --connect, for when the ensemble's own addresses are not reachable from here.
     #[arg(long)]
-    no_discover: bool,
+    pub no_discover: bool,
     /// A member that trails the leader by more transactions than this is unhealthy.
     #[arg(long, value_name = "COUNT", default_value_t = 10_000)]
     max_lag: u64,

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 pub use os::{
     Process, Signal, SignalRelay, Signals, check_executable, disk_space, host_name, is_temporary, run_helper,
-    stdout_reader_gone, was_stdout_closed,
+    stdout_reader_gone, terminal_size, was_stdout_closed,
 };
 use tokio::process::{ChildStderr, ChildStdout};
 

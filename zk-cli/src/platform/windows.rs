@@ -159,6 +159,11 @@ pub fn host_name() -> String {
     std::env::var("COMPUTERNAME").unwrap_or_else(|_| "localhost".into())
 }
 
+/// The columns and rows of the terminal, which are not determined on Windows.
+pub fn terminal_size() -> Option<(usize, usize)> {
+    None
+}
+
 /// Whether the process has no standard output, in which case writes are discarded.
 pub fn was_stdout_closed() -> bool {
     std::os::windows::io::AsRawHandle::as_raw_handle(&io::stdout()).is_null()

@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use zk_client::{Client, SessionState};
 
+use super::activity::Activity;
 use super::live::OnDemand;
 use super::{coordination, edit, jobs, tree};
 use crate::ensemble::config::Membership;
@@ -63,6 +64,7 @@ impl Page {
 
 pub struct Console {
     pub write: bool,
+    pub activity: Activity,
     zk: Client,
     live: OnDemand,
     /// The last sample of the ensemble, which tabs share.
@@ -75,7 +77,8 @@ pub struct Console {
 impl Console {
     pub fn new(zk: &Client, status: StatusArgs, write: bool) -> Self {
         let (live, sample) = (OnDemand::new(zk), tokio::sync::Mutex::default());
-        Console { write, zk: zk.clone(), live, sample, status, membership: RefCell::default() }
+        let activity = Activity::new(&status);
+        Console { write, activity, zk: zk.clone(), live, sample, status, membership: RefCell::default() }
     }
 
     pub async fn call(&self, method: &str, route: &str, query: &Query, body: Bytes) -> Result<Value> {
@@ -84,6 +87,9 @@ impl Console {
         match (method, route) {
             ("GET", "session") => Ok(self.session()),
             ("GET", "ensemble") => self.shared_sample(query).await,
+            (_, "activity" | "sessions" | "sessions/show" | "sessions/close") => {
+                Box::pin(self.activity.call(zk, method, route, query)).await
+            }
             _ if !self.is_connected() => Err(Error::new(Exit::Unavailable, "not connected to ZooKeeper")),
             ("GET", "coordination") => coordination::views(&*live().await?, path).await,
             ("GET", "recipes") => coordination::list(&*live().await?, query).await,
@@ -98,6 +104,7 @@ impl Console {
             ("GET", "children") => tree::children(&*live().await?, query).await,
             ("GET", "search") => tree::search(&*live().await?, query).await,
             ("GET", "node") => tree::node(&*live().await?, path).await,
+            ("GET", "acl") => tree::acl(&*live().await?, path).await,
             ("GET", "subtree") => edit::preview_delete(zk, query).await,
             (_, "node" | "acl" | "subtree") if method != "GET" => {
                 let result = self.edit(method, route, query, body).await;

@@ -34,6 +34,7 @@ const ASSETS: &[(&str, &str, &str)] = &[
     ("/", "text/html", include_str!("assets/index.html")),
     ("/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
     ("/style.css", "text/css", include_str!("assets/style.css")),
+    ("/activity.js", "text/javascript", include_str!("assets/activity.js")),
     ("/api.js", "text/javascript", include_str!("assets/api.js")),
     ("/app.js", "text/javascript", include_str!("assets/app.js")),
     ("/coordination.js", "text/javascript", include_str!("assets/coordination.js")),
@@ -45,6 +46,7 @@ const ASSETS: &[(&str, &str, &str)] = &[
     ("/node.js", "text/javascript", include_str!("assets/node.js")),
     ("/recipe.js", "text/javascript", include_str!("assets/recipe.js")),
     ("/services.js", "text/javascript", include_str!("assets/services.js")),
+    ("/session.js", "text/javascript", include_str!("assets/session.js")),
     ("/tree.js", "text/javascript", include_str!("assets/tree.js")),
 ];
 

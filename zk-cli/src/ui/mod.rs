@@ -1,5 +1,6 @@
 //! `zk ui`: serves the web console on loopback, as an ordinary ZooKeeper client.
 
+mod activity;
 mod api;
 mod coordination;
 mod edit;
@@ -29,7 +30,7 @@ pub struct UiArgs {
     /// Port to listen on, at 127.0.0.1. Default: any free port.
     #[arg(long)]
     port: Option<u16>,
-    /// Allow changes: to nodes and ACLs, and to jobs and their queues.
+    /// Allow changes: to nodes and ACLs, to jobs and their queues, and closing sessions.
     #[arg(long)]
     write: bool,
     #[command(flatten)]
@@ -57,10 +58,10 @@ pub fn run(args: UiArgs) -> Result<ExitCode> {
         }
         let console = Rc::new(api::Console::new(&zk, args.status, args.write));
         tokio::select! {
-            () = http::serve(listener, token.into(), console) => {}
+            () = http::serve(listener, token.into(), console.clone()) => {}
             _ = signals.recv() => {}
         }
-        let _ = zk.close().await;
+        let _ = tokio::join!(zk.close(), console.activity.members.close());
         Ok(ExitCode::SUCCESS)
     }))
 }

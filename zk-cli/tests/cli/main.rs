@@ -1,5 +1,6 @@
 //! End-to-end tests of the `zk` binary.
 
+mod activity;
 mod arguments;
 mod backup;
 mod bench;

@@ -106,6 +106,12 @@ pub fn host_name() -> String {
     nix::unistd::gethostname().map_or_else(|_| "localhost".into(), |name| name.to_string_lossy().into_owned())
 }
 
+/// The columns and rows of the terminal on standard output.
+pub fn terminal_size() -> Option<(usize, usize)> {
+    let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
+    (size.ws_col > 0 && size.ws_row > 0).then(|| (size.ws_col.into(), size.ws_row.into()))
+}
+
 /// Whether standard output was closed when the process started. The Rust runtime then opens `/dev/null` for reading
 /// and writing in its place, whereas a shell's `>/dev/null` opens it for writing only.
 pub fn was_stdout_closed() -> bool {

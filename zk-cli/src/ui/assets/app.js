@@ -1,11 +1,13 @@
 // Entry point: the access token, routing, scroll restoration and the connection banner.
 
+import { activityPage } from "./activity.js";
 import { api, poll } from "./api.js";
 import { coordinationPage } from "./coordination.js";
 import { h, notice, render } from "./dom.js";
 import { ensemblePage, sampleEnsemble } from "./ensemble.js";
 import { jobsPage } from "./jobs.js";
 import { servicesPage } from "./services.js";
+import { sessionsPage } from "./session.js";
 import { treePage } from "./tree.js";
 
 /**
@@ -14,6 +16,8 @@ import { treePage } from "./tree.js";
  */
 const PAGES = {
   ensemble: ensemblePage,
+  activity: activityPage,
+  sessions: sessionsPage,
   coordination: coordinationPage,
   jobs: jobsPage,
   services: servicesPage,

@@ -1,0 +1,152 @@
+//! `zk top` and `zk session`. The `activity` interop check covers Apache members, the terminal and the console.
+
+use std::process::{Command, Output};
+
+use serde_json::{Value, json};
+use zk_recipes::Held;
+use zk_server::config::ServerConfig;
+use zk_server::{Ensemble, Server};
+
+use crate::support::{Fixture, wait_until};
+
+const SUPER: &str = "--auth=digest:super:test";
+const SUPER_DIGEST: (&str, &str) =
+    ("DigestAuthenticationProvider.superDigest", "super:D/InIHSb7yEEbrWz8b9l71RjZJU=");
+
+fn ensemble() -> Ensemble {
+    let builder = Ensemble::builder().voters(3).io_threads(1);
+    let builder = builder
+        .setting("initLimit", "100")
+        .setting("syncLimit", "1000")
+        .setting("maxSessionTimeout", "600000");
+    builder.setting(SUPER_DIGEST.0, SUPER_DIGEST.1).start().unwrap()
+}
+
+/// Returns the exit code, standard output and standard error.
+fn zk(connect: &str, args: &[&str]) -> (i32, String, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_zk"));
+    command.args(args).args(["--connect", connect, "--connect-timeout=60s", "--probe-timeout=60s"]);
+    let Output { status, stdout, stderr } = command.env_remove("ZK_AUTH").output().unwrap();
+    (status.code().unwrap(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
+}
+
+fn json_of(connect: &str, args: &[&str], code: i32) -> Value {
+    let (actual, stdout, stderr) = zk(connect, &[args, &["--json", SUPER]].concat());
+    assert_eq!(actual, code, "{args:?}: {stdout}{stderr}");
+    serde_json::from_str(&stdout).unwrap()
+}
+
+/// A session that runs in the background.
+struct App {
+    runtime: tokio::runtime::Runtime,
+    zk: zk_client::Client,
+}
+
+impl App {
+    fn connect(server: &Server) -> App {
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let builder = zk_client::Client::connect(&server.connect_string())
+            .session_timeout(std::time::Duration::from_secs(600))
+            .auth(zk_client::Auth::digest("alice", "secret"));
+        let zk = runtime.block_on(builder.into_future()).unwrap();
+        App { runtime, zk }
+    }
+
+    fn read(&self, path: &str, times: usize) {
+        let reads = (0..times).map(|_| self.zk.exists(path).into_future());
+        self.runtime.block_on(futures::future::try_join_all(reads)).unwrap();
+    }
+}
+
+#[test]
+fn top_finds_the_busiest_client_of_any_member_and_names_a_missing_member() {
+    let mut ensemble = ensemble();
+    let connect = ensemble.connect_string();
+    let leader = ensemble.leader().unwrap();
+    let (busy_index, down) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (busy, quiet) =
+        (App::connect(ensemble.server(busy_index).unwrap()), App::connect(ensemble.server(leader).unwrap()));
+    let id = busy.zk.session_id().to_string();
+    wait_until("both clients are reported", || {
+        busy.read("/app/hot/key", 400);
+        quiet.read("/app/hot/other", 40);
+        let report = json_of(&connect, &["top"], 0);
+        let requests = |row: &Value| row["load"]["requests"].as_f64().unwrap_or(0.0);
+        let (first, prefix) = (&report["sessions"][0], &report["prefixes"][0]);
+        assert_eq!(report["members"].as_array().unwrap().len(), 3);
+        first["session"] == id
+            && first["server"] == (busy_index + 1).to_string()
+            && first["identities"] == json!(["digest:alice"])
+            && prefix["name"] == "/app/hot"
+            && requests(prefix) > requests(first)
+    });
+    // Two names of one member count once.
+    let twice = format!("{connect},{}", connect.replace("127.0.0.1", "localhost"));
+    assert_eq!(json_of(&twice, &["top"], 0)["members"].as_array().unwrap().len(), 3);
+
+    let (code, stdout, _) =
+        zk(&ensemble.server(leader).unwrap().connect_string(), &["top", SUPER, "--no-discover"]);
+    assert!(code == 4 && stdout.contains(&format!("INCOMPLETE: server {} is missing", down + 1)), "{stdout}");
+    let address = ensemble.server(down).unwrap().connect_string();
+    ensemble.kill(down);
+    let (code, stdout, _) = zk(&connect, &["top", SUPER]);
+    assert!(code == 4 && stdout.contains(&format!("{address} is unreachable")), "{stdout}");
+    assert_eq!(zk(&address, &["top", SUPER]).0, 69);
+}
+
+#[test]
+fn closing_a_session_through_another_member_frees_its_lock() {
+    let ensemble = ensemble();
+    let connect = ensemble.connect_string();
+    let leader = ensemble.leader().unwrap();
+    let [home, through] = [1, 2].map(|step| ensemble.server((leader + step) % 3).unwrap());
+    let (stuck, next) = (App::connect(home), App::connect(through));
+    let lock = |app: &App| zk_recipes::DistributedLock::new(&app.zk, "/locks/report");
+    let (stuck_lock, next_lock) = (lock(&stuck), lock(&next));
+    let held = stuck.runtime.block_on(stuck_lock.acquire()).unwrap();
+    let _watch = stuck.runtime.block_on(stuck.zk.exists("/missing").watched().into_future()).unwrap();
+    let id = stuck.zk.session_id().to_string();
+
+    let listing = json_of(&connect, &["session", "list"], 0);
+    assert_eq!(listing["sessions"].as_array().unwrap().len(), 2, "{listing}");
+    assert_eq!(json_of(&connect, &["session", "list", &id], 0)["sessions"][0]["ephemeral_count"], 1);
+    let (code, shown, _) = zk(&connect, &["session", "show", &stuck.zk.session_id().0.to_string(), SUPER]);
+    for expected in [&id, "digest:alice", "127.0.0.1:", "\n  /locks/report/", "\n  /missing (data)"] {
+        assert!(code == 0 && shown.contains(expected), "{expected}: {shown}");
+    }
+
+    let through = through.connect_string();
+    assert_eq!(zk(&through, &["session", "close", &id, "--auth=digest:super:wrong"]).0, 77);
+    assert_eq!(json_of(&through, &["session", "close", &id, "--no-discover"], 0)["ephemeral_count"], 1);
+    let successor = next.runtime.block_on(next_lock.acquire()).unwrap();
+    assert!(successor.token() > held.token());
+    wait_until("the old holder notices", || !held.is_held());
+    for command in ["close", "show"] {
+        let (code, _, stderr) = zk(&connect, &["session", command, &id, SUPER]);
+        assert!(code == 1 && stderr.contains("was not found"), "{stderr}");
+    }
+    assert_eq!(zk(&connect, &["session", "close", "1a2b"]).0, 2);
+}
+
+#[test]
+fn top_repeats_at_an_interval_and_escapes_paths() {
+    let zk = Fixture::new();
+    let app = App::connect(&zk.server);
+    let _watch = app.runtime.block_on(app.zk.exists("/a\u{202e}b").watched().into_future()).unwrap();
+    let top = zk.start(&["top", "--interval=1s", "--sort=watches", "--probe-timeout=60s"]);
+    (0..2).for_each(|_| drop(top.expect(r"  /a\u{202e}b")));
+}
+
+#[test]
+fn the_default_configuration_needs_the_super_user() {
+    let config = ServerConfig::builder().data_dir("unused").client_port(2181).listen_address("127.0.0.1");
+    let config = config.set(SUPER_DIGEST.0, SUPER_DIGEST.1).build().unwrap();
+    let server = Server::builder().server_config(config).memory().client_port(0).start().unwrap();
+    let connect = server.connect_string();
+    for command in [&["top"][..], &["session", "list"]] {
+        let (code, stdout, stderr) = zk(&connect, command);
+        assert!(code == 77 && stdout.is_empty() && stderr.contains("digest:super:PASSWORD"), "{stderr}");
+        assert_eq!(json_of(&connect, command, 0)["problems"], json!([]));
+    }
+}
