@@ -5,7 +5,7 @@
 //! reads no clock. Time is cut into slices, and a [`Summary`] covers the current slice and the previous one.
 //!
 //! The first [`EXACT_OBSERVATIONS`] requests, replies and events of a slice are all recorded. Later ones are sampled at
-//! growing random intervals and weighted accordingly, so the work grows with the logarithm of the load: about 5,000
+//! growing random intervals and weighted accordingly, so the work grows with the logarithm of the load: about 3,500
 //! samples a second at 500,000 requests a second. Any other read costs a few comparisons and a decrement.
 
 mod notable;
@@ -30,6 +30,8 @@ pub(crate) const DEPTH_MAX: usize = 5;
 
 const SLICE_MS: u64 = 5_000;
 const EXACT_OBSERVATIONS: u64 = 4096;
+/// After those, the mean gap between samples is the number of observations so far, divided by this.
+const SAMPLING_DIVISOR: u64 = EXACT_OBSERVATIONS / 2;
 /// A frame of this size is always recorded, because missing a few would distort the byte counts.
 const UNSAMPLED_BYTES: u64 = 64 << 10;
 /// Size of the table that finds the request of a reply.
@@ -272,7 +274,7 @@ impl Activity {
     #[cold]
     fn next_gap(&mut self) -> u64 {
         self.current.observations += self.gap;
-        let mean = 1 + self.current.observations / EXACT_OBSERVATIONS;
+        let mean = (self.current.observations / SAMPLING_DIVISOR).max(1);
         self.current.sampled |= mean > 1;
         self.countdown = self.rng.u64(1..2 * mean);
         std::mem::replace(&mut self.gap, self.countdown)

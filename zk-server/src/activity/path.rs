@@ -1,16 +1,24 @@
 //! Paths as fixed-size values, so that recording one allocates nothing.
 
+use std::hash::{Hash, Hasher};
+
 use zk_proto::OpCode;
 
 /// Longer paths are cut.
 const BYTES_MAX: usize = 126;
 
 /// The beginning of a path, or no path.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ShortPath {
     len: u8,
     cut: bool,
     bytes: [u8; BYTES_MAX],
+}
+
+impl Hash for ShortPath {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write(self.as_bytes());
+    }
 }
 
 impl ShortPath {
@@ -50,20 +58,24 @@ impl ShortPath {
         ShortPath::new(path.unwrap_or_default())
     }
 
+    fn as_bytes(&self) -> &[u8] {
+        &self.bytes[..usize::from(self.len)]
+    }
+
     pub(super) fn is_none(&self) -> bool {
         self.len == 0
     }
 
     /// The first `depth` names of the path.
     pub(crate) fn prefix(&self, depth: usize) -> Self {
-        let bytes = &self.bytes[..usize::from(self.len)];
+        let bytes = self.as_bytes();
         let mut slashes = (0..bytes.len()).filter(|&at| bytes[at] == b'/');
         slashes.nth(depth).map_or(*self, |end| ShortPath::new(&bytes[..end]))
     }
 
     /// A path that was cut ends in an ellipsis.
     pub(crate) fn text(&self) -> Option<String> {
-        let text = String::from_utf8_lossy(&self.bytes[..usize::from(self.len)]);
+        let text = String::from_utf8_lossy(self.as_bytes());
         match self.cut {
             true => Some(format!("{}…", text.trim_end_matches(char::REPLACEMENT_CHARACTER))),
             false => (!self.is_none()).then(|| text.into_owned()),

@@ -53,11 +53,11 @@ fn heavy_periodic_load_is_estimated_from_few_samples() {
         samples += u64::from(activity.countdown == 1);
         activity.read(0, client(if index % 10 == 0 { 1 } else { 2 }), 1, OpCode::Ping, &[], 20);
     }
-    assert!(samples < 30_000, "{samples} samples");
+    assert!(samples < 20_000, "{samples} samples");
     let summary = activity.summary(1, 1);
     assert!(summary.estimated);
     assert!(summary.total.requests.abs_diff(2_500_000) < 2_500, "{:?}", summary.total);
-    assert!(of_session(&summary, 1).requests.abs_diff(250_000) < 25_000, "{:?}", of_session(&summary, 1));
+    assert!(of_session(&summary, 1).requests.abs_diff(250_000) < 37_500, "{:?}", of_session(&summary, 1));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use zk_test_support::wire::{Reply, Wire, body, create, encode, get};
 
 use crate::open_session;
 
-const SUPER_DIGEST: (&str, &str) =
+pub const SUPER_DIGEST: (&str, &str) =
     ("DigestAuthenticationProvider.superDigest", "super:D/InIHSb7yEEbrWz8b9l71RjZJU=");
 
 /// Starts a server whose super user has the password `test`.
@@ -123,4 +123,21 @@ fn any_member_closes_a_session_of_any_member() {
     wait_until("the trees are equal", || {
         servers.iter().all(|server| server.tree_digest() == servers[0].tree_digest())
     });
+}
+
+#[test]
+fn a_local_session_is_closed_by_its_own_server() {
+    let builder = Ensemble::builder().voters(3).io_threads(1).setting("localSessionsEnabled", "true");
+    let ensemble = builder.setting(SUPER_DIGEST.0, SUPER_DIGEST.1).start().unwrap();
+    let servers: Vec<_> = ensemble.servers().collect();
+    for (index, home) in servers.iter().enumerate() {
+        let mut victim = open_session(home);
+        let elsewhere =
+            call(&mut administrator(servers[(index + 1) % 3]), "session.close", session_of(&victim));
+        assert_eq!(elsewhere["refusal"]["kind"], "not_found");
+        let mut admin = administrator(home);
+        assert_eq!(call(&mut admin, "session.show", session_of(&victim))["result"]["local"], true);
+        assert_eq!(call(&mut admin, "session.close", session_of(&victim))["result"]["ephemeral_count"], 0);
+        victim.assert_closed();
+    }
 }

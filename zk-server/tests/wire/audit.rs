@@ -6,10 +6,11 @@ use std::sync::{Arc, Mutex};
 use tracing_subscriber::EnvFilter;
 use zk_proto::{Acl, MultiOp, OpCode, Request};
 use zk_server::Server;
-use zk_server::config::{Config, Overrides, ServerConfig};
+use zk_server::config::{Config, Overrides, Secret, ServerConfig};
 use zk_test_support::wait_until;
 use zk_test_support::wire::{body, create, delete, encode, get, set};
 
+use crate::admin_commands::{SUPER_DIGEST, administrator, call, session_of};
 use crate::open_session;
 
 /// The lines of the audit log.
@@ -48,7 +49,8 @@ fn every_change_is_audited_with_its_outcome() {
         .init();
     let (config, _) =
         ServerConfig::dev(std::path::Path::new("unused"), 0, &Overrides::default(), false).unwrap();
-    let config = Config { audit_enabled: true, ..config.core };
+    let config =
+        Config { audit_enabled: true, super_digest: Some(Secret::new(SUPER_DIGEST.1)), ..config.core };
     let server = Server::builder().memory().server_config(config.into()).start().unwrap();
     let mut wire = open_session(&server);
     wire.add_auth("digest", b"bob:secret");
@@ -80,6 +82,8 @@ fn every_change_is_audited_with_its_outcome() {
     wait_until("the disconnected client's write is logged", || {
         lines.text().contains(&format!("session={second}\t"))
     });
+    let victim = open_session(&server);
+    call(&mut administrator(&server), "session.close", session_of(&victim));
     server.shutdown_blocking();
 
     let text = lines.text().replace(&first, "FIRST").replace(&second, "SECOND");
@@ -104,6 +108,10 @@ fn every_change_is_audited_with_its_outcome() {
         ),
         "session=SECOND\tuser=127.0.0.1\tip=127.0.0.1\toperation=setData\tznode=/a\tresult=success"
             .to_owned(),
+        format!(
+            "session={}\tuser=127.0.0.1,super\tip=127.0.0.1\toperation=closeSession\tresult=success",
+            victim.session
+        ),
     ];
     assert_eq!(seen[1..], expected);
 }
