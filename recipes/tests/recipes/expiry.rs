@@ -5,8 +5,8 @@ use futures::future::BoxFuture;
 use zk_client::{Client, OpCode};
 use zk_recipes::testing::{FaultPoint, TestServer};
 use zk_recipes::{
-    BarrierQueue, DistributedLock, DoubleBarrier, Held, LeaderElection, MultiLock, RecipeError, Requeue,
-    Result, RwLock, Semaphore,
+    BarrierQueue, DistributedLock, DoubleBarrier, LeaderElection, MultiLock, RecipeError, Requeue, Result,
+    RwLock, Semaphore,
 };
 use zk_test_support::{eventually, soon};
 
@@ -104,22 +104,17 @@ async fn waiters_at_barriers_report_the_expiry() {
 }
 
 #[tokio::test]
-async fn retry_expired_rejoins_after_the_server_expires_a_connected_waiter() {
-    let (server, other) = start().await;
-    let holder = DistributedLock::new(&other, "/lock").acquire().await.unwrap();
-    let zk = connect_to(&server.connect_string()).await;
-    let (session, lock) =
-        (zk.session_id(), DistributedLock::builder(&zk, "/lock").retry_expired(true).build());
-    let waiter = tokio::spawn(async move { lock.acquire().await });
-    eventually(async || zk.testing().server_watches() == 2).await;
-
-    // The waiter receives the event long before it can learn of the expiry.
-    zk.testing().pause_dialing(true);
-    server.expire_session(session);
-    eventually(async || zk.state().connected_session().is_none()).await;
-    holder.release().await.unwrap();
-    zk.testing().pause_dialing(false);
-    let guard = soon(waiter).await.unwrap().unwrap();
-    assert!(guard.is_held());
-    assert_ne!(zk.session_id(), session);
+async fn retry_expired_acquires_the_lock_in_the_next_session() {
+    let (server, zk) = start().await;
+    let holder = DistributedLock::new(&zk, "/lock").acquire().await.unwrap();
+    let acquire = |zk: Client| {
+        let (first_session, mut states) = (zk.session_id(), zk.states());
+        let release_after_expiry = async move {
+            states.wait_for(|state| state.connected_session().is_some_and(|id| id != first_session)).await;
+            holder.release().await
+        };
+        let lock = DistributedLock::builder(&zk, "/lock").retry_expired(true).build();
+        async move { tokio::try_join!(lock.acquire(), release_after_expiry).map(drop) }.boxed()
+    };
+    expire_after_deletion(&server, 2, acquire).await.unwrap();
 }
