@@ -23,6 +23,7 @@ print_config() {
         "tickTime=${ZOO_TICK_TIME:-2000}" \
         "initLimit=${ZOO_INIT_LIMIT:-5}" \
         "syncLimit=${ZOO_SYNC_LIMIT:-2}" \
+        "leaderTimeout=${ZOO_LEADER_TIMEOUT:-1000}" \
         "maxClientCnxns=${ZOO_MAX_CLIENT_CNXNS:-60}" \
         "autopurge.snapRetainCount=${ZOO_AUTOPURGE_SNAPRETAINCOUNT:-3}" \
         "autopurge.purgeInterval=${ZOO_AUTOPURGE_PURGEINTERVAL:-0}" \
@@ -71,7 +72,8 @@ report_ignored_variables() {
         echo "docker-entrypoint.sh: WARNING: ZOO_SERVERS is ignored, because $ZOO_CONF_DIR/zoo.cfg exists" >&2
         break
     done
-    for setting in TICK_TIME:tickTime INIT_LIMIT:initLimit SYNC_LIMIT:syncLimit MAX_CLIENT_CNXNS:maxClientCnxns \
+    for setting in TICK_TIME:tickTime INIT_LIMIT:initLimit SYNC_LIMIT:syncLimit LEADER_TIMEOUT:leaderTimeout \
+        MAX_CLIENT_CNXNS:maxClientCnxns \
         AUTOPURGE_SNAPRETAINCOUNT:autopurge.snapRetainCount AUTOPURGE_PURGEINTERVAL:autopurge.purgeInterval \
         STANDALONE_ENABLED:standaloneEnabled ADMINSERVER_ENABLED:admin.enableServer 4LW_COMMANDS_WHITELIST:4lw.commands.whitelist; do
         name=ZOO_${setting%:*}

@@ -11,6 +11,7 @@ config:
   tickTime: 2000
   initLimit: 10
   syncLimit: 5
+  leaderTimeout: 1000
   maxClientCnxns: 60
   autopurge.purgeInterval: 1
   autopurge.snapRetainCount: 5

@@ -1,11 +1,20 @@
 //! The lease: a lower bound on when the servers can expire the session.
 //!
-//! The session timeout runs from the last client message that the *leader* knows of. `Ping` assumes that this
-//! is any acknowledged message. `Commit` uses the latest acknowledged message that was followed, on the same
-//! connection, by a committed write sent at least [`REPORTED`] eighths of the timeout after the
-//! acknowledgement. By then the server has reported the message to its leader: it does so within three
-//! quarters of a tick, and a session lasts at least two ticks. The leader reads each learner's stream in
-//! order, so it saw the report before the write, and the commit proves that it was still the leader.
+//! The session timeout runs from the last client message that the *leader* knows of, or from that leader's
+//! start. `Ping` assumes that this is any acknowledged message. `Commit` uses the latest acknowledged message
+//! that was followed, on the same connection, by a committed write sent at least [`REPORTED`] eighths of the
+//! timeout after the acknowledgement.
+//!
+//! Consider the leader that proposed the write. The commit proves that every later leader starts after the
+//! write was sent, with a full timeout. That leader itself knew of the message before it proposed:
+//!
+//! - If it was the server's leader when the message arrived, the server has reported the message: it does so
+//!   within three quarters of a tick, and a session lasts at least two ticks.
+//! - Otherwise the server held the connection through an election. It then reported the session to the new
+//!   leader before it forwarded any write, or it became the leader and started a full timeout.
+//!
+//! A leader reads each learner's stream in order, so it saw the report before the write. A server answers
+//! nothing while it holds a connection, so a hold delays replies as a slow network does.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -7,8 +7,12 @@ use super::four_letter::{decimal, line, or_minus_one};
 use super::metrics::{Counter, Latency, LatencyValue, Snapshot, Summary, SummaryValue};
 use super::{ProposalSizes, ServerStats};
 
-/// The only keyed metric that is a counter.
 pub(crate) const QUOTA_EXCEEDED: &str = "quota_exceeded_error_per_namespace";
+pub(crate) const HELD_CONNECTIONS: &str = "held_connections";
+pub(crate) const HELD_WRITES: &str = "held_writes";
+
+/// The keyed metrics that are counters.
+pub(crate) const KEYED_COUNTERS: [&str; 3] = [QUOTA_EXCEEDED, HELD_CONNECTIONS, HELD_WRITES];
 
 /// Everything that `mntr` reports.
 #[derive(Debug, Clone)]

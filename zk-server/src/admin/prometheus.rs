@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
 use super::metrics::{Counter, Latency, LatencyValue, Summary, SummaryValue};
-use super::mntr::{EntryValue, Keyed, KeyedValue, MntrReport, QUOTA_EXCEEDED, gauges};
+use super::mntr::{EntryValue, KEYED_COUNTERS, Keyed, KeyedValue, MntrReport, gauges};
 
 /// The content type of [`metrics`].
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -62,7 +62,7 @@ impl Page {
         }
         for (name, members) in families {
             let plain = members.iter().all(|keyed| matches!(keyed.value, KeyedValue::Number(_)));
-            let number = if name == QUOTA_EXCEEDED { "counter" } else { "gauge" };
+            let number = if KEYED_COUNTERS.contains(&name) { "counter" } else { "gauge" };
             self.family(name, if plain { number } else { "summary" });
             for Keyed { key, value, .. } in members {
                 let key = format!("key=\"{}\"", escaped(key));

@@ -16,6 +16,9 @@ use super::settings::{Settings, narrow};
 use super::tls::{client_tls, quorum_tls};
 use super::written::Written;
 
+/// A member runs its timers every 20 ms, and must send several PINGs within the timeout.
+const LEADER_TIMEOUT_MIN_MS: u32 = 200;
+
 /// The configuration of a server.
 ///
 /// Create one in code with [`ServerConfig::builder`] or from a `zoo.cfg` with [`ServerConfig::load`], and pass it to
@@ -42,6 +45,10 @@ pub struct ServerConfig {
     pub secure_client_port_address: Option<String>,
     /// `netty.server.outstandingHandshake.limit`: concurrent TLS handshakes with clients. `None`: the built-in limit.
     pub max_outstanding_handshakes: Option<u32>,
+    /// `holdConnections`: keep client connections open through an election.
+    pub hold_connections: bool,
+    /// `leaderTimeout`: silence after which followers replace this server as leader. `None`: `syncLimit`.
+    pub leader_timeout_ms: Option<u32>,
 
     /// `activity.enabled`: keep the summaries that `zk top` shows.
     pub(crate) activity_enabled: bool,
@@ -137,6 +144,8 @@ pub(super) fn assemble(s: &mut Settings, file: &str, reader: Option<Reader<'_>>)
         activity_enabled: s.bool("activity.enabled"),
         slow_request_ms: s.u32("activity.slowRequestMs"),
         large_request_bytes: s.u32("activity.largeRequestBytes"),
+        hold_connections: s.bool("holdConnections"),
+        leader_timeout_ms: leader_timeout_ms(s),
         client_port_unification,
         client_tls: client_tls(s, file, accepts_tls),
         ssl_quorum: s.bool("sslQuorum"),
@@ -149,6 +158,17 @@ pub(super) fn assemble(s: &mut Settings, file: &str, reader: Option<Reader<'_>>)
         sasl,
         written: Written::default(),
     }
+}
+
+fn leader_timeout_ms(s: &mut Settings) -> Option<u32> {
+    let timeout_ms = s.u32("leaderTimeout");
+    if (1..LEADER_TIMEOUT_MIN_MS).contains(&timeout_ms) {
+        let why = format!(
+            "it is in milliseconds, and must be 0 or at least {LEADER_TIMEOUT_MIN_MS}; 1000 is recommended"
+        );
+        s.conflict("leaderTimeout", why);
+    }
+    (timeout_ms > 0).then_some(timeout_ms)
 }
 
 /// Returns the key that makes `scheme` one of the required schemes, if any.
@@ -221,6 +241,8 @@ pub(super) fn restrict_to_core(config: &ServerConfig, s: &mut Settings) {
         "activity.enabled",
         "activity.slowRequestMs",
         "activity.largeRequestBytes",
+        "holdConnections",
+        "leaderTimeout",
         "admin.rateLimiterIntervalInMS",
         "admin.snapshot.enabled",
         "admin.restore.enabled",

@@ -5,10 +5,10 @@ use std::collections::{HashMap, VecDeque};
 use zk_proto::{OpCode, Zxid};
 
 use super::metrics::ActiveRole;
-use super::{DiskOp, Member, MemberShell, Next, Now, PeerConn, Phase, Serving};
+use super::{DiskOp, Member, MemberShell, Next, Now, PeerConn, Phase};
 use crate::auth::{ConnAuth, Identity};
-use crate::replica::Upstream;
 use crate::replica::ensemble::RemoteRequest;
+use crate::replica::{HoldOutcome, Upstream};
 use crate::zab::leader::{Output, StepDownReason};
 use crate::zab::wire::{QuorumPacket, kind};
 
@@ -129,7 +129,9 @@ impl Member {
                     self.metrics.available(now, ActiveRole::Leader);
                     self.connector.established();
                     if self.options.leader_serves {
-                        self.serve(Serving::Yes, shell);
+                        self.resume_clients(now, epoch, shell);
+                    } else {
+                        self.close_held(HoldOutcome::NotServing, shell);
                     }
                 }
                 Output::Commit(zxid) => {
@@ -151,7 +153,11 @@ impl Member {
                 Output::Revalidate { conn, sid, session, timeout_ms } => {
                     self.metrics.revalidation_requested();
                     let valid = self.replica.revalidate_for(sid, session, timeout_ms, now, shell);
-                    leader.revalidated(conn, session, valid);
+                    if self.notice.records_moves {
+                        leader.revalidated_after(self.replica.last_prepared(), conn, session, valid);
+                    } else {
+                        leader.revalidated(conn, session, valid);
+                    }
                 }
                 Output::SyncDone(_) => self.replica.sync_done(shell),
                 Output::ConfigSeen(ensemble) => self.config_seen(now, ensemble, shell),

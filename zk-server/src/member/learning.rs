@@ -4,12 +4,12 @@ use zk_proto::Zxid;
 
 use super::metrics::ActiveRole;
 use super::{Dial, DiskOp, Member, MemberShell, Next, Now, PeerConn, Phase, Serving, is_serving};
-use crate::replica::Upstream;
+use crate::replica::{HoldOutcome, Upstream};
 use crate::tree::Tree;
 use crate::zab::Proposal;
 use crate::zab::leader::RequestOrigin;
 use crate::zab::learner::{Ended, Forward, Output};
-use crate::zab::wire::{QuorumPacket, ToLearner};
+use crate::zab::wire::{LeaderNotice, QuorumPacket, ToLearner, kind};
 
 impl Member {
     pub(super) fn packets(
@@ -42,7 +42,16 @@ impl Member {
         }
         let mut out = Vec::with_capacity(packets.len());
         for packet in packets {
-            let Phase::Learning(learner) = &mut self.phase else { return };
+            let Phase::Learning(learner) = &mut self.phase else { break };
+            if packet.kind == kind::PING
+                && learner.noticed(conn, LeaderNotice::of(&packet))
+                && learner.is_established()
+                && self.serving != Serving::Yes
+            {
+                self.run_learner(now, std::mem::take(&mut out), shell);
+                self.first_ping(now, conn, Zxid(packet.zxid), shell);
+                continue;
+            }
             match ToLearner::try_from(packet) {
                 Ok(packet) => learner.packet(now.mono_ms, conn, packet, &mut out),
                 Err(error) => learner.undecodable(conn, error, &mut out),
@@ -50,6 +59,17 @@ impl Member {
         }
         self.run_learner(now, out, shell);
         self.apply_backpressure(conn, shell);
+    }
+
+    /// Reports the sessions of the held connections in the reply to a PING, and only then resumes them. A client's lease
+    /// relies on the leader learning of its earlier activity before it commits its next write.
+    fn first_ping(&mut self, now: Now, conn: PeerConn, zxid: Zxid, shell: &mut dyn MemberShell) {
+        let Phase::Learning(learner) = &mut self.phase else { return };
+        let (epoch, sessions, mut out) = (learner.epoch(), self.replica.sessions(), Vec::new());
+        learner.touched(self.replica.held_sessions().filter(|(session, _)| !sessions.is_local(*session)));
+        learner.packet(now.mono_ms, conn, ToLearner::Ping(zxid), &mut out);
+        self.run_learner(now, out, shell);
+        self.resume_clients(now, epoch, shell);
     }
 
     /// Pauses reading from the leader while too many packets wait for the disk.
@@ -124,10 +144,12 @@ impl Member {
                 Output::WriteAccepted(epoch) => shell.disk(DiskOp::WriteAccepted(epoch)),
                 Output::Truncate(zxid) => {
                     tracing::info!(%zxid, "truncating the transaction log as requested by the leader");
+                    self.close_held(HoldOutcome::HistoryReplaced, shell);
                     shell.disk(DiskOp::Truncate(zxid));
                 }
                 Output::ReceiveSnapshot { zxid } => {
                     tracing::info!(%zxid, "receiving a snapshot from the leader");
+                    self.close_held(HoldOutcome::HistoryReplaced, shell);
                 }
                 Output::AdoptSnapshot { zxid } => {
                     if let Some(mut tree) = self.links.take_received_tree() {
@@ -191,7 +213,9 @@ impl Member {
                     self.election.refresh(epoch);
                     self.discard_unconfirmed_config(now, shell);
                     self.replica.start_serving_as_learner(epoch, observes, now);
-                    self.serve(Serving::Yes, shell);
+                    if !self.holding {
+                        self.serve(Serving::Yes, shell);
+                    }
                     self.connector.established();
                     self.metrics.available(now, role);
                     self.start_observer_master(now, epoch, committed, shell);
@@ -244,6 +268,7 @@ impl Member {
             None if ended.redial => Next::Become(self.configs.learner_state(self.options.me), leader),
             None => Next::Election,
         };
+        self.lost_leader = (next == Next::Election && self.serving == Serving::Yes).then_some(leader);
         // Without a log, the disk still holds the state from the start of this attempt.
         let rebuild = ended.rebuild || !self.replica.keeps_log();
         self.stop(now, next, rebuild, ended.memory, shell);

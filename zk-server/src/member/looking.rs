@@ -7,7 +7,8 @@ use zk_proto::Zxid;
 use super::{Dial, Member, MemberShell, Now, PeerPort, Phase};
 use crate::config::HostPort;
 use crate::zab::election::{self, ConnOutput};
-use crate::zab::{PeerConn, PeerState};
+use crate::zab::wire::Notification;
+use crate::zab::{PeerConn, PeerState, ServerId};
 
 impl Member {
     /// Starts an election. No client is being served, and the tree matches the disk.
@@ -29,6 +30,11 @@ impl Member {
         let mut out = Vec::new();
         self.election.start(now.mono_ms, start, &mut out);
         self.run_election(now, out, shell);
+        if let Some(leader) = self.lost_leader.take() {
+            let mut out = Vec::new();
+            self.election.unreachable(now.mono_ms, leader, &mut out);
+            self.run_election(now, out, shell);
+        }
         for (from, notification) in std::mem::take(&mut self.deferred_votes) {
             let mut out = Vec::new();
             self.election.notification(now.mono_ms, from, notification, &mut out);
@@ -104,11 +110,38 @@ impl Member {
                     self.deferred_votes.insert(from, notification);
                 }
                 ConnOutput::Deliver { from, notification } => {
+                    if notification.state == PeerState::Leading {
+                        self.leader_announced(now, from, &notification, shell);
+                    }
                     let mut out = Vec::new();
                     self.election.notification(now.mono_ms, from, notification, &mut out);
                     self.run_election(now, out, shell);
                 }
             }
+        }
+    }
+
+    /// Reacts to a server that reports that it leads, after this server's election has ended.
+    fn leader_announced(
+        &mut self,
+        now: Now,
+        from: ServerId,
+        announcement: &Notification,
+        shell: &mut dyn MemberShell,
+    ) {
+        match &mut self.phase {
+            Phase::Learning(learner) if learner.leader() == from => {
+                let mut out = Vec::new();
+                learner.leader_listens(now.mono_ms, &mut out);
+                self.run_learner(now, out, shell);
+            }
+            // A better candidate appeared just after this server had counted the votes, and its voters have switched.
+            Phase::Leading(leader) if self.election.is_outvoted_by(announcement) => {
+                let mut out = Vec::new();
+                leader.outvoted(from, &mut out);
+                self.run_leader(now, out, shell);
+            }
+            _ => {}
         }
     }
 

@@ -10,6 +10,8 @@
 //! | `learning` | executes the outputs of [`Learner`] |
 //! | `observer_master` | serves observers from a follower |
 //! | `transition` | role changes and completed disk operations |
+//! | `clients` | whether client connections are served, held or closed |
+//! | `handover` | passing leadership to another voter |
 //! | `configurations`, `config_files` | the committed and proposed membership, and its files |
 //! | `progress` | commit and durability watermarks |
 //! | `links` | open quorum connections and their snapshot transfers |
@@ -18,15 +20,17 @@
 //! | `disk` | executes disk operations for the shell |
 //! | `status`, `counts`, `metrics`, `warnings` | reporting to operators |
 //!
-//! **Between roles**, the member closes client connections, drains the disk queue and applies the whole log
+//! **Between roles**, the member holds or closes client connections, drains the disk queue and applies the whole log
 //! before it starts an election. The tree then equals what crash recovery would produce, which is the state
 //! that votes and acknowledgements must describe. A tree that may differ from the disk is rebuilt from it.
 
+mod clients;
 mod config_files;
 mod configurations;
 mod connector;
 mod counts;
 mod disk;
+mod handover;
 mod input;
 mod leading;
 mod learning;
@@ -62,15 +66,19 @@ use self::warnings::ElectionWarnings;
 use crate::admin::metrics::Recorder;
 pub use crate::compat::member::*;
 use crate::replica::messages::{Input as ReplicaInput, Now};
-use crate::replica::{Replica, Role};
+use crate::replica::{HoldOutcome, Replica, Role};
 use crate::tree::Tree;
 use crate::zab::election::{ConnTable, Election};
 use crate::zab::ensemble::Ensemble;
 use crate::zab::history::History;
 use crate::zab::leader::{Leader, ObserverMaster};
 use crate::zab::learner::{Learner, RetryState};
-use crate::zab::wire::Notification;
+use crate::zab::wire::{LeaderNotice, Notification};
 use crate::zab::{Epoch, Epochs, PeerConn, PeerState, ServerId};
+
+/// A longer gap between two ticks is a stall of this process. `leaderTimeout` is then suspended for as long again, so
+/// that what has arrived meanwhile is read first.
+const STALL_MS: u64 = 100;
 
 /// The member's current role.
 #[derive(Debug)]
@@ -121,6 +129,15 @@ pub struct Member {
     deferred_votes: BTreeMap<ServerId, Notification>,
     phase: Phase,
     serving: Serving,
+    /// `holdConnections`.
+    holds_connections: bool,
+    /// Client connections are being held. `serving` is then [`Serving::No`].
+    holding: bool,
+    /// What this server announces as leader.
+    notice: LeaderNotice,
+    /// The leader that this server has just lost, whose vote the next election does not wait for.
+    lost_leader: Option<ServerId>,
+    ticked_ms: u64,
     progress: Progress,
     /// The data on disk is corrupt. The server does not vote until a leader's history has replaced it.
     damaged: bool,
@@ -165,6 +182,11 @@ impl Member {
             election: Election::new(options.me, options.election.clone()),
             phase: Phase::New,
             serving: Serving::No,
+            holds_connections: false,
+            holding: false,
+            notice: LeaderNotice::default(),
+            lost_leader: None,
+            ticked_ms: 0,
             progress: Progress::new(mark, last),
             damaged,
             remote_auth: Default::default(),
@@ -265,6 +287,7 @@ impl Member {
             Input::Closed { conn } => self.closed(now, conn, shell),
         }
         self.drain_upstream(now, shell);
+        self.advance_handover(now, shell);
         shell.flush();
     }
 
@@ -321,6 +344,8 @@ impl Member {
 
     fn tick(&mut self, now: Now, shell: &mut dyn MemberShell) {
         self.metrics.count_digest_mismatches(self.replica.digest_mismatches());
+        let stalled = now.mono_ms > std::mem::replace(&mut self.ticked_ms, now.mono_ms) + STALL_MS;
+        self.expire_held(now, shell);
         let mut out = Vec::new();
         self.connections.tick(now.mono_ms, &mut out);
         self.run_connections(now, out, shell);
@@ -334,11 +359,20 @@ impl Member {
                 for conn in self.links.conns() {
                     leader.backlog(now.mono_ms, conn, shell.backlog(conn), &mut out);
                 }
+                if stalled {
+                    leader.excuse_silence(now.mono_ms + STALL_MS);
+                }
+                if leader.needs_new_epoch() && leader.start_handover(now.mono_ms, None).is_ok() {
+                    tracing::info!("starting a handover because the epoch's zxids are nearly exhausted");
+                }
                 leader.tick(now.mono_ms, &mut out);
                 self.run_leader(now, out, shell);
             }
             Phase::Learning(learner) => {
                 let mut out = Vec::new();
+                if stalled {
+                    learner.excuse_silence(now.mono_ms + STALL_MS);
+                }
                 learner.tick(now.mono_ms, &mut out);
                 self.run_learner(now, out, shell);
                 self.master_tick(now, shell);
@@ -355,6 +389,7 @@ impl Member {
                 let waited = self.options.read_only_after_ms.is_some_and(|after_ms| waited_ms >= after_ms);
                 // A damaged member has an empty tree, which clients must not see.
                 if waited && !self.damaged {
+                    self.close_held(HoldOutcome::NotServing, shell);
                     self.replica.read_only(now);
                     self.serve(Serving::ReadOnly, shell);
                 }
@@ -386,14 +421,6 @@ impl Member {
             if idle {
                 break;
             }
-        }
-    }
-
-    /// Sets which clients this server accepts.
-    fn serve(&mut self, serving: Serving, shell: &mut dyn MemberShell) {
-        if self.serving != serving {
-            self.serving = serving;
-            shell.serve(serving);
         }
     }
 

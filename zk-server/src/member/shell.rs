@@ -158,4 +158,9 @@ pub trait MemberShell: Shell {
     /// Sets which clients are accepted. Closes existing client connections unless `serving` is
     /// [`Serving::Yes`].
     fn serve(&mut self, serving: Serving);
+    /// Accepts no clients, but keeps the existing connections until the next [`serve`](Self::serve). All their requests
+    /// must go to the replica: none may be answered from the tree. The default closes them.
+    fn hold_clients(&mut self) {
+        self.serve(Serving::No);
+    }
 }

@@ -30,8 +30,11 @@ impl Member {
                     last_seen: self.configs.last_seen(),
                 };
                 let leader = Leader::new(elected, self.options.leader.clone(), now.mono_ms, &mut out);
-                self.phase = Phase::Leading(Box::new(leader));
+                self.phase = Phase::Leading(Box::new(leader.with_notice(self.notice)));
                 shell.listen(true);
+                let mut announcement = Vec::new();
+                self.election.announce(&mut announcement);
+                self.run_election(now, announcement, shell);
                 self.run_leader(now, out, shell);
             }
             PeerState::Following | PeerState::Observing => {
@@ -91,8 +94,7 @@ impl Member {
         }
         self.metrics.unavailable(now);
         self.retry_state = retry_state;
-        self.serve(Serving::No, shell);
-        self.replica.idle(shell);
+        self.suspend_clients(now, rebuild, shell);
         let ticket = self.ticket();
         shell.disk(if rebuild { DiskOp::Rebuild(ticket) } else { DiskOp::Barrier(ticket) });
         self.phase = Phase::Stopping(Stopping { next, rebuild, ticket });

@@ -128,24 +128,47 @@ impl Replica {
     /// Stops serving and drops outstanding requests without a reply. Transactions already queued for the log remain
     /// for [`Replica::apply_log`]; the open batch is discarded.
     pub fn idle(&mut self, shell: &mut dyn Shell) {
+        self.leave_role();
+        self.drop_requests();
+        self.take_over_sessions(SessionTracker::of_learner(self.options.tick_ms), Now::default());
+        self.deliver(shell);
+    }
+
+    /// Forgets what was exchanged with the leader or the learners. The requests of open connections remain.
+    pub(super) fn leave_role(&mut self) {
         self.role = Role::Idle;
-        let mut waiting = self.pipeline.forget_waiting();
+        self.frozen = false;
         self.pipeline.discard_open();
+        self.connecting.clear();
+        self.syncing.clear();
+        self.keeps_log = true;
+        self.revalidating.clear();
+        self.attaching.clear();
+        self.touched.clear();
+        self.upstream.clear();
+        self.sweep.clear();
+    }
+
+    /// Drops all outstanding requests without a reply.
+    pub(super) fn drop_requests(&mut self) {
+        let mut waiting = self.pipeline.forget_waiting();
         waiting.extend(self.waiting.clear());
         for Deferred { conn, what } in waiting {
             if matches!(what, DeferredKind::Released) {
                 self.send(conn, OutboundMessage::Released { conn });
             }
         }
-        self.connecting.clear();
-        self.syncing.clear();
-        self.keeps_log = true;
-        self.revalidating.clear();
-        self.touched.clear();
-        self.upstream.clear();
-        self.sweep.clear();
-        self.take_over_sessions(SessionTracker::of_learner(self.options.tick_ms), Now::default());
-        self.deliver(shell);
+        self.submit_backlog(Now::default(), |_| false);
+    }
+
+    /// Makes a leader prepare no more transactions. Requests wait until its role ends.
+    pub(crate) fn freeze(&mut self) {
+        self.frozen = true;
+    }
+
+    /// The zxid of the last transaction that this leader has prepared.
+    pub(crate) fn last_prepared(&self) -> Zxid {
+        self.prepare.last_zxid()
     }
 
     /// Switches an idle replica to read-only mode.
@@ -418,6 +441,7 @@ impl Replica {
         }
         self.close_owner(session, None);
         self.sessions.attach(session, timeout_ms, owner_of(from), now.mono_ms);
+        self.record_move(Origin::Server, now, session, timeout_ms);
         self.deliver(shell);
         true
     }

@@ -1,6 +1,8 @@
 //! Forwards writes, session creation, session revalidation and `sync` to the leader, and routes each reply to its
 //! connection.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use zk_proto::jute::Writer;
 use zk_proto::{
@@ -10,10 +12,10 @@ use zk_proto::{
 use super::Replica;
 use super::ensemble::{Role, Upstream};
 use super::messages::{Now, OutboundMessage, Shell, thread_of};
-use super::pipeline::{Deferred, DeferredKind};
+use super::pipeline::{Deferred, DeferredKind, Origin};
 use super::replies::{encode_reply, stamp};
 use super::sessions::own_connection;
-use super::waiting::{Done, PendingRequest};
+use super::waiting::{Done, ForwardedWrite, PendingRequest};
 use crate::auth::ConnAuth;
 use crate::tree::{Tree, is_poison, is_poison_data, is_poison_update};
 use crate::txn::{TxnHeader, kind};
@@ -23,7 +25,8 @@ use crate::watch::ConnId;
 #[derive(Debug)]
 pub(super) struct Revalidating {
     session: SessionId,
-    conn: ConnId,
+    /// `None` if no connection waits for the reply, which must not be taken for that of a later handshake.
+    conn: Option<ConnId>,
     timeout_ms: i32,
 }
 
@@ -69,17 +72,39 @@ impl Replica {
         cxid: i32,
         op: OpCode,
         body: &[u8],
-        auth: &ConnAuth,
+        auth: &Arc<ConnAuth>,
     ) {
-        if self.sessions.owner(session) != Some(u64::from(conn.0)) {
+        if !self.owns(conn, session) {
             // The session has moved to another connection, or has ended.
             self.send(conn, OutboundMessage::Close { conn, session });
             return;
         }
         let (close, with_stat, after) = (op == OpCode::CloseSession, with_stat(op, body), self.last_proposed);
-        self.waiting.push(conn, PendingRequest::Write { session, cxid, close, with_stat, after });
-        let auth = auth.for_peer();
-        self.upstream.push(Upstream::Request { session, cxid, op, body: Bytes::copy_from_slice(body), auth });
+        let write = ForwardedWrite { op, body: Bytes::copy_from_slice(body), auth: auth.clone() };
+        self.send_write(session, cxid, &write);
+        let what = PendingRequest::Write { session, cxid, close, with_stat, after };
+        self.waiting.push_forwarded(conn, what, Some(write));
+    }
+
+    fn send_write(&mut self, session: SessionId, cxid: i32, write: &ForwardedWrite) {
+        let (op, body, auth) = (write.op, write.body.clone(), write.auth.for_peer());
+        self.upstream.push(Upstream::Request { session, cxid, op, body, auth });
+    }
+
+    /// Passes a write that is still waiting for its reply to the new leader, which may be this server.
+    pub(super) fn submit_again(
+        &mut self,
+        tree: &Tree,
+        now: Now,
+        session: SessionId,
+        cxid: i32,
+        write: &ForwardedWrite,
+    ) {
+        if self.role == Role::Learning {
+            return self.send_write(session, cxid, write);
+        }
+        let request = self.admit_write(session, cxid, write.op, &write.body, &write.auth);
+        self.push(Origin::LookUp, |prepare, out| Some(prepare.request(tree, now, &request, out)));
     }
 
     pub(super) fn forward_create_session(&mut self, conn: ConnId, session: SessionId, timeout_ms: i32) {
@@ -88,7 +113,7 @@ impl Replica {
         self.upstream.push(Upstream::create_session(session, timeout_ms));
     }
 
-    pub(super) fn revalidate(&mut self, conn: ConnId, session: SessionId, timeout_ms: i32) {
+    pub(super) fn revalidate(&mut self, conn: Option<ConnId>, session: SessionId, timeout_ms: i32) {
         self.revalidating.push_back(Revalidating { session, conn, timeout_ms });
         self.upstream.push(Upstream::Revalidate { session, timeout_ms });
     }
@@ -98,8 +123,14 @@ impl Replica {
         let mut reader = Reader::new(body);
         let length = reader.string().map_or(body.len(), |_| reader.position());
         let body = &body[..length];
-        let ticket = self.sync_ticket(conn);
+        let ticket = self.ticket();
         self.waiting.push(conn, PendingRequest::Sync { ticket, xid, path: body.to_vec() });
+        self.send_sync(conn, ticket, session, xid, body);
+    }
+
+    /// Passes a sync to the leader, which may be this server.
+    pub(super) fn send_sync(&mut self, conn: ConnId, ticket: u64, session: SessionId, xid: i32, body: &[u8]) {
+        self.syncing.push_back((conn, ticket));
         match self.role {
             Role::Learning => {
                 let body = Bytes::copy_from_slice(body);
@@ -110,48 +141,74 @@ impl Replica {
         }
     }
 
-    /// Registers a sync. The ticket identifies it even if the connection's slot is reused before the reply.
-    fn sync_ticket(&mut self, conn: ConnId) -> u64 {
-        let ticket = self.next_sync;
+    /// A number that identifies a request even if its connection's slot is reused before the reply.
+    fn ticket(&mut self) -> u64 {
         self.next_sync += 1;
-        self.syncing.push_back((conn, ticket));
-        ticket
+        self.next_sync
+    }
+
+    /// Completes the syncs that precede a write that is about to be applied, so that the reads between them do not see
+    /// the write. It was sent after them and has committed, so the tree has everything that they wait for.
+    pub(super) fn complete_earlier_syncs(&mut self, tree: &Tree, conn: ConnId) {
+        if self.syncing.is_empty() && self.hold.is_none() {
+            return;
+        }
+        while let Some(PendingRequest::Sync { ticket, .. }) = self.waiting.find(conn, |_| true) {
+            self.synced(tree, conn, ticket);
+        }
     }
 
     /// Discards the outstanding requests of a closed connection.
     pub(super) fn forget_waiting(&mut self, conn: ConnId) {
-        self.revalidating.retain(|waiting| waiting.conn != conn);
+        for handshake in self.revalidating.iter_mut().chain(self.attaching.values_mut()) {
+            handshake.conn.take_if(|waiting| *waiting == conn);
+        }
         self.connecting.retain(|_, connecting| *connecting != conn);
         self.waiting.forget(conn);
     }
 
     /// Handles the leader's reply to [`Upstream::Revalidate`].
-    pub fn revalidated(&mut self, session: SessionId, valid: bool, now: Now, shell: &mut dyn Shell) {
+    pub fn revalidated(&mut self, session: SessionId, valid: bool, _now: Now, shell: &mut dyn Shell) {
         let Some(at) = self.revalidating.iter().position(|waiting| waiting.session == session) else {
             return;
         };
-        let Some(Revalidating { conn, timeout_ms, .. }) = self.revalidating.remove(at) else { return };
+        let Some(handshake @ Revalidating { conn: Some(conn), .. }) = self.revalidating.remove(at) else {
+            return;
+        };
         if valid {
-            self.close_owner(session, Some(conn));
-            self.sessions.add(session, timeout_ms, u64::from(conn.0), now.mono_ms);
-            self.sessions.attach(session, timeout_ms, u64::from(conn.0), now.mono_ms);
-            self.touched.insert(session, timeout_ms);
-            if self.is_observer {
-                // Sync first, or a write from the previous connection could be matched to a new request with the
-                // same xid.
-                let ticket = self.sync_ticket(conn);
-                self.waiting.push(conn, PendingRequest::Resume { ticket, session, timeout_ms });
-                let mut body = Vec::new();
-                body.put_str("/");
-                let (op, auth) = (OpCode::Sync, Vec::new());
-                self.upstream.push(Upstream::Request { session, cxid: 0, op, body: body.into(), auth });
-            } else {
-                self.session_ready(conn, session, timeout_ms);
+            // The leader has committed the record of this move, which closes the session's connection when applied.
+            let ticket = self.ticket();
+            self.attaching.insert(ticket, handshake);
+            let deferred = Deferred { conn, what: DeferredKind::Revalidated { ticket } };
+            if self.pipeline.defer_after_committed(deferred).is_some() {
+                self.attach_revalidated(ticket);
             }
         } else {
             self.send(conn, OutboundMessage::SessionRefused { conn });
         }
         self.deliver(shell);
+    }
+
+    /// Makes a revalidated handshake the owner of its session, unless its connection has closed.
+    pub(super) fn attach_revalidated(&mut self, ticket: u64) {
+        let Some(Revalidating { session, conn: Some(conn), timeout_ms }) = self.attaching.remove(&ticket)
+        else {
+            return;
+        };
+        self.close_owner(session, Some(conn));
+        // A learner expires no global session, so the time does not matter.
+        self.sessions.add(session, timeout_ms, u64::from(conn.0), 0);
+        self.sessions.attach(session, timeout_ms, u64::from(conn.0), 0);
+        self.touched.insert(session, timeout_ms);
+        if self.is_observer {
+            // Sync first, or a write from the previous connection could be matched to a new request with the same xid.
+            self.waiting.push(conn, PendingRequest::Resume { ticket, session, timeout_ms });
+            let mut path = Vec::new();
+            path.put_str("/");
+            self.send_sync(conn, ticket, session, 0, &path);
+        } else {
+            self.session_ready(conn, session, timeout_ms);
+        }
     }
 
     /// Completes the oldest outstanding sync. Its reply is sent once all committed transactions are applied.
@@ -248,12 +305,6 @@ impl Replica {
                     }
                 }
                 PendingRequest::Sync { .. } => self.reply_with(conn, &answer, false),
-                // The session may have closed or moved again in the meantime.
-                PendingRequest::Resume { session, .. }
-                    if self.sessions.owner(session) != Some(u64::from(conn.0)) =>
-                {
-                    self.send(conn, OutboundMessage::Close { conn, session: SessionId::NONE });
-                }
                 PendingRequest::Connect { session, timeout_ms }
                 | PendingRequest::Resume { session, timeout_ms, .. } => {
                     self.session_ready(conn, session, timeout_ms);

@@ -33,6 +33,7 @@ impl Replica {
                 sessions.add_local(session, timeout_ms, NO_OWNER, now.mono_ms);
             }
         }
+        self.carry_over_held(&mut sessions, now);
         self.sessions = sessions;
         self.closed = Default::default();
         self.reported_until.fill(now.mono_ms);
@@ -63,7 +64,7 @@ impl Replica {
         if !read_only && !self.sessions.is_local(session) {
             return false;
         }
-        if self.sessions.owner(session) != Some(u64::from(conn.0)) {
+        if !self.owns(conn, session) {
             self.send(conn, OutboundMessage::Close { conn, session });
             return true;
         }

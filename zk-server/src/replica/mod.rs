@@ -7,6 +7,7 @@
 
 pub mod ensemble;
 mod forwarding;
+mod hold;
 mod local;
 pub mod messages;
 mod pipeline;
@@ -28,6 +29,7 @@ use zk_proto::{ErrorCode, OpCode, SessionId, Zxid};
 
 pub use self::ensemble::{Role, Upstream};
 use self::forwarding::{is_rejected_locally, with_stat};
+pub(crate) use self::hold::HoldOutcome;
 use self::messages::{
     Input, Item, ItemKind, Now, OutboundBatch, OutboundMessage, Shell, Submission, slot_of, thread_of,
 };
@@ -93,6 +95,8 @@ pub struct ReplicaOptions {
 struct ConnState {
     /// Pipeline position of the connection's last write, or 0 if there was none.
     last_write: u64,
+    /// Its session: [`SessionId::NONE`] during the handshake, and `None` if the slot has no connection.
+    session: Option<SessionId>,
 }
 
 /// The request-processing state machine of one server.
@@ -114,6 +118,16 @@ pub struct Replica {
     connecting: BTreeMap<SessionId, ConnId>,
     /// Handshakes waiting for the leader to revalidate their session, oldest first.
     revalidating: VecDeque<forwarding::Revalidating>,
+    /// Revalidated handshakes that wait for the committed transactions to be applied, by ticket.
+    attaching: BTreeMap<u64, forwarding::Revalidating>,
+    /// Whether this server, as leader, commits a createSession transaction for each resumed session.
+    records_moves: bool,
+    /// Present while connections are held through an election.
+    hold: Option<hold::Hold>,
+    /// This leader is handing over, and prepares no more transactions.
+    frozen: bool,
+    /// The requests that arrived while frozen or during a hold.
+    backlog: Vec<Submission>,
     /// Sessions that were active since the last report to the leader.
     touched: BTreeMap<SessionId, i32>,
     /// Connection and ticket of each outstanding sync, in the order of forwarding.
@@ -162,6 +176,11 @@ impl Replica {
             waiting: WaitingRequests::default(),
             connecting: BTreeMap::new(),
             revalidating: VecDeque::new(),
+            attaching: BTreeMap::new(),
+            records_moves: false,
+            hold: None,
+            frozen: false,
+            backlog: Vec::new(),
             touched: BTreeMap::new(),
             syncing: VecDeque::new(),
             next_sync: 0,
@@ -233,6 +252,9 @@ impl Replica {
     }
 
     fn submit(&mut self, now: Now, submission: Submission) {
+        if self.hold.is_some() || self.frozen {
+            return self.postpone(submission);
+        }
         let shared = self.shared.clone();
         let tree = shared.tree.read();
         if self.decides() {
@@ -276,6 +298,7 @@ impl Replica {
                 ItemKind::Closed => {
                     // Late replies from the leader must not reach the next connection in this slot.
                     self.forget_waiting(conn);
+                    self.conn(conn).session = None;
                     self.defer(&tree, Deferred { conn, what: DeferredKind::Released });
                 }
             }
@@ -292,7 +315,7 @@ impl Replica {
         xid: i32,
         op: OpCode,
         body: &[u8],
-        auth: &ConnAuth,
+        auth: &Arc<ConnAuth>,
     ) {
         if self.written_locally(tree, now, conn, session, xid, op, body) {
             return;
@@ -305,21 +328,13 @@ impl Replica {
             }
             return;
         }
-        if self.sessions.is_tracked(session) && self.sessions.owner(session) != Some(u64::from(conn.0)) {
+        if self.sessions.is_tracked(session) && !self.owns(conn, session) {
             // The session has moved, so close this connection without a reply (ZOOKEEPER-710).
             self.send(conn, OutboundMessage::Close { conn, session });
             return;
         }
-        let closing = self.sessions.is_closing(session) || !self.sessions.is_tracked(session);
-        let session_check = if closing { Err(ErrorCode::SESSION_EXPIRED) } else { Ok(()) };
         let (close, with_stat) = (op == OpCode::CloseSession, with_stat(op, body));
-        if close {
-            self.begin_close(session);
-        }
-        let local = self.sessions.is_local(session);
-        let ephemerals = if local { Err(ErrorCode::EPHEMERAL_ON_LOCAL_SESSION) } else { Ok(()) };
-        let request =
-            WriteRequest { session: session.0, cxid: xid, op, body, auth, session_check, ephemerals };
+        let request = self.admit_write(session, xid, op, body, auth);
         let origin = if self.waiting.has(conn) {
             let after = self.prepare.last_zxid();
             self.waiting.push(conn, PendingRequest::Write { session, cxid: xid, close, with_stat, after });
@@ -330,8 +345,30 @@ impl Replica {
         self.push(origin, |prepare, out| Some(prepare.request(tree, now, &request, out)));
     }
 
+    /// Checks the session of a local client's write, which the caller must then prepare.
+    fn admit_write<'a>(
+        &mut self,
+        session: SessionId,
+        cxid: i32,
+        op: OpCode,
+        body: &'a [u8],
+        auth: &'a ConnAuth,
+    ) -> WriteRequest<'a> {
+        let closing = self.sessions.is_closing(session) || !self.sessions.is_tracked(session);
+        let session_check = if closing { Err(ErrorCode::SESSION_EXPIRED) } else { Ok(()) };
+        if op == OpCode::CloseSession {
+            self.begin_close(session);
+        }
+        let local = self.sessions.is_local(session);
+        let ephemerals = if local { Err(ErrorCode::EPHEMERAL_ON_LOCAL_SESSION) } else { Ok(()) };
+        WriteRequest { session: session.0, cxid, op, body, auth, session_check, ephemerals }
+    }
+
     /// Appends a transaction to the open batch.
     fn push(&mut self, origin: Origin, prepare: impl FnOnce(&mut Prepare, &mut Vec<u8>) -> Option<Zxid>) {
+        if self.frozen {
+            return;
+        }
         if self.role == Role::Leading && self.prepare.last_zxid().counter() >= ensemble::COUNTER_MAX {
             // The epoch's zxids are exhausted. Clients are disconnected and retry under the next leader.
             self.upstream.push(Upstream::EpochUsedUp);
@@ -376,6 +413,10 @@ impl Replica {
             }
             DeferredKind::Synced { ticket } => {
                 self.synced(tree, conn, ticket);
+                return;
+            }
+            DeferredKind::Revalidated { ticket } => {
+                self.attach_revalidated(ticket);
                 return;
             }
             DeferredKind::Canned { mut frame, close } => {
@@ -478,6 +519,14 @@ impl Replica {
             }
             _ => {}
         }
+        if let Some((conn, PendingRequest::Write { .. })) = &waiting
+            && header.kind != txn::kind::ERROR
+        {
+            self.complete_earlier_syncs(tree, *conn);
+        }
+        if header.kind == txn::kind::CREATE_SESSION && !self.decides() && tree.has_session(header.client_id) {
+            self.session_moved(SessionId(header.client_id));
+        }
         let gone = self.ephemerals_to_audit(tree, &header);
         let answered = waiting.is_some() || matches!(origin, Origin::Request { .. });
         let wanted = answered.then_some(&mut body);
@@ -513,7 +562,7 @@ impl Replica {
     }
 
     fn tick(&mut self, now: Now) {
-        if self.role == Role::Idle {
+        if self.role == Role::Idle || self.frozen {
             return;
         }
         let shared = self.shared.clone();

@@ -61,6 +61,10 @@ pub(super) enum DeferredKind {
     Synced {
         ticket: u64,
     },
+    /// The leader has revalidated the session of a handshake.
+    Revalidated {
+        ticket: u64,
+    },
     /// Close a local session. `close_xid` identifies the closeSession request, or is `None` on expiry.
     EndSession {
         session: SessionId,
@@ -240,6 +244,11 @@ impl Pipeline {
         first.is_some_and(|txn| {
             txn.zxid <= self.committed && (self.staged.is_some() || txn.zxid <= self.durable)
         })
+    }
+
+    /// The zxid of the oldest transaction in a closed batch.
+    pub fn oldest(&self) -> Option<Zxid> {
+        self.batches.iter().find_map(|batch| batch.txns.front()).map(|txn| txn.zxid)
     }
 
     /// Takes the oldest transaction and its payload.

@@ -34,6 +34,7 @@ impl Replica {
     }
 
     pub(super) fn deliver(&mut self, shell: &mut dyn Shell) {
+        self.withhold();
         for (thread, outbound) in self.outbound.iter_mut().enumerate() {
             if !outbound.is_empty() {
                 shell.deliver(thread as IoThread, outbound);

@@ -13,6 +13,7 @@ use crate::watch::ConnId;
 
 impl Replica {
     pub(super) fn create_session(&mut self, now: Now, conn: ConnId, timeout_ms: i32) {
+        self.conn(conn).session = Some(SessionId::NONE);
         let session = self.session_ids.next_id();
         if self.opens_local_sessions() {
             self.sessions.add_local(session, timeout_ms, u64::from(conn.0), now.mono_ms);
@@ -37,9 +38,13 @@ impl Replica {
         passwd: Option<[u8; 16]>,
         timeout_ms: i32,
     ) {
+        self.conn(conn).session = Some(SessionId::NONE);
         let passwd_ok = passwd.is_some_and(|passwd| self.options.passwords.matches(session, &passwd));
         if self.role == Role::Learning && passwd_ok && !self.sessions.is_local(session) {
-            self.revalidate(conn, session, timeout_ms);
+            // The leader is about to accept this server's requests for the session, but not those of the old connection.
+            self.close_owner(session, Some(conn));
+            self.sessions.set_owner(session, session::NO_OWNER);
+            self.revalidate(Some(conn), session, timeout_ms);
             return;
         }
         if self.role == Role::ReadOnly && passwd_ok && tree.has_session(session.0) {
@@ -55,8 +60,40 @@ impl Replica {
         }
         self.close_owner(session, Some(conn));
         self.sessions.attach(session, timeout_ms, u64::from(conn.0), now.mono_ms);
-        let passwd = self.options.passwords.of(session);
-        self.send(conn, OutboundMessage::SessionReady { conn, session, timeout_ms, passwd });
+        if !self.record_move(Origin::Connect { conn, session, timeout_ms }, now, session, timeout_ms) {
+            self.session_ready(conn, session, timeout_ms);
+        }
+    }
+
+    /// Sets whether this server, as leader, records each session that resumes on another connection.
+    pub(crate) fn set_records_moves(&mut self, enabled: bool) {
+        self.records_moves = enabled;
+    }
+
+    /// Prepares the record of a move, if there is to be one: a createSession transaction for the existing session. It
+    /// tells the servers that hold connections through an election, and gives later leaders the new timeout.
+    pub(super) fn record_move(
+        &mut self,
+        origin: Origin,
+        now: Now,
+        session: SessionId,
+        timeout_ms: i32,
+    ) -> bool {
+        let records = self.records_moves && self.role == Role::Leading && !self.sessions.is_local(session);
+        if records {
+            self.push(origin, |prepare, out| Some(prepare.create_session(session.0, timeout_ms, now, out)));
+        }
+        records
+    }
+
+    /// Applies the record of a move. A new connection on this server is attached only afterwards.
+    pub(super) fn session_moved(&mut self, session: SessionId) {
+        self.close_owner(session, None);
+        self.sessions.remove(session);
+    }
+
+    pub(super) fn owns(&self, conn: ConnId, session: SessionId) -> bool {
+        self.sessions.owner(session) == Some(u64::from(conn.0))
     }
 
     /// Closes the local connection that owns the session, unless it is `but`.
@@ -76,6 +113,13 @@ impl Replica {
     }
 
     pub(super) fn session_ready(&mut self, conn: ConnId, session: SessionId, timeout_ms: i32) {
+        if !self.owns(conn, session) {
+            // The session has closed or moved again during the handshake.
+            return self.send(conn, OutboundMessage::Close { conn, session: SessionId::NONE });
+        }
+        if let Some(attached) = &mut self.conn(conn).session {
+            *attached = session;
+        }
         let passwd = self.options.passwords.of(session);
         self.send(conn, OutboundMessage::SessionReady { conn, session, timeout_ms, passwd });
     }
@@ -96,7 +140,7 @@ impl Replica {
         let known = self.shared.tree.read().sessions().find(|(id, _)| *id == session.0);
         let Some((_, timeout_ms)) = known else { return };
         let (op, body, auth) = (OpCode::CloseSession, Default::default(), Vec::new());
-        self.upstream.push(Upstream::Revalidate { session, timeout_ms });
+        self.revalidate(None, session, timeout_ms);
         self.upstream.push(Upstream::Request { session, cxid: 0, op, body, auth });
     }
 

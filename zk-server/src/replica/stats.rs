@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Replica;
+use super::{HoldOutcome, Replica};
 use crate::admin::metrics::NAMESPACES_MAX;
 
 #[derive(Debug, Default)]
@@ -14,9 +14,17 @@ pub(crate) struct ReplicaStats {
     pub(crate) expired_sessions: u64,
     /// Writes rejected by a hard quota, by top-level znode.
     pub(crate) quota_rejections: BTreeMap<String, u64>,
+    /// Connections that were open when the server lost its leader, by outcome.
+    pub(crate) held: BTreeMap<HoldOutcome, u64>,
+    /// Writes that were submitted to a second leader.
+    pub(crate) resubmitted: u64,
 }
 
 impl ReplicaStats {
+    pub(super) fn count_held(&mut self, outcome: HoldOutcome, connections: usize) {
+        *self.held.entry(outcome).or_default() += connections as u64;
+    }
+
     pub(super) fn count_prepared(&mut self, exceeded_namespace: Option<String>) {
         self.prepared += 1;
         if let Some(namespace) = exceeded_namespace

@@ -4,10 +4,13 @@
 //! request stays in its connection's queue until its reply is known and all earlier replies have been sent.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
-use zk_proto::{SessionId, Zxid};
+use bytes::Bytes;
+use zk_proto::{OpCode, SessionId, Zxid};
 
 use super::pipeline::Deferred;
+use crate::auth::ConnAuth;
 use crate::watch::ConnId;
 
 /// A request whose reply is outstanding.
@@ -25,9 +28,18 @@ pub(super) enum PendingRequest {
     Resume { ticket: u64, session: SessionId, timeout_ms: i32 },
 }
 
+/// The content of a forwarded write, kept in case the leader fails before it proposes it.
+#[derive(Debug, Clone)]
+pub(super) struct ForwardedWrite {
+    pub op: OpCode,
+    pub body: Bytes,
+    pub auth: Arc<ConnAuth>,
+}
+
 #[derive(Debug)]
 struct Waiting {
     what: PendingRequest,
+    write: Option<ForwardedWrite>,
     /// The complete reply frame, when it is known.
     answer: Option<Vec<u8>>,
     then: Vec<Deferred>,
@@ -55,7 +67,20 @@ impl WaitingRequests {
 
     /// Appends a request to the connection's queue.
     pub fn push(&mut self, conn: ConnId, what: PendingRequest) {
-        self.conns.entry(conn).or_default().push_back(Waiting { what, answer: None, then: Vec::new() });
+        self.push_forwarded(conn, what, None);
+    }
+
+    /// Like [`WaitingRequests::push`], with the content of a write.
+    pub fn push_forwarded(&mut self, conn: ConnId, what: PendingRequest, write: Option<ForwardedWrite>) {
+        let waiting = Waiting { what, write, answer: None, then: Vec::new() };
+        self.conns.entry(conn).or_default().push_back(waiting);
+    }
+
+    /// The connection's requests that have no reply yet, oldest first.
+    pub fn unanswered(&self, conn: ConnId) -> Vec<(PendingRequest, Option<ForwardedWrite>)> {
+        let unanswered =
+            self.conns.get(&conn).into_iter().flatten().filter(|waiting| waiting.answer.is_none());
+        unanswered.map(|waiting| (waiting.what.clone(), waiting.write.clone())).collect()
     }
 
     /// Queues `deferred` after the connection's outstanding requests, or returns it if there are none.
@@ -88,7 +113,7 @@ impl WaitingRequests {
         waiting.answer = Some(answer);
         let mut done = Vec::new();
         while queue.front().is_some_and(|waiting| waiting.answer.is_some()) {
-            if let Some(Waiting { what, answer: Some(answer), then }) = queue.pop_front() {
+            if let Some(Waiting { what, answer: Some(answer), then, .. }) = queue.pop_front() {
                 done.push(Done { what, answer, then });
             }
         }

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::visibility::require_cons;
-use super::{State, activity, sessions};
+use super::{State, activity, handover, sessions};
 use crate::config::SanitizedText;
 use crate::net::AdminRequest;
 
@@ -28,6 +28,8 @@ fn route(command: &str) -> Option<(Guard, Handler)> {
         "session.list" => (require_cons, sessions::list),
         "session.show" => (require_cons, sessions::show),
         "session.close" => (require_administrator, sessions::close),
+        "leader.show" => (require_administrator, handover::show_command),
+        "leader.transfer" => (require_administrator, handover::transfer_command),
         _ => return None,
     })
 }

@@ -300,6 +300,20 @@ impl Core {
         result
     }
 
+    /// Modifies a running ensemble member between two inputs; `None` for any other server.
+    pub(super) fn change_member<T>(
+        &self,
+        change: impl FnOnce(&mut Member, &mut dyn MemberShell) -> T,
+    ) -> Option<T> {
+        let result = match &mut *self.running.lock() {
+            Running { node: Node::Member(member), shell, broken: false, .. } => Some(change(member, shell)),
+            _ => None,
+        };
+        // Processing an input carries out the effects of the change.
+        self.submit(Input::Tick);
+        result
+    }
+
     /// Inspects the replica under its lock.
     pub(super) fn with<T>(&self, inspect: impl FnOnce(&Replica) -> T) -> T {
         let result = inspect(self.running.lock().node.replica());
@@ -516,6 +530,12 @@ impl MemberShell for ServerShell {
     fn serve(&mut self, serving: Serving) {
         if let Some(peers) = &self.peers {
             peers.serve(serving);
+        }
+    }
+
+    fn hold_clients(&mut self) {
+        if let Some(peers) = &self.peers {
+            peers.hold_clients();
         }
     }
 }

@@ -267,7 +267,14 @@ impl Ensemble {
         }
     }
 
-    /// Restarts a killed server with its data and addresses. Does nothing if it is running. Does not wait for
+    /// Stops a server as [`Server::shutdown`] does, so a leader first hands over. Does nothing if it is stopped.
+    pub async fn stop(&mut self, index: usize) {
+        if let Some(server) = self.members.get_mut(index).and_then(|slot| slot.server.take()) {
+            server.shutdown().await;
+        }
+    }
+
+    /// Restarts a stopped or killed server with its data and addresses. Does nothing if it is running. Does not wait for
     /// it to serve; see [`Ensemble::wait`].
     ///
     /// # Errors
@@ -302,10 +309,8 @@ impl Ensemble {
 
     /// Stops all servers, each as [`Server::shutdown`] does.
     pub async fn shutdown(mut self) {
-        for slot in &mut self.members {
-            if let Some(server) = slot.server.take() {
-                server.shutdown().await;
-            }
+        for index in 0..self.members.len() {
+            self.stop(index).await;
         }
     }
 }

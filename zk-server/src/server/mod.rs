@@ -20,6 +20,7 @@ mod disk;
 mod ensemble;
 mod error;
 mod four_letter;
+mod handover;
 mod options;
 mod peers;
 mod port;
@@ -230,8 +231,9 @@ impl Server {
         self.state.core.with_member(Member::status)
     }
 
-    /// Shuts down gracefully: stops accepting and reading, replies to the requests already read, syncs the log and
-    /// closes all connections. Sessions persist in the data directory and can be resumed after a restart.
+    /// Shuts down gracefully: hands over leadership, stops accepting and reading, replies to the requests already read,
+    /// syncs the log and closes all connections. Sessions persist in the data directory and can be resumed after a
+    /// restart.
     ///
     /// Completes when all threads have exited. The server stops even if the future is dropped.
     pub async fn shutdown(mut self) {
@@ -312,6 +314,9 @@ impl Drop for Server {
 /// Stops and joins all threads. Idempotent.
 fn stop(state: &State, threads: Threads, drain: bool) {
     let Threads { io, snapshots, words, http, peers, lock } = threads;
+    if drain && !io.is_empty() {
+        handover::before_shutdown(state);
+    }
     http.request_stop();
     if state.config.audit_enabled && !io.is_empty() {
         audit::Entry::of_server(&crate::platform::user_name(), "serverStop", audit::Outcome::Invoked).log();

@@ -199,6 +199,12 @@ impl Peers {
         }
     }
 
+    pub(super) fn hold_clients(&self) {
+        if let Some(net) = self.net.upgrade() {
+            net.serve(ClientServing::Holding);
+        }
+    }
+
     pub(super) fn stream_snapshot(&self, conn: PeerConn, pin: Arc<SnapshotPin>) {
         self.handle.stream_snapshot(conn, tree_source(self.shared.clone(), pin));
     }

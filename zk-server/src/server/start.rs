@@ -213,6 +213,8 @@ fn start_threads(
             store = Some(member_store);
             let damaged = opened.disk.as_ref().is_some_and(|disk| disk.damaged);
             let member = Member::new(replica, recent, epochs, mark, ensemble, last_seen, damaged, options);
+            let member = member.with_held_connections(config.hold_connections);
+            let member = member.with_leader_timeout(config.leader_timeout_ms);
             Node::Member(Box::new(member.with_recorder(metrics.recorder())))
         }
         _ => Node::Standalone(Box::new(replica)),

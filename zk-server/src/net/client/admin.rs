@@ -86,15 +86,17 @@ impl<'a> IoThread<'a> {
             reply(&mut frame, xid, zxid, ErrorCode::OK, |out| out.put_buffer(Some(json.as_bytes())));
             frame
         };
-        if conn.pending_replies > 0 {
+        // A client that has seen a zxid must have received the watch events up to it.
+        let mut tree = None;
+        let zxid = self.lock_for_reply(slot, &mut tree).then(|| tree.as_ref().map(|tree| tree.last_zxid()));
+        drop(tree);
+        if let Some(zxid) = zxid.flatten() {
+            self.replies.begin_reply().extend_from_slice(&encode(zxid));
+        } else if self.slots.get(slot).is_some() {
             let frame = self.batch.copy(&encode(CURRENT_ZXID));
             let cost = frame.len() as u32;
             self.submit_item(slot, ItemKind::Canned { frame, close: false }, cost, 0);
             self.submit();
-        } else {
-            // A client that has seen a zxid must have received the watch events up to it.
-            let Some(zxid) = self.tree_for(slot, &mut None).map(|tree| tree.last_zxid()) else { return };
-            self.replies.begin_reply().extend_from_slice(&encode(zxid));
         }
         self.record_heartbeat(slot);
         self.send_inline_replies(slot);

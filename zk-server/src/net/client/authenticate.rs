@@ -53,10 +53,7 @@ impl IoThread<'_> {
                 return;
             }
         };
-        reply(self.replies.begin_reply(), xid, Zxid(0), code, |_| {});
-        if close {
-            self.finish(slot, true);
-        }
+        self.reply_at_once(slot, |out| reply(out, xid, Zxid(0), code, |_| {}), close);
     }
 
     /// Handles a SASL packet immediately.
@@ -83,10 +80,9 @@ impl IoThread<'_> {
                 (code, None)
             }
         };
-        reply(self.replies.begin_reply(), xid, Zxid(0), code, |out| out.put_buffer(token.as_deref()));
-        if code != ErrorCode::OK {
-            self.finish(slot, true);
-        }
+        let write =
+            |out: &mut Vec<u8>| reply(out, xid, Zxid(0), code, |out| out.put_buffer(token.as_deref()));
+        self.reply_at_once(slot, write, code != ErrorCode::OK);
     }
 
     /// Counts and logs a failed authentication.

@@ -37,7 +37,8 @@ impl RequestBatch {
         self.append(|out| reply(out, xid, zxid, code, |_| {}))
     }
 
-    fn append(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Span {
+    /// Stores what `write` appends.
+    pub(super) fn append(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Span {
         let start = self.submission.bytes.len();
         write(&mut self.submission.bytes);
         // A batch is submitted long before its offsets overflow 32 bits.

@@ -8,6 +8,8 @@
 //! | malformed write, unknown operation | rejected here | the error passes through the replica, to preserve order |
 //! | administrative command | passed to the admin thread | the same; the reply passes through the replica |
 //! | auth, SASL | answered immediately | answered immediately, out of order |
+//!
+//! While connections are held through an election, every reply passes through the replica.
 
 use std::sync::atomic::Ordering;
 
@@ -145,7 +147,7 @@ impl<'a> IoThread<'a> {
             Serving::All => {}
             Serving::ReadOnly if request.read_only == Some(true) => {}
             Serving::ReadOnly => return self.reject(slot, Fault::ReadOnly),
-            Serving::Nobody => return self.reject(slot, Fault::NotServing),
+            Serving::Nobody | Serving::Holding => return self.reject(slot, Fault::NotServing),
         }
         // A client must never see older state than it has already seen, so it has to try another server.
         let last_zxid = self.net.shared.last_zxid();
@@ -182,12 +184,12 @@ impl<'a> IoThread<'a> {
     }
 
     fn on_read(&mut self, slot: u32, xid: i32, op: OpCode, body: &[u8], tree: &mut Option<TreeGuard<'a>>) {
-        let Some(conn) = self.slots.get(slot) else { return };
         if op == OpCode::Sync && Request::decode(op, &mut Reader::new(body)).is_err() {
             return self.refuse(slot, xid, ErrorCode::MARSHALLING_ERROR, tree);
         }
         // Only the replica (in an ensemble, the leader's) knows which writes a sync must wait for.
-        if conn.pending_replies > 0 || op == OpCode::Sync {
+        if op == OpCode::Sync || !self.lock_for_reply(slot, tree) {
+            let Some(conn) = self.slots.get(slot) else { return };
             let (session, auth) = (conn.session, conn.auth.clone());
             let largest_write = conn.largest_write;
             let cost = self.deferred_read_cost(op, body, largest_write, tree.as_deref());
@@ -196,7 +198,7 @@ impl<'a> IoThread<'a> {
             self.submit_item(slot, kind, cost, 0);
             return;
         }
-        let Some(tree) = self.tree_for(slot, tree) else { return };
+        let Some(tree) = tree.as_ref() else { return };
         let id = self.id(slot);
         let Some(conn) = self.slots.get(slot) else { return };
         let env = ReadEnv {
@@ -217,13 +219,12 @@ impl<'a> IoThread<'a> {
         self.recorder.add(Counter::ResponseBytes, bytes);
     }
 
-    /// Locks the tree for a reply, after queuing every earlier event for the connection. Returns `None` if the
-    /// connection was closed meanwhile.
-    pub(super) fn tree_for<'t>(
-        &mut self,
-        slot: u32,
-        tree: &'t mut Option<TreeGuard<'a>>,
-    ) -> Option<&'t TreeGuard<'a>> {
+    /// Locks the tree for a reply from this thread, after queuing every earlier event for the connection. Returns
+    /// `false` if the reply must pass through the replica, or the connection was closed meanwhile.
+    pub(super) fn lock_for_reply(&mut self, slot: u32, tree: &mut Option<TreeGuard<'a>>) -> bool {
+        if self.slots.get(slot).is_none_or(|conn| conn.pending_replies > 0) {
+            return false;
+        }
         if tree.is_none() {
             // Replies produced under the previous lock must precede newer events, because a client registers a watch
             // when it receives the reply that set it.
@@ -234,13 +235,14 @@ impl<'a> IoThread<'a> {
             self.queue_pending_events(slot);
             *tree = Some(guard);
         }
-        let conn = self.slots.get(slot)?;
-        // Checked under the lock, so that a connection never sees the tree of a later generation.
-        if conn.generation != self.net.serving.get().0 {
+        let Some(conn) = self.slots.get(slot) else { return false };
+        // Checked under the lock, so that a connection never sees the tree of a hold or of a later generation.
+        let (generation, serving) = self.net.serving.get();
+        if conn.generation != generation {
             self.close(slot, "serving mode changed");
-            return None;
+            return false;
         }
-        tree.as_ref()
+        serving != Serving::Holding
     }
 
     fn on_write(&mut self, slot: u32, xid: i32, op: OpCode, body: &[u8], tree: &mut Option<TreeGuard<'a>>) {
@@ -298,14 +300,13 @@ impl<'a> IoThread<'a> {
 
     /// Replies with an error, in request order. The connection stays open.
     pub(super) fn refuse(&mut self, slot: u32, xid: i32, code: ErrorCode, tree: &mut Option<TreeGuard<'a>>) {
-        let Some(conn) = self.slots.get(slot) else { return };
-        if conn.pending_replies > 0 {
+        if !self.lock_for_reply(slot, tree) {
             let frame = self.batch.error_reply(xid, CURRENT_ZXID, code);
             let cost = frame.len() as u32;
             self.submit_item(slot, ItemKind::Canned { frame, close: false }, cost, 0);
             return;
         }
-        let Some(tree) = self.tree_for(slot, tree) else { return };
+        let Some(tree) = tree.as_ref() else { return };
         reply(self.replies.begin_reply(), xid, tree.last_zxid(), code, |_| {});
     }
 
@@ -321,6 +322,19 @@ impl<'a> IoThread<'a> {
         }
         reply(self.replies.begin_reply(), xid, zxid, code, |_| {});
         self.finish(slot, true);
+    }
+
+    /// Replies to an auth or SASL request ahead of earlier requests. During a hold, the reply waits with theirs.
+    pub(super) fn reply_at_once(&mut self, slot: u32, write: impl FnOnce(&mut Vec<u8>), close: bool) {
+        if self.net.serving.serving() == Serving::Holding && !close {
+            let frame = self.batch.append(write);
+            let cost = frame.len() as u32;
+            return self.submit_item(slot, ItemKind::Canned { frame, close }, cost, 0);
+        }
+        write(self.replies.begin_reply());
+        if close {
+            self.finish(slot, true);
+        }
     }
 
     /// Adds a request to the batch and charges it to its connection.

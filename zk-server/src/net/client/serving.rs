@@ -9,13 +9,16 @@ use super::{Command, Net};
 pub(crate) enum Serving {
     /// Only four-letter words are answered; other connections are closed.
     Nobody,
+    /// As [`Serving::Nobody`], but connections with a session stay open. All their requests go to the replica, which
+    /// answers none until the mode is [`Serving::All`] again.
+    Holding,
     /// All clients are served.
     All,
     /// Only clients that allow read-only mode are served. Requests that need a leader fail with `NOT_READ_ONLY`.
     ReadOnly,
 }
 
-/// A period with one serving mode. Connections do not outlive it, because the tree and sessions may be replaced next.
+/// A period with one serving mode, not counting holds. Connections do not outlive it, because the tree and sessions may be replaced next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ServingGeneration(u32);
 
@@ -41,13 +44,22 @@ impl ServingState {
         unpack(self.0.load(Ordering::Acquire))
     }
 
-    /// Starts a new generation. Returns `false` if the mode is unchanged.
+    /// Changes the mode. Returns whether that started a new generation.
     fn set(&self, serving: Serving) -> bool {
+        let is_new = |before| {
+            before != serving
+                && !matches!(
+                    (before, serving),
+                    (Serving::All, Serving::Holding) | (Serving::Holding, Serving::All)
+                )
+        };
         let next = |now| {
             let (ServingGeneration(generation), before) = unpack(now);
-            (before != serving).then(|| pack(ServingGeneration(generation.wrapping_add(1).max(1)), serving))
+            Some(pack(ServingGeneration(generation.wrapping_add(u32::from(is_new(before))).max(1)), serving))
         };
-        self.0.fetch_update(Ordering::AcqRel, Ordering::Acquire, next).is_ok()
+        self.0
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, next)
+            .is_ok_and(|before| is_new(unpack(before).1))
     }
 }
 
@@ -56,6 +68,7 @@ fn pack(ServingGeneration(generation): ServingGeneration, serving: Serving) -> u
         Serving::Nobody => 0,
         Serving::All => 1,
         Serving::ReadOnly => 2,
+        Serving::Holding => 3,
     };
     u64::from(generation) << 8 | serving
 }
@@ -64,14 +77,16 @@ fn unpack(packed: u64) -> (ServingGeneration, Serving) {
     let serving = match packed & 0xff {
         1 => Serving::All,
         2 => Serving::ReadOnly,
+        3 => Serving::Holding,
         _ => Serving::Nobody,
     };
     (ServingGeneration((packed >> 8) as u32), serving)
 }
 
 impl Net {
-    /// Changes the serving mode. Connections with a session lose access to the tree immediately and are closed soon
-    /// after, so call this before replacing the tree. Requests they have already submitted may still reach the replica.
+    /// Changes the serving mode. Except in a hold, connections with a session lose access to the tree immediately and are
+    /// closed soon after, so call this before replacing the tree. Requests they have already submitted may still reach
+    /// the replica.
     ///
     /// In [`Serving::ReadOnly`], `closeSession` is the only write that reaches the replica, and new sessions must be
     /// local.
@@ -96,6 +111,9 @@ mod tests {
         assert_eq!(state.get(), (ServingGeneration(2), Serving::ReadOnly));
         assert!(state.set(Serving::All));
         assert_eq!(state.get(), (ServingGeneration(3), Serving::All));
+        assert!(!state.set(Serving::Holding) && !state.set(Serving::All), "connections outlive a hold");
+        assert!(!state.set(Serving::Holding) && state.set(Serving::Nobody));
+        assert_eq!(state.get(), (ServingGeneration(4), Serving::Nobody));
         state.0.store(pack(ServingGeneration(u32::MAX), Serving::All), Ordering::Release);
         assert!(state.set(Serving::Nobody));
         assert_eq!(state.get(), (ServingGeneration(1), Serving::Nobody), "generation 0 is reserved");

@@ -16,10 +16,11 @@ pub(in crate::program) const LOG_FILTER: &str =
     "warn,zk_server::member=error,zk_server::server::snapshots=error";
 
 /// Settings that `-D` options can override. Sessions last up to 20 ticks, long enough to step through a client.
-const DEFAULTS: [(&str, &str); 5] = [
+const DEFAULTS: [(&str, &str); 6] = [
     ("tickTime", "2000"),
     ("initLimit", "20"),
     ("syncLimit", "5"),
+    ("leaderTimeout", "1000"),
     ("maxClientCnxns", "0"),
     ("ioThreads", "1"),
 ];

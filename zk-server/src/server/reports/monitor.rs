@@ -7,10 +7,13 @@ use zk_proto::EventType;
 
 use super::{State, stats_with};
 use crate::admin::metrics::{Counter, LatencyValue, NamespaceSizes, Snapshot, Summary, SummaryValue};
-use crate::admin::mntr::{Gauges, Keyed, KeyedValue, LeaderGauges, MntrReport, QUOTA_EXCEEDED, QuorumGauges};
+use crate::admin::mntr::{
+    Gauges, HELD_CONNECTIONS, HELD_WRITES, Keyed, KeyedValue, LeaderGauges, MntrReport, QUOTA_EXCEEDED,
+    QuorumGauges,
+};
 use crate::member::{Member, MemberCounts, Serving};
 use crate::platform;
-use crate::replica::Replica;
+use crate::replica::{HoldOutcome, Replica};
 use crate::tree::Tree;
 use crate::watch::{WatchTable, WatchTriggerStats};
 use crate::zab::PeerState;
@@ -46,6 +49,9 @@ pub(in crate::server) fn monitor<T>(
         keyed.clear();
     }
     keyed.extend(learner_metrics(state));
+    if state.config.hold_connections {
+        keyed.extend(state.core.with_member(|member| hold_metrics(member.replica())).into_iter().flatten());
+    }
     // Hold one lock at a time, because client requests need them too.
     let watches = state.net.shared.watches.lock().watch_count() as u64;
     let connection_drop_probability = state.net.throttle.lock().drop_probability();
@@ -96,6 +102,19 @@ fn sizes_by_namespace(state: &State) -> impl Iterator<Item = Keyed<'static>> {
     };
     let read = set("read_per_namespace", |of| of.read);
     read.into_iter().chain(set("write_per_namespace", |of| of.written))
+}
+
+/// What became of the connections and writes that were open when this member lost a leader.
+fn hold_metrics(replica: &Replica) -> Vec<Keyed<'static>> {
+    let stats = replica.stats();
+    let counter = |key: &str, name, count: u64| Keyed {
+        key: key.into(),
+        name,
+        value: KeyedValue::Number(count as i64),
+    };
+    let connections = HoldOutcome::ALL
+        .map(|(outcome, key)| counter(key, HELD_CONNECTIONS, stats.held.get(&outcome).copied().unwrap_or(0)));
+    connections.into_iter().chain([counter("resubmitted", HELD_WRITES, stats.resubmitted)]).collect()
 }
 
 fn learner_metrics(state: &State) -> impl Iterator<Item = Keyed<'static>> {

@@ -27,6 +27,8 @@ pub(super) struct Member {
     pub vote: Vote,
     /// Round of the vote.
     pub round: i64,
+    /// The first vote of the next election, if it is not for this server.
+    pub preferred: Option<Vote>,
     peer_type: PeerType,
     last_zxid: Zxid,
     current_epoch: Epoch,
@@ -46,6 +48,7 @@ impl Member {
             state: PeerState::Looking,
             vote: Vote::NONE,
             round: 0,
+            preferred: None,
             peer_type: PeerType::Observer,
             last_zxid: Zxid::ZERO,
             current_epoch: Epoch::default(),

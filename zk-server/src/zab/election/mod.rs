@@ -242,6 +242,23 @@ impl Election {
         self.member.state = state;
     }
 
+    /// Opens the next fast leader election with this vote, which must be the candidate's own.
+    pub(crate) fn prefer(&mut self, vote: Vote) {
+        self.member.preferred = Some(vote);
+    }
+
+    /// Tells the other voters that this server leads, once its quorum port is open.
+    pub(crate) fn announce(&self, out: &mut Vec<Output>) {
+        if matches!(self.machine, Machine::Fast(_)) && self.member.state == PeerState::Leading {
+            self.member.broadcast_vote(self.member.round, out);
+        }
+    }
+
+    /// Whether a notification carries a better vote than this server's, from the same election or a later one.
+    pub(crate) fn is_outvoted_by(&self, n: &Notification) -> bool {
+        n.round >= self.member.round && self.member.electorate.better(&Vote::of(n), &self.member.vote)
+    }
+
     /// Updates the configurations outside an election. [`start`](Self::start) sets them for an election.
     pub fn set_ensembles(&mut self, committed: Arc<Ensemble>, last_seen: Option<Arc<Ensemble>>) {
         self.member.set_ensembles(committed, last_seen);

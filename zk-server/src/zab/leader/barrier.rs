@@ -6,10 +6,12 @@
 //!
 //! PINGs are sent in rounds. One round is in flight at a time, and requests that arrive meanwhile share the
 //! next.
+//!
+//! The reply to a REVALIDATE whose move is recorded waits in the same queue, for that transaction to commit.
 
 use std::collections::VecDeque;
 
-use zk_proto::Zxid;
+use zk_proto::{SessionId, Zxid};
 
 use super::{Leader, Output, PeerConn, Phase, ToLearner};
 
@@ -20,6 +22,17 @@ pub(super) enum Waiter {
     Learner(PeerConn),
     /// A client of this server.
     Ticket(u64),
+    /// A learner, for the reply to a REVALIDATE.
+    Revalidation { conn: PeerConn, session: SessionId, valid: bool },
+}
+
+impl Waiter {
+    fn conn(self) -> Option<PeerConn> {
+        match self {
+            Waiter::Learner(conn) | Waiter::Revalidation { conn, .. } => Some(conn),
+            Waiter::Ticket(_) => None,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -47,13 +60,13 @@ impl Barrier {
     /// The last zxid that may be committed before the oldest forwarded `sync` is answered. Apache's learners
     /// require SYNC and COMMIT in the order in which they forwarded the requests, across all their clients.
     pub(super) fn commit_limit(&self) -> Option<Zxid> {
-        let learners = |waiting: &&Waiting| matches!(waiting.waiter, Waiter::Learner(_));
+        let learners = |waiting: &&Waiting| waiting.waiter.conn().is_some();
         self.waiting.iter().find(learners).map(|waiting| waiting.zxid)
     }
 
     /// Drops the requests of a disconnected learner.
     pub(super) fn forget(&mut self, conn: PeerConn) {
-        self.waiting.retain(|waiting| waiting.waiter != Waiter::Learner(conn));
+        self.waiting.retain(|waiting| waiting.waiter.conn() != Some(conn));
     }
 
     /// Whether a request needs a round that has not been sent.
@@ -73,6 +86,24 @@ impl Leader {
         if self.phase == Phase::Broadcast {
             self.barrier.wait(Waiter::Ticket(ticket), self.proposed);
         }
+    }
+
+    /// Queues the reply to [`Output::Revalidate`], to be sent directly after the COMMIT of `zxid`.
+    pub(crate) fn revalidated_after(&mut self, zxid: Zxid, conn: PeerConn, session: SessionId, valid: bool) {
+        // It needs no round of its own, and an epoch without transactions has nothing to commit.
+        let round = self.barrier.waiting.back().map_or(0, |last| last.round);
+        let zxid = if zxid.counter() == 0 { self.proposed } else { zxid };
+        let waiter = Waiter::Revalidation { conn, session, valid };
+        self.barrier.waiting.push_back(Waiting { waiter, zxid, round });
+    }
+
+    /// Sends a new round of PINGs and returns its number.
+    pub(super) fn start_round(&mut self) -> u64 {
+        if !self.barrier.wants_round() {
+            self.barrier.sent += 1;
+        }
+        self.ping_all();
+        self.barrier.sent
     }
 
     /// Starts a round if one is needed and none is in flight, then answers the completed requests. Returns
@@ -95,6 +126,7 @@ impl Leader {
             self.barrier.waiting.pop_front();
             match waiter {
                 Waiter::Ticket(ticket) => out.push(Output::SyncDone(ticket)),
+                Waiter::Revalidation { conn, session, valid } => self.revalidated(conn, session, valid),
                 Waiter::Learner(conn) => {
                     if let Some(link) = self.links.get_mut(&conn) {
                         ToLearner::Sync.encode(&mut link.outbox);
@@ -122,7 +154,7 @@ impl Leader {
         let round = self.barrier.sent;
         let zxid = self.proposed.max(self.epoch.start());
         for link in self.links.values_mut().filter(|link| link.forwards() && !link.streaming) {
-            ToLearner::Ping(zxid).encode(&mut link.outbox);
+            self.notice.encode_ping(zxid, &mut link.outbox);
             if link.up_to_date {
                 link.pings.push_back(round);
             }

@@ -176,6 +176,14 @@ impl Leader {
         }
     }
 
+    /// Reports that a voter has won the election too, with a better vote. Without a quorum, this server yields at once
+    /// instead of waiting for `initLimit`.
+    pub(crate) fn outvoted(&mut self, voter: ServerId, out: &mut Vec<Output>) {
+        if self.phase == Phase::Discovery && self.electorates.is_voter(voter) {
+            self.step_down(StepDownReason::Abandoned(voter), out);
+        }
+    }
+
     /// Enters a phase that must finish within `initLimit`.
     pub(super) fn enter(&mut self, phase: Phase, now_ms: u64) {
         self.phase = phase;

@@ -8,6 +8,9 @@ use super::{CloseReason, Leader, Output, PeerConn, Phase, StepDownReason};
 /// Maximum number of unanswered PINGs. It is high because `sync` can send one per quorum round trip.
 const PINGS_MAX: usize = 1 << 20;
 
+/// PINGs per `leaderTimeout`.
+const PINGS_PER_TIMEOUT: u64 = 5;
+
 impl Leader {
     /// Sends PINGs and checks timeouts. Call at least every half tick, or at [`Leader::next_deadline`].
     pub fn tick(&mut self, now_ms: u64, out: &mut Vec<Output>) {
@@ -23,9 +26,16 @@ impl Leader {
         }
         self.close_timed_out(now_ms, out);
         if now_ms >= self.next_ping_ms {
-            self.next_ping_ms = now_ms.saturating_add(self.options.tick_ms / 2);
+            self.next_ping_ms = now_ms.saturating_add(self.ping_interval_ms());
             self.close_lagging(now_ms, out);
             self.ping_all();
+        }
+        // The followers elect another leader after the same time, so this one must not go on serving reads.
+        if let Some(timeout_ms) = self.notice.timeout_ms.filter(|_| self.phase == Phase::Broadcast)
+            && !self.electorates.quorum(|sid| sid == self.me)
+            && now_ms >= self.excused_until_ms.max(self.quorum_heard_ms() + u64::from(timeout_ms))
+        {
+            return self.step_down(StepDownReason::LostQuorum, out);
         }
         if self.phase == Phase::Broadcast && !self.relays && now_ms >= self.next_quorum_check_ms {
             self.next_quorum_check_ms = now_ms.saturating_add(self.options.tick_ms);
@@ -38,13 +48,28 @@ impl Leader {
                 tracing::error!(%zxid, "transaction log stalled for longer than syncLimit; giving up leadership");
                 return self.step_down(StepDownReason::Shutdown, out);
             }
-            if self.proposed.counter() >= self.options.roll_over_counter
-                && self.proposed > self.epoch.start()
-                && self.committed == self.proposed
-            {
+            if self.needs_new_epoch() && self.committed == self.proposed && !self.is_handing_over() {
                 self.step_down(StepDownReason::RollOver, out);
             }
         }
+    }
+
+    pub(super) fn ping_interval_ms(&self) -> u64 {
+        let announced_ms = self.notice.timeout_ms.map_or(u64::MAX, |ms| u64::from(ms) / PINGS_PER_TIMEOUT);
+        announced_ms.min(self.options.tick_ms / 2)
+    }
+
+    /// The latest time since which a quorum has been heard, in ms.
+    pub(crate) fn quorum_heard_ms(&self) -> u64 {
+        let synced = |sid| self.link_of(sid).filter(|link| link.step == Step::Synced);
+        let heard_ms = |sid| if sid == self.me { Some(u64::MAX) } else { Some(synced(sid)?.heard_ms) };
+        let reached = self.electorates.reached(heard_ms).filter(|ms| *ms < u64::MAX);
+        reached.unwrap_or(0).max(self.quorum_heard_ms)
+    }
+
+    /// Suspends `leaderTimeout`, because this process was stalled and has not read its sockets yet.
+    pub(crate) fn excuse_silence(&mut self, until_ms: u64) {
+        self.excused_until_ms = until_ms;
     }
 
     /// The latest time for the next [`Leader::tick`], in ms.

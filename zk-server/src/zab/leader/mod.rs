@@ -10,6 +10,7 @@
 //! | `broadcast` | proposals, acknowledgements, commits |
 //! | `barrier` | `sync` of clients, confirmed by a quorum |
 //! | `reconfig` | new configurations, the designated leader |
+//! | `handover` | passing leadership to a chosen voter |
 //! | `liveness` | PING, timeouts, loss of the quorum |
 //! | `observer_master` | the same protocol between a follower and its observers |
 //!
@@ -27,6 +28,7 @@ mod barrier;
 mod broadcast;
 mod discovery;
 mod electorate;
+mod handover;
 mod link;
 mod liveness;
 mod message;
@@ -44,7 +46,7 @@ use zk_proto::{SessionId, Zxid};
 
 use super::ensemble::Ensemble;
 use super::history::History;
-use super::wire::{QuorumPacket, ToLeader, ToLearner};
+use super::wire::{LeaderNotice, QuorumPacket, ToLeader, ToLearner};
 use super::{Epoch, Epochs, PeerConn, Proposal, ServerId};
 
 pub use crate::compat::zab_leader::*;
@@ -53,9 +55,11 @@ pub use message::{
     StepDownReason,
 };
 
+pub use handover::HandoverRefusal;
 pub use observer_master::{Following, ObserverMaster, RequestOrigin};
 pub use reconfig::ReconfigView;
 
+pub(crate) use handover::HandoverStep;
 pub(crate) use link::{StartedTransfer, TransferKind};
 
 use barrier::Barrier;
@@ -146,6 +150,13 @@ pub struct Leader {
     /// Size of a snapshot of the tree.
     snapshot_bytes: u64,
     barrier: Barrier,
+    /// Sent with every PING.
+    notice: LeaderNotice,
+    /// The latest time since which a quorum has been heard.
+    quorum_heard_ms: u64,
+    /// The notice's timeout does not apply before this time, because this process has been stalled.
+    excused_until_ms: u64,
+    handover: Option<handover::Handover>,
     /// Encoded packets that go to several learners.
     scratch: Vec<u8>,
 }
@@ -187,6 +198,10 @@ impl Leader {
             pending_log_sync: None,
             snapshot_bytes: 0,
             barrier: Barrier::default(),
+            notice: LeaderNotice::default(),
+            quorum_heard_ms: now_ms,
+            excused_until_ms: 0,
+            handover: None,
             scratch: Vec::new(),
             options,
         }
@@ -241,6 +256,9 @@ impl Leader {
 
     /// Handles packets other than ACK from a synchronized learner.
     fn serve(&mut self, conn: PeerConn, packet: ToLeader, out: &mut Vec<Output>) {
+        if matches!(packet, ToLeader::Request { .. } | ToLeader::Revalidate { .. }) && self.is_frozen() {
+            return;
+        }
         let Some(link) = self.links.get_mut(&conn) else { return };
         let Some(sid) = link.sid else { return };
         match packet {
@@ -276,6 +294,7 @@ impl Leader {
 
     /// Reports that a connection was lost, or closed after a decoding error.
     pub fn closed(&mut self, conn: PeerConn, out: &mut Vec<Output>) {
+        self.quorum_heard_ms = self.quorum_heard_ms();
         self.forget(conn);
         if self.retired && self.phase == Phase::Broadcast && !self.quorum_is_connected() {
             self.step_down(StepDownReason::NotDesignated, out);
@@ -340,6 +359,18 @@ impl Leader {
         self.is_active().then_some(self.epoch)
     }
 
+    /// The new epoch, also after stepping down.
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// Sets what PINGs announce, and applies its timeout.
+    pub(crate) fn with_notice(mut self, notice: LeaderNotice) -> Self {
+        self.notice = notice;
+        self.next_ping_ms = self.started_ms.saturating_add(self.ping_interval_ms());
+        self
+    }
+
     /// Returns the current status.
     pub fn status(&self) -> LeaderStatus {
         let learners = self.links.iter().filter_map(|(&conn, link)| {
@@ -364,6 +395,7 @@ impl Leader {
     /// Steps down, for example on shutdown, a log failure or zxid exhaustion.
     pub fn step_down(&mut self, reason: StepDownReason, out: &mut Vec<Output>) {
         if self.phase != Phase::Down {
+            self.quorum_heard_ms = self.quorum_heard_ms();
             self.phase = Phase::Down;
             self.links.clear();
             self.by_server.clear();

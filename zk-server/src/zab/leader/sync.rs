@@ -360,6 +360,7 @@ impl Leader {
             return;
         }
         self.phase = Phase::Broadcast;
+        self.quorum_heard_ms = now_ms;
         self.next_quorum_check_ms = now_ms.saturating_add(self.options.tick_ms);
         self.activate_config(self.epoch.start(), out);
         out.push(Output::Active { epoch: self.epoch });
@@ -374,6 +375,11 @@ impl Leader {
         link.outbox.append(&mut link.held);
         link.up_to_date = true;
         link.heard_ms = now_ms;
+        if self.notice.records_moves {
+            // A learner resumes its held connections when it has answered a PING.
+            self.notice.encode_ping(self.proposed.max(self.epoch.start()), &mut link.outbox);
+            link.pings.push_back(0);
+        }
         self.repeat_sync_round();
     }
 }

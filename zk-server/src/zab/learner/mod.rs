@@ -43,7 +43,7 @@ use std::sync::Arc;
 use zk_proto::{SessionId, Zxid};
 
 use crate::zab::ensemble::Ensemble;
-use crate::zab::wire::{ToLeader, ToLearner, WireError};
+use crate::zab::wire::{LeaderNotice, ToLeader, ToLearner, WireError};
 use crate::zab::{Epoch, Epochs, PeerConn, Proposal, ServerId};
 
 use in_flight::InFlight;
@@ -208,6 +208,10 @@ pub struct Learner {
     dial: timing::Dial,
     /// Start of the read timeout: when data last arrived, or when a reply became due.
     heard_ms: u64,
+    /// From the leader's last PING.
+    notice: LeaderNotice,
+    /// The notice's timeout does not apply before this time, because this process has been stalled.
+    excused_until_ms: u64,
     /// The leader's epoch, from LEADERINFO on.
     epoch: Epoch,
     /// ACKEPOCH reported an empty log to request a snapshot.
@@ -251,6 +255,8 @@ impl Learner {
             conn: None,
             dial: timing::Dial::new(now_ms, options.dial_delay_ms),
             heard_ms: now_ms,
+            notice: LeaderNotice::default(),
+            excused_until_ms: 0,
             epoch: Epoch::default(),
             asked_snapshot: false,
             transfer: Transfer::Diff { announced: start.last },
@@ -329,6 +335,29 @@ impl Learner {
     /// The leader's ID.
     pub fn leader(&self) -> ServerId {
         self.leader
+    }
+
+    /// The leader's epoch.
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// When data last arrived from the leader, in ms.
+    pub(crate) fn heard_ms(&self) -> u64 {
+        self.heard_ms
+    }
+
+    pub(crate) fn notice(&self) -> LeaderNotice {
+        self.notice
+    }
+
+    /// Records the notice of a PING. Returns `false` if it came on another connection.
+    pub(crate) fn noticed(&mut self, conn: PeerConn, notice: LeaderNotice) -> bool {
+        let is_current = self.conn == Some(conn);
+        if is_current {
+            self.notice = notice;
+        }
+        is_current
     }
 
     /// How many transactions are proposed here and not yet committed, durable and acknowledged.

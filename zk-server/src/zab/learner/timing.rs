@@ -11,12 +11,14 @@ pub(super) struct Dial {
     next_ms: Option<u64>,
     /// How many were made.
     tries: u32,
+    /// The leader has opened its port since the running one began.
+    is_outdated: bool,
 }
 
 impl Dial {
     pub(super) fn new(now_ms: u64, delay_ms: u64) -> Self {
         let first = now_ms.saturating_add(delay_ms);
-        Dial { started_ms: first, next_ms: Some(first), tries: 0 }
+        Dial { started_ms: first, next_ms: Some(first), tries: 0, is_outdated: false }
     }
 }
 
@@ -27,6 +29,14 @@ impl Learner {
             Phase::Dialing => {
                 let limit = self.connect_deadline();
                 Some(self.dial.next_ms.map_or(limit, |next| next.min(limit)))
+            }
+            Phase::Broadcast if self.notice.timeout_ms.is_some() => {
+                let announced = self.heard_ms + u64::from(self.notice.timeout_ms?);
+                Some(
+                    announced
+                        .max(self.excused_until_ms)
+                        .min(self.heard_ms.saturating_add(self.silence_limit()?)),
+                )
             }
             _ => self.silence_limit().map(|limit| self.heard_ms.saturating_add(limit)),
         }
@@ -56,9 +66,29 @@ impl Learner {
         }
         if self.dial.tries >= self.options.dial_tries {
             self.end(Reason::CannotConnect, out);
+        } else if std::mem::take(&mut self.dial.is_outdated) {
+            self.dial.next_ms = Some(now_ms);
+            self.tick(now_ms, out);
         } else {
             self.dial.next_ms = Some(now_ms.saturating_add(self.options.dial_retry_ms));
         }
+    }
+
+    /// Reports that the leader has opened its port. A dial that came too early is repeated without the usual delay.
+    pub(crate) fn leader_listens(&mut self, now_ms: u64, out: &mut Vec<Output>) {
+        if self.phase != Phase::Dialing || self.dial.tries != 1 {
+            return;
+        }
+        match &mut self.dial.next_ms {
+            Some(next_ms) => *next_ms = now_ms,
+            None => self.dial.is_outdated = true,
+        }
+        self.tick(now_ms, out);
+    }
+
+    /// Suspends the leader's announced timeout, because this process was stalled and has not read its socket yet.
+    pub(crate) fn excuse_silence(&mut self, until_ms: u64) {
+        self.excused_until_ms = until_ms;
     }
 
     fn connect_deadline(&self) -> u64 {

@@ -16,6 +16,7 @@
 //! Integers are big-endian. Buffers and strings have an `int` length prefix, which is -1 for null.
 
 mod hello;
+mod notice;
 mod notification;
 mod packet;
 mod sasl;
@@ -30,6 +31,7 @@ use zk_proto::DecodeError;
 
 pub use crate::compat::wire::*;
 pub use hello::{Hello, HelloForm};
+pub(crate) use notice::LeaderNotice;
 pub use notification::{Notification, next_frame};
 pub use packet::{QuorumPacket, kind};
 pub use sasl::{QuorumAuth, SaslStatus};

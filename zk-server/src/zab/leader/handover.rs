@@ -1,0 +1,185 @@
+//! Passes leadership to a chosen voter, with the packets of Apache's protocol only.
+//!
+//! 1. **Probe.** A PING round finds a successor that responds. Nothing is disturbed if there is none.
+//! 2. **Drain.** The leader accepts no more requests, and waits until its proposals are committed and have reached the
+//!    learners, so that none of them has to truncate or needs a snapshot.
+//! 3. **Mark.** It proposes one empty transaction to the successor alone. With the highest zxid, the successor wins
+//!    the election that follows.
+
+use zk_proto::Zxid;
+
+use super::link::Link;
+use super::{Leader, Phase, Proposal, ServerId, ToLearner};
+
+/// The limit for the probe, and again for the rest, during which writes wait.
+const STAGE_MAX_MS: u64 = 1000;
+
+/// How long the drain waits for learners other than the successor.
+const OTHERS_MAX_MS: u64 = 50;
+
+/// Why a handover does not start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum HandoverRefusal {
+    /// This server is not an established leader.
+    #[error("this server is not the leader")]
+    NotLeading,
+    /// Another handover or a reconfiguration has not finished.
+    #[error("another transfer or a reconfiguration is in progress")]
+    Busy,
+    /// The requested successor is not a voter, or has weight 0.
+    #[error("server {0} is not a voter that can lead")]
+    NotEligible(ServerId),
+    /// The requested successor is not a synchronized follower.
+    #[error("server {0} is not connected to the leader and synchronized")]
+    NotReady(ServerId),
+    /// No voter is a synchronized follower.
+    #[error("no other voter is connected to the leader and synchronized")]
+    NoSuccessor,
+}
+
+/// What the caller of [`Leader::advance_handover`] must do next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HandoverStep {
+    /// No successor responded. The leader continues as before.
+    Cancelled,
+    /// Stop preparing transactions.
+    Freeze,
+    /// Pass an empty transaction with this zxid to [`Leader::mark_successor`].
+    Mark(Zxid),
+    /// Step down, and vote for this server with this zxid. `None` if it failed to acknowledge the mark in time.
+    StepDown(Option<(ServerId, Zxid)>),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Handover {
+    stage: Stage,
+    /// The PING round of the stage.
+    round: u64,
+    /// When the probe or the drain began.
+    since_ms: u64,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Stage {
+    Probing { wanted: Option<ServerId> },
+    Draining { successor: ServerId },
+    Marked { successor: ServerId, zxid: Zxid },
+}
+
+impl Leader {
+    /// Starts a handover to `wanted`, or to the most up-to-date voter.
+    pub(crate) fn start_handover(
+        &mut self,
+        now_ms: u64,
+        wanted: Option<ServerId>,
+    ) -> Result<(), HandoverRefusal> {
+        if self.phase != Phase::Broadcast {
+            return Err(HandoverRefusal::NotLeading);
+        }
+        if self.handover.is_some() || self.reconfig.is_some() || self.retired {
+            return Err(HandoverRefusal::Busy);
+        }
+        if self.successors(wanted).next().is_none() {
+            return Err(match wanted {
+                Some(server) if self.may_lead(server) => HandoverRefusal::NotReady(server),
+                Some(server) => HandoverRefusal::NotEligible(server),
+                None => HandoverRefusal::NoSuccessor,
+            });
+        }
+        let round = self.start_round();
+        self.handover = Some(Handover { stage: Stage::Probing { wanted }, round, since_ms: now_ms });
+        Ok(())
+    }
+
+    pub(crate) fn is_handing_over(&self) -> bool {
+        self.handover.is_some()
+    }
+
+    /// Whether forwarded requests are dropped. Their learners submit them to the next leader, or close the connections.
+    pub(super) fn is_frozen(&self) -> bool {
+        self.handover.is_some_and(|handover| !matches!(handover.stage, Stage::Probing { .. }))
+    }
+
+    /// Whether the epoch's zxids are nearly exhausted.
+    pub(crate) fn needs_new_epoch(&self) -> bool {
+        self.proposed.counter() >= self.options.roll_over_counter && self.proposed > self.epoch.start()
+    }
+
+    fn may_lead(&self, server: ServerId) -> bool {
+        let ensemble = &self.electorates.committed.ensemble;
+        ensemble.is_voter(server) && ensemble.weight(server) > 0
+    }
+
+    fn successors(&self, wanted: Option<ServerId>) -> impl Iterator<Item = (ServerId, &Link)> {
+        let synced = self.links.values().filter(|link| link.follower && link.up_to_date);
+        let synced = synced.filter_map(|link| Some((link.sid?, link)));
+        synced.filter(move |(server, _)| {
+            self.may_lead(*server) && wanted.is_none_or(|wanted| wanted == *server)
+        })
+    }
+
+    /// Call after each [`Leader::flush`], with nothing prepared that is not proposed.
+    pub(crate) fn advance_handover(&mut self, now_ms: u64) -> Option<HandoverStep> {
+        let Handover { stage, round, since_ms } = self.handover.filter(|_| self.phase == Phase::Broadcast)?;
+        let waited_ms = now_ms.saturating_sub(since_ms);
+        let has_acked = |server, zxid| self.link_of(server).and_then(Link::counted_ack) >= Some(zxid);
+        match stage {
+            Stage::Probing { wanted }
+                if waited_ms >= STAGE_MAX_MS
+                    || self.reconfig.is_some()
+                    || self.retired
+                    || self.successors(wanted).next().is_none() =>
+            {
+                self.handover = None;
+                Some(HandoverStep::Cancelled)
+            }
+            Stage::Probing { wanted } => {
+                // A follower answers PINGs even while its disk is stalled, so it must also be acknowledging.
+                let is_ready = |link: &Link| {
+                    link.confirmed >= round && link.unacked.is_none_or(|(_, sent_ms)| sent_ms >= since_ms)
+                };
+                let ready = self.successors(wanted).filter(|(_, link)| is_ready(link));
+                let (successor, _) = ready.max_by_key(|(_, link)| link.acked)?;
+                let round = self.start_round();
+                self.handover =
+                    Some(Handover { stage: Stage::Draining { successor }, round, since_ms: now_ms });
+                Some(HandoverStep::Freeze)
+            }
+            Stage::Marked { successor, zxid } if has_acked(successor, zxid) => {
+                Some(HandoverStep::StepDown(Some((successor, zxid))))
+            }
+            Stage::Draining { successor } | Stage::Marked { successor, .. }
+                if waited_ms >= STAGE_MAX_MS
+                    || self.link_of(successor).is_none_or(|link| !link.up_to_date) =>
+            {
+                Some(HandoverStep::StepDown(None))
+            }
+            Stage::Draining { successor } => {
+                let committed = self.committed == self.proposed && self.pending_syncs() == 0;
+                let received = self.links.values().all(|link| !link.up_to_date || link.confirmed >= round);
+                if !committed
+                    || !has_acked(successor, self.proposed)
+                    || !received && waited_ms < OTHERS_MAX_MS
+                {
+                    return None;
+                }
+                let zxid = self.proposed.max(self.epoch.start()).next();
+                Some(zxid.map_or(HandoverStep::StepDown(None), HandoverStep::Mark))
+            }
+            Stage::Marked { .. } => None,
+        }
+    }
+
+    /// Completes [`HandoverStep::Mark`]. This leader neither logs nor commits the transaction; the successor's epoch
+    /// commits it.
+    pub(crate) fn mark_successor(&mut self, mark: &Proposal) {
+        let Some(Handover { stage, .. }) = &mut self.handover else { return };
+        let Stage::Draining { successor } = *stage else { return };
+        *stage = Stage::Marked { successor, zxid: mark.zxid };
+        if let Some(link) = self.by_server.get(&successor).and_then(|conn| self.links.get_mut(conn)) {
+            ToLearner::encode_proposal(mark, &mut link.outbox);
+            link.sent = mark.zxid;
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! What a leader tells its learners in the data of a PING. Apache's leaders send none, and its learners ignore it.
+
+use zk_proto::Zxid;
+
+use super::QuorumPacket;
+use super::packet::{kind, put_bare, put_data};
+
+/// Starts the data. Later versions may append fields.
+const MAGIC: &[u8; 4] = b"ZKRS";
+
+/// The leader's optional behavior. The default is that of Apache's leader.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct LeaderNotice {
+    /// It commits a createSession transaction before a session resumes on another connection.
+    pub(crate) records_moves: bool,
+    /// It sends several PINGs within this time, in ms, so a longer silence means that it has failed.
+    pub(crate) timeout_ms: Option<u32>,
+}
+
+impl LeaderNotice {
+    /// The notice in a PING.
+    pub(crate) fn of(ping: &QuorumPacket) -> LeaderNotice {
+        match ping.data.as_deref().and_then(|data| data.strip_prefix(MAGIC)) {
+            Some(&[flags, a, b, c, d, ..]) => LeaderNotice {
+                records_moves: flags & 1 != 0,
+                timeout_ms: Some(u32::from_be_bytes([a, b, c, d])).filter(|ms| *ms > 0),
+            },
+            _ => LeaderNotice::default(),
+        }
+    }
+
+    /// Appends a PING that carries the notice.
+    pub(crate) fn encode_ping(self, zxid: Zxid, out: &mut Vec<u8>) {
+        if self == LeaderNotice::default() {
+            return put_bare(out, kind::PING, zxid.0);
+        }
+        let [a, b, c, d] = self.timeout_ms.unwrap_or(0).to_be_bytes();
+        put_data(out, kind::PING, zxid.0, MAGIC, &[u8::from(self.records_moves), a, b, c, d]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_notice_survives_encoding_and_foreign_data_means_none() {
+        for (records_moves, timeout_ms) in [(false, None), (true, None), (false, Some(1)), (true, Some(1000))]
+        {
+            let (notice, mut bytes) = (LeaderNotice { records_moves, timeout_ms }, Vec::new());
+            notice.encode_ping(Zxid(7), &mut bytes);
+            let ping = QuorumPacket::decode(&mut bytes.as_slice().into(), 64).unwrap().unwrap();
+            assert_eq!((ping.kind, ping.zxid, LeaderNotice::of(&ping)), (kind::PING, 7, notice));
+        }
+        for data in [&b"ZKRS\x01"[..], b"else\x01\0\0\0\x01"] {
+            let ping = QuorumPacket { data: Some(data.into()), ..QuorumPacket::bare(kind::PING, 7) };
+            assert_eq!(LeaderNotice::of(&ping), LeaderNotice::default());
+        }
+    }
+}
