@@ -1,4 +1,4 @@
-//! `zk member`: lists and changes the membership through dynamic reconfiguration.
+//! `zk member`: lists the membership, and changes it through dynamic reconfiguration.
 
 use std::process::ExitCode;
 
@@ -42,6 +42,13 @@ pub enum MemberCommand {
         #[command(flatten)]
         common: Common,
     },
+    /// Pass leadership to another voter, while clients stay connected. Needs the super user.
+    Transfer {
+        /// The successor's server ID. The default is the most up-to-date voter.
+        id: Option<u32>,
+        #[command(flatten)]
+        common: Common,
+    },
 }
 
 fn parse_server(text: &str) -> Result<(u64, String), &'static str> {
@@ -52,15 +59,18 @@ fn parse_server(text: &str) -> Result<(u64, String), &'static str> {
 }
 
 pub fn run(command: &MemberCommand) -> Result<ExitCode> {
-    use MemberCommand::{Add, List, Remove};
-    let (List { common } | Add { common, .. } | Remove { common, .. }) = command;
+    use MemberCommand::{Add, List, Remove, Transfer};
+    let common = match command {
+        Transfer { id, common } => return super::transfer::run(common, *id),
+        List { common } | Add { common, .. } | Remove { common, .. } => common,
+    };
     let config = common.run(async |zk| {
         let config = read(zk).await?;
         let has = |id: &u64| config.members.iter().any(|member| member.id == *id);
         let mut change =
             Reconfig { from_version: i64::from_str_radix(&config.version, 16).ok(), ..Reconfig::default() };
         match command {
-            List { .. } => return Ok(config),
+            List { .. } | Transfer { .. } => return Ok(config),
             _ if config.members.is_empty() => return Err("a standalone server cannot be reconfigured".into()),
             Add { server: (id, _), replace: false, .. } if has(id) => {
                 return Err(format!("server {id} is already a member; pass --replace to change it").into());

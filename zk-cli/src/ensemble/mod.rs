@@ -5,3 +5,4 @@ pub mod member;
 pub mod probe;
 pub mod safety;
 pub mod status;
+mod transfer;

@@ -82,3 +82,39 @@ fn changes_that_endanger_the_quorum_need_force() {
     assert!(zk(&format!("remove {follower}"), 1).contains("not running: server 5"));
     assert_eq!(zk("remove 5", 0).lines().count(), 1 + 4);
 }
+
+#[test]
+fn member_transfer_passes_leadership_for_the_administrator_only() {
+    for hold_connections in ["true", "false"] {
+        // The digest of `super:secret`.
+        let builder = Ensemble::builder().observers(1).setting("holdConnections", hold_connections);
+        let builder =
+            builder.setting("DigestAuthenticationProvider.superDigest", "super:lK75jTNcA+U9vtVEw5vB51mj/w4=");
+        let builder = builder.setting("maxSessionTimeout", "120000").setting("initLimit", "100");
+        let mut ensemble = builder.setting("syncLimit", "1000").start().unwrap();
+        let (dir, connect) = (tempfile::tempdir().unwrap(), ensemble.connect_string());
+        let transfer = |arguments: &str, password: &str, code| {
+            let options = format!("--connect {connect} --connect-timeout 60s --session-timeout 120s");
+            let line = format!("member transfer {arguments} --auth digest:super:{password} {options}");
+            crate::backup::zk(dir.path(), &line, code)
+        };
+        let first = ensemble.leader().unwrap();
+        let (second, third) = ((first + 1) % 3, (first + 2) % 3);
+        assert!(transfer("--json", "wrong", 77).contains("administrator"));
+        assert!(transfer("9", "secret", 1).contains("server 9 is not a member"));
+        assert!(transfer("4", "secret", 1).contains("server 4 is not a voter"));
+        assert!(transfer(&format!("{}", first + 1), "secret", 0).contains("already the leader"));
+        assert_eq!(ensemble.leader(), Some(first));
+
+        let expected = format!("from server {} to server {}", first + 1, second + 1);
+        assert!(transfer(&format!("{}", second + 1), "secret", 0).contains(&expected));
+        assert_eq!(ensemble.leader(), Some(second));
+
+        wait_until("all servers serve", || ensemble.all_serve());
+        ensemble.kill(third);
+        transfer(&format!("{}", third + 1), "secret", 1);
+        assert_eq!(ensemble.leader(), Some(second));
+        transfer("--json", "secret", 0);
+        assert_eq!(ensemble.leader(), Some(first));
+    }
+}
