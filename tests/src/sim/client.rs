@@ -298,6 +298,11 @@ impl Simulation {
         self.schedule_client(id, delay);
     }
 
+    /// The link of a client that has completed its handshake.
+    pub(super) fn established_link(&self, id: usize) -> Option<usize> {
+        self.clients[id].link.filter(|_| self.clients[id].state == State::Connected)
+    }
+
     fn send_operation(&mut self, id: usize, operation: Operation) {
         let floor = self.acknowledged_zxid();
         let client = &mut self.clients[id];
@@ -512,6 +517,9 @@ impl Simulation {
             (Operation::Sync, Some(_)) => {
                 client.sync_floor = Some(pending.floor);
                 self.counts.synced_reads += 1;
+                if self.params.confirm_syncs {
+                    self.checker.write_order.on_synced(session, header.xid);
+                }
             }
             (Operation::CreateSequential, Some(Response::Create { path })) => {
                 let path = path.into_owned();

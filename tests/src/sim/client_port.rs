@@ -2,9 +2,10 @@
 //!
 //! A *link* is a connection between a client and a server. It delivers messages in order, after a random
 //! delay. The port serves a read directly from the tree unless the connection has requests pending. It
-//! submits everything else to the replica in batches, and routes the replies and watch events back.
+//! submits everything else to the replica in batches, and routes the replies and watch events back. While the server
+//! holds its connections through an election, it submits reads too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -15,11 +16,12 @@ use zk_server::auth::{self, AuthOutcome, ConnAuth, Providers};
 use zk_server::member::Serving;
 use zk_server::replica::Shared;
 use zk_server::replica::messages::{
-    Item, ItemKind, OutboundBatch, OutboundMessage, Span, Submission, conn_id, slot_of,
+    Item, ItemKind, Now, OutboundBatch, OutboundMessage, Span, Submission, conn_id, slot_of,
 };
 use zk_server::replica::read::{ReadEnv, ReadRequest, answer};
 use zk_server::watch::WatchTable;
 
+use super::hold_checker::HoldChecker;
 use super::membership::{ADMINISTRATOR, administrator_auth};
 use super::node::Crash;
 use super::oracle::Principal;
@@ -65,8 +67,9 @@ pub(super) struct Link {
 struct ServerConn {
     link: usize,
     session: SessionId,
-    /// Requests submitted to the replica that have no reply yet.
-    pending_replies: u32,
+    timeout_ms: i32,
+    /// The operation and arrival number of each request that was submitted to the replica and has no reply yet.
+    pending: VecDeque<(OpCode, u64)>,
     /// False once closed. The slot stays occupied until the replica releases it.
     open: bool,
     auth: Arc<ConnAuth>,
@@ -82,9 +85,27 @@ pub(super) struct ClientPort {
     submit_scheduled: bool,
     /// When each session was last active, since the previous tick.
     last_activity: BTreeMap<SessionId, u64>,
+    /// The number of requests submitted so far.
+    submitted: u64,
+    pub hold: HoldChecker,
 }
 
 impl ClientPort {
+    /// The open connections that have a session.
+    fn attached(&self) -> impl Iterator<Item = &ServerConn> {
+        self.slots.iter().flatten().filter(|conn| conn.open && conn.session != SessionId::NONE)
+    }
+
+    pub fn check_hold_durations(&self, now: Now) -> Result<(), Violation> {
+        self.attached().try_for_each(|conn| self.hold.check_duration(now.mono_ms, conn.timeout_ms))
+    }
+
+    /// The arrival number of the oldest write that is first in line for a reply.
+    fn oldest_write(&self) -> Option<u64> {
+        let firsts = self.attached().filter_map(|conn| conn.pending.front());
+        firsts.filter(|(op, _)| is_write(*op)).map(|(_, number)| *number).min()
+    }
+
     pub fn take_activity(&mut self) -> Vec<(SessionId, u64)> {
         std::mem::take(&mut self.last_activity).into_iter().collect()
     }
@@ -245,7 +266,14 @@ impl Simulation {
             return;
         }
         let auth = initial_auth(client);
-        let conn = ServerConn { link, session: SessionId::NONE, pending_replies: 0, open: true, auth };
+        let conn = ServerConn {
+            link,
+            session: SessionId::NONE,
+            timeout_ms,
+            pending: VecDeque::new(),
+            open: true,
+            auth,
+        };
         let slot = process.port.insert(conn);
         self.links[link].slot = Some(slot);
         let kind = match session {
@@ -274,7 +302,8 @@ impl Simulation {
             self.checker.record_activity(session, self.now, leader_epoch);
         }
         let Some(process) = &mut self.nodes[node].process else { return };
-        let write = is_write(op);
+        let (write, number) = (is_write(op), process.port.submitted + 1);
+        let is_holding = process.port.hold.is_holding();
         let Some(conn) = process.port.get(slot) else { return };
         if op == OpCode::Auth {
             conn.auth = authenticate(&auth, body).unwrap_or(auth);
@@ -284,7 +313,7 @@ impl Simulation {
             self.send_to_client(link, ToClient::Frames(out));
             return;
         }
-        if !write && conn.pending_replies == 0 && op != OpCode::Sync {
+        if !write && !is_holding && conn.pending.is_empty() && op != OpCode::Sync {
             let mut out = Vec::new();
             let tree = process.shared.tree.read();
             let providers = Providers::default();
@@ -299,7 +328,8 @@ impl Simulation {
             self.send_to_client(link, ToClient::Frames(out));
             return;
         }
-        conn.pending_replies += 1;
+        conn.pending.push_back((op, number));
+        process.port.submitted = number;
         let body = process.port.copy_body(body);
         let kind = if write {
             ItemKind::Write { session, xid, op, body, auth }
@@ -339,12 +369,38 @@ impl Simulation {
 
     /// Disconnects all clients of a server that has stopped serving.
     pub(super) fn close_clients(&mut self, node: NodeId) {
-        let Some(process) = &self.nodes[node].process else { return };
+        let Some(process) = &mut self.nodes[node].process else { return };
+        process.port.hold.on_closed();
         let open: Vec<usize> =
             process.port.slots.iter().flatten().filter(|c| c.open).map(|c| c.link).collect();
         for link in open {
             self.close_server_end(node, link);
         }
+    }
+
+    /// Keeps the connections of a server that has lost its leader.
+    pub(super) fn hold_clients(&mut self, node: NodeId) {
+        self.trace.log(|| "holds its connections".into());
+        let now = self.nodes[node].clock(self.now);
+        let Some(process) = &mut self.nodes[node].process else { return };
+        process.serving = Serving::No;
+        let sessions = process.port.attached().map(|conn| conn.session);
+        let global = sessions.filter(|session| process.shared.tree.read().has_session(session.0)).collect();
+        process.port.hold.on_hold(now.mono_ms, global);
+    }
+
+    /// Records that a server serves, and counts the connections that it has held until now.
+    pub(super) fn resume_clients(&mut self, node: NodeId) {
+        let Some(port) = self.nodes[node].process.as_mut().map(|process| &mut process.port) else { return };
+        if port.hold.on_serving(port.submitted) {
+            self.counts.resumed_connections += port.attached().count() as u64;
+        }
+    }
+
+    /// Delays whatever a client sends on a link, including its closing, until `duration` has passed.
+    pub(super) fn stall_link(&mut self, link: usize, duration: Micros) {
+        let link = &mut self.links[link];
+        link.arrival_at_server = link.arrival_at_server.max(self.now + duration);
     }
 
     /// Closes the links of a crashed server. After a power loss, its clients are not notified.
@@ -359,15 +415,17 @@ impl Simulation {
     }
 
     /// Routes a batch of the replica's replies, watch events and session messages to the clients.
-    pub(super) fn outbound(&mut self, node: NodeId, outbound: OutboundBatch) {
+    pub(super) fn outbound(&mut self, node: NodeId, outbound: OutboundBatch) -> Result<(), Violation> {
         for message in outbound.letters {
-            let Some(process) = &mut self.nodes[node].process else { return };
+            let Some(process) = &mut self.nodes[node].process else { break };
             let port = &mut process.port;
             match message {
                 OutboundMessage::Reply { conn, frame, close } => {
                     let Some(conn) = port.get(slot_of(conn)) else { continue };
-                    conn.pending_replies = conn.pending_replies.saturating_sub(1);
                     let (link, open) = (conn.link, conn.open);
+                    if let Some((OpCode::Sync, number)) = conn.pending.pop_front() {
+                        port.hold.check_completed(number, port.oldest_write())?;
+                    }
                     if open {
                         let bytes = outbound.bytes[frame].to_vec();
                         self.send_to_client(link, ToClient::Frames(bytes));
@@ -420,6 +478,7 @@ impl Simulation {
                 }
             }
         }
+        Ok(())
     }
 
     /// A random delay before a client reconnects.

@@ -5,7 +5,10 @@
 //! next. Temporary faults schedule their own end. `heal` ends all of them, so that the run can check
 //! recovery.
 
-use zk_server::member::PeerPort;
+use zk_server::member::{Input, PeerPort};
+use zk_server::replica::messages::Input as ReplicaInput;
+use zk_server::zab::ServerId;
+use zk_server::zab::leader::HandoverRefusal;
 
 use super::node::Crash;
 use super::{Event, MS, Micros, NodeId, SECOND, Simulation, Violation};
@@ -45,6 +48,8 @@ enum Kind {
     MuteLeader,
     Reconfig,
     Accident,
+    Handover,
+    StallClient,
 }
 
 impl Simulation {
@@ -70,6 +75,8 @@ impl Simulation {
             (f.mute_leader, Kind::MuteLeader),
             (f.reconfig, Kind::Reconfig),
             (f.accident, Kind::Accident),
+            (f.handover, Kind::Handover),
+            (f.stall_client, Kind::StallClient),
         ];
         let mut at = self.rng.f64() * f.total();
         for (rate, kind) in rates {
@@ -157,8 +164,48 @@ impl Simulation {
             }
             Kind::MuteLeader => self.mute_leader(),
             Kind::Reconfig => self.change_membership(),
+            Kind::Handover => return self.hand_over_at_random(),
+            Kind::StallClient => self.stall_client(),
         }
         Ok(())
+    }
+
+    /// Delays a client's messages for longer than it waits, and changes the leader shortly before they arrive. The old
+    /// connection is then held through the election, although its session has moved.
+    fn stall_client(&mut self) {
+        let client = self.rng.usize(0..self.clients.len());
+        let Some(link) = self.established_link(client) else { return };
+        let duration = self.rng.u64(3000..6000) * MS;
+        self.trace.log(|| format!("the messages of client {client} are delayed by {} ms", duration / MS));
+        self.stall_link(link, duration);
+        for _ in 0..self.rng.u8(1..=2) {
+            let delay = self.rng.u64(1500 * MS..duration);
+            self.schedule(delay, Event::Handover);
+        }
+    }
+
+    pub(super) fn hand_over_at_random(&mut self) -> Result<(), Violation> {
+        let Some(leader) = self.leader().filter(|&leader| self.nodes[leader].paused.is_none()) else {
+            return Ok(());
+        };
+        let successor = self.rng.bool().then(|| self.rng.usize(0..self.nodes.len()));
+        self.start_handover(leader, successor).map(drop)
+    }
+
+    /// Asks a node to hand over. Returns its refusal, if any.
+    pub(super) fn start_handover(
+        &mut self,
+        node: NodeId,
+        successor: Option<NodeId>,
+    ) -> Result<Option<HandoverRefusal>, Violation> {
+        let mut refusal = None;
+        self.step_with(node, |member, now, shell| {
+            refusal = member.start_handover(now, successor.map(|node| ServerId(node as i64 + 1))).err();
+            member.step(now, Input::Replica(ReplicaInput::Tick), shell);
+        })?;
+        self.trace
+            .log(|| format!("is asked to hand over to {:?}: {refusal:?}", successor.map(|node| node + 1)));
+        Ok(refusal)
     }
 
     fn schedule_fault_end(&mut self, fault: ActiveFault) {

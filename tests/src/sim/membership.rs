@@ -14,8 +14,8 @@ use zk_server::zab::ServerId;
 use zk_server::zab::ensemble::Ensemble;
 
 use super::client_port::{ToClient, ToServer};
-use super::node::server_line;
 use super::params::group_of;
+use super::server_options::server_line;
 use super::{Event, NodeId, SECOND, Simulation, Violation, trace};
 
 /// The client ID reserved for the administrator.

@@ -12,7 +12,9 @@
 //! | module | purpose |
 //! |---|---|
 //! | `params` | the parameters of a run, derived from its seed: ensemble, timing, fault rates |
-//! | `node` | starts and crashes servers, and executes the effects that they request |
+//! | `node` | starts, ticks and crashes servers |
+//! | `server_options` | their addresses and settings |
+//! | `effects` | runs one step of a server, and executes the effects that it requests |
 //! | `disk` | each node's disk queue, with crashes between any two file operations |
 //! | `network` | TCP connections between servers: delayed, broken, stalled or half-open |
 //! | `apache_quirks` | rewrites quorum packets to imitate Apache servers |
@@ -28,6 +30,7 @@
 //! | `file_accidents` | deleted, truncated or replaced files |
 //! | `membership` | an administrator client that reconfigures the ensemble |
 //! | `state_checker` | checks safety invariants after every step, and convergence at the end |
+//! | `hold_checker` | checks the rules for connections that are held through an election |
 //! | `reply_order` | checks that each learner gets its replies in request order |
 //! | `storage_model` | the expected contents of each server's disk |
 //! | `oracle` | a reference model that predicts every transaction, reply and watch event |
@@ -38,9 +41,11 @@ mod client;
 mod client_port;
 mod corruption;
 mod disk;
+mod effects;
 pub mod external_client;
 mod faults;
 mod file_accidents;
+mod hold_checker;
 mod membership;
 mod network;
 mod node;
@@ -50,6 +55,7 @@ mod random_requests;
 mod read_only_client;
 mod reply_order;
 pub mod script;
+mod server_options;
 mod state_checker;
 mod storage_model;
 mod trace;
@@ -146,6 +152,8 @@ pub struct Counts {
     pub configs: u64,
     /// Quorum packets that a [`Quirk`] changed, dropped, delayed or added to.
     pub rewritten_packets: u64,
+    /// Client connections that were held through an election and then served again.
+    pub resumed_connections: u64,
 }
 
 /// Index of a node. Its server ID is the index plus one.
@@ -185,6 +193,8 @@ enum Event {
     ReadOnlyClient,
     /// A random fault is injected.
     Fault,
+    /// The leader starts a handover to a random server.
+    Handover,
     /// A temporary fault ends.
     EndFault(faults::ActiveFault),
     /// The administrator adds a removed server back to the ensemble, if there is one.
@@ -375,6 +385,7 @@ impl Simulation {
                 Ok(())
             }
             Event::Fault => self.inject_fault(),
+            Event::Handover => self.hand_over_at_random(),
             Event::EndFault(fault) => {
                 self.end_fault(fault);
                 Ok(())

@@ -18,8 +18,9 @@ use zk_server::zab::wire::{
 };
 
 use super::apache_quirks::PacketRewriter;
-use super::node::{Crash, OBSERVER_PORT, address, node_at};
+use super::node::Crash;
 use super::reply_order::ReplyOrder;
+use super::server_options::{OBSERVER_PORT, address, node_at};
 use super::{Event, MS, Micros, NodeId, Simulation, Violation, trace};
 
 /// Which end of a connection.

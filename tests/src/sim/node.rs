@@ -1,34 +1,20 @@
 //! A simulated machine and the server process on it: start, recovery, ticks and crashes.
 //!
-//! The production `Member` does no I/O. Each step gives it one input and collects the effects that it
-//! requests. This module passes those effects to the simulated disk, network and client port, and then runs
-//! the state checker.
+//! The server is the production `Member`, configured by `server_options`. It does no I/O itself: `effects` gives it
+//! each input and carries out what it requests.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::{IpAddr, Ipv4Addr};
+use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use fastrand::Rng;
-use zk_proto::{SessionId, Zxid};
-use zk_server::auth::Providers;
-use zk_server::config::{HostPort, Membership, ServerSpec};
-use zk_server::member::{
-    ConfigFiles, Dial, DiskOp, Input, Member, MemberOptions, MemberShell, Opened, Serving, StorageWorker,
-    starting_ensembles,
-};
-use zk_server::replica::messages::{Input as ReplicaInput, IoThread, Now, OutboundBatch, Shell, Submission};
-use zk_server::replica::prepare::PrepareOptions;
-use zk_server::replica::{Replica, ReplicaOptions, Shared};
-use zk_server::session::SessionIdGenerator;
+use zk_proto::SessionId;
+use zk_server::member::{ConfigFiles, Input, Member, Opened, Serving, StorageWorker, starting_ensembles};
+use zk_server::replica::messages::{Input as ReplicaInput, Now, Submission};
+use zk_server::replica::{Replica, Shared};
 use zk_server::storage::sim::{DamagedFile, Fault, SimDisk};
 use zk_server::storage::{Base, DataDirs, LogOptions, Purger, RETAIN_MIN, RecoveryOptions, TxnLog};
-use zk_server::tree::SnapshotPin;
-use zk_server::zab::election::{Algorithm, ConnOptions, ElectionOptions};
-use zk_server::zab::ensemble::Ensemble;
-use zk_server::zab::leader::LeaderOptions;
-use zk_server::zab::{Epoch, Epochs, PeerConn, PeerType, ServerId, learner};
+use zk_server::zab::{Epoch, Epochs, ServerId};
 
 use super::apache_quirks::Quirk;
 use super::client_port::ClientPort;
@@ -36,7 +22,6 @@ use super::corruption::CURRENT;
 use super::disk::{DiskItem, SnapshotJob};
 use super::file_accidents::AffectedFile;
 use super::membership::EnsembleConfig;
-use super::params::group_of;
 use super::storage_model::StorageModel;
 use super::{Event, MS, Micros, NodeId, Simulation, Violation, trace};
 
@@ -108,98 +93,6 @@ pub(super) struct Process {
     /// The observer master port is open.
     pub listening_to_observers: bool,
     pub port: ClientPort,
-}
-
-/// An I/O action that a member requested during a step.
-pub(super) enum Effect {
-    Append { records: Bytes, first: Zxid, last: Zxid },
-    Disk(DiskOp),
-    Dial(Dial, Vec<HostPort>),
-    Send(PeerConn, Vec<u8>),
-    Close(PeerConn, String),
-    Stream(PeerConn, Arc<SnapshotPin>),
-    Listen(bool),
-    ListenToObservers(bool),
-    Pause(PeerConn, bool),
-    Serve(Serving),
-    Snapshot(Arc<SnapshotPin>),
-    OutboundBatch(OutboundBatch),
-}
-
-/// The member's I/O interface in the simulator. Records effects, which are applied after the step.
-#[derive(Default)]
-pub(super) struct EffectCollector {
-    effects: Vec<Effect>,
-    /// Bytes in flight to each peer.
-    backlog: Vec<(PeerConn, usize)>,
-}
-
-impl Shell for EffectCollector {
-    fn append(&mut self, records: Bytes, first: Zxid, last: Zxid) {
-        self.effects.push(Effect::Append { records, first, last });
-    }
-
-    fn deliver(&mut self, _: IoThread, outbound: &mut OutboundBatch) {
-        self.effects.push(Effect::OutboundBatch(std::mem::take(outbound)));
-    }
-
-    fn snapshot(&mut self, pin: Arc<SnapshotPin>) {
-        self.effects.push(Effect::Snapshot(pin));
-    }
-}
-
-impl MemberShell for EffectCollector {
-    fn disk(&mut self, op: DiskOp) {
-        self.effects.push(Effect::Disk(op));
-    }
-
-    fn dial(&mut self, dial: Dial, addresses: Vec<HostPort>) {
-        self.effects.push(Effect::Dial(dial, addresses));
-    }
-
-    fn send(&mut self, conn: PeerConn, bytes: Vec<u8>) {
-        if let Some(Effect::Send(last, before)) = self.effects.last_mut()
-            && *last == conn
-        {
-            before.extend_from_slice(&bytes);
-            return;
-        }
-        self.effects.push(Effect::Send(conn, bytes));
-    }
-
-    fn flush(&mut self) {}
-
-    fn backlog(&self, conn: PeerConn) -> usize {
-        self.backlog.iter().find(|(id, _)| *id == conn).map_or(0, |(_, bytes)| *bytes)
-    }
-
-    fn close(&mut self, conn: PeerConn, reason: &str) {
-        self.effects.push(Effect::Close(conn, reason.to_owned()));
-    }
-
-    fn reject(&mut self, conn: PeerConn, reason: &str) {
-        self.effects.push(Effect::Close(conn, format!("rejected: {reason}")));
-    }
-
-    fn stream_snapshot(&mut self, conn: PeerConn, pin: Arc<SnapshotPin>) {
-        self.effects.push(Effect::Stream(conn, pin));
-    }
-
-    fn listen(&mut self, open: bool) {
-        self.effects.push(Effect::Listen(open));
-    }
-
-    fn listen_to_observers(&mut self, open: bool) {
-        self.effects.push(Effect::ListenToObservers(open));
-    }
-
-    fn pause(&mut self, conn: PeerConn, paused: bool) {
-        self.effects.push(Effect::Pause(conn, paused));
-    }
-
-    fn serve(&mut self, serving: Serving) {
-        self.effects.push(Effect::Serve(serving));
-    }
 }
 
 impl Node {
@@ -277,94 +170,7 @@ impl Node {
     }
 }
 
-fn host(node: NodeId) -> String {
-    format!("10.0.0.{}", node + 1)
-}
-
-/// The address of a node.
-pub(super) fn address(node: NodeId) -> IpAddr {
-    Ipv4Addr::new(10, 0, 0, node as u8 + 1).into()
-}
-
-const QUORUM_PORT: u16 = 2888;
-const ELECTION_PORT: u16 = 3888;
-/// The port on which followers serve observers.
-pub(super) const OBSERVER_PORT: u16 = 2889;
-
-/// The node that an address belongs to.
-pub(super) fn node_at(address: &HostPort) -> Option<NodeId> {
-    address.host.rsplit('.').next()?.parse::<usize>().ok()?.checked_sub(1)
-}
-
-/// A node's addresses and role, in the syntax of a `server.N` configuration value.
-pub(super) fn server_line(node: NodeId, voter: bool) -> String {
-    let role = if voter { "participant" } else { "observer" };
-    format!("{}:{QUORUM_PORT}:{ELECTION_PORT}:{role};2181", host(node))
-}
-
 impl Simulation {
-    /// The static configuration that all servers start with.
-    fn initial_ensemble(&self) -> Ensemble {
-        let spec = |node: NodeId| {
-            let text = server_line(node, node < self.params.voters);
-            (ServerId(node as i64 + 1), ServerSpec::parse(&text).expect("a valid server line"))
-        };
-        let servers = (0..self.params.servers()).map(spec).collect();
-        let mut groups = BTreeMap::<i64, BTreeSet<ServerId>>::new();
-        for voter in (0..self.params.voters).filter(|_| self.params.groups) {
-            groups.entry(group_of(voter) as i64 + 1).or_default().insert(ServerId(voter as i64 + 1));
-        }
-        let membership = Membership { servers, groups, weights: Default::default(), version: None };
-        Ensemble::from(membership)
-    }
-
-    fn member_options(&mut self, node: NodeId) -> MemberOptions {
-        let me = ServerId(node as i64 + 1);
-        let params = &self.params;
-        MemberOptions {
-            me,
-            peer_type: if node < params.voters { PeerType::Participant } else { PeerType::Observer },
-            election: ElectionOptions {
-                algorithm: if params.query_rounds { Algorithm::QueryRounds } else { Algorithm::FastLeader },
-                notification_interval_max_ms: 5000,
-                reconfig_enabled: params.reconfig_enabled,
-                seed: self.rng.u64(..),
-                ..ElectionOptions::default()
-            },
-            connections: ConnOptions {
-                me,
-                addresses: vec![HostPort { host: host(node), port: ELECTION_PORT }],
-                multi_address: false,
-                hello_timeout_ms: 5000,
-            },
-            leader: LeaderOptions {
-                tick_ms: params.tick_ms,
-                init_limit_ticks: params.init_limit,
-                sync_limit_ticks: params.sync_limit,
-                snapshot_size_factor: params.snapshot_size_factor,
-                snapshot_instead_of_truncation_bytes: params.snapshot_instead_of_truncation_bytes,
-                confirm_syncs: params.confirm_syncs,
-                roll_over_counter: params.roll_over_counter,
-                reconfig_enabled: params.reconfig_enabled,
-                ..LeaderOptions::default()
-            },
-            learner: learner::Options {
-                tick_ms: params.tick_ms,
-                init_limit: u64::from(params.init_limit),
-                sync_limit: u64::from(params.sync_limit),
-                reconfig_enabled: params.reconfig_enabled,
-                ..learner::Options::default()
-            },
-            history: params.commit_log_count,
-            leader_serves: params.leader_serves,
-            observer_master_port: params.observer_masters.then_some(OBSERVER_PORT),
-            observer_backlog_bytes_max: 1 << 20,
-            observer_keeps_log: params.observers_keep_logs,
-            read_only_after_ms: params.read_only_after_ms,
-            replica_tick_ms: (params.tick_ms / 4).max(1),
-        }
-    }
-
     /// Starts a node's server, unless it is running. A start that fails because of an injected fault is
     /// retried.
     pub(super) fn start(&mut self, node: NodeId) -> Result<(), Violation> {
@@ -472,7 +278,9 @@ impl Simulation {
         let (ensemble, last_seen) = (Arc::new(ensemble), last_seen.map(Arc::new));
         let member_options = self.member_options(node);
         let member =
-            Member::new(replica, recent, epochs, committed, ensemble, last_seen, damaged, member_options);
+            Member::new(replica, recent, epochs, committed, ensemble, last_seen, damaged, member_options)
+                .with_held_connections(!self.params.nodes_without_hold.contains(&node))
+                .with_leader_timeout(self.params.leader_timeout_ms);
         Ok(Process {
             member,
             log: Some(storage.open_log(last)),
@@ -513,35 +321,6 @@ impl Simulation {
         Ok(())
     }
 
-    fn replica_options(&mut self, node: NodeId, now: Now) -> ReplicaOptions {
-        // Keep session IDs unique even if the wall clock jumps. Other tests cover that case.
-        let start_time = now.mono_ms * 16 + self.nodes[node].generation % 16;
-        ReplicaOptions {
-            prepare: PrepareOptions {
-                extended_types: true,
-                enforce_quota: true,
-                digest: true,
-                close_session_paths: true,
-                reconfig: self.params.reconfig_enabled,
-                record_bytes_max: 1 << 21,
-                providers: Providers::default(),
-            },
-            tick_ms: self.params.tick_ms,
-            snap_count: self.params.snap_count,
-            snap_size_bytes: u64::MAX / 4,
-            container_check_ms: self.params.container_check_ms,
-            container_max_per_minute: 10_000,
-            container_max_never_used_ms: 0,
-            local_sessions: self.params.local_sessions,
-            upgrade_local_sessions: true,
-            audit_user: None,
-            session_ids: SessionIdGenerator::new(node as u8 + 1, start_time),
-            passwords: Default::default(),
-            seed: self.rng.u64(..),
-            io_threads: 1,
-        }
-    }
-
     fn schedule_tick(&mut self, node: NodeId) {
         let machine = &self.nodes[node];
         let event = Event::Tick { node, generation: machine.generation };
@@ -565,94 +344,8 @@ impl Simulation {
         let touch = ReplicaInput::Touch { thread: 0, until_ms: now.mono_ms, sessions };
         self.step(node, Input::Replica(touch))?;
         self.backlog = self.net.backlog(node);
-        self.step(node, Input::Replica(ReplicaInput::Tick))
-    }
-
-    /// Gives an input to a node's server, applies the effects and checks the invariants. Does nothing if the
-    /// server has crashed.
-    pub(super) fn step(&mut self, node: NodeId, input: Input) -> Result<(), Violation> {
-        self.step_with(node, |member, now, shell| member.step(now, input, shell))
-    }
-
-    fn step_with(
-        &mut self,
-        node: NodeId,
-        work: impl FnOnce(&mut Member, Now, &mut dyn MemberShell),
-    ) -> Result<(), Violation> {
-        let now = self.nodes[node].clock(self.now);
-        let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
-        trace::set_node(node + 1);
-        let mut collector =
-            EffectCollector { backlog: std::mem::take(&mut self.backlog), effects: Vec::new() };
-        work(&mut process.member, now, &mut collector);
-        for effect in collector.effects {
-            self.apply_effect(node, effect)?;
-        }
-        self.check_step(node)
-    }
-
-    fn apply_effect(&mut self, node: NodeId, effect: Effect) -> Result<(), Violation> {
-        match effect {
-            Effect::Append { records, first, last } => {
-                self.nodes[node].model.append(&records)?;
-                self.enqueue(node, DiskItem::Append { records, first, last });
-            }
-            Effect::Disk(op) => {
-                self.trace.log(|| format!("disk: {}", super::disk::describe_op(&op)));
-                self.nodes[node].model.on_submitted(&op)?;
-                self.enqueue(node, DiskItem::Op(op));
-            }
-            Effect::Dial(dial, addresses) => self.dial(node, dial, &addresses),
-            Effect::Send(conn, bytes) => {
-                self.trace.mix(conn.0 ^ bytes.len() as u64);
-                self.send(node, conn, bytes)?;
-            }
-            Effect::Close(conn, reason) => {
-                self.trace.log(|| format!("closes {conn:?}: {reason}"));
-                // Correct servers reject each other only on a timeout, or when an observer has learned of a
-                // configuration before the follower that it connects to.
-                let process = self.nodes[node].process.as_ref();
-                let leads = process.is_some_and(|process| process.member.status().leading.is_some());
-                let learner_is_ahead = !leads && reason.contains("is newer than the local version");
-                if reason.starts_with("rejected") && !reason.contains("timed out") && !learner_is_ahead {
-                    return Err(Violation(format!("node {}: {conn:?} {reason}", node + 1)));
-                }
-                self.close(conn);
-            }
-            Effect::Stream(conn, pin) => self.stream(conn, pin),
-            Effect::Listen(open) => {
-                if let Some(process) = &mut self.nodes[node].process {
-                    process.listening = open;
-                }
-            }
-            Effect::ListenToObservers(open) => {
-                if let Some(process) = &mut self.nodes[node].process {
-                    process.listening_to_observers = open;
-                }
-            }
-            Effect::Pause(conn, paused) => self.pause_conn(conn, paused),
-            Effect::Serve(serving) => {
-                self.trace.log(|| format!("serves: {serving:?}"));
-                let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
-                process.serving = serving;
-                if serving == Serving::ReadOnly && self.nodes[node].damaged {
-                    return Err(Violation(format!("node {} serves reads from a damaged history", node + 1)));
-                }
-                let Some(process) = &self.nodes[node].process else { return Ok(()) };
-                if serving == Serving::Yes {
-                    let status = process.member.status();
-                    // Record the leader now: its followers may have made the epoch current before it has.
-                    if let Some(epoch) = status.leading.and_then(|leading| leading.epoch) {
-                        self.record_established_leader(node, epoch)?;
-                    }
-                } else {
-                    self.close_clients(node);
-                }
-            }
-            Effect::Snapshot(pin) => self.begin_snapshot(node, pin),
-            Effect::OutboundBatch(outbound) => self.outbound(node, outbound),
-        }
-        Ok(())
+        self.step(node, Input::Replica(ReplicaInput::Tick))?;
+        self.nodes[node].process.as_ref().map_or(Ok(()), |process| process.port.check_hold_durations(now))
     }
 
     /// Crashes a node's server immediately, if it is running.

@@ -48,6 +48,10 @@ pub struct Faults {
     pub mute_leader: f64,
     /// The membership changes.
     pub reconfig: f64,
+    /// The leader hands over.
+    pub handover: f64,
+    /// A client's messages are delayed until it has moved to another server and the leader has changed.
+    pub stall_client: f64,
 }
 
 impl Faults {
@@ -80,6 +84,8 @@ impl Faults {
             + self.stall_leader_disk
             + self.reconfig
             + self.accident
+            + self.handover
+            + self.stall_client
     }
 
     fn random(rng: &mut Rng) -> Faults {
@@ -110,6 +116,8 @@ impl Faults {
             stall_leader_disk: 0.0,
             reconfig: 0.0,
             accident: 0.0,
+            handover: 0.0,
+            stall_client: 0.0,
         }
     }
 }
@@ -181,6 +189,10 @@ pub struct Params {
     pub groups: bool,
     /// `reconfigEnabled`.
     pub reconfig_enabled: bool,
+    /// The nodes with `holdConnections=false`. As leaders they record no session moves, like Apache's servers.
+    pub nodes_without_hold: Vec<usize>,
+    /// `leaderTimeout`.
+    pub leader_timeout_ms: Option<u32>,
     /// Whether all servers start automatically. Scripts start them explicitly.
     pub autostart: bool,
     /// Znodes that exist from the start, each with the number of children ever created under it.
@@ -227,6 +239,8 @@ impl Params {
             read_only_after_ms: None,
             groups: false,
             reconfig_enabled: false,
+            nodes_without_hold: Vec::new(),
+            leader_timeout_ms: None,
             autostart: true,
             preset: Vec::new(),
             container_check_ms: 5000,
@@ -289,6 +303,12 @@ impl Params {
             params.skewed_clock = Some((rng.usize(0..params.servers()), faster));
         }
         params.faults.accident = *rng.choice(&[0.0, 0.0, 0.5, 2.0]).unwrap_or(&0.0);
+        params.faults.handover = *rng.choice(&[0.0, 0.0, 2.0, 10.0]).unwrap_or(&0.0);
+        params.faults.stall_client = *rng.choice(&[0.0, 0.0, 2.0, 10.0]).unwrap_or(&0.0);
+        if rng.u8(0..4) == 0 {
+            params.nodes_without_hold = (0..params.servers()).filter(|_| rng.bool()).collect();
+        }
+        params.leader_timeout_ms = (rng.u8(0..3) == 0).then_some(1000);
         params
     }
 

@@ -9,6 +9,7 @@ use zk_proto::{
     SessionId, Zxid,
 };
 use zk_server::member::{PeerPort, Serving};
+use zk_server::zab::leader::HandoverRefusal;
 
 use super::client_port::{ToClient, ToServer};
 use super::membership::join_line;
@@ -32,6 +33,7 @@ pub struct Connection {
     link: usize,
     /// Its session.
     pub session: SessionId,
+    passwd: [u8; 16],
     next_xid: i32,
 }
 
@@ -188,8 +190,42 @@ impl Simulation {
     /// # Errors
     /// An invariant is violated, or the server does not reply in time.
     pub fn connect_to(&mut self, server: usize) -> Result<Connection, Violation> {
+        self.handshake(server, None)
+    }
+
+    /// Resumes a session on a new connection, whose xids start at 1 again. The old connection stays open.
+    ///
+    /// # Errors
+    /// An invariant is violated, or the server does not reply in time.
+    pub fn move_session(&mut self, old: &Connection, server: usize) -> Result<Connection, Violation> {
+        self.checker.restart_xids(old.session);
+        self.handshake(server, Some((old.session, old.passwd)))
+    }
+
+    /// Delays whatever is sent on a connection until `ms` have passed.
+    pub fn stall_connection(&mut self, connection: &Connection, ms: u64) {
+        self.stall_link(connection.link, ms * MS);
+    }
+
+    /// Asks a server to hand over leadership. Returns its refusal, if any.
+    ///
+    /// # Errors
+    /// An invariant is violated.
+    pub fn hand_over(
+        &mut self,
+        from: usize,
+        to: Option<usize>,
+    ) -> Result<Option<HandoverRefusal>, Violation> {
+        self.start_handover(from - 1, to.map(|server| server - 1))
+    }
+
+    fn handshake(
+        &mut self,
+        server: usize,
+        session: Option<(SessionId, [u8; 16])>,
+    ) -> Result<Connection, Violation> {
         let link = self.link(SCRIPT_CLIENT, server - 1);
-        let connect = ToServer::Connect { session: None, last_zxid: Zxid::ZERO, timeout_ms: 20_000 };
+        let connect = ToServer::Connect { session, last_zxid: Zxid::ZERO, timeout_ms: 20_000 };
         self.send_to_server(link, connect);
         let end = self.now + TIMEOUT;
         while self.now < end {
@@ -198,9 +234,9 @@ impl Simulation {
                 *from_link == link && matches!(message, ToClient::Ready { .. })
             };
             if let Some(at) = self.script_inbox.iter().position(ready)
-                && let (_, ToClient::Ready { session, .. }) = self.script_inbox.remove(at)
+                && let (_, ToClient::Ready { session, passwd, .. }) = self.script_inbox.remove(at)
             {
-                return Ok(Connection { link, session, next_xid: 1 });
+                return Ok(Connection { link, session, passwd, next_xid: 1 });
             }
         }
         Err(Violation(format!("timed out opening a session on server {server}\n{}", self.describe())))

@@ -21,6 +21,7 @@ use zk_server::member::Serving;
 use zk_server::zab::Epoch;
 use zk_server::zab::wire::{QuorumPacket, kind};
 
+use super::hold_checker::WriteOrder;
 use super::membership::EnsembleConfig;
 use super::oracle::Oracle;
 use super::storage_model::{Entry, StorageModel};
@@ -53,6 +54,8 @@ pub(super) struct StateChecker {
     sequence_numbers: BTreeMap<i64, Zxid>,
     /// The reference model of all operations. Present only if the run has workload clients.
     pub oracle: Option<Oracle>,
+    /// Checked only together with the oracle, because other clients may reuse xids.
+    pub write_order: WriteOrder,
 }
 
 /// A session must live at least this long after the leader receives a request from it. This is the session
@@ -66,6 +69,7 @@ impl StateChecker {
     pub fn new(config: EnsembleConfig, oracle: Option<Oracle>) -> Self {
         StateChecker {
             oracle,
+            write_order: WriteOrder::default(),
             configs: BTreeMap::from([(0, config)]),
             history: Vec::new(),
             requests: HashMap::new(),
@@ -223,6 +227,11 @@ impl StateChecker {
         self.requests.contains_key(&(session.0, cxid))
     }
 
+    /// Allows a session to use its xids again.
+    pub fn restart_xids(&mut self, session: SessionId) {
+        self.requests.retain(|(of, _), _| *of != session.0);
+    }
+
     /// Checks the reply to a write, and returns the zxid of its transaction. `visible` is the zxid in the
     /// reply. `floor` is the newest write that had been acknowledged to any client when this one was sent.
     pub fn check_write_reply(
@@ -265,6 +274,9 @@ impl StateChecker {
                 "request {} of session {:#x} is committed twice, as {first} and {}",
                 entry.cxid, entry.session, entry.zxid
             )));
+        }
+        if from_client && self.oracle.is_some() {
+            self.write_order.on_commit(entry.zxid, &entry.payload)?;
         }
         self.history.push(entry);
         Ok(())
@@ -433,6 +445,9 @@ impl Simulation {
 
     /// Checks that a learner's ACK or ACKEPOCH covers only durable state.
     pub(super) fn check_sent(&mut self, node: NodeId, packet: &QuorumPacket) -> Result<(), Violation> {
+        if let Some(process) = &mut self.nodes[node].process {
+            process.port.hold.check_sent(packet)?;
+        }
         let model = &self.nodes[node].model;
         let zxid = Zxid(packet.zxid);
         let violation = |what: &str| Violation(format!("durable ack: node {} sends {what}", node + 1));

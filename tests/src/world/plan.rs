@@ -144,6 +144,7 @@ impl Plan {
                 drop_connection: rate(4.0),
                 pause: rate(4.0),
                 slow_network: rate(3.0),
+                handover: rate(8.0),
                 ..ServerFaults::default()
             }
         };

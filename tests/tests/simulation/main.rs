@@ -11,6 +11,7 @@
 
 mod accidents;
 mod apache_quirks;
+mod leader_changes;
 mod logs;
 mod scenarios;
 
