@@ -7,10 +7,11 @@ use futures::future::join_all;
 use zk_proto::path::join;
 
 use super::cache::{Listing, Reader, is_denied};
+use super::names;
 use super::shape::{Shape, recognise};
 use super::view::count;
 use crate::error::Result;
-use crate::subtree::walk::{BATCH, is_system_root};
+use crate::subtree::walk::{BATCH, is_system_root, name_of};
 
 /// Nodes that a search for recipes visits by default. The nodes inside a recipe do not count.
 pub const MAX_NODES: usize = 200_000;
@@ -111,13 +112,18 @@ pub struct Scan {
 
 pub async fn scan(reader: &Reader<'_>, root: &str, max_nodes: usize) -> Result<Scan> {
     let recipes = std::cell::RefCell::new(Vec::new());
+    let is_contender = |name: &str| names::contender(name).is_some();
     let gaps = search(reader, root, max_nodes, async |path: &str, listing: &Listing| {
-        if path != root && is_system_root(reader.zk(), path) {
+        let is_leaf = listing.names.is_empty();
+        if path != root && (is_system_root(reader.zk(), path) || is_contender(name_of(path)) && is_leaf) {
             return Ok(false);
         }
         let shape = recognise(reader, path, listing).await?;
         recipes.borrow_mut().extend(shape.map(|shape| (path.to_owned(), shape)));
-        Ok(shape.is_none())
+        // A lock's directory can hold the directories of other locks.
+        let may_nest =
+            shape == Some(Shape::WaitQueue) && !listing.names.iter().all(|name| is_contender(name));
+        Ok(shape.is_none() || may_nest)
     })
     .await?;
     let mut recipes = recipes.into_inner();

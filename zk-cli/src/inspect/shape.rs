@@ -36,7 +36,9 @@ pub async fn recognise(reader: &Reader<'_>, path: &str, listing: &Listing) -> Re
         Shape::Semaphore
     } else if listing.has("entries") && only(&["entries", "taken"]) {
         Shape::LockingQueue
-    } else if only(&["providers", "consumers", "configurators", "routers"]) {
+    } else if only(&["providers", "consumers", "configurators", "routers"])
+        && holds_urls(reader, path, &listing.names).await?
+    {
         Shape::Dubbo
     } else if listing.pattern() == Some(Pattern::Contenders) {
         Shape::WaitQueue
@@ -57,6 +59,19 @@ fn readable<T>(result: Result<T>) -> Result<Option<T>> {
         Err(error) if error.is_no_node() || is_denied(&error) => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// Whether the directories are empty or hold a URL. Other applications use Dubbo's directory names too.
+async fn holds_urls(reader: &Reader<'_>, path: &str, dirs: &[String]) -> Result<bool> {
+    let mut is_empty = true;
+    for dir in dirs {
+        let Some(listing) = readable(reader.children(&join(path, dir)).await)? else { continue };
+        if listing.names.iter().any(|name| name.contains("%3A") || name.contains("%3a")) {
+            return Ok(true);
+        }
+        is_empty &= listing.names.is_empty();
+    }
+    Ok(is_empty)
 }
 
 async fn all_ephemeral(reader: &Reader<'_>, dir: &str, names: &[String]) -> Result<bool> {

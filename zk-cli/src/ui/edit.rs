@@ -9,7 +9,7 @@ use zk_client::{Auth, Client, ServerCode, SessionId, Stat};
 use super::api::{Page, Query};
 use crate::error::{Context, Error, Result};
 use crate::inspect::view::count;
-use crate::subtree::walk::{Walk, is_system_root};
+use crate::subtree::walk::{Walk, is_system_root, unless_deleted};
 use crate::{acl, lockout};
 
 const MAX_DELETED_NODES: usize = 100_000;
@@ -33,7 +33,8 @@ pub async fn create(zk: &Client, path: &str, data: Bytes) -> Result<Value> {
 /// The version that an edit requires. Also compares the creation zxid, because a recreated node reuses versions.
 pub async fn expected_version(zk: &Client, query: &Query, version_of: fn(&Stat) -> i32) -> Result<i32> {
     let (version, czxid): (i32, i64) = (query.number("version")?, query.number("czxid")?);
-    let stat = zk.exists(query.text("path")).await?;
+    // Unlike `exists`, this also works with only ADMIN permission.
+    let stat = unless_deleted(zk.acl(query.text("path")).await)?.map(|(_, stat)| stat);
     if stat.is_none_or(|stat| (version_of(&stat), stat.czxid) != (version, czxid)) {
         return Err(conflict(
             "Another client has changed this node since you opened it. Nothing was written.",

@@ -12,7 +12,7 @@ use zk_proto::path::join;
 
 use super::api::{Page, Query};
 use super::live::Live;
-use crate::error::Result;
+use crate::error::{Error, Exit, Result};
 use crate::inspect::cache::{Listing, is_denied};
 use crate::inspect::scan;
 use crate::inspect::view::Filter;
@@ -44,6 +44,11 @@ impl Nodes {
 
 /// Returns a node's ACL, and drops the node from the cache unless its stat is the same as at the last check.
 pub async fn revalidate(live: &Live, path: &str) -> Result<Option<(Vec<Acl>, Stat)>> {
+    let reader = live.cache.reader();
+    // Fails from the cache while the node is missing.
+    if matches!(reader.stat(path).await, Ok(None)) {
+        reader.get(path).await?;
+    }
     let last = live.nodes.0.borrow().get(path).cloned();
     if let Some(last) = last.as_ref().filter(|last| last.time.elapsed() < CHECK_INTERVAL) {
         return Ok(last.acl.clone());
@@ -71,10 +76,6 @@ fn reply(rows: Vec<Value>, page: Page) -> Value {
 
 pub async fn children(live: &Live, query: &Query) -> Result<Value> {
     let (parent, reader) = (query.text("path"), live.cache.reader());
-    // Fails from the cache while the node is missing.
-    if matches!(reader.stat(parent).await, Ok(None)) {
-        reader.children(parent).await?;
-    }
     revalidate(live, parent).await?;
     let (listing, filter) = (reader.children(parent).await?, Filter::new(None, query.text("filter"), false));
     let names: Vec<_> = listing.names.iter().filter(|name| filter.matches_text(name)).collect();
@@ -106,12 +107,17 @@ pub async fn search(live: &Live, query: &Query) -> Result<Value> {
     Ok(reply)
 }
 
+/// The ACL alone, for a node that the session may administer but not read.
+pub async fn acl(live: &Live, path: &str) -> Result<Value> {
+    let denied = || Error::new(Exit::Denied, format!("{path}: permission denied by the ACL"));
+    let (acl, stat) = revalidate(live, path).await?.ok_or_else(denied)?;
+    Ok(
+        json!({ "acl": crate::acl::format(&acl), "acl_version": stat.aversion, "czxid": stat.czxid.to_string() }),
+    )
+}
+
 pub async fn node(live: &Live, path: &str) -> Result<Value> {
     let reader = live.cache.reader();
-    // Fails from the cache while the node is missing.
-    if matches!(reader.stat(path).await, Ok(None)) {
-        reader.get(path).await?;
-    }
     let mut acl = revalidate(live, path).await?;
     let (data, stat) = reader.get(path).await?;
     if acl

@@ -35,19 +35,20 @@ export function coordinationPage(context) {
     const cards = (shown) => h("div.grid.cards", shown.map(recipeCard));
     const section = (kind) => {
       const shown = views.filter((view) => view.kind === kind);
-      return [
+      return h(shown.length > 1 ? "div.stack.wide" : "div.stack",
         h("div.row.section", h("h2", KINDS[kind]),
           h("span.grow.muted", `${number(shown.length)} of ${found(reply, kinds[kind])}`,
             warnings[kind] > 0 && ` · ${number(warnings[kind])} with a warning`),
           kinds[kind] > shown.length && h("span.link", link("coordination", { path, kind, search: state.search }, "Show all"))),
-        cards(shown),
-      ];
+        cards(shown));
     };
     render(content,
       searchNotes(reply),
-      reply.overview ? shownKinds.map(section) : cards(views),
+      reply.overview ? h("div.grid.cards", shownKinds.map(section)) : cards(views),
       !views.length && h("div.card.empty", filters.some((name) => state[name]) ? "No matches"
         : `No locks, elections, queues, groups, services or jobs are in use under ${path}. New ones appear automatically.`),
+      state.search && ["", "jobs", "queue"].includes(state.kind)
+        && h("div.muted", "To search all jobs or items of a queue, open that queue."),
       paging.pages > 1 && h("div.card.bare", pager(paging, "recipe", (page) => change({ page }))));
   }
 

@@ -6,6 +6,17 @@ const INVISIBLE = /[\0-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u20
 /** Spells out control characters and characters that reorder text. */
 export const visible = (text) => text.replace(INVISIBLE, (c) => `\\u{${c.charCodeAt(0).toString(16)}}`);
 
+export function decoded(text) {
+  try {
+    return decodeURIComponent(text);
+  } catch {
+    return text;
+  }
+}
+
+/** A node name or path, decoded if it is a Dubbo URL. */
+export const decodeName = (name) => (/(^|\/)\w+%3A%2F%2F/.test(name) ? decoded(name) : name);
+
 const toNodes = (children) => children.flat(Infinity)
   .filter((child) => child || child === 0)
   .map((child) => (child instanceof Node ? child : new Text(visible(String(child)))));
@@ -103,7 +114,7 @@ export function searchBox(label, value, onchange) {
 export const toolbar = (tabs, search) => h("div.row.toolbar", tabs, h("div.search", search));
 export const tab = (label, total, pressed, onclick) => toggle([label, " ", h("span.count", total)], pressed, onclick);
 /** A page title, after links to the pages above it. */
-export const heading = (parents, title) => h("h1.grow.crumbs", parents.map((parent) => [parent, h("span", "›")]), title);
+export const heading = (parents, title) => h("h1.grow.crumbs", parents.map((parent) => [parent, h("span", "›")]), h("b", title));
 
 export function duration(ms) {
   const seconds = Math.max(0, ms) / 1000;
@@ -117,7 +128,7 @@ export const dateTime = (ms) => new Date(ms).toLocaleString("sv");
 export const age = (sinceMs) => duration(Date.now() - sinceMs);
 
 /** Opens a modal form. If `submit` fails, the form stays open with its input and shows the error. */
-export function openDialog(title, verb, fields, submit) {
+export function openDialog(title, verb, fields, submit, dismiss = "Cancel") {
   const errors = h("div", { role: "alert" });
   const confirm = h("button.primary", verb);
   const onsubmit = async (event) => {
@@ -128,7 +139,7 @@ export function openDialog(title, verb, fields, submit) {
   };
   const dialog = h("dialog", { onclose: () => dialog.remove(), "aria-label": title },
     h("form.stack", { onsubmit }, h("h2", title), fields, errors,
-      h("div.row", h("span.grow"), h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"), confirm)));
+      h("div.row.end", h("button", { type: "button", onclick: () => dialog.close() }, dismiss), confirm)));
   document.body.append(dialog);
   dialog.showModal();
   return dialog;

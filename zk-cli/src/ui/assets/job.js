@@ -27,7 +27,7 @@ export function changeJobs(path, verb, ids, description) {
       render(progress, `${number(changed)} of ${number(ids.length)} changed`);
     }
     if (errors.length) throw new Error(`${number(errors.length)} not changed: ${errors.slice(0, 3).join("; ")}${errors.length > 3 ? "; …" : ""}`);
-  });
+  }, "Close");
 }
 
 export function jobAction(queue, { id, state }) {

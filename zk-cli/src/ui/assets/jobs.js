@@ -61,7 +61,7 @@ function queuePage(context, path) {
     render(tabs,
       stateTab("All", "", Object.values(counts).reduce((a, b) => a + b)),
       Object.entries(STATES).map(([name, label]) => stateTab(label, name, counts[name])));
-    render(content, h("section.card.list", { "aria-label": "Jobs" },
+    render(content, h("section.card.list.jobs", { "aria-label": "Jobs" },
       jobs.length ? table(["State", "Job", "Attempts", "Worker", "Updated", ""], jobs.map((job) => jobRow(path, job)))
         : h("div.empty", state.search ? "No matches" : `No ${state.state} jobs`),
       pager(paging, "job", (page) => change({ page }))));

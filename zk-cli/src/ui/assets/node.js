@@ -2,7 +2,7 @@
 
 import { api, live } from "./api.js";
 import { dataCard, fromHex, toHex } from "./data.js";
-import { action, card, count, h, href, notice, number, openDialog, pager, render, sessionLink, visible } from "./dom.js";
+import { action, card, count, decodeName, h, href, notice, number, openDialog, pager, render, sessionLink, visible } from "./dom.js";
 
 const PERMISSIONS = "c create · d delete · r read · w write · a admin";
 
@@ -23,11 +23,19 @@ export function nodePanel({ path, signal }) {
         path !== "/" && action("Delete", () => (node.children ? removeSubtree(path) : remove(path, node)), "bad"),
       ]),
       card("Stat", null, h("dl", node.stat.map(fact))),
-      card("ACL", [h("span.muted", PERMISSIONS), action("Edit ACL", () => editAcl(path, node, reload))],
-        h("pre.acl", node.acl.join("\n"))));
+      aclCard(node));
   }
 
-  const reload = live({ route: "node", query: { path }, signal }, draw, (error) => render(panel, notice(error.message)));
+  const aclCard = (reply) => card("ACL", action("Edit ACL", () => editAcl(path, reply, reload)),
+    h("pre.acl", reply.acl.join("\n")), h("div.foot.muted", PERMISSIONS));
+
+  /** The ACL of an unreadable node may still allow repairing it. */
+  async function fail(error) {
+    const acl = error.status === 403 && await api("acl", { path }, { signal }).catch(() => null);
+    render(panel, notice(error.message), acl && aclCard(acl));
+  }
+
+  const reload = live({ route: "node", query: { path }, signal }, draw, fail);
   return panel;
 }
 
@@ -78,7 +86,7 @@ function remove(path, { version, czxid }) {
   openDialog(`Delete ${path}?`, "Delete node", warning, async () => {
     await api("node", { path, version, czxid }, { method: "DELETE" });
     openParent(path);
-  });
+  }).classList.add("danger");
 }
 
 function removeSubtree(path) {
@@ -94,7 +102,8 @@ function removeSubtree(path) {
       reply.ephemeral > 0 && notice(`In use: running clients own ${count(reply.ephemeral, "ephemeral node")} here, `
         + "and would lose their locks and registrations.", "warn"),
       h("div.card",
-        h("div.preview.scroll", reply.rows.map((row) => h("div.row", h("span.grow.mono.wrap", row.path), sessionLink(row.session)))),
+        h("div.preview.scroll", reply.rows.map((row) => h("div.row",
+          h("span.grow.mono", { title: row.path }, decodeName(name + row.path.slice(path.length))), sessionLink(row.session)))),
         reply.paging.pages > 1 && pager(reply.paging, "node", preview)));
   }, (error) => {
     fingerprint = null;
@@ -110,6 +119,6 @@ function removeSubtree(path) {
       throw error;
     });
     openParent(path);
-  });
+  }).classList.add("danger");
   preview(0);
 }

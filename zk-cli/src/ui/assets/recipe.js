@@ -1,7 +1,9 @@
 // One recipe: its card in a list, and its own page.
 
 import { liveList } from "./api.js";
-import { age, badge, card, h, heading, href, link, notice, number, pager, render, searchBox, sessionLink, table, toolbar } from "./dom.js";
+import {
+  age, badge, card, decoded, h, heading, href, link, notice, number, pager, render, searchBox, sessionLink, table, toolbar,
+} from "./dom.js";
 
 const TONES = {
   holder: "good", leader: "good", master: "good", owner: "good", lease: "good", provider: "good", member: "good", succeeded: "good",
@@ -19,7 +21,8 @@ export function recipeHref({ kind, path }) {
   return href(kind === "service" ? "services/service" : "coordination/recipe", path);
 }
 
-const subtitle = (view) => h("span.muted", view.summary, view.layout && ` · ${view.layout} layout`);
+const subtitle = (view) => h("span.muted",
+  view.summary.replace(/\d{4,}/g, (digits) => number(Number(digits))), view.layout && ` · ${view.layout} layout`);
 
 function entryTable(view, withUrls) {
   const tasks = `${view.path.replace(/\/$/, "")}/tasks/`;
@@ -33,14 +36,6 @@ function entryTable(view, withUrls) {
   ];
   const hasSessions = view.entries.some((entry) => entry.session);
   return view.entries.length > 0 && table(["State", "Name", hasSessions && "Session", "Age"], view.entries.map(row));
-}
-
-function decoded(text) {
-  try {
-    return decodeURIComponent(text);
-  } catch {
-    return text;
-  }
 }
 
 function urlDetails({ url, overrides = {} }) {

@@ -37,9 +37,9 @@ export function servicesPage(context) {
       tab("Warnings", found(reply, reply.warnings.service), Boolean(state.warnings), () => change({ warnings: true })));
     render(content,
       searchNotes(reply),
-      h("section.card.list", { "aria-label": "Services" },
+      h("section.card.list.services", { "aria-label": "Services" },
         reply.views.length
-          ? table(["Status", "Service", "Providers in service", "Consumers", "Rules", "Registry"], reply.views.map(row))
+          ? table(["Status", "Service", "In service", "Consumers", "Rules", "Registry"], reply.views.map(row))
           : h("div.empty", state.search || state.warnings ? "No matches" : `No services are registered under ${path}.`),
         pager(reply.paging, "service", (page) => change({ page }))));
   });

@@ -1,12 +1,12 @@
 // The tree page: breadcrumbs, and a paged, searchable list of children beside the node's details.
 
 import { api, isOffline, poll } from "./api.js";
-import { badge, h, link, notice, number, pager, pathForm, render, setParams } from "./dom.js";
+import { badge, decodeName, h, link, notice, number, pager, pathForm, render, setParams } from "./dom.js";
 import { nodePanel } from "./node.js";
 
 export function treePage(context) {
   const names = context.path.split("/").filter(Boolean);
-  const crumbs = names.map((name, index) => [h("span", "/"), link("tree", "/" + names.slice(0, index + 1).join("/"), name)]);
+  const crumbs = names.map((name, index) => [h("span", "/"), link("tree", "/" + names.slice(0, index + 1).join("/"), decodeName(name).replace(/^(\w+:\/\/[^?]*)\?.*/s, "$1"))]);
   return h("div.stack",
     h("div.row", h("h1.grow.crumbs", link("tree", "/", "Root"), crumbs), pathForm("tree", context.path)),
     h("div.split.live", childList(context), nodePanel(context)));
@@ -47,7 +47,7 @@ function childList({ path, params, signal }) {
     render(list,
       reply.notes?.map((note) => notice(note, "warn")),
       reply.rows.map((row) => link("tree", row.path,
-        h("span.grow.mono", { title: row.name }, row.name),
+        h("span.grow.mono", { title: row.name }, decodeName(row.name)),
         row.ephemeral && badge("ephemeral", "accent"),
         row.children > 0 && h("span.muted", `${number(row.children)} ›`))),
       !reply.total && h("div.empty", input.value ? "No matches" : "No children"));
