@@ -43,7 +43,6 @@ fn refusal(kind: &str, message: String) -> Error {
     };
     let mut error = Error::new(exit, message);
     error.code = code;
-    let credentials = "pass digest:super:PASSWORD with --auth-file or ZK_AUTH; if you did, the password does not match \
-                       the server's DigestAuthenticationProvider.superDigest";
+    let credentials = "set ZK_AUTH=digest:super:PASSWORD, matching DigestAuthenticationProvider.superDigest";
     if exit == Exit::Denied { error.with_hint(credentials) } else { error }
 }

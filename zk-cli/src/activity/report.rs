@@ -145,8 +145,7 @@ pub struct Report {
     pub activity: Activity,
 }
 
-const ONLY_CONS: &str =
-    "only request rates of connected sessions, from `cons`; the rest needs zk-server 0.1.1";
+const ONLY_CONS: &str = "only request rates of connected sessions; the rest needs zk-server 0.1.1";
 const DISABLED: &str = "only watches, because activity.enabled is false";
 const NO_PATHS: &str = "paths are hidden; authenticate as the super user";
 

@@ -141,8 +141,10 @@ pub async fn list(members: &Members) -> Result<Listing> {
         }
         limited.extend(only_cons.then_some(server));
     }
-    let note =
-        format!("server {}: only connected sessions and their counters, from `cons`", limited.join(", "));
+    let note = format!(
+        "server {}: only connected sessions and their counters; the rest needs zk-server 0.1.1",
+        limited.join(", ")
+    );
     Ok(Listing {
         sessions: sessions.into_values().filter(|session| !members.is_own(&session.session)).collect(),
         problems: survey.problems,

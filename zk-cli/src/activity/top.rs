@@ -27,7 +27,7 @@ pub struct TopArgs {
     /// Number of names in a path prefix, from 1 to 5. At depth 2, /app/locks/a counts for /app/locks.
     #[arg(long, value_name = "COUNT", default_value_t = 2, value_parser = value_parser!(u8).range(1..=5))]
     depth: u8,
-    /// Rows in each table, from 1 to 200. A live view shows fewer if the terminal is too small.
+    /// Rows in each table, from 1 to 200. A live view shows fewer, to fit the terminal.
     #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = value_parser!(u8).range(1..=200))]
     limit: u8,
     /// Print one report and exit. This is the default with --json, and if the output is not a terminal.
@@ -69,7 +69,9 @@ impl TopArgs {
         report.as_ref().map_err(Clone::clone)?;
         loop {
             let is_open = match report {
-                Ok(report) if on_screen => draw(|limit| self.text(&report, limit), self.limit.into())?,
+                Ok(report) if on_screen => {
+                    draw(|limit| self.text(&report, limit, limit.div_ceil(3)), self.limit.into())?
+                }
                 Ok(report) => self.print(&report)?,
                 Err(error) if error.exit != Exit::Unavailable => return Err(error),
                 Err(error) if on_screen => draw(|_| escape(format!("No member replies: {error}")), 1)?,
@@ -88,28 +90,34 @@ impl TopArgs {
 
     /// Returns `false` if the output is closed.
     fn print(&self, report: &Report) -> Result<bool> {
+        let limit = self.limit.into();
         let text = match self.members.common.json {
-            true => to_json(&json!(report.top(self.sort, self.limit.into()))),
-            false => self.text(report, self.limit.into()) + if self.interval.is_some() { "\n" } else { "" },
+            true => to_json(&json!(report.top(self.sort, limit))),
+            false => self.text(report, limit, limit) + if self.interval.is_some() { "\n" } else { "" },
         };
         Ok(write_stdout(|out| writeln!(out, "{text}"))?)
     }
 
-    fn text(&self, report: &Report, limit: usize) -> String {
-        let Report { problems, notes, members, activity, .. } = report.top(self.sort, limit);
+    /// `limit` applies to sessions and prefixes, and `minor_limit` to the other tables.
+    fn text(&self, report: &Report, limit: usize, minor_limit: usize) -> String {
+        let Report { problems, notes, members, mut activity, .. } = report.top(self.sort, limit);
+        activity.hosts.truncate(minor_limit);
+        activity.slow.truncate(minor_limit);
+        activity.large.truncate(minor_limit);
         let figures =
             |load: &Load, watches_estimated| Figures::of(load, activity.rates_estimated, watches_estimated);
-        let Figures([requests, writes, bytes, watches, events]) = figures(&activity.total, false);
-        let mut head = vec![format!(
-            "{requests} requests/s, {writes} writes/s, {bytes}/s, {watches} watches, {events} events/s"
-        )];
+        let Figures(totals) = figures(&activity.total, false);
+        let totals = totals.iter().zip([" requests/s", " writes/s", "/s", " watches", " events/s"]);
+        let totals =
+            totals.filter(|(figure, _)| *figure != "-").map(|(figure, unit)| format!("{figure}{unit}"));
+        let mut head = vec![totals.collect::<Vec<_>>().join(", ")];
         let member_rates = members.iter().map(|member| {
             let Figures([requests, ..]) = figures(&member.load, false);
             format!("{}: {requests}", member.server)
         });
         let member_rates = member_rates.collect::<Vec<_>>().join(", ");
         head.push(format!(
-            "{} connections; requests/s by server: {member_rates}",
+            "Connections: {}. Requests/s by server: {member_rates}",
             HumanCount(activity.connections)
         ));
         if let Some(window_ms) = activity.window_ms {
@@ -124,7 +132,7 @@ impl TopArgs {
         let session_row = |row: &SessionRow| {
             let Figures([requests, writes, bytes, watches, events]) = figures(&row.load, false);
             let address =
-                if row.connected { row.address.clone() } else { format!("{} (closed)", row.address) };
+                if row.connected { row.address.clone() } else { format!("{} (disconnected)", row.address) };
             let recent = or_dash(row.operation.as_ref()) + " " + row.path.as_deref().unwrap_or_default();
             let (server, identities) = (row.server.clone(), identities(row.identities.as_ref()));
             [
@@ -163,7 +171,7 @@ impl TopArgs {
             parts.extend((!rows.is_empty()).then(|| table(header, rows.iter().map(row))));
         }
         for (title, requests) in [("SLOW REQUEST", &activity.slow), ("LARGE REQUEST", &activity.large)] {
-            let header = [title, "AGO", "COUNT", "SESSION", "ADDRESS", "SERVER", "OPERATION", "PATH"];
+            let header = [title, "AGO", "COUNT", "SESSION", "SERVER", "OPERATION", "PATH", "ADDRESS"];
             parts.extend((!requests.is_empty()).then(|| table(header, requests.iter().map(notable_row))));
         }
         parts.join("\n\n")
@@ -199,10 +207,10 @@ fn notable_row(request: &Notable) -> [String; 8] {
         duration(request.age_ms),
         request.count.to_string(),
         request.session.clone(),
-        request.address.clone(),
         request.server.clone(),
         or_dash(request.operation.as_ref()),
         or_dash(request.path.as_ref()),
+        request.address.clone(),
     ]
 }
 

@@ -1,7 +1,7 @@
 // The activity page: the busiest sessions, paths and hosts of all members, and recent slow or large requests.
 
 import { live } from "./api.js";
-import { badge, card, count, duration, h, link, notice, number, render, sessionLink, setParams, table, tile, toggle } from "./dom.js";
+import { badge, card, count, decodeName, duration, h, link, notice, number, render, sessionLink, setParams, table, tile, toggle } from "./dom.js";
 
 const MEASURES = { requests: "Requests", writes: "Writes", bytes: "Bytes", watches: "Watches", events: "Events" };
 const COLUMNS = ["Requests/s", "Writes/s", "Bytes/s", "Watches", "Events/s"];
@@ -16,7 +16,7 @@ function bytes(value) {
 export function pathLink(path, chroot) {
   if (!path) return null;
   const inside = !path.endsWith("…") && `${path}/`.startsWith(`${chroot}/`);
-  return h("span.mono.wrap", inside ? link("tree", path.slice(chroot.length) || "/", path) : path);
+  return h("span.mono.wrap", inside ? link("tree", path.slice(chroot.length) || "/", decodeName(path)) : decodeName(path));
 }
 
 /** Members that did not reply, and what the others do not report. */
@@ -39,27 +39,28 @@ function figures(load, ratesEstimated, watchesEstimated) {
 
 /** A card whose table ends in the five columns of figures. */
 function ranking(title, aside, header, rows, empty) {
+  const style = header.length > 1 ? "div.ranking.sessions" : "div.ranking";
   const section = card(title, aside, rows.length ? table([...header, ...COLUMNS], rows) : h("div.empty.slim", empty));
-  return h("div.ranking", { role: "region", "aria-label": title }, section);
+  return h(style, { role: "region", "aria-label": title }, section);
 }
 
 function notable(title, column, requests, chroot, amount) {
   const row = (request) => [
+    [sessionLink(request.session), h("div.muted", `${request.address} · server ${request.server}`)],
     [request.operation ?? "unknown", " ", pathLink(request.path, chroot)],
     amount(request),
     number(request.count),
     `${duration(request.age_ms)} ago`,
-    sessionLink(request.session),
   ];
-  return h("div.ranking.notable", { role: "region", "aria-label": title }, card(title, h("span.muted", "last 15 minutes"),
-    requests.length ? table(["Request", column, "Count", "Last", "Session"], requests.map(row)) : h("div.empty.slim", "None")));
+  return h("div.ranking.sessions", { role: "region", "aria-label": title }, card(title, h("span.muted", "last 15 minutes"),
+    requests.length ? table(["Session", "Request", column, "Count", "Last"], requests.map(row)) : h("div.empty.slim", "None")));
 }
 
 function draw(report, depths) {
   const { chroot, detailed, rates_estimated: rates, watches_estimated: watches } = report;
   const total = figures(report.total, rates, false);
   const sessionRow = (row) => [
-    [sessionLink(row.session), " ", !row.connected && badge("closed"),
+    [sessionLink(row.session), " ", !row.connected && badge("disconnected"),
       h("div.muted", [row.address, `server ${row.server}`, ...row.identities ?? []].join(" · "))],
     row.operation && [row.operation, " ", pathLink(row.path, chroot)],
     ...figures(row.load, rates, false),
@@ -80,9 +81,10 @@ function draw(report, depths) {
       ranking("Busiest client hosts", null, ["Host"],
         named(report.hosts, (host) => h("span.mono", link("sessions", { search: host }, host))), "No host has any."),
       ranking("Servers", null, ["Server"], report.members.map(memberRow))),
-    detailed && h("div.grid",
+    detailed && [
       notable("Slow requests", "Worst latency", report.slow, chroot, (request) => `${number(request.latency_ms)} ms`),
-      notable("Large requests", "Largest size", report.large, chroot, size)),
+      notable("Large requests", "Largest size", report.large, chroot, size),
+    ],
   ];
 }
 

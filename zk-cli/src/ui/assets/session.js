@@ -31,7 +31,7 @@ export function sessionsPage(context) {
       Object.entries(ORDERS).map(([sort, label]) => toggle(label, state.sort === sort, () => change({ sort }))));
     render(content,
       h("div.stack", caveats(reply)),
-      h("section.card.ranking", { "aria-label": "Sessions" },
+      h("section.card.ranking.sessions", { "aria-label": "Sessions" },
         reply.sessions.length
           ? table(["Session", "Address", "Server", "Timeout", "Ephemeral nodes", "Watches", "Requests"], reply.sessions.map(row))
           : h("div.empty", "No matches"),
@@ -91,7 +91,8 @@ function sessionPage({ id, signal }) {
         ["Scope", session.local && "Local to its server"],
         ["Connected since", connection?.established_ms && dateTime(connection.established_ms)],
         ["Last packet", Number.isFinite(connection?.idle_ms) && `${duration(connection.idle_ms)} ago`],
-        ["Requests", connection && `${number(connection.received)}, ${number(connection.queued)} outstanding`],
+        ["Requests", connection && number(connection.received)],
+        ["Outstanding", connection && number(connection.queued)],
       ])),
       h("div.grid",
         paths("Ephemeral nodes", "node", ["Path"], session.ephemeral_count,
@@ -104,5 +105,5 @@ function sessionPage({ id, signal }) {
     render(buttons);
     render(content, notice(error.message, error.status === 404 ? "warn" : "bad"));
   });
-  return h("div.stack", h("div.row", heading([link("sessions", {}, "Sessions")], id), buttons), content);
+  return h("div.stack", h("div.row.session", heading([link("sessions", {}, "Sessions")], id), buttons), content);
 }
