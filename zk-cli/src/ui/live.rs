@@ -14,7 +14,7 @@ use zk_client::{Client, EventKind, Watch};
 use zk_proto::path::split;
 
 use crate::error::{Error, Exit, Result};
-use crate::inspect::cache::Cache;
+use crate::inspect::cache::{Cache, is_denied};
 use crate::inspect::jobs::JobIndex;
 
 /// Without requests for this long, the cache and its watch are dropped.
@@ -77,6 +77,7 @@ impl Live {
             match zk.watch("/").recursive().await {
                 Ok(watch) => drop(collector.spawn(collect_changes(watch, Arc::clone(&changes)))),
                 Err(zk_client::Error::Unsupported(_)) => can_watch.set(false),
+                Err(error) if is_denied(&error) => can_watch.set(false),
                 Err(error) => return Err(error.into()),
             }
         }
@@ -98,7 +99,7 @@ impl Live {
     pub fn notes(&self) -> Option<String> {
         let seconds = POLL_INTERVAL.as_secs();
         (self.collector.is_empty())
-            .then(|| format!("This server has no persistent watches, so this page is up to {seconds} s old."))
+            .then(|| format!("The server refuses a persistent watch, so this page is up to {seconds} s old."))
     }
 
     fn apply_changes(&self) {

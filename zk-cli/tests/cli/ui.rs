@@ -1,8 +1,10 @@
 //! Access checks and edits of `zk ui`. The `console` interop check tests the page in a browser.
 
 use std::io::{Read, Write};
+use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
+use zk_recipes::testing::FaultProxy;
 
 use crate::support::{Fixture, Running, wait_until};
 
@@ -15,7 +17,10 @@ struct Console {
 
 impl Console {
     fn start(zk: &Fixture, args: &[&str]) -> Self {
-        let process = zk.start(args);
+        Console::attach(zk.start(args))
+    }
+
+    fn attach(process: Running) -> Self {
         let url = process.expect("http://127.0.0.1:");
         let (address, token) = url["http://".len()..].split_once("/#token=").unwrap();
         let headers = format!("Host: {address}\r\nAuthorization: Bearer {token}");
@@ -158,6 +163,32 @@ fn tabs_are_served_from_watches() {
 
     zk.run(&["delete", "-r", "/locks/199"]);
     wait_until("the lock is gone", || lock().is_null());
+}
+
+#[test]
+fn changes_during_an_outage_are_shown_afterwards() {
+    let zk = Fixture::new();
+    zk.create_jobs(2, |_| "pending");
+    zk.script("create /lock\ncreate -s /lock/lock-");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let proxy = runtime.block_on(FaultProxy::start(zk.server.connect_string().parse().unwrap())).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_zk"));
+    let mut child =
+        command.args(["ui", "--connect", &proxy.connect_string()]).stdout(Stdio::piped()).spawn().unwrap();
+    let stdout = child.stdout.take().unwrap();
+    let console = Console::attach(Running::new(child, stdout));
+    let shows = |lock: &str, jobs: &str| {
+        let (_, reply) = console.call("GET /api/coordination?path=/", "");
+        reply["views"][0]["summary"] == lock && reply["views"][1]["summary"] == jobs
+    };
+    wait_until("both recipes are shown", || shows("1 holder, 0 waiters", "0 workers, 2 pending"));
+    proxy.refuse();
+    proxy.cut();
+    wait_until("the cache is no longer served", || console.status("GET /api/coordination?path=/") == 503);
+    zk.run(&["create", "-s", "/lock/lock-"]);
+    zk.run(&["delete", "/jobs/tasks/job-0000"]);
+    proxy.heal();
+    wait_until("the changes are shown", || shows("1 holder, 1 waiter", "0 workers, 1 pending"));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-// Requests to `zk ui`, and polling. Polls are served from its cache, and cause no requests to ZooKeeper.
+// Requests to `zk ui`, and polling. It answers most polls from a cache that a watch keeps current.
 
 import { notice, render, setParams } from "./dom.js";
 

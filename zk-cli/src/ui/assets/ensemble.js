@@ -84,7 +84,7 @@ function plot(title, remark, series, firstColor = 0) {
     h("svg.plot", { viewBox: "0 0 600 228", role: "img", "aria-label": title },
       [0, 1, 2, 3, 4].map((step) => (max * step) / 4).map((value) => [
         h("line", { x1: left, x2: right, y1: y(value), y2: y(value) }),
-        h("text", { x: left - 8, y: y(value) + 4, "text-anchor": "end" }, number(value, 2)),
+        h("text", { x: left - 8, y: y(value) + 4, "text-anchor": "end" }, value < 1000 ? number(value, 2) : `${number(value / 1000, 1)}k`),
       ]),
       [0, 1, 2, 3].map((step) => (seconds * step) / 3).map((age) =>
         h("text", { x: x(age), y: bottom + 20, "text-anchor": "middle" }, age ? `−${age} s` : "now")),
