@@ -1,0 +1,134 @@
+"""Handovers and held connections in ensembles with Apache members.
+
+Usage: with_apache.py VERSION [SCENARIO...]"""
+
+import re
+import sys
+from pathlib import Path
+
+import wire
+from clients import Load
+from counters import (
+    TIMEOUT,
+    await_leader,
+    counting,
+    hold_metrics,
+    running,
+    terminate,
+    transfer,
+)
+from servers import Failed, run, say, until
+
+# Apache warns about every lost connection. These lines would instead mean that it rejects a packet or a transaction.
+# A follower expects zxid 0x1 as the first proposal of every leader, so that one warning means nothing.
+REJECTED = re.compile(r"\bERROR\b|Got zxid \S+ expected (?!0x1$)|Unknown packet|unexpected quorum packet|Failed to process")
+# When a leader or follower leaves, each Apache thread that was using its socket logs an error.
+CLOSED_SOCKET = re.compile(r"^.*\n(java\.io\.EOFException|java\.net\.SocketException)", re.MULTILINE)
+
+
+def assert_clean_apache_logs(ensemble, version):
+    for server in ensemble.servers:
+        for path in server.log_paths(version):
+            for line in CLOSED_SOCKET.sub("", Path(path).read_text(errors="replace")).splitlines():
+                if REJECTED.search(line):
+                    raise Failed(f"{path}: {line}")
+
+
+def lead_with_server_3(ensemble):
+    """Server 3 wins every election in which it takes part while the ensemble is idle."""
+    if (leader := await_leader(ensemble)).kind != "ours":
+        leader.kill()
+        await_leader(ensemble)
+        leader.start()
+    transfer(ensemble, ensemble[3])
+
+
+def move_session(ensemble):
+    """Reconnects a session through each server. The leader logs every move, and the session keeps its node."""
+    session = wire.Session(ensemble[1].port, 60_000)
+    ((error, _),) = session.call([wire.create("/moving", ephemeral=True)])
+    if error:
+        raise Failed(f"creating /moving failed with error {error}")
+    for version, sid in enumerate((2, 1, 1, 3, 2), 1):
+        moved = wire.Session(ensemble[sid].port, 60_000, session.id, session.password)
+        if moved.id != session.id:
+            raise Failed(f"the session expired when it moved to {ensemble[sid]}")
+        try:
+            if not session.call([wire.set_data("/moving", "stale")])[0][0]:
+                raise Failed(f"the old connection could still write after the move to {ensemble[sid]}")
+        except wire.Gone:
+            pass
+        ((error, stat),) = moved.call([wire.set_data("/moving", "x")])
+        if error or wire.data_version(stat) != version:
+            raise Failed(f"a write after the move to {ensemble[sid]} returned error {error} and stat {stat.hex()}")
+        session = moved
+    session.call([wire.delete("/moving")])
+
+
+def await_writes(load):
+    before = [worker.value for worker in load.workers]
+    until(TIMEOUT, "every client completes more writes",
+          lambda: all(worker.value > value + 10 for worker, value in zip(load.workers, before, strict=True)))
+
+
+def hand_over_to_apache(name, version, hand_over):
+    with running(name, [version, version, "ours"]) as ensemble:
+        lead_with_server_3(ensemble)
+        load = Load(ensemble)
+        move_session(ensemble)
+        await_writes(load)
+        hand_over(ensemble)
+        await_writes(load)
+        # The successor must also be able to replay the moves and the handover's transaction from its log.
+        successor = await_leader(ensemble)
+        assert_clean_apache_logs(ensemble, version)
+        successor.kill()
+        successor.start()
+        await_leader(ensemble)
+        await_writes(load)
+        load.end()
+
+
+def transfer_to_apache(version):
+    """Server 1 has the lowest ID, so it can only win with the highest zxid."""
+    hand_over_to_apache("transfer", version, lambda ensemble: transfer(ensemble, ensemble[1]))
+    return "transfer"
+
+
+def sigterm(version):
+    def restart(ensemble):
+        terminate(ensemble[3])
+        await_leader(ensemble)
+        ensemble[3].start()
+
+    hand_over_to_apache("sigterm", version, restart)
+    return "SIGTERM"
+
+
+def held(version):
+    """A zk-server follower holds its connections for an Apache successor, but closes them when that leader dies."""
+    with running("held", ["ours", version, "ours"]) as ensemble:
+        lead_with_server_3(ensemble)
+        with counting(ensemble, 1) as counters:
+            transfer(ensemble, ensemble[2])
+            counters.assert_undisturbed("the transfer to Apache")
+            counters.finish()
+            assert_clean_apache_logs(ensemble, version)
+            ensemble[2].kill()
+            until(TIMEOUT, "every client is disconnected",
+                  lambda: all(status.state_changes for status in counters.send("status").values()))
+            await_leader(ensemble)
+            if (outcomes := hold_metrics(ensemble[1])).get("closed_leader_unsupported", 0) < len(counters.send("status")):
+                raise Failed(f"the closed connections are not counted: {outcomes}")
+    return "connections held for an Apache successor and closed after its death"
+
+
+def main():
+    scenarios = {scenario.__name__: scenario for scenario in (transfer_to_apache, sigterm, held)}
+    version, *names = sys.argv[1:]
+    results = [scenarios[name](version) for name in names or scenarios]
+    say(f"with Apache {version}: {', '.join(results)}; all trees equal")
+
+
+if __name__ == "__main__":
+    run(main)
