@@ -83,6 +83,27 @@ fn without_a_quorum_nothing_is_answered_until_it_returns() {
     }
 }
 
+/// The replies exceed what one step of the server produces.
+#[test]
+fn a_large_backlog_of_reads_is_answered_completely() {
+    let (mut ensemble, leader, [survivor, other]) = start(builder());
+    let mut sessions: Vec<_> = (0..4).map(|_| open(&ensemble, survivor)).collect();
+    sessions[0].create("/large", &vec![7; 1_000_000], 0).ok();
+    ensemble.kill(other);
+    ensemble.kill(leader);
+    wait_until_not_serving(&ensemble, survivor);
+    for _ in 0..4 {
+        for session in &mut sessions {
+            session.send(&get("/large", false));
+            assert!(session.wire.is_silent_for(Duration::from_millis(5)));
+        }
+    }
+    ensemble.restart(other).unwrap();
+    for session in &mut sessions {
+        (0..4).for_each(|_| assert_eq!(session.reply().data().len(), 1_000_000));
+    }
+}
+
 #[test]
 fn held_requests_count_against_the_limit_of_a_connection() {
     let (mut ensemble, leader, [survivor, other]) = start(builder());

@@ -119,6 +119,41 @@ fn a_write_is_not_resubmitted_after_its_session_has_moved() {
     });
 }
 
+/// The move is logged by no leader, so server 1 resubmits a write with the xid that the new connection is using.
+#[test]
+fn a_write_is_not_failed_by_the_rejection_of_a_resubmitted_one_with_the_same_xid() {
+    with_three_servers(Params { nodes_without_hold: vec![1], ..scripted(3, 0) }, |sim| {
+        let mut old = sim.connect_to(1)?;
+        send_unforwarded(sim, 1, &mut old, &[create("/late")])?;
+        sim.set_paused(1, true);
+        hand_over_and_wait(sim, 3, 2)?;
+        let mut new = sim.move_session(&old, 3)?;
+        sim.set_blocked(3, 2, PeerPort::Quorum, true);
+        sim.send_request(&mut new, &create("/new"));
+        sim.set_paused(1, false);
+        assert_eq!(reply(sim, &old)?, None);
+        assert_eq!(reply(sim, &new)?, None, "the write may still commit");
+        assert_nodes(sim, &[1, 2], &[], &["/late"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_session_that_closes_during_the_election_receives_its_last_replies() {
+    with_three_servers(scripted(3, 0), |sim| {
+        let mut connection = sim.connect_to(1)?;
+        sim.set_blocked(3, 1, PeerPort::Quorum, true);
+        sim.send_request(&mut connection, &create("/a"));
+        sim.send_request(&mut connection, &Request::CloseSession);
+        sim.wait_ms(100)?;
+        sim.kill(&[3]);
+        for expected in [Some(ErrorCode::OK), Some(ErrorCode::OK), None] {
+            assert_eq!(reply(sim, &connection)?, expected);
+        }
+        Ok(())
+    });
+}
+
 /// Server 2 leads in between and records no moves. Server 1 misses its whole epoch.
 #[test]
 fn connections_are_closed_if_another_leader_may_have_come_between() {

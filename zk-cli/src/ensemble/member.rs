@@ -44,7 +44,7 @@ pub enum MemberCommand {
     },
     /// Pass leadership to another voter, while clients stay connected. Needs the super user.
     Transfer {
-        /// The successor's server ID. The default is the most up-to-date voter.
+        /// The successor's server ID. The default is an up-to-date voter.
         id: Option<u32>,
         #[command(flatten)]
         common: Common,

@@ -9,7 +9,7 @@ use crate::zab::leader::{HandoverRefusal, HandoverStep};
 use crate::zab::{Proposal, ServerId};
 
 impl Member {
-    /// Starts passing leadership to `successor`, or to the most up-to-date voter. It proceeds with the next steps.
+    /// Starts passing leadership to `successor`, or to an up-to-date voter. It proceeds with the next steps.
     ///
     /// # Errors
     /// This server does not lead, or has no successor. Nothing has changed.

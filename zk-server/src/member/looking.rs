@@ -14,6 +14,7 @@ impl Member {
     /// Starts an election. No client is being served, and the tree matches the disk.
     pub(super) fn start_election(&mut self, now: Now, shell: &mut dyn MemberShell) {
         self.phase = Phase::Looking(now.mono_ms);
+        self.voted.clear();
         self.metrics.election_started();
         tracing::info!(myid = %self.options.me, epoch = %self.epochs.current, last_zxid = %self.replica.last_zxid(), "LOOKING: starting leader election");
         let mut out = Vec::new();
@@ -114,6 +115,12 @@ impl Member {
                         self.leader_announced(now, from, &notification, shell);
                     }
                     let mut out = Vec::new();
+                    if notification.state == PeerState::Looking
+                        && self.configs.committed().is_voter(from)
+                        && self.voted.insert(from)
+                    {
+                        self.election.repeat_vote(from, &mut out);
+                    }
                     self.election.notification(now.mono_ms, from, notification, &mut out);
                     self.run_election(now, out, shell);
                 }

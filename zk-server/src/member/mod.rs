@@ -45,7 +45,7 @@ mod status;
 mod transition;
 mod warnings;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use zk_proto::{OpCode, Zxid};
@@ -127,6 +127,8 @@ pub struct Member {
     election: Election,
     /// The latest notification from each server that arrived while this server was stepping down.
     deferred_votes: BTreeMap<ServerId, Notification>,
+    /// The servers that have voted in the current election.
+    voted: BTreeSet<ServerId>,
     phase: Phase,
     serving: Serving,
     /// `holdConnections`.
@@ -177,6 +179,7 @@ impl Member {
             epochs,
             promised: Epoch::default(),
             deferred_votes: BTreeMap::new(),
+            voted: BTreeSet::new(),
             configs: Configurations::new(ensemble, last_seen),
             connections: ConnTable::new(options.connections.clone()),
             election: Election::new(options.me, options.election.clone()),
@@ -297,12 +300,12 @@ impl Member {
             _ => None,
         };
         let tick = matches!(input, ReplicaInput::Tick);
-        if let ReplicaInput::Submit(submission) = &input {
-            self.refresh_reconfig_view(submission.asks_for(OpCode::Reconfig));
-        }
+        let reconfig =
+            matches!(&input, ReplicaInput::Submit(submission) if submission.asks_for(OpCode::Reconfig));
+        self.refresh_reconfig_view(reconfig || self.replica.has_backlog());
         let mismatches = durable.map(|_| self.replica.digest_mismatches());
         // Elections need a finer clock than sessions.
-        if !tick || now.mono_ms >= self.next_replica_tick_ms {
+        if !tick || now.mono_ms >= self.next_replica_tick_ms || self.replica.has_backlog() {
             self.replica.step(now, input, shell);
         }
         if tick && now.mono_ms >= self.next_replica_tick_ms {

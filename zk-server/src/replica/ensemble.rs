@@ -13,9 +13,10 @@ use super::pipeline::{Deferred, DeferredKind, Origin};
 use super::prepare::{Prepare, WriteRequest};
 use super::sessions::all_sessions;
 use super::sweep::Sweep;
+use super::watching::WatchCollector;
 use crate::auth::{ConnAuth, Identity};
 use crate::session::{NO_OWNER, SessionTracker};
-use crate::tree::{SnapshotPin, Tree};
+use crate::tree::{Observer, SnapshotPin, Tree};
 use crate::txn::{self, kind};
 use crate::zab::ensemble::Ensemble;
 use crate::zab::leader::ReconfigView;
@@ -143,7 +144,6 @@ impl Replica {
         self.syncing.clear();
         self.keeps_log = true;
         self.revalidating.clear();
-        self.attaching.clear();
         self.touched.clear();
         self.upstream.clear();
         self.sweep.clear();
@@ -158,7 +158,10 @@ impl Replica {
                 self.send(conn, OutboundMessage::Released { conn });
             }
         }
-        self.submit_backlog(Now::default(), |_| false);
+        self.filter_backlog(|_| false);
+        while let Some(closings) = self.backlog.pop_front() {
+            self.submit(Now::default(), closings);
+        }
     }
 
     /// Makes a leader prepare no more transactions. Requests wait until its role ends.
@@ -232,8 +235,15 @@ impl Replica {
         self.shared.namespaces.written("/zookeeper/config", text.len());
         let mut tree = self.shared.tree.write();
         let has_mtime = tree.find("/zookeeper/config").is_some_and(|node| tree.node_stat(node).mtime != 0);
-        if tree.config() != Some((text.as_bytes(), version)) || !has_mtime {
+        let changed = tree.config() != Some((text.as_bytes(), version));
+        if changed || !has_mtime {
             tree.set_config(text, version, wall_ms);
+        }
+        // A client that reconnected would notice the change when it restores its watches.
+        if let Some(node) = tree.find("/zookeeper/config").filter(|_| changed && self.hold.is_some()) {
+            let mut watches = self.shared.watches.lock();
+            WatchCollector::new(&mut watches, &mut self.outbound, &self.shared.namespaces, tree.last_zxid())
+                .data_changed(&tree, node, "/zookeeper/config");
         }
     }
 

@@ -22,11 +22,12 @@ use crate::txn::{TxnHeader, kind};
 use crate::watch::ConnId;
 
 /// A handshake waiting for the leader to revalidate its session.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct Revalidating {
     session: SessionId,
-    /// `None` if no connection waits for the reply, which must not be taken for that of a later handshake.
+    /// `None` for a request of the server itself.
     conn: Option<ConnId>,
+    ticket: u64,
     timeout_ms: i32,
 }
 
@@ -114,7 +115,11 @@ impl Replica {
     }
 
     pub(super) fn revalidate(&mut self, conn: Option<ConnId>, session: SessionId, timeout_ms: i32) {
-        self.revalidating.push_back(Revalidating { session, conn, timeout_ms });
+        let ticket = self.ticket();
+        if let Some(conn) = conn {
+            self.conn(conn).revalidation = ticket;
+        }
+        self.revalidating.push_back(Revalidating { session, conn, ticket, timeout_ms });
         self.upstream.push(Upstream::Revalidate { session, timeout_ms });
     }
 
@@ -160,9 +165,8 @@ impl Replica {
 
     /// Discards the outstanding requests of a closed connection.
     pub(super) fn forget_waiting(&mut self, conn: ConnId) {
-        for handshake in self.revalidating.iter_mut().chain(self.attaching.values_mut()) {
-            handshake.conn.take_if(|waiting| *waiting == conn);
-        }
+        // Its entry in `revalidating` stays, so that the reply is not taken for that of a later handshake.
+        self.conn(conn).revalidation = 0;
         self.connecting.retain(|_, connecting| *connecting != conn);
         self.waiting.forget(conn);
     }
@@ -172,16 +176,13 @@ impl Replica {
         let Some(at) = self.revalidating.iter().position(|waiting| waiting.session == session) else {
             return;
         };
-        let Some(handshake @ Revalidating { conn: Some(conn), .. }) = self.revalidating.remove(at) else {
-            return;
-        };
+        let Some(handshake) = self.revalidating.remove(at) else { return };
+        let Some(conn) = self.connection_of(handshake) else { return };
         if valid {
             // The leader has committed the record of this move, which closes the session's connection when applied.
-            let ticket = self.ticket();
-            self.attaching.insert(ticket, handshake);
-            let deferred = Deferred { conn, what: DeferredKind::Revalidated { ticket } };
+            let deferred = Deferred { conn, what: DeferredKind::Revalidated(handshake) };
             if self.pipeline.defer_after_committed(deferred).is_some() {
-                self.attach_revalidated(ticket);
+                self.attach_revalidated(handshake);
             }
         } else {
             self.send(conn, OutboundMessage::SessionRefused { conn });
@@ -189,12 +190,17 @@ impl Replica {
         self.deliver(shell);
     }
 
-    /// Makes a revalidated handshake the owner of its session, unless its connection has closed.
-    pub(super) fn attach_revalidated(&mut self, ticket: u64) {
-        let Some(Revalidating { session, conn: Some(conn), timeout_ms }) = self.attaching.remove(&ticket)
-        else {
-            return;
-        };
+    /// The connection of a handshake, unless it has closed or the leader is gone.
+    fn connection_of(&mut self, handshake: Revalidating) -> Option<ConnId> {
+        handshake
+            .conn
+            .filter(|&conn| self.role == Role::Learning && self.conn(conn).revalidation == handshake.ticket)
+    }
+
+    /// Makes a revalidated handshake the owner of its session.
+    pub(super) fn attach_revalidated(&mut self, handshake: Revalidating) {
+        let Some(conn) = self.connection_of(handshake) else { return };
+        let Revalidating { session, ticket, timeout_ms, .. } = handshake;
         self.close_owner(session, Some(conn));
         // A learner expires no global session, so the time does not matter.
         self.sessions.add(session, timeout_ms, u64::from(conn.0), 0);
@@ -266,6 +272,14 @@ impl Replica {
         code: ErrorCode,
         body: &[u8],
     ) {
+        // The error may be that of a write that an earlier connection resubmitted with the same xid, so the outcome of
+        // this one is unknown.
+        if let PendingRequest::Write { session, .. } = what
+            && self.records_moves
+            && has_moved(code, body)
+        {
+            return self.session_moved(session);
+        }
         if let PendingRequest::Write { session, cxid, close, .. } = what
             && let Some(then) = self.waiting.pop_if_first(conn, &what)
         {

@@ -25,6 +25,10 @@ const HELD_PERCENT: u64 = 30;
 /// Bytes of withheld replies and events at which all held connections are closed.
 const WITHHELD_BYTES_MAX: usize = 64 << 20;
 
+/// A step stops processing the backlog after this many requests, or bytes of replies.
+const BACKLOG_STEP_ITEMS: usize = 8192;
+const BACKLOG_STEP_BYTES: usize = 8 << 20;
+
 /// What became of a connection that was open when its server lost the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum HoldOutcome {
@@ -165,14 +169,37 @@ impl Replica {
                 _ => {}
             }
         }
-        self.backlog.push(submission);
+        self.backlog.push_back(submission);
     }
 
-    /// Processes the backlog. Of a connection that is not `kept`, only the closing is processed.
-    pub(super) fn submit_backlog(&mut self, now: Now, kept: impl Fn(ConnId) -> bool) {
-        for mut submission in std::mem::take(&mut self.backlog) {
+    pub(super) fn is_postponing(&self) -> bool {
+        self.hold.is_some() || self.frozen
+    }
+
+    /// Whether the next step processes requests that were postponed.
+    pub(crate) fn has_backlog(&self) -> bool {
+        !self.backlog.is_empty() && !self.is_postponing()
+    }
+
+    /// Drops the requests of the connections that are not `kept`. Their closing must still be processed.
+    pub(super) fn filter_backlog(&mut self, kept: impl Fn(ConnId) -> bool) {
+        for submission in &mut self.backlog {
             submission.items.retain(|item| matches!(item.kind, ItemKind::Closed) || kept(item.conn));
+        }
+    }
+
+    /// Processes a part of the backlog, small enough that replies are sent and other servers are answered in between.
+    pub(super) fn submit_backlog(&mut self, now: Now) {
+        let mut items = 0;
+        while self.has_backlog()
+            && let Some(submission) = self.backlog.pop_front()
+        {
+            items += submission.items.len();
             self.submit(now, submission);
+            let reply_bytes: usize = self.outbound.iter().map(|outbound| outbound.bytes.len()).sum();
+            if items >= BACKLOG_STEP_ITEMS || reply_bytes >= BACKLOG_STEP_BYTES {
+                break;
+            }
         }
     }
 
@@ -264,8 +291,17 @@ impl Replica {
 
     /// Ends the hold in an established role, on a tree that has only been extended since the hold began.
     pub(crate) fn resume_connections(&mut self, epoch: Epoch, now: Now, shell: &mut dyn Shell) {
+        self.withhold();
         self.expire_held(now, shell);
         let Some(Hold { epoch: held_epoch, mut conns, withheld, .. }) = self.hold.take() else { return };
+        // These close after their last reply. Closing them now would discard it.
+        for message in withheld.iter().flat_map(|batch| &batch.letters) {
+            if let OutboundMessage::Reply { conn, close: true, .. } = message
+                && conns.remove(conn).is_some()
+            {
+                self.stats.count_held(HoldOutcome::Resumed, 1);
+            }
+        }
         let shared = self.shared.clone();
         // Under the write lock, as for any event: no I/O thread may answer a read before it has seen them.
         let tree = shared.tree.write();
@@ -284,7 +320,8 @@ impl Replica {
         });
         drop(tree);
         self.stats.count_held(HoldOutcome::Resumed, conns.len());
-        self.submit_backlog(now, |conn| conns.contains_key(&conn));
+        self.filter_backlog(|conn| conns.contains_key(&conn));
+        self.submit_backlog(now);
         self.flush(shell);
     }
 

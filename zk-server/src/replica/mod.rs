@@ -97,6 +97,8 @@ struct ConnState {
     last_write: u64,
     /// Its session: [`SessionId::NONE`] during the handshake, and `None` if the slot has no connection.
     session: Option<SessionId>,
+    /// The ticket of its revalidation, or 0 if there is none.
+    revalidation: u64,
 }
 
 /// The request-processing state machine of one server.
@@ -118,16 +120,14 @@ pub struct Replica {
     connecting: BTreeMap<SessionId, ConnId>,
     /// Handshakes waiting for the leader to revalidate their session, oldest first.
     revalidating: VecDeque<forwarding::Revalidating>,
-    /// Revalidated handshakes that wait for the committed transactions to be applied, by ticket.
-    attaching: BTreeMap<u64, forwarding::Revalidating>,
     /// Whether this server, as leader, commits a createSession transaction for each resumed session.
     records_moves: bool,
     /// Present while connections are held through an election.
     hold: Option<hold::Hold>,
     /// This leader is handing over, and prepares no more transactions.
     frozen: bool,
-    /// The requests that arrived while frozen or during a hold.
-    backlog: Vec<Submission>,
+    /// The requests that arrived while frozen or during a hold, and those that wait behind them.
+    backlog: VecDeque<Submission>,
     /// Sessions that were active since the last report to the leader.
     touched: BTreeMap<SessionId, i32>,
     /// Connection and ticket of each outstanding sync, in the order of forwarding.
@@ -176,11 +176,10 @@ impl Replica {
             waiting: WaitingRequests::default(),
             connecting: BTreeMap::new(),
             revalidating: VecDeque::new(),
-            attaching: BTreeMap::new(),
             records_moves: false,
             hold: None,
             frozen: false,
-            backlog: Vec::new(),
+            backlog: VecDeque::new(),
             touched: BTreeMap::new(),
             syncing: VecDeque::new(),
             next_sync: 0,
@@ -225,6 +224,9 @@ impl Replica {
     /// Processes one input. Blocks only on the short-held locks of [`Shared`].
     pub fn step(&mut self, now: Now, input: Input, shell: &mut dyn Shell) {
         match input {
+            Input::Submit(submission) if self.is_postponing() || self.has_backlog() => {
+                self.postpone(submission)
+            }
             Input::Submit(submission) => self.submit(now, submission),
             Input::Durable(zxid) => {
                 self.pipeline.set_durable(zxid);
@@ -247,14 +249,12 @@ impl Replica {
             Input::Tick => self.tick(now),
             Input::Expire(session) => self.expire_on_request(now, session),
         }
+        self.submit_backlog(now);
         self.append(shell);
         self.deliver(shell);
     }
 
     fn submit(&mut self, now: Now, submission: Submission) {
-        if self.hold.is_some() || self.frozen {
-            return self.postpone(submission);
-        }
         let shared = self.shared.clone();
         let tree = shared.tree.read();
         if self.decides() {
@@ -415,8 +415,8 @@ impl Replica {
                 self.synced(tree, conn, ticket);
                 return;
             }
-            DeferredKind::Revalidated { ticket } => {
-                self.attach_revalidated(ticket);
+            DeferredKind::Revalidated(handshake) => {
+                self.attach_revalidated(handshake);
                 return;
             }
             DeferredKind::Canned { mut frame, close } => {

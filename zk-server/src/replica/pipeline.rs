@@ -62,9 +62,7 @@ pub(super) enum DeferredKind {
         ticket: u64,
     },
     /// The leader has revalidated the session of a handshake.
-    Revalidated {
-        ticket: u64,
-    },
+    Revalidated(super::forwarding::Revalidating),
     /// Close a local session. `close_xid` identifies the closeSession request, or is `None` on expiry.
     EndSession {
         session: SessionId,
@@ -216,7 +214,7 @@ impl Pipeline {
     pub fn defer_after_committed(&mut self, deferred: Deferred) -> Option<Deferred> {
         let txns = self.batches.iter_mut().flat_map(|batch| &mut batch.txns);
         let committed = self.committed;
-        match txns.take_while(|txn| txn.zxid <= committed).last() {
+        match txns.rev().find(|txn| txn.zxid <= committed) {
             Some(appended) => {
                 appended.then.push(deferred);
                 None

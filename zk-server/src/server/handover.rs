@@ -30,20 +30,26 @@ enum TransferError {
     NoLeader,
 }
 
+fn established_leader(member: &Member) -> Option<ServerId> {
+    let status = member.status();
+    status.leader.filter(|_| member.leads().is_some() || status.serving == Serving::Yes)
+}
+
 /// Hands over leadership and blocks until this server serves again. Returns the new leader, which is not the chosen
 /// successor if that failed meanwhile.
-fn transfer(state: &State, successor: Option<ServerId>) -> Result<ServerId, TransferError> {
-    let (core, deadline) = (&state.core, Instant::now() + HANDOVER_MAX);
+fn transfer(
+    state: &State,
+    successor: Option<ServerId>,
+    deadline: Instant,
+) -> Result<ServerId, TransferError> {
+    let core = &state.core;
     let started =
         core.change_member(|member, _| member.start_handover(core.now(), successor).map(|()| member.leads()));
     let epoch = started.ok_or(TransferError::Standalone)??;
     let outcome = |member: &Member| match member.leads() {
         _ if member.is_handing_over() => None,
         leads if leads == epoch => Some(Err(TransferError::NoResponse)),
-        leads => {
-            let status = member.status();
-            status.leader.filter(|_| leads.is_some() || status.serving == Serving::Yes).map(Ok)
-        }
+        _ => established_leader(member).map(Ok),
     };
     while Instant::now() < deadline {
         if let Some(outcome) = core.with_member(outcome).flatten() {
@@ -64,7 +70,7 @@ pub(super) fn transfer_command(state: &State, request: &AdminRequest) -> Result<
     let successor = arguments::<TransferArguments>(request)?.to.map(ServerId);
     if successor.is_none() || successor != state.config.server_id {
         tracing::info!(administrator = %request.remote, "transferring leadership on request");
-        transfer(state, successor).map_err(|error| match error {
+        transfer(state, successor, Instant::now() + HANDOVER_MAX).map_err(|error| match error {
             TransferError::NoLeader => Refusal::Unavailable(error.to_string()),
             _ => Refusal::Failed(error.to_string()),
         })?;
@@ -83,11 +89,22 @@ pub(super) fn show_command(state: &State, _: &AdminRequest) -> Result<Value, Ref
 /// Hands over if this server leads. It stays for the election: its vote shortens that, and the next leader completes the
 /// requests of its clients.
 pub(super) fn before_shutdown(state: &State) {
-    if state.core.with_member(Member::leads).flatten().is_some() {
-        match transfer(state, None) {
-            Ok(leader) => tracing::info!(%leader, "handed over leadership before stopping"),
-            Err(error) => tracing::info!(%error, "stopping without a handover"),
+    let deadline = Instant::now() + HANDOVER_MAX;
+    let mut led = false;
+    // Another handover or a reconfiguration may have to finish first, and this server may win the election again.
+    while Instant::now() < deadline && state.core.with_member(Member::leads).flatten().is_some() {
+        led = true;
+        match transfer(state, None, deadline) {
+            Ok(_) | Err(TransferError::Refused(HandoverRefusal::Busy)) => std::thread::sleep(POLL_INTERVAL),
+            Err(error) => {
+                tracing::info!(%error, "stopping without a handover");
+                led = false;
+                break;
+            }
         }
+    }
+    while led && Instant::now() < deadline && state.core.with_member(established_leader).flatten().is_none() {
+        std::thread::sleep(POLL_INTERVAL);
     }
     state.core.change_member(|member, shell| member.stop_holding(shell));
 }

@@ -5,9 +5,6 @@
 //! wait is skipped when every other voter agrees or is unreachable, so failover from a killed leader is
 //! immediate. Rounds separate successive elections; a server in an older round joins the newer one.
 //!
-//! A server discards votes until it notices that the leader is gone. Its own first vote is therefore answered, which
-//! spares it the wait for the others to resend theirs.
-//!
 //! Servers that already have a leader reply with it. They joined it in different rounds, so their reports are
 //! counted separately.
 
@@ -154,8 +151,6 @@ impl FastElection {
             self.propose(m, now_ms, if better { vote } else { opening }, out);
         } else if m.electorate.better(&vote, &m.vote) {
             self.propose(m, now_ms, vote, out);
-        } else if m.votes() && !self.received.contains_key(&from) {
-            m.send_vote(from, m.round, out);
         }
         self.received.insert(from, Report::of(n, now_ms));
         self.tally(m, now_ms, out);

@@ -247,6 +247,15 @@ impl Election {
         self.member.preferred = Some(vote);
     }
 
+    /// Sends this server's vote again to a voter that has just joined the election. That voter discarded votes until it
+    /// noticed that the leader was gone, and would otherwise wait for the next resend.
+    pub(crate) fn repeat_vote(&self, to: ServerId, out: &mut Vec<Output>) {
+        let between_voters = self.member.votes() && self.member.electorate.is_voter(to);
+        if matches!(self.machine, Machine::Fast(_)) && self.looking() && between_voters {
+            self.member.send_vote(to, self.member.round, out);
+        }
+    }
+
     /// Tells the other voters that this server leads, once its quorum port is open.
     pub(crate) fn announce(&self, out: &mut Vec<Output>) {
         if matches!(self.machine, Machine::Fast(_)) && self.member.state == PeerState::Leading {

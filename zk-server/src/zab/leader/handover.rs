@@ -68,7 +68,7 @@ enum Stage {
 }
 
 impl Leader {
-    /// Starts a handover to `wanted`, or to the most up-to-date voter.
+    /// Starts a handover to `wanted`, or to an up-to-date voter.
     pub(crate) fn start_handover(
         &mut self,
         now_ms: u64,
