@@ -68,7 +68,12 @@ impl Member {
         let (epoch, sessions, mut out) = (learner.epoch(), self.replica.sessions(), Vec::new());
         learner.touched(self.replica.held_sessions().filter(|(session, _)| !sessions.is_local(*session)));
         learner.packet(now.mono_ms, conn, ToLearner::Ping(zxid), &mut out);
+        // An observer master would pass the report on later than the writes, and the leader takes it for the owner.
+        let is_relayed = self.connector.master() != learner.leader();
         self.run_learner(now, out, shell);
+        if is_relayed {
+            self.close_held(HoldOutcome::Unsupported, shell);
+        }
         self.resume_clients(now, epoch, shell);
     }
 

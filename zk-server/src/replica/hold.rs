@@ -47,7 +47,7 @@ pub(crate) enum HoldOutcome {
     WriteInDoubt,
     /// [`WITHHELD_BYTES_MAX`] was exceeded.
     Overflow,
-    /// The lost leader did not record session moves.
+    /// The lost leader did not record session moves, or an observer master is in between.
     Unsupported,
     /// The server is stopping, entered read-only mode, or leads without serving clients.
     NotServing,
