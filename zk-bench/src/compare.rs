@@ -197,7 +197,7 @@ const GROUPS: &[Group] = &[
     ("10 million nodes", states::many_nodes, &[ManyNodes]),
     ("ensemble", ensembles::uniform, &[EnsembleSet, EnsembleLatency, EnsembleGet, EnsembleTail]),
     ("mixed ensemble", ensembles::mixed, &[MixedEnsemble]),
-    ("failover", ensembles::kill_leaders, &[Failover]),
+    ("failover", ensembles::fail_leaders, &[Failover]),
     ("TLS", loads::tls, &[TlsGet]),
     ("TLS sessions", states::tls_sessions, &[TlsMemory]),
     ("flush delay", loads::flush_delay, &[FlushDelayTail]),

@@ -70,9 +70,21 @@ impl Endpoint {
 }
 
 /// A blocking plaintext or TLS stream.
-pub trait Stream: io::Read + io::Write + Send {}
+pub trait Stream: io::Read + io::Write + Send {
+    fn socket(&self) -> &TcpStream;
+}
 
-impl<T: io::Read + io::Write + Send> Stream for T {}
+impl Stream for TcpStream {
+    fn socket(&self) -> &TcpStream {
+        self
+    }
+}
+
+impl Stream for StreamOwned<ClientConnection, TcpStream> {
+    fn socket(&self) -> &TcpStream {
+        &self.sock
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -22,8 +22,8 @@ pub struct Ensemble {
 }
 
 impl Ensemble {
-    /// Creates the directories and configurations. Server IDs count from 1, and `tick_ms` overrides `tickTime`.
-    pub fn new(definitions: &[&Definition], base: Option<&Path>, tick_ms: Option<u32>) -> Result<Self> {
+    /// Creates the directories and configurations. Server IDs count from 1.
+    pub fn new(definitions: &[&Definition], base: Option<&Path>) -> Result<Self> {
         if let [standalone] = definitions {
             return Ok(Ensemble { members: vec![Server::new(standalone, base)?] });
         }
@@ -35,12 +35,8 @@ impl Ensemble {
             settings.push_str(&format!("server.{id}=127.0.0.1:{quorum}:{election}\n"));
         }
         let member = |(index, definition): (usize, &&Definition)| {
-            let mut definition = Definition::clone(definition);
-            if let Some(tick_ms) = tick_ms {
-                definition.config = with_tick(&definition.config, tick_ms);
-            }
             Server::member(
-                &definition,
+                definition,
                 base,
                 ports[index],
                 &MemberSettings { id: index + 1, settings: &settings },
@@ -67,11 +63,6 @@ impl Ensemble {
             )));
         }
         Ok(())
-    }
-
-    /// Stops all members and waits for them to exit.
-    pub fn stop(&mut self) -> Result<()> {
-        self.members.iter_mut().try_for_each(Server::stop)
     }
 
     pub fn delete_old_files(&self) {
@@ -113,12 +104,6 @@ impl Ensemble {
     }
 }
 
-/// The configuration with another `tickTime`.
-fn with_tick(config: &str, tick_ms: u32) -> String {
-    let others = config.lines().filter(|line| !line.trim_start().starts_with("tickTime"));
-    others.map(|line| format!("{line}\n")).collect::<String>() + &format!("tickTime={tick_ms}\n")
-}
-
 /// The server's role according to `srvr`.
 fn mode(server: Endpoint) -> Result<String> {
     let mut stream = TcpStream::connect_timeout(&server.address, SRVR_TIMEOUT).context("connect")?;
@@ -128,14 +113,4 @@ fn mode(server: Endpoint) -> Result<String> {
     stream.read_to_string(&mut text).context("read from the server")?;
     let mode = text.lines().find_map(|line| line.strip_prefix("Mode: "));
     mode.map(str::to_owned).ok_or_else(|| Error::Wrong("no Mode line in the srvr reply".into()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn with_tick_replaces_tick_time() {
-        assert_eq!(with_tick("tickTime=2000\ndataDir={data}", 500), "dataDir={data}\ntickTime=500\n");
-    }
 }

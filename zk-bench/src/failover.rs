@@ -1,7 +1,7 @@
-//! Measures the pause in writes after the leader is killed.
+//! Measures what the clients of the followers notice when the leader fails.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -13,94 +13,117 @@ use super::session::Session;
 use super::space::Space;
 use super::wire::slot_text;
 
-/// Clients that write, each one request at a time.
-const WRITERS: usize = 8;
-
-/// Load before the leader is killed.
-const BEFORE: Duration = Duration::from_secs(2);
-
-/// Writes count as resumed when there was no longer pause than [`PAUSE_MAX`] for this long.
-const RESUMED: Duration = Duration::from_secs(2);
+/// Writes count as steady when no writer has paused for longer than [`PAUSE_MAX`] for this long.
+const STEADY: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Timeout for writes to resume.
+/// Timeout for writes to become steady.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long a client waits for a reply before it goes to another server.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Short, because Apache sometimes accepts a connection while it starts serving and never replies.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Pause of a client between two servers.
+/// Pause between two connection attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(2);
 
-/// The gap that a failure has left.
+/// The effect of one failure.
 #[derive(Debug, Clone, Copy)]
 pub struct Failover {
-    /// Longest interval between completed writes during and after the failure.
+    /// The longest interval between two acknowledged writes of one writer, during and after the failure.
     pub gap: Duration,
+    /// Writers that lost their connection.
+    pub disconnected: usize,
     /// Writes completed in all.
     pub writes: usize,
 }
 
-/// Writes through all `servers`, calls `kill`, and waits until writes resume. After a connection loss or a second
-/// without a reply, a client opens a new session on the next server.
+/// Runs one writer on each of `followers`, calls `fail`, and waits until writes are steady again. A writer sends one
+/// request at a time. After a connection loss, it opens a new session on the same server.
 pub fn run(
-    servers: &[Endpoint],
+    followers: &[Endpoint],
     space: &Space,
     session_timeout_ms: i32,
-    kill: impl FnOnce() -> Result<()>,
+    fail: impl FnOnce() -> Result<()>,
 ) -> Result<Failover> {
-    let writes = Writes::default();
+    let writers: Vec<Writer> = followers.iter().map(|_| Writer::default()).collect();
+    let stop = AtomicBool::new(false);
     thread::scope(|scope| {
-        for writer in 0..WRITERS {
-            let (space, writes) = (&space, &writes);
-            scope.spawn(move || write(servers, space, writer, session_timeout_ms, writes));
+        for (key, (writer, server)) in (0..).zip(writers.iter().zip(followers)) {
+            let (path, stop) = (format!("{}/key/{}", space.root, slot_text(key % space.keys)), &stop);
+            scope.spawn(move || {
+                let set =
+                    Request::SetData { path: path.as_str().into(), data: Some(&space.value), version: -1 };
+                while !stop.load(Ordering::Relaxed) {
+                    if writer.write(*server, session_timeout_ms, &set, stop).is_err() {
+                        thread::sleep(RETRY_PAUSE);
+                    }
+                }
+            });
         }
-        thread::sleep(BEFORE);
-        let killed = Instant::now();
-        let resumed = kill().and_then(|()| writes.await_resumed(killed));
-        writes.stop.store(true, Ordering::Relaxed);
-        resumed.map(|()| writes.gap(killed))
+        let failover = measure(&writers, fail);
+        stop.store(true, Ordering::Relaxed);
+        failover
     })
 }
 
-/// When writes were completed.
-#[derive(Debug, Default)]
-struct Writes {
-    moments: Mutex<Vec<Instant>>,
-    stop: AtomicBool,
+fn measure(writers: &[Writer], fail: impl FnOnce() -> Result<()>) -> Result<Failover> {
+    let failed = await_steady(writers, "waiting for steady writes before the leader fails")?;
+    fail()?;
+    let end = await_steady(writers, "waiting for writes to resume after the leader failed")?;
+    let mut failover = Failover { gap: Duration::ZERO, disconnected: 0, writes: 0 };
+    for history in writers.iter().map(Writer::history) {
+        let last_before = history.acknowledged.iter().rfind(|moment| **moment <= failed).unwrap_or(&failed);
+        failover.gap = failover.gap.max(longest_gap(&history.acknowledged, *last_before, end));
+        failover.disconnected += usize::from(history.last_disconnect > Some(failed));
+        failover.writes += history.acknowledged.len();
+    }
+    Ok(failover)
 }
 
-impl Writes {
-    fn completed(&self) {
-        self.moments.lock().unwrap_or_else(PoisonError::into_inner).push(Instant::now());
-    }
-
-    fn sorted(&self) -> Vec<Instant> {
-        let mut moments = self.moments.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        moments.sort_unstable();
-        moments
-    }
-
-    fn await_resumed(&self, killed: Instant) -> Result<()> {
-        while killed.elapsed() < TIMEOUT {
-            thread::sleep(RESUMED / 10);
-            let now = Instant::now();
-            let moments = self.sorted();
-            let since = now - RESUMED;
-            if since > killed && longest_gap(&moments, since, now) <= PAUSE_MAX {
-                return Ok(());
-            }
+/// Returns the end of the first steady period that begins after this call.
+fn await_steady(writers: &[Writer], what: &'static str) -> Result<Instant> {
+    let begun = Instant::now();
+    thread::sleep(STEADY);
+    while begun.elapsed() < TIMEOUT {
+        let now = Instant::now();
+        if writers
+            .iter()
+            .all(|writer| longest_gap(&writer.history().acknowledged, now - STEADY, now) <= PAUSE_MAX)
+        {
+            return Ok(Instant::now());
         }
-        Err(Error::Timeout {
-            what: "waiting for writes to resume after the leader was killed",
-            seconds: TIMEOUT.as_secs(),
-        })
+        thread::sleep(STEADY / 10);
+    }
+    Err(Error::Timeout { what, seconds: TIMEOUT.as_secs() })
+}
+
+#[derive(Debug, Default)]
+struct History {
+    acknowledged: Vec<Instant>,
+    last_disconnect: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+struct Writer(Mutex<History>);
+
+impl Writer {
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn gap(&self, killed: Instant) -> Failover {
-        let moments = self.sorted();
-        let last_before = moments.iter().rfind(|moment| **moment <= killed).copied().unwrap_or(killed);
-        Failover { gap: longest_gap(&moments, last_before, Instant::now()), writes: moments.len() }
+    /// Opens a session and repeats `set` until `stop` is set or the request fails.
+    fn write(&self, server: Endpoint, timeout_ms: i32, set: &Request<'_>, stop: &AtomicBool) -> Result<()> {
+        let mut session = Session::open_within(server, timeout_ms, HANDSHAKE_TIMEOUT)?;
+        // The read timeout of Apache's clients.
+        session.set_reply_timeout(Duration::from_millis(timeout_ms.unsigned_abs().into()) * 2 / 3)?;
+        while !stop.load(Ordering::Relaxed) {
+            session
+                .call(set)
+                .inspect_err(|_| self.history().last_disconnect = Some(Instant::now()))?
+                .map_err(|code| Error::Op { what: "set".into(), code })?;
+            self.history().acknowledged.push(Instant::now());
+        }
+        session.close()
     }
 }
 
@@ -113,22 +136,6 @@ fn longest_gap(moments: &[Instant], from: Instant, to: Instant) -> Duration {
         last = moment;
     }
     longest
-}
-
-fn write(servers: &[Endpoint], space: &Space, writer: usize, timeout_ms: i32, writes: &Writes) {
-    let path = format!("{}/key/{}", space.root, slot_text(writer as u32 % space.keys));
-    let set = Request::SetData { path: path.as_str().into(), data: Some(&space.value), version: -1 };
-    for server in servers.iter().cycle().skip(writer % servers.len()) {
-        if let Ok(mut session) = Session::open_within(*server, timeout_ms, REPLY_TIMEOUT) {
-            while !writes.stop.load(Ordering::Relaxed) && matches!(session.call(&set), Ok(Ok(_))) {
-                writes.completed();
-            }
-        }
-        if writes.stop.load(Ordering::Relaxed) {
-            return;
-        }
-        thread::sleep(RETRY_PAUSE);
-    }
 }
 
 #[cfg(test)]

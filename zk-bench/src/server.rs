@@ -265,6 +265,12 @@ impl Server {
         self.signal(Signal::KILL)
     }
 
+    /// Sends SIGSTOP. The process keeps its connections open until it is killed.
+    pub fn freeze(&mut self) -> Result<()> {
+        let Some(child) = &self.child else { return Ok(()) };
+        kill_process(Pid::from_child(child), Signal::STOP).context("freeze the server")
+    }
+
     /// The server as the target of a load.
     pub fn target(&self) -> Target {
         Target::server(self.address(), self.pid())

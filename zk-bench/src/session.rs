@@ -47,6 +47,11 @@ impl Session {
         if answer.timeout_ms > 0 { Ok(session) } else { Err(Error::Refused) }
     }
 
+    /// Changes how long each further reply may take.
+    pub fn set_reply_timeout(&self, timeout: Duration) -> Result<()> {
+        self.stream.socket().set_read_timeout(Some(timeout)).context("socket option")
+    }
+
     fn put(&mut self, request: &Request<'_>) -> i32 {
         let xid = self.next_xid;
         self.next_xid = xid.checked_add(1).unwrap_or(1);

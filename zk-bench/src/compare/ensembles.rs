@@ -1,18 +1,18 @@
 //! Benchmarks of three servers on this machine. CPU time and disk bytes are summed over the members.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::SESSION_TIMEOUT_MS;
 use super::metrics::Benchmark::{
     EnsembleGet, EnsembleLatency, EnsembleSet, EnsembleTail, Failover, MixedEnsemble,
 };
 use super::sample::Role;
-use super::turn::{CONNECTIONS, PIPELINED, Turn, VALUE_BYTES};
+use super::turn::{PIPELINED, Turn, VALUE_BYTES};
 use crate::ensemble::Ensemble;
 use crate::error::Result;
 use crate::failover;
+use crate::server::{Definition, Server};
 use crate::space::Space;
-use crate::stats::median;
 use crate::workload::Workload;
 
 pub fn uniform(turn: &mut Turn<'_>) -> Result<()> {
@@ -46,31 +46,41 @@ pub fn mixed(turn: &mut Turn<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Kills successive leaders, restarting each before the next. Restarted members are cold, so warm-up is brief.
-pub fn kill_leaders(turn: &mut Turn<'_>) -> Result<()> {
-    for (key, tick_ms) in [("gap", None), ("gap-fast", Some(500))] {
-        let mut ensemble = Ensemble::new(&[&turn.definition(); 3], turn.comparison.dir.as_deref(), tick_ms)?;
-        ensemble.start()?;
-        turn.run(&ensemble.target(), VALUE_BYTES, Workload::Mixed(0.5), &turn.load(CONNECTIONS, PIPELINED))?;
-        let addresses = ensemble.addresses();
-        let space = Space::new("/bench/failover", 100, VALUE_BYTES);
-        space.create_keys(addresses[0])?;
-        let (mut gaps, mut writes) = (Vec::new(), 0);
-        for _ in 0..turn.scale().failovers {
-            let leader = ensemble.leader()?;
-            let failover =
-                failover::run(&addresses, &space, SESSION_TIMEOUT_MS, || ensemble.member(leader).kill())?;
-            gaps.push(failover.gap.as_secs_f64() * 1000.0);
-            writes += failover.writes;
-            ensemble.member(leader).start()?;
+/// Sends SIGTERM, SIGKILL and SIGSTOP to successive leaders.
+pub fn fail_leaders(turn: &mut Turn<'_>) -> Result<()> {
+    let restarts: [Fault; 2] = [("term", Server::stop), ("kill", Server::kill)];
+    let mut faults = restarts.repeat(turn.scale().failovers);
+    // Once per round, because it takes `syncLimit` ticks.
+    faults.push(("stop", Server::freeze));
+    let mut definition = turn.definition();
+    inject(turn, &definition, &faults)?;
+    definition.config.push_str("\nleaderTimeout=1000\n");
+    inject(turn, &definition, &[("stop-timeout", Server::freeze)])
+}
+
+/// The suffix of a fault's sample keys, and what it does to the leader.
+type Fault = (&'static str, fn(&mut Server) -> Result<()>);
+
+/// Starts an ensemble and records one sample per fault. Each failed leader is restarted before the next fault.
+fn inject(turn: &mut Turn<'_>, definition: &Definition, faults: &[Fault]) -> Result<()> {
+    let mut ensemble = Ensemble::new(&[definition; 3], turn.comparison.dir.as_deref())?;
+    ensemble.start()?;
+    let space = Space::new("/bench/failover", 2, VALUE_BYTES);
+    space.create_keys(ensemble.addresses()[0])?;
+    let mut failed = None;
+    for (key, fail) in faults {
+        if let Some(index) = failed {
+            ensemble.member(index).kill()?;
+            ensemble.member(index).start()?;
         }
-        turn.record(
-            Failover,
-            key,
-            median(&gaps).unwrap_or(f64::NAN),
-            json!({ "gaps_ms": gaps, "writes": writes }),
-        )?;
-        ensemble.stop()?;
+        let leader = *failed.insert(ensemble.leader()?);
+        let mut followers = ensemble.addresses();
+        followers.remove(leader);
+        let failover =
+            failover::run(&followers, &space, SESSION_TIMEOUT_MS, || fail(ensemble.member(leader)))?;
+        let gap_ms = failover.gap.as_secs_f64() * 1000.0;
+        turn.record(Failover, &format!("gap-{key}"), gap_ms, json!({ "writes": failover.writes }))?;
+        turn.record(Failover, &format!("closed-{key}"), failover.disconnected as f64, Value::Null)?;
     }
     Ok(())
 }

@@ -191,6 +191,7 @@ fn definitions() -> Vec<(Benchmark, String, String, Unit)> {
         (EnsembleGet, "get", "three servers: get, 50 × 8", Rate),
         (EnsembleSet, "set", "three servers: set, 50 × 8", Rate),
         (EnsembleLatency, "p50", "three servers: set through a follower, 1 × 1, p50", Micros),
+        // These two occur only in sample files of 0.1.0.
         (Failover, "gap", "write pause when the leader is killed", Millis),
         (Failover, "gap-fast", "write pause when the leader is killed, tickTime=500", Millis),
         (MixedEnsemble, "our-follower", "as follower beside two reference servers: set", Rate),
@@ -213,6 +214,20 @@ fn definitions() -> Vec<(Benchmark, String, String, Unit)> {
         rows.extend([("p50", "p50"), ("p99", "p99"), ("p999", "p99.9")].map(|(key, percentile)| {
             (benchmark, format!("{op}-{key}"), format!("{title}, {percentile}"), Micros)
         }));
+    }
+    for (key, signal) in [
+        ("term", "SIGTERM"),
+        ("kill", "SIGKILL"),
+        ("stop", "SIGSTOP"),
+        ("stop-timeout", "SIGSTOP, leaderTimeout=1000"),
+    ] {
+        rows.extend(
+            [("gap", "longest write gap", Millis), ("closed", "connections closed, of 2", Count)].map(
+                |(prefix, title, unit)| {
+                    (Failover, format!("{prefix}-{key}"), format!("leader gets {signal}: {title}"), unit)
+                },
+            ),
+        );
     }
     for (benchmark, size, title) in super::scaling::VARIANTS {
         rows.extend(

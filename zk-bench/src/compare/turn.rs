@@ -73,7 +73,7 @@ impl Turn<'_> {
         if let Some(deployment) = self.comparison.deployments.get(&key) {
             return Ok(deployment.target());
         }
-        let mut deployment = Ensemble::new(members, self.comparison.dir.as_deref(), None)?;
+        let mut deployment = Ensemble::new(members, self.comparison.dir.as_deref())?;
         deployment.start()?;
         let target = deployment.target();
         if nodes > 0 {
