@@ -29,16 +29,22 @@
 //! | `corruption` | bit flips and lost sectors |
 //! | `file_accidents` | deleted, truncated or replaced files |
 //! | `membership` | an administrator client that reconfigures the ensemble |
-//! | `state_checker` | checks safety invariants after every step, and convergence at the end |
+//! | `state_checker` | holds the global history of committed transactions, and checks it after every step |
+//! | `applied_log_checker` | compares the transactions that a server has applied with that history |
+//! | `ack_checker` | checks that learners acknowledge only durable data |
+//! | `convergence` | checks that all servers reach the same state at the end |
 //! | `hold_checker` | checks the rules for connections that are held through an election |
 //! | `reply_order` | checks that each learner gets its replies in request order |
 //! | `storage_model` | the expected contents of each server's disk |
 //! | `oracle` | a reference model that predicts every transaction, reply and watch event |
 //! | `trace` | the readable event trace, and the hash that identifies a run |
 
+mod ack_checker;
 mod apache_quirks;
+mod applied_log_checker;
 mod client;
 mod client_port;
+mod convergence;
 mod corruption;
 mod disk;
 mod effects;

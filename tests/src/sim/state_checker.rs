@@ -1,31 +1,29 @@
 //! The simulator's state checker: verifies Zab's safety invariants with a global view of all servers.
 //!
-//! It maintains one global history of committed transactions. A transaction counts as committed once any
-//! serving server or established leader has applied it. The first server to apply it extends the history, and
-//! all others are compared with that. The main invariants are:
+//! It maintains one global *history* of committed transactions. A transaction counts as committed once any serving
+//! server or established leader has applied it. After each step of a server, `applied_log_checker` compares that
+//! server's transactions with the history and appends the new ones. This file checks the invariants of the history:
 //!
-//! - Every serving server has applied a prefix of the history, and trees at the same zxid have the same
-//!   digest.
+//! - Trees at the same zxid have the same digest.
 //! - Each epoch has at most one leader.
-//! - A learner acknowledges only durable data, and a committed transaction is durable on a quorum.
 //! - Snapshots contain only committed transactions.
 //! - Writes are linearizable, and each request is committed at most once.
+//! - Sequence numbers are unique and increase with the zxid.
 //! - A session does not expire while its client is active.
 //!
-//! At the end of a run, all servers must converge to the same state.
+//! A *node* is a simulated machine. Messages name it by its server ID, which is its index plus one.
 
 use std::collections::{BTreeMap, HashMap};
 
 use zk_proto::{SessionId, Zxid};
 use zk_server::member::Serving;
 use zk_server::zab::Epoch;
-use zk_server::zab::wire::{QuorumPacket, kind};
 
 use super::hold_checker::WriteOrder;
 use super::membership::EnsembleConfig;
 use super::oracle::Oracle;
-use super::storage_model::{Entry, StorageModel};
-use super::{MS, Micros, NodeId, SECOND, Simulation, Violation};
+use super::storage_model::Entry;
+use super::{MS, Micros, NodeId, Simulation, Violation};
 
 /// Checks the safety invariants against the global committed history.
 #[derive(Debug)]
@@ -34,7 +32,7 @@ pub(super) struct StateChecker {
     configs: BTreeMap<i64, EnsembleConfig>,
     /// All committed transactions, in order.
     history: Vec<Entry>,
-    /// The zxid of each committed request, by session and cxid.
+    /// The zxid of each committed request, by session and cxid, the number that its client gave it.
     requests: HashMap<(i64, i32), Zxid>,
     /// The leader of each epoch.
     leaders: BTreeMap<u32, NodeId>,
@@ -54,7 +52,8 @@ pub(super) struct StateChecker {
     sequence_numbers: BTreeMap<i64, Zxid>,
     /// The reference model of all operations. Present only if the run has workload clients.
     pub oracle: Option<Oracle>,
-    /// Checked only together with the oracle, because other clients may reuse xids.
+    /// Checks that each session's writes commit in the order sent. Used only together with the oracle, because
+    /// other clients may reuse xids.
     pub write_order: WriteOrder,
 }
 
@@ -63,7 +62,6 @@ pub(super) struct StateChecker {
 const MIN_LIFETIME_AFTER_LEADER_ACTIVITY: Micros = 3200 * MS;
 /// The same bound for a request that a follower receives. It applies only while the ensemble is stable.
 const MIN_LIFETIME_AFTER_FOLLOWER_ACTIVITY: Micros = 2500 * MS;
-const CLOSE_SESSION: i32 = -11;
 
 impl StateChecker {
     pub fn new(config: EnsembleConfig, oracle: Option<Oracle>) -> Self {
@@ -89,10 +87,17 @@ impl StateChecker {
         self.deferred_violation.get_or_insert(reason);
     }
 
+    /// Number of committed transactions.
     pub fn committed(&self) -> usize {
         self.history.len()
     }
 
+    /// The committed transaction at an index of the history.
+    pub fn entry(&self, index: usize) -> Option<&Entry> {
+        self.history.get(index)
+    }
+
+    /// Number of epochs that had an established leader.
     pub fn epochs(&self) -> usize {
         self.leaders.len()
     }
@@ -108,7 +113,7 @@ impl StateChecker {
     }
 
     /// The configuration that a transaction was proposed in.
-    fn config_before(&self, zxid: Zxid) -> (Zxid, EnsembleConfig) {
+    pub fn config_before(&self, zxid: Zxid) -> (Zxid, EnsembleConfig) {
         let newest =
             self.configs.range(..zxid.0).next_back().expect("the initial configuration is always present");
         (Zxid(*newest.0), *newest.1)
@@ -149,8 +154,9 @@ impl StateChecker {
         Ok(())
     }
 
-    /// Fails if a session expires too soon after its last activity.
-    fn check_expiry(
+    /// Fails if a session expires too soon after its last activity. `stable` means that the faults ended long enough
+    /// ago for followers to report activity on time. `clock_speed` is the rate of the fastest server clock.
+    pub fn check_expiry(
         &self,
         session: i64,
         now: Micros,
@@ -175,7 +181,7 @@ impl StateChecker {
     }
 
     /// Number of committed transactions up to and including `zxid`, or `None` if it is not committed.
-    fn position(&self, zxid: Zxid) -> Option<usize> {
+    pub fn position(&self, zxid: Zxid) -> Option<usize> {
         if zxid.counter() == 0 {
             // The start of an epoch is not a transaction. It stands for everything before it.
             return Some(self.history.partition_point(|entry| entry.zxid < zxid));
@@ -261,7 +267,7 @@ impl StateChecker {
     }
 
     /// Appends a transaction to the history, and has the oracle check it.
-    fn commit(&mut self, entry: Entry, now: Micros) -> Result<(), Violation> {
+    pub fn commit(&mut self, entry: Entry, now: Micros) -> Result<(), Violation> {
         if let Some(oracle) = &mut self.oracle {
             oracle.commit(&entry.payload, now)?;
         }
@@ -304,7 +310,7 @@ impl Simulation {
         if mismatches > 0 {
             return Err(Violation(format!("node {}: the tree digest differs from the leader's", node + 1)));
         }
-        if self.verify_applied(node, last)? {
+        if self.check_applied_log(node, last)? {
             let (seen, by) = *self.checker.digests.entry(last.0).or_insert((digest, node));
             if seen != digest {
                 return Err(Violation(format!(
@@ -326,237 +332,9 @@ impl Simulation {
         }
     }
 
-    /// Compares the transactions that a node has applied, up to `last`, with the global history, and extends
-    /// the history with any new ones. Returns whether the node's digest needs checking, because it may have
-    /// advanced.
-    fn verify_applied(&mut self, node: NodeId, last: Zxid) -> Result<bool, Violation> {
-        let keeps_log =
-            self.nodes[node].process.as_ref().is_none_or(|process| process.member.replica().keeps_log());
-        if !keeps_log && last > self.nodes[node].model.log.last() {
-            // An observer without a log may be the first to apply a transaction, if the leader's disk is
-            // slow.
-            self.verify_via_other_log(node, last)?;
-            return match self.checker.position(last) {
-                Some(_) => Ok(true),
-                None => Err(Violation(format!("node {} applied {last}, which is not committed", node + 1))),
-            };
-        }
-        let base = self.nodes[node].model.log.base;
-        if self.nodes[node].model.verified_in_history.is_none() {
-            // The node's snapshot may hold transactions that the leader inherited from an earlier epoch. Only
-            // this leader's quorum has committed them, so they may be missing from the history.
-            self.verify_via_other_log(node, base)?;
-        }
-        let stable = self.healed_at.is_some_and(|since| self.now > since + 15 * SECOND);
-        let model = &mut self.nodes[node].model;
-        let mut at = match model.verified_in_history {
-            Some(at) => at,
-            None => self.checker.position(base).ok_or_else(|| {
-                Violation(format!(
-                    "node {} serves a tree based on snapshot {base}, which is not committed",
-                    node + 1
-                ))
-            })?,
-        };
-        let mut new = Vec::new();
-        let before = model.verified;
-        while let Some(entry) = model.log.entries.get(model.verified)
-            && entry.zxid <= last
-        {
-            match self.checker.history.get(at) {
-                Some(known) if known == entry => {}
-                Some(known) => {
-                    return Err(Violation(format!(
-                        "divergence: node {} applied {entry:?}, but the committed history has {known:?}",
-                        node + 1
-                    )));
-                }
-                None => {
-                    if entry.kind == CLOSE_SESSION && entry.cxid == 0 {
-                        self.checker.check_expiry(
-                            entry.session,
-                            self.now,
-                            stable,
-                            self.params.max_clock_speed(),
-                        )?;
-                    }
-                    self.checker.commit(entry.clone(), self.now)?;
-                    new.push(entry.clone());
-                }
-            }
-            at += 1;
-            model.verified += 1;
-        }
-        model.verified_in_history = Some(at);
-        let changed = model.verified != before;
-        let visible = model.verified.checked_sub(1).map_or(base, |at| model.log.entries[at].zxid);
-        if visible != last {
-            return Err(Violation(format!(
-                "node {} applied {last}, but its log has {visible} at that position",
-                node + 1
-            )));
-        }
-        for entry in new {
-            let (_, active) = self.checker.config_before(entry.zxid);
-            for config in [Some(active), entry.config].into_iter().flatten() {
-                let durable = |voter: NodeId| self.nodes[voter].model.has_durably(&entry);
-                if !config.is_quorum(durable) {
-                    return Err(Violation(format!(
-                        "node {} applied {}, which is durable on only {} of {} voters",
-                        node + 1,
-                        entry.zxid,
-                        config.count(durable),
-                        config.voters()
-                    )));
-                }
-            }
-            if self.active_epoch(node) == Some(Epoch(entry.zxid.epoch())) && !active.is_voter(node) {
-                return Err(Violation(format!(
-                    "node {} committed {} as leader of a configuration in which it is not a voter",
-                    node + 1,
-                    entry.zxid
-                )));
-            }
-        }
-        Ok(changed)
-    }
-
-    /// Extends the history up to `last`, which `node` has applied but not logged, from the log of another
-    /// node.
-    fn verify_via_other_log(&mut self, node: NodeId, last: Zxid) -> Result<(), Violation> {
-        if self.checker.position(last).is_some() {
-            return Ok(());
-        }
-        let has = |other: &NodeId| *other != node && self.nodes[*other].model.log.position(last) > Some(0);
-        let Some(other) = (0..self.nodes.len()).find(has) else { return Ok(()) };
-        let StorageModel { verified, verified_in_history, .. } = self.nodes[other].model;
-        self.verify_applied(other, last)?;
-        // The other node has not applied these entries itself, and may still lose unsynced ones. Do not count
-        // them as verified there.
-        let model = &mut self.nodes[other].model;
-        (model.verified, model.verified_in_history) = (verified, verified_in_history);
-        Ok(())
-    }
-
     /// The epoch of which a node is an established leader.
     pub(super) fn active_epoch(&self, node: NodeId) -> Option<Epoch> {
         self.nodes[node].process.as_ref()?.member.leads()
-    }
-
-    /// Checks that a learner's ACK or ACKEPOCH covers only durable state.
-    pub(super) fn check_sent(&mut self, node: NodeId, packet: &QuorumPacket) -> Result<(), Violation> {
-        if let Some(process) = &mut self.nodes[node].process {
-            process.port.hold.check_sent(packet)?;
-        }
-        let model = &self.nodes[node].model;
-        let zxid = Zxid(packet.zxid);
-        let violation = |what: &str| Violation(format!("durable ack: node {} sends {what}", node + 1));
-        match packet.kind {
-            kind::ACK if zxid.counter() == 0 && [model.accepted.0, model.current.0] != [zxid.epoch(); 2] => {
-                let (accepted, current) = (model.accepted, model.current);
-                return Err(violation(&format!(
-                    "the ACK of NEWLEADER {zxid}, but its durable epochs are accepted {accepted} and current {current}"
-                )));
-            }
-            kind::ACK if zxid.counter() == 0 => {}
-            kind::ACK => {
-                let durable = model.log.durable;
-                if durable < zxid {
-                    return Err(violation(&format!(
-                        "ACK {zxid}, but its log is durable only up to {durable}"
-                    )));
-                }
-                if self.rng.f64() < self.params.ack_audit_probability && !self.nodes[node].has_corruption() {
-                    self.audit_ack_durability(node, zxid)?;
-                }
-            }
-            kind::ACK_EPOCH => {
-                let (durable, last) = (model.log.durable, zxid);
-                if last > durable {
-                    return Err(violation(&format!(
-                        "ACKEPOCH with {last}, but its log is durable only up to {durable}"
-                    )));
-                }
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// Simulates a power loss on a copy of the node's disk, and checks that recovery finds the acknowledged
-    /// transaction.
-    fn audit_ack_durability(&mut self, node: NodeId, acknowledged: Zxid) -> Result<(), Violation> {
-        let disk = self.nodes[node].disk.after_kill().restart(&mut self.rng);
-        let last = super::disk::recovered_last_zxid(disk, self.params.commit_log_count).map_err(|e| {
-            Violation(format!("node {} would fail to recover from a power loss: {e}", node + 1))
-        })?;
-        if last < acknowledged {
-            return Err(Violation(format!(
-                "durable ack: node {} acknowledged {acknowledged}, but would recover only {last} after a power loss",
-                node + 1
-            )));
-        }
-        Ok(())
-    }
-
-    /// Checks that all servers are serving, with the same zxid, digest, sessions and configuration, and that
-    /// no acknowledged write is missing.
-    pub(super) fn check_converged(&mut self) -> Result<(), String> {
-        let mut first: Option<(Zxid, u64, Vec<SessionId>, Vec<u8>)> = None;
-        for (id, node) in self.nodes.iter().enumerate() {
-            let Some(process) = &node.process else { return Err(format!("node {} is not running", id + 1)) };
-            let may_not_serve = !self.params.leader_serves && process.member.leads().is_some();
-            if process.serving != Serving::Yes && !may_not_serve {
-                return Err(format!("node {} is not serving", id + 1));
-            }
-            let tree = process.shared.tree.read();
-            if let Some((owner, _)) = tree.all_ephemerals().find(|(owner, _)| !tree.has_session(*owner)) {
-                return Err(format!(
-                    "node {} still has an ephemeral znode of closed session {owner:#x}",
-                    id + 1
-                ));
-            }
-            let config = tree.config().map_or(&[][..], |(text, _)| text).to_vec();
-            let state = (tree.last_zxid(), tree.digest(), Self::sessions_of(process), config);
-            drop(tree);
-            if state.3 != process.member.status().membership.as_bytes() {
-                return Err(format!(
-                    "node {}: /zookeeper/config differs from the active configuration",
-                    id + 1
-                ));
-            }
-            match &first {
-                None => first = Some(state),
-                Some(first) if *first == state => {}
-                Some(first) => {
-                    return Err(format!("node {} is at {:?}, node 1 at {:?}", id + 1, state.0, first.0));
-                }
-            }
-        }
-        let end = first.map_or(Zxid::ZERO, |(zxid, ..)| zxid);
-        if end < self.checker.acknowledged {
-            return Err(format!(
-                "{} was acknowledged, but all servers are at {end}",
-                self.checker.acknowledged
-            ));
-        }
-        Ok(())
-    }
-
-    /// Checks that every node is in the active configuration.
-    pub(super) fn check_all_are_members(&self) -> Result<(), String> {
-        let (_, config) = self.checker.active_config();
-        match (0..self.nodes.len()).find(|&node| !config.contains(node)) {
-            Some(node) => Err(format!("node {} is not a member of the ensemble", node + 1)),
-            None => Ok(()),
-        }
-    }
-
-    /// Checks that expired container and TTL znodes have been deleted.
-    pub(super) fn check_expired_znodes_deleted(&self) -> Result<(), String> {
-        let (Some(oracle), Some(leader)) = (&self.checker.oracle, self.leader()) else { return Ok(()) };
-        let clock = self.nodes[leader].clock(self.now);
-        oracle.check_no_overdue_znodes(self.now, clock.wall_ms, self.params.container_check_ms)
     }
 
     /// The newest write acknowledged to any client. A write or sync that is sent now must be ordered after

@@ -1,8 +1,8 @@
 //! A model of what each simulated server should have on its disk: its transaction log and its epochs.
 //!
 //! The model is built from the disk operations that the server submits and completes. After a crash, it
-//! checks that recovery finds everything that was durable and nothing that was never written. The state
-//! checker uses it to tell which transactions a server has logged, and which of them are durable.
+//! checks that recovery finds everything that was durable and nothing that was never written. The
+//! checkers use it to tell which transactions a server has logged, and which of them are durable.
 
 use std::fmt;
 
@@ -83,7 +83,7 @@ impl Log {
     }
 }
 
-/// The expected disk contents of one node, and how far the state checker has verified them.
+/// The expected disk contents of one node, and how far its log has been compared with the committed history.
 #[derive(Debug, Clone, Default)]
 pub(super) struct StorageModel {
     pub log: Log,
@@ -93,10 +93,10 @@ pub(super) struct StorageModel {
     pub accepted: Epoch,
     /// The contents of `currentEpoch`.
     pub current: Epoch,
-    /// Number of log entries that are known to be committed.
-    pub verified: usize,
-    /// The corresponding position in the global committed history, once it is known.
-    pub verified_in_history: Option<usize>,
+    /// Number of log entries that the node has applied and that match the global history of committed transactions.
+    pub verified_entries: usize,
+    /// The index in that history that the next entry must match. `None` until the base has been located there.
+    pub history_position: Option<usize>,
 }
 
 impl StorageModel {
@@ -138,8 +138,8 @@ impl StorageModel {
                 self.previous_log = Some(self.log.clone());
                 self.log =
                     Log { base: pin.zxid, entries: Vec::new(), durable: self.log.durable.min(pin.zxid) };
-                self.verified = 0;
-                self.verified_in_history = None;
+                self.verified_entries = 0;
+                self.history_position = None;
             }
             DiskOp::Truncate(_) => self.previous_log = Some(self.log.clone()),
             _ => {}
@@ -183,7 +183,7 @@ impl StorageModel {
         let Some(keep) = self.log.position(last) else {
             return Err(Violation(format!("the log ends at {last}, which was never appended")));
         };
-        if keep < self.verified {
+        if keep < self.verified_entries {
             return Err(Violation(format!("committed transactions after {last} were truncated")));
         }
         self.log.entries.truncate(keep);
@@ -214,9 +214,9 @@ impl StorageModel {
             match self.previous_log.take() {
                 Some(previous_log) if previous_log.position(last).is_some() => {
                     self.log = previous_log;
-                    if self.verified > self.log.entries.len() {
-                        self.verified = 0;
-                        self.verified_in_history = None;
+                    if self.verified_entries > self.log.entries.len() {
+                        self.verified_entries = 0;
+                        self.history_position = None;
                     }
                 }
                 previous_log => {
