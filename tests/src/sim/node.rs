@@ -2,6 +2,9 @@
 //!
 //! The server is the production `Member`, configured by `server_options`. It does no I/O itself: `effects` gives it
 //! each input and carries out what it requests.
+//!
+//! Two kinds of fault damage a node's files: *corruption* flips bits or loses sectors, and an *accident* deletes,
+//! truncates or replaces a whole file. A server's *history* is its snapshots and transaction log.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -18,12 +21,15 @@ use zk_server::zab::{Epoch, Epochs, ServerId};
 
 use super::apache_quirks::Quirk;
 use super::client_port::ClientPort;
-use super::corruption::CURRENT;
+use super::corruption::CURRENT as CURRENT_EPOCH_FILE;
 use super::disk::{DiskItem, SnapshotJob};
 use super::file_accidents::AffectedFile;
 use super::membership::EnsembleConfig;
 use super::storage_model::StorageModel;
 use super::{Event, MS, Micros, NodeId, Simulation, Violation, trace};
+
+/// Seeds the hash tables of recovered trees. Any fixed value makes runs repeatable.
+const TREE_SEED: u64 = 7;
 
 /// A simulated machine. This state survives restarts of its server.
 pub(super) struct Node {
@@ -58,7 +64,7 @@ pub(super) struct Node {
     pub disk_factor: u64,
     /// Recovery found the history damaged, so the server must fetch a leader's.
     pub damaged: bool,
-    /// The expected contents of the disk.
+    /// The simulator's own record of the log and epochs that the disk should hold, to check recovery against.
     pub model: StorageModel,
     /// The Apache behavior that this node imitates on quorum connections.
     pub quirk: Option<Quirk>,
@@ -76,13 +82,16 @@ pub(super) enum Crash {
 /// A running server.
 pub(super) struct Process {
     pub member: Member,
+    /// Holds the data tree.
     pub shared: Arc<Shared>,
     pub dirs: DataDirs,
     pub storage: StorageWorker,
     pub log: Option<TxnLog>,
+    /// Disk operations that the server has submitted and that have not completed.
     pub queue: VecDeque<DiskItem>,
     /// Whether the disk is working on the front of the queue.
     pub busy: bool,
+    /// The snapshot that is being written.
     pub snapshot: Option<SnapshotJob>,
     pub purger: Purger,
     pub serving: Serving,
@@ -92,6 +101,7 @@ pub(super) struct Process {
     pub listening: bool,
     /// The observer master port is open.
     pub listening_to_observers: bool,
+    /// The client connections.
     pub port: ClientPort,
 }
 
@@ -181,6 +191,7 @@ impl Simulation {
         let machine = &mut self.nodes[node];
         let powered_before = std::mem::replace(&mut machine.powered, true);
         machine.generation += 1;
+        // Some starts crash within their first few disk operations.
         let interrupted =
             !self.healing && self.params.faults.crash_in_operation > 0.0 && self.rng.u8(0..6) == 0;
         let crash = if self.rng.bool() { Crash::PowerLoss } else { Crash::Kill };
@@ -197,6 +208,7 @@ impl Simulation {
         });
         match opened {
             Ok(process) => {
+                // The server started despite any accident, so the file will not be restored.
                 if let Some(file) = &mut self.nodes[node].accident {
                     file.original = None;
                 }
@@ -205,6 +217,7 @@ impl Simulation {
                 }
                 self.trace.log(|| "starts".into());
                 self.nodes[node].process = Some(process);
+                // Disarms a startup crash that has not triggered.
                 self.nodes[node].disk.inject(u64::MAX, Fault::PowerLoss);
                 self.schedule_tick(node);
                 self.step_with(node, |member, now, shell| member.begin(now, shell))
@@ -220,6 +233,7 @@ impl Simulation {
                 self.schedule(100 * MS, Event::Start { node });
                 Ok(())
             }
+            // A server may refuse to start with a damaged epoch file. Repair it as an operator would.
             Err(error) if self.restore_epoch_file(node) || self.restore_accepted_epoch(node) => {
                 self.trace.log(|| format!("refuses to start: {error}"));
                 self.schedule(500 * MS, Event::Start { node });
@@ -241,7 +255,7 @@ impl Simulation {
         };
         let fs = Arc::new(self.nodes[node].disk.clone());
         let dirs = DataDirs::open(fs, Path::new("/data"), None, true).map_err(|e| e.to_string())?;
-        let opened = StorageWorker::open(&dirs, &recovery, 7).map_err(|e| e.to_string())?;
+        let opened = StorageWorker::open(&dirs, &recovery, TREE_SEED).map_err(|e| e.to_string())?;
         let Opened { recovered, base, store, damaged, .. } = opened;
         let last = recovered.tree.last_zxid();
         let epochs = store.epochs();
@@ -253,6 +267,7 @@ impl Simulation {
         }
         self.nodes[node].damaged = damaged;
         let recent = recovered.recent;
+        // A server with an empty disk starts with the run's initial znodes, and writes them as its first snapshot.
         let tree = if base == Base::New {
             super::external_client::preset_tree(&self.params.preset)?
         } else {
@@ -268,7 +283,7 @@ impl Simulation {
         let replica = Replica::new(shared.clone(), options, now);
         let (mut ensemble, mut last_seen) = (self.initial_ensemble(), None);
         let mut storage =
-            StorageWorker::new(dirs.clone(), store, recovery, log, shared.clone(), true, 7, damaged);
+            StorageWorker::new(dirs.clone(), store, recovery, log, shared.clone(), true, TREE_SEED, damaged);
         if self.params.reconfig_enabled {
             let mut files = ConfigFiles::beside_data(&dirs, ServerId(node as i64 + 1));
             let found = files.read().map_err(|e| e.to_string())?;
@@ -309,7 +324,7 @@ impl Simulation {
         }
         self.counts.damaged_starts += 1;
         let machine = &mut self.nodes[node];
-        if machine.is_corrupt(Path::new(CURRENT)) {
+        if machine.is_corrupt(Path::new(CURRENT_EPOCH_FILE)) {
             machine.model.current = epochs.current;
         }
         machine.corrupt_files.clear();
@@ -328,6 +343,7 @@ impl Simulation {
         self.schedule(delay, event);
     }
 
+    /// Runs a server's periodic timer: reports the activity of its sessions, then lets it check its timeouts.
     pub(super) fn tick(&mut self, node: NodeId, generation: u64) -> Result<(), Violation> {
         if self.nodes[node].generation != generation || self.nodes[node].process.is_none() {
             return Ok(());
@@ -359,6 +375,7 @@ impl Simulation {
         self.after_crash(node, crash);
     }
 
+    /// Discards the process and its connections, and leaves the disk as the crash would.
     fn after_crash(&mut self, node: NodeId, crash: Crash) {
         let machine = &mut self.nodes[node];
         machine.disk = match crash {

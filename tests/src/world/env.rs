@@ -1,5 +1,8 @@
 //! The environment that the recipe explorer gives to a model.
 //!
+//! The explorer runs the production recipes and client against simulated servers, under random faults. A *model* is
+//! the workload and the invariants of one recipe. A *node* here is a znode.
+//!
 //! [`Env`] holds the state of one run: the plan, the virtual clock, the simulated servers and the client
 //! processes. Models use it to inspect the servers' tree directly, bypassing the client. An [`Actor`] is the
 //! handle of one task of a [`Process`]. It provides the client, seeded randomness and the means to report
@@ -44,9 +47,11 @@ const START_TIME: Duration = Duration::from_secs(1_699_920_000);
 ///
 /// The methods that inspect nodes read the tree of the most up-to-date server that is serving clients.
 pub struct Env {
-    /// The parameters of the run.
+    /// The parameters of the run, derived from its seed.
     pub plan: Plan,
+    /// The in-memory connections between the clients and the servers.
     pub(super) connections: Arc<Connections>,
+    /// The simulated servers.
     pub(super) sim: RefCell<Simulation>,
     /// The generator for components that do not have their own.
     pub(super) rng: RefCell<Rng>,
@@ -60,6 +65,7 @@ pub struct Env {
     pub(super) expired_sessions: RefCell<BTreeSet<SessionId>>,
     /// The processes that received a `NodeDeleted` event, by path.
     pub(super) deletion_events: RefCell<BTreeMap<String, BTreeSet<usize>>>,
+    /// Every process that was started, including crashed ones, by ID.
     pub(super) processes: RefCell<Vec<Rc<Process>>>,
 }
 
@@ -88,6 +94,7 @@ impl Env {
         Rc::new(Env {
             connections: Arc::default(),
             sim: RefCell::new(Simulation::new(plan.servers.clone(), tracing)),
+            // The constant is arbitrary. It separates this random sequence from others with the same seed.
             rng: RefCell::new(Rng::with_seed(plan.seed ^ 0x5743_6f72_6c64)),
             start: Instant::now(),
             phase: watch::Sender::new(Phase::Faulty),
@@ -362,7 +369,8 @@ impl Actor {
         self.env.phase() > Phase::Faulty
     }
 
-    /// Draws the cancellation point for the next operation. Nothing is cancelled after the faults have stopped.
+    /// Draws the point, if any, at which the next operation's future is dropped. Nothing is cancelled after the faults
+    /// have stopped.
     pub fn cancellation(&self) -> Cancellation {
         if self.is_healthy() {
             return Cancellation::Never;

@@ -1,11 +1,19 @@
 //! Recipe explorer model for `dubbo::Registry` (see [`Model`] for how a model is run).
 //!
 //! In each process, one actor registers providers, exports, overrides and mappings while the other subscribes as
-//! a consumer.
+//! a consumer. In Dubbo's terms:
+//!
+//! - A *provider* is the URL of a server of one service, stored as the name of an ephemeral znode.
+//! - An *export* registers an application instance, which refers to metadata that lists its services.
+//! - An *override* is a persistent URL that changes the parameters of providers.
+//! - A *mapping* is the comma-separated list of the applications that provide a service.
 //!
 //! Invariants: live providers are listed and departed ones are not, consumers converge on the stored providers
 //! with the overrides applied, and no application is lost from a mapping. The metadata of an instance describes
 //! all exports that share it.
+//!
+//! An *actor* is a task of a simulated client process. A run injects faults, then is *healthy* (every actor must
+//! record a success), then *finishing* (actors exit). `maybe_cancel` may drop an operation, and then yields `None`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -26,9 +34,12 @@ const PROVIDERS: &str = "/dubbo/com.foo.BarService/providers";
 const CONFIGURATORS: &str = "/dubbo/com.foo.BarService/configurators";
 const MAPPING: &str = "/dubbo/mapping/com.foo.BarService";
 const INSTANCES: &str = "/dubbo/shop";
+/// The index, within its process, of the actor that subscribes.
+const CONSUMER: usize = 1;
 
 #[derive(Default)]
 pub(super) struct DubboModel {
+    /// A counter that makes names unique.
     next: Cell<u64>,
     /// Whether consumers retain the last providers when the list becomes empty.
     keep_last: bool,
@@ -272,7 +283,7 @@ impl Model for DubboModel {
             while !actor.is_finishing() {
                 actor.random_sleep(1000).await;
                 match actor.role {
-                    1 => self.consume(&actor).await,
+                    CONSUMER => self.consume(&actor).await,
                     _ => match actor.random_below(5) {
                         0 => self.override_timeout(&actor).await,
                         1 => self.map(&actor).await,
@@ -286,6 +297,7 @@ impl Model for DubboModel {
         })
     }
 
+    /// Faults may delete any node except the mappings, which nothing would restore.
     fn deletable_nodes(&self, tree: &Tree) -> Vec<String> {
         let mut nodes = descendants(tree, "/dubbo");
         nodes.retain(|path| !path.starts_with("/dubbo/mapping"));

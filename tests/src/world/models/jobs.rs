@@ -1,11 +1,14 @@
 //! Recipe explorer model for `jobs::JobQueue` (see [`Model`] for how a model is run).
 //!
 //! Each process runs a worker, a client that submits and cancels jobs, and an administrator that changes the
-//! queue's settings and schedule.
+//! queue's settings and schedule. One of the workers is elected *master*, and assigns the jobs.
 //!
 //! Invariants: every accepted job gets exactly one result, which comes from its last attempt. No job is assigned
 //! twice at once, fencing tokens grow with the attempts, and retention removes everything. A schedule submits
 //! each occurrence exactly once, and assignments respect the pause, the concurrency limit and priorities.
+//!
+//! An *actor* is a task of a simulated client process. A run injects faults, then is *healthy* (every actor must
+//! record a success), then *finishing* (actors exit). `maybe_cancel` may drop an operation, and then yields `None`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,12 +24,20 @@ use zk_server::tree::Tree;
 use super::{Actor, ActorFuture, Env, Model, Plan, check_no_descendants, check_no_ephemerals, descendants};
 
 const ROOT: &str = "/jobs";
+/// Holds `<id>`, the JSON record of a job, and `<id>/status`, its result.
 const TASKS: &str = "/jobs/tasks";
+/// Holds `<worker>/<id>@...` for each job that is assigned to a worker.
 const ASSIGN: &str = "/jobs/assign";
+/// Holds `<id>@<nonce>` for each change of a job that the master has yet to load.
 const INBOX: &str = "/jobs/inbox";
 const SETTINGS: &str = "/jobs/job-settings";
 const SCHEDULES: &str = "/jobs/job-schedules";
 const SCHEDULE_PERIOD_S: u32 = 3;
+
+// The roles of the three actors in a process.
+const WORKER: usize = 0;
+const SUBMITTER: usize = 1;
+const ADMINISTRATOR: usize = 2;
 
 /// The payload selects the handler's behaviour. The result is the attempt's fencing token.
 type Queue = JobQueue<u64, u64>;
@@ -48,6 +59,7 @@ pub(super) struct JobsModel {
     occurrences: RefCell<BTreeMap<u32, i64>>,
     /// The jobs that the master knew to be assignable at the last check, with their priority.
     assignable: RefCell<BTreeMap<String, i64>>,
+    /// The servers' last zxid at the previous check.
     checked_zxid: Cell<Option<zk_proto::Zxid>>,
 }
 
@@ -68,6 +80,7 @@ fn priority(record: &serde_json::Value) -> i64 {
     record["options"]["priority"].as_i64().unwrap_or_default()
 }
 
+/// The job handler. Behaviour 0 fails its first attempt, 1 hangs in it, 2 reports progress, and the others sleep.
 async fn handle(attempts: Attempts, behaviour: u64, attempt: Attempt) -> Result<u64, Failure> {
     attempts
         .lock()
@@ -125,6 +138,7 @@ impl JobsModel {
             && count(ASSIGN) == count("/jobs/workers")
     }
 
+    /// Submits a job twice under one ID, which must create it once. May cancel and retry it, and awaits its result.
     async fn submit(&self, actor: &Actor, queue: &Queue) -> Result<(), JobError> {
         let id = format!("job-{}", self.next_id.replace(self.next_id.get() + 1));
         let behaviour = actor.random_below(8);
@@ -220,6 +234,8 @@ impl JobsModel {
         Ok(())
     }
 
+    /// For a scheduled job, whose ID has the time of day as `HHMMSS` after the date, checks that its occurrence is
+    /// not a duplicate and that the previous one was not skipped.
     fn check_occurrence(&self, id: &str, czxid: i64) -> Result<(), String> {
         let Some(time) = id.strip_prefix("tick-").and_then(|time| time.get(9..15)?.parse::<u32>().ok())
         else {
@@ -242,6 +258,7 @@ impl JobsModel {
         self.results.borrow().keys().any(|(job, _)| job == id)
     }
 
+    /// Checks that a job's attempts are ordered, and that its result comes from the last one and never changes.
     fn check_job(&self, env: &Env, path: &str) -> Result<(), String> {
         let id = &path[TASKS.len() + 1..];
         let Some(Some(stat)) = env.stat(path) else { return Ok(()) };
@@ -274,7 +291,7 @@ impl Model for JobsModel {
     fn run_actor(self: Rc<Self>, actor: Actor) -> ActorFuture {
         Box::pin(async move {
             let queue = Queue::new(actor.client(), ROOT).options(options());
-            if actor.role == 2 {
+            if actor.role == ADMINISTRATOR {
                 Self::administer(&actor, &queue)
                     .await
                     .unwrap_or_else(|error| actor.violation(error.to_string()));
@@ -283,8 +300,8 @@ impl Model for JobsModel {
             loop {
                 actor.random_sleep(1000).await;
                 let result = match actor.role {
-                    0 if !Self::is_drained(&actor) => self.work(&actor, &queue).await,
-                    1 if !actor.is_finishing() => self.submit(&actor, &queue).await,
+                    WORKER if !Self::is_drained(&actor) => self.work(&actor, &queue).await,
+                    SUBMITTER if !actor.is_finishing() => self.submit(&actor, &queue).await,
                     _ => break,
                 };
                 let cancelled = |id: &String| self.cancelled.borrow().contains(id);

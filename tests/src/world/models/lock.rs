@@ -1,11 +1,13 @@
 //! Recipe explorer workload for `DistributedLock` and `ReentrantLock`, run by the shared
 //! [`HolderModel`](super::holder::HolderModel).
 //!
-//! Actors acquire the lock with a random suspend policy and make fenced writes. The seed selects the node layout
-//! and, for the `lock-options` recipe, a lock delay, a maximum hold time or reentrant use.
+//! Actors, the tasks of simulated client processes, acquire the lock and make fenced writes: writes that commit only
+//! while the lock's node exists. Each picks a random `OnSuspend` policy, which decides when a disconnected holder gives
+//! up. The seed selects the node layout and, for `lock-options`, a lock delay, a maximum hold time or reentrant use.
 //!
-//! Invariants: holders with a valid lease exclude each other, fencing tokens increase (so waiters are served in
-//! order), fenced writes commit in token order, a release causes no herd effect, and no node is left behind.
+//! `HolderModel` checks that holders with a valid lease exclude each other, fencing tokens increase (so waiters are
+//! served in order), fenced writes commit in token order, and no node is left behind. This file adds that a release
+//! causes no herd effect.
 
 use std::time::Duration;
 
@@ -82,8 +84,10 @@ impl Workload for LockWorkload {
             OnSuspend::Strict,
             OnSuspend::Never,
         ]);
+        // A holder that ignores its lease may overlap with its successor, so only its writes are checked.
         let mode = if on_suspend == OnSuspend::Never { HoldMode::Unleased } else { HoldMode::Exclusive };
         let lock = self.build_lock(actor, on_suspend);
+        // The random point, if any, at which the acquire call is dropped.
         let cancellation = actor.cancellation();
         if self.feature == Feature::Reentrant {
             let call = acquire_twice(actor, lock);
@@ -94,7 +98,8 @@ impl Workload for LockWorkload {
             return;
         }
         // A waiter that gives up can still receive an event for the node that it watched. Runs without faults
-        // count those events to detect a herd effect, so their actors always wait.
+        // count those events to detect a herd effect, so their actors always wait. Choice 0 means not to wait,
+        // 1 to wait with a timeout, and any other to wait forever.
         let choice = if actor.env.plan.is_fault_free() { 2 } else { actor.random_below(6) };
         let wait = Wait::from_choice(actor, choice);
         let call = async {

@@ -1,9 +1,13 @@
 //! Recipe explorer model for `naming::Resolver` (see [`Model`] for how a model is run).
 //!
-//! In each process, one actor announces endpoints and sets fixed ones while the other watches a name.
+//! In each process, one actor announces endpoints and sets fixed ones while the other watches a name. An announced
+//! endpoint is an ephemeral child of the name's znode. The fixed ones are a comma-separated list in its data.
 //!
 //! Invariants: a name resolves to its live announced endpoints plus its fixed ones, every watcher converges on
 //! that set, and no announcement is left behind.
+//!
+//! An *actor* is a task of a simulated client process. A run injects faults, then is *healthy* (every actor must
+//! record a success), then *finishing* (actors exit). `maybe_cancel` may drop an operation, and then yields `None`.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -17,6 +21,8 @@ use super::support::{await_convergence, is_connection_or_session_loss};
 use super::{Actor, ActorFuture, Env, Model, Plan};
 
 const BASE: &str = "/dns";
+/// The index, within its process, of the actor that watches.
+const WATCHER: usize = 1;
 const NAMES: [&str; 2] = ["orders.shop", "bills.shop"];
 
 pub(super) struct NamingModel;
@@ -44,6 +50,7 @@ impl NamingModel {
         NamingModel
     }
 
+    /// Announces an endpoint for a while, and unregisters or drops it.
     async fn announce(&self, actor: &Actor) {
         let (resolver, name) = (Resolver::new(actor.client(), BASE), actor.pick(&NAMES));
         // Use either this process's own endpoint or one that other actors also announce.
@@ -72,9 +79,9 @@ impl NamingModel {
             let plan = &actor.env.plan;
             let has_recovered = actor.env.now_us() > plan.faulty_us + plan.session_timeout_ms * 1000;
             match actor.maybe_cancel(announcement.unregister()).await {
-                // While disconnected, `withdraw` waits no longer than the session can live.
+                // While disconnected, `unregister` waits no longer than the session can live.
                 Some(Err(RecipeError::Timeout(_))) if !has_recovered => {}
-                Some(Err(error)) => actor.violation(format!("withdraw failed: {error}")),
+                Some(Err(error)) => actor.violation(format!("unregister failed: {error}")),
                 Some(Ok(())) | None => {}
             }
         }
@@ -87,7 +94,7 @@ impl NamingModel {
             .collect();
         actor.set_status("setting fixed endpoints");
         let resolver = Resolver::new(actor.client(), BASE);
-        match actor.cancellation().apply(resolver.set_fixed(actor.pick(&NAMES), &list)).await {
+        match actor.maybe_cancel(resolver.set_fixed(actor.pick(&NAMES), &list)).await {
             None => {}
             Some(Ok(())) => actor.record_success(),
             Some(Err(error)) if is_connection_or_session_loss(&error) => {}
@@ -95,7 +102,7 @@ impl NamingModel {
         }
     }
 
-    /// Watches one name and the whole zone for a while, and checks that both converge.
+    /// Watches one name and the zone (all names) for a while, and checks that both converge.
     async fn watch(&self, actor: &Actor) {
         let (resolver, name) = (Resolver::new(actor.client(), BASE), actor.pick(&NAMES));
         actor.set_status("starting a watcher");
@@ -155,7 +162,7 @@ impl Model for NamingModel {
             while !actor.is_finishing() {
                 actor.random_sleep(1000).await;
                 match actor.role {
-                    1 => self.watch(&actor).await,
+                    WATCHER => self.watch(&actor).await,
                     _ if actor.chance(0.2) => self.set_fixed(&actor).await,
                     _ => self.announce(&actor).await,
                 }

@@ -5,6 +5,9 @@
 //!
 //! Invariants: no item has two owners, an item is never reassigned without a `Release` or `Lost` state, and once
 //! membership is stable every item has exactly one owner and every member has its fair share.
+//!
+//! An *actor* is a task of a simulated client process. A run injects faults, then is *healthy* (every actor must
+//! record a success), then *finishing* (actors exit). `maybe_cancel` may drop an operation, and then yields `None`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,6 +23,7 @@ use super::super::holder_checker::{HoldMode, HolderChecker};
 use super::{Actor, ActorFuture, Env, Model, Plan, check_no_ephemerals};
 
 const PATH: &str = "/partition";
+/// Prefix of the znodes that owners write to, one per item.
 const DATA: &str = "/data";
 const ITEMS: [&str; 5] = ["item-a", "item-b", "item-c", "item-d", "item-e"];
 
@@ -28,15 +32,18 @@ type OwnedItems = BTreeMap<String, Rc<PartitionItem>>;
 
 pub(super) struct PartitionModel {
     assignment: Assignment,
+    /// How long the membership must be stable before items are assigned.
     boundary: Duration,
+    /// Number of actors in each process. Each is a member, and its role is its index in the process.
     roles: usize,
-    /// One checker per item.
+    /// For each item, checks that owners do not overlap and that their writes commit in token order.
     holders: [HolderChecker; ITEMS.len()],
     /// The names of the items that each member holds, by process and role.
     shares: RefCell<BTreeMap<(usize, usize), Vec<String>>>,
 }
 
 impl PartitionModel {
+    /// The znodes that exist at the start, each with its next sequence number.
     pub fn initial_nodes(_exhaust_sequence: bool) -> Vec<(String, i32)> {
         ITEMS.iter().map(|item| (format!("{DATA}-{item}"), 0)).collect()
     }
@@ -52,6 +59,7 @@ impl PartitionModel {
         }
     }
 
+    /// Joins the group under a new ID, participates for a while, and leaves.
     async fn run_once(&self, actor: &Actor, iteration: u64) {
         let id = format!("{}-{iteration}", actor.name());
         let rebalance = actor.pick(&[Rebalance::Cooperative, Rebalance::Cooperative, Rebalance::Eager]);
@@ -127,6 +135,7 @@ impl PartitionModel {
     /// Replaces the member's items with a new assignment, and checks that none was revoked silently.
     fn accept_assignment(&self, actor: &Actor, items: &Partition, owned: &mut OwnedItems) {
         actor.trace(|| format!("acquired {:?}", items.names()));
+        // Once the faults have stopped, only a balanced assignment counts as a success.
         if !actor.is_healthy() {
             actor.record_success();
         }
@@ -145,7 +154,8 @@ impl PartitionModel {
                 continue;
             }
             let item = Rc::new(item.clone());
-            self.holders[index].add_published(actor, &item, HoldMode::Exclusive, true);
+            let increasing_tokens = true;
+            self.holders[index].add_published(actor, &item, HoldMode::Exclusive, increasing_tokens);
             owned.insert(name.to_owned(), item);
         }
     }

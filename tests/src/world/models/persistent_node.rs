@@ -4,6 +4,9 @@
 //!
 //! Invariants: once the faults have stopped, the node exists with the latest data; it is gone after `close`; and
 //! no node is left behind, which also rules out duplicates of a sequential node.
+//!
+//! An *actor* is a task of a simulated client process. A run injects faults, then is *healthy* (every actor must
+//! record a success), then *finishing* (actors exit). `maybe_cancel` may drop an operation, and then yields `None`.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -24,6 +27,7 @@ pub(super) struct PersistentNodeModel {
 }
 
 impl PersistentNodeModel {
+    /// The znodes that exist at the start, each with its next sequence number.
     pub fn initial_nodes(_exhaust_sequence: bool) -> Vec<(String, i32)> {
         vec![(PATH.to_owned(), 0)]
     }
@@ -88,6 +92,7 @@ impl PersistentNodeModel {
         let path = node.path();
         actor.set_status(format!("closing {requested_path}"));
         let closed = actor.maybe_cancel(node.close()).await;
+        // Ephemeral mode is exempt, because its path is reused.
         if let (Some(Ok(())), Some(path)) = (&closed, &path)
             && mode != PersistentNodeMode::Ephemeral
             && actor.env.certainly_exists(path)
@@ -141,6 +146,7 @@ impl Model for PersistentNodeModel {
             .borrow()
             .with_newest_tree(|tree| descendants(tree, PATH))
             .ok_or("no server is available")?;
+        // A node's name starts with that of its actor, `p<process>.<index>`.
         let owner_crashed = |path: &String| {
             self.may_remain.borrow().contains(path)
                 && env.processes.borrow().iter().any(|process| {

@@ -4,6 +4,9 @@
 //!
 //! Invariants: the node exists with the latest data for as long as it is maintained, and it disappears some time
 //! after its owner stops for any reason.
+//!
+//! An *actor* is a task of a simulated client process. A run injects faults, then is *healthy* (every actor must
+//! record a success), then *finishing* (actors exit). `maybe_cancel` may drop an operation, and then yields `None`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -33,6 +36,7 @@ pub(super) struct TtlNodeModel {
 }
 
 impl TtlNodeModel {
+    /// The znodes that exist at the start, each with its next sequence number.
     pub fn initial_nodes(_exhaust_sequence: bool) -> Vec<(String, i32)> {
         vec![(PATH.to_owned(), 0)]
     }
@@ -42,6 +46,7 @@ impl TtlNodeModel {
         TtlNodeModel { expected: RefCell::default(), sweep_interval_us }
     }
 
+    /// Uses one `TtlNode` from start to end. Paths repeat, so the node may be left from an earlier iteration.
     async fn run_once(&self, actor: &Actor, iteration: u64) {
         let path = format!("{PATH}/{}-{}", actor.name(), iteration % 3);
         let ttl = Duration::from_millis(actor.pick(&[1000, 3000, 8000]));
@@ -52,6 +57,7 @@ impl TtlNodeModel {
             Some(Ok(node)) => node,
             Some(Err(error)) => return actor.violation(format!("start failed: {error}")),
         };
+        // Once the faults have stopped, only a write counts as a success.
         if !actor.is_healthy() {
             actor.record_success();
         }
@@ -125,6 +131,7 @@ impl Model for TtlNodeModel {
     fn check(&self, env: &Env) -> Result<(), String> {
         for (path, ExpectedNode { data, process }) in &*self.expected.borrow() {
             // In an ensemble, the write may have reached a server that is ahead of the one inspected here.
+            // So only a single server is checked.
             let stored = env.data(path);
             let differs = stored.as_deref() != Some(data.as_bytes());
             if differs && env.plan.servers.voters == 1 && env.exists("/") {
