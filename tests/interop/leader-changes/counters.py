@@ -189,5 +189,7 @@ def terminate(leader):
     """Stops a leader with SIGTERM, and requires that it hands over first."""
     process = leader.process
     leader.stop()
-    if process.returncode or "handed over leadership before stopping" not in leader.log():
+    shutdown = leader.log().partition("stopping signal=")[2]
+    followed_successor = re.search(r"handing over leadership.*FOLLOWING: synchronized", shutdown, re.DOTALL)
+    if process.returncode or not followed_successor or "stopping without a handover" in shutdown:
         raise Failed(f"{leader} did not hand over and exit cleanly (status {process.returncode}):\n{leader.log()[-3000:]}")
