@@ -86,6 +86,22 @@ fn a_write_that_the_next_leader_inherits_is_answered_and_not_repeated() {
     });
 }
 
+/// The missed transactions are no longer in memory, and are larger than the tree.
+#[test]
+fn a_follower_that_lags_far_behind_keeps_its_connections() {
+    with_three_servers(Params { commit_log_count: 1, ..scripted(3, 0) }, |sim| {
+        let mut connection = sim.connect_to(1)?;
+        sim.set_blocked(3, 1, PeerPort::Quorum, true);
+        for _ in 0..20 {
+            sim.execute_via(2, &Request::SetData { path: "/".into(), data: Some(&[0; 500]), version: -1 })?;
+        }
+        sim.kill(&[3]);
+        sim.send_request(&mut connection, &create("/a"));
+        assert_eq!(reply(sim, &connection)?, Some(ErrorCode::OK));
+        Ok(())
+    });
+}
+
 #[test]
 fn a_write_is_not_confused_with_one_that_had_the_same_xid_on_an_earlier_connection() {
     with_three_servers(scripted(3, 0), |sim| {

@@ -17,6 +17,9 @@ use crate::zab::history::follows;
 /// Attempts to reach the moving history window from the log, before falling back to a snapshot.
 const READ_ATTEMPTS: u32 = 3;
 
+/// A learner of the previous epoch that joins within this time is probably holding client connections.
+const HOLDING_LIKELY_MS: u64 = 5000;
+
 /// How a learner is brought up to date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Transfer {
@@ -57,6 +60,8 @@ struct View<'a> {
     snapshot_bytes: u64,
     /// On an observer master: the real leader's epoch.
     relayed: Option<Epoch>,
+    /// A snapshot would close the learner's held connections, so even a DIFF that is larger is better.
+    avoid_snapshot: bool,
 }
 
 impl View<'_> {
@@ -110,7 +115,11 @@ impl View<'_> {
     fn log_bytes_max(&self) -> Option<u64> {
         let limit = self.options.backlog_bytes_max as u64;
         let factor = self.options.snapshot_size_factor.filter(|factor| *factor >= 0.0)?;
-        let share = if factor == 0.0 { u64::MAX } else { (self.snapshot_bytes as f64 * factor) as u64 };
+        let share = if factor == 0.0 || self.avoid_snapshot {
+            u64::MAX
+        } else {
+            (self.snapshot_bytes as f64 * factor) as u64
+        };
         Some(share.min(limit)).filter(|bytes| *bytes > 0)
     }
 }
@@ -124,7 +133,12 @@ impl Leader {
         history: &History,
         out: &mut Vec<Output>,
     ) {
+        let Some(link) = self.links.get(&conn) else { return };
         let view = View {
+            avoid_snapshot: self.notice.records_moves
+                && link.current == Some(self.summary.0)
+                && link.last.epoch() == self.summary.0.0
+                && now_ms.saturating_sub(self.started_ms) < HOLDING_LIKELY_MS,
             history,
             options: &self.options,
             committed: self.committed,
@@ -132,7 +146,6 @@ impl Leader {
             snapshot_bytes: self.snapshot_bytes,
             relayed: self.relays.then_some(self.epoch),
         };
-        let Some(link) = self.links.get(&conn) else { return };
         let transfer = view.choose(link.last, link.current);
         let to = view.applied;
         let kind = match transfer {
