@@ -1,14 +1,45 @@
-//! The checks at the end of a run: once faults and workload have stopped, all servers must reach the same state.
+//! The liveness checks. At the end of a run, once faults and workload have stopped, all servers must reach the same state.
 //!
-//! The checks are polled, so an error only says what has not converged yet. It becomes a violation if it persists
+//! Those checks are polled, so an error only says what has not converged yet. It becomes a violation if it persists
 //! until the run's deadline.
 
 use zk_proto::{SessionId, Zxid};
 use zk_server::member::Serving;
+use zk_server::zab::wire::{QuorumPacket, kind};
 
-use super::Simulation;
+use super::{NodeId, Simulation, Violation};
+
+/// How often a member may refuse one leader's epoch. The leader misses a refusal only if its connection breaks.
+const REFUSALS_MAX: u32 = 12;
 
 impl Simulation {
+    /// Checks a packet from a learner to `leader`. A member that has accepted a newer epoch sends an ACKEPOCH and
+    /// disconnects. The leader must then step down, or that member could never rejoin. This is checked during the run,
+    /// because any later election would hide the failure.
+    pub(super) fn check_not_locked_out(
+        &mut self,
+        node: NodeId,
+        leader: NodeId,
+        packet: &QuorumPacket,
+    ) -> Result<(), Violation> {
+        if packet.kind != kind::ACK_EPOCH || !self.checker.active_config().1.contains(node) {
+            return Ok(());
+        }
+        let Some(epoch) = self.active_epoch(leader).filter(|epoch| *epoch < self.nodes[node].model.accepted)
+        else {
+            return Ok(());
+        };
+        let refused = &mut self.nodes[node].refused_epoch;
+        *refused = (epoch, if refused.0 == epoch { refused.1 + 1 } else { 1 });
+        if refused.1 > REFUSALS_MAX {
+            return Err(Violation(format!(
+                "node {} is locked out of epoch {epoch}, whose leader stays",
+                node + 1
+            )));
+        }
+        Ok(())
+    }
+
     /// Checks that all servers are serving, with the same zxid, digest, sessions and configuration, and that
     /// no acknowledged write is missing.
     pub(super) fn check_converged(&mut self) -> Result<(), String> {

@@ -64,6 +64,8 @@ pub(super) struct Node {
     pub disk_factor: u64,
     /// Recovery found the history damaged, so the server must fetch a leader's.
     pub damaged: bool,
+    /// The last epoch that the server refused to join because it had accepted a newer one, and how often.
+    pub refused_epoch: (Epoch, u32),
     /// The simulator's own record of the log and epochs that the disk should hold, to check recovery against.
     pub model: StorageModel,
     /// The Apache behavior that this node imitates on quorum connections.
@@ -124,6 +126,7 @@ impl Node {
             older_disk: SimDisk::new(),
             disk_factor: 1,
             damaged: false,
+            refused_epoch: (Epoch::default(), 0),
             model: StorageModel::default(),
             quirk: None,
         }

@@ -106,5 +106,11 @@ pub(super) fn before_shutdown(state: &State) {
     while led && Instant::now() < deadline && state.core.with_member(established_leader).flatten().is_none() {
         std::thread::sleep(POLL_INTERVAL);
     }
+    if let Some(leader) = state.core.with_member(established_leader).flatten()
+        && led
+        && Some(leader) != state.config.server_id
+    {
+        tracing::info!(%leader, "handed over leadership before stopping");
+    }
     state.core.change_member(|member, shell| member.stop_holding(shell));
 }

@@ -38,6 +38,9 @@ impl Simulation {
                     break;
                 };
                 self.check_sent(node, &packet)?;
+                if let Some(leader) = self.net.owner(id, Side::Acceptor) {
+                    self.check_not_locked_out(node, leader, &packet)?;
+                }
                 if let Some(connection) = &mut self.net.conns[id] {
                     connection.replies.learner_sent(packet);
                 }
