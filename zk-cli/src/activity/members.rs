@@ -18,6 +18,9 @@ use crate::ensemble::probe::{four_letter, probe};
 use crate::ensemble::status::discover;
 use crate::error::{Context, Error, Exit, Result};
 
+/// A member that was queried, with its server ID and its reply.
+type Outcome<T> = (Rc<Member>, Result<(u8, T)>);
+
 /// The membership is read again after this time.
 const MEMBERSHIP_AGE_MAX: Duration = Duration::from_secs(30);
 
@@ -176,7 +179,7 @@ impl Members {
     /// Runs `query` on all members concurrently. Fails only if none of them replies.
     pub(super) async fn survey<T>(&self, query: impl AsyncFn(&Member) -> Result<T>) -> Result<Survey<T>> {
         let mut membership_error = None;
-        let mut outcomes: Vec<(Rc<Member>, Result<(u8, T)>)> = Vec::new();
+        let mut outcomes: Vec<Outcome<T>> = Vec::new();
         // The first round can reveal more members.
         for _ in 0..2 {
             let is_new = |host: &Host| outcomes.iter().all(|(member, _)| member.host != *host);
@@ -206,7 +209,7 @@ impl Members {
     }
 
     /// Keeps one reply for each member, which may have several addresses, and names the members without one.
-    fn merge<T>(&self, outcomes: Vec<(Rc<Member>, Result<(u8, T)>)>) -> Result<Survey<T>> {
+    fn merge<T>(&self, outcomes: Vec<Outcome<T>>) -> Result<Survey<T>> {
         let mut missing: Vec<u64> = self.membership.borrow().members.iter().map(|member| member.id).collect();
         let in_ensemble = missing.clone();
         let (mut replies, mut failures) = (Vec::new(), Vec::new());

@@ -76,7 +76,7 @@ fn top_finds_the_busiest_client_of_any_member_and_names_a_missing_member() {
         let (first, prefix) = (&report["sessions"][0], &report["prefixes"][0]);
         assert_eq!(report["members"].as_array().unwrap().len(), 3);
         first["session"] == id
-            && first["server"] == (busy_index + 1).to_string()
+            && first["server"].as_str() == Some(&(busy_index + 1).to_string())
             && first["identities"] == json!(["digest:alice"])
             && prefix["name"] == "/app/hot"
             && requests(prefix) > requests(first)
