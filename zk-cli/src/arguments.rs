@@ -1,5 +1,6 @@
 //! Conventions that apply to every subcommand: `ZK_CONNECT`, `-R`, and connection options before the subcommand.
 
+use std::convert::Infallible;
 use std::ffi::OsString;
 
 use clap::{Args, Command, Parser};
@@ -21,6 +22,20 @@ pub fn parse<T: Parser>() -> T {
     let args = move_leading_options(&command, std::env::args_os());
     let mut matches = command.try_get_matches_from_mut(args).unwrap_or_else(|error| error.exit());
     T::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.format(&mut command).exit())
+}
+
+/// Removes trailing slashes from the path of a subtree that is only read. Commands that change a node must not use
+/// this, because `/app/$NAME` with an empty variable would then address `/app`.
+pub fn trim_directory(path: &str) -> &str {
+    match path.trim_end_matches('/') {
+        "" if !path.is_empty() => "/",
+        trimmed => trimmed,
+    }
+}
+
+/// [`trim_directory`] as a value parser.
+pub fn parse_directory(path: &str) -> Result<String, Infallible> {
+    Ok(trim_directory(path).to_owned())
 }
 
 /// `address` becomes a default value, so that a `--config` file's client port takes precedence over it.

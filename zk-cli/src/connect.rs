@@ -96,6 +96,9 @@ impl Common {
             }
         };
         let Err(zk_client::Error::Connect { last, .. }) = connected else { return Ok(connected?) };
+        if let Some(error) = sasl_unsupported(&last) {
+            return Err(error);
+        }
         let Outage { cause, next_step } = Outage::diagnose(self).await.unwrap_or_else(|| Outage {
             cause: last,
             next_step: "a server is running, so check the leader with `zk status`, and the server's log"
@@ -142,6 +145,15 @@ impl Common {
     fn is_address_from_env(&self) -> bool {
         address_from_env().is_some_and(|address| address == self.connect)
     }
+}
+
+/// The authentication error, if the last connection attempt failed because the server has no SASL. The client retries
+/// in that case, since another server may have it, and reports the cause only as text.
+pub fn sasl_unsupported(last_attempt: &str) -> Option<Error> {
+    last_attempt.contains("has no SASL configuration").then(|| {
+        Error::new(Exit::Denied, last_attempt)
+            .with_hint("use digest:USER:PASSWORD, or configure SASL on the server")
+    })
 }
 
 /// The value of `ZK_CONNECT`, unless it is blank.

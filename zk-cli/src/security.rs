@@ -84,6 +84,11 @@ impl SecurityArgs {
         self.loaded.get_or_init(|| self.load()).clone()
     }
 
+    /// Whether the user supplied credentials or a client certificate.
+    pub fn has_identity(&self) -> bool {
+        self.tls.tls_cert.is_some() || self.credentials().is_ok_and(|all| !all.is_empty())
+    }
+
     /// The next step after an ACL has denied an operation to a session with `credentials`.
     pub fn denial_hint(&self, credentials: &[Auth]) -> &'static str {
         match credentials {

@@ -12,7 +12,7 @@ use zk_client::{Client, Host, ServerCode};
 
 use super::four_letter::PacketCounts;
 use crate::admin;
-use crate::connect::{Common, block_on, parse_nonzero_timeout};
+use crate::connect::{Common, block_on, parse_nonzero_timeout, sasl_unsupported};
 use crate::ensemble::config::{Membership, hosts};
 use crate::ensemble::probe::{four_letter, probe};
 use crate::ensemble::status::discover;
@@ -84,12 +84,39 @@ impl Member {
         let existing = self.session.borrow().clone();
         let zk = match existing {
             Some(zk) => zk,
-            None => self.common.builder()?.close_timeout(self.timeout).lazy()?,
+            None => {
+                let zk = self.open().await?;
+                // A concurrent query may have opened one meanwhile.
+                self.session.borrow_mut().get_or_insert(zk).clone()
+            }
         };
-        self.session.replace(Some(zk.clone()));
         let connected = self.in_time(async { Ok(zk.connected().await?) }).await;
         connected.inspect_err(|_| drop(self.session.take())).context(format!("{}: no session", self.host))?;
         Ok(zk)
+    }
+
+    async fn open(&self) -> Result<Client> {
+        let builder =
+            self.common.builder()?.close_timeout(self.timeout).initial_connect_timeout(self.timeout);
+        match builder.await {
+            Err(zk_client::Error::Connect { last, .. }) => {
+                Err(sasl_unsupported(&last).unwrap_or_else(|| {
+                    let message = format!("{}: no session after {:?}: {last}", self.host, self.timeout);
+                    Error::new(Exit::Unavailable, message)
+                }))
+            }
+            opened => opened.context(format!("{}: no session", self.host)),
+        }
+    }
+
+    /// Explains a reply without paths.
+    pub(super) fn hidden_paths_note(&self) -> &'static str {
+        match self.common.security.has_identity() {
+            true => {
+                "paths are hidden: the given credentials are not the super user's, or no super user is configured"
+            }
+            false => "paths are hidden; authenticate as the super user",
+        }
     }
 
     pub(super) fn session(&self) -> Result<Client> {
@@ -117,6 +144,12 @@ impl Member {
             Err(error) if error.code == Some(ServerCode::UNIMPLEMENTED) => {
                 self.product.borrow_mut().1 = false;
                 Ok(None)
+            }
+            Err(error) if error.code == Some(ServerCode::NO_AUTH) && self.common.security.has_identity() => {
+                Err(error.with_hint(
+                    "the given credentials are not the super user's, or no super user is configured \
+                     (DigestAuthenticationProvider.superDigest)",
+                ))
             }
             result => result.map(Some),
         }

@@ -147,7 +147,6 @@ pub struct Report {
 
 const ONLY_CONS: &str = "only request rates of connected sessions; the rest needs zk-server 0.1.1";
 const DISABLED: &str = "only watches, because activity.enabled is false";
-const NO_PATHS: &str = "paths are hidden; authenticate as the super user";
 
 /// The activity of a member, whether it is detailed, and what it lacks.
 async fn query(member: &Member, depth: u8) -> Result<(Activity, bool, Option<&'static str>)> {
@@ -162,7 +161,7 @@ async fn query(member: &Member, depth: u8) -> Result<(Activity, bool, Option<&'s
             (activity, true, Some(DISABLED))
         }
         Some(Summary { paths_visible, activity, .. }) => {
-            (activity, true, (!paths_visible).then_some(NO_PATHS))
+            (activity, true, (!paths_visible).then(|| member.hidden_paths_note()))
         }
     })
 }

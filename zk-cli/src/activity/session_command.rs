@@ -7,7 +7,9 @@ use serde_json::json;
 use zk_proto::SessionId;
 
 use super::members::MemberArgs;
-use super::sessions::{self, Closed, Connection, Details, Listing, Session, parse_id};
+use super::sessions::{
+    self, Closed, Connection, Details, Listing, Session, parse_exact_id, parse_id, rounding_warning,
+};
 use super::{duration, exit_code, identities, or_dash};
 use crate::error::Result;
 use crate::nodes::show::time;
@@ -24,9 +26,9 @@ pub enum SessionCommand {
     },
     /// Show a session's client, ephemeral nodes and watches.
     Show {
-        /// The session ID, such as the `ephemeralOwner` of a node.
-        #[arg(value_parser = parse_id, allow_negative_numbers = true)]
-        id: SessionId,
+        /// The session ID, in hexadecimal or decimal.
+        #[arg(value_parser = parse_shown_id, allow_negative_numbers = true)]
+        id: (SessionId, Option<String>),
         #[command(flatten)]
         members: MemberArgs,
     },
@@ -35,12 +37,17 @@ pub enum SessionCommand {
     /// The client is not stopped, and may act as the holder of a lock until it notices. Only fencing tokens keep it
     /// from interfering with the next holder.
     Close {
-        /// The session ID, such as the `ephemeralOwner` of a node.
-        #[arg(value_parser = parse_id, allow_negative_numbers = true)]
+        /// The session ID in hexadecimal, as `zk inspect` and `zk stat` print it.
+        #[arg(value_parser = parse_exact_id, allow_negative_numbers = true)]
         id: SessionId,
         #[command(flatten)]
         members: MemberArgs,
     },
+}
+
+/// The ID, and a warning if it may have been rounded.
+fn parse_shown_id(text: &str) -> Result<(SessionId, Option<String>), &'static str> {
+    Ok((parse_id(text)?, rounding_warning(text)))
 }
 
 pub fn run(command: &SessionCommand) -> Result<ExitCode> {
@@ -50,7 +57,9 @@ pub fn run(command: &SessionCommand) -> Result<ExitCode> {
             listing.sessions.retain(|session| filter.as_ref().is_none_or(|text| session.matches(text)));
             print(members, &listing, list_text, &listing.problems, &listing.notes)
         }
-        SessionCommand::Show { id, members } => {
+        SessionCommand::Show { id: (id, warning), members } => {
+            // Also when no session has the rounded ID.
+            warning.iter().for_each(|text| note(&format!("zk: warning: {text}")));
             let details = members.run(async |members| sessions::show(members, *id).await)?;
             print(members, &details, details_text, &details.problems, &details.notes)
         }

@@ -58,11 +58,12 @@ impl Session {
         self.ephemeral_count = self.ephemeral_count.or(other.ephemeral_count);
     }
 
-    /// Whether the ID, the address or an identity contains `text`.
+    /// Whether the ID, the address or an identity contains `text`, or `text` is the ID in another notation.
     pub fn matches(&self, text: &str) -> bool {
         let connection = self.connection.iter();
         let fields = connection.flat_map(|known| known.identities.iter().flatten().chain([&known.address]));
         fields.chain([&self.session]).any(|field| field.contains(text))
+            || parse_id(text).is_ok_and(|id| id.to_string() == self.session)
     }
 }
 
@@ -99,14 +100,34 @@ pub struct Closed {
     pub ephemeral_count: u64,
 }
 
-/// Parses an ID in hexadecimal, as servers print it, or in decimal, as `ephemeralOwner` is in JSON.
+/// Parses an ID in hexadecimal, as servers print it, or in decimal, as kazoo does.
 pub fn parse_id(text: &str) -> Result<SessionId, &'static str> {
     let id = match text.strip_prefix("0x").or(text.strip_prefix("0X")) {
         Some(digits) => u64::from_str_radix(digits, 16).ok().map(|id| id as i64),
-        None => text.parse().ok(),
+        None => text.parse().or_else(|_| text.parse::<u64>().map(|id| id as i64)).ok(),
     };
     let expected = "expected a session ID such as 0x100000a3c2d0001, as `zk session list` prints it";
     id.filter(|id| *id != 0).map(SessionId).ok_or(expected)
+}
+
+/// A warning if `text` is a decimal ID that a double cannot hold exactly. Consecutive sessions have consecutive IDs,
+/// so a rounded ID often belongs to another live session.
+pub fn rounding_warning(text: &str) -> Option<String> {
+    let id = parse_id(text).ok().filter(|id| id.0.unsigned_abs() >= 1 << f64::MANTISSA_DIGITS)?;
+    (!text.contains(['x', 'X'])).then(|| {
+        format!(
+            "jq and JavaScript round a decimal ID of this size, so {id} may be another session; compare it with \
+             `ephemeralOwnerHex` of `zk stat --json`, or with `zk inspect`"
+        )
+    })
+}
+
+/// Like [`parse_id`], but rejects an ID that may have been rounded.
+pub fn parse_exact_id(text: &str) -> Result<SessionId, String> {
+    match rounding_warning(text) {
+        Some(warning) => Err(format!("{warning}, then pass the hexadecimal ID")),
+        None => Ok(parse_id(text)?),
+    }
 }
 
 /// The sessions that one member knows, and whether it has only `cons`.
@@ -157,7 +178,7 @@ async fn show_on(member: &Member, id: &str) -> Result<Option<Details>> {
     match member.call::<Details>("session.show", json!({ "session": id })).await {
         Ok(Some(mut details)) => {
             let hidden = details.ephemerals.is_none();
-            details.notes.extend(hidden.then(|| "paths are hidden; authenticate as the super user".into()));
+            details.notes.extend(hidden.then(|| member.hidden_paths_note().into()));
             Ok(Some(details))
         }
         Ok(None) => show_from_four_letter_words(member, id).await,

@@ -30,6 +30,7 @@ const SHOWN_DATA_BYTES: usize = 200;
 #[command(group(ArgGroup::new("source").required(true).args(["data_dir", "config"])))]
 pub struct HistoryArgs {
     /// Path of the node, which need not exist any more.
+    #[arg(value_parser = crate::arguments::parse_directory)]
     path: String,
     /// Include the whole subtree.
     #[arg(short, long)]

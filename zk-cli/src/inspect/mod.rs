@@ -9,6 +9,7 @@ pub mod scan;
 pub mod shape;
 pub mod view;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
@@ -21,18 +22,22 @@ use self::cache::{Cache, Reader};
 use self::jobs::JobIndex;
 use self::shape::Shape;
 use self::view::{Filter, Kind, View, count};
+use crate::arguments::{parse_directory, trim_directory};
 use crate::connect::Common;
 use crate::error::{Error, Exit, Result};
-use crate::output::{note, print_json, print_line};
+use crate::output::{escape, note, print_json, print_line};
 use crate::progress;
 
 pub const DEFAULT_LIMIT: usize = 100;
 /// Recipes that are read at once.
 pub const CONCURRENCY: usize = 64;
+/// Recipes that the summary of waiters names.
+const MOST_CONTENDED: usize = 3;
 
 #[derive(Args)]
 pub struct InspectArgs {
     /// Path of the lock, election, semaphore, queue, group, service or job queue.
+    #[arg(value_parser = parse_directory)]
     path: String,
     /// Search the subtree and show every recipe in it.
     #[arg(short, long)]
@@ -46,6 +51,9 @@ pub struct InspectArgs {
     /// Show only recipes that have a warning.
     #[arg(long, requires = "recursive")]
     warnings: bool,
+    /// Show only locks and semaphores that have waiters, those with the most first.
+    #[arg(long, requires = "recursive")]
+    waiting: bool,
     /// Stop searching after this many nodes, and exit with 4. The nodes inside a recipe do not count.
     #[arg(long, value_name = "N", default_value_t = scan::MAX_NODES, requires = "recursive")]
     max_nodes: usize,
@@ -75,7 +83,8 @@ async fn inspect_subtree(inspector: &Inspector, args: &InspectArgs) -> Result<Ex
     let filter = Filter::new(args.kind, args.search.as_deref().unwrap_or(""), args.warnings);
     // Job queues are the slowest to read.
     let wanted = scan.recipes.iter().filter(|(_, shape)| {
-        *shape != Shape::Jobs || args.kind.is_none_or(|kind| matches!(kind, Kind::Jobs | Kind::Unknown))
+        *shape != Shape::Jobs
+            || (!args.waiting && args.kind.is_none_or(|kind| matches!(kind, Kind::Jobs | Kind::Unknown)))
     });
     let read_limit = if args.search.is_some() { usize::MAX } else { args.limit };
     let views: Vec<_> = stream::iter(wanted)
@@ -87,17 +96,23 @@ async fn inspect_subtree(inspector: &Inspector, args: &InspectArgs) -> Result<Ex
     let mut views: Vec<_> = views
         .iter()
         .flatten()
-        .filter(|view| filter.matches(view))
+        .filter(|view| filter.matches(view) && (!args.waiting || view.waiters() > 0))
         .map(|view| filter.excerpt(view, args.limit))
         .collect();
     views.sort_by(|a, b| (a.kind, &a.path).cmp(&(b.kind, &b.path)));
+    if args.waiting {
+        views.sort_by_key(|view| Reverse(view.waiters()));
+    }
     if args.common.json {
         print_json(&json!(views))?;
     } else if views.is_empty() {
-        note("No recipes found.");
+        note(if args.waiting { "No lock or semaphore with waiters found." } else { "No recipes found." });
     } else {
         print_line(&views.iter().map(View::to_string).collect::<Vec<_>>().join("\n\n"))?;
         note(&totals(&views));
+        if let Some(summary) = most_contended(&views).filter(|_| !args.waiting) {
+            note(&summary);
+        }
     }
     scan.gaps.notes().iter().for_each(|text| note(text));
     Ok(if scan.gaps.is_truncated() { Exit::Incomplete.into() } else { ExitCode::SUCCESS })
@@ -109,6 +124,20 @@ fn totals(views: &[View]) -> String {
     let kinds: Vec<_> = kinds.into_iter().map(|(kind, number)| count(number, kind.noun())).collect();
     let warnings = views.iter().filter(|view| view.warning.is_some()).count();
     format!("Found {}; {warnings} with a warning.", kinds.join(", "))
+}
+
+fn most_contended(views: &[View]) -> Option<String> {
+    let mut contended: Vec<_> = views.iter().filter(|view| view.waiters() > 0).collect();
+    contended.sort_by_key(|view| Reverse(view.waiters()));
+    let named = contended.iter().take(MOST_CONTENDED);
+    let named: Vec<_> = named.map(|view| format!("{} ({})", escape(&view.path), view.waiters())).collect();
+    (!named.is_empty()).then(|| {
+        format!(
+            "Most waiters: {}. --waiting shows only the {} with waiters.",
+            named.join(", "),
+            count(contended.len(), "recipe")
+        )
+    })
 }
 
 /// The view of a recipe that a search has found: none if it has gone, and only a warning if it is unreadable.
@@ -133,7 +162,7 @@ impl Inspector {
 
     /// Describes the recipe at `path` with at most `limit` entries.
     pub async fn inspect(&self, path: &str, limit: usize) -> Result<View> {
-        Ok(Filter::default().excerpt(&self.read(path, limit).await?, limit))
+        Ok(Filter::default().excerpt(&self.read(trim_directory(path), limit).await?, limit))
     }
 
     async fn read(&self, path: &str, limit: usize) -> Result<View> {

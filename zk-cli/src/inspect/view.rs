@@ -6,6 +6,7 @@ use std::time::UNIX_EPOCH;
 
 use serde::Serialize;
 
+use crate::activity::sessions::parse_id;
 use crate::output::{escape, table};
 use crate::subtree::walk::name_of;
 
@@ -110,6 +111,11 @@ impl View {
         }
     }
 
+    /// The number of sessions that wait for a lock or a semaphore.
+    pub fn waiters(&self) -> usize {
+        self.counts.get("waiter").copied().unwrap_or(0)
+    }
+
     pub fn warn(&mut self, text: impl fmt::Display) {
         self.warning =
             Some(self.warning.take().map_or(text.to_string(), |earlier| format!("{earlier}; {text}")));
@@ -136,12 +142,15 @@ pub struct Filter {
     kind: Option<Kind>,
     /// In lower case.
     text: String,
+    /// The text as a session ID, in the notation of [`Entry::session`].
+    session: Option<String>,
     only_warnings: bool,
 }
 
 impl Filter {
     pub fn new(kind: Option<Kind>, text: &str, only_warnings: bool) -> Self {
-        Filter { kind, text: text.trim().to_lowercase(), only_warnings }
+        let session = parse_id(text.trim()).ok().map(|id| id.to_string());
+        Filter { kind, text: text.trim().to_lowercase(), session, only_warnings }
     }
 
     pub fn has_text(&self) -> bool {
@@ -156,6 +165,7 @@ impl Filter {
         let url = entry.extra.as_ref().and_then(|extra| extra["url"].as_str());
         let fields = [Some(entry.state), Some(&entry.id), Some(&entry.detail), entry.session.as_deref(), url];
         fields.into_iter().flatten().any(|field| self.matches_text(field))
+            || (self.session.is_some() && self.session == entry.session)
     }
 
     pub fn matches(&self, view: &View) -> bool {

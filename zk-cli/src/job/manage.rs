@@ -5,7 +5,7 @@ use futures::StreamExt;
 use serde_json::json;
 use zk_recipes::jobs::{JobError, JobState, QueueSettings, RateLimit};
 
-use super::report::{describe_limits, parse_state};
+use super::report::{StateFilter, describe_limits, parse_state};
 use super::{Queue, QueueArgs, job_error, warn_of_outdated_workers};
 use crate::connect::parse_timeout;
 use crate::error::{Context, Error, Result};
@@ -46,9 +46,9 @@ pub struct DeleteArgs {
     /// The jobs' IDs.
     #[arg(value_name = "ID", required_unless_present = "state")]
     ids: Vec<String>,
-    /// Delete every job in this state.
-    #[arg(long, conflicts_with = "ids", value_parser = parse_state(&["pending", "succeeded", "failed", "cancelled"]))]
-    state: Option<JobState>,
+    /// Delete every job in this state. `pending` includes `delayed`.
+    #[arg(long, conflicts_with = "ids", value_parser = parse_state(&["delayed", "pending", "succeeded", "failed", "cancelled"]))]
+    state: Option<StateFilter>,
     #[command(flatten)]
     queue: QueueArgs,
 }
@@ -98,10 +98,13 @@ pub fn cancel(args: &CancelArgs) -> Result<()> {
         return args.queue.run_on_existing(async |queue| {
             let cancelled =
                 queue.cancel_all(args.all).await.map_err(job_error).context("not every job was cancelled")?;
+            if cancelled.is_empty() {
+                note(&format!("zk: there is no job to cancel in {}", args.queue.root));
+            }
             cancelled.iter().try_for_each(|id| args.queue.print_id(id))
         });
     }
-    args.queue.run(async |_, queue| {
+    args.queue.run_on_existing(async |queue| {
         for_each_job(&args.queue, &args.ids, async |id| match queue.cancel(id).await.map_err(job_error)? {
             true => Ok(true),
             false => Err(format!("job {id:?} has already finished").into()),
@@ -111,8 +114,12 @@ pub fn cancel(args: &CancelArgs) -> Result<()> {
 }
 
 pub fn retry(args: &RetryArgs) -> Result<()> {
-    args.queue.run_noting_missing(async |queue| {
-        let ids = if args.all_failed { ids_in(&queue, JobState::Failed).await? } else { args.ids.clone() };
+    args.queue.run_on_existing(async |queue| {
+        let ids = if args.all_failed {
+            ids_in(&args.queue, &queue, StateFilter::Stored(JobState::Failed)).await?
+        } else {
+            args.ids.clone()
+        };
         for_each_job(&args.queue, &ids, async |id| match queue.retry(id).await {
             Ok(false) | Err(JobError::NotFound(_)) if args.all_failed => Ok(false),
             Ok(false) => Err(format!("job {id:?} is neither failed nor cancelled").into()),
@@ -128,8 +135,8 @@ pub fn delete(args: &DeleteArgs) -> Result<()> {
             let delete = async |id: &str| queue.delete(id).await.map(|()| true).map_err(job_error);
             return for_each_job(&args.queue, &args.ids, delete).await;
         };
-        for_each_job(&args.queue, &ids_in(&queue, state).await?, async |id| {
-            match queue.delete_if(id, state).await {
+        for_each_job(&args.queue, &ids_in(&args.queue, &queue, state).await?, async |id| {
+            match queue.delete_if(id, state.stored()).await {
                 Err(JobError::NotFound(_)) => Ok(false),
                 result => result.map_err(job_error),
             }
@@ -138,9 +145,14 @@ pub fn delete(args: &DeleteArgs) -> Result<()> {
     })
 }
 
-async fn ids_in(queue: &Queue, state: JobState) -> Result<Vec<String>> {
+/// The IDs of the jobs in a state. Prints a note if there are none.
+async fn ids_in(args: &QueueArgs, queue: &Queue, state: StateFilter) -> Result<Vec<String>> {
     let jobs = queue.list().await.map_err(job_error)?;
-    Ok(jobs.into_iter().filter(|job| job.state == state).map(|job| job.id).collect())
+    let ids: Vec<_> = jobs.into_iter().filter(|job| state.matches(job)).map(|job| job.id).collect();
+    if ids.is_empty() {
+        note(&format!("zk: there is no {state} job in {}", args.root));
+    }
+    Ok(ids)
 }
 
 /// Applies `change` to every job, and prints the IDs of those that it changed. One error does not stop the rest.
@@ -182,6 +194,7 @@ pub fn set_paused(args: &QueueArgs, paused: bool) -> Result<()> {
 }
 
 pub fn limit(args: &LimitArgs) -> Result<()> {
+    // Setting a limit creates the queue, so that the limit can apply from the first job.
     args.queue.run_noting_missing(async |queue| {
         if let Some(Limit(jobs)) = args.concurrency {
             queue.limit_concurrency(jobs).await.map_err(job_error)?;

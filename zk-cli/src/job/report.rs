@@ -1,7 +1,7 @@
 //! The `zk job` commands that only read: `list`, `status` and `stats`.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::time::Duration;
 
 use clap::Args;
@@ -20,9 +20,9 @@ const STATES: [&str; 6] = ["delayed", "pending", "running", "succeeded", "failed
 
 #[derive(Args)]
 pub struct ListArgs {
-    /// List only jobs in this state.
-    #[arg(long, value_parser = parse_state(&STATES[1..]))]
-    state: Option<JobState>,
+    /// List only jobs in this state. `pending` includes `delayed`.
+    #[arg(long, value_parser = parse_state(&STATES))]
+    state: Option<StateFilter>,
     #[command(flatten)]
     queue: QueueArgs,
 }
@@ -36,14 +36,51 @@ pub struct StatsArgs {
     queue: QueueArgs,
 }
 
-pub fn parse_state(names: &'static [&'static str]) -> impl TypedValueParser<Value = JobState> {
-    PossibleValuesParser::new(names).try_map(|name| serde_json::from_value::<JobState>(name.into()))
+/// The value of `--state`.
+#[derive(Clone, Copy)]
+pub enum StateFilter {
+    /// Pending, and not due yet.
+    Delayed,
+    Stored(JobState),
+}
+
+impl StateFilter {
+    /// The state that the matching jobs are stored with.
+    pub fn stored(self) -> JobState {
+        match self {
+            StateFilter::Delayed => JobState::Pending,
+            StateFilter::Stored(state) => state,
+        }
+    }
+
+    pub fn matches(self, job: &JobStatus) -> bool {
+        match self {
+            StateFilter::Delayed => delayed_until(job, Timestamp::now().as_millisecond()).is_some(),
+            StateFilter::Stored(state) => job.state == state,
+        }
+    }
+}
+
+impl fmt::Display for StateFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            StateFilter::Delayed => f.write_str("delayed"),
+            StateFilter::Stored(state) => write!(f, "{state}"),
+        }
+    }
+}
+
+pub fn parse_state(names: &'static [&'static str]) -> impl TypedValueParser<Value = StateFilter> {
+    PossibleValuesParser::new(names).try_map(|name| match name.as_str() {
+        "delayed" => Ok(StateFilter::Delayed),
+        _ => serde_json::from_value(name.into()).map(StateFilter::Stored),
+    })
 }
 
 pub fn list(args: &ListArgs) -> Result<()> {
     args.queue.run_noting_missing(async |queue| {
         let mut jobs = queue.list().await.map_err(job_error)?;
-        jobs.retain(|job| args.state.is_none_or(|state| job.state == state));
+        jobs.retain(|job| args.state.is_none_or(|state| state.matches(job)));
         Ok(if args.queue.common.json { print_json(&json!(jobs)) } else { print_line(&job_table(jobs)) }?)
     })
 }

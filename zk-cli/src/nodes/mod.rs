@@ -20,7 +20,7 @@ pub enum NodeCommand {
     /// List the children of a node.
     Ls {
         /// Path of the node.
-        #[arg(default_value = "/")]
+        #[arg(default_value = "/", value_parser = crate::arguments::parse_directory)]
         path: String,
         /// List the whole subtree, as full paths.
         #[arg(short, long)]

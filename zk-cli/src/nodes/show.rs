@@ -30,6 +30,8 @@ pub fn node(path: &str, data: Option<&[u8]>, stat: &Stat) -> Value {
         add_data(&mut node, data);
     }
     node["stat"] = fields(stat).into_iter().map(|(name, _, value)| (name.to_owned(), value)).collect();
+    // jq and JavaScript round the number, often to the ID of another session.
+    node["stat"]["ephemeralOwnerHex"] = format!("{:#x}", stat.ephemeral_owner).into();
     node
 }
 

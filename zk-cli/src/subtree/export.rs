@@ -26,6 +26,7 @@ use crate::{history, progress};
 #[command(group(ArgGroup::new("source").args(["data_dir", "config", "offline"]).multiple(true).requires("point")))]
 pub struct ExportArgs {
     /// Root of the subtree.
+    #[arg(value_parser = crate::arguments::parse_directory)]
     path: String,
     /// The file to create; `-` is standard output.
     #[arg(default_value = "-")]

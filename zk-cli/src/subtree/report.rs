@@ -19,7 +19,7 @@ use crate::progress;
 #[derive(Args)]
 pub struct ReportArgs {
     /// Root of the subtree.
-    #[arg(default_value = "/")]
+    #[arg(default_value = "/", value_parser = crate::arguments::parse_directory)]
     path: String,
     /// Levels to print below the root. Default: all for `tree`, 1 for `du`.
     #[arg(short, long)]

@@ -12,7 +12,7 @@ use zk_client::Client;
 use super::api::{Page, Query};
 use crate::activity::members::Members;
 use crate::activity::report::{Measure, Report};
-use crate::activity::sessions::{self, Listing, Session, parse_id};
+use crate::activity::sessions::{self, Listing, Session, parse_exact_id, parse_id};
 use crate::ensemble::status::StatusArgs;
 use crate::error::Result;
 
@@ -65,7 +65,7 @@ impl Activity {
                 return Err("this is the console's own session; stop `zk ui` to close it".into());
             }
             ("POST", "sessions/close") => {
-                let closed = sessions::close(&self.members, id()?).await?;
+                let closed = sessions::close(&self.members, parse_exact_id(query.text("id"))?).await?;
                 self.listing.0.lock().await.take();
                 json!(closed)
             }

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::api::{Page, Query};
 use super::live::Live;
+use crate::arguments::trim_directory;
 use crate::error::{Error, Result};
 use crate::inspect::cache::Memo;
 use crate::inspect::scan::{MAX_NODES, Scan, scan};
@@ -129,7 +130,7 @@ pub async fn views(live: &Live, root: &str) -> Result<Value> {
 
 /// A page of the recipes under a path. Without a kind, a result that exceeds one page has the first few of each kind.
 pub async fn list(live: &Live, query: &Query) -> Result<Value> {
-    let catalog = catalog(live, query.text("path")).await?;
+    let catalog = catalog(live, trim_directory(query.text("path"))).await?;
     let kind = match query.text("kind") {
         "" => None,
         name => Some(Kind::from_str(name, false).map_err(|_| format!("unknown kind {name:?}"))?),

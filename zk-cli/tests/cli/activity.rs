@@ -147,6 +147,52 @@ fn the_default_configuration_needs_the_super_user() {
     for command in [&["top"][..], &["session", "list"]] {
         let (code, stdout, stderr) = zk(&connect, command);
         assert!(code == 77 && stdout.is_empty() && stderr.contains("digest:super:PASSWORD"), "{stderr}");
+        assert!(!stderr.contains("given credentials"), "{stderr}");
         assert_eq!(json_of(&connect, command, 0)["problems"], json!([]));
+    }
+    for command in [&["top"][..], &["session", "list"], &["session", "close", "0x1"]] {
+        let (code, _, stderr) = zk(&connect, &[command, &["--auth=digest:super:wrong"]].concat());
+        assert!(code == 77 && stderr.contains("given credentials are not the super user's"), "{stderr}");
+    }
+}
+
+#[test]
+fn a_decimal_session_id_is_found_but_not_closed() {
+    let zk = Fixture::new();
+    let (app, _other) = (App::connect(&zk.server), App::connect(&zk.server));
+    let lock = zk_recipes::DistributedLock::new(&app.zk, "/locks/a");
+    let _held = app.runtime.block_on(lock.acquire()).unwrap();
+    let id = app.zk.session_id();
+    let (hex, decimal) = (id.to_string(), id.0.to_string());
+
+    let views = zk.json(&["inspect", "/", "-r", "--search", &decimal]);
+    let stat = &zk.json(&["stat", views[0]["entries"][0]["node"].as_str().unwrap()])["stat"];
+    assert_eq!((&stat["ephemeralOwner"], &stat["ephemeralOwnerHex"]), (&json!(id.0), &json!(hex)));
+    let listed = &zk.json(&["session", "list", &decimal, "--probe-timeout=60s"])["sessions"];
+    assert_eq!((&listed[0]["session"], listed.get(1)), (&json!(hex), None));
+
+    for (decimal, hex) in
+        [("117850635317477380", "0x1a2b08746a70004"), ("-72057594037927935", "0xff00000000000001")]
+    {
+        for (command, expected) in [("close", 2), ("show", 1)] {
+            let (code, _, stderr) = zk.pipe(&["session", command, decimal, "--probe-timeout=60s"], "");
+            assert!(
+                code == expected && stderr.contains(&format!("{hex} may be another session")),
+                "{stderr}"
+            );
+        }
+    }
+}
+
+#[test]
+fn sasl_credentials_for_a_server_without_sasl_are_an_authentication_error() {
+    let zk = Fixture::new();
+    for command in [&["top"][..], &["inspect", "/"]] {
+        // The client retries until the timeout, within which a busy machine may not complete an attempt.
+        wait_until("the cause is reported", || {
+            let args = [command, &["--auth=sasl:super:pw", "--connect-timeout", "1s"]].concat();
+            let (code, _, stderr) = zk.pipe(&args, "");
+            code == 77 && stderr.contains("the server has no SASL configuration")
+        });
     }
 }

@@ -234,3 +234,30 @@ impl Fixture {
         });
     }
 }
+
+#[test]
+fn contended_locks_are_singled_out() {
+    let zk = Fixture::new();
+    let mut script = "create /locks\n".to_owned();
+    for (name, contenders) in [("a", 1), ("b", 2), ("c", 4)] {
+        script += &format!("create /locks/{name}\n");
+        script += &format!("create -s /locks/{name}/lock-\n").repeat(contenders);
+    }
+    zk.script(&script);
+    let (_, _, summary) = zk.pipe(&["inspect", "/locks", "-r"], "");
+    assert!(summary.contains("Most waiters: /locks/c (3), /locks/b (1). --waiting"), "{summary}");
+    let views = zk.json(&["inspect", "/locks", "-r", "--waiting"]);
+    let paths: Vec<_> = views.as_array().unwrap().iter().map(|view| &view["path"]).collect();
+    assert_eq!(paths, ["/locks/c", "/locks/b"]);
+}
+
+#[test]
+fn a_trailing_slash_is_accepted_only_for_reading_a_subtree() {
+    let zk = Fixture::new();
+    zk.run(&["create", "-p", "/a/b/c"]);
+    for command in ["inspect", "ls", "tree", "du", "export"] {
+        assert_eq!(zk.run(&[command, "/a/b/"]), zk.run(&[command, "/a/b"]), "{command}");
+    }
+    zk.fail(&["delete", "-r", "/a/b/"]);
+    assert_eq!(zk.run(&["ls", "/a/b"]), "c\n");
+}

@@ -107,3 +107,29 @@ fn bulk_commands_report_what_they_could_not_do() {
     assert!(code == 77 && stderr.contains("not every job was cancelled"), "{stderr}");
     assert_eq!(zk.json(&["job", "list", "--state", "cancelled"]).as_array().unwrap().len(), 3);
 }
+
+#[test]
+fn changing_the_jobs_of_a_missing_queue_fails() {
+    let zk = Fixture::new();
+    zk.run(&["job", "submit", "a"]);
+    let bulk = [&["retry", "--all-failed"][..], &["delete", "--state", "failed"]];
+    let others = [&["retry", "a"][..], &["cancel", "a"], &["cancel", "--all"], &["delete", "a"], &["resume"]];
+    for command in bulk.into_iter().chain(others) {
+        let stderr = zk.fail(&[&["job"], command, &["--queue", "/job"]].concat());
+        assert!(stderr.contains("there is no job queue at /job;"), "{command:?}: {stderr}");
+    }
+    for command in bulk {
+        let (code, stdout, stderr) = zk.pipe(&[&["job"], command].concat(), "");
+        assert!(code == 0 && stdout.is_empty() && stderr.contains("no failed job in /jobs"), "{stderr}");
+    }
+}
+
+#[test]
+fn delayed_jobs_are_selected_by_state() {
+    let zk = Fixture::new();
+    zk.run(&["job", "submit", "a", "--id", "due"]);
+    zk.run(&["job", "submit", "a", "--id", "later", "--delay", "1h"]);
+    let count = |state| zk.json(&["job", "list", "--state", state]).as_array().unwrap().len();
+    assert_eq!([count("delayed"), count("pending")], [1, 2]);
+    assert_eq!(zk.run(&["job", "delete", "--state", "delayed"]), "later\n");
+}
