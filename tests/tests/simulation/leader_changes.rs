@@ -310,6 +310,31 @@ fn a_successor_that_fails_at_any_point_of_a_handover_costs_no_write() {
     }
 }
 
+/// The old leader relays the successor's vote to voters that cannot reach it.
+#[test]
+fn a_successor_that_only_the_leader_can_reach_is_replaced_before_connections_close() {
+    run_scenario(Params { init_limit: 100, ..scripted(5, 0) }, |sim| {
+        sim.start_servers(&[3, 4, 5])?;
+        sim.start_servers(&[1, 2])?;
+        let mut connections = [sim.connect_to(2)?, sim.connect_to(5)?];
+        for (other, port) in
+            (2..=4).flat_map(|other| [(other, PeerPort::Election), (other, PeerPort::Quorum)])
+        {
+            sim.set_blocked(1, other, port, true);
+            sim.set_blocked(other, 1, port, true);
+        }
+        let started = sim.now();
+        assert_eq!(sim.hand_over(5, Some(1))?, None);
+        sim.wait_ms(100)?;
+        for (connection, path) in connections.iter_mut().zip(["/a", "/b"]) {
+            sim.send_request(connection, &create(path));
+            assert_eq!(reply(sim, connection)?, Some(ErrorCode::OK));
+        }
+        assert!(sim.now() - started < 3 * SECOND, "{} µs", sim.now() - started);
+        Ok(())
+    });
+}
+
 /// Each follower notices the failure at a slightly different time, and the election must not depend on the order.
 #[test]
 fn the_election_after_a_killed_leader_waits_for_no_timer() {

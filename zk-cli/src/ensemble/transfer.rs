@@ -38,7 +38,8 @@ pub fn run(common: &Common, successor: Option<u32>) -> Result<ExitCode> {
             return Err(format!("server {id} is not a member; see `zk member list`").into());
         }
         let at_leader = Common { connect: find_leader(common, &config).await?.to_string(), ..common.clone() };
-        let zk = Box::pin(at_leader.open(at_leader.builder()?)).await?;
+        let hint = "a leader with leaderServes=no accepts no clients; stop it with SIGTERM instead, which hands over too";
+        let zk = Box::pin(at_leader.open(at_leader.builder()?)).await.map_err(|error| error.with_hint(hint))?;
         let transferred = transfer(&zk, successor, common.connect_timeout).await;
         close(zk).await;
         transferred
@@ -65,8 +66,10 @@ async fn find_leader(common: &Common, config: &Membership) -> Result<Host> {
         let tls = tls.clone();
         Box::pin(async move { probe(&host, tls, PROBE_TIMEOUT).await.is_leader().then_some(host).ok_or(()) })
     });
-    let not_found =
-        |()| Error::from("cannot reach the leader").with_hint("add its client address to --connect");
+    let not_found = |()| {
+        Error::from("cannot reach the leader")
+            .with_hint("add its client address to --connect, or try again if an election is in progress")
+    };
     Ok(select_ok(probes).await.map_err(not_found)?.0)
 }
 

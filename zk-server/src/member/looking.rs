@@ -14,7 +14,7 @@ impl Member {
     /// Starts an election. No client is being served, and the tree matches the disk.
     pub(super) fn start_election(&mut self, now: Now, shell: &mut dyn MemberShell) {
         self.phase = Phase::Looking(now.mono_ms);
-        self.voted.clear();
+        self.candidates.election_started();
         self.metrics.election_started();
         tracing::info!(myid = %self.options.me, epoch = %self.epochs.current, last_zxid = %self.replica.last_zxid(), "LOOKING: starting leader election");
         let mut out = Vec::new();
@@ -59,6 +59,9 @@ impl Member {
                         if state != PeerState::Observing {
                             self.metrics.election_finished(took_ms);
                         }
+                    }
+                    if state == PeerState::Following {
+                        self.candidates.elected(now.mono_ms, leader);
                     }
                     self.retry_state = self.retry_state.after_election();
                     self.retry_state.ask_snapshot |= self.damaged;
@@ -111,15 +114,19 @@ impl Member {
                     self.deferred_votes.insert(from, notification);
                 }
                 ConnOutput::Deliver { from, notification } => {
-                    if notification.state == PeerState::Leading {
+                    let is_voter = self.configs.committed().is_voter(from);
+                    if is_voter && notification.state == PeerState::Leading {
                         self.leader_announced(now, from, &notification, shell);
                     }
                     let mut out = Vec::new();
-                    if notification.state == PeerState::Looking
-                        && self.configs.committed().is_voter(from)
-                        && self.voted.insert(from)
-                    {
+                    if is_voter && self.candidates.heard(from, notification.state) {
                         self.election.repeat_vote(from, &mut out);
+                    }
+                    if matches!(self.phase, Phase::Looking(_))
+                        && self.candidates.is_ignored(now.mono_ms, &notification)
+                    {
+                        self.run_election(now, out, shell);
+                        continue;
                     }
                     self.election.notification(now.mono_ms, from, notification, &mut out);
                     self.run_election(now, out, shell);
@@ -140,6 +147,14 @@ impl Member {
             Phase::Learning(learner) if learner.leader() == from => {
                 let mut out = Vec::new();
                 learner.leader_listens(now.mono_ms, &mut out);
+                self.run_learner(now, out, shell);
+            }
+            // The other voters have given up on this server's leader.
+            Phase::Learning(learner)
+                if !learner.has_heard_leader() && announcement.round > self.election.round() =>
+            {
+                let mut out = Vec::new();
+                learner.give_up(&mut out);
                 self.run_learner(now, out, shell);
             }
             // A better candidate appeared just after this server had counted the votes, and its voters have switched.

@@ -6,6 +6,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `looking` | drives the election and its connections |
+//! | `candidates` | which voters have been heard, and which elected leader was unreachable |
 //! | `leading` | executes the outputs of [`Leader`] |
 //! | `learning` | executes the outputs of [`Learner`] |
 //! | `observer_master` | serves observers from a follower |
@@ -24,6 +25,7 @@
 //! before it starts an election. The tree then equals what crash recovery would produce, which is the state
 //! that votes and acknowledgements must describe. A tree that may differ from the disk is rebuilt from it.
 
+mod candidates;
 mod clients;
 mod config_files;
 mod configurations;
@@ -45,7 +47,7 @@ mod status;
 mod transition;
 mod warnings;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use zk_proto::{OpCode, Zxid};
@@ -127,8 +129,7 @@ pub struct Member {
     election: Election,
     /// The latest notification from each server that arrived while this server was stepping down.
     deferred_votes: BTreeMap<ServerId, Notification>,
-    /// The servers that have voted in the current election.
-    voted: BTreeSet<ServerId>,
+    candidates: candidates::Candidates,
     phase: Phase,
     serving: Serving,
     /// `holdConnections`.
@@ -179,7 +180,7 @@ impl Member {
             epochs,
             promised: Epoch::default(),
             deferred_votes: BTreeMap::new(),
-            voted: BTreeSet::new(),
+            candidates: Default::default(),
             configs: Configurations::new(ensemble, last_seen),
             connections: ConnTable::new(options.connections.clone()),
             election: Election::new(options.me, options.election.clone()),
@@ -375,6 +376,9 @@ impl Member {
                 let mut out = Vec::new();
                 if stalled {
                     learner.excuse_silence(now.mono_ms + STALL_MS);
+                }
+                if !learner.has_heard_leader() && self.candidates.is_overdue(now.mono_ms, learner.leader()) {
+                    learner.give_up(&mut out);
                 }
                 learner.tick(now.mono_ms, &mut out);
                 self.run_learner(now, out, shell);

@@ -22,7 +22,7 @@ const OTHERS_MAX_MS: u64 = 50;
 #[non_exhaustive]
 pub enum HandoverRefusal {
     /// This server is not an established leader.
-    #[error("this server is not the leader")]
+    #[error("the server is no longer the leader; another transfer or an election has intervened")]
     NotLeading,
     /// Another handover or a reconfiguration has not finished.
     #[error("another transfer or a reconfiguration is in progress")]

@@ -342,6 +342,16 @@ impl Learner {
         self.epoch
     }
 
+    /// Whether LEADERINFO has arrived.
+    pub(crate) fn has_heard_leader(&self) -> bool {
+        self.epoch != Epoch::default()
+    }
+
+    /// Ends an attempt that the leader has not answered.
+    pub(crate) fn give_up(&mut self, out: &mut Vec<Output>) {
+        self.end(Reason::CannotConnect, out);
+    }
+
     /// When data last arrived from the leader, in ms.
     pub(crate) fn heard_ms(&self) -> u64 {
         self.heard_ms
