@@ -1,6 +1,7 @@
 //! Leader changes of in-process ensembles, as seen on real client connections. The simulator covers the races.
 
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use zk_client::Client;
 use zk_proto::{ErrorCode, EventType, OpCode, Request};
@@ -64,6 +65,45 @@ fn pipelined_writes_and_watches_continue_through_the_loss_of_the_leader() {
         assert_eq!(metric(&ensemble, index, "resumed_held_connections"), 1);
     }
     assert_equal_trees(&ensemble);
+}
+
+/// Whether the leader has proposed the write in flight is a matter of timing, so this repeats until it has not.
+#[test]
+fn a_write_that_the_leader_did_not_propose_is_resubmitted_once_and_counted() {
+    let started = Instant::now();
+    loop {
+        let (mut ensemble, leader, [follower, _]) = start(builder());
+        let (mut session, killed) = (open(&ensemble, follower), AtomicBool::new(false));
+        session.create("/a", b"", 0).ok();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                for version in (0..).take_while(|_| !killed.load(Ordering::Relaxed)) {
+                    session.set("/a", b"", version).ok();
+                }
+            });
+            let zxid = ensemble.server(leader).unwrap().last_zxid();
+            wait_until("the writes have begun", || ensemble.server(leader).unwrap().last_zxid() > zxid);
+            ensemble.kill(leader);
+            killed.store(true, Ordering::Relaxed);
+        });
+        settle(&ensemble);
+        if metric(&ensemble, follower, "resubmitted_held_writes") == 1 {
+            return;
+        }
+        assert!(started.elapsed() < 4 * TIMEOUT, "no write was ever resubmitted");
+    }
+}
+
+#[test]
+fn a_follower_closes_the_old_connection_of_a_session_that_has_moved() {
+    let (ensemble, leader, [follower, other]) = start(builder());
+    for target in [leader, other] {
+        let mut old = open(&ensemble, follower);
+        let address = ensemble.server(target).unwrap().local_addr();
+        let mut new = Session::attach(address, old.id, &old.passwd, zk_proto::Zxid::ZERO).unwrap();
+        old.wire.assert_closed();
+        new.set("/", b"", -1).ok();
+    }
 }
 
 #[test]

@@ -92,10 +92,11 @@ fn an_ephemeral_created_during_a_close_does_not_outlive_the_session() {
 }
 
 /// Opens a session on a follower and moves it to the leader. Returns the ensemble, the old connection and the new one.
+/// The move is not logged, as under Apache's leader, so the follower does not know of it.
 fn moved_session(path: &str) -> (Ensemble, Session, Session) {
     // A long tick keeps sessions from expiring on a busy machine.
-    let ensemble =
-        Ensemble::builder().tick_time(Duration::from_secs(5)).start().expect("the ensemble starts");
+    let builder = Ensemble::builder().tick_time(Duration::from_secs(5)).setting("holdConnections", "false");
+    let ensemble = builder.start().expect("the ensemble starts");
     let leader = ensemble.leader().expect("a leader");
     let follower = (0..3).find(|index| *index != leader).expect("three servers");
     let addr = |index| ensemble.server(index).expect("the server is running").local_addr();

@@ -18,7 +18,9 @@ use crate::{connect, four_letter_word, open_session};
 const DOCUMENT: &str = include_str!("../../../docs/metrics.md");
 
 /// Metrics that a client cannot move on demand. Each comment names the tests that do.
-const TESTED_ELSEWHERE: [&str; 5] = [
+const TESTED_ELSEWHERE: [&str; 7] = [
+    "held_connections",                   // tests/tests/leader_changes.rs in the workspace
+    "held_writes",                        // the same
     "min_latency",                        // src/admin/mntr/tests.rs; rounds to 0 on a fast machine
     "quit_leading_due_to_disloyal_voter", // src/member/metrics.rs
     "stale_requests",                     // src/net/client/tests/flow_control.rs
@@ -47,6 +49,8 @@ impl MetricCoverage {
             let Ok(value) = value.parse::<f64>() else { continue };
             // Strips `zk_`, a statistic such as `avg_`, and a key.
             let name = key.match_indices('_').take(3).find_map(|(at, _)| all.get(&key[at + 1..]));
+            // The keys of this one have several words.
+            let name = name.or(all.get("held_connections").filter(|name| key.ends_with(**name)));
             let name = *name.unwrap_or_else(|| panic!("{key} is not documented"));
             if value > 0.0 {
                 assert!(!constant.contains(name), "{key} is documented as constant");
