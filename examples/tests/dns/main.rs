@@ -124,7 +124,7 @@ impl Dns {
         checked(Reply::read(&answer), name, kind)
     }
 
-    /// Waits wait_for_addresses a name has exactly these addresses. Watch notifications arrive asynchronously.
+    /// Waits until a name has exactly these addresses. Watch notifications arrive asynchronously.
     async fn wait_for_addresses(&self, name: &str, kind: u16, addresses: &[&str]) {
         let expected: Vec<IpAddr> = addresses.iter().map(|address| address.parse().unwrap()).collect();
         let reached = async {
