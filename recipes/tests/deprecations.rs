@@ -103,7 +103,7 @@ async fn former_methods_of_queues_values_and_services() {
     let resolver = Resolver::new(&zk, "/names");
     let announcement = resolver.announce("a", &Endpoint::new("host", 1)).await.unwrap();
     warns!(announcement.withdraw()).await.unwrap();
-    assert!(!resolver.resolve("a").await.is_ok_and(|endpoints| !endpoints.is_empty()));
+    assert!(resolver.resolve("a").await.unwrap().is_empty());
 
     let proxy = server.proxy().await.unwrap();
     let fault = proxy.cut_at(OpCode::GetData, FaultPoint::BeforeRequest);

@@ -61,7 +61,7 @@ async fn requests_to_observers_are_forwarded_through_followers() {
     ];
     for (number, zk) in clients.iter().enumerate() {
         zk.create(&format!("/e-{number}"), &b"x"[..]).ephemeral().await.unwrap();
-        assert!(zk.delete("/none").await.is_err(), "errors are forwarded too");
+        assert!(zk.delete("/none").await.is_err_and(|error| error.is_no_node()), "errors are forwarded too");
     }
     // The syncs of all three clients may share one connection to the leader. Each reply must reach its own client.
     for round in 0..20 {

@@ -298,7 +298,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_decode_or_fail(bytes in vec(any::<u8>(), 0..200), op in -12..110) {
+    fn decoders_do_not_panic_on_arbitrary_bytes(bytes in vec(any::<u8>(), 0..200), op in -12..110) {
         let _ = ConnectRequest::decode(&mut Reader::new(&bytes));
         let _ = ConnectResponse::decode(&mut Reader::new(&bytes));
         let _ = WatcherEvent::decode(&mut Reader::new(&bytes));

@@ -247,14 +247,14 @@ mod tests {
     fn a_critical_thread_panic_closes_the_client_port_and_exits_with_an_error() {
         let port = crate::ReservedPort::new().unwrap();
         let server = Server::builder().client_port(port.number()).memory().start().unwrap();
-        let mut client = std::net::TcpStream::connect(server.local_addr()).unwrap();
+        let mut client = zk_test_support::wire::Wire::open(server.local_addr(), 60_000);
         server.supervisor().spawn("doomed", || panic!("injected")).unwrap();
         assert_eq!(events().wait(&server), ExitCode::Unexpected);
         assert_eq!(
             server.metrics().snapshot().counter(crate::admin::metrics::Counter::UnrecoverableErrorCount),
             1
         );
-        assert!(matches!(io::Read::read(&mut client, &mut [0]), Ok(0) | Err(_)));
+        client.assert_closed();
         assert!(std::net::TcpStream::connect(server.local_addr()).is_err());
     }
 

@@ -388,7 +388,7 @@ async fn malformed_queries_do_not_stop_the_server() {
 /// Mutates, truncates and repeats query bytes. Every response must be well formed and have the query's ID.
 #[tokio::test]
 async fn fuzzed_queries_get_well_formed_responses() {
-    let fixture = Fixture::new("mistakes").await;
+    let fixture = Fixture::new("fuzz").await;
     let ten: Vec<_> = (0..10).map(|i| Endpoint::new(format!("10.0.0.{i}"), 80)).collect();
     fixture.names().set_fixed("orders.shop", &ten).await.unwrap();
     let answers = Answers::new(fixture.zone().await, "zk.test", TTL).unwrap();

@@ -121,6 +121,7 @@ fn malformed_item_names_are_ignored() {
 
 #[test]
 fn items_sort_in_sequence_counter_order() {
+    let mut compared = 0;
     for case in encodings()["sequence_order_constructed"].as_array().unwrap() {
         let numbers = case["names"].as_array().unwrap().iter().map(|name| name.as_str().unwrap());
         let Some(names) = numbers
@@ -133,5 +134,7 @@ fn items_sort_in_sequence_counter_order() {
         let expected: Vec<_> = order.map(|at| names[usize::try_from(at).unwrap()].clone()).collect();
         let sorted: Vec<_> = entries(QueueLayout::Plain, names).into_iter().map(|entry| entry.name).collect();
         assert_eq!(sorted, expected, "{}", case["note"]);
+        compared += 1;
     }
+    assert_eq!(compared, 3, "the cases that have only `x-` names");
 }

@@ -10,7 +10,7 @@ use zk_client::Client;
 use zk_recipes::{BarrierQueue, Held, LossReason, RecipeError, TurnGuard};
 use zk_test_support::{eventually, soon};
 
-use crate::fixtures::{children, connect, end_session, fresh_path};
+use crate::fixtures::{assert_invalid_argument, children, connect, end_session, fresh_path};
 
 type Joining = JoinHandle<Result<TurnGuard, RecipeError>>;
 
@@ -210,7 +210,7 @@ async fn lowering_the_size_starts_a_round() {
         soon(turn(joining).await.finish()).await.unwrap();
     }
     assert_eq!(children(&zk, &path).await, ["num"]);
-    assert!(queue.set_size(0).await.is_err());
+    assert_invalid_argument(queue.set_size(0).await);
 }
 
 #[tokio::test]

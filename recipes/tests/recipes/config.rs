@@ -7,7 +7,7 @@ use zk_client::Client;
 use zk_recipes::{ConfigEvent, ConfigWatch, Json, Publication, RecipeError};
 use zk_test_support::soon;
 
-use crate::fixtures::{connect, fresh_path, server};
+use crate::fixtures::{assert_invalid_argument, connect, fresh_path, server};
 
 async fn open(zk: &Client, path: &str) -> ConfigWatch<Vec<u32>> {
     soon(ConfigWatch::open(zk, path, Json)).await.unwrap()
@@ -66,7 +66,7 @@ async fn only_one_conditional_publish_succeeds_per_version() {
     let second = config.publish_if(first.version, &vec![2]).await.unwrap().unwrap();
     assert_eq!(second.version, 1);
     assert!(config.publish_if(first.version, &vec![3]).await.unwrap().is_none());
-    assert!(config.publish_if(-1, &vec![3]).await.is_err());
+    assert_invalid_argument(config.publish_if(-1, &vec![3]).await);
     assert_eq!(*soon(config.seen(&second)).await.unwrap().value, [2]);
 }
 

@@ -10,7 +10,7 @@ use zk_recipes::testing::{FaultPoint, TestServer};
 use zk_recipes::{ConfigEvent, Json, LeaderLatch, RecipeError, Utf8};
 use zk_test_support::{eventually, soon};
 
-use crate::fixtures::{children, connect, end_session, fresh_path};
+use crate::fixtures::{assert_invalid_argument, children, connect, end_session, fresh_path};
 
 async fn next(consumer: &mut Consumer<String>) -> String {
     match soon(consumer.next()).await.expect("an event") {
@@ -258,7 +258,7 @@ async fn jobs_are_assigned_and_completed_exactly_once() {
     assert!(soon(scheduler.assign("b", "w", "first")).await.unwrap());
     assert!(soon(scheduler.assign("a", "w", "second")).await.unwrap());
     assert!(!soon(scheduler.assign("a", "w", "other")).await.unwrap());
-    assert!(soon(scheduler.assign("a/b", "w", "")).await.is_err());
+    assert_invalid_argument(soon(scheduler.assign("a/b", "w", "")).await);
     let agent = soon(Agent::start(&worker, &root, "w")).await.unwrap();
     let job = soon(agent.next()).await.unwrap();
     assert_eq!((job.id.as_str(), &job.spec[..]), ("b", &b"first"[..]));
@@ -294,7 +294,7 @@ async fn a_tick_happens_at_most_once() {
     end_session(&a).await;
     let new = soon(second.await_leadership()).await.unwrap();
     let refused = soon(scheduler.tick(&old, "clean", 200, "w", "{}")).await;
-    assert!(refused.is_err(), "{refused:?}");
+    assert!(refused.as_ref().is_err_and(RecipeError::is_session_expired), "{refused:?}");
     assert!(soon(scheduler.tick(&new, "clean", 200, "w", "{}")).await.unwrap());
     assert!(!soon(scheduler.tick(&old, "clean", 200, "w", "{}")).await.unwrap_or(false));
 

@@ -48,6 +48,7 @@ async fn queried_ids(services: &ServiceDiscovery) -> Vec<String> {
 #[tokio::test]
 async fn instance_nodes_match_curator() {
     let zk = connect().await;
+    let mut compared = 0;
     for dump in DUMPS {
         let dump: Value = serde_json::from_str(dump).unwrap();
         for node in dump["nodes"].as_array().unwrap() {
@@ -63,8 +64,10 @@ async fn instance_nodes_match_curator() {
             let path = registration.path().to_owned();
             registration.unregister().await.unwrap();
             assert!(zk.exists(&path).await.unwrap().is_none(), "{path} remains");
+            compared += 1;
         }
     }
+    assert_eq!(compared, 9);
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use zk_recipes::{
 };
 use zk_test_support::{eventually, soon};
 
-use crate::fixtures::{self, children, connect, fresh_path};
+use crate::fixtures::{self, assert_fenced, children, connect, fresh_path};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -109,7 +109,7 @@ async fn a_latch_rejoins_after_session_expiry() {
     soon(states.wait_for(|state| state == Leadership::Waiting)).await.unwrap();
     let next = soon(second.await_leadership()).await.unwrap();
     assert!(next.token() > term.token());
-    assert!(term.fenced().set(&path, "late", None).await.is_err());
+    assert_fenced(term.fenced().set(&path, "late", None).await);
     // The session expires again while the latch is waiting and unobserved. The latch still becomes leader.
     a.testing().expire_session().await.unwrap();
     eventually(async || second.participants().await.unwrap().len() == 2).await;
@@ -389,7 +389,7 @@ async fn a_leader_that_resigns_remains_a_candidate() {
     soon(next.resign()).await.unwrap();
     let (_, again) = soon(first.recv()).await.unwrap();
     assert!(again.token() > next.token());
-    assert!(term.resign().await.is_err(), "that term is over");
+    assert!(matches!(term.resign().await, Err(RecipeError::Lost(LossReason::Released))), "that term is over");
     wait_for_participants(&a, &path, &["a", "b"]).await;
     task_a.abort();
     task_b.abort();
@@ -409,7 +409,7 @@ async fn a_hand_over_skips_earlier_candidates() {
         tasks.push(task);
         wait_for_participants(&zk, &path, &["a", "b", "c", "d"][..queue_len]).await;
     }
-    assert!(!soon(term.hand_over("nobody", TIMEOUT)).await.unwrap());
+    assert!(!soon(term.hand_over("unknown", TIMEOUT)).await.unwrap());
     assert!(!soon(term.hand_over("a", TIMEOUT)).await.unwrap(), "a leader cannot hand over to itself");
     assert!(term.is_held());
     assert!(soon(term.hand_over("d", TIMEOUT)).await.unwrap());

@@ -4,7 +4,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use zk_client::Client;
+use zk_client::{Client, Error, MultiResult};
+use zk_recipes::RecipeError;
 use zk_server::Server;
 use zk_server::config::{Overrides, ServerConfig};
 use zk_test_support::eventually;
@@ -134,9 +135,38 @@ pub fn server_with_ttl_nodes(tick: Duration) -> Server {
     server.start().expect("an embedded server")
 }
 
-/// The children's names; none if the node does not exist.
+/// The children's names; none if the node does not exist. No other error yields an empty list, which tests take as
+/// proof that nothing has leaked.
 pub async fn children(zk: &Client, path: &str) -> Vec<String> {
-    zk.children(path).await.map(|(children, _)| children).unwrap_or_default()
+    for _ in 0..100 {
+        match zk.children(path).await {
+            Ok((children, _)) => return children,
+            Err(error) if error.is_no_node() => return Vec::new(),
+            Err(error) if error.is_retryable() || matches!(error, Error::SessionExpired(_)) => {
+                zk.connected().await.expect("a session");
+            }
+            Err(error) => panic!("{error}"),
+        }
+    }
+    panic!("every attempt to list {path} was interrupted");
+}
+
+/// Asserts that a fenced transaction with one write failed at the fence, not at the write: one of the checks before
+/// the write failed, or the holder's session has expired.
+#[track_caller]
+pub fn assert_fenced(result: Result<Vec<MultiResult>, Error>) {
+    match result {
+        Err(Error::Multi { index, results, .. }) if index + 1 < results.len() => {}
+        Err(Error::SessionExpired(_)) => {}
+        other => panic!("the fence did not stop the write: {other:?}"),
+    }
+}
+
+/// Asserts that a recipe rejected an argument.
+#[track_caller]
+pub fn assert_invalid_argument<T>(result: Result<T, RecipeError>) {
+    let error = result.err();
+    assert!(matches!(error, Some(RecipeError::Client(Error::InvalidArgument(_)))), "{error:?}");
 }
 
 /// Creates the nodes of a dump below `root`, all of them in the session of `zk`.

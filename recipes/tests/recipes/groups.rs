@@ -7,7 +7,7 @@ use zk_client::Client;
 use zk_recipes::{GroupEvent, GroupEvents, GroupLayout, GroupMember, GroupMonitor, RecipeError};
 use zk_test_support::soon;
 
-use crate::fixtures::{connect, fresh_path, server_with_ttl_nodes};
+use crate::fixtures::{assert_invalid_argument, children, connect, fresh_path, server_with_ttl_nodes};
 
 /// Returns the next event, formatted as text.
 async fn next(events: &mut GroupEvents) -> String {
@@ -129,7 +129,7 @@ async fn a_duplicate_id_is_rejected_unless_taken_over() {
     let second = soon(GroupMember::builder(&b, &group, "x", "2").takeover().join()).await.unwrap();
     drop(first);
     until_members(&second, &["x"]).await;
-    assert!(GroupMember::join(&a, &group, "a/b", "").await.is_err());
+    assert_invalid_argument(GroupMember::join(&a, &group, "a/b", "").await);
 }
 
 #[tokio::test]
@@ -146,9 +146,7 @@ async fn a_cancelled_join_leaks_no_node_or_watch() {
         let _ = joining.await;
         drop(gate);
         let empty = async {
-            while zk.children(&group).await.is_ok_and(|(names, _)| !names.is_empty())
-                || zk.testing().server_watches() > 0
-            {
+            while !children(&zk, &group).await.is_empty() || zk.testing().server_watches() > 0 {
                 sleep(Duration::from_millis(5)).await;
             }
         };
@@ -196,7 +194,7 @@ async fn curator_and_kazoo_group_layouts_are_read_and_written() {
     let name = zk.children(&group).await.unwrap().0.remove(0);
     assert!(name.strip_suffix("__party__").is_some_and(is_hex), "{name}");
     assert_eq!(&zk.get(&format!("{group}/{name}")).await.unwrap().0[..], b"party-a");
-    assert!(member.set_payload("x").await.is_err());
+    assert!(matches!(member.set_payload("x").await, Err(RecipeError::Unsupported(_))));
     until_members(&member, &["party-a"]).await;
 
     let group = fresh_path("shallow");

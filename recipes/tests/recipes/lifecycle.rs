@@ -69,11 +69,7 @@ async fn assert_exits_leave_nothing(dirs: &[&str], main: impl AsyncFn(Client) + 
     {
         run_main(runtime(), &address, &main);
         for dir in dirs {
-            assert_eq!(
-                zk.children(dir).await.map(|(names, _)| names).unwrap_or_default(),
-                [""; 0],
-                "exit {exit}"
-            );
+            assert_eq!(children(&zk, dir).await, [""; 0], "exit {exit}");
         }
     }
 }

@@ -39,7 +39,7 @@ async fn the_largest_accepted_item_can_be_requeued() {
     let queue = WorkQueue::<String>::builder(&zk, &path).layout(QueueLayout::Kazoo).codec(Utf8).build();
     let limit = limit_in(queue.put(&"x".repeat(1 << 20)).await.unwrap_err(), &path);
     assert!(limit > 1_040_000);
-    assert!(queue.put(&"x".repeat(limit + 1)).await.is_err());
+    assert_eq!(limit_in(queue.put(&"x".repeat(limit + 1)).await.unwrap_err(), &path), limit);
     soon(queue.put(&"x".repeat(limit))).await.unwrap();
     soon(soon(queue.claim()).await.unwrap().requeue()).await.unwrap();
     assert_eq!(soon(queue.claim()).await.unwrap().item().len(), limit);

@@ -13,7 +13,7 @@ use zk_recipes::{
 };
 use zk_test_support::soon;
 
-use crate::fixtures::{children, connect, fresh_path};
+use crate::fixtures::{assert_invalid_argument, children, connect, fresh_path};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ITEMS: [&str; 5] = ["i1", "i2", "i3", "i4", "i5"];
@@ -152,7 +152,7 @@ async fn node_names_match_kazoo() {
     let lock = children(&zk, &format!("{path}/locks/i1")).await.remove(0);
     assert!(lock.strip_suffix("__lock__0000000000").is_some_and(hex), "{lock}");
     for id in ["", "a/b"] {
-        assert!(Partitioner::start(&zk, &path, ITEMS, id).await.is_err());
+        assert_invalid_argument(Partitioner::start(&zk, &path, ITEMS, id).await);
     }
     let hashed = Partitioner::builder(&zk, &format!("{path}-hashed"), ITEMS, "a");
     let hashed = hashed.assignment(Assignment::Rendezvous).time_boundary(Duration::ZERO);

@@ -12,7 +12,7 @@ use zk_recipes::{
 };
 use zk_test_support::{eventually, soon};
 
-use crate::fixtures::{children, connect, fresh_path};
+use crate::fixtures::{assert_fenced, assert_invalid_argument, children, connect, fresh_path};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const LAYOUTS: [SemaphoreLayout; 3] =
@@ -103,10 +103,7 @@ async fn leases_are_granted_in_fifo_order_and_atomically() {
         drop(big);
         soon(small).await.unwrap().release().await.unwrap();
         assert_eq!(semaphore.max().await.unwrap(), 3);
-        for permits in [0, 4] {
-            let never = soon(semaphore.acquire_many(permits)).await;
-            assert!(never.is_err(), "{permits}");
-        }
+        assert_invalid_argument(soon(semaphore.acquire_many(0)).await);
         assert!(matches!(
             soon(semaphore.acquire_many(4)).await,
             Err(RecipeError::WouldNeverFit { wanted: 4, most: 3 })
@@ -156,7 +153,10 @@ async fn connection_losses_neither_leak_nor_duplicate_leases() {
             let lease = soon(acquire).await.unwrap();
             let expected = if layout == SemaphoreLayout::Native { 1 } else { 2 };
             assert_eq!(children(&operator, &dirs(&path, layout).1).await.len(), expected);
-            lease.fenced().set(dirs(&path, layout).1.as_str(), "2", None).await.ok();
+            // The write may hit the closed connection, but the lease's nodes must pass its checks.
+            if let Err(error) = lease.fenced().set(dirs(&path, layout).1.as_str(), "2", None).await {
+                assert!(error.is_retryable(), "{error}");
+            }
             soon(lease.release()).await.unwrap();
         }
         wait_for_cleanup(&operator, &path, layout).await;
@@ -213,7 +213,8 @@ async fn lease_loss_is_reported_and_frees_the_permits() {
         assert!(holders.iter().all(|holder| holder.id == "me"));
         other.delete(&holders.last().unwrap().path).await.unwrap();
         assert_eq!(soon(lease.lost()).await, LossReason::NodeDeleted);
-        assert!(!lease.is_held() && lease.fenced().set(&path, "late", None).await.is_err());
+        assert!(!lease.is_held());
+        assert_fenced(lease.fenced().set(&path, "late", None).await);
         lease.release().await.unwrap();
 
         let lease = mine.acquire_many(2).await.unwrap();

@@ -55,7 +55,7 @@ async fn leader_adds_shards_and_consumers_claim_from_all_shards() {
 
 #[tokio::test]
 async fn another_instance_adds_shards_after_the_leader_fails() {
-    let (zk, expiring, path) = (connect().await, connect().await, fresh_path("heir"));
+    let (zk, expiring, path) = (connect().await, connect().await, fresh_path("shard-failover"));
     let dead = start(&expiring, &path).await;
     let queue = start(&zk, &path).await;
     drop(dead);

@@ -165,8 +165,10 @@ async fn proxy_holds_traffic_until_healed_and_applies_delays() {
     // The request arrives, the reply does not.
     proxy.hold(Direction::ToClient);
     let (_, changed) = direct.get("/n").watched().await.map(|(_, stat, changed)| (stat, changed)).unwrap();
-    let request = zk.set("/n", "1").send();
+    let mut request = zk.set("/n", "1").send();
     soon(changed.fired()).await;
+    let early = tokio::time::timeout(Duration::from_millis(50), &mut request).await;
+    assert!(early.is_err(), "the reply was not held");
     proxy.heal();
     soon(request).await.unwrap();
 

@@ -11,7 +11,7 @@ use zk_recipes::{
 };
 use zk_test_support::soon;
 
-use crate::fixtures::{connect, fresh_path};
+use crate::fixtures::{children, connect, fresh_path};
 
 /// The data of the node at `path` in a recorded tree.
 fn recorded(text: &str, path: &str) -> String {
@@ -97,7 +97,7 @@ async fn add_over_connection_losses(exactly_once: bool) {
         assert_eq!(unknown, 0);
         let ops = format!("{path}-ops");
         let empty = async {
-            while observer.children(&ops).await.is_ok_and(|(names, _)| !names.is_empty()) {
+            while !children(&observer, &ops).await.is_empty() {
                 sleep(Duration::from_millis(5)).await;
             }
         };

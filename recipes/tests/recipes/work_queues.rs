@@ -11,7 +11,9 @@ use zk_client::{Acl, Client, Error, Mode, Perms};
 use zk_recipes::{Claim, ErrorMode, Held, LossReason, QueueLayout, RecipeError, Utf8, WorkQueue};
 use zk_test_support::{eventually, soon};
 
-use crate::fixtures::{self, children, connect, drop_reply, end_session, fresh_path};
+use crate::fixtures::{
+    self, assert_fenced, assert_invalid_argument, children, connect, drop_reply, end_session, fresh_path,
+};
 
 type Texts = WorkQueue<String, Utf8>;
 
@@ -132,7 +134,7 @@ async fn session_expiry_redelivers_the_item_and_fences_the_stale_claim() {
     assert_eq!(soon(stale.lost()).await, LossReason::SessionExpired);
     // The client has a new session by now, and lock nodes with the same names exist.
     expiring.connected().await.unwrap();
-    assert!(stale.fenced().set("/effects", "late", None).await.is_err());
+    assert_fenced(stale.fenced().set("/effects", "late", None).await);
     let late = stale.done_with(|multi| multi.set("/effects", "late", None)).await;
     assert!(matches!(late, Err(RecipeError::Lost(LossReason::SessionExpired))), "{late:?}");
     drop(other_stale);
@@ -296,7 +298,7 @@ async fn items_are_claimed_in_priority_order() {
         assert!(matches!(refused, Err(RecipeError::Unsupported(_))), "{refused:?}");
     }
     let kazoo = texts(&connect().await, &fresh_path("priority"), QueueLayout::Kazoo);
-    assert!(kazoo.put_with_priority(&String::new(), 1000).await.is_err());
+    assert_invalid_argument(kazoo.put_with_priority(&String::new(), 1000).await);
 }
 
 #[tokio::test]
@@ -341,7 +343,7 @@ async fn items_are_removed_by_id() {
     let claimed = soon(queue.claim()).await.unwrap();
     assert_eq!(queue.remove("x").await.unwrap(), 1, "the claimed item must not be removed");
     assert_eq!(queue.remove("y/z").await.unwrap(), 2);
-    assert_eq!(queue.remove("nobody").await.unwrap(), 0);
+    assert_eq!(queue.remove("unknown").await.unwrap(), 0);
     assert_eq!(claimed.item(), "a");
     claimed.done().await.unwrap();
     assert!(queue.is_empty().await.unwrap());

@@ -341,7 +341,7 @@ fn server_with_a_damaged_history_does_not_enter_read_only_mode() {
 /// A voter that becomes an observer without a log must write no snapshot, however overdue one is. Records
 /// logged later would appear to follow that snapshot directly.
 #[test]
-fn observer_without_a_log_writes_no_snapshots() {
+fn voter_that_became_an_observer_without_a_log_converges_after_a_restart() {
     let params =
         Params { reconfig_enabled: true, observers_keep_logs: false, snap_count: 10, ..scripted(4, 0) };
     run_scenario(params, |sim| {

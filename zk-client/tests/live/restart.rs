@@ -69,7 +69,7 @@ async fn a_server_that_lost_its_history_gives_the_client_a_new_session() {
     )
     .await
     .unwrap();
-    soon(zk.connected()).await.unwrap();
+    assert_ne!(soon(zk.connected()).await.unwrap(), session);
     zk.create("/new", "").await.unwrap();
     zk.close().await.unwrap();
     server.shutdown().await;

@@ -116,7 +116,7 @@ async fn dropped_watches_are_removed_from_the_server() {
     settle(&zk).await;
     settle(&zk).await;
     assert_eq!(zk.testing().server_watches(), 0);
-    assert!(zk.get("/none").watched().await.is_err());
+    assert!(zk.get("/none").watched().await.is_err_and(|error| error.is_no_node()));
     assert_eq!(zk.testing().server_watches(), 0);
     zk.close().await.unwrap();
     other.close().await.unwrap();

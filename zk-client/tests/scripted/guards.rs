@@ -264,7 +264,7 @@ async fn background_deletes_are_retried_until_they_get_a_final_reply() {
     let denied = zk.delete("/c").in_background();
     let delete = peer.expect(OpCode::Delete, "/c").await;
     peer.reply_error(&delete, ErrorCode::NO_AUTH).await;
-    assert!(denied.await.is_err());
+    assert_eq!(denied.await.unwrap_err().code(), Some(ErrorCode::NO_AUTH));
     let throttled = zk.delete("/d").in_background();
     let delete = peer.expect(OpCode::Delete, "/d").await;
     peer.reply_error(&delete, ErrorCode::THROTTLED_OP).await;

@@ -37,17 +37,23 @@ async fn a_multi_in_an_expired_session_fails_with_session_expired() {
 
 #[tokio::test(start_paused = true)]
 async fn malformed_frames_close_the_connection() {
+    // The client reads the header of an oversized frame, and skips the frame if it answers a pending request.
+    let oversized = |length: i32| {
+        let mut bytes = Peer::reply_bytes(77, 1, ErrorCode::OK, |_| {});
+        bytes[..4].copy_from_slice(&length.to_be_bytes());
+        bytes
+    };
     for (name, bytes) in [
-        ("huge length", &[0x7f, 0xff, 0xff, 0xff, 0, 0][..]),
+        ("huge length with an unknown xid", &oversized(i32::MAX)[..]),
         ("negative length", &[0xff; 8]),
-        ("above the limit", &[0x04, 0, 0, 1]),
+        ("just above the limit with an unknown xid", &oversized((64 << 20) + 1)[..]),
         ("empty frame", &[0; 4]),
         ("short header", &[0, 0, 0, 8, 0, 0, 0, 1, 0, 0, 0, 0]),
         ("unknown xid", &Peer::reply_bytes(77, 1, ErrorCode::OK, |_| {})),
         ("xid 0", &Peer::reply_bytes(0, 1, ErrorCode::OK, |_| {})),
-        ("ping reply unasked", &Peer::reply_bytes(xid::PING, 1, ErrorCode::OK, |_| {})),
-        ("auth reply unasked", &Peer::reply_bytes(xid::AUTH, 1, ErrorCode::OK, |_| {})),
-        ("setWatches xid unasked", &Peer::reply_bytes(xid::SET_WATCHES, 1, ErrorCode::OK, |_| {})),
+        ("unsolicited ping reply", &Peer::reply_bytes(xid::PING, 1, ErrorCode::OK, |_| {})),
+        ("unsolicited auth reply", &Peer::reply_bytes(xid::AUTH, 1, ErrorCode::OK, |_| {})),
+        ("unsolicited setWatches reply", &Peer::reply_bytes(xid::SET_WATCHES, 1, ErrorCode::OK, |_| {})),
         ("event without body", &Peer::reply_bytes(xid::EVENT, 1, ErrorCode::OK, |_| {})),
         (
             "event of unknown type",
@@ -123,7 +129,7 @@ async fn trailing_bytes_in_a_reply_are_ignored() {
     .await;
     assert!(exists.await.unwrap().is_some());
     // An event for an unwatched path is ignored as well.
-    peer.event(EventType::NodeCreated, "/nobody").await;
+    peer.event(EventType::NodeCreated, "/unwatched").await;
     let read = zk.get("/a").send();
     peer.serve().await;
     read.await.unwrap();
@@ -198,7 +204,10 @@ async fn bad_arguments_never_reach_a_server() {
         assert!(zk.watch(path).await.is_err() && zk.chroot(path).is_err(), "{path:?}");
     }
     assert!(Client::connect("").lazy().is_err() && Client::connect("a/b//c").lazy().is_err());
-    drop(listener.accept().await);
+    let mut peer = listener.accept().await;
+    peer.accept_new_session(crate::peer::SESSION).await;
+    zk.connected().await.unwrap();
+    assert!(peer.is_idle(Duration::from_secs(1)).await, "an invalid request was sent");
 }
 
 /// Replies to random requests with randomly corrupted recorded frames. The client must keep running.

@@ -27,7 +27,7 @@ async fn a_silent_connection_is_closed_after_two_thirds_of_the_session_timeout()
     let start = Instant::now();
     let mut states = zk.states();
     let read = zk.get("/a").send();
-    peer.closed().await;
+    peer.ignore_until_closed().await;
     assert_eq!(start.elapsed().as_secs(), (SESSION_TIMEOUT * 2 / 3).as_secs());
     let state = states.changed().await.unwrap();
     let SessionState::Suspended { lease_deadline, since } = state else { panic!("{state:?}") };
@@ -101,7 +101,7 @@ async fn each_unresponsive_server_gets_an_equal_share_of_the_session_timeout() {
         let (host, peer) = listener.accept_from().await;
         assert_eq!(start.elapsed().as_secs(), (SESSION_TIMEOUT / 3 * i).as_secs());
         hosts.push(host.to_string());
-        tokio::spawn(peer.closed());
+        tokio::spawn(peer.ignore_until_closed());
     }
     hosts.sort();
     assert_eq!(hosts, ["a:1", "b:2", "c:3"], "every server is tried once before any is retried");

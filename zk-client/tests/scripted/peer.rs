@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use zk_client::{Client, ConnectBuilder, Connector, Host, OpCode, SessionId, Stat, Transport};
 use zk_proto::jute::frame;
 use zk_proto::{
@@ -76,7 +77,7 @@ impl Listener {
     /// Returns the next connection and the host that the client dialed.
     pub async fn accept_from(&mut self) -> (Host, Peer) {
         let (host, stream) = self.connections.recv().await.expect("the client is running");
-        (host, Peer { stream, zxid: 100 })
+        (host, Peer { stream, zxid: 100, last_write: Instant::now() })
     }
 
     /// Whether no connection has arrived.
@@ -108,6 +109,7 @@ pub struct Peer {
     pub stream: DuplexStream,
     /// The zxid of the next reply.
     pub zxid: i64,
+    last_write: Instant,
 }
 
 /// A received request frame.
@@ -192,6 +194,7 @@ impl Peer {
 
     pub async fn write(&mut self, bytes: &[u8]) {
         self.stream.write_all(bytes).await.expect("the connection is open");
+        self.last_write = Instant::now();
     }
 
     /// The next request, pings included.
@@ -277,8 +280,17 @@ impl Peer {
         self.write(&Self::event_bytes(kind, path)).await;
     }
 
-    /// Waits until the client closes the connection, discarding anything that it sends.
-    pub async fn closed(mut self) {
+    /// Asserts that the client closes the connection in response to the last write. Its read timeout would close any
+    /// connection eventually, so the close must come well before that in virtual time.
+    pub async fn closed(self) {
+        let last_write = self.last_write;
+        self.ignore_until_closed().await;
+        let delay = last_write.elapsed();
+        assert!(delay < Duration::from_secs(1), "the client closed the connection only after {delay:?}");
+    }
+
+    /// Waits until the client closes the connection for any reason, discarding anything that it sends.
+    pub async fn ignore_until_closed(mut self) {
         let mut rest = Vec::new();
         let _ = self.stream.read_to_end(&mut rest).await;
     }

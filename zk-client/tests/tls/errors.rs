@@ -93,7 +93,7 @@ trait IdentityOf {
 
 impl IdentityOf for Tls {
     fn identity_of(self, authority: &Authority) -> Self {
-        let identity = authority.issue(&["stranger"]);
+        let identity = authority.issue(&["untrusted"]);
         self.identity(authority.file("cert.pem", &identity.cert), authority.file("key.pem", &identity.key))
     }
 }

@@ -391,7 +391,7 @@ fn store_errors_name_the_file_and_the_cause() {
         (&write("two", &(key.to_owned() + &text)), &good, "several private keys"),
         (&write("cut", &text[..text.len() - 30]), &good, "truncated or malformed"),
         (&vectors.join("encrypted-old.pem"), &good, "uses legacy encryption; convert it"),
-        (&good, &write("nobody", key), "no certificate found"),
+        (&good, &write("key-only", key), "no certificate found"),
     ] {
         let error = Credentials::load(&config(key_store, trust_store)).unwrap_err().to_string();
         assert!(error.starts_with(&folder.display().to_string()) || error.contains("vectors"), "{error}");

@@ -203,12 +203,14 @@ fn idle_and_slow_connections_time_out() {
 #[test]
 fn a_client_that_stops_reading_is_disconnected() {
     let server = serve_with_timeout(IDLE);
-    let _socket = server.accepted(b"GET /endless HTTP/1.0\r\n\r\n");
+    let mut socket = server.accepted(b"GET /endless HTTP/1.0\r\n\r\n");
     let begun = Instant::now();
     while Arc::strong_count(&server.streams) > 2 {
         assert!(begun.elapsed() < DEADLINE, "the body is still being streamed");
         std::thread::sleep(IDLE / 20);
     }
+    // Drains the socket buffers, and fails unless a close follows.
+    rest(&mut socket);
 }
 
 #[test]

@@ -1,6 +1,6 @@
-//! Tests over real sockets which clients are served in each server state.
+//! Which clients are served in each server state, tested over real sockets.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -42,9 +42,13 @@ impl Client {
     /// The next frame, `None` when the connection is closed.
     fn next(&mut self) -> Option<Vec<u8>> {
         let mut length = [0; 4];
-        self.0.read_exact(&mut length).ok()?;
+        if let Err(error) = self.0.read_exact(&mut length) {
+            let timed_out = matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut);
+            assert!(!timed_out, "the server neither replied nor closed the connection");
+            return None;
+        }
         let mut body = vec![0; u32::from_be_bytes(length) as usize];
-        self.0.read_exact(&mut body).ok()?;
+        self.0.read_exact(&mut body).expect("a complete frame");
         Some(body)
     }
 

@@ -28,7 +28,7 @@ fn create_container(wire: &mut Wire, path: &str) {
 
 #[test]
 fn containers_are_checked_more_often_than_a_quarter_tick() {
-    // A quarter of this tick is longer than `eventually` waits.
+    // A quarter of this tick is longer than the timeout of `wait_until`.
     let lines = "tickTime=1000000\nmaxSessionTimeout=20000000\nznode.container.checkIntervalMs=10";
     let (member, port) = (Member::new(1), free_port());
     let leader = member.start(&format!("{lines}\n{}", member.line(&format!(";127.0.0.1:{}", port.number()))));

@@ -136,6 +136,7 @@ fn power_loss_during_a_batch_loses_nothing_acknowledged() {
 
 #[test]
 fn a_full_disk_at_any_operation_loses_nothing_and_allows_recovery() {
+    let mut failed = 0;
     for seed in 0..5 {
         for at in 0..150 {
             let mut rng = Rng::with_seed(seed);
@@ -143,7 +144,7 @@ fn a_full_disk_at_any_operation_loses_nothing_and_allows_recovery() {
             open(&disk);
             disk.inject(disk.operations() + at, Fault::Full);
             let mut workload = Workload::new(&mut rng, 4);
-            let _ = workload.run(&disk, 20);
+            failed += usize::from(!workload.run(&disk, 20));
             // The process has exited and the disk is still full. Recovery must need no space.
             let disk = disk.after_kill();
             match recover_from(&disk) {
@@ -152,10 +153,12 @@ fn a_full_disk_at_any_operation_loses_nothing_and_allows_recovery() {
             }
         }
     }
+    assert!(failed > 20, "the fault stopped only {failed} runs");
 }
 
 #[test]
 fn an_io_error_at_any_operation_loses_nothing_acknowledged() {
+    let mut failed = 0;
     for seed in 0..5 {
         for at in 0..150 {
             let mut rng = Rng::with_seed(seed);
@@ -163,7 +166,7 @@ fn an_io_error_at_any_operation_loses_nothing_acknowledged() {
             disk.inject(at, Fault::Fail(ErrorKind::StorageFull));
             let mut crash_rng = rng.fork();
             let mut workload = Workload::new(&mut rng, 1);
-            let _ = workload.run(&disk, 20);
+            failed += usize::from(!workload.run(&disk, 20));
             // A power loss after the process has exited discards what a failed sync left in the page cache.
             let disk = disk.restart(&mut crash_rng);
             let recovered =
@@ -171,17 +174,19 @@ fn an_io_error_at_any_operation_loses_nothing_acknowledged() {
             workload.check(&recovered);
         }
     }
+    assert!(failed > 20, "the fault stopped only {failed} runs");
 }
 
 #[test]
 fn data_recovered_after_a_failed_sync_is_durable() {
+    let mut recovered = 0;
     for at in 0..150 {
         let mut rng = Rng::with_seed(7);
         let disk = SimDisk::new();
         disk.inject(at, Fault::Fail(ErrorKind::Other));
         let mut crash_rng = rng.fork();
         let mut workload = Workload::new(&mut rng, 3);
-        let _ = workload.run(&disk, 20);
+        let failed = !workload.run(&disk, 20);
         // The process restarts on the same kernel, whose page cache has bytes that never reached the disk. It will
         // serve what it recovers, so that must survive the power loss that follows.
         let disk = disk.after_kill();
@@ -191,7 +196,9 @@ fn data_recovered_after_a_failed_sync_is_durable() {
         let second =
             recover_from(&disk.restart(&mut crash_rng)).unwrap_or_else(|e| panic!("operation {at}: {e}"));
         workload.check(&second);
+        recovered += usize::from(failed);
     }
+    assert!(recovered > 10, "only {recovered} runs recovered after a fault");
 }
 
 #[test]

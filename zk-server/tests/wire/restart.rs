@@ -39,9 +39,16 @@ fn sessions_that_are_not_resumed_expire_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     // Sessions expire on tick boundaries, so this one survives until the restart.
     let short = Duration::from_millis(300);
-    let builder = Server::builder().data_dir(dir.path()).tick_time(Duration::from_secs(600));
-    let server = builder.session_timeouts(short, short).start().unwrap();
+    let start_with_long_tick = || {
+        let builder = Server::builder().data_dir(dir.path()).tick_time(Duration::from_secs(600));
+        builder.session_timeouts(short, short).start().unwrap()
+    };
+    let server = start_with_long_tick();
     open_session(&server).ok(&create("/e", b"", 1));
+    drop(server);
+    // The restart itself does not remove the node.
+    let server = start_with_long_tick();
+    open_session(&server).ok(&get("/e", false));
     drop(server);
     let server = start(dir.path());
     let mut wire = open_session(&server);
@@ -151,12 +158,17 @@ fn snapshots_are_taken_and_old_files_purged_under_load() {
 #[test]
 fn several_servers_run_in_one_process_and_shut_down_asynchronously() {
     let servers: Vec<_> = (0..5).map(|_| Server::builder().memory().start().unwrap()).collect();
-    for server in &servers {
-        open_session(server).ok(&create("/mine", b"", 0));
+    let mut wires: Vec<_> = servers.iter().map(open_session).collect();
+    for wire in &mut wires {
+        // Each server has its own tree, so the same create succeeds on all of them.
+        wire.ok(&create("/node", b"", 0));
     }
     futures::executor::block_on(async {
         for server in servers {
             server.shutdown().await;
         }
     });
+    for wire in &mut wires {
+        wire.assert_closed();
+    }
 }

@@ -12,7 +12,7 @@ use zk_proto::{Acl, CreateRequest, ErrorCode, OpCode, Perms, Reader, Request};
 use zk_server::Server;
 use zk_server::config::{Overrides, ServerConfig};
 use zk_test_support::TIMEOUT;
-use zk_test_support::wire::{Reply, body, create, encode, encode_connect, get, new_session, set};
+use zk_test_support::wire::{Reply, Wire, body, create, encode, encode_connect, get, new_session, set};
 
 use crate::{four_letter_word, open_session};
 
@@ -211,13 +211,10 @@ fn clients_without_a_trusted_certificate_are_refused() {
     };
     assert!(is_refusal(&untrusted), "{untrusted}");
     // Plaintext on the secure port.
-    let mut socket = TcpStream::connect(secure).unwrap();
-    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-    socket.write_all(b"ruok").unwrap();
-    let mut response = Vec::new();
+    let mut plaintext = Wire::connect(secure);
+    plaintext.send_raw(b"ruok\n");
     // The server sends an alert and closes the connection.
-    let _ = socket.read_to_end(&mut response);
-    assert!(!response.starts_with(b"imok"));
+    assert!(!plaintext.read_to_end().starts_with(b"imok"));
     // The server still serves other clients.
     TlsClient::connect(secure, authority.client(Some("ada"))).call(&get("/", false)).unwrap();
 }

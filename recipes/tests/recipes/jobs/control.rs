@@ -78,7 +78,7 @@ async fn a_pause_also_stops_an_assignment_that_is_already_planned() {
     // The master has handled everything before this job once it has deleted it.
     queue.submit_with("marker", &0, options().retention(Duration::ZERO)).await.unwrap();
     queue.cancel("marker").await.unwrap();
-    eventually(async || queue.status("marker").await.is_err()).await;
+    eventually(async || matches!(queue.status("marker").await, Err(JobError::NotFound(_)))).await;
     assert_eq!(queue.status("a").await.unwrap().attempts, 0);
     assert!(queue.settings().await.unwrap().paused);
     queue.resume().await.unwrap();

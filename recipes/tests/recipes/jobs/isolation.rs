@@ -185,7 +185,8 @@ async fn nodes_that_were_created_by_hand_are_skipped() {
     queue.submit("later", &4).await.unwrap();
     assert_eq!(soon(queue.wait("later")).await.unwrap(), 8);
     assert!(!worker.is_finished());
-    assert!(queue.schedules().await.unwrap().iter().all(|schedule| schedule.error.is_some()));
+    let schedules = queue.schedules().await.unwrap();
+    assert!(!schedules.is_empty() && schedules.iter().all(|schedule| schedule.error.is_some()));
     assert_eq!(queue.list().await.unwrap().len(), 16);
     assert_eq!(zk.get(&format!("{root}/tasks/persistent@1")).await.unwrap().1.version, 0);
 }

@@ -184,7 +184,9 @@ async fn cancel_stops_and_fences_the_attempt_and_retry_starts_another() {
     assert!(queue.retry("a").await.unwrap());
     let (second, reply) = worker.next().await;
     assert!(second.token() > first.token());
-    assert!(first.fenced().await.is_err() && first.progress("stale").await.is_err());
+    assert!(first.fenced().await.unwrap_err().is_no_node());
+    assert!(first.progress("stale").await.is_err());
+    assert_ne!(queue.status("a").await.unwrap().progress.as_deref(), Some("stale"));
     reply.send(Ok(7)).unwrap();
     assert_eq!(soon(queue.wait("a")).await.unwrap(), 7);
 }

@@ -11,7 +11,7 @@ use zk_recipes::{
 };
 
 use super::{TIMEOUT, children, until_empty};
-use crate::fixtures::{self, connect, end_session, fresh_path};
+use crate::fixtures::{self, assert_fenced, connect, end_session, fresh_path};
 
 #[tokio::test]
 async fn lock_is_exclusive_and_fencing_tokens_increase() {
@@ -115,7 +115,7 @@ async fn node_deletion_notifies_the_holder_and_fences_its_writes() {
     operator.delete(guard.path()).await.unwrap();
     assert_eq!(timeout(TIMEOUT, lost).await.unwrap(), LossReason::NodeDeleted);
     assert!(!guard.is_held());
-    assert!(guard.fenced().set("/fenced-data", "late", None).await.is_err());
+    assert_fenced(guard.fenced().set("/fenced-data", "late", None).await);
     assert!(!sequencer.verify(&operator).await.unwrap());
     guard.release().await.unwrap();
 }
@@ -138,7 +138,7 @@ async fn session_expiry_notifies_the_holder_and_the_successor_gets_a_larger_toke
     assert_eq!(timeout(TIMEOUT, guard.lost()).await.unwrap(), LossReason::SessionExpired);
     // The client has a new session by now; the guard stays bound to the old one.
     zk.connected().await.unwrap();
-    assert!(guard.fenced().set(&path, "late", None).await.is_err());
+    assert_fenced(guard.fenced().set(&path, "late", None).await);
     drop(guard);
     assert!(next.is_held());
     next.fenced().set(&path, "in time", None).await.unwrap();
@@ -178,7 +178,7 @@ async fn leadership_passes_to_the_next_participant() {
     assert_eq!(term.lost().await, LossReason::Released);
     let next = timeout(TIMEOUT, second.await_leadership()).await.unwrap().unwrap();
     assert!(next.token() > term.token());
-    assert!(term.fenced().set(&path, "late", None).await.is_err());
+    assert_fenced(term.fenced().set(&path, "late", None).await);
     next.fenced().set(&path, "b", None).await.unwrap();
     drop(second);
     until_empty(&a, &path).await;

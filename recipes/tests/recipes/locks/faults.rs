@@ -8,7 +8,7 @@ use zk_recipes::{DistributedLock, Held, LossReason, RecipeError, RwLock};
 use zk_test_support::soon;
 
 use super::{children, spawn, until, until_children, until_empty};
-use crate::fixtures::{connect, end_session, expire, fresh_path};
+use crate::fixtures::{assert_fenced, connect, end_session, expire, fresh_path};
 
 fn acquire(zk: &Client, path: &str) -> tokio::task::JoinHandle<zk_recipes::Result<zk_recipes::LockGuard>> {
     let lock = DistributedLock::new(zk, path);
@@ -102,7 +102,7 @@ async fn expiry_while_disconnected_loses_the_lock_and_fences_the_stale_guard() {
     assert!(!guard.is_held());
     zk.testing().pause_dialing(false);
     zk.connected().await.unwrap();
-    assert!(guard.fenced().set(&path, "late", None).await.is_err());
+    assert_fenced(guard.fenced().set(&path, "late", None).await);
     guard.release().await.unwrap();
     next.fenced().set(&path, "in time", None).await.unwrap();
     assert!(next.is_held());

@@ -5,6 +5,8 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use zk_client::Client;
 
+use crate::fixtures::children;
+
 mod exclusive;
 mod exhausted;
 mod faults;
@@ -14,10 +16,6 @@ mod read_write;
 mod single_node;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-async fn children(zk: &Client, path: &str) -> Vec<String> {
-    zk.children(path).await.map(|(children, _)| children).unwrap_or_default()
-}
 
 async fn until(mut done: impl AsyncFnMut() -> bool) {
     let poll = async {

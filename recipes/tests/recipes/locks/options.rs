@@ -11,7 +11,7 @@ use zk_recipes::{
 use zk_test_support::soon;
 
 use super::{children, spawn, until, until_children, until_empty};
-use crate::fixtures::{connect, end_session, fast_forward, fresh_path, stall};
+use crate::fixtures::{assert_fenced, connect, end_session, fast_forward, fresh_path, stall};
 
 #[tokio::test]
 async fn holder_is_notified_of_a_revocation_request() {
@@ -48,7 +48,7 @@ async fn lock_is_released_after_max_hold_unless_extended() {
     assert_eq!(soon(guard.lost()).await, LossReason::Released);
     assert!(!guard.is_held() && !guard.extend());
     assert!(next.token() > guard.token());
-    assert!(guard.fenced().set(&path, "late", None).await.is_err());
+    assert_fenced(guard.fenced().set(&path, "late", None).await);
     guard.release().await.unwrap();
     assert!(next.is_held());
 }
@@ -78,7 +78,7 @@ async fn a_durable_lock_outlives_the_session_of_its_holder() {
     until_children(&other, &path, 2).await;
     assert!(durable(&other).remove(&kept).await.unwrap());
     assert!(!durable(&other).remove(&kept).await.unwrap());
-    assert!(durable(&other).remove("/elsewhere").await.is_err());
+    assert!(matches!(durable(&other).remove("/elsewhere").await, Err(RecipeError::BadData(_))));
     let next = soon(waiting).await.unwrap();
     assert!(matches!(durable(&other).resume(&kept).await, Err(RecipeError::NodeDeleted)));
     drop(next);

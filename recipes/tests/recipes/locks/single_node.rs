@@ -8,7 +8,7 @@ use zk_recipes::{Held, LossReason, SingleNodeLock};
 use zk_test_support::soon;
 
 use super::{spawn, until};
-use crate::fixtures::{connect, drop_reply, end_session, fresh_path};
+use crate::fixtures::{assert_fenced, connect, drop_reply, end_session, fresh_path};
 
 #[tokio::test]
 async fn lock_has_one_holder_at_a_time() {
@@ -43,7 +43,7 @@ async fn stale_holder_cannot_write_or_release_as_its_successor() {
     operator.delete(&path).await.unwrap();
     let next = soon(lock.acquire("second")).await.unwrap();
     assert_eq!(soon(stale.lost()).await, LossReason::NodeDeleted);
-    assert!(stale.fenced().set(&path, "late", None).await.is_err());
+    assert_fenced(stale.fenced().set(&path, "late", None).await);
     next.fenced().set(&path, "in time", None).await.unwrap();
     stale.release().await.unwrap();
     assert!(
@@ -56,7 +56,7 @@ async fn stale_holder_cannot_write_or_release_as_its_successor() {
     zk.connected().await.unwrap();
     let third = soon(lock.acquire("third")).await.unwrap();
     assert_eq!(soon(next.lost()).await, LossReason::SessionExpired);
-    assert!(next.fenced().set(&path, "late", None).await.is_err());
+    assert_fenced(next.fenced().set(&path, "late", None).await);
     drop(next);
     third.fenced().set(&path, "in time", None).await.unwrap();
     let sequencer = third.sequencer();

@@ -15,21 +15,21 @@ fn a_connection_without_a_first_packet_times_out() {
 
         // A stall can delay the first packet beyond the timeout; try again then.
         let attempt = |_| {
-            let mut talker = connect();
-            let _ = talker.write_all(&encoded(&QuorumPacket::bare(5, 1)));
-            let heard = node.accepted();
+            let mut sender = connect();
+            let _ = sender.write_all(&encoded(&QuorumPacket::bare(5, 1)));
+            let conn = node.accepted();
             match (port, node.next()) {
                 (Port::Election, PeerEvent::Received { .. }) | (Port::Quorum, PeerEvent::Packets { .. }) => {
-                    Some((talker, heard))
+                    Some((sender, conn))
                 }
                 (_, PeerEvent::Closed { .. }) => None,
                 other => panic!("{other:?}"),
             }
         };
-        let (talker, heard) = (0..100).find_map(attempt).unwrap();
+        let (sender, conn) = (0..100).find_map(attempt).unwrap();
         node.assert_no_event_for(450);
-        drop(talker);
-        assert_eq!(node.closed(heard), "closed by the peer");
+        drop(sender);
+        assert_eq!(node.closed(conn), "closed by the peer");
     }
     // A partial packet does not count as the first packet.
     let address = node.listen(Port::Quorum);
@@ -50,18 +50,18 @@ fn a_dial_uses_the_first_reachable_address_or_reports_every_failure() {
         }
     };
     let host = |host: &str, port| HostPort { host: host.into(), port };
-    let nobody = ReservedPort::new().unwrap();
-    let free = nobody.number();
+    let unused = ReservedPort::new().unwrap();
+    let free = unused.number();
     assert_eq!(failed(vec![]), "no address is known");
     assert!(failed(vec![host("127.0.0.1", free)]).contains(&format!("127.0.0.1:{free}")));
     let reason = failed(vec![host("typo.invalid", 1), host("127.0.0.1", free)]);
     assert!(reason.contains("cannot resolve typo.invalid") && reason.contains(&free.to_string()), "{reason}");
 
-    let there = b.listen(Port::Election);
+    let address = b.listen(Port::Election);
     a.handle.dial(
         2,
         Port::Election,
-        vec![host("127.0.0.1", free), host("peer.invalid", there.port)],
+        vec![host("127.0.0.1", free), host("peer.invalid", address.port)],
         None,
         DIAL_MS,
     );
@@ -74,8 +74,8 @@ fn a_dial_uses_the_first_reachable_address_or_reports_every_failure() {
 #[test]
 fn dials_beyond_the_thread_limit_are_queued() {
     let (a, b) = (Node::new(defaults()), Node::new(defaults()));
-    let there = b.listen(Port::Election);
-    (0..120).for_each(|token| a.handle.dial(token, Port::Election, vec![there.clone()], None, DIAL_MS));
+    let address = b.listen(Port::Election);
+    (0..120).for_each(|token| a.handle.dial(token, Port::Election, vec![address.clone()], None, DIAL_MS));
     let mut tokens = BTreeSet::new();
     for _ in 0..120 {
         let PeerEvent::Dialed { token, result: Ok(_) } = a.next() else { panic!() };
@@ -87,11 +87,11 @@ fn dials_beyond_the_thread_limit_are_queued() {
 #[test]
 fn each_side_gets_exactly_one_closed_event() {
     let (a, to_b, b, to_a) = pair(Port::Election, &defaults());
-    a.handle.close(to_b, "the other one stays");
+    a.handle.close(to_b, "first reason");
     a.handle.close(to_b, "again");
-    assert_eq!(a.closed(to_b), "the other one stays");
+    assert_eq!(a.closed(to_b), "first reason");
     assert_eq!(b.closed(to_a), "closed by the peer");
-    a.send(to_b, "nobody hears this");
+    a.send(to_b, "sent after the close");
     a.handle.close(to_b, "once more");
     a.handle.close_after_flush(to_b);
     a.handle.stream_snapshot(to_b, |_| panic!("the snapshot source ran for a closed connection"));
@@ -118,15 +118,15 @@ fn close_after_flush_delivers_all_queued_bytes() {
     const BYTES: usize = 16 << 20;
     let (a, to_b, b, to_a) = pair(Port::Election, &defaults());
     b.handle.pause(to_a);
-    b.send(to_a, "never looked at");
-    a.bytes(to_b, 15);
+    b.send(to_a, "early");
+    a.bytes(to_b, 5);
     a.handle.send(to_b, vec![9; BYTES]);
     a.handle.close_after_flush(to_b);
     a.send(to_b, "too late");
     // Commands run in order, so after this event the connection discards input.
     a.handle.dial(1, Port::Election, vec![], None, 1);
     assert!(matches!(a.next(), PeerEvent::Dialed { .. }));
-    b.send(to_a, "thrown away");
+    b.send(to_a, "discarded");
     b.handle.resume(to_a);
     assert_eq!(b.bytes(to_a, BYTES).len(), BYTES);
     assert_eq!(b.closed(to_a), "closed by the peer");
@@ -151,15 +151,15 @@ fn concurrent_connections_are_served_up_to_the_per_address_limit() {
     const COUNT: usize = 200;
     let options = PeerOptions { connections_per_address_max: COUNT, ..defaults() };
     let (a, b) = (Node::new(options.clone()), Node::new(options));
-    let there = b.listen(Port::Quorum);
-    let mut mine = Vec::new();
-    let mut theirs = Vec::new();
+    let address = b.listen(Port::Quorum);
+    let mut dialed = Vec::new();
+    let mut accepted = Vec::new();
     for _ in 0..COUNT {
-        mine.push(a.dial(Port::Quorum, there.clone()));
-        theirs.push(b.accepted());
+        dialed.push(a.dial(Port::Quorum, address.clone()));
+        accepted.push(b.accepted());
     }
     for round in 0..10 {
-        for conn in &mine {
+        for conn in &dialed {
             (0..10).for_each(|i| a.handle.send(*conn, encoded(&packet(round * 10 + i, b"x"))));
         }
         a.handle.flush();
@@ -179,14 +179,13 @@ fn concurrent_connections_are_served_up_to_the_per_address_limit() {
         }
     }
     // A further connection is refused until an existing one closes.
-    let refused = TcpStream::connect((there.host.as_str(), there.port)).unwrap();
-    refused.set_read_timeout(Some(TIMEOUT)).unwrap();
-    assert!(matches!((&refused).read(&mut [0; 1]), Ok(0) | Err(_)));
+    let refused = TcpStream::connect((address.host.as_str(), address.port)).unwrap();
+    assert_closed(&refused);
     b.assert_no_event_for(20);
-    a.handle.close(mine[0], "");
-    b.closed(theirs[0]);
-    a.closed(mine[0]);
-    a.dial(Port::Quorum, there);
+    a.handle.close(dialed[0], "");
+    b.closed(accepted[0]);
+    a.closed(dialed[0]);
+    a.dial(Port::Quorum, address);
     b.accepted();
 }
 
@@ -195,7 +194,7 @@ fn unlisten_frees_the_address_and_leaves_connections_open() {
     let node = Node::new(defaults());
     let reserved = ReservedPort::new().unwrap();
     let address = node.handle.listen(Port::Quorum, (Ipv4Addr::LOCALHOST, reserved.number()).into()).unwrap();
-    assert!(node.handle.listen(Port::Quorum, address).is_err(), "in use");
+    assert!(node.handle.listen(Port::Quorum, address).is_err(), "the address is in use");
     let election = node.listen(Port::Election);
     let kept = TcpStream::connect(address).unwrap();
     let conn = node.accepted();
@@ -215,15 +214,16 @@ fn shutdown_closes_all_sockets_and_stops_events() {
     let handle = net.handle();
     let reserved = ReservedPort::new().unwrap();
     let address = handle.listen(Port::Election, (Ipv4Addr::LOCALHOST, reserved.number()).into()).unwrap();
-    let mut peer = TcpStream::connect(address).unwrap();
+    let peer = TcpStream::connect(address).unwrap();
     let accepted = events.recv_timeout(TIMEOUT).unwrap();
     let [PeerEvent::Accepted { conn, .. }] = accepted[..] else { panic!() };
     net.shutdown();
-    assert!(matches!(peer.read(&mut [0; 1]), Ok(0) | Err(_)));
+    assert_closed(&peer);
     assert!(TcpStream::connect(address).is_err());
     assert!(handle.listen(Port::Election, SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).is_err());
     handle.send(conn, vec![1]);
     handle.flush();
     handle.dial(1, Port::Election, vec![], None, 1);
-    assert!(events.recv_timeout(TIMEOUT).is_err(), "the callback has been dropped");
+    let next = events.recv_timeout(TIMEOUT);
+    assert!(matches!(next, Err(RecvTimeoutError::Disconnected)), "the callback was not dropped: {next:?}");
 }

@@ -4,7 +4,7 @@ mod lifecycle;
 mod security;
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -42,6 +42,17 @@ fn defaults() -> PeerOptions {
         silence_ms: never,
         resolver,
         ..PeerOptions::default()
+    }
+}
+
+/// Asserts that the other side closes `socket` without sending anything.
+#[track_caller]
+fn assert_closed(mut socket: &TcpStream) {
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    match socket.read(&mut [0]) {
+        Ok(0) => {}
+        Err(error) if matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::ConnectionAborted) => {}
+        other => panic!("the connection was not closed: {other:?}"),
     }
 }
 
@@ -276,7 +287,7 @@ fn a_snapshot_is_sent_in_order_and_with_backpressure() {
         }
         Ok(())
     });
-    node.handle.send(conn, b"behind".to_vec());
+    node.handle.send(conn, b"after".to_vec());
     node.handle.flush();
     // The learner does not read, so the source blocks once the buffers are full.
     node.assert_no_event_for(300);
@@ -284,9 +295,9 @@ fn a_snapshot_is_sent_in_order_and_with_backpressure() {
     node.handle.send(conn, b" and more".to_vec());
     node.handle.flush();
 
-    let mut all = vec![0; 6 + BYTES + 15];
+    let mut all = vec![0; 6 + BYTES + 14];
     learner.read_exact(&mut all).unwrap();
-    assert!(all.starts_with(b"before") && all.ends_with(b"behind and more"));
+    assert!(all.starts_with(b"before") && all.ends_with(b"after and more"));
     assert!(all[6..6 + BYTES].iter().all(|byte| *byte == 0xaa));
     assert!(matches!(node.next(), PeerEvent::SnapshotSent { conn: of } if of == conn));
     // An empty snapshot is also reported as sent.
@@ -313,11 +324,11 @@ fn tree_among_packets(options: &PeerOptions) {
 
     let (learner, to_leader, leader, to_learner) = pair(Port::Quorum, options);
     let snap = QuorumPacket::bare(kind::SNAP, 77);
-    let behind = [packet(78, b"x"), packet(79, b"y")];
+    let after = [packet(78, b"x"), packet(79, b"y")];
     leader.handle.send(to_learner, encoded(&packet(1, b"before")));
     leader.handle.send(to_learner, encoded(&snap));
     leader.handle.stream_snapshot(to_learner, tree_source(shared, pin));
-    behind.iter().for_each(|packet| leader.handle.send(to_learner, encoded(packet)));
+    after.iter().for_each(|packet| leader.handle.send(to_learner, encoded(packet)));
     leader.handle.flush();
 
     assert_eq!(learner.packets(to_leader, 2), [packet(1, b"before"), snap]);
@@ -329,7 +340,7 @@ fn tree_among_packets(options: &PeerOptions) {
         }
         other => panic!("{other:?}"),
     }
-    assert_eq!(learner.packets(to_leader, 2), behind);
+    assert_eq!(learner.packets(to_leader, 2), after);
     assert!(matches!(leader.next(), PeerEvent::SnapshotSent { conn } if conn == to_learner));
 }
 
@@ -378,7 +389,7 @@ fn invalid_input_closes_the_connection_after_valid_packets_are_delivered() {
     peer.write_all(&bytes).unwrap();
     assert_eq!(node.packets(conn, 1), [good]);
     assert!(!node.closed(conn).is_empty());
-    assert!(matches!(peer.read(&mut [0; 8]), Ok(0) | Err(_)));
+    assert_closed(&peer);
 
     // A packet that exceeds the size limit.
     let options = PeerOptions {
@@ -429,8 +440,8 @@ fn reject_closes_the_connection_with_the_given_reason() {
     let (a, to_b, b, to_a) = pair(Port::Election, &defaults());
     a.send(to_b, "I am server 9");
     b.bytes(to_a, 13);
-    b.handle.reject(to_a, "server 9 is no member");
-    assert_eq!(b.closed(to_a), "server 9 is no member");
+    b.handle.reject(to_a, "server 9 is not a member");
+    assert_eq!(b.closed(to_a), "server 9 is not a member");
     a.closed(to_b);
 }
 

@@ -92,14 +92,14 @@ fn unauthenticated_peers_are_rejected_unless_sasl_is_optional() {
     }
     good.assert_no_event_for(20);
     // Optional SASL admits them, which allows enabling it with a rolling restart.
-    lax();
+    assert_optional_sasl_admits_unauthenticated_peers();
 }
 
-fn lax() {
+fn assert_optional_sasl_admits_unauthenticated_peers() {
     let plain = defaults();
-    let mut lax = with_sasl("zkpw", plain.clone());
-    lax.sasl.as_mut().unwrap().config.required = false;
-    let (old, new) = (Node::new(plain), Node::new(lax));
+    let mut optional = with_sasl("zkpw", plain.clone());
+    optional.sasl.as_mut().unwrap().config.required = false;
+    let (old, new) = (Node::new(plain), Node::new(optional));
     let dialed = old.dial(Port::Quorum, new.listen(Port::Quorum));
     old.send(dialed, encoded(&packet(1, b"x")));
     let accepted = new.accepted();

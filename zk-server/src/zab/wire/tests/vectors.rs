@@ -100,6 +100,7 @@ fn recorded_connections_decode_for_any_chunk_size() {
 /// A received snapshot is re-sent with the same content, and a second round trip yields identical bytes.
 #[test]
 fn received_snapshots_are_resent_with_the_same_content() {
+    let mut snapshots = 0;
     for (file, messages) in recorded() {
         for message in messages.iter().filter(|message| message.name == "SNAPSTREAM") {
             let mut received = decode(&message.bytes, Rewriter::default());
@@ -108,8 +109,10 @@ fn received_snapshots_are_resent_with_the_same_content() {
             let sent = decode(&first, Rewriter::default());
             assert_eq!((&sent.sessions, sent.nodes()), (&received.sessions, received.nodes()), "{file}");
             assert_eq!(through_a_tree(&first), (first, digest), "{file}");
+            snapshots += 1;
         }
     }
+    assert_eq!(snapshots, 11);
 }
 
 fn through_a_tree(stream: &[u8]) -> (Vec<u8>, u64) {
