@@ -310,6 +310,14 @@ fn a_successor_that_fails_at_any_point_of_a_handover_costs_no_write() {
     }
 }
 
+/// Separates server 1 of five from all but the leader, server 5.
+fn leave_only_the_leader_reachable(sim: &mut Simulation) {
+    for (other, port) in (2..=4).flat_map(|other| [(other, PeerPort::Election), (other, PeerPort::Quorum)]) {
+        sim.set_blocked(1, other, port, true);
+        sim.set_blocked(other, 1, port, true);
+    }
+}
+
 /// The old leader relays the successor's vote to voters that cannot reach it.
 #[test]
 fn a_successor_that_only_the_leader_can_reach_is_replaced_before_connections_close() {
@@ -317,12 +325,7 @@ fn a_successor_that_only_the_leader_can_reach_is_replaced_before_connections_clo
         sim.start_servers(&[3, 4, 5])?;
         sim.start_servers(&[1, 2])?;
         let mut connections = [sim.connect_to(2)?, sim.connect_to(5)?];
-        for (other, port) in
-            (2..=4).flat_map(|other| [(other, PeerPort::Election), (other, PeerPort::Quorum)])
-        {
-            sim.set_blocked(1, other, port, true);
-            sim.set_blocked(other, 1, port, true);
-        }
+        leave_only_the_leader_reachable(sim);
         let started = sim.now();
         assert_eq!(sim.hand_over(5, Some(1))?, None);
         sim.wait_ms(100)?;
@@ -332,6 +335,23 @@ fn a_successor_that_only_the_leader_can_reach_is_replaced_before_connections_clo
         }
         assert!(sim.now() - started < 3 * SECOND, "{} µs", sim.now() - started);
         Ok(())
+    });
+}
+
+/// The quorum needs the old leader, which hears the successor directly.
+#[test]
+fn an_unreachable_successor_is_replaced_while_another_voter_is_down() {
+    run_scenario(Params { init_limit: 100, ..scripted(5, 0) }, |sim| {
+        sim.start_servers(&[3, 4, 5])?;
+        sim.start_servers(&[1, 2])?;
+        sim.kill(&[4]);
+        leave_only_the_leader_reachable(sim);
+        let started = sim.now();
+        assert_eq!(sim.hand_over(5, Some(1))?, None);
+        sim.wait_ms(100)?;
+        sim.wait_until("a quorum serves", |sim| [2, 3, 5].into_iter().all(|server| sim.is_serving(server)))?;
+        assert!(sim.now() - started < 6 * SECOND, "{} µs", sim.now() - started);
+        sim.create_via(2, "/after").map(drop)
     });
 }
 

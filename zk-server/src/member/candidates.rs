@@ -2,16 +2,20 @@
 //!
 //! A vote can reach this server through a third one, so the elected server may be unreachable from here. The member
 //! gives up on such a leader early, and then ignores relayed votes for it, or it would be elected again and again.
+//!
+//! After a handover, the server that relays the vote is the former leader. If the quorum needs it, it must also stop
+//! supporting its successor.
 
 use std::collections::BTreeSet;
 
+use crate::zab::ensemble::Ensemble;
 use crate::zab::wire::Notification;
 use crate::zab::{PeerState, ServerId};
 
 /// How long an elected leader may take to show itself. Apache's servers need over a second to leave their old role.
 const UNHEARD_LEADER_MS: u64 = 2000;
 
-/// How long relayed votes for an unreachable leader are ignored.
+/// How long votes for an unreachable leader are ignored.
 const DISTRUST_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
@@ -24,11 +28,21 @@ pub(super) struct Candidates {
     unheard_leader: Option<(ServerId, u64)>,
     /// A leader that was not heard in time, and until when relayed votes for it are ignored.
     distrusted: Option<(ServerId, u64)>,
+    /// The voter to which this server has handed over, until it has followed a leader.
+    successor: Option<ServerId>,
+    /// A successor that did not lead, and until when all votes for it are ignored, including its own.
+    abandoned: Option<(ServerId, u64)>,
 }
 
 impl Candidates {
     pub(super) fn election_started(&mut self) {
-        *self = Candidates { distrusted: self.distrusted, ..Candidates::default() };
+        self.heard.clear();
+        self.voted.clear();
+        self.unheard_leader = None;
+    }
+
+    pub(super) fn handed_over(&mut self, successor: ServerId) {
+        self.successor = Some(successor);
     }
 
     /// Records a voter's notification. Returns whether it is that voter's first vote in this election.
@@ -39,11 +53,12 @@ impl Candidates {
         state == PeerState::Looking && self.voted.insert(from)
     }
 
-    /// Whether a notification is a vote for a server that this one could not reach.
+    /// Whether a notification is a vote for a server that was elected and did not lead.
     pub(super) fn is_ignored(&self, now_ms: u64, notification: &Notification) -> bool {
         let is_for_it =
             |(leader, until_ms): (ServerId, u64)| notification.leader == leader.0 && now_ms < until_ms;
-        notification.state == PeerState::Looking && self.distrusted.is_some_and(is_for_it)
+        notification.state == PeerState::Looking
+            && self.distrusted.into_iter().chain(self.abandoned).any(is_for_it)
     }
 
     /// Records that another server has been elected.
@@ -56,10 +71,27 @@ impl Candidates {
         self.unheard_leader.is_some_and(|(unheard, deadline_ms)| unheard == leader && now_ms >= deadline_ms)
     }
 
-    /// Records that `leader` has never answered on its quorum port.
-    pub(super) fn unreachable(&mut self, now_ms: u64, leader: ServerId) {
+    /// Records the end of an attempt to follow `leader`, and whether it ever answered on its quorum port.
+    pub(super) fn attempt_ended(
+        &mut self,
+        now_ms: u64,
+        leader: ServerId,
+        answered: bool,
+        me: ServerId,
+        ensemble: &Ensemble,
+    ) {
+        if answered {
+            (self.successor, self.abandoned) = (None, None);
+            return;
+        }
+        let ignored = Some((leader, now_ms + DISTRUST_MS));
         if self.unheard_leader.is_some_and(|(unheard, _)| unheard == leader) {
-            self.distrusted = Some((leader, now_ms + DISTRUST_MS));
+            self.distrusted = ignored;
+        }
+        let others: BTreeSet<_> =
+            self.heard.iter().copied().chain([me]).filter(|&voter| voter != leader).collect();
+        if self.successor == Some(leader) && ensemble.is_quorum(&others) {
+            self.abandoned = ignored;
         }
     }
 }

@@ -266,9 +266,14 @@ impl Member {
     fn learning_ended(&mut self, now: Now, ended: Ended, shell: &mut dyn MemberShell) {
         let Phase::Learning(learner) = &self.phase else { return };
         let leader = learner.leader();
-        if !learner.has_heard_leader() {
-            self.candidates.unreachable(now.mono_ms, leader);
-        }
+        let answered = learner.has_heard_leader();
+        self.candidates.attempt_ended(
+            now.mono_ms,
+            leader,
+            answered,
+            self.options.me,
+            self.configs.committed(),
+        );
         let dial_error = self.connector.attempt_ended(leader);
         tracing::warn!(%leader, reason = %ended.reason, dial_error = dial_error.as_deref(), "stopped following the leader");
         let next = match ended.next {
