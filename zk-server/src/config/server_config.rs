@@ -18,6 +18,7 @@ use super::written::Written;
 
 /// A member runs its timers every 20 ms, and must send several PINGs within the timeout.
 const LEADER_TIMEOUT_MIN_MS: u32 = 200;
+const LEADER_TIMEOUT_RECOMMENDED_MS: u32 = 1000;
 
 /// The configuration of a server.
 ///
@@ -126,6 +127,7 @@ pub(super) fn assemble(s: &mut Settings, file: &str, reader: Option<Reader<'_>>)
     let sasl_in_acls = has_provider(s, "SASL");
     let mut sasl = sasl(s, sasl_in_acls, reader);
     std::mem::take(&mut s.sasl_credentials).apply(&mut sasl, s);
+    let leader_timeout_ms = leader_timeout_ms(s, &core);
     ServerConfig {
         core,
         io_threads: Some(s.u32("ioThreads") as usize).filter(|n| *n > 0),
@@ -145,7 +147,7 @@ pub(super) fn assemble(s: &mut Settings, file: &str, reader: Option<Reader<'_>>)
         slow_request_ms: s.u32("activity.slowRequestMs"),
         large_request_bytes: s.u32("activity.largeRequestBytes"),
         hold_connections: s.bool("holdConnections"),
-        leader_timeout_ms: leader_timeout_ms(s),
+        leader_timeout_ms,
         client_port_unification,
         client_tls: client_tls(s, file, accepts_tls),
         ssl_quorum: s.bool("sslQuorum"),
@@ -160,13 +162,23 @@ pub(super) fn assemble(s: &mut Settings, file: &str, reader: Option<Reader<'_>>)
     }
 }
 
-fn leader_timeout_ms(s: &mut Settings) -> Option<u32> {
+fn leader_timeout_ms(s: &mut Settings, core: &Config) -> Option<u32> {
     let timeout_ms = s.u32("leaderTimeout");
     if (1..LEADER_TIMEOUT_MIN_MS).contains(&timeout_ms) {
         let why = format!(
-            "it is in milliseconds, and must be 0 or at least {LEADER_TIMEOUT_MIN_MS}; 1000 is recommended"
+            "it is in milliseconds, and must be 0 or at least {LEADER_TIMEOUT_MIN_MS}; \
+             {LEADER_TIMEOUT_RECOMMENDED_MS} is recommended"
         );
         s.conflict("leaderTimeout", why);
+    }
+    // The container and `dev` set the recommended value whatever `syncLimit` is, so that value is never reported.
+    if let Some(quorum) = &core.quorum
+        && timeout_ms
+            > quorum.sync_limit_ticks.saturating_mul(core.tick_time_ms).max(LEADER_TIMEOUT_RECOMMENDED_MS)
+        && let Some(at) = s.get("leaderTimeout").map(|setting| setting.at.clone())
+    {
+        let why = "it is longer than syncLimit ticks, after which a silent leader is replaced anyway";
+        s.warnings.push(Warning::NoEffect { at, key: SanitizedText::new("leaderTimeout"), why });
     }
     (timeout_ms > 0).then_some(timeout_ms)
 }

@@ -296,3 +296,15 @@ fn the_dynamic_file_is_loaded_and_validated() {
         assert_eq!(fixture.error(), message, "{}", fixture.text);
     }
 }
+
+#[test]
+fn leader_timeout_must_lie_between_its_minimum_and_sync_limit() {
+    let with =
+        |tick_ms, timeout_ms| member(&format!("{THREE}tickTime={tick_ms}\nleaderTimeout={timeout_ms}\n"));
+    for (tick_ms, timeout_ms) in [(2000, 0), (2000, 200), (2000, 10_000), (100, 1000)] {
+        assert_eq!(with(tick_ms, timeout_ms).config().leader_timeout_ms.unwrap_or(0), timeout_ms);
+    }
+    assert!(with(2000, 5).error().contains("it is in milliseconds"));
+    let warnings = with(2000, 10_001).warnings();
+    assert!(matches!(&warnings[..], [only] if only.contains("longer than syncLimit")), "{warnings:?}");
+}
