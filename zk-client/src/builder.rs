@@ -12,7 +12,7 @@ use crate::config::{AclProvider, Auth, Config, LeaseProof, OnExpired};
 use crate::error::{DialError, Error, Result};
 use crate::hosts::{self, Host, HostProvider};
 use crate::metrics::MetricsSink;
-use crate::retry::RetryPolicy;
+use crate::retry::{FOREVER, RetryPolicy};
 use crate::root::Root;
 use crate::shared::{Handle, Shared};
 use crate::state::SessionTicket;
@@ -81,7 +81,8 @@ impl ConnectBuilder {
 
     /// Sets the requested session timeout, which servers clamp to their own limits. Default: 10 s.
     pub fn session_timeout(mut self, timeout: Duration) -> Self {
-        self.config.session_timeout = timeout;
+        // The largest value that the protocol can carry.
+        self.config.session_timeout = timeout.min(Duration::from_millis(i32::MAX as u64));
         self
     }
 
@@ -110,7 +111,7 @@ impl ConnectBuilder {
     /// It also limits how long a runtime that shuts down waits for the session to be closed. That default is one
     /// second.
     pub fn close_timeout(mut self, timeout: Duration) -> Self {
-        self.config.close_timeout = Some(timeout);
+        self.config.close_timeout = Some(timeout.min(FOREVER));
         self
     }
 

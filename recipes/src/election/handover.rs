@@ -19,6 +19,7 @@ use zk_client::{Cleanup, Client, Error, Parents};
 use super::candidate::Candidate;
 use crate::error::{RecipeError, Result};
 use crate::internal::contender::Contender;
+use crate::internal::deadline::deadline_after;
 use crate::internal::holding::Holding;
 use crate::internal::retry::{back_off, reconnected};
 use crate::lock::Participant;
@@ -157,7 +158,7 @@ impl Candidate {
         .map_err(|error| RecipeError::BadData(error.to_string()))?;
         // Overwrites a node left by a leader that failed mid-handover.
         holding.client().create(&handover, "").parents(Parents::Container).or_set().idempotent().await?;
-        let deadline = Instant::now() + within;
+        let deadline = deadline_after(within);
         // Schedule the withdrawal before the write, so it happens even if this call is cancelled.
         let withdraw =
             |deadline| tokio::spawn(withdraw(self.client.clone(), handover.clone(), id.clone(), deadline));

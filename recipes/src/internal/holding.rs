@@ -14,6 +14,7 @@ use zk_client::{Client, Error, LeaseHold, Multi, SessionId, SessionState, Sessio
 use crate::error::{RecipeError, Result};
 use crate::held::{LossReason, OnSuspend};
 use crate::internal::contender::Contender;
+use crate::internal::deadline::deadline_after;
 use crate::internal::own_node_watch::OwnNodeWatch;
 use crate::internal::owned_node::{Deletion, OwnedNode};
 use crate::internal::wakeup::{Check, check_until_done};
@@ -21,9 +22,6 @@ use crate::token::FencingToken;
 
 /// Delay before a holder watches its own node. Short holds never need the watch.
 const WATCH_DELAY: Duration = Duration::from_millis(100);
-
-/// Effectively unlimited. Longer durations overflow `Instant` on some platforms.
-const FOREVER: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// Options of a hold.
 #[derive(Debug, Clone, Default)]
@@ -170,7 +168,7 @@ impl Holding {
             metrics.acquired(kind, contender.since().elapsed());
         }
         let node = contender.disarm();
-        let deadline = options.max_hold.map(|max| Instant::now() + max);
+        let deadline = options.max_hold.map(deadline_after);
         let signals = Arc::new(Signals {
             kind,
             since: Instant::now(),
@@ -223,7 +221,7 @@ impl Holding {
             return self.signals.since;
         }
         let lease = match self.node.is_durable() {
-            true => Instant::now() + FOREVER,
+            true => deadline_after(Duration::MAX),
             false => self.node.client.lease_deadline(),
         };
         self.signals.deadline.borrow().map_or(lease, |deadline| deadline.min(lease))
@@ -263,7 +261,7 @@ impl Holding {
         if !self.is_held() {
             return false;
         }
-        self.signals.deadline.send_replace(Some(Instant::now() + max));
+        self.signals.deadline.send_replace(Some(deadline_after(max)));
         self.signals.lost.borrow().is_none()
     }
 

@@ -1,6 +1,7 @@
 //! Building blocks shared by the recipes. Each group of modules depends only on the groups before it.
 
 // Utilities.
+pub(crate) mod deadline;
 pub(crate) mod limits;
 pub(crate) mod paths;
 pub(crate) mod retry;

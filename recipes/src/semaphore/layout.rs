@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
-use zk_client::{Client, Mode, Parents};
+use zk_client::{Client, Error, Mode, Parents};
 
 use crate::error::Result;
 use crate::internal::retry::reconnected;
@@ -93,6 +93,21 @@ impl Pool {
             SemaphoreLayout::Kazoo if !id.is_empty() => python_repr(id).into(),
             _ => id.clone(),
         }
+    }
+
+    /// Rejects a number of lease nodes that cannot fit into one request, before they are allocated.
+    pub fn check_batch_size(&self, client: &Client, permits: u32) -> Result<()> {
+        // The name of each node has at least 32 characters.
+        let (limit, node_bytes_min) = (client.max_request_bytes(), self.leases.len() + 32);
+        if self.layout == SemaphoreLayout::Native || permits as usize <= limit / node_bytes_min {
+            return Ok(());
+        }
+        Err(Error::InvalidArgument(format!(
+            "{}: one node for each of {permits} permits exceeds the request limit of {limit} bytes \
+             (max_request_bytes); SemaphoreLayout::Native needs only one node",
+            self.leases
+        ))
+        .into())
     }
 
     /// The nodes to create for that many leases.

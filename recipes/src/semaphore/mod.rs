@@ -269,7 +269,7 @@ impl Semaphore {
         if permits > limit.max {
             return Err(RecipeError::WouldNeverFit { wanted: permits.into(), most: limit.max.into() });
         }
-        Ok(())
+        self.pool.check_batch_size(&self.client, permits)
     }
 
     /// Counts the leases; under the lock.

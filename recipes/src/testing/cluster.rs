@@ -9,6 +9,7 @@ use zk_client::{Client, ConnectBuilder, SessionId};
 use zk_server::{Ensemble, EnsembleBuilder, Server, StartError};
 
 use super::proxy::FaultProxy;
+use crate::internal::deadline::deadline_after;
 
 /// Interval for polling the servers' state.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -87,7 +88,7 @@ impl TestCluster {
 
     /// Waits until every server that runs serves clients, at most for `within`. Returns whether they do. Cancel safe.
     pub async fn serving(&self, within: Duration) -> bool {
-        let deadline = Instant::now() + within;
+        let deadline = deadline_after(within);
         while !self.ensemble.all_serve() {
             if Instant::now() >= deadline {
                 return false;

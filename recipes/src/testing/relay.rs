@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use zk_client::OpCode;
 
 use super::proxy::{Armed, Direction, FaultPoint, Faults, Shared};
+use crate::internal::deadline::deadline_after;
 
 /// Maximum frame size.
 const FRAME_BYTES_MAX: usize = 64 << 20;
@@ -82,7 +83,7 @@ impl Lane<'_> {
             let (send, mut buffer) = (send, BytesMut::new());
             loop {
                 while let Some(frame) = next_frame(&mut buffer)? {
-                    let due = Instant::now() + faults.borrow().delay(direction);
+                    let due = deadline_after(faults.borrow().delay(direction));
                     send.send((due, frame)).await.map_err(|_| End::Cut)?;
                 }
                 if from.read_buf(&mut buffer).await.map_err(|_| End::Cut)? == 0 {

@@ -1,5 +1,7 @@
 //! Size limits fail early, with an error that names the path and the limit.
 
+use std::time::Duration;
+
 use zk_recipes::*;
 use zk_test_support::{eventually, soon};
 
@@ -73,4 +75,26 @@ async fn a_failed_transaction_names_its_path() {
         .await
         .unwrap_err();
     assert!(error.to_string().contains("/no/parent"), "{error}");
+}
+
+#[tokio::test]
+async fn more_permits_than_one_request_can_create_are_rejected_except_in_the_native_layout() {
+    let zk = connect().await;
+    for layout in [SemaphoreLayout::Curator, SemaphoreLayout::Kazoo, SemaphoreLayout::Native] {
+        let path = fresh_path("many-permits");
+        let semaphore = Semaphore::builder(&zk, &path, u32::MAX).layout(layout).build();
+        match soon(semaphore.acquire_many(u32::MAX)).await {
+            Ok(_) => assert_eq!(layout, SemaphoreLayout::Native),
+            Err(error) if layout == SemaphoreLayout::Native => panic!("{error}"),
+            Err(error) => assert_eq!(limit_in(error, &path), zk.max_request_bytes()),
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_largest_duration_means_no_limit() {
+    let zk = connect().await;
+    let lock = DistributedLock::builder(&zk, &fresh_path("no-limit")).max_hold(Duration::MAX).build();
+    let guard = soon(lock.acquire()).await.unwrap();
+    assert!(guard.extend() && guard.is_held());
 }

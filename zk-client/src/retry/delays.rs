@@ -6,7 +6,7 @@ use std::time::Duration;
 use backoff::backoff::Backoff;
 use backoff::{ExponentialBackoff, ExponentialBackoffBuilder};
 
-use super::RetryPolicy;
+use super::{FOREVER, RetryPolicy};
 
 /// The delays between attempts; unlimited unless the policy has an attempt limit.
 pub(crate) struct Delays {
@@ -19,8 +19,8 @@ impl RetryPolicy {
     pub(crate) fn delays(&self) -> Delays {
         Delays {
             inner: ExponentialBackoffBuilder::new()
-                .with_initial_interval(self.initial)
-                .with_max_interval(self.max)
+                .with_initial_interval(self.initial.min(FOREVER))
+                .with_max_interval(self.max.min(FOREVER))
                 .with_multiplier(self.multiplier.max(1.0))
                 // Jitter is added in `next`, because the crate's random source cannot be seeded.
                 .with_randomization_factor(0.0)
@@ -28,7 +28,7 @@ impl RetryPolicy {
                 // defaults to 15 minutes. The policy's limit is kept by the caller.
                 .with_max_elapsed_time(None)
                 .build(),
-            jitter: self.jitter.clamp(0.0, 1.0),
+            jitter: if self.jitter > 0.0 { self.jitter.min(1.0) } else { 0.0 },
             left: self.max_attempts.map(|attempts| attempts.saturating_sub(1)),
         }
     }
@@ -62,6 +62,19 @@ mod tests {
         };
         let delays: Vec<u128> = policy.delays().map(|d| d.as_millis()).collect();
         assert_eq!(delays, [100, 200, 400, 800, 1600, 2000, 2000]);
+    }
+
+    #[test]
+    fn extreme_policies_give_delays_that_can_be_added_to_an_instant() {
+        let policy = RetryPolicy { max: Duration::MAX, ..RetryPolicy::default() };
+        for policy in [
+            RetryPolicy { initial: Duration::MAX, ..policy },
+            RetryPolicy { multiplier: f64::INFINITY, ..policy },
+            RetryPolicy { multiplier: f64::NAN, jitter: f64::NAN, ..policy },
+            policy,
+        ] {
+            assert_eq!(policy.delays().take(100).filter(|delay| *delay <= 2 * FOREVER).count(), 100);
+        }
     }
 
     #[test]

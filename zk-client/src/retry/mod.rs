@@ -4,6 +4,9 @@ mod delays;
 
 use std::time::Duration;
 
+/// Effectively unlimited. Longer durations overflow `Instant` on some platforms.
+pub(crate) const FOREVER: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+
 /// How long to wait between attempts, and when to stop.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RetryPolicy {

@@ -290,3 +290,13 @@ async fn until_created_continues_in_a_new_session() {
     other.close().await.unwrap();
     fixture.clean_up().await;
 }
+
+#[tokio::test]
+async fn every_timeout_accepts_the_largest_duration() {
+    let (fixture, max) = (fixture("largest-durations").await, Duration::MAX);
+    let builder = fixture.builder().session_timeout(max).connect_timeout(max).initial_connect_timeout(max);
+    let zk = soon(builder.request_timeout(max).close_timeout(max).lease_margin(max)).await.unwrap();
+    zk.testing().kill_connection();
+    soon(zk.retry(&zk_client::RetryPolicy::default(), |zk| async move { zk.sync("/").await })).await.unwrap();
+    soon(zk.close()).await.unwrap();
+}

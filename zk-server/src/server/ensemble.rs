@@ -290,9 +290,9 @@ impl Ensemble {
 
     /// Blocks until `wanted` returns `true`. Returns `false` on timeout.
     pub fn wait(&self, timeout: Duration, wanted: impl Fn(&Ensemble) -> bool) -> bool {
-        let deadline = Instant::now() + timeout;
+        let started = Instant::now();
         while !wanted(self) {
-            if Instant::now() >= deadline {
+            if started.elapsed() >= timeout {
                 return false;
             }
             std::thread::sleep(Duration::from_millis(5));
