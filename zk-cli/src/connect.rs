@@ -84,6 +84,18 @@ impl Common {
         })
     }
 
+    /// Opens a session for a probe, which must not wait long for a server that has stalled.
+    pub async fn open_within(&self, timeout: Duration) -> Result<Client> {
+        match self.builder()?.close_timeout(timeout).initial_connect_timeout(timeout).await {
+            Err(zk_client::Error::Connect { last, .. }) => {
+                Err(sasl_unsupported(&last).unwrap_or_else(|| {
+                    Error::new(Exit::Unavailable, format!("no session after {timeout:?}: {last}"))
+                }))
+            }
+            opened => opened.context("no session"),
+        }
+    }
+
     /// Opens a session. If that takes long or fails, says why.
     pub async fn open(&self, builder: ConnectBuilder) -> Result<Client> {
         let timeout = format_duration(self.connect_timeout);
@@ -149,7 +161,7 @@ impl Common {
 
 /// The authentication error, if the last connection attempt failed because the server has no SASL. The client retries
 /// in that case, since another server may have it, and reports the cause only as text.
-pub fn sasl_unsupported(last_attempt: &str) -> Option<Error> {
+fn sasl_unsupported(last_attempt: &str) -> Option<Error> {
     last_attempt.contains("has no SASL configuration").then(|| {
         Error::new(Exit::Denied, last_attempt)
             .with_hint("use digest:USER:PASSWORD, or configure SASL on the server")
@@ -174,6 +186,8 @@ pub async fn close(zk: Client) {
 /// Runs `future` on a new runtime. The session has a worker thread, so heartbeats continue while `future`
 /// blocks on a file, a pipe or the terminal.
 pub fn block_on<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
+    // tokio panics if it cannot start its worker.
+    let _ = std::thread::Builder::new().spawn(|| ()).context("cannot start a thread")?.join();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let result = runtime.block_on(future);
     // A pending DNS lookup or read of standard input must not delay the exit.

@@ -12,7 +12,7 @@ use zk_client::{Client, Host, ServerCode};
 
 use super::four_letter::PacketCounts;
 use crate::admin;
-use crate::connect::{Common, block_on, parse_nonzero_timeout, sasl_unsupported};
+use crate::connect::{Common, block_on, parse_nonzero_timeout};
 use crate::ensemble::config::{Membership, hosts};
 use crate::ensemble::probe::{four_letter, probe};
 use crate::ensemble::status::discover;
@@ -85,7 +85,7 @@ impl Member {
         let zk = match existing {
             Some(zk) => zk,
             None => {
-                let zk = self.open().await?;
+                let zk = self.common.open_within(self.timeout).await.context(&self.host)?;
                 // A concurrent query may have opened one meanwhile.
                 self.session.borrow_mut().get_or_insert(zk).clone()
             }
@@ -93,20 +93,6 @@ impl Member {
         let connected = self.in_time(async { Ok(zk.connected().await?) }).await;
         connected.inspect_err(|_| drop(self.session.take())).context(format!("{}: no session", self.host))?;
         Ok(zk)
-    }
-
-    async fn open(&self) -> Result<Client> {
-        let builder =
-            self.common.builder()?.close_timeout(self.timeout).initial_connect_timeout(self.timeout);
-        match builder.await {
-            Err(zk_client::Error::Connect { last, .. }) => {
-                Err(sasl_unsupported(&last).unwrap_or_else(|| {
-                    let message = format!("{}: no session after {:?}: {last}", self.host, self.timeout);
-                    Error::new(Exit::Unavailable, message)
-                }))
-            }
-            opened => opened.context(format!("{}: no session", self.host)),
-        }
     }
 
     /// Explains a reply without paths.

@@ -27,10 +27,13 @@ pub fn check(config: &ServerConfig, args: &DoctorArgs, report: &mut Report) {
         for (id, address) in addresses {
             let port = HostPort { host: address.host.clone(), port: address.election_port };
             let peer = format!("the election port of server {id} ({port})");
-            probes.push((peer, scope.spawn(move || probe_election_port(config, &port, timeout))));
+            let probe = move || probe_election_port(config, &port, timeout);
+            probes.push((peer, thread::Builder::new().spawn_scoped(scope, probe)));
         }
         for (peer, probe) in probes {
-            match probe.join().expect("a probe does not panic") {
+            let probe =
+                probe.map_err(|error| ProbeError::Inconclusive(format!("cannot start a thread: {error}")));
+            match probe.and_then(|probe| probe.join().expect("a probe does not panic")) {
                 Ok(()) => {}
                 Err(ProbeError::Mismatch(reason)) => report.error(
                     CHECK,

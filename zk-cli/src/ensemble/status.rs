@@ -154,13 +154,13 @@ impl StatusArgs {
         });
         let Ok((host, _)) = select_ok(serving).await else { return Ok(None) };
         let common = Common { connect: host.to_string(), ..self.common.clone() };
-        let zk = common.builder()?.close_timeout(timeout).lazy()?;
+        let deadline = tokio::time::Instant::now() + timeout;
+        let zk = common.open_within(timeout).await?;
         let read = async {
-            zk.connected().await?;
             zk.sync("/").await?;
             zk.config().await
         };
-        let membership = match tokio::time::timeout(timeout, read).await {
+        let membership = match tokio::time::timeout_at(deadline, read).await {
             Ok(Ok((config, _))) => Membership::parse(&config),
             // Servers before 3.5 have no such node.
             Ok(Err(error)) if error.is_no_node() => Membership::default(),

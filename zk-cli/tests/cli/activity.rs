@@ -2,12 +2,14 @@
 
 use std::process::{Command, Output};
 
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::{Value, json};
 use zk_recipes::Held;
-use zk_server::config::ServerConfig;
+use zk_server::config::{ServerConfig, ServerTls};
 use zk_server::{Ensemble, Server};
+use zk_test_support::wait_until;
 
-use crate::support::{Fixture, wait_until};
+use crate::support::Fixture;
 
 const SUPER: &str = "--auth=digest:super:test";
 const SUPER_DIGEST: (&str, &str) =
@@ -194,5 +196,45 @@ fn sasl_credentials_for_a_server_without_sasl_are_an_authentication_error() {
             let (code, _, stderr) = zk.pipe(&args, "");
             code == 77 && stderr.contains("the server has no SASL configuration")
         });
+    }
+    wait_until("`status` names the cause", || {
+        let (code, stdout, _) = zk.pipe(&["status", "--auth=sasl:super:pw", "--connect-timeout", "1s"], "");
+        code == 3 && stdout.contains("the server has no SASL configuration")
+    });
+}
+
+#[test]
+fn the_super_user_is_recognized_by_its_certificate_or_its_sasl_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = |name: &str| dir.path().join(format!("{name}.pem")).display().to_string();
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    std::fs::write(file("ca"), ca.pem()).unwrap();
+    for name in ["server", "operator", "app"] {
+        let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.distinguished_name.push(DnType::CommonName, name);
+        let key = KeyPair::generate().unwrap();
+        std::fs::write(file(name), params.signed_by(&key, &ca).unwrap().pem() + &key.serialize_pem())
+            .unwrap();
+    }
+    let config = ServerConfig::builder().data_dir("unused").listen_address("127.0.0.1").secure_client_port(0);
+    let config = config.client_tls(ServerTls::new(file("server")).trust_store(file("ca")));
+    let config = config.sasl_user("admin", "pw").sasl_user("bob", "pw").set("superUser", "admin");
+    let config = config.set("X509AuthenticationProvider.superUser", "CN=operator");
+    let server = Server::builder().server_config(config.build().unwrap()).memory().start().unwrap();
+
+    for (certificate, login, expected) in [
+        ("operator", &[][..], 0),
+        ("app", &["--auth=sasl:admin:pw"], 0),
+        ("app", &["--auth=sasl:bob:pw"], 77),
+        ("app", &[], 77),
+    ] {
+        let (ca, certificate) = (file("ca"), file(certificate));
+        let options = [&["--tls-ca", &ca, "--tls-cert", &certificate][..], login].concat();
+        for command in [&["top"][..], &["session", "list"]] {
+            let (code, _, stderr) = zk(&server.connect_string(), &[command, &options].concat());
+            assert_eq!(code, expected, "{command:?} {options:?}: {stderr}");
+        }
     }
 }

@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use serde_json::{Value, json};
 use zk_server::Ensemble;
-
-use crate::support::wait_until;
+use zk_test_support::wait_until;
 
 /// The exit code and the report of one run.
 pub struct Diagnosis {

@@ -2,8 +2,9 @@
 
 use serde_json::Value;
 use zk_server::Ensemble;
+use zk_test_support::wait_until;
 
-use crate::support::{Fixture, wait_until};
+use crate::support::Fixture;
 
 #[test]
 fn status_follows_membership_changes_and_failures() {

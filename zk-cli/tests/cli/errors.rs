@@ -5,8 +5,9 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
 
 use zk_server::Ensemble;
+use zk_test_support::wait_until;
 
-use crate::support::{Fixture, Running, outcome, wait_until, zk_command};
+use crate::support::{Fixture, Running, outcome, zk_command};
 
 /// Serves each connection with `serve`, and returns the address.
 fn mock_server(serve: fn(&TcpStream) -> std::io::Result<()>) -> String {
@@ -153,4 +154,12 @@ fn a_missing_chroot_is_named() {
     }
     assert_eq!(run("create --parents /").0, 0);
     assert_eq!(run("get /a").2, "zk: /a: node does not exist\n");
+}
+
+#[test]
+fn a_thread_that_cannot_start_is_an_error() {
+    // No address space is large enough for this stack.
+    let (code, _, stderr) =
+        outcome(Fixture::new().command(&["ls", "/"]).env("RUST_MIN_STACK", (1_u64 << 60).to_string()));
+    assert!(code == 1 && stderr.contains("cannot start a thread"), "{stderr}");
 }

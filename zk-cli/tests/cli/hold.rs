@@ -2,7 +2,9 @@
 
 #![cfg(unix)]
 
-use crate::support::{Fixture, wait_until};
+use zk_test_support::wait_until;
+
+use crate::support::Fixture;
 
 /// Ignores SIGTERM, and starts a grandchild that keeps standard output open.
 const STUBBORN: &str = "trap '' TERM; sleep 600 & echo $ZK_LOCK_NODE; wait";

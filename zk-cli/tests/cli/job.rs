@@ -4,7 +4,9 @@
 use std::io::{Seek, Write};
 use std::process::{Command, Stdio};
 
-use crate::support::{Fixture, Started, wait_until};
+use zk_test_support::wait_until;
+
+use crate::support::{Fixture, Started};
 
 fn worker(zk: &Fixture, command: &[&str]) -> Started {
     Started(zk.command(&["job", "work"]).arg("--").args(command).stderr(Stdio::null()).spawn().unwrap())

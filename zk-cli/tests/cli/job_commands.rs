@@ -5,9 +5,10 @@
 use std::os::unix::process::ExitStatusExt;
 
 use nix::sys::signal::Signal::{SIGHUP, SIGINT, SIGKILL, SIGTERM};
+use zk_test_support::wait_until;
 
 use crate::processes::{Sandbox, is_running};
-use crate::support::{Started, wait_until};
+use crate::support::Started;
 
 /// Logs SIGTERM to `out`, and exits once `go` exists.
 const GRACEFUL: &str =

@@ -4,8 +4,9 @@
 use std::process::Stdio;
 
 use serde_json::json;
+use zk_test_support::wait_until;
 
-use crate::support::{Fixture, Started, wait_until};
+use crate::support::{Fixture, Started};
 
 fn upper_case_worker(zk: &Fixture, options: &[&str]) -> Started {
     let args = [&["job", "work"], options, &["--", "tr", "a-z", "A-Z"]].concat();

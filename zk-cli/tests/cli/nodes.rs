@@ -3,7 +3,9 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 
-use crate::support::{Fixture, Started, wait_until};
+use zk_test_support::wait_until;
+
+use crate::support::{Fixture, Started};
 
 #[test]
 fn nodes_are_created_read_updated_and_deleted() {

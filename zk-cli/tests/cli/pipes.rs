@@ -4,7 +4,9 @@
 
 use std::io::Write;
 
-use crate::support::{Fixture, Started, isolated, outcome, wait_until};
+use zk_test_support::wait_until;
+
+use crate::support::{Fixture, Started, isolated, outcome};
 
 fn pipe_without_reader() -> std::os::unix::net::UnixStream {
     // Unlike closing the read end of a pipe, this is immune to another test's child process inheriting that end.

@@ -11,8 +11,9 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use zk_server::Server;
+use zk_test_support::wait_until;
 
-use crate::support::{Fixture, Started, wait_until};
+use crate::support::{Fixture, Started};
 
 /// Defines `await FILE`. A script ends by itself once its directory is gone, even if a test fails.
 const PRELUDE: &str = "#!/usr/bin/env bash\n\

@@ -13,9 +13,10 @@ use nix::sys::signal::Signal::{
     SIGALRM, SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH,
 };
 use nix::sys::signal::kill;
+use zk_test_support::wait_until;
 
 use crate::processes::{Sandbox, is_running, state};
-use crate::support::{Started, wait_until};
+use crate::support::Started;
 
 /// Ignores SIGTERM.
 const STUBBORN: &str = "trap '' TERM; echo $$ >pid; await never";

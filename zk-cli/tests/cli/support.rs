@@ -137,12 +137,3 @@ impl Drop for Started {
         let _ = self.0.kill().and_then(|()| self.0.wait());
     }
 }
-
-/// Polls `condition` until it holds. Panics after 60 s.
-pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let start = std::time::Instant::now();
-    while !condition() {
-        assert!(start.elapsed().as_secs() < 60, "timed out waiting until {what}");
-        std::thread::sleep(std::time::Duration::from_millis(25));
-    }
-}

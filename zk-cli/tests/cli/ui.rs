@@ -5,8 +5,9 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 use zk_recipes::testing::FaultProxy;
+use zk_test_support::wait_until;
 
-use crate::support::{Fixture, Running, wait_until};
+use crate::support::{Fixture, Running};
 
 struct Console {
     _process: Running,

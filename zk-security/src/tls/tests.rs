@@ -15,6 +15,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{
     ClientConfig, ClientConnection, ProtocolVersion, ServerConfig, ServerConnection, SignatureScheme,
 };
+use zk_test_support::unhex;
 
 use super::*;
 use crate::Password;
@@ -472,8 +473,7 @@ fn subject_names_are_formatted_as_in_java() {
     let mut seen = 0;
     for line in vectors.lines().filter(|line| !line.starts_with('#')) {
         let (name, expected) = line.split_once(' ').unwrap();
-        let name: Vec<u8> =
-            (0..name.len()).step_by(2).map(|at| u8::from_str_radix(&name[at..at + 2], 16).unwrap()).collect();
+        let name = unhex(name);
         let expected: String = serde_json::from_str(expected).unwrap();
         let (_, name) =
             <x509_parser::x509::X509Name<'_> as x509_parser::prelude::FromDer<'_, _>>::from_der(&name)
