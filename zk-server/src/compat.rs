@@ -1,7 +1,22 @@
 //! Released names that have been replaced. Each module here is re-exported at the path where its names were released.
 //!
 //! Rust ignores `#[deprecated]` on a `pub use`, so former names are type aliases. Enums are the exception: variants cannot
-//! be imported through an alias (`use Letter::*`), so their former names are re-exports and cannot warn.
+//! be imported through an alias (`use Letter::*`).
+
+/// Keeps the former name of an enum as a re-export. An import of that name also imports the deprecated function of the same
+/// name, which raises the warning.
+macro_rules! renamed_enum {
+    ($old:ident, $new:path, $note:literal) => {
+        #[doc = concat!("Deprecated: ", $note, ". The compiler warns only where this name is imported by name.")]
+        #[doc(no_inline)]
+        pub use $new as $old;
+
+        #[doc(hidden)]
+        #[deprecated(note = $note)]
+        #[allow(non_snake_case)]
+        pub fn $old() {}
+    };
+}
 
 pub(crate) mod config {
     /// The former name of [`SanitizedText`](crate::config::SanitizedText).
@@ -20,8 +35,7 @@ pub(crate) mod member {
 }
 
 pub(crate) mod storage {
-    /// Former name of `RecoveryWarning`.
-    pub use crate::storage::RecoveryWarning as Incident;
+    renamed_enum!(Incident, crate::storage::RecoveryWarning, "renamed to `RecoveryWarning`");
 
     /// Former name of [`FlushHandle`](crate::storage::FlushHandle).
     #[deprecated(note = "renamed to `FlushHandle`")]
@@ -67,8 +81,7 @@ pub(crate) mod wire {
 }
 
 pub(crate) mod zab_leader {
-    /// Former name of `RequestOrigin`.
-    pub use crate::zab::leader::RequestOrigin as Asker;
+    renamed_enum!(Asker, crate::zab::leader::RequestOrigin, "renamed to `RequestOrigin`");
 }
 
 pub(crate) mod zab_learner {
@@ -78,8 +91,7 @@ pub(crate) mod zab_learner {
 }
 
 pub(crate) mod messages {
-    /// Former name of `OutboundMessage`.
-    pub use crate::replica::messages::OutboundMessage as Letter;
+    renamed_enum!(Letter, crate::replica::messages::OutboundMessage, "renamed to `OutboundMessage`");
 
     /// Former name of [`OutboundBatch`](crate::replica::messages::OutboundBatch).
     #[deprecated(note = "renamed to `OutboundBatch`")]

@@ -221,7 +221,17 @@ fn deprecated_items_work_and_warn() {
     assert_eq!(deprecated!(server.config()).data_dir, Path::new("/unused"));
     let _: Option<zk_server::storage::FlushHandle> = deprecated!(None::<zk_server::storage::LogStarter>);
 
-    // A type alias would warn, but would break this import.
+    #[expect(deprecated)]
+    use zk_server::replica::messages::Letter;
+    #[expect(deprecated)]
+    use zk_server::storage::Incident;
+    #[expect(deprecated)]
+    use zk_server::zab::leader::Asker;
+    let _: Option<zk_server::replica::messages::OutboundMessage> = None::<Letter>;
+    let _: Option<zk_server::storage::RecoveryWarning> = None::<Incident>;
+    let _: Option<zk_server::zab::leader::RequestOrigin> = None::<Asker>;
+
+    // A type alias would break this import.
     use zk_server::zab::leader::Asker::Own;
     assert_eq!(Own, zk_server::zab::leader::RequestOrigin::Own);
 }
