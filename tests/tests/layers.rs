@@ -87,6 +87,7 @@ fn assert_layered(mut imports: Imports, lower: &str, upper: &str) {
 #[test]
 fn client_modules_have_no_import_cycle() {
     assert_layered(imports("zk-client/src", "lib.rs", &["crate::"]), "error", "builder");
+    assert_layered(imports("zk-client/src/ops", "mod.rs", &["super::", "ops::"]), "create", "create_task");
 }
 
 #[test]

@@ -7,7 +7,6 @@ use zk_proto::jute::Writer;
 use zk_proto::path::PathError;
 use zk_proto::{CreateMode, MAX_TTL_MS, OpCode, Stat};
 
-use super::create_task::CreateTask;
 use crate::call::{Call, Plan, Reply, SubmitMode, invalid, several_requests};
 use crate::client::Client;
 use crate::config::Acl;
@@ -161,10 +160,6 @@ impl<'a> Create<'a> {
     fn call(self, mode: SubmitMode) -> Result<Call<'a, Created>> {
         let Create { client, path, data, acl, mode: kind, sequential, .. } = self;
         submit_create(client, path, &data, acl.as_deref(), kind, sequential, mode)
-    }
-
-    fn run(self) -> impl Future<Output = Result<Created>> + Send + 'static {
-        CreateTask::new(self).run()
     }
 }
 

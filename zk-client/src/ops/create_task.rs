@@ -21,8 +21,15 @@ const PARENT_ATTEMPTS_MAX: u32 = 10;
 /// Delay before retrying a request that the server throttled.
 const THROTTLE_DELAY: Duration = Duration::from_millis(100);
 
+impl Create<'_> {
+    /// Runs a create that takes several requests.
+    pub(super) fn run(self) -> impl Future<Output = Result<Created>> + Send + 'static {
+        CreateTask::new(self).run()
+    }
+}
+
 /// An owned copy of a create's parameters.
-pub(super) struct CreateTask {
+struct CreateTask {
     client: Client,
     path: String,
     data: Bytes,
@@ -36,7 +43,7 @@ pub(super) struct CreateTask {
 }
 
 impl CreateTask {
-    pub(super) fn new(create: Create<'_>) -> Self {
+    fn new(create: Create<'_>) -> Self {
         let Create { client, path, data, acl, mode, sequential, parents, protection, or_set, idempotent } =
             create;
         CreateTask {
@@ -53,7 +60,7 @@ impl CreateTask {
         }
     }
 
-    pub(super) async fn run(mut self) -> Result<Created> {
+    async fn run(mut self) -> Result<Created> {
         if self.sequential && (self.or_set || self.idempotent) {
             let why =
                 format!("create {:?}: sequential cannot be combined with or_set or idempotent", self.path);
