@@ -3,7 +3,7 @@
 //!
 //! The crate performs no I/O. Decoding borrows from the frame and bounds its allocations by the input size;
 //! encoding appends to a `Vec<u8>`. Byte layouts follow `zookeeper.jute` and the client protocol of Apache
-//! ZooKeeper 3.4 to 3.9.
+//! ZooKeeper.
 
 mod acl;
 mod code;

@@ -2,17 +2,16 @@
 #![cfg(target_os = "linux")]
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use zk_client::Client;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
+use zk_test_support::wire::Wire;
+use zk_test_support::{TIMEOUT, wait_until};
 
 /// A running `zk-server dev`. Dropping it kills the process, which stops its members.
 struct Dev {
@@ -102,18 +101,7 @@ impl Member {
     }
 
     fn four_letter_word(&self, word: &str) -> String {
-        let (mut stream, mut reply) = (TcpStream::connect(&self.address).unwrap(), String::new());
-        stream.write_all(word.as_bytes()).unwrap();
-        stream.read_to_string(&mut reply).unwrap();
-        reply
-    }
-}
-
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(10));
+        Wire::four_letter_word(&self.address, word)
     }
 }
 

@@ -8,7 +8,7 @@ use zk_client::{Client, Error, MultiResult};
 use zk_recipes::RecipeError;
 use zk_server::Server;
 use zk_server::config::{Overrides, ServerConfig};
-use zk_test_support::eventually;
+use zk_test_support::{eventually, unhex};
 
 /// Long enough that a busy machine does not expire a session.
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -176,11 +176,7 @@ pub async fn load(zk: &Client, root: &str, file: &str) {
     let text = std::fs::read_to_string(format!("{path}{file}")).expect(file);
     let dump: serde_json::Value = serde_json::from_str(&text).expect(file);
     for node in dump["nodes"].as_array().expect("nodes") {
-        let hex = node["data_hex"].as_str().unwrap_or_default();
-        let data: Vec<u8> = (0..hex.len())
-            .step_by(2)
-            .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex"))
-            .collect();
+        let data = unhex(node["data_hex"].as_str().unwrap_or_default());
         let mode = match node["kind"].as_str() {
             Some("ephemeral") => Mode::Ephemeral,
             _ => Mode::Persistent,

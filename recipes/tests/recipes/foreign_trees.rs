@@ -11,7 +11,7 @@ use zk_recipes::{
     Held, Layout, LeaderElection, LeaderLatch, MultiNonBlockingLease, NonBlockingLease, PartitionState,
     Partitioner, Semaphore, SemaphoreLayout, SemaphoreMutex,
 };
-use zk_test_support::{eventually, soon};
+use zk_test_support::{eventually, soon, unhex};
 
 use crate::fixtures::{connect, fresh_path};
 
@@ -87,9 +87,7 @@ impl Tree {
 }
 
 fn data(node: &Value) -> Vec<u8> {
-    let hex = node["data_hex"].as_str().unwrap_or_default();
-    let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-    (0..hex.len()).step_by(2).map(byte).collect()
+    unhex(node["data_hex"].as_str().unwrap_or_default())
 }
 
 /// Whether two names are equal except for the digits of a GUID or a sequence number.

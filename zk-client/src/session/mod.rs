@@ -256,7 +256,7 @@ impl Session {
             }
             Target::Cleanup { .. }
             | Target::Sync(_)
-            | Target::Nobody
+            | Target::Discarded
             | Target::SetWatches
             | Target::RemoveWatch
             | Target::Ensemble

@@ -18,7 +18,7 @@ pub(crate) enum Target {
     /// The sync before a linearizable read. If it fails, so does the read.
     Sync(SlotId),
     /// The reply is discarded, as for the sync of a withdrawn read.
-    Nobody,
+    Discarded,
     /// One step of a deletion in the background.
     Cleanup { item: u64, step: super::cleanup::Step },
     /// setWatches after a reconnect.
@@ -51,7 +51,7 @@ pub(crate) struct Entry {
 impl Entry {
     /// Requests of callers count against the limit on requests in flight.
     fn counts(&self) -> bool {
-        matches!(self.target, Target::Caller(_) | Target::Sync(_) | Target::Nobody)
+        matches!(self.target, Target::Caller(_) | Target::Sync(_) | Target::Discarded)
     }
 }
 
@@ -273,7 +273,7 @@ impl Outbox {
     fn disown_sync(&mut self, slot: SlotId) {
         let of_slot = |entry: &&mut Entry| matches!(entry.target, Target::Sync(s) if s == slot);
         if let Some(sync) = self.entries.iter_mut().rev().find(of_slot) {
-            sync.target = Target::Nobody;
+            sync.target = Target::Discarded;
         }
     }
 

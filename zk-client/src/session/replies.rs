@@ -63,7 +63,7 @@ impl Session {
                 &mut self.wakers,
             );
             // The real code tells the registry whether the server has set a watch, which must be removed again.
-            (entry.target, code) = (Target::Nobody, header.err);
+            (entry.target, code) = (Target::Discarded, header.err);
         }
         self.on_reply(entry, code, header.zxid, Bytes::new(), now);
         Ok(())
@@ -117,7 +117,7 @@ impl Session {
                     self.link.cannot_remove_watches = true;
                 }
             }
-            Target::Lease | Target::Nobody => {}
+            Target::Lease | Target::Discarded => {}
             Target::Ensemble => self.on_ensemble(code, &body),
             Target::CloseSession => self.finish(Failure::Closed, 0),
         }

@@ -9,6 +9,7 @@ use zk_proto::{
 use bytes::Bytes;
 
 mod forwarding;
+mod hold;
 mod local;
 mod record_size;
 
@@ -513,7 +514,7 @@ fn creates_in_a_multi_are_logged_in_a_format_that_old_servers_read() {
     let Txn::Multi(txns) = txn::decode(&record[record::PREFIX..record.len() - 1]).unwrap().1 else {
         panic!()
     };
-    assert!(txns.iter().all(|txn| txn.kind() == txn::kind::CREATE), "ZOOKEEPER-4026");
+    assert_eq!(txns.iter().map(Txn::kind).collect::<Vec<_>>(), [txn::kind::CREATE; 2], "ZOOKEEPER-4026");
     let body = &fixture.shell.replies[0].4;
     let reply = Response::decode(OpCode::Multi, &mut Reader::new(body)).unwrap();
     let Response::Multi(results) = reply else { panic!() };

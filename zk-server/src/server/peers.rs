@@ -192,7 +192,7 @@ impl Peers {
     pub(super) fn serve(&self, serving: Serving) {
         if let Some(net) = self.net.upgrade() {
             net.serve(match serving {
-                Serving::No => ClientServing::Nobody,
+                Serving::No => ClientServing::Closed,
                 Serving::ReadOnly => ClientServing::ReadOnly,
                 Serving::Yes => ClientServing::All,
             });

@@ -257,7 +257,7 @@ fn start_threads(
         tls: client_tls,
         clients: ClientLimits::default(),
         handshakes: AtomicUsize::new(0),
-        serving: ServingState::new(if quorum.is_some() { Serving::Nobody } else { Serving::All }),
+        serving: ServingState::new(if quorum.is_some() { Serving::Closed } else { Serving::All }),
         connections: (0..io_threads).map(|_| AtomicUsize::new(0)).collect(),
         started,
         auth_failed: AtomicU64::new(0),

@@ -5,9 +5,9 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use zk_client::{Acl, Client, Perms, ServerCode};
 use zk_recipes::{DistributedLock, Held, LossReason, RecipeError, RwLock};
-use zk_test_support::soon;
+use zk_test_support::{eventually, soon};
 
-use super::{children, spawn, until, until_children, until_empty};
+use super::{children, spawn, until_children, until_empty};
 use crate::fixtures::{assert_fenced, connect, end_session, expire, fresh_path};
 
 fn acquire(zk: &Client, path: &str) -> tokio::task::JoinHandle<zk_recipes::Result<zk_recipes::LockGuard>> {
@@ -130,7 +130,7 @@ async fn waiter_fails_when_its_node_is_deleted_and_a_deleted_parent_is_recreated
     until_children(&operator, &path, 2).await;
     let ours = DistributedLock::new(&zk, &path).participants().await.unwrap().pop().unwrap();
     assert_ne!(ours.path, holder.path());
-    until(async || zk.testing().server_watches() == 2).await;
+    eventually(async || zk.testing().server_watches() == 2).await;
     operator.delete(&ours.path).await.unwrap();
     assert!(matches!(soon(waiting).await.unwrap(), Err(RecipeError::NodeDeleted)));
     // Delete the parent too, as if it had been reaped while empty.
@@ -155,7 +155,7 @@ async fn a_waiter_that_is_next_does_not_acquire_once_its_node_is_deleted() {
         if disconnects {
             zk.testing().pause_dialing(true);
             zk.testing().kill_connection();
-            until(async || zk.state().connected_session().is_none()).await;
+            eventually(async || zk.state().connected_session().is_none()).await;
         }
         operator.delete(&ours.path).await.unwrap();
         holder.release().await.unwrap();
@@ -215,7 +215,7 @@ async fn expiry_of_a_waiter_wakes_only_the_two_after_it() {
         <[_; 5]>::try_from(queue).unwrap();
     let holder = soon(one).await.unwrap().unwrap();
     for (zk, watches) in [(&second, 2), (&third, 3), (&fourth, 3), (&fifth, 3)] {
-        until(async || zk.testing().server_watches() == watches).await;
+        eventually(async || zk.testing().server_watches() == watches).await;
     }
     let woken = [&third, &fourth, &fifth].map(|zk| zk.testing().close_gate("line: woken"));
     end_session(&second).await;
@@ -247,7 +247,7 @@ async fn a_release_wakes_the_successor_and_the_waiter_after_it() {
     let holder = DistributedLock::new(&zk, &path).acquire().await.unwrap();
     let tasks: Vec<_> = (0..WAITERS).map(|_| acquire(&waiters, &path)).collect();
     // The waiters share their watches: one on each node.
-    until(async || waiters.testing().server_watches() == WAITERS + 1).await;
+    eventually(async || waiters.testing().server_watches() == WAITERS + 1).await;
     let woken = waiters.testing().close_gate("line: woken");
     holder.release().await.unwrap();
     soon(woken.reached(2)).await;
@@ -273,7 +273,7 @@ async fn write_release_wakes_all_readers_and_read_release_wakes_none() {
         })
         .collect();
     // One watch on each reader's own node, and one on the writer's.
-    until(async || waiting.testing().server_watches() == 6).await;
+    eventually(async || waiting.testing().server_watches() == 6).await;
     writer.release().await.unwrap();
     let mut guards = Vec::new();
     for reader in readers {

@@ -82,7 +82,7 @@ async fn lock_waits_for_the_last_recorded_contender() {
         assert_eq!(lock.participants().await.unwrap().last().unwrap().id, "me", "{file}");
         let ours = lock.participants().await.unwrap().pop().unwrap().path;
         // Watches on the last two recorded contenders and on our own node.
-        super::until(async || zk.testing().server_watches() == 3).await;
+        super::eventually(async || zk.testing().server_watches() == 3).await;
         for node in &queue[..queue.len() - 1] {
             delete_as_owner(&sessions, node).await;
         }

@@ -1,9 +1,7 @@
 //! Locks, tested against an embedded server or the one in `ZK_TEST_CONNECT`.
 
-use std::time::Duration;
-
-use tokio::time::{sleep, timeout};
 use zk_client::Client;
+use zk_test_support::{TIMEOUT, eventually};
 
 use crate::fixtures::children;
 
@@ -15,20 +13,9 @@ mod options;
 mod read_write;
 mod single_node;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-async fn until(mut done: impl AsyncFnMut() -> bool) {
-    let poll = async {
-        while !done().await {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(TIMEOUT, poll).await.expect("timed out waiting for the condition");
-}
-
 /// Polls until `path` has `count` children, because dropped guards delete their nodes in the background.
 async fn until_children(zk: &Client, path: &str, count: usize) {
-    until(async || children(zk, path).await.len() == count).await;
+    eventually(async || children(zk, path).await.len() == count).await;
 }
 
 async fn until_empty(zk: &Client, path: &str) {

@@ -8,9 +8,9 @@ use zk_recipes::testing::TestServer;
 use zk_recipes::{
     DistributedLock, Held, LossReason, MultiLock, OnSuspend, RecipeError, ReentrantLock, Sequencer,
 };
-use zk_test_support::soon;
+use zk_test_support::{eventually, soon};
 
-use super::{children, spawn, until, until_children, until_empty};
+use super::{children, spawn, until_children, until_empty};
 use crate::fixtures::{assert_fenced, connect, end_session, fast_forward, fresh_path, stall};
 
 #[tokio::test]
@@ -95,7 +95,7 @@ async fn lock_delay_applies_after_session_expiry_but_not_after_a_release() {
     // Both an explicit release and a drop mark the lock as free.
     lock(&zk).acquire().await.unwrap().release().await.unwrap();
     drop(lock(&zk).acquire().await.unwrap());
-    until(async || zk.get(&state).await.unwrap().0 == "free").await;
+    eventually(async || zk.get(&state).await.unwrap().0 == "free").await;
     drop(lock(&zk).try_acquire().await.unwrap().expect("free"));
     until_empty(&zk, &path).await;
 

@@ -147,7 +147,7 @@ async fn downgrade_is_applied_once_after_a_lost_reply() {
     zk.testing().pause_reads(true);
     drop(gate);
     // The downgrade is applied, but its reply is not read.
-    super::until(async || other.exists(&write_path).await.unwrap().is_none()).await;
+    super::eventually(async || other.exists(&write_path).await.unwrap().is_none()).await;
     zk.testing().kill_connection();
     zk.testing().pause_reads(false);
     let read = soon(task).await.unwrap().unwrap();

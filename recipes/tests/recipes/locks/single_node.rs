@@ -5,9 +5,9 @@ use std::time::Duration;
 use tokio::time::timeout;
 use zk_client::{Acl, Mode, Perms};
 use zk_recipes::{Held, LossReason, SingleNodeLock};
-use zk_test_support::soon;
+use zk_test_support::{eventually, soon};
 
-use super::{spawn, until};
+use super::spawn;
 use crate::fixtures::{assert_fenced, connect, drop_reply, end_session, fresh_path};
 
 #[tokio::test]
@@ -31,7 +31,7 @@ async fn lock_has_one_holder_at_a_time() {
     let next = soon(next).await.unwrap();
     assert!(next.token() > token);
     drop(next);
-    until(async || a.exists(&path).await.unwrap().is_none()).await;
+    eventually(async || a.exists(&path).await.unwrap().is_none()).await;
 }
 
 #[tokio::test]
@@ -73,7 +73,7 @@ async fn only_one_task_of_a_session_acquires_after_a_lost_reply() {
     let (zk, other, path) = (connect().await, connect().await, fresh_path("single-lost"));
     let lock = SingleNodeLock::new(&zk, &path);
     drop(lock.acquire("warm up").await.unwrap());
-    until(async || other.exists(&path).await.unwrap().is_none()).await;
+    eventually(async || other.exists(&path).await.unwrap().is_none()).await;
     let gate = zk.testing().close_gate("single node: create");
     let tasks = ["one", "two"].map(|name| {
         let lock = lock.clone();
@@ -82,7 +82,7 @@ async fn only_one_task_of_a_session_acquires_after_a_lost_reply() {
     soon(gate.reached(2)).await;
     zk.testing().pause_reads(true);
     drop(gate);
-    until(async || other.exists(&path).await.unwrap().is_some()).await;
+    eventually(async || other.exists(&path).await.unwrap().is_some()).await;
     zk.testing().kill_connection();
     zk.testing().pause_reads(false);
     let [one, two] = tasks;
@@ -126,7 +126,7 @@ async fn cancelled_acquire_leaves_no_node() {
     task.abort();
     drop(gate);
     let guard = soon(SingleNodeLock::new(&other, &path).acquire("z")).await.unwrap();
-    until(async || zk.testing().cleanup_backlog() == 0).await;
+    eventually(async || zk.testing().cleanup_backlog() == 0).await;
     assert!(guard.is_held());
     assert_eq!(lock.holder().await.unwrap().unwrap().0, "z");
 }
@@ -145,7 +145,7 @@ async fn retried_release_does_not_delete_the_successors_node() {
         tokio::time::sleep(Duration::from_micros(100 * round)).await;
         a.testing().kill_connection();
         let next = soon(next).await.unwrap();
-        until(async || a.testing().cleanup_backlog() == 0).await;
+        eventually(async || a.testing().cleanup_backlog() == 0).await;
         next.fenced().set(&path, "b", None).await.unwrap();
         assert!(next.is_held());
         next.release().await.unwrap();

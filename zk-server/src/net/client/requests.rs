@@ -147,7 +147,7 @@ impl<'a> IoThread<'a> {
             Serving::All => {}
             Serving::ReadOnly if request.read_only == Some(true) => {}
             Serving::ReadOnly => return self.reject(slot, Fault::ReadOnly),
-            Serving::Nobody | Serving::Holding => return self.reject(slot, Fault::NotServing),
+            Serving::Closed | Serving::Holding => return self.reject(slot, Fault::NotServing),
         }
         // A client must never see older state than it has already seen, so it has to try another server.
         let last_zxid = self.net.shared.last_zxid();

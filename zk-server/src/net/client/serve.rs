@@ -168,7 +168,7 @@ impl IoThread<'_> {
                 return bytes.len();
             }
             // Four-letter words are answered even while not serving, so wait for four bytes.
-            if rest.len() >= 4 && self.net.serving.serving() == Serving::Nobody {
+            if rest.len() >= 4 && self.net.serving.serving() == Serving::Closed {
                 self.reject(slot, Fault::NotServing);
                 return bytes.len();
             }

@@ -8,8 +8,8 @@ use super::{Command, Net};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Serving {
     /// Only four-letter words are answered; other connections are closed.
-    Nobody,
-    /// As [`Serving::Nobody`], but connections with a session stay open. All their requests go to the replica, which
+    Closed,
+    /// As [`Serving::Closed`], but connections with a session stay open. All their requests go to the replica, which
     /// answers none until the mode is [`Serving::All`] again.
     Holding,
     /// All clients are served.
@@ -65,7 +65,7 @@ impl ServingState {
 
 fn pack(ServingGeneration(generation): ServingGeneration, serving: Serving) -> u64 {
     let serving = match serving {
-        Serving::Nobody => 0,
+        Serving::Closed => 0,
         Serving::All => 1,
         Serving::ReadOnly => 2,
         Serving::Holding => 3,
@@ -78,7 +78,7 @@ fn unpack(packed: u64) -> (ServingGeneration, Serving) {
         1 => Serving::All,
         2 => Serving::ReadOnly,
         3 => Serving::Holding,
-        _ => Serving::Nobody,
+        _ => Serving::Closed,
     };
     (ServingGeneration((packed >> 8) as u32), serving)
 }
@@ -103,19 +103,19 @@ mod tests {
 
     #[test]
     fn each_change_starts_a_generation() {
-        let state = ServingState::new(Serving::Nobody);
-        assert_eq!(state.get(), (ServingGeneration(1), Serving::Nobody));
-        assert!(!state.set(Serving::Nobody));
-        assert_eq!(state.get(), (ServingGeneration(1), Serving::Nobody));
+        let state = ServingState::new(Serving::Closed);
+        assert_eq!(state.get(), (ServingGeneration(1), Serving::Closed));
+        assert!(!state.set(Serving::Closed));
+        assert_eq!(state.get(), (ServingGeneration(1), Serving::Closed));
         assert!(state.set(Serving::ReadOnly));
         assert_eq!(state.get(), (ServingGeneration(2), Serving::ReadOnly));
         assert!(state.set(Serving::All));
         assert_eq!(state.get(), (ServingGeneration(3), Serving::All));
         assert!(!state.set(Serving::Holding) && !state.set(Serving::All), "connections outlive a hold");
-        assert!(!state.set(Serving::Holding) && state.set(Serving::Nobody));
-        assert_eq!(state.get(), (ServingGeneration(4), Serving::Nobody));
+        assert!(!state.set(Serving::Holding) && state.set(Serving::Closed));
+        assert_eq!(state.get(), (ServingGeneration(4), Serving::Closed));
         state.0.store(pack(ServingGeneration(u32::MAX), Serving::All), Ordering::Release);
-        assert!(state.set(Serving::Nobody));
-        assert_eq!(state.get(), (ServingGeneration(1), Serving::Nobody), "generation 0 is reserved");
+        assert!(state.set(Serving::Closed));
+        assert_eq!(state.get(), (ServingGeneration(1), Serving::Closed), "generation 0 is reserved");
     }
 }

@@ -52,7 +52,7 @@ impl Monitoring {
         match self.state().map(|state| state.net.serving.serving()) {
             Some(Serving::All) => Ok(()),
             Some(Serving::ReadOnly) => Err("read-only: no quorum\n"),
-            Some(Serving::Nobody | Serving::Holding) => {
+            Some(Serving::Closed | Serving::Holding) => {
                 Err("not serving: electing a leader, synchronizing or restoring\n")
             }
             None => Err("starting: loading data\n"),

@@ -108,7 +108,7 @@ fn load(fs: &dyn Fs, path: &Path, compression: Compression) -> Result<Tree, Reje
 
 /// Switches the server to `tree` and returns its new zxid. If the tree cannot be written, the old one stays.
 fn install(state: &Arc<State>, dirs: &DataDirs, mut tree: Tree) -> Result<Zxid, Rejection> {
-    state.net.serve(Serving::Nobody);
+    state.net.serve(Serving::Closed);
     // Waits until the I/O threads have closed the connections, whose watches refer to nodes of the old tree.
     drop(reports::connections(state));
     state.core.with_standalone(|replica, shell| replica.idle(shell));

@@ -45,7 +45,7 @@ fn connection_metrics_count_what_happened() {
     drop(socket);
     h.run_until(|h| h.thread.slots.open() == 0);
     h.complete(conn);
-    for serving in [Serving::All, Serving::Nobody] {
+    for serving in [Serving::All, Serving::Closed] {
         h.net.serve(serving);
         let refused = h.dial();
         h.send(&refused, &connect_request());

@@ -2,14 +2,14 @@
 
 use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::Instant;
+
+use zk_test_support::{TIMEOUT, wait_until};
 
 use super::*;
 use crate::ReservedPort;
 use crate::net::Resolver;
 use crate::net::peer::{PeerNet, PeerOptions};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const OPTIONS: PortOptions =
     PortOptions { all_ips: false, bind_retries: Some(2), retry_interval: Duration::from_millis(1) };
 
@@ -39,11 +39,7 @@ fn options(failures: usize) -> (PeerOptions, Receiver<String>) {
 
 #[track_caller]
 fn wait_until_open(port: u16) {
-    let deadline = Instant::now() + TIMEOUT;
-    while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err() {
-        assert!(Instant::now() < deadline, "the port is still closed");
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    wait_until("the port is open", || TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_ok());
 }
 
 #[test]

@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
+use zk_test_support::unhex;
 
 use super::*;
 use crate::config::HostPort;
@@ -22,9 +23,7 @@ impl Conversation {
         let json: serde_json::Value = serde_json::from_str(&text).expect("JSON");
         let messages = json["messages"].as_array().expect("messages").iter();
         let known = messages.filter(|message| message["name"] != "QUORUMAUTH").map(|message| {
-            let hex = message["hex"].as_str().expect("hex");
-            let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex");
-            let bytes = (0..hex.len()).step_by(2).map(byte).collect();
+            let bytes = unhex(message["hex"].as_str().expect("hex"));
             (message["dir"] == "initiator->acceptor", bytes)
         });
         Conversation(known.collect())

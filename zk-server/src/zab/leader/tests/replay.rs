@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use zk_proto::Reader;
+use zk_test_support::unhex;
 
 use super::*;
 use crate::txn::{Txn, kind as txn_kind};
@@ -21,9 +22,7 @@ fn conversation(name: &str) -> Vec<Message> {
     let json: serde_json::Value = serde_json::from_str(&text).unwrap();
     let messages = json["messages"].as_array().unwrap().iter();
     let messages = messages.filter(|message| message["name"] != "SNAPSTREAM").map(|message| {
-        let hex = message["hex"].as_str().unwrap();
-        let bytes: Vec<u8> =
-            (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect();
+        let bytes = unhex(message["hex"].as_str().unwrap());
         let packet = QuorumPacket::decode(&mut BytesMut::from(&bytes[..]), 1 << 20).unwrap().unwrap();
         Message { from_learner: message["dir"] == "learner->leader", packet }
     });
