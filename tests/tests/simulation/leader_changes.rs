@@ -355,6 +355,47 @@ fn an_unreachable_successor_is_replaced_while_another_voter_is_down() {
     });
 }
 
+/// The successor has the highest zxid, so it is the best candidate in every election.
+#[test]
+fn a_successor_whose_quorum_port_is_unreachable_is_replaced() {
+    for (voters, seed) in [3, 5].into_iter().flat_map(|voters| (1..=10).map(move |seed| (voters, seed))) {
+        run_scenario(Params { seed, latency_us: (100, 5000), ..scripted(voters, 0) }, |sim| {
+            sim.start_servers(&(2..=voters).collect::<Vec<_>>())?;
+            sim.start_servers(&[1])?;
+            let leader = sim.leader_server().unwrap();
+            assert_eq!(sim.hand_over(leader, Some(1))?, None);
+            while sim.is_leader(leader) {
+                sim.wait_ms(1)?;
+            }
+            for other in 2..=voters {
+                sim.set_blocked(other, 1, PeerPort::Quorum, true);
+            }
+            sim.wait_ms(100)?;
+            sim.wait_until("the others serve", |sim| (2..=voters).all(|server| sim.is_serving(server)))?;
+            assert_ne!(sim.leader_server(), Some(1));
+            sim.create_via(2, "/after").map(drop)
+        });
+    }
+}
+
+#[test]
+fn a_failed_leader_is_elected_again_at_once_if_the_quorum_needs_it() {
+    with_three_servers(scripted(3, 0), |sim| {
+        sim.kill(&[2]);
+        assert_eq!(sim.hand_over(3, Some(1))?, None);
+        while sim.is_leader(3) {
+            sim.wait_ms(1)?;
+        }
+        sim.set_blocked(3, 1, PeerPort::Quorum, true);
+        sim.wait_ms(15_000)?;
+        sim.set_blocked(3, 1, PeerPort::Quorum, false);
+        let healed = sim.now();
+        sim.wait_until("both serve", |sim| sim.is_leader(1) && sim.is_serving(3))?;
+        assert!(sim.now() - healed < 5 * SECOND, "{} µs", sim.now() - healed);
+        Ok(())
+    });
+}
+
 /// Each follower notices the failure at a slightly different time, and the election must not depend on the order.
 #[test]
 fn the_election_after_a_killed_leader_waits_for_no_timer() {

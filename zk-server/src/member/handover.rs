@@ -46,7 +46,6 @@ impl Member {
                     let vote =
                         Vote { peer_epoch: i64::from(zxid.epoch()), zxid: zxid.0, leader: successor.0 };
                     self.election.prefer(vote);
-                    self.candidates.handed_over(successor);
                     self.stop(now, Next::Election, false, self.retry_state, shell);
                 }
                 HandoverStep::StepDown(None) => {

@@ -222,6 +222,7 @@ impl Member {
                         self.serve(Serving::Yes, shell);
                     }
                     self.connector.established();
+                    self.candidates.established();
                     self.metrics.available(now, role);
                     self.start_observer_master(now, epoch, committed, shell);
                 }
@@ -266,14 +267,14 @@ impl Member {
     fn learning_ended(&mut self, now: Now, ended: Ended, shell: &mut dyn MemberShell) {
         let Phase::Learning(learner) = &self.phase else { return };
         let leader = learner.leader();
-        let answered = learner.has_heard_leader();
-        self.candidates.attempt_ended(
-            now.mono_ms,
-            leader,
-            answered,
-            self.options.me,
-            self.configs.committed(),
-        );
+        if !learner.has_heard_leader() {
+            let options = &self.options.learner;
+            self.candidates.unanswered(
+                now.mono_ms,
+                leader,
+                options.tick_ms.saturating_mul(options.init_limit),
+            );
+        }
         let dial_error = self.connector.attempt_ended(leader);
         tracing::warn!(%leader, reason = %ended.reason, dial_error = dial_error.as_deref(), "stopped following the leader");
         let next = match ended.next {

@@ -123,7 +123,8 @@ impl Member {
                         self.election.repeat_vote(from, &mut out);
                     }
                     if matches!(self.phase, Phase::Looking(_))
-                        && self.candidates.is_ignored(now.mono_ms, &notification)
+                        && notification.state == PeerState::Looking
+                        && self.is_passed_over(now, ServerId(notification.leader))
                     {
                         self.run_election(now, out, shell);
                         continue;
@@ -133,6 +134,27 @@ impl Member {
                 }
             }
         }
+    }
+
+    /// Whether a candidate has failed to lead, and the other voters can do without it.
+    fn is_passed_over(&self, now: Now, candidate: ServerId) -> bool {
+        let has_failed = |server| self.candidates.has_failed(now.mono_ms, server);
+        has_failed(candidate) && self.is_connected_to_quorum(|voter| !has_failed(voter))
+    }
+
+    /// Starts a new round if this server's vote is for a candidate that it now passes over.
+    pub(super) fn withdraw_vote_for_failed_leader(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        let candidate = ServerId(self.election.vote().leader);
+        if matches!(self.phase, Phase::Looking(_)) && self.is_passed_over(now, candidate) {
+            tracing::warn!(%candidate, "the best candidate does not answer on its quorum port; electing another");
+            self.start_election(now, shell);
+        }
+    }
+
+    /// Whether this server and the `counted` voters with which it has an election connection form a quorum.
+    pub(crate) fn is_connected_to_quorum(&self, counted: impl Fn(ServerId) -> bool) -> bool {
+        let voters = self.connections.connected().filter(|voter| counted(*voter));
+        self.configs.committed().is_quorum(&voters.chain([self.options.me]).collect())
     }
 
     /// Reacts to a server that reports that it leads, after this server's election has ended.

@@ -6,7 +6,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `looking` | drives the election and its connections |
-//! | `candidates` | which voters have been heard, and which elected leader was unreachable |
+//! | `candidates` | which voters have been heard, and which elected leaders were unreachable |
 //! | `leading` | executes the outputs of [`Leader`] |
 //! | `learning` | executes the outputs of [`Learner`] |
 //! | `observer_master` | serves observers from a follower |
@@ -356,6 +356,7 @@ impl Member {
         let mut out = Vec::new();
         self.election.tick(now.mono_ms, &mut out);
         self.run_election(now, out, shell);
+        self.withdraw_vote_for_failed_leader(now, shell);
         match &mut self.phase {
             Phase::Leading(leader) => {
                 let mut out = Vec::new();
