@@ -236,6 +236,18 @@ fn a_data_directory_belongs_to_one_number_of_members() {
 }
 
 #[test]
+fn a_first_start_that_only_some_members_complete_can_be_repeated() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    std::fs::create_dir(&data).unwrap();
+    std::fs::write(data.join("3"), "not a directory").unwrap();
+    assert_ne!(failure(dir.path(), "--port 0 --members 3").0, Some(0));
+    assert_eq!(std::fs::read_to_string(data.join("members")).unwrap(), "3\n");
+    std::fs::remove_file(data.join("3")).unwrap();
+    Dev::start(dir.path(), "--members 3").0.terminate();
+}
+
+#[test]
 fn busy_ports_and_bad_settings_are_reported_before_anything_is_written() {
     let dir = tempfile::tempdir().unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

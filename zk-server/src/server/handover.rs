@@ -15,6 +15,9 @@ use crate::zab::leader::HandoverRefusal;
 /// The limit for a whole handover: the probe, the drain and the election.
 const HANDOVER_MAX: Duration = Duration::from_secs(4);
 
+/// The time after which a stopping server expects to have its election connections.
+const CONNECT_MAX: Duration = Duration::from_millis(500);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Why leadership did not pass to a successor.
@@ -26,8 +29,8 @@ enum TransferError {
     Refused(#[from] HandoverRefusal),
     #[error("no successor responded and caught up within a second; this server remains the leader")]
     NoResponse,
-    #[error("this server stepped down, but no leader was established within {} s", HANDOVER_MAX.as_secs())]
-    NoLeader,
+    #[error("this server stepped down, but no leader was established within {:.1} s", .0.as_secs_f64())]
+    NoLeader(Duration),
 }
 
 fn established_leader(member: &Member) -> Option<ServerId> {
@@ -40,9 +43,9 @@ fn established_leader(member: &Member) -> Option<ServerId> {
 fn transfer(
     state: &State,
     successor: Option<ServerId>,
-    deadline: Instant,
+    may_wait: impl Fn() -> bool,
 ) -> Result<ServerId, TransferError> {
-    let core = &state.core;
+    let (core, since) = (&state.core, Instant::now());
     let started =
         core.change_member(|member, _| member.start_handover(core.now(), successor).map(|()| member.leads()));
     let epoch = started.ok_or(TransferError::Standalone)??;
@@ -51,13 +54,13 @@ fn transfer(
         leads if leads == epoch => Some(Err(TransferError::NoResponse)),
         _ => established_leader(member).map(Ok),
     };
-    while Instant::now() < deadline {
+    while may_wait() {
         if let Some(outcome) = core.with_member(outcome).flatten() {
             return outcome;
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    Err(TransferError::NoLeader)
+    Err(TransferError::NoLeader(since.elapsed()))
 }
 
 #[derive(Deserialize)]
@@ -70,8 +73,9 @@ pub(super) fn transfer_command(state: &State, request: &AdminRequest) -> Result<
     let successor = arguments::<TransferArguments>(request)?.to.map(ServerId);
     if successor.is_none() || successor != state.config.server_id {
         tracing::info!(administrator = %request.remote, "transferring leadership on request");
-        transfer(state, successor, Instant::now() + HANDOVER_MAX).map_err(|error| match error {
-            TransferError::NoLeader => Refusal::Unavailable(error.to_string()),
+        let started = Instant::now();
+        transfer(state, successor, || started.elapsed() < HANDOVER_MAX).map_err(|error| match error {
+            TransferError::NoLeader(_) => Refusal::Unavailable(error.to_string()),
             _ => Refusal::Failed(error.to_string()),
         })?;
     }
@@ -89,12 +93,19 @@ pub(super) fn show_command(state: &State, _: &AdminRequest) -> Result<Value, Ref
 /// Hands over if this server leads. It stays for the election: its vote shortens that, and the next leader completes the
 /// requests of its clients.
 pub(super) fn before_shutdown(state: &State) {
-    let deadline = Instant::now() + HANDOVER_MAX;
+    let started = Instant::now();
+    // There will be no next leader if the other voters are stopping too.
+    let expects_leader =
+        |member: &Member| member.leads().is_some() || member.is_connected_to_quorum(|_| true);
+    let may_wait = || match started.elapsed() {
+        waited if waited < CONNECT_MAX => true,
+        waited => waited < HANDOVER_MAX && state.core.with_member(expects_leader) == Some(true),
+    };
     let mut led = false;
     // Another handover or a reconfiguration may have to finish first, and this server may win the election again.
-    while Instant::now() < deadline && state.core.with_member(Member::leads).flatten().is_some() {
+    while may_wait() && state.core.with_member(Member::leads).flatten().is_some() {
         led = true;
-        match transfer(state, None, deadline) {
+        match transfer(state, None, may_wait) {
             Ok(_) | Err(TransferError::Refused(HandoverRefusal::Busy)) => std::thread::sleep(POLL_INTERVAL),
             Err(error) => {
                 tracing::info!(%error, "stopping without a handover");
@@ -103,7 +114,7 @@ pub(super) fn before_shutdown(state: &State) {
             }
         }
     }
-    while led && Instant::now() < deadline && state.core.with_member(established_leader).flatten().is_none() {
+    while led && may_wait() && state.core.with_member(established_leader).flatten().is_none() {
         std::thread::sleep(POLL_INTERVAL);
     }
     if let Some(leader) = state.core.with_member(established_leader).flatten()

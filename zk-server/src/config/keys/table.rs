@@ -285,7 +285,7 @@ pub(super) const ROWS: &[Row] = &[
     used("syncLimit", int(0, I32, "ticks"), "0",
         "Longest silence after which a leader and a learner disconnect. Required in an ensemble."),
     used("leaderTimeout", int(0, I32, MS), "0",
-        "Silence after which a leader is replaced, if shorter than `syncLimit`. A slow disk is not silence. 0 means `syncLimit`."),
+        "Silence after which a leader is replaced, if shorter than `syncLimit`. A slow disk is not silence. At least 200, or 0 for `syncLimit`."),
     used("holdConnections", Bool, "true",
         "Keep client connections open through an election, and continue their requests under the new leader."),
     used("connectToLearnerMasterLimit", int(0, I32, "ticks"), "0",

@@ -34,7 +34,8 @@ pub(in crate::program) fn check(dev: &Dev) -> Result<(), Failure> {
 
 pub(super) fn record_members(dir: &Path, members: u16) -> Result<(), Failure> {
     let path = dir.join(MEMBERS_FILE);
-    fs::write(&path, format!("{members}\n"))
+    fs::create_dir_all(dir)
+        .and_then(|()| fs::write(&path, format!("{members}\n")))
         .map_err(|error| cannot(&format!("write {}", SanitizedText::path(&path)), &error))
 }
 

@@ -46,6 +46,10 @@ pub(super) fn run(dev: &Dev, stop: &StopEvents) -> Result<ExitCode, Failure> {
     let (_, warnings) = Assignment { id: 1, ports: ports.clone() }.config(dev)?;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     data_dir::check(dev)?;
+    // Before any member stores data, so that an interrupted start does not look like a smaller ensemble.
+    if let DevStorage::Directory(dir) = &dev.storage {
+        data_dir::record_members(dir, dev.nodes)?;
+    }
 
     let (sender, events) = channel();
     let mut ensemble = DevEnsemble {
@@ -57,9 +61,6 @@ pub(super) fn run(dev: &Dev, stop: &StopEvents) -> Result<ExitCode, Failure> {
     };
     if !ensemble.start_all(stop)? {
         return Ok(ExitCode::Finished);
-    }
-    if let DevStorage::Directory(dir) = &dev.storage {
-        data_dir::record_members(dir, dev.nodes)?;
     }
     let addresses: Vec<_> =
         ensemble.ports.iter().map(|ports| format!("{LOOPBACK}:{}", ports.client)).collect();
