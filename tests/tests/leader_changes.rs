@@ -211,3 +211,18 @@ async fn a_leader_that_shuts_down_hands_over_and_its_clients_keep_their_locks() 
     assert!(guard.is_held());
     guard.release().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_cannot_connect_reports_the_missing_quorum_rather_than_a_stopped_member() {
+    let (mut ensemble, leader, [survivor, other]) = start(builder());
+    let connect = ensemble.connect_string();
+    ensemble.kill(other);
+    ensemble.kill(leader);
+    wait_until_not_serving(&ensemble, survivor);
+    // Each client shuffles the servers.
+    for _ in 0..10 {
+        let builder = Client::connect(&connect).session_timeout(TIMEOUT);
+        let error = builder.reconnect(zk_client::RetryPolicy::attempts(1)).await.unwrap_err();
+        assert!(error.to_string().contains("quorum"), "{error}");
+    }
+}

@@ -323,7 +323,7 @@ impl IntoFuture for ConnectBuilder {
             match timeout(after, client.connected()).await {
                 Ok(Ok(_)) => Ok(client),
                 Ok(Err(Error::Closed)) | Err(_) => {
-                    let DialError { told: last, tls } =
+                    let DialError { message: last, tls, .. } =
                         client.handle.with(|session| session.dial_error.clone());
                     Err(match tls {
                         Some(cause) => Error::Tls { last, cause },

@@ -453,5 +453,10 @@ pub(crate) use operation_methods;
 
 /// Builds the error for an invalid path.
 pub(crate) fn invalid(op: OpCode, path: &str, error: zk_proto::path::PathError) -> Error {
-    Error::InvalidArgument(format!("{op} {path:?}: {error}"))
+    // Recipes append node names to the path that they were given.
+    let hint = match error {
+        zk_proto::path::PathError::EmptyComponent(_) => "; a parent path must not end with /",
+        _ => "",
+    };
+    Error::InvalidArgument(format!("{op} {path:?}: {error}{hint}"))
 }

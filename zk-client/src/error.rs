@@ -110,7 +110,7 @@ pub enum Error {
     Connect {
         /// The initial connect timeout.
         after: Duration,
-        /// The last failure.
+        /// The last failure. That of a server that responds takes precedence over that of one that is down.
         last: String,
     },
     /// A server rejected the credentials. The client has terminated.
@@ -273,11 +273,13 @@ impl Error {
     }
 }
 
-/// The most recent connection failure.
+/// The connection failure that a failed connect reports.
 #[derive(Debug, Clone)]
 pub(crate) struct DialError {
     /// The message, including the server's name.
-    pub(crate) told: String,
+    pub(crate) message: String,
+    /// The server, unless it is down or silent.
+    pub(crate) running: Option<String>,
     pub(crate) tls: Option<TlsError>,
 }
 

@@ -98,3 +98,10 @@ async fn the_largest_duration_means_no_limit() {
     let guard = soon(lock.acquire()).await.unwrap();
     assert!(guard.extend() && guard.is_held());
 }
+
+#[tokio::test]
+async fn a_recipe_path_with_a_trailing_slash_is_explained() {
+    let (zk, path) = (connect().await, fresh_path("slash") + "/");
+    let error = soon(DistributedLock::new(&zk, &path).acquire()).await.unwrap_err();
+    assert!(error.to_string().contains("must not end with /"), "{error}");
+}

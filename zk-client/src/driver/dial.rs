@@ -186,10 +186,17 @@ fn note(shared: &Shared, host: &Host, error: &io::Error) {
         Some(error) => tracing::warn!(%host, %error, "connect failed"),
         None => tracing::debug!(%host, %error, "connect failed"),
     }
+    use io::ErrorKind::{ConnectionRefused, HostUnreachable, TimedOut};
+    let is_down = matches!(error.kind(), ConnectionRefused | HostUnreachable | TimedOut);
     let (host, error) = (host.to_string(), error.to_string());
     // Connector errors name the resolved address. Add the host only if it differs.
-    let told = if error.starts_with(&host) { error } else { format!("{host}: {error}") };
-    shared.with(|session| session.dial_error = DialError { told, tls });
+    let message = if error.starts_with(&host) { error } else { format!("{host}: {error}") };
+    shared.with(|session| {
+        // A member that is down says less than one that is running without a quorum.
+        if !is_down || session.dial_error.running.as_ref().is_none_or(|running| *running == host) {
+            session.dial_error = DialError { message, running: (!is_down).then_some(host), tls };
+        }
+    });
 }
 
 /// Backs off from a server that keeps dropping the connection, for example on a request above its size limit.

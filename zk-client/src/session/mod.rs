@@ -123,7 +123,7 @@ impl Session {
             closing: None,
             over: None,
             driver: DriverSignals::default(),
-            dial_error: DialError { told: "no server has replied".to_owned(), tls: None },
+            dial_error: DialError { message: "no server has replied".to_owned(), running: None, tls: None },
             wakers: Vec::new(),
             config,
         }
