@@ -378,22 +378,30 @@ fn a_successor_whose_quorum_port_is_unreachable_is_replaced() {
     }
 }
 
+/// A frozen voter keeps its election connections, so it seems able to complete a quorum.
 #[test]
-fn a_failed_leader_is_elected_again_at_once_if_the_quorum_needs_it() {
-    with_three_servers(scripted(3, 0), |sim| {
-        sim.kill(&[2]);
-        assert_eq!(sim.hand_over(3, Some(1))?, None);
-        while sim.is_leader(3) {
-            sim.wait_ms(1)?;
-        }
-        sim.set_blocked(3, 1, PeerPort::Quorum, true);
-        sim.wait_ms(15_000)?;
-        sim.set_blocked(3, 1, PeerPort::Quorum, false);
-        let healed = sim.now();
-        sim.wait_until("both serve", |sim| sim.is_leader(1) && sim.is_serving(3))?;
-        assert!(sim.now() - healed < 5 * SECOND, "{} µs", sim.now() - healed);
-        Ok(())
-    });
+fn a_failed_leader_is_elected_again_if_the_quorum_needs_it() {
+    for (is_frozen, blocked_ms) in
+        [false, true].into_iter().flat_map(|frozen| [(frozen, 5000), (frozen, 15_000)])
+    {
+        with_three_servers(scripted(3, 0), |sim| {
+            match is_frozen {
+                true => sim.set_paused(2, true),
+                false => sim.kill(&[2]),
+            }
+            assert_eq!(sim.hand_over(3, Some(1))?, None);
+            while sim.is_leader(3) {
+                sim.wait_ms(1)?;
+            }
+            sim.set_blocked(3, 1, PeerPort::Quorum, true);
+            sim.wait_ms(blocked_ms)?;
+            sim.set_blocked(3, 1, PeerPort::Quorum, false);
+            let healed = sim.now();
+            sim.wait_until("both serve", |sim| sim.is_leader(1) && sim.is_serving(3))?;
+            assert!(sim.now() - healed < 5 * SECOND, "{is_frozen} {blocked_ms}: {} µs", sim.now() - healed);
+            Ok(())
+        });
+    }
 }
 
 /// Each follower notices the failure at a slightly different time, and the election must not depend on the order.

@@ -1,19 +1,18 @@
 //! What a member has heard from the other voters, beyond what the election algorithm counts.
 //!
 //! The best candidate may be unable to lead: its vote may have arrived through a third server, or a firewall may block
-//! its quorum port. It would win every election, so the member ignores votes for it while the other voters can form a
-//! quorum. That is as safe as losing those messages.
+//! its quorum port. It would win every election, so the member ignores votes for it while the other voters may form a
+//! quorum. That is as safe as losing those messages. If they elect no leader soon, the candidate gets another chance.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use crate::zab::{PeerState, ServerId};
 
 /// How long an elected leader may take to show itself. Apache's servers need over a second to leave their old role.
 const UNHEARD_LEADER_MS: u64 = 2000;
 
-/// How long votes for a failed leader are ignored, in addition to `initLimit`, for which other voters may still wait for it.
-const IGNORE_MS: u64 = 10_000;
+/// How long an election may take without the failed leaders.
+const IGNORE_MS: u64 = 3000;
 
 #[derive(Debug, Default)]
 pub(super) struct Candidates {
@@ -25,8 +24,8 @@ pub(super) struct Candidates {
     unheard_leader: Option<(ServerId, u64)>,
     /// The elected leader, and when it first won the elections since the last established leader.
     elected: Option<(ServerId, u64)>,
-    /// The elected leaders that never answered on their quorum port, and the time in which votes for them are ignored.
-    failed: BTreeMap<ServerId, Range<u64>>,
+    /// The elected leaders that never answered on their quorum port, and from when votes for them are ignored.
+    failed: BTreeMap<ServerId, u64>,
 }
 
 impl Candidates {
@@ -36,8 +35,8 @@ impl Candidates {
         self.unheard_leader = None;
     }
 
-    /// Records that this server leads or follows an established leader.
-    pub(super) fn established(&mut self) {
+    /// Call when a leader is established, or when the failed ones get another chance.
+    pub(super) fn forget_failures(&mut self) {
         self.elected = None;
         self.failed.clear();
     }
@@ -50,7 +49,12 @@ impl Candidates {
     }
 
     pub(super) fn has_failed(&self, now_ms: u64, server: ServerId) -> bool {
-        self.failed.get(&server).is_some_and(|ignored_ms| ignored_ms.contains(&now_ms))
+        self.failed.get(&server).is_some_and(|from_ms| now_ms >= *from_ms)
+    }
+
+    /// Whether the election that began at `since_ms` has ignored the failed leaders for too long.
+    pub(super) fn is_stalled(&self, now_ms: u64, since_ms: u64) -> bool {
+        self.failed.values().max().is_some_and(|from_ms| now_ms >= since_ms.max(*from_ms) + IGNORE_MS)
     }
 
     /// Records that another server has been elected.
@@ -66,10 +70,9 @@ impl Candidates {
 
     /// Records that `leader` has not answered on its quorum port. The attempt may only have been early, so this has no effect
     /// until the leader has had time to show itself.
-    pub(super) fn unanswered(&mut self, now_ms: u64, leader: ServerId, init_limit_ms: u64) {
+    pub(super) fn unanswered(&mut self, leader: ServerId) {
         if let Some((_, since_ms)) = self.elected.filter(|(elected, _)| *elected == leader) {
-            let until_ms = (now_ms + IGNORE_MS).saturating_add(init_limit_ms);
-            self.failed.insert(leader, since_ms + UNHEARD_LEADER_MS..until_ms);
+            self.failed.insert(leader, since_ms + UNHEARD_LEADER_MS);
         }
     }
 }

@@ -128,7 +128,7 @@ impl Member {
                     self.committed_up_to(now, self.replica.last_zxid(), shell);
                     self.metrics.available(now, ActiveRole::Leader);
                     self.connector.established();
-                    self.candidates.established();
+                    self.candidates.forget_failures();
                     if self.options.leader_serves {
                         self.resume_clients(now, epoch, shell);
                     } else {

@@ -222,7 +222,7 @@ impl Member {
                         self.serve(Serving::Yes, shell);
                     }
                     self.connector.established();
-                    self.candidates.established();
+                    self.candidates.forget_failures();
                     self.metrics.available(now, role);
                     self.start_observer_master(now, epoch, committed, shell);
                 }
@@ -268,12 +268,7 @@ impl Member {
         let Phase::Learning(learner) = &self.phase else { return };
         let leader = learner.leader();
         if !learner.has_heard_leader() {
-            let options = &self.options.learner;
-            self.candidates.unanswered(
-                now.mono_ms,
-                leader,
-                options.tick_ms.saturating_mul(options.init_limit),
-            );
+            self.candidates.unanswered(leader);
         }
         let dial_error = self.connector.attempt_ended(leader);
         tracing::warn!(%leader, reason = %ended.reason, dial_error = dial_error.as_deref(), "stopped following the leader");

@@ -142,10 +142,15 @@ impl Member {
         has_failed(candidate) && self.is_connected_to_quorum(|voter| !has_failed(voter))
     }
 
-    /// Starts a new round if this server's vote is for a candidate that it now passes over.
-    pub(super) fn withdraw_vote_for_failed_leader(&mut self, now: Now, shell: &mut dyn MemberShell) {
+    /// Starts a new round if this server's vote is for a candidate that it now passes over, or if passing over has not
+    /// helped. The other voters then repeat the votes that were ignored.
+    pub(super) fn reconsider_failed_leaders(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        let Phase::Looking(since_ms) = self.phase else { return };
         let candidate = ServerId(self.election.vote().leader);
-        if matches!(self.phase, Phase::Looking(_)) && self.is_passed_over(now, candidate) {
+        if self.candidates.is_stalled(now.mono_ms, since_ms) {
+            self.candidates.forget_failures();
+            self.start_election(now, shell);
+        } else if self.is_passed_over(now, candidate) {
             tracing::warn!(%candidate, "the best candidate does not answer on its quorum port; electing another");
             self.start_election(now, shell);
         }

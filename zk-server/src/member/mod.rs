@@ -356,7 +356,7 @@ impl Member {
         let mut out = Vec::new();
         self.election.tick(now.mono_ms, &mut out);
         self.run_election(now, out, shell);
-        self.withdraw_vote_for_failed_leader(now, shell);
+        self.reconsider_failed_leaders(now, shell);
         match &mut self.phase {
             Phase::Leading(leader) => {
                 let mut out = Vec::new();

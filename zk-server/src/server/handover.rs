@@ -1,5 +1,6 @@
 //! Runs a leadership handover to its end, for a shutdown or on an administrator's request.
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use serde::Deserialize;
@@ -15,7 +16,7 @@ use crate::zab::leader::HandoverRefusal;
 /// The limit for a whole handover: the probe, the drain and the election.
 const HANDOVER_MAX: Duration = Duration::from_secs(4);
 
-/// The time after which a stopping server expects to have its election connections.
+/// How long a stopping server waits for election connections to a quorum.
 const CONNECT_MAX: Duration = Duration::from_millis(500);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -97,9 +98,12 @@ pub(super) fn before_shutdown(state: &State) {
     // There will be no next leader if the other voters are stopping too.
     let expects_leader =
         |member: &Member| member.leads().is_some() || member.is_connected_to_quorum(|_| true);
-    let may_wait = || match started.elapsed() {
-        waited if waited < CONNECT_MAX => true,
-        waited => waited < HANDOVER_MAX && state.core.with_member(expects_leader) == Some(true),
+    let expected_at = Cell::new(started);
+    let may_wait = || {
+        if state.core.with_member(expects_leader) == Some(true) {
+            expected_at.set(Instant::now());
+        }
+        started.elapsed() < HANDOVER_MAX && expected_at.get().elapsed() < CONNECT_MAX
     };
     let mut led = false;
     // Another handover or a reconfiguration may have to finish first, and this server may win the election again.
