@@ -292,12 +292,18 @@ impl Simulation {
         let (session, auth) = (conn.session, conn.auth.clone());
         process.port.last_activity.insert(session, now);
         let is_serving = process.serving == Serving::Yes;
+        // A request cannot undo an expiry that is waiting for its commit.
+        let is_closing = process.member.replica().sessions().is_closing(session);
         // Track only workload clients for premature expiry. Other clients use different timeouts, and expire
         // sessions deliberately.
         let is_workload_client = self.links[link].client < self.clients.len();
         // Just after a pause, the server reads requests that were sent long ago, possibly too late to keep
         // the session alive.
-        if is_serving && is_workload_client && self.now > self.nodes[node].resumed_at + 200 * MS {
+        if is_serving
+            && !is_closing
+            && is_workload_client
+            && self.now > self.nodes[node].resumed_at + 200 * MS
+        {
             let leader_epoch = self.active_epoch(node);
             self.checker.record_activity(session, self.now, leader_epoch);
         }

@@ -20,7 +20,7 @@ use zk_tests::sim::{Faults, Params, ReplyCounts, Report, SECOND, Tracing, run, r
 
 /// Seeds that once found a bug. A seed's schedule changes with the simulator, so each bug also has a test of
 /// its own next to the fixed code.
-const REGRESSIONS: [(u64, &str); 12] = [
+const REGRESSIONS: [(u64, &str); 13] = [
     (12, "a sync reply had a newer zxid than the write that followed it"),
     (30, "the same, on a server that receives commits late"),
     (23, "a handshake reply reached the next client that used the connection slot"),
@@ -33,6 +33,7 @@ const REGRESSIONS: [(u64, &str); 12] = [
     (1798187855, "query rounds never ended while only some voters knew a joining candidate"),
     (1798187903, "the checker expected a replaced leader to keep a session alive"),
     (122, "an observer resumed its connections through an observer master"),
+    (1798269622, "the checker counted a request that arrived after the leader had proposed the expiry"),
 ];
 
 fn number_from_environment(name: &str) -> Option<u64> {
