@@ -1,4 +1,4 @@
-# Required: an image built from deploy/docker/Dockerfile, such as registry.example.com/zk-server:0.1.1.
+# Required: an image built from deploy/docker/Dockerfile, such as registry.example.com/zk-server:0.1.2.
 image: ""
 imagePullSecrets: []
 
