@@ -7,6 +7,7 @@
 
 mod acl;
 mod code;
+pub mod confirmation;
 mod connect;
 mod create_mode;
 mod event;
