@@ -4,6 +4,7 @@ import socket
 import struct
 
 CREATE, DELETE, EXISTS, GET, SET, CHILDREN, MULTI = 1, 2, 3, 4, 5, 12, 14
+SYNC, CLOSE = 9, -11
 
 
 def text(value):
@@ -32,6 +33,10 @@ def get(path):
 
 def children(path):
     return CHILDREN, text(path) + b"\0"
+
+
+def sync(path):
+    return SYNC, text(path)
 
 
 def multi(*ops):
@@ -64,9 +69,9 @@ class Gone(Exception):
 class Session:
     """One connection. A session id and a password that are given re-attach it to its session."""
 
-    def __init__(self, port, timeout_ms, session=0, password=bytes(16)):
+    def __init__(self, port, timeout_ms, session=0, password=bytes(16), host="127.0.0.1", socket_timeout=10):
         try:
-            self.socket = socket.create_connection(("127.0.0.1", port), 10)
+            self.socket = socket.create_connection((host, port), socket_timeout)
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self.received = b""
             hello = struct.pack(">iqiqi", 0, 0, timeout_ms, session, 16) + password + b"\0"

@@ -73,6 +73,8 @@ def run(main):
 
 
 class Server:
+    host = "127.0.0.1"
+
     def __init__(self, ensemble, sid, kind, observer=False):
         self.ensemble = ensemble
         self.sid, self.kind, self.observer = sid, kind, observer
@@ -110,7 +112,10 @@ class Server:
         self.starts += 1
         self.lives.append((datetime.now(timezone.utc).strftime("%H:%M:%S.%f"), self.kind))
         log = open(self.log_path(), "wb")
-        self.process = subprocess.Popen(COMMANDS[self.kind] + [f"{self.directory}/zoo.cfg"], stdout=log, stderr=log)
+        self.process = subprocess.Popen(self.command(), stdout=log, stderr=log)
+
+    def command(self):
+        return COMMANDS[self.kind] + [f"{self.directory}/zoo.cfg"]
 
     def kill(self):
         if self.process:
@@ -146,7 +151,7 @@ class Server:
 
     def word(self, word):
         try:
-            with socket.create_connection(("127.0.0.1", self.port), 1) as conn:
+            with socket.create_connection((self.host, self.port), 1) as conn:
                 conn.settimeout(10)
                 conn.sendall(word.encode())
                 out = b""
@@ -246,7 +251,7 @@ class Ensemble:
                 other.start()
 
     def hosts(self):
-        return ",".join(f"127.0.0.1:{server.port}" for server in self.servers)
+        return ",".join(f"{server.host}:{server.port}" for server in self.servers)
 
     def kill(self):
         for server in self.servers:
