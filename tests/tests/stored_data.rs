@@ -1,6 +1,7 @@
 //! Data directories written by released servers open with exactly the tree that those servers served.
 //!
-//! `tests/compat/record.py` recorded `format-1` with the server of commit 19589a4, and `format-2` with that of dc99f09.
+//! `tests/compat/record.py` recorded `format-1` with the server of commit 19589a4, `format-2` with that of dc99f09, and
+//! `format-3` with that of eee549c (0.1.1).
 
 use std::fs;
 use std::path::Path;
@@ -81,6 +82,16 @@ fn format_2_standalone() {
 #[test]
 fn format_2_ensemble_with_two_epochs() {
     assert_ensemble_opens("format-2/ensemble");
+}
+
+#[test]
+fn format_3_standalone() {
+    assert_standalone_opens("format-3/standalone");
+}
+
+#[test]
+fn format_3_ensemble_with_two_epochs() {
+    assert_ensemble_opens("format-3/ensemble");
 }
 
 fn assert_ensemble_opens(name: &str) {

@@ -2,6 +2,7 @@
 
 import itertools
 import shlex
+import shutil
 import sys
 import threading
 import urllib.request
@@ -124,6 +125,17 @@ def rolling_upgrade(release, first_address, values, **client_options):
     return writer.count
 
 
+def render_with_released_values(values):
+    """`helm upgrade --reuse-values` replaces the chart's defaults with those of the installed release."""
+    chart = shutil.copytree(CHART, WORK / values.parent.name)
+    shutil.copy(values, chart / "values.yaml")
+    for features in "", ",tls.clientSecret=clients,tls.quorumSecret=quorum,serviceMonitor.enabled=true":
+        result = cluster.helm("template", chart, "--set", f"image=x{features}")
+        succeeds(result)
+        assert "leaderTimeout=1000" in result.stdout, result.stdout
+
+
+render_with_released_values(Path(__file__).resolve().parents[2] / "compat/format-3/helm-values.yaml")
 succeeds(cluster.helm("lint", "--strict", CHART, "--set", "image=zk-server:test"))
 fails(cluster.helm("template", CHART), "set `image`")
 fails(apply("bad", "replicaCount=3"), "replicaCount")

@@ -1,13 +1,15 @@
 //! Queues that other programs write to: other languages, shells and earlier releases.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use zk_client::{Client, Mode};
-use zk_recipes::jobs::{Attempt, Failure, JobQueue, JobState};
+use zk_recipes::jobs::{
+    Attempt, Failure, JobOptions, JobQueue, JobState, MissedPolicy, OverlapPolicy, RateLimit,
+};
 use zk_test_support::{eventually, soon};
 
-use super::{double, new_queue, options};
+use super::{Queue, double, new_queue, options};
 use crate::fixtures::children;
 
 async fn create_job(zk: &Client, root: &str, id: &str, record: &'static str) {
@@ -91,17 +93,21 @@ async fn plain_tasks_are_deleted_after_their_retention() {
     assert!(children(&zk, &format!("{root}/plain-tasks")).await.is_empty());
 }
 
-/// The nodes of a queue in format version 2, whose only worker has died during an attempt.
-#[tokio::test]
-async fn a_queue_in_format_2_can_be_resumed() {
+async fn import_queue(export: &str) -> Queue {
     let (zk, root, queue) = new_queue().await;
-    let export = include_str!("../../../../tests/compat/format-2/job-queue.jsonl");
     for node in export.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()) {
         if let (Some(path), Some(data)) = (node["path"].as_str(), node["data"].as_str()) {
             let path = format!("{root}{}", path.trim_end_matches('/'));
             zk.create(&path, data.to_owned()).parents(zk_client::Parents::Persistent).await.unwrap();
         }
     }
+    queue
+}
+
+/// The nodes of a queue in format version 2, whose only worker has died during an attempt.
+#[tokio::test]
+async fn a_queue_in_format_2_can_be_resumed() {
+    let queue = import_queue(include_str!("../../../../tests/compat/format-2/job-queue.jsonl")).await;
     let jobs = queue.list_at_most(10).await.unwrap();
     assert!(jobs.iter().all(|job| job.id == job.state.to_string()) && jobs.len() == 5, "{jobs:?}");
     assert_eq!(queue.wait("succeeded").await.unwrap(), 1);
@@ -111,4 +117,50 @@ async fn a_queue_in_format_2_can_be_resumed() {
         assert_eq!(soon(queue.wait(id)).await.unwrap(), result);
     }
     assert!(queue.list().await.unwrap().iter().all(|job| job.state == JobState::Succeeded));
+}
+
+/// `tests/compat/record-jobs` wrote this queue with release 0.1.1.
+#[tokio::test]
+async fn a_queue_in_format_3_keeps_its_options_schedules_and_settings() {
+    const OCCURRENCE: &str = "frequent-20261226T111915Z";
+    let queue = import_queue(include_str!("../../../../tests/compat/format-3/job-queue.jsonl")).await;
+    let [minute, day] = [60, 86_400].map(Duration::from_secs);
+
+    let settings = queue.settings().await.unwrap();
+    assert!(settings.paused);
+    assert_eq!((settings.concurrency, settings.rate), (Some(2), Some(RateLimit::new(1000, minute))));
+
+    let expected = JobOptions::default()
+        .priority(7)
+        .run_at(UNIX_EPOCH + Duration::from_secs(1_577_836_800))
+        .max_attempts(4)
+        .max_interruptions(5)
+        .timeout(30 * minute)
+        .backoff(Duration::from_secs(2), minute)
+        .retention(300 * day)
+        .failed_retention(200 * day);
+    assert_eq!(queue.details("pending").await.unwrap().options, expected);
+    let delayed = queue.status("delayed").await.unwrap();
+    assert_eq!(delayed.run_at_ms, Some(delayed.submitted_ms + 365 * 86_400_000));
+    assert_eq!(queue.status(OCCURRENCE).await.unwrap().priority, -3);
+
+    let schedules = queue.schedules().await.unwrap();
+    let [distant, frequent] = &schedules[..] else { panic!("{schedules:?}") };
+    assert_eq!((distant.missed, distant.overlap), (MissedPolicy::All, OverlapPolicy::Wait));
+    // 2099-01-01T02:30 in Berlin.
+    assert_eq!(distant.next_ms, Some(4_070_914_200_000));
+    assert_eq!((frequent.missed, frequent.overlap), (MissedPolicy::Latest, OverlapPolicy::Skip));
+    assert_eq!(frequent.last_job.as_deref(), Some(OCCURRENCE));
+
+    for id in ["succeeded", "failed", "running", "cancelled", "pending"] {
+        assert_eq!(queue.status(id).await.unwrap().state.to_string(), id);
+    }
+    assert_eq!(queue.wait("succeeded").await.unwrap(), 1);
+    assert!(queue.retry("failed").await.unwrap() && queue.retry("cancelled").await.unwrap());
+    queue.resume().await.unwrap();
+    tokio::spawn(queue.worker("w").run(double));
+    for (id, result) in [("failed", 4), ("running", 6), ("cancelled", 8), ("pending", 10), (OCCURRENCE, 14)] {
+        assert_eq!(soon(queue.wait(id)).await.unwrap(), result);
+    }
+    assert_eq!(queue.status("delayed").await.unwrap().attempts, 0);
 }
