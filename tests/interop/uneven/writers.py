@@ -90,8 +90,10 @@ class Writer:
         return old
 
     def await_progress(self):
-        """Waits for the reply to a write that is sent after this call."""
-        begin = time.monotonic()
+        self.await_write_after(time.monotonic())
+
+    def await_write_after(self, begin):
+        """Waits for the reply to a write that was sent after `begin`."""
         until(TIMEOUT, f"a write through {self.member} completes",
               lambda: self.check() or self.writes and self.writes[-1][0] > begin)
 
@@ -122,10 +124,13 @@ def writing(members, writer_class=Writer, **options):
 
 
 def measure(writers, seconds):
-    """The median latency in milliseconds and the writes per second, over at least `seconds` and one new write each."""
+    """The median latency in milliseconds, and the writes per second, of the writes in flight during the next `seconds`."""
     begin = time.monotonic()
     time.sleep(seconds)
-    until(TIMEOUT, "writes complete", lambda: all(writer.check() or writer.writes[-1][0] > begin for writer in writers))
     end = time.monotonic()
-    latencies = [answered - sent for writer in writers for sent, answered in writer.writes if begin < answered <= end]
-    return statistics.median(latencies) * 1000, len(latencies) / (end - begin)
+    for writer in writers:
+        writer.await_write_after(end)
+    writes = [(sent, answered) for writer in writers for sent, answered in writer.writes if answered > begin and sent < end]
+    # Replies come in batches, so writes at the edges count in proportion. Otherwise one batch more or less decides a ratio.
+    count = sum((min(answered, end) - max(sent, begin)) / (answered - sent) for sent, answered in writes)
+    return statistics.median(answered - sent for sent, answered in writes) * 1000, count / (end - begin)
