@@ -13,12 +13,36 @@ use crate::error::{RecipeError, Result};
 /// seen and rejects lower ones, which stops a stalled former holder.
 ///
 /// Tokens are not monotonic across a [history reset](zk_client::HistoryReset).
+///
+/// A token is displayed in hexadecimal, like a zxid. `zk` prints the same number in decimal, which is the field `.0`.
+/// [`parse`](str::parse) accepts both:
+///
+/// ```
+/// use zk_recipes::FencingToken;
+///
+/// let from_zk: FencingToken = "4294967322".parse()?;
+/// assert_eq!(from_zk.to_string(), "0x10000001a");
+/// assert!(from_zk < "0x10000001b".parse()?);
+/// # Ok::<(), zk_recipes::RecipeError>(())
+/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FencingToken(pub u64);
 
 impl fmt::Display for FencingToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "0x{:x}", self.0)
+    }
+}
+
+impl FromStr for FencingToken {
+    type Err = RecipeError;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let (digits, radix) = text.strip_prefix("0x").map_or((text, 10), |digits| (digits, 16));
+        let number = u64::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with('+'));
+        number.map(FencingToken).ok_or_else(|| {
+            RecipeError::BadData(format!("{text:?} is not a valid fencing token; expected 26 or 0x1a"))
+        })
     }
 }
 
@@ -91,6 +115,17 @@ impl FromStr for Sequencer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_token_parses_from_decimal_and_hexadecimal() {
+        for token in [0, 26, u64::MAX].map(FencingToken) {
+            assert_eq!(token.to_string().parse::<FencingToken>().unwrap(), token);
+            assert_eq!(token.0.to_string().parse::<FencingToken>().unwrap(), token);
+        }
+        for bad in ["", "0x", "1a", "-1", "0x+1", " 1", "18446744073709551616"] {
+            assert!(bad.parse::<FencingToken>().is_err(), "{bad}");
+        }
+    }
 
     #[test]
     fn a_sequencer_round_trips_through_text() {

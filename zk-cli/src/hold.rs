@@ -22,7 +22,8 @@ use crate::supervise::{Leftovers, Supervised};
 pub struct HoldArgs {
     /// Path of the lock or election. It is created if necessary.
     path: String,
-    /// The command and its arguments. It receives the fencing token in `ZK_FENCING_TOKEN`.
+    /// The command and its arguments. It receives the fencing token in `ZK_FENCING_TOKEN`, and in hexadecimal
+    /// in `ZK_FENCING_TOKEN_HEX`.
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<OsString>,
     /// Participant name shown by `zk inspect`. Default: host name and process ID.
@@ -148,8 +149,11 @@ impl HoldArgs {
             return Err(Error::new(Exit::Lost, format!("lost the {what} before the command started")));
         }
 
-        let env =
-            [("ZK_FENCING_TOKEN", guard.token().0.to_string()), ("ZK_LOCK_NODE", guard.path().to_owned())];
+        let env = [
+            ("ZK_FENCING_TOKEN", guard.token().0.to_string()),
+            ("ZK_FENCING_TOKEN_HEX", guard.token().to_string()),
+            ("ZK_LOCK_NODE", guard.path().to_owned()),
+        ];
         let invocation = Invocation { command: &self.command, env: &env, input: None };
         let (command, _) =
             Supervised::spawn(invocation, zk, self.grace).await.map_err(|failure| failure.error)?;

@@ -8,8 +8,9 @@ use zk_client::{Client, Error};
 use super::round::{Gathered, Round, Rounds};
 use crate::error::{RecipeError, Result};
 use crate::held::{LossReason, OnSuspend, held_by_holding};
-use crate::internal::holding::Holding;
+use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::retry::recover;
+use crate::internal::telemetry::{Name, Waiting};
 use crate::internal::wakeup::{Check, Wakeup};
 use crate::token::LockMode;
 
@@ -62,6 +63,7 @@ pub struct DoubleBarrier {
     rounds: Rounds,
     id: Bytes,
     on_suspend: OnSuspend,
+    name: Name,
 }
 
 /// Options of a [`DoubleBarrier`].
@@ -96,6 +98,12 @@ impl DoubleBarrierBuilder {
         self
     }
 
+    /// Sets the `name` in this barrier's metrics and spans. Use one per purpose, not one per path. Default: none.
+    pub fn name(mut self, name: &'static str) -> Self {
+        self.barrier.name = Some(name);
+        self
+    }
+
     /// Builds the barrier.
     pub fn build(self) -> DoubleBarrier {
         self.barrier
@@ -118,7 +126,13 @@ impl DoubleBarrier {
         };
         let on_suspend = OnSuspend::default();
         DoubleBarrierBuilder {
-            barrier: DoubleBarrier { client: client.clone(), rounds, id: Bytes::new(), on_suspend },
+            barrier: DoubleBarrier {
+                client: client.clone(),
+                rounds,
+                id: Bytes::new(),
+                on_suspend,
+                name: None,
+            },
         }
     }
 
@@ -127,6 +141,7 @@ impl DoubleBarrier {
     ///
     /// Cancel safe: this member's node is removed and no longer counts.
     pub async fn enter(&self) -> Result<BarrierGuard> {
+        let _waiting = Waiting::begin(&self.client, "barrier", self.name, &self.rounds.path);
         self.client.connected().await?;
         let client = self.client.pinned();
         loop {
@@ -135,7 +150,9 @@ impl DoubleBarrier {
             self.client.gate("barrier.joined").await;
             match round.gather(&client, &member).await? {
                 Gathered::Complete { ready } => {
-                    let holding = Holding::begin(member, "barrier", self.on_suspend).await?;
+                    let holding =
+                        Holding::begin(member, "barrier", HoldOptions::new(self.on_suspend, self.name))
+                            .await?;
                     return Ok(BarrierGuard { client, holding, round, ready });
                 }
                 Gathered::TooLate => {

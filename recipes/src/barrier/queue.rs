@@ -10,9 +10,10 @@ use super::turn::TurnGuard;
 use crate::error::{RecipeError, Result};
 use crate::held::OnSuspend;
 use crate::internal::contender::Contender;
-use crate::internal::holding::Holding;
+use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::paths::child;
 use crate::internal::sequence::Sequence;
+use crate::internal::telemetry::{Name, Waiting};
 use crate::internal::wakeup::{Check, check_until_done};
 use crate::layout::{Kind, Layout};
 
@@ -42,6 +43,7 @@ pub struct BarrierQueue {
     client: Client,
     pub(super) path: String,
     on_suspend: OnSuspend,
+    name: Name,
 }
 
 /// The data of `start`: the members of the current round.
@@ -76,12 +78,23 @@ impl BarrierQueue {
 
     /// Creates a handle to an existing queue at `path`. Sends no request.
     pub fn open(client: &Client, path: &str) -> Self {
-        BarrierQueue { client: client.clone(), path: path.to_owned(), on_suspend: OnSuspend::default() }
+        BarrierQueue {
+            client: client.clone(),
+            path: path.to_owned(),
+            on_suspend: OnSuspend::default(),
+            name: None,
+        }
     }
 
     /// Sets when a disconnect counts as a loss. Default: [`OnSuspend::Lease`].
     pub fn on_suspend(mut self, on_suspend: OnSuspend) -> Self {
         self.on_suspend = on_suspend;
+        self
+    }
+
+    /// Sets the `name` in this queue's metrics and spans. Use one per purpose, not one per path. Default: none.
+    pub fn name(mut self, name: &'static str) -> Self {
+        self.name = Some(name);
         self
     }
 
@@ -105,6 +118,7 @@ impl BarrierQueue {
     /// `NotConfigured` if no round size is set. Cancel safe: the node is removed, and a running round
     /// continues without it.
     pub async fn join(&self, payload: impl Into<Bytes>) -> Result<TurnGuard> {
+        let _waiting = Waiting::begin(&self.client, "turn", self.name, &self.path);
         self.client.connected().await?;
         let client = self.client.pinned();
         check_until_done!(&client, async { self.read_size(&client).await.map(Check::Done) });
@@ -121,7 +135,7 @@ impl BarrierQueue {
             check_until_done!(&client, member.detect_expiry(self.check_start(&client, &member).await));
         client.gate("turn.started").await;
         check_until_done!(&client, member.detect_expiry(self.check_turn(&client, &member, &roster).await));
-        let holding = Holding::begin(member, "turn", self.on_suspend).await?;
+        let holding = Holding::begin(member, "turn", HoldOptions::new(self.on_suspend, self.name)).await?;
         Ok(TurnGuard::new(self.clone(), holding, roster))
     }
 

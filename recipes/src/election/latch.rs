@@ -12,6 +12,7 @@ use super::term::LeaderTerm;
 use crate::error::Result;
 use crate::held::{OnSuspend, held_by_holding};
 use crate::internal::holding::Holding;
+use crate::internal::telemetry::Name;
 use crate::internal::wait_queue::WaitQueue;
 use crate::layout::{Kind, Layout};
 use crate::lock::{Participant, participants};
@@ -52,6 +53,7 @@ pub struct LatchBuilder {
     id: String,
     layout: Layout,
     on_suspend: OnSuspend,
+    name: Name,
 }
 
 impl LatchBuilder {
@@ -64,6 +66,12 @@ impl LatchBuilder {
     /// Sets when a disconnect counts as a loss. Default: [`OnSuspend::Lease`].
     pub fn on_suspend(mut self, on_suspend: OnSuspend) -> Self {
         self.on_suspend = on_suspend;
+        self
+    }
+
+    /// Sets the `name` in this latch's metrics and spans. Use one per purpose, not one per path. Default: none.
+    pub fn name(mut self, name: &'static str) -> Self {
+        self.name = Some(name);
         self
     }
 
@@ -80,6 +88,7 @@ impl LatchBuilder {
             queue: queue.clone(),
             id: self.id,
             on_suspend: self.on_suspend,
+            name: self.name,
             guid,
             publish,
         };
@@ -103,6 +112,7 @@ impl LeaderLatch {
             id: id.to_owned(),
             layout: Layout::default(),
             on_suspend: OnSuspend::default(),
+            name: None,
         }
     }
 

@@ -9,8 +9,9 @@ use super::leadership::{CloseMode, LatchStatus, Leadership};
 use crate::error::{RecipeError, Result};
 use crate::held::{LossReason, OnSuspend};
 use crate::internal::contender::Contender;
-use crate::internal::holding::Holding;
+use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::retry::{back_off, is_permanent, reconnected};
+use crate::internal::telemetry::{Name, Waiting};
 use crate::internal::wait_queue::{Joined, WaitQueue, always_blocks};
 
 pub(super) struct Task {
@@ -18,6 +19,7 @@ pub(super) struct Task {
     pub queue: WaitQueue,
     pub id: String,
     pub on_suspend: OnSuspend,
+    pub name: Name,
     /// The GUID of our latest node.
     pub guid: String,
     pub publish: watch::Sender<LatchStatus>,
@@ -39,9 +41,14 @@ impl Task {
     async fn participate(&mut self, first: Joined) {
         let mut joined = Some(first);
         let mut waits = RetryPolicy::default().waits();
+        let (client, name, dir) = (self.client.clone(), self.name, self.queue.dir.clone());
+        // The wait includes disconnections and failures to join, during which there may be no leader.
+        let begin_waiting = || Some(Waiting::begin(&client, "latch", name, &dir));
+        let mut waiting = begin_waiting();
         loop {
-            match self.term(joined.take()).await {
+            match self.term(joined.take(), &mut waiting).await {
                 Ok(reason) => {
+                    waiting = begin_waiting();
                     self.publish(Leadership::Lost(reason), None);
                     waits = RetryPolicy::default().waits();
                 }
@@ -70,7 +77,11 @@ impl Task {
     }
 
     /// Waits for leadership, leads, and returns why the term ended.
-    async fn term(&mut self, joined: Option<Joined>) -> Result<LossReason> {
+    async fn term(
+        &mut self,
+        joined: Option<Joined>,
+        waiting: &mut Option<Waiting<'_>>,
+    ) -> Result<LossReason> {
         let (contender, listing) = match joined {
             Some(joined) => joined,
             None => {
@@ -81,6 +92,7 @@ impl Task {
         let mut states = contender.client.states();
         self.publish(Leadership::Waiting, None);
         let holding = Arc::new(self.wait(contender, listing, &mut states).await?);
+        *waiting = None;
         let reason = self.lead(&holding, &mut states).await;
         // Enqueue the delete now, before any from close(), so that the node does not block its successors.
         drop(holding.release());
@@ -96,7 +108,7 @@ impl Task {
         let turn = async {
             self.queue.wait_turn(&contender, listing, always_blocks).await?;
             self.client.gate("latch.won").await;
-            Holding::begin(contender, "latch", self.on_suspend).await
+            Holding::begin(contender, "latch", HoldOptions::new(self.on_suspend, self.name)).await
         };
         tokio::pin!(turn);
         loop {
@@ -174,7 +186,7 @@ impl Task {
             changed
         });
         if let Some(metrics) = self.client.metrics().filter(|_| changed) {
-            metrics.leadership(leadership.name());
+            metrics.latch_changed(self.name, leadership.name());
         }
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
+use tracing::Instrument;
 use zk_client::{Client, RetryPolicy};
 
 use super::candidate::{Candidate, Requeue, WarmUp};
@@ -13,8 +14,9 @@ use super::observe::LeaderObserver;
 use super::term::{LeaderCtx, TermGuard};
 use crate::error::{RecipeError, Result};
 use crate::held::{LossReason, OnSuspend};
-use crate::internal::holding::Holding;
+use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::retry::{needs_quorum, writable};
+use crate::internal::telemetry::{Name, Waiting};
 use crate::internal::wait_queue::{Joined, WaitQueue, always_blocks};
 use crate::layout::{Kind, Layout};
 use crate::lock::Participant;
@@ -41,6 +43,7 @@ use crate::lock::Participant;
 pub struct LeaderElection {
     candidate: Candidate,
     on_suspend: OnSuspend,
+    name: Name,
     grace: Duration,
 }
 
@@ -63,6 +66,12 @@ impl ElectionBuilder {
     /// Sets when a disconnect counts as a loss. Default: [`OnSuspend::Lease`].
     pub fn on_suspend(mut self, on_suspend: OnSuspend) -> Self {
         self.election.on_suspend = on_suspend;
+        self
+    }
+
+    /// Sets the `name` in this election's metrics and spans. Use one per purpose, not one per path. Default: none.
+    pub fn name(mut self, name: &'static str) -> Self {
+        self.election.name = Some(name);
         self
     }
 
@@ -113,7 +122,8 @@ impl LeaderElection {
             requeue: Requeue::default(),
             warm_up: None,
         };
-        let election = LeaderElection { candidate, on_suspend: OnSuspend::default(), grace: Duration::ZERO };
+        let election =
+            LeaderElection { candidate, on_suspend: OnSuspend::default(), name: None, grace: Duration::ZERO };
         ElectionBuilder { path: path.to_owned(), layout: Layout::default(), election }
     }
 
@@ -134,7 +144,10 @@ impl LeaderElection {
     {
         let mut joined = None;
         let mut waits = RetryPolicy::default().waits();
+        let (client, dir) = (&self.candidate.client, &self.candidate.queue.dir);
+        let mut waiting = None;
         loop {
+            waiting.get_or_insert_with(|| Waiting::begin(client, "election", self.name, dir));
             let mut term = match self.win(joined.take()).await {
                 Ok(term) => term,
                 // The directory is recreated with sequence number 0 once all participants have left.
@@ -149,10 +162,14 @@ impl LeaderElection {
                 }
                 Err(error) => return Err(error),
             };
-            waits = RetryPolicy::default().waits();
+            (waits, waiting) = (RetryPolicy::default().waits(), None);
             let ended = match term.holding.loss_reason() {
                 Some(reason) => Err(reason),
-                None => self.serve(work(term.context()), &term.holding).await,
+                None => {
+                    let span = term.holding.span();
+                    let work = span.in_scope(|| work(term.context())).instrument(span);
+                    self.serve(work, &term.holding).await
+                }
             };
             let (resigned, next) = term.end();
             joined = next;
@@ -204,7 +221,10 @@ impl LeaderElection {
         }
         candidate.take_over(&contender, &seen).await?;
         candidate.client.gate("election.won").await;
-        Ok(TermGuard::new(Holding::begin(contender, "election", self.on_suspend).await?, candidate.clone()))
+        Ok(TermGuard::new(
+            Holding::begin(contender, "election", HoldOptions::new(self.on_suspend, self.name)).await?,
+            candidate.clone(),
+        ))
     }
 
     /// Lists the participants, leader first. Skips any that leave during the call. Cancel safe.

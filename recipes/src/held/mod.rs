@@ -53,7 +53,13 @@ pub trait Held {
     /// A stall *between* two await points cannot be interrupted. Protect writes with [`fenced`](Held::fenced) or the
     /// [`token`](Held::token).
     fn while_held<F: IntoFuture>(&self, work: F) -> WhileHeld<F::IntoFuture> {
-        WhileHeld::new(self.lost(), work.into_future())
+        WhileHeld::new(self.lost(), self.span(), work.into_future())
+    }
+
+    /// A `tracing` span named `hold`, with the path and the token, as a child of the current span.
+    /// [`while_held`](Held::while_held) runs its work in it.
+    fn span(&self) -> tracing::Span {
+        tracing::Span::none()
     }
 
     /// Starts a transaction that commits only if the holder's node still exists, in the guard's session. Use
@@ -91,6 +97,10 @@ macro_rules! held_by_holding {
 
             fn fenced(&self) -> zk_client::Multi<'_> {
                 self.holding.fenced()
+            }
+
+            fn span(&self) -> tracing::Span {
+                self.holding.span()
             }
 
             fn sequencer(&self) -> crate::token::Sequencer {

@@ -3,19 +3,22 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use tracing::instrument::Instrumented;
+use tracing::{Instrument, Span};
+
 use crate::error::{LossReason, RecipeError, Result};
 
 /// The future returned by [`Held::while_held`](crate::Held::while_held).
 #[must_use = "the work does not run until this is awaited"]
 pub struct WhileHeld<F> {
     lost: Pin<Box<dyn Future<Output = LossReason> + Send>>,
-    work: Pin<Box<F>>,
+    work: Pin<Box<Instrumented<F>>>,
 }
 
 impl<F> WhileHeld<F> {
     /// `lost` must check the lease on every poll.
-    pub(crate) fn new(lost: impl Future<Output = LossReason> + Send + 'static, work: F) -> Self {
-        WhileHeld { lost: Box::pin(lost), work: Box::pin(work) }
+    pub(crate) fn new(lost: impl Future<Output = LossReason> + Send + 'static, span: Span, work: F) -> Self {
+        WhileHeld { lost: Box::pin(lost), work: Box::pin(work.instrument(span)) }
     }
 
     fn check(&mut self, cx: &mut Context<'_>) -> Result<()> {

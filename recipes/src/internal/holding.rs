@@ -7,8 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
+use tracing::Span;
 use zk_client::{Client, Error, LeaseHold, Multi, SessionId, SessionState, SessionStates};
 
 use crate::error::{RecipeError, Result};
@@ -17,6 +19,7 @@ use crate::internal::contender::Contender;
 use crate::internal::deadline::deadline_after;
 use crate::internal::own_node_watch::OwnNodeWatch;
 use crate::internal::owned_node::{Deletion, OwnedNode};
+use crate::internal::telemetry::{HoldReporter, Name};
 use crate::internal::wakeup::{Check, check_until_done};
 use crate::token::FencingToken;
 
@@ -27,6 +30,7 @@ const WATCH_DELAY: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HoldOptions {
     pub on_suspend: OnSuspend,
+    pub name: Name,
     /// Release automatically after this long, unless extended.
     pub max_hold: Option<Duration>,
     /// Overrides the default token, which is the node's czxid.
@@ -44,9 +48,9 @@ pub(crate) struct Subject {
     pub czxid: i64,
 }
 
-impl From<OnSuspend> for HoldOptions {
-    fn from(on_suspend: OnSuspend) -> Self {
-        HoldOptions { on_suspend, ..HoldOptions::default() }
+impl HoldOptions {
+    pub fn new(on_suspend: OnSuspend, name: Name) -> Self {
+        HoldOptions { on_suspend, name, ..HoldOptions::default() }
     }
 }
 
@@ -71,8 +75,7 @@ pub(crate) struct Holding {
 /// State shared by the guard and its watcher task.
 #[derive(Debug)]
 struct Signals {
-    kind: &'static str,
-    since: Instant,
+    reporter: HoldReporter,
     node: Arc<OwnedNode>,
     on_suspend: OnSuspend,
     /// Cleared while the guard deletes the node in a transaction of its own.
@@ -86,24 +89,23 @@ struct Signals {
 
 impl Signals {
     /// Records the end of the hold. Returns `false` if it had already ended; the first reason is retained.
-    fn lost(&self, reason: LossReason) -> bool {
+    fn end(&self, reason: LossReason, requested: bool) -> bool {
         let first = self.lost.send_if_modified(|lost| {
             let first = lost.is_none();
             *lost = lost.or(Some(reason));
             first
         });
-        if let Some(metrics) = self.node.client.metrics().filter(|_| first) {
-            metrics.released(self.kind, self.since.elapsed(), reason.name());
+        if first {
+            self.reporter.end(&self.node.client, reason, requested);
         }
         first
     }
 
     /// Records a loss that the holder did not ask for, and deletes the node if it may still exist.
     fn expire(&self, reason: LossReason) {
-        if !self.lost(reason) || !self.delete_on_loss.load(Ordering::Relaxed) {
+        if !self.end(reason, false) || !self.delete_on_loss.load(Ordering::Relaxed) {
             return;
         }
-        tracing::info!(kind = self.kind, path = %self.node.path, %reason, "ownership lost");
         match reason {
             LossReason::Released => drop(self.node.leave()),
             // The session may recover, or only the subject was deleted. Our node must not block its successors.
@@ -146,12 +148,7 @@ impl Signals {
 impl Holding {
     /// Starts holding the node of a successful contender, as soon as the hold would not count as lost. `kind` is
     /// the metrics label. Cancel safe: dropping the future drops the contender.
-    pub async fn begin(
-        contender: Contender,
-        kind: &'static str,
-        options: impl Into<HoldOptions>,
-    ) -> Result<Self> {
-        let options = options.into();
+    pub async fn begin(contender: Contender, kind: &'static str, options: HoldOptions) -> Result<Self> {
         let needs_connection = options.on_suspend == OnSuspend::Strict && !contender.is_durable();
         loop {
             contender.secure_lease().await?;
@@ -164,14 +161,14 @@ impl Holding {
 
     fn start(contender: Contender, kind: &'static str, options: HoldOptions) -> Self {
         let own = contender.take_watch();
-        if let Some(metrics) = contender.client.metrics() {
-            metrics.acquired(kind, contender.since().elapsed());
-        }
+        let token = options.token.unwrap_or(FencingToken(contender.czxid.unwrap_or_default() as u64));
+        let labels = (kind, options.name);
+        let reporter =
+            HoldReporter::begin(&contender.client, labels, &contender.path, token, contender.since());
         let node = contender.disarm();
         let deadline = options.max_hold.map(deadline_after);
         let signals = Arc::new(Signals {
-            kind,
-            since: Instant::now(),
+            reporter,
             node: node.clone(),
             on_suspend: options.on_suspend,
             delete_on_loss: AtomicBool::new(true),
@@ -188,7 +185,6 @@ impl Holding {
             signals: signals.clone(),
         };
         let watcher = tokio::spawn(watcher.run(own)).abort_handle();
-        let token = options.token.unwrap_or(FencingToken(node.czxid.unwrap_or_default() as u64));
         Holding { node, token, options, signals, watcher, _lease: lease }
     }
 
@@ -198,6 +194,10 @@ impl Holding {
 
     pub fn path(&self) -> &str {
         &self.node.path
+    }
+
+    pub fn span(&self) -> Span {
+        self.signals.reporter.work_span()
     }
 
     pub fn node(&self) -> &OwnedNode {
@@ -218,7 +218,7 @@ impl Holding {
 
     pub fn held_until(&self) -> Instant {
         if !self.is_held() {
-            return self.signals.since;
+            return self.signals.reporter.since;
         }
         let lease = match self.node.is_durable() {
             true => deadline_after(Duration::MAX),
@@ -278,7 +278,7 @@ impl Holding {
     pub fn release(&self) -> Deletion {
         let lost = *self.signals.lost.borrow();
         // The watcher keeps running: the deletion consumes its watch, which saves a request to remove it.
-        self.signals.lost(LossReason::Released);
+        self.signals.end(LossReason::Released, true);
         match lost {
             None => self.node.leave(),
             Some(_) => self.node.abandon(),
@@ -287,8 +287,14 @@ impl Holding {
 
     /// Ends the hold for a reason detected elsewhere.
     pub fn lose(&self, reason: LossReason) {
-        self.signals.lost(reason);
+        self.signals.end(reason, true);
         drop(self.release());
+    }
+
+    /// Like [`lose`](Holding::lose), and returns the error for the caller.
+    pub fn fail(&self, reason: LossReason) -> RecipeError {
+        self.lose(reason);
+        RecipeError::Lost(reason)
     }
 
     /// Why the hold ended, if it has.
@@ -313,7 +319,7 @@ impl Holding {
 
     /// Ends the hold without deleting the node.
     pub fn keep(self) {
-        self.signals.lost(LossReason::Released);
+        self.signals.end(LossReason::Released, true);
     }
 }
 
@@ -343,7 +349,15 @@ impl Watcher {
             () = self.overdue() => LossReason::Released,
             Ok(()) = self.subject_gone() => LossReason::NodeDeleted,
         };
-        self.signals.expire(reason);
+        let is_closed =
+            reason == LossReason::NodeDeleted && self.signals.lost.borrow().is_none() && self.is_closing();
+        self.signals.expire(if is_closed { LossReason::Closed } else { reason });
+    }
+
+    /// A server deletes a session's nodes before it confirms the close. A closing client rejects requests at once.
+    fn is_closing(&self) -> bool {
+        let probe = self.node.client.exists(&self.node.path).into_future();
+        matches!(probe.now_or_never(), Some(Err(Error::Closed)))
     }
 
     /// Waits until the subject node is deleted.

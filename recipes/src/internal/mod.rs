@@ -7,6 +7,7 @@ pub(crate) mod paths;
 pub(crate) mod retry;
 pub(crate) mod sequence;
 pub(crate) mod task;
+pub(crate) mod telemetry;
 
 // Waiting for watches, exactly-once transactions, and znodes that this client owns.
 pub(crate) mod marker;

@@ -12,6 +12,7 @@ use zk_client::{Client, Error, Mode, MultiResult, ServerCode};
 use crate::error::{LossReason, RecipeError, Result};
 use crate::held::Held;
 use crate::internal::retry::reconnected;
+use crate::internal::telemetry::TARGET;
 use crate::layout::Layout;
 use crate::lock::{DistributedLock, LockGuard};
 use crate::token::FencingToken;
@@ -112,6 +113,8 @@ impl NonBlockingLease {
                     lock.release().await?;
                     // The end is rounded down, so a very short lease can be over from the start.
                     if lease.until <= began || lease.until > (self.clock.0)() {
+                        let (path, token) = (&lease.path, lease.token);
+                        tracing::debug!(target: TARGET, path, token = token.0, token_hex = %token, ?duration, "lease acquired");
                         return Ok(Some(lease));
                     }
                     lapses += 1;
@@ -193,8 +196,10 @@ impl NonBlockingLease {
         loop {
             let lock = self.lock().await?;
             loop {
-                let version = match self.read().await? {
-                    Some((Record::Known { holder, .. }, version, _)) if holder == self.holder => version,
+                let (version, token) = match self.read().await? {
+                    Some((Record::Known { holder, .. }, version, token)) if holder == self.holder => {
+                        (version, token)
+                    }
                     _ => {
                         lock.release().await?;
                         return Ok(unknown);
@@ -202,6 +207,8 @@ impl NonBlockingLease {
                 };
                 match lock.fenced().delete(&self.node(), Some(version)).commit().await {
                     Ok(_) => {
+                        let path = self.node();
+                        tracing::debug!(target: TARGET, path, token = token.0, token_hex = %token, "lease released");
                         lock.release().await?;
                         return Ok(true);
                     }

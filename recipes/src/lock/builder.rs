@@ -50,6 +50,12 @@ impl LockBuilder {
         self
     }
 
+    /// Sets the `name` in this lock's metrics and spans. Use one per purpose, not one per path. Default: none.
+    pub fn name(mut self, name: &'static str) -> Self {
+        self.options.name = Some(name);
+        self
+    }
+
     /// Makes `acquire` start again in the next session if the session expires while waiting. Default:
     /// `false`.
     pub fn retry_expired(mut self, retry: bool) -> Self {

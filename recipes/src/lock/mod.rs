@@ -19,6 +19,7 @@ use crate::held::{Held, OnSuspend};
 use crate::internal::contender::Contender;
 use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::own_node_watch::REVOKE;
+use crate::internal::telemetry::{Name, Waiting};
 use crate::internal::wait_queue::{WaitQueue, always_blocks};
 use crate::token::FencingToken;
 
@@ -59,6 +60,7 @@ pub struct DistributedLock {
 struct Options {
     data: Bytes,
     on_suspend: OnSuspend,
+    name: Name,
     retry_expired: bool,
     max_hold: Option<Duration>,
     lock_delay: Option<Duration>,
@@ -97,6 +99,7 @@ impl DistributedLock {
     ///
     /// Cancel safe: the node is removed.
     pub async fn acquire(&self) -> Result<LockGuard> {
+        let _waiting = self.waiting();
         loop {
             match self.acquire_once().await {
                 Err(error) if self.options.retry_expired && error.is_session_expired() => {
@@ -185,6 +188,7 @@ impl DistributedLock {
         let Some(stat) = found else { return Err(RecipeError::NodeDeleted) };
         // This call did not create the node, so cancelling must not delete it.
         let contender = Contender::adopt_durable(&self.client, path.to_owned(), stat.czxid).without_cleanup();
+        let _waiting = self.waiting();
         self.queue.wait_turn(&contender, None, always_blocks).await?;
         self.guard(contender).await
     }
@@ -204,9 +208,13 @@ impl DistributedLock {
         }
     }
 
+    fn waiting(&self) -> Waiting<'_> {
+        Waiting::begin(&self.client, "lock", self.options.name, self.path())
+    }
+
     async fn guard(&self, contender: Contender) -> Result<LockGuard> {
-        let Options { on_suspend, max_hold, .. } = self.options;
-        let options = HoldOptions { on_suspend, max_hold, ..HoldOptions::default() };
+        let Options { on_suspend, name, max_hold, .. } = self.options;
+        let options = HoldOptions { on_suspend, name, max_hold, ..HoldOptions::default() };
         Ok(LockGuard { holding: Holding::begin(contender, "lock", options).await? })
     }
 }

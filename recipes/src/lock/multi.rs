@@ -5,6 +5,7 @@ use std::future::Future;
 
 use futures::future::select_all;
 use tokio::time::Instant;
+use tracing::Span;
 
 use super::{DistributedLock, LockGuard};
 use crate::error::{RecipeError, Result};
@@ -137,7 +138,8 @@ impl MultiGuard {
 
     /// Runs `work` only while all the locks are held. See [`Held::while_held`].
     pub fn while_held<F: IntoFuture>(&self, work: F) -> WhileHeld<F::IntoFuture> {
-        WhileHeld::new(self.lost(), work.into_future())
+        let span = self.guards.iter().fold(Span::none(), |outer, guard| outer.in_scope(|| guard.span()));
+        WhileHeld::new(self.lost(), span, work.into_future())
     }
 
     /// Releases all the locks in reverse order, and returns the first error. Dropping the future does not

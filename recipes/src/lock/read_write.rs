@@ -14,6 +14,7 @@ use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::owned_node::{OwnedNode, ReleaseMode};
 use crate::internal::retry::reconnected;
 use crate::internal::sequence::Sequence;
+use crate::internal::telemetry::{Name, Waiting};
 use crate::internal::wait_queue::{WaitQueue, always_blocks};
 use crate::layout::{Kind, Layout, QueueEntry};
 use crate::token::LockMode;
@@ -44,6 +45,7 @@ pub struct RwLock {
     queue: WaitQueue,
     data: Bytes,
     on_suspend: OnSuspend,
+    name: Name,
 }
 
 /// Options of an [`RwLock`].
@@ -70,6 +72,12 @@ impl RwLockBuilder {
         self
     }
 
+    /// Sets the `name` in this lock's metrics and spans. Use one per purpose, not one per path. Default: none.
+    pub fn name(mut self, name: &'static str) -> Self {
+        self.0.name = Some(name);
+        self
+    }
+
     /// Builds the lock.
     pub fn build(self) -> RwLock {
         self.0
@@ -90,27 +98,30 @@ impl RwLock {
             queue,
             data: Bytes::new(),
             on_suspend: OnSuspend::default(),
+            name: None,
         })
     }
 
     /// Acquires the read lock, after all earlier writers. Survives connection losses. Cancel safe.
     pub async fn read(&self) -> Result<ReadGuard> {
+        let _waiting = Waiting::begin(&self.client, "read", self.name, &self.queue.dir);
         let contender = self.queue.acquire(&self.client, &self.data, is_writer).await?;
-        Ok(ReadGuard { holding: Holding::begin(contender, "read", self.on_suspend).await? })
+        Ok(ReadGuard { holding: Holding::begin(contender, "read", self.options()).await? })
     }
 
     /// Acquires the write lock, after all earlier contenders. Survives connection losses. Cancel safe.
     pub async fn write(&self) -> Result<WriteGuard> {
+        let _waiting = Waiting::begin(&self.client, "write", self.name, &self.queue.dir);
         let queue = self.writers();
         let contender = queue.acquire(&self.client, &self.data, always_blocks).await?;
-        Ok(WriteGuard { holding: Holding::begin(contender, "write", self.on_suspend).await?, queue })
+        Ok(WriteGuard { holding: Holding::begin(contender, "write", self.options()).await?, queue })
     }
 
     /// Acquires the read lock if no writer is holding or waiting. Cancel safe.
     pub async fn try_read(&self) -> Result<Option<ReadGuard>> {
         let contender = self.queue.try_acquire(&self.client, &self.data, is_writer).await?;
         let Some(contender) = contender else { return Ok(None) };
-        Ok(Some(ReadGuard { holding: Holding::begin(contender, "read", self.on_suspend).await? }))
+        Ok(Some(ReadGuard { holding: Holding::begin(contender, "read", self.options()).await? }))
     }
 
     /// Acquires the write lock if there is no other contender. Cancel safe.
@@ -118,7 +129,7 @@ impl RwLock {
         let queue = self.writers();
         let contender = queue.try_acquire(&self.client, &self.data, always_blocks).await?;
         let Some(contender) = contender else { return Ok(None) };
-        Ok(Some(WriteGuard { holding: Holding::begin(contender, "write", self.on_suspend).await?, queue }))
+        Ok(Some(WriteGuard { holding: Holding::begin(contender, "write", self.options()).await?, queue }))
     }
 
     /// Like [`read`](RwLock::read), but returns `None` after `within`.
@@ -134,6 +145,10 @@ impl RwLock {
     /// Lists readers and writers in queue order. Cancel safe.
     pub async fn participants(&self) -> Result<Vec<Participant>> {
         participants(&self.client, &self.queue).await
+    }
+
+    fn options(&self) -> HoldOptions {
+        HoldOptions::new(self.on_suspend, self.name)
     }
 
     fn writers(&self) -> WaitQueue {
@@ -218,17 +233,19 @@ impl WriteGuard {
         };
         let read = Contender::new(read);
         client.gate("rwlock: downgrade").await;
+        // The transaction checks the node itself, and our own delete must not be reported as a loss.
+        self.holding.stop_watching();
         loop {
             let swap = client.multi().create(&path, data.clone(), Mode::Ephemeral);
             match swap.delete(&write.path, None).commit().await {
                 Ok(_) => break,
                 // The read node exists, so an attempt whose reply was lost was applied.
                 Err(error) if error.is_node_exists() => break,
-                Err(error) if error.is_no_node() => return Err(RecipeError::Lost(LossReason::NodeDeleted)),
+                Err(error) if error.is_no_node() => return Err(self.holding.fail(LossReason::NodeDeleted)),
                 Err(error) if error.is_retryable() => {
                     reconnected(&client, error).await?;
                 }
-                Err(Error::SessionExpired(_)) => return Err(RecipeError::Lost(LossReason::SessionExpired)),
+                Err(Error::SessionExpired(_)) => return Err(self.holding.fail(LossReason::SessionExpired)),
                 Err(error) => return Err(error.into()),
             }
         }

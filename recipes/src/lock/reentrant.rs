@@ -113,6 +113,10 @@ impl Held for ReentrantGuard {
         self.guard.lost()
     }
 
+    fn span(&self) -> tracing::Span {
+        self.guard.span()
+    }
+
     fn fenced(&self) -> Multi<'_> {
         self.guard.fenced()
     }

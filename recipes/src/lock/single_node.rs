@@ -12,6 +12,7 @@ use crate::internal::holding::{Epoch, HoldOptions, Holding};
 use crate::internal::owned_node::{OwnedNode, ReleaseMode};
 use crate::internal::retry::{needs_quorum, reconnected, writable};
 use crate::internal::task::run_to_completion;
+use crate::internal::telemetry::{Name, Waiting};
 use crate::internal::wait_queue::UNREADABLE_POLL_INTERVAL;
 use crate::internal::wakeup::Wakeup;
 use crate::token::{FencingToken, LockMode};
@@ -39,12 +40,18 @@ pub struct SingleNodeLock {
     client: Client,
     path: String,
     on_suspend: OnSuspend,
+    name: Name,
 }
 
 impl SingleNodeLock {
     /// Creates a handle to the lock node `path`. Sends no request; missing parents are created on first use.
     pub fn new(client: &Client, path: &str) -> Self {
-        SingleNodeLock { client: client.clone(), path: path.to_owned(), on_suspend: OnSuspend::default() }
+        SingleNodeLock {
+            client: client.clone(),
+            path: path.to_owned(),
+            on_suspend: OnSuspend::default(),
+            name: None,
+        }
     }
 
     /// Sets when a disconnect counts as a loss. Default: [`OnSuspend::Lease`].
@@ -53,10 +60,17 @@ impl SingleNodeLock {
         self
     }
 
+    /// Sets the `name` in this lock's metrics and spans. Use one per purpose, not one per path. Default: none.
+    pub fn name(mut self, name: &'static str) -> Self {
+        self.name = Some(name);
+        self
+    }
+
     /// Waits for the lock and stores `data`, such as the holder's address, in its node. Survives connection
     /// losses, and fails with `SessionExpired` if the session expires. Cancel safe.
     pub async fn acquire(&self, data: impl Into<Bytes>) -> Result<SingleNodeGuard> {
         let data = data.into();
+        let _waiting = Waiting::begin(&self.client, "single", self.name, &self.path);
         self.client.connected().await?;
         let client = self.client.pinned();
         let mut wakeup = Wakeup::new(&client);
@@ -108,8 +122,7 @@ impl SingleNodeLock {
         };
         let taken = run_to_completion(attempt.run()).await.unwrap_or(Err(Error::Closed.into()))?;
         let Some((contender, epoch)) = taken else { return Ok(None) };
-        let options =
-            HoldOptions { on_suspend: self.on_suspend, epoch: Some(epoch), ..HoldOptions::default() };
+        let options = HoldOptions { epoch: Some(epoch), ..HoldOptions::new(self.on_suspend, self.name) };
         Ok(Some(SingleNodeGuard { holding: Holding::begin(contender, "single", options).await? }))
     }
 }

@@ -15,6 +15,7 @@ pub use assign::Assignment;
 use crate::error::Result;
 use crate::held::{LossReason, OnSuspend, held_by_holding};
 use crate::internal::holding::Holding;
+use crate::internal::telemetry::Name;
 use crate::token::LockMode;
 use task::{Request, Task};
 
@@ -132,6 +133,7 @@ pub struct PartitionerBuilder {
     assignment: Assignment,
     rebalance: Rebalance,
     on_suspend: OnSuspend,
+    name: Name,
 }
 
 impl PartitionerBuilder {
@@ -157,6 +159,12 @@ impl PartitionerBuilder {
     /// Sets when a disconnect counts as a loss. Default: [`OnSuspend::Lease`].
     pub fn on_suspend(mut self, on_suspend: OnSuspend) -> Self {
         self.on_suspend = on_suspend;
+        self
+    }
+
+    /// Sets the `name` in this partitioner's metrics and spans. Use one per purpose, not one per path. Default: none.
+    pub fn name(mut self, name: &'static str) -> Self {
+        self.name = Some(name);
         self
     }
 
@@ -199,6 +207,7 @@ impl Partitioner {
             assignment: Assignment::default(),
             rebalance: Rebalance::default(),
             on_suspend: OnSuspend::default(),
+            name: None,
         }
     }
 

@@ -15,8 +15,9 @@ use super::{Partition, PartitionItem, PartitionState, PartitionerBuilder, Rebala
 use crate::error::{RecipeError, Result};
 use crate::held::LossReason;
 use crate::internal::contender::Contender;
-use crate::internal::holding::Holding;
+use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::retry::{back_off, is_permanent, reconnected};
+use crate::internal::telemetry::Waiting;
 use crate::internal::wait_queue::{WaitQueue, always_blocks};
 use crate::internal::wakeup::Wakeup;
 use crate::layout::{Kind, Layout};
@@ -175,8 +176,10 @@ impl Task {
             let dir = format!("{}/locks/{item}", self.options.path);
             let queue = WaitQueue::new(&dir, Layout::Kazoo, Kind::Lock);
             let queue = WaitQueue { parents: Parents::Persistent, ..queue };
+            let _waiting = Waiting::begin(client, "partition", self.options.name, &dir);
             let lock = queue.acquire(client, &Bytes::new(), always_blocks).await?;
-            let holding = Arc::new(Holding::begin(lock, "partition", self.options.on_suspend).await?);
+            let options = HoldOptions::new(self.options.on_suspend, self.options.name);
+            let holding = Arc::new(Holding::begin(lock, "partition", options).await?);
             self.held.insert(item, PartitionItem { holding });
         }
         self.publish.send_replace(PartitionState::Acquired(Partition { items: self.held.clone() }));

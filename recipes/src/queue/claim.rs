@@ -14,6 +14,7 @@ use crate::internal::contender::Contender;
 use crate::internal::holding::{HoldOptions, Holding, Subject};
 use crate::internal::paths::child;
 use crate::internal::retry::recover;
+use crate::internal::telemetry::Name;
 use crate::token::FencingToken;
 
 /// An exclusive claim on an item of a [`WorkQueue`](super::WorkQueue). Dropping it returns the item to its
@@ -123,10 +124,15 @@ impl<T> Claim<T> {
 
 impl Claimed {
     /// Returns `None` if an operator has deleted the lock meanwhile.
-    pub async fn begin(node: Node, lock: Contender, on_suspend: OnSuspend) -> Result<Option<Self>> {
+    pub async fn begin(
+        node: Node,
+        lock: Contender,
+        on_suspend: OnSuspend,
+        name: Name,
+    ) -> Result<Option<Self>> {
         // A claim on a deleted item must not complete a later item with the same name.
         let subject = Some(Subject { path: node.path.clone(), czxid: node.czxid });
-        let options = HoldOptions { on_suspend, subject, ..HoldOptions::default() };
+        let options = HoldOptions { on_suspend, name, subject, ..HoldOptions::default() };
         match Holding::begin(lock, "claim", options).await {
             Ok(holding) => Ok(Some(Claimed { node, holding })),
             Err(RecipeError::NodeDeleted) => Ok(None),
@@ -190,9 +196,9 @@ impl Claimed {
                 }
                 // The lock is gone, or the item.
                 Err(Error::Multi { index: 0 | 1, code: ServerCode::NO_NODE, .. }) => {
-                    return Err(RecipeError::Lost(LossReason::NodeDeleted));
+                    return Err(self.holding.fail(LossReason::NodeDeleted));
                 }
-                Err(Error::SessionExpired(_)) => return Err(RecipeError::Lost(LossReason::SessionExpired)),
+                Err(Error::SessionExpired(_)) => return Err(self.holding.fail(LossReason::SessionExpired)),
                 Err(error) => {
                     unknown = error.may_have_been_applied();
                     recover(client, error.into()).await.map_err(|error| unknown_end(unknown, error))?;
@@ -253,6 +259,10 @@ impl<T> Held for Claim<T> {
 
     fn lost(&self) -> impl Future<Output = LossReason> + Send + 'static {
         self.claimed.holding.lost()
+    }
+
+    fn span(&self) -> tracing::Span {
+        self.claimed.holding.span()
     }
 
     fn fenced(&self) -> Multi<'_> {

@@ -115,7 +115,8 @@ impl<T, C: Codec<T>> WorkQueue<T, C> {
             if policy.max_attempts.is_some() {
                 claimed.count_attempt().await?;
             }
-            let Err(error) = WhileHeld::new(claimed.holding.lost(), work).await? else {
+            let Err(error) = WhileHeld::new(claimed.holding.lost(), claimed.holding.span(), work).await?
+            else {
                 retries.forget(&claimed);
                 return claimed.done().await;
             };
@@ -147,7 +148,9 @@ impl<T, C: Codec<T>> WorkQueue<T, C> {
         for entry in entries(shared.layout, names).into_iter().filter(|entry| entry.id() == Some(&id)) {
             if let Locked::Ours(lock, item) = shared.take_lock(&client, &entry).await? {
                 let node = Node::new(&shared.items, &entry, item);
-                let Some(claimed) = Claimed::begin(node, lock, shared.on_suspend).await? else { continue };
+                let Some(claimed) = Claimed::begin(node, lock, shared.on_suspend, shared.name).await? else {
+                    continue;
+                };
                 match claimed.done().await {
                     Ok(()) => removed += 1,
                     Err(RecipeError::Lost(_)) => {}
@@ -200,7 +203,7 @@ impl<T, C: Codec<T>> WorkQueue<T, C> {
         let node = Node::new(&shared.items, entry, item);
         match shared.decode(&node.data) {
             Ok(items) => {
-                let Some(claimed) = Claimed::begin(node, lock, shared.on_suspend).await? else {
+                let Some(claimed) = Claimed::begin(node, lock, shared.on_suspend, shared.name).await? else {
                     return Ok(None);
                 };
                 if items.is_empty() {

@@ -21,6 +21,7 @@ use crate::internal::limits::check_size;
 use crate::internal::marker::{apply_once, is_marker_denied};
 use crate::internal::paths::child;
 use crate::internal::retry::recover;
+use crate::internal::telemetry::Name;
 use crate::internal::wakeup::{Check, check_until_done};
 
 /// The wall clock of a delay queue.
@@ -75,6 +76,7 @@ pub(super) struct Shared<C> {
     pub locks: String,
     pub codec: Arc<C>,
     pub on_suspend: OnSuspend,
+    pub name: Name,
     pub clock: Clock,
     pub failures: FailurePolicy,
     max_items: Option<usize>,
@@ -96,6 +98,7 @@ pub struct WorkQueueBuilder<T, C = Json> {
     lock_path: Option<String>,
     codec: C,
     on_suspend: OnSuspend,
+    name: Name,
     clock: Clock,
     max_items: Option<usize>,
     protected: bool,
@@ -123,6 +126,7 @@ impl<T> WorkQueue<T, Json> {
             lock_path: None,
             codec: Json,
             on_suspend: OnSuspend::default(),
+            name: None,
             clock: Arc::new(SystemTime::now),
             max_items: None,
             protected: true,
@@ -155,6 +159,7 @@ impl<T, C> WorkQueueBuilder<T, C> {
             lock_path: self.lock_path,
             codec,
             on_suspend: self.on_suspend,
+            name: self.name,
             clock: self.clock,
             max_items: self.max_items,
             protected: self.protected,
@@ -166,6 +171,12 @@ impl<T, C> WorkQueueBuilder<T, C> {
     /// Sets when a disconnect counts as a loss. Default: [`OnSuspend::Lease`].
     pub fn on_suspend(mut self, on_suspend: OnSuspend) -> Self {
         self.on_suspend = on_suspend;
+        self
+    }
+
+    /// Sets the `name` in this queue's metrics and spans. Use one per purpose, not one per path. Default: none.
+    pub fn name(mut self, name: &'static str) -> Self {
+        self.name = Some(name);
         self
     }
 
@@ -231,6 +242,7 @@ impl<T, C> WorkQueueBuilder<T, C> {
             locks,
             codec: Arc::new(self.codec),
             on_suspend: self.on_suspend,
+            name: self.name,
             clock: self.clock,
             max_items: self.max_items,
             protected: self.protected,
@@ -255,6 +267,7 @@ impl<T, C> WorkQueue<T, C> {
             locks,
             codec,
             on_suspend: OnSuspend::default(),
+            name: None,
             clock: Arc::new(SystemTime::now),
             max_items: None,
             protected: true,

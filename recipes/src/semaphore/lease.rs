@@ -7,9 +7,9 @@ use tokio::time::Instant;
 use zk_client::{Error, Multi};
 
 use crate::error::Result;
-use crate::held::{Held, LossReason, OnSuspend};
+use crate::held::{Held, LossReason};
 use crate::internal::contender::Contender;
-use crate::internal::holding::Holding;
+use crate::internal::holding::{HoldOptions, Holding};
 use crate::token::{FencingToken, LockMode, Sequencer};
 
 /// One or more permits of a [`Semaphore`](crate::Semaphore). Dropping it releases them in the background.
@@ -29,11 +29,11 @@ impl Lease {
     pub(super) async fn begin(
         nodes: Vec<Contender>,
         permits: u32,
-        on_suspend: OnSuspend,
+        options: HoldOptions,
     ) -> Result<Option<Self>> {
         let mut holdings = Vec::new();
         for node in nodes {
-            holdings.push(Holding::begin(node, "semaphore", on_suspend).await?);
+            holdings.push(Holding::begin(node, "semaphore", options.clone()).await?);
         }
         let mut holdings = holdings.into_iter();
         Ok(holdings.next().map(|first| Lease { first, others: holdings.collect(), permits }))
@@ -82,6 +82,10 @@ impl Held for Lease {
     fn lost(&self) -> impl Future<Output = LossReason> + Send + 'static {
         let any = select_all(self.all().map(|holding| Box::pin(holding.lost())));
         async move { any.await.0 }
+    }
+
+    fn span(&self) -> tracing::Span {
+        self.first.span()
     }
 
     fn fenced(&self) -> Multi<'_> {

@@ -25,7 +25,9 @@ pub use mutex::SemaphoreMutex;
 use crate::error::{RecipeError, Result};
 use crate::held::OnSuspend;
 use crate::internal::contender::Contender;
+use crate::internal::holding::HoldOptions;
 use crate::internal::retry::reconnected;
+use crate::internal::telemetry::{Name, Waiting};
 use crate::internal::wait_queue::always_blocks;
 use crate::internal::wakeup::Wakeup;
 use crate::lock::Participant;
@@ -58,6 +60,7 @@ pub struct Semaphore {
     limit: Limit,
     id: Bytes,
     on_suspend: OnSuspend,
+    name: Name,
     retry_expired: bool,
 }
 
@@ -95,6 +98,12 @@ impl SemaphoreBuilder {
     /// Sets when a disconnect counts as a loss. Default: [`OnSuspend::Lease`].
     pub fn on_suspend(mut self, on_suspend: OnSuspend) -> Self {
         self.semaphore.on_suspend = on_suspend;
+        self
+    }
+
+    /// Sets the `name` in this semaphore's metrics and spans. Use one per purpose, not one per path. Default: none.
+    pub fn name(mut self, name: &'static str) -> Self {
+        self.semaphore.name = Some(name);
         self
     }
 
@@ -142,6 +151,7 @@ impl Semaphore {
             limit: Limit::new(layout, path, max, None),
             id: Bytes::new(),
             on_suspend: OnSuspend::default(),
+            name: None,
             retry_expired: false,
         };
         SemaphoreBuilder { path: path.to_owned(), max, max_path: None, layout, semaphore }
@@ -158,6 +168,7 @@ impl Semaphore {
     /// `WouldNeverFit` if that exceeds the maximum at any point. In the Curator and kazoo layouts each permit
     /// is a node, so the request size limits a grant to a few thousand. Cancel safe.
     pub async fn acquire_many(&self, permits: u32) -> Result<Lease> {
+        let _waiting = Waiting::begin(&self.client, "semaphore", self.name, &self.pool.leases);
         loop {
             match self.acquire_once(permits).await {
                 Err(error) if self.retry_expired && error.is_session_expired() => {
@@ -355,7 +366,7 @@ impl Semaphore {
             .map(|(path, czxid)| Contender::adopt(client, path, czxid).waiting_since(lock.since()));
         let nodes = nodes.collect();
         self.client.gate("semaphore.granted").await;
-        Lease::begin(nodes, permits, self.on_suspend).await
+        Lease::begin(nodes, permits, HoldOptions::new(self.on_suspend, self.name)).await
     }
 }
 

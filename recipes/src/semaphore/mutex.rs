@@ -29,6 +29,12 @@ impl SemaphoreMutex {
         self
     }
 
+    /// Sets the `name` in this mutex's metrics and spans. Use one per purpose, not one per path. Default: none.
+    pub fn name(mut self, name: &'static str) -> Self {
+        self.semaphore.name = Some(name);
+        self
+    }
+
     /// Waits for the mutex, as [`Semaphore::acquire`]. Cancel safe.
     pub async fn acquire(&self) -> Result<Lease> {
         self.semaphore.acquire().await

@@ -2,35 +2,13 @@
 
 use std::time::Duration;
 
-use metrics::{counter, gauge, histogram};
+use metrics::{Label, counter, gauge, histogram};
 use zk_proto::{ErrorCode, OpCode};
 
 use super::MetricsSink;
 
 /// Reports to the recorder of the [`metrics`](https://docs.rs/metrics) crate, for example its Prometheus exporter.
-/// Times are seconds.
-///
-/// | name | kind | labels |
-/// |---|---|---|
-/// | `zk_client_requests_total` | counter | `op`, `result`: `ok`, an error's name, `lost` |
-/// | `zk_client_request_seconds` | histogram | `op` |
-/// | `zk_client_in_flight` | gauge | |
-/// | `zk_client_connections_total` | counter | |
-/// | `zk_client_disconnections_total` | counter | |
-/// | `zk_client_sessions_expired_total` | counter | |
-/// | `zk_client_history_resets_total` | counter | |
-/// | `zk_client_ping_seconds` | histogram | |
-/// | `zk_client_events_dropped_total` | counter | |
-/// | `zk_client_cleanup_backlog` | gauge | |
-/// | `zk_client_lease_slack_seconds` | histogram | |
-/// | `zk_recipe_wait_seconds` | histogram | `kind`: `lock`, `read`, `write`, `latch`, ... |
-/// | `zk_recipe_hold_seconds` | histogram | `kind` |
-/// | `zk_recipe_ended_total` | counter | `kind`, `reason`: `released`, or why it was lost |
-/// | `zk_recipe_latch_transitions_total` | counter | `state`: `waiting`, `leading`, `suspended`, `lost`, `closed` |
-/// | `zk_job_attempt_seconds` | histogram | `queue`, `outcome` |
-/// | `zk_job_finished_total` | counter | `queue`, `state` |
-/// | `zk_job_depth` | gauge | `queue`, `state` |
-/// | `zk_job_oldest_waiting_seconds` | gauge | `queue` |
+/// The names start with `zk_client_`, `zk_recipe_` and `zk_job_`; `docs/metrics.md` in the repository lists them.
 ///
 /// ```no_run
 /// # async fn example() -> zk_client::Result<()> {
@@ -90,16 +68,44 @@ impl MetricsSink for MetricsFacade {
     }
 
     fn acquired(&self, kind: &'static str, waited: Duration) {
-        histogram!("zk_recipe_wait_seconds", "kind" => kind).record(waited);
+        self.hold_started(kind, None, waited);
     }
 
     fn released(&self, kind: &'static str, held: Duration, reason: &'static str) {
-        histogram!("zk_recipe_hold_seconds", "kind" => kind).record(held);
-        counter!("zk_recipe_ended_total", "kind" => kind, "reason" => reason).increment(1);
+        self.hold_ended(kind, None, held, reason);
     }
 
     fn leadership(&self, state: &'static str) {
-        counter!("zk_recipe_latch_transitions_total", "state" => state).increment(1);
+        self.latch_changed(None, state);
+    }
+
+    fn wait_started(&self, kind: &'static str, name: Option<&'static str>) {
+        gauge!("zk_recipe_waiting", named([("kind", kind)], name)).increment(1);
+    }
+
+    fn wait_ended(&self, kind: &'static str, name: Option<&'static str>) {
+        gauge!("zk_recipe_waiting", named([("kind", kind)], name)).decrement(1);
+    }
+
+    fn hold_started(&self, kind: &'static str, name: Option<&'static str>, waited: Duration) {
+        histogram!("zk_recipe_wait_seconds", named([("kind", kind)], name)).record(waited);
+        gauge!("zk_recipe_held", named([("kind", kind)], name)).increment(1);
+    }
+
+    fn hold_ended(
+        &self,
+        kind: &'static str,
+        name: Option<&'static str>,
+        held: Duration,
+        reason: &'static str,
+    ) {
+        histogram!("zk_recipe_hold_seconds", named([("kind", kind)], name)).record(held);
+        gauge!("zk_recipe_held", named([("kind", kind)], name)).decrement(1);
+        counter!("zk_recipe_ended_total", named([("kind", kind), ("reason", reason)], name)).increment(1);
+    }
+
+    fn latch_changed(&self, name: Option<&'static str>, state: &'static str) {
+        counter!("zk_recipe_latch_transitions_total", named([("state", state)], name)).increment(1);
     }
 
     fn job_attempt(&self, queue: &str, outcome: &'static str, duration: Duration) {
@@ -118,6 +124,15 @@ impl MetricsSink for MetricsFacade {
     fn job_age(&self, queue: &str, age: Duration) {
         gauge!("zk_job_oldest_waiting_seconds", "queue" => queue.to_owned()).set(age);
     }
+}
+
+/// Adds the label `name`, if the recipe has one.
+fn named<const N: usize>(
+    labels: [(&'static str, &'static str); N],
+    name: Option<&'static str>,
+) -> Vec<Label> {
+    let labels = labels.into_iter().chain(name.map(|name| ("name", name)));
+    labels.map(|(key, value)| Label::from_static_parts(key, value)).collect()
 }
 
 #[cfg(test)]
@@ -139,6 +154,10 @@ mod tests {
             sink.acquired("lock", Duration::from_millis(5));
             sink.released("lock", Duration::from_millis(7), "released");
             sink.leadership("leading");
+            sink.wait_started("latch", Some("scheduler"));
+            sink.wait_started("latch", Some("scheduler"));
+            sink.hold_started("latch", Some("scheduler"), Duration::ZERO);
+            sink.wait_ended("latch", Some("scheduler"));
             sink.job_attempt("/q", "failed", Duration::from_millis(1));
             sink.job_finished("/q", "failed");
             sink.job_depth("/q", "pending", 4);
@@ -171,6 +190,10 @@ mod tests {
             "zk_job_finished_total /q failed: 1".to_owned(),
             "zk_job_oldest_waiting_seconds /q: 2".to_owned(),
             "zk_recipe_ended_total lock released: 1".to_owned(),
+            "zk_recipe_held lock: 0".to_owned(),
+            "zk_recipe_held latch scheduler: 1".to_owned(),
+            "zk_recipe_wait_seconds latch scheduler: 1 times".to_owned(),
+            "zk_recipe_waiting latch scheduler: 1".to_owned(),
             "zk_recipe_hold_seconds lock: 1 times".to_owned(),
             "zk_recipe_latch_transitions_total leading: 1".to_owned(),
             "zk_recipe_wait_seconds lock: 1 times".to_owned(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 pub use facade::MetricsFacade;
 use zk_proto::OpCode;
 
-/// Receives metrics. Every method defaults to a no-op. Most are called with the client's lock held, so they
+/// Receives metrics. Every method is optional. Most are called with the client's lock held, so they
 /// must not block or call the client.
 #[allow(unused_variables)]
 pub trait MetricsSink: Send + Sync + 'static {
@@ -41,6 +41,28 @@ pub trait MetricsSink: Send + Sync + 'static {
     fn released(&self, kind: &'static str, held: Duration, reason: &'static str) {}
     /// A latch changed state to `waiting`, `leading`, `suspended`, `lost` or `closed`.
     fn leadership(&self, state: &'static str) {}
+    /// A recipe began to wait. `name` is the one that the application gave it, if any.
+    fn wait_started(&self, kind: &'static str, name: Option<&'static str>) {}
+    /// That wait succeeded, failed or was cancelled.
+    fn wait_ended(&self, kind: &'static str, name: Option<&'static str>) {}
+    /// Like [`acquired`](Self::acquired), which it calls by default, with the recipe's name.
+    fn hold_started(&self, kind: &'static str, name: Option<&'static str>, waited: Duration) {
+        self.acquired(kind, waited);
+    }
+    /// Like [`released`](Self::released), which it calls by default, with the recipe's name.
+    fn hold_ended(
+        &self,
+        kind: &'static str,
+        name: Option<&'static str>,
+        held: Duration,
+        reason: &'static str,
+    ) {
+        self.released(kind, held, reason);
+    }
+    /// Like [`leadership`](Self::leadership), which it calls by default, with the latch's name.
+    fn latch_changed(&self, name: Option<&'static str>, state: &'static str) {
+        self.leadership(state);
+    }
     /// A worker's handler ended. `outcome` is `succeeded`, `failed`, `timed_out`, `interrupted`, `revoked` or
     /// `declined`.
     fn job_attempt(&self, queue: &str, outcome: &'static str, duration: Duration) {}

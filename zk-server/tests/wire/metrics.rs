@@ -30,7 +30,8 @@ const TESTED_ELSEWHERE: [&str; 7] = [
 
 /// The metrics in the sections whose heading starts with `heading`.
 fn documented(heading: &str) -> BTreeSet<&'static str> {
-    let sections = DOCUMENT.split("\n## ").skip(1).filter(|section| section.starts_with(heading));
+    let of_server = DOCUMENT.split("\n## ").skip(1).filter(|section| !section.starts_with("Library"));
+    let sections = of_server.filter(|section| section.starts_with(heading));
     let cells = sections.flat_map(str::lines).filter_map(|row| row.split('|').nth(1));
     let names: BTreeSet<_> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
     assert!(!names.is_empty(), "no section {heading}");
