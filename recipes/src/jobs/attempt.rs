@@ -13,6 +13,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
+use tracing::Instrument;
 use zk_client::{Client, Result};
 
 use super::acl::ACL_MAX_AGE;
@@ -20,7 +21,7 @@ use super::context::stop_requested;
 use super::options::to_millis;
 use super::record::{Assignment, Job, JobKind, Record, without_nonce};
 use super::store::{Backoff, Store, is_conflict, is_node_error, retrying};
-use super::{Attempt, Failure, MAX_DATA_BYTES};
+use super::{Attempt, Failure, MAX_DATA_BYTES, submitter_context};
 use crate::Codec;
 
 /// A handler that works on encoded payloads and results.
@@ -95,7 +96,12 @@ impl Executor {
     async fn run_job(&self, assignment: &Assignment, path: &str, stop: &watch::Sender<bool>) -> Result<bool> {
         let (store, id) = (&self.store, without_nonce(&assignment.node));
         let read = async |path: String| retrying!(store, store.client.get(&path));
-        let (job, payload) = tokio::join!(store.job(id), read(store.payload(id)));
+        let (job, payload, context, ()) = tokio::join!(
+            store.job(id),
+            read(store.payload(id)),
+            submitter_context::read(store, id),
+            store.prefetch_acl()
+        );
         let Some(job) = job?.filter(|job| job.record.running() == Some(assignment)) else { return Ok(false) };
         let payload = match if job.kind == JobKind::Plain { read(store.task(id)).await } else { payload } {
             Ok((payload, _)) => payload,
@@ -105,12 +111,42 @@ impl Executor {
                 return self.report(path, &job, &next, Bytes::new()).await;
             }
         };
+        let context = context?.unwrap_or_else(|error| {
+            tracing::warn!(queue = store.name(), job = id, error, "ignoring an invalid job context");
+            Default::default()
+        });
+        let attempt = Attempt::new(store, &self.client, path, &job, context, stop);
+        let span = tracing::info_span!(
+            target: "zk_recipes::jobs",
+            parent: None,
+            "job",
+            queue = store.name(),
+            id,
+            attempt = attempt.number(),
+            token = attempt.token().0,
+            traceparent = attempt.context().get("traceparent"),
+        );
+        self.run_attempt(path, &job, payload, attempt, stop).instrument(span).await
+    }
+
+    /// Returns whether it has reported an outcome.
+    async fn run_attempt(
+        &self,
+        path: &str,
+        job: &Job,
+        payload: Bytes,
+        attempt: Attempt,
+        stop: &watch::Sender<bool>,
+    ) -> Result<bool> {
+        let store = &self.store;
         if !job.record.starts_eagerly() || store.client.lease_deadline() <= Instant::now() {
             mark_started(store, path).await?;
         }
         let started = Instant::now();
-        let outcome = self.supervise(path, &job, payload, stop).await;
+        tracing::debug!("job attempt started");
+        let outcome = self.supervise(job, payload, attempt, stop).await;
         let duration = started.elapsed();
+        tracing::debug!(outcome = outcome.name(), ?duration, "job attempt ended");
         if let Some(metrics) = store.client.metrics() {
             metrics.job_attempt(store.name(), outcome.name(), duration);
         }
@@ -123,22 +159,27 @@ impl Executor {
         };
         next.duration_ms = Some(to_millis(duration));
         store.client.gate("jobs: report").await;
-        match self.report(path, &job, &next, result).await {
+        match self.report(path, job, &next, result).await {
             // For example, the result exceeds a quota or the client's request limit.
             Err(error) if !is_conflict(&error) && !error.is_session_fatal() => {
                 let next = job.record.failed(&format!("failed to store the result: {error}").into());
-                self.report(path, &job, &next, Bytes::new()).await
+                self.report(path, job, &next, Bytes::new()).await
             }
             reported => reported,
         }
     }
 
     /// Runs the handler, and drops it before it returns.
-    async fn supervise(&self, path: &str, job: &Job, payload: Bytes, stop: &watch::Sender<bool>) -> Outcome {
+    async fn supervise(
+        &self,
+        job: &Job,
+        payload: Bytes,
+        attempt: Attempt,
+        stop: &watch::Sender<bool>,
+    ) -> Outcome {
         if *stop.borrow() {
             return Outcome::Revoked;
         }
-        let attempt = Attempt::new(&self.store, &self.client, path, job, stop);
         let deadline = Instant::now() + job.record.options.time_limit();
         let mut lease_expired = pin!(lease_expired(&self.store.client));
         let mut handler = pin!(call(&self.handler, payload, attempt));

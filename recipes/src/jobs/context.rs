@@ -1,5 +1,6 @@
-//! The context that a handler receives, and its stand-in for unit tests.
+//! The `Attempt` that a handler receives, and its stand-in for unit tests.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -9,14 +10,16 @@ use zk_client::{Client, Multi};
 use super::JobError;
 use super::record::{Job, truncate};
 use super::store::{Store, retrying};
+use super::submitter_context::Context;
 use crate::FencingToken;
 
-/// The context that a handler receives with its payload. [`TestAttempt`] builds one for a unit test.
+/// What a handler receives with its payload. [`TestAttempt`] builds one for a unit test.
 #[derive(Debug, Clone)]
 pub struct Attempt {
     id: String,
     number: u32,
     token: FencingToken,
+    context: Arc<Context>,
     stop: watch::Sender<bool>,
     backend: Backend,
 }
@@ -33,12 +36,14 @@ impl Attempt {
         client: &Client,
         path: &str,
         job: &Job,
+        context: Context,
         stop: &watch::Sender<bool>,
     ) -> Self {
         Attempt {
             id: job.id.clone(),
             number: job.record.attempts,
             token: FencingToken(job.stat.mzxid as u64),
+            context: Arc::new(context),
             stop: stop.clone(),
             backend: Backend::Queue {
                 store: store.clone(),
@@ -62,6 +67,12 @@ impl Attempt {
     /// resource can reject writes from a superseded one. Different jobs can have the same token.
     pub fn token(&self) -> FencingToken {
         self.token
+    }
+
+    /// The map that the submitter passed to [`JobQueue::with_context`](super::JobQueue::with_context). It is empty if
+    /// there was none, or if another program has stored an invalid one.
+    pub fn context(&self) -> &HashMap<String, String> {
+        &self.context
     }
 
     /// Starts a transaction that commits only while this attempt owns the job.
@@ -124,6 +135,7 @@ pub struct TestAttempt {
     id: String,
     number: u32,
     token: FencingToken,
+    context: Arc<Context>,
     stop: watch::Sender<bool>,
     client: Option<Client>,
     progress: Arc<Mutex<Vec<String>>>,
@@ -133,7 +145,15 @@ impl TestAttempt {
     /// The first attempt at a job, with fencing token 1.
     pub fn new(job_id: &str) -> Self {
         let (id, stop) = (job_id.to_owned(), watch::Sender::new(false));
-        TestAttempt { id, number: 1, token: FencingToken(1), stop, client: None, progress: Arc::default() }
+        TestAttempt {
+            id,
+            number: 1,
+            token: FencingToken(1),
+            context: Arc::default(),
+            stop,
+            client: None,
+            progress: Arc::default(),
+        }
     }
 
     /// Sets [`Attempt::number`].
@@ -146,15 +166,24 @@ impl TestAttempt {
         TestAttempt { token, ..self }
     }
 
+    /// Sets [`Attempt::context`].
+    pub fn context<K: Into<String>, V: Into<String>>(
+        self,
+        context: impl IntoIterator<Item = (K, V)>,
+    ) -> Self {
+        let context = context.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
+        TestAttempt { context: Arc::new(context), ..self }
+    }
+
     /// Sets the client on which [`Attempt::fenced`] starts its transactions. They are unconditional.
     pub fn client(self, client: &Client) -> Self {
         TestAttempt { client: Some(client.clone()), ..self }
     }
 
-    /// The context to pass to a handler.
+    /// The attempt to pass to a handler.
     pub fn attempt(&self) -> Attempt {
-        let TestAttempt { id, number, token, stop, client, progress } = self.clone();
-        Attempt { id, number, token, stop, backend: Backend::Test { client, progress } }
+        let TestAttempt { id, number, token, context, stop, client, progress } = self.clone();
+        Attempt { id, number, token, context, stop, backend: Backend::Test { client, progress } }
     }
 
     /// The progress messages so far.

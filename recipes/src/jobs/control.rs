@@ -10,7 +10,8 @@ use super::queue::bad_data;
 use super::record::{from_json, to_json};
 use super::schedule::{MAX_SCHEDULE_NAME_BYTES, ScheduleRecord};
 use super::store::{
-    INBOX, PAYLOAD, SCHEDULES, SETTINGS, Store, TASKS, is_conflict, is_node_error, retrying, validate_name,
+    CONTEXT, INBOX, PAYLOAD, SCHEDULES, SETTINGS, Store, TASKS, is_conflict, is_node_error, retrying,
+    validate_name,
 };
 use super::{JobError, JobQueue, QueueSettings, RateLimit, Schedule, ScheduleStatus};
 
@@ -72,19 +73,21 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     }
 
     /// Creates or replaces a recurring job. For each occurrence, the master submits `payload` with this handle's
-    /// [options](JobQueue::options) under the ID `<name>-<UTC time>`, such as `report-20270101T023000Z`.
+    /// [options](JobQueue::options) and [context](JobQueue::with_context) under the ID `<name>-<UTC time>`, such as
+    /// `report-20270101T023000Z`.
     ///
     /// Every instance of an application may call this at startup: repeating it neither duplicates nor loses an
     /// occurrence. If the expression or time zone changes, the new timetable starts now.
     pub async fn schedule(&self, name: &str, schedule: &Schedule, payload: &P) -> Result<()> {
         validate_schedule_name(name)?;
-        let (store, payload) = (&self.store, self.encode(name, payload)?);
-        let (path, payload_path) = (store.path(&[SCHEDULES, name]), store.path(&[SCHEDULES, name, PAYLOAD]));
+        let (store, input) = (&self.store, self.encode(name, payload)?);
+        let path = store.path(&[SCHEDULES, name]);
         loop {
             store.refresh_acl(Duration::ZERO).await?;
             store.ensure(&[TASKS, INBOX, SCHEDULES]).await?;
             let old = store.synced().get(&path).await?;
-            let has_payload = store.stat(&payload_path).await?.is_some();
+            let mut replaced = store.list(&[SCHEDULES, name]).await?;
+            replaced.retain(|child| child == PAYLOAD || child == CONTEXT);
             let old_record = old.as_ref().and_then(|(data, stat)| Some((from_json(data).ok()?, stat.mtime)));
             let old_record = old_record.as_ref().map(|(record, mtime)| (record, *mtime));
             let record = to_json(&ScheduleRecord::new(schedule, self.options, old_record));
@@ -94,9 +97,11 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
                     Some((_, stat)) => multi.set(&path, record.clone(), Some(stat.version)),
                     None => multi.create(&path, record.clone(), Mode::Persistent),
                 };
-                // Recreating the payload gives it the current ACL.
-                let multi = if has_payload { multi.delete(&payload_path, None) } else { multi };
-                multi.create(&payload_path, payload.clone(), Mode::Persistent).commit()
+                // Recreating the children gives them the current ACL.
+                let multi = replaced
+                    .iter()
+                    .fold(multi, |multi, child| multi.delete(&format!("{path}/{child}"), None));
+                input.creating(multi, &path).commit()
             };
             match retrying!(store, write()) {
                 Err(error) if is_conflict(&error) => {}

@@ -38,13 +38,14 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             node => node.map(|node| node.map(|(data, _)| data)),
         };
         let payload = if job.kind == JobKind::Regular { store.payload(id) } else { store.task(id) };
+        let (payload, result) = tokio::try_join!(read(payload), read(store.result(id)))?;
         Ok(JobDetails {
             options: job.record.options,
             failures: job.record.failures,
             interruptions: job.record.interruptions,
             unsuccessful_workers: job.record.avoid.clone(),
-            payload: read(payload).await?,
-            result: read(store.result(id)).await?,
+            payload,
+            result,
             status: self.describe(job).await?,
         })
     }

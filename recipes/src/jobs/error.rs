@@ -45,6 +45,9 @@ pub enum JobError {
     /// A cron expression, time zone or schedule name is invalid.
     #[error("invalid schedule: {0}")]
     InvalidSchedule(String),
+    /// A job's [context](super::JobQueue::with_context) is too large, or has an invalid key or value.
+    #[error("invalid job context: {0}")]
+    InvalidContext(String),
 }
 
 impl From<zk_client::Error> for JobError {

@@ -28,6 +28,7 @@
 //! or worker changes nothing.
 
 mod acl;
+mod arrivals;
 mod attempt;
 mod context;
 mod control;
@@ -42,6 +43,7 @@ mod schedule;
 mod settings;
 mod status;
 mod store;
+mod submitter_context;
 mod worker;
 
 pub use context::{Attempt, TestAttempt};
@@ -56,6 +58,8 @@ pub use worker::Worker;
 
 /// Maximum size of an encoded payload or result. Leaves room for the rest of a 1 MiB request.
 pub const MAX_DATA_BYTES: usize = 1_000_000;
+/// Maximum size of a job's [context](JobQueue::with_context), as a JSON object.
+pub const MAX_CONTEXT_BYTES: usize = 8192;
 /// Maximum length of a job ID or of the name of a worker or master.
 pub const MAX_NAME_BYTES: usize = 200;
 /// Error and progress messages are truncated to this length.

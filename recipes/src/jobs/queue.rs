@@ -1,5 +1,6 @@
 //! The client API: submit, await, inspect, cancel, retry and delete jobs.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,17 +10,18 @@ use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use zk_client::Client;
+use zk_client::{Client, Stat};
 
 use super::attempt::Codecs;
 use super::error::Result;
 use super::record::{FORMAT, Job, JobKind, without_nonce};
 use super::store::{
-    ASSIGN, BATCH, Backoff, INBOX, MASTER, PAYLOAD, Store, TASKS, WORKERS, is_conflict, is_node_error,
-    retrying, validate_name,
+    ASSIGN, BATCH, Backoff, CONTEXT, INBOX, JobInput, MASTER, PAYLOAD, Store, TASKS, WORKERS, is_conflict,
+    is_node_error, retrying, validate_name,
 };
 use super::{
     JobError, JobOptions, JobState, JobStatus, MAX_DATA_BYTES, Submission, Worker, WorkerInfo, master,
+    submitter_context,
 };
 use crate::{Codec, Json, Raw, RecipeError};
 
@@ -36,12 +38,19 @@ const QUICK_WAIT: Duration = Duration::from_secs(1);
 pub struct JobQueue<P, R> {
     pub(super) store: Store,
     pub(super) options: JobOptions,
+    /// The encoded context of the jobs that this handle submits.
+    context: Option<Bytes>,
     codecs: Arc<Codecs<P, R>>,
 }
 
 impl<P, R> Clone for JobQueue<P, R> {
     fn clone(&self) -> Self {
-        JobQueue { store: self.store.clone(), options: self.options, codecs: self.codecs.clone() }
+        JobQueue {
+            store: self.store.clone(),
+            options: self.options,
+            context: self.context.clone(),
+            codecs: self.codecs.clone(),
+        }
     }
 }
 
@@ -71,13 +80,28 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// The queue at `root`, with custom encodings.
     pub fn with_codecs(client: &Client, root: &str, payload: impl Codec<P>, result: impl Codec<R>) -> Self {
         let codecs = Arc::new(Codecs { payload: Box::new(payload), result: Box::new(result) });
-        JobQueue { store: Store::new(client, root), options: JobOptions::default(), codecs }
+        JobQueue { store: Store::new(client, root), options: JobOptions::default(), context: None, codecs }
     }
 
     /// Sets the options of the jobs that this handle submits.
     #[must_use]
     pub fn options(self, options: JobOptions) -> Self {
         JobQueue { options, ..self }
+    }
+
+    /// Returns a handle whose jobs and schedules carry `context` to [`Attempt::context`](super::Attempt::context),
+    /// in place of this handle's. It is meant for a W3C `traceparent`, a request ID and the like.
+    ///
+    /// A key has 1 to 64 ASCII letters, digits, `-`, `_` or `.`, and must differ from the others in more than case and
+    /// punctuation. A value has no control characters except tabs. The whole map is limited to
+    /// [`MAX_CONTEXT_BYTES`](super::MAX_CONTEXT_BYTES). Anything else fails with [`JobError::InvalidContext`].
+    pub fn with_context<K: Into<String>, V: Into<String>>(
+        &self,
+        context: impl IntoIterator<Item = (K, V)>,
+    ) -> Result<Self> {
+        let context = context.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
+        let context = submitter_context::encode(&context).map_err(JobError::InvalidContext)?;
+        Ok(JobQueue { context, ..self.clone() })
     }
 
     /// Configures a worker. Workers may share a name, but a retry prefers a worker with another one.
@@ -101,19 +125,22 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// Like [`submit`](JobQueue::submit), with options for this job. Returns whether the job already existed.
     pub async fn submit_with(&self, id: &str, payload: &P, options: JobOptions) -> Result<Submission> {
         validate_name(id)?;
-        let (store, payload) = (&self.store, self.encode(id, payload)?);
+        let (store, input) = (&self.store, self.encode(id, payload)?);
         store.refresh_acl(Duration::ZERO).await?;
         store.client.gate("jobs: submit").await;
         loop {
-            match retrying!(store, store.creating(store.notifying(id), id, options, &payload).commit()) {
-                Ok(_) => return Ok(Submission::Created),
+            match retrying!(store, store.creating(store.notifying(id), id, options, &input).commit()) {
+                Ok(_) => {
+                    tracing::debug!(queue = store.name(), job = id, "job submitted");
+                    return Ok(Submission::Created);
+                }
                 Err(error) if error.is_no_node() => store.ensure(&[TASKS, INBOX]).await?,
                 Err(error) if error.is_node_exists() => break,
                 Err(error) => return Err(error.into()),
             }
         }
         let (stored, job) = (store.get(&store.payload(id)).await?, store.job(id).await?);
-        let is_same = stored.is_none_or(|(stored, _)| stored == payload);
+        let is_same = stored.is_none_or(|(stored, _)| stored == input.payload);
         match job {
             Some(job) if is_same && job.kind == JobKind::Regular => {
                 Ok(Submission::Existing(job.record.state))
@@ -124,13 +151,13 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         }
     }
 
-    pub(super) fn encode(&self, id: &str, payload: &P) -> Result<Bytes> {
+    pub(super) fn encode(&self, id: &str, payload: &P) -> Result<JobInput> {
         let payload = (self.codecs.payload.encode(payload))
             .map_err(|error| bad_data(format!("failed to encode the payload of job {id:?}: {error}")))?;
         if payload.len() > MAX_DATA_BYTES {
             return Err(JobError::PayloadTooLarge(payload.len()));
         }
-        Ok(payload)
+        Ok(JobInput { payload, context: self.context.clone() })
     }
 
     /// Waits for a job to finish and returns its result, or [`JobError::Failed`], [`JobError::Cancelled`] or
@@ -139,22 +166,22 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     pub async fn wait(&self, id: &str) -> Result<R> {
         validate_name(id)?;
         let (store, result_path) = (&self.store, self.store.result(id));
-        let (mut job, mut result) = (None, None);
         // Most jobs are short, and this watch does not fire for their assignment.
-        if let Ok((children, changed)) = store.watch_children(&[TASKS, id]).await
-            && children == [PAYLOAD]
-            && tokio::time::timeout(QUICK_WAIT, changed).await.is_ok()
-        {
-            (job, result) = tokio::try_join!(store.job(id), store.get(&result_path))?;
-        }
-        let job = match job.filter(|job| job.record.state == JobState::Succeeded && result.is_some()) {
-            Some(job) => job,
-            None => {
-                let job = Box::pin(self.finished(id)).await?;
-                result = store.get(&result_path).await?;
-                job
+        let has_changed = match store.watch_children(&[TASKS, id]).await {
+            Ok((children, changed)) if children.iter().filter(|child| *child != CONTEXT).eq([PAYLOAD]) => {
+                tokio::time::timeout(QUICK_WAIT, changed).await.is_ok()
             }
+            _ => false,
         };
+        let read = if has_changed { Some(read_outcome(store, id).await?) } else { None };
+        let (job, mut result) = match read {
+            Some((Some(job), result)) if job.record.state == JobState::Succeeded => (job, result),
+            _ => Box::pin(self.finished(id)).await?,
+        };
+        // The two reads can be reordered by a retry. An older result belongs to an earlier outcome.
+        if result.as_ref().is_none_or(|(_, stat)| stat.czxid < job.stat.mzxid) {
+            result = store.get(&result_path).await?;
+        }
         // A result that is newer than the record belongs to a new job with the same ID, unless it was imported.
         if result.as_ref().is_some_and(|(_, stat)| stat.czxid > job.stat.mzxid) {
             let current = store.stat(&store.record(&job)).await?;
@@ -175,23 +202,33 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     }
 
     /// Follows a job's record until the job has finished.
-    async fn finished(&self, id: &str) -> Result<Job> {
+    async fn finished(&self, id: &str) -> Result<(Job, Option<Node>)> {
         let store = &self.store;
-        let mut job = self.find(id).await?;
-        while !job.record.state.is_finished() {
+        let (mut read, not_found) =
+            (read_outcome(&store.synced(), id).await?, || JobError::NotFound(id.to_owned()));
+        loop {
+            let job = read.0.ok_or_else(not_found)?;
+            if job.record.state.is_finished() {
+                return Ok((job, read.1));
+            }
             let path = store.record(&job);
             let (stat, changed) = retrying!(store, store.client.exists(&path).watched())?;
             if stat.is_some_and(|stat| stat.mzxid == job.stat.mzxid) {
                 changed.await;
             }
-            job = store.job(id).await?.ok_or_else(|| JobError::NotFound(id.to_owned()))?;
+            read = read_outcome(store, id).await?;
         }
-        Ok(job)
     }
 
     /// Returns the status of a job, or [`JobError::NotFound`].
     pub async fn status(&self, id: &str) -> Result<JobStatus> {
         self.describe(self.find(id).await?).await
+    }
+
+    /// Returns the [context](JobQueue::with_context) that a job was submitted with, or [`JobError::NotFound`].
+    pub async fn context(&self, id: &str) -> Result<HashMap<String, String>> {
+        self.find(id).await?;
+        submitter_context::read(&self.store, id).await?.map_err(JobError::InvalidContext)
     }
 
     /// Lists all retained jobs in submission order, at the cost of one read each. Not an atomic snapshot.
@@ -343,29 +380,25 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
 
     /// Lists the registered workers. A crashed worker is listed until its session expires.
     pub async fn workers(&self) -> Result<Vec<WorkerInfo>> {
-        let (store, nodes) = (&self.store, self.store.list(&[WORKERS]).await?);
-        let mut workers = Vec::new();
-        for (record, node) in
-            try_join_all(nodes.iter().map(|node| store.worker(node))).await?.into_iter().zip(&nodes)
-        {
-            let Some(Ok(record)) = record else { continue };
-            let running = match store.list(&[ASSIGN, node]).await {
+        let (store, mut nodes) = (&self.store, self.store.list(&[WORKERS]).await?);
+        nodes.sort_unstable();
+        let workers = nodes.iter().map(async |node| {
+            let dir = [ASSIGN, node];
+            let (record, assignments) = tokio::join!(store.worker(node), store.list(&dir));
+            let Some(Ok(record)) = record? else { return Ok(None) };
+            let running = match assignments {
                 Err(error) if is_node_error(&error) => 0,
                 assignments => assignments?.len(),
             };
-            workers.push((
-                node,
-                WorkerInfo {
-                    name: without_nonce(node).to_owned(),
-                    concurrency: record.concurrency,
-                    running,
-                    draining: record.draining,
-                    outdated: record.format < FORMAT,
-                },
-            ));
-        }
-        workers.sort_by_key(|(node, _)| *node);
-        Ok(workers.into_iter().map(|(_, worker)| worker).collect())
+            Ok::<_, JobError>(Some(WorkerInfo {
+                name: without_nonce(node).to_owned(),
+                concurrency: record.concurrency,
+                running,
+                draining: record.draining,
+                outdated: record.format < FORMAT,
+            }))
+        });
+        Ok(try_join_all(workers).await?.into_iter().flatten().collect())
     }
 
     async fn find(&self, id: &str) -> Result<Job> {
@@ -404,6 +437,15 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             duration_ms: record.duration_ms,
         })
     }
+}
+
+type Node = (Bytes, Stat);
+
+/// Reads a job and its result node in one round trip. A result that cannot be read is left out.
+async fn read_outcome(store: &Store, id: &str) -> Result<(Option<Job>, Option<Node>)> {
+    let path = store.result(id);
+    let (job, result) = tokio::join!(store.job(id), store.get(&path));
+    Ok((job?, result.unwrap_or_default()))
 }
 
 fn not_a_job(store: &Store, id: &str) -> JobError {

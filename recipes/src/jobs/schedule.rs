@@ -234,7 +234,8 @@ impl Timetable {
         })
     }
 
-    fn after(&self, time_ms: i64) -> impl Iterator<Item = i64> {
+    /// The occurrences after a time.
+    pub fn after(&self, time_ms: i64) -> impl Iterator<Item = i64> {
         let times = self.zoned(time_ms).into_iter().flat_map(|start| self.cron.iter_after(start));
         times.map(|time| time.timestamp().as_millisecond())
     }

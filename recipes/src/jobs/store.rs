@@ -7,13 +7,14 @@
 //! | `workers/<name>@<nonce>` | ephemeral: a `WorkerRecord`; version 0 until the worker drains |
 //! | `tasks/<id>` | a `Record`, or the payload of a plain task |
 //! | `tasks/<id>/payload` | the payload |
+//! | `tasks/<id>/context` | the submitter's context, if there is one |
 //! | `tasks/<id>/status` | the result; exists exactly while the job is finished |
 //! | `plain-tasks/<id>` | the `Record` of a plain task |
 //! | `assign/<worker>/<id>@<nonce>` | progress; version 0 until the attempt starts, unless it starts eagerly |
 //! | `inbox/<id>@<nonce>` | empty: notifies the master that a client or worker changed the job |
 //! | `job-settings` | the `QueueSettings`; every assignment is conditional on their version |
 //! | `job-schedules` | empty; written with each change to a schedule, to notify the master |
-//! | `job-schedules/<name>`, `job-schedules/<name>/payload` | a `ScheduleRecord`, and the payload of its jobs |
+//! | `job-schedules/<name>` | a `ScheduleRecord`; its children are the `payload` and `context` of its jobs |
 //!
 //! The inbox keeps the cost per job independent of the backlog. A watch on `tasks` would force the master to reread
 //! every job after each reconnect and each overflow of its event buffer.
@@ -26,7 +27,7 @@ use futures::FutureExt;
 use futures::future::try_join_all;
 use zk_client::{Client, Error, Mode, Multi, OneShot, Result, RetryPolicy, ServerCode, Stat};
 
-use super::acl::InheritedAcl;
+use super::acl::{ACL_MAX_AGE, InheritedAcl};
 use super::record::{Assignment, Job, JobKind, Record, WorkerRecord, to_json};
 use super::{JobError, JobOptions, JobState, MAX_NAME_BYTES};
 
@@ -40,6 +41,7 @@ pub(super) const INBOX: &str = "inbox";
 pub(super) const SETTINGS: &str = "job-settings";
 pub(super) const SCHEDULES: &str = "job-schedules";
 pub(super) const PAYLOAD: &str = "payload";
+pub(super) const CONTEXT: &str = "context";
 pub(super) const STATUS: &str = "status";
 
 /// Number of jobs per batch of reads or deletions.
@@ -99,6 +101,27 @@ pub(super) fn validate_name(name: &str) -> Result<(), JobError> {
     Ok(())
 }
 
+/// The encoded children of a new job or of a schedule.
+pub(super) struct JobInput {
+    pub payload: Bytes,
+    pub context: Option<Bytes>,
+}
+
+impl JobInput {
+    pub fn len(&self) -> usize {
+        self.payload.len() + self.context.as_ref().map_or(0, Bytes::len)
+    }
+
+    /// Adds the creation of these nodes below `parent`.
+    pub fn creating<'a>(&self, multi: Multi<'a>, parent: &str) -> Multi<'a> {
+        let nodes =
+            [(PAYLOAD, &self.payload)].into_iter().chain(self.context.iter().map(|data| (CONTEXT, data)));
+        nodes.fold(multi, |multi, (name, data)| {
+            multi.create(&format!("{parent}/{name}"), data.clone(), Mode::Persistent)
+        })
+    }
+}
+
 #[derive(Debug, Clone)]
 pub(super) struct Store {
     /// Creates nodes with the queue's ACL, as of the last [`refresh_acl`](Store::refresh_acl).
@@ -132,6 +155,12 @@ impl Store {
     pub async fn refresh_acl(&self, max_age: Duration) -> Result<()> {
         let Some(acl) = &self.acl else { return Ok(()) };
         retrying!(self, acl.refresh(max_age))
+    }
+
+    /// Refreshes the ACL beside other reads, so that a write soon afterwards need not wait for it. The refresh before
+    /// that write reports any error.
+    pub async fn prefetch_acl(&self) {
+        let _ = self.refresh_acl(ACL_MAX_AGE / 2).await;
     }
 
     /// The queue's path, for logs and metrics.
@@ -192,12 +221,11 @@ impl Store {
 
     /// Creates missing directories. Existing ones need no permission on their parent.
     pub async fn ensure(&self, dirs: &[&str]) -> Result<()> {
-        for dir in dirs {
-            let path = self.path(&[dir]);
-            if self.stat(&path).await?.is_none() {
-                self.refresh_acl(Duration::ZERO).await?;
-                retrying!(self, self.client.ensure_path(&path))?;
-            }
+        let paths: Vec<_> = dirs.iter().map(|dir| self.path(&[dir])).collect();
+        let stats = try_join_all(paths.iter().map(|path| self.stat(path))).await?;
+        for (path, _) in paths.iter().zip(stats).filter(|(_, stat)| stat.is_none()) {
+            self.refresh_acl(Duration::ZERO).await?;
+            retrying!(self, self.client.ensure_path(path))?;
         }
         Ok(())
     }
@@ -295,13 +323,10 @@ impl Store {
         multi: Multi<'a>,
         id: &str,
         options: JobOptions,
-        payload: &Bytes,
+        input: &JobInput,
     ) -> Multi<'a> {
-        multi.create(&self.task(id), to_json(&Record::new(options)), Mode::Persistent).create(
-            &self.payload(id),
-            payload.clone(),
-            Mode::Persistent,
-        )
+        let path = self.task(id);
+        input.creating(multi.create(&path, to_json(&Record::new(options)), Mode::Persistent), &path)
     }
 
     /// Adds the deletion of a job whose task node has `children`, conditional on the version that was read.

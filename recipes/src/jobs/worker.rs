@@ -10,9 +10,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use zk_client::{Mode, Result};
 
+use super::arrivals::Arrivals;
 use super::attempt::{Codecs, Executor, Handler, lease_expired};
 use super::options::{from_millis, to_millis};
 use super::record::{Assignment, FORMAT, WorkerRecord, to_json};
@@ -257,17 +258,23 @@ impl Runner {
         let mut draining = false;
         let mut tasks = JoinSet::new();
         let mut stop_signals: BTreeMap<String, watch::Sender<bool>> = BTreeMap::new();
+        let mut arrivals = Arrivals::watch(store, &[ASSIGN, worker]).await?;
         loop {
+            let mut start = |node: &str| {
+                let assignment = Assignment { worker: worker.to_owned(), node: node.to_owned() };
+                let (executor, stop) = (executor.clone(), watch::Sender::new(false));
+                let signal = stop.clone();
+                tasks.spawn(async move { executor.run(&assignment, &signal).await });
+                stop
+            };
+            for node in arrivals.take() {
+                stop_signals.entry(node).or_insert_with_key(|node| start(node));
+            }
             let (nodes, mut changed) = store.watch_children(&[ASSIGN, worker]).await?;
+            arrivals.listed(&nodes);
             let mut revoked = std::mem::take(&mut stop_signals);
             for node in nodes {
-                let stop = revoked.remove(&node).unwrap_or_else(|| {
-                    let assignment = Assignment { worker: worker.to_owned(), node: node.clone() };
-                    let (executor, stop) = (executor.clone(), watch::Sender::new(false));
-                    let signal = stop.clone();
-                    tasks.spawn(async move { executor.run(&assignment, &signal).await });
-                    stop
-                });
+                let stop = revoked.remove(&node).unwrap_or_else(|| start(&node));
                 stop_signals.insert(node, stop);
             }
             for stop in revoked.into_values() {
@@ -289,6 +296,8 @@ impl Runner {
                         break;
                     }
                     _ = &mut changed => break,
+                    // A recursive watch omits the nodes that this client may not read.
+                    () = sleep(ACL_CHECK_INTERVAL) => break,
                 }
             }
         }

@@ -28,7 +28,8 @@ pub enum JobCommand {
     Submit(submit::SubmitArgs),
     /// Run a command for each job, with the payload on stdin and the result on stdout.
     ///
-    /// The command also gets ZK_JOB_ID, ZK_JOB_ATTEMPT and ZK_FENCING_TOKEN. A non-zero exit fails the attempt, and
+    /// The command also gets ZK_JOB_ID, ZK_JOB_ATTEMPT, ZK_FENCING_TOKEN, ZK_FENCING_TOKEN_HEX, and the job's context
+    /// as ZK_JOB_CONTEXT_*, TRACEPARENT, TRACESTATE and BAGGAGE. A non-zero exit fails the attempt, and
     /// exit code 65 fails the job without further attempts. A line `progress: TEXT` on stderr publishes progress.
     /// The first SIGINT or SIGTERM drains the worker; the second stops its commands, and the third kills them.
     Work(work::WorkArgs),
@@ -36,7 +37,7 @@ pub enum JobCommand {
     Wait(submit::WaitArgs),
     /// List jobs in submission order.
     List(report::ListArgs),
-    /// Show the state, progress and last error of a job.
+    /// Show the state, progress, last error and context of a job.
     Status {
         /// The job's ID.
         id: String,

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use clap::Args;
 use zk_recipes::jobs::{JobOptions, MAX_DATA_BYTES};
 
+use super::{Queue, job_error};
 use crate::connect::{parse_nonzero_timeout, parse_timeout};
-use crate::error::Result;
+use crate::error::{Exit, Result};
 
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
@@ -34,9 +35,21 @@ pub struct OptionArgs {
     /// How long to retain the job after it fails.
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_timeout)]
     failed_retention: Duration,
+    /// Pass a value to the job's handler or command, such as traceparent=00-…. May be repeated.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_entry)]
+    context: Vec<(String, String)>,
+}
+
+fn parse_entry(text: &str) -> Result<(String, String), String> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    Ok((key.to_owned(), value.to_owned()))
 }
 
 impl OptionArgs {
+    pub fn with_context(&self, queue: &Queue) -> Result<Queue> {
+        queue.with_context(self.context.clone()).map_err(|error| job_error(error).with_exit(Exit::Usage))
+    }
+
     pub fn options(&self) -> JobOptions {
         JobOptions::default()
             .priority(self.priority)

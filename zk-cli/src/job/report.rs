@@ -9,11 +9,11 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::json;
-use zk_recipes::jobs::{JobState, JobStatus, QueueSettings};
+use zk_recipes::jobs::{JobError, JobState, JobStatus, QueueSettings};
 
 use super::{QueueArgs, job_error};
 use crate::error::Result;
-use crate::output::{escape, print_json, print_line, table};
+use crate::output::{escape, note, print_json, print_line, table};
 
 /// The states of `stats`, which counts delayed jobs apart from the other pending ones.
 const STATES: [&str; 6] = ["delayed", "pending", "running", "succeeded", "failed", "cancelled"];
@@ -87,8 +87,28 @@ pub fn list(args: &ListArgs) -> Result<()> {
 
 pub fn status(id: &str, args: &QueueArgs) -> Result<()> {
     args.run(async |_, queue| {
-        let job = queue.status(id).await.map_err(job_error)?;
-        Ok(if args.common.json { print_json(&json!(job)) } else { print_line(&job_table(vec![job])) }?)
+        let (job, context) = tokio::join!(queue.status(id), queue.context(id));
+        let job = job.map_err(job_error)?;
+        let context = match context {
+            Err(error @ JobError::InvalidContext(_)) => {
+                note(&format!("zk: {error}"));
+                BTreeMap::new()
+            }
+            context => context.map_err(job_error)?.into_iter().collect(),
+        };
+        if args.common.json {
+            let mut status = json!(job);
+            if !context.is_empty() {
+                status["context"] = json!(context);
+            }
+            return Ok(print_json(&status)?);
+        }
+        let mut text = job_table(vec![job]);
+        if !context.is_empty() {
+            text =
+                format!("{text}\n\n{}", table(["CONTEXT", "VALUE"], context.into_iter().map(<[_; 2]>::from)));
+        }
+        Ok(print_line(&text)?)
     })
 }
 

@@ -106,7 +106,7 @@ fn add(args: &AddArgs) -> Result<()> {
         });
     let payload = read_payload(&args.payload)?;
     args.queue.run(async |_, queue| {
-        let queue = queue.options(args.options.options());
+        let queue = args.options.with_context(&queue)?.options(args.options.options());
         queue.schedule(&args.name, &schedule, &payload).await.map_err(job_error)?;
         warn_of_outdated_workers(&queue, "schedules").await;
         let mut added = queue.schedules().await.map_err(job_error)?;

@@ -120,6 +120,7 @@ pub fn run(args: &SubmitArgs) -> Result<()> {
         note("zk: --at is in the past, so the job is not delayed");
     }
     args.queue.run(async |zk, queue| {
+        let queue = args.options.with_context(&queue)?;
         if args.delay.is_some() || args.at.is_some() || args.options.priority != 0 {
             warn_of_outdated_workers(&queue, "delays and priorities").await;
         }

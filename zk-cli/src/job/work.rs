@@ -1,5 +1,6 @@
 //! `zk job work`: runs one supervised command per attempt.
 
+mod environment;
 mod log;
 
 use std::ffi::OsString;
@@ -161,8 +162,10 @@ impl Runner {
             read_result(stdout, output_len, &has_ended).await.inspect_err(|_| overflow.notify_one())
         };
         // The pipes are read to the end in any case, so that a command can still write while it cleans up.
-        let (leftovers, result, last_line) =
-            tokio::join!(supervise, read, relay_stderr(stderr, &attempt, &has_ended));
+        let (progress, progress_lines) = watch::channel(String::new());
+        let relay = relay_stderr(stderr, &attempt, progress, &has_ended);
+        let (leftovers, result, last_line, ()) =
+            tokio::join!(supervise, read, relay, publish_progress(progress_lines, &attempt));
         if command.process.has_expired() {
             return Err("the command was killed because the worker was suspended".into());
         }
@@ -196,11 +199,8 @@ impl Runner {
     ) -> Result<(Supervised, ChildStdout, ChildStderr), Failure> {
         let input = buffer_payload(payload)
             .map_err(|error| Failure::worker_fault(format!("failed to buffer the payload: {error}")))?;
-        let env = [
-            ("ZK_JOB_ID", attempt.job_id().to_owned()),
-            ("ZK_JOB_ATTEMPT", attempt.number().to_string()),
-            ("ZK_FENCING_TOKEN", attempt.token().0.to_string()),
-        ];
+        let variables = environment::variables(attempt);
+        let env: Vec<_> = variables.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
         let invocation = Invocation { command: &self.command, env: &env, input: Some(input) };
         match Supervised::spawn(invocation, &self.zk, self.grace).await {
             Ok((command, pipes)) => {
@@ -294,15 +294,28 @@ async fn read_line(stderr: &mut BufReader<ChildStderr>, line: &mut Vec<u8>) -> i
     Ok(line.len())
 }
 
-/// Publishes progress lines, logs the other lines, and returns the last of those.
-async fn relay_stderr(stderr: ChildStderr, attempt: &Attempt, has_ended: &watch::Receiver<bool>) -> String {
+/// Publishes the latest progress line after each write, so that a command never waits for one write per line.
+async fn publish_progress(mut lines: watch::Receiver<String>, attempt: &Attempt) {
+    while lines.changed().await.is_ok() {
+        let line = lines.borrow_and_update().clone();
+        // This fails after a cancellation, while the command still has its grace period.
+        let _ = attempt.progress(&line).await;
+    }
+}
+
+/// Passes progress lines on, logs the other lines, and returns the last of those.
+async fn relay_stderr(
+    stderr: ChildStderr,
+    attempt: &Attempt,
+    progress: watch::Sender<String>,
+    has_ended: &watch::Receiver<bool>,
+) -> String {
     let (mut stderr, mut line, mut last) = (BufReader::new(stderr), Vec::new(), String::new());
     while let Ok(1..) = unless_abandoned(read_line(&mut stderr, &mut line), has_ended).await {
         let text = String::from_utf8_lossy(&line).trim_end().to_owned();
         line.clear();
-        if let Some(progress) = text.strip_prefix("progress: ") {
-            // This fails after a cancellation, while the command still has its grace period.
-            let _ = attempt.progress(progress).await;
+        if let Some(message) = text.strip_prefix("progress: ") {
+            progress.send_replace(message.to_owned());
         } else if !text.is_empty() {
             let entry = escape(format!("{}: {text}", attempt.job_id()));
             // On a blocking thread, because a stalled terminal must not stop the session's heartbeats.

@@ -14,6 +14,7 @@ mod hold;
 mod inspect;
 mod job;
 mod job_commands;
+mod job_environment;
 mod job_queue;
 mod nodes;
 mod pipes;

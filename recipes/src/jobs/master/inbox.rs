@@ -3,19 +3,23 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::{OptionFuture, try_join_all};
 use tokio::time::Instant;
 
 use super::{Term, Write};
 use crate::Result;
+use crate::jobs::arrivals::Arrivals;
 use crate::jobs::record::without_nonce;
 use crate::jobs::store::{BATCH, INBOX, retrying};
 
 /// Handled entries are deleted with the next assignment, so that both share a disk sync, or else after this time.
 const DELETE_DELAY: Duration = Duration::from_millis(100);
+/// Fewer entries wait for the next audit instead, because a write of their own would delay the next job.
+const MIN_DELETE_BATCH: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Inbox {
+    pub arrivals: Arrivals,
     /// Entries that have been handled but not deleted.
     handled: BTreeSet<String>,
     /// Handled entries that the server refused to delete.
@@ -42,8 +46,14 @@ impl Inbox {
 
 impl Term {
     pub(super) async fn read_inbox(&mut self) -> Result<()> {
-        let (mut entries, changed) = self.store.watch_children(&[INBOX]).await?;
+        let (store, announced) = (&self.store, self.inbox.arrivals.take());
+        let ids = job_ids(&announced);
+        let prefetch_acl = OptionFuture::from((!ids.is_empty()).then(|| store.prefetch_acl()));
+        let (listing, jobs, _) = tokio::join!(store.watch_children(&[INBOX]), store.jobs(&ids), prefetch_acl);
+        let (mut entries, changed) = listing?;
         self.watches.inbox = Some(changed);
+        self.inbox.arrivals.listed(&entries);
+        self.update_index(&ids, jobs?).await;
         let inbox = &mut self.inbox;
         if !inbox.undeletable.is_empty() {
             let listed: BTreeSet<&String> = entries.iter().collect();
@@ -53,10 +63,11 @@ impl Term {
         if entries.is_empty() {
             return Ok(());
         }
-        let ids: Vec<_> = entries.iter().map(|entry| without_nonce(entry).to_owned()).collect();
-        self.load(&ids).await?;
+        self.load(&job_ids(entries.iter().filter(|entry| !announced.contains(*entry)))).await?;
         self.inbox.handled.extend(entries);
-        self.inbox.delete_at.get_or_insert_with(|| Instant::now() + DELETE_DELAY);
+        if self.inbox.handled.len() >= MIN_DELETE_BATCH {
+            self.inbox.delete_at.get_or_insert_with(|| Instant::now() + DELETE_DELAY);
+        }
         Ok(())
     }
 
@@ -82,4 +93,8 @@ impl Term {
             _ => self.classify(&result),
         }
     }
+}
+
+fn job_ids<'a>(entries: impl IntoIterator<Item = &'a String>) -> Vec<String> {
+    entries.into_iter().map(|entry| without_nonce(entry).to_owned()).collect()
 }

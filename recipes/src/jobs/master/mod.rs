@@ -28,6 +28,7 @@ use self::rate::RateLog;
 use self::schedules::ActiveSchedule;
 use self::workers::Workers;
 use super::acl::ACL_MAX_AGE;
+use super::arrivals::Arrivals;
 use super::plain::is_adoptable;
 use super::record::{Job, JobKind, Record, Returned, from_json, to_json};
 use super::store::{
@@ -47,7 +48,9 @@ const CONFLICT_DELAY: Duration = Duration::from_secs(1);
 /// Stands for election, term after term. Returns only on a permanent error.
 pub(super) async fn run(store: &Store, name: &str) -> Result<()> {
     // Every write of a master is fenced, so it can keep its term and its index through a long disconnection.
-    let lock = SingleNodeLock::new(&store.client, &store.path(&[MASTER])).on_suspend(OnSuspend::Never);
+    let lock = SingleNodeLock::new(&store.client, &store.path(&[MASTER]))
+        .on_suspend(OnSuspend::Never)
+        .name("job_master");
     let mut backoff = Backoff::default();
     loop {
         match run_term(store, &lock, name).await {
@@ -194,6 +197,7 @@ impl Term {
             self.rate_log.settle(self.elected_ms);
         }
         self.write_state().await?;
+        self.inbox.arrivals = Arrivals::watch(&self.store, &[INBOX]).await?;
         self.read_workers().await?;
         self.load_unknown_jobs().await?;
         loop {
@@ -228,6 +232,7 @@ impl Term {
             self.audit_tasks().await?;
             metrics::report(&self.store, self.index.jobs(), self.clock.now_ms());
             self.watches.workers = None;
+            self.inbox.delete_at = Some(now);
             self.next_audit = Instant::now() + AUDIT_INTERVAL;
         } else if self.watches.inbox.is_none() {
             self.read_inbox().await?;
@@ -312,20 +317,26 @@ impl Term {
         self.outcome(&path, result).map(drop)
     }
 
-    /// Updates the index from the current records. An unchanged job keeps its timer.
+    /// Updates the index from the current records.
     async fn load(&mut self, ids: &[String]) -> Result<()> {
-        for (job, id) in self.store.jobs(ids).await?.into_iter().zip(ids) {
+        let jobs = self.store.jobs(ids).await?;
+        self.update_index(ids, jobs).await;
+        Ok(())
+    }
+
+    /// An unchanged job keeps its timer.
+    async fn update_index(&mut self, ids: &[String], jobs: Vec<Option<Job>>) {
+        // Where plain tasks are in use, a worker is about to adopt such nodes.
+        let expects_adoption = jobs.iter().flatten().any(is_adoptable)
+            && matches!(self.store.stat(&self.store.path(&[PLAIN_TASKS])).await, Ok(Some(_)));
+        for (job, id) in jobs.into_iter().zip(ids) {
             match job {
                 None => {
                     self.index.remove(id);
                     self.skipped.remove(id);
                 }
                 Some(job) if job.kind == JobKind::Foreign => {
-                    // Where plain tasks are in use, a worker is about to adopt such a node.
-                    let plain_tasks = self.store.path(&[PLAIN_TASKS]);
-                    if self.skip(id)
-                        && !(is_adoptable(&job) && matches!(self.store.stat(&plain_tasks).await, Ok(Some(_))))
-                    {
+                    if self.skip(id) && !(expects_adoption && is_adoptable(&job)) {
                         tracing::warn!(
                             node = self.store.task(id),
                             error = job.record.error,
@@ -341,7 +352,6 @@ impl Term {
                 }
             }
         }
-        Ok(())
     }
 
     /// Returns whether the job was not skipped already.

@@ -5,7 +5,7 @@ use futures::future::try_join_all;
 use super::{Term, Write};
 use crate::Result;
 use crate::jobs::record::{Job, JobKind};
-use crate::jobs::store::{PAYLOAD, STATUS, TASKS, retrying};
+use crate::jobs::store::{CONTEXT, PAYLOAD, STATUS, TASKS, retrying};
 
 impl Term {
     pub(super) async fn delete_jobs(&mut self, jobs: Vec<Job>) -> Result<()> {
@@ -16,6 +16,7 @@ impl Term {
         let batch = || {
             jobs.iter().fold(self.fenced(), |multi, job| match job.kind {
                 JobKind::Plain => store.deleting(multi, job, &[STATUS]),
+                _ if job.stat.num_children == 3 => store.deleting(multi, job, &[PAYLOAD, CONTEXT, STATUS]),
                 _ => store.deleting(multi, job, &[PAYLOAD, STATUS]),
             })
         };

@@ -1,5 +1,5 @@
-//! Submits the occurrences of recurring jobs. One transaction creates a job and advances its schedule, so no failover
-//! repeats or loses an occurrence.
+//! Submits the occurrences of recurring jobs. One transaction creates the jobs and advances their schedule, so no
+//! failover repeats or loses an occurrence.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,15 +10,20 @@ use zk_client::{MultiResult, Stat};
 
 use super::{Term, Write};
 use crate::Result;
-use crate::jobs::OverlapPolicy;
 use crate::jobs::acl::ACL_MAX_AGE;
 use crate::jobs::control::read_schedule;
 use crate::jobs::record::to_json;
 use crate::jobs::schedule::{Occurrence, ScheduleRecord, Timetable};
-use crate::jobs::store::{PAYLOAD, SCHEDULES, failed_operation, is_node_error, retrying};
+use crate::jobs::store::{
+    BATCH, CONTEXT, JobInput, PAYLOAD, SCHEDULES, failed_operation, is_node_error, retrying,
+};
+use crate::jobs::{MissedPolicy, OverlapPolicy};
 
 /// Delay before a schedule is tried again after the server refused its job.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Maximum number of missed occurrences per transaction, and the size up to which their payloads share one.
+const CATCH_UP_JOBS: usize = BATCH / 4;
+const CATCH_UP_BYTES: usize = 256 << 10;
 
 pub(super) struct ActiveSchedule {
     record: ScheduleRecord,
@@ -100,7 +105,7 @@ impl Term {
         last_job.is_some_and(|job| !job.record.state.is_finished())
     }
 
-    /// Handles one due occurrence of each schedule.
+    /// Handles the next due occurrences of each schedule.
     pub(super) async fn submit_occurrences(&mut self) -> Result<()> {
         let now = Instant::now();
         let now_ms = self.clock.now_ms();
@@ -142,38 +147,62 @@ impl Term {
     ) -> Result<Handled> {
         let (store, id) = (&self.store, occurrence.job_id(name));
         let overlaps = schedule.record.policies().1 == OverlapPolicy::Skip && self.overlaps(schedule);
-        let mut record = ScheduleRecord { handled_ms: Some(occurrence.time_ms), ..schedule.record.clone() };
         if schedule.next_ms.is_some_and(|next_ms| next_ms < occurrence.time_ms) || occurrence.too_late {
             tracing::warn!(schedule = name, up_to = id, "skipping missed occurrences");
         }
-        let mut payload = None;
+        let mut input = None;
         if overlaps {
             tracing::info!(job = id, "skipping an occurrence because the previous one has not finished");
         } else if !occurrence.too_late {
-            let payload_path = store.path(&[SCHEDULES, name, PAYLOAD]);
-            match retrying!(store, store.client.get(&payload_path)) {
-                Ok((data, _)) => payload = Some(data),
+            let [payload, context] = [PAYLOAD, CONTEXT].map(|child| store.path(&[SCHEDULES, name, child]));
+            match tokio::try_join!(
+                async { retrying!(store, store.client.get(&payload)) },
+                store.get(&context)
+            ) {
+                Ok(((payload, _), context)) => {
+                    input = Some(JobInput { payload, context: context.map(|(data, _)| data) })
+                }
                 Err(error) if is_node_error(&error) => {
-                    tracing::warn!(schedule = name, %error, "failed to read the payload of a schedule");
+                    tracing::warn!(schedule = name, %error, "failed to read the payload or context of a schedule");
                     return Ok(Handled::Failed(Write::Refused));
                 }
                 Err(error) => return Err(error.into()),
             }
-            record.last_job = Some(id.clone());
         }
         let (path, own_operation) = (store.path(&[SCHEDULES, name]), self.under_settings().len());
-        let write = |payload: &Option<bytes::Bytes>| {
-            let multi = self.under_settings().set(&path, to_json(&record), Some(schedule.stat.version));
-            payload.iter().fold(multi, |multi, payload| {
-                store.creating(store.notify(multi, &id), &id, record.options, payload)
-            })
+        let write = async |occurrences: &[Occurrence], input: Option<&JobInput>| {
+            let mut record = schedule.record.clone();
+            let last = occurrences.last().unwrap_or(&occurrence);
+            record.handled_ms = Some(last.time_ms);
+            if !overlaps && !occurrence.too_late {
+                record.last_job = Some(last.job_id(name));
+            }
+            let multi = || {
+                let multi = self.under_settings().set(&path, to_json(&record), Some(schedule.stat.version));
+                let Some(input) = input else { return multi };
+                occurrences.iter().map(|occurrence| occurrence.job_id(name)).fold(multi, |multi, id| {
+                    store.creating(store.notify(multi, &id), &id, record.options, input)
+                })
+            };
+            (retrying!(store, multi()), record)
         };
+        let mut due = vec![occurrence];
+        if let (Some(input), (MissedPolicy::All, OverlapPolicy::Allow)) = (&input, schedule.record.policies())
+        {
+            let limit = (CATCH_UP_BYTES / input.len().max(1)).clamp(1, CATCH_UP_JOBS);
+            let later = schedule.timetable.after(occurrence.time_ms).take(limit - 1);
+            let missed = later.take_while(|time_ms| *time_ms <= self.clock.now_ms());
+            due.extend(missed.map(|time_ms| Occurrence { time_ms, too_late: false }));
+        }
         store.client.gate("jobs: schedule").await;
-        let result = match retrying!(store, write(&payload)) {
-            // A client has submitted this occurrence's ID itself.
-            Err(error) if error.is_node_exists() => retrying!(store, write(&None)),
-            result => result,
-        };
+        let (mut result, mut record) = write(&due, input.as_ref()).await;
+        if result.is_err() && due.len() > 1 {
+            (result, record) = write(&due[..1], input.as_ref()).await;
+        }
+        // A client has submitted this occurrence's ID itself.
+        if result.as_ref().is_err_and(|error| error.is_node_exists()) {
+            (result, record) = write(&due[..1], None).await;
+        }
         if let Some(MultiResult::Set { stat }) =
             result.as_ref().ok().and_then(|results| results.get(own_operation))
         {

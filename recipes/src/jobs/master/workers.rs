@@ -98,12 +98,12 @@ impl Term {
         self.revoke_all(orphans.map(|(_, job)| job.clone()).collect(), Record::interrupted).await?;
 
         self.undeletable_dirs.retain(|dir| dead.contains(dir));
-        for worker in dead {
-            if !self.undeletable_dirs.contains(&worker) {
-                tracing::info!(worker, "job worker left");
-                if self.delete_assignments(&worker).await? == Write::Refused {
-                    self.undeletable_dirs.insert(worker);
-                }
+        dead.retain(|dir| !self.undeletable_dirs.contains(dir));
+        let writes = try_join_all(dead.iter().map(|worker| self.delete_assignments(worker))).await?;
+        for (worker, write) in dead.into_iter().zip(writes) {
+            tracing::info!(worker, "job worker left");
+            if write == Write::Refused {
+                self.undeletable_dirs.insert(worker);
             }
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! The job system on a real server.
 
+mod context;
 mod control;
 mod isolation;
 mod other_writers;

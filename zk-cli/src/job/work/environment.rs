@@ -1,0 +1,30 @@
+//! The variables that a job adds to its command's environment.
+
+use zk_recipes::jobs::Attempt;
+
+/// OpenTelemetry's names for the W3C headers. Any other key gets only a prefixed variable, so that a submitter cannot
+/// set one such as `PATH`.
+const PROPAGATED: [&str; 3] = ["TRACEPARENT", "TRACESTATE", "BAGGAGE"];
+
+pub fn variables(attempt: &Attempt) -> Vec<(String, String)> {
+    let own = [
+        ("ZK_JOB_ID", attempt.job_id().to_owned()),
+        ("ZK_JOB_ATTEMPT", attempt.number().to_string()),
+        ("ZK_FENCING_TOKEN", attempt.token().0.to_string()),
+        ("ZK_FENCING_TOKEN_HEX", attempt.token().to_string()),
+    ];
+    let mut variables = Vec::from(own.map(|(name, value)| (name.to_owned(), value)));
+    for (key, value) in attempt.context() {
+        let name = key.to_ascii_uppercase().replace(['-', '.'], "_");
+        variables.push((format!("ZK_JOB_CONTEXT_{name}"), value.clone()));
+        if PROPAGATED.contains(&name.as_str()) {
+            variables.push((name, value.clone()));
+        }
+    }
+    let has = |name: &str| variables.iter().any(|(other, _)| other == name);
+    // The worker's own trace state belongs to another trace.
+    if has("TRACEPARENT") && !has("TRACESTATE") && std::env::var_os("TRACESTATE").is_some() {
+        variables.push(("TRACESTATE".to_owned(), String::new()));
+    }
+    variables
+}
