@@ -48,6 +48,8 @@ impl Member {
         if self.holds_connections && self.serving == Serving::Yes {
             if rebuild {
                 self.replica.count_not_held(HoldOutcome::HistoryReplaced);
+            } else if self.is_log_stuck(now) {
+                self.replica.count_not_held(HoldOutcome::NotServing);
             } else if records_moves {
                 (self.serving, self.holding) = (Serving::No, true);
                 shell.hold_clients();
@@ -63,6 +65,12 @@ impl Member {
             self.serve(Serving::No, shell);
             self.replica.idle(shell);
         }
+    }
+
+    /// Whether the log is too far behind for this server to join a leader soon. Its clients are better off elsewhere.
+    fn is_log_stuck(&self, now: Now) -> bool {
+        self.replica.is_log_full()
+            || self.log_timer.stalled_ms(now.mono_ms) >= self.options.leader.sync_limit_ms()
     }
 
     /// Closes the connections that were held for too long, and ends a hold that has none left.

@@ -6,7 +6,11 @@ use super::{Member, MemberShell, Next, Now, Phase};
 use crate::txn::{self, Txn, TxnHeader, kind};
 use crate::zab::election::Vote;
 use crate::zab::leader::{HandoverRefusal, HandoverStep};
-use crate::zab::{Proposal, ServerId};
+use crate::zab::{PeerState, Proposal, ServerId};
+
+/// The least time between two handovers of one server because of its slow log. It prevents flapping if the role itself
+/// makes a log slow.
+const SLOW_HANDOVER_INTERVAL_MS: u64 = 600_000;
 
 impl Member {
     /// Starts passing leadership to `successor`, or to an up-to-date voter. It proceeds with the next steps.
@@ -25,6 +29,30 @@ impl Member {
         matches!(&self.phase, Phase::Leading(leader) if leader.is_handing_over())
     }
 
+    /// Whether this server's leader may still need it for a quorum, although the other voters could form one.
+    pub(crate) fn is_needed_by_leader(&self) -> bool {
+        let is_released =
+            matches!(&self.phase, Phase::Learning(learner) if learner.notice().has_other_quorum);
+        !is_released && self.configs.committed().is_quorum(&self.connections.connected().collect())
+    }
+
+    /// Starts a handover if the epoch's zxids run out, or if this leader's log stays slow.
+    pub(super) fn hand_over_if_needed(&mut self, Now { mono_ms: now_ms, .. }: Now) {
+        let Phase::Leading(leader) = &mut self.phase else { return };
+        let has_waited =
+            self.slow_handover_ms.is_none_or(|last_ms| now_ms >= last_ms + SLOW_HANDOVER_INTERVAL_MS);
+        if leader.needs_new_epoch() && leader.start_handover(now_ms, None).is_ok() {
+            tracing::info!("starting a handover because the epoch's zxids are nearly exhausted");
+        } else if has_waited && leader.is_log_slow(now_ms) && leader.start_handover(now_ms, None).is_ok() {
+            self.slow_handover_ms = Some(now_ms);
+            let log_latency_ms = self.log_timer.latency_ms(now_ms);
+            tracing::warn!(
+                log_latency_ms,
+                "starting a handover because this server's disk is much slower than its followers'"
+            );
+        }
+    }
+
     pub(super) fn advance_handover(&mut self, now: Now, shell: &mut dyn MemberShell) {
         while let Phase::Leading(leader) = &mut self.phase
             && let Some(step) = leader.advance_handover(now.mono_ms)
@@ -38,6 +66,19 @@ impl Member {
                 }
                 HandoverStep::Cancelled => {
                     tracing::warn!("no successor responded; this server remains the leader")
+                }
+                HandoverStep::Appointed(successor) => {
+                    tracing::info!(%successor, "handing over leadership");
+                    self.replica.freeze();
+                    self.drain_upstream(now, shell);
+                    let state = self.successor_appointed(now, successor);
+                    self.stop(
+                        now,
+                        Next::Become(state, successor),
+                        false,
+                        self.retry_state.after_election(),
+                        shell,
+                    );
                 }
                 HandoverStep::Freeze => self.replica.freeze(),
                 HandoverStep::Mark(zxid) => leader.mark_successor(&empty_transaction(zxid, now)),
@@ -55,6 +96,15 @@ impl Member {
             }
             self.drain_upstream(now, shell);
         }
+    }
+
+    /// Prepares for the leadership of an appointed successor. Returns this server's state under it.
+    pub(super) fn successor_appointed(&mut self, now: Now, successor: ServerId) -> PeerState {
+        if successor == self.options.me {
+            return PeerState::Leading;
+        }
+        self.candidates.await_answer(now.mono_ms + self.options.learner.dial_delay_ms, successor, Some(0));
+        self.configs.learner_state(self.options.me)
     }
 }
 

@@ -8,9 +8,9 @@ use super::metrics::ActiveRole;
 use super::{DiskOp, Member, MemberShell, Next, Now, PeerConn, Phase};
 use crate::auth::{ConnAuth, Identity};
 use crate::replica::ensemble::RemoteRequest;
-use crate::replica::{HoldOutcome, Upstream};
+use crate::replica::{HoldOutcome, MoveRecord, Upstream};
 use crate::zab::leader::{Output, StepDownReason};
-use crate::zab::wire::{QuorumPacket, kind};
+use crate::zab::wire::{LearnerExtension, QuorumPacket, kind};
 
 /// Cache of parsed client identities. Every forwarded request carries its identities, and they mostly repeat.
 #[derive(Debug, Default)]
@@ -47,6 +47,16 @@ impl Member {
         let requests = packets.iter().filter(|packet| packet.kind == kind::REQUEST);
         self.replica.reserve(requests.filter_map(|request| Some(request.data.as_ref()?.len())));
         for packet in packets {
+            let Phase::Leading(leader) = &mut self.phase else { return };
+            let mut out = Vec::new();
+            let packet = match leader.extension(now.mono_ms, conn, packet, &mut out) {
+                Ok(extension) => {
+                    self.run_leader(now, out, shell);
+                    self.learner_extension(now, conn, extension, shell);
+                    continue;
+                }
+                Err(packet) => packet,
+            };
             let op = if packet.kind == kind::REQUEST { op_of(&packet) } else { None };
             if op == Some(OpCode::Sync) || packet.kind == kind::REVALIDATE {
                 // Propose all earlier requests first. A sync must wait for them, and a follower must receive
@@ -56,12 +66,34 @@ impl Member {
             }
             self.refresh_reconfig_view(op == Some(OpCode::Reconfig));
             let Phase::Leading(leader) = &mut self.phase else { return };
-            let mut out = Vec::new();
             leader.packet(now.mono_ms, conn, packet, &self.history, &mut out);
             self.run_leader(now, out, shell);
         }
         // Requests from one socket read are logged and proposed as one batch.
         self.replica.flush(shell);
+    }
+
+    /// Handles an extension packet on a leader or an observer master.
+    pub(super) fn learner_extension(
+        &mut self,
+        now: Now,
+        conn: PeerConn,
+        extension: Option<LearnerExtension>,
+        shell: &mut dyn MemberShell,
+    ) {
+        match (extension, &mut self.phase) {
+            (Some(LearnerExtension::Confirm(sessions)), _) => {
+                self.pass_on_confirmation(now, Some(conn), sessions, shell)
+            }
+            // Leaders ignore the timeouts in a report.
+            (Some(LearnerExtension::Heartbeat(sessions)), Phase::Learning(learner)) => {
+                learner.touched(sessions.into_iter().map(|session| (session, 0)));
+            }
+            (Some(LearnerExtension::Heartbeat(sessions)), _) => {
+                sessions.into_iter().for_each(|session| self.replica.touch(session, now));
+            }
+            (None, _) => {}
+        }
     }
 
     /// Passes the replica's proposals and syncs to the leader, then flushes the learners' outboxes.
@@ -95,9 +127,14 @@ impl Member {
             self.next_ticket += 1;
             leader.sync_local(self.next_ticket);
         }
+        leader.set_log_full(self.replica.is_log_full());
         leader.flush(now.mono_ms, &self.history, &mut out);
+        let confirmed = leader.take_confirmed();
         leader.take_started_transfers().for_each(|started| self.metrics.transfer_started(started));
         self.run_leader(now, out, shell);
+        if let Some(refused) = confirmed {
+            self.confirm_own(&refused, shell);
+        }
     }
 
     pub(super) fn run_leader(&mut self, now: Now, out: Vec<Output>, shell: &mut dyn MemberShell) {
@@ -123,12 +160,13 @@ impl Member {
                 | Output::StreamSnapshot { .. } => {}
                 Output::Active { epoch } => {
                     tracing::info!(%epoch, last_zxid = %self.replica.last_zxid(), "LEADING: a quorum has synchronized with this server");
+                    assert!(epoch >= self.epochs.accepted, "leading epoch {epoch} after {:?}", self.epochs);
                     self.election.refresh(epoch);
                     self.replica.lead(epoch, now);
                     self.committed_up_to(now, self.replica.last_zxid(), shell);
                     self.metrics.available(now, ActiveRole::Leader);
                     self.connector.established();
-                    self.candidates.forget_failures();
+                    self.candidates.leader_established();
                     if self.options.leader_serves {
                         self.resume_clients(now, epoch, shell);
                     } else {
@@ -153,11 +191,9 @@ impl Member {
                 }
                 Output::Revalidate { conn, sid, session, timeout_ms } => {
                     self.metrics.revalidation_requested();
-                    let valid = self.replica.revalidate_for(sid, session, timeout_ms, now, shell);
-                    if self.notice.records_moves {
-                        leader.revalidated_after(self.replica.last_prepared(), conn, session, valid);
-                    } else {
-                        leader.revalidated(conn, session, valid);
+                    match self.replica.move_to_learner(sid, session, timeout_ms, now, shell) {
+                        Some(MoveRecord::Pending(record)) => leader.moved(conn, session, record),
+                        record => leader.revalidated(conn, session, record.is_some()),
                     }
                 }
                 Output::SyncDone(_) => self.replica.sync_done(shell),

@@ -1,15 +1,15 @@
 //! Executes the outputs of [`Learner`](crate::zab::learner::Learner).
 
-use zk_proto::Zxid;
+use zk_proto::{SessionId, Zxid};
 
 use super::metrics::ActiveRole;
 use super::{Dial, DiskOp, Member, MemberShell, Next, Now, PeerConn, Phase, Serving, is_serving};
-use crate::replica::{HoldOutcome, Upstream};
+use crate::replica::{HoldOutcome, MoveRecord, Upstream};
 use crate::tree::Tree;
 use crate::zab::Proposal;
 use crate::zab::leader::RequestOrigin;
-use crate::zab::learner::{Ended, Forward, Output};
-use crate::zab::wire::{LeaderNotice, QuorumPacket, ToLearner, kind};
+use crate::zab::learner::{Ended, Forward, Output, Reason};
+use crate::zab::wire::{LeaderExtension, QuorumPacket, ToLearner, kind};
 
 impl Member {
     pub(super) fn packets(
@@ -43,8 +43,13 @@ impl Member {
         let mut out = Vec::with_capacity(packets.len());
         for packet in packets {
             let Phase::Learning(learner) = &mut self.phase else { break };
+            if let Some(extension) = learner.extension(now.mono_ms, conn, &packet, &mut out) {
+                self.run_learner(now, std::mem::take(&mut out), shell);
+                self.leader_extension(now, extension, shell);
+                continue;
+            }
             if packet.kind == kind::PING
-                && learner.noticed(conn, LeaderNotice::of(&packet))
+                && learner.conn() == Some(conn)
                 && learner.is_established()
                 && self.serving != Serving::Yes
             {
@@ -58,7 +63,39 @@ impl Member {
             }
         }
         self.run_learner(now, out, shell);
-        self.apply_backpressure(conn, shell);
+        self.apply_backpressure(shell);
+    }
+
+    fn leader_extension(&mut self, now: Now, extension: LeaderExtension, shell: &mut dyn MemberShell) {
+        match extension {
+            LeaderExtension::Confirmed(refused) => self.leader_confirmed(refused, shell),
+            LeaderExtension::Moved { session, record } => {
+                self.revalidated(session, Some(MoveRecord::Pending(record)), shell);
+            }
+            LeaderExtension::Successor(successor) if !self.configs.committed().is_voter(successor) => {}
+            LeaderExtension::Successor(successor) => {
+                let (state, mut out) = (self.successor_appointed(now, successor), Vec::new());
+                if let Phase::Learning(learner) = &mut self.phase {
+                    learner.follow_successor(state, successor, &mut out);
+                }
+                self.run_learner(now, out, shell);
+            }
+        }
+    }
+
+    /// Routes the leader's reply to a REVALIDATE. `record` is `None` if the session is not valid.
+    fn revalidated(&mut self, session: SessionId, record: Option<MoveRecord>, shell: &mut dyn MemberShell) {
+        let zxid = match record {
+            Some(MoveRecord::Pending(zxid)) => Some(zxid),
+            _ => None,
+        };
+        match self.observers.as_mut().map(|master| master.revalidated_with(session, record.is_some(), zxid)) {
+            None | Some(RequestOrigin::Own) => self.replica.revalidated_with(session, record, shell),
+            Some(RequestOrigin::Observer(_)) if record.is_some() => {
+                self.replica.moved_to_observer(session, shell)
+            }
+            Some(RequestOrigin::Observer(_)) => {}
+        }
     }
 
     /// Reports the sessions of the held connections in the reply to a PING, and only then resumes them. A client's lease
@@ -77,10 +114,12 @@ impl Member {
         self.resume_clients(now, epoch, shell);
     }
 
-    /// Pauses reading from the leader while too many packets wait for the disk.
-    pub(super) fn apply_backpressure(&self, conn: PeerConn, shell: &mut dyn MemberShell) {
-        if let Phase::Learning(learner) = &self.phase {
-            shell.pause(conn, !learner.wants_input());
+    /// Pauses reading from the leader while too many packets or applied transactions wait for the disk.
+    pub(super) fn apply_backpressure(&self, shell: &mut dyn MemberShell) {
+        if let Phase::Learning(learner) = &self.phase
+            && let Some(conn) = learner.conn()
+        {
+            shell.pause(conn, !learner.wants_input() || self.replica.is_log_full());
         }
     }
 
@@ -213,6 +252,7 @@ impl Member {
                         (ActiveRole::Follower, "FOLLOWING")
                     };
                     tracing::info!(leader = %learner.leader(), %epoch, last_zxid = %committed, "{state}: synchronized with the leader");
+                    assert!(epoch == self.epochs.current, "following epoch {epoch} with {:?}", self.epochs);
                     self.flush_learned(shell);
                     self.committed_up_to(now, committed, shell);
                     self.election.refresh(epoch);
@@ -222,21 +262,17 @@ impl Member {
                         self.serve(Serving::Yes, shell);
                     }
                     self.connector.established();
-                    self.candidates.forget_failures();
+                    self.candidates.leader_established();
                     self.metrics.available(now, role);
                     self.start_observer_master(now, epoch, committed, shell);
                 }
                 Output::Revalidated { session, valid } => {
-                    let origin = self.observers.as_mut().map(|master| master.revalidated(session, valid));
-                    match origin {
-                        None | Some(RequestOrigin::Own) => {
-                            self.replica.revalidated(session, valid, now, shell)
-                        }
-                        Some(RequestOrigin::Observer(_)) if valid => {
-                            self.replica.moved_to_observer(session, shell)
-                        }
-                        Some(RequestOrigin::Observer(_)) => {}
-                    }
+                    let record = if learner.notice().commits_moves {
+                        MoveRecord::Applied
+                    } else {
+                        MoveRecord::Unknown
+                    };
+                    self.revalidated(session, valid.then_some(record), shell);
                 }
                 Output::SyncDone { .. } => {
                     let origin = self.observers.as_mut().map(|master| master.sync_done());
@@ -268,10 +304,19 @@ impl Member {
         let Phase::Learning(learner) = &self.phase else { return };
         let leader = learner.leader();
         if !learner.has_heard_leader() {
-            self.candidates.unanswered(leader);
+            self.candidates.unanswered(now.mono_ms, leader);
+        } else if ended.redial {
+            self.candidates.answered();
         }
         let dial_error = self.connector.attempt_ended(leader);
-        tracing::warn!(%leader, reason = %ended.reason, dial_error = dial_error.as_deref(), "stopped following the leader");
+        match &ended.reason {
+            reason @ Reason::HandedOver(_) => {
+                tracing::info!(%leader, %reason, "stopped following the leader")
+            }
+            reason => {
+                tracing::warn!(%leader, %reason, dial_error = dial_error.as_deref(), "stopped following the leader")
+            }
+        }
         let next = match ended.next {
             Some((state, leader)) => Next::Become(state, leader),
             None if ended.redial => Next::Become(self.configs.learner_state(self.options.me), leader),

@@ -63,6 +63,13 @@ impl Member {
                     if state == PeerState::Following {
                         self.candidates.elected(now.mono_ms, leader);
                     }
+                    // An observer may have to try several observer masters.
+                    let dials_leader = state == PeerState::Following
+                        || state == PeerState::Observing && self.options.observer_master_port.is_none();
+                    if dials_leader {
+                        let dial_ms = now.mono_ms + self.options.learner.dial_delay_ms;
+                        self.candidates.await_answer(dial_ms, leader, self.notice.timeout_ms);
+                    }
                     self.retry_state = self.retry_state.after_election();
                     self.retry_state.ask_snapshot |= self.damaged;
                     self.enter_role(now, state, leader, shell);
@@ -123,7 +130,6 @@ impl Member {
                         self.election.repeat_vote(from, &mut out);
                     }
                     if matches!(self.phase, Phase::Looking(_))
-                        && notification.state == PeerState::Looking
                         && self.is_passed_over(now, ServerId(notification.leader))
                     {
                         self.run_election(now, out, shell);
@@ -184,8 +190,11 @@ impl Member {
                 learner.give_up(&mut out);
                 self.run_learner(now, out, shell);
             }
-            // A better candidate appeared just after this server had counted the votes, and its voters have switched.
-            Phase::Leading(leader) if self.election.is_outvoted_by(announcement) => {
+            // A better candidate appeared just after this server had counted the votes, or its voters could not reach it.
+            Phase::Leading(leader)
+                if self.election.is_outvoted_by(announcement)
+                    || announcement.round > self.election.round() =>
+            {
                 let mut out = Vec::new();
                 leader.outvoted(from, &mut out);
                 self.run_leader(now, out, shell);

@@ -176,7 +176,7 @@ impl MemberMetrics {
         }
     }
 
-    /// Records the latency of every transaction that became durable, committed or applied.
+    /// Records the latency of every transaction that became durable or committed.
     pub(super) fn progressed(&mut self, now: Now, history: &History, before: Progress, after: Progress) {
         let Some(role) = self.role else { return };
         let recorder = self.recorder();
@@ -197,7 +197,7 @@ impl MemberMetrics {
             ActiveRole::Follower | ActiveRole::Observer => Latency::CommitPropagationLatency,
         };
         record(commit, Progress::committed);
-        record(Latency::PropagationLatency, Progress::applied);
+        record(Latency::PropagationLatency, Progress::committed);
     }
 
     /// Counts the mismatches that the current tree, with `total` of them, has had since the last call.
@@ -270,7 +270,7 @@ mod tests {
         for (latency, us) in [
             (Latency::QuorumAckLatency, 3000),
             (Latency::ProposalAckCreationLatency, 7000),
-            (Latency::PropagationLatency, 7000),
+            (Latency::PropagationLatency, 3000),
         ] {
             let values = metrics.snapshot().latency(latency).values;
             assert_eq!((values.count, values.sum), (1, us), "{latency:?}");

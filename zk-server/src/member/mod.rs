@@ -12,6 +12,7 @@
 //! | `observer_master` | serves observers from a follower |
 //! | `transition` | role changes and completed disk operations |
 //! | `clients` | whether client connections are served, held or closed |
+//! | `confirmations` | proofs of session leases |
 //! | `handover` | passing leadership to another voter |
 //! | `configurations`, `config_files` | the committed and proposed membership, and its files |
 //! | `progress` | commit and durability watermarks |
@@ -29,6 +30,7 @@ mod candidates;
 mod clients;
 mod config_files;
 mod configurations;
+mod confirmations;
 mod connector;
 mod counts;
 mod disk;
@@ -70,6 +72,7 @@ pub use crate::compat::member::*;
 use crate::replica::messages::{Input as ReplicaInput, Now};
 use crate::replica::{HoldOutcome, Replica, Role};
 use crate::tree::Tree;
+use crate::zab::ack_timer::AckTimer;
 use crate::zab::election::{ConnTable, Election};
 use crate::zab::ensemble::Ensemble;
 use crate::zab::history::History;
@@ -142,6 +145,11 @@ pub struct Member {
     lost_leader: Option<ServerId>,
     ticked_ms: u64,
     progress: Progress,
+    /// The latency of the local log.
+    log_timer: AckTimer,
+    /// When this server last started a handover because its log was slow.
+    slow_handover_ms: Option<u64>,
+    confirmations: confirmations::Confirmations,
     /// The data on disk is corrupt. The server does not vote until a leader's history has replaced it.
     damaged: bool,
     /// Cached credentials of forwarded requests.
@@ -192,6 +200,9 @@ impl Member {
             lost_leader: None,
             ticked_ms: 0,
             progress: Progress::new(mark, last),
+            log_timer: AckTimer::default(),
+            slow_handover_ms: None,
+            confirmations: Default::default(),
             damaged,
             remote_auth: Default::default(),
             retry_state: RetryState { ask_snapshot: damaged, ..RetryState::default() },
@@ -264,11 +275,11 @@ impl Member {
                 self.run_connections(now, out, shell);
             }
             Input::Packets { conn, packets } => self.packets(now, conn, packets, shell),
-            Input::Heard { conn } => {
-                if let Phase::Learning(learner) = &mut self.phase {
-                    learner.heard(now.mono_ms, conn);
-                }
-            }
+            Input::Heard { conn } => match &mut self.phase {
+                Phase::Learning(learner) => learner.heard(now.mono_ms, conn),
+                Phase::Leading(leader) => leader.heard(now.mono_ms, conn),
+                Phase::New | Phase::Looking(_) | Phase::Stopping(_) => {}
+            },
             Input::SnapshotReceived { conn, tree } => self.snapshot_received(now, conn, tree),
             Input::SnapshotSent { conn } => {
                 if let Phase::Leading(leader) = &mut self.phase {
@@ -292,6 +303,10 @@ impl Member {
         }
         self.drain_upstream(now, shell);
         self.advance_handover(now, shell);
+        // A tree from a leader is not in the log until it is installed, which is not the log's latency.
+        let appended =
+            if is_serving(self.replica.role()) { self.history.last() } else { self.progress.durable() };
+        self.log_timer.update(now.mono_ms, appended, self.progress.durable());
         shell.flush();
     }
 
@@ -304,7 +319,7 @@ impl Member {
         let reconfig =
             matches!(&input, ReplicaInput::Submit(submission) if submission.asks_for(OpCode::Reconfig));
         self.refresh_reconfig_view(reconfig || self.replica.has_backlog());
-        let mismatches = durable.map(|_| self.replica.digest_mismatches());
+        let was_log_full = self.replica.is_log_full();
         // Elections need a finer clock than sessions.
         if !tick || now.mono_ms >= self.next_replica_tick_ms || self.replica.has_backlog() {
             self.replica.step(now, input, shell);
@@ -313,15 +328,10 @@ impl Member {
             self.next_replica_tick_ms = now.mono_ms + self.options.replica_tick_ms;
         }
         if let Some(zxid) = durable {
-            // Transactions that were committed before they became durable here have just been applied.
-            if mismatches != Some(self.replica.digest_mismatches())
-                && let Phase::Learning(learner) = &mut self.phase
-            {
-                let mut out = Vec::new();
-                learner.diverged(zxid, &mut out);
-                self.run_learner(now, out, shell);
-            }
             self.log_durable(now, zxid, shell);
+            if was_log_full {
+                self.apply_backpressure(shell);
+            }
         }
         if tick {
             self.tick(now, shell);
@@ -367,11 +377,9 @@ impl Member {
                 if stalled {
                     leader.excuse_silence(now.mono_ms + STALL_MS);
                 }
-                if leader.needs_new_epoch() && leader.start_handover(now.mono_ms, None).is_ok() {
-                    tracing::info!("starting a handover because the epoch's zxids are nearly exhausted");
-                }
                 leader.tick(now.mono_ms, &mut out);
                 self.run_leader(now, out, shell);
+                self.hand_over_if_needed(now);
             }
             Phase::Learning(learner) => {
                 let mut out = Vec::new();
@@ -404,6 +412,7 @@ impl Member {
             }
             Phase::New | Phase::Stopping(_) => {}
         }
+        self.request_confirmations(now, shell);
         if self.serving == Serving::Yes
             && self.replica.keeps_log()
             && let Some(zxid) = self.progress.take_unsaved_commit()
@@ -432,20 +441,21 @@ impl Member {
         }
     }
 
-    /// Marks everything up to `zxid` as committed and applies the part that is durable. Returns `false` on a
-    /// digest mismatch.
+    /// Marks everything up to `zxid` as committed and applies it. Returns `false` on a digest mismatch.
     fn committed_up_to(&mut self, now: Now, zxid: Zxid, shell: &mut dyn MemberShell) -> bool {
         let before = self.progress;
         self.progress.commit_up_to(zxid);
         let digests_match = self.replica.commit(zxid, shell);
+        let (applied, committed) = (self.replica.last_zxid(), self.progress.committed());
+        assert!(applied <= committed, "{applied} is applied, but only {committed} is committed");
         self.progressed(now, before);
         digests_match
     }
 
-    /// Measures the transactions that the watermarks have passed, then lets the history evict applied ones.
+    /// Measures the transactions that the watermarks have passed, then lets the history evict finished ones.
     fn progressed(&mut self, now: Now, before: Progress) {
         self.metrics.progressed(now, &self.history, before, self.progress);
-        self.history.finish(self.progress.applied());
+        self.history.finish(self.progress.finished());
     }
 
     /// Replaces the tree without losing its digest mismatch count.

@@ -34,7 +34,10 @@ impl Member {
         };
         let mut options = self.options.leader.clone();
         options.backlog_bytes_max = self.options.observer_backlog_bytes_max;
-        self.observers = Some(Box::new(ObserverMaster::new(start, options, now.mono_ms)));
+        let master = self.observers.insert(Box::new(ObserverMaster::new(start, options, now.mono_ms)));
+        if learner.is_extended() {
+            master.accept_extensions();
+        }
         shell.listen_to_observers(true);
     }
 
@@ -54,7 +57,10 @@ impl Member {
         let mut out = Vec::new();
         for packet in packets {
             let Some(master) = &mut self.observers else { return };
-            master.packet(now.mono_ms, conn, packet, &self.history, &mut out);
+            match master.extension(now.mono_ms, conn, packet, &mut out) {
+                Ok(extension) => self.learner_extension(now, conn, extension, shell),
+                Err(packet) => master.packet(now.mono_ms, conn, packet, &self.history, &mut out),
+            }
         }
         self.run_master(now, out, shell);
     }

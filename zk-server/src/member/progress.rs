@@ -28,8 +28,8 @@ impl Progress {
         self.durable
     }
 
-    /// The last transaction that is both committed and durable, and therefore applied.
-    pub(super) fn applied(self) -> Zxid {
+    /// The last transaction that is both committed and durable on this server.
+    pub(super) fn finished(self) -> Zxid {
         self.committed.min(self.durable)
     }
 
@@ -51,10 +51,10 @@ impl Progress {
         self.durable = self.durable.min(zxid);
     }
 
-    /// Returns the commit watermark if it has advanced since the last call.
+    /// Returns the durable part of the commit watermark if it has advanced since the last call.
     pub(super) fn take_unsaved_commit(&mut self) -> Option<Zxid> {
-        (self.committed > self.saved).then(|| {
-            self.saved = self.committed;
+        (self.finished() > self.saved).then(|| {
+            self.saved = self.finished();
             self.saved
         })
     }

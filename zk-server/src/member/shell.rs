@@ -78,7 +78,8 @@ pub enum DiskOp {
         /// Maximum size of the range.
         bytes_max: u64,
     },
-    /// Persists the commit watermark lazily. Has no completion.
+    /// Persists the commit watermark lazily. Has no completion. The zxid is already durable, so this may overtake the
+    /// queue, and it must not split a group commit.
     NoteCommitted(Zxid),
     /// Writes the dynamic configuration files. Has no completion, because the log also holds the
     /// configuration.

@@ -7,7 +7,7 @@ use crate::zab::learner::{self, Learner, RetryState};
 use crate::zab::{PeerState, ServerId};
 
 impl Member {
-    /// Enters the role that an election or a reconfiguration assigned.
+    /// Enters the role that an election, a handover or a reconfiguration assigned.
     pub(super) fn enter_role(
         &mut self,
         now: Now,
@@ -30,7 +30,7 @@ impl Member {
                     last_seen: self.configs.last_seen(),
                 };
                 let leader = Leader::new(elected, self.options.leader.clone(), now.mono_ms, &mut out);
-                self.phase = Phase::Leading(Box::new(leader.with_notice(self.notice)));
+                self.phase = Phase::Leading(Box::new(leader.with_extensions(self.notice)));
                 shell.listen(true);
                 let mut announcement = Vec::new();
                 self.election.announce(&mut announcement);
@@ -58,7 +58,7 @@ impl Member {
                 let mut options = self.options.learner.clone();
                 options.dial_delay_ms =
                     options.dial_delay_ms.max(self.connector.backoff_ms(leader, &options));
-                let learner = Learner::new(start, options, now.mono_ms, &mut out);
+                let learner = Learner::new(start, options, now.mono_ms, &mut out).with_extensions();
                 self.phase = Phase::Learning(Box::new(learner));
                 self.run_learner(now, out, shell);
             }
@@ -92,6 +92,7 @@ impl Member {
         for conn in self.links.clear() {
             shell.close(conn, "this server is changing its role");
         }
+        self.confirmations = Default::default();
         self.metrics.unavailable(now);
         self.retry_state = retry_state;
         self.suspend_clients(now, rebuild, shell);
@@ -181,10 +182,6 @@ impl Member {
         self.run_leader(now, lead, shell);
         self.run_learner(now, learn, shell);
         // Resume reading from the leader if packets waiting for this operation had paused it.
-        let observes = |conn| self.observers.as_ref().is_some_and(|master| master.serves(conn));
-        self.links
-            .conns()
-            .filter(|&conn| !observes(conn))
-            .for_each(|conn| self.apply_backpressure(conn, shell));
+        self.apply_backpressure(shell);
     }
 }

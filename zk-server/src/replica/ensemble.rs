@@ -7,13 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use zk_proto::{ErrorCode, OpCode, SessionId, Zxid};
 
-use super::Replica;
 use super::messages::{Now, OutboundMessage, Shell};
 use super::pipeline::{Deferred, DeferredKind, Origin};
 use super::prepare::{Prepare, WriteRequest};
 use super::sessions::all_sessions;
 use super::sweep::Sweep;
 use super::watching::WatchCollector;
+use super::{MoveRecord, Replica};
 use crate::auth::{ConnAuth, Identity};
 use crate::session::{NO_OWNER, SessionTracker};
 use crate::tree::{Observer, SnapshotPin, Tree};
@@ -24,6 +24,9 @@ use crate::zab::{Epoch, Proposal, ServerId};
 
 /// The highest zxid counter in an epoch. Reaching it forces a new epoch (ZOOKEEPER-1277).
 pub(super) const COUNTER_MAX: u32 = u32::MAX - 1;
+
+/// How far the log may be behind the tree, in bytes. The last commit can exceed it.
+const LOG_LAG_BYTES_MAX: usize = 64 << 20;
 
 /// The replica's part in ordering transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -142,6 +145,8 @@ impl Replica {
         self.pipeline.discard_open();
         self.connecting.clear();
         self.syncing.clear();
+        self.unconfirmed.clear();
+        self.pinned = None;
         self.keeps_log = true;
         self.revalidating.clear();
         self.touched.clear();
@@ -167,11 +172,6 @@ impl Replica {
     /// Makes a leader prepare no more transactions. Requests wait until its role ends.
     pub(crate) fn freeze(&mut self) {
         self.frozen = true;
-    }
-
-    /// The zxid of the last transaction that this leader has prepared.
-    pub(crate) fn last_prepared(&self) -> Zxid {
-        self.prepare.last_zxid()
     }
 
     /// Switches an idle replica to read-only mode.
@@ -369,13 +369,24 @@ impl Replica {
         self.shared.tree.write().set_digests_hold_behind(zxid);
     }
 
-    /// Commits all transactions up to `zxid`. Returns `false` if an applied transaction had a digest mismatch.
+    /// Commits and applies all transactions up to `zxid`, even before they are durable on this server. Returns `false` if
+    /// one had a digest mismatch.
     pub fn commit(&mut self, zxid: Zxid, shell: &mut dyn Shell) -> bool {
         self.pipeline.commit(zxid);
         let before = self.digest_mismatches();
         self.apply_ready(shell);
         self.deliver(shell);
         self.digest_mismatches() == before
+    }
+
+    /// Bytes of the transactions that are applied and not yet durable on this server.
+    pub(crate) fn log_lag_bytes(&self) -> usize {
+        self.pipeline.unsynced_bytes()
+    }
+
+    /// Whether further commits must wait for the log.
+    pub(crate) fn is_log_full(&self) -> bool {
+        self.log_lag_bytes() >= LOG_LAG_BYTES_MAX
     }
 
     /// Number of transactions after which the tree digest differed from the leader's.
@@ -400,6 +411,10 @@ impl Replica {
             _ => {
                 let Some(op) = OpCode::from_i32(op) else { return };
                 let known = self.sessions.check_owner(session, owner);
+                if known.is_ok() {
+                    // The learner's report of this activity may be late.
+                    self.sessions.touch(session, now.mono_ms);
+                }
                 let unknown = known == Err(ErrorCode::UNKNOWN_SESSION);
                 let ephemerals = if unknown { Err(ErrorCode::SESSION_EXPIRED) } else { known };
                 // An unknown session may be a local session of the learner.
@@ -445,15 +460,25 @@ impl Replica {
         now: Now,
         shell: &mut dyn Shell,
     ) -> bool {
+        self.move_to_learner(from, session, timeout_ms, now, shell).is_some()
+    }
+
+    /// Like [`Replica::revalidate_for`]. Returns the record of the move, or `None` if the session is no longer valid.
+    pub(crate) fn move_to_learner(
+        &mut self,
+        from: ServerId,
+        session: SessionId,
+        timeout_ms: i32,
+        now: Now,
+        shell: &mut dyn Shell,
+    ) -> Option<MoveRecord> {
         let known = self.sessions.is_tracked(session) && !self.sessions.is_closing(session);
         if !known || self.sessions.is_local(session) {
-            return false;
+            return None;
         }
-        self.close_owner(session, None);
-        self.sessions.attach(session, timeout_ms, owner_of(from), now.mono_ms);
-        self.record_move(Origin::Server, now, session, timeout_ms);
+        let record = self.move_session(now, session, timeout_ms, owner_of(from));
         self.deliver(shell);
-        true
+        Some(record.map_or(MoveRecord::Unknown, MoveRecord::Pending))
     }
 
     /// Records that a session moved to one of this server's observers, which the leader treats as the same owner.

@@ -9,13 +9,13 @@ use zk_proto::{
     CreateMode, CreateRequest, ErrorCode, MAX_TTL_MS, MultiOp, OpCode, Reader, Request, SessionId, Zxid,
 };
 
-use super::Replica;
 use super::ensemble::{Role, Upstream};
 use super::messages::{Now, OutboundMessage, Shell, thread_of};
-use super::pipeline::{Deferred, DeferredKind, Origin};
+use super::pipeline::Origin;
 use super::replies::{encode_reply, stamp};
 use super::sessions::own_connection;
 use super::waiting::{Done, ForwardedWrite, PendingRequest};
+use super::{MoveRecord, Replica};
 use crate::auth::ConnAuth;
 use crate::tree::{Tree, is_poison, is_poison_data, is_poison_update};
 use crate::txn::{TxnHeader, kind};
@@ -80,7 +80,11 @@ impl Replica {
             self.send(conn, OutboundMessage::Close { conn, session });
             return;
         }
-        let (close, with_stat, after) = (op == OpCode::CloseSession, with_stat(op, body), self.last_proposed);
+        let (close, with_stat) = (op == OpCode::CloseSession, with_stat(op, body));
+        let after = match self.conn(conn).move_record {
+            MoveRecord::Pending(record) => self.last_proposed.max(record),
+            MoveRecord::Applied | MoveRecord::Unknown => self.last_proposed,
+        };
         let write = ForwardedWrite { op, body: Bytes::copy_from_slice(body), auth: auth.clone() };
         self.send_write(session, cxid, &write);
         let what = PendingRequest::Write { session, cxid, close, with_stat, after };
@@ -155,10 +159,7 @@ impl Replica {
     /// Completes the syncs that precede a write that is about to be applied, so that the reads between them do not see
     /// the write. It was sent after them and has committed, so the tree has everything that they wait for.
     pub(super) fn complete_earlier_syncs(&mut self, tree: &Tree, conn: ConnId) {
-        if self.syncing.is_empty() && self.hold.is_none() {
-            return;
-        }
-        while let Some(PendingRequest::Sync { ticket, .. }) = self.waiting.find(conn, |_| true) {
+        while let Some(ticket) = self.waiting.leading_sync(conn) {
             self.synced(tree, conn, ticket);
         }
     }
@@ -173,19 +174,24 @@ impl Replica {
 
     /// Handles the leader's reply to [`Upstream::Revalidate`].
     pub fn revalidated(&mut self, session: SessionId, valid: bool, _now: Now, shell: &mut dyn Shell) {
+        self.revalidated_with(session, valid.then_some(MoveRecord::Applied), shell);
+    }
+
+    /// Like [`Replica::revalidated`]. `record` is `None` if the session is not valid.
+    pub(crate) fn revalidated_with(
+        &mut self,
+        session: SessionId,
+        record: Option<MoveRecord>,
+        shell: &mut dyn Shell,
+    ) {
         let Some(at) = self.revalidating.iter().position(|waiting| waiting.session == session) else {
             return;
         };
         let Some(handshake) = self.revalidating.remove(at) else { return };
         let Some(conn) = self.connection_of(handshake) else { return };
-        if valid {
-            // The leader has committed the record of this move, which closes the session's connection when applied.
-            let deferred = Deferred { conn, what: DeferredKind::Revalidated(handshake) };
-            if self.pipeline.defer_after_committed(deferred).is_some() {
-                self.attach_revalidated(handshake);
-            }
-        } else {
-            self.send(conn, OutboundMessage::SessionRefused { conn });
+        match record {
+            Some(record) => self.attach_revalidated(conn, handshake, record),
+            None => self.send(conn, OutboundMessage::SessionRefused { conn }),
         }
         self.deliver(shell);
     }
@@ -198,15 +204,15 @@ impl Replica {
     }
 
     /// Makes a revalidated handshake the owner of its session.
-    pub(super) fn attach_revalidated(&mut self, handshake: Revalidating) {
-        let Some(conn) = self.connection_of(handshake) else { return };
+    fn attach_revalidated(&mut self, conn: ConnId, handshake: Revalidating, record: MoveRecord) {
+        self.conn(conn).move_record = record;
         let Revalidating { session, ticket, timeout_ms, .. } = handshake;
         self.close_owner(session, Some(conn));
         // A learner expires no global session, so the time does not matter.
         self.sessions.add(session, timeout_ms, u64::from(conn.0), 0);
         self.sessions.attach(session, timeout_ms, u64::from(conn.0), 0);
         self.touched.insert(session, timeout_ms);
-        if self.is_observer {
+        if self.is_observer && !matches!(record, MoveRecord::Pending(_)) {
             // Sync first, or a write from the previous connection could be matched to a new request with the same xid.
             self.waiting.push(conn, PendingRequest::Resume { ticket, session, timeout_ms });
             let mut path = Vec::new();
@@ -217,14 +223,12 @@ impl Replica {
         }
     }
 
-    /// Completes the oldest outstanding sync. Its reply is sent once all committed transactions are applied.
+    /// Completes the oldest outstanding sync.
     pub fn sync_done(&mut self, shell: &mut dyn Shell) {
         let Some((conn, ticket)) = self.syncing.pop_front() else { return };
-        let deferred = Deferred { conn, what: DeferredKind::Synced { ticket } };
-        if let Some(deferred) = self.pipeline.defer_after_committed(deferred) {
-            let shared = self.shared.clone();
-            self.resolve(&shared.tree.read(), deferred);
-        }
+        assert!(!self.pipeline.next_is_ready(), "the reply to a sync overtakes a committed transaction");
+        let shared = self.shared.clone();
+        self.synced(&shared.tree.read(), conn, ticket);
         self.deliver(shell);
     }
 
@@ -252,7 +256,7 @@ impl Replica {
         Some((conn, what))
     }
 
-    pub(super) fn synced(&mut self, tree: &Tree, conn: ConnId, ticket: u64) {
+    fn synced(&mut self, tree: &Tree, conn: ConnId, ticket: u64) {
         let is_it = |what: &PendingRequest| match what {
             PendingRequest::Sync { ticket: of, .. } | PendingRequest::Resume { ticket: of, .. } => {
                 *of == ticket

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 
 use zk_proto::{OpCode, SessionId};
 
-use super::Replica;
 use super::ensemble::{COUNTER_MAX, Role};
 use super::messages::{Item, ItemKind, Now, OutboundBatch, OutboundMessage, Shell, Submission, conn_id};
 use super::waiting::PendingRequest;
+use super::{MoveRecord, Replica};
 use crate::session::{NO_OWNER, SessionTracker};
 use crate::tree::Tree;
 use crate::watch::ConnId;
@@ -43,13 +43,13 @@ pub(crate) enum HoldOutcome {
     HistoryReplaced,
     /// There may have been a leader in between, and it may not have recorded session moves.
     EpochSkipped,
-    /// A write may or may not take effect.
+    /// A write may or may not take effect, or the record of the session's move was lost.
     WriteInDoubt,
     /// [`WITHHELD_BYTES_MAX`] was exceeded.
     Overflow,
     /// The lost leader did not record session moves, or an observer master is in between.
     Unsupported,
-    /// The server is stopping, entered read-only mode, or leads without serving clients.
+    /// The server is stopping, has a stalled log, entered read-only mode, or leads without serving clients.
     NotServing,
 }
 
@@ -336,6 +336,10 @@ impl Replica {
     ) -> Result<(), HoldOutcome> {
         if !self.owns(conn, session) || !(self.sessions.is_local(session) || tree.has_session(session.0)) {
             return Err(HoldOutcome::SessionGone);
+        }
+        // Without the record of its move, the session's previous connection may be resumed too.
+        if self.conn(conn).move_record != MoveRecord::Applied {
+            return Err(HoldOutcome::WriteInDoubt);
         }
         let requests = self.waiting.unanswered(conn);
         // A proposed reconfiguration can take effect without its transaction. Leaders do not check who sends

@@ -5,11 +5,13 @@
 //! observer forwards requests to the leader and applies its proposals. [`ensemble`] has the methods that only
 //! ensemble members use.
 
+mod confirmation;
 pub mod ensemble;
 mod forwarding;
 mod hold;
 mod local;
 pub mod messages;
+mod moves;
 mod pipeline;
 pub mod prepare;
 pub mod read;
@@ -27,12 +29,14 @@ use std::sync::Arc;
 
 use zk_proto::{ErrorCode, OpCode, SessionId, Zxid};
 
+pub(crate) use self::confirmation::ConfirmationRequest;
 pub use self::ensemble::{Role, Upstream};
 use self::forwarding::{is_rejected_locally, with_stat};
 pub(crate) use self::hold::HoldOutcome;
 use self::messages::{
     Input, Item, ItemKind, Now, OutboundBatch, OutboundMessage, Shell, Submission, slot_of, thread_of,
 };
+pub(crate) use self::moves::MoveRecord;
 pub use self::pipeline::Records;
 use self::pipeline::{Deferred, DeferredKind, Origin, Pipeline};
 use self::prepare::{Prepare, PrepareOptions, WriteRequest};
@@ -47,7 +51,7 @@ use self::watching::WatchCollector;
 use crate::audit::Entry;
 use crate::auth::ConnAuth;
 use crate::session::{Passwords, RecentlyClosed, SessionIdGenerator, SessionTracker};
-use crate::tree::Tree;
+use crate::tree::{SnapshotPin, Tree};
 use crate::txn;
 use crate::watch::ConnId;
 
@@ -99,6 +103,8 @@ struct ConnState {
     session: Option<SessionId>,
     /// The ticket of its revalidation, or 0 if there is none.
     revalidation: u64,
+    /// The transaction that records the move of its session to this connection.
+    move_record: MoveRecord,
 }
 
 /// The request-processing state machine of one server.
@@ -120,7 +126,7 @@ pub struct Replica {
     connecting: BTreeMap<SessionId, ConnId>,
     /// Handshakes waiting for the leader to revalidate their session, oldest first.
     revalidating: VecDeque<forwarding::Revalidating>,
-    /// Whether this server, as leader, commits a createSession transaction for each resumed session.
+    /// Whether this server, as leader, proposes a transaction for each resumed session.
     records_moves: bool,
     /// Present while connections are held through an election.
     hold: Option<hold::Hold>,
@@ -133,6 +139,8 @@ pub struct Replica {
     /// Connection and ticket of each outstanding sync, in the order of forwarding.
     syncing: VecDeque<(ConnId, u64)>,
     next_sync: u64,
+    /// The newest request for a session confirmation of each connection, until it is passed on.
+    unconfirmed: BTreeMap<ConnId, ConfirmationRequest>,
     /// The last transaction that came from a leader.
     last_proposed: Zxid,
     /// Observers receive transactions only at commit, while followers receive them when they are proposed.
@@ -149,6 +157,8 @@ pub struct Replica {
     /// Before this time nothing expires, ms.
     expires_from_ms: u64,
     snapshot_due: SnapshotDue,
+    /// A snapshot that waits for the log to catch up with it.
+    pinned: Option<Arc<SnapshotPin>>,
     sweep: Sweep,
     stats: stats::ReplicaStats,
     /// Set after a potentially expensive read, to release the write lock early.
@@ -183,6 +193,7 @@ impl Replica {
             touched: BTreeMap::new(),
             syncing: VecDeque::new(),
             next_sync: 0,
+            unconfirmed: BTreeMap::new(),
             last_proposed: Zxid::ZERO,
             is_observer: false,
             keeps_log: true,
@@ -193,6 +204,7 @@ impl Replica {
             ticked_ms: now.mono_ms,
             expires_from_ms: 0,
             snapshot_due: SnapshotDue::new(options.snap_count, options.snap_size_bytes, options.seed),
+            pinned: None,
             sweep: Sweep::default(),
             stats: Default::default(),
             served_expensive_read: false,
@@ -283,6 +295,8 @@ impl Replica {
                         // Complete after all earlier writes on any connection. A client that reconnects can then
                         // sync and read to learn the outcome of an unacknowledged write.
                         self.conn(conn).last_write = self.pipeline.next_position() - 1;
+                    } else if op == OpCode::Ping {
+                        self.request_confirmation(now, conn, session, bytes(&body));
                     }
                     let read = DeferredKind::Read { session, xid, op, body: bytes(&body).to_vec(), auth };
                     self.defer(&tree, Deferred { conn, what: read });
@@ -298,7 +312,9 @@ impl Replica {
                 ItemKind::Closed => {
                     // Late replies from the leader must not reach the next connection in this slot.
                     self.forget_waiting(conn);
-                    self.conn(conn).session = None;
+                    self.unconfirmed.remove(&conn);
+                    let state = self.conn(conn);
+                    (state.session, state.move_record) = (None, MoveRecord::default());
                     self.defer(&tree, Deferred { conn, what: DeferredKind::Released });
                 }
             }
@@ -411,14 +427,6 @@ impl Replica {
                 outbound.letters.push(OutboundMessage::Released { conn });
                 return;
             }
-            DeferredKind::Synced { ticket } => {
-                self.synced(tree, conn, ticket);
-                return;
-            }
-            DeferredKind::Revalidated(handshake) => {
-                self.attach_revalidated(handshake);
-                return;
-            }
             DeferredKind::Canned { mut frame, close } => {
                 stamp_canned(&mut frame, tree.last_zxid());
                 outbound.bytes.extend_from_slice(&frame);
@@ -464,7 +472,7 @@ impl Replica {
         }
     }
 
-    /// Applies the transactions that are committed and durable. Replies and events are queued before the write lock
+    /// Applies the transactions that are committed. Replies and events are queued before the write lock
     /// is released, so no reader sees a change before its event.
     fn apply_ready(&mut self, shell: &mut dyn Shell) {
         let shared = self.shared.clone();
@@ -483,15 +491,28 @@ impl Replica {
             }
             shared.set_last_zxid(tree.last_zxid());
             applied = Some(tree.last_zxid());
-            if self.may_snapshot() && self.snapshot_due.is_reached() && shell.takes_snapshot() {
+            if self.snapshot_due.is_reached()
+                && self.pinned.is_none()
+                && self.may_snapshot()
+                && shell.takes_snapshot()
+            {
                 self.snapshot_due.begin();
-                shell.snapshot(tree.pin());
+                self.pinned = Some(tree.pin());
             }
             self.deliver(shell);
         }
         if let Some(zxid) = applied {
             self.prepare.applied(zxid);
         }
+        let durable = self.pipeline.durable();
+        if let Some(pin) = self.pinned.take_if(|pin| pin.zxid <= durable) {
+            shell.snapshot(pin);
+        }
+    }
+
+    /// Whether the log is durable up to `zxid`. A snapshot must not be written before that.
+    pub(crate) fn has_logged(&self, zxid: Zxid) -> bool {
+        zxid <= self.pipeline.durable()
     }
 
     /// A snapshot may contain only transactions that are committed, which rules out synchronization, and that are
@@ -504,6 +525,7 @@ impl Replica {
         let Some((payload, appended)) = self.pipeline.pop() else { return };
         self.stats.applied += 1;
         let pipeline::Appended { zxid, origin, then, .. } = appended;
+        assert!(zxid > tree.last_zxid(), "{zxid} is applied after {}", tree.last_zxid());
         // The payload was either encoded by `prepare` or validated when it arrived from the leader.
         let (header, mut txn, digest) = txn::decode(&payload).expect("an appended transaction decodes");
         let mut body = std::mem::take(&mut self.body);
@@ -524,8 +546,8 @@ impl Replica {
         {
             self.complete_earlier_syncs(tree, *conn);
         }
-        if header.kind == txn::kind::CREATE_SESSION && !self.decides() && tree.has_session(header.client_id) {
-            self.session_moved(SessionId(header.client_id));
+        if moves::is_record(&header, &txn, tree) {
+            self.move_applied(SessionId(header.client_id), zxid);
         }
         let gone = self.ephemerals_to_audit(tree, &header);
         let answered = waiting.is_some() || matches!(origin, Origin::Request { .. });

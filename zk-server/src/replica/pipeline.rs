@@ -57,12 +57,6 @@ pub(super) enum DeferredKind {
         frame: Vec<u8>,
         close: bool,
     },
-    /// A sync is done.
-    Synced {
-        ticket: u64,
-    },
-    /// The leader has revalidated the session of a handshake.
-    Revalidated(super::forwarding::Revalidating),
     /// Close a local session. `close_xid` identifies the closeSession request, or is `None` on expiry.
     EndSession {
         session: SessionId,
@@ -89,8 +83,7 @@ pub struct Records {
     pub last: Zxid,
 }
 
-/// Holds each transaction until it is committed and locally durable. During synchronization, when no client is
-/// served, being committed is enough.
+/// Holds each transaction until it is committed. On a standalone server, that means durable.
 #[derive(Debug)]
 pub(super) struct Pipeline {
     batches: VecDeque<Batch>,
@@ -99,6 +92,9 @@ pub(super) struct Pipeline {
     appended: u64,
     durable: Zxid,
     committed: Zxid,
+    /// The zxid and size of each transaction that is applied and not durable here, and their total size.
+    unsynced: VecDeque<(Zxid, usize)>,
+    unsynced_bytes: usize,
     /// The batch being built.
     open: Vec<u8>,
     open_txns: VecDeque<Appended>,
@@ -121,6 +117,8 @@ impl Pipeline {
             appended: 1,
             durable,
             committed: ALL_COMMITTED,
+            unsynced: VecDeque::new(),
+            unsynced_bytes: 0,
             open: Vec::new(),
             open_txns: VecDeque::new(),
             staged: None,
@@ -210,22 +208,21 @@ impl Pipeline {
         }
     }
 
-    /// Like [`Pipeline::defer`], for the last committed transaction.
-    pub fn defer_after_committed(&mut self, deferred: Deferred) -> Option<Deferred> {
-        let txns = self.batches.iter_mut().flat_map(|batch| &mut batch.txns);
-        let committed = self.committed;
-        match txns.rev().find(|txn| txn.zxid <= committed) {
-            Some(appended) => {
-                appended.then.push(deferred);
-                None
-            }
-            None => Some(deferred),
-        }
-    }
-
     /// Everything up to `zxid` is on disk.
     pub fn set_durable(&mut self, zxid: Zxid) {
         self.durable = self.durable.max(zxid);
+        let synced = self.unsynced.partition_point(|(unsynced, _)| *unsynced <= zxid);
+        self.unsynced_bytes -= self.unsynced.drain(..synced).map(|(_, bytes)| bytes).sum::<usize>();
+    }
+
+    /// The last transaction on disk.
+    pub fn durable(&self) -> Zxid {
+        self.durable
+    }
+
+    /// How far the log is behind the tree, in bytes.
+    pub fn unsynced_bytes(&self) -> usize {
+        self.unsynced_bytes
     }
 
     /// Everything up to `zxid` is committed.
@@ -239,9 +236,8 @@ impl Pipeline {
             self.batches.pop_front();
         }
         let first = self.batches.front().and_then(|batch| batch.txns.front());
-        first.is_some_and(|txn| {
-            txn.zxid <= self.committed && (self.staged.is_some() || txn.zxid <= self.durable)
-        })
+        let committed = if self.committed == ALL_COMMITTED { self.durable } else { self.committed };
+        first.is_some_and(|txn| txn.zxid <= committed)
     }
 
     /// The zxid of the oldest transaction in a closed batch.
@@ -254,6 +250,10 @@ impl Pipeline {
         let batch = self.batches.front_mut()?;
         let appended = batch.txns.pop_front()?;
         self.applied += 1;
+        if appended.zxid > self.durable && self.staged.is_none() {
+            self.unsynced.push_back((appended.zxid, appended.payload.len()));
+            self.unsynced_bytes += appended.payload.len();
+        }
         Some((batch.bytes.slice(appended.payload.clone()), appended))
     }
 
@@ -300,6 +300,8 @@ impl Pipeline {
         self.open_txns.clear();
         self.staged = None;
         self.applied = self.appended;
+        self.unsynced.clear();
+        self.unsynced_bytes = 0;
         self.durable = last;
         self.committed = last;
     }

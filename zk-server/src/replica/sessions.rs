@@ -2,10 +2,10 @@
 
 use zk_proto::{OpCode, SessionId};
 
-use super::Replica;
 use super::ensemble::{Role, Upstream};
 use super::messages::{Now, OutboundMessage};
 use super::pipeline::Origin;
+use super::{MoveRecord, Replica};
 use crate::session::{self, SessionTracker};
 use crate::tree::Tree;
 use crate::txn::{TxnHeader, kind};
@@ -58,38 +58,10 @@ impl Replica {
             self.send(conn, OutboundMessage::SessionRefused { conn });
             return;
         }
-        self.close_owner(session, Some(conn));
-        self.sessions.attach(session, timeout_ms, u64::from(conn.0), now.mono_ms);
-        if !self.record_move(Origin::Connect { conn, session, timeout_ms }, now, session, timeout_ms) {
-            self.session_ready(conn, session, timeout_ms);
+        if let Some(record) = self.move_session(now, session, timeout_ms, u64::from(conn.0)) {
+            self.conn(conn).move_record = MoveRecord::Pending(record);
         }
-    }
-
-    /// Sets whether this server, as leader, records each session that resumes on another connection.
-    pub(crate) fn set_records_moves(&mut self, enabled: bool) {
-        self.records_moves = enabled;
-    }
-
-    /// Prepares the record of a move, if there is to be one: a createSession transaction for the existing session. It
-    /// tells the servers that hold connections through an election, and gives later leaders the new timeout.
-    pub(super) fn record_move(
-        &mut self,
-        origin: Origin,
-        now: Now,
-        session: SessionId,
-        timeout_ms: i32,
-    ) -> bool {
-        let records = self.records_moves && self.role == Role::Leading && !self.sessions.is_local(session);
-        if records {
-            self.push(origin, |prepare, out| Some(prepare.create_session(session.0, timeout_ms, now, out)));
-        }
-        records
-    }
-
-    /// Applies the record of a move. A new connection on this server is attached only afterwards.
-    pub(super) fn session_moved(&mut self, session: SessionId) {
-        self.close_owner(session, None);
-        self.sessions.remove(session);
+        self.session_ready(conn, session, timeout_ms);
     }
 
     pub(super) fn owns(&self, conn: ConnId, session: SessionId) -> bool {

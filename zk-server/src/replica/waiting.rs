@@ -103,6 +103,14 @@ impl WaitingRequests {
             .map(|w| w.what.clone())
     }
 
+    /// The ticket of the connection's oldest unanswered request, if that is a sync.
+    pub fn leading_sync(&self, conn: ConnId) -> Option<u64> {
+        match self.conns.get(&conn)?.iter().find(|waiting| waiting.answer.is_none())?.what {
+            PendingRequest::Sync { ticket, .. } => Some(ticket),
+            _ => None,
+        }
+    }
+
     /// Stores the reply to the oldest outstanding request equal to `what`. Returns the replies that can now be
     /// sent.
     pub fn answer(&mut self, conn: ConnId, what: &PendingRequest, answer: Vec<u8>) -> Vec<Done> {

@@ -28,6 +28,9 @@ use crate::supervisor::Supervisor;
 use crate::tree::SnapshotPin;
 use crate::zab::PeerConn;
 
+/// How long a requested snapshot waits for the log to catch up with the tree.
+const SNAPSHOT_LOG_WAIT_MAX: Duration = Duration::from_secs(30);
+
 /// The replica, its lock and its input queue.
 pub(super) struct Core {
     queue: Mutex<Vec<Event>>,
@@ -210,32 +213,40 @@ impl Core {
     }
 
     /// Waits for any snapshot in progress, then starts one. Returns its zxid and a channel that signals completion, or
-    /// `None` if the server is stopping or the tree may contain uncommitted transactions.
+    /// `None` if the server is stopping, the tree may contain uncommitted transactions, or the log is stalled.
     pub(super) fn snapshot_now(&self) -> Option<(Zxid, Receiver<()>)> {
         let mut running = self.running.lock();
         // Under write load, periodic snapshots can follow each other without a pause.
         running.shell.snapshots.waiting += 1;
-        while running.shell.snapshots.is_busy() {
+        let mut pinned: Option<(Arc<SnapshotPin>, Instant)> = None;
+        let requested = loop {
+            let (replica, snapshots) = (running.node.replica(), &running.shell.snapshots);
+            if !snapshots.is_busy() {
+                let settled = match &running.node {
+                    Node::Standalone(_) => true,
+                    Node::Member(member) => {
+                        member.leads().is_some() || member.status().serving == Serving::Yes
+                    }
+                };
+                if !settled || running.broken || !replica.may_snapshot() || !snapshots.is_ready() {
+                    break None;
+                }
+                let (pin, since) = pinned.get_or_insert_with(|| (replica.pin(), Instant::now()));
+                if replica.has_logged(pin.zxid) {
+                    break snapshots.request_and_notify(pin.clone()).map(|written| (pin.zxid, written));
+                } else if since.elapsed() > SNAPSHOT_LOG_WAIT_MAX {
+                    break None;
+                }
+            }
             drop(running);
             self.work();
             std::thread::sleep(Duration::from_millis(10));
             running = self.running.lock();
-        }
-        running.shell.snapshots.waiting -= 1;
-        let settled = match &running.node {
-            Node::Standalone(_) => true,
-            Node::Member(member) => member.leads().is_some() || member.status().serving == Serving::Yes,
         };
-        let (replica, snapshots) = (running.node.replica(), &running.shell.snapshots);
-        let requested =
-            (settled && !running.broken && replica.may_snapshot() && snapshots.is_ready()).then(|| {
-                let pin = replica.pin();
-                (pin.zxid, snapshots.request_and_notify(pin))
-            });
+        running.shell.snapshots.waiting -= 1;
         drop(running);
         self.work();
-        let (zxid, written) = requested?;
-        Some((zxid, written?))
+        requested
     }
 
     /// A peer connection's start time, remote address and unsent bytes.
@@ -411,8 +422,10 @@ impl ServerShell {
                 }
                 (Log::Disk(log), LogWork::Roll) => log.roll(),
                 (Log::Disk(log), LogWork::Disk(op)) => {
-                    if let Some(peers) = &self.peers {
-                        log.run(peers.disk_operation(op));
+                    let Some(peers) = &self.peers else { continue };
+                    match op {
+                        DiskOp::NoteCommitted(_) => log.run_between_syncs(peers.disk_operation(op)),
+                        _ => log.run(peers.disk_operation(op)),
                     }
                 }
                 (Log::Memory | Log::Closed, _) => {}

@@ -91,8 +91,8 @@ pub(super) fn show_command(state: &State, _: &AdminRequest) -> Result<Value, Ref
     Ok(json!({ "server": status.me.0, "leader": leader.0 }))
 }
 
-/// Hands over if this server leads. It stays for the election: its vote shortens that, and the next leader completes the
-/// requests of its clients.
+/// Hands over if this server leads. It stays until the next leader has a quorum without it: its vote shortens the pause,
+/// and that leader completes the requests of its clients.
 pub(super) fn before_shutdown(state: &State) {
     let started = Instant::now();
     // There will be no next leader if the other voters are stopping too.
@@ -118,7 +118,8 @@ pub(super) fn before_shutdown(state: &State) {
             }
         }
     }
-    while led && may_wait() && state.core.with_member(established_leader).flatten().is_none() {
+    let must_stay = |member: &Member| established_leader(member).is_none() || member.is_needed_by_leader();
+    while led && may_wait() && state.core.with_member(must_stay) == Some(true) {
         std::thread::sleep(POLL_INTERVAL);
     }
     if let Some(leader) = state.core.with_member(established_leader).flatten()

@@ -235,14 +235,14 @@ impl DurableZxidWriter {
     pub(super) fn new(dirs: DataDirs, zxid: Zxid) -> Self {
         let mut writer =
             DurableZxidWriter { dirs, zxid, open: None, syncs: 0, up_to_date: false, warned: false };
-        writer.rewrite();
+        writer.rewrite(true);
         writer
     }
 
-    /// Describes the directory anew, and syncs the record.
-    pub(super) fn rewrite(&mut self) {
+    /// Describes the directory anew.
+    pub(super) fn rewrite(&mut self, sync: bool) {
         self.open = None;
-        self.update(true);
+        self.update(sync);
     }
 
     /// The log is durable up to `zxid`. `new_file` says that this was the first sync of its file.

@@ -337,6 +337,11 @@ impl Tree {
         self.sessions.iter().map(|(&id, &timeout)| (id, timeout))
     }
 
+    /// The timeout of a global session, in ms.
+    pub(crate) fn session_timeout_ms(&self, session: i64) -> Option<i32> {
+        self.sessions.get(&session).copied()
+    }
+
     /// Number of global sessions.
     pub fn session_count(&self) -> usize {
         self.sessions.len()

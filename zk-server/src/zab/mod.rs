@@ -12,10 +12,12 @@
 //! | `leader` | epochs, synchronisation of learners, proposals, commits |
 //! | `learner` | the follower and observer side of the protocol |
 //! | `history` | the recent transactions that a leader sends to learners |
+//! | `ack_timer` | how long a log takes to acknowledge proposals |
 //!
 //! **Durability invariant:** an acknowledgement is emitted only by the completion of the disk operation that
 //! it confirms.
 
+pub(crate) mod ack_timer;
 pub mod election;
 pub mod ensemble;
 pub mod history;

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | read, ping, watches | answered from the tree | deferred to the replica |
 //! | sync | submitted; completes after all earlier writes | the same |
+//! | ping that requests a session confirmation | submitted | submitted |
 //! | write | submitted | submitted |
 //! | malformed write, unknown operation | rejected here | the error passes through the replica, to preserve order |
 //! | administrative command | passed to the admin thread | the same; the reply passes through the replica |
@@ -188,7 +189,8 @@ impl<'a> IoThread<'a> {
             return self.refuse(slot, xid, ErrorCode::MARSHALLING_ERROR, tree);
         }
         // Only the replica (in an ensemble, the leader's) knows which writes a sync must wait for.
-        if op == OpCode::Sync || !self.lock_for_reply(slot, tree) {
+        let confirms = op == OpCode::Ping && zk_proto::confirmation::decode_request(body).is_some();
+        if op == OpCode::Sync || confirms || !self.lock_for_reply(slot, tree) {
             let Some(conn) = self.slots.get(slot) else { return };
             let (session, auth) = (conn.session, conn.auth.clone());
             let largest_write = conn.largest_write;

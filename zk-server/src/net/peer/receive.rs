@@ -56,6 +56,9 @@ impl Receiver {
                 let complete = !packets.is_empty();
                 if complete {
                     events.push(PeerEvent::Packets { conn, packets });
+                } else if rest.is_ok() {
+                    // On a narrow link, a large request can take longer than `leaderTimeout`.
+                    events.push(PeerEvent::Heard { conn });
                 }
                 rest.map(|()| complete)
             }

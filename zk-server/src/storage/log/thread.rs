@@ -68,6 +68,8 @@ struct Queue {
     txns: u64,
     /// Operations in `items`.
     operations: usize,
+    /// Runs before the next item.
+    bookkeeping: Option<Operation>,
     closing: bool,
 }
 
@@ -157,6 +159,15 @@ impl LogThread {
         queue.items.push_back(Item::Operation(Box::new(operation)));
     }
 
+    /// Runs `operation` between two syncs, ahead of the queue, so that it never splits a group commit. It replaces an
+    /// earlier one that has not run yet.
+    pub(crate) fn run_between_syncs(
+        &self,
+        operation: impl FnOnce(TxnLog) -> Result<TxnLog, IoError> + Send + 'static,
+    ) {
+        self.shared.queue.lock().bookkeeping = Some(Box::new(operation));
+    }
+
     /// The thread's counters.
     pub fn metrics(&self) -> &LogMetrics {
         &self.shared.metrics
@@ -230,6 +241,11 @@ impl Writer {
         loop {
             let mut queue = shared.queue.lock();
             self.wait_for_work(shared, &mut queue);
+            if let Some(operation) = queue.bookkeeping.take() {
+                drop(queue);
+                self.log = operation(self.log)?;
+                continue;
+            }
             self.wait_for_flush_delay(shared, &mut queue);
             match queue.items.pop_front() {
                 Some(Item::Batch(batch)) => self.flush(batch, queue, &shared.metrics)?,
@@ -246,7 +262,8 @@ impl Writer {
 
     /// Waits until the queue has an item or is closing.
     fn wait_for_work(&mut self, shared: &Shared, queue: &mut MutexGuard<'_, Queue>) {
-        let is_idle = |queue: &mut Queue| queue.items.is_empty() && !queue.closing;
+        let is_idle =
+            |queue: &mut Queue| queue.items.is_empty() && queue.bookkeeping.is_none() && !queue.closing;
         if shared.arrived.wait_while_for(queue, is_idle, IDLE_TIMEOUT).timed_out() {
             MutexGuard::unlocked(queue, || self.log.on_idle());
             shared.arrived.wait_while(queue, is_idle);
@@ -408,6 +425,25 @@ mod tests {
         thread.shutdown();
         assert_eq!(durable.iter().collect::<Vec<_>>(), [Ok(Zxid(10))]);
         assert!(dir.path().join("log.a").exists());
+    }
+
+    #[test]
+    fn bookkeeping_does_not_split_a_group_commit() {
+        let dir = tempfile::tempdir().unwrap();
+        let (thread, durable) = spawn(dir.path(), LogOptions::default());
+        let (resume, stalled) = mpsc::channel();
+        thread.run(move |log| Ok(stalled.recv().map(|()| log).unwrap()));
+        let (noted, notes) = mpsc::channel();
+        for zxid in 1..=3 {
+            let (records, first, last) = batch(zxid..=zxid);
+            submit(&thread, records, first, last);
+            let noted = noted.clone();
+            thread.run_between_syncs(move |log| Ok(noted.send(zxid).map(|()| log).unwrap()));
+        }
+        resume.send(()).unwrap();
+        thread.shutdown();
+        assert_eq!(durable.iter().collect::<Vec<_>>(), [Ok(Zxid(3))]);
+        assert_eq!(notes.try_iter().last(), Some(3));
     }
 
     #[test]

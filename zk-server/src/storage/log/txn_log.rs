@@ -40,7 +40,7 @@ impl Default for LogOptions {
             file_bytes_max: None,
             force_sync: true,
             slow_sync: Duration::from_millis(1000),
-            sync_bytes_max: 1 << 20,
+            sync_bytes_max: 4 << 20,
         }
     }
 }
@@ -102,7 +102,7 @@ impl TxnLog {
     /// Updates the record of the last durable zxid after `currentEpoch` has changed.
     pub(in super::super) fn epoch_changed(&mut self) {
         if let Some(durable) = &mut self.durable {
-            durable.rewrite();
+            durable.rewrite(false);
         }
     }
 

@@ -1,12 +1,16 @@
 //! `acceptedEpoch` and `currentEpoch`: a decimal number as Apache writes it, and a checksum line that Apache
 //! ignores. An undetected wrong digit could make the member follow a stale leader or claim history that it
 //! lacks.
+//!
+//! An election waits for both files, so an update takes one sync where possible: it overwrites the file, which lies
+//! within one sector. The log depends on the same atomicity, because it rewrites its last block.
 
+use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
 use zk_proto::Zxid;
 
-use super::super::fs::{At, Fs, IoError};
+use super::super::fs::{At, DiskFile, Fs, IoError};
 use super::super::{DataDirs, DurableZxid};
 use super::files::{read_small, remove_if_exists, seal, unseal, write_synced};
 use crate::format::{Epoch, Epochs};
@@ -116,8 +120,8 @@ impl EpochFiles {
         Ok(())
     }
 
-    /// Writes `currentEpoch.tmp`. Call it before logging the history of `epoch`, so that Apache can open the
-    /// directory after a crash in between. Does not change [`EpochFiles::epochs`].
+    /// Writes `currentEpoch.tmp`. Call it before logging transactions newer than the current epoch, so that Apache
+    /// can open the directory after a crash in between. Does not change [`EpochFiles::epochs`].
     pub(super) fn stage_current(&mut self, epoch: Epoch) -> Result<(), IoError> {
         if epoch > self.epochs.current && self.staged != Some(epoch) {
             stage(&*self.dirs.fs, self.dirs.data(), CURRENT, epoch)?;
@@ -133,9 +137,10 @@ impl EpochFiles {
         let Epochs { accepted, current } = self.epochs;
         assert!(epoch >= current && epoch <= accepted, "epoch {epoch} after {current}, accepted {accepted}");
         if epoch > current {
-            self.stage_current(epoch)?;
-            publish(&*self.dirs.fs, self.dirs.data(), CURRENT)?;
-            self.staged = None;
+            match self.staged.take() == Some(epoch) {
+                true => publish(&*self.dirs.fs, self.dirs.data(), CURRENT)?,
+                false => write(&*self.dirs.fs, self.dirs.data(), CURRENT, epoch)?,
+            }
             self.epochs.current = epoch;
         }
         Ok(())
@@ -205,12 +210,22 @@ fn temporary(name: &str) -> String {
 }
 
 fn write(fs: &dyn Fs, dir: &Path, name: &str, epoch: Epoch) -> Result<(), IoError> {
-    stage(fs, dir, name, epoch)?;
+    let (path, content) = (dir.join(name), encode(epoch));
+    let has_same_length = |file: &dyn DiskFile| file.size().is_ok_and(|len| len == content.len() as u64);
+    if let Some(file) = fs.open_write(&path).ok().filter(|file| has_same_length(&**file)) {
+        file.write_at(&[IoSlice::new(&content)], 0).at("write", &path)?;
+        return file.sync().at("sync", &path);
+    }
+    write_synced(fs, &dir.join(temporary(name)), &content)?;
     publish(fs, dir, name)
 }
 
+fn encode(epoch: Epoch) -> Vec<u8> {
+    seal(format!("{epoch}\n"))
+}
+
 fn stage(fs: &dyn Fs, dir: &Path, name: &str, epoch: Epoch) -> Result<(), IoError> {
-    write_synced(fs, &dir.join(temporary(name)), &seal(format!("{epoch}\n")))?;
+    write_synced(fs, &dir.join(temporary(name)), &encode(epoch))?;
     fs.sync_dir(dir).at("sync", dir)
 }
 

@@ -124,7 +124,9 @@ impl MemberStore {
         staged: &[Proposal],
         epoch: Epoch,
     ) -> Result<(), IoError> {
-        self.epochs.stage_current(epoch)?;
+        if staged.last().is_some_and(|txn| Epoch::of(txn.zxid) > self.epochs().current) {
+            self.epochs.stage_current(epoch)?;
+        }
         let mut rest = staged;
         while !rest.is_empty() {
             let mut bytes = 0;

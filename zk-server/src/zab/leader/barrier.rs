@@ -7,13 +7,14 @@
 //! PINGs are sent in rounds. One round is in flight at a time, and requests that arrive meanwhile share the
 //! next.
 //!
-//! The reply to a REVALIDATE whose move is recorded waits in the same queue, for that transaction to commit.
+//! Session confirmations share the rounds, but wait for no commit.
 
 use std::collections::VecDeque;
 
 use zk_proto::{SessionId, Zxid};
 
-use super::{Leader, Output, PeerConn, Phase, ToLearner};
+use super::{Leader, LeaderNotice, Output, PeerConn, Phase, ToLearner};
+use crate::zab::wire::LeaderExtension;
 
 /// The origin of a `sync`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,14 +23,12 @@ pub(super) enum Waiter {
     Learner(PeerConn),
     /// A client of this server.
     Ticket(u64),
-    /// A learner, for the reply to a REVALIDATE.
-    Revalidation { conn: PeerConn, session: SessionId, valid: bool },
 }
 
 impl Waiter {
     fn conn(self) -> Option<PeerConn> {
         match self {
-            Waiter::Learner(conn) | Waiter::Revalidation { conn, .. } => Some(conn),
+            Waiter::Learner(conn) => Some(conn),
             Waiter::Ticket(_) => None,
         }
     }
@@ -44,10 +43,22 @@ struct Waiting {
     round: u64,
 }
 
-/// The unanswered `sync` requests, in order.
+/// A batch of session confirmations.
+#[derive(Debug)]
+struct Confirming {
+    /// The learner that asked, or `None` for this server.
+    origin: Option<PeerConn>,
+    refused: Vec<SessionId>,
+    round: u64,
+}
+
+/// The unanswered `sync` requests and confirmations, in order.
 #[derive(Debug, Default)]
 pub(super) struct Barrier {
     waiting: VecDeque<Waiting>,
+    confirming: VecDeque<Confirming>,
+    /// The refused sessions of this server's own batch, once that is confirmed.
+    confirmed: Option<Vec<SessionId>>,
     /// The last round that was sent.
     sent: u64,
 }
@@ -67,11 +78,17 @@ impl Barrier {
     /// Drops the requests of a disconnected learner.
     pub(super) fn forget(&mut self, conn: PeerConn) {
         self.waiting.retain(|waiting| waiting.waiter.conn() != Some(conn));
+        self.confirming.retain(|confirming| confirming.origin != Some(conn));
+    }
+
+    fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.confirming.is_empty()
     }
 
     /// Whether a request needs a round that has not been sent.
     fn wants_round(&self) -> bool {
         self.waiting.back().is_some_and(|last| last.round > self.sent)
+            || self.confirming.back().is_some_and(|last| last.round > self.sent)
     }
 }
 
@@ -88,13 +105,14 @@ impl Leader {
         }
     }
 
-    /// Queues the reply to [`Output::Revalidate`], to be sent directly after the COMMIT of `zxid`.
-    pub(crate) fn revalidated_after(&mut self, zxid: Zxid, conn: PeerConn, session: SessionId, valid: bool) {
-        // It needs no round of its own, and an epoch without transactions has nothing to commit.
-        let round = self.barrier.waiting.back().map_or(0, |last| last.round);
-        let zxid = if zxid.counter() == 0 { self.proposed } else { zxid };
-        let waiter = Waiter::Revalidation { conn, session, valid };
-        self.barrier.waiting.push_back(Waiting { waiter, zxid, round });
+    /// Queues the reply to a batch of confirmations from the learner on `origin`, or from this server.
+    pub(crate) fn confirm(&mut self, origin: Option<PeerConn>, refused: Vec<SessionId>) {
+        self.barrier.confirming.push_back(Confirming { origin, refused, round: self.barrier.sent + 1 });
+    }
+
+    /// Returns the refused sessions of this server's own batch, once that is confirmed.
+    pub(crate) fn take_confirmed(&mut self) -> Option<Vec<SessionId>> {
+        self.barrier.confirmed.take()
     }
 
     /// Sends a new round of PINGs and returns its number.
@@ -109,15 +127,25 @@ impl Leader {
     /// Starts a round if one is needed and none is in flight, then answers the completed requests. Returns
     /// whether the commit limit moved.
     pub(super) fn answer_barriers(&mut self, out: &mut Vec<Output>) -> bool {
-        if self.barrier.waiting.is_empty() {
+        if self.barrier.is_empty() {
             return false;
         }
         let before = self.barrier.commit_limit();
         let confirm = self.options.confirm_syncs;
-        if confirm && self.barrier.wants_round() && self.confirmed_round(u64::MAX) >= self.barrier.sent {
+        let needs_rounds = confirm || !self.barrier.confirming.is_empty();
+        if needs_rounds && self.barrier.wants_round() && self.confirmed_round(u64::MAX) >= self.barrier.sent {
             self.ping_all();
         }
-        let confirmed = if confirm { self.confirmed_round(u64::MAX) } else { u64::MAX };
+        let confirmed = self.confirmed_round(u64::MAX);
+        while self.barrier.confirming.front().is_some_and(|first| first.round <= confirmed)
+            && let Some(Confirming { origin, refused, .. }) = self.barrier.confirming.pop_front()
+        {
+            match origin {
+                Some(conn) => self.send_extension(conn, &LeaderExtension::Confirmed(refused)),
+                None => self.barrier.confirmed = Some(refused),
+            }
+        }
+        let confirmed = if confirm { confirmed } else { u64::MAX };
         while let Some(first) = self.barrier.waiting.front() {
             if first.zxid > self.committed || first.round > confirmed {
                 break;
@@ -126,7 +154,6 @@ impl Leader {
             self.barrier.waiting.pop_front();
             match waiter {
                 Waiter::Ticket(ticket) => out.push(Output::SyncDone(ticket)),
-                Waiter::Revalidation { conn, session, valid } => self.revalidated(conn, session, valid),
                 Waiter::Learner(conn) => {
                     if let Some(link) = self.links.get_mut(&conn) {
                         ToLearner::Sync.encode(&mut link.outbox);
@@ -140,7 +167,7 @@ impl Leader {
     /// Repeats the round when a learner joins. It may replace a connection that never answered, and pending
     /// requests should not wait for the next tick.
     pub(super) fn repeat_sync_round(&mut self) {
-        if !self.barrier.waiting.is_empty() {
+        if !self.barrier.is_empty() {
             self.ping_all();
         }
     }
@@ -153,8 +180,13 @@ impl Leader {
         }
         let round = self.barrier.sent;
         let zxid = self.proposed.max(self.epoch.start());
+        let timeout_ms = self.timeout_ms();
+        let served = self.links.values().filter(|link| link.follower && link.up_to_date);
+        let served: Vec<_> = served.filter_map(|link| link.sid).chain([self.me]).collect();
         for link in self.links.values_mut().filter(|link| link.forwards() && !link.streaming) {
-            self.notice.encode_ping(zxid, &mut link.outbox);
+            let is_other = |sid| Some(sid) != link.sid && served.contains(&sid);
+            let has_other_quorum = link.extended && self.electorates.quorum(is_other);
+            LeaderNotice { timeout_ms, has_other_quorum, ..self.notice }.encode_ping(zxid, &mut link.outbox);
             if link.up_to_date {
                 link.pings.push_back(round);
             }

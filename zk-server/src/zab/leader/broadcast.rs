@@ -21,7 +21,8 @@ impl Leader {
         if self.phase != Phase::Broadcast {
             return;
         }
-        debug_assert_eq!(first.zxid.0, self.proposed.max(self.epoch.start()).0 + 1);
+        let previous = self.proposed.max(self.epoch.start());
+        assert!(first.zxid.0 == previous.0 + 1, "{} is proposed after {previous}", first.zxid);
         if last.zxid.counter() > LAST_COUNTER || Epoch::of(last.zxid) != self.epoch {
             return self.step_down(StepDownReason::RollOver, out);
         }
@@ -65,7 +66,8 @@ impl Leader {
     /// reconfiguration changes the quorum for later proposals.
     pub(super) fn commit(&mut self, history: &History, out: &mut Vec<Output>) {
         while !self.retired && self.committed < self.proposed {
-            let end = self.committable().min(self.barrier.commit_limit().unwrap_or(self.proposed));
+            let limit = if self.log.is_full { self.durable } else { self.proposed };
+            let end = self.committable().min(limit).min(self.barrier.commit_limit().unwrap_or(limit));
             if end <= self.committed {
                 return;
             }

@@ -1,5 +1,7 @@
 //! The discovery phase. A quorum reports its accepted epochs, the leader chooses the next one, and a quorum
 //! accepts it. No server in that quorum may have a more recent history than the leader.
+//!
+//! The leader writes the epoch while its learners do. Like them, it counts only once its write is durable.
 
 use zk_proto::Zxid;
 
@@ -7,7 +9,7 @@ use super::link::Step;
 use super::{
     CloseReason, Epoch, History, Leader, Output, PeerConn, Phase, ServerId, StepDownReason, ToLearner,
 };
-use crate::zab::wire::{LearnerInfo, PROTOCOL_VERSION};
+use crate::zab::wire::{LearnerInfo, PROTOCOL_VERSION, append_with_offer};
 
 /// How far a learner's accepted epoch may exceed the leader's. Even a hundred bogus claims within this limit
 /// cannot exhaust the 31-bit epoch space.
@@ -61,7 +63,7 @@ impl Leader {
                     self.choose_epoch(now_ms, out);
                 }
             }
-            Phase::Accepting | Phase::Down => {}
+            Phase::Down => {}
             // A learner with a higher accepted epoch sends an uncounted ACKEPOCH and disconnects.
             Phase::EpochAcks | Phase::Synchronization | Phase::Broadcast => self.send_epoch(now_ms),
         }
@@ -76,27 +78,30 @@ impl Leader {
             return self.step_down(StepDownReason::EpochsExhausted, out);
         }
         self.epoch = Epoch(self.highest.0 + 1);
-        self.enter(Phase::Accepting, now_ms);
+        self.enter(Phase::EpochAcks, now_ms);
         out.push(Output::WriteAccepted(self.epoch));
+        self.send_epoch(now_ms);
     }
 
     /// Completes [`Output::WriteAccepted`].
     pub fn accepted_written(&mut self, now_ms: u64, epoch: Epoch, history: &History, out: &mut Vec<Output>) {
-        if self.phase != Phase::Accepting || epoch != self.epoch {
+        if self.phase != Phase::EpochAcks || epoch != self.epoch {
             return;
         }
         self.epochs.accepted = epoch;
-        self.phase = Phase::EpochAcks;
         self.accepted.insert(self.me);
-        self.send_epoch(now_ms);
         self.count_epoch_acks(now_ms, history, out);
     }
 
     /// Sends LEADERINFO to the learners that wait for it.
     fn send_epoch(&mut self, now_ms: u64) {
-        let epoch = self.epoch;
+        let mut info = Vec::new();
+        ToLearner::LeaderInfo { epoch: self.epoch }.encode(&mut info);
         for link in self.links.values_mut().filter(|link| link.step == Step::LeaderInfo) {
-            ToLearner::LeaderInfo { epoch }.encode(&mut link.outbox);
+            match link.extended {
+                true => append_with_offer(&info, &mut link.outbox),
+                false => link.outbox.extend_from_slice(&info),
+            }
             link.step = Step::AckEpoch;
             link.heard_ms = now_ms;
         }
@@ -176,7 +181,7 @@ impl Leader {
         }
     }
 
-    /// Reports that a voter has won the election too, with a better vote. Without a quorum, this server yields at once
+    /// Reports that a voter has won the election too, with a better vote or in a later round. Without a quorum, this server yields at once
     /// instead of waiting for `initLimit`.
     pub(crate) fn outvoted(&mut self, voter: ServerId, out: &mut Vec<Output>) {
         if self.phase == Phase::Discovery && self.electorates.is_voter(voter) {

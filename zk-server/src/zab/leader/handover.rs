@@ -1,15 +1,22 @@
-//! Passes leadership to a chosen voter, with the packets of Apache's protocol only.
+//! Passes leadership to a chosen voter.
 //!
-//! 1. **Probe.** A PING round finds a successor that responds. Nothing is disturbed if there is none.
-//! 2. **Drain.** The leader accepts no more requests, and waits until its proposals are committed and have reached the
+//! A **probe**, one round of PINGs, finds a successor that responds. Nothing is disturbed if there is none. If all
+//! followers have the extension packets, the leader then **appoints** it: it names the successor after its last proposal,
+//! and steps down. The next epoch commits those proposals.
+//!
+//! Otherwise there must be an election, whose result two steps determine:
+//!
+//! 1. **Drain.** The leader accepts no more requests, and waits until its proposals are committed and have reached the
 //!    learners, so that none of them has to truncate or needs a snapshot.
-//! 3. **Mark.** It proposes one empty transaction to the successor alone. With the highest zxid, the successor wins
+//! 2. **Mark.** It proposes one empty transaction to the successor alone. With the highest zxid, the successor wins
 //!    the election that follows.
 
 use zk_proto::Zxid;
 
 use super::link::Link;
 use super::{Leader, Phase, Proposal, ServerId, ToLearner};
+use crate::zab::ack_timer::is_much_slower;
+use crate::zab::wire::LeaderExtension;
 
 /// The limit for the probe, and again for the rest, during which writes wait.
 const STAGE_MAX_MS: u64 = 1000;
@@ -43,6 +50,8 @@ pub enum HandoverRefusal {
 pub(crate) enum HandoverStep {
     /// No successor responded. The leader continues as before.
     Cancelled,
+    /// Flush, step down, and follow this server.
+    Appointed(ServerId),
     /// Stop preparing transactions.
     Freeze,
     /// Pass an empty transaction with this zxid to [`Leader::mark_successor`].
@@ -119,6 +128,15 @@ impl Leader {
         })
     }
 
+    /// Whether a quorum will follow an appointed successor. This server's clients must be held, because their writes
+    /// complete only in the next epoch.
+    fn may_appoint(&self) -> bool {
+        let will_follow = |sid| sid == self.me || self.link_of(sid).is_some_and(|link| link.up_to_date);
+        self.notice.records_moves
+            && !self.plain_learners().any(|link| link.follower)
+            && self.electorates.quorum(will_follow)
+    }
+
     /// Call after each [`Leader::flush`], with nothing prepared that is not proposed.
     pub(crate) fn advance_handover(&mut self, now_ms: u64) -> Option<HandoverStep> {
         let Handover { stage, round, since_ms } = self.handover.filter(|_| self.phase == Phase::Broadcast)?;
@@ -136,11 +154,22 @@ impl Leader {
             }
             Stage::Probing { wanted } => {
                 // A follower answers PINGs even while its disk is stalled, so it must also be acknowledging.
+                let fastest_ms =
+                    self.successors(wanted).map(|(_, link)| link.acks.latency_ms(now_ms)).min()?;
                 let is_ready = |link: &Link| {
-                    link.confirmed >= round && link.unacked.is_none_or(|(_, sent_ms)| sent_ms >= since_ms)
+                    link.confirmed >= round
+                        && link.acks.waiting(now_ms).is_none_or(|(_, unacked_ms)| unacked_ms <= waited_ms)
+                        // The fastest may have failed.
+                        && (!is_much_slower(link.acks.latency_ms(now_ms), fastest_ms) || waited_ms >= STAGE_MAX_MS / 2)
                 };
                 let ready = self.successors(wanted).filter(|(_, link)| is_ready(link));
                 let (successor, _) = ready.max_by_key(|(_, link)| link.acked)?;
+                if self.may_appoint() {
+                    for link in self.links.values_mut().filter(|link| link.extended && link.up_to_date) {
+                        LeaderExtension::Successor(successor).encode(&mut link.outbox);
+                    }
+                    return Some(HandoverStep::Appointed(successor));
+                }
                 let round = self.start_round();
                 self.handover =
                     Some(Handover { stage: Stage::Draining { successor }, round, since_ms: now_ms });

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use zk_proto::Zxid;
 
 use super::{Epoch, Proposal, ServerId, ToLeader};
+use crate::zab::ack_timer::AckTimer;
 
 /// Maximum number of unidentified connections. Further ones are closed immediately.
 pub(super) const UNIDENTIFIED_MAX: usize = 256;
@@ -76,6 +77,8 @@ pub(super) struct Link {
     pub(super) sid: Option<ServerId>,
     /// It sent FOLLOWERINFO: it gets proposals and acknowledges them, whether it votes or not.
     pub(super) follower: bool,
+    /// Both sides use the extension packets.
+    pub(super) extended: bool,
     /// Its accepted epoch when it connected.
     pub(super) accepted: Epoch,
     /// End of its log, from its ACKEPOCH.
@@ -94,8 +97,11 @@ pub(super) struct Link {
     /// Its highest ACK. ACKs arrive in log order, so this covers all earlier proposals. Counts only in
     /// [`Step::Synced`].
     pub(super) acked: Zxid,
-    /// The proposal that has to be acknowledged in time, and when it was sent.
-    pub(super) unacked: Option<(Zxid, u64)>,
+    pub(super) acks: AckTimer,
+    /// The last proposal that preceded a PING that it has answered.
+    pub(super) received: Zxid,
+    /// When its last heartbeat or partial packet arrived.
+    pub(super) alive_ms: Option<u64>,
     /// Start of the read timeout: when its last packet arrived, or when a reply became due.
     pub(super) heard_ms: u64,
     pub(super) up_to_date: bool,
@@ -120,6 +126,7 @@ impl Link {
             step: Step::Info,
             sid: None,
             follower: false,
+            extended: false,
             accepted: Epoch::default(),
             last: Zxid::ZERO,
             current: None,
@@ -129,7 +136,9 @@ impl Link {
             sync_point: Zxid::ZERO,
             sent: Zxid::ZERO,
             acked: Zxid::ZERO,
-            unacked: None,
+            acks: AckTimer::default(),
+            received: Zxid::ZERO,
+            alive_ms: None,
             heard_ms: now_ms,
             up_to_date: false,
             caught_up: false,
@@ -159,7 +168,8 @@ impl Link {
         (self.step == Step::Synced && self.follower).then_some(self.acked)
     }
 
-    pub(super) fn ping_answered(&mut self) {
+    pub(super) fn ping_answered(&mut self, zxid: Zxid) {
+        self.received = zxid;
         if let Some(round) = self.pings.pop_front() {
             self.confirmed = self.confirmed.max(round);
         }
@@ -167,18 +177,15 @@ impl Link {
 
     /// Starts the ACK timeout if a proposal is outstanding.
     pub(super) fn expect_ack(&mut self, now_ms: u64) {
-        if self.unacked.is_none() && self.step == Step::Synced && self.follower && self.sent > self.acked {
-            self.unacked = Some((self.sent, now_ms));
+        if self.step == Step::Synced && self.follower {
+            self.acks.update(now_ms, self.sent, self.acked);
         }
     }
 
     /// Records the ACK of a proposal that was sent to it.
     pub(super) fn take_ack(&mut self, zxid: Zxid, now_ms: u64) {
         self.acked = self.acked.max(zxid);
-        if self.unacked.is_some_and(|(due, _)| due <= self.acked) {
-            self.unacked = None;
-            self.expect_ack(now_ms);
-        }
+        self.expect_ack(now_ms);
     }
 }
 

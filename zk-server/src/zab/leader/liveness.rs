@@ -1,7 +1,5 @@
 //! Heartbeats, timeouts and detection of quorum loss.
 
-use zk_proto::Zxid;
-
 use super::link::{Link, Step};
 use super::{CloseReason, Leader, Output, PeerConn, Phase, StepDownReason};
 
@@ -16,7 +14,7 @@ impl Leader {
     pub fn tick(&mut self, now_ms: u64, out: &mut Vec<Output>) {
         let overdue = match self.phase {
             Phase::Discovery => Some(StepDownReason::EpochTimeout),
-            Phase::Accepting | Phase::EpochAcks => Some(StepDownReason::EpochAckTimeout),
+            Phase::EpochAcks => Some(StepDownReason::EpochAckTimeout),
             Phase::Synchronization => Some(StepDownReason::NewLeaderTimeout),
             Phase::Broadcast => None,
             Phase::Down => return,
@@ -31,11 +29,15 @@ impl Leader {
             self.ping_all();
         }
         // The followers elect another leader after the same time, so this one must not go on serving reads.
-        if let Some(timeout_ms) = self.notice.timeout_ms.filter(|_| self.phase == Phase::Broadcast)
+        if let Some(timeout_ms) = self.timeout_ms().filter(|_| self.phase == Phase::Broadcast)
             && !self.electorates.quorum(|sid| sid == self.me)
             && now_ms >= self.excused_until_ms.max(self.quorum_heard_ms() + u64::from(timeout_ms))
         {
             return self.step_down(StepDownReason::LostQuorum, out);
+        }
+        if let Some(zxid) = self.log_overdue(now_ms).filter(|_| self.phase == Phase::Broadcast) {
+            tracing::error!(%zxid, "the transaction log is stalled; giving up leadership");
+            return self.step_down(StepDownReason::Shutdown, out);
         }
         if self.phase == Phase::Broadcast && !self.relays && now_ms >= self.next_quorum_check_ms {
             self.next_quorum_check_ms = now_ms.saturating_add(self.options.tick_ms);
@@ -44,14 +46,16 @@ impl Leader {
                     if self.retired { StepDownReason::NotDesignated } else { StepDownReason::LostQuorum };
                 return self.step_down(reason, out);
             }
-            if let Some(zxid) = self.log_overdue(now_ms) {
-                tracing::error!(%zxid, "transaction log stalled for longer than syncLimit; giving up leadership");
-                return self.step_down(StepDownReason::Shutdown, out);
-            }
             if self.needs_new_epoch() && self.committed == self.proposed && !self.is_handing_over() {
                 self.step_down(StepDownReason::RollOver, out);
             }
         }
+    }
+
+    /// `leaderTimeout`, unless it is suspended. A learner that may ignore it would go on answering its clients' pings
+    /// while the next leader expires their sessions.
+    pub(crate) fn timeout_ms(&self) -> Option<u32> {
+        self.notice.timeout_ms.filter(|_| self.plain_learners().next().is_none())
     }
 
     pub(super) fn ping_interval_ms(&self) -> u64 {
@@ -61,8 +65,8 @@ impl Leader {
 
     /// The latest time since which a quorum has been heard, in ms.
     pub(crate) fn quorum_heard_ms(&self) -> u64 {
-        let synced = |sid| self.link_of(sid).filter(|link| link.step == Step::Synced);
-        let heard_ms = |sid| if sid == self.me { Some(u64::MAX) } else { Some(synced(sid)?.heard_ms) };
+        let of_link = |link: &Link| (link.step == Step::Synced).then_some(link.heard_ms).max(link.alive_ms);
+        let heard_ms = |sid| if sid == self.me { Some(u64::MAX) } else { of_link(self.link_of(sid)?) };
         let reached = self.electorates.reached(heard_ms).filter(|ms| *ms < u64::MAX);
         reached.unwrap_or(0).max(self.quorum_heard_ms)
     }
@@ -85,24 +89,6 @@ impl Leader {
     /// timed out are already disconnected.
     pub(super) fn quorum_is_connected(&self) -> bool {
         self.electorates.quorum(|sid| sid == self.me && !self.retired || self.by_server.contains_key(&sid))
-    }
-
-    /// Returns a proposal that the local log failed to sync in time, if the other servers have it and can
-    /// form a quorum without this one.
-    fn log_overdue(&mut self, now_ms: u64) -> Option<Zxid> {
-        if self.pending_log_sync.is_none_or(|(due, _)| due <= self.durable) {
-            self.pending_log_sync = (self.proposed > self.durable).then_some((self.proposed, now_ms));
-        }
-        let (due, since_ms) = self.pending_log_sync?;
-        // The log thread also reads DIFFs. That takes longer, and those learners are blocked by this same
-        // disk.
-        let reads = |link: &Link| link.step == Step::Reading;
-        let reading = self.links.values().any(reads);
-        let limit_ms = if reading { self.options.init_limit_ms() } else { self.options.sync_limit_ms() };
-        let able = |link: &Link| reads(link) || link.counted_ack() >= Some(due);
-        let late = now_ms.saturating_sub(since_ms) > limit_ms;
-        let others = |sid| sid != self.me && self.link_of(sid).is_some_and(able);
-        (late && self.electorates.quorum(others)).then_some(due)
     }
 
     fn close_timed_out(&mut self, now_ms: u64, out: &mut Vec<Output>) {
@@ -128,12 +114,16 @@ impl Leader {
     }
 
     fn close_lagging(&mut self, now_ms: u64, out: &mut Vec<Output>) {
-        let limit = self.options.sync_limit_ms();
-        let lagging = self.links.iter().filter_map(|(conn, link)| match link.unacked {
+        // A learner that has received the proposal only waits for its disk, and serves its clients meanwhile.
+        let limit_ms = |link: &Link, zxid| match link.received >= zxid {
+            true => self.options.log_lag_limit_ms(),
+            false => self.options.sync_limit_ms(),
+        };
+        let lagging = self.links.iter().filter_map(|(conn, link)| match link.acks.waiting(now_ms) {
             _ if link.pings.len() > PINGS_MAX => {
                 Some((*conn, CloseReason::PingsUnanswered(link.pings.len())))
             }
-            Some((zxid, since)) if now_ms.saturating_sub(since) > limit => {
+            Some((zxid, waited_ms)) if waited_ms > limit_ms(link, zxid) => {
                 Some((*conn, CloseReason::AckOverdue(zxid)))
             }
             _ => None,

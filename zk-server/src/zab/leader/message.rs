@@ -17,7 +17,8 @@ pub struct LeaderOptions {
     /// `initLimit`, in ticks: the limit for each phase before the leader is active, and for a learner's
     /// synchronization.
     pub init_limit_ticks: u32,
-    /// `syncLimit`, in ticks: a learner's read timeout, and the limit for acknowledging a proposal.
+    /// `syncLimit`, in ticks: a learner's read timeout, and the limit for receiving a proposal. Acknowledging it may
+    /// take `initLimit` longer.
     pub sync_limit_ticks: u32,
     /// `leader.maxTimeToWaitForEpoch`, in ms: time in discovery after which a LOOKING voter makes the leader
     /// step down. With `None`, only `initLimit` applies.
@@ -77,7 +78,12 @@ impl LeaderOptions {
         self.tick_ms.saturating_mul(u64::from(self.init_limit_ticks))
     }
 
-    pub(super) fn sync_limit_ms(&self) -> u64 {
+    /// How long a log may take to sync a proposal.
+    pub(super) fn log_lag_limit_ms(&self) -> u64 {
+        self.init_limit_ms().saturating_add(self.sync_limit_ms())
+    }
+
+    pub(crate) fn sync_limit_ms(&self) -> u64 {
         self.tick_ms.saturating_mul(u64::from(self.sync_limit_ticks))
     }
 }
@@ -295,8 +301,7 @@ pub enum StepDownReason {
     /// A reconfiguration has designated another leader.
     #[error("reconfiguration designated another leader")]
     NotDesignated,
-    /// The server is shutting down, or its log has stalled. With a stalled log it cannot answer its own
-    /// clients, while the other servers can continue without it.
+    /// The server is shutting down, or its log has stalled. The other servers can continue without it.
     #[error("the server is shutting down or its transaction log has stalled")]
     Shutdown,
 }

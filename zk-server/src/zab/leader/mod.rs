@@ -12,6 +12,8 @@
 //! | `reconfig` | new configurations, the designated leader |
 //! | `handover` | passing leadership to a chosen voter |
 //! | `liveness` | PING, timeouts, loss of the quorum |
+//! | `local_log` | limits for a leader whose own log is slow |
+//! | `extensions` | packets that Apache's protocol lacks |
 //! | `observer_master` | the same protocol between a follower and its observers |
 //!
 //! The leader has no access to the tree. The caller prepares transactions, appends them to the local log and
@@ -28,9 +30,11 @@ mod barrier;
 mod broadcast;
 mod discovery;
 mod electorate;
+mod extensions;
 mod handover;
 mod link;
 mod liveness;
+mod local_log;
 mod message;
 mod observer_master;
 mod reconfig;
@@ -46,7 +50,7 @@ use zk_proto::{SessionId, Zxid};
 
 use super::ensemble::Ensemble;
 use super::history::History;
-use super::wire::{LeaderNotice, QuorumPacket, ToLeader, ToLearner};
+use super::wire::{LeaderNotice, QuorumPacket, ToLeader, ToLearner, offers_extensions};
 use super::{Epoch, Epochs, PeerConn, Proposal, ServerId};
 
 pub use crate::compat::zab_leader::*;
@@ -71,8 +75,6 @@ use link::{Link, Step};
 enum Phase {
     /// Waiting for a quorum to report its accepted epochs.
     Discovery,
-    /// Persisting the new epoch locally.
-    Accepting,
     /// Waiting for a quorum to accept the new epoch.
     EpochAcks,
     /// Waiting for a quorum to acknowledge NEWLEADER.
@@ -117,7 +119,7 @@ pub struct Leader {
     /// The current epoch and last zxid at election time. No server in the discovery quorum may be ahead of
     /// this.
     summary: (Epoch, Zxid),
-    /// The new epoch, from [`Phase::Accepting`] on.
+    /// The new epoch, from [`Phase::EpochAcks`] on.
     epoch: Epoch,
     /// Discovery: the highest epoch that a member has accepted.
     highest: Epoch,
@@ -145,13 +147,14 @@ pub struct Leader {
     proposed: Zxid,
     /// The last durable zxid of the local log.
     durable: Zxid,
-    /// The proposal that the local log must sync in time, and when the wait began.
-    pending_log_sync: Option<(Zxid, u64)>,
+    log: local_log::LocalLog,
     /// Size of a snapshot of the tree.
     snapshot_bytes: u64,
     barrier: Barrier,
     /// Sent with every PING.
     notice: LeaderNotice,
+    /// Whether learners that offer the extension packets get them.
+    accepts_extensions: bool,
     /// The latest time since which a quorum has been heard.
     quorum_heard_ms: u64,
     /// The notice's timeout does not apply before this time, because this process has been stalled.
@@ -195,10 +198,11 @@ impl Leader {
             committed: last,
             proposed: last,
             durable: last,
-            pending_log_sync: None,
+            log: Default::default(),
             snapshot_bytes: 0,
             barrier: Barrier::default(),
             notice: LeaderNotice::default(),
+            accepts_extensions: false,
             quorum_heard_ms: now_ms,
             excused_until_ms: 0,
             handover: None,
@@ -234,6 +238,9 @@ impl Leader {
         }
         let Some(link) = self.links.get_mut(&conn) else { return };
         link.heard_ms = now_ms;
+        if link.step == Step::Info {
+            link.extended = self.accepts_extensions && offers_extensions(&packet);
+        }
         let packet = match ToLeader::try_from(packet) {
             Ok(packet) => packet,
             Err(error) => return self.close(conn, CloseReason::Wire(error), out),
@@ -262,8 +269,8 @@ impl Leader {
         let Some(link) = self.links.get_mut(&conn) else { return };
         let Some(sid) = link.sid else { return };
         match packet {
-            ToLeader::Ping { touched, .. } => {
-                link.ping_answered();
+            ToLeader::Ping { zxid, touched } => {
+                link.ping_answered(zxid);
                 if !touched.is_empty() {
                     out.push(Output::Touch { sid, sessions: touched });
                 }
@@ -323,6 +330,7 @@ impl Leader {
     /// batch of inputs, and again after completing its outputs, which may include a snapshot request.
     pub fn flush(&mut self, now_ms: u64, history: &History, out: &mut Vec<Output>) {
         if self.phase == Phase::Broadcast {
+            self.measure_log(now_ms);
             while !self.relays {
                 self.commit(history, out);
                 if !self.answer_barriers(out) {
@@ -364,9 +372,9 @@ impl Leader {
         self.epoch
     }
 
-    /// Sets what PINGs announce, and applies its timeout.
-    pub(crate) fn with_notice(mut self, notice: LeaderNotice) -> Self {
-        self.notice = notice;
+    /// Accepts the extension packets, sets what PINGs announce, and applies its timeout.
+    pub(crate) fn with_extensions(mut self, notice: LeaderNotice) -> Self {
+        (self.accepts_extensions, self.notice) = (true, notice);
         self.next_ping_ms = self.started_ms.saturating_add(self.ping_interval_ms());
         self
     }

@@ -17,6 +17,7 @@ use super::{
     QuorumPacket, ServerId, ToLearner,
 };
 use crate::zab::ensemble::Ensemble;
+use crate::zab::wire::{LeaderExtension, LearnerExtension};
 
 /// The initial state of an observer master.
 #[derive(Debug, Clone)]
@@ -72,6 +73,27 @@ impl ObserverMaster {
         ObserverMaster { inner, revalidating: VecDeque::new(), syncing: VecDeque::new() }
     }
 
+    /// Accepts the extension packets. The real leader must have accepted them too.
+    pub(crate) fn accept_extensions(&mut self) {
+        self.inner.accepts_extensions = true;
+    }
+
+    /// See [`Leader::extension`].
+    pub(crate) fn extension(
+        &mut self,
+        now_ms: u64,
+        conn: PeerConn,
+        packet: QuorumPacket,
+        out: &mut Vec<Output>,
+    ) -> Result<Option<LearnerExtension>, QuorumPacket> {
+        self.inner.extension(now_ms, conn, packet, out)
+    }
+
+    /// Relays the leader's reply to an observer's batch of confirmations.
+    pub(crate) fn confirmed(&mut self, conn: PeerConn, refused: Vec<SessionId>) {
+        self.inner.send_extension(conn, &LeaderExtension::Confirmed(refused));
+    }
+
     /// An observer has connected.
     pub fn accepted(&mut self, now_ms: u64, conn: PeerConn, out: &mut Vec<Output>) {
         self.inner.accepted(now_ms, conn, out);
@@ -122,11 +144,23 @@ impl ObserverMaster {
     /// Routes the leader's REVALIDATE reply and returns the request's origin. A reply for an observer is
     /// queued here.
     pub fn revalidated(&mut self, session: SessionId, valid: bool) -> RequestOrigin {
+        self.revalidated_with(session, valid, None)
+    }
+
+    /// Like [`ObserverMaster::revalidated`], with the zxid of the record of the move.
+    pub(crate) fn revalidated_with(
+        &mut self,
+        session: SessionId,
+        valid: bool,
+        record: Option<Zxid>,
+    ) -> RequestOrigin {
         let at = self.revalidating.iter().position(|(asked, _)| *asked == session);
         let origin =
             at.and_then(|at| self.revalidating.remove(at)).map_or(RequestOrigin::Own, |(_, origin)| origin);
-        if let RequestOrigin::Observer(conn) = origin {
-            self.inner.revalidated(conn, session, valid);
+        match (origin, record) {
+            (RequestOrigin::Observer(conn), Some(record)) => self.inner.moved(conn, session, record),
+            (RequestOrigin::Observer(conn), None) => self.inner.revalidated(conn, session, valid),
+            (RequestOrigin::Own, _) => {}
         }
         origin
     }

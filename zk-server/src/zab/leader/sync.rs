@@ -9,8 +9,8 @@ use zk_proto::Zxid;
 
 use super::link::{StartedTransfer, Step, TransferKind};
 use super::{
-    BrokenChain, CloseReason, Epoch, History, Leader, LeaderOptions, Output, PeerConn, Phase, Proposal,
-    ToLearner,
+    BrokenChain, CloseReason, Epoch, History, Leader, LeaderNotice, LeaderOptions, Output, PeerConn, Phase,
+    Proposal, ToLearner,
 };
 use crate::zab::history::follows;
 
@@ -55,8 +55,8 @@ struct View<'a> {
     options: &'a LeaderOptions,
     /// The commit point.
     committed: Zxid,
-    /// The last zxid applied to the tree.
-    applied: Zxid,
+    /// A DIFF cannot be read, because the local log is stalled.
+    is_log_stalled: bool,
     snapshot_bytes: u64,
     /// On an observer master: the real leader's epoch.
     relayed: Option<Epoch>,
@@ -98,7 +98,7 @@ impl View<'_> {
             // The tail of its log was never committed, and the histories diverge after `common`.
             let snapshot = self.snapshot_bytes <= options.snapshot_instead_of_truncation_bytes;
             let truncatable = common.epoch() == last.epoch() && common.counter() > 0;
-            return match self.applied > last {
+            return match self.committed > last {
                 true if snapshot || !truncatable => Transfer::Snapshot,
                 _ if truncatable => Transfer::Trunc(common),
                 // A snapshot must end after the learner's log: Apache's learners keep the log.
@@ -106,7 +106,9 @@ impl View<'_> {
             };
         }
         match self.log_bytes_max() {
-            Some(bytes_max) if !start_of_epoch => Transfer::Log { from: last, bytes_max },
+            Some(bytes_max) if !start_of_epoch && !self.is_log_stalled => {
+                Transfer::Log { from: last, bytes_max }
+            }
             _ => Transfer::Snapshot,
         }
     }
@@ -142,12 +144,12 @@ impl Leader {
             history,
             options: &self.options,
             committed: self.committed,
-            applied: self.committed.min(self.durable),
+            is_log_stalled: self.is_log_stalled(now_ms),
             snapshot_bytes: self.snapshot_bytes,
             relayed: self.relays.then_some(self.epoch),
         };
         let transfer = view.choose(link.last, link.current);
-        let to = view.applied;
+        let to = self.committed.min(self.durable);
         let kind = match transfer {
             Transfer::Later => return,
             Transfer::Snapshot => TransferKind::Snapshot,
@@ -158,7 +160,7 @@ impl Leader {
         }
         let Some(link) = self.links.get_mut(&conn) else { return };
         if let Some(server) = link.sid {
-            tracing::info!(%server, mode = %transfer.mode(), learner_zxid = %link.last, leader_zxid = %to, "synchronizing learner");
+            tracing::info!(%server, mode = %transfer.mode(), learner_zxid = %link.last, leader_zxid = %self.committed, "synchronizing learner");
         }
         match transfer {
             Transfer::Diff(from) => {
@@ -253,10 +255,6 @@ impl Leader {
         history: &History,
         out: &mut Vec<Output>,
     ) {
-        if let Some((_, since_ms)) = &mut self.pending_log_sync {
-            // The log thread is making progress, so restart its stall timer.
-            *since_ms = now_ms;
-        }
         let committed = self.committed;
         let Some(link) = self.links.get_mut(&conn).filter(|link| link.step == Step::Reading) else { return };
         let end = |records: &[Proposal], otherwise| records.last().map_or(otherwise, |txn| txn.zxid);
@@ -388,11 +386,11 @@ impl Leader {
         link.outbox.append(&mut link.held);
         link.up_to_date = true;
         link.heard_ms = now_ms;
-        if self.notice.records_moves {
-            // A learner resumes its held connections when it has answered a PING.
-            self.notice.encode_ping(self.proposed.max(self.epoch.start()), &mut link.outbox);
-            link.pings.push_back(0);
+        if link.extended || self.notice != LeaderNotice::default() {
+            // A learner resumes its held connections when it has answered a PING, and the others' notices may have changed.
+            self.ping_all();
+        } else {
+            self.repeat_sync_round();
         }
-        self.repeat_sync_round();
     }
 }

@@ -57,6 +57,7 @@ impl Learner {
     pub(super) fn broadcast_packet(&mut self, packet: ToLearner, out: &mut Vec<Output>) {
         match packet {
             ToLearner::Ping(zxid) => {
+                self.reported_ms = self.heard_ms;
                 let touched = std::mem::take(&mut self.touched).into_iter().collect();
                 self.send([ToLeader::Ping { zxid, touched }], out);
             }

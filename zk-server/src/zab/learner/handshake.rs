@@ -3,7 +3,7 @@
 use zk_proto::Zxid;
 
 use super::{Learner, Output, Phase, Reason, Role};
-use crate::zab::wire::{LearnerInfo, ToLeader, ToLearner};
+use crate::zab::wire::{LearnerInfo, ToLeader, ToLearner, append_with_offer};
 use crate::zab::{Epoch, PeerConn};
 
 /// The last zxid reported by a server that has lost its data.
@@ -24,7 +24,14 @@ impl Learner {
             Role::Follower | Role::NonVoting => ToLeader::FollowerInfo(info),
             Role::Observer => ToLeader::ObserverInfo(info),
         };
-        self.send([hello], out);
+        if self.offers_extensions {
+            let (mut plain, mut bytes) = (Vec::new(), Vec::new());
+            hello.encode(&mut plain);
+            append_with_offer(&plain, &mut bytes);
+            out.push(Output::Send { conn, bytes });
+        } else {
+            self.send([hello], out);
+        }
     }
 
     pub(super) fn discovery_packet(&mut self, packet: ToLearner, out: &mut Vec<Output>) {

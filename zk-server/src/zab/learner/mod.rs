@@ -15,6 +15,7 @@
 //! | `sync` | DIFF, TRUNC, SNAP up to UPTODATE |
 //! | `broadcast` | live proposals, commits, pings and replies |
 //! | `reconfig` | configurations in the stream |
+//! | `extensions` | packets that Apache's protocol lacks |
 //! | `timing` | deadlines |
 //! | `in_flight` | the one queue of transactions that are proposed but not finished |
 //! | `output` | outputs and errors |
@@ -27,6 +28,7 @@
 //! ([`RetryState::ask_snapshot`]). It does so only in an ACKEPOCH that the leader does not count.
 
 mod broadcast;
+mod extensions;
 mod handshake;
 mod in_flight;
 mod output;
@@ -208,6 +210,11 @@ pub struct Learner {
     dial: timing::Dial,
     /// Start of the read timeout: when data last arrived, or when a reply became due.
     heard_ms: u64,
+    /// When this server last replied to a PING or sent a heartbeat.
+    reported_ms: u64,
+    offers_extensions: bool,
+    /// Both sides use the extension packets.
+    is_extended: bool,
     /// From the leader's last PING.
     notice: LeaderNotice,
     /// The notice's timeout does not apply before this time, because this process has been stalled.
@@ -255,6 +262,9 @@ impl Learner {
             conn: None,
             dial: timing::Dial::new(now_ms, options.dial_delay_ms),
             heard_ms: now_ms,
+            reported_ms: now_ms,
+            offers_extensions: false,
+            is_extended: false,
             notice: LeaderNotice::default(),
             excused_until_ms: 0,
             epoch: Epoch::default(),
@@ -361,13 +371,9 @@ impl Learner {
         self.notice
     }
 
-    /// Records the notice of a PING. Returns `false` if it came on another connection.
-    pub(crate) fn noticed(&mut self, conn: PeerConn, notice: LeaderNotice) -> bool {
-        let is_current = self.conn == Some(conn);
-        if is_current {
-            self.notice = notice;
-        }
-        is_current
+    /// The connection to the leader.
+    pub(crate) fn conn(&self) -> Option<PeerConn> {
+        self.conn
     }
 
     /// How many transactions are proposed here and not yet committed, durable and acknowledged.

@@ -111,7 +111,7 @@ pub struct Ended {
     pub reason: Reason,
     /// Dial the same leader again with a new learner; `false`: see [`next`](Self::next).
     pub redial: bool,
-    /// The next state and leader, if a reconfiguration designated them. Otherwise an election follows, unless
+    /// The next state and leader, if a reconfiguration or a handover designated them. Otherwise an election follows, unless
     /// `redial` is set.
     pub next: Option<(PeerState, ServerId)>,
     /// Whether the tree, sessions and history window must be rebuilt from disk once its queue has drained. If
@@ -246,6 +246,9 @@ pub enum Reason {
     /// A reconfiguration has changed this server's role or the leader.
     #[error("reconfiguration {0:#x} changed the leader or this server's role")]
     Reconfigured(i64),
+    /// The leader has named its successor.
+    #[error("the leader handed over to server {0}")]
+    HandedOver(ServerId),
 }
 
 /// Displays an optional zxid.

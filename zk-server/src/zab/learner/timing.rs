@@ -45,7 +45,7 @@ impl Learner {
     /// Starts a dial that is due, and checks timeouts.
     pub fn tick(&mut self, now_ms: u64, out: &mut Vec<Output>) {
         if self.next_deadline().is_none_or(|deadline| now_ms < deadline) {
-            return;
+            return self.heartbeat(now_ms, out);
         }
         if self.phase != Phase::Dialing {
             let silent = now_ms - self.heard_ms;

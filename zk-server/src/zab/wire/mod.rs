@@ -7,6 +7,7 @@
 //! | `sasl` | the authentication that may come before either channel's first message |
 //! | `packet` | raw quorum packets |
 //! | `to_leader`, `to_learner` | typed quorum packets, one enum per direction |
+//! | `notice`, `extension` | what this server adds to Apache's protocol |
 //! | `snap_stream` | the tree that follows a SNAP packet |
 //!
 //! Decoders are incremental and accept input split at any point. Every length is bounded, and no memory is
@@ -15,6 +16,7 @@
 //!
 //! Integers are big-endian. Buffers and strings have an `int` length prefix, which is -1 for null.
 
+mod extension;
 mod hello;
 mod notice;
 mod notification;
@@ -30,6 +32,7 @@ mod tests;
 use zk_proto::DecodeError;
 
 pub use crate::compat::wire::*;
+pub(crate) use extension::{LeaderExtension, LearnerExtension, append_with_offer, offers_extensions};
 pub use hello::{Hello, HelloForm};
 pub(crate) use notice::LeaderNotice;
 pub use notification::{Notification, next_frame};

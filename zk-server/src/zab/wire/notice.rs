@@ -8,11 +8,19 @@ use super::packet::{kind, put_bare, put_data};
 /// Starts the data. Later versions may append fields.
 const MAGIC: &[u8; 4] = b"ZKRS";
 
+const COMMITS_MOVES: u8 = 1;
+const RECORDS_MOVES: u8 = 2;
+const HAS_OTHER_QUORUM: u8 = 4;
+
 /// The leader's optional behavior. The default is that of Apache's leader.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct LeaderNotice {
-    /// It commits a createSession transaction before a session resumes on another connection.
+    /// It proposes a transaction whenever a session resumes on another connection.
     pub(crate) records_moves: bool,
+    /// Version 0.1.1: it commits that transaction before it replies to REVALIDATE.
+    pub(crate) commits_moves: bool,
+    /// It has a quorum even without the receiver.
+    pub(crate) has_other_quorum: bool,
     /// It sends several PINGs within this time, in ms, so a longer silence means that it has failed.
     pub(crate) timeout_ms: Option<u32>,
 }
@@ -22,7 +30,9 @@ impl LeaderNotice {
     pub(crate) fn of(ping: &QuorumPacket) -> LeaderNotice {
         match ping.data.as_deref().and_then(|data| data.strip_prefix(MAGIC)) {
             Some(&[flags, a, b, c, d, ..]) => LeaderNotice {
-                records_moves: flags & 1 != 0,
+                records_moves: flags & (COMMITS_MOVES | RECORDS_MOVES) != 0,
+                commits_moves: flags & COMMITS_MOVES != 0,
+                has_other_quorum: flags & HAS_OTHER_QUORUM != 0,
                 timeout_ms: Some(u32::from_be_bytes([a, b, c, d])).filter(|ms| *ms > 0),
             },
             _ => LeaderNotice::default(),
@@ -35,7 +45,9 @@ impl LeaderNotice {
             return put_bare(out, kind::PING, zxid.0);
         }
         let [a, b, c, d] = self.timeout_ms.unwrap_or(0).to_be_bytes();
-        put_data(out, kind::PING, zxid.0, MAGIC, &[u8::from(self.records_moves), a, b, c, d]);
+        let flags = (u8::from(self.records_moves) * RECORDS_MOVES)
+            | (u8::from(self.has_other_quorum) * HAS_OTHER_QUORUM);
+        put_data(out, kind::PING, zxid.0, MAGIC, &[flags, a, b, c, d]);
     }
 }
 
@@ -47,11 +59,16 @@ mod tests {
     fn a_notice_survives_encoding_and_foreign_data_means_none() {
         for (records_moves, timeout_ms) in [(false, None), (true, None), (false, Some(1)), (true, Some(1000))]
         {
-            let (notice, mut bytes) = (LeaderNotice { records_moves, timeout_ms }, Vec::new());
+            let has_other_quorum = timeout_ms.is_some();
+            let notice = LeaderNotice { records_moves, commits_moves: false, has_other_quorum, timeout_ms };
+            let mut bytes = Vec::new();
             notice.encode_ping(Zxid(7), &mut bytes);
             let ping = QuorumPacket::decode(&mut bytes.as_slice().into(), 64).unwrap().unwrap();
             assert_eq!((ping.kind, ping.zxid, LeaderNotice::of(&ping)), (kind::PING, 7, notice));
         }
+        let released =
+            QuorumPacket { data: Some(b"ZKRS\x01\0\0\0\0"[..].into()), ..QuorumPacket::bare(kind::PING, 7) };
+        assert!(LeaderNotice::of(&released).records_moves && LeaderNotice::of(&released).commits_moves);
         for data in [&b"ZKRS\x01"[..], b"else\x01\0\0\0\x01"] {
             let ping = QuorumPacket { data: Some(data.into()), ..QuorumPacket::bare(kind::PING, 7) };
             assert_eq!(LeaderNotice::of(&ping), LeaderNotice::default());

@@ -1,0 +1,65 @@
+//! The leader's side of the [extension packets](crate::zab::wire::LeaderExtension).
+
+use zk_proto::{SessionId, Zxid};
+
+use super::link::{Link, Step};
+use super::{CloseReason, Leader, Output, PeerConn, Phase};
+use crate::zab::wire::{LeaderExtension, LearnerExtension, QuorumPacket};
+
+impl Leader {
+    /// Takes an extension packet. Returns it if the caller must act on it, and any other packet as the error.
+    pub(crate) fn extension(
+        &mut self,
+        now_ms: u64,
+        conn: PeerConn,
+        packet: QuorumPacket,
+        out: &mut Vec<Output>,
+    ) -> Result<Option<LearnerExtension>, QuorumPacket> {
+        let Some(decoded) = LearnerExtension::of(&packet).filter(|_| self.is_extended(conn)) else {
+            return Err(packet);
+        };
+        self.heard(now_ms, conn);
+        let is_served =
+            self.phase == Phase::Broadcast && self.links.get(&conn).is_some_and(|link| link.up_to_date);
+        match decoded {
+            Ok(extension) => Ok(is_served.then_some(extension)),
+            Err(error) => {
+                self.close(conn, CloseReason::Wire(error), out);
+                Ok(None)
+            }
+        }
+    }
+
+    /// Records a sign of life. It does not extend the time limit of a synchronization.
+    pub(crate) fn heard(&mut self, now_ms: u64, conn: PeerConn) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.alive_ms = Some(now_ms);
+            if link.step == Step::Synced {
+                link.heard_ms = now_ms;
+            }
+        }
+    }
+
+    /// Like [`Leader::revalidated`] for a valid session, with the zxid of the record of its move.
+    pub(crate) fn moved(&mut self, conn: PeerConn, session: SessionId, record: Zxid) {
+        match self.is_extended(conn) {
+            true => self.send_extension(conn, &LeaderExtension::Moved { session, record }),
+            false => self.revalidated(conn, session, true),
+        }
+    }
+
+    pub(super) fn send_extension(&mut self, conn: PeerConn, extension: &LeaderExtension) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            extension.encode(&mut link.outbox);
+        }
+    }
+
+    fn is_extended(&self, conn: PeerConn) -> bool {
+        self.links.get(&conn).is_some_and(|link| link.extended)
+    }
+
+    /// The identified learners that lack the extensions: Apache's servers, and releases before 0.1.2.
+    pub(super) fn plain_learners(&self) -> impl Iterator<Item = &Link> {
+        self.links.values().filter(|link| link.sid.is_some() && !link.extended)
+    }
+}
