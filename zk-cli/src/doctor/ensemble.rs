@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use zk_server::config::{Membership, PeerAddress};
 
 use super::report::{Check, Report, list};
-use super::survey::{Digests, Member, NoReply, Survey, is_wildcard};
+use super::survey::{Conf, Digests, Member, NoReply, Survey, is_wildcard};
+use crate::ensemble::disks::DiskProblem;
 
 /// The settings in `conf` that should be equal on all members.
 const SHARED_SETTINGS: [&str; 7] = [
@@ -38,6 +39,7 @@ fn members(survey: &Survey, report: &mut Report) {
     for member in &survey.members {
         let Member { host, srvr, .. } = member;
         let name = if member.id.is_some() { format!("{member} ({host})") } else { host.to_string() };
+        let disk = DiskProblem::of(srvr, survey.members.iter().map(|member| &member.srvr));
         if let Some(error) = &srvr.error {
             let error = error.trim_start_matches(&format!("{host}: "));
             let step =
@@ -46,9 +48,14 @@ fn members(survey: &Survey, report: &mut Report) {
         } else if !srvr.is_serving() {
             let step = "wait for it to join, or read its log and run `zk doctor --config` on its machine";
             report.error(CHECK, format!("{name} is not part of a quorum"), step);
+        } else if let Some(disk @ DiskProblem::Stalled(_)) = disk {
+            report.error(CHECK, disk.describe(&name), "repair its disk before you stop any other member");
         } else if !member.in_sync && survey.leader().is_some() {
             let message = format!("{name} did not catch up with the leader within the probe timeout");
             report.error(CHECK, message, "run again; if it still lags, check its disk and network");
+        } else if let Some(disk) = disk {
+            let step = "check its disk: writes will be this slow whenever the quorum needs this member";
+            report.warning(CHECK, disk.describe(&name), step);
         }
         if let Some(actual) = member.reported_id().filter(|id| member.id.is_some_and(|own| own != *id)) {
             let step = "correct its myid or its server line, or pass --no-discover";
@@ -175,12 +182,36 @@ fn settings(survey: &Survey, report: &mut Report) {
             report.warning(CHECK, format!("{key} differs: {}", describe(&values)), step);
         }
     }
+    leader_timeout(survey, &confs, report);
     for (member, conf) in &confs {
         if let Some((own, ensemble)) = conf.membership.as_ref().zip(survey.ensemble()) {
             compare_membership(CHECK, &member.to_string(), &own.membership, &ensemble.membership, report);
         }
     }
     report.otherwise_ok(CHECK, "no member differs in timeouts, connection limit or membership");
+}
+
+/// A leader applies its own `leaderTimeout`, and only while all its learners are known to obey it.
+fn leader_timeout(survey: &Survey, confs: &[(&Member, &Conf)], report: &mut Report) {
+    const CHECK: Check = Check::Settings;
+    // Earlier releases do not show the setting either.
+    let is_current =
+        |member: &Member| !matches!(member.srvr.zk_server_version(), None | Some("0.1.0" | "0.1.1"));
+    let value = |conf: &Conf| conf.settings.get("leaderTimeout").cloned();
+    let current = confs.iter().filter(|(member, _)| is_current(member));
+    let values = group(current.map(|(member, conf)| (value(conf).unwrap_or("unset".into()), *member)));
+    if values.len() > 1 {
+        let step = "set the same leaderTimeout on every member, and restart those that change";
+        report.warning(CHECK, format!("leaderTimeout differs: {}", describe(&values)), step);
+    }
+    let others: Vec<_> = survey.members.iter().filter(|m| m.srvr.is_serving() && !is_current(m)).collect();
+    if !others.is_empty() && confs.iter().any(|(_, conf)| value(conf).is_some()) {
+        let message = format!(
+            "leaderTimeout is suspended because of {}, which may ignore it; a frozen leader is replaced after syncLimit",
+            list(others)
+        );
+        report.warning(CHECK, message, "finish the migration or upgrade");
+    }
 }
 
 /// Reports how the membership that `owner` has differs from the ensemble's.

@@ -67,7 +67,7 @@ pub struct Member {
     pub digest_mismatches: Result<u64, NoReply>,
     /// The reply to `hash`.
     pub digests: Result<Digests, NoReply>,
-    /// Whether the member applied everything that the leader had committed, within the probe timeout.
+    /// Whether the member logged and applied everything that the leader had committed, within the probe timeout.
     pub in_sync: bool,
 }
 
@@ -159,6 +159,8 @@ impl Prober<'_> {
         if let Some(leader) = members.iter().find(|member| member.srvr.is_leader())
             && let Some(committed) = probe(&leader.host, self.tls.clone(), self.timeout).await.last_zxid()
         {
+            // By then, a log that is stuck on the session's own transaction counts as slow.
+            tokio::time::sleep(POLL_INTERVAL).await;
             join_all(members.iter_mut().map(|member| self.await_zxid(member, committed))).await;
         }
         Survey { members, local: local.as_ref().and_then(at), membership, session }
@@ -240,8 +242,9 @@ impl Prober<'_> {
         let deadline = Instant::now() + self.timeout;
         while member.srvr.is_serving() {
             let now = probe(&member.host, self.tls.clone(), self.timeout).await;
-            member.in_sync =
-                now.is_serving() && now.last_zxid().is_some_and(|zxid| lag(committed, zxid) == 0);
+            // A member applies transactions before its own log has them.
+            let reached = now.last_zxid().map(|applied| applied.min(now.log_zxid.unwrap_or(applied)));
+            member.in_sync = now.is_serving() && reached.is_some_and(|zxid| lag(committed, zxid) == 0);
             member.srvr = now;
             if member.in_sync || Instant::now() >= deadline {
                 break;

@@ -1,6 +1,7 @@
 //! Health and membership of an ensemble.
 
 pub mod config;
+pub mod disks;
 pub mod member;
 pub mod probe;
 pub mod safety;

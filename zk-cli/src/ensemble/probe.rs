@@ -27,6 +27,11 @@ pub struct Report {
     pub received: Option<u64>,
     pub latency_avg_ms: Option<f64>,
     pub latency_max_ms: Option<f64>,
+    /// How long a zk-server member's log takes to make a write durable, if that is at least 20 ms.
+    pub log_latency_ms: Option<u64>,
+    /// The end of that slow log.
+    #[serde(skip)]
+    pub log_zxid: Option<u64>,
     /// The largest transaction that a leader has proposed.
     #[serde(skip)]
     pub max_proposal_bytes: Option<u64>,
@@ -67,7 +72,7 @@ impl Report {
     }
 
     pub fn last_zxid(&self) -> Option<u64> {
-        u64::from_str_radix(self.zxid.as_ref()?.strip_prefix("0x")?, 16).ok()
+        parse_zxid(self.zxid.as_ref()?)
     }
 
     fn parse(text: &str) -> Result<Self> {
@@ -86,10 +91,16 @@ impl Report {
             received: number("Received"),
             latency_avg_ms: latency(1),
             latency_max_ms: latency(2),
+            log_latency_ms: number("Log latency"),
+            log_zxid: field("Log zxid").and_then(parse_zxid),
             max_proposal_bytes: field("Proposal sizes last/min/max")
                 .and_then(|sizes| sizes.rsplit('/').next()?.parse().ok()),
         })
     }
+}
+
+fn parse_zxid(text: &str) -> Option<u64> {
+    u64::from_str_radix(text.strip_prefix("0x")?, 16).ok()
 }
 
 fn describe_foreign_reply(text: &str) -> &'static str {

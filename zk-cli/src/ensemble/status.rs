@@ -11,6 +11,7 @@ use serde_json::json;
 use zk_client::Host;
 
 use super::config::{Membership, hosts};
+use super::disks::DiskProblem;
 use super::probe::{Report, probe};
 use crate::connect::{Common, block_on, parse_nonzero_timeout};
 use crate::error::{Error, Exit, Result};
@@ -41,6 +42,8 @@ pub struct StatusArgs {
 pub struct Status {
     health: Health,
     problems: Vec<String>,
+    /// What does not affect the health.
+    warnings: Vec<String>,
     members: Vec<MemberStatus>,
 }
 
@@ -87,7 +90,7 @@ pub fn run(StatusCommand { probe_timeout, args }: &StatusCommand) -> Result<Exit
     } else {
         let header = ["ID", "ADDRESS", "ROLE", "HEALTH", "ZXID", "LAG", "NODES", "CONNECTIONS", "VERSION"];
         print_line(&format!("{}\n\n{verdict}", table(header, status.members.iter().map(row))))?;
-        for problem in &status.problems {
+        for problem in status.problems.iter().chain(&status.warnings) {
             print_line(&format!("  {}", escape(problem)))?;
         }
     }
@@ -189,12 +192,18 @@ impl StatusArgs {
                 .push(format!("only {known} of {all} members were checked; list all of them in --connect"));
         }
         let leader_zxid = leaders().filter_map(Report::last_zxid).max();
-        let mut members = Vec::new();
-        for ((id, host), report) in targets.into_iter().zip(reports) {
+        let disks: Vec<_> = reports.iter().map(|report| DiskProblem::of(report, reports.iter())).collect();
+        let (mut members, mut warnings) = (Vec::new(), Vec::new());
+        for (((id, host), report), disk) in targets.into_iter().zip(reports).zip(disks) {
             let lag = leader_zxid.zip(report.last_zxid()).map(|(leader, member)| lag(leader, member));
-            let problem = report.problem(&host).or_else(|| {
+            let mut problem = report.problem(&host).or_else(|| {
                 lag.filter(|&lag| lag > self.max_lag).map(|lag| format!("{host} lags by {lag} transactions"))
             });
+            let name = id.map_or(host.to_string(), |id| format!("server {id} ({host})"));
+            match disk {
+                Some(disk @ DiskProblem::Stalled(_)) => problem = problem.or(Some(disk.describe(&name))),
+                slow => warnings.extend(slow.map(|disk| disk.describe(&name))),
+            }
             members.push(MemberStatus {
                 id,
                 address: host.to_string(),
@@ -209,7 +218,7 @@ impl StatusArgs {
             true => Health::Degraded,
             false => Health::Unavailable,
         };
-        Ok(Status { health, problems, members })
+        Ok(Status { health, problems, warnings, members })
     }
 }
 

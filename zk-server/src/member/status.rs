@@ -2,7 +2,7 @@
 
 use zk_proto::Zxid;
 
-use super::{Member, MemberCounts, Phase, Serving};
+use super::{Member, MemberCounts, Now, Phase, Serving};
 use crate::zab::leader::LeaderStatus;
 use crate::zab::{Epoch, Epochs, PeerState, PeerType, ServerId};
 
@@ -43,7 +43,22 @@ pub struct MemberStatus {
     pub learning: Option<&'static str>,
 }
 
+/// The state of a member's log.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LogStatus {
+    /// How long it has recently taken to make a transaction durable, or is taking now.
+    pub(crate) latency_ms: u64,
+    /// Bytes of the applied transactions that it lacks.
+    pub(crate) lag_bytes: usize,
+    pub(crate) durable: Zxid,
+}
+
 impl Member {
+    pub(crate) fn log_status(&self, now: Now) -> LogStatus {
+        let (latency_ms, lag_bytes) = (self.log_timer.latency_ms(now.mono_ms), self.replica.log_lag_bytes());
+        LogStatus { latency_ms, lag_bytes, durable: self.progress.durable() }
+    }
+
     /// The epoch, if this server is an established leader. Cheaper than [`Member::status`].
     pub fn leads(&self) -> Option<Epoch> {
         match &self.phase {

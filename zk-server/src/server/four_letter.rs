@@ -48,6 +48,15 @@ fn run<'scope>(scope: &'scope Scope<'scope, '_>, state: &'scope State, requests:
     }
 }
 
+/// What `srvr` adds for `zk status` while a member's log is slow. Otherwise its reply has the same lines as Apache's.
+fn slow_log_lines(state: &State) -> String {
+    const SLOW_MS: u64 = 20;
+    let log = state.core.with_member(|member| member.log_status(state.core.now()));
+    let slow = log.filter(|log| log.latency_ms >= SLOW_MS);
+    slow.map(|log| format!("Log latency: {}\nLog zxid: {:#x}\n", log.latency_ms, log.durable.0))
+        .unwrap_or_default()
+}
+
 fn execute(state: &State, request: &FourLetterRequest) -> String {
     let FourLetterRequest { conn, remote, word, .. } = *request;
     if !state.net.options.four_letter_whitelist.allows(word, crate::net::is_local_peer(remote.ip())) {
@@ -68,12 +77,20 @@ fn execute(state: &State, request: &FourLetterRequest) -> String {
     match word {
         FourLetterWord::Ruok => four_letter::RUOK.into(),
         FourLetterWord::Isro => four_letter::isro(mode).into(),
-        FourLetterWord::Srvr => four_letter::srvr(&reports::server_stats(state)),
+        FourLetterWord::Srvr => four_letter::srvr(&reports::server_stats(state)) + &slow_log_lines(state),
         FourLetterWord::Stat => {
             four_letter::stat(&reports::server_stats(state), reports::connection_stats(state, conn))
         }
         FourLetterWord::Cons => four_letter::cons(reports::connection_stats(state, conn)),
-        FourLetterWord::Conf => four_letter::conf(&reports::conf(state)),
+        FourLetterWord::Conf => {
+            let text = four_letter::conf(&reports::conf(state));
+            match state.config.leader_timeout_ms {
+                Some(ms) => {
+                    text.replacen("\nelectionAlg=", &format!("\nleaderTimeout={ms}\nelectionAlg="), 1)
+                }
+                None => text,
+            }
+        }
         FourLetterWord::Crst => {
             reports::reset_connections(state);
             four_letter::CRST.into()

@@ -9,8 +9,8 @@ pub(crate) struct AckTimer {
     pending: Option<(Zxid, u64)>,
     /// The last acknowledged proposal, and since when the next has been awaited.
     acked: (Zxid, u64),
-    /// A moving average of the completed measurements.
-    average_ms: Option<u64>,
+    /// The last measurements, oldest first.
+    recent_ms: [u64; 3],
 }
 
 impl AckTimer {
@@ -25,7 +25,7 @@ impl AckTimer {
             self.pending = Some((sent, now_ms));
         }
         let took_ms = now_ms.saturating_sub(completed?.1);
-        self.average_ms = Some(self.average_ms.map_or(took_ms, |average_ms| (3 * average_ms + took_ms) / 4));
+        self.recent_ms = [self.recent_ms[1], self.recent_ms[2], took_ms];
         Some(took_ms)
     }
 
@@ -39,9 +39,13 @@ impl AckTimer {
         self.pending.map_or(0, |_| now_ms.saturating_sub(self.acked.1))
     }
 
-    /// The recent latency, or the current wait if that is longer, in ms.
+    /// The lowest recent latency, which a past stall does not raise, or the current wait if that is longer, in ms.
     pub(crate) fn latency_ms(&self, now_ms: u64) -> u64 {
-        self.average_ms.unwrap_or(0).max(self.waiting(now_ms).map_or(0, |(_, waited_ms)| waited_ms))
+        self.recent_ms
+            .into_iter()
+            .min()
+            .unwrap_or(0)
+            .max(self.waiting(now_ms).map_or(0, |(_, waited_ms)| waited_ms))
     }
 }
 

@@ -37,7 +37,7 @@ export async function sampleEnsemble(maxAgeMs) {
 const find = (sample, address) => sample?.members.find((member) => member.address === address);
 const label = (member) => (member.id === null ? member.address : `Server ${member.id}`);
 
-function draw({ health, problems, members }) {
+function draw({ health, problems, warnings, members }) {
   const combine = (key, merge = (a, b) => a + b) =>
     number(members.reduce((all, member) => (member[key] === null ? all : merge(all, member[key])), null));
   const header = ["Member", "Address", "Role", "Last zxid", "Lag", "Connections", "Outstanding", "Requests/s", "Latency avg / max"];
@@ -49,6 +49,7 @@ function draw({ health, problems, members }) {
       tile("Connections", combine("connections")),
       tile("Nodes", combine("nodes", Math.max))),
     problems.map((problem) => notice(problem, TONES[health])),
+    warnings.map((warning) => notice(warning, TONES.degraded)),
     h("div.card.members", table(header, members.map(memberRow))),
     h("div.grid",
       plot("Requests per second", "including heartbeats",

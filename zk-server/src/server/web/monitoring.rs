@@ -64,7 +64,12 @@ impl Monitoring {
         let usage = platform::process_usage();
         let state = self.state();
         let expiry = |tls: Option<&Credentials>| Some(tls?.expiry()?.as_secs());
+        let log = state
+            .as_ref()
+            .and_then(|state| state.core.with_member(|member| member.log_status(state.core.now())));
         let counts = [
+            ("log_latency_ms", log.map(|log| log.latency_ms)),
+            ("log_lag_bytes", log.map(|log| log.lag_bytes as u64)),
             ("serving", Some(u64::from(self.readiness().is_ok()))),
             ("dropped_log_lines_total", Some(logging::dropped_lines())),
             (

@@ -49,6 +49,9 @@ impl Leader {
             self.close(older, CloseReason::Replaced(sid), out);
         }
         let Some(link) = self.links.get_mut(&conn) else { return };
+        if self.notice.timeout_ms.is_some() && !link.extended {
+            tracing::warn!(server = %sid, "leaderTimeout is suspended while this learner is connected, because it may ignore it; syncLimit applies");
+        }
         link.sid = Some(sid);
         link.follower = follower;
         link.accepted = info.accepted;

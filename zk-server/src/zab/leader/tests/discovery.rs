@@ -9,12 +9,25 @@ fn new_epoch_is_the_highest_accepted_epoch_of_a_quorum_plus_one() {
     rig.slow_disk = true;
     rig.info(1, 6);
     assert_eq!(rig.outputs(), [Output::WriteAccepted(Epoch(7))]);
-    assert_eq!(rig.take_trace(1), "", "LEADERINFO waits until the epoch is durable");
-    rig.step(|leader, now, history, out| leader.accepted_written(now, Epoch(7), history, out));
     assert_eq!(rig.take_trace(1), "LEADERINFO7");
+    rig.ack_epoch(1, z(4, 1), Some(4));
+    assert_eq!(rig.take_trace(1), "", "the leader counts only once its own write is durable");
+    rig.step(|leader, now, history, out| leader.accepted_written(now, Epoch(7), history, out));
+    assert_eq!(rig.take_trace(1), "DIFF4:1 NEWLEADER7");
     // Learners that connect later get the same epoch, even if they have accepted a higher one.
     rig.info(2, 9);
     assert_eq!(rig.take_trace(2), "LEADERINFO7");
+}
+
+#[test]
+fn leader_with_a_hung_disk_is_established_by_a_quorum_of_the_others() {
+    let mut rig = Rig::new(4, &[z(4, 1)]);
+    rig.slow_disk = true;
+    [1, 2].into_iter().for_each(|sid| rig.join(sid, z(4, 1), Some(4)));
+    rig.ack(1, z(5, 0));
+    assert!(!rig.leader.is_active());
+    rig.ack(2, z(5, 0));
+    assert!(rig.leader.is_active());
 }
 
 /// The member has promised not to follow an older epoch, possibly to a leader that never became active.

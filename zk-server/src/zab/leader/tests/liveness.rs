@@ -76,12 +76,12 @@ fn silent_learner_is_disconnected_after_sync_limit() {
 }
 
 #[test]
-fn leader_steps_down_when_its_log_stalls() {
+fn leader_steps_down_when_its_log_stalls_for_init_limit_plus_sync_limit() {
     let mut rig = Rig::active(1, &[z(1, 1)]);
     rig.follower_synced(2);
     let mut last = rig.propose(1);
     rig.durable(last);
-    for waited in 0..7 {
+    for waited in 0..16 {
         // The followers form a quorum without the leader's log.
         last = rig.propose(1);
         [1, 2].into_iter().for_each(|sid| rig.ack(sid, last));
@@ -89,6 +89,60 @@ fn leader_steps_down_when_its_log_stalls() {
         rig.tick(3000);
     }
     assert_eq!(rig.ended(), Some(StepDownReason::Shutdown));
+}
+
+#[test]
+fn leader_with_a_full_log_commits_nothing_and_steps_down_if_the_log_is_stalled() {
+    let mut rig = Rig::active(1, &[z(1, 1)]);
+    rig.follower_synced(2);
+    rig.leader.set_log_full(true);
+    let last = rig.propose(2);
+    [1, 2].into_iter().for_each(|sid| rig.ack(sid, last));
+    rig.tick(900);
+    assert_eq!(rig.outputs(), []);
+    rig.durable(z(2, 1));
+    rig.tick(900);
+    assert_eq!(rig.outputs(), [Output::Commit(z(2, 1))]);
+    rig.tick(100);
+    assert_eq!(rig.ended(), Some(StepDownReason::Shutdown));
+}
+
+#[test]
+fn log_is_slow_only_if_it_stays_much_slower_than_a_quorum_of_the_others() {
+    let is_slow_after = |own_ms: &dyn Fn(u64) -> u64, second_follower_is_slow: bool| {
+        let mut rig = Rig::active(1, &[z(1, 1)]);
+        rig.follower_synced(2);
+        for round in 0..20 {
+            let last = rig.propose(1);
+            rig.tick(5);
+            rig.ack(1, last);
+            if !second_follower_is_slow {
+                rig.ack(2, last);
+            }
+            rig.tick(own_ms(round) - 5);
+            rig.ack(2, last);
+            rig.durable(last);
+            rig.tick(600);
+        }
+        rig.leader.is_log_slow(rig.now)
+    };
+    assert!(is_slow_after(&|_| 50, false));
+    assert!(!is_slow_after(&|_| 50, true), "a handover would not help");
+    assert!(!is_slow_after(&|_| 15, false));
+    assert!(!is_slow_after(&|round| if round == 18 { 12_000 } else { 5 }, false), "one stall");
+}
+
+#[test]
+fn follower_that_has_received_a_proposal_may_take_init_limit_longer_to_acknowledge_it() {
+    let mut rig = Rig::active(1, &[z(1, 1)]);
+    rig.follower_synced(2);
+    let last = rig.commit(1, &[1]);
+    for waited in 0..16 {
+        assert_eq!(rig.closed(), [], "after {waited} ticks");
+        [1, 2].into_iter().for_each(|sid| rig.deliver(sid, ToLeader::Ping { zxid: last, touched: vec![] }));
+        rig.tick(3000);
+    }
+    assert_eq!(rig.closed(), [(conn(2), CloseReason::AckOverdue(last))]);
 }
 
 #[test]

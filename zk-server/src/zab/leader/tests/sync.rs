@@ -213,7 +213,7 @@ fn snapshot_is_delayed_while_the_learner_is_ahead_of_the_leaders_tree() {
     rig.follower_synced(1);
     rig.follower_synced(2);
     rig.clear();
-    rig.leader.durable = z(1, 1);
+    rig.leader.committed = z(1, 1);
     rig.join(8, z(2, 7), Some(2));
     assert_eq!(
         rig.take_trace(8),
