@@ -47,6 +47,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The mean fsync time of {{ $labels.instance }} exceeds 100 ms."
+      - alert: ZooKeeperSlowMember
+        expr: log_latency_ms{job=~"zookeeper.*"} / on (job) group_left clamp_min(quantile by (job) (0.5, log_latency_ms), 10) > 4
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is much slower than those of the other members."
+      - alert: ZooKeeperLogStalled
+        expr: log_latency_ms{job=~"zookeeper.*"} > 5000
+        labels: {severity: warning}
+        annotations:
+          summary: "A write to the log of {{ $labels.instance }} has taken more than 5 s."
       - alert: ZooKeeperRequestBacklog
         expr: outstanding_requests{job=~"zookeeper.*"} > 500
         for: 5m
