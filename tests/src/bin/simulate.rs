@@ -27,10 +27,13 @@ struct Args {
     /// Run only seeds whose ensemble has N servers
     #[arg(long, value_name = "N")]
     servers: Option<usize>,
+    /// Run only seeds that check progress on uneven hardware
+    #[arg(long)]
+    uneven: bool,
 }
 
 fn main() -> ExitCode {
-    let Args { seeds, reply_counts: print_reply_counts, servers } = Args::parse();
+    let Args { seeds, reply_counts: print_reply_counts, servers, uneven } = Args::parse();
     let tracing = if seeds.trace { Tracing::On } else { Tracing::Off };
     if tracing == Tracing::Off {
         std::panic::set_hook(Box::new(|_| {}));
@@ -42,7 +45,7 @@ fn main() -> ExitCode {
     let mut reply_counts = ReplyCounts::new();
     for seed in seeds.range() {
         let params = params_for(seed);
-        if servers.is_some_and(|servers| servers != params.servers()) {
+        if servers.is_some_and(|servers| servers != params.servers()) || uneven && !params.checks_progress {
             continue;
         }
         if seeds.verbose {

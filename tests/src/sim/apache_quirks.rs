@@ -33,6 +33,8 @@ pub enum Quirk {
     AcksDiffBeforeNewLeader,
     /// A follower delays its ACKs until its next reply to a PING.
     DelayedAcks,
+    /// A learner ignores the notice in its leader's PINGs, so it follows a silent leader until `syncLimit`.
+    IgnoresNotices,
 }
 
 /// Rewrites the packets that one end of a quorum connection sends.
@@ -192,6 +194,7 @@ impl Simulation {
             return Ok(bytes);
         }
         let quirk = self.nodes[node].quirk;
+        let learner_quirk = self.net.owner(conn, Side::Dialer).and_then(|learner| self.nodes[learner].quirk);
         let Some([dialer, acceptor]) = self.net.rewriters(conn) else { return Ok(bytes) };
         let rewriter = if side == Side::Dialer { &mut *dialer } else { &mut *acceptor };
         rewriter.bytes.extend_from_slice(&bytes);
@@ -203,6 +206,12 @@ impl Simulation {
             let Some(packet) = packet else { return Ok(out) };
             let original = quirk.map(|_| packet.clone());
             let output = match (side, quirk) {
+                (Side::Acceptor, _)
+                    if packet.kind == kind::PING && learner_quirk == Some(Quirk::IgnoresNotices) =>
+                {
+                    let ping = QuorumPacket::bare(kind::PING, packet.zxid);
+                    acceptor.rewrite_leader_packet(quirk, ping, &mut self.proposed)
+                }
                 (Side::Acceptor, _) => acceptor.rewrite_leader_packet(quirk, packet, &mut self.proposed),
                 (Side::Dialer, Some(quirk)) => {
                     dialer.rewrite_learner_packet(quirk, packet, &acceptor.committed)

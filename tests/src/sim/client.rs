@@ -3,6 +3,9 @@
 //!
 //! Every reply is checked three ways: by the client itself (FIFO order, monotonic zxids, reading its own
 //! writes), by the state checker (linearizability), and by the oracle (exact result and watch events).
+//!
+//! Together they make a pipeline equivalent to one request at a time: the oracle checks a reply at its zxid, which is
+//! at or after every earlier write of the connection, and before every later one.
 
 mod handshake;
 
@@ -20,6 +23,9 @@ use super::{Event, MS, Micros, SECOND, Simulation, Violation, random_requests};
 
 /// Maximum number of outstanding requests at which a client stops starting operations.
 const PIPELINE_DEPTH: usize = 4;
+
+/// Maximum number of operations that a client sends at once, without waiting for any reply.
+const BURST_MAX: u64 = 8;
 
 /// A request that awaits its reply.
 #[derive(Debug)]
@@ -144,9 +150,6 @@ impl Client {
     }
 
     fn next_operation(&mut self, draining: bool) -> Option<Operation> {
-        if self.pending.len() >= PIPELINE_DEPTH {
-            return None;
-        }
         if draining {
             return self.pending.is_empty().then_some(Operation::Ping);
         }
@@ -264,21 +267,28 @@ impl Simulation {
                     self.authenticate(id, user);
                 }
                 let client = &mut self.clients[id];
-                if let Some(operation) = client.next_operation(self.draining) {
-                    let follow_up = (operation == Operation::Sync)
-                        .then(|| Operation::Get { register: client.rng.usize(0..REGISTERS) });
-                    self.send_operation(id, operation);
-                    if let Some(operation) = follow_up {
-                        self.send_operation(id, operation);
-                    }
+                let is_burst = client.setup_done && client.rng.u8(0..8) == 0;
+                let operations = if is_burst { client.rng.u64(2..=BURST_MAX) } else { 1 };
+                if client.pending.len() < PIPELINE_DEPTH {
+                    (0..operations).for_each(|_| self.start_operation(id));
                 }
                 let client = &mut self.clients[id];
+                // The pause after a burst keeps the rate, but is too short for the session to expire.
                 let mean = if self.draining { SECOND } else { client.interval };
-                let delay = client.rng.u64(1..=2 * mean);
+                let delay = client.rng.u64(1..=2 * (mean * operations).min(mean.max(SECOND / 2)));
                 self.schedule_client(id, delay);
             }
         }
         Ok(())
+    }
+
+    /// Sends a client's next operation. A sync is followed by a read.
+    fn start_operation(&mut self, id: usize) {
+        let client = &mut self.clients[id];
+        let Some(operation) = client.next_operation(self.draining) else { return };
+        let read = (operation == Operation::Sync)
+            .then(|| Operation::Get { register: client.rng.usize(0..REGISTERS) });
+        std::iter::once(operation).chain(read).for_each(|operation| self.send_operation(id, operation));
     }
 
     /// Closes a client's connection and schedules a reconnect.
@@ -439,6 +449,11 @@ impl Simulation {
         }
         client.last_zxid = header.zxid;
         let session = client.session.map_or(SessionId::NONE, |(session, _)| session);
+        let later_xids = client.pending.iter().map(|later| later.xid);
+        self.checker
+            .check_later_writes_are_invisible(header.zxid, session, later_xids)
+            .map_err(|text| violation(format!("pipelining: {} {} {text}", pending.op, header.xid)))?;
+        let Some(oracle) = &mut self.checker.oracle else { return Ok(()) };
         if pending.op == OpCode::CloseSession && header.err == ErrorCode::OK && oracle.is_local(session.0) {
             oracle.on_local_session_closed(session.0, header.xid);
             self.disconnect_client(id);

@@ -68,8 +68,10 @@ struct ServerConn {
     link: usize,
     session: SessionId,
     timeout_ms: i32,
-    /// The operation and arrival number of each request that was submitted to the replica and has no reply yet.
-    pending: VecDeque<(OpCode, u64)>,
+    accepted_at: Micros,
+    /// The operation, arrival number and arrival time of each request that was submitted to the replica and has no
+    /// reply yet.
+    pending: VecDeque<(OpCode, u64, Micros)>,
     /// False once closed. The slot stays occupied until the replica releases it.
     open: bool,
     auth: Arc<ConnAuth>,
@@ -103,7 +105,18 @@ impl ClientPort {
     /// The arrival number of the oldest write that is first in line for a reply.
     fn oldest_write(&self) -> Option<u64> {
         let firsts = self.attached().filter_map(|conn| conn.pending.front());
-        firsts.filter(|(op, _)| is_write(*op)).map(|(_, number)| *number).min()
+        firsts.filter(|(op, ..)| is_write(*op)).map(|(_, number, _)| *number).min()
+    }
+
+    /// When the oldest unanswered request arrived.
+    pub fn oldest_request(&self) -> Option<Micros> {
+        self.attached().filter_map(|conn| conn.pending.front()).map(|(.., arrived_at)| *arrived_at).min()
+    }
+
+    /// When the oldest unanswered connect request arrived.
+    pub fn oldest_handshake(&self) -> Option<Micros> {
+        let waiting = self.slots.iter().flatten().filter(|conn| conn.open && conn.session == SessionId::NONE);
+        waiting.map(|conn| conn.accepted_at).min()
     }
 
     pub fn take_activity(&mut self) -> Vec<(SessionId, u64)> {
@@ -270,6 +283,7 @@ impl Simulation {
             link,
             session: SessionId::NONE,
             timeout_ms,
+            accepted_at: self.now,
             pending: VecDeque::new(),
             open: true,
             auth,
@@ -334,7 +348,7 @@ impl Simulation {
             self.send_to_client(link, ToClient::Frames(out));
             return;
         }
-        conn.pending.push_back((op, number));
+        conn.pending.push_back((op, number, self.now));
         process.port.submitted = number;
         let body = process.port.copy_body(body);
         let kind = if write {
@@ -429,7 +443,7 @@ impl Simulation {
                 OutboundMessage::Reply { conn, frame, close } => {
                     let Some(conn) = port.get(slot_of(conn)) else { continue };
                     let (link, open) = (conn.link, conn.open);
-                    if let Some((OpCode::Sync, number)) = conn.pending.pop_front() {
+                    if let Some((OpCode::Sync, number, _)) = conn.pending.pop_front() {
                         port.hold.check_completed(number, port.oldest_write())?;
                     }
                     if open {

@@ -3,6 +3,10 @@
 //! Operations run one at a time, each after a random delay, through the production storage code on a
 //! `SimDisk`. A crash or I/O error can occur between two operations, or between any two file operations
 //! within one. Snapshots are written in chunks, interleaved with other events.
+//!
+//! With [`Hardware`](super::Hardware), an operation takes effect after its first sync, and completes after its last.
+//! As on the log thread, a group commit takes the records that are queued when it begins, up to the next other
+//! operation.
 
 use std::sync::Arc;
 
@@ -16,13 +20,24 @@ use zk_server::storage::{Compression, DataDirs, SnapshotOptions, SnapshotWriter}
 use zk_server::tree::SnapshotPin;
 
 use super::node::{Crash, Process};
-use super::{Event, MS, NodeId, Simulation, Violation, trace};
+use super::{Event, MS, Micros, NodeId, Simulation, Violation, trace};
 
 /// An entry in a node's disk queue.
 pub(super) enum DiskItem {
-    Append { records: Bytes, first: Zxid, last: Zxid },
+    Append { records: Bytes, first: Zxid, last: Zxid, queued_at: Micros },
     Op(DiskOp),
     Roll,
+}
+
+/// The duration of an operation without a sync.
+const UNSYNCED_OPERATION: Micros = 10;
+
+/// What a disk is working on.
+pub(super) enum DiskTurn {
+    /// The front of the queue, with the appends queued up to `cutoff`. It is executed after `syncs`, which is 0 or 1.
+    Starting { cutoff: Micros, syncs: u64 },
+    /// An operation that has been executed, and completes after the current sync and `syncs` more.
+    Finishing { done: Completion, syncs: u64 },
 }
 
 /// Describes a disk operation for the trace.
@@ -92,7 +107,7 @@ impl Simulation {
     pub(super) fn enqueue(&mut self, node: NodeId, item: DiskItem) {
         if let Some(process) = &mut self.nodes[node].process {
             process.queue.push_back(item);
-            if !process.busy {
+            if process.turn.is_none() {
                 self.schedule_disk(node);
             }
         }
@@ -102,27 +117,64 @@ impl Simulation {
         let machine = &mut self.nodes[node];
         let Some(process) = &mut machine.process else { return };
         let Some(front) = process.queue.front() else {
-            process.busy = false;
+            process.turn = None;
             return;
         };
-        process.busy = true;
-        let (low, high) = self.params.disk_us;
-        let mut delay = self.rng.u64(low..=high) * machine.disk_factor;
-        if let DiskItem::Op(DiskOp::Barrier(_) | DiskOp::NoteCommitted(_)) | DiskItem::Roll = front {
-            delay = delay.min(10);
-        }
-        let event = Event::Disk { node, generation: machine.generation };
-        self.schedule(delay, event);
+        // If one of these does sync, that is charged after its execution.
+        let is_quick =
+            matches!(front, DiskItem::Op(DiskOp::Barrier(_) | DiskOp::NoteCommitted(_)) | DiskItem::Roll);
+        let cutoff = if self.params.hardware.is_some() { self.now } else { Micros::MAX };
+        process.turn = Some(DiskTurn::Starting { cutoff, syncs: u64::from(!is_quick) });
+        let batch = process.queue.iter().map_while(|item| match item {
+            DiskItem::Append { records, .. } => Some(records.len()),
+            _ => None,
+        });
+        let bytes = batch.sum();
+        let delay = self.draw_sync_time(node, bytes);
+        self.schedule_disk_event(node, if is_quick { delay.min(UNSYNCED_OPERATION) } else { delay });
     }
 
-    /// Executes the front of a node's disk queue with any pending fault, and reports the result to the
-    /// server.
+    fn draw_sync_time(&mut self, node: NodeId, bytes: usize) -> Micros {
+        let (low, high) = self.params.disk_us;
+        let time = match self.params.hardware.as_ref().map(|hardware| hardware.disks[node]) {
+            Some(disk) => disk.draw_latency(&mut self.rng) + disk.transfer_time(bytes),
+            None => self.rng.u64(low..=high),
+        };
+        time * self.nodes[node].disk_factor
+    }
+
+    fn schedule_disk_event(&mut self, node: NodeId, delay: Micros) {
+        self.schedule(delay, Event::Disk { node, generation: self.nodes[node].generation });
+    }
+
+    /// Advances a node's current disk operation after a sync, unless the disk is stalled.
     pub(super) fn disk_done(&mut self, node: NodeId, generation: u64) -> Result<(), Violation> {
         let machine = &mut self.nodes[node];
-        if machine.generation != generation || machine.process.is_none() {
+        let Some(process) = machine.process.as_mut().filter(|_| machine.generation == generation) else {
+            return Ok(());
+        };
+        let stall = machine.disk_stalled_until.saturating_sub(self.now);
+        if stall > 0 && !matches!(process.turn, Some(DiskTurn::Starting { syncs: 0, .. })) {
+            self.schedule_disk_event(node, stall);
             return Ok(());
         }
         trace::set_node(node + 1);
+        // The disk stays busy while the server handles the result.
+        match process.turn.replace(DiskTurn::Starting { cutoff: self.now, syncs: 0 }) {
+            Some(DiskTurn::Starting { cutoff, syncs }) => self.execute_with_faults(node, cutoff, syncs),
+            Some(DiskTurn::Finishing { done, syncs }) => self.complete_after(node, done, syncs),
+            None => Ok(()),
+        }
+    }
+
+    /// Executes the front of a node's disk queue with any pending fault. The time of `elapsed_syncs` has passed.
+    fn execute_with_faults(
+        &mut self,
+        node: NodeId,
+        cutoff: Micros,
+        elapsed_syncs: u64,
+    ) -> Result<(), Violation> {
+        let machine = &mut self.nodes[node];
         let crash = machine.crash_in_operation.take();
         let error = std::mem::take(&mut machine.disk_error);
         let full = machine.disk_full;
@@ -136,7 +188,9 @@ impl Simulation {
         }
         let machine = &mut self.nodes[node];
         let Some(process) = &mut machine.process else { return Ok(()) };
-        let result = execute_next(process);
+        let syncs_before = process.syncs.get();
+        let result = execute_next(process, cutoff);
+        let syncs = (process.syncs.get() - syncs_before).saturating_sub(elapsed_syncs);
         let off = machine.disk.is_off();
         machine.disk.inject(u64::MAX, Fault::PowerLoss);
         match (result, crash) {
@@ -158,28 +212,35 @@ impl Simulation {
                 "node {}: a disk operation failed without an injected fault: {reason}",
                 node + 1
             ))),
-            (Ok(done), None) => {
-                let Some(process) = &self.nodes[node].process else { return Ok(()) };
-                let epochs = process.storage.store().epochs();
-                let last = process.log.as_ref().map_or(Zxid::ZERO, |log| log.last());
-                self.counts.truncations +=
-                    u64::from(matches!(done, Completion::Operation(DiskDone::Truncated(Ok(_)))));
-                self.nodes[node].model.on_completed(&done, last, epochs)?;
-                if matches!(done, Completion::Operation(DiskDone::Synced { .. })) {
-                    self.counts.repaired_histories +=
-                        u64::from(std::mem::take(&mut self.nodes[node].damaged));
-                }
-                match done {
-                    Completion::Appended(zxid) => {
-                        self.step(node, Input::Replica(ReplicaInput::Durable(zxid)))?;
-                    }
-                    Completion::Operation(done) => self.step(node, Input::Disk(done))?,
-                    Completion::Nothing => {}
-                }
-                self.schedule_disk(node);
-                Ok(())
-            }
+            (Ok(done), None) if self.params.hardware.is_some() => self.complete_after(node, done, syncs),
+            (Ok(done), None) => self.complete_after(node, done, 0),
         }
+    }
+
+    /// Reports the result of an operation to the server once `syncs` more syncs have passed, and starts the next.
+    fn complete_after(&mut self, node: NodeId, done: Completion, syncs: u64) -> Result<(), Violation> {
+        let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
+        if let Some(syncs) = syncs.checked_sub(1) {
+            process.turn = Some(DiskTurn::Finishing { done, syncs });
+            let delay = self.draw_sync_time(node, 0);
+            self.schedule_disk_event(node, delay);
+            return Ok(());
+        }
+        let epochs = process.storage.store().epochs();
+        let last = process.log.as_ref().map_or(Zxid::ZERO, |log| log.last());
+        self.counts.truncations +=
+            u64::from(matches!(done, Completion::Operation(DiskDone::Truncated(Ok(_)))));
+        self.nodes[node].model.on_completed(&done, last, epochs)?;
+        if matches!(done, Completion::Operation(DiskDone::Synced { .. })) {
+            self.counts.repaired_histories += u64::from(std::mem::take(&mut self.nodes[node].damaged));
+        }
+        match done {
+            Completion::Appended(zxid) => self.step(node, Input::Replica(ReplicaInput::Durable(zxid)))?,
+            Completion::Operation(done) => self.step(node, Input::Disk(done))?,
+            Completion::Nothing => {}
+        }
+        self.schedule_disk(node);
+        Ok(())
     }
 
     pub(super) fn crash_and_restart_soon(&mut self, node: NodeId, crash: Crash) {
@@ -213,6 +274,11 @@ impl Simulation {
         if self.nodes[node].generation != generation {
             return Ok(());
         }
+        if self.now < self.nodes[node].disk_stalled_until {
+            self.schedule_at(self.nodes[node].disk_stalled_until, Event::Snapshot { node, generation });
+            return Ok(());
+        }
+        let durable = self.nodes[node].model.durable();
         let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
         let Some(mut job) = process.snapshot.take() else { return Ok(()) };
         match job.write_chunk(&process.shared) {
@@ -222,6 +288,13 @@ impl Simulation {
             Ok(true) => {
                 process.snapshot = Some(job);
                 self.schedule_snapshot(node);
+            }
+            Ok(false) if job.pin.zxid > durable && self.params.observers_keep_logs => {
+                return Err(Violation(format!(
+                    "node {} completes a snapshot at {}, but its log is durable only up to {durable}",
+                    node + 1,
+                    job.pin.zxid
+                )));
             }
             Ok(false) => {
                 let purger = &mut process.purger;
@@ -247,12 +320,15 @@ pub(super) enum Completion {
     Nothing,
 }
 
-/// Executes the front of the queue: either all consecutive appends with one sync, or one other operation.
-fn execute_next(process: &mut Process) -> Result<Completion, String> {
+/// Executes the front of the queue: either the consecutive appends queued up to `cutoff` with one sync, or one
+/// other operation.
+fn execute_next(process: &mut Process, cutoff: Micros) -> Result<Completion, String> {
     let Some(mut log) = process.log.take() else { return Err("the log is gone".into()) };
     let mut batch = Vec::new();
     let mut span: Option<(Zxid, Zxid)> = None;
-    while let Some(DiskItem::Append { records, first, last }) = process.queue.front() {
+    while let Some(DiskItem::Append { records, first, last, queued_at }) = process.queue.front()
+        && *queued_at <= cutoff
+    {
         batch.push(records.clone());
         span = Some((span.map_or(*first, |(start, _)| start), *last));
         process.queue.pop_front();

@@ -140,14 +140,15 @@ impl Simulation {
             }
             self.apply_effect(node, effect)?;
         }
-        self.check_step(node)
+        self.check_step(node)?;
+        self.check_role(node)
     }
 
     fn apply_effect(&mut self, node: NodeId, effect: Effect) -> Result<(), Violation> {
         match effect {
             Effect::Append { records, first, last } => {
                 self.nodes[node].model.append(&records)?;
-                self.enqueue(node, DiskItem::Append { records, first, last });
+                self.enqueue(node, DiskItem::Append { records, first, last, queued_at: self.now });
             }
             Effect::Disk(op) => {
                 self.trace.log(|| format!("disk: {}", super::disk::describe_op(&op)));

@@ -199,6 +199,7 @@ impl Simulation {
         successor: Option<NodeId>,
     ) -> Result<Option<HandoverRefusal>, Violation> {
         let mut refusal = None;
+        self.excuse_election(node);
         self.step_with(node, |member, now, shell| {
             refusal = member.start_handover(now, successor.map(|node| ServerId(node as i64 + 1))).err();
             member.step(now, Input::Replica(ReplicaInput::Tick), shell);

@@ -12,10 +12,12 @@
 //! | module | purpose |
 //! |---|---|
 //! | `params` | the parameters of a run, derived from its seed: ensemble, timing, fault rates |
+//! | `hardware` | the speed of each disk and link |
 //! | `node` | starts, ticks and crashes servers |
 //! | `server_options` | their addresses and settings |
 //! | `effects` | runs one step of a server, and executes the effects that it requests |
 //! | `disk` | each node's disk queue, with crashes between any two file operations |
+//! | `sync_counter` | counts the syncs of each disk operation |
 //! | `network` | TCP connections between servers: delayed, broken, stalled or half-open |
 //! | `apache_quirks` | rewrites quorum packets to imitate Apache servers |
 //! | `client_port` | each server's client port, in place of the production I/O threads |
@@ -26,12 +28,14 @@
 //! | `external_client` | attaches the production client, for the recipe explorer |
 //! | `script` | the API for hand-written scenarios |
 //! | `faults` | injects faults and ends them |
+//! | `uneven_faults` | the faults of a run that checks progress |
 //! | `corruption` | bit flips and lost sectors |
 //! | `file_accidents` | deleted, truncated or replaced files |
 //! | `membership` | an administrator client that reconfigures the ensemble |
 //! | `state_checker` | holds the global history of committed transactions, and checks it after every step |
 //! | `applied_log_checker` | compares the transactions that a server has applied with that history |
 //! | `ack_checker` | checks that learners acknowledge only durable data |
+//! | `progress_checker` | checks time limits on replies, lag and elections |
 //! | `convergence` | checks that all servers reach the same state at the end |
 //! | `hold_checker` | checks the rules for connections that are held through an election |
 //! | `reply_order` | checks that each learner gets its replies in request order |
@@ -51,12 +55,14 @@ mod effects;
 pub mod external_client;
 mod faults;
 mod file_accidents;
+mod hardware;
 mod hold_checker;
 mod membership;
 mod network;
 mod node;
 mod oracle;
 mod params;
+mod progress_checker;
 mod random_requests;
 mod read_only_client;
 mod reply_order;
@@ -64,7 +70,9 @@ pub mod script;
 mod server_options;
 mod state_checker;
 mod storage_model;
+mod sync_counter;
 mod trace;
+mod uneven_faults;
 mod workload;
 
 use std::cmp::Reverse;
@@ -77,11 +85,13 @@ use zk_proto::ErrorCode;
 pub use apache_quirks::Quirk;
 use client::Client;
 use client_port::{Link, ToClient, ToServer};
+pub use hardware::{Hardware, Speed};
 use membership::{Administrator, EnsembleConfig};
 use network::{Network, Side};
 use node::Node;
 use oracle::Oracle;
 pub use params::{Faults, Params};
+use progress_checker::ProgressChecker;
 use read_only_client::ReadOnlyClient;
 use state_checker::StateChecker;
 use trace::Trace;
@@ -93,7 +103,8 @@ pub type Micros = u64;
 
 /// A second of simulated time.
 pub const SECOND: Micros = 1_000_000;
-const MS: Micros = 1000;
+/// A millisecond of simulated time.
+pub const MS: Micros = 1000;
 
 /// A violated safety or liveness invariant, with its description.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -251,6 +262,8 @@ pub struct Simulation {
     /// Every proposal sent so far. Recorded only if `any_quirks` is set.
     proposed: apache_quirks::Proposed,
     checker: StateChecker,
+    /// Present once progress is expected.
+    progress: Option<ProgressChecker>,
     trace: Trace,
     counts: Counts,
     reply_counts: ReplyCounts,
@@ -292,6 +305,7 @@ impl Simulation {
                 EnsembleConfig::initial(params.voters, params.observers, params.groups),
                 (params.clients > 0).then(|| Oracle::new(params.local_sessions)),
             ),
+            progress: None,
             trace: Trace::new(tracing),
             counts: Counts::default(),
             reply_counts: ReplyCounts::new(),
@@ -434,7 +448,10 @@ impl Simulation {
     /// # Errors
     /// An invariant is violated, or the ensemble does not recover in time.
     pub fn run_all_phases(&mut self) -> Result<(), Violation> {
-        self.run_until(self.params.duration_us)?;
+        match self.params.checks_progress {
+            true => self.run_uneven_faults()?,
+            false => self.run_until(self.params.duration_us)?,
+        }
         if self.inconclusive {
             return Ok(());
         }

@@ -61,6 +61,15 @@ enum Segment {
     Eof,
 }
 
+impl Segment {
+    fn len(&self) -> usize {
+        match self {
+            Segment::Bytes(bytes) => bytes.len(),
+            Segment::Eof => 0,
+        }
+    }
+}
+
 /// One end of a connection.
 struct Endpoint {
     node: NodeId,
@@ -114,6 +123,8 @@ pub(super) struct Network {
     live_ids: Vec<usize>,
     /// Number of partitions that block each pair of sender and receiver, by port.
     blocked: Vec<[u32; 2]>,
+    /// Until when the link of each pair of sender and receiver is transmitting or stalled.
+    busy_until: Vec<Micros>,
     /// Multiplier for all latencies.
     pub slow_factor: u64,
     /// A node whose outgoing data on accepted quorum connections is dropped.
@@ -127,6 +138,7 @@ impl Network {
             conns: Vec::new(),
             live_ids: Vec::new(),
             blocked: vec![[0; 2]; nodes * nodes],
+            busy_until: vec![0; nodes * nodes],
             slow_factor: 1,
             mute: None,
         }
@@ -134,6 +146,13 @@ impl Network {
 
     fn is_blocked(&self, from: NodeId, to: NodeId, port: PeerPort) -> bool {
         self.blocked[from * self.nodes + to][port as usize] > 0
+    }
+
+    /// Occupies a link for `duration`, once it is free. Returns how long after `now` it is free again.
+    pub fn occupy(&mut self, from: NodeId, to: NodeId, now: Micros, duration: Micros) -> Micros {
+        let busy_until = &mut self.busy_until[from * self.nodes + to];
+        *busy_until = now.max(*busy_until) + duration;
+        *busy_until - now
     }
 
     /// The node at one end of a connection.
@@ -157,15 +176,17 @@ impl Network {
             for side in [Side::Dialer, Side::Acceptor] {
                 let in_flight = &conn.ends[side.other() as usize].in_flight;
                 if conn.ends[side as usize].node == node && !in_flight.is_empty() {
-                    let bytes = |(_, segment): &(Micros, Segment)| match segment {
-                        Segment::Bytes(bytes) => bytes.len(),
-                        Segment::Eof => 0,
-                    };
-                    backlog.push((peer_conn(id, side), in_flight.iter().map(bytes).sum()));
+                    let bytes = in_flight.iter().map(|(_, segment)| segment.len()).sum();
+                    backlog.push((peer_conn(id, side), bytes));
                 }
             }
         }
         backlog
+    }
+
+    /// The sender and receiver of what one end of a connection sends.
+    fn direction(&self, conn: usize, from: Side) -> Option<(NodeId, NodeId)> {
+        self.owner(conn, from).zip(self.owner(conn, from.other()))
     }
 
     /// The packet rewriters of a connection's dialer and acceptor.
@@ -205,9 +226,13 @@ impl Network {
 }
 
 impl Simulation {
-    /// Draws the delay of one message.
-    fn latency(&mut self) -> Micros {
+    /// Draws the delay of one message, which waits for those before it on its link.
+    fn latency(&mut self, from: NodeId, to: NodeId, bytes: usize) -> Micros {
         let (low, high) = self.params.latency_us;
-        self.rng.u64(low..=high) * self.net.slow_factor
+        let Some(link) = self.params.hardware.as_ref().map(|hardware| hardware.links[from][to]) else {
+            return self.rng.u64(low..=high) * self.net.slow_factor;
+        };
+        let sent_after = self.net.occupy(from, to, self.now, link.transfer_time(bytes));
+        sent_after + link.draw_latency(&mut self.rng) * self.net.slow_factor
     }
 }

@@ -22,10 +22,11 @@ use zk_server::zab::{Epoch, Epochs, ServerId};
 use super::apache_quirks::Quirk;
 use super::client_port::ClientPort;
 use super::corruption::CURRENT as CURRENT_EPOCH_FILE;
-use super::disk::{DiskItem, SnapshotJob};
+use super::disk::{DiskItem, DiskTurn, SnapshotJob};
 use super::file_accidents::AffectedFile;
 use super::membership::EnsembleConfig;
 use super::storage_model::StorageModel;
+use super::sync_counter::SyncCounter;
 use super::{Event, MS, Micros, NodeId, Simulation, Violation, trace};
 
 /// Seeds the hash tables of recovered trees. Any fixed value makes runs repeatable.
@@ -62,6 +63,8 @@ pub(super) struct Node {
     pub older_disk: SimDisk,
     /// Multiplier for the duration of disk operations.
     pub disk_factor: u64,
+    /// No sync completes before this time.
+    pub disk_stalled_until: Micros,
     /// Recovery found the history damaged, so the server must fetch a leader's.
     pub damaged: bool,
     /// The last epoch that the server refused to join because it had accepted a newer one, and how often.
@@ -91,8 +94,9 @@ pub(super) struct Process {
     pub log: Option<TxnLog>,
     /// Disk operations that the server has submitted and that have not completed.
     pub queue: VecDeque<DiskItem>,
-    /// Whether the disk is working on the front of the queue.
-    pub busy: bool,
+    /// What the disk is working on.
+    pub turn: Option<DiskTurn>,
+    pub syncs: SyncCounter,
     /// The snapshot that is being written.
     pub snapshot: Option<SnapshotJob>,
     pub purger: Purger,
@@ -125,6 +129,7 @@ impl Node {
             accident: None,
             older_disk: SimDisk::new(),
             disk_factor: 1,
+            disk_stalled_until: 0,
             damaged: false,
             refused_epoch: (Epoch::default(), 0),
             model: StorageModel::default(),
@@ -222,6 +227,7 @@ impl Simulation {
                 self.nodes[node].process = Some(process);
                 // Disarms a startup crash that has not triggered.
                 self.nodes[node].disk.inject(u64::MAX, Fault::PowerLoss);
+                self.excuse_absence(node);
                 self.schedule_tick(node);
                 self.step_with(node, |member, now, shell| member.begin(now, shell))
             }
@@ -256,7 +262,8 @@ impl Simulation {
             file_bytes_max: Some(self.params.log_bytes_max),
             ..LogOptions::default()
         };
-        let fs = Arc::new(self.nodes[node].disk.clone());
+        let syncs = SyncCounter::default();
+        let fs = syncs.observe(self.nodes[node].disk.clone());
         let dirs = DataDirs::open(fs, Path::new("/data"), None, true).map_err(|e| e.to_string())?;
         let opened = StorageWorker::open(&dirs, &recovery, TREE_SEED).map_err(|e| e.to_string())?;
         let Opened { recovered, base, store, damaged, .. } = opened;
@@ -307,7 +314,8 @@ impl Simulation {
             dirs,
             storage,
             queue: VecDeque::new(),
-            busy: false,
+            turn: None,
+            syncs,
             snapshot: None,
             serving: Serving::No,
             led_epoch: None,
@@ -342,7 +350,7 @@ impl Simulation {
     fn schedule_tick(&mut self, node: NodeId) {
         let machine = &self.nodes[node];
         let event = Event::Tick { node, generation: machine.generation };
-        let delay = machine.to_simulated_us(50 * MS);
+        let delay = machine.to_simulated_us(self.params.timer_us);
         self.schedule(delay, event);
     }
 
@@ -354,7 +362,7 @@ impl Simulation {
         self.schedule_tick(node);
         let now = self.nodes[node].clock(self.now);
         let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
-        if !process.busy
+        if process.turn.is_none()
             && let Some(log) = &mut process.log
         {
             log.on_idle();
@@ -364,6 +372,7 @@ impl Simulation {
         self.step(node, Input::Replica(touch))?;
         self.backlog = self.net.backlog(node);
         self.step(node, Input::Replica(ReplicaInput::Tick))?;
+        self.check_progress(node)?;
         self.nodes[node].process.as_ref().map_or(Ok(()), |process| process.port.check_hold_durations(now))
     }
 
@@ -375,6 +384,7 @@ impl Simulation {
         trace::set_node(node + 1);
         self.trace.log(|| format!("crashes: {crash:?}"));
         self.counts.crashes += 1;
+        self.excuse_crash(node);
         self.after_crash(node, crash);
     }
 

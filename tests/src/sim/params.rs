@@ -5,7 +5,7 @@
 
 use fastrand::Rng;
 
-use super::{MS, Micros, Quirk, SECOND};
+use super::{Hardware, MS, Micros, Quirk, SECOND};
 
 /// Mean number of faults per simulated minute, by kind. A rate of 0 disables that kind.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -157,6 +157,13 @@ pub struct Params {
     pub latency_us: (Micros, Micros),
     /// Minimum and maximum duration of a disk operation.
     pub disk_us: (Micros, Micros),
+    /// The speed of each disk and link, in place of `latency_us` and `disk_us`. An operation then takes as long as
+    /// all its syncs, and a group commit takes only the records that were queued when it began.
+    pub hardware: Option<Hardware>,
+    /// Whether the run checks progress. It needs `hardware`, and has its own faults in place of `faults`.
+    pub checks_progress: bool,
+    /// The interval of the servers' timer. Production uses 20 ms; a longer one makes a run cheaper.
+    pub timer_us: Micros,
     /// `commitLogCount`.
     pub commit_log_count: usize,
     /// `snapCount`.
@@ -223,6 +230,9 @@ impl Params {
             skewed_clock: None,
             latency_us: (200, 2000),
             disk_us: (200, 3000),
+            hardware: None,
+            checks_progress: false,
+            timer_us: 50 * MS,
             commit_log_count: 500,
             snap_count: 100_000,
             log_bytes_max: 1 << 20,
@@ -309,7 +319,36 @@ impl Params {
             params.nodes_without_hold = (0..params.servers()).filter(|_| rng.bool()).collect();
         }
         params.leader_timeout_ms = (rng.u8(0..3) == 0).then_some(1000);
-        params
+        match rng.u8(0..5) {
+            0 => params.into_uneven(rng),
+            1 | 2 => Params { hardware: Some(Hardware::random(params.servers(), rng)), ..params },
+            _ => params,
+        }
+    }
+
+    /// A short, busy run on uneven hardware that checks progress. It keeps only the settings that cost no time.
+    fn into_uneven(self, rng: &mut Rng) -> Params {
+        let voters = self.voters.max(3);
+        Params {
+            voters,
+            observers: self.observers,
+            clients: self.clients.max(4),
+            op_interval_us: rng.u64(40..150) * MS,
+            duration_us: rng.u64(30..60) * SECOND,
+            healing_us: 25 * SECOND,
+            faults_from_us: 5 * SECOND,
+            hardware: Some(Hardware::random(voters + self.observers, rng)),
+            checks_progress: true,
+            timer_us: 20 * MS,
+            commit_log_count: self.commit_log_count,
+            snap_count: self.snap_count.max(1000),
+            observer_masters: self.observer_masters,
+            observers_keep_logs: self.observers_keep_logs,
+            local_sessions: self.local_sessions,
+            nodes_without_hold: self.nodes_without_hold,
+            leader_timeout_ms: self.leader_timeout_ms,
+            ..Params::fault_free(self.seed)
+        }
     }
 
     /// Speed of the fastest clock relative to simulated time, ignoring ordinary drift.

@@ -27,6 +27,9 @@ pub fn scripted(voters: usize, observers: usize) -> Params {
     Params { voters, observers, clients: 0, autostart: false, ..Params::fault_free(1) }
 }
 
+/// The session timeout of the script's client, unless it asks for another.
+const SESSION_TIMEOUT_MS: i32 = 20_000;
+
 /// A connection of the script's client.
 #[derive(Debug)]
 pub struct Connection {
@@ -34,6 +37,7 @@ pub struct Connection {
     /// Its session.
     pub session: SessionId,
     passwd: [u8; 16],
+    timeout_ms: i32,
     next_xid: i32,
 }
 
@@ -96,6 +100,29 @@ impl Simulation {
         self.nodes[server - 1].disk_factor = 1_000_000;
     }
 
+    /// Lets no sync of a server complete until `ms` have passed.
+    pub fn stall_disk_for_ms(&mut self, server: usize, ms: u64) {
+        self.stall_disk_for(server - 1, ms * MS);
+    }
+
+    /// Changes the time that a server's syncs take. The run needs [`Params::hardware`], and must not expect progress
+    /// yet.
+    pub fn set_sync_time_ms(&mut self, server: usize, ms: u64) {
+        let hardware = self.params.hardware.as_mut().expect("the run has no hardware");
+        hardware.disks[server - 1].latency_us = ms * MS;
+    }
+
+    /// Drops everything that a server sends on the quorum connections that it accepts.
+    pub fn mute(&mut self, server: usize) {
+        self.net.mute = Some(server - 1);
+    }
+
+    /// Whether a leader that was told to stop, and is handing over, would exit now. This mirrors `before_shutdown` in
+    /// the production shell, which the simulator does not run.
+    pub fn may_exit(&self, server: usize, asked_at: Micros) -> bool {
+        self.now >= asked_at + 4 * SECOND || self.is_serving(server) && !self.is_leader(server)
+    }
+
     /// Suspends or resumes a server's process.
     pub fn set_paused(&mut self, server: usize, paused: bool) {
         if paused {
@@ -151,6 +178,17 @@ impl Simulation {
         process.is_some_and(|process| process.shared.tree.read().find(path).is_some())
     }
 
+    /// Whether a server is running and its tree contains a session.
+    pub fn has_session(&self, server: usize, session: SessionId) -> bool {
+        let process = self.nodes[server - 1].process.as_ref();
+        process.is_some_and(|process| process.shared.tree.read().has_session(session.0))
+    }
+
+    /// Number of epochs that have had an established leader.
+    pub fn epochs(&self) -> usize {
+        self.checker.epochs()
+    }
+
     /// Advances time until `condition` holds. `what` describes it in the timeout message.
     ///
     /// # Errors
@@ -190,7 +228,15 @@ impl Simulation {
     /// # Errors
     /// An invariant is violated, or the server does not reply in time.
     pub fn connect_to(&mut self, server: usize) -> Result<Connection, Violation> {
-        self.handshake(server, None)
+        self.connect_with_timeout(server, SESSION_TIMEOUT_MS)
+    }
+
+    /// Opens a session with a given timeout.
+    ///
+    /// # Errors
+    /// An invariant is violated, or the server does not reply in time.
+    pub fn connect_with_timeout(&mut self, server: usize, timeout_ms: i32) -> Result<Connection, Violation> {
+        self.handshake(server, None, timeout_ms)
     }
 
     /// Resumes a session on a new connection, whose xids start at 1 again. The old connection stays open.
@@ -199,7 +245,7 @@ impl Simulation {
     /// An invariant is violated, or the server does not reply in time.
     pub fn move_session(&mut self, old: &Connection, server: usize) -> Result<Connection, Violation> {
         self.checker.restart_xids(old.session);
-        self.handshake(server, Some((old.session, old.passwd)))
+        self.handshake(server, Some((old.session, old.passwd)), old.timeout_ms)
     }
 
     /// Delays whatever is sent on a connection until `ms` have passed.
@@ -223,9 +269,10 @@ impl Simulation {
         &mut self,
         server: usize,
         session: Option<(SessionId, [u8; 16])>,
+        timeout_ms: i32,
     ) -> Result<Connection, Violation> {
         let link = self.link(SCRIPT_CLIENT, server - 1);
-        let connect = ToServer::Connect { session, last_zxid: Zxid::ZERO, timeout_ms: 20_000 };
+        let connect = ToServer::Connect { session, last_zxid: Zxid::ZERO, timeout_ms };
         self.send_to_server(link, connect);
         let end = self.now + TIMEOUT;
         while self.now < end {
@@ -236,7 +283,7 @@ impl Simulation {
             if let Some(at) = self.script_inbox.iter().position(ready)
                 && let (_, ToClient::Ready { session, passwd, .. }) = self.script_inbox.remove(at)
             {
-                return Ok(Connection { link, session, passwd, next_xid: 1 });
+                return Ok(Connection { link, session, passwd, timeout_ms, next_xid: 1 });
             }
         }
         Err(Violation(format!("timed out opening a session on server {server}\n{}", self.describe())))
@@ -258,9 +305,8 @@ impl Simulation {
     pub fn await_reply(&mut self, connection: &Connection, ms: u64) -> Result<Outcome, Violation> {
         let end = self.now + ms * MS;
         loop {
-            let next = self.script_inbox.iter().position(|(from_link, _)| *from_link == connection.link);
-            if let Some(at) = next {
-                return Ok(match self.script_inbox.remove(at).1 {
+            if let Some(message) = self.take_message(connection) {
+                return Ok(match message {
                     ToClient::Frames(bytes) => {
                         let header = ReplyHeader::decode(&mut Reader::new(&bytes[4..]));
                         header.map_or(Outcome::TimedOut, |header| Outcome::Reply(header.zxid, header.err))
@@ -273,6 +319,28 @@ impl Simulation {
             }
             self.wait_ms(1)?;
         }
+    }
+
+    /// Takes the next reply or watch event that has arrived on a connection, without its length prefix.
+    ///
+    /// # Errors
+    /// The connection was closed.
+    pub fn take_frame(&mut self, connection: &Connection) -> Result<Option<Vec<u8>>, Violation> {
+        match self.take_message(connection) {
+            Some(ToClient::Frames(bytes)) => Ok(Some(bytes[4..].to_vec())),
+            Some(_) => Err(Violation(format!(
+                "server {} closed the connection of {}\n{}",
+                self.links[connection.link].node + 1,
+                connection.session,
+                self.describe()
+            ))),
+            None => Ok(None),
+        }
+    }
+
+    fn take_message(&mut self, connection: &Connection) -> Option<ToClient> {
+        let at = self.script_inbox.iter().position(|(from_link, _)| *from_link == connection.link)?;
+        Some(self.script_inbox.remove(at).1)
     }
 
     /// Creates a znode through a new session on `server`. Returns the zxid of the reply.

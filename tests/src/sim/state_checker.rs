@@ -8,6 +8,7 @@
 //! - Each epoch has at most one leader.
 //! - Snapshots contain only committed transactions.
 //! - Writes are linearizable, and each request is committed at most once.
+//! - No reply reflects a write that was sent after its request on the same connection.
 //! - Sequence numbers are unique and increase with the zxid.
 //! - A session does not expire while its client is active.
 //!
@@ -32,6 +33,8 @@ pub(super) struct StateChecker {
     configs: BTreeMap<i64, EnsembleConfig>,
     /// All committed transactions, in order.
     history: Vec<Entry>,
+    /// When each of them was first applied.
+    commit_times: Vec<Micros>,
     /// The zxid of each committed request, by session and cxid, the number that its client gave it.
     requests: HashMap<(i64, i32), Zxid>,
     /// The leader of each epoch.
@@ -70,6 +73,7 @@ impl StateChecker {
             write_order: WriteOrder::default(),
             configs: BTreeMap::from([(0, config)]),
             history: Vec::new(),
+            commit_times: Vec::new(),
             requests: HashMap::new(),
             leaders: BTreeMap::new(),
             digests: BTreeMap::new(),
@@ -95,6 +99,11 @@ impl StateChecker {
     /// The committed transaction at an index of the history.
     pub fn entry(&self, index: usize) -> Option<&Entry> {
         self.history.get(index)
+    }
+
+    /// When the first transaction after `zxid` was committed, if there is one.
+    pub fn time_of_commit_after(&self, zxid: Zxid) -> Option<Micros> {
+        self.commit_times.get(self.history.partition_point(|entry| entry.zxid <= zxid)).copied()
     }
 
     /// Number of epochs that had an established leader.
@@ -233,6 +242,21 @@ impl StateChecker {
         self.requests.contains_key(&(session.0, cxid))
     }
 
+    /// Checks that a reply at `visible` reflects none of the requests that follow it on its connection.
+    pub fn check_later_writes_are_invisible(
+        &self,
+        visible: Zxid,
+        session: SessionId,
+        mut later_cxids: impl Iterator<Item = i32>,
+    ) -> Result<(), String> {
+        later_cxids.try_for_each(|cxid| match self.requests.get(&(session.0, cxid)) {
+            Some(zxid) if *zxid <= visible => {
+                Err(format!("is answered at {visible}, after the later request {cxid} took effect at {zxid}"))
+            }
+            _ => Ok(()),
+        })
+    }
+
     /// Allows a session to use its xids again.
     pub fn restart_xids(&mut self, session: SessionId) {
         self.requests.retain(|(of, _), _| *of != session.0);
@@ -285,6 +309,7 @@ impl StateChecker {
             self.write_order.on_commit(entry.zxid, &entry.payload)?;
         }
         self.history.push(entry);
+        self.commit_times.push(now);
         Ok(())
     }
 }

@@ -230,6 +230,10 @@ impl StorageModel {
             }
         }
         self.previous_log = None;
+        // A server applies a commit before it is durable there, so a crash may take the cursor back.
+        let lost = self.verified_entries.saturating_sub(self.log.position(last).unwrap_or(0));
+        self.verified_entries -= lost;
+        self.history_position = self.history_position.map(|position| position - lost);
         self.truncate_to(last)?;
         self.log.durable = last;
         for proposal in recent {

@@ -13,7 +13,9 @@ mod accidents;
 mod apache_quirks;
 mod leader_changes;
 mod logs;
+mod pipelining;
 mod scenarios;
+mod uneven;
 
 use zk_proto::{ErrorCode, OpCode};
 use zk_tests::sim::{Faults, Params, ReplyCounts, Report, SECOND, Tracing, run, run_script};

@@ -42,8 +42,9 @@ impl Simulation {
         let as_observer = addresses.first().is_some_and(|address| address.port == OBSERVER_PORT);
         let generation = self.nodes[node].generation;
         self.trace.log(|| format!("dials {dial:?}"));
-        let delay = self.latency();
-        match to.filter(|&to| to < self.nodes.len()) {
+        let to = to.filter(|&to| to < self.nodes.len());
+        let delay = self.latency(node, to.unwrap_or(node), 0);
+        match to {
             Some(to) => {
                 let attempt = DialAttempt { from: node, generation, to, dial, as_observer };
                 self.schedule(delay, Event::Dial(attempt));
@@ -58,7 +59,7 @@ impl Simulation {
     /// Accepts or refuses a connection attempt at its target, or lets it time out.
     pub(in crate::sim) fn dial_arrives(&mut self, attempt: DialAttempt) -> Result<(), Violation> {
         let (from, to, port) = (attempt.from, attempt.to, attempt.port());
-        let delay = self.latency();
+        let delay = self.latency(to, from, 0);
         if self.net.is_blocked(from, to, port)
             || self.net.is_blocked(to, from, port)
             || !self.nodes[to].powered

@@ -79,8 +79,8 @@ impl Simulation {
             let waiting = [Side::Dialer, Side::Acceptor]
                 .map(|side| !connection.ends[side as usize].in_flight.is_empty());
             for (side, waiting) in [Side::Dialer, Side::Acceptor].into_iter().zip(waiting) {
-                if waiting {
-                    let delay = self.latency();
+                if waiting && let Some((from, to)) = self.net.direction(conn, side.other()) {
+                    let delay = self.latency(from, to, 0);
                     self.schedule(delay, Event::Arrive { conn, side });
                 }
             }

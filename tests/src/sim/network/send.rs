@@ -74,7 +74,8 @@ impl Simulation {
 
     /// Schedules the arrival of a segment at the other end, never before an earlier segment.
     pub(super) fn enqueue_segment(&mut self, conn: usize, from: Side, segment: Segment) {
-        let delay = self.latency();
+        let (sender, receiver) = self.net.direction(conn, from).unwrap_or_default();
+        let delay = self.latency(sender, receiver, segment.len());
         let Some(connection) = &mut self.net.conns[conn] else { return };
         let from_leader = connection.port == PeerPort::Quorum && from == Side::Acceptor;
         if from_leader
