@@ -129,6 +129,8 @@ pub(super) struct Network {
     pub slow_factor: u64,
     /// A node whose outgoing data on accepted quorum connections is dropped.
     pub mute: Option<NodeId>,
+    /// A node that receives no data, although connections to it still open.
+    pub deaf: Option<NodeId>,
 }
 
 impl Network {
@@ -141,6 +143,7 @@ impl Network {
             busy_until: vec![0; nodes * nodes],
             slow_factor: 1,
             mute: None,
+            deaf: None,
         }
     }
 

@@ -117,6 +117,11 @@ impl Simulation {
         self.net.mute = Some(server - 1);
     }
 
+    /// Lets no data from other servers reach a server. Connections to it still open, as they do through a proxy.
+    pub fn deafen(&mut self, server: usize) {
+        self.net.deaf = Some(server - 1);
+    }
+
     /// Whether a leader that was told to stop, and is handing over, would exit now. This mirrors `before_shutdown` in
     /// the production shell, which the simulator does not run.
     pub fn may_exit(&self, server: usize, asked_at: Micros) -> bool {

@@ -238,15 +238,16 @@ fn resuming_a_session_waits_for_no_disk() {
 
 #[test]
 fn terminating_the_leader_beside_a_slow_follower_takes_one_election_and_closes_no_connection() {
-    for (seed, server) in (1..=4).flat_map(|seed| [(seed, 1), (seed, 2)]) {
-        with_servers(Params { seed, ..ensemble(3, 0) }, |sim| {
+    // A leader checks its quorum once per tick.
+    for (tick_ms, server) in [(400, 2), (400, 1), (2000, 2), (2000, 1)] {
+        with_servers(Params { tick_ms, ..ensemble(3, 0) }, |sim| {
             sim.set_sync_time_ms(1, 150);
             let mut writer = Writer::connect(sim, server)?;
             writer.write_for(sim, 200)?;
             terminate(sim, 3, |sim| writer.step(sim, true))?;
             writer.write_for(sim, 3000)?;
             writer.finish(sim)?;
-            assert_eq!(sim.epochs(), 2, "seed {seed}: there was a second election");
+            assert_eq!(sim.epochs(), 2, "tick {tick_ms} ms: there was a second election");
             Ok(())
         });
     }
@@ -314,14 +315,18 @@ fn an_elected_leader_whose_quorum_port_is_silent_is_replaced_in_seconds() {
 
 #[test]
 fn a_leader_that_can_send_but_not_receive_is_replaced_in_seconds() {
-    for ports in [&[PeerPort::Quorum, PeerPort::Election][..], &[PeerPort::Quorum]] {
+    for connections_open in [true, false] {
         with_servers(with_leader_timeout(ensemble(3, 0)), |sim| {
-            for &port in ports {
-                sim.set_blocked(1, 3, port, true);
-                sim.set_blocked(2, 3, port, true);
+            sim.deafen(3);
+            for port in [PeerPort::Quorum, PeerPort::Election] {
+                sim.set_blocked(1, 3, port, !connections_open);
+                sim.set_blocked(2, 3, port, !connections_open);
             }
             let elapsed_ms = election_ms(sim, &[1, 2])?;
-            assert!(elapsed_ms <= 6000, "{ports:?}: no leader for {elapsed_ms} ms");
+            assert!(
+                elapsed_ms <= 6000,
+                "connections open: {connections_open}; no leader for {elapsed_ms} ms"
+            );
             Ok(())
         });
     }

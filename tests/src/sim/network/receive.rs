@@ -57,7 +57,7 @@ impl Simulation {
             if !end.established || end.paused || end.in_flight.front().is_none_or(|(at, _)| *at > self.now) {
                 return Ok(());
             }
-            if blocked {
+            if blocked || self.net.deaf == Some(node) {
                 return Ok(());
             }
             let Some((_, segment)) = end.in_flight.pop_front() else { return Ok(()) };
