@@ -164,6 +164,8 @@ pub struct Params {
     pub checks_progress: bool,
     /// The interval of the servers' timer. Production uses 20 ms; a longer one makes a run cheaper.
     pub timer_us: Micros,
+    /// When an attempt to reach an unresponsive server fails. Production waits for `cnxTimeout`, by default 5 s.
+    pub connect_timeout_us: Micros,
     /// `commitLogCount`.
     pub commit_log_count: usize,
     /// `snapCount`.
@@ -233,6 +235,7 @@ impl Params {
             hardware: None,
             checks_progress: false,
             timer_us: 50 * MS,
+            connect_timeout_us: SECOND,
             commit_log_count: 500,
             snap_count: 100_000,
             log_bytes_max: 1 << 20,

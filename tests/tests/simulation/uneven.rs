@@ -1,7 +1,7 @@
 //! Scripted simulator scenarios for slow disks and distant members: one bad machine harms no client.
 //!
 //! The server with the highest ID among the voters is the first leader. The timeouts are those of a usual
-//! configuration: `tickTime=2000`, `initLimit=10` and `syncLimit=5`.
+//! configuration: `tickTime=2000`, `initLimit=10`, `syncLimit=5` and `cnxTimeout=5000`.
 
 use std::collections::VecDeque;
 
@@ -18,7 +18,13 @@ type Checked = Result<(), Violation>;
 /// Syncs take 5 ms, and round trips 1 ms.
 fn ensemble(voters: usize, observers: usize) -> Params {
     let hardware = Some(Hardware::even(voters + observers, 5 * MS, MS));
-    Params { tick_ms: 2000, timer_us: 20 * MS, hardware, ..scripted(voters, observers) }
+    Params {
+        tick_ms: 2000,
+        timer_us: 20 * MS,
+        connect_timeout_us: 5 * SECOND,
+        hardware,
+        ..scripted(voters, observers)
+    }
 }
 
 fn with_leader_timeout(params: Params) -> Params {

@@ -12,7 +12,7 @@ use super::receive::Decoder;
 use super::{Conn, Endpoint, Side, peer_conn};
 use crate::sim::reply_order::ReplyOrder;
 use crate::sim::server_options::{OBSERVER_PORT, address, node_at};
-use crate::sim::{Event, MS, NodeId, Simulation, Violation, trace};
+use crate::sim::{Event, NodeId, Simulation, Violation, trace};
 
 /// A connection attempt in progress.
 #[derive(Debug, Clone)]
@@ -64,7 +64,8 @@ impl Simulation {
             || self.net.is_blocked(to, from, port)
             || !self.nodes[to].powered
         {
-            self.schedule(1000 * MS, Event::Dialed { attempt, conn: None, error: "timed out" });
+            let timeout = self.params.connect_timeout_us;
+            self.schedule(timeout, Event::Dialed { attempt, conn: None, error: "timed out" });
             return Ok(());
         }
         let listening = self.nodes[to].process.as_ref().is_some_and(|process| match port {
