@@ -203,7 +203,11 @@ impl Simulation {
             let rewriter = if side == Side::Dialer { &mut *dialer } else { &mut *acceptor };
             let packet = QuorumPacket::decode(&mut rewriter.bytes, 1 << 24)
                 .map_err(|e| Violation(format!("node {} sent a malformed quorum packet: {e}", node + 1)))?;
-            let Some(packet) = packet else { return Ok(out) };
+            let Some(mut packet) = packet else { return Ok(out) };
+            if quirk.is_some() && matches!(packet.kind, kind::FOLLOWER_INFO | kind::OBSERVER_INFO) {
+                // Apache offers no extensions after the server ID and the two versions.
+                packet.data.iter_mut().for_each(|data| data.truncate(8 + 4 + 8));
+            }
             let original = quirk.map(|_| packet.clone());
             let output = match (side, quirk) {
                 (Side::Acceptor, _)

@@ -6,7 +6,7 @@
 //!
 //! With [`Hardware`](super::Hardware), an operation takes effect after its first sync, and completes after its last.
 //! As on the log thread, a group commit takes the records that are queued when it begins, up to the next other
-//! operation.
+//! operation, and the newest commit watermark overtakes the queue.
 
 use std::sync::Arc;
 
@@ -116,6 +116,12 @@ impl Simulation {
     fn schedule_disk(&mut self, node: NodeId) {
         let machine = &mut self.nodes[node];
         let Some(process) = &mut machine.process else { return };
+        let is_note = |item: &DiskItem| matches!(item, DiskItem::Op(DiskOp::NoteCommitted(_)));
+        if let Some(newest) = process.queue.iter().rposition(is_note).and_then(|at| process.queue.remove(at))
+        {
+            process.queue.retain(|item| !is_note(item));
+            process.queue.push_front(newest);
+        }
         let Some(front) = process.queue.front() else {
             process.turn = None;
             return;

@@ -125,7 +125,11 @@ impl Simulation {
     /// Whether a leader that was told to stop, and is handing over, would exit now. This mirrors `before_shutdown` in
     /// the production shell, which the simulator does not run.
     pub fn may_exit(&self, server: usize, asked_at: Micros) -> bool {
-        self.now >= asked_at + 4 * SECOND || self.is_serving(server) && !self.is_leader(server)
+        let is_needed = self.nodes[server - 1]
+            .process
+            .as_ref()
+            .is_some_and(|process| process.member.is_needed_by_leader());
+        self.now >= asked_at + 4 * SECOND || self.is_serving(server) && !self.is_leader(server) && !is_needed
     }
 
     /// Suspends or resumes a server's process.

@@ -29,8 +29,9 @@ impl Member {
         matches!(&self.phase, Phase::Leading(leader) if leader.is_handing_over())
     }
 
-    /// Whether this server's leader may still need it for a quorum, although the other voters could form one.
-    pub(crate) fn is_needed_by_leader(&self) -> bool {
+    /// Whether this server's leader may still need it for a quorum, although the other voters could form one. A leader that
+    /// has handed over should not exit before this is `false`.
+    pub fn is_needed_by_leader(&self) -> bool {
         let is_released =
             matches!(&self.phase, Phase::Learning(learner) if learner.notice().has_other_quorum);
         !is_released && self.configs.committed().is_quorum(&self.connections.connected().collect())

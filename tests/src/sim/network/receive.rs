@@ -132,9 +132,11 @@ fn decode(decoder: &mut Decoder, conn: PeerConn, bytes: Vec<u8>) -> Result<Vec<I
             while let Some(packet) = QuorumPacket::decode(buffer, StreamOptions::default().data_bytes_max)? {
                 packets.push(packet);
             }
-            if !packets.is_empty() {
-                inputs.push(Input::Packets { conn, packets });
-            }
+            inputs.push(if packets.is_empty() {
+                Input::Heard { conn }
+            } else {
+                Input::Packets { conn, packets }
+            });
         }
         Decoder::Leader(stream) => {
             let mut packets = Vec::new();
