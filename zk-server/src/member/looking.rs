@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use zk_proto::Zxid;
 
-use super::{Dial, Member, MemberShell, Now, PeerPort, Phase};
+use super::{Dial, Member, MemberShell, Next, Now, PeerPort, Phase};
 use crate::config::HostPort;
-use crate::zab::election::{self, ConnOutput};
+use crate::zab::election::{self, ConnOutput, Vote};
 use crate::zab::wire::Notification;
 use crate::zab::{PeerConn, PeerState, ServerId};
 
@@ -120,6 +120,19 @@ impl Member {
                 {
                     self.deferred_votes.insert(from, notification);
                 }
+                ConnOutput::Deliver { from, notification }
+                    if self.should_yield_to(now, from, &notification) =>
+                {
+                    tracing::warn!(server = %from, "no quorum has reached this server's quorum port; voting for a voter with the same history");
+                    // A higher zxid outweighs the server IDs.
+                    self.election.prefer(Vote {
+                        peer_epoch: notification.peer_epoch,
+                        zxid: notification.zxid + 1,
+                        leader: from.0,
+                    });
+                    self.deferred_votes.insert(from, notification);
+                    self.stop(now, Next::Election, false, self.retry_state, shell);
+                }
                 ConnOutput::Deliver { from, notification } => {
                     let is_voter = self.configs.committed().is_voter(from);
                     if is_voter && notification.state == PeerState::Leading {
@@ -140,6 +153,17 @@ impl Member {
                 }
             }
         }
+    }
+
+    /// Whether this server won an election but seems unreachable, and the sender is looking again and could lead as well.
+    /// This server would otherwise win every election for whose quorum it is needed.
+    fn should_yield_to(&self, now: Now, from: ServerId, vote: &Notification) -> bool {
+        let config = self.configs.committed();
+        matches!(&self.phase, Phase::Leading(leader) if leader.is_unreached(now.mono_ms))
+            && (vote.state, vote.leader) == (PeerState::Looking, from.0)
+            && (vote.peer_epoch, vote.zxid) == (i64::from(self.epochs.current.0), self.replica.last_zxid().0)
+            && config.is_voter(from)
+            && config.weight(from) > 0
     }
 
     /// Whether a candidate has failed to lead, and the other voters can do without it.

@@ -156,8 +156,8 @@ impl Replica {
         self.next_sync
     }
 
-    /// Completes the syncs that precede a write that is about to be applied, so that the reads between them do not see
-    /// the write. It was sent after them and has committed, so the tree has everything that they wait for.
+    /// Completes the syncs that precede a write that is about to be applied, so that the reads between them see
+    /// neither the write nor, if it failed, a later state. It was sent after them and has committed, so the tree has everything that they wait for.
     pub(super) fn complete_earlier_syncs(&mut self, tree: &Tree, conn: ConnId) {
         while let Some(ticket) = self.waiting.leading_sync(conn) {
             self.synced(tree, conn, ticket);

@@ -541,8 +541,9 @@ impl Replica {
             }
             _ => {}
         }
+        // SessionMoved may be the outcome of an earlier connection's write with the same xid.
         if let Some((conn, PendingRequest::Write { .. })) = &waiting
-            && header.kind != txn::kind::ERROR
+            && !matches!(txn, txn::Txn::Error(ErrorCode::SESSION_MOVED))
         {
             self.complete_earlier_syncs(tree, *conn);
         }

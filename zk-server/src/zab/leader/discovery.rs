@@ -15,6 +15,9 @@ use crate::zab::wire::{LearnerInfo, PROTOCOL_VERSION, append_with_offer};
 /// cannot exhaust the 31-bit epoch space.
 const EPOCH_JUMP_MAX: u32 = 1 << 24;
 
+/// Voters that can reach a new leader's quorum port connect within this time.
+const UNREACHED_MS: u64 = 1000;
+
 impl Leader {
     /// Handles FOLLOWERINFO or OBSERVERINFO.
     pub(super) fn info(
@@ -182,6 +185,11 @@ impl Leader {
         if self.phase == Phase::Discovery && self.electorates.is_voter(voter) && waited > max_wait_ms {
             self.step_down(StepDownReason::Abandoned(voter), out);
         }
+    }
+
+    /// Whether no quorum has connected although this server has led for some time.
+    pub(crate) fn is_unreached(&self, now_ms: u64) -> bool {
+        self.phase == Phase::Discovery && now_ms >= self.started_ms + UNREACHED_MS
     }
 
     /// Reports that a voter has won the election too, with a better vote or in a later round. Without a quorum, this server yields at once
