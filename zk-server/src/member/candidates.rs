@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::zab::wire::Notification;
 use crate::zab::{PeerState, ServerId};
 
 /// How long an elected leader may take to show itself. Apache's servers need over a second to leave their old role.
@@ -54,10 +55,15 @@ impl Candidates {
     }
 
     /// Records a voter's notification. Returns whether it is that voter's first vote in this election.
-    pub(super) fn heard(&mut self, from: ServerId, state: PeerState) -> bool {
+    pub(super) fn heard(&mut self, from: ServerId, notification: &Notification) -> bool {
+        if notification.leader != from.0 {
+            // It did not answer because it has voted for another server.
+            self.failed.remove(&from);
+            self.elected.take_if(|(elected, _)| *elected == from);
+        }
         self.heard.insert(from);
         self.unheard_leader.take_if(|(leader, _)| *leader == from);
-        state == PeerState::Looking && self.voted.insert(from)
+        notification.state == PeerState::Looking && self.voted.insert(from)
     }
 
     pub(super) fn has_failed(&self, now_ms: u64, server: ServerId) -> bool {

@@ -139,7 +139,7 @@ impl Member {
                         self.leader_announced(now, from, &notification, shell);
                     }
                     let mut out = Vec::new();
-                    if is_voter && self.candidates.heard(from, notification.state) {
+                    if is_voter && self.candidates.heard(from, &notification) {
                         self.election.repeat_vote(from, &mut out);
                     }
                     if matches!(self.phase, Phase::Looking(_))
