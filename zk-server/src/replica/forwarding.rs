@@ -81,9 +81,9 @@ impl Replica {
             return;
         }
         let (close, with_stat) = (op == OpCode::CloseSession, with_stat(op, body));
-        let after = match self.conn(conn).move_record {
-            MoveRecord::Pending(record) => self.last_proposed.max(record),
-            MoveRecord::Applied | MoveRecord::Unknown => self.last_proposed,
+        let after = match self.unrecorded.get(&conn) {
+            Some(&MoveRecord::Pending(record)) => self.last_proposed.max(record),
+            _ => self.last_proposed,
         };
         let write = ForwardedWrite { op, body: Bytes::copy_from_slice(body), auth: auth.clone() };
         self.send_write(session, cxid, &write);
@@ -205,7 +205,9 @@ impl Replica {
 
     /// Makes a revalidated handshake the owner of its session.
     fn attach_revalidated(&mut self, conn: ConnId, handshake: Revalidating, record: MoveRecord) {
-        self.conn(conn).move_record = record;
+        if record != MoveRecord::Applied {
+            self.unrecorded.insert(conn, record);
+        }
         let Revalidating { session, ticket, timeout_ms, .. } = handshake;
         self.close_owner(session, Some(conn));
         // A learner expires no global session, so the time does not matter.

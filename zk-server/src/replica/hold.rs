@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 
 use zk_proto::{OpCode, SessionId};
 
+use super::Replica;
 use super::ensemble::{COUNTER_MAX, Role};
 use super::messages::{Item, ItemKind, Now, OutboundBatch, OutboundMessage, Shell, Submission, conn_id};
 use super::waiting::PendingRequest;
-use super::{MoveRecord, Replica};
 use crate::session::{NO_OWNER, SessionTracker};
 use crate::tree::Tree;
 use crate::watch::ConnId;
@@ -338,7 +338,7 @@ impl Replica {
             return Err(HoldOutcome::SessionGone);
         }
         // Without the record of its move, the session's previous connection may be resumed too.
-        if self.conn(conn).move_record != MoveRecord::Applied {
+        if self.unrecorded.contains_key(&conn) {
             return Err(HoldOutcome::WriteInDoubt);
         }
         let requests = self.waiting.unanswered(conn);

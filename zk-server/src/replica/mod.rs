@@ -103,8 +103,6 @@ struct ConnState {
     session: Option<SessionId>,
     /// The ticket of its revalidation, or 0 if there is none.
     revalidation: u64,
-    /// The transaction that records the move of its session to this connection.
-    move_record: MoveRecord,
 }
 
 /// The request-processing state machine of one server.
@@ -128,6 +126,8 @@ pub struct Replica {
     revalidating: VecDeque<forwarding::Revalidating>,
     /// Whether this server, as leader, proposes a transaction for each resumed session.
     records_moves: bool,
+    /// The connections whose session has moved to them, until the record of that move is applied.
+    unrecorded: BTreeMap<ConnId, MoveRecord>,
     /// Present while connections are held through an election.
     hold: Option<hold::Hold>,
     /// This leader is handing over, and prepares no more transactions.
@@ -187,6 +187,7 @@ impl Replica {
             connecting: BTreeMap::new(),
             revalidating: VecDeque::new(),
             records_moves: false,
+            unrecorded: BTreeMap::new(),
             hold: None,
             frozen: false,
             backlog: VecDeque::new(),
@@ -313,8 +314,8 @@ impl Replica {
                     // Late replies from the leader must not reach the next connection in this slot.
                     self.forget_waiting(conn);
                     self.unconfirmed.remove(&conn);
-                    let state = self.conn(conn);
-                    (state.session, state.move_record) = (None, MoveRecord::default());
+                    self.unrecorded.remove(&conn);
+                    self.conn(conn).session = None;
                     self.defer(&tree, Deferred { conn, what: DeferredKind::Released });
                 }
             }

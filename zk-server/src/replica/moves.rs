@@ -19,10 +19,9 @@ use crate::txn::{Txn, TxnHeader, kind};
 const RECORD_XID: i32 = ErrorCode::SESSION_MOVED.0;
 
 /// What a server knows of the record of the move to one of its connections.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MoveRecord {
     /// It is in the tree, or the session was created on this connection.
-    #[default]
     Applied,
     /// It was proposed with this zxid. Earlier records describe earlier moves.
     Pending(Zxid),
@@ -74,12 +73,14 @@ impl Replica {
     /// Applies a record: closes the session's connection on this server, unless that is at least as new as the move.
     pub(super) fn move_applied(&mut self, session: SessionId, zxid: Zxid) {
         if let Some(conn) = self.sessions.owner(session).and_then(own_connection) {
-            let record = &mut self.conn(conn).move_record;
-            match *record {
-                MoveRecord::Pending(pending) if zxid == pending => return *record = MoveRecord::Applied,
-                MoveRecord::Pending(pending) if zxid < pending => return,
-                MoveRecord::Unknown => return,
-                MoveRecord::Pending(_) | MoveRecord::Applied => {}
+            match self.unrecorded.get(&conn) {
+                Some(&MoveRecord::Pending(pending)) if zxid == pending => {
+                    self.unrecorded.remove(&conn);
+                    return;
+                }
+                Some(&MoveRecord::Pending(pending)) if zxid < pending => return,
+                Some(MoveRecord::Unknown) => return,
+                _ => {}
             }
         }
         if !self.decides() {

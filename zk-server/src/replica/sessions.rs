@@ -59,7 +59,7 @@ impl Replica {
             return;
         }
         if let Some(record) = self.move_session(now, session, timeout_ms, u64::from(conn.0)) {
-            self.conn(conn).move_record = MoveRecord::Pending(record);
+            self.unrecorded.insert(conn, MoveRecord::Pending(record));
         }
         self.session_ready(conn, session, timeout_ms);
     }

@@ -98,12 +98,8 @@ impl View<'_> {
             // The tail of its log was never committed, and the histories diverge after `common`.
             let snapshot = self.snapshot_bytes <= options.snapshot_instead_of_truncation_bytes;
             let truncatable = common.epoch() == last.epoch() && common.counter() > 0;
-            return match self.committed > last {
-                true if snapshot || !truncatable => Transfer::Snapshot,
-                _ if truncatable => Transfer::Trunc(common),
-                // A snapshot must end after the learner's log: Apache's learners keep the log.
-                _ => Transfer::Later,
-            };
+            // A snapshot ends after the learner's log, as it must: Apache's learners keep the log.
+            return if snapshot || !truncatable { Transfer::Snapshot } else { Transfer::Trunc(common) };
         }
         match self.log_bytes_max() {
             Some(bytes_max) if !start_of_epoch && !self.is_log_stalled => {

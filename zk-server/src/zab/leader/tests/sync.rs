@@ -208,20 +208,16 @@ fn uncommitted_proposals_of_the_current_epoch_are_truncated_and_resent() {
 }
 
 #[test]
-fn snapshot_is_delayed_while_the_learner_is_ahead_of_the_leaders_tree() {
-    let mut rig = Rig::new(4, &[z(1, 1), z(4, 1)]);
-    rig.follower_synced(1);
-    rig.follower_synced(2);
-    rig.clear();
-    rig.leader.committed = z(1, 1);
-    rig.join(8, z(2, 7), Some(2));
-    assert_eq!(
-        rig.take_trace(8),
-        "LEADERINFO5",
-        "the logs diverge after 1:1, and the leader's tree is still at 1:1"
-    );
-    rig.durable(z(4, 1));
-    assert_eq!(rig.take_trace(8), "SNAP4:1");
+fn leader_with_a_stalled_log_sends_a_snapshot_instead_of_reading_it() {
+    for (stalled_ms, reads_log) in [(999, true), (1000, false)] {
+        let mut rig = Rig::active(1, &(1..=9).map(|counter| z(1, counter)).collect::<Vec<_>>());
+        rig.leader.snapshot_size(1 << 20);
+        rig.propose(1);
+        rig.tick(stalled_ms);
+        rig.join(2, z(1, 2), Some(1));
+        assert_eq!(rig.outputs().iter().any(|output| matches!(output, Output::ReadChain { .. })), reads_log);
+        assert_eq!(rig.take_trace(2).contains("SNAP1:9"), !reads_log);
+    }
 }
 
 #[test]
