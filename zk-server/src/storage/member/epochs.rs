@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use zk_proto::Zxid;
 
-use super::super::fs::{At, DiskFile, Fs, IoError};
+use super::super::fs::{At, Fs, IoError};
 use super::super::{DataDirs, DurableZxid};
 use super::files::{read_small, remove_if_exists, seal, unseal, write_synced};
 use crate::format::{Epoch, Epochs};
@@ -91,6 +91,9 @@ impl EpochFiles {
         {
             if found != Some(epoch) {
                 write(fs, dir, name, epoch)?;
+            } else if let Some(content) = read_small(fs, &dir.join(name))? {
+                // The last process may have overwritten the file without syncing it.
+                overwrite(fs, &dir.join(name), &content)?;
             }
         }
         let mut removed = false;
@@ -210,14 +213,22 @@ fn temporary(name: &str) -> String {
 }
 
 fn write(fs: &dyn Fs, dir: &Path, name: &str, epoch: Epoch) -> Result<(), IoError> {
-    let (path, content) = (dir.join(name), encode(epoch));
-    let has_same_length = |file: &dyn DiskFile| file.size().is_ok_and(|len| len == content.len() as u64);
-    if let Some(file) = fs.open_write(&path).ok().filter(|file| has_same_length(&**file)) {
-        file.write_at(&[IoSlice::new(&content)], 0).at("write", &path)?;
-        return file.sync().at("sync", &path);
+    let content = encode(epoch);
+    if !overwrite(fs, &dir.join(name), &content)? {
+        write_synced(fs, &dir.join(temporary(name)), &content)?;
+        publish(fs, dir, name)?;
     }
-    write_synced(fs, &dir.join(temporary(name)), &content)?;
-    publish(fs, dir, name)
+    Ok(())
+}
+
+/// Durably overwrites a file, if it is writable and has the same length. Returns whether it did.
+fn overwrite(fs: &dyn Fs, path: &Path, content: &[u8]) -> Result<bool, IoError> {
+    let file = fs.open_write(path).ok();
+    let Some(file) = file.filter(|file| file.size().is_ok_and(|len| len == content.len() as u64)) else {
+        return Ok(false);
+    };
+    file.write_at(&[IoSlice::new(content)], 0).at("write", path)?;
+    file.sync().at("sync", path).map(|()| true)
 }
 
 fn encode(epoch: Epoch) -> Vec<u8> {
