@@ -44,7 +44,7 @@ impl Member {
             self.slow_handover_ms.is_none_or(|last_ms| now_ms >= last_ms + SLOW_HANDOVER_INTERVAL_MS);
         if leader.needs_new_epoch() && leader.start_handover(now_ms, None).is_ok() {
             tracing::info!("starting a handover because the epoch's zxids are nearly exhausted");
-        } else if has_waited && leader.is_log_slow(now_ms) && leader.start_handover(now_ms, None).is_ok() {
+        } else if leader.take_slow_verdict() && has_waited && leader.start_handover(now_ms, None).is_ok() {
             self.slow_handover_ms = Some(now_ms);
             let log_latency_ms = self.log_timer.latency_ms(now_ms);
             tracing::warn!(
@@ -68,6 +68,7 @@ impl Member {
                 HandoverStep::Cancelled => {
                     tracing::warn!("no successor responded; this server remains the leader")
                 }
+                HandoverStep::Announced => {}
                 HandoverStep::Appointed(successor) => {
                     tracing::info!(%successor, "handing over leadership");
                     self.replica.freeze();

@@ -72,7 +72,9 @@ impl Member {
             LeaderExtension::Moved { session, record } => {
                 self.revalidated(session, Some(MoveRecord::Pending(record)), shell);
             }
-            LeaderExtension::Successor(successor) if !self.configs.committed().is_voter(successor) => {}
+            LeaderExtension::Prepare(successor) | LeaderExtension::Successor(successor)
+                if !self.configs.committed().is_voter(successor) => {}
+            LeaderExtension::Prepare(successor) => self.prepare_succession(now, successor, shell),
             LeaderExtension::Successor(successor) => {
                 let (state, mut out) = (self.successor_appointed(now, successor), Vec::new());
                 if let Phase::Learning(learner) = &mut self.phase {
@@ -178,7 +180,9 @@ impl Member {
                         &self.configs,
                         &self.options,
                     );
-                    shell.dial(Dial::Leader(leader), addresses);
+                    if !self.complete_succession(leader) {
+                        shell.dial(Dial::Leader(leader), addresses);
+                    }
                 }
                 Output::Send { conn, bytes } => shell.send(conn, bytes),
                 Output::Close(conn) => {

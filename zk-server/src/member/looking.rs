@@ -14,6 +14,7 @@ impl Member {
     /// Starts an election. No client is being served, and the tree matches the disk.
     pub(super) fn start_election(&mut self, now: Now, shell: &mut dyn MemberShell) {
         self.phase = Phase::Looking(now.mono_ms);
+        self.abandon_succession(shell);
         self.candidates.election_started();
         self.metrics.election_started();
         tracing::info!(myid = %self.options.me, epoch = %self.epochs.current, last_zxid = %self.replica.last_zxid(), "LOOKING: starting leader election");

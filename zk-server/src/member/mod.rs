@@ -12,6 +12,7 @@
 //! | `observer_master` | serves observers from a follower |
 //! | `transition` | role changes and completed disk operations |
 //! | `clients` | whether client connections are served, held or closed |
+//! | `succession` | connecting to that voter in advance |
 //! | `confirmations` | proofs of session leases |
 //! | `handover` | passing leadership to another voter |
 //! | `configurations`, `config_files` | the committed and proposed membership, and its files |
@@ -46,6 +47,7 @@ mod options;
 mod progress;
 mod shell;
 mod status;
+mod succession;
 mod transition;
 mod warnings;
 
@@ -166,6 +168,9 @@ pub struct Member {
     warnings: ElectionWarnings,
     /// The leader that a reconfiguration designated to replace this server.
     successor: Option<ServerId>,
+    succession: Option<succession::Succession>,
+    /// Inputs that waited for a succession, and are processed before the current step ends.
+    released: VecDeque<Input>,
 }
 
 impl Member {
@@ -214,6 +219,8 @@ impl Member {
             metrics: MemberMetrics::default(),
             warnings: ElectionWarnings::default(),
             successor: None,
+            succession: None,
+            released: VecDeque::new(),
             replica,
             options,
         };
@@ -243,6 +250,15 @@ impl Member {
 
     /// Processes one input. Never blocks.
     pub fn step(&mut self, now: Now, input: Input, shell: &mut dyn MemberShell) {
+        let mut next = self.defer_for_succession(now, input, shell);
+        while let Some(input) = next {
+            self.process(now, input, shell);
+            next = self.released.pop_front();
+        }
+        shell.flush();
+    }
+
+    fn process(&mut self, now: Now, input: Input, shell: &mut dyn MemberShell) {
         match input {
             Input::Replica(input) => self.replica_input(now, input, shell),
             Input::Disk(done) => self.disk_done(now, done, shell),
@@ -307,7 +323,6 @@ impl Member {
         let appended =
             if is_serving(self.replica.role()) { self.history.last() } else { self.progress.durable() };
         self.log_timer.update(now.mono_ms, appended, self.progress.durable());
-        shell.flush();
     }
 
     fn replica_input(&mut self, now: Now, input: ReplicaInput, shell: &mut dyn MemberShell) {

@@ -31,7 +31,10 @@ impl Member {
                 };
                 let leader = Leader::new(elected, self.options.leader.clone(), now.mono_ms, &mut out);
                 self.phase = Phase::Leading(Box::new(leader.with_extensions(self.notice)));
-                shell.listen(true);
+                if !self.complete_succession(self.options.me) {
+                    self.abandon_succession(shell);
+                    shell.listen(true);
+                }
                 let mut announcement = Vec::new();
                 self.election.announce(&mut announcement);
                 self.run_election(now, announcement, shell);

@@ -1,8 +1,8 @@
 //! Passes leadership to a chosen voter.
 //!
 //! A **probe**, one round of PINGs, finds a successor that responds. Nothing is disturbed if there is none. If all
-//! followers have the extension packets, the leader then **appoints** it: it names the successor after its last proposal,
-//! and steps down. The next epoch commits those proposals.
+//! followers have the extension packets, the leader then **appoints** it: it announces the successor, and gives the learners
+//! one round of PINGs to connect to it. It then names the successor after its last proposal, and steps down. The next epoch commits those proposals.
 //!
 //! Otherwise there must be an election, whose result two steps determine:
 //!
@@ -50,6 +50,8 @@ pub enum HandoverRefusal {
 pub(crate) enum HandoverStep {
     /// No successor responded. The leader continues as before.
     Cancelled,
+    /// Flush.
+    Announced,
     /// Flush, step down, and follow this server.
     Appointed(ServerId),
     /// Stop preparing transactions.
@@ -72,6 +74,7 @@ pub(super) struct Handover {
 #[derive(Debug, Clone, Copy)]
 enum Stage {
     Probing { wanted: Option<ServerId> },
+    Announced { successor: ServerId },
     Draining { successor: ServerId },
     Marked { successor: ServerId, zxid: Zxid },
 }
@@ -107,7 +110,8 @@ impl Leader {
 
     /// Whether forwarded requests are dropped. Their learners submit them to the next leader, or close the connections.
     pub(super) fn is_frozen(&self) -> bool {
-        self.handover.is_some_and(|handover| !matches!(handover.stage, Stage::Probing { .. }))
+        self.handover
+            .is_some_and(|handover| matches!(handover.stage, Stage::Draining { .. } | Stage::Marked { .. }))
     }
 
     /// Whether the epoch's zxids are nearly exhausted.
@@ -142,15 +146,18 @@ impl Leader {
         let Handover { stage, round, since_ms } = self.handover.filter(|_| self.phase == Phase::Broadcast)?;
         let waited_ms = now_ms.saturating_sub(since_ms);
         let has_acked = |server, zxid| self.link_of(server).and_then(Link::counted_ack) >= Some(zxid);
+        let must_cancel = |wanted| {
+            waited_ms >= STAGE_MAX_MS
+                || self.reconfig.is_some()
+                || self.retired
+                || self.successors(wanted).next().is_none()
+        };
         match stage {
-            Stage::Probing { wanted }
-                if waited_ms >= STAGE_MAX_MS
-                    || self.reconfig.is_some()
-                    || self.retired
-                    || self.successors(wanted).next().is_none() =>
-            {
-                self.handover = None;
-                Some(HandoverStep::Cancelled)
+            Stage::Probing { wanted } if must_cancel(wanted) => self.cancel_handover(),
+            Stage::Announced { successor } if must_cancel(Some(successor)) => self.cancel_handover(),
+            Stage::Announced { successor } if self.link_of(successor)?.confirmed >= round => {
+                self.send_to_all(&LeaderExtension::Successor(successor));
+                Some(HandoverStep::Appointed(successor))
             }
             Stage::Probing { wanted } => {
                 // A follower answers PINGs even while its disk is stalled, so it must also be acknowledging.
@@ -164,16 +171,14 @@ impl Leader {
                 };
                 let ready = self.successors(wanted).filter(|(_, link)| is_ready(link));
                 let (successor, _) = ready.max_by_key(|(_, link)| link.acked)?;
-                if self.may_appoint() {
-                    for link in self.links.values_mut().filter(|link| link.extended && link.up_to_date) {
-                        LeaderExtension::Successor(successor).encode(&mut link.outbox);
-                    }
-                    return Some(HandoverStep::Appointed(successor));
-                }
-                let round = self.start_round();
-                self.handover =
-                    Some(Handover { stage: Stage::Draining { successor }, round, since_ms: now_ms });
-                Some(HandoverStep::Freeze)
+                let (stage, step) = if self.may_appoint() {
+                    self.send_to_all(&LeaderExtension::Prepare(successor));
+                    (Stage::Announced { successor }, HandoverStep::Announced)
+                } else {
+                    (Stage::Draining { successor }, HandoverStep::Freeze)
+                };
+                self.handover = Some(Handover { stage, round: self.start_round(), since_ms: now_ms });
+                Some(step)
             }
             Stage::Marked { successor, zxid } if has_acked(successor, zxid) => {
                 Some(HandoverStep::StepDown(Some((successor, zxid))))
@@ -196,7 +201,17 @@ impl Leader {
                 let zxid = self.proposed.max(self.epoch.start()).next();
                 Some(zxid.map_or(HandoverStep::StepDown(None), HandoverStep::Mark))
             }
-            Stage::Marked { .. } => None,
+            Stage::Announced { .. } | Stage::Marked { .. } => None,
+        }
+    }
+
+    fn cancel_handover(&mut self) -> Option<HandoverStep> {
+        self.handover.take().map(|_| HandoverStep::Cancelled)
+    }
+
+    fn send_to_all(&mut self, extension: &LeaderExtension) {
+        for link in self.links.values_mut().filter(|link| link.extended && link.up_to_date) {
+            extension.encode(&mut link.outbox);
         }
     }
 

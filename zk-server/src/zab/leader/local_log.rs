@@ -9,7 +9,8 @@ use super::Leader;
 use super::link::{Link, Step};
 use crate::zab::ack_timer::{AckTimer, is_much_slower};
 
-/// The log is slow once this many measurements in a row, over this time, were much slower than the followers'.
+/// The log is slow if three quarters of at least this many measurements, over at least this time, were much slower than
+/// the followers'.
 const SLOW_SAMPLES: u32 = 5;
 const SLOW_FOR_MS: u64 = 10_000;
 
@@ -19,10 +20,19 @@ const STALL_MS: u64 = 1000;
 #[derive(Debug, Default)]
 pub(super) struct LocalLog {
     timer: AckTimer,
-    /// When the current run of slow measurements began, and its length.
-    slow: Option<(u64, u32)>,
+    /// The measurements since a slow one.
+    window: Option<Window>,
+    /// The verdict of the last complete window.
+    is_slow: bool,
     /// It is as far behind the commit point as it may be.
     pub(super) is_full: bool,
+}
+
+#[derive(Debug)]
+struct Window {
+    since_ms: u64,
+    samples: u32,
+    slow: u32,
 }
 
 impl Leader {
@@ -36,15 +46,22 @@ impl Leader {
         let follower = |sid| self.link_of(sid).filter(|link| link.follower && link.up_to_date);
         let others = self.electorates.reached(|sid| Some(Reverse(follower(sid)?.acks.latency_ms(now_ms))));
         let is_slow = others.is_some_and(|Reverse(others_ms)| is_much_slower(took_ms, others_ms));
-        let (since_ms, samples) = self.log.slow.unwrap_or((now_ms, 0));
-        self.log.slow = is_slow.then_some((since_ms, samples.saturating_add(1)));
+        if is_slow {
+            self.log.window.get_or_insert(Window { since_ms: now_ms, samples: 0, slow: 0 });
+        }
+        let Some(window) = &mut self.log.window else { return };
+        window.samples += 1;
+        window.slow += u32::from(is_slow);
+        if window.samples >= SLOW_SAMPLES && now_ms >= window.since_ms + SLOW_FOR_MS {
+            self.log.is_slow = window.slow >= window.samples - window.samples / 4;
+            self.log.window = None;
+        }
     }
 
-    /// Whether the log stays much slower than those of followers that form a quorum without this server.
-    pub(crate) fn is_log_slow(&self, now_ms: u64) -> bool {
-        self.log
-            .slow
-            .is_some_and(|(since_ms, samples)| samples >= SLOW_SAMPLES && now_ms >= since_ms + SLOW_FOR_MS)
+    /// Returns `true` once per period in which the log stayed much slower than those of followers that form a quorum
+    /// without this server.
+    pub(crate) fn take_slow_verdict(&mut self) -> bool {
+        std::mem::take(&mut self.log.is_slow)
     }
 
     pub(super) fn is_log_stalled(&self, now_ms: u64) -> bool {

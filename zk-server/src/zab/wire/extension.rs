@@ -16,7 +16,8 @@ const HEARTBEAT: i32 = 0x5a4b_0001;
 const CONFIRM: i32 = 0x5a4b_0002;
 const CONFIRMED: i32 = 0x5a4b_0003;
 const MOVED: i32 = 0x5a4b_0004;
-const SUCCESSOR: i32 = 0x5a4b_0005;
+const PREPARE: i32 = 0x5a4b_0005;
+const SUCCESSOR: i32 = 0x5a4b_0006;
 
 /// Whether a handshake packet offers the extensions.
 pub(crate) fn offers_extensions(packet: &QuorumPacket) -> bool {
@@ -52,6 +53,8 @@ pub(crate) enum LeaderExtension {
     Confirmed(Vec<SessionId>),
     /// A positive reply to REVALIDATE, with the zxid of the transaction that records the move.
     Moved { session: SessionId, record: Zxid },
+    /// The leader is about to name this successor.
+    Prepare(ServerId),
     /// The leader steps down, and this voter leads next, without an election.
     Successor(ServerId),
 }
@@ -81,6 +84,7 @@ impl LeaderExtension {
         match packet.kind {
             CONFIRMED => Some(packet.read(sessions).map(Self::Confirmed)),
             MOVED => Some(packet.read(|r| Ok(Self::Moved { session: SessionId(r.i64()?), record }))),
+            PREPARE => Some(packet.read(|r| Ok(Self::Prepare(ServerId(r.i64()?))))),
             SUCCESSOR => Some(packet.read(|r| Ok(Self::Successor(ServerId(r.i64()?))))),
             _ => None,
         }
@@ -90,6 +94,7 @@ impl LeaderExtension {
         match self {
             Self::Confirmed(refused) => put_sessions(out, CONFIRMED, refused),
             Self::Moved { session, record } => put_data(out, MOVED, record.0, &session.0.to_be_bytes(), &[]),
+            Self::Prepare(server) => put_data(out, PREPARE, -1, &server.0.to_be_bytes(), &[]),
             Self::Successor(server) => put_data(out, SUCCESSOR, -1, &server.0.to_be_bytes(), &[]),
         }
     }

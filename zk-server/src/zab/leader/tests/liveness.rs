@@ -124,12 +124,13 @@ fn log_is_slow_only_if_it_stays_much_slower_than_a_quorum_of_the_others() {
             rig.durable(last);
             rig.tick(600);
         }
-        rig.leader.is_log_slow(rig.now)
+        rig.leader.take_slow_verdict()
     };
     assert!(is_slow_after(&|_| 50, false));
+    assert!(is_slow_after(&|round| if round % 8 == 7 { 5 } else { 50 }, false), "a few fast syncs");
     assert!(!is_slow_after(&|_| 50, true), "a handover would not help");
     assert!(!is_slow_after(&|_| 15, false));
-    assert!(!is_slow_after(&|round| if round == 18 { 12_000 } else { 5 }, false), "one stall");
+    assert!(!is_slow_after(&|round| if round == 8 { 12_000 } else { 5 }, false), "one stall");
 }
 
 #[test]
