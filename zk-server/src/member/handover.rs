@@ -8,8 +8,7 @@ use crate::zab::election::Vote;
 use crate::zab::leader::{HandoverRefusal, HandoverStep};
 use crate::zab::{PeerState, Proposal, ServerId};
 
-/// The least time between two handovers of one server because of its slow log. It prevents flapping if the role itself
-/// makes a log slow.
+/// The least time between two handovers because of a slow log. It prevents flapping if the role itself makes a log slow.
 const SLOW_HANDOVER_INTERVAL_MS: u64 = 600_000;
 
 impl Member {
@@ -44,7 +43,7 @@ impl Member {
             self.slow_handover_ms.is_none_or(|last_ms| now_ms >= last_ms + SLOW_HANDOVER_INTERVAL_MS);
         if leader.needs_new_epoch() && leader.start_handover(now_ms, None).is_ok() {
             tracing::info!("starting a handover because the epoch's zxids are nearly exhausted");
-        } else if leader.take_slow_verdict() && has_waited && leader.start_handover(now_ms, None).is_ok() {
+        } else if leader.take_slow_verdict() && has_waited && leader.start_slow_log_handover(now_ms) {
             self.slow_handover_ms = Some(now_ms);
             let log_latency_ms = self.log_timer.latency_ms(now_ms);
             tracing::warn!(

@@ -72,10 +72,13 @@ impl Member {
             LeaderExtension::Moved { session, record } => {
                 self.revalidated(session, Some(MoveRecord::Pending(record)), shell);
             }
-            LeaderExtension::Prepare(successor) | LeaderExtension::Successor(successor)
+            LeaderExtension::Prepare(successor) | LeaderExtension::Successor { server: successor, .. }
                 if !self.configs.committed().is_voter(successor) => {}
             LeaderExtension::Prepare(successor) => self.prepare_succession(now, successor, shell),
-            LeaderExtension::Successor(successor) => {
+            LeaderExtension::Successor { server: successor, for_slow_log } => {
+                if for_slow_log {
+                    self.slow_handover_ms = Some(now.mono_ms);
+                }
                 let (state, mut out) = (self.successor_appointed(now, successor), Vec::new());
                 if let Phase::Learning(learner) = &mut self.phase {
                     learner.follow_successor(state, successor, &mut out);

@@ -149,7 +149,7 @@ pub struct Member {
     progress: Progress,
     /// The latency of the local log.
     log_timer: AckTimer,
-    /// When this server last started a handover because its log was slow.
+    /// When this server last started or took part in a handover because of a slow log.
     slow_handover_ms: Option<u64>,
     confirmations: confirmations::Confirmations,
     /// The data on disk is corrupt. The server does not vote until a leader's history has replaced it.

@@ -69,6 +69,7 @@ pub(super) struct Handover {
     round: u64,
     /// When the probe or the drain began.
     since_ms: u64,
+    for_slow_log: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -100,8 +101,16 @@ impl Leader {
             });
         }
         let round = self.start_round();
-        self.handover = Some(Handover { stage: Stage::Probing { wanted }, round, since_ms: now_ms });
+        self.handover =
+            Some(Handover { stage: Stage::Probing { wanted }, round, since_ms: now_ms, for_slow_log: false });
         Ok(())
+    }
+
+    /// Starts a handover because the local log is slow. Returns whether it has started.
+    pub(crate) fn start_slow_log_handover(&mut self, now_ms: u64) -> bool {
+        let has_started = self.start_handover(now_ms, None).is_ok();
+        self.handover.iter_mut().for_each(|handover| handover.for_slow_log |= has_started);
+        has_started
     }
 
     pub(crate) fn is_handing_over(&self) -> bool {
@@ -143,7 +152,8 @@ impl Leader {
 
     /// Call after each [`Leader::flush`], with nothing prepared that is not proposed.
     pub(crate) fn advance_handover(&mut self, now_ms: u64) -> Option<HandoverStep> {
-        let Handover { stage, round, since_ms } = self.handover.filter(|_| self.phase == Phase::Broadcast)?;
+        let Handover { stage, round, since_ms, for_slow_log } =
+            self.handover.filter(|_| self.phase == Phase::Broadcast)?;
         let waited_ms = now_ms.saturating_sub(since_ms);
         let has_acked = |server, zxid| self.link_of(server).and_then(Link::counted_ack) >= Some(zxid);
         let must_cancel = |wanted| {
@@ -156,7 +166,7 @@ impl Leader {
             Stage::Probing { wanted } if must_cancel(wanted) => self.cancel_handover(),
             Stage::Announced { successor } if must_cancel(Some(successor)) => self.cancel_handover(),
             Stage::Announced { successor } if self.link_of(successor)?.confirmed >= round => {
-                self.send_to_all(&LeaderExtension::Successor(successor));
+                self.send_to_all(&LeaderExtension::Successor { server: successor, for_slow_log });
                 Some(HandoverStep::Appointed(successor))
             }
             Stage::Probing { wanted } => {
@@ -177,7 +187,8 @@ impl Leader {
                 } else {
                     (Stage::Draining { successor }, HandoverStep::Freeze)
                 };
-                self.handover = Some(Handover { stage, round: self.start_round(), since_ms: now_ms });
+                self.handover =
+                    Some(Handover { stage, round: self.start_round(), since_ms: now_ms, for_slow_log });
                 Some(step)
             }
             Stage::Marked { successor, zxid } if has_acked(successor, zxid) => {

@@ -56,7 +56,11 @@ pub(crate) enum LeaderExtension {
     /// The leader is about to name this successor.
     Prepare(ServerId),
     /// The leader steps down, and this voter leads next, without an election.
-    Successor(ServerId),
+    Successor {
+        server: ServerId,
+        /// The reason is that the leader's log is slow.
+        for_slow_log: bool,
+    },
 }
 
 impl LearnerExtension {
@@ -85,7 +89,9 @@ impl LeaderExtension {
             CONFIRMED => Some(packet.read(sessions).map(Self::Confirmed)),
             MOVED => Some(packet.read(|r| Ok(Self::Moved { session: SessionId(r.i64()?), record }))),
             PREPARE => Some(packet.read(|r| Ok(Self::Prepare(ServerId(r.i64()?))))),
-            SUCCESSOR => Some(packet.read(|r| Ok(Self::Successor(ServerId(r.i64()?))))),
+            SUCCESSOR => Some(
+                packet.read(|r| Ok(Self::Successor { server: ServerId(r.i64()?), for_slow_log: r.bool()? })),
+            ),
             _ => None,
         }
     }
@@ -95,7 +101,9 @@ impl LeaderExtension {
             Self::Confirmed(refused) => put_sessions(out, CONFIRMED, refused),
             Self::Moved { session, record } => put_data(out, MOVED, record.0, &session.0.to_be_bytes(), &[]),
             Self::Prepare(server) => put_data(out, PREPARE, -1, &server.0.to_be_bytes(), &[]),
-            Self::Successor(server) => put_data(out, SUCCESSOR, -1, &server.0.to_be_bytes(), &[]),
+            Self::Successor { server, for_slow_log } => {
+                put_data(out, SUCCESSOR, -1, &server.0.to_be_bytes(), &[u8::from(*for_slow_log)])
+            }
         }
     }
 }
@@ -141,7 +149,10 @@ mod tests {
             assert_eq!(LearnerExtension::of(&packet(|out| sent.encode(out))), Some(Ok(sent)));
         }
         let moved = LeaderExtension::Moved { session: SessionId(9), record: Zxid(7) };
-        for sent in [LeaderExtension::Confirmed(sessions), moved, LeaderExtension::Successor(ServerId(3))] {
+        let successor = LeaderExtension::Successor { server: ServerId(3), for_slow_log: true };
+        for sent in
+            [LeaderExtension::Confirmed(sessions), moved, LeaderExtension::Prepare(ServerId(3)), successor]
+        {
             let whole = packet(|out| sent.encode(out));
             let cut = QuorumPacket { data: Some(whole.data_from(1)), ..whole.clone() };
             assert_eq!(LeaderExtension::of(&whole), Some(Ok(sent)));
