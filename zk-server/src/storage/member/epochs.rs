@@ -1,11 +1,7 @@
 //! `acceptedEpoch` and `currentEpoch`: a decimal number as Apache writes it, and a checksum line that Apache
 //! ignores. An undetected wrong digit could make the member follow a stale leader or claim history that it
 //! lacks.
-//!
-//! An election waits for both files, so an update takes one sync where possible: it overwrites the file, which lies
-//! within one sector. The log depends on the same atomicity, because it rewrites its last block.
 
-use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
 use zk_proto::Zxid;
@@ -91,9 +87,6 @@ impl EpochFiles {
         {
             if found != Some(epoch) {
                 write(fs, dir, name, epoch)?;
-            } else if let Some(content) = read_small(fs, &dir.join(name))? {
-                // The last process may have overwritten the file without syncing it.
-                overwrite(fs, &dir.join(name), &content)?;
             }
         }
         let mut removed = false;
@@ -213,22 +206,8 @@ fn temporary(name: &str) -> String {
 }
 
 fn write(fs: &dyn Fs, dir: &Path, name: &str, epoch: Epoch) -> Result<(), IoError> {
-    let content = encode(epoch);
-    if !overwrite(fs, &dir.join(name), &content)? {
-        write_synced(fs, &dir.join(temporary(name)), &content)?;
-        publish(fs, dir, name)?;
-    }
-    Ok(())
-}
-
-/// Durably overwrites a file, if it is writable and has the same length. Returns whether it did.
-fn overwrite(fs: &dyn Fs, path: &Path, content: &[u8]) -> Result<bool, IoError> {
-    let file = fs.open_write(path).ok();
-    let Some(file) = file.filter(|file| file.size().is_ok_and(|len| len == content.len() as u64)) else {
-        return Ok(false);
-    };
-    file.write_at(&[IoSlice::new(content)], 0).at("write", path)?;
-    file.sync().at("sync", path).map(|()| true)
+    write_synced(fs, &dir.join(temporary(name)), &encode(epoch))?;
+    publish(fs, dir, name)
 }
 
 fn encode(epoch: Epoch) -> Vec<u8> {
