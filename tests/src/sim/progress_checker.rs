@@ -4,7 +4,7 @@
 //! |---|---|
 //! | A member answers each request and handshake, and applies each commit. | the round trips to the leader, and the syncs of the fastest healthy quorum. The member's own disk does not count |
 //! | A member logs each commit. | that, and its own syncs and stalls |
-//! | A member keeps serving. | always, also while its disk is stalled |
+//! | A member keeps serving. | until its disk has stalled for `initLimit` + `syncLimit` |
 //! | A leader stays. | until it crashes or is asked to hand over, unless its disk is much slower than another voter's or stalls for long |
 //! | A slow leader's successor has a faster disk, so handovers do not flap. | – |
 //! | An election ends, and every member serves again. | a number of syncs and round trips. A member with a stalled disk may wait for it |
@@ -71,6 +71,8 @@ struct Excuse {
     late_until: Micros,
     /// It need not serve.
     absent_until: Micros,
+    /// When its stalled log will exceed the limit on its lag.
+    overdue_at: Option<Micros>,
 }
 
 impl ProgressChecker {
@@ -91,7 +93,7 @@ impl Simulation {
         let hardware = self.params.hardware.clone();
         let hardware = hardware.ok_or_else(|| Violation("progress checks need `Params::hardware`".into()))?;
         self.wait_until("the ensemble has settled", |sim| sim.settled_term().is_some())?;
-        let excuse = Excuse { late_until: self.now, absent_until: self.now };
+        let excuse = Excuse { late_until: self.now, absent_until: self.now, overdue_at: None };
         let excuses = vec![excuse; self.nodes.len()];
         self.progress = self.settled_term().map(|term| ProgressChecker { hardware, term, excuses });
         Ok(())
@@ -167,11 +169,14 @@ impl Simulation {
         }
     }
 
-    /// Allows a leader to hand over if its disk stalls for long.
+    /// Allows a leader to step down if its disk stalls for long, and any member to leave once its log is overdue.
     pub(super) fn excuse_disk_stall(&mut self, node: NodeId, duration: Micros) {
-        if let Some(ProgressChecker { term, .. }) = &mut self.progress {
-            term.has_stalled |= term.leader == node && duration >= LONG_STALL;
-        }
+        let Some(ProgressChecker { hardware, term, excuses }) = &mut self.progress else { return };
+        term.has_stalled |= term.leader == node && duration >= LONG_STALL;
+        let limit = u64::from(self.params.init_limit + self.params.sync_limit) * self.params.tick_ms * MS;
+        let usual_lag = WRITE_SYNCS * hardware.sync_time(node) + hardware.slowest_round_trip() + SLACK;
+        excuses[node].overdue_at =
+            (duration + usual_lag >= limit).then_some(self.now + limit.saturating_sub(usual_lag));
     }
 
     /// Checks that a node has changed its role only for a reason. Called after each of its steps.
@@ -231,6 +236,11 @@ impl Simulation {
     /// Checks the time limits of a node. Called after each of its ticks.
     pub(super) fn check_progress(&mut self, node: NodeId) -> Result<(), Violation> {
         self.check_election_time()?;
+        if let Some(progress) = &mut self.progress
+            && progress.excuses[node].overdue_at.take_if(|at| *at <= self.now).is_some()
+        {
+            std::iter::once(node).chain(self.relayed_observers()).for_each(|node| self.excuse_absence(node));
+        }
         let (Some(progress), Some(process)) = (&self.progress, &self.nodes[node].process) else {
             return Ok(());
         };

@@ -166,12 +166,12 @@ fn clients_of_a_member_with_a_slow_disk_get_the_speed_of_the_quorum() {
 }
 
 #[test]
-fn clients_of_a_leader_whose_disk_hangs_see_no_gap_before_it_hands_over() {
+fn clients_of_a_leader_whose_disk_hangs_see_no_gap() {
     with_servers(ensemble(3, 0), |sim| {
         let mut writer = Writer::connect(sim, 3)?;
         sim.expect_progress()?;
-        sim.stall_disk_for_ms(3, 60_000);
-        writer.write_for(sim, 1000)?;
+        sim.stall_disk_for_ms(3, 19_000);
+        writer.write_for(sim, 25_000)?;
         let (_, longest_ms) = writer.finish(sim)?;
         assert!(longest_ms <= 20, "a write took {longest_ms} ms");
         Ok(())
@@ -179,12 +179,12 @@ fn clients_of_a_leader_whose_disk_hangs_see_no_gap_before_it_hands_over() {
 }
 
 #[test]
-fn a_leader_whose_disk_is_slow_or_hangs_hands_over_once() {
+fn a_leader_whose_disk_is_slow_or_hangs_is_replaced_once() {
     for hangs in [false, true] {
         with_servers(ensemble(3, 0), |sim| {
             let mut writer = Writer::connect(sim, 1)?;
             match hangs {
-                true => sim.stall_disk_for_ms(3, 30_000),
+                true => sim.stall_disk_for_ms(3, 40_000),
                 false => sim.set_sync_time_ms(3, 200),
             }
             writer.write_for(sim, 60_000)?;
