@@ -114,15 +114,15 @@ impl Simulation {
     pub(super) fn has_recovered(&self) -> bool {
         self.progress.as_ref().is_some_and(|progress| {
             progress.term.election_deadline.is_none()
-                && (0..self.nodes.len()).all(|node| self.is_healthy(progress, node))
+                && (0..self.nodes.len()).all(|node| self.is_healthy(progress, node, self.now))
         })
     }
 
-    /// Whether a node runs, is not excused, and has had time to catch up since its disk last stalled.
-    fn is_healthy(&self, progress: &ProgressChecker, node: NodeId) -> bool {
+    /// Whether a node runs, and has been neither excused nor catching up with a stalled disk from `since` on.
+    fn is_healthy(&self, progress: &ProgressChecker, node: NodeId, since: Micros) -> bool {
         let caught_up_at =
             self.nodes[node].disk_stalled_until + WRITE_SYNCS * progress.hardware.sync_time(node);
-        self.nodes[node].process.is_some() && self.now >= caught_up_at.max(progress.excuses[node].late_until)
+        self.nodes[node].process.is_some() && since >= caught_up_at.max(progress.excuses[node].late_until)
     }
 
     /// Allows a node to be late until `until`.
@@ -225,7 +225,7 @@ impl Simulation {
                 self.no_progress(format!("needless election: node {} ends epoch {epoch}", leader + 1))
             );
         }
-        let has_choice = voters.all(|voter| self.is_healthy(progress, voter));
+        let has_choice = voters.all(|voter| self.is_healthy(progress, voter, self.now));
         self.excuse_election(term.leader);
         if let Some(progress) = &mut self.progress {
             progress.term.needs_faster_successor = has_choice && !term.has_stalled;
@@ -248,29 +248,30 @@ impl Simulation {
         if self.now <= from {
             return Ok(());
         }
-        let Some(limit) = self.reply_time(progress, node) else {
+        let Some(current_limit) = self.reply_time(progress, node, self.now) else {
             self.excuse_delay(node, self.now);
             return Ok(());
         };
-        let check = |what: &str, since: Option<Micros>, limit: Micros| match since
-            .map(|since| self.now.saturating_sub(since.max(from)))
-        {
-            Some(waited) if waited > limit => Err(self.no_progress(format!(
-                "node {} has not {what} after {} ms; the limit is {} ms",
-                node + 1,
-                waited / MS,
-                limit / MS
-            ))),
-            _ => Ok(()),
+        let check = |what: &str, since: Option<Micros>, extra: Micros| {
+            let Some(since) = since.map(|since| since.clamp(from, self.now)) else { return Ok(()) };
+            // A voter that has recovered during the wait may have come too late to shorten it.
+            let limit = self.reply_time(progress, node, since).unwrap_or(current_limit + SLACK) + extra;
+            if self.now <= since + limit {
+                return Ok(());
+            }
+            let (id, waited_ms, limit_ms) = (node + 1, (self.now - since) / MS, limit / MS);
+            Err(self.no_progress(format!(
+                "node {id} has not {what} after {waited_ms} ms; the limit is {limit_ms} ms"
+            )))
         };
         let next_commit = |zxid: Zxid| self.checker.time_of_commit_after(zxid);
-        check("applied a commit", next_commit(process.shared.tree.read().last_zxid()), limit)?;
-        check("answered a request", process.port.oldest_request(), limit)?;
-        check("opened or resumed a session", process.port.oldest_handshake(), limit)?;
+        check("applied a commit", next_commit(process.shared.tree.read().last_zxid()), 0)?;
+        check("answered a request", process.port.oldest_request(), 0)?;
+        check("opened or resumed a session", process.port.oldest_handshake(), 0)?;
         let machine = &self.nodes[node];
         let unlogged = next_commit(machine.model.durable()).filter(|_| process.member.replica().keeps_log());
         let since = unlogged.map(|since| since.max(machine.disk_stalled_until));
-        check("logged a commit", since, limit + WRITE_SYNCS * progress.hardware.sync_time(node))
+        check("logged a commit", since, WRITE_SYNCS * progress.hardware.sync_time(node))
     }
 
     fn check_election_time(&mut self) -> Result<(), Violation> {
@@ -292,14 +293,14 @@ impl Simulation {
         Ok(())
     }
 
-    /// The time within which a node must answer a request, or `None` without a healthy quorum.
-    fn reply_time(&self, progress: &ProgressChecker, node: NodeId) -> Option<Micros> {
+    /// The time within which a node must answer a request that arrived at `since`, or `None` without a healthy quorum.
+    fn reply_time(&self, progress: &ProgressChecker, node: NodeId, since: Micros) -> Option<Micros> {
         let ProgressChecker { hardware, term, .. } = progress;
         let ack_time = |voter: NodeId| {
             QUORUM_ROUND_TRIPS * hardware.round_trip(term.leader, voter)
                 + WRITE_SYNCS * hardware.sync_time(voter)
         };
-        let healthy = (0..self.params.voters).filter(|&voter| self.is_healthy(progress, voter));
+        let healthy = (0..self.params.voters).filter(|&voter| self.is_healthy(progress, voter, since));
         let mut ack_times: Vec<Micros> = healthy.map(ack_time).collect();
         ack_times.sort_unstable();
         let to_leader = match self.relayed_observers().contains(&node) {

@@ -96,11 +96,10 @@ fn timed<T>(
     Ok((sim.now() - started) / MS)
 }
 
-/// Waits until `servers` serve under a new leader among them, and returns how long that took in ms.
+/// Waits until `servers` serve under a leader among them, and returns how long that took in ms.
 fn election_ms(sim: &mut Simulation, servers: &[usize]) -> Result<u64, Violation> {
-    let (started, epochs) = (sim.now(), sim.epochs());
-    while sim.epochs() == epochs
-        || !servers.iter().any(|&server| sim.is_leader(server))
+    let started = sim.now();
+    while !servers.iter().any(|&server| sim.is_leader(server))
         || !servers.iter().all(|&server| sim.is_serving(server))
     {
         assert!(sim.now() < started + 120 * SECOND, "no leader\n{}", sim.describe());
