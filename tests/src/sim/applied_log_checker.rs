@@ -46,6 +46,12 @@ impl Simulation {
         Ok(self.nodes[node].model.verified_entries != verified_before)
     }
 
+    /// Extends the history up to the zxid of a reply. A leader may commit, reply and step down in one step, after which
+    /// its tree no longer shows what is committed.
+    pub(super) fn extend_history_to_reply(&mut self, zxid: Zxid) -> Result<(), Violation> {
+        self.extend_history_from_other_log(None, zxid)
+    }
+
     /// Whether the node is an observer that keeps no log, and its tree is ahead of its disk.
     fn has_applied_without_logging(&self, node: NodeId, last: Zxid) -> bool {
         let node = &self.nodes[node];
@@ -56,7 +62,7 @@ impl Simulation {
     /// Checks an observer without a log, which has no entries to compare. It may be the first to apply a
     /// transaction, if the leader's disk is slow.
     fn check_unlogged_is_committed(&mut self, node: NodeId, last: Zxid) -> Result<(), Violation> {
-        self.extend_history_from_other_log(node, last)?;
+        self.extend_history_from_other_log(Some(node), last)?;
         if !self.checker.is_committed(last) {
             return Err(Violation(format!("node {} applied {last}, which is not committed", node + 1)));
         }
@@ -73,7 +79,7 @@ impl Simulation {
         // The node's snapshot may hold transactions that the leader inherited from an earlier epoch. Only this
         // leader's quorum has committed them, so they may be missing from the history.
         let base = model.log.base;
-        self.extend_history_from_other_log(node, base)?;
+        self.extend_history_from_other_log(Some(node), base)?;
         self.checker.position(base).ok_or_else(|| {
             Violation(format!(
                 "node {} serves a tree based on snapshot {base}, which is not committed",
@@ -164,16 +170,16 @@ impl Simulation {
         Ok(())
     }
 
-    /// Extends the history up to `last`, which is in the tree of `node` but not among its log entries. The missing
+    /// Extends the history up to `last`, which is in a reply, or in the tree of `node` but not in its log. The missing
     /// transactions come from another node that has logged `last`, and are checked as if that node had applied them.
     /// Does nothing if there is no such node: the caller then finds that `last` is not committed.
-    fn extend_history_from_other_log(&mut self, node: NodeId, last: Zxid) -> Result<(), Violation> {
+    fn extend_history_from_other_log(&mut self, node: Option<NodeId>, last: Zxid) -> Result<(), Violation> {
         if self.checker.is_committed(last) {
             return Ok(());
         }
         // Position 0 is the snapshot, which has no entries to read.
         let has_logged =
-            |other: &NodeId| *other != node && self.nodes[*other].model.log.position(last) > Some(0);
+            |other: &NodeId| Some(*other) != node && self.nodes[*other].model.log.position(last) > Some(0);
         let Some(other) = (0..self.nodes.len()).find(has_logged) else { return Ok(()) };
         let StorageModel { verified_entries, history_position, .. } = self.nodes[other].model;
         self.check_applied_log(other, last)?;

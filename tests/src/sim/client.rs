@@ -449,7 +449,8 @@ impl Simulation {
         }
         client.last_zxid = header.zxid;
         let session = client.session.map_or(SessionId::NONE, |(session, _)| session);
-        let later_xids = client.pending.iter().map(|later| later.xid);
+        self.extend_history_to_reply(header.zxid)?;
+        let later_xids = self.clients[id].pending.iter().map(|later| later.xid);
         self.checker
             .check_later_writes_are_invisible(header.zxid, session, later_xids)
             .map_err(|text| violation(format!("pipelining: {} {} {text}", pending.op, header.xid)))?;
