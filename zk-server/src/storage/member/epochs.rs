@@ -206,16 +206,12 @@ fn temporary(name: &str) -> String {
 }
 
 fn write(fs: &dyn Fs, dir: &Path, name: &str, epoch: Epoch) -> Result<(), IoError> {
-    write_synced(fs, &dir.join(temporary(name)), &encode(epoch))?;
+    write_synced(fs, &dir.join(temporary(name)), &seal(format!("{epoch}\n")))?;
     publish(fs, dir, name)
 }
 
-fn encode(epoch: Epoch) -> Vec<u8> {
-    seal(format!("{epoch}\n"))
-}
-
 fn stage(fs: &dyn Fs, dir: &Path, name: &str, epoch: Epoch) -> Result<(), IoError> {
-    write_synced(fs, &dir.join(temporary(name)), &encode(epoch))?;
+    write_synced(fs, &dir.join(temporary(name)), &seal(format!("{epoch}\n")))?;
     fs.sync_dir(dir).at("sync", dir)
 }
 
