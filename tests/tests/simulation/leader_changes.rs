@@ -7,7 +7,7 @@ use zk_server::member::PeerPort;
 use zk_server::zab::ServerId;
 use zk_server::zab::leader::HandoverRefusal;
 use zk_tests::sim::script::{Connection, Outcome, create, leave, scripted};
-use zk_tests::sim::{Faults, Params, SECOND, Simulation, Tracing, Violation, run};
+use zk_tests::sim::{Faults, Params, Quirk, SECOND, Simulation, Tracing, Violation, run};
 
 use crate::scenarios::{assert_nodes, run_scenario};
 
@@ -131,6 +131,24 @@ fn a_write_is_not_resubmitted_after_its_session_has_moved() {
         assert_eq!(reply(sim, &new)?, Some(ErrorCode::OK));
         sim.wait_ms(500)?;
         assert_nodes(sim, &[1, 2], &["/new"], &["/late"]);
+        Ok(())
+    });
+}
+
+/// The record of the move reaches no voter. If both connections were resumed, the old one's write could follow the sync.
+#[test]
+fn a_connection_is_not_resumed_if_the_record_of_its_move_is_lost() {
+    with_three_servers(scripted(3, 1), |sim| {
+        sim.start_servers(&[4])?;
+        let mut old = sim.connect_to(1)?;
+        sim.wait_ms(100)?;
+        send_unforwarded(sim, 1, &mut old, &[create("/late")])?;
+        [1, 2].into_iter().for_each(|follower| sim.set_blocked(3, follower, PeerPort::Quorum, true));
+        let mut new = sim.move_session(&old, 4)?;
+        sim.send_request(&mut new, &Request::Sync { path: "/".into() });
+        sim.kill(&[3]);
+        assert_eq!(reply(sim, &old)?, Some(ErrorCode::OK));
+        assert_eq!(reply(sim, &new)?, None);
         Ok(())
     });
 }
@@ -384,7 +402,8 @@ fn a_failed_leader_is_elected_again_if_the_quorum_needs_it() {
     for (is_frozen, blocked_ms) in
         [false, true].into_iter().flat_map(|frozen| [(frozen, 5000), (frozen, 15_000)])
     {
-        with_three_servers(scripted(3, 0), |sim| {
+        // Without the extensions, the successor gets a mark, and so has the only history that can lead.
+        with_three_servers(Params { quirk: Some((0, Quirk::IgnoresNotices)), ..scripted(3, 0) }, |sim| {
             match is_frozen {
                 true => sim.set_paused(2, true),
                 false => sim.kill(&[2]),

@@ -376,12 +376,12 @@ fn voter_that_became_an_observer_without_a_log_converges_after_a_restart() {
 
 /// The old leader must step down, and must not report LEADING while it waits for its disk.
 #[test]
-fn a_leader_whose_disk_stalls_is_replaced_after_the_sync_limit() {
+fn a_leader_whose_disk_stalls_is_replaced_after_init_limit_plus_sync_limit() {
     for seed in 1..=24 {
         let params = Params { seed, query_rounds: seed % 2 == 0, ..scripted(3, 0) };
         // Detection takes up to two more ticks. Each query round waits for the silent server.
         let election_ms = if params.query_rounds { 3000 } else { 1000 };
-        let limit_ms = params.tick_ms * (u64::from(params.sync_limit) + 2) + election_ms;
+        let limit_ms = params.tick_ms * (u64::from(params.init_limit + params.sync_limit) + 2) + election_ms;
         run_scenario(params, |sim| {
             sim.start_servers(&[1, 2])?;
             sim.start_servers(&[3])?;

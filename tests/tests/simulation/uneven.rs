@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use zk_proto::{ErrorCode, Request};
 use zk_server::member::PeerPort;
 use zk_test_support::wire::{Reply, set};
-use zk_tests::sim::script::{Connection, Outcome, scripted};
+use zk_tests::sim::script::{Connection, Outcome, create, scripted};
 use zk_tests::sim::{Hardware, MS, Micros, Params, Quirk, SECOND, Simulation, Tracing, Violation, run};
 
 use crate::scenarios::run_scenario;
@@ -221,6 +221,26 @@ fn clients_of_a_follower_whose_disk_stalls_for_15_s_lose_nothing() {
         writer.write_for(sim, 20_000)?;
         let (_, longest_ms) = writer.finish(sim)?;
         assert!(longest_ms <= 20, "a write took {longest_ms} ms");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_follower_applies_at_most_64_mib_that_its_log_lacks_and_then_catches_up() {
+    with_servers(ensemble(3, 0), |sim| {
+        let value = vec![7; 1_000_000];
+        let mut connection = sim.connect_to(3)?;
+        sim.stall_disk_for_ms(1, 5000);
+        for number in 1..=70 {
+            for request in [set("/first", &value), create(&format!("/after-{number}"))] {
+                sim.send_request(&mut connection, &request);
+                assert!(matches!(sim.await_reply(&connection, 1000)?, Outcome::Reply(_, ErrorCode::OK)));
+            }
+        }
+        sim.wait_ms(100)?;
+        assert!(sim.has_znode(1, "/after-66") && !sim.has_znode(1, "/after-69"), "{}", sim.describe());
+        sim.wait_until("the follower has caught up", |sim| sim.has_znode(1, "/after-70"))?;
+        assert_eq!(sim.epochs(), 1);
         Ok(())
     });
 }
