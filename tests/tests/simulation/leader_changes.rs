@@ -145,7 +145,7 @@ fn a_connection_is_not_resumed_if_the_record_of_its_move_is_lost() {
         send_unforwarded(sim, 1, &mut old, &[create("/late")])?;
         [1, 2].into_iter().for_each(|follower| sim.set_blocked(3, follower, PeerPort::Quorum, true));
         let mut new = sim.move_session(&old, 4)?;
-        sim.send_request(&mut new, &Request::Sync { path: "/".into() });
+        sim.send_request(&mut new, &Request::Sync { path: Some("/".into()) });
         sim.kill(&[3]);
         assert_eq!(reply(sim, &old)?, Some(ErrorCode::OK));
         assert_eq!(reply(sim, &new)?, None);
