@@ -13,6 +13,8 @@ mod hostile;
 mod keepalive;
 #[path = "scripted/order.rs"]
 mod order;
+#[path = "scripted/pipeline.rs"]
+mod pipeline;
 #[path = "scripted/reconnect.rs"]
 mod reconnect;
 #[path = "scripted/recorded.rs"]

@@ -18,6 +18,9 @@ use crate::session::Cleanup;
 /// Attempts to create the parents. An empty container can be reaped before its child is created.
 const PARENT_ATTEMPTS_MAX: u32 = 10;
 
+/// Ancestors that are created without waiting for each reply.
+const PIPELINED_PARENTS_MAX: usize = 32;
+
 /// Delay before retrying a request that the server throttled.
 const THROTTLE_DELAY: Duration = Duration::from_millis(100);
 
@@ -25,6 +28,15 @@ impl Create<'_> {
     /// Runs a create that takes several requests.
     pub(super) fn run(self) -> impl Future<Output = Result<Created>> + Send + 'static {
         CreateTask::new(self).run()
+    }
+}
+
+impl Parents {
+    fn mode(self) -> Mode {
+        match self {
+            Parents::Container => Mode::Container,
+            Parents::Persistent | Parents::MustExist => Mode::Persistent,
+        }
     }
 }
 
@@ -131,6 +143,9 @@ impl CreateTask {
                 {
                     attempts += 1;
                     match split(path) {
+                        Some((parent, _)) if attempts == 1 && parent != "/" => {
+                            zk.send_parents(parent, self.parents.mode())
+                        }
                         Some((parent, _)) => zk.create_parents(parent, self.parents).await?,
                         None if zk.create_above_root().await? => {}
                         None => return Err(e),
@@ -288,10 +303,7 @@ impl Client {
     /// Creates `path` and every parent that is missing, those of a chroot included.
     pub(super) async fn create_parents(&self, path: &str, parents: Parents) -> Result<()> {
         let mut missing = vec![path.to_owned()];
-        let mut mode = match parents {
-            Parents::Container => Mode::Container,
-            Parents::Persistent | Parents::MustExist => Mode::Persistent,
-        };
+        let (mut mode, mut is_first) = (parents.mode(), true);
         while let Some(node) = missing.last() {
             if node == "/" && self.root.as_str().is_empty() {
                 return Ok(());
@@ -307,6 +319,9 @@ impl Client {
                     mode = Mode::Persistent;
                 }
                 Err(e) if e.is_no_node() => match split(node) {
+                    Some((parent, _)) if std::mem::take(&mut is_first) && parent != "/" => {
+                        self.send_parents(parent, mode)
+                    }
                     Some((parent, _)) => missing.push(parent.to_owned()),
                     None if self.create_above_root().await? => {}
                     None => return Err(e),
@@ -315,6 +330,17 @@ impl Client {
             }
         }
         Ok(())
+    }
+
+    /// Sends creates for `path` and its ancestors below the chroot, from the top. A create that follows them finds its
+    /// parent in the same round trip. Their replies are ignored: most say that the node exists, and a real failure
+    /// makes that create fail with `NoNode`, after which [`create_parents`](Self::create_parents) finds the cause.
+    fn send_parents(&self, path: &str, mode: Mode) {
+        let ancestors = std::iter::successors(Some(path), |&node| Some(split(node)?.0));
+        let nodes: Vec<_> = ancestors.take_while(|&node| node != "/").take(PIPELINED_PARENTS_MAX).collect();
+        for node in nodes.into_iter().rev() {
+            drop(self.create(node, Bytes::new()).mode(mode).send());
+        }
     }
 
     /// Creates the chroot's missing ancestors. Returns `false` if it has none.

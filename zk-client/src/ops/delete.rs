@@ -1,5 +1,6 @@
 //! Deleting nodes.
 
+use futures::{StreamExt, TryStreamExt};
 use zk_proto::OpCode;
 use zk_proto::jute::Writer;
 use zk_proto::path::join;
@@ -117,8 +118,8 @@ impl<'a> Delete<'a> {
 
 several_requests!(Delete, ());
 
-/// Maximum concurrent deletes in a recursive delete.
-const DELETE_BATCH: usize = 256;
+/// Children that a recursive delete lists at a time, unless a single node has more.
+const LISTED_MAX: i64 = 65_536;
 
 /// How many times a recursive delete empties a node that keeps gaining children.
 const VISITS_MAX: usize = 100;
@@ -130,38 +131,71 @@ fn decode_if_exists(reply: &Reply<'_>) -> Result<()> {
     }
 }
 
+/// The remaining work of a recursive delete. Nodes of one step are on the same level, and so independent of each other.
+enum Step {
+    /// Delete the children of these nodes, then the nodes. Each has its number of children.
+    Empty(Vec<(Visit, i32)>),
+    Delete(Vec<Visit>),
+}
+
+struct Visit {
+    path: String,
+    /// How many times the node was found to have children.
+    count: usize,
+}
+
 impl Client {
-    /// Deletes the descendants of `path`, depth first.
+    /// Deletes the descendants of `path`. Works depth first on batches of nodes, which bounds the paths in memory.
+    /// Lists only nodes that refuse to be deleted, so leaves need not be readable.
     async fn delete_below(&self, path: &str) -> Result<()> {
-        let mut open = vec![(path.to_owned(), 0)];
-        while let Some((node, visits)) = open.last_mut() {
-            *visits += 1;
-            let (node, visits) = (node.clone(), *visits);
-            let names = match self.children(&node).await {
-                Err(e) if e.is_no_node() => {
-                    open.pop();
-                    continue;
+        let mut steps = vec![Step::Delete(self.children_to_delete(path).await?)];
+        while let Some(step) = steps.last_mut() {
+            match step {
+                Step::Delete(nodes) if !nodes.is_empty() => {
+                    let batch = nodes.split_off(nodes.len().saturating_sub(self.pipeline_window()));
+                    steps.push(Step::Empty(self.delete_leaves(batch).await?));
                 }
-                listed => listed?.0,
-            };
-            let depth = open.len();
-            let children: Vec<String> = names.iter().map(|name| join(&node, name)).collect();
-            // Pipeline the deletes; most children are leaves.
-            for batch in children.chunks(DELETE_BATCH) {
-                let deletions: Vec<_> =
-                    batch.iter().map(|child| self.delete(child).if_exists().send()).collect();
-                for (deletion, child) in deletions.into_iter().zip(batch) {
-                    match deletion.await {
-                        Err(e) if e.is_not_empty() && visits <= VISITS_MAX => open.push((child.clone(), 0)),
-                        deleted => deleted?,
-                    }
+                Step::Empty(parents) if !parents.is_empty() => {
+                    let mut listed = 0;
+                    let fitting = parents.iter().take_while(|(_, children)| {
+                        listed += i64::from(*children);
+                        listed <= LISTED_MAX
+                    });
+                    let count = fitting.count().max(1);
+                    let batch: Vec<_> = parents.drain(..count).map(|(parent, _)| parent).collect();
+                    let lists =
+                        self.pipeline(batch.iter().map(|parent| self.children_to_delete(&parent.path)));
+                    let children = lists.try_concat().await?;
+                    steps.extend([Step::Delete(batch), Step::Delete(children)]);
                 }
-            }
-            if open.len() == depth {
-                // The node is empty now; the pass over its parent deletes it.
-                open.pop();
+                _ => drop(steps.pop()),
             }
         }
         Ok(())
+    }
+
+    async fn children_to_delete(&self, path: &str) -> Result<Vec<Visit>> {
+        match self.children(path).await {
+            Err(e) if e.is_no_node() => Ok(Vec::new()),
+            listed => Ok(listed?.0.iter().map(|name| Visit { path: join(path, name), count: 0 }).collect()),
+        }
+    }
+
+    /// Deletes the nodes that have no children. Returns the others, each with its number of children.
+    async fn delete_leaves(&self, nodes: Vec<Visit>) -> Result<Vec<(Visit, i32)>> {
+        let mut deletes = self.pipeline(nodes.into_iter().map(|node| async move {
+            match self.delete(&node.path).if_exists().await {
+                Err(e) if e.is_not_empty() && node.count < VISITS_MAX => {
+                    let children = self.exists(&node.path).await?.map_or(0, |stat| stat.num_children);
+                    Ok(Some((Visit { count: node.count + 1, ..node }, children)))
+                }
+                deleted => deleted.map(|()| None),
+            }
+        }));
+        let mut parents = Vec::new();
+        while let Some(parent) = deletes.next().await {
+            parents.extend(parent?);
+        }
+        Ok(parents)
     }
 }

@@ -13,6 +13,7 @@ mod listener_guard;
 mod multi;
 mod multi_read;
 mod paths;
+mod pipeline;
 mod retry;
 mod set;
 #[cfg(feature = "serde")]

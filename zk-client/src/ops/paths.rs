@@ -1,6 +1,7 @@
 //! Operations on whole paths and trees.
 
 use bytes::Bytes;
+use futures::StreamExt;
 use zk_proto::path::join;
 use zk_proto::{OpCode, Stat};
 
@@ -19,9 +20,6 @@ pub struct Node {
     /// Its `Stat`.
     pub stat: Stat,
 }
-
-/// Nodes that a walk reads at a time.
-const WALK_BATCH: usize = 256;
 
 impl Client {
     /// Creates `path` and any missing ancestors, including the chroot, as empty persistent nodes. Needs no
@@ -42,29 +40,26 @@ impl Client {
         let mut nodes = vec![Node { path: root.to_owned(), data, stat }];
         let mut next = 0;
         while next < nodes.len() {
-            let with_children = nodes.iter().enumerate().skip(next).filter(|(_, n)| n.stat.num_children > 0);
-            let (at, parents): (Vec<usize>, Vec<String>) =
-                with_children.take(WALK_BATCH).map(|(at, node)| (at, node.path.clone())).unzip();
-            next = at.last().map_or(nodes.len(), |last| last + 1);
-            let lists: Vec<_> = parents.iter().map(|parent| self.children(parent).send()).collect();
+            let parents = nodes[next..].iter().filter(|node| node.stat.num_children > 0);
+            let mut lists =
+                self.pipeline(parents.map(|node| async move { (node, self.children(&node.path).await) }));
             let mut paths = Vec::new();
-            for (list, parent) in lists.into_iter().zip(&parents) {
-                match list.await {
+            while let Some((parent, list)) = lists.next().await {
+                match list {
                     Err(e) if e.is_no_node() => {}
-                    list => paths.extend(list?.0.iter().map(|name| join(parent, name))),
+                    list => paths.extend(list?.0.iter().map(|name| join(&parent.path, name))),
                 }
             }
-            for batch in paths.chunks(WALK_BATCH) {
-                let reads: Vec<_> = batch.iter().map(|path| self.get(path).send()).collect();
-                for (read, path) in reads.into_iter().zip(batch) {
-                    match read.await {
-                        Err(e) if e.is_no_node() => {}
-                        read => {
-                            let (data, stat) = read?;
-                            nodes.push(Node { path: path.clone(), data, stat });
-                        }
-                    }
-                }
+            drop(lists);
+            next = nodes.len();
+            let mut reads = self.pipeline(paths.into_iter().map(|path| async move {
+                self.get(&path)
+                    .optional()
+                    .await
+                    .map(|found| found.map(|(data, stat)| Node { path, data, stat }))
+            }));
+            while let Some(node) = reads.next().await {
+                nodes.extend(node?);
             }
         }
         Ok(nodes)

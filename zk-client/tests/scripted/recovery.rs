@@ -55,7 +55,8 @@ async fn a_missing_chroot_is_created_as_persistent() {
         (OpCode::Create2, "/a/b/dir/x"),
     ];
     let server = async {
-        for &(op, path) in chain[1..].iter().rev() {
+        // The second create of the node is pipelined after that of its directory.
+        for (op, path) in [3, 2, 3, 2, 1].map(|at| chain[at]) {
             let request = peer.expect(op, path).await;
             peer.reply_error(&request, ErrorCode::NO_NODE).await;
         }

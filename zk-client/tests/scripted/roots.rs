@@ -80,6 +80,8 @@ async fn parents_are_created_down_to_the_chroot() {
         for (op, path, answer) in [
             (OpCode::Create2, "/app/a/b", ErrorCode::NO_NODE),
             (OpCode::CreateContainer, "/app/a", ErrorCode::UNIMPLEMENTED),
+            (OpCode::Create2, "/app/a/b", ErrorCode::NO_NODE),
+            (OpCode::CreateContainer, "/app/a", ErrorCode::UNIMPLEMENTED),
             (OpCode::Create2, "/app/a", ErrorCode::NO_NODE),
             (OpCode::Create2, "/app", ErrorCode::NODE_EXISTS),
             (OpCode::Create2, "/app/a", ErrorCode::OK),
