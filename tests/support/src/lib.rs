@@ -1,11 +1,15 @@
-//! Helpers that the tests of all crates share: bounded waits, hex decoding and a raw protocol client.
+//! Helpers that the tests of all crates share: bounded waits, hex decoding, a raw protocol client and a round-trip counter.
 //!
 //! The helpers panic on failure, which fails the calling test. This crate depends on neither the server nor the
 //! client, so their unit tests can use it too.
 
+#[cfg(feature = "tokio")]
+mod round_trips;
 mod wait;
 pub mod wire;
 
+#[cfg(feature = "tokio")]
+pub use round_trips::RoundTrips;
 pub use wait::{TIMEOUT, wait_until};
 #[cfg(feature = "tokio")]
 pub use wait::{eventually, soon, within};
