@@ -263,7 +263,8 @@ async fn only_the_providers_directory_needs_permissions() {
 #[tokio::test]
 async fn exports_on_one_port_share_the_instance() {
     let (zk, registry) = setup().await;
-    let other_client = connect().await.chroot(zk.root()).unwrap();
+    let other_client = connect().await;
+    let other_client = other_client.chroot(&zk.root()[other_client.root().len()..]).unwrap();
     let services = ["group=a", "group=b", "group=c"].map(|query| [provider(1, query)]);
     let other_registry = Registry::new(&zk);
     let (a, b) =
