@@ -1,6 +1,7 @@
 //! Ordered, exactly-once migrations of an application's nodes.
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 use sha2::{Digest, Sha256};
 use zk_client::{Client, Error, Mode, Multi, Parents, ServerCode};
 
@@ -221,14 +222,12 @@ impl Migrations {
         let mut numbered: Vec<_> = numbered.collect();
         let base = numbered.first().map_or(Sequence(0), |(base, _)| *base);
         numbered.sort_by_key(|(sequence, _)| sequence.from(base));
-        let mut recorded = Vec::with_capacity(numbered.len());
-        for (sequence, name) in numbered {
-            if sequence.is_exhausted() {
-                return Err(RecipeError::SequenceExhausted(self.meta.clone()));
-            }
-            recorded.push(client.get(&format!("{}/{name}", self.meta)).await?.0);
+        if numbered.iter().any(|(sequence, _)| sequence.is_exhausted()) {
+            return Err(RecipeError::SequenceExhausted(self.meta.clone()));
         }
-        Ok(recorded)
+        let paths: Vec<_> = numbered.iter().map(|(_, name)| format!("{}/{name}", self.meta)).collect();
+        let nodes: Vec<_> = client.pipeline(paths.iter().map(|path| client.get(path))).try_collect().await?;
+        Ok(nodes.into_iter().map(|(hash, _)| hash).collect())
     }
 
     fn compare(&self, recorded: &[Bytes]) -> Result<usize> {

@@ -5,11 +5,12 @@ use std::future::Future;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 use parking_lot::Mutex;
 use zk_client::{Client, Error, Mode, Multi, RetryPolicy, ServerCode, Stat};
 
 use crate::error::{RecipeError, Result};
-use crate::internal::retry::reconnected;
+use crate::internal::retry::{reconnected, retry_read};
 
 /// Marks a logically deleted node. A real deletion would reset the version and hide conflicts.
 const TOMBSTONE: &[u8] = b"\0deleted\0";
@@ -133,12 +134,7 @@ impl Tx {
         if let Some(seen) = self.state.lock().reads.get(path) {
             return Ok(seen.clone());
         }
-        let found = loop {
-            match self.client.get(path).optional().await {
-                Ok(found) => break found,
-                Err(error) => reconnected(&self.client, error).await?,
-            }
-        };
+        let found = retry_read(&self.client, path).await?;
         let seen =
             found.map(|(data, stat)| Seen { data: Bytes::copy_from_slice(&data), version: stat.version });
         if seen.as_ref().is_some_and(|seen| seen.version == -1) {
@@ -152,9 +148,7 @@ impl Tx {
         // Read blindly written nodes too, to choose between create and set and to resolve a lost reply by
         // version.
         let written: Vec<String> = self.state.lock().writes.keys().cloned().collect();
-        for path in &written {
-            self.read(path).await?;
-        }
+        self.client.pipeline(written.iter().map(|path| self.read(path))).try_collect::<Vec<_>>().await?;
         let (reads, writes) = {
             let state = self.state.lock();
             (state.reads.clone(), state.writes.clone())
@@ -197,17 +191,20 @@ impl Tx {
         writes: &BTreeMap<String, Option<Bytes>>,
     ) -> Result<Multi<'_>> {
         let mut multi = self.client.multi();
-        let missing = reads.iter().filter(|(_, seen)| seen.is_none()).map(|(path, _)| path.as_str());
+        let missing: Vec<_> =
+            reads.iter().filter(|(_, seen)| seen.is_none()).map(|(path, _)| path.as_str()).collect();
+        let parents: Vec<_> =
+            self.client.pipeline(missing.iter().map(|path| self.missing_parents(path))).try_collect().await?;
         // `kept` holds the parents of new nodes; `passing` holds nodes created only to validate their
         // absence.
         let mut kept = BTreeSet::new();
         let mut passing = BTreeSet::new();
-        for path in missing {
+        for (path, parents) in missing.into_iter().zip(parents) {
             let creates = matches!(writes.get(path), Some(Some(_)));
             if !creates {
                 passing.insert(path.to_owned());
             }
-            for parent in self.missing_parents(path).await? {
+            for parent in parents {
                 if creates {
                     kept.insert(parent)
                 } else {
@@ -279,8 +276,8 @@ impl Tx {
         reads: &BTreeMap<String, Option<Seen>>,
         writes: &BTreeMap<String, Option<Bytes>>,
     ) -> Result<bool> {
-        let fresh = self.client.linearizable();
-        for path in writes.keys() {
+        let fresh = &self.client.linearizable();
+        let mut changes = fresh.pipeline(writes.keys().map(|path| async move {
             let now: Option<Stat> = loop {
                 match fresh.exists(path).await {
                     Ok(now) => break now,
@@ -288,7 +285,10 @@ impl Tx {
                 }
             };
             let before = reads.get(path).and_then(|seen| seen.as_ref()).map(|seen| seen.version);
-            if now.map(|stat| stat.version) != before {
+            Ok::<_, RecipeError>(now.map(|stat| stat.version) != before)
+        }));
+        while let Some(has_changed) = changes.try_next().await? {
+            if has_changed {
                 return Ok(true);
             }
         }

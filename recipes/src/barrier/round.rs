@@ -1,6 +1,7 @@
 //! One round of a double barrier: its members, and the `ready` node that admits them.
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 use zk_client::{Client, Mode, Parents, Stat};
 
 use super::double::{BarrierLayout, LateArrivalPolicy};
@@ -184,14 +185,15 @@ impl Round {
     async fn sweep(&self, client: &Client, generation: u64) -> Result<()> {
         let (names, _) = client.children(&self.rounds.path).await?;
         let older = |name: &String| name.parse::<u64>().is_ok_and(|number| number < generation);
-        for name in names.into_iter().filter(older) {
+        let sweeps = names.into_iter().filter(older).map(|name| async move {
             let round = self.rounds.round(child(&self.rounds.path, &name), None);
             if round.members(client).await?.is_empty() {
                 let _ = client.delete(&round.ready).await;
                 let _ = client.delete(&round.dir).await;
             }
-        }
-        Ok(())
+            Ok(())
+        });
+        client.pipeline(sweeps).try_collect().await
     }
 
     /// Waits until the round that was complete without us is over. Our node is gone already.

@@ -81,6 +81,14 @@ impl CacheEvents {
         }
     }
 
+    /// Takes the next event if it is a removal that is already known.
+    pub(crate) fn next_removed(&mut self) -> Option<Arc<Node>> {
+        let CacheEvent::Removed(node) = self.ready.front()? else { return None };
+        let node = node.clone();
+        self.ready.pop_front();
+        Some(node)
+    }
+
     /// Converts this into a [`Stream`].
     pub fn into_stream(self) -> impl Stream<Item = CacheEvent> + Send + Unpin {
         stream::unfold(self, |mut events| async move { events.next().await.map(|event| (event, events)) })

@@ -23,7 +23,7 @@ use nodes::Nodes;
 use task::Task;
 
 /// Default limit on concurrent reads.
-const READS_MAX: usize = 64;
+const READS_MAX: usize = 256;
 
 /// What a cache's task publishes.
 #[derive(Debug, Clone, Default)]
@@ -114,7 +114,7 @@ impl<C> CacheBuilder<C> {
         }
     }
 
-    /// Sets the maximum number of concurrent reads (at least 1). Default: 64.
+    /// Sets the maximum number of concurrent reads (at least 1). Default: 256.
     pub fn max_reads(mut self, reads: usize) -> Self {
         self.max_reads = reads.max(1);
         self

@@ -1,11 +1,12 @@
 //! A configuration's revision history, stored next to its node.
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 use zk_client::Client;
 
 use crate::error::Result;
 use crate::internal::paths::child;
-use crate::internal::retry::reconnected;
+use crate::internal::retry::{reconnected, retry_read};
 
 /// A retained revision.
 #[derive(Debug)]
@@ -48,21 +49,15 @@ async fn names(client: &Client, path: &str) -> Result<Vec<String>> {
 
 /// The revisions that are kept, oldest first.
 pub(super) async fn read(client: &Client, path: &str) -> Result<Vec<Revision>> {
-    let mut revisions = Vec::new();
-    for name in names(client, path).await? {
-        let Some((version, _)) = parse(&name) else { continue };
-        let entry = child(&dir(path), &name);
-        let found = loop {
-            match client.get(&entry).optional().await {
-                Ok(found) => break found,
-                Err(error) => reconnected(client, error).await?,
-            }
-        };
-        if let Some((data, stat)) = found {
-            revisions.push(Revision { version, mzxid: stat.czxid, data });
-        }
-    }
-    Ok(revisions)
+    let reads = names(client, path).await?.into_iter().map(|name| async move {
+        let found = retry_read(client, &child(&dir(path), &name)).await?;
+        Ok(parse(&name).zip(found).map(|((version, _), (data, stat))| Revision {
+            version,
+            mzxid: stat.czxid,
+            data,
+        }))
+    });
+    client.pipeline(reads).try_filter_map(futures::future::ok).try_collect().await
 }
 
 /// Deletes all but the last `keep` revisions. Best effort: the next publication tries again.

@@ -1,12 +1,15 @@
 //! Publishing several configurations at once.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
 use zk_client::{Client, Error, Mode, MultiResult, ServerCode, Stat};
 
 use super::{ConfigWatch, history};
 use crate::error::{RecipeError, Result};
 use crate::internal::limits::check_size;
-use crate::internal::retry::reconnected;
+use crate::internal::retry::{reconnected, retry_read};
 
 /// How often directories are created again before giving up.
 const DIR_ATTEMPTS_MAX: u32 = 10;
@@ -104,9 +107,9 @@ impl Publication {
             let (written, parts) = self.send(&before).await;
             let error = match written {
                 Ok(results) => {
-                    for item in self.items.iter().filter(|item| item.history > 0) {
-                        history::prune(&self.client, &item.path, item.history).await;
-                    }
+                    let items = self.items.iter().filter(|item| item.history > 0);
+                    let prunes = items.map(|item| history::prune(&self.client, &item.path, item.history));
+                    self.client.pipeline(prunes).collect::<()>().await;
                     let mut done = versions(&results, &parts);
                     // The values are published, so a failure here must not be reported.
                     let mzxid = self.mzxid(&done).await.unwrap_or_default();
@@ -118,7 +121,7 @@ impl Publication {
             match error {
                 Error::MultiOp { index, code: ServerCode::NO_NODE, .. } if dirs < DIR_ATTEMPTS_MAX => {
                     dirs += 1;
-                    self.create_dirs(parts.get(index)).await?;
+                    self.create_dirs(parts.get(index..).unwrap_or_default()).await?;
                 }
                 Error::MultiOp { index, code: ServerCode::NODE_EXISTS, .. }
                     if matches!(parts.get(index), Some((_, Part::History))) =>
@@ -161,16 +164,7 @@ impl Publication {
     /// Reads every node.
     async fn read(&self) -> Result<Vec<Option<(Bytes, Stat)>>> {
         let client = self.client.linearizable();
-        let mut nodes = Vec::new();
-        for item in &self.items {
-            nodes.push(loop {
-                match client.get(&item.path).optional().await {
-                    Ok(node) => break node,
-                    Err(error) => reconnected(&client, error).await?,
-                }
-            });
-        }
-        Ok(nodes)
+        client.pipeline(self.items.iter().map(|item| retry_read(&client, &item.path))).try_collect().await
     }
 
     /// Sends the transaction. Also returns the item that each operation belongs to.
@@ -209,17 +203,25 @@ impl Publication {
         }
     }
 
-    async fn create_dirs(&self, part: Option<&(usize, Part)>) -> Result<()> {
-        let Some((item, part)) = part else { return Ok(()) };
-        let path = &self.items[*item].path;
-        match (part, path.rsplit_once('/')) {
-            (Part::History, _) => self.client.ensure_path(&history::dir(path)).await?,
-            (Part::Node, None) => {}
-            // Deleted meanwhile, or the client's chroot is missing.
-            (Part::Node, Some(("", _))) => self.client.ensure_path("/").await?,
-            (Part::Node, Some((parent, _))) => self.client.ensure_path(parent).await?,
+    /// Creates the directory that the first of these operations lacks, and those that the others may lack.
+    async fn create_dirs(&self, parts: &[(usize, Part)]) -> Result<()> {
+        let keys: BTreeSet<&str> = self.items.iter().map(|item| item.path.as_str()).collect();
+        let mut dirs = BTreeSet::new();
+        for (at, (item, part)) in parts.iter().enumerate() {
+            let path = &self.items[*item].path;
+            let dir = match (part, path.rsplit_once('/')) {
+                (Part::History, _) => history::dir(path),
+                (Part::Node, None) => continue,
+                // Deleted meanwhile, or the client's chroot is missing.
+                (Part::Node, Some(("", _))) => "/".to_owned(),
+                (Part::Node, Some((parent, _))) => parent.to_owned(),
+            };
+            // A key above this one must not appear empty, if the transaction can create it.
+            if at == 0 || !path.match_indices('/').any(|(end, _)| keys.contains(&path[..end])) {
+                dirs.insert(dir);
+            }
         }
-        Ok(())
+        Ok(self.client.pipeline(dirs.iter().map(|dir| self.client.ensure_path(dir))).try_collect().await?)
     }
 
     /// Determines the outcome after a lost reply. Returns `None` if the transaction was not applied.

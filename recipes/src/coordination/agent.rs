@@ -1,6 +1,7 @@
 //! The worker side of the scheduler.
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 use zk_client::{Client, Error, Mode, ServerCode};
 
 use crate::error::{RecipeError, Result};
@@ -45,10 +46,8 @@ impl Dirs {
 
     /// Creates missing directories.
     pub async fn ensure(&self, client: &Client, worker: &str) -> Result<()> {
-        for dir in [&self.jobs, &self.done, &self.ticks, &self.worker(worker)] {
-            client.ensure_path(dir).await?;
-        }
-        Ok(())
+        let dirs = [&self.jobs, &self.done, &self.ticks, &self.worker(worker)];
+        Ok(client.pipeline(dirs.into_iter().map(|dir| client.ensure_path(dir))).try_collect().await?)
     }
 }
 
@@ -132,11 +131,13 @@ impl Agent {
             }
             listing => listing?,
         };
+        let mut reads = self.client.pipeline(names.into_iter().map(|id| async move {
+            Ok::<_, RecipeError>((self.client.get(&self.dirs.job(&id)?).optional().await?, id))
+        }));
         let mut first = None;
-        for id in names {
-            let path = self.dirs.job(&id)?;
+        while let Some((found, id)) = reads.try_next().await? {
             // A missing job was withdrawn after the listing.
-            let Some((spec, stat)) = self.client.get(&path).optional().await? else { continue };
+            let Some((spec, stat)) = found else { continue };
             if first.as_ref().is_none_or(|(czxid, _)| stat.czxid < *czxid) {
                 first = Some((stat.czxid, Job { id, spec }));
             }

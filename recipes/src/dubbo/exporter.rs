@@ -1,10 +1,11 @@
 //! The task that registers one instance at both levels and keeps it in line with its exports and with provider-side
 //! overrides.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::{StreamExt, TryStreamExt};
 use tokio::sync::{Mutex, watch};
 use zk_client::{Error, Parents};
 
@@ -163,7 +164,7 @@ struct Plan {
     urls: Vec<Url>,
     metadata: MetadataInfo,
     missing_metadata: Option<String>,
-    unmapped: Vec<String>,
+    unmapped: BTreeSet<String>,
 }
 
 impl Exporter {
@@ -228,19 +229,26 @@ impl Exporter {
     async fn unregister(&self) -> Result<()> {
         let Nodes { urls, instance } = std::mem::take(&mut *self.shared.nodes.lock().await);
         // The instance goes last, or consumers would fall back to the URLs.
-        for url in urls {
-            url.unregister().await?;
-        }
+        self.unregister_urls(urls).await?;
         match instance {
             Some(instance) => instance.unregister().await,
             None => Ok(()),
         }
     }
 
+    async fn unregister_urls(&self, urls: Vec<Registration>) -> Result<()> {
+        self.shared
+            .registry
+            .client
+            .pipeline(urls.into_iter().map(Registration::unregister))
+            .try_collect()
+            .await
+    }
+
     fn plan(&mut self, services: &[Url]) -> Result<Option<Plan>> {
         let Exporter { shared, inputs, rules, .. } = self;
         let SharedInstance { registry, application, .. } = &**shared;
-        let (mut urls, mut unmapped) = (Vec::new(), Vec::new());
+        let (mut urls, mut unmapped) = (Vec::new(), BTreeSet::new());
         for url in services {
             let interface = url.interface();
             let dir = registry.dir(&interface, "configurators")?;
@@ -248,7 +256,7 @@ impl Exporter {
             urls.push(rules.configure(inputs, Side::Provider, url, &configurators));
             if !split(inputs.text(&registry.node("mapping", &[&interface])?).as_bytes()).contains(application)
             {
-                unmapped.push(interface.into_owned());
+                unmapped.insert(interface.into_owned());
             }
         }
         rules.end_pass(inputs);
@@ -276,16 +284,19 @@ impl Exporter {
             }
         }
         let mut nodes = nodes.lock().await;
-        for url in plan.urls.iter().filter(|url| !is_extra(url)) {
-            if !nodes.urls.iter().any(|registered| registered.url() == url) {
-                nodes.urls.push(registry.register(url).await?);
-            }
+        let mut known: HashSet<&Url> = nodes.urls.iter().map(Registration::url).collect();
+        let new: Vec<_> = plan.urls.iter().filter(|url| !is_extra(url) && known.insert(url)).collect();
+        let mut registrations = client.pipeline(new.into_iter().map(|url| registry.register(url)));
+        // Every registration is awaited even after a failure, so that `nodes` has all that `unregister` must wait for.
+        let mut result = Ok(());
+        while let Some(registered) = registrations.next().await {
+            result = result.and(registered.map(|registration| nodes.urls.push(registration)));
         }
+        result?;
         // Outdated URLs go only now, so that consumers never see a gap.
-        while let Some(index) = nodes.urls.iter().position(|registered| !plan.urls.contains(registered.url()))
-        {
-            nodes.urls.swap_remove(index).unregister().await?;
-        }
+        let wanted: HashSet<&Url> = plan.urls.iter().collect();
+        let outdated = nodes.urls.extract_if(.., |registered| !wanted.contains(registered.url())).collect();
+        self.unregister_urls(outdated).await?;
         // Consumers that see the instance expect its metadata.
         let mut instance = self.instance(services, plan.metadata.revision())?;
         match &nodes.instance {
@@ -304,10 +315,10 @@ impl Exporter {
         }
         // The mappings come last. A Java consumer that learns of an application lists its instances and only then
         // watches them, so it would miss one that appears just after the mapping.
-        for interface in &plan.unmapped {
-            registry.map(interface, application).await?;
-        }
-        Ok(())
+        client
+            .pipeline(plan.unmapped.iter().map(|interface| registry.map(interface, application)))
+            .try_collect()
+            .await
     }
 
     fn instance(&self, services: &[Url], revision: &str) -> Result<Instance> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::try_join;
 use zk_client::{Client, OneShot, ServerCode};
 
 use crate::cache::ChildrenCache;
@@ -82,15 +83,17 @@ async fn watch(
 }
 
 async fn read(client: &Client, path: &str, content: Content) -> zk_client::Result<(Vec<String>, OneShot)> {
+    if content == Content::Data {
+        // Most rules are missing, and only `exists` can watch those. It goes first, so its watch covers the read.
+        let ((_, changed), node) =
+            try_join(client.exists(path).watched(), client.get(path).optional()).await?;
+        return Ok((node.iter().map(|(data, _)| text(data)).collect(), changed));
+    }
     loop {
-        let result = if content == Content::Data {
-            client.get(path).watched().await.map(|(data, _, changed)| (vec![text(&data)], changed))
-        } else {
-            client.children(path).watched().await.map(|(mut names, _, changed)| {
-                names.sort_unstable();
-                (names, changed)
-            })
-        };
+        let result = client.children(path).watched().await.map(|(mut names, _, changed)| {
+            names.sort_unstable();
+            (names, changed)
+        });
         if !result.as_ref().is_err_and(zk_client::Error::is_no_node) {
             return result;
         }

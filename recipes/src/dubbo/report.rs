@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
+use futures::TryStreamExt;
+
 use super::inputs::{INSTANCES, Inputs, Values};
 use super::listing::Content;
 use super::matching::{ANY, is_drained, is_match};
@@ -105,16 +107,21 @@ impl Registry {
     /// methods, without arguments or attachments. An invalid rule has no effect, as for a consumer that has just started.
     ///
     /// Sends no requests itself, so that a tool can serve many reports from one cache: `read` returns the content at a
-    /// path, which is empty for a missing node. Its errors are passed on.
+    /// path, which is empty for a missing node. Several calls may run concurrently. Its errors are passed on.
     pub async fn report<E: From<RecipeError>>(
         &self,
         interface: &str,
         read: impl AsyncFn(&str, Content) -> Result<Vec<String>, E>,
     ) -> Result<ServiceReport, E> {
         let (mut values, mut dirs, mut listed) = (Values::new(), Vec::new(), Listed::default());
-        for category in CATEGORIES.into_iter().chain(["consumers"]) {
-            let dir = self.dir(interface, category)?;
-            let names = read(&dir, Content::Names).await?;
+        let categories = CATEGORIES.into_iter().chain(["consumers"]);
+        let all_dirs = categories
+            .clone()
+            .map(|category| self.dir(interface, category))
+            .collect::<Result<Vec<_>, _>>()?;
+        let lists: Vec<_> =
+            self.client.pipeline(all_dirs.iter().map(|dir| read(dir, Content::Names))).try_collect().await?;
+        for ((category, dir), names) in categories.zip(all_dirs).zip(lists) {
             listed.add(category, &dir, &names);
             if category != "consumers" {
                 values.insert(category.to_owned(), names);
@@ -129,9 +136,10 @@ impl Registry {
                 report.rules.extend(rule_nodes(self, &values));
                 return Ok(report);
             }
-            for (key, (path, content)) in pass.inputs.missing {
-                values.insert(key, read(&path, content).await?);
-            }
+            let missing = pass.inputs.missing;
+            let reads = self.client.pipeline(missing.values().map(|(path, content)| read(path, *content)));
+            let contents: Vec<_> = reads.try_collect().await?;
+            values.extend(missing.into_keys().zip(contents));
         }
     }
 }

@@ -1,6 +1,8 @@
 //! The view of a group, for members and for others.
 
 use bytes::Bytes;
+use std::collections::VecDeque;
+
 use futures::stream::{self, Stream, StreamExt};
 use zk_client::{Client, Node};
 
@@ -87,10 +89,14 @@ impl GroupMonitor {
             group: self.cache.path().to_owned(),
             layout: self.layout,
             events: self.cache.events(),
-            gone: None,
+            gone: Vec::new(),
+            left: VecDeque::new(),
         }
     }
 }
+
+/// Departure reasons that are read together.
+const READ_AHEAD: usize = 64;
 
 /// A group's events, in order. A slow consumer skips intermediate states but always sees the latest.
 #[derive(Debug)]
@@ -99,25 +105,36 @@ pub struct GroupEvents {
     group: String,
     layout: GroupLayout,
     events: CacheEvents,
-    /// A departed member whose reason is being read.
-    gone: Option<Member>,
+    /// Departed members whose reasons are being read.
+    gone: Vec<Member>,
+    /// Their events, once the reasons are known.
+    left: VecDeque<GroupEvent>,
 }
 
 impl GroupEvents {
     /// The next event; `None` when the client has ended. Cancel safe.
     pub async fn next(&mut self) -> Option<GroupEvent> {
         loop {
-            if let Some(member) = &self.gone {
-                // Retain the member until the read completes, for cancel safety.
-                let reason = left::reason(&self.client, &self.group, member.token as i64).await;
-                return self.gone.take().map(|member| GroupEvent::Left { member, reason });
+            if !self.gone.is_empty() {
+                // Retain the members until the reads complete, for cancel safety.
+                let reads = self
+                    .gone
+                    .iter()
+                    .map(|member| left::reason(&self.client, &self.group, member.token as i64));
+                let reasons: Vec<_> = self.client.pipeline(reads).collect().await;
+                let gone = self.gone.drain(..).zip(reasons);
+                self.left.extend(gone.map(|(member, reason)| GroupEvent::Left { member, reason }));
+            }
+            if let Some(event) = self.left.pop_front() {
+                return Some(event);
             }
             let member = |node: &Node| self.layout.member(node);
             let event = match self.events.next().await? {
                 CacheEvent::Added(node) => member(&node).map(GroupEvent::Joined),
                 CacheEvent::Changed { new, .. } => member(&new).map(GroupEvent::Updated),
                 CacheEvent::Removed(node) => {
-                    self.gone = member(&node);
+                    let others = std::iter::from_fn(|| self.events.next_removed()).take(READ_AHEAD - 1);
+                    self.gone.extend(std::iter::once(node).chain(others).filter_map(|node| member(&node)));
                     None
                 }
                 CacheEvent::Initialized => Some(GroupEvent::Initialized),

@@ -3,6 +3,7 @@
 //! identifies our node.
 
 use bytes::Bytes;
+use futures::StreamExt;
 use zk_client::{Cleanup, Client, Error, Mode, MultiResult};
 
 use crate::error::{RecipeError, Result};
@@ -54,8 +55,7 @@ async fn create(dir: &str, base: &str, client: &Client, data: Bytes) -> Result<C
         };
         if error.is_no_node() && !parents_made {
             parents_made = true;
-            client.ensure_path(&ops).await?;
-            client.ensure_path(dir).await?;
+            futures::future::try_join(client.ensure_path(&ops), client.ensure_path(dir)).await?;
             continue;
         }
         if needs_quorum(&error) {
@@ -101,9 +101,10 @@ async fn find(dir: &str, client: &Client, marker: &str) -> Result<Found> {
 async fn find_created(dir: &str, client: &Client, marker: &str) -> zk_client::Result<Found> {
     // Sync first, because the new server may lag behind the previous one.
     let Some(mark) = client.linearizable().exists(marker).await? else { return Ok(Found::Nothing) };
-    for name in client.children(dir).await?.0 {
-        let path = child(dir, &name);
-        if let Some(stat) = client.exists(&path).await?
+    let paths = client.children(dir).await?.0.into_iter().map(|name| child(dir, &name));
+    let mut stats = client.pipeline(paths.map(|path| async move { (client.exists(&path).await, path) }));
+    while let Some((stat, path)) = stats.next().await {
+        if let Some(stat) = stat?
             && stat.czxid == mark.czxid
         {
             return Ok(Found::Node(path, stat.czxid));

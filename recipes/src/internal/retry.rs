@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use zk_client::{Client, Error, ServerCode, SessionState};
+use bytes::Bytes;
+use zk_client::{Client, Error, ServerCode, SessionState, Stat};
 
 use crate::error::{RecipeError, Result};
 
@@ -46,6 +47,16 @@ pub(crate) async fn reconnected(client: &Client, error: Error) -> Result<()> {
     back_off(&error).await;
     client.connected().await?;
     Ok(())
+}
+
+/// Reads a node that may not exist, across reconnects.
+pub(crate) async fn retry_read(client: &Client, path: &str) -> Result<Option<(Bytes, Stat)>> {
+    loop {
+        match client.get(path).optional().await {
+            Ok(found) => return Ok(found),
+            Err(error) => reconnected(client, error).await?,
+        }
+    }
 }
 
 /// Like [`reconnected`], for a recipe error.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::{join, join_all};
+use futures::future::{join, join_all, try_join};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::Instrument;
 use zk_client::{
@@ -113,7 +113,7 @@ impl WaitQueue {
     }
 
     /// Creates our node and returns it with a listing pipelined after the create, so an uncontended acquire
-    /// takes one round trip. Cancel safe.
+    /// takes one round trip, or two if it creates the directory. Cancel safe.
     pub async fn join(&self, client: &Client, data: Bytes) -> Result<Joined> {
         self.join_as(client, &client.guid(), data).await
     }
@@ -156,17 +156,25 @@ impl WaitQueue {
         let create = client.create(&path, data).mode(mode).sequential();
         let create = create.parents(self.parents).protected_by(prefix).send();
         let listing = client.children(&self.dir).send();
-        let created = create.await?;
-        let name = created.path.rsplit('/').next().unwrap_or_default().to_owned();
-        let czxid = Some(created.stat.czxid);
-        let contender =
-            Contender::new(OwnedNode { client: client.clone(), name, path: created.path, czxid, exit })
-                .waiting_since(began);
-        client.gate("line: joined").await;
-        let listing = match listing.await {
-            Ok((children, _)) if children.contains(&contender.name) => Some(children),
-            _ => None,
+        let joined = async {
+            let created = create.await?;
+            let name = created.path.rsplit('/').next().unwrap_or_default().to_owned();
+            let czxid = Some(created.stat.czxid);
+            let node = OwnedNode { client: client.clone(), name, path: created.path, czxid, exit };
+            let contender = Contender::new(node).waiting_since(began);
+            client.gate("line: joined").await;
+            Ok::<_, Error>(contender)
         };
+        let listed = async {
+            Ok(match listing.await {
+                // The create is polled first, so it has just been sent again, after the directory's.
+                Err(error) if error.is_no_node() => client.children(&self.dir).await,
+                listing => listing,
+            })
+        };
+        let (contender, listing) = try_join(joined, listed).await?;
+        let listing =
+            listing.ok().map(|(children, _)| children).filter(|children| children.contains(&contender.name));
         Ok((contender, listing))
     }
 

@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use futures::TryStreamExt;
 use serde_json::Value;
 use zk_client::{Client, Error, Mode, MultiResult, ServerCode};
 
@@ -287,17 +288,23 @@ impl MultiNonBlockingLease {
 
     /// Renews the lease that `holder` has, or acquires one that is free; as [`NonBlockingLease::try_acquire`].
     pub async fn try_acquire(&self, duration: Duration) -> Result<Option<TimedLease>> {
-        let mut others = Vec::new();
-        // Renew first. kazoo takes the first free slot and can end up holding two.
-        for slot in &self.slots {
-            let ours = |lease: TimedLease| lease.holder == slot.holder && (slot.clock.0)() < lease.until;
-            if !slot.current().await?.is_some_and(ours) {
-                others.push(slot);
-            } else if let Some(lease) = slot.try_acquire(duration).await? {
-                return Ok(Some(lease));
+        let Some(first) = self.slots.first() else { return Ok(None) };
+        // A lagging server could show a lease that has since been shortened.
+        let client = &first.client.linearizable();
+        let reads = self.slots.iter().map(|slot| async move {
+            NonBlockingLease { client: client.clone(), ..slot.clone() }.current().await
+        });
+        let leases: Vec<_> = client.pipeline(reads).try_collect().await?;
+        let (mut ours, mut free) = (Vec::new(), Vec::new());
+        for (slot, lease) in self.slots.iter().zip(leases) {
+            match lease.filter(|lease| (slot.clock.0)() < lease.until) {
+                Some(lease) if lease.holder == slot.holder => ours.push(slot),
+                Some(_) => {}
+                None => free.push(slot),
             }
         }
-        for slot in others {
+        // Renew first. kazoo takes the first free slot and can end up holding two.
+        for slot in ours.into_iter().chain(free) {
             if let Some(lease) = slot.try_acquire(duration).await? {
                 return Ok(Some(lease));
             }

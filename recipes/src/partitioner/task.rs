@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt;
 use futures::future::{join_all, select_all};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -172,17 +173,49 @@ impl Task {
         if acquired(&self.publish.borrow()) {
             self.publish.send_replace(PartitionState::Allocating);
         }
-        for item in missing {
-            let dir = format!("{}/locks/{item}", self.options.path);
-            let queue = WaitQueue::new(&dir, Layout::Kazoo, Kind::Lock);
-            let queue = WaitQueue { parents: Parents::Persistent, ..queue };
-            let _waiting = Waiting::begin(client, "partition", self.options.name, &dir);
-            let lock = queue.acquire(client, &Bytes::new(), always_blocks).await?;
-            let options = HoldOptions::new(self.options.on_suspend, self.options.name);
-            let holding = Arc::new(Holding::begin(lock, "partition", options).await?);
-            self.held.insert(item, PartitionItem { holding });
+        let (path, data) = (self.options.path.clone(), &Bytes::new());
+        let queue = |item: &str| {
+            let queue = WaitQueue::new(&format!("{path}/locks/{item}"), Layout::Kazoo, Kind::Lock);
+            WaitQueue { parents: Parents::Persistent, ..queue }
+        };
+        // Free items are locked together. None is kept beyond a busy one, so members that want the same items still
+        // take them in one order. The batch then starts small again, because the next items are probably busy too.
+        let (mut rest, mut batch) = (&missing[..], missing.len());
+        while !rest.is_empty() {
+            let tried = &rest[..batch.min(rest.len())];
+            let mut attempts = client.pipeline(
+                tried
+                    .iter()
+                    .map(|item| queue(item))
+                    .map(|queue| async move { queue.try_acquire(client, data, always_blocks).await }),
+            );
+            let mut locks = Vec::new();
+            // An attempt that failed is repeated by the wait, which reports the error.
+            while let Some(Ok(Some(lock))) = attempts.next().await {
+                locks.push(lock);
+            }
+            drop(attempts);
+            let busy = tried.get(locks.len());
+            rest = &rest[locks.len() + usize::from(busy.is_some())..];
+            batch = if busy.is_some() { 1 } else { 2 * tried.len() };
+            for (item, lock) in tried.iter().zip(locks) {
+                self.hold(item, lock).await?;
+            }
+            if let Some(item) = busy {
+                let queue = queue(item);
+                let _waiting = Waiting::begin(client, "partition", self.options.name, &queue.dir);
+                let lock = queue.acquire(client, data, always_blocks).await?;
+                self.hold(item, lock).await?;
+            }
         }
         self.publish.send_replace(PartitionState::Acquired(Partition { items: self.held.clone() }));
+        Ok(())
+    }
+
+    async fn hold(&mut self, item: &str, lock: Contender) -> Result<()> {
+        let options = HoldOptions::new(self.options.on_suspend, self.options.name);
+        let holding = Arc::new(Holding::begin(lock, "partition", options).await?);
+        self.held.insert(item.to_owned(), PartitionItem { holding });
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, TryStreamExt};
 use tokio::time::Instant;
 use zk_client::{Client, Parents, Stat};
 
@@ -144,21 +144,21 @@ impl<T, C: Codec<T>> WorkQueue<T, C> {
             Err(error) if error.is_no_node() => return Ok(0),
             children => children?.0,
         };
-        let mut removed = 0;
-        for entry in entries(shared.layout, names).into_iter().filter(|entry| entry.id() == Some(&id)) {
-            if let Locked::Ours(lock, item) = shared.take_lock(&client, &entry).await? {
-                let node = Node::new(&shared.items, &entry, item);
-                let Some(claimed) = Claimed::begin(node, lock, shared.on_suspend, shared.name).await? else {
-                    continue;
-                };
-                match claimed.done().await {
-                    Ok(()) => removed += 1,
-                    Err(RecipeError::Lost(_)) => {}
-                    Err(error) => return Err(error),
-                }
+        let (client, mut entries) = (&client, entries(shared.layout, names));
+        entries.retain(|entry| entry.id() == Some(&id));
+        let removals = entries.into_iter().map(|entry| async move {
+            let Locked::Ours(lock, item) = shared.take_lock(client, &entry).await? else { return Ok(0) };
+            let node = Node::new(&shared.items, &entry, item);
+            let Some(claimed) = Claimed::begin(node, lock, shared.on_suspend, shared.name).await? else {
+                return Ok(0);
+            };
+            match claimed.done().await {
+                Err(RecipeError::Lost(_)) => Ok(0),
+                done => done.map(|()| 1),
             }
-        }
-        Ok(removed)
+        });
+        let removed: Vec<usize> = client.pipeline(removals).try_collect().await?;
+        Ok(removed.into_iter().sum())
     }
 
     /// Claims the first item that is due and unclaimed, waiting for one if `wait` is set.

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::TryStreamExt;
 use futures::future::{FutureExt, select_all};
 use tokio::sync::watch;
 use zk_client::{Client, Parents};
@@ -199,11 +200,10 @@ impl<T, C: Codec<T>> ShardedQueue<T, C> {
 
     /// Number of items in all shards, as [`WorkQueue::len`]. Cancel safe.
     pub async fn len(&self) -> Result<usize> {
-        let mut len = 0;
-        for shard in self.shards().await? {
-            len += shard.len().await?;
-        }
-        Ok(len)
+        let shards = self.shards().await?;
+        let lens: Vec<_> =
+            self.shared.client.pipeline(shards.iter().map(|shard| shard.len())).try_collect().await?;
+        Ok(lens.into_iter().sum())
     }
 
     /// Whether [`len`](ShardedQueue::len) is 0. Cancel safe.
@@ -286,8 +286,9 @@ async fn check(client: &Client, path: &str, growth: Growth) -> Result<()> {
     if shards.len() >= growth.max_shards {
         return Ok(());
     }
-    for shard in shards {
-        let stat = client.exists(&child(path, shard)).await?;
+    let paths: Vec<_> = shards.iter().map(|shard| child(path, shard)).collect();
+    let mut stats = client.pipeline(paths.iter().map(|shard| client.exists(shard)));
+    while let Some(stat) = stats.try_next().await? {
         let items = stat.map_or(0, |stat| usize::try_from(stat.num_children).unwrap_or(0));
         if items >= growth.items_per_shard {
             add_shard(client, path).await?;

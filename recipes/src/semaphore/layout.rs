@@ -1,7 +1,7 @@
 //! How a semaphore's nodes are named.
 
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 use zk_client::{Client, Error, Mode, Parents};
 
@@ -145,8 +145,8 @@ impl Pool {
         }
         let leases = children.iter().filter(|name| Sequence::behind(name, LEASE).is_some());
         let paths: Vec<_> = leases.map(|name| format!("{}/{name}", self.leases)).collect();
-        // Pipeline the reads.
-        let reads = try_join_all(paths.iter().map(|path| client.get(path).optional())).await?;
+        let reads: Vec<_> =
+            client.pipeline(paths.iter().map(|path| client.get(path).optional())).try_collect().await?;
         let weight =
             |data: &[u8]| serde_json::from_slice(data).map_or(1, |lease: WeightedLease| lease.weight);
         Ok(reads.iter().flatten().map(|(data, _)| u64::from(weight(data))).sum())
@@ -159,7 +159,8 @@ impl Pool {
             Err(error) => return Err(error.into()),
         };
         let paths: Vec<_> = children.iter().map(|name| format!("{}/{name}", self.leases)).collect();
-        let reads = try_join_all(paths.iter().map(|path| client.get(path).optional())).await?;
+        let reads: Vec<_> =
+            client.pipeline(paths.iter().map(|path| client.get(path).optional())).try_collect().await?;
         let mut holders = Vec::new();
         for (path, read) in paths.into_iter().zip(reads) {
             let Some((data, stat)) = read else { continue };
@@ -192,13 +193,12 @@ impl Batch {
             Err(error) if error.is_no_node() => return Ok(None),
             children => children?.0,
         };
-        let mut found = Vec::new();
-        for name in children.into_iter().filter(|name| name.starts_with(&self.prefix)) {
-            let path = format!("{}/{name}", self.dir);
-            if let Some(stat) = client.exists(&path).await? {
-                found.push((path, stat.czxid));
-            }
-        }
+        let names = children.iter().filter(|name| name.starts_with(&self.prefix));
+        let paths: Vec<_> = names.map(|name| format!("{}/{name}", self.dir)).collect();
+        let stats: Vec<_> =
+            client.pipeline(paths.iter().map(|path| client.exists(path))).try_collect().await?;
+        let mut found: Vec<_> =
+            paths.into_iter().zip(stats).filter_map(|(path, stat)| Some((path, stat?.czxid))).collect();
         found.sort();
         Ok((!found.is_empty()).then_some(found))
     }
