@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use futures::StreamExt;
 use serde_json::json;
 use zk_client::{Acl, Client, Perms};
 
@@ -80,11 +81,10 @@ pub fn run(command: &AclCommand) -> Result<ExitCode> {
 pub async fn set_recursively(zk: &Client, root: &str, acl: &[Acl]) -> Result<usize> {
     let paths = walk::Walk::new(zk, root).without_system_nodes().paths().await?;
     let bar = progress::items("Setting ACLs", Some(paths.len() as u64));
-    for batch in paths.chunks(walk::BATCH) {
-        for result in futures::future::join_all(batch.iter().map(|path| zk.set_acl(path, acl, None))).await {
-            walk::unless_deleted(result)?;
-            bar.inc(1);
-        }
+    let mut writes = zk.pipeline(paths.iter().map(|path| zk.set_acl(path, acl, None)));
+    while let Some(result) = writes.next().await {
+        walk::unless_deleted(result)?;
+        bar.inc(1);
     }
     Ok(paths.len())
 }

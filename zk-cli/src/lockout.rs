@@ -1,5 +1,6 @@
 //! Checks that a new ACL does not lock its author out. Only the super user could undo that.
 
+use tokio::sync::OnceCell;
 use zk_client::{Acl, Auth, Client, Perms};
 use zk_server::auth::{self, ConnAuth, DigestAlg, Identity, Providers, digest_id, scheme};
 
@@ -13,6 +14,18 @@ const UNPADDED_HASH_CHARS: usize = 64;
 pub async fn check(
     zk: &Client,
     credentials: &[Auth],
+    path: &str,
+    acl: &[Acl],
+    recursive: bool,
+) -> Result<()> {
+    check_cached(zk, credentials, &OnceCell::new(), path, acl, recursive).await
+}
+
+/// Like [`check`], for a series of checks that share one request for the session's identities.
+pub async fn check_cached(
+    zk: &Client,
+    credentials: &[Auth],
+    cache: &OnceCell<ConnAuth>,
     path: &str,
     acl: &[Acl],
     recursive: bool,
@@ -44,8 +57,8 @@ pub async fn check(
     if grants(Perms::ADMIN, &ConnAuth::default()) {
         return Ok(());
     }
-    let identities = identities(zk, credentials).await?;
-    let lost = match (grants(Perms::ADMIN, &identities), grants(Perms::READ, &identities)) {
+    let identities = cache.get_or_try_init(|| identities(zk, credentials)).await?;
+    let lost = match (grants(Perms::ADMIN, identities), grants(Perms::READ, identities)) {
         (true, _) => return Ok(()),
         (false, false) => "neither read the node nor change its ACL again",
         (false, true) if recursive || path == "/" => "never change it again",

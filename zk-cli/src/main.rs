@@ -21,6 +21,8 @@ mod outage;
 mod output;
 mod platform;
 mod progress;
+#[cfg(test)]
+mod round_trip_tests;
 mod rule;
 mod security;
 mod shell;

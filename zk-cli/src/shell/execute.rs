@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use futures::stream::once;
+use futures::stream::{StreamExt, once};
 use serde_json::json;
 use zk_client::{Acl, Auth, Client, Mode, Reconfig};
 
@@ -40,8 +40,10 @@ pub async fn execute(
         Command::Ls2(read) => list(zk, watches, &read, true).await?,
         Command::Ls { read, recursive: true } => {
             let paths = Walk::new(zk, &read.path).paths().await?;
-            for path in paths.iter().filter(|_| read.watches()) {
-                watches.add(path, Kind::Children, once(zk.children(path).watched().await?.2));
+            let watched = paths.iter().filter(|_| read.watches());
+            let mut lists = zk.pipeline(watched.map(async |path| (path, zk.children(path).watched().await)));
+            while let Some((path, list)) = lists.next().await {
+                watches.add(path, Kind::Children, once(list?.2));
             }
             Reply::new(paths.join("\n"), json!({ "paths": paths }))
         }
@@ -205,4 +207,25 @@ async fn reconfig(zk: &Client, common: &Common, mut args: ReconfigArgs) -> Resul
     let (data, stat) = zk.reconfig(&change).await.map_err(member::explain)?;
     let text = format!("Committed new configuration:\n{}", String::from_utf8_lossy(&data));
     Ok(Reply::new(text, json!(Membership::parse(&data))).with_stat(&stat, args.stat))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::round_trip_tests::{create_tree, parse, start};
+
+    #[tokio::test(start_paused = true)]
+    async fn recursive_commands_do_not_take_a_round_trip_per_node() {
+        let (_server, zk, trips) = start().await;
+        create_tree(&zk, 1000).await;
+        let (common, mut watches) = (parse(&[]), Watches::default());
+        for (words, limit) in [(&["ls", "-R", "-w", "/t"][..], 12), (&["deleteall", "/t"], 40)] {
+            let commands = <Command as clap::Subcommand>::augment_subcommands(clap::Command::new("zk"));
+            let matches = commands.no_binary_name(true).get_matches_from(words);
+            let command = clap::FromArgMatches::from_arg_matches(&matches).unwrap();
+            let shell = Environment { common: &common, credentials: &mut Vec::new(), is_interactive: true };
+            trips.at_most(limit, execute(&zk, &mut watches, shell, command)).await.unwrap();
+        }
+        assert_eq!(zk.exists("/t").await.unwrap(), None);
+    }
 }

@@ -43,6 +43,10 @@ struct RawRecord {
 }
 
 impl Record {
+    pub fn data_bytes(&self) -> usize {
+        self.data.as_ref().map_or(0, Bytes::len)
+    }
+
     pub fn to_json(&self) -> Value {
         let mut value = json!({ "path": self.path });
         if let Some(data) = &self.data {

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use bytes::Bytes;
 use clap::{ArgGroup, Args};
-use futures::future::try_join_all;
+use futures::future::{OptionFuture, join, try_join_all};
 use serde_json::json;
 use tempfile::NamedTempFile;
 use zk_client::Client;
@@ -14,7 +14,7 @@ use zk_server::storage::{Fs, RealFs};
 use zk_server::tree::{NodeIdx, ROOT, Tree};
 
 use super::archive::{self, Record};
-use super::walk::{BATCH, Walk, unless_deleted};
+use super::walk::{BATCH, BATCH_BYTES, Walk, unless_deleted};
 use crate::connect::Common;
 use crate::error::{Context, Result};
 use crate::history::point::PointArgs;
@@ -110,7 +110,7 @@ fn export_past(tree: &Tree, root: NodeIdx, no_acl: bool, out: impl Write) -> Res
     Ok((nodes, ephemeral))
 }
 
-async fn export_current(zk: &Client, args: &ExportArgs, out: impl Write) -> Result<(u64, u64)> {
+pub async fn export_current(zk: &Client, args: &ExportArgs, out: impl Write) -> Result<(u64, u64)> {
     zk.sync(&args.path).await?;
     let mut out = BufWriter::new(out);
     let mut walk = Walk::new(zk, &args.path).without_system_nodes();
@@ -120,13 +120,17 @@ async fn export_current(zk: &Client, args: &ExportArgs, out: impl Write) -> Resu
     let mut skipped_prefix: Option<String> = None;
     writeln!(out, "{}", archive::header())?;
     loop {
-        let mut paths = Vec::new();
+        let (mut paths, mut bytes) = (Vec::new(), 0);
         while paths.len() < BATCH
+            && bytes < BATCH_BYTES
             && let Some(node) = walk.next().await?
         {
-            match node.stat?.ephemeral_owner {
-                0 => paths.push(node.path),
-                _ => ephemeral += 1,
+            let stat = node.stat?;
+            if stat.ephemeral_owner == 0 {
+                bytes += stat.data_length.unsigned_abs() as usize;
+                paths.push(node.path);
+            } else {
+                ephemeral += 1;
             }
         }
         if paths.is_empty() {
@@ -151,10 +155,12 @@ async fn export_current(zk: &Client, args: &ExportArgs, out: impl Write) -> Resu
 }
 
 async fn read(zk: &Client, args: &ExportArgs, path: &str) -> Result<Option<Record>> {
-    let Some((data, _)) = zk.get(path).optional().await? else { return Ok(None) };
+    let acl_read = OptionFuture::from((!args.no_acl).then(|| zk.acl(path)));
+    let (node, acl_read) = join(zk.get(path).optional(), acl_read).await;
+    let Some((data, _)) = node? else { return Ok(None) };
     let mut acl = None;
-    if !args.no_acl {
-        let Some((entries, _)) = unless_deleted(zk.acl(path).await)? else { return Ok(None) };
+    if let Some(read) = acl_read {
+        let Some((entries, _)) = unless_deleted(read)? else { return Ok(None) };
         crate::acl::ensure_unmasked(path, &entries).context("cannot export ACLs (--no-acl omits them)")?;
         acl = Some(entries);
     }

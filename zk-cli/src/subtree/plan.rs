@@ -4,12 +4,13 @@ use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::{BufReader, Seek};
 
-use futures::future::try_join_all;
+use futures::future::{join, try_join_all};
+use tokio::sync::OnceCell;
 use zk_client::{Auth, Client, ServerCode};
 use zk_proto::path::split;
 
 use super::archive::{Reader, Record};
-use super::walk::{BATCH, is_system_root};
+use super::walk::{BATCH, BATCH_BYTES, is_system_root};
 use crate::error::{Context, REQUEST_SIZE_HINT, Result};
 use crate::source::below_root;
 use crate::{lockout, progress};
@@ -101,14 +102,16 @@ impl Plan {
         file.rewind()?;
         let bar = progress::items("Comparing nodes", Some(self.0.len() as u64));
         let mut reader = Reader::new(BufReader::new(file))?;
-        let mut batch = Vec::new();
+        let (mut batch, mut bytes) = (Vec::new(), 0);
         loop {
             let record = reader.next()?;
             let is_end = record.is_none();
+            bytes += record.as_ref().map_or(0, Record::data_bytes);
             batch.extend(record);
-            if batch.len() < BATCH && !is_end {
+            if batch.len() < BATCH && bytes < BATCH_BYTES && !is_end {
                 continue;
             }
+            bytes = 0;
             let reads =
                 batch.iter().map(|record| compare(zk, below_root(root, &record.path), record, no_acl));
             let found = try_join_all(reads).await?;
@@ -148,12 +151,13 @@ impl Plan {
         file.rewind()?;
         let mut reader = Reader::new(BufReader::new(file))?;
         // One check per ACL suffices: only `/` has a stricter rule, and it comes first.
-        let mut checked = HashSet::new();
+        let (mut checked, identities) = (HashSet::new(), OnceCell::new());
         while let Some(Record { path, acl, .. }) = reader.next()? {
             if let Some(acl) = acl.filter(|_| self.0.get(&path).is_some_and(changes_acl))
                 && checked.insert(crate::acl::format(&acl))
             {
-                lockout::check(zk, credentials, &below_root(root, &path), &acl, false).await?;
+                lockout::check_cached(zk, credentials, &identities, &below_root(root, &path), &acl, false)
+                    .await?;
             }
         }
         Ok(())
@@ -171,16 +175,19 @@ impl Plan {
 
 async fn compare(zk: &Client, path: String, record: &Record, no_acl: bool) -> Result<Option<Existing>> {
     let is_denied = |error: &zk_client::Error| error.code() == Some(ServerCode::NO_AUTH);
-    let (data, stat) = match zk.get(&path).optional().await {
+    let same_acl = async {
+        match record.acl.as_ref().filter(|_| !no_acl) {
+            Some(wanted) => zk.acl(&path).await.is_ok_and(|(acl, _)| acl == *wanted),
+            None => true,
+        }
+    };
+    let (read, same_acl) = join(zk.get(&path).optional(), same_acl).await;
+    let (data, stat) = match read {
         Err(error) if is_denied(&error) => return Ok(Some(Existing::default())),
         read => match read.context("nothing was imported")? {
             Some(node) => node,
             None => return Ok(None),
         },
-    };
-    let same_acl = match record.acl.as_ref().filter(|_| !no_acl) {
-        Some(wanted) => zk.acl(&path).await.is_ok_and(|(acl, _)| acl == *wanted),
-        None => true,
     };
     Ok(Some(Existing {
         same_data: record.data.as_ref().is_none_or(|wanted| *wanted == data),

@@ -1,6 +1,9 @@
 //! Advances a node's sequence counter past its imported children. Otherwise a new sequential child would sort before
 //! them, or fail for ever because its name exists.
 
+use futures::{StreamExt, TryStreamExt, stream};
+use indicatif::ProgressBar;
+use tokio::sync::Semaphore;
 use zk_client::{Client, Mode};
 use zk_proto::path::join;
 
@@ -12,30 +15,47 @@ use crate::progress;
 const ADVANCE_MAX: i64 = 1_000_000;
 /// Target size of one multi.
 const MULTI_BYTES: usize = 64 << 10;
+/// Full multis in flight, for all counters together. Other clients' writes queue behind them.
+const MULTIS_IN_FLIGHT: usize = 8;
 
-/// Makes the next sequence number of `parent` exceed `last`. Only a create advances the counter, so this creates
-/// and deletes a child repeatedly, in multis that no reader sees the inside of.
-pub async fn advance_past(zk: &Client, parent: &str, last: i32) -> Result<()> {
-    let Some(stat) = zk.exists(parent).await? else { return Ok(()) };
-    // cversion counts creates and deletes.
-    let next = (i64::from(stat.cversion) + i64::from(stat.num_children)) / 2;
-    let mut missing = i64::from(last) + 1 - next;
-    if missing <= 0 {
-        return Ok(());
+/// Advances several counters concurrently.
+pub struct Advancer<'a> {
+    zk: &'a Client,
+    /// Bytes that may still be sent.
+    budget: Semaphore,
+    pub bar: ProgressBar,
+}
+
+impl<'a> Advancer<'a> {
+    pub fn new(zk: &'a Client) -> Self {
+        let bar = progress::items("Advancing sequence counters", None);
+        Advancer { zk, budget: Semaphore::new(MULTIS_IN_FLIGHT * MULTI_BYTES), bar }
     }
-    if missing > ADVANCE_MAX {
-        return Err(format!("that would take more than {ADVANCE_MAX} creates").into());
-    }
-    let bar = progress::items("Advancing a sequence counter", Some(missing as u64));
-    let child = join(parent, &format!("zk-import-{}", &random_secret()?[..8]));
-    while missing > 0 {
-        let mut multi = zk.multi();
-        while missing > 0 && multi.request_bytes() < MULTI_BYTES {
-            multi = multi.create(&child, "", Mode::Persistent).delete(&child, None);
-            missing -= 1;
-            bar.inc(1);
+
+    /// Makes the next sequence number of `parent` exceed `last`. Only a create advances the counter, so this creates
+    /// and deletes a child repeatedly, in multis that no reader sees the inside of.
+    pub async fn advance_past(&self, parent: &str, last: i32) -> Result<()> {
+        let Some(stat) = self.zk.exists(parent).await? else { return Ok(()) };
+        // cversion counts creates and deletes.
+        let next = (i64::from(stat.cversion) + i64::from(stat.num_children)) / 2;
+        let missing = i64::from(last) + 1 - next;
+        if missing > ADVANCE_MAX {
+            return Err(format!("that would take more than {ADVANCE_MAX} creates").into());
         }
-        multi.await?;
+        let missing = usize::try_from(missing).unwrap_or(0);
+        let child = join(parent, &format!("zk-import-{}", &random_secret()?[..8]));
+        let multi = |steps| {
+            (0..steps).fold(self.zk.multi(), |multi, _| {
+                multi.create(&child, "", Mode::Persistent).delete(&child, None)
+            })
+        };
+        let step_bytes = multi(1).request_bytes().min(MULTI_BYTES);
+        let per_multi = MULTI_BYTES / step_bytes;
+        let multis = (0..missing).step_by(per_multi).map(async |done| {
+            let steps = per_multi.min(missing - done);
+            let _permits = self.budget.acquire_many((steps * step_bytes) as u32).await;
+            multi(steps).await.map(|_| self.bar.inc(steps as u64))
+        });
+        Ok(stream::iter(multis).buffer_unordered(MULTIS_IN_FLIGHT).try_collect().await?)
     }
-    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Streams a subtree depth first, in name order, with pipelined requests. The result is not a snapshot.
 
-use futures::future::join_all;
+use futures::StreamExt;
 use zk_client::{Client, ServerCode, Stat};
 use zk_proto::path::join;
 
@@ -8,7 +8,9 @@ use crate::error::Result;
 use crate::progress;
 
 /// Maximum number of nodes with requests in flight.
-pub const BATCH: usize = 128;
+pub const BATCH: usize = 256;
+/// A batch also ends once the data of its nodes reaches this size.
+pub const BATCH_BYTES: usize = 8 << 20;
 
 pub struct Node {
     pub path: String,
@@ -21,14 +23,24 @@ pub struct Node {
     pub listing_bytes: u64,
 }
 
-struct Pending {
+/// A part of the subtree that has not been returned yet.
+enum Pending {
+    /// A node, or the error that ends the walk there. Its children are in the entries that follow.
+    Listed(Result<Node>),
+    /// Siblings that have not been listed, last first. The root has no `parent`, and its name is its path.
+    Unlisted { parent: Option<String>, names: Vec<String>, depth: usize },
+}
+
+/// A node that is being listed.
+struct Place {
     path: String,
     depth: usize,
-    listing: Option<zk_client::Result<(Vec<String>, Stat)>>,
+    is_last_sibling: bool,
 }
 
 pub struct Walk<'a> {
     zk: &'a Client,
+    /// In reverse order of the walk.
     stack: Vec<Pending>,
     max_depth: Option<usize>,
     skip_system_nodes: bool,
@@ -36,7 +48,7 @@ pub struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     pub fn new(zk: &'a Client, root: &str) -> Self {
-        let stack = vec![Pending { path: root.to_owned(), depth: 0, listing: None }];
+        let stack = vec![Pending::Unlisted { parent: None, names: vec![root.to_owned()], depth: 0 }];
         Walk { zk, stack, max_depth: None, skip_system_nodes: false }
     }
 
@@ -51,31 +63,68 @@ impl<'a> Walk<'a> {
 
     /// The next node. Skips nodes deleted during the walk; a missing or unreadable root is an error.
     pub async fn next(&mut self) -> Result<Option<Node>> {
-        let zk = self.zk;
-        loop {
-            let unlisted = self.stack.iter_mut().rev().take(BATCH).take_while(|node| node.listing.is_none());
-            join_all(unlisted.map(async |node| node.listing = Some(zk.children(&node.path).await))).await;
-            let Some(Pending { path, depth, listing: Some(listing) }) = self.stack.pop() else {
-                return Ok(None);
-            };
-            let is_last_sibling = self.stack.last().is_none_or(|next| next.depth < depth);
-            let (mut names, stat) = match listing {
-                Ok((names, stat)) => (names, Ok(stat)),
-                Err(error) if depth > 0 && error.is_no_node() => continue,
-                Err(error) if depth > 0 && error.code() == Some(ServerCode::NO_AUTH) => {
-                    (Vec::new(), Err(error.into()))
-                }
-                Err(error) => return Err(error.into()),
-            };
-            let listing_bytes = listing_bytes(names.iter().map(String::as_str));
-            if self.max_depth != Some(depth) {
-                names.sort_unstable();
-                let paths = names.iter().rev().map(|name| join(&path, name));
-                let paths = paths.filter(|path| !(self.skip_system_nodes && is_system_root(zk, path)));
-                self.stack.extend(paths.map(|path| Pending { path, depth: depth + 1, listing: None }));
-            }
-            return Ok(Some(Node { path, depth, is_last_sibling, stat, listing_bytes }));
+        while let Some(Pending::Unlisted { .. }) = self.stack.last() {
+            self.list_ahead().await;
         }
+        match self.stack.pop() {
+            Some(Pending::Listed(node)) => node.map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// Lists the next [`BATCH`] unlisted nodes, whatever their parents. A walk thus takes one round trip per batch
+    /// and at most one more per level, and holds at most one batch of listings per level.
+    async fn list_ahead(&mut self) {
+        // The top of the stack in the order of the walk. `None` stands for the next of `places`.
+        let (mut top, mut places) = (Vec::new(), Vec::new());
+        while places.len() < BATCH {
+            match self.stack.last_mut() {
+                Some(Pending::Unlisted { parent, names, depth }) => {
+                    if let Some(name) = names.pop() {
+                        let path = parent.as_ref().map(|parent| join(parent, &name)).unwrap_or(name);
+                        places.push(Place { path, depth: *depth, is_last_sibling: names.is_empty() });
+                        top.push(None);
+                    }
+                    if names.is_empty() {
+                        self.stack.pop();
+                    }
+                }
+                Some(Pending::Listed(_)) => top.push(self.stack.pop()),
+                None => break,
+            }
+        }
+        let listings: Vec<_> =
+            self.zk.pipeline(places.iter().map(|place| self.zk.children(&place.path))).collect().await;
+        let mut listed = places.into_iter().zip(listings).rev();
+        for entry in top.into_iter().rev() {
+            if let Some(entry) = entry {
+                self.stack.push(entry);
+            } else if let Some((place, listing)) = listed.next() {
+                self.push(place, listing);
+            }
+        }
+    }
+
+    /// Pushes a node's children, then the node.
+    fn push(&mut self, place: Place, listing: zk_client::Result<(Vec<String>, Stat)>) {
+        let Place { path, depth, is_last_sibling } = place;
+        let (mut names, stat) = match listing {
+            Ok((names, stat)) => (names, Ok(stat)),
+            Err(error) if depth > 0 && error.is_no_node() => return,
+            Err(error) if depth > 0 && error.code() == Some(ServerCode::NO_AUTH) => {
+                (Vec::new(), Err(error.into()))
+            }
+            Err(error) => return self.stack.push(Pending::Listed(Err(error.into()))),
+        };
+        let listing_bytes = listing_bytes(names.iter().map(String::as_str));
+        if self.skip_system_nodes && path == "/" {
+            names.retain(|name| !is_system_root(self.zk, &join("/", name)));
+        }
+        if self.max_depth != Some(depth) && !names.is_empty() {
+            names.sort_unstable_by(|a, b| b.cmp(a));
+            self.stack.push(Pending::Unlisted { parent: Some(path.clone()), names, depth: depth + 1 });
+        }
+        self.stack.push(Pending::Listed(Ok(Node { path, depth, is_last_sibling, stat, listing_bytes })));
     }
 
     /// All paths. Fails if a node is unreadable.

@@ -1,7 +1,10 @@
 //! The tree page's changes. Each fails if its nodes have changed since the user saw them.
 
+use std::collections::VecDeque;
+
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
+use futures::StreamExt;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use zk_client::{Auth, Client, ServerCode, SessionId, Stat};
@@ -14,7 +17,9 @@ use crate::{acl, lockout};
 
 const MAX_DELETED_NODES: usize = 100_000;
 const PREVIEW_NODES: usize = 500;
-const DELETES_PER_TRANSACTION: usize = 100;
+const DELETES_PER_TRANSACTION: usize = 1000;
+/// Bounds a transaction with long paths.
+const TRANSACTION_BYTES: usize = 128 << 10;
 
 fn conflict(message: &str) -> Error {
     let mut error = Error::from(message);
@@ -120,22 +125,72 @@ pub async fn delete_subtree(zk: &Client, path: &str, fingerprint: &str) -> Resul
             "Another client has changed this subtree since the preview. Nothing was deleted.",
         ));
     }
-    let mut deleted = 0;
-    for batch in subtree.0.rchunks(DELETES_PER_TRANSACTION) {
-        let progress = |deleted| format!("deleted {deleted} of {}", count(subtree.0.len(), "node"));
-        let multi =
-            batch.iter().rev().fold(zk.multi(), |multi, (path, stat)| multi.delete(path, Some(stat.version)));
-        match multi.commit().await {
-            Ok(_) => deleted += batch.len(),
-            // The server removes a container once its children have gone.
-            Err(error) if error.is_no_node() => {
-                for (path, stat) in batch.iter().rev() {
-                    zk.delete(path).version(stat.version).if_exists().await.context(progress(deleted))?;
-                    deleted += 1;
-                }
+    delete_nodes(zk, &subtree).await?;
+    Ok(json!({ "path": path, "nodes": subtree.0.len() }))
+}
+
+async fn delete_nodes(zk: &Client, subtree: &Subtree) -> Result<()> {
+    let total = subtree.0.len();
+    let mut remaining: VecDeque<_> = subtree.0.iter().rev().collect();
+    // Transactions are not pipelined, so that nothing is deleted after a conflict.
+    while !remaining.is_empty() {
+        let mut multi = zk.multi();
+        for (path, stat) in remaining.iter().take(DELETES_PER_TRANSACTION) {
+            multi = multi.delete(path, Some(stat.version));
+            if multi.request_bytes() >= TRANSACTION_BYTES.min(zk.max_request_bytes() / 2) {
+                break;
             }
-            Err(error) => return Err(error).context(progress(deleted)),
+        }
+        let (size, deleted) = (multi.len(), total - remaining.len());
+        match multi.commit().await {
+            Ok(_) => drop(remaining.drain(..size)),
+            // An ephemeral node has expired, or the server has removed an empty container. Others may be gone too.
+            Err(zk_client::Error::MultiOp { index, code: ServerCode::NO_NODE, .. }) => {
+                remaining.remove(index);
+                let reads = remaining.iter().take(size - 1).map(|(path, _)| zk.exists(path));
+                let mut stats = zk.pipeline(reads).collect::<Vec<_>>().await.into_iter();
+                remaining.retain(|_| !matches!(stats.next(), Some(Ok(None))));
+            }
+            Err(error) => {
+                return Err(error).context(format!("deleted {deleted} of {}", count(total, "node")));
+            }
         }
     }
-    Ok(json!({ "path": path, "nodes": deleted }))
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::round_trip_tests::{create_tree, start};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_subtree_is_deleted_in_large_transactions() {
+        let (_server, zk, trips) = start().await;
+        create_tree(&zk, 5000).await;
+        let fingerprint = Subtree::read(&zk, "/t").await.unwrap().fingerprint();
+        assert_eq!(trips.at_most(35, delete_subtree(&zk, "/t", &fingerprint)).await.unwrap()["nodes"], 5000);
+        assert_eq!(zk.exists("/t").await.unwrap(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nodes_that_have_vanished_are_skipped_together() {
+        let (_server, zk, trips) = start().await;
+        let paths = create_tree(&zk, 300).await;
+        let subtree = Subtree::read(&zk, "/t").await.unwrap();
+        zk.delete(&paths[1]).recursive().await.unwrap();
+        trips.at_most(3, delete_nodes(&zk, &subtree)).await.unwrap();
+        assert_eq!(zk.exists("/t").await.unwrap(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_conflict_stops_the_delete_and_reports_its_progress() {
+        let (_server, zk, _) = start().await;
+        let paths = create_tree(&zk, 2500).await;
+        let subtree = Subtree::read(&zk, "/t").await.unwrap();
+        zk.set(&paths[1000], "changed").await.unwrap();
+        let error = delete_nodes(&zk, &subtree).await.unwrap_err().to_string();
+        assert!(error.contains("deleted 1000 of"), "{error}");
+        assert_eq!(zk.walk("/t").await.unwrap().len(), 1500);
+    }
 }
