@@ -12,6 +12,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 use zk_client::{Client, Error};
 
 use crate::error::{RecipeError, Result};
@@ -221,15 +222,16 @@ impl DistributedLock {
 
 /// Reads the contenders of a queue with their data.
 pub(crate) async fn participants(client: &Client, queue: &WaitQueue) -> Result<Vec<Participant>> {
-    let mut participants = Vec::new();
-    for place in queue.entries(client).await? {
-        let path = queue.path(&place.name);
-        if let Some((data, stat)) = client.get(&path).optional().await? {
+    let paths = queue.entries(client).await?.into_iter().map(|place| queue.path(&place.name));
+    let read = |path: String| async move {
+        let node = client.get(&path).optional().await?;
+        Ok(node.map(|(data, stat)| {
             let id = String::from_utf8_lossy(&data).into_owned();
-            participants.push(Participant { id, path, token: FencingToken(stat.czxid as u64) });
-        }
-    }
-    Ok(participants)
+            Participant { id, path, token: FencingToken(stat.czxid as u64) }
+        }))
+    };
+    let participants: Result<Vec<_>> = client.pipeline(paths.map(read)).try_collect().await;
+    Ok(participants?.into_iter().flatten().collect())
 }
 
 /// Releases a hold and waits for the deletion. An expired or closed session counts as success.

@@ -145,12 +145,8 @@ impl MultiGuard {
     /// Releases all the locks in reverse order, and returns the first error. Dropping the future does not
     /// cancel the release.
     pub async fn release(mut self) -> Result<()> {
-        let mut result = Ok(());
-        while let Some(guard) = self.guards.pop() {
-            let released = guard.release().await;
-            result = result.and(released);
-        }
-        result
+        let releases = std::mem::take(&mut self.guards).into_iter().rev().map(LockGuard::release);
+        futures::future::join_all(releases).await.into_iter().collect()
     }
 }
 

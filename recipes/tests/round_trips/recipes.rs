@@ -6,7 +6,8 @@ use futures::future::try_join_all;
 use zk_recipes::coordination::{Agent, Scheduler};
 use zk_recipes::{
     ConfigWatch, DistributedLock, GroupEvent, GroupLayout, GroupMonitor, Json, Migration, Migrations,
-    MultiNonBlockingLease, PartitionState, Partitioner, Publication, ShardedQueue, TreeCache, WorkQueue, stm,
+    MultiLock, MultiNonBlockingLease, PartitionState, Partitioner, Publication, ShardedQueue, TreeCache,
+    WorkQueue, stm,
 };
 
 use crate::{connect, create_all, numbered, server};
@@ -20,6 +21,24 @@ async fn the_first_lock_on_a_new_path_takes_two_round_trips() {
         trips.at_most(2, lock.acquire()).await.unwrap().release().await.unwrap();
         trips.at_most(1, lock.acquire()).await.unwrap().release().await.unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_reads_its_participants_together() {
+    let server = server();
+    let (zk, trips) = connect(&server).await;
+    zk.ensure_path("/lock").await.unwrap();
+    create_all(&zk, &numbered("/lock/lock-000000", 50)).await;
+    assert_eq!(trips.at_most(2, DistributedLock::new(&zk, "/lock").participants()).await.unwrap().len(), 50);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_multi_lock_releases_its_locks_together() {
+    let server = server();
+    let (zk, trips) = connect(&server).await;
+    let locks = MultiLock::new(numbered("/lock", 20).iter().map(|path| DistributedLock::new(&zk, path)));
+    let guard = locks.acquire().await.unwrap();
+    trips.at_most(1, guard.release()).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
