@@ -192,7 +192,7 @@ impl ConnectBuilder {
         self
     }
 
-    /// Sets what advances [`Client::lease_deadline`]. Default: committed writes.
+    /// Sets what advances [`Client::lease_deadline`]. Default: [`LeaseProof::Commit`].
     pub fn lease_proof(mut self, proof: LeaseProof) -> Self {
         self.config.lease_proof = proof;
         self

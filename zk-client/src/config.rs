@@ -83,8 +83,9 @@ pub enum OnExpired {
 /// What proves that the session is alive, for [`Client::lease_deadline`](crate::Client::lease_deadline).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum LeaseProof {
-    /// A committed write. Safe even if the connected server is partitioned from the quorum. Costs eight to
-    /// twelve small writes per session timeout, only while a lease is held.
+    /// The leader's confirmation that it still has a quorum. Safe even if the connected server is partitioned
+    /// from the quorum. Costs eight pings per session timeout, only while a lease is held. Where no confirmation
+    /// arrives, as with Apache ZooKeeper, the proof is a committed write: eight to twelve per session timeout.
     #[default]
     Commit,
     /// Any reply. Costs nothing, but overestimates the lease by up to `syncLimit * tickTime` if the server is

@@ -11,6 +11,8 @@ mod guards;
 mod hostile;
 #[path = "scripted/keepalive.rs"]
 mod keepalive;
+#[path = "scripted/leases.rs"]
+mod leases;
 #[path = "scripted/order.rs"]
 mod order;
 #[path = "scripted/pipeline.rs"]

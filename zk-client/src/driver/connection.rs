@@ -74,7 +74,7 @@ impl Connection {
         loop {
             let now = Instant::now();
             let was_writing = self.output_written < self.output.len();
-            let session_due = match self.exchange(shared, now, cx) {
+            let (session_due, failover) = match self.exchange(shared, now, cx) {
                 Ok(due) => due,
                 Err(why) => return Poll::Ready(why),
             };
@@ -92,8 +92,11 @@ impl Connection {
             if now >= self.read_deadline() {
                 return Poll::Ready("no data received for 2/3 of the session timeout".to_owned());
             }
+            if failover.is_some_and(|failover| now >= failover) {
+                return Poll::Ready("the server did not renew the lease in time".to_owned());
+            }
             let due = self.ping_due().min(self.read_deadline());
-            let due = session_due.map_or(due, |session_due| session_due.min(due));
+            let due = [session_due, failover].into_iter().flatten().fold(due, Instant::min);
             // Traffic keeps extending the deadline. An early timer is cheaper than resetting it for every
             // request.
             if due < self.timer.deadline() || self.timer.is_elapsed() {
@@ -103,13 +106,14 @@ impl Connection {
         }
     }
 
-    /// Runs the session's periodic work and takes its output. Returns the session's next deadline.
+    /// Runs the session's periodic work and takes its output. Returns when that is next due, and when to try
+    /// another server.
     fn exchange(
         &mut self,
         shared: &Shared,
         now: Instant,
         cx: &mut Context<'_>,
-    ) -> Result<Option<Instant>, String> {
+    ) -> Result<(Option<Instant>, Option<Instant>), String> {
         let ping_due = now >= self.ping_due();
         if ping_due {
             // Advance the timer even if no ping is sent because the previous one is unanswered.
@@ -133,7 +137,7 @@ impl Connection {
                 *output_written = 0;
                 session.take_output(output, now);
             }
-            Ok(session.deadline_up())
+            Ok((session.deadline_up(), session.failover_deadline()))
         })
     }
 

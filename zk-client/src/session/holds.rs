@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use tokio::time::Instant;
 use zk_proto::SessionId;
 
 /// The live [`LeaseHold`](crate::LeaseHold)s of a client.
@@ -10,8 +9,6 @@ use zk_proto::SessionId;
 pub(crate) struct Holds {
     entries: Vec<Hold>,
     last_id: u64,
-    /// When the next renewal is due. `None` means immediately.
-    pub(super) next_renewal: Option<Instant>,
 }
 
 #[derive(Debug)]

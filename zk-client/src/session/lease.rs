@@ -1,12 +1,24 @@
 //! The lease: a lower bound on when the servers can expire the session.
 //!
-//! The session timeout runs from the last client message that the *leader* knows of, or from that leader's
-//! start. `Ping` assumes that this is any acknowledged message. `Commit` uses the latest acknowledged message
-//! that was followed, on the same connection, by a committed write sent at least [`REPORTED`] eighths of the
-//! timeout after the acknowledgement.
+//! Only a leader expires a session, and only a full timeout after its own start and after the last client
+//! message that it knows of. The lease may therefore run from the send time of a message if a leader
 //!
-//! Consider the leader that proposed the write. The commit proves that every later leader starts after the
-//! write was sent, with a full timeout. That leader itself knew of the message before it proposed:
+//! 1. knew of the message while the session was alive, and
+//! 2. had a quorum at some time after the message was sent.
+//!
+//! By 1, that leader waits for a timeout. By 2, every later leader starts after the message was sent, because
+//! its quorum includes a server that still followed this one. Earlier leaders can commit nothing any more.
+//!
+//! `Ping` assumes both of any acknowledged message. `Commit` accepts two proofs, and uses the newer message.
+//! [`renewal`](super::renewal) decides when to ask for which.
+//!
+//! **A confirmation** ([`zk_proto::confirmation`]) states both for the ping that requested it: the leader has
+//! restarted the session's timeout, and a quorum has afterwards confirmed that it leads. A deposed leader lacks
+//! the quorum, a follower that is cut off lacks the leader, and a server without the extension sends nothing.
+//! The token identifies the ping, so a delayed confirmation proves no more than a prompt one.
+//!
+//! **A committed write** shows 2 for the leader that proposed it. It shows 1 for a message that was acknowledged
+//! on the same connection at least [`REPORTED`] eighths of the timeout before the write was sent:
 //!
 //! - If it was the server's leader when the message arrived, the server has reported the message: it does so
 //!   within three quarters of a tick, and a session lasts at least two ticks.
@@ -15,6 +27,9 @@
 //!
 //! A leader reads each learner's stream in order, so it saw the report before the write. A server answers
 //! nothing while it holds a connection, so a hold delays replies as a slow network does.
+//!
+//! Send times come from a clock that may stop during a system suspend. A suspend is subtracted from the lease
+//! when it is detected, and the messages sent before then prove nothing more.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -111,10 +126,22 @@ impl Lease {
         (self.acknowledged, self.proven) = (None, None);
     }
 
+    /// Whether a message is older than its timestamp suggests.
+    fn predates_suspend(&self, sent: Instant) -> bool {
+        self.resumed.is_some_and(|(at, _)| sent <= at)
+    }
+
+    /// Records the confirmation of a ping sent at `sent`.
+    pub(crate) fn confirmed(&mut self, sent: Instant) {
+        if !self.predates_suspend(sent) {
+            self.acknowledged = self.acknowledged.max(Some(sent));
+            self.proven = self.proven.max(Some(sent));
+        }
+    }
+
     /// Records the reply to a message sent at `sent`. `committed` marks a committed write.
     pub(crate) fn answered(&mut self, sent: Instant, now: Instant, committed: bool) {
-        if self.resumed.is_some_and(|(at, _)| sent <= at) {
-            // The message is older than its timestamp suggests.
+        if self.predates_suspend(sent) {
             return;
         }
         self.acknowledged = self.acknowledged.max(Some(sent));
@@ -140,6 +167,20 @@ impl Lease {
         }
     }
 
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Send time of the latest proven message.
+    pub(crate) fn proven(&self) -> Option<Instant> {
+        self.proven
+    }
+
+    /// No write before this time can prove a newer request.
+    pub(crate) fn first_useful_write(&self) -> Option<Instant> {
+        self.proven.map(|proven| proven + self.timeout * REPORTED / 8)
+    }
+
     /// When to renew after a write sent `now`: as soon as a write would prove a newer message, and within an
     /// eighth of the timeout. That leaves at least a quarter of the timeout for a late reply.
     pub(crate) fn next_write(&self, now: Instant) -> Instant {
@@ -149,11 +190,12 @@ impl Lease {
         next.clamp(now + self.timeout / 12, latest)
     }
 
-    /// Whether renewals that start `now` keep the lease from running out. After a gap in the replies they may
-    /// not, even if it is still valid, because the first message after the gap is not provable in time.
+    /// Whether renewals that start `now` keep the lease from running out, even without confirmations. After a gap
+    /// in the replies they may not, even if it is still valid, because the first message after the gap is not
+    /// provable in time.
     pub(crate) fn is_renewable(&self, now: Instant) -> bool {
         let Some(mut deadline) = self.deadline() else { return false };
-        if !self.needs_writes() {
+        if !self.needs_renewals() {
             return deadline > now + self.timeout / 3;
         }
         for &(sent, answered) in self.candidates.iter().chain([&(now, now)]) {
@@ -184,7 +226,7 @@ impl Lease {
         self.until(self.acknowledged)
     }
 
-    pub(crate) fn needs_writes(&self) -> bool {
+    pub(crate) fn needs_renewals(&self) -> bool {
         self.proof == LeaseProof::Commit
     }
 }
@@ -214,6 +256,17 @@ mod tests {
         assert_eq!(lease.deadline(), Some(t0 + 3 * SEC), "a buffered reply does not renew it");
         lease.attached(T, t0 + 3 * SEC, false);
         assert_eq!(lease.deadline(), Some(t0 + 14 * SEC));
+    }
+
+    #[test]
+    fn a_confirmation_proves_its_request_unless_a_suspend_came_between() {
+        let (mut lease, t0) = lease(LeaseProof::Commit);
+        lease.confirmed(t0 + 3 * SEC);
+        lease.confirmed(t0 + 2 * SEC);
+        assert_eq!((lease.deadline(), lease.ping_deadline()), (Some(t0 + 14 * SEC), Some(t0 + 14 * SEC)));
+        lease.charge_suspend(8 * SEC, t0 + 5 * SEC);
+        lease.confirmed(t0 + 4 * SEC);
+        assert_eq!(lease.deadline(), Some(t0 + 6 * SEC));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Connection lifecycle: handshakes, disconnects and session expiry.
 
 use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,8 +24,8 @@ pub(super) struct Link {
     pub(super) read_only: bool,
     /// The server does not implement removeWatches.
     pub(super) cannot_remove_watches: bool,
-    /// Send time of the unanswered ping.
-    pub(super) ping_sent: Option<Instant>,
+    /// Send times of the unanswered pings, oldest first.
+    pub(super) pings: VecDeque<Instant>,
     /// The state to publish once the server has accepted the credentials.
     announce: Option<SessionState>,
     /// When the last connection was lost, or the client was created.
@@ -39,7 +40,7 @@ impl Link {
             generation: 0,
             read_only: false,
             cannot_remove_watches: false,
-            ping_sent: None,
+            pings: VecDeque::new(),
             announce: None,
             down_since: now,
             unconfirmed: false,
@@ -118,7 +119,7 @@ impl Session {
         self.driver.disconnect = None;
         // A read-only server has no quorum, so its replies do not extend the lease.
         self.lease.attached(timeout, sent, is_new && !read_only);
-        self.holds.next_renewal = Some(now);
+        self.renewals.attached(!self.holds.is_empty(), now);
         if let Some(metrics) = &self.config.metrics {
             metrics.connected(self.link.generation);
         }
@@ -166,7 +167,7 @@ impl Session {
             Failure::ConnectionLoss(if sent { Outcome::Unknown } else { Outcome::NotSent })
         });
         self.cleanup.connection_lost();
-        self.link.ping_sent = None;
+        self.link.pings.clear();
         self.close_connection_lost();
     }
 
@@ -234,7 +235,7 @@ impl Session {
         if suspended { self.effective_lease_deadline() } else { None }
     }
 
-    /// The deadline reported in the session state. Without holds there are no renewal writes, so the `Ping`
+    /// The deadline reported in the session state. Without holds there are no renewals, so the `Ping`
     /// proof is used.
     pub(super) fn effective_lease_deadline(&self) -> Option<Instant> {
         if self.holds.is_empty() { self.lease.ping_deadline() } else { self.lease.deadline() }

@@ -14,6 +14,7 @@ mod identity;
 mod lease;
 mod link;
 pub(crate) mod outbox;
+mod renewal;
 mod replies;
 pub(crate) mod slots;
 mod upkeep;
@@ -44,6 +45,7 @@ use lease::Lease;
 use link::Link;
 pub(crate) use link::{Handshake, HandshakeOutcome};
 use outbox::{Entry, Limits, Outbox, Target};
+use renewal::Renewals;
 use slots::{Completion, SlotId, Slots};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,6 +87,7 @@ pub(crate) struct Session {
     pub(crate) watches: Registry,
     cleanup: CleanupQueue,
     lease: Lease,
+    renewals: Renewals,
     pub(crate) holds: Holds,
     pub(crate) credentials: Credentials,
     /// The driver's most recent clock reading.
@@ -117,6 +120,7 @@ impl Session {
             watches: Registry::default(),
             cleanup: CleanupQueue::default(),
             lease: Lease::new(config.lease_proof, config.lease_margin),
+            renewals: Renewals::default(),
             holds: Holds::default(),
             credentials: Credentials::new(&config.auth),
             clock: Instant::now(),

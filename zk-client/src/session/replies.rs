@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 use zk_proto::jute::Writer;
-use zk_proto::{ErrorCode, OpCode, Reader, ReplyHeader, WatcherEvent, Zxid, xid};
+use zk_proto::{ErrorCode, OpCode, Reader, ReplyHeader, WatcherEvent, Zxid, confirmation, xid};
 
 use super::link::is_committed_write;
 use super::outbox::{Entry, Target};
@@ -20,7 +20,7 @@ impl Session {
         match header.xid {
             xid::EVENT => return self.on_event(header.zxid, &mut reader),
             xid::PING => {
-                let Some(sent) = self.link.ping_sent.take() else {
+                let Some(sent) = self.link.pings.pop_front() else {
                     return Err("unexpected ping reply".to_owned());
                 };
                 self.prove_alive(sent, now, false);
@@ -29,6 +29,7 @@ impl Session {
                 }
                 return Ok(());
             }
+            confirmation::XID => return self.on_confirmation(header.err, &mut reader),
             xid::AUTH => return self.on_auth(header.err),
             _ => {}
         }
@@ -74,6 +75,19 @@ impl Session {
         if !self.link.read_only {
             self.lease.answered(sent, now, committed);
         }
+        if committed {
+            self.renewals.committed();
+        }
+    }
+
+    fn on_confirmation(&mut self, code: ErrorCode, reader: &mut Reader<'_>) -> Result<(), String> {
+        let token = reader.i64().map_err(|e| format!("session confirmation: {e}"))?;
+        if code == ErrorCode::OK
+            && let Some(sent) = self.renewals.confirmed(token, &self.lease)
+        {
+            self.lease.confirmed(sent);
+        }
+        Ok(())
     }
 
     fn on_reply(&mut self, entry: Entry, code: ErrorCode, zxid: Zxid, body: Bytes, now: Instant) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use zk_proto::jute::Writer;
-use zk_proto::{ErrorCode, MultiOp, OpCode, Reader, Request, Response, SessionId, Stat, xid};
+use zk_proto::{ErrorCode, MultiOp, OpCode, Reader, Request, Response, SessionId, Stat, confirmation, xid};
 
 use super::cleanup::{Job, Step};
 use super::outbox::Target;
@@ -30,23 +30,31 @@ impl Session {
             return;
         }
         self.outbox.admit_parked();
-        self.write_lease(now);
+        self.renew_lease(now);
         self.start_cleanup(now);
         self.check_close(now);
     }
 
     /// When [`upkeep`](Self::upkeep) is next due.
     pub(crate) fn deadline_up(&self) -> Option<Instant> {
-        let lease = self.holds.next_renewal.filter(|_| self.lease_path().is_some());
+        let lease = self.lease_path().map(|_| {
+            let request = self.renewals.request_due(&self.lease, self.clock);
+            self.renewals.write_due(&self.lease, self.clock).map_or(request, |write| write.min(request))
+        });
         let cleanup = self.cleanup.next_retry().filter(|_| !self.link.read_only);
         [lease, cleanup, self.close_deadline()].into_iter().flatten().min()
+    }
+
+    /// When to leave a server that does not renew the lease. The driver first reads what has arrived.
+    pub(crate) fn failover_deadline(&self) -> Option<Instant> {
+        self.lease_path().and_then(|_| self.renewals.failover_due(&self.lease))
     }
 
     /// Keeps the session alive on an idle connection.
     pub(crate) fn ping(&mut self, now: Instant) {
         self.detect_suspend(now);
-        if self.link.ping_sent.is_none() {
-            self.link.ping_sent = Some(now);
+        if self.link.pings.is_empty() {
+            self.link.pings.push_back(now);
             self.outbox.push_raw(xid::PING, OpCode::Ping, |_| {});
         }
     }
@@ -72,21 +80,31 @@ impl Session {
     }
 
     fn lease_path(&self) -> Option<&Arc<str>> {
-        let needed = self.lease.needs_writes() && !self.link.read_only;
+        let needed = self.lease.needs_renewals() && !self.link.read_only;
         self.holds.any_path(self.identity.id).filter(|_| needed)
     }
 
-    /// Proves the session alive with a small committed write, see [`Lease::next_write`](super::lease::Lease::next_write).
-    fn write_lease(&mut self, now: Instant) {
-        if self.holds.next_renewal.is_some_and(|at| at > now) {
+    /// Sends the [renewals](super::renewal) that are due.
+    fn renew_lease(&mut self, now: Instant) {
+        if self.lease_path().is_none() {
             return;
         }
-        let Some(path) = self.lease_path().cloned() else { return };
+        let must_write =
+            |session: &Self| session.renewals.write_due(&session.lease, now).is_some_and(|at| at <= now);
+        // Every write comes with a request, so that the two share one schedule.
+        if self.renewals.request_due(&self.lease, now) > now && !must_write(self) {
+            return;
+        }
         if let Some(metrics) = &self.config.metrics {
             metrics.lease_slack(self.lease_deadline(now).saturating_duration_since(now));
         }
-        self.holds.next_renewal = Some(self.lease.next_write(now));
         self.detect_suspend(now);
+        // Earlier pings may be unanswered, because their replies wait for pending writes.
+        let token = self.renewals.request(&self.lease, now);
+        self.link.pings.push_back(now);
+        self.outbox.push_raw(xid::PING, OpCode::Ping, |w| confirmation::encode_request(token, w));
+        let Some(path) = self.lease_path().filter(|_| must_write(self)).cloned() else { return };
+        self.renewals.wrote(&self.lease, now);
         // A failed check is committed too, so it renews the lease equally well.
         let request = Request::Multi(vec![MultiOp::Check { path: (&*path).into(), version: -1 }]);
         let _ = self.outbox.push(OpCode::Multi, Target::Lease, None, now, |w| request.encode(w));
@@ -95,12 +113,7 @@ impl Session {
     /// Starts renewing the lease for the node at the absolute `path`.
     pub(crate) fn hold(&mut self, path: Arc<str>, session: SessionId) -> u64 {
         if self.holds.is_empty() {
-            // The node was usually just created, and that write has renewed the lease. Deferring the first
-            // renewal makes short holds free.
-            let now = Instant::now();
-            let proven = self.lease_deadline(now).saturating_duration_since(now);
-            self.holds.next_renewal =
-                (proven > self.identity.timeout / 4).then(|| now + self.identity.timeout / 12);
+            self.renewals.hold_started(&self.lease, Instant::now());
         }
         self.driver.wake();
         self.holds.add(path, session)

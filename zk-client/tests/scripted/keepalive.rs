@@ -217,7 +217,7 @@ async fn dropping_the_close_future_does_not_cancel_the_close() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn held_leases_are_renewed_by_writes() {
+async fn unconfirmed_leases_are_renewed_by_writes() {
     let (zk, mut peer, _listener) = connected().await;
     let start = Instant::now();
     assert!(zk.lease_deadline() > start, "creating the session starts the lease");
@@ -228,9 +228,13 @@ async fn held_leases_are_renewed_by_writes() {
         assert_eq!(write.op, OpCode::Multi);
         writes.push(start.elapsed().as_secs());
     }
-    assert_eq!(writes, [1, 2, 4, 5, 7, 8], "one write per eighth of the session timeout");
+    assert_eq!(
+        writes,
+        [4, 6, 7, 9, 10, 12],
+        "one write per eighth of the timeout, once one can prove a ping"
+    );
     sleep(Duration::from_millis(1)).await;
-    // The last write confirms the message sent at 4 s.
+    // The last write confirms the message sent at 7.5 s.
     let left = zk.lease_deadline() - Instant::now();
     assert!(left > SESSION_TIMEOUT * 2 / 5 && left < SESSION_TIMEOUT, "{left:?}");
     drop(hold);

@@ -125,6 +125,11 @@ impl Received {
         Request::decode(self.op, &mut Reader::new(&self.frame[8..])).expect("a valid request")
     }
 
+    /// What follows the request header.
+    pub fn body(&self) -> &[u8] {
+        &self.frame[8..]
+    }
+
     /// Length of the frame without its length prefix.
     pub fn len(&self) -> usize {
         self.frame.len()
@@ -165,6 +170,11 @@ impl Peer {
         timeout: Duration,
         read_only: bool,
     ) {
+        self.write(&Self::connect_bytes(session_id, timeout, read_only)).await;
+    }
+
+    /// The bytes of a connect response.
+    pub fn connect_bytes(session_id: SessionId, timeout: Duration, read_only: bool) -> Vec<u8> {
         let response = ConnectResponse {
             protocol_version: 0,
             timeout_ms: timeout.as_millis() as i32,
@@ -174,7 +184,7 @@ impl Peer {
         };
         let mut out = Vec::new();
         frame(&mut out, |w| response.encode(w));
-        self.write(&out).await;
+        out
     }
 
     /// Completes the handshake for a new session.
