@@ -4,6 +4,8 @@
 
 #[path = "live/basic.rs"]
 mod basic;
+#[path = "live/leases.rs"]
+mod leases;
 #[path = "live/restart.rs"]
 mod restart;
 #[path = "live/sessions.rs"]
