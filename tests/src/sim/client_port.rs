@@ -333,7 +333,8 @@ impl Simulation {
             self.send_to_client(link, ToClient::Frames(out));
             return;
         }
-        if !write && !is_holding && conn.pending.is_empty() && op != OpCode::Sync {
+        let confirms = op == OpCode::Ping && zk_proto::confirmation::decode_request(body).is_some();
+        if !write && !is_holding && conn.pending.is_empty() && op != OpCode::Sync && !confirms {
             let mut out = Vec::new();
             let tree = process.shared.tree.read();
             let providers = Providers::default();

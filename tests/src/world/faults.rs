@@ -2,7 +2,7 @@
 //!
 //! During [`Phase::Faulty`], the [`FaultInjector`] picks a random fault and a random client process at the rates
 //! in the run's plan. It also plays the operator, who expires sessions and deletes nodes that a recipe is using.
-//! Faults of the servers themselves are injected by the server simulator, [`crate::sim`].
+//! Except for [`Isolation`], faults of the servers themselves are injected by the server simulator, [`crate::sim`].
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -14,6 +14,7 @@ use zk_server::tree::{NodeIdx, Tree};
 
 use super::env::{Env, Phase, Process};
 use super::gate_faults::GateFaults;
+use super::isolation::Isolation;
 use super::models::Model;
 use super::network::{Network, Partition};
 use super::transport::ConnectBehavior;
@@ -32,6 +33,7 @@ pub(super) enum FaultKind {
     Expire,
     Delete,
     Gate,
+    Isolate,
 }
 
 /// Schedules faults, injects them, and undoes the temporary ones.
@@ -46,6 +48,7 @@ pub(super) struct FaultInjector {
     restart_at: Vec<Micros>,
     operator: Operator,
     gate_faults: GateFaults,
+    isolation: Isolation,
     /// The number of faults injected so far.
     pub count: u64,
 }
@@ -63,6 +66,7 @@ impl FaultInjector {
             restart_at,
             operator: Operator::default(),
             gate_faults: GateFaults::default(),
+            isolation: Isolation::default(),
             count: 0,
         }
     }
@@ -76,6 +80,7 @@ impl FaultInjector {
             .chain(accept_again_at)
             .chain(self.restart_at.iter().copied())
             .chain(gate_faults)
+            .chain(self.isolation.next_due())
             .min()
     }
 
@@ -93,6 +98,7 @@ impl FaultInjector {
         for _ in self.restart_at.len()..before {
             env.start_process(model);
         }
+        self.isolation.poll(&env, now);
         self.operator.poll(&env, network).map_err(|violation| violation.0)?;
         if env.phase() > Phase::Faulty {
             return Ok(());
@@ -118,6 +124,7 @@ impl FaultInjector {
             (faults.expire, FaultKind::Expire),
             (faults.delete, FaultKind::Delete),
             (faults.gate, FaultKind::Gate),
+            (faults.isolate, FaultKind::Isolate),
         ];
         // Choose a kind with a probability proportional to its rate.
         let mut weight_left = self.rng.f64() * faults.total();
@@ -223,6 +230,9 @@ impl FaultInjector {
                 }
             }
             FaultKind::Gate => self.gate_faults.close_random_gate(&env, process, now, &mut self.rng),
+            FaultKind::Isolate => {
+                self.isolation.begin(&env, now, &mut self.rng).map_err(|violation| violation.0)?
+            }
             FaultKind::Delete => {
                 let mut nodes =
                     env.sim.borrow().with_newest_tree(|tree| model.deletable_nodes(tree)).unwrap_or_default();
@@ -252,6 +262,7 @@ impl FaultInjector {
     /// to start now.
     pub fn heal(&mut self, network: &mut Network) -> Result<(), String> {
         let env = self.env.clone();
+        self.isolation.poll(&env, Micros::MAX);
         env.sim.borrow_mut().heal_servers();
         self.operator.pending_deletions.clear();
         self.gate_faults = GateFaults::default();

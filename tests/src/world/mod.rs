@@ -26,6 +26,7 @@
 //! | `network` | carries frames between clients and servers, with delays and broken connections |
 //! | `faults` | schedules and injects client faults; the operator |
 //! | `gate_faults` | pauses a recipe at a named await point and injects a fault there |
+//! | `isolation` | cuts a server off from the other servers, while its clients still reach it |
 //! | `cancellation` | drops futures before they complete |
 //! | `panics` | turns a panic in any task into a failure |
 //! | `holder_checker` | checks mutual exclusion and fencing |
@@ -41,6 +42,7 @@ mod env;
 mod faults;
 mod gate_faults;
 pub mod holder_checker;
+mod isolation;
 pub mod models;
 mod network;
 mod panics;

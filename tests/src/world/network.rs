@@ -199,6 +199,8 @@ impl Network {
                 Err(_) => format!("p{} -> malformed request", link.process),
             });
             let is_ping = header.is_ok_and(|header| header.op == OpCode::Ping as i32);
+            let is_plain = is_ping && env.plan.plain_servers.contains(&conn.server);
+            let frame = if is_plain { frame.slice(..RequestHeader::WIRE_LEN) } else { frame };
             let should_break = env.phase() == Phase::Faulty && !is_ping && {
                 env.rng.borrow_mut().f64() < env.plan.faults.break_at_request
             };

@@ -33,6 +33,8 @@ pub struct FaultRates {
     pub cancel: f64,
     /// A process is paused at a named await point in the recipe, and one of the other faults hits it there.
     pub gate: f64,
+    /// A server is cut off from the other servers, but not from its clients.
+    pub isolate: f64,
 }
 
 impl FaultRates {
@@ -55,12 +57,20 @@ impl FaultRates {
             cancel: rate(0.6),
             // Drawn last, in `Plan::from_seed`.
             gate: 0.0,
+            isolate: 0.0,
         }
     }
 
     /// The sum of the per-minute rates, which excludes the two probabilities.
     pub(super) fn total(&self) -> f64 {
-        self.reset + self.partition + self.refuse + self.crash + self.expire + self.delete + self.gate
+        self.reset
+            + self.partition
+            + self.refuse
+            + self.crash
+            + self.expire
+            + self.delete
+            + self.gate
+            + self.isolate
     }
 }
 
@@ -88,6 +98,9 @@ pub struct Plan {
     /// Whether the recipe's directories start with almost all sequence numbers used, so that the run exhausts
     /// them.
     pub exhaust_sequence: bool,
+    /// The servers, by index, that ignore requests for a session confirmation, as Apache's do. Their clients prove
+    /// their leases by writes.
+    pub plain_servers: Vec<usize>,
     /// The configuration and fault rates of the simulated servers.
     pub servers: Params,
 }
@@ -107,6 +120,7 @@ impl Plan {
             latency_us: (0, 1000),
             faults: FaultRates::default(),
             exhaust_sequence: false,
+            plain_servers: Vec::new(),
             servers: Params {
                 voters: 1,
                 clients: 0,
@@ -176,6 +190,20 @@ impl Plan {
             ..base
         };
         plan.faults.gate = *rng.choice(&[0.0, 0.0, 10.0, 30.0]).unwrap_or(&0.0);
+        if rng.bool() {
+            plan.plain_servers = (0..voters).filter(|_| rng.u8(0..3) > 0).collect();
+        }
+        if voters > 1 && relies_on_leases(recipe) && rng.u8(0..4) > 0 {
+            plan.faults.isolate = 20.0;
+            // Long enough for an isolated server to outlast the sessions of its clients.
+            plan.servers.sync_limit = 25;
+        }
         plan
     }
+}
+
+/// Whether the recipe's model checks that holders exclude each other.
+fn relies_on_leases(recipe: Recipe) -> bool {
+    use Recipe::{Election, Latch, Lock, LockOptions, Multi, Mutex, Rw, Semaphore, Single};
+    matches!(recipe, Lock | LockOptions | Latch | Election | Rw | Single | Semaphore | Mutex | Multi)
 }

@@ -262,7 +262,9 @@ pub(super) async fn hold_briefly(
     is_held: impl Fn() -> bool,
     ignore_loss: bool,
 ) -> bool {
-    let hold_time = sleep(actor.random_duration(if ignore_loss { 8000 } else { 2000 }));
+    // A wrong lease from an isolated server shows only if the hold outlasts the session.
+    let is_long = ignore_loss || !actor.is_healthy() && actor.env.plan.faults.isolate > 0.0;
+    let hold_time = sleep(actor.random_duration(if is_long { 8000 } else { 2000 }));
     tokio::select! {
         biased;
         reason = lost, if !ignore_loss => {
