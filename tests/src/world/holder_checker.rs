@@ -4,6 +4,7 @@
 //! - an exclusive holder never overlaps another holder;
 //! - fencing tokens increase from one exclusive holder to the next;
 //! - fenced writes commit in token order;
+//! - no server expires the session of a holder whose lease is valid;
 //! - a holder whose node is gone notices within the session timeout.
 //!
 //! The *operator* is the explorer's simulated administrator, who deletes nodes and expires sessions as faults.
@@ -14,6 +15,7 @@ use std::future::IntoFuture;
 use std::rc::{Rc, Weak};
 
 use zk_client::{Error, MultiResult};
+use zk_proto::{SessionId, Zxid};
 use zk_recipes::Held;
 
 use super::env::{Actor, Env};
@@ -29,6 +31,8 @@ struct Holder {
     is_held: Box<dyn Fn() -> Option<bool>>,
     /// When the checker first saw that the node was gone while the guard still reported ownership.
     node_missing_since: Option<Micros>,
+    /// The session that owns the node, and a zxid at which it existed.
+    owner: Option<(SessionId, Zxid)>,
 }
 
 /// Which other holders may coexist with a holder.
@@ -96,6 +100,9 @@ impl HolderChecker {
             }
             *highest = Some((token, name.clone()));
         }
+        let owner = actor.env.stat(&path).flatten().map(|stat| SessionId(stat.ephemeral_owner));
+        let owner = owner.filter(|&owner| owner == actor.client().session_id() && owner != SessionId::NONE);
+        let owner = owner.zip(actor.env.last_zxid());
         self.holders.borrow_mut().push(Holder {
             name,
             token,
@@ -103,6 +110,7 @@ impl HolderChecker {
             mode,
             is_held: Box::new(move || weak.upgrade().map(|guard| guard.is_held())),
             node_missing_since: None,
+            owner,
         });
         if let Err(text) = self.check(&actor.env) {
             actor.env.violation(text);
@@ -180,6 +188,12 @@ impl HolderChecker {
             let holders = self.holders.borrow();
             let held = self.valid_holders(&holders, env);
             for (at, a) in held.iter().enumerate() {
+                if a.owner.is_some_and(|(session, zxid)| has_timed_out(env, session, zxid)) {
+                    return Err(format!(
+                        "lease violated: the session of {} expired while it held {}",
+                        a.name, a.path
+                    ));
+                }
                 for b in &held[at + 1..] {
                     if a.mode == HoldMode::Exclusive || b.mode == HoldMode::Exclusive {
                         let describe = |h: &Holder| {
@@ -217,4 +231,11 @@ impl HolderChecker {
         }
         Ok(())
     }
+}
+
+/// Whether a session that existed at `zxid` is gone, although the operator did not expire it.
+fn has_timed_out(env: &Env, session: SessionId, zxid: Zxid) -> bool {
+    env.sim.borrow().with_newest_tree(|tree| tree.has_session(session.0)) == Some(false)
+        && env.last_zxid() >= Some(zxid)
+        && !env.expired_sessions.borrow().contains(&session)
 }

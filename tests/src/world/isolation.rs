@@ -21,14 +21,19 @@ impl Isolation {
         self.current.map(|(_, until)| until)
     }
 
-    /// Cuts off a random server, unless one is cut off already.
+    /// Cuts off the server of a likely holder, unless one is cut off already.
     pub fn begin(&mut self, env: &Env, now: Micros, rng: &mut Rng) -> Result<(), Violation> {
         if self.current.is_some() {
             return Ok(());
         }
         let timeout = env.plan.session_timeout_ms * 1000;
         let servers = 1..=env.plan.servers.servers();
-        let (server, duration) = (rng.usize(servers.clone()), rng.u64(timeout / 2..3 * timeout));
+        // Only holders renew their leases.
+        let holder = env.live_processes().into_iter().max_by_key(|process| process.client.lease_deadline());
+        let Some(server) = holder.and_then(|holder| env.connections.server_of(holder.id)) else {
+            return Ok(());
+        };
+        let (server, duration) = (server + 1, rng.u64(timeout / 2..3 * timeout));
         env.trace(|| format!("server {server} is cut off from the others for {} ms", duration / 1000));
         self.current = Some((server, now + duration));
         set_blocked(env, server, true);

@@ -86,6 +86,12 @@ impl Connections {
         state.conns.iter().filter(|(_, conn)| !conn.dropped).map(|(id, conn)| (*id, conn.process)).collect()
     }
 
+    /// The index of the server to which a process is connected.
+    pub fn server_of(&self, process: usize) -> Option<usize> {
+        let state = self.state.lock();
+        state.conns.values().find(|conn| conn.process == process && !conn.dropped).map(|conn| conn.server)
+    }
+
     /// Changes a connection and wakes the task that is reading from it.
     fn update_and_wake(&self, conn: usize, change: impl FnOnce(&mut Conn)) {
         let waker = match self.state.lock().conns.get_mut(&conn) {
