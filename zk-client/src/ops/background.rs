@@ -47,9 +47,9 @@ impl Client {
         }))
     }
 
-    /// Renews the [lease](Client::lease_deadline) until the returned hold is dropped. Renewal is a committed
-    /// `multi[check(path, -1)]`, sent eight to twelve times per session timeout and shared by all holds of
-    /// the client. Nothing is written with [`LeaseProof::Ping`](crate::LeaseProof).
+    /// Renews the [lease](Client::lease_deadline) until the returned hold is dropped. Renewal is a ping that the
+    /// leader confirms, or else a committed `multi[check(path, -1)]`; see [`LeaseProof`](crate::LeaseProof). All
+    /// holds of the client share it.
     ///
     /// `path` is a node that the caller owns. The hold belongs to the pinned session, or to the current one.
     pub fn hold_lease(&self, path: &str) -> LeaseHold {

@@ -4,7 +4,7 @@ use zk_proto::{ErrorCode, OpCode, Request, xid};
 use zk_server::Server;
 use zk_server::config::{Config, Overrides, ServerConfig};
 use zk_test_support::wait_until;
-use zk_test_support::wire::{body, create, encode, encode_connect, get, new_session, set};
+use zk_test_support::wire::{auth, body, create, encode, encode_connect, get, new_session, set};
 
 use crate::{connect, four_letter_word, open_session, server};
 
@@ -157,4 +157,25 @@ fn large_requests_are_limited_by_the_bytes_in_flight() {
     wire.send_request(&set("/n", &too_large));
     assert!(wire.recv().is_none());
     wire.reattach(server.connect_string()).expect("the session survives").ok(&set("/n", &fits));
+}
+
+/// Otherwise the server would stop hearing from a lease holder whose write waits for a stalled disk.
+#[test]
+fn pings_queued_after_a_stalled_write_do_not_stop_the_connection() {
+    // The log syncs only pairs of transactions.
+    let mut config = ServerConfig::from(config());
+    (config.flush_delay_ms, config.max_batch_size) = (Some(600_000), Some(2));
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::builder().server_config(config).data_dir(dir.path()).start().unwrap();
+    let [mut wire, mut other] = std::thread::scope(|scope| {
+        [(); 2].map(|()| scope.spawn(|| open_session(&server))).map(|opening| opening.join().unwrap())
+    });
+    let mut frames = vec![encode(1, OpCode::Create, &body(&create("/a", b"", 0)))];
+    frames.extend(vec![encode(xid::PING, OpCode::Ping, &[]); 1_000]);
+    frames.push(encode(xid::AUTH, OpCode::Auth, &body(&auth("digest", b"a:b"))));
+    wire.send_raw(&frames.concat());
+    assert_eq!(wire.reply().xid, xid::AUTH, "its reply overtakes the others, so it shows that all were read");
+    other.ok(&create("/b", b"", 0));
+    assert_eq!(wire.reply().xid, 1);
+    (0..1_000).for_each(|_| assert_eq!(wire.reply().xid, xid::PING));
 }

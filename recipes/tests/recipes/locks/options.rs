@@ -285,13 +285,10 @@ async fn same_path_under_two_chroots_is_two_locks() {
 #[tokio::test]
 async fn strict_holder_also_loses_the_lock_at_its_lease_deadline() {
     let (server, session) = (TestServer::start().unwrap(), Duration::from_secs(60));
-    let zk = server.client().session_timeout(session).await.unwrap();
+    // With this margin, the lease expires before the client gives up on its connection.
+    let zk = server.client().session_timeout(session).lease_margin(session / 2).await.unwrap();
     let lock = DistributedLock::builder(&zk, "/strict").on_suspend(OnSuspend::Strict).build();
     let guard = lock.acquire().await.unwrap();
-    // Advance until the lease will expire before the read timeout (two thirds of the session timeout).
-    while guard.held_until() > Instant::now() + session.mul_f64(0.5) {
-        fast_forward(&[&zk], session / 20).await;
-    }
     server.pause();
     while Instant::now() < guard.held_until() {
         stall(session / 20).await;

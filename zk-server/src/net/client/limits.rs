@@ -64,6 +64,9 @@ pub(super) const PENDING_COST_MAX: u32 = 4 << 20;
 /// Minimum charge of a deferred read. It limits their number, because other clients may grow the nodes meanwhile.
 pub(super) const DEFERRED_READ_COST: u32 = 128 << 10;
 
+/// Charge of a deferred ping, whose reply has a fixed size. A lease holder keeps sending pings while its write is stalled.
+pub(super) const DEFERRED_PING_COST: u32 = 1 << 10;
+
 /// How long one connection may hold the tree's read lock before yielding.
 pub(super) const TREE_LOCK_MAX_US: u64 = 1_000;
 

@@ -21,7 +21,7 @@ use super::batch::reply;
 use super::conn::Phase;
 use super::deliver::TreeGuard;
 use super::fault::Fault;
-use super::limits::{DEFERRED_READ_COST, PENDING_COST_MAX};
+use super::limits::{DEFERRED_PING_COST, DEFERRED_READ_COST, PENDING_COST_MAX};
 use super::pending::PendingRequest;
 use super::{FourLetterRequest, IoThread, Serving};
 use crate::admin::metrics::{Counter, Summary};
@@ -280,6 +280,7 @@ impl<'a> IoThread<'a> {
     /// not the client is reading, so back-pressure has to be applied before the read is submitted.
     fn deferred_read_cost(&self, op: OpCode, body: &[u8], largest_write: u32, locked: Option<&Tree>) -> u32 {
         let reply_bytes = match op {
+            OpCode::Ping => return DEFERRED_PING_COST.saturating_add(body.len() as u32),
             OpCode::GetData => match Request::decode(op, &mut Reader::new(body)) {
                 Ok(Request::GetData { path, .. }) => {
                     let size = |tree: &Tree| {
