@@ -170,6 +170,20 @@ def stalled_lock(role, *lines):
             expect(holder.returncode is None, f"zk lock on {'the hung' if member is members[role] else 'another'} member {outcome}")
 
 
+def hung_member_is_named():
+    """`zk status` still names a hung disk after its member has left the quorum."""
+    with serving(THREE, "initLimit=2", "syncLimit=2") as ensemble:
+        leader, hung, _ = ensemble.roles()
+        with writing([leader], **STEADY):
+            hung.delay_syncs(HUNG)
+            time.sleep(15)
+            addresses = ",".join(member.address() for member in ensemble.servers)
+            command = [ZK, "status", "--connect", addresses]
+            status = subprocess.run(command, capture_output=True, text=True, check=False).stdout
+            hung.delay_syncs(5)
+        expect("has a stalled disk" in status and "is not part of a quorum" in status, status)
+
+
 def resume_session():
     """With syncs of 2.5 s, an idle Curator client with a 6 s session survives the death of its follower."""
     with serving(THREE) as ensemble:
@@ -352,6 +366,7 @@ SCENARIOS = {
     "hung-follower": [hung_disk, FOLLOWER, 8],
     "lock-hung-leader": [stalled_lock, LEADER],
     "lock-hung-follower": [stalled_lock, FOLLOWER, "syncLimit=10"],
+    "hung-member-is-named": [hung_member_is_named],
     "resume-session": [resume_session],
     "slow-leader": [slow_leader],
     "no-flapping": [no_flapping],

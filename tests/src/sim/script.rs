@@ -125,11 +125,9 @@ impl Simulation {
     /// Whether a leader that was told to stop, and is handing over, would exit now. This mirrors `before_shutdown` in
     /// the production shell, which the simulator does not run.
     pub fn may_exit(&self, server: usize, asked_at: Micros) -> bool {
-        let is_needed = self.nodes[server - 1]
-            .process
-            .as_ref()
-            .is_some_and(|process| process.member.is_needed_by_leader());
-        self.now >= asked_at + 4 * SECOND || self.is_serving(server) && !self.is_leader(server) && !is_needed
+        let Some(process) = &self.nodes[server - 1].process else { return true };
+        self.now >= asked_at + process.member.longest_stay_ms() * (SECOND / 1000)
+            || self.is_serving(server) && !self.is_leader(server) && !process.member.is_needed_by_leader()
     }
 
     /// Suspends or resumes a server's process.

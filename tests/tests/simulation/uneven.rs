@@ -196,6 +196,19 @@ fn a_leader_whose_disk_is_slow_or_hangs_is_replaced_once() {
 }
 
 #[test]
+fn a_handover_that_would_disconnect_the_leaders_clients_waits_for_a_minute() {
+    with_servers(ensemble(3, 0), |sim| {
+        let mut writer = Writer::connect(sim, 1)?;
+        sim.set_sync_time_ms(3, 400);
+        writer.write_for(sim, 55_000)?;
+        assert_eq!(sim.epochs(), 1);
+        writer.write_for(sim, 15_000)?;
+        assert!(sim.epochs() == 2 && !sim.is_leader(3), "{}", sim.describe());
+        Ok(())
+    });
+}
+
+#[test]
 fn a_leader_stays_if_all_disks_are_slow_or_its_own_stalls_briefly() {
     with_servers(with_leader_timeout(ensemble(3, 0)), |sim| {
         let mut writer = Writer::connect(sim, 1)?;
@@ -264,9 +277,12 @@ fn resuming_a_session_waits_for_no_disk() {
 #[test]
 fn terminating_the_leader_beside_a_slow_follower_takes_one_election_and_closes_no_connection() {
     // A leader checks its quorum once per tick.
-    for (tick_ms, server) in [(400, 2), (400, 1), (2000, 2), (2000, 1)] {
+    // At 1.5 s, the follower takes too long to rejoin for its own connections to be held.
+    for (tick_ms, server, sync_ms) in
+        [(400, 2, 150), (400, 1, 150), (2000, 2, 150), (2000, 1, 150), (2000, 2, 1500)]
+    {
         with_servers(Params { tick_ms, ..ensemble(3, 0) }, |sim| {
-            sim.set_sync_time_ms(1, 150);
+            sim.set_sync_time_ms(1, sync_ms);
             let mut writer = Writer::connect(sim, server)?;
             writer.write_for(sim, 200)?;
             terminate(sim, 3, |sim| writer.step(sim, true))?;

@@ -45,11 +45,11 @@ fn members(survey: &Survey, report: &mut Report) {
             let step =
                 "start it. If it is running, pass its reachable address in --connect, with --no-discover";
             report.error(CHECK, format!("{name} is unreachable: {error}"), step);
+        } else if let Some(disk @ DiskProblem::Stalled(_)) = disk {
+            report.error(CHECK, disk.describe(&name), "repair its disk before you stop any other member");
         } else if !srvr.is_serving() {
             let step = "wait for it to join, or read its log and run `zk doctor --config` on its machine";
             report.error(CHECK, format!("{name} is not part of a quorum"), step);
-        } else if let Some(disk @ DiskProblem::Stalled(_)) = disk {
-            report.error(CHECK, disk.describe(&name), "repair its disk before you stop any other member");
         } else if !member.in_sync && survey.leader().is_some() {
             let message = format!("{name} did not catch up with the leader within the probe timeout");
             report.error(CHECK, message, "run again; if it still lags, check its disk and network");
@@ -349,6 +349,11 @@ pub fn safe_to_stop(survey: &Survey, rollback: bool) -> Result<Vec<&Member>, &'s
         ensemble.is_quorum(&ids.iter().copied().filter(|id| Some(*id) != member.id).collect())
     };
     let mut safe: Vec<_> = survey.members.iter().filter(is_spare).collect();
+    // Without a fast member, the quorum would wait for the slow one.
+    let is_slow = |m: &Member| DiskProblem::of(&m.srvr, survey.members.iter().map(|m| &m.srvr)).is_some();
+    if safe.iter().any(|member| is_slow(member) && member.srvr.role != "observer") {
+        safe.retain(|member| is_slow(member) || member.srvr.role == "observer");
+    }
     safe.sort_by_key(|m| (m.is_apache() == rollback, m.srvr.is_leader(), m.srvr.role != "observer"));
     if safe.is_empty() { Err("the quorum needs every voter") } else { Ok(safe) }
 }

@@ -201,7 +201,10 @@ impl StatusArgs {
             });
             let name = id.map_or(host.to_string(), |id| format!("server {id} ({host})"));
             match disk {
-                Some(disk @ DiskProblem::Stalled(_)) => problem = problem.or(Some(disk.describe(&name))),
+                Some(disk @ DiskProblem::Stalled(_)) => {
+                    let stall = disk.describe(&name);
+                    problem = Some(problem.map_or(stall.clone(), |effect| format!("{stall}; {effect}")));
+                }
                 slow => warnings.extend(slow.map(|disk| disk.describe(&name))),
             }
             members.push(MemberStatus {

@@ -239,6 +239,19 @@ fn stalled_and_lagging_members_are_errors() {
 }
 
 #[test]
+fn only_the_member_with_a_slow_disk_is_safe_to_stop() {
+    let diagnosis = scripted(&[(0, "3.9.5-abc", ZK_SERVER), (3, "Mode:", "Log latency: 200\nMode:")], &[]);
+    diagnosis.expect("members", "warning", "has a slow disk");
+    assert_eq!(diagnosis.report["stop"]["safe"], json!([3]));
+}
+
+#[test]
+fn a_stalled_disk_is_named_after_its_member_has_left_the_quorum() {
+    let edit = (1, "Mode: follower", "not currently serving requests\nLog latency: 31000");
+    scripted(&[edit], &[]).expect("members", "error", "has a stalled disk");
+}
+
+#[test]
 fn the_order_of_stopping_follows_the_direction_and_the_quorum_rules() {
     let safe = |edits: &[_], args: &[_]| scripted(edits, args).exits(0).report["stop"]["safe"].clone();
     let migrated = [(1, "3.9.5-abc", ZK_SERVER)];

@@ -2,7 +2,7 @@
 
 use zk_proto::{ErrorCode, Zxid};
 
-use super::{Member, MemberShell, Next, Now, Phase};
+use super::{Member, MemberShell, Next, Now, Phase, Serving};
 use crate::txn::{self, Txn, TxnHeader, kind};
 use crate::zab::election::Vote;
 use crate::zab::leader::{HandoverRefusal, HandoverStep};
@@ -34,6 +34,15 @@ impl Member {
         let is_released =
             matches!(&self.phase, Phase::Learning(learner) if learner.notice().has_other_quorum);
         !is_released && self.configs.committed().is_quorum(&self.connections.connected().collect())
+    }
+
+    /// How long a stopping leader stays in all while its successor needs it, in ms. A successor without the extensions
+    /// never says that it has another quorum, so waiting long for it would delay every shutdown.
+    pub fn longest_stay_ms(&self) -> u64 {
+        match &self.phase {
+            Phase::Learning(learner) if learner.is_extended() && self.serving == Serving::Yes => 20_000,
+            _ => 4_000,
+        }
     }
 
     /// Starts a handover if the epoch's zxids run out, or if this leader's log stays slow.

@@ -320,8 +320,12 @@ impl Member {
         self.drain_upstream(now, shell);
         self.advance_handover(now, shell);
         // A tree from a leader is not in the log until it is installed, which is not the log's latency.
-        let appended =
-            if is_serving(self.replica.role()) { self.history.last() } else { self.progress.durable() };
+        // Without a leader, only the write that was already pending is therefore timed.
+        let pending = self.log_timer.waiting(now.mono_ms).map(|(zxid, _)| zxid);
+        let appended = match is_serving(self.replica.role()) {
+            true => self.history.last(),
+            false => pending.filter(|zxid| *zxid <= self.history.last()).unwrap_or(self.progress.durable()),
+        };
         self.log_timer.update(now.mono_ms, appended, self.progress.durable());
     }
 

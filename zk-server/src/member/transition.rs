@@ -2,6 +2,7 @@
 
 use super::{DiskDone, DiskOp, Member, MemberShell, Next, Now, Phase, ReplicaInput, Serving, Stopping};
 use crate::replica::Upstream;
+use crate::zab::ack_timer::STALL_MS;
 use crate::zab::leader::{Elected, Leader};
 use crate::zab::learner::{self, Learner, RetryState};
 use crate::zab::{PeerState, ServerId};
@@ -90,6 +91,13 @@ impl Member {
                     _ => {}
                 }
             }
+        }
+        let stalled_ms = self.log_timer.stalled_ms(now.mono_ms);
+        if stalled_ms >= STALL_MS {
+            tracing::warn!(
+                stalled_ms,
+                "the disk has stalled; this server cannot rejoin or exit until it responds"
+            );
         }
         self.stop_observer_master(shell);
         for conn in self.links.clear() {

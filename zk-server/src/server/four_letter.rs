@@ -13,6 +13,7 @@ use crate::admin::four_letter;
 use crate::admin::mntr::mntr;
 use crate::config::FourLetterWord;
 use crate::net::FourLetterRequest;
+use crate::zab::ack_timer::STALL_MS;
 
 /// How often key and certificate files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
@@ -48,11 +49,13 @@ fn run<'scope>(scope: &'scope Scope<'scope, '_>, state: &'scope State, requests:
     }
 }
 
+/// The least log latency that a serving member reports in `srvr`.
+const SLOW_LOG_MS: u64 = 20;
+
 /// What `srvr` adds for `zk status` while a member's log is slow. Otherwise its reply has the same lines as Apache's.
-fn slow_log_lines(state: &State) -> String {
-    const SLOW_MS: u64 = 20;
+fn slow_log_lines(state: &State, least_ms: u64) -> String {
     let log = state.core.with_member(|member| member.log_status(state.core.now()));
-    let slow = log.filter(|log| log.latency_ms >= SLOW_MS);
+    let slow = log.filter(|log| log.latency_ms >= least_ms);
     slow.map(|log| format!("Log latency: {}\nLog zxid: {:#x}\n", log.latency_ms, log.durable.0))
         .unwrap_or_default()
 }
@@ -72,12 +75,15 @@ fn execute(state: &State, request: &FourLetterRequest) -> String {
             | FourLetterWord::Stmk
     );
     if mode.is_none() && requires_serving {
-        return four_letter::NOT_SERVING.into();
+        let log = if word == FourLetterWord::Srvr { slow_log_lines(state, STALL_MS) } else { String::new() };
+        return format!("{}{log}", four_letter::NOT_SERVING);
     }
     match word {
         FourLetterWord::Ruok => four_letter::RUOK.into(),
         FourLetterWord::Isro => four_letter::isro(mode).into(),
-        FourLetterWord::Srvr => four_letter::srvr(&reports::server_stats(state)) + &slow_log_lines(state),
+        FourLetterWord::Srvr => {
+            four_letter::srvr(&reports::server_stats(state)) + &slow_log_lines(state, SLOW_LOG_MS)
+        }
         FourLetterWord::Stat => {
             four_letter::stat(&reports::server_stats(state), reports::connection_stats(state, conn))
         }

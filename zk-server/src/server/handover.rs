@@ -30,7 +30,7 @@ enum TransferError {
     Refused(#[from] HandoverRefusal),
     #[error("no successor responded and caught up within a second; this server remains the leader")]
     NoResponse,
-    #[error("this server stepped down, but no leader was established within {:.1} s", .0.as_secs_f64())]
+    #[error("this server stepped down, but has not joined a new leader within {:.1} s", .0.as_secs_f64())]
     NoLeader(Duration),
 }
 
@@ -103,7 +103,9 @@ pub(super) fn before_shutdown(state: &State) {
         if state.core.with_member(expects_leader) == Some(true) {
             expected_at.set(Instant::now());
         }
-        started.elapsed() < HANDOVER_MAX && expected_at.get().elapsed() < CONNECT_MAX
+        let longest_stay =
+            Duration::from_millis(state.core.with_member(Member::longest_stay_ms).unwrap_or(0));
+        started.elapsed() < longest_stay && expected_at.get().elapsed() < CONNECT_MAX
     };
     let mut led = false;
     // Another handover or a reconfiguration may have to finish first, and this server may win the election again.

@@ -2,6 +2,9 @@
 
 use zk_proto::Zxid;
 
+/// A log is stalled if it completes no sync for this long.
+pub(crate) const STALL_MS: u64 = 1000;
+
 /// Times one proposal after another, from when it is sent to a log until that log acknowledges it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct AckTimer {

@@ -7,15 +7,17 @@ use zk_proto::Zxid;
 
 use super::Leader;
 use super::link::{Link, Step};
-use crate::zab::ack_timer::{AckTimer, is_much_slower};
+use crate::zab::ack_timer::{AckTimer, STALL_MS, is_much_slower};
 
 /// The log is slow if three quarters of at least this many measurements, over at least this time, were much slower than
 /// the followers'.
 const SLOW_SAMPLES: u32 = 5;
 const SLOW_FOR_MS: u64 = 10_000;
 
-/// The log is stalled if it completes no sync for this long.
-const STALL_MS: u64 = 1000;
+/// From this latency on, rejoining takes so long that a handover disconnects the leader's clients. The log must then be
+/// slow for longer, so that a passing problem costs them nothing.
+const VERY_SLOW_MS: u64 = 300;
+const VERY_SLOW_FOR_MS: u64 = 60_000;
 
 #[derive(Debug, Default)]
 pub(super) struct LocalLog {
@@ -52,7 +54,8 @@ impl Leader {
         let Some(window) = &mut self.log.window else { return };
         window.samples += 1;
         window.slow += u32::from(is_slow);
-        if window.samples >= SLOW_SAMPLES && now_ms >= window.since_ms + SLOW_FOR_MS {
+        let period_ms = if took_ms >= VERY_SLOW_MS { VERY_SLOW_FOR_MS } else { SLOW_FOR_MS };
+        if window.samples >= SLOW_SAMPLES && now_ms >= window.since_ms + period_ms {
             self.log.is_slow = window.slow >= window.samples - window.samples / 4;
             self.log.window = None;
         }
