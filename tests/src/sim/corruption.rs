@@ -8,6 +8,7 @@
 use std::path::{Path, PathBuf};
 
 use zk_server::storage::Fs;
+use zk_server::zab::Epoch;
 
 use super::membership::EnsembleConfig;
 use super::node::{Crash, Node};
@@ -108,6 +109,19 @@ impl Simulation {
         // Prefer the newest log, because recovery always reads it.
         let newest = files.last().filter(|name| name.starts_with("log.") && self.rng.bool());
         newest.or_else(|| self.rng.choice(&files)).map(|name| Path::new(DIR).join(name))
+    }
+
+    /// Makes a stopped voter look as if it had crashed while it proposed a new epoch. It can then join no current leader.
+    /// Random faults rarely leave this state behind, because the next election ends it.
+    pub(super) fn leave_failed_election(&mut self) {
+        let Some(Epoch(highest)) = self.nodes.iter().map(|node| node.model.accepted).max() else { return };
+        let is_intact = |node: &Node| !node.damaged && !node.has_corruption() && node.accident.is_none();
+        let mut voters = self.nodes.iter_mut().take(self.params.voters);
+        let Some(node) = voters.find(|node| node.process.is_none() && is_intact(node)) else { return };
+        if node.disk.content(Path::new(ACCEPTED)).is_some() {
+            node.model.accepted = Epoch(highest + 1);
+            node.disk.put(Path::new(ACCEPTED), node.model.accepted.to_string().into_bytes());
+        }
     }
 
     /// Repairs a corrupt `acceptedEpoch` as the server's error message tells the operator to: with the

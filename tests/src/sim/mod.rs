@@ -455,6 +455,9 @@ impl Simulation {
         if self.inconclusive {
             return Ok(());
         }
+        if self.params.seed.is_multiple_of(3) && !self.params.checks_progress {
+            self.leave_failed_election();
+        }
         self.heal();
         // Liveness: the workload continues without faults, and must make progress.
         let heal_start = self.now;
