@@ -41,7 +41,9 @@ impl FromStr for FencingToken {
         let (digits, radix) = text.strip_prefix("0x").map_or((text, 10), |digits| (digits, 16));
         let number = u64::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with('+'));
         number.map(FencingToken).ok_or_else(|| {
-            RecipeError::BadData(format!("{text:?} is not a valid fencing token; expected 26 or 0x1a"))
+            RecipeError::BadData(format!(
+                "{text:?} is not a valid fencing token; expected a number such as 26 or 0x1a"
+            ))
         })
     }
 }

@@ -262,3 +262,45 @@ async fn candidates_count_as_waiting_while_no_server_is_reachable() {
     latch.close().await.unwrap();
     gauges.reach(0, 0).await;
 }
+
+/// The sum of the waits that ended in a hold, and each reported cleanup backlog.
+#[derive(Clone, Default)]
+struct Reported(Arc<Mutex<Duration>>, Arc<Mutex<Vec<usize>>>);
+
+impl MetricsSink for Reported {
+    fn cleanup_backlog(&self, items: usize) {
+        self.1.lock().unwrap().push(items);
+    }
+
+    fn hold_started(&self, _: &'static str, _: Option<&'static str>, waited: Duration) {
+        *self.0.lock().unwrap() += waited;
+    }
+}
+
+#[tokio::test]
+async fn the_wait_for_a_single_node_lock_includes_its_failed_attempts() {
+    let (server, zk) = start().await;
+    let waited = Reported::default();
+    let other = server.client().metrics(waited.clone()).await.unwrap();
+    let first = SingleNodeLock::new(&zk, "/waited").acquire("").await.unwrap();
+    let (gate, delay) = (other.testing().close_gate("single node: watch"), Duration::from_millis(200));
+    let release = async {
+        gate.reached(1).await;
+        tokio::time::sleep(delay).await;
+        drop(gate);
+        first.release().await.unwrap();
+    };
+    let lock = SingleNodeLock::new(&other, "/waited");
+    tokio::join!(lock.acquire(""), release).0.unwrap();
+    assert!(*waited.0.lock().unwrap() >= delay);
+}
+
+#[tokio::test]
+async fn the_cleanup_backlog_returns_to_zero() {
+    let (server, _zk) = start().await;
+    let reported = Reported::default();
+    let zk = server.client().metrics(reported.clone()).await.unwrap();
+    DistributedLock::new(&zk, "/backlog").acquire().await.unwrap().release().await.unwrap();
+    zk.exists("/backlog").await.unwrap();
+    assert_eq!(*reported.1.lock().unwrap(), [1, 0]);
+}

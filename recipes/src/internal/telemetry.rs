@@ -114,6 +114,8 @@ impl HoldReporter {
         if let Some(metrics) = client.metrics() {
             metrics.hold_ended(self.kind, self.name, held, reason.name());
         }
+        // OpenTelemetry ends a span at its last exit, which would otherwise be the end of the work.
+        drop(span.enter());
         let lost = match reason {
             LossReason::Released if requested && self.is_leadership() => {
                 return hold_event!(self, Level::INFO, ?held, "ownership released");

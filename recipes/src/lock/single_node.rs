@@ -1,7 +1,7 @@
 //! A lock held by the client that creates a single node.
 
 use bytes::Bytes;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use zk_client::{Cleanup, Client, Error, Mode, MultiResult, Parents, ServerCode};
 
 use super::released;
@@ -69,13 +69,13 @@ impl SingleNodeLock {
     /// Waits for the lock and stores `data`, such as the holder's address, in its node. Survives connection
     /// losses, and fails with `SessionExpired` if the session expires. Cancel safe.
     pub async fn acquire(&self, data: impl Into<Bytes>) -> Result<SingleNodeGuard> {
-        let data = data.into();
+        let (data, since) = (data.into(), Instant::now());
         let _waiting = Waiting::begin(&self.client, "single", self.name, &self.path);
         self.client.connected().await?;
         let client = self.client.pinned();
         let mut wakeup = Wakeup::new(&client);
         loop {
-            match self.attempt(&client, &data).await {
+            match self.attempt(&client, &data, since).await {
                 Ok(Some(guard)) => return Ok(guard),
                 Ok(None) => {}
                 Err(RecipeError::Client(error)) if needs_quorum(&error) => {
@@ -100,8 +100,9 @@ impl SingleNodeLock {
 
     /// Acquires the lock if it is free. Cancel safe.
     pub async fn try_acquire(&self, data: impl Into<Bytes>) -> Result<Option<SingleNodeGuard>> {
+        let since = Instant::now();
         self.client.connected().await?;
-        self.attempt(&self.client.pinned(), &data.into()).await
+        self.attempt(&self.client.pinned(), &data.into(), since).await
     }
 
     /// The data and the token of the holder. Cancel safe.
@@ -112,7 +113,12 @@ impl SingleNodeLock {
 
     /// Makes one attempt. It completes even if cancelled, because only its result shows whether there is a
     /// node to delete.
-    async fn attempt(&self, client: &Client, data: &Bytes) -> Result<Option<SingleNodeGuard>> {
+    async fn attempt(
+        &self,
+        client: &Client,
+        data: &Bytes,
+        since: Instant,
+    ) -> Result<Option<SingleNodeGuard>> {
         let attempt = Attempt {
             client: client.clone(),
             path: self.path.clone(),
@@ -123,7 +129,9 @@ impl SingleNodeLock {
         let taken = run_to_completion(attempt.run()).await.unwrap_or(Err(Error::Closed.into()))?;
         let Some((contender, epoch)) = taken else { return Ok(None) };
         let options = HoldOptions { epoch: Some(epoch), ..HoldOptions::new(self.on_suspend, self.name) };
-        Ok(Some(SingleNodeGuard { holding: Holding::begin(contender, "single", options).await? }))
+        Ok(Some(SingleNodeGuard {
+            holding: Holding::begin(contender.waiting_since(since), "single", options).await?,
+        }))
     }
 }
 

@@ -28,7 +28,7 @@ async fn a_lock_reads_its_participants_together() {
     let server = server();
     let (zk, trips) = connect(&server).await;
     zk.ensure_path("/lock").await.unwrap();
-    create_all(&zk, &numbered("/lock/lock-000000", 50)).await;
+    create_all(&zk, &numbered("/lock/other-lock-000000", 50)).await;
     assert_eq!(trips.at_most(2, DistributedLock::new(&zk, "/lock").participants()).await.unwrap().len(), 50);
 }
 

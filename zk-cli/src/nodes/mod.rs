@@ -240,7 +240,10 @@ async fn execute(zk: &Client, command: &NodeCommand, data: Vec<u8>) -> Result<()
                 delete = delete.recursive();
             }
             let _spinner = recursive.then(|| progress::waiting("Deleting"));
-            delete.await?;
+            delete.await.map_err(|error| match recursive {
+                true => crate::subtree::delete::explain(error.into()),
+                false => error.into(),
+            })?;
         }
         NodeCommand::Watch { path, recursive, .. } => tokio::select! {
             watched = watch(zk, path, *recursive, json) => watched?,

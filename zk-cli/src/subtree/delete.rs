@@ -1,9 +1,9 @@
-//! Checks a recursive delete before it starts.
+//! Checks a recursive delete before it starts, and explains its failures.
 
-use zk_client::Client;
+use zk_client::{Client, ServerCode};
 
 use super::walk::{Walk, is_system_root};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::progress;
 
 /// Fails if deleting `path` recursively looks like a mistake. With `interactive`, that includes a subtree that other
@@ -35,9 +35,40 @@ pub async fn check(zk: &Client, path: &str, interactive: bool) -> Result<()> {
     Ok(())
 }
 
+/// Adds what the failure of a recursive delete means for the subtree.
+pub fn explain(error: Error) -> Error {
+    let cause = match error.code {
+        Some(ServerCode::NO_NODE) => return error,
+        Some(ServerCode::NOT_EMPTY) => "stop the client that keeps creating them",
+        Some(ServerCode::NO_AUTH) => "check the credentials",
+        _ => "check the ensemble with `zk status`",
+    };
+    error.with_hint(format!("part of the subtree may be deleted already; {cause}, and run the command again"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failure_says_that_the_subtree_may_be_partly_deleted() {
+        let explained = |code| {
+            explain(zk_client::Error::Server { op: "delete", path: "/a".into(), code }.into()).to_string()
+        };
+        let busy = explained(ServerCode::NOT_EMPTY);
+        assert!(busy.contains("part of the subtree") && busy.contains("keeps creating"), "{busy}");
+        assert!(!explained(ServerCode::NO_NODE).contains("part of the subtree"));
+    }
+
+    #[tokio::test]
+    async fn concurrent_recursive_deletes_all_succeed() {
+        let server = zk_server::Server::builder().memory().start().unwrap();
+        let zk = Client::connect(&server.connect_string()).await.unwrap();
+        zk.ensure_path("/app/a/b").await.unwrap();
+        let (first, second) = tokio::join!(zk.delete("/app").recursive(), zk.delete("/app").recursive());
+        first.and(second).unwrap();
+        assert!(zk.delete("/app").recursive().await.unwrap_err().is_no_node());
+    }
 
     #[tokio::test]
     async fn an_interactive_delete_spares_the_ephemeral_nodes_of_other_sessions() {

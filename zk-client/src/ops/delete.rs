@@ -95,7 +95,8 @@ impl<'a> Delete<'a> {
             loop {
                 let deleted = client.delete(&path).version(version).await;
                 let Err(error) = deleted else { return Ok(()) };
-                if error.is_no_node() && (if_exists || unknown) {
+                // After a visit, the node is known to have existed: another client has finished the job.
+                if error.is_no_node() && (if_exists || unknown || visits > 0) {
                     return Ok(());
                 }
                 if error.is_not_empty() && recursive && visits < VISITS_MAX {

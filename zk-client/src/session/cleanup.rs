@@ -95,6 +95,7 @@ pub(crate) struct Item {
 pub(crate) struct CleanupQueue {
     items: VecDeque<Item>,
     next_id: u64,
+    reported_len: usize,
 }
 
 impl CleanupQueue {
@@ -131,6 +132,12 @@ impl CleanupQueue {
 
     pub(crate) fn len(&self) -> usize {
         self.items.len()
+    }
+
+    /// The length, if it has changed since the last call.
+    pub(crate) fn changed_len(&mut self) -> Option<usize> {
+        let len = self.len();
+        (std::mem::replace(&mut self.reported_len, len) != len).then_some(len)
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -26,6 +26,11 @@ impl Session {
     /// Runs all work that is due on a connection. Called after timers and replies.
     pub(crate) fn upkeep(&mut self, now: Instant) {
         self.clock = now;
+        if let Some(metrics) = &self.config.metrics
+            && let Some(items) = self.cleanup.changed_len()
+        {
+            metrics.cleanup_backlog(items);
+        }
         if !self.is_up() {
             return;
         }
@@ -190,9 +195,6 @@ impl Session {
                     self.push_path(item, Step::List, OpCode::GetChildren, &dir, Some(false), now);
                 }
             }
-        }
-        if let Some(metrics) = &self.config.metrics {
-            metrics.cleanup_backlog(self.cleanup.len());
         }
     }
 
