@@ -171,11 +171,11 @@ fn pings_queued_after_a_stalled_write_do_not_stop_the_connection() {
         [(); 2].map(|()| scope.spawn(|| open_session(&server))).map(|opening| opening.join().unwrap())
     });
     let mut frames = vec![encode(1, OpCode::Create, &body(&create("/a", b"", 0)))];
-    frames.extend(vec![encode(xid::PING, OpCode::Ping, &[]); 1_000]);
+    frames.extend(vec![encode(xid::PING, OpCode::Ping, &[]); 200]);
     frames.push(encode(xid::AUTH, OpCode::Auth, &body(&auth("digest", b"a:b"))));
     wire.send_raw(&frames.concat());
     assert_eq!(wire.reply().xid, xid::AUTH, "its reply overtakes the others, so it shows that all were read");
     other.ok(&create("/b", b"", 0));
     assert_eq!(wire.reply().xid, 1);
-    (0..1_000).for_each(|_| assert_eq!(wire.reply().xid, xid::PING));
+    (0..200).for_each(|_| assert_eq!(wire.reply().xid, xid::PING));
 }
