@@ -68,6 +68,11 @@ impl Error {
         Error { hint: Some(hint.into()), ..self }
     }
 
+    /// Extends the message. Unlike a hint, this is never replaced.
+    pub fn with_note(self, note: &str) -> Self {
+        Error { message: format!("{}; {note}", self.message), ..self }
+    }
+
     pub fn with_exit(self, exit: Exit) -> Self {
         Error { exit, ..self }
     }

@@ -191,5 +191,5 @@ def terminate(leader):
     leader.stop()
     shutdown = leader.log().partition("stopping signal=")[2]
     followed_successor = re.search(r"handing over leadership.*FOLLOWING: synchronized", shutdown, re.DOTALL)
-    if process.returncode or not followed_successor or "stopping without a handover" in shutdown:
+    if process.returncode or not followed_successor or "stopping without" in shutdown:
         raise Failed(f"{leader} did not hand over and exit cleanly (status {process.returncode}):\n{leader.log()[-3000:]}")

@@ -58,6 +58,8 @@ def move_session(ensemble):
                 raise Failed(f"the old connection could still write after the move to {ensemble[sid]}")
         except wire.Gone:
             pass
+        # An Apache follower matches commits to requests by xid, and may not have applied the last connection's write yet.
+        moved.next = session.next
         ((error, stat),) = moved.call([wire.set_data("/moving", "x")])
         if error or wire.data_version(stat) != version:
             raise Failed(f"a write after the move to {ensemble[sid]} returned error {error} and stat {stat.hex()}")

@@ -203,7 +203,11 @@ impl StatusArgs {
             match disk {
                 Some(disk @ DiskProblem::Stalled(_)) => {
                     let stall = disk.describe(&name);
-                    problem = Some(problem.map_or(stall.clone(), |effect| format!("{stall}; {effect}")));
+                    problem = Some(if report.is_serving() {
+                        stall
+                    } else {
+                        format!("{stall}; it is not part of a quorum")
+                    });
                 }
                 slow => warnings.extend(slow.map(|disk| disk.describe(&name))),
             }

@@ -37,13 +37,14 @@ pub async fn check(zk: &Client, path: &str, interactive: bool) -> Result<()> {
 
 /// Adds what the failure of a recursive delete means for the subtree.
 pub fn explain(error: Error) -> Error {
-    let cause = match error.code {
+    let error = match error.code {
         Some(ServerCode::NO_NODE) => return error,
-        Some(ServerCode::NOT_EMPTY) => "stop the client that keeps creating them",
-        Some(ServerCode::NO_AUTH) => "check the credentials",
-        _ => "check the ensemble with `zk status`",
+        Some(ServerCode::NOT_EMPTY) => {
+            error.with_hint("stop the client that keeps creating them, and try again")
+        }
+        _ => error,
     };
-    error.with_hint(format!("part of the subtree may be deleted already; {cause}, and run the command again"))
+    error.with_note("part of the subtree may be deleted already")
 }
 
 #[cfg(test)]

@@ -88,6 +88,10 @@ impl Candidates {
         self.elected = self.elected.filter(|(previous, _)| *previous == leader).or(Some((leader, now_ms)));
     }
 
+    pub(super) fn awaits(&self, leader: ServerId) -> bool {
+        self.awaited.is_some_and(|(awaited, _)| awaited == leader)
+    }
+
     /// Whether to give up on `leader`, which has not answered on its quorum port.
     pub(super) fn is_overdue(&self, now_ms: u64, leader: ServerId) -> bool {
         let mut deadlines = self.unheard_leader.iter().chain(&self.awaited);

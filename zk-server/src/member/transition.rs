@@ -116,6 +116,10 @@ impl Member {
         match next {
             Next::Election => self.start_election(now, shell),
             Next::Become(state, leader) => {
+                // The wait for this server's own disk does not count against the successor.
+                if self.candidates.awaits(leader) {
+                    self.successor_appointed(now, leader);
+                }
                 self.deferred_votes.clear();
                 self.election.appointed(leader, state, self.replica.last_zxid());
                 self.enter_role(now, state, leader, shell);

@@ -114,7 +114,12 @@ pub(super) fn before_shutdown(state: &State) {
         match transfer(state, None, may_wait) {
             Ok(_) | Err(TransferError::Refused(HandoverRefusal::Busy)) => std::thread::sleep(POLL_INTERVAL),
             Err(error) => {
-                tracing::info!(%error, "stopping without a handover");
+                match error {
+                    TransferError::NoLeader(_) => {
+                        tracing::info!(%error, "stopping without knowing the next leader")
+                    }
+                    _ => tracing::info!(%error, "stopping without a handover"),
+                }
                 led = false;
                 break;
             }
@@ -128,7 +133,8 @@ pub(super) fn before_shutdown(state: &State) {
         && led
         && Some(leader) != state.config.server_id
     {
-        tracing::info!(%leader, "handed over leadership before stopping");
+        let may_be_needed = state.core.with_member(Member::is_needed_by_leader);
+        tracing::info!(%leader, may_be_needed, "handed over leadership before stopping");
     }
     state.core.change_member(|member, shell| member.stop_holding(shell));
 }
