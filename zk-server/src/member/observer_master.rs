@@ -70,6 +70,7 @@ impl Member {
         let Some(master) = &mut self.observers else { return };
         let mut out = Vec::new();
         master.snapshot_size(self.replica.snapshot_size());
+        master.prune_owners(|session| self.replica.is_open(session));
         for conn in self.links.conns() {
             master.backlog(now.mono_ms, conn, shell.backlog(conn), &mut out);
         }
@@ -116,8 +117,12 @@ impl Member {
                     todo.extend(more);
                 }
                 Output::Request { conn, session, cxid, op, body, auth, .. } => {
+                    let mut closing = Vec::new();
                     if op == OpCode::Sync as i32 {
                         master.syncing(RequestOrigin::Observer(conn));
+                    } else if !master.admit_write(conn, session, &mut closing) {
+                        todo.extend(closing);
+                        continue;
                     }
                     learner.request(Forward { session, cxid, op, body, auth }, &mut forwarded);
                 }

@@ -64,6 +64,11 @@ impl Replica {
         self.session_ready(conn, session, timeout_ms);
     }
 
+    /// Whether the tree has this global session.
+    pub(crate) fn is_open(&self, session: SessionId) -> bool {
+        self.shared.tree.read().has_session(session.0)
+    }
+
     pub(super) fn owns(&self, conn: ConnId, session: SessionId) -> bool {
         self.sessions.owner(session) == Some(u64::from(conn.0))
     }

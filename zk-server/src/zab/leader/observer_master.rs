@@ -7,14 +7,14 @@
 //! The real leader cannot tell the observers' requests from the follower's own. Replies are therefore routed
 //! here: REVALIDATE to the oldest request for that session, and SYNC in request order.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use zk_proto::{SessionId, Zxid};
 
 use super::{
-    Elected, Epoch, Epochs, History, Leader, LeaderOptions, LeaderStatus, Output, PeerConn, Phase,
-    QuorumPacket, ServerId, ToLearner,
+    CloseReason, Elected, Epoch, Epochs, History, Leader, LeaderOptions, LeaderStatus, Output, PeerConn,
+    Phase, QuorumPacket, ServerId, ToLearner,
 };
 use crate::zab::ensemble::Ensemble;
 use crate::zab::wire::{LeaderExtension, LearnerExtension};
@@ -56,6 +56,10 @@ pub struct ObserverMaster {
     /// Unanswered requests from local clients and observers, oldest first.
     revalidating: VecDeque<(SessionId, RequestOrigin)>,
     syncing: VecDeque<RequestOrigin>,
+    /// Where each session last resumed, among this server and its observers.
+    owners: BTreeMap<SessionId, RequestOrigin>,
+    /// The size of `owners` after it was last pruned.
+    owners_pruned: usize,
 }
 
 impl ObserverMaster {
@@ -70,7 +74,13 @@ impl ObserverMaster {
         inner.phase = Phase::Broadcast;
         inner.epoch = epoch;
         inner.durable = durable;
-        ObserverMaster { inner, revalidating: VecDeque::new(), syncing: VecDeque::new() }
+        ObserverMaster {
+            inner,
+            revalidating: VecDeque::new(),
+            syncing: VecDeque::new(),
+            owners: BTreeMap::new(),
+            owners_pruned: 0,
+        }
     }
 
     /// Accepts the extension packets. The real leader must have accepted them too.
@@ -157,12 +167,36 @@ impl ObserverMaster {
         let at = self.revalidating.iter().position(|(asked, _)| *asked == session);
         let origin =
             at.and_then(|at| self.revalidating.remove(at)).map_or(RequestOrigin::Own, |(_, origin)| origin);
+        if valid {
+            self.owners.insert(session, origin);
+        }
         match (origin, record) {
             (RequestOrigin::Observer(conn), Some(record)) => self.inner.moved(conn, session, record),
             (RequestOrigin::Observer(conn), None) => self.inner.revalidated(conn, session, valid),
             (RequestOrigin::Own, _) => {}
         }
         origin
+    }
+
+    /// Whether an observer's write may be forwarded. One that the session sent before it moved could otherwise take effect
+    /// after its later requests. Only the leader can fail a write, so the observer's connection is closed instead.
+    pub(crate) fn admit_write(&mut self, conn: PeerConn, session: SessionId, out: &mut Vec<Output>) -> bool {
+        let has_moved =
+            self.owners.get(&session).is_some_and(|owner| *owner != RequestOrigin::Observer(conn));
+        if has_moved && self.serves(conn) {
+            let reason =
+                CloseReason::Unexpected { what: "write of a session that has moved", step: "serving" };
+            self.inner.close(conn, reason, out);
+        }
+        !has_moved
+    }
+
+    /// Forgets the owners of sessions that have ended, whenever their number has doubled.
+    pub(crate) fn prune_owners(&mut self, is_open: impl Fn(SessionId) -> bool) {
+        if self.owners.len() > 2 * self.owners_pruned {
+            self.owners.retain(|session, _| is_open(*session));
+            self.owners_pruned = self.owners.len();
+        }
     }
 
     /// Records that a `sync` was sent to the leader.
