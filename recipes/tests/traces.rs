@@ -291,7 +291,7 @@ async fn the_wait_for_a_single_node_lock_includes_its_failed_attempts() {
         first.release().await.unwrap();
     };
     let lock = SingleNodeLock::new(&other, "/waited");
-    tokio::join!(lock.acquire(""), release).0.unwrap();
+    drop(tokio::join!(lock.acquire(""), release).0.unwrap());
     assert!(*waited.0.lock().unwrap() >= delay);
 }
 
