@@ -198,12 +198,16 @@ impl Simulation {
         node: NodeId,
         successor: Option<NodeId>,
     ) -> Result<Option<HandoverRefusal>, Violation> {
-        let mut refusal = None;
+        let (mut refusal, unexcused) = (None, self.progress.clone());
         self.excuse_election(node);
         self.step_with(node, |member, now, shell| {
             refusal = member.start_handover(now, successor.map(|node| ServerId(node as i64 + 1))).err();
             member.step(now, Input::Replica(ReplicaInput::Tick), shell);
         })?;
+        // A refusal excuses nothing. The excuse would also use up the time of a handover that the leader starts later.
+        if refusal.is_some() {
+            self.progress = unexcused;
+        }
         self.trace
             .log(|| format!("is asked to hand over to {:?}: {refusal:?}", successor.map(|node| node + 1)));
         Ok(refusal)

@@ -38,7 +38,7 @@ const SLOW_LEADER_RATIO: u64 = 2;
 pub(super) const LONG_STALL: Micros = SECOND;
 
 /// The state of the progress checks.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct ProgressChecker {
     hardware: Hardware,
     term: Term,
