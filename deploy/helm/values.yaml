@@ -1,4 +1,4 @@
-# Required: an image built from deploy/docker/Dockerfile, such as registry.example.com/zk-server:0.1.2.
+# Required: an image built from deploy/docker/Dockerfile, such as registry.example.com/zk-server:0.1.3.
 image: ""
 imagePullSecrets: []
 # Names the objects instead of the release name, as a subchart needs. Cannot be changed after the installation.

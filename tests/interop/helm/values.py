@@ -6,7 +6,7 @@ from pathlib import Path
 
 from cluster import fails, get, run, succeeds, wait_until
 
-RELEASED_VALUES = Path(__file__).resolve().parents[2] / "compat/format-3/helm-values.yaml"
+RELEASED_VALUES = sorted(Path(__file__).resolve().parents[2].glob("compat/format-*/helm-values.yaml"))
 PRODUCTION = """
 global: {storageClass: fast, imagePullSecrets: [shared], imageRegistry: "mirror.test:5000", anotherChartsKey: 1}
 imagePullSecrets: [{name: own}]
@@ -146,11 +146,13 @@ def check(kubelet, chart):
     succeeds(run(kubelet.images["zk:new"] / "zk-server", "--check-config", data / "zoo.cfg"))
 
     # `helm upgrade --reuse-values` replaces the chart's defaults with those of the installed release.
-    reused = shutil.copytree(chart, kubelet.work / "reused")
-    shutil.copy(RELEASED_VALUES, reused / "values.yaml")
-    assert "safeBootstrap=true" in succeeds(render(reused, ""))
+    reused = [shutil.copytree(chart, kubelet.work / f"reused-{values.parent.name}") for values in RELEASED_VALUES]
+    assert len(reused) >= 2, RELEASED_VALUES
+    for copy, values in zip(reused, RELEASED_VALUES):
+        shutil.copy(values, copy / "values.yaml")
+        assert "safeBootstrap=true" in succeeds(render(copy, ""))
     define_service_monitors(kubelet.cluster)
-    for defaults in chart, reused:
+    for defaults in chart, *reused:
         check_production_values(defaults)
         clients = admit(defaults, "networkPolicy: {enabled: true}")["NetworkPolicy/zk"]["spec"]["ingress"][1]
         assert clients["from"] == [{"podSelector": {}}]

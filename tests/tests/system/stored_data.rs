@@ -1,14 +1,17 @@
 //! Data directories written by released servers open with exactly the tree that those servers served.
 //!
-//! `tests/compat/record.py` recorded `format-1` with the server of commit 19589a4, `format-2` with that of dc99f09, and
-//! `format-3` with that of eee549c (0.1.1).
+//! `tests/compat/record.py` recorded `format-1` with the server of commit 19589a4, `format-2` with that of dc99f09,
+//! `format-3` with that of eee549c (0.1.1), and `format-4` with that of 3b23804 (0.1.2).
 
 use std::fs;
 use std::path::Path;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tempfile::TempDir;
 use zk_proto::{Request, Response};
+use zk_recipes::Client;
+use zk_recipes::jobs::{JobQueue, JobState};
 use zk_server::{Ensemble, Server};
 use zk_test_support::wire::Session;
 
@@ -92,6 +95,47 @@ fn format_3_standalone() {
 #[test]
 fn format_3_ensemble_with_two_epochs() {
     assert_ensemble_opens("format-3/ensemble");
+}
+
+#[test]
+fn format_4_standalone() {
+    assert_standalone_opens("format-4/standalone");
+}
+
+#[test]
+fn format_4_ensemble_with_two_epochs() {
+    assert_ensemble_opens("format-4/ensemble");
+}
+
+/// `tests/compat/record-job-rules` wrote this queue.
+#[tokio::test]
+async fn format_4_jobs_keep_their_keys_dependencies_shards_history_and_context() {
+    let directory = fixture("format-4/job-rules");
+    let server = Server::builder().data_dir(directory.path()).start().unwrap();
+    let zk = Client::connect(&server.connect_string()).await.unwrap();
+    let queue = JobQueue::<u64, u64>::new(&zk, "/jobs");
+    assert_eq!(queue.wait("succeeded").await.unwrap(), 1);
+    let failed = queue.details("failed").await.unwrap();
+    assert_eq!((failed.status.state, failed.failures, failed.history.len()), (JobState::Failed, 2, 2));
+
+    let started = Arc::new(Mutex::new(Vec::new()));
+    let log = started.clone();
+    tokio::spawn(queue.worker("w").run(move |payload, attempt| {
+        let log = log.clone();
+        async move {
+            if attempt.key() == Some("account") {
+                log.lock().unwrap().push(attempt.job_id().to_owned());
+            }
+            let bonus = u64::from(attempt.context().get("tenant").is_some_and(|tenant| tenant == "blue"));
+            let index = attempt.shard().map_or(0, |shard| u64::from(shard.index));
+            let results: u64 = attempt.results::<u64>().await?.iter().sum();
+            Ok(payload + index + results + 100 * bonus)
+        }
+    }));
+    queue.resume().await.unwrap();
+    assert_eq!(queue.wait("dependent").await.unwrap(), 4 + 3 + 100);
+    assert_eq!(queue.wait("sum").await.unwrap(), 6 + (5 + 6 + 7));
+    assert_eq!(*started.lock().unwrap(), ["key-c", "key-a", "key-b"]);
 }
 
 fn assert_ensemble_opens(name: &str) {
