@@ -81,6 +81,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses more than 80% of its memory limit for {{ $labels.key }}."
+      - alert: ZooKeeperSequenceNumbersLow
+        expr: max by (job, key) (sequence_number{job=~"zookeeper.*"}) >= 2^30
+        labels: {severity: warning}
+        annotations:
+          summary: "A node under /{{ $labels.key }} in {{ $labels.job }} has used more than half of its sequence numbers."
       - alert: ZooKeeperDiskFilling
         expr: min by (job, instance) (clamp_min(disk_free_bytes{job=~"zookeeper.*"} - disk_reserve_bytes, 0) / disk_total_bytes) < 0.15
         for: 1m

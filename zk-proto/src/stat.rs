@@ -33,6 +33,12 @@ impl Stat {
     /// Bytes on the wire.
     pub const WIRE_LEN: usize = 68;
 
+    /// The number that the node's next sequential child gets. It stops at `i32::MAX`.
+    pub fn next_sequence(&self) -> i32 {
+        // `cversion` counts creates and deletes, and wraps around.
+        ((self.cversion as u32).wrapping_add(self.num_children as u32) / 2) as i32
+    }
+
     /// Reads the record.
     pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(Stat {

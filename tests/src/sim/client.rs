@@ -242,7 +242,10 @@ impl Simulation {
                 super::trace::set_node(0);
                 self.trace
                     .log(|| format!("client {id} connects to node {} with session {session:?}", node + 1));
-                self.send_to_server(link, ToServer::Connect { session, last_zxid, timeout_ms: TIMEOUT_MS });
+                self.send_to_server(
+                    link,
+                    ToServer::Connect { session, last_zxid, timeout_ms: TIMEOUT_MS, max_ms: i32::MAX },
+                );
                 self.schedule_client(id, SECOND);
             }
             State::Connecting { since } => {
@@ -450,6 +453,9 @@ impl Simulation {
         client.last_zxid = header.zxid;
         let session = client.session.map_or(SessionId::NONE, |(session, _)| session);
         self.extend_history_to_reply(header.zxid)?;
+        if pending.op != OpCode::Ping && self.params.confirm_syncs {
+            self.checker.write_order.on_reply(session, header.xid, header.zxid).map_err(violation)?;
+        }
         let later_xids = self.clients[id].pending.iter().map(|later| later.xid);
         self.checker
             .check_later_writes_are_invisible(header.zxid, session, later_xids)
@@ -533,9 +539,6 @@ impl Simulation {
             (Operation::Sync, Some(_)) => {
                 client.sync_floor = Some(pending.floor);
                 self.counts.synced_reads += 1;
-                if self.params.confirm_syncs {
-                    self.checker.write_order.on_synced(session, header.xid);
-                }
             }
             (Operation::CreateSequential, Some(Response::Create { path })) => {
                 let path = path.into_owned();

@@ -32,8 +32,18 @@ use super::{Event, MS, Micros, NodeId, Simulation, Violation};
 /// A message from a client to a server.
 #[derive(Debug)]
 pub(super) enum ToServer {
-    Connect { session: Option<(SessionId, [u8; 16])>, last_zxid: Zxid, timeout_ms: i32 },
-    Request { xid: i32, op: OpCode, body: Vec<u8> },
+    /// `max_ms` is the server's `maxSessionTimeout`.
+    Connect {
+        session: Option<(SessionId, [u8; 16])>,
+        last_zxid: Zxid,
+        timeout_ms: i32,
+        max_ms: i32,
+    },
+    Request {
+        xid: i32,
+        op: OpCode,
+        body: Vec<u8>,
+    },
     Closed,
 }
 
@@ -72,6 +82,8 @@ struct ServerConn {
     /// The operation, arrival number and arrival time of each request that was submitted to the replica and has no
     /// reply yet.
     pending: VecDeque<(OpCode, u64, Micros)>,
+    /// Whether the earlier writes of a resumed session may still be pending.
+    is_resuming: bool,
     /// False once closed. The slot stays occupied until the replica releases it.
     open: bool,
     auth: Arc<ConnAuth>,
@@ -251,8 +263,8 @@ impl Simulation {
         }
         match message {
             ToServer::Closed => self.close_server_end(node, link),
-            ToServer::Connect { session, last_zxid, timeout_ms } => {
-                self.connect(node, link, session, last_zxid, timeout_ms);
+            ToServer::Connect { session, last_zxid, timeout_ms, max_ms } => {
+                self.connect(node, link, session, last_zxid, timeout_ms, max_ms);
             }
             ToServer::Request { xid, op, body } => self.request(node, link, xid, op, &body),
         }
@@ -265,7 +277,8 @@ impl Simulation {
         link: usize,
         session: Option<(SessionId, [u8; 16])>,
         last_zxid: Zxid,
-        timeout_ms: i32,
+        requested_ms: i32,
+        max_ms: i32,
     ) {
         let Some(process) = &mut self.nodes[node].process else { return };
         let client = self.links[link].client;
@@ -278,6 +291,10 @@ impl Simulation {
             self.close_server_end(node, link);
             return;
         }
+        let current =
+            session.and_then(|(id, _)| process.shared.tree.read().sessions().find(|(of, _)| *of == id.0));
+        let limits = zk_server::session::TimeoutLimits { min_ms: 0, max_ms };
+        let timeout_ms = limits.renegotiate(requested_ms, current.map(|(_, current_ms)| current_ms));
         let auth = initial_auth(client);
         let conn = ServerConn {
             link,
@@ -285,6 +302,7 @@ impl Simulation {
             timeout_ms,
             accepted_at: self.now,
             pending: VecDeque::new(),
+            is_resuming: session.is_some(),
             open: true,
             auth,
         };
@@ -294,7 +312,9 @@ impl Simulation {
             Some((session, passwd)) => ItemKind::Reattach { session, passwd, passwd_ok: true, timeout_ms },
             None => ItemKind::CreateSession { timeout_ms },
         };
-        process.port.submission.items.push(Item { conn: conn_id(0, slot), kind });
+        let barrier = session.map(|_| ItemKind::Canned { frame: 0..0, close: false });
+        let items = [kind].into_iter().chain(barrier).map(|kind| Item { conn: conn_id(0, slot), kind });
+        process.port.submission.items.extend(items);
         self.schedule_submit(node);
     }
 
@@ -334,7 +354,8 @@ impl Simulation {
             return;
         }
         let confirms = op == OpCode::Ping && zk_proto::confirmation::decode_request(body).is_some();
-        if !write && !is_holding && conn.pending.is_empty() && op != OpCode::Sync && !confirms {
+        let is_idle = conn.pending.is_empty() && !conn.is_resuming;
+        if !write && !is_holding && is_idle && op != OpCode::Sync && !confirms {
             let mut out = Vec::new();
             let tree = process.shared.tree.read();
             let providers = Providers::default();
@@ -443,6 +464,10 @@ impl Simulation {
             match message {
                 OutboundMessage::Reply { conn, frame, close } => {
                     let Some(conn) = port.get(slot_of(conn)) else { continue };
+                    if frame.is_empty() {
+                        conn.is_resuming = false;
+                        continue;
+                    }
                     let (link, open) = (conn.link, conn.open);
                     if let Some((OpCode::Sync, number, _)) = conn.pending.pop_front() {
                         port.hold.check_completed(number, port.oldest_write())?;

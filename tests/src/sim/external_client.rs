@@ -14,7 +14,7 @@ use zk_server::storage::{Replay, SnapshotSink};
 use zk_server::tree::{NodeStat, Tree, TreeLoader};
 
 use super::client_port::{ToClient, ToServer};
-use super::{MS, Micros, Simulation, Violation};
+use super::{MS, Micros, Params, Simulation, Violation};
 
 /// The client ID shared by all external clients.
 pub(super) const EXTERNAL_CLIENT: usize = usize::MAX - 1;
@@ -39,7 +39,8 @@ impl Simulation {
         ExternalLink(self.link(EXTERNAL_CLIENT, server))
     }
 
-    /// Sends a connect request, given without its length prefix. It arrives after `delay`.
+    /// Sends a connect request, given without its length prefix. It arrives after `delay`, at a server whose
+    /// `maxSessionTimeout` is `timeout_max_ms`.
     ///
     /// # Errors
     /// The request is malformed.
@@ -48,13 +49,18 @@ impl Simulation {
         link: ExternalLink,
         body: &[u8],
         delay: Micros,
+        timeout_max_ms: i32,
     ) -> Result<(), Violation> {
         let bad = |e: zk_proto::DecodeError| Violation(format!("bad connect request: {e}"));
         let request = ConnectRequest::decode(&mut Reader::new(body)).map_err(bad)?;
         let passwd = request.passwd.and_then(|passwd| passwd.try_into().ok()).unwrap_or_default();
         let session = Some((request.session_id, passwd)).filter(|(id, _)| *id != SessionId::NONE);
         let (last_zxid, timeout_ms) = (request.last_zxid_seen, request.timeout_ms);
-        self.send_to_server_after(delay, link.0, ToServer::Connect { session, last_zxid, timeout_ms });
+        self.send_to_server_after(
+            delay,
+            link.0,
+            ToServer::Connect { session, last_zxid, timeout_ms, max_ms: timeout_max_ms },
+        );
         Ok(())
     }
 
@@ -172,10 +178,12 @@ impl Simulation {
     }
 }
 
-/// Builds the initial tree with extra znodes, each given with the number of children ever created under it.
-pub(super) fn preset_tree(nodes: &[(String, i32)]) -> Result<Tree, String> {
+/// Builds the initial tree, with the run's preset znodes.
+pub(super) fn preset_tree(params: &Params) -> Result<Tree, String> {
+    /// Above the IDs of an empty tree's ACLs.
+    const FIRST_ACL_ID: i64 = 100;
     let mut empty = Tree::new(7);
-    if nodes.is_empty() {
+    if params.preset.is_empty() {
         return Ok(empty);
     }
     let pin = empty.pin();
@@ -183,11 +191,19 @@ pub(super) fn preset_tree(nodes: &[(String, i32)]) -> Result<Tree, String> {
     for (id, acl) in pin.acls.iter() {
         loader.acl(*id, acl.to_vec());
     }
-    let copy = pin.next_nodes(&empty, u32::MAX, |path, data, acl, stat| loader.node(path, data, acl, stat));
+    let acls = || (FIRST_ACL_ID..).zip(&params.preset_acls);
+    acls().for_each(|(id, (_, acl))| loader.acl(id, acl.clone()));
+    let acl_of = |path: &str| {
+        let is_it = |of: &str| of.trim_end_matches('/') == path.trim_end_matches('/');
+        acls().find(|(_, (of, _))| is_it(of)).map(|(id, _)| id)
+    };
+    let copy = pin.next_nodes(&empty, u32::MAX, |path, data, acl, stat| {
+        loader.node(path, data, acl_of(path).unwrap_or(acl), stat)
+    });
     copy.map_err(|e| e.to_string())?;
-    for (path, cversion) in nodes {
+    for (path, cversion) in &params.preset {
         let stat = NodeStat { cversion: *cversion, ..NodeStat::default() };
-        loader.node(path, Some(b""), -1, &stat).map_err(|e| e.to_string())?;
+        loader.node(path, Some(b""), acl_of(path).unwrap_or(-1), &stat).map_err(|e| e.to_string())?;
     }
     loader.snapshot_loaded(Zxid::ZERO, None);
     Ok(loader.finish())

@@ -6,12 +6,12 @@
 //! | A connection is held for less than a third of its session timeout. | [`HoldChecker::check_duration`] |
 //! | No write that was in flight is lost. | [`HoldChecker::check_completed`] |
 //! | The new leader learns of a session's activity before its next write. | [`HoldChecker::check_sent`] |
-//! | A session's writes commit in order, and none after the client has moved on and synced. | [`WriteOrder`] |
+//! | No request of a session overtakes its earlier writes, on any connection. | [`WriteOrder`] |
 //!
 //! Other modules check the rest for all connections, held or not: `state_checker` that no write commits twice, and
 //! `oracle` that every reply reflects committed state and follows the watch events that it implies.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use zk_proto::{SessionId, Zxid};
 use zk_server::replica::messages::{OutboundBatch, OutboundMessage};
@@ -106,15 +106,29 @@ impl HoldChecker {
     }
 }
 
-/// For each session, the lowest xid that may still take effect. Workload clients never reuse an xid.
+/// The order of each session's requests. Workload clients never reuse an xid.
 #[derive(Debug, Default)]
-pub(super) struct WriteOrder(HashMap<i64, i32>);
+pub(super) struct WriteOrder(HashMap<i64, SessionOrder>);
+
+#[derive(Debug, Default)]
+struct SessionOrder {
+    /// The newest request that was answered or has taken effect. No earlier one may take effect any more.
+    latest: i32,
+    /// The zxid of each write that has taken effect, by xid.
+    effects: BTreeMap<i32, Zxid>,
+}
 
 impl WriteOrder {
-    /// Records the reply to a sync. The client now knows the outcome of all its earlier writes, on any connection.
-    pub fn on_synced(&mut self, session: SessionId, xid: i32) {
-        let lowest = self.0.entry(session.0).or_default();
-        *lowest = xid.max(*lowest);
+    /// Checks a reply that reflects the state at `visible`. The client now knows the outcome of all its earlier writes.
+    pub fn on_reply(&mut self, session: SessionId, xid: i32, visible: Zxid) -> Result<(), String> {
+        let order = self.0.entry(session.0).or_default();
+        order.latest = xid.max(order.latest);
+        match order.effects.range(..xid).next_back() {
+            Some((earlier, zxid)) if *zxid > visible => Err(format!(
+                "write order: request {xid} is answered at {visible}, but request {earlier} took effect at {zxid}"
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Checks a committed transaction of a client. One that failed has no effect, so its position is irrelevant.
@@ -125,8 +139,10 @@ impl WriteOrder {
             return Ok(());
         }
         let (session, xid) = (header.client_id, header.cxid);
-        match self.0.insert(session, xid) {
-            Some(later) if later > xid => Err(Violation(format!(
+        let order = self.0.entry(session).or_default();
+        order.effects.insert(xid, zxid);
+        match std::mem::replace(&mut order.latest, xid) {
+            later if later > xid => Err(Violation(format!(
                 "write order: request {xid} of session {session:#x} takes effect at {zxid}, after request {later}"
             ))),
             _ => Ok(()),

@@ -208,7 +208,7 @@ impl Simulation {
         self.administrator.pending = Some((link, change));
         self.send_to_server(
             link,
-            ToServer::Connect { session: None, last_zxid: Zxid::ZERO, timeout_ms: 4000 },
+            ToServer::Connect { session: None, last_zxid: Zxid::ZERO, timeout_ms: 4000, max_ms: i32::MAX },
         );
     }
 

@@ -279,7 +279,7 @@ impl Simulation {
         let recent = recovered.recent;
         // A server with an empty disk starts with the run's initial znodes, and writes them as its first snapshot.
         let tree = if base == Base::New {
-            super::external_client::preset_tree(&self.params.preset)?
+            super::external_client::preset_tree(&self.params)?
         } else {
             recovered.tree
         };
@@ -292,6 +292,7 @@ impl Simulation {
         let options = self.replica_options(node, now);
         let mut replica = Replica::new(shared.clone(), options, now);
         replica.set_tree_limit(self.params.max_tree_bytes);
+        shared.watches.lock().set_session_limit(self.params.watch_bytes_per_session);
         let (mut ensemble, mut last_seen) = (self.initial_ensemble(), None);
         let mut storage =
             StorageWorker::new(dirs.clone(), store, recovery, log, shared.clone(), true, TREE_SEED, damaged);

@@ -214,6 +214,10 @@ pub struct Params {
     pub autostart: bool,
     /// Znodes that exist from the start, each with the number of children ever created under it.
     pub preset: Vec<(String, i32)>,
+    /// The ACLs of those znodes, or of the root, that are not open.
+    pub preset_acls: Vec<(String, Vec<zk_proto::Acl<'static>>)>,
+    /// `maxWatchBytesPerSession`.
+    pub watch_bytes_per_session: Option<u64>,
     /// Interval between the checks for expired container and TTL znodes.
     pub container_check_ms: u64,
     /// Probability that an ACK is audited, by simulating a power loss on a copy of the sender's disk.
@@ -266,6 +270,8 @@ impl Params {
             max_tree_bytes: None,
             autostart: true,
             preset: Vec::new(),
+            preset_acls: Vec::new(),
+            watch_bytes_per_session: None,
             container_check_ms: 5000,
             ack_audit_probability: 0.002,
         }

@@ -43,7 +43,12 @@ impl Simulation {
             let link = self.link(READ_ONLY_CLIENT, node);
             self.read_only_client =
                 ReadOnlyClient { link: Some(link), next_xid: 1, ..ReadOnlyClient::default() };
-            let connect = ToServer::Connect { session: None, last_zxid: Zxid::ZERO, timeout_ms: 4000 };
+            let connect = ToServer::Connect {
+                session: None,
+                last_zxid: Zxid::ZERO,
+                timeout_ms: 4000,
+                max_ms: i32::MAX,
+            };
             self.send_to_server(link, connect);
             return;
         };

@@ -37,7 +37,8 @@ pub struct Connection {
     /// Its session.
     pub session: SessionId,
     passwd: [u8; 16],
-    timeout_ms: i32,
+    /// The session timeout that it asks for when it moves.
+    pub timeout_ms: i32,
     next_xid: i32,
 }
 
@@ -279,7 +280,7 @@ impl Simulation {
         timeout_ms: i32,
     ) -> Result<Connection, Violation> {
         let link = self.link(SCRIPT_CLIENT, server - 1);
-        let connect = ToServer::Connect { session, last_zxid: Zxid::ZERO, timeout_ms };
+        let connect = ToServer::Connect { session, last_zxid: Zxid::ZERO, timeout_ms, max_ms: i32::MAX };
         self.send_to_server(link, connect);
         let end = self.now + TIMEOUT;
         while self.now < end {

@@ -16,7 +16,7 @@ use crate::scenarios::run_scenario;
 type Checked = Result<(), Violation>;
 
 /// Syncs take 5 ms, and round trips 1 ms.
-fn ensemble(voters: usize, observers: usize) -> Params {
+pub(crate) fn ensemble(voters: usize, observers: usize) -> Params {
     let hardware = Some(Hardware::even(voters + observers, 5 * MS, MS));
     Params {
         tick_ms: 2000,
@@ -32,7 +32,7 @@ fn with_leader_timeout(params: Params) -> Params {
 }
 
 /// Starts all servers, and runs a script once each has logged a write.
-fn with_servers(params: Params, script: impl FnOnce(&mut Simulation) -> Checked) {
+pub(crate) fn with_servers(params: Params, script: impl FnOnce(&mut Simulation) -> Checked) {
     let (voters, servers) = (params.voters, params.servers());
     run_scenario(params, |sim| {
         sim.start_servers(&(voters / 2 + 1..=voters).collect::<Vec<_>>())?;
@@ -259,19 +259,94 @@ fn a_follower_applies_at_most_64_mib_that_its_log_lacks_and_then_catches_up() {
 }
 
 #[test]
-fn resuming_a_session_waits_for_no_disk() {
-    for (server, observer_masters) in [(2, false), (3, false), (4, false), (4, true)] {
-        with_servers(Params { observer_masters, ..ensemble(3, 1) }, |sim| {
-            let old = sim.connect_with_timeout(1, 6000)?;
-            sim.kill(&[1]);
-            sim.wait_ms(100)?;
-            sim.start_servers(&[server])?;
-            (2..=4).for_each(|server| sim.set_sync_time_ms(server, 2500));
-            let resume_ms = timed(sim, |sim| sim.move_session(&old, server))?;
-            assert!(resume_ms <= 20, "server {server} resumed the session after {resume_ms} ms");
+fn a_short_pause_of_the_leader_causes_no_election_while_all_disks_hang() {
+    with_servers(with_leader_timeout(ensemble(3, 0)), |sim| {
+        let (mut client, epochs) = (sim.connect_with_timeout(1, 30_000)?, sim.epochs());
+        (1..=3).for_each(|server| sim.stall_disk_for_ms(server, 6000));
+        sim.send_request(&mut client, &create("/pending"));
+        sim.wait_ms(3000)?;
+        sim.set_paused(3, true);
+        sim.wait_ms(1600)?;
+        sim.set_paused(3, false);
+        sim.wait_ms(10_000)?;
+        assert_eq!(sim.epochs(), epochs);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_frozen_leader_is_replaced_quickly_once_idle_disks_have_recovered() {
+    with_servers(with_leader_timeout(ensemble(3, 0)), |sim| {
+        let mut client = sim.connect_with_timeout(1, 600_000)?;
+        (1..=3).for_each(|server| sim.set_sync_time_ms(server, 3000));
+        for path in ["/a", "/b", "/c", "/d"] {
+            sim.send_request(&mut client, &create(path));
+            sim.await_reply(&client, 10_000)?;
+        }
+        (1..=3).for_each(|server| sim.set_sync_time_ms(server, 5));
+        sim.wait_ms(125_000)?;
+        sim.set_paused(3, true);
+        let elapsed_ms = election_ms(sim, &[1, 2])?;
+        assert!(elapsed_ms <= 1500, "{elapsed_ms} ms");
+        Ok(())
+    });
+}
+
+#[test]
+fn an_observer_does_not_wait_for_a_master_that_is_frozen_when_it_dials() {
+    for frozen in [1, 2] {
+        with_servers(with_leader_timeout(Params { observer_masters: true, ..ensemble(3, 1) }), |sim| {
+            sim.kill(&[4]);
+            sim.set_paused(frozen, true);
+            let elapsed_ms = timed(sim, |sim| sim.start_servers(&[4]))?;
+            assert!(elapsed_ms <= 4000, "{elapsed_ms} ms, while server {frozen} is frozen");
+            sim.set_paused(frozen, false);
             Ok(())
         });
     }
+}
+
+#[test]
+fn an_observer_leaves_a_frozen_master() {
+    // One of the two followers is the observer's master.
+    for frozen in [1, 2] {
+        with_servers(with_leader_timeout(Params { observer_masters: true, ..ensemble(3, 1) }), |sim| {
+            let mut client = sim.connect_with_timeout(3, 30_000)?;
+            sim.wait_ms(2000)?;
+            sim.set_paused(frozen, true);
+            sim.send_request(&mut client, &create("/after"));
+            sim.wait_ms(5000)?;
+            assert!(sim.has_znode(4, "/after"), "server {frozen} is frozen");
+            sim.set_paused(frozen, false);
+            Ok(())
+        });
+    }
+}
+
+/// Each server is descheduled for 1.5 s in every 6 s, at times of its own.
+#[test]
+fn an_overloaded_machine_causes_no_storm_of_elections() {
+    with_servers(with_leader_timeout(ensemble(3, 0)), |sim| {
+        let mut epochs = Vec::new();
+        for _minute in 0..3 {
+            for server in (1..=3).cycle().take(30) {
+                sim.set_paused(server, true);
+                sim.wait_ms(1500)?;
+                sim.set_paused(server, false);
+                sim.wait_ms(500)?;
+            }
+            epochs.push(sim.epochs());
+        }
+        assert!(epochs[0] <= 10 && epochs[2] == epochs[0], "epochs after each minute: {epochs:?}");
+
+        sim.wait_ms(130_000)?;
+        assert_eq!(sim.epochs(), epochs[2], "the timeout must shrink without an election");
+        let leader = sim.leader_server().expect("a leader");
+        sim.set_paused(leader, true);
+        let elapsed_ms = election_ms(sim, &Vec::from_iter((1..=3).filter(|server| *server != leader)))?;
+        assert!(elapsed_ms <= 1500, "once the load has ended, a frozen leader stays for {elapsed_ms} ms");
+        Ok(())
+    });
 }
 
 #[test]

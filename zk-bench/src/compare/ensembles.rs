@@ -52,10 +52,14 @@ pub fn fail_leaders(turn: &mut Turn<'_>) -> Result<()> {
     let mut faults = restarts.repeat(turn.scale().failovers);
     // Once per round, because it takes `syncLimit` ticks.
     faults.push(("stop", Server::freeze));
-    let mut definition = turn.definition();
-    inject(turn, &definition, &faults)?;
-    definition.config.push_str("\nleaderTimeout=1000\n");
-    inject(turn, &definition, &[("stop-timeout", Server::freeze)])
+    let with_timeout = |ms: u32| {
+        let mut definition = turn.definition();
+        definition.config.push_str(&format!("\nleaderTimeout={ms}\n"));
+        definition
+    };
+    let (without, with) = (with_timeout(0), with_timeout(1000));
+    inject(turn, &without, &faults)?;
+    inject(turn, &with, &[("stop-timeout", Server::freeze)])
 }
 
 /// The suffix of a fault's sample keys, and what it does to the leader.

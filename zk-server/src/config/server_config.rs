@@ -50,6 +50,8 @@ pub struct ServerConfig {
     pub hold_connections: bool,
     /// `leaderTimeout`: silence after which followers replace this server as leader. `None`: `syncLimit`.
     pub leader_timeout_ms: Option<u32>,
+    /// Whether that is set, rather than the default.
+    pub(crate) has_leader_timeout: bool,
     /// `safeBootstrap`: a member without data votes only if no other voter has data.
     pub safe_bootstrap: bool,
 
@@ -156,6 +158,7 @@ pub(super) fn assemble(s: &mut Settings, file: &str, reader: Option<Reader<'_>>)
         large_request_bytes: s.u32("activity.largeRequestBytes"),
         hold_connections: s.bool("holdConnections"),
         leader_timeout_ms,
+        has_leader_timeout: s.get("leaderTimeout").is_some(),
         safe_bootstrap: s.bool("safeBootstrap"),
         max_tree_bytes: byte_limit(s, "maxTreeBytes", 1 << 20),
         max_watch_bytes: byte_limit(s, "maxWatchBytes", 1 << 16),
@@ -184,6 +187,10 @@ fn byte_limit(s: &mut Settings, key: &str, min: u64) -> Option<u64> {
 }
 
 fn leader_timeout_ms(s: &mut Settings, core: &Config) -> Option<u32> {
+    if s.get("leaderTimeout").is_none() {
+        // A long tick asks for patience. The shortest session's connection is held for 0.6 ticks.
+        return core.quorum.as_ref().map(|_| (core.tick_time_ms / 2).max(LEADER_TIMEOUT_RECOMMENDED_MS));
+    }
     let timeout_ms = s.u32("leaderTimeout");
     if (1..LEADER_TIMEOUT_MIN_MS).contains(&timeout_ms) {
         let why = format!(

@@ -83,9 +83,11 @@ fn execute(state: &State, request: &FourLetterRequest) -> String {
         FourLetterWord::Cons => four_letter::cons(reports::connection_stats(state, conn)),
         FourLetterWord::Conf => {
             let text = four_letter::conf(&reports::conf(state));
-            // Apache has neither setting, so they appear only when they are on.
-            let mut own =
-                state.config.leader_timeout_ms.map_or(String::new(), |ms| format!("\nleaderTimeout={ms}"));
+            // Apache has neither setting, so they appear only when they are set.
+            let mut own = String::new();
+            if state.config.has_leader_timeout {
+                own += &format!("\nleaderTimeout={}", state.config.leader_timeout_ms.unwrap_or(0));
+            }
             if state.config.safe_bootstrap {
                 own += "\nsafeBootstrap=true";
             }

@@ -88,8 +88,8 @@ impl EnsembleBuilder {
     pub fn start(self) -> Result<Ensemble, StartError> {
         let servers = self.voters + self.observers;
         let mut ports = Vec::new();
-        // First, so that a setting can override them.
-        let mut text = String::from("initLimit=20\nsyncLimit=5\n");
+        // First, so that a setting can override them. Members that share a process do not freeze one at a time.
+        let mut text = String::from("initLimit=20\nsyncLimit=5\nleaderTimeout=0\n");
         let tick_ms = self.tick_time.as_millis().max(1);
         text.push_str(&self.settings);
         let _ = writeln!(text, "tickTime={tick_ms}\nmaxClientCnxns=0");

@@ -18,12 +18,13 @@ use crate::{connect, four_letter_word, open_session};
 const DOCUMENT: &str = include_str!("../../../docs/reference/metrics.md");
 
 /// Metrics that a client cannot move on demand. Each comment names the tests that do.
-const TESTED_ELSEWHERE: [&str; 8] = [
+const TESTED_ELSEWHERE: [&str; 9] = [
     "budget_refusals",                    // limits.rs
     "held_connections",                   // tests/tests/system/leader_changes.rs in the workspace
     "held_writes",                        // the same
     "min_latency",                        // src/admin/mntr/tests.rs; rounds to 0 on a fast machine
     "quit_leading_due_to_disloyal_voter", // src/member/metrics.rs
+    "sequence_number",                    // zk-cli/tests/cli/renumber.rs
     "stale_requests",                     // src/net/client/tests/flow_control.rs
     "stale_requests_dropped",             // src/net/client/tests/flow_control.rs
     "unrecoverable_error_count",          // src/program.rs

@@ -173,7 +173,7 @@ impl Connection {
                 server.requests.lock().reads += 1;
             }
             match std::mem::replace(&mut self.has_handshake, true) {
-                false => sim.send_connect_request(self.link, frame, delay).unwrap(),
+                false => sim.send_connect_request(self.link, frame, delay, i32::MAX).unwrap(),
                 true => sim.send_external_request(self.link, frame, delay).unwrap(),
             }
             self.received.drain(..4 + frame.len());

@@ -156,7 +156,8 @@ async fn listing_workers_takes_two_round_trips() {
         let zk = server.client().await;
         (0..50).for_each(|_| start_worker(&zk, false));
         until_children(&zk, "/jobs/workers", |workers| workers == 50).await;
-        let queue = Queue::new(&zk, "/jobs");
+        // The workers' client holds leases, so its reads are paced together with theirs.
+        let queue = Queue::new(&server.client().await, "/jobs");
         assert_eq!(round_trips(async { assert_eq!(queue.workers().await.unwrap().len(), 50) }).await, 2);
     })
     .await;

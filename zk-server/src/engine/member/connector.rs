@@ -11,12 +11,16 @@ const IMMEDIATE_RETRIES: u32 = 2;
 const BACKOFF_MIN_MS: u64 = 100;
 /// The longest delay. A waiting learner does not vote, so this also bounds how long it can delay a failover.
 const BACKOFF_MAX_MS: u64 = 1000;
+/// The least time that an observer master gets for the TLS and SASL handshakes and its first answer, which needs no disk.
+const MASTER_ANSWER_MS: u64 = 2000;
 
 /// Connection state that outlives a single attempt to follow a leader.
 #[derive(Debug)]
 pub(super) struct Connector {
     /// The server dialed last: the leader or an observer master.
     master: ServerId,
+    /// When the running attempt dialed an observer master.
+    master_dialed_ms: Option<u64>,
     /// Round-robin position among the observer masters.
     turn: usize,
     /// When this observer began searching for a master.
@@ -28,7 +32,14 @@ pub(super) struct Connector {
 
 impl Connector {
     pub(super) fn new(me: ServerId) -> Self {
-        Connector { master: me, turn: 0, searching_since_ms: None, failures: None, dial_error: None }
+        Connector {
+            master: me,
+            master_dialed_ms: None,
+            turn: 0,
+            searching_since_ms: None,
+            failures: None,
+            dial_error: None,
+        }
     }
 
     pub(super) fn master(&self) -> ServerId {
@@ -45,7 +56,7 @@ impl Connector {
         configs: &Configurations,
         options: &MemberOptions,
     ) -> Vec<HostPort> {
-        self.master = leader;
+        (self.master, self.master_dialed_ms) = (leader, None);
         let Some(port) = options.observer_master_port.filter(|_| observes) else {
             return configs.addresses(leader, PeerPort::Quorum);
         };
@@ -61,11 +72,20 @@ impl Connector {
         // Observers with different ids begin with different followers.
         let first = usize::try_from(options.me.0).unwrap_or_default() % followers.len();
         let Some(master) = followers.get((first + turn) % followers.len()) else { return Vec::new() };
-        self.master = *master;
+        (self.master, self.master_dialed_ms) = (*master, Some(now_ms));
         let mut addresses = configs.addresses(*master, PeerPort::Quorum);
         addresses.iter_mut().for_each(|address| address.port = port);
         addresses.dedup();
         addresses
+    }
+
+    /// Whether to give up on an observer master that has not answered. A frozen one still accepts connections. The wait
+    /// grows with the failures, in case all masters are slow. Without `timeout_ms`, only `initLimit` ends it.
+    pub(super) fn is_master_overdue(&self, now_ms: u64, timeout_ms: Option<u32>) -> bool {
+        let doublings = self.failures.map_or(0, |(_, count)| count / 4).min(4);
+        self.master_dialed_ms.zip(timeout_ms).is_some_and(|(dialed_ms, timeout_ms)| {
+            now_ms >= dialed_ms + (MASTER_ANSWER_MS.max(timeout_ms.into()) << doublings)
+        })
     }
 
     /// Records the result of a dial. A single failure is normal while a new leader opens its port, so the
@@ -83,6 +103,7 @@ impl Connector {
     /// Counts an ended attempt, and returns the error of its last dial if that failed.
     pub(super) fn attempt_ended(&mut self, leader: ServerId) -> Option<String> {
         self.failures = Some((leader, self.failures_with(leader).saturating_add(1)));
+        self.master_dialed_ms = None;
         self.dial_error.take()
     }
 

@@ -8,7 +8,7 @@ use super::metrics::ActiveRole;
 use super::{DiskOp, Member, MemberShell, Next, Now, PeerConn, Phase};
 use crate::engine::auth::{ConnAuth, Identity};
 use crate::engine::replica::ensemble::RemoteRequest;
-use crate::engine::replica::{HoldOutcome, MoveRecord, Upstream};
+use crate::engine::replica::{HoldOutcome, Move, MoveRecord, Upstream};
 use crate::engine::zab::leader::{Output, StepDownReason};
 use crate::engine::zab::wire::{LearnerExtension, QuorumPacket, kind};
 
@@ -195,8 +195,10 @@ impl Member {
                 Output::Revalidate { conn, sid, session, timeout_ms } => {
                     self.metrics.revalidation_requested();
                     match self.replica.move_to_learner(sid, session, timeout_ms, now, shell) {
-                        Some(MoveRecord::Pending(record)) => leader.moved(conn, session, record),
-                        record => leader.revalidated(conn, session, record.is_some()),
+                        Some(Move { record: MoveRecord::Pending(record), last_write }) => {
+                            leader.moved(conn, session, record, last_write)
+                        }
+                        moved => leader.revalidated(conn, session, moved.is_some()),
                     }
                 }
                 Output::SyncDone(_) => self.replica.sync_done(shell),

@@ -4,7 +4,7 @@ use zk_proto::{SessionId, Zxid};
 
 use super::metrics::ActiveRole;
 use super::{Dial, DiskOp, Member, MemberShell, Next, Now, PeerConn, Phase, Serving, is_serving};
-use crate::engine::replica::{HoldOutcome, MoveRecord, Upstream};
+use crate::engine::replica::{HoldOutcome, Move, MoveRecord, Upstream};
 use crate::engine::tree::Tree;
 use crate::engine::zab::Proposal;
 use crate::engine::zab::leader::RequestOrigin;
@@ -69,8 +69,12 @@ impl Member {
     fn leader_extension(&mut self, now: Now, extension: LeaderExtension, shell: &mut dyn MemberShell) {
         match extension {
             LeaderExtension::Confirmed(refused) => self.leader_confirmed(refused, shell),
-            LeaderExtension::Moved { session, record } => {
-                self.revalidated(session, Some(MoveRecord::Pending(record)), shell);
+            LeaderExtension::Moved { session, record, last_write } => {
+                self.revalidated(
+                    session,
+                    Some(Move { record: MoveRecord::Pending(record), last_write }),
+                    shell,
+                );
             }
             LeaderExtension::Prepare(successor) | LeaderExtension::Successor { server: successor, .. }
                 if !self.configs.committed().is_voter(successor) => {}
@@ -88,15 +92,15 @@ impl Member {
         }
     }
 
-    /// Routes the leader's reply to a REVALIDATE. `record` is `None` if the session is not valid.
-    fn revalidated(&mut self, session: SessionId, record: Option<MoveRecord>, shell: &mut dyn MemberShell) {
-        let zxid = match record {
-            Some(MoveRecord::Pending(zxid)) => Some(zxid),
+    /// Routes the leader's reply to a REVALIDATE. `moved` is `None` if the session is not valid.
+    fn revalidated(&mut self, session: SessionId, moved: Option<Move>, shell: &mut dyn MemberShell) {
+        let zxids = match moved {
+            Some(Move { record: MoveRecord::Pending(record), last_write }) => Some((record, last_write)),
             _ => None,
         };
-        match self.observers.as_mut().map(|master| master.revalidated_with(session, record.is_some(), zxid)) {
-            None | Some(RequestOrigin::Own) => self.replica.revalidated_with(session, record, shell),
-            Some(RequestOrigin::Observer(_)) if record.is_some() => {
+        match self.observers.as_mut().map(|master| master.revalidated_with(session, moved.is_some(), zxids)) {
+            None | Some(RequestOrigin::Own) => self.replica.revalidated_with(session, moved, shell),
+            Some(RequestOrigin::Observer(_)) if moved.is_some() => {
                 self.replica.moved_to_observer(session, shell)
             }
             Some(RequestOrigin::Observer(_)) => {}
@@ -288,7 +292,7 @@ impl Member {
                     } else {
                         MoveRecord::Unknown
                     };
-                    self.revalidated(session, valid.then_some(record), shell);
+                    self.revalidated(session, valid.then_some(Move { record, last_write: None }), shell);
                 }
                 Output::SyncDone { .. } => {
                     let origin = self.observers.as_mut().map(|master| master.sync_done());
@@ -330,7 +334,9 @@ impl Member {
                 tracing::info!(%leader, %reason, "stopped following the leader")
             }
             reason => {
-                tracing::warn!(%leader, %reason, dial_error = dial_error.as_deref(), "stopped following the leader")
+                let observer_master = (learner.observes() && self.connector.master() != leader)
+                    .then(|| self.connector.master().0);
+                tracing::warn!(%leader, observer_master, %reason, dial_error = dial_error.as_deref(), "stopped following the leader")
             }
         }
         let next = match ended.next {

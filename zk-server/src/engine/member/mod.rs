@@ -45,6 +45,7 @@ mod lost_commits;
 mod metrics;
 mod observer_master;
 mod options;
+mod pauses;
 mod progress;
 mod shell;
 mod status;
@@ -133,6 +134,7 @@ pub struct Member {
     handover: handover::Handover,
     /// What this server announces as leader.
     notice: LeaderNotice,
+    pauses: pauses::Pauses,
     ticked_ms: u64,
     progress: Progress,
     /// The latency of the local log.
@@ -177,6 +179,7 @@ impl Member {
             data: lost_commits::DataState { damaged, ..Default::default() },
             handover: Default::default(),
             notice: LeaderNotice::default(),
+            pauses: Default::default(),
             ticked_ms: 0,
             progress: Progress::new(mark, last),
             log_timer: AckTimer::default(),
@@ -350,7 +353,9 @@ impl Member {
 
     fn tick(&mut self, now: Now, shell: &mut dyn MemberShell) {
         self.metrics.count_digest_mismatches(self.replica.digest_mismatches());
-        let stalled = now.mono_ms > std::mem::replace(&mut self.ticked_ms, now.mono_ms) + STALL_MS;
+        let ticked_ms = std::mem::replace(&mut self.ticked_ms, now.mono_ms);
+        let stalled = now.mono_ms > ticked_ms + STALL_MS;
+        self.pauses.observe(now.mono_ms, (stalled && ticked_ms > 0).then(|| now.mono_ms - ticked_ms));
         self.expire_held(now, shell);
         let shortage = self.replica.check_space(shell);
         self.drive_connections(now, shell, |table, out| table.tick(now.mono_ms, out));
@@ -367,6 +372,11 @@ impl Member {
                 if stalled {
                     leader.excuse_silence(now.mono_ms + STALL_MS);
                 }
+                let sync_ms = leader.election_sync_ms(now.mono_ms);
+                leader.set_timeout(
+                    now.mono_ms,
+                    self.notice.timeout_ms.map(|ms| self.pauses.timeout_ms(ms, sync_ms)),
+                );
                 leader.tick(now.mono_ms, &mut out);
                 self.run_leader(now, out, shell);
                 self.hand_over_if_needed(now);
@@ -377,7 +387,8 @@ impl Member {
                     learner.excuse_silence(now.mono_ms + STALL_MS);
                 }
                 if !learner.has_heard_leader()
-                    && self.voting.candidates.is_overdue(now.mono_ms, learner.leader())
+                    && (self.voting.candidates.is_overdue(now.mono_ms, learner.leader())
+                        || self.connector.is_master_overdue(now.mono_ms, self.notice.timeout_ms))
                 {
                     learner.give_up(&mut out);
                 }

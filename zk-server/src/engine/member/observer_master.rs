@@ -74,6 +74,9 @@ impl Member {
         for conn in self.links.conns() {
             master.backlog(now.mono_ms, conn, shell.backlog(conn), &mut out);
         }
+        if let Phase::Learning(learner) = &self.phase {
+            master.announce_timeout(learner.notice().timeout_ms.map(|ms| self.pauses.timeout_ms(ms, 0)));
+        }
         master.tick(now.mono_ms, &mut out);
         self.run_master(now, out, shell);
     }
@@ -130,6 +133,8 @@ impl Member {
                     self.metrics.revalidation_requested();
                     master.revalidating(session, RequestOrigin::Observer(conn));
                     learner.revalidate(session, timeout_ms, &mut forwarded);
+                    // The leader would accept a later write of this server's own connection.
+                    self.replica.moved_to_observer(session, shell);
                 }
                 Output::Touch { sessions, .. } => learner.touched(sessions),
                 // Only a real leader produces the other outputs.

@@ -7,11 +7,22 @@ use super::messages::{Now, OutboundMessage, Shell};
 use super::role::Role;
 use crate::engine::watch::ConnId;
 
-/// A client's request for a confirmation.
+/// What a confirmation is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Purpose {
+    /// The client's lease.
+    Lease,
+    /// The [barrier](super::resume) of an idle session.
+    Barrier,
+}
+
+/// A request for a confirmation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConfirmationRequest {
     conn: ConnId,
     pub(crate) session: SessionId,
+    purpose: Purpose,
+    /// The client's token, or the barrier's ticket.
     token: i64,
 }
 
@@ -19,12 +30,27 @@ impl Replica {
     /// Handles the body of a ping.
     pub(super) fn request_confirmation(&mut self, now: Now, conn: ConnId, session: SessionId, body: &[u8]) {
         let Some(token) = confirmation::decode_request(body) else { return };
-        let request = ConfirmationRequest { conn, session, token };
+        let request = ConfirmationRequest { conn, session, purpose: Purpose::Lease, token };
         match self.role {
             // No other server can expire the session, and a restart gives it a full timeout.
             Role::Standalone if self.sessions.touch(session, now.mono_ms) => self.send_confirmation(request),
-            Role::Leading | Role::Learning => drop(self.exchange.unconfirmed.insert(conn, request)),
+            Role::Leading | Role::Learning => {
+                self.exchange.unconfirmed.insert((conn, Purpose::Lease), request);
+            }
             Role::Standalone | Role::Idle | Role::ReadOnly => {}
+        }
+    }
+
+    /// Passes a barrier once the session is confirmed.
+    pub(super) fn confirm_barrier(&mut self, conn: ConnId, session: SessionId, ticket: u64) {
+        let request = ConfirmationRequest { conn, session, purpose: Purpose::Barrier, token: ticket as i64 };
+        self.exchange.unconfirmed.insert((conn, Purpose::Barrier), request);
+    }
+
+    /// Drops the requests of a closed connection that have not been passed on.
+    pub(super) fn forget_confirmations(&mut self, conn: ConnId) {
+        for purpose in [Purpose::Lease, Purpose::Barrier] {
+            self.exchange.unconfirmed.remove(&(conn, purpose));
         }
     }
 
@@ -56,14 +82,18 @@ impl Replica {
         refused: &[SessionId],
         shell: &mut dyn Shell,
     ) {
+        let shared = self.shared.clone();
         for request in requests.into_iter().filter(|request| refused.binary_search(&request.session).is_err())
         {
-            self.send_confirmation(request);
+            match request.purpose {
+                Purpose::Lease => self.send_confirmation(request),
+                Purpose::Barrier => self.synced(&shared.tree.read(), request.conn, request.token as u64),
+            }
         }
         self.deliver(shell);
     }
 
-    fn send_confirmation(&mut self, ConfirmationRequest { conn, session, token }: ConfirmationRequest) {
+    fn send_confirmation(&mut self, ConfirmationRequest { conn, session, token, .. }: ConfirmationRequest) {
         // The slot may have been reused.
         if self.conn(conn).session == Some(session) {
             let mut frame = Vec::new();

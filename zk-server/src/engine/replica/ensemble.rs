@@ -13,7 +13,7 @@ pub use super::role::{Role, Upstream};
 use super::sessions::all_sessions;
 use super::sweep::Sweep;
 use super::watching::WatchCollector;
-use super::{MoveRecord, Replica};
+use super::{Move, MoveRecord, Replica};
 use crate::engine::auth::ConnAuth;
 use crate::engine::session::{NO_OWNER, SessionTracker};
 use crate::engine::tree::{Observer, SnapshotPin, Tree};
@@ -369,7 +369,7 @@ impl Replica {
                 let tree = shared.tree.read();
                 let session = session.0;
                 let request = WriteRequest { session, cxid, op, body, auth, session_check, ephemerals };
-                self.push(Origin::Server, |prepare, out| Some(prepare.request(&tree, now, &request, out)));
+                self.push_write(Origin::Server, &tree, now, &request);
             }
         }
     }
@@ -397,7 +397,7 @@ impl Replica {
         self.move_to_learner(from, session, timeout_ms, now, shell).is_some()
     }
 
-    /// Like [`Replica::revalidate_for`]. Returns the record of the move, or `None` if the session is no longer valid.
+    /// Like [`Replica::revalidate_for`]. Returns `None` if the session is no longer valid.
     pub(crate) fn move_to_learner(
         &mut self,
         from: ServerId,
@@ -405,14 +405,17 @@ impl Replica {
         timeout_ms: i32,
         now: Now,
         shell: &mut dyn Shell,
-    ) -> Option<MoveRecord> {
+    ) -> Option<Move> {
         let known = self.sessions.is_tracked(session) && !self.sessions.is_closing(session);
         if !known || self.sessions.is_local(session) {
             return None;
         }
+        // A learner that lags does not know the session's timeout, so it may have shortened it without the client asking.
+        let timeout_ms = timeout_ms.max(self.sessions.timeout_ms(session).unwrap_or(0));
         let record = self.move_session(now, session, timeout_ms, owner_of(from));
         self.deliver(shell);
-        Some(record.map_or(MoveRecord::Unknown, MoveRecord::Pending))
+        let record = record.map_or(MoveRecord::Unknown, MoveRecord::Pending);
+        Some(Move { record, last_write: Some(self.last_write(session)) })
     }
 
     /// Records that a session moved to one of this server's observers, which the leader treats as the same owner.

@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use zk_proto::jute::Writer;
 use zk_proto::{
     CreateMode, CreateRequest, ErrorCode, MAX_TTL_MS, MultiOp, OpCode, Reader, Request, SessionId, Zxid,
 };
 
-use super::confirmation::ConfirmationRequest;
+use super::confirmation::{ConfirmationRequest, Purpose};
 use super::messages::{Now, OutboundMessage, Shell, thread_of};
 use super::moves::own_connection;
 use super::pipeline::Origin;
 use super::replies::{encode_reply, stamp};
+use super::resume::UNKNOWN_WRITE;
 use super::role::{Role, Upstream};
 use super::waiting::{Done, ForwardedWrite, PendingRequest};
-use super::{MoveRecord, Replica};
+use super::{Move, MoveRecord, Replica};
 use crate::engine::auth::ConnAuth;
 use crate::engine::tree::{Tree, is_poison, is_poison_data, is_poison_update};
 use crate::engine::txn::{TxnHeader, kind};
@@ -32,8 +32,8 @@ pub(super) struct Exchange {
     pub revalidating: VecDeque<Revalidating>,
     /// Connection and ticket of each outstanding sync, in the order of forwarding.
     pub syncing: VecDeque<(ConnId, u64)>,
-    /// The newest request for a session confirmation of each connection, until it is passed on.
-    pub unconfirmed: BTreeMap<ConnId, ConfirmationRequest>,
+    /// The newest request for a session confirmation of each connection and purpose, until it is passed on.
+    pub unconfirmed: BTreeMap<(ConnId, Purpose), ConfirmationRequest>,
     /// Sessions that were active since the last report to the leader.
     pub touched: BTreeMap<SessionId, i32>,
 }
@@ -104,6 +104,9 @@ impl Replica {
         };
         let write = ForwardedWrite { op, body: Bytes::copy_from_slice(body), auth: auth.clone() };
         self.send_write(session, cxid, &write);
+        if self.sessions.is_local(session) {
+            self.note_write(self.shared.last_zxid(), session, UNKNOWN_WRITE);
+        }
         let what = PendingRequest::Write { session, cxid, close, with_stat, after };
         self.waiting.push_forwarded(conn, what, Some(write));
     }
@@ -126,7 +129,7 @@ impl Replica {
             return self.send_write(session, cxid, write);
         }
         let request = self.admit_write(session, cxid, write.op, &write.body, &write.auth);
-        self.push(Origin::LookUp, |prepare, out| Some(prepare.request(tree, now, &request, out)));
+        self.push_write(Origin::LookUp, tree, now, &request);
     }
 
     pub(super) fn forward_create_session(&mut self, conn: ConnId, session: SessionId, timeout_ms: i32) {
@@ -139,6 +142,7 @@ impl Replica {
         let ticket = self.ticket();
         if let Some(conn) = conn {
             self.conn(conn).revalidation = ticket;
+            self.raise_barrier(conn, ticket, session, timeout_ms);
         }
         self.exchange.revalidating.push_back(Revalidating { session, conn, ticket, timeout_ms });
         self.upstream.push(Upstream::Revalidate { session, timeout_ms });
@@ -168,7 +172,7 @@ impl Replica {
     }
 
     /// A number that identifies a request even if its connection's slot is reused before the reply.
-    fn ticket(&mut self) -> u64 {
+    pub(super) fn ticket(&mut self) -> u64 {
         self.last_ticket += 1;
         self.last_ticket
     }
@@ -191,14 +195,15 @@ impl Replica {
 
     /// Handles the leader's reply to [`Upstream::Revalidate`].
     pub fn revalidated(&mut self, session: SessionId, valid: bool, _now: Now, shell: &mut dyn Shell) {
-        self.revalidated_with(session, valid.then_some(MoveRecord::Applied), shell);
+        let moved = Move { record: MoveRecord::Applied, last_write: None };
+        self.revalidated_with(session, valid.then_some(moved), shell);
     }
 
-    /// Like [`Replica::revalidated`]. `record` is `None` if the session is not valid.
+    /// Like [`Replica::revalidated`]. `moved` is `None` if the session is not valid.
     pub(crate) fn revalidated_with(
         &mut self,
         session: SessionId,
-        record: Option<MoveRecord>,
+        moved: Option<Move>,
         shell: &mut dyn Shell,
     ) {
         let Some(at) = self.exchange.revalidating.iter().position(|waiting| waiting.session == session)
@@ -207,8 +212,8 @@ impl Replica {
         };
         let Some(handshake) = self.exchange.revalidating.remove(at) else { return };
         let Some(conn) = self.connection_of(handshake) else { return };
-        match record {
-            Some(record) => self.attach_revalidated(conn, handshake, record),
+        match moved {
+            Some(moved) => self.attach_revalidated(conn, handshake, moved),
             None => self.send(conn, OutboundMessage::SessionRefused { conn }),
         }
         self.deliver(shell);
@@ -222,7 +227,8 @@ impl Replica {
     }
 
     /// Makes a revalidated handshake the owner of its session.
-    fn attach_revalidated(&mut self, conn: ConnId, handshake: Revalidating, record: MoveRecord) {
+    fn attach_revalidated(&mut self, conn: ConnId, handshake: Revalidating, moved: Move) {
+        let Move { record, last_write } = moved;
         if record != MoveRecord::Applied {
             self.moves.unrecorded.insert(conn, record);
         }
@@ -232,15 +238,13 @@ impl Replica {
         self.sessions.add(session, timeout_ms, u64::from(conn.0), 0);
         self.sessions.attach(session, timeout_ms, u64::from(conn.0), 0);
         self.exchange.touched.insert(session, timeout_ms);
-        if self.is_observer && !matches!(record, MoveRecord::Pending(_)) {
-            // Sync first, or a write from the previous connection could be matched to a new request with the same xid.
-            self.waiting.push(conn, PendingRequest::Resume { ticket, session, timeout_ms });
-            let mut path = Vec::new();
-            path.put_str("/");
-            self.send_sync(conn, ticket, session, 0, &path);
-        } else {
+        // Without a record, an observer could match a write of the previous connection to a new request with the same xid.
+        // It then answers the handshake after the barrier.
+        if !self.is_observer || matches!(record, MoveRecord::Pending(_)) {
             self.session_ready(conn, session, timeout_ms);
         }
+        let shared = self.shared.clone();
+        self.pass_barrier(&shared.tree.read(), (conn, ticket), session, last_write);
     }
 
     /// Completes the oldest outstanding sync.
@@ -276,7 +280,8 @@ impl Replica {
         Some((conn, what))
     }
 
-    fn synced(&mut self, tree: &Tree, conn: ConnId, ticket: u64) {
+    /// Completes a sync or a barrier, unless that has happened already.
+    pub(super) fn synced(&mut self, tree: &Tree, conn: ConnId, ticket: u64) {
         let is_it = |what: &PendingRequest| match what {
             PendingRequest::Sync { ticket: of, .. } | PendingRequest::Resume { ticket: of, .. } => {
                 *of == ticket
@@ -345,7 +350,9 @@ impl Replica {
                 PendingRequest::Sync { .. } => self.reply_with(conn, &answer, false),
                 PendingRequest::Connect { session, timeout_ms }
                 | PendingRequest::Resume { session, timeout_ms, .. } => {
-                    self.session_ready(conn, session, timeout_ms);
+                    if self.conn(conn).session != Some(session) {
+                        self.session_ready(conn, session, timeout_ms);
+                    }
                 }
             }
             for deferred in then {

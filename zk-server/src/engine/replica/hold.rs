@@ -362,7 +362,7 @@ impl Replica {
         // deleteContainer, so it would succeed after the session has moved.
         let is_repeatable = |op| is_settled && !matches!(op, OpCode::Reconfig | OpCode::DeleteContainer);
         let in_doubt = requests.iter().any(|(what, write)| {
-            !matches!(what, PendingRequest::Sync { .. })
+            !matches!(what, PendingRequest::Sync { .. } | PendingRequest::Resume { .. })
                 && !write.as_ref().is_some_and(|write| is_repeatable(write.op))
         });
         if in_doubt {
@@ -372,6 +372,9 @@ impl Replica {
             match request {
                 (PendingRequest::Sync { ticket, xid, path }, _) => {
                     self.send_sync(conn, ticket, session, xid, &path)
+                }
+                (PendingRequest::Resume { ticket, .. }, _) => {
+                    self.pass_barrier(tree, (conn, ticket), session, None)
                 }
                 (PendingRequest::Write { cxid, .. }, Some(write)) => {
                     self.stats.resubmitted += 1;

@@ -64,7 +64,8 @@ pub enum ItemKind {
         /// Negotiated timeout, ms.
         timeout_ms: i32,
     },
-    /// Resume an existing session on this connection.
+    /// Resume an existing session on this connection. An empty [`ItemKind::Canned`] frame that follows it is returned
+    /// once the session's earlier writes are applied. Until then, reads must pass through the replica.
     Reattach {
         /// The session.
         session: SessionId,

@@ -18,6 +18,7 @@ mod pipeline;
 pub mod prepare;
 pub mod read;
 mod replies;
+mod resume;
 mod role;
 mod sessions;
 mod shared;
@@ -39,7 +40,7 @@ pub(crate) use self::hold::HoldOutcome;
 use self::messages::{
     Input, Item, ItemKind, Now, OutboundBatch, OutboundMessage, Shell, Submission, slot_of, thread_of,
 };
-pub(crate) use self::moves::MoveRecord;
+pub(crate) use self::moves::{Move, MoveRecord};
 pub use self::pipeline::Records;
 use self::pipeline::{Deferred, DeferredKind, Origin, Pipeline};
 use self::prepare::{Prepare, PrepareOptions, WriteRequest};
@@ -130,6 +131,7 @@ pub struct Replica {
     /// The last ticket of a sync or revalidation.
     last_ticket: u64,
     moves: moves::Moves,
+    last_writes: resume::LastWrites,
     pause: hold::Pause,
     expiry: ExpiryClock,
     /// The last transaction that came from a leader.
@@ -172,6 +174,7 @@ impl Replica {
             exchange: Default::default(),
             last_ticket: 0,
             moves: Default::default(),
+            last_writes: Default::default(),
             pause: Default::default(),
             expiry: ExpiryClock::new(threads, now.mono_ms),
             last_proposed: Zxid::ZERO,
@@ -292,7 +295,7 @@ impl Replica {
                 ItemKind::Closed => {
                     // Late replies from the leader must not reach the next connection in this slot.
                     self.forget_waiting(conn);
-                    self.exchange.unconfirmed.remove(&conn);
+                    self.forget_confirmations(conn);
                     self.moves.unrecorded.remove(&conn);
                     self.conn(conn).session = None;
                     self.defer(&tree, Deferred { conn, what: DeferredKind::Released });
@@ -328,7 +331,13 @@ impl Replica {
         } else {
             Origin::Request { conn, xid, close, with_stat }
         };
-        self.push(origin, |prepare, out| Some(prepare.request(tree, now, &request, out)));
+        self.push_write(origin, tree, now, &request);
+    }
+
+    /// Prepares a client's write.
+    fn push_write(&mut self, origin: Origin, tree: &Tree, now: Now, request: &WriteRequest<'_>) {
+        self.push(origin, |prepare, out| Some(prepare.request(tree, now, request, out)));
+        self.note_write(tree.last_zxid(), SessionId(request.session), self.prepare.last_zxid());
     }
 
     /// Checks the session of a local client's write, which the caller must then prepare.

@@ -31,6 +31,14 @@ pub(crate) enum MoveRecord {
     Unknown,
 }
 
+/// What the leader reports of a session that it has given to another connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Move {
+    pub record: MoveRecord,
+    /// The session's last write that the leader has proposed. Apache's leaders, and releases before 0.1.3, do not say.
+    pub last_write: Option<Zxid>,
+}
+
 /// The records of moves on this server.
 #[derive(Debug, Default)]
 pub(super) struct Moves {

@@ -7,6 +7,7 @@ mod changes;
 mod growth;
 mod operations;
 mod reconfig;
+mod sequence;
 mod space;
 mod usage;
 
@@ -93,6 +94,7 @@ pub struct Prepare {
     quota_warnings: growth::WarningLimiter,
     ephemeral_warnings: growth::WarningLimiter,
     size_warnings: growth::WarningLimiter,
+    sequence_warnings: growth::WarningLimiter,
 }
 
 struct Scope<'t> {
@@ -122,6 +124,7 @@ impl Prepare {
             quota_warnings: Default::default(),
             ephemeral_warnings: Default::default(),
             size_warnings: Default::default(),
+            sequence_warnings: Default::default(),
         }
     }
 

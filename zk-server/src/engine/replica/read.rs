@@ -334,7 +334,10 @@ fn set_watches(env: ReadEnv<'_>, req: &ReadRequest<'_>, out: &mut Vec<u8>) -> Re
     for path in required(child)? {
         match tree.find(&path) {
             None => event(EventType::NodeDeleted, &path),
-            Some(idx) if tree.node_stat(idx).pzxid > relative_zxid => {
+            // Once the counter is exhausted, creates no longer advance `pzxid`.
+            Some(idx)
+                if tree.node_stat(idx).pzxid > relative_zxid || tree.node_stat(idx).cversion == i32::MAX =>
+            {
                 event(EventType::NodeChildrenChanged, &path);
             }
             found => arm(env, req, &path, found, WatchMode::Child)?,

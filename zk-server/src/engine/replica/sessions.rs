@@ -63,6 +63,7 @@ impl Replica {
             self.moves.unrecorded.insert(conn, MoveRecord::Pending(record));
         }
         self.session_ready(conn, session, timeout_ms);
+        self.order_after_earlier_writes(tree, conn, session, timeout_ms);
     }
 
     /// Whether the tree has this global session.

@@ -338,6 +338,24 @@ fn a_due_snapshot_waits_for_the_one_in_progress() {
 }
 
 #[test]
+fn a_resumed_session_waits_for_its_own_writes_only() {
+    for (writer, expected) in [(1, &["close 1"][..]), (2, &["close 1", "reply 3 1 -101"])] {
+        let mut fixture = Fixture::new();
+        let sessions = [fixture.open(1), fixture.open(2)];
+        fixture.send(writer, sessions[writer as usize - 1], 1, &Request::Create(create("/a", 0)));
+        let (session, conn) = (sessions[0], conn_id(0, 3));
+        let passwd = session::password(session);
+        let kind = ItemKind::Reattach { session, passwd, passwd_ok: true, timeout_ms: 10_000 };
+        fixture.step(Input::Submit(Submission { bytes: vec![], items: vec![Item { conn, kind }] }));
+        assert_eq!(fixture.shell.sessions.last(), Some(&(conn, session)), "the handshake waits for nothing");
+        fixture.send(3, session, 1, &Request::Exists { path: "/a".into(), watch: false });
+        assert_eq!(fixture.shell.letters, expected);
+        fixture.flush();
+        assert_eq!(fixture.shell.letters.contains(&"reply 3 1 0".to_owned()), writer == 1);
+    }
+}
+
+#[test]
 fn a_moved_session_closes_the_old_connection_and_drops_its_writes() {
     let mut fixture = Fixture::new();
     let session = fixture.open(1);

@@ -24,7 +24,7 @@ pub(super) enum PendingRequest {
     Sync { ticket: u64, xid: i32, path: Vec<u8> },
     /// A handshake waiting for its createSession transaction.
     Connect { session: SessionId, timeout_ms: i32 },
-    /// A handshake waiting for the writes that the session sent on earlier connections.
+    /// The [barrier](super::resume) of a resumed session.
     Resume { ticket: u64, session: SessionId, timeout_ms: i32 },
 }
 
@@ -103,10 +103,10 @@ impl WaitingRequests {
             .map(|w| w.what.clone())
     }
 
-    /// The ticket of the connection's oldest unanswered request, if that is a sync.
+    /// The ticket of the connection's oldest unanswered request, if that is a sync or a barrier.
     pub fn leading_sync(&self, conn: ConnId) -> Option<u64> {
         match self.conns.get(&conn)?.iter().find(|waiting| waiting.answer.is_none())?.what {
-            PendingRequest::Sync { ticket, .. } => Some(ticket),
+            PendingRequest::Sync { ticket, .. } | PendingRequest::Resume { ticket, .. } => Some(ticket),
             _ => None,
         }
     }

@@ -19,11 +19,35 @@ impl TimeoutLimits {
     pub fn negotiate(self, requested_ms: i32) -> i32 {
         requested_ms.max(self.min_ms).min(self.max_ms)
     }
+
+    /// The timeout of a session that reconnects, and has `current_ms` if this server knows it.
+    ///
+    /// Only the client can shorten it. If a lower maximum did, and the reply were lost, the client would go on trusting the
+    /// longer timeout. A learner may not know the session yet, so the leader accepts no shorter timeout from one.
+    #[doc(hidden)]
+    pub fn renegotiate(self, requested_ms: i32, current_ms: Option<i32>) -> i32 {
+        self.negotiate(requested_ms).max(current_ms.unwrap_or(0).min(requested_ms))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_client_shortens_the_timeout_of_a_session() {
+        let limits = TimeoutLimits { min_ms: 4, max_ms: 10 };
+        for (requested, current, granted) in [
+            (40, Some(40), 40),
+            (90, Some(40), 40),
+            (20, Some(40), 20),
+            (1, Some(40), 4),
+            (40, Some(5), 10),
+            (40, None, 10),
+        ] {
+            assert_eq!(limits.renegotiate(requested, current), granted, "{requested} after {current:?}");
+        }
+    }
 
     #[test]
     fn negotiation_clamps_the_timeout_to_the_limits() {

@@ -212,6 +212,7 @@ impl Tree {
                 stat.cversion = new_cversion;
                 stat.pzxid = header.zxid.0.max(stat.pzxid);
             });
+            self.note_sequence(parent, new_cversion);
         }
         if let Some(existing) = existing {
             // The snapshot's ACL table may lack the list (ZOOKEEPER-4846).

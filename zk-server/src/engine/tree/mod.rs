@@ -58,9 +58,14 @@ pub struct Tree {
     digest_mismatches: u64,
     verify_digests_after: Zxid,
     recorded_digests: VecDeque<(Zxid, u64)>,
+    /// The nodes whose counter has reached [`HIGH_SEQUENCE`].
+    high_sequences: BTreeSet<NodeIdx>,
     last_zxid: Zxid,
     bytes: u64,
 }
+
+/// Half of the sequence numbers.
+pub(crate) const HIGH_SEQUENCE: i32 = 1 << 30;
 
 /// The digest is sampled at the multiples of this zxid, as in Apache, so that any two servers can be compared.
 const DIGEST_RECORD_INTERVAL: i64 = 128;
@@ -102,6 +107,7 @@ impl Tree {
             ephemeral_bytes: BTreeMap::new(),
             containers: BTreeSet::new(),
             ttls: BTreeSet::new(),
+            high_sequences: BTreeSet::new(),
             sessions: BTreeMap::new(),
             quotas: quota::Quotas::default(),
             pins: Vec::new(),
@@ -153,6 +159,23 @@ impl Tree {
             self.last_parent.1 = idx;
         }
         Some(self.last_parent.1)
+    }
+
+    /// The highest counter below each top-level node, if it has reached [`HIGH_SEQUENCE`]. The root's has an empty name.
+    pub(crate) fn high_sequences_by_namespace(&self) -> BTreeMap<String, i32> {
+        let mut counters = BTreeMap::new();
+        for &idx in &self.high_sequences {
+            let namespace = self.path(idx).split('/').nth(1).unwrap_or_default().to_owned();
+            let highest = counters.entry(namespace).or_default();
+            *highest = self.slab.stat(idx).cversion.max(*highest);
+        }
+        counters
+    }
+
+    fn note_sequence(&mut self, idx: NodeIdx, cversion: i32) {
+        if cversion >= HIGH_SEQUENCE {
+            self.high_sequences.insert(idx);
+        }
     }
 
     /// Overwrites `/zookeeper/config` without a transaction and sets its mzxid to `version`. The node is excluded
@@ -275,6 +298,11 @@ impl Tree {
     /// Never true: the root is always there.
     pub fn is_empty(&self) -> bool {
         self.slab.len() == 0
+    }
+
+    /// The size of the nodes below `idx`, which includes their names.
+    pub(crate) fn bytes_below(&self, idx: NodeIdx) -> u64 {
+        self.slab.bytes_below(idx)
     }
 
     /// Number of nodes below `idx`.
@@ -439,6 +467,7 @@ impl Tree {
             self.digest = self.digest.wrapping_add(sums.whole.into());
         }
         self.bytes += (path.len() + data_len) as u64;
+        self.note_sequence(idx, stat.cversion);
         match owner::classify(stat.ephemeral_owner) {
             Owner::None => {}
             Owner::Session(session) => {
@@ -462,6 +491,9 @@ impl Tree {
         if digest::counts(path) {
             let old = digest::node_digest(self.slab.prefix_crc(idx), &stat);
             self.digest = self.digest.wrapping_sub(old);
+        }
+        if stat.cversion >= HIGH_SEQUENCE {
+            self.high_sequences.remove(&idx);
         }
         self.bytes -= (path.len() + self.slab.data(idx).map_or(0, <[u8]>::len)) as u64;
         match owner::classify(stat.ephemeral_owner) {

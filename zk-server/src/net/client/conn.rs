@@ -4,11 +4,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use zk_proto::{OpCode, SessionId, Zxid};
+use zk_proto::{OpCode, Reader, RequestHeader, SessionId, Zxid};
 
 use super::ServingGeneration;
 use super::client_limits::ClientHost;
-use super::limits::{OUTPUT_PAUSE_BYTES, PENDING_COST_MAX, WRITE_TURN_BYTES};
+use super::limits::{
+    OUTPUT_PAUSE_BYTES, PENDING_COST_MAX, UPKEEP_PENDING_MAX, UPKEEP_PING_BYTES, WRITE_TURN_BYTES,
+};
 use super::pending::PendingRequests;
 use super::transport::Transport;
 use crate::engine::auth::ConnAuth;
@@ -203,14 +205,39 @@ impl Conn {
         }
     }
 
-    /// Whether flow control allows processing the next frame.
+    /// Whether flow control allows looking at the next frame. Beyond the limits, that goes on until one is not
+    /// [accepted](Conn::accepts).
     pub(super) fn accepts_requests(&self, overloaded: bool) -> bool {
+        self.is_ready(self.has_room(overloaded) || !self.has_backlog)
+    }
+
+    /// Whether flow control allows processing this frame. What keeps a session and its lease alive passes some limits,
+    /// because it needs no disk, and writes that wait for one are what fills them.
+    pub(super) fn accepts(&self, frame: &[u8], overloaded: bool) -> bool {
+        let is_upkeep = || {
+            let header = RequestHeader::decode(&mut Reader::new(frame));
+            match header.ok().and_then(|header| OpCode::from_i32(header.op)) {
+                Some(OpCode::Ping) => frame.len() <= UPKEEP_PING_BYTES,
+                Some(OpCode::Auth | OpCode::Sasl | OpCode::SetWatches | OpCode::SetWatches2) => {
+                    self.has_room(false)
+                }
+                _ => false,
+            }
+        };
+        self.is_ready(self.has_room(overloaded) || self.pending_replies < UPKEEP_PENDING_MAX && is_upkeep())
+    }
+
+    fn has_room(&self, overloaded: bool) -> bool {
+        self.pending_replies == 0 || !overloaded && self.pending_cost < PENDING_COST_MAX
+    }
+
+    fn is_ready(&self, has_room: bool) -> bool {
         match self.phase {
             Phase::New | Phase::Open => {
-                self.unsent() < OUTPUT_PAUSE_BYTES
+                has_room
+                    && self.unsent() < OUTPUT_PAUSE_BYTES
                     && self.admin_ticket.is_none()
                     && !self.is_paused
-                    && (self.pending_replies == 0 || (!overloaded && self.pending_cost < PENDING_COST_MAX))
             }
             // Input is read and discarded.
             Phase::Closing | Phase::Lingering | Phase::FourLetter { .. } => true,

@@ -69,6 +69,10 @@ pub(super) const DEFERRED_READ_COST: u32 = 128 << 10;
 /// Charge of a deferred ping, whose reply has a fixed size. A lease holder keeps sending pings while its write is stalled.
 pub(super) const DEFERRED_PING_COST: u32 = 1 << 10;
 
+/// The pending requests up to which pings pass the other limits, and the size of such a ping.
+pub(super) const UPKEEP_PENDING_MAX: u32 = 256;
+pub(super) const UPKEEP_PING_BYTES: usize = 64;
+
 /// A connection is not read for this long after each QUOTA_EXCEEDED. Even a refused write takes space in the log.
 pub(super) const REFUSAL_PAUSE_MS: u64 = 1;
 

@@ -40,6 +40,8 @@ pub(crate) fn monitor<T>(
     let (ephemerals, approximate_data_size) = (tree.ephemerals_count() as u64, tree.approximate_data_size());
     let known_sessions = tree.session_count();
     let mut keyed = quota_gauges(&tree);
+    let sequences = tree.high_sequences_by_namespace().into_iter();
+    keyed.extend(sequences.map(|(namespace, next)| number(&namespace, "sequence_number", next.into())));
     drop(tree);
     let (global_sessions, local_sessions) = state.core.with(|replica| {
         set_replica_counts(&mut metrics, &mut keyed, replica);

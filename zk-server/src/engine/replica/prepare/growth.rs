@@ -51,7 +51,7 @@ pub(super) struct Growth<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum GrowthKind {
     Persistent,
-    /// A container, which locks need as a parent, or an ACL, which an operator may need before deleting.
+    /// A container or its only child, which locks need as a parent and for their state, or an ACL, which an operator may need before deleting.
     Auxiliary,
     /// An ephemeral node, and an estimate of how many its session has.
     Ephemeral {

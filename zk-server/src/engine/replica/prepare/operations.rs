@@ -52,6 +52,9 @@ impl Prepare {
         if matches!(owner::classify(parent.stat.ephemeral_owner), Owner::Session(_)) {
             return Err(ErrorCode::NO_CHILDREN_FOR_EPHEMERALS);
         }
+        if sequential {
+            self.check_sequence(scope, (parent_path, &parent), (&path, node))?;
+        }
         self.permit_quota(scope, &path, req.auth)?;
         let data_len = data.map_or(0, <[u8]>::len);
         let quota = self.check_quota(scope, &path, 1, data_len as i64)?;
@@ -61,6 +64,9 @@ impl Prepare {
                 GrowthKind::Ephemeral { owned: (path_bytes / (4 + path.len())) as u64 }
             }
             NodeKind::Container => GrowthKind::Auxiliary,
+            _ if parent.num_children == 0 && parent.stat.ephemeral_owner == owner::CONTAINER => {
+                GrowthKind::Auxiliary
+            }
             NodeKind::Persistent | NodeKind::Ttl(_) => GrowthKind::Persistent,
         };
         let bytes = node_size(&path, data_len) + scope.tree.acl_growth(&acl);

@@ -162,6 +162,20 @@ fn a_follower_manages_a_local_session_without_the_leader_until_it_is_upgraded() 
 }
 
 #[test]
+fn a_resumed_local_session_waits_for_the_leader_only_if_it_has_written() {
+    let mut fixture = learning(true);
+    let (session, exists) = (fixture.open(1), Request::Exists { path: "/a".into(), watch: false });
+    reattach(&mut fixture, 2, session);
+    fixture.send(2, session, 1, &exists);
+    assert_eq!(std::mem::take(&mut fixture.shell.letters), ["close 1", "reply 2 1 -101"]);
+    fixture.send(2, session, 2, &Request::Create(create("/a", 0)));
+    reattach(&mut fixture, 3, session);
+    fixture.send(3, session, 1, &exists);
+    assert_eq!(fixture.shell.letters, ["close 2"]);
+    assert_eq!(take_forwarded(&mut fixture), [(OpCode::Create2, session), (OpCode::Sync, session)]);
+}
+
+#[test]
 fn a_follower_rejects_ephemeral_creates_locally_without_upgrades() {
     let mut fixture = learning(false);
     let session = fixture.open(1);

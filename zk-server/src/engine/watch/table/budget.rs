@@ -89,6 +89,12 @@ impl WatchTable {
         self
     }
 
+    /// Sets `maxWatchBytesPerSession`, for the simulator.
+    #[doc(hidden)]
+    pub fn set_session_limit(&mut self, bytes: Option<u64>) {
+        self.budget.limits.session = bytes;
+    }
+
     /// Checks that a connection may watch a target. In the last eighth of the server's limit, it may hold only an
     /// eighth as much as is still free, so that many leaks leave room for the others. Watches that are `restored` from an earlier connection were admitted
     /// once, and may exceed the limits by a quarter.

@@ -54,7 +54,7 @@ impl Leader {
         }
         let Some(link) = self.links.get_mut(&conn) else { return };
         if self.notice.timeout_ms.is_some() && !link.extended {
-            tracing::warn!(server = %sid, "leaderTimeout is suspended while this learner is connected, because it may ignore it; syncLimit applies");
+            tracing::info!(server = %sid, "leaderTimeout is suspended while this learner is connected, because it may ignore it; syncLimit applies");
         }
         link.sid = Some(sid);
         link.follower = follower;

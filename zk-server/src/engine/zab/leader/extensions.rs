@@ -60,10 +60,16 @@ impl Leader {
         }
     }
 
-    /// Like [`Leader::revalidated`] for a valid session, with the zxid of the record of its move.
-    pub(crate) fn moved(&mut self, conn: PeerConn, session: SessionId, record: Zxid) {
+    /// Like [`Leader::revalidated`] for a valid session, with the zxids of the record of its move and of its last write.
+    pub(crate) fn moved(
+        &mut self,
+        conn: PeerConn,
+        session: SessionId,
+        record: Zxid,
+        last_write: Option<Zxid>,
+    ) {
         match self.is_extended(conn) {
-            true => self.send_extension(conn, &LeaderExtension::Moved { session, record }),
+            true => self.send_extension(conn, &LeaderExtension::Moved { session, record, last_write }),
             false => self.revalidated(conn, session, true),
         }
     }

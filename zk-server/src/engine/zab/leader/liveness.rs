@@ -30,8 +30,9 @@ impl Leader {
         }
         // The followers elect another leader after the same time, so this one must not go on serving reads.
         if let Some(timeout_ms) = self.timeout_ms().filter(|_| self.phase == Phase::Broadcast)
+            && !self.relays
             && !self.electorates.quorum(|sid| sid == self.me)
-            && now_ms >= self.excused_until_ms.max(self.quorum_heard_ms() + u64::from(timeout_ms))
+            && now_ms >= self.excused_until_ms.max(self.quorum_heard_ms() + self.own_timeout_ms(timeout_ms))
         {
             return self.step_down(StepDownReason::LostQuorum, out);
         }
@@ -58,8 +59,33 @@ impl Leader {
         self.notice.timeout_ms.filter(|_| self.plain_learners().next().is_none())
     }
 
+    /// Sets the `leaderTimeout` that the next PINGs announce.
+    pub(crate) fn set_timeout(&mut self, now_ms: u64, timeout_ms: Option<u32>) {
+        // A follower that is heard after twice the old timeout has not given up, so it has received a newer PING.
+        let heard_ms = self.quorum_heard_ms();
+        self.shorter_timeout.take_if(|(old_ms, since_ms)| heard_ms >= *since_ms + 2 * u64::from(*old_ms));
+        if let Some(old_ms) = self.notice.timeout_ms.filter(|old_ms| timeout_ms > Some(*old_ms)) {
+            let shortest_ms = self.shorter_timeout.map_or(old_ms, |(earlier_ms, _)| earlier_ms.min(old_ms));
+            self.shorter_timeout = Some((shortest_ms, now_ms));
+        }
+        if let (Some(old_ms), Some(new_ms)) = (self.notice.timeout_ms, timeout_ms)
+            && new_ms < old_ms
+        {
+            // The PINGs so far were too far apart for the new timeout.
+            let until_ms = (now_ms + u64::from(new_ms)).min(heard_ms + self.own_timeout_ms(old_ms));
+            (self.next_ping_ms, self.excused_until_ms) = (now_ms, self.excused_until_ms.max(until_ms));
+        }
+        self.notice.timeout_ms = timeout_ms;
+    }
+
+    /// The shortest timeout that the followers may be using.
+    fn own_timeout_ms(&self, announced_ms: u32) -> u64 {
+        self.shorter_timeout.map_or(announced_ms, |(old_ms, _)| old_ms.min(announced_ms)).into()
+    }
+
     pub(super) fn ping_interval_ms(&self) -> u64 {
-        let announced_ms = self.notice.timeout_ms.map_or(u64::MAX, |ms| u64::from(ms) / PINGS_PER_TIMEOUT);
+        let announced_ms =
+            self.notice.timeout_ms.map_or(u64::MAX, |ms| self.own_timeout_ms(ms) / PINGS_PER_TIMEOUT);
         announced_ms.min(self.options.tick_ms / 2)
     }
 

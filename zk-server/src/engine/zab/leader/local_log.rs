@@ -43,11 +43,23 @@ impl Leader {
         self.log.is_full = is_full;
     }
 
+    /// The latency of the logs of the fastest followers that form a quorum without this server, if any do.
+    fn others_latency_ms(&self, latency_ms: impl Fn(&AckTimer) -> u64) -> Option<u64> {
+        let follower = |sid| self.link_of(sid).filter(|link| link.follower && link.up_to_date);
+        let others = self.electorates.reached(|sid| Some(Reverse(latency_ms(&follower(sid)?.acks))));
+        others.map(|Reverse(others_ms)| others_ms)
+    }
+
+    /// How long each sync of an election without this server would take now, as far as that is known.
+    pub(crate) fn election_sync_ms(&self, now_ms: u64) -> u64 {
+        self.others_latency_ms(|acks| acks.current_latency_ms(now_ms)).unwrap_or(0)
+    }
+
     pub(super) fn measure_log(&mut self, now_ms: u64) {
         let Some(took_ms) = self.log.timer.update(now_ms, self.proposed, self.durable) else { return };
-        let follower = |sid| self.link_of(sid).filter(|link| link.follower && link.up_to_date);
-        let others = self.electorates.reached(|sid| Some(Reverse(follower(sid)?.acks.latency_ms(now_ms))));
-        let is_slow = others.is_some_and(|Reverse(others_ms)| is_much_slower(took_ms, others_ms));
+        let is_slow = self
+            .others_latency_ms(|acks| acks.latency_ms(now_ms))
+            .is_some_and(|others_ms| is_much_slower(took_ms, others_ms));
         if is_slow {
             self.log.window.get_or_insert(Window { since_ms: now_ms, samples: 0, slow: 0 });
         }

@@ -152,6 +152,8 @@ pub struct Leader {
     barrier: Barrier,
     /// Sent with every PING.
     notice: LeaderNotice,
+    /// The notice's previous timeout and when it was lengthened, in ms, until a quorum is known to use the new one.
+    shorter_timeout: Option<(u32, u64)>,
     /// The epoch changes in this server's history.
     gaps: Vec<EpochGap>,
     /// Whether learners that offer the extension packets get them.
@@ -203,6 +205,7 @@ impl Leader {
             snapshot_bytes: 0,
             barrier: Barrier::default(),
             notice: LeaderNotice::default(),
+            shorter_timeout: None,
             gaps: Vec::new(),
             accepts_extensions: false,
             quorum_heard_ms: now_ms,

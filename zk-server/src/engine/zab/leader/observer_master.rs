@@ -88,6 +88,13 @@ impl ObserverMaster {
         self.inner.accepts_extensions = true;
     }
 
+    /// Sets the silence after which the observers look for another master.
+    pub(crate) fn announce_timeout(&mut self, timeout_ms: Option<u32>) {
+        if std::mem::replace(&mut self.inner.notice.timeout_ms, timeout_ms) != timeout_ms {
+            self.inner.next_ping_ms = 0;
+        }
+    }
+
     /// See [`Leader::extension`].
     pub(crate) fn extension(
         &mut self,
@@ -157,12 +164,12 @@ impl ObserverMaster {
         self.revalidated_with(session, valid, None)
     }
 
-    /// Like [`ObserverMaster::revalidated`], with the zxid of the record of the move.
+    /// Like [`ObserverMaster::revalidated`], with the zxids of the record of the move and of the session's last write.
     pub(crate) fn revalidated_with(
         &mut self,
         session: SessionId,
         valid: bool,
-        record: Option<Zxid>,
+        record: Option<(Zxid, Option<Zxid>)>,
     ) -> RequestOrigin {
         let at = self.revalidating.iter().position(|(asked, _)| *asked == session);
         let origin =
@@ -171,7 +178,9 @@ impl ObserverMaster {
             self.owners.insert(session, origin);
         }
         match (origin, record) {
-            (RequestOrigin::Observer(conn), Some(record)) => self.inner.moved(conn, session, record),
+            (RequestOrigin::Observer(conn), Some((record, last_write))) => {
+                self.inner.moved(conn, session, record, last_write)
+            }
             (RequestOrigin::Observer(conn), None) => self.inner.revalidated(conn, session, valid),
             (RequestOrigin::Own, _) => {}
         }
@@ -181,8 +190,10 @@ impl ObserverMaster {
     /// Whether an observer's write may be forwarded. One that the session sent before it moved could otherwise take effect
     /// after its later requests. Only the leader can fail a write, so the observer's connection is closed instead.
     pub(crate) fn admit_write(&mut self, conn: PeerConn, session: SessionId, out: &mut Vec<Output>) -> bool {
-        let has_moved =
-            self.owners.get(&session).is_some_and(|owner| *owner != RequestOrigin::Observer(conn));
+        // The move counts from its request, because the leader takes this server and its observers for one owner.
+        let moving = self.revalidating.iter().rev().find(|(asked, _)| *asked == session);
+        let owner = moving.map(|(_, origin)| origin).or(self.owners.get(&session));
+        let has_moved = owner.is_some_and(|owner| *owner != RequestOrigin::Observer(conn));
         if has_moved && self.serves(conn) {
             let reason =
                 CloseReason::Unexpected { what: "write of a session that has moved", step: "serving" };

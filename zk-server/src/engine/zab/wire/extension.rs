@@ -87,8 +87,9 @@ pub(crate) enum LeaderExtension {
     /// The reply to the learner's oldest unanswered [`LearnerExtension::Confirm`]. Lists the sessions that are *not*
     /// confirmed, in ascending order.
     Confirmed(Vec<SessionId>),
-    /// A positive reply to REVALIDATE, with the zxid of the transaction that records the move.
-    Moved { session: SessionId, record: Zxid },
+    /// A positive reply to REVALIDATE, with the zxid of the transaction that records the move. Since 0.1.3, that
+    /// of the session's last write follows.
+    Moved { session: SessionId, record: Zxid, last_write: Option<Zxid> },
     /// The leader is about to name this successor.
     Prepare(ServerId),
     /// The leader steps down, and this voter leads next, without an election.
@@ -132,7 +133,11 @@ impl LeaderExtension {
         let record = Zxid(packet.zxid);
         match packet.kind {
             CONFIRMED => Some(packet.read(sessions).map(Self::Confirmed)),
-            MOVED => Some(packet.read(|r| Ok(Self::Moved { session: SessionId(r.i64()?), record }))),
+            MOVED => Some(packet.read(|r| {
+                let session = SessionId(r.i64()?);
+                let last_write = (r.remaining() > 0).then(|| r.i64().map(Zxid)).transpose()?;
+                Ok(Self::Moved { session, record, last_write })
+            })),
             PREPARE => Some(packet.read(|r| Ok(Self::Prepare(ServerId(r.i64()?))))),
             SUCCESSOR => Some(
                 packet.read(|r| Ok(Self::Successor { server: ServerId(r.i64()?), for_slow_log: r.bool()? })),
@@ -144,7 +149,10 @@ impl LeaderExtension {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Confirmed(refused) => put_sessions(out, CONFIRMED, refused),
-            Self::Moved { session, record } => put_data(out, MOVED, record.0, &session.0.to_be_bytes(), &[]),
+            Self::Moved { session, record, last_write } => {
+                let last_write = last_write.map(|zxid| zxid.0.to_be_bytes());
+                put_data(out, MOVED, record.0, &session.0.to_be_bytes(), last_write.as_slice().as_flattened())
+            }
             Self::Prepare(server) => put_data(out, PREPARE, -1, &server.0.to_be_bytes(), &[]),
             Self::Successor { server, for_slow_log } => {
                 put_data(out, SUCCESSOR, -1, &server.0.to_be_bytes(), &[u8::from(*for_slow_log)])
@@ -195,11 +203,16 @@ mod tests {
         for sent in others.into_iter().chain(shortages) {
             assert_eq!(LearnerExtension::of(&packet(|out| sent.encode(out))), Some(Ok(sent)));
         }
-        let moved = LeaderExtension::Moved { session: SessionId(9), record: Zxid(7) };
+        let moved =
+            |last_write| LeaderExtension::Moved { session: SessionId(9), record: Zxid(7), last_write };
         let successor = LeaderExtension::Successor { server: ServerId(3), for_slow_log: true };
-        for sent in
-            [LeaderExtension::Confirmed(sessions), moved, LeaderExtension::Prepare(ServerId(3)), successor]
-        {
+        for sent in [
+            LeaderExtension::Confirmed(sessions),
+            moved(None),
+            moved(Some(Zxid(5))),
+            LeaderExtension::Prepare(ServerId(3)),
+            successor,
+        ] {
             let whole = packet(|out| sent.encode(out));
             let cut = QuorumPacket { data: Some(whole.data_from(1)), ..whole.clone() };
             assert_eq!(LeaderExtension::of(&whole), Some(Ok(sent)));

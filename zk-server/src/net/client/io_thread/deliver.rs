@@ -77,7 +77,7 @@ impl<'a> IoThread<'a> {
                 OutboundMessage::Reply { conn, frame, close } => {
                     answered += 1;
                     let frame = outbound.bytes.get(frame).unwrap_or_default();
-                    if let Some(audit) = &mut self.audit {
+                    if let Some(audit) = self.audit.as_mut().filter(|_| !frame.is_empty()) {
                         audit.answered(slot_of(conn), frame);
                     }
                     self.deliver_reply(slot_of(conn), frame, close);
@@ -128,6 +128,10 @@ impl<'a> IoThread<'a> {
         if conn.pending_replies == 0 {
             conn.pending_cost = 0;
             conn.largest_write = 0;
+        }
+        if frame.is_empty() {
+            // The barrier of a resumed session is passed.
+            return self.replied(slot);
         }
         conn.push(frame);
         conn.counters.sent += 1;

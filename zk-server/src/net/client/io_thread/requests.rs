@@ -10,7 +10,8 @@
 //! | administrative command | passed to the admin thread | the same; the reply passes through the replica |
 //! | auth, SASL | answered immediately | answered immediately, out of order |
 //!
-//! While connections are held through an election, every reply passes through the replica.
+//! While connections are held through an election, every reply passes through the replica. A resumed session starts with
+//! a pending request, which stands for the writes of its earlier connections.
 
 use std::sync::atomic::Ordering;
 
@@ -20,7 +21,7 @@ use super::deliver::TreeGuard;
 use crate::config::FourLetterWord;
 use crate::engine::replica::messages::ItemKind;
 use crate::engine::replica::read::{ReadEnv, ReadRequest, try_answer};
-use crate::engine::tree::Tree;
+use crate::engine::tree::{NodeIdx, Tree};
 use crate::engine::watch::ConnId;
 use crate::model::metrics::{Counter, Summary};
 use crate::model::reads::may_be_long;
@@ -74,7 +75,7 @@ impl<'a> IoThread<'a> {
             if let Some(activity) = &mut self.activity {
                 activity.connecting(self.clock.ms, conn.client());
             }
-            self.on_connect_request(slot, frame);
+            self.on_connect_request(slot, frame, tree.as_deref());
             return;
         }
         let mut reader = Reader::new(frame);
@@ -136,7 +137,7 @@ impl<'a> IoThread<'a> {
     }
 
     /// Handles the first frame of a connection.
-    fn on_connect_request(&mut self, slot: u32, body: &[u8]) {
+    fn on_connect_request(&mut self, slot: u32, body: &[u8], locked: Option<&Tree>) {
         let id = self.id(slot);
         self.recorder.count(Counter::ConnectionRequestCount);
         let Ok(request) = ConnectRequest::decode(&mut Reader::new(body)) else {
@@ -164,7 +165,10 @@ impl<'a> IoThread<'a> {
         if !admitted {
             return self.reject(slot, Fault::Throttled);
         }
-        let timeout_ms = self.net.timeouts.negotiate(request.timeout_ms);
+        let timeout_in = |tree: &Tree| tree.session_timeout_ms(request.session_id.0);
+        let current_ms =
+            renew.then(|| locked.map_or_else(|| timeout_in(&self.net.shared.tree.read()), timeout_in));
+        let timeout_ms = self.net.timeouts.renegotiate(request.timeout_ms, current_ms.flatten());
         let Some(conn) = self.slots.get(slot) else { return };
         conn.phase = Phase::Connecting { read_only_field: request.read_only.is_some() };
         conn.in_replica = true;
@@ -182,6 +186,11 @@ impl<'a> IoThread<'a> {
             ItemKind::CreateSession { timeout_ms }
         };
         self.batch.push_control(id, kind);
+        if renew {
+            // Reads pass through the replica until it returns this, after the session's earlier writes.
+            conn.pending_replies += 1;
+            self.batch.push_request(id, ItemKind::Canned { frame: 0..0, close: false });
+        }
     }
 
     fn on_read(&mut self, slot: u32, xid: i32, op: OpCode, body: &[u8], tree: &mut Option<TreeGuard<'a>>) {
@@ -193,8 +202,8 @@ impl<'a> IoThread<'a> {
         if op == OpCode::Sync || confirms || !self.lock_for_reply(slot, tree) {
             let Some(conn) = self.slots.get(slot) else { return };
             let (session, auth) = (conn.session, conn.auth.clone());
-            let largest_write = conn.largest_write;
-            let cost = self.deferred_read_cost(op, body, largest_write, tree.as_deref());
+            let pending = (conn.largest_write, conn.pending_cost);
+            let cost = self.deferred_read_cost(op, body, pending, tree.as_deref());
             let body = self.batch.copy(body);
             let kind = ItemKind::Read { session, xid, op, body, auth };
             self.submit_item(slot, kind, cost, 0);
@@ -281,22 +290,30 @@ impl<'a> IoThread<'a> {
 
     /// Estimates the memory that a deferred read and its reply will occupy. The replica produces the reply whether or
     /// not the client is reading, so back-pressure has to be applied before the read is submitted.
-    fn deferred_read_cost(&self, op: OpCode, body: &[u8], largest_write: u32, locked: Option<&Tree>) -> u32 {
+    fn deferred_read_cost(
+        &self,
+        op: OpCode,
+        body: &[u8],
+        (largest_write, pending_cost): (u32, u32),
+        locked: Option<&Tree>,
+    ) -> u32 {
+        let measure = |path: &str, size: fn(&Tree, NodeIdx) -> u64| {
+            let size = |tree: &Tree| tree.find(path).map_or(0, |node| size(tree, node));
+            u32::try_from(locked.map_or_else(|| size(&self.net.shared.tree.read()), size)).unwrap_or(u32::MAX)
+        };
         let reply_bytes = match op {
             OpCode::Ping => return DEFERRED_PING_COST.saturating_add(body.len() as u32),
-            OpCode::GetData => match Request::decode(op, &mut Reader::new(body)) {
-                Ok(Request::GetData { path, .. }) => {
-                    let size = |tree: &Tree| {
-                        tree.find(&path).and_then(|node| tree.data(node)).map_or(0, <[u8]>::len)
-                    };
-                    let current = match locked {
-                        Some(tree) => size(tree),
-                        None => size(&self.net.shared.tree.read()),
-                    };
-                    largest_write.max(current as u32)
+            OpCode::GetData | OpCode::GetChildren | OpCode::GetChildren2 => {
+                match Request::decode(op, &mut Reader::new(body)) {
+                    Ok(Request::GetData { path, .. }) => largest_write
+                        .max(measure(&path, |tree, node| tree.data(node).map_or(0, <[u8]>::len) as u64)),
+                    // Any of the pending writes may add children.
+                    Ok(Request::GetChildren { path, .. } | Request::GetChildren2 { path, .. }) => {
+                        pending_cost.saturating_add(measure(&path, Tree::bytes_below))
+                    }
+                    _ => 0,
                 }
-                _ => 0,
-            },
+            }
             // There is no cheap estimate for these, so nothing is queued after them.
             _ if may_be_long(op) || matches!(op, OpCode::GetAcl | OpCode::WhoAmI) => PENDING_COST_MAX,
             _ => 0,

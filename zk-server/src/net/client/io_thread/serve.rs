@@ -180,7 +180,7 @@ impl IoThread<'_> {
                     self.reject(slot, Fault::FrameLength { length, max: self.net.options.frame_max });
                     return bytes.len();
                 }
-                Frame::Whole(_) if !conn.accepts_requests(overloaded) => {
+                Frame::Whole(frame) if !conn.accepts(frame, overloaded) => {
                     conn.has_backlog = true;
                     conn.backlog_since_us.get_or_insert(self.clock.us);
                     if overloaded {

@@ -15,7 +15,8 @@ fn reads_after_a_write_are_limited_by_the_size_of_their_replies() {
         // The pending write makes the node large.
         (1_000_000, get("/"), 4),
         (0, Request::MultiRead(vec![MultiOp::GetData { path: LARGE_NODE.into(), watch: false }]), 1),
-        (0, Request::GetChildren { path: "/".into(), watch: false }, 1),
+        (0, Request::GetChildren { path: "/zookeeper/quota".into(), watch: false }, 6),
+        (0, Request::GetChildren { path: "/".into(), watch: false }, 3),
         (0, Request::GetAcl { path: "/".into() }, 1),
     ] {
         let mut h = Harness::new("", |_| {});
@@ -25,6 +26,19 @@ fn reads_after_a_write_are_limited_by_the_size_of_their_replies() {
         h.send(&socket, &encode(&read).repeat(50));
         let reads = h.take_items().iter().filter(|item| matches!(item.kind, ItemKind::Read { .. })).count();
         assert_eq!(reads, submitted, "{read:?}");
+    }
+}
+
+#[test]
+fn a_limited_number_of_pings_pass_the_other_limits() {
+    let unbounded = encode(&Request::GetAcl { path: "/".into() });
+    for (outstanding_max, pending, pings) in [(0, set(0), 255), (1000, [set(0), unbounded].concat(), 254)] {
+        let mut h = Harness::new("", |options| options.outstanding_max = outstanding_max);
+        let (socket, _) = h.session();
+        h.send(&socket, &pending);
+        h.take_items();
+        h.send(&socket, &encode(&Request::Ping).repeat(300));
+        assert_eq!(h.take_items().len(), pings);
     }
 }
 

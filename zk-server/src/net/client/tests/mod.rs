@@ -156,6 +156,8 @@ impl Harness {
                 passwd: [0; 16],
             },
         );
+        // The session has no earlier writes.
+        self.deliver(Vec::new(), OutboundMessage::Reply { conn, frame: 0..0, close: false });
         self.receive(&socket, 41);
         (socket, conn)
     }

@@ -1,0 +1,99 @@
+//! Keeps the requests of a resumed session behind the writes that it sent on earlier connections.
+//!
+//! The handshake is answered at once. What follows it waits for a barrier, and the connection's I/O thread answers nothing
+//! itself until then: it submits an empty reply after the handshake, and waits for that as for any other.
+//!
+//! | server | the barrier is passed when |
+//! |---|---|
+//! | standalone | the session's last write is applied |
+//! | member, for a local session | a `sync` completes. There is no barrier unless the session may have a pending write |
+//! | member | a `sync` completes. If the session's last write is known to be applied, a [confirmation](super::confirmation) is enough, which needs no disk |
+//!
+//! A member must hear from a quorum even then. A deposed leader does not know the session's last write. And the members that
+//! confirm have received the [record of the move](super::moves), so the next leader does not resume the old connection.
+
+use std::collections::BTreeMap;
+
+use zk_proto::jute::Writer;
+use zk_proto::{SessionId, Zxid};
+
+use super::Replica;
+use super::role::Role;
+use super::waiting::PendingRequest;
+use crate::engine::tree::Tree;
+use crate::engine::watch::ConnId;
+
+/// Stands for a write that a learner has forwarded for a local session. It is not told what becomes of that.
+pub(super) const UNKNOWN_WRITE: Zxid = Zxid(i64::MAX);
+
+/// The last write of each session for which it may still be pending.
+#[derive(Debug, Default)]
+pub(super) struct LastWrites {
+    zxids: BTreeMap<SessionId, Zxid>,
+    /// The number of entries after they were last pruned.
+    pruned: usize,
+    /// No pruned write is later than this.
+    forgotten: Zxid,
+}
+
+impl Replica {
+    /// Records a session's write. Forgets those that are applied whenever the entries have doubled.
+    pub(super) fn note_write(&mut self, applied: Zxid, session: SessionId, zxid: Zxid) {
+        let LastWrites { zxids, pruned, forgotten } = &mut self.last_writes;
+        if zxids.len() >= 2 * *pruned + 64 {
+            zxids.retain(|session, zxid| *zxid > applied && self.sessions.is_tracked(*session));
+            (*pruned, *forgotten) = (zxids.len(), applied);
+        }
+        zxids.insert(session, zxid);
+    }
+
+    /// A zxid that no write of the session follows, among those that this server has prepared.
+    pub(super) fn last_write(&self, session: SessionId) -> Zxid {
+        self.last_writes.zxids.get(&session).copied().unwrap_or(self.last_writes.forgotten)
+    }
+
+    /// Makes the connection's later requests wait until the barrier with this ticket is passed.
+    pub(super) fn raise_barrier(&mut self, conn: ConnId, ticket: u64, session: SessionId, timeout_ms: i32) {
+        self.waiting.push(conn, PendingRequest::Resume { ticket, session, timeout_ms });
+    }
+
+    /// Starts to pass a barrier. `last_write` is the session's last proposed write, if the leader has named it.
+    pub(super) fn pass_barrier(
+        &mut self,
+        tree: &Tree,
+        (conn, ticket): (ConnId, u64),
+        session: SessionId,
+        last_write: Option<Zxid>,
+    ) {
+        let mut path = Vec::new();
+        path.put_str("/");
+        // Also sent for an idle session, because the leader may refuse the confirmation.
+        self.send_sync(conn, ticket, session, 0, &path);
+        if last_write.is_some_and(|zxid| zxid <= tree.last_zxid()) {
+            self.confirm_barrier(conn, session, ticket);
+        }
+    }
+
+    /// Orders a connection after the earlier writes of a session that this server has resumed without asking another.
+    pub(super) fn order_after_earlier_writes(
+        &mut self,
+        tree: &Tree,
+        conn: ConnId,
+        session: SessionId,
+        timeout_ms: i32,
+    ) {
+        let last_write = self.last_write(session);
+        let is_pending = last_write > tree.last_zxid();
+        match self.role {
+            // It has written through no other server.
+            Role::Leading | Role::Learning if self.sessions.is_local(session) && !is_pending => {}
+            Role::Leading | Role::Learning => {
+                let ticket = self.ticket();
+                self.raise_barrier(conn, ticket, session, timeout_ms);
+                self.pass_barrier(tree, (conn, ticket), session, Some(last_write));
+            }
+            Role::Standalone if is_pending => self.conn(conn).last_write = self.pipeline.next_position() - 1,
+            Role::Standalone | Role::ReadOnly | Role::Idle => {}
+        }
+    }
+}
