@@ -16,7 +16,7 @@ use crate::retry::{FOREVER, RetryPolicy};
 use crate::root::Root;
 use crate::shared::{Handle, Shared};
 use crate::state::SessionTicket;
-use crate::transport::{Connector, TcpConnector};
+use crate::transport::{Connector, RotatingTcp};
 
 /// Client options. Await the builder to connect, or call [`lazy`](ConnectBuilder::lazy).
 #[must_use = "nothing happens until this is awaited"]
@@ -46,7 +46,7 @@ impl Client {
             config: Config {
                 hosts: Vec::new(),
                 host_provider: None,
-                connector: Arc::new(TcpConnector),
+                connector: Arc::new(RotatingTcp::default()),
                 tls: false,
                 session_timeout: Duration::from_secs(10),
                 connect_timeout: None,

@@ -140,7 +140,7 @@ impl Client {
     /// An exported session is left open when the runtime shuts down. To only inspect the session, use
     /// [`session_id`](Client::session_id) and [`session_timeout`](Client::session_timeout).
     pub fn session(&self) -> SessionTicket {
-        self.handle.with(|session| session.identity.export())
+        self.handle.with(|session| session.export())
     }
 
     /// The current session, [`SessionId::NONE`] when there is none.
@@ -150,8 +150,8 @@ impl Client {
 
     /// The time before which the servers cannot expire the session, according to the configured
     /// [`LeaseProof`](crate::LeaseProof) and assuming bounded clock drift. It is now or in the past if there
-    /// is no proof, or if this handle is [pinned](Client::pinned) to an earlier session. A system suspend
-    /// moves it back, so do not cache it.
+    /// is no proof, if the client [is closing](Client::is_closing), or if this handle is [pinned](Client::pinned) to an
+    /// earlier session. A system suspend or a shorter timeout moves it back, so do not cache it.
     ///
     /// With `LeaseProof::Commit` it advances only on writes, or while a lease is [held](Client::hold_lease).
     pub fn lease_deadline(&self) -> Instant {
@@ -169,7 +169,7 @@ impl Client {
     /// keeps it valid while the server responds.
     ///
     /// After a long time without writes, one write restores this. After a stall, it takes two writes that are
-    /// three eighths of the session timeout apart.
+    /// three eighths of the session timeout apart. It is also false behind a bulk transfer that started without a hold.
     pub fn lease_is_renewable(&self) -> bool {
         let now = Instant::now();
         self.handle.with(|session| {
@@ -178,8 +178,20 @@ impl Client {
         })
     }
 
-    /// Closes the session, which deletes its ephemeral nodes. First waits for outstanding requests and
-    /// background deletions. Later calls on any clone fail with `Closed`.
+    /// Whether a clone has started to [close](Client::close) or [detach](Client::detach), or the client has terminated.
+    pub fn is_closing(&self) -> bool {
+        self.handle.with(|session| session.has_begun_to_close())
+    }
+
+    /// Resolves once the client [is closing](Client::is_closing), which is before any server learns of it. Cancel safe, and
+    /// does not keep the session open.
+    pub fn closing(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut is_closing = self.handle.with(|session| session.is_closing.subscribe());
+        async move { drop(is_closing.wait_for(|is_closing| *is_closing).await) }
+    }
+
+    /// Closes the session, which deletes its ephemeral nodes. Its lease, and with it every lock and leadership, ends at once.
+    /// The client then waits for outstanding requests and background deletions. Later calls on any clone fail with `Closed`.
     ///
     /// Fails with `Timeout` if no server confirms within the [close timeout](crate::ConnectBuilder::close_timeout);
     /// the session then expires on its own. Dropping the future does not cancel the close.

@@ -154,7 +154,7 @@ impl SessionTicket {
         self.last_zxid
     }
 
-    /// The negotiated session timeout.
+    /// The negotiated session timeout: the shortest, if the session's servers have granted different ones.
     pub fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout_ms.into())
     }

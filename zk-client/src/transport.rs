@@ -1,12 +1,15 @@
 //! Pluggable transports. The default is TCP.
 
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::io::{self, IoSlice, Read, Write};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -34,14 +37,50 @@ pub struct TcpConnector;
 #[async_trait]
 impl Connector for TcpConnector {
     async fn connect(&self, host: &Host, timeout: Duration) -> io::Result<Box<dyn Transport>> {
+        RotatingTcp::default().connect(host, timeout).await
+    }
+}
+
+/// The default connector: like [`TcpConnector`], but it tries the addresses that it has used most recently last. A client
+/// with one name for all members then leaves a frozen one as it would with a list.
+#[derive(Debug, Default)]
+pub(crate) struct RotatingTcp {
+    /// Oldest first.
+    used: Mutex<VecDeque<SocketAddr>>,
+}
+
+impl RotatingTcp {
+    /// More than an ensemble has addresses.
+    const REMEMBERED: usize = 64;
+
+    fn sort(&self, addresses: &mut [SocketAddr]) {
+        fastrand::shuffle(addresses);
+        let used = self.used.lock();
+        addresses.sort_by_key(|address| used.iter().position(|used| used == address));
+    }
+
+    fn note_used(&self, address: SocketAddr) {
+        let mut used = self.used.lock();
+        used.retain(|used| *used != address);
+        if used.len() == Self::REMEMBERED {
+            used.pop_front();
+        }
+        used.push_back(address);
+    }
+}
+
+#[async_trait]
+impl Connector for RotatingTcp {
+    async fn connect(&self, host: &Host, timeout: Duration) -> io::Result<Box<dyn Transport>> {
         if host.tls {
             return Err(io::Error::new(io::ErrorKind::Unsupported, "TLS is not configured for this client"));
         }
         let mut addresses: Vec<_> = tokio::net::lookup_host((host.name.as_str(), host.port)).await?.collect();
-        fastrand::shuffle(&mut addresses);
+        self.sort(&mut addresses);
         let share = timeout / u32::try_from(addresses.len()).unwrap_or(u32::MAX).max(1);
         let mut last = io::Error::new(io::ErrorKind::NotFound, "host name resolved to no address");
         for address in addresses {
+            self.note_used(address);
             match tokio::time::timeout(share, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => {
                     stream.set_nodelay(true)?;
@@ -131,5 +170,22 @@ impl AsyncWrite for Tcp {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_addresses_of_a_name_are_used_in_turn() {
+        let (connector, mut used) = (RotatingTcp::default(), Vec::new());
+        for _ in 0..30 {
+            let mut addresses = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], 2181)));
+            connector.sort(&mut addresses);
+            connector.note_used(addresses[0]);
+            used.push(addresses[0]);
+        }
+        assert!(used.windows(3).all(|last| last[2] != last[1] && last[2] != last[0]), "{used:?}");
     }
 }

@@ -93,6 +93,7 @@ impl Connection {
                 return Poll::Ready("no data received for 2/3 of the session timeout".to_owned());
             }
             if failover.is_some_and(|failover| now >= failover) {
+                shared.with(|session| session.failing_over(self.last_received, now));
                 return Poll::Ready("the server did not renew the lease in time".to_owned());
             }
             let due = self.ping_due().min(self.read_deadline());
@@ -119,7 +120,7 @@ impl Connection {
             // Advance the timer even if no ping is sent because the previous one is unanswered.
             self.last_sent = now;
         }
-        let Connection { output, output_written, .. } = self;
+        let Connection { output, output_written, last_received, .. } = self;
         shared.with(|session| {
             session.driver.register(cx.waker());
             session.upkeep(now);
@@ -137,7 +138,7 @@ impl Connection {
                 *output_written = 0;
                 session.take_output(output, now);
             }
-            Ok((session.deadline_up(), session.failover_deadline()))
+            Ok((session.deadline_up(), session.failover_deadline(*last_received)))
         })
     }
 

@@ -40,6 +40,8 @@ pub(crate) struct Dialer {
     tried: usize,
     delays: Box<dyn Iterator<Item = Duration> + Send>,
     attached_at: Option<Instant>,
+    /// How long the last successful attempt took.
+    last_handshake: Duration,
     /// Whether `hosts` comes from the ensemble's configuration, and may lack the connect string's servers.
     is_tracked: bool,
 }
@@ -54,6 +56,7 @@ impl Dialer {
             tried: 0,
             delays: Box::new(shared.config.reconnect.waits()),
             attached_at: None,
+            last_handshake: Duration::ZERO,
             is_tracked: false,
         }
     }
@@ -82,6 +85,14 @@ impl Dialer {
             if self.tried >= self.hosts.len() {
                 self.tried = 0;
                 let delay = self.delays.next()?;
+                // A holder cannot afford to back off, unless the application has limited its attempts.
+                let is_holder =
+                    shared.config.reconnect.max_attempts.is_none() && lease_at_stake(shared).is_some();
+                let delay = if is_holder {
+                    delay.min(shared.with(|session| session.shortest_timeout()) / 64)
+                } else {
+                    delay
+                };
                 if shared.config.reconnect.max_elapsed.is_some_and(|max| started.elapsed() + delay > max) {
                     return None;
                 }
@@ -103,7 +114,7 @@ impl Dialer {
             }
             self.next = self.next.wrapping_add(1);
             self.tried += 1;
-            let wait = connect_timeout(shared, self.pass_length(&shared.config));
+            let (wait, began) = (self.connect_timeout(shared), Instant::now());
             let span = tracing::debug_span!("zk.connect", %host, attempt = self.tried);
             attempts_since_expiry +=
                 usize::from(shared.with(|session| session.may_start_afresh(Instant::now())));
@@ -112,12 +123,11 @@ impl Dialer {
             match resume_or_start_afresh(shared, &host, wait, may_reset).instrument(span).await {
                 Ok((stream, frames, handshake)) => {
                     let now = Instant::now();
-                    let negotiated = handshake.timeout;
                     match shared.with(|session| session.handshake(handshake, now)) {
                         HandshakeOutcome::Attached => {
-                            self.attached_at = Some(now);
-                            let server = host.to_string();
-                            return Some(Connection::new(server, stream, frames, negotiated, now));
+                            (self.attached_at, self.last_handshake) = (Some(now), now - began);
+                            let timeout = shared.with(|session| session.shortest_timeout());
+                            return Some(Connection::new(host.to_string(), stream, frames, timeout, now));
                         }
                         HandshakeOutcome::Again => {
                             // Retry the same server, which is known to respond.
@@ -141,6 +151,17 @@ impl Dialer {
                 }
             }
         }
+    }
+
+    /// The time for one attempt. A frozen server accepts connections and never answers, so a holder spends only half of what
+    /// is left of its lease. A single name may be a load balancer that leads there again, and gets a third.
+    fn connect_timeout(&self, shared: &Shared) -> Duration {
+        shared.config.connect_timeout.unwrap_or_else(|| {
+            let hosts = u32::try_from(self.pass_length(&shared.config)).unwrap_or(u32::MAX).max(1);
+            let timeout = shared.with(|session| session.shortest_timeout());
+            let share = lease_at_stake(shared).map_or(timeout, |left| left / if hosts == 1 { 3 } else { 2 });
+            share.max(timeout / 48).max(2 * self.last_handshake).min(timeout / hosts)
+        })
     }
 
     /// The number of servers in a pass, including the connect string's, which follow a tracked list.
@@ -206,15 +227,12 @@ fn flapping_delay(shared: &Shared, was_stable: bool) -> Option<Duration> {
         session.driver.short_connections = count;
         let doublings = count.checked_sub(FLAPPING_AFTER)?.min(7);
         // Capped so that the delay itself does not cost the session or its lease.
-        Some(Duration::from_millis(10 << doublings).min(session.timeout() / 10))
+        Some(Duration::from_millis(10 << doublings).min(session.shortest_timeout() / 10))
     })
 }
 
-fn connect_timeout(shared: &Shared, hosts: usize) -> Duration {
-    shared.config.connect_timeout.unwrap_or_else(|| {
-        let timeout = shared.with(|session| session.timeout());
-        timeout / u32::try_from(hosts).unwrap_or(u32::MAX).max(1)
-    })
+fn lease_at_stake(shared: &Shared) -> Option<Duration> {
+    shared.with(|session| session.lease_at_stake(Instant::now()))
 }
 
 /// The server closed the connection without a connect response: it is not serving, or its last zxid is lower
@@ -295,7 +313,7 @@ pub(crate) async fn attempt(
     tracing::debug!(%host, "connecting");
     let mut stream = shared.config.connector.connect(host, wait).await?;
     let sent = Instant::now();
-    let (requested, request) = shared.with(|session| session.identity.connect_request(&shared.config, fresh));
+    let (requested, request) = shared.with(|session| session.connect_request(fresh));
     stream.write_all(&request).await?;
     stream.flush().await?;
     let mut frames = Frames::new(HANDSHAKE_BYTES_MAX);

@@ -40,6 +40,17 @@ impl Client {
         self.clean_up_of(cleanup, self.pin)
     }
 
+    /// Resolves when the [background deletions](Client::clean_up) that are queued now for nodes at or below `path` have
+    /// ended, successfully or not. Requests that are sent afterwards see their effect. Cancel safe.
+    pub fn cleaned_up(&self, path: &str) -> impl Future<Output = ()> + Send + use<> {
+        let pending = self.handle.with(|session| session.cleanups_under(&self.root.full(path)));
+        async move {
+            for done in pending {
+                let _ = done.await;
+            }
+        }
+    }
+
     pub(super) fn clean_up_of(&self, cleanup: Cleanup, owner: Option<SessionId>) -> Cleaned {
         Cleaned(self.handle.with(|session| {
             let owner = owner.unwrap_or(session.id());
@@ -49,7 +60,8 @@ impl Client {
 
     /// Renews the [lease](Client::lease_deadline) until the returned hold is dropped. Renewal is a ping that the
     /// leader confirms, or else a committed `multi[check(path, -1)]`; see [`LeaseProof`](crate::LeaseProof). All
-    /// holds of the client share it.
+    /// holds of the client share it. Meanwhile, the client sends only as many requests at a time as the link moves quickly, so
+    /// that bulk transfers do not delay the renewals.
     ///
     /// `path` is a node that the caller owns. The hold belongs to the pinned session, or to the current one.
     pub fn hold_lease(&self, path: &str) -> LeaseHold {
@@ -81,7 +93,7 @@ pub struct LeaseHold {
 
 impl Drop for LeaseHold {
     fn drop(&mut self) {
-        self.handle.with(|session| session.holds.remove(self.id));
+        self.handle.with(|session| session.release_hold(self.id));
     }
 }
 

@@ -108,7 +108,9 @@ impl CreateTask {
     async fn create(&self, zk: &Client, path: &str) -> Result<Created> {
         let mut attempts = 0;
         loop {
-            match self.options.submit(zk, path, SubmitMode::default())?.await {
+            // Once parents are on their way, the create must follow: servers never delete a container that was not used.
+            let mode = SubmitMode { detached: attempts > 0, ..SubmitMode::default() };
+            match self.options.submit(zk, path, mode)?.await {
                 Err(e)
                     if e.is_no_node()
                         && self.options.parents != Parents::MustExist
@@ -175,6 +177,10 @@ impl CreateTask {
         let path = join(dir, &format!("{prefix}{base}"));
         loop {
             match self.create(zk, &path).await {
+                Err(error) if self.is_out_of_numbers(zk, dir, &error).await => {
+                    pending.armed = false;
+                    return Err(Error::Server { op: "create", path, code: ServerCode::NODE_EXISTS });
+                }
                 // The server rejected the request temporarily.
                 Err(error) if error.is_retryable() && error.code().is_some() => sleep(THROTTLE_DELAY).await,
                 Err(error) if error.is_retryable() => {}
@@ -207,6 +213,16 @@ impl CreateTask {
                 return Ok(created);
             }
         }
+    }
+
+    /// Whether zk-server has refused the last sequence number, which it gives only to a contender without siblings.
+    async fn is_out_of_numbers(&self, zk: &Client, dir: &str, error: &Error) -> bool {
+        self.options.sequential
+            && error.code() == Some(ServerCode::OPERATION_TIMEOUT)
+            && match zk.exists(dir).await {
+                Ok(stat) => stat.is_some_and(|stat| stat.next_sequence() == i32::MAX),
+                Err(error) => error.code() == Some(ServerCode::NO_AUTH),
+            }
     }
 
     fn prefix(&self, protection: &Protection) -> String {

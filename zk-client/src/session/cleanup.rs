@@ -130,6 +130,21 @@ impl CleanupQueue {
         receiver
     }
 
+    /// Receivers for the items at or below `path`.
+    pub(crate) fn subscribe_under(&mut self, path: &str) -> Vec<oneshot::Receiver<Result<()>>> {
+        let path = path.trim_end_matches('/');
+        let is_under = |item: &&mut Item| {
+            item.job.path().strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
+        let subscribe = |item: &mut Item| {
+            let (done, receiver) = oneshot::channel();
+            item.done.retain(|done| !done.is_closed());
+            item.done.push(done);
+            receiver
+        };
+        self.items.iter_mut().filter(is_under).map(subscribe).collect()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.items.len()
     }

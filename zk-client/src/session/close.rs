@@ -33,7 +33,7 @@ pub(super) struct Closing {
 }
 
 impl Session {
-    /// Stops accepting requests. The driver closes the session after the outstanding ones.
+    /// Stops accepting requests, and ends the lease. The driver closes the session after the outstanding requests.
     pub(crate) fn close(&mut self, kind: CloseKind, now: Instant) {
         if self.phase == Phase::Over || self.closing.is_some() {
             return;
@@ -50,8 +50,8 @@ impl Session {
         });
         if kind == CloseKind::Detach {
             self.cleanup.clear();
-            self.holds.clear();
         }
+        self.end_holds();
         self.check_close(now);
         self.driver.wake();
     }
@@ -64,6 +64,8 @@ impl Session {
             return None;
         }
         let mut frames = Vec::new();
+        self.outbox.is_paced = false;
+        self.outbox.admit_parked();
         self.outbox.take(&mut frames, self.clock);
         if !self.closing.as_ref().is_some_and(|closing| closing.sent) {
             let header = |op: OpCode| RequestHeader { xid: i32::MAX, op: op as i32 };
@@ -79,6 +81,17 @@ impl Session {
         // Guards must report the loss before a successor can acquire.
         self.finish(Failure::Closed, u64::MAX);
         Some(frames)
+    }
+
+    /// Tells holders to stop. It must precede closeSession, after which a successor can acquire at any moment.
+    fn end_holds(&mut self) {
+        self.holds.clear();
+        self.is_closing.send_replace(true);
+    }
+
+    /// Whether the client has started to close, or has terminated.
+    pub(crate) fn has_begun_to_close(&self) -> bool {
+        self.closing.is_some() || self.phase == Phase::Over
     }
 
     pub(super) fn is_detaching(&self) -> bool {
@@ -151,8 +164,7 @@ impl Session {
         }
         self.phase = Phase::Over;
         self.over = Some(failure.clone());
-        self.lease.reset();
-        self.holds.clear();
+        self.end_holds();
         let last = match &failure {
             Failure::SessionExpired(_) => None, // published already
             Failure::AuthFailed(_) => Some(SessionState::AuthFailed),

@@ -25,7 +25,7 @@ impl Holds {
         self.last_id
     }
 
-    pub(crate) fn remove(&mut self, id: u64) {
+    pub(super) fn remove(&mut self, id: u64) {
         self.entries.retain(|hold| hold.id != id);
     }
 

@@ -34,9 +34,9 @@ impl Identity {
     }
 
     /// Returns a ticket for the session, and records that another process may resume it.
-    pub(crate) fn export(&mut self) -> SessionTicket {
+    pub(super) fn export(&mut self, timeout: Duration) -> SessionTicket {
         self.exported = Some(self.id);
-        SessionTicket::new(self.id, self.password, self.last_zxid, self.timeout)
+        SessionTicket::new(self.id, self.password, self.last_zxid, timeout)
     }
 
     pub(super) fn is_exported(&self) -> bool {
@@ -54,13 +54,19 @@ impl Identity {
         (self.id, self.password, self.is_local) = (SessionId::NONE, [0; 16], false);
     }
 
-    /// Returns the session to request and the encoded connect request. `fresh` requests a new session with zxid 0.
-    pub(crate) fn connect_request(&self, config: &Config, fresh: bool) -> (SessionId, Vec<u8>) {
+    /// A reconnect asks for at least `trusted`, the timeout of the lease, so that no server grants less.
+    pub(super) fn connect_request(
+        &self,
+        config: &Config,
+        fresh: bool,
+        trusted: Duration,
+    ) -> (SessionId, Vec<u8>) {
         let session_id = if self.is_local || fresh { SessionId::NONE } else { self.id };
+        let trusted = if session_id == SessionId::NONE { Duration::ZERO } else { trusted };
         let request = ConnectRequest {
             protocol_version: 0,
             last_zxid_seen: Zxid(if fresh { 0 } else { self.last_zxid }),
-            timeout_ms: i32::try_from(config.session_timeout.as_millis()).unwrap_or(i32::MAX),
+            timeout_ms: i32::try_from(config.session_timeout.max(trusted).as_millis()).unwrap_or(i32::MAX),
             session_id,
             passwd: Some(if session_id == SessionId::NONE { &[0; 16] } else { &self.password }),
             read_only: Some(config.read_only),

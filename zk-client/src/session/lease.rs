@@ -9,6 +9,11 @@
 //! By 1, that leader waits for a timeout. By 2, every later leader starts after the message was sent, because
 //! its quorum includes a server that still followed this one. Earlier leaders can commit nothing any more.
 //!
+//! The timeout is the shortest that the session was ever granted. Each handshake negotiates it again, but the leader
+//! that counts may have missed any of them. A handshake whose reply is lost does no harm: it asks for at least that
+//! timeout, and zk-server 0.1.3 and later then keep at least as much. Other leaders apply `maxSessionTimeout` as the member
+//! reports it, so under those it must not be lowered beneath a holder.
+//!
 //! `Ping` assumes both of any acknowledged message. `Commit` accepts two proofs, and uses the newer message.
 //! [`renewal`](super::renewal) decides when to ask for which.
 //!
@@ -42,6 +47,7 @@ use crate::config::LeaseProof;
 pub(crate) struct Lease {
     proof: LeaseProof,
     margin: Option<Duration>,
+    /// The shortest timeout that the session was granted.
     timeout: Duration,
     /// Send time of the latest answered message.
     acknowledged: Option<Instant>,
@@ -69,11 +75,12 @@ const GRAIN: u32 = 32;
 const MIN_SUSPEND: Duration = Duration::from_millis(50);
 
 impl Lease {
-    pub(crate) fn new(proof: LeaseProof, margin: Option<Duration>) -> Self {
+    /// `timeout` is that of a session that is resumed from a ticket, and otherwise zero.
+    pub(crate) fn new(proof: LeaseProof, margin: Option<Duration>, timeout: Duration) -> Self {
         Lease {
             proof,
             margin,
-            timeout: Duration::ZERO,
+            timeout,
             acknowledged: None,
             proven: None,
             candidates: VecDeque::new(),
@@ -86,7 +93,6 @@ impl Lease {
     /// Records a handshake sent at `sent`. Creating a session is a committed transaction, so it needs no
     /// further proof.
     pub(crate) fn attached(&mut self, timeout: Duration, sent: Instant, is_new: bool) {
-        self.timeout = timeout;
         self.candidates.clear();
         let sent = match self.resumed {
             Some((at, gap)) if sent <= at => sent.checked_sub(gap),
@@ -94,7 +100,14 @@ impl Lease {
         };
         self.acknowledged = sent;
         if is_new {
-            self.proven = sent;
+            (self.timeout, self.proven) = (timeout, sent);
+        } else if self.timeout.is_zero() {
+            self.timeout = timeout;
+        } else if timeout < self.timeout {
+            // A server applies the shorter timeout from the handshake on, and until then the old deadline holds.
+            let deadline = self.until(self.proven);
+            self.timeout = timeout;
+            self.proven = deadline.and_then(|deadline| deadline.checked_sub(self.length())).min(sent);
         }
         self.handshake = sent;
     }
@@ -123,7 +136,7 @@ impl Lease {
     /// The session is gone.
     pub(crate) fn reset(&mut self) {
         self.detached();
-        (self.acknowledged, self.proven) = (None, None);
+        (self.acknowledged, self.proven, self.timeout) = (None, None, Duration::ZERO);
     }
 
     /// Whether a message is older than its timestamp suggests.
@@ -208,9 +221,14 @@ impl Lease {
         true
     }
 
+    /// How long a proof lasts.
+    fn length(&self) -> Duration {
+        self.timeout
+            .saturating_sub(self.margin.unwrap_or((self.timeout / 10).max(Duration::from_millis(100))))
+    }
+
     fn until(&self, from: Option<Instant>) -> Option<Instant> {
-        let margin = self.margin.unwrap_or((self.timeout / 10).max(Duration::from_millis(100)));
-        from.map(|from| from + self.timeout.saturating_sub(margin))
+        from.map(|from| from + self.length())
     }
 
     /// The lease deadline under the configured proof, or `None` without a session.
@@ -240,7 +258,7 @@ mod tests {
 
     fn lease(proof: LeaseProof) -> (Lease, Instant) {
         let start = Instant::now();
-        let mut lease = Lease::new(proof, Some(SEC));
+        let mut lease = Lease::new(proof, Some(SEC), Duration::ZERO);
         lease.attached(T, start, true);
         (lease, start)
     }
@@ -267,6 +285,26 @@ mod tests {
         lease.charge_suspend(8 * SEC, t0 + 5 * SEC);
         lease.confirmed(t0 + 4 * SEC);
         assert_eq!(lease.deadline(), Some(t0 + 6 * SEC));
+    }
+
+    #[test]
+    fn a_longer_timeout_extends_no_proof() {
+        let (mut lease, t0) = lease(LeaseProof::Commit);
+        lease.attached(4 * T, t0 + SEC, false);
+        assert_eq!(lease.deadline(), Some(t0 + 11 * SEC));
+        lease.confirmed(t0 + 2 * SEC);
+        assert_eq!(lease.deadline(), Some(t0 + 13 * SEC), "the next leader may not know of it");
+        lease.attached(4 * T, t0 + 3 * SEC, true);
+        assert_eq!(lease.deadline(), Some(t0 + 50 * SEC), "a new session has its own");
+    }
+
+    #[test]
+    fn a_shorter_timeout_counts_from_its_handshake_and_extends_nothing() {
+        for (reconnect, deadline) in [(5, 7), (10, 11)] {
+            let (mut lease, t0) = lease(LeaseProof::Commit);
+            lease.attached(T / 4, t0 + reconnect * SEC, false);
+            assert_eq!(lease.deadline(), Some(t0 + deadline * SEC));
+        }
     }
 
     #[test]

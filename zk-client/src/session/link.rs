@@ -111,6 +111,9 @@ impl Session {
             // A read-only server's local session is replaced without an expiry notice.
             self.cleanup.session_lost();
         }
+        if is_new {
+            self.lease.reset();
+        }
         self.phase = Phase::Up;
         self.link.unconfirmed = false;
         self.identity.adopt(session, password, timeout, read_only);
@@ -119,6 +122,7 @@ impl Session {
         self.driver.disconnect = None;
         // A read-only server has no quorum, so its replies do not extend the lease.
         self.lease.attached(timeout, sent, is_new && !read_only);
+        self.outbox.window.attached(self.lease.timeout(), now);
         self.renewals.attached(!self.holds.is_empty(), now);
         if let Some(metrics) = &self.config.metrics {
             metrics.connected(self.link.generation);
@@ -127,11 +131,12 @@ impl Session {
         let rearm = self.watches.rearm(session, &mut self.wakers);
         let connected =
             SessionState::Connected { session, generation: self.link.generation, read_only, server };
-        let (credentials, last_zxid) = (&mut self.credentials, self.identity.last_zxid);
-        self.outbox.restart(|outbox| {
-            credentials.send_all(outbox);
-            set_watches(outbox, &rearm, last_zxid, now);
-        });
+        let waiting = self.outbox.restart();
+        self.credentials.send_all(&mut self.outbox);
+        set_watches(&mut self.outbox, &rearm, self.identity.last_zxid, now);
+        // The server may stop reading at a request that has to wait for a write of the previous connection.
+        self.renew_lease(now);
+        self.outbox.put_back(waiting);
         self.link.announce = Some(connected);
         self.announce_if_authenticated();
         self.read_ensemble();

@@ -18,6 +18,7 @@ mod renewal;
 mod replies;
 pub(crate) mod slots;
 mod upkeep;
+mod window;
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -30,7 +31,7 @@ use zk_proto::{OpCode, SessionId};
 use crate::config::{Auth, Config};
 use crate::error::{DialError, Failure, HistoryReset, Outcome};
 use crate::root::Root;
-use crate::state::SessionState;
+use crate::state::{SessionState, SessionTicket};
 use crate::watch::{Answer, ListenerId, Registry, WatchKind, WatchRequest};
 
 pub use cleanup::Cleanup;
@@ -88,11 +89,13 @@ pub(crate) struct Session {
     cleanup: CleanupQueue,
     lease: Lease,
     renewals: Renewals,
-    pub(crate) holds: Holds,
+    holds: Holds,
     pub(crate) credentials: Credentials,
     /// The driver's most recent clock reading.
     clock: Instant,
     closing: Option<Closing>,
+    /// Becomes true when the client starts to close, or terminates.
+    pub(crate) is_closing: watch::Sender<bool>,
     /// Why the client terminated, if it has.
     over: Option<Failure>,
     pub(crate) driver: DriverSignals,
@@ -119,12 +122,17 @@ impl Session {
             slots: Slots::default(),
             watches: Registry::default(),
             cleanup: CleanupQueue::default(),
-            lease: Lease::new(config.lease_proof, config.lease_margin),
+            lease: Lease::new(
+                config.lease_proof,
+                config.lease_margin,
+                config.resume.as_ref().map_or(Duration::ZERO, SessionTicket::timeout),
+            ),
             renewals: Renewals::default(),
             holds: Holds::default(),
             credentials: Credentials::new(&config.auth),
             clock: Instant::now(),
             closing: None,
+            is_closing: watch::Sender::new(false),
             over: None,
             driver: DriverSignals::default(),
             dial_error: DialError { message: "no server has replied".to_owned(), running: None, tls: None },
@@ -142,6 +150,21 @@ impl Session {
         self.identity.timeout
     }
 
+    /// The shortest timeout that the session was granted, on which the lease rests.
+    pub(crate) fn shortest_timeout(&self) -> Duration {
+        Some(self.lease.timeout()).filter(|timeout| !timeout.is_zero()).unwrap_or(self.identity.timeout)
+    }
+
+    /// Returns the session to request and the encoded connect request. `fresh` requests a new session with zxid 0.
+    pub(crate) fn connect_request(&self, fresh: bool) -> (SessionId, Vec<u8>) {
+        self.identity.connect_request(&self.config, fresh, self.lease.timeout())
+    }
+
+    /// Returns a ticket for the session.
+    pub(crate) fn export(&mut self) -> SessionTicket {
+        self.identity.export(self.shortest_timeout())
+    }
+
     pub(crate) fn is_terminated(&self) -> bool {
         self.phase == Phase::Over
     }
@@ -151,7 +174,7 @@ impl Session {
         self.over.clone()
     }
 
-    /// Whether a request that is enqueued now has to wait for its turn.
+    /// Whether the requests have reached the in-flight limits.
     pub(crate) fn is_full(&self) -> bool {
         self.outbox.is_full()
     }
@@ -198,6 +221,7 @@ impl Session {
             return Err(Failure::Overloaded);
         }
         let now = self.enqueue_time();
+        self.outbox.is_paced = !self.holds.is_empty();
         let slot = self.slots.open(waker);
         if let Some((root, path)) = sync {
             let target = Target::Sync(slot);

@@ -1,13 +1,16 @@
 //! The request queue. Requests are encoded into one buffer in call order, written in batches, and matched
-//! with replies in the same order. Requests above the in-flight limits are parked.
+//! with replies in the same order. Requests above the in-flight limits, or a holder's [window](super::window),
+//! are parked.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use tokio::time::Instant;
 use zk_proto::OpCode;
 use zk_proto::jute::Writer;
 
 use super::slots::SlotId;
+use super::window::{READS_AT_FIRST, Window, is_read};
 use crate::watch::Registration;
 
 /// The recipient of a reply.
@@ -91,13 +94,26 @@ pub(crate) struct Outbox {
     parked: VecDeque<Parked>,
     /// Total number of requests ever parked.
     parked_ever: u64,
+    parked_bytes: usize,
+    /// The callers' requests in flight: their number, how many of them are reads, and their size.
     requests: usize,
+    reads: usize,
     bytes: usize,
+    pub(super) window: Window,
+    /// Whether the window applies.
+    pub(super) is_paced: bool,
     last_xid: i32,
 }
 
 /// Position of the xid in a frame, after the length prefix.
 const XID_AT: std::ops::Range<usize> = 4..8;
+
+/// The requests that were enqueued while there was no connection.
+#[must_use]
+pub(crate) struct Waiting {
+    entries: VecDeque<Entry>,
+    frames: Vec<u8>,
+}
 
 impl Outbox {
     pub(crate) fn new(limits: Limits) -> Self {
@@ -109,8 +125,12 @@ impl Outbox {
             taken: 0,
             parked: VecDeque::new(),
             parked_ever: 0,
+            parked_bytes: 0,
             requests: 0,
+            reads: 0,
             bytes: 0,
+            window: Window::new(Duration::ZERO, Instant::now()),
+            is_paced: false,
             last_xid: 0,
         }
     }
@@ -120,9 +140,41 @@ impl Outbox {
         self.last_xid
     }
 
-    /// Whether the next request of a caller has to wait.
+    /// Whether the callers' requests, parked or not, have reached the in-flight limits.
     pub(crate) fn is_full(&self) -> bool {
-        !self.parked.is_empty() || self.requests >= self.limits.requests || self.bytes >= self.limits.bytes
+        self.requests + self.parked.len() >= self.limits.requests
+            || self.bytes + self.parked_bytes >= self.limits.bytes
+    }
+
+    /// Whether one more request of a caller may be in flight.
+    fn has_room(&self) -> bool {
+        self.requests < self.limits.requests
+            && self.bytes < self.limits.bytes
+            && (!self.is_paced || self.window.has_room(self.bytes, self.reads))
+    }
+
+    /// Whether far more is in flight than the window would have admitted. A renewal may then wait for any time.
+    pub(super) fn exceeds_window(&self) -> bool {
+        let slack_bytes = self.limits.request_bytes;
+        !self
+            .window
+            .has_room(self.bytes.saturating_sub(slack_bytes), self.reads.saturating_sub(READS_AT_FIRST))
+    }
+
+    /// Whether the next reply can be large.
+    pub(super) fn awaits_read(&self) -> bool {
+        self.entries.front().is_some_and(|entry| is_read(entry.op))
+    }
+
+    /// Ages the window while no reply is awaited.
+    pub(super) fn tick(&mut self, now: Instant) {
+        if self.requests == 0 {
+            self.window.advance(now);
+        }
+    }
+
+    fn unpark(&mut self, at: usize) -> Option<Parked> {
+        self.parked.remove(at).inspect(|parked| self.parked_bytes -= parked.entry.bytes)
     }
 
     /// Requests that were handed to the connection and not answered.
@@ -159,7 +211,7 @@ impl Outbox {
         body: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), TooLong> {
         let mut entry = Entry { xid: 0, op, target, registration, start: 0, bytes: 0, since: now };
-        let park = entry.counts() && self.is_full();
+        let park = entry.counts() && (self.has_parked() || !self.has_room());
         entry.xid = if park { 0 } else { self.next_xid() };
         let mut parked_frame = Vec::new();
         let buffer = if park { &mut parked_frame } else { &mut self.buffer };
@@ -178,6 +230,7 @@ impl Outbox {
             return Err(TooLong { bytes: length, registration: entry.registration });
         }
         if park {
+            self.parked_bytes += entry.bytes;
             self.parked.push_back(Parked { entry, frame: parked_frame, number: self.parked_ever });
             self.parked_ever += 1;
         } else {
@@ -192,6 +245,7 @@ impl Outbox {
         self.appended += entry.bytes as u64;
         if entry.counts() {
             self.requests += 1;
+            self.reads += usize::from(is_read(entry.op));
             self.bytes += entry.bytes;
         }
         self.entries.push_back(entry);
@@ -210,8 +264,8 @@ impl Outbox {
 
     /// Admits parked requests up to the in-flight limits.
     pub(crate) fn admit_parked(&mut self) {
-        while self.requests < self.limits.requests && self.bytes < self.limits.bytes {
-            let Some(Parked { mut entry, mut frame, .. }) = self.parked.pop_front() else { return };
+        while self.has_parked() && self.has_room() {
+            let Some(Parked { mut entry, mut frame, .. }) = self.unpark(0) else { return };
             entry.xid = self.next_xid();
             frame[XID_AT].copy_from_slice(&entry.xid.to_be_bytes());
             self.buffer.extend_from_slice(&frame);
@@ -240,6 +294,7 @@ impl Outbox {
     fn discount(&mut self, entry: &Entry) {
         if entry.counts() {
             self.requests -= 1;
+            self.reads -= usize::from(is_read(entry.op));
             self.bytes -= entry.bytes;
         }
     }
@@ -249,9 +304,9 @@ impl Outbox {
         let of_slot =
             |entry: &Entry| matches!(entry.target, Target::Caller(s) | Target::Sync(s) if s == slot);
         if let Some(at) = self.parked.iter().position(|parked| of_slot(&parked.entry)) {
-            let first = self.parked.remove(at)?.entry;
+            let first = self.unpark(at)?.entry;
             if let Target::Sync(_) = first.target {
-                return self.parked.remove(at).map(|parked| parked.entry);
+                return self.unpark(at).map(|parked| parked.entry);
             }
             self.disown_sync(slot);
             return Some(first);
@@ -292,7 +347,7 @@ impl Outbox {
         match self.entries.get(self.taken) {
             Some(entry) if entry.since <= limit => self.remove(self.taken),
             Some(_) => None,
-            None if self.parked.front()?.entry.since <= limit => self.parked.pop_front().map(|p| p.entry),
+            None if self.parked.front()?.entry.since <= limit => self.unpark(0).map(|parked| parked.entry),
             None => None,
         }
     }
@@ -311,22 +366,25 @@ impl Outbox {
         let mut all: Vec<_> = entries.map(|(i, e)| (i < taken && e.start < written, e)).collect();
         all.extend(self.parked.drain(..).map(|parked| (false, parked.entry)));
         self.buffer.clear();
-        (self.appended, self.taken, self.requests, self.bytes) = (0, 0, 0, 0);
+        (self.appended, self.taken, self.requests, self.reads, self.bytes, self.parked_bytes) =
+            (0, 0, 0, 0, 0, 0);
         all.into_iter().map(|(sent, entry)| (entry, sent)).collect()
     }
 
-    /// Starts a new connection. Requests enqueued by `first` precede those already waiting.
-    pub(crate) fn restart(&mut self, first: impl FnOnce(&mut Outbox)) {
+    /// Starts a new connection. Requests that are enqueued until the waiting ones are [put back](Outbox::put_back)
+    /// precede them.
+    pub(crate) fn restart(&mut self) -> Waiting {
         debug_assert_eq!(self.taken, 0);
-        let waiting = std::mem::take(&mut self.entries);
-        let frames = std::mem::take(&mut self.buffer);
         self.appended = 0;
-        first(self);
+        Waiting { entries: std::mem::take(&mut self.entries), frames: std::mem::take(&mut self.buffer) }
+    }
+
+    pub(crate) fn put_back(&mut self, Waiting { entries, frames }: Waiting) {
         let shift = self.appended;
         self.buffer.extend_from_slice(&frames);
         self.appended += frames.len() as u64;
         let mut start = shift;
-        for mut entry in waiting {
+        for mut entry in entries {
             entry.start = start;
             start += entry.bytes as u64;
             self.entries.push_back(entry);

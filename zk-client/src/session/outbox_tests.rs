@@ -112,11 +112,9 @@ fn reconnect_requests_are_sent_before_queued_requests() {
     let mut outbox = outbox(10);
     push(&mut outbox, 1, 3);
     push(&mut outbox, 2, 3);
-    outbox.restart(|outbox| {
-        outbox
-            .push(OpCode::SetWatches, Target::SetWatches, None, Instant::now(), |w| w.push(9))
-            .expect("short");
-    });
+    let waiting = outbox.restart();
+    outbox.push(OpCode::SetWatches, Target::SetWatches, None, Instant::now(), |w| w.push(9)).expect("short");
+    outbox.put_back(waiting);
     assert_eq!(taken(&mut outbox), [(9, 3), (1, 1), (2, 2)]);
     for xid in [3, 1] {
         assert!(outbox.answered(xid).is_some());

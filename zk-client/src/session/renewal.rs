@@ -8,7 +8,10 @@
 //! |---|---|
 //! | 1/8 | The next request. Its ping reply is a message that a later write can prove. |
 //! | 3/8 | The first write. An earlier one could prove nothing newer. |
-//! | 3/8 + 1/6 | The client leaves if no write has committed. A member that held the connection through an election has resumed or closed it by 1/8 + 3/10. |
+//! | 3/8 + 1/6 | The client leaves if no write has committed and nothing else arrives. A member that held the connection through an election has resumed or closed it by 1/8 + 3/10. |
+//!
+//! A hold can start with less of its lease left. It then writes sooner. The client always leaves when an eighth of the
+//! timeout is left, which also discards the replies that the proof is queued behind.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -84,9 +87,12 @@ impl Renewals {
 
     /// When the next write is due, unless a confirmation arrives first.
     pub(super) fn write_due(&self, lease: &Lease, now: Instant) -> Option<Instant> {
-        // A lease that is about to run out cannot wait for the confirmation.
-        let urgent = lease.deadline().and_then(|deadline| deadline.checked_sub(lease.timeout() / 8));
-        let overdue = self.overdue_at?.min(urgent.unwrap_or(now));
+        let (timeout, overdue) = (lease.timeout(), self.overdue_at?);
+        let before_end =
+            |share| lease.deadline().and_then(|end| end.checked_sub(timeout / share)).unwrap_or(now);
+        // A lease that is running out can wait only a quarter as long for the confirmation, and then not at all.
+        let hurried = before_end(4).max(overdue.checked_sub(timeout / 16).unwrap_or(now));
+        let overdue = overdue.min(hurried).min(before_end(8));
         Some(overdue).max(lease.first_useful_write()).max(self.next_write)
     }
 
@@ -101,11 +107,14 @@ impl Renewals {
         self.stalled_since = None;
     }
 
-    /// When to try another server, unless a proof arrives first. Never if the lease would run out on the way, so
-    /// an outage of all servers causes at most three reconnects.
-    pub(super) fn failover_due(&self, lease: &Lease) -> Option<Instant> {
-        let due = self.stalled_since? + lease.timeout() / 6;
-        (due + lease.timeout() / 24 < lease.deadline()?).then_some(due)
+    /// When to try another server, unless a proof arrives first. While data arrives, the proof may merely be queued behind
+    /// it, and is awaited until an eighth of the timeout is left. Never if the lease would run out on the way, so an
+    /// outage of all servers causes at most four reconnects.
+    pub(super) fn failover_due(&self, lease: &Lease, last_received: Instant) -> Option<Instant> {
+        let (timeout, deadline, stalled_since) = (lease.timeout(), lease.deadline()?, self.stalled_since?);
+        let latest = deadline.checked_sub(timeout / 8)?.max(stalled_since + timeout / 16);
+        let due = latest.min(stalled_since.max(last_received) + timeout / 6);
+        (due + timeout / 16 < deadline).then_some(due)
     }
 }
 
@@ -117,7 +126,7 @@ mod tests {
     const T: Duration = Duration::from_secs(12);
 
     fn attached() -> (Renewals, Lease, Instant) {
-        let (start, mut lease) = (Instant::now(), Lease::new(LeaseProof::Commit, None));
+        let (start, mut lease) = (Instant::now(), Lease::new(LeaseProof::Commit, None, Duration::ZERO));
         lease.attached(T, start, true);
         (Renewals::default(), lease, start)
     }

@@ -41,6 +41,7 @@ impl Session {
             self.identity.last_zxid = self.identity.last_zxid.max(header.zxid.0);
         }
         self.prove_alive(entry.since, now, header.err == ErrorCode::OK && is_committed_write(entry.op));
+        self.outbox.window.answered(entry.op, entry.bytes, frame.len(), now);
         let body = frame.slice(ReplyHeader::WIRE_LEN..);
         self.on_reply(entry, header.err, header.zxid, body, now);
         Ok(())
@@ -56,6 +57,7 @@ impl Session {
             return Err(format!("frame of {bytes} bytes exceeds the limit of {max}"));
         };
         self.identity.last_zxid = self.identity.last_zxid.max(header.zxid.0);
+        self.outbox.window.answered(entry.op, entry.bytes, bytes, now);
         let mut code = ErrorCode::MARSHALLING_ERROR;
         if let Target::Caller(slot) = entry.target {
             self.slots.complete(
@@ -123,6 +125,7 @@ impl Session {
             Target::SetWatches => {
                 if code != ErrorCode::OK {
                     // Reconnect instead of continuing with missing watches.
+                    self.watches.sheds_one_shots |= code == ErrorCode::QUOTA_EXCEEDED;
                     self.drop_link(&format!("setWatches: {code}"));
                 }
             }

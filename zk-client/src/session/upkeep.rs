@@ -1,6 +1,7 @@
 //! The client's own requests: pings, lease renewals and background deletions.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -33,8 +34,10 @@ impl Session {
         if !self.is_up() {
             return;
         }
-        self.outbox.admit_parked();
         self.renew_lease(now);
+        self.outbox.tick(now);
+        self.outbox.is_paced = !self.holds.is_empty();
+        self.outbox.admit_parked();
         self.start_cleanup(now);
         self.check_close(now);
     }
@@ -50,8 +53,21 @@ impl Session {
     }
 
     /// When to leave a server that does not renew the lease. The driver first reads what has arrived.
-    pub(crate) fn failover_deadline(&self) -> Option<Instant> {
-        self.lease_path().and_then(|_| self.renewals.failover_due(&self.lease))
+    pub(crate) fn failover_deadline(&self, last_received: Instant) -> Option<Instant> {
+        self.lease_path().and_then(|_| self.renewals.failover_due(&self.lease, last_received))
+    }
+
+    /// Records that the driver leaves the server for that reason.
+    pub(crate) fn failing_over(&mut self, last_received: Instant, now: Instant) {
+        if self.outbox.awaits_read() && now < last_received + self.lease.timeout() / 8 {
+            self.outbox.window.overran(now);
+        }
+    }
+
+    /// The rest of the lease, if a hold depends on it.
+    pub(crate) fn lease_at_stake(&self, now: Instant) -> Option<Duration> {
+        self.holds.any_path(self.identity.id)?;
+        self.lease.deadline()?.checked_duration_since(now)
     }
 
     /// Keeps the session alive on an idle connection.
@@ -89,7 +105,7 @@ impl Session {
     }
 
     /// Sends the [renewals](super::renewal) that are due.
-    fn renew_lease(&mut self, now: Instant) {
+    pub(super) fn renew_lease(&mut self, now: Instant) {
         if self.lease_path().is_none() {
             return;
         }
@@ -123,6 +139,14 @@ impl Session {
         self.holds.add(path, session)
     }
 
+    /// Ends a hold. The driver then sends what its window has held back.
+    pub(crate) fn release_hold(&mut self, id: u64) {
+        self.holds.remove(id);
+        if self.outbox.has_parked() {
+            self.driver.wake();
+        }
+    }
+
     /// Checks whether the system was suspended since the last call.
     pub(crate) fn detect_suspend(&mut self, now: Instant) {
         if let Some(gap) = self.lease.unaccounted_suspend(crate::platform::time_suspended()) {
@@ -131,18 +155,18 @@ impl Session {
     }
 
     /// Charges a suspend of length `gap` to the lease, and reconnects to find out whether the session survived.
-    pub(crate) fn on_system_resume(&mut self, gap: std::time::Duration, now: Instant) {
+    pub(crate) fn on_system_resume(&mut self, gap: Duration, now: Instant) {
         self.lease.charge_suspend(gap, now);
         self.drop_link("the system resumed from suspend");
     }
 
-    /// The lease deadline, or `now` if there is no proof.
+    /// The lease deadline, or `now` if there is no proof or the client is closing.
     pub(crate) fn lease_deadline(&self, now: Instant) -> Instant {
-        self.lease.deadline().unwrap_or(now)
+        self.lease.deadline().filter(|_| !self.has_begun_to_close()).unwrap_or(now)
     }
 
     pub(crate) fn lease_is_renewable(&self, now: Instant) -> bool {
-        self.lease.is_renewable(now)
+        !self.has_begun_to_close() && !self.outbox.exceeds_window() && self.lease.is_renewable(now)
     }
 
     /// Queues a deletion of nodes owned by `session`. Returns `None` if there is nothing to wait for.
@@ -173,6 +197,11 @@ impl Session {
         let receiver = self.cleanup.push(job, session, self.outbox.tail_position());
         self.driver.wake();
         Some(receiver)
+    }
+
+    /// Receivers for the queued deletions at or below the absolute `path`.
+    pub(crate) fn cleanups_under(&mut self, path: &str) -> Vec<oneshot::Receiver<Result<()>>> {
+        self.cleanup.subscribe_under(path)
     }
 
     fn start_cleanup(&mut self, now: Instant) {

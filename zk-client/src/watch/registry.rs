@@ -106,6 +106,8 @@ pub(crate) struct Registry {
     /// Whether a recursive watch was ever set. If not, events skip the ancestor lookup.
     any_recursive: bool,
     session: SessionId,
+    /// A server had no room for the watches, so the next connection ends the one-shot ones instead of restoring them.
+    pub(crate) sheds_one_shots: bool,
     /// Events dropped by overflowing streams and not yet reported.
     pub(crate) events_lost: usize,
 }
@@ -302,8 +304,9 @@ impl Registry {
         self.session = session;
         let mut rearm = Rearm::default();
         let resync = local(EventKind::Resync, session);
+        let sheds_one_shots = std::mem::take(&mut self.sheds_one_shots);
         self.paths.retain(|path, watched| {
-            if watched.armed & COVER != 0 {
+            if sheds_one_shots || watched.armed & COVER != 0 {
                 for table in [DATA, EXIST, CHILD] {
                     for id in watched.listeners[table].drain(..) {
                         if let Some(listener) = self.listeners.get_mut(&id) {

@@ -24,6 +24,7 @@ struct Conditions {
     all_paused: bool,
     /// The member with this port answers nothing.
     paused: Option<u16>,
+    handshake_delay: Duration,
 }
 
 /// What the members have received.
@@ -77,7 +78,8 @@ impl Ensemble {
         let mut conditions = self.conditions.subscribe();
         let is_running = |now: &Conditions| !now.all_paused && now.paused != Some(port);
         peer.connect_request().await;
-        drop(conditions.wait_for(is_running).await);
+        let delay = conditions.wait_for(is_running).await.unwrap().handshake_delay;
+        sleep(delay).await;
         // The client may have given up by now.
         peer.stream.write_all(&Peer::connect_bytes(SESSION, T, false)).await?;
         let (mut input, mut output) = split(peer.stream);
@@ -244,6 +246,14 @@ async fn a_holder_leaves_a_stalled_member_in_time() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_holder_that_has_to_move_waits_for_a_slow_handshake() {
+    let (ensemble, zk, _hold) = Ensemble::with_holder(true, 0).await;
+    let stalled = ensemble.log().ports[0];
+    ensemble.set(|now| (now.paused, now.handshake_delay) = (Some(stalled), T / 7));
+    assert_survives(&zk, 3 * T).await;
+}
+
 /// Pauses all members for `stall`, at every phase of the renewals. Returns the most reconnects.
 async fn survive_a_stall(confirms: bool, stall: Duration) -> usize {
     let mut reconnects = 0;
@@ -296,12 +306,13 @@ async fn without_confirmations_a_disk_stall_is_survived_as_documented() {
 
 #[tokio::test(start_paused = true)]
 async fn members_that_cannot_renew_end_the_lease_and_cause_no_reconnect_storm() {
-    for confirms in [true, false] {
+    // A confirmed lease lasts longer.
+    for (confirms, failovers) in [(true, 3), (false, 2)] {
         let (ensemble, zk, _hold) = Ensemble::with_holder(confirms, 5).await;
         let start = Instant::now();
         ensemble.set(|now| (now.confirms, now.disks_stalled) = (false, true));
         sleep(T).await;
-        assert_eq!(ensemble.log().ports.len(), 3, "two failovers");
+        assert_eq!(ensemble.log().ports.len(), 1 + failovers);
         sleep(4 * T).await;
         assert!(zk.lease_deadline() <= start + T * 9 / 10);
         assert!(ensemble.log().ports.len() <= 3 + 7, "only read timeouts since");
@@ -357,6 +368,18 @@ async fn a_confirmation_that_this_connection_did_not_request_proves_nothing() {
     assert_eq!(zk.lease_deadline(), deadline);
     confirm(&mut peer, token).await;
     assert!(zk.lease_deadline() > deadline);
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_reconnect_a_renewal_precedes_the_requests_that_were_waiting() {
+    let (zk, mut peer, mut listener) = connected().await;
+    let _hold = zk.hold_lease("/held");
+    next_token(&mut peer).await;
+    drop(peer);
+    zk.states().wait_for(|state| state.connected_session().is_none()).await;
+    let _listing = zk.children("/").send();
+    let mut peer = listener.accept_reconnect().await;
+    assert!(confirmation::decode_request(peer.next_including_pings().await.body()).is_some());
 }
 
 #[tokio::test(start_paused = true)]
