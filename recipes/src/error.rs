@@ -28,16 +28,18 @@ pub enum RecipeError {
     #[error("the contender's node was deleted while waiting")]
     NodeDeleted,
     /// The directory holds contenders of another library's layout: the two would not exclude each other.
-    #[error("{dir} contains a contender with an incompatible layout: {name}")]
+    #[error("{dir} contains a contender with an incompatible layout: {name}; all must use the same layout")]
     MixedLayout {
         /// The directory.
         dir: String,
         /// A child in the other layout.
         name: String,
     },
-    /// The directory's sequence counter has reached 2147483647, after which names repeat. Delete the
-    /// directory while it is unused to reset the counter.
-    #[error("sequence numbers of {0} are exhausted: delete and re-create the directory")]
+    /// The directory's sequence counter has reached 2147483647, and the recipe cannot replace the directory.
+    /// `zk renumber` resets the counter and keeps the data.
+    #[error(
+        "sequence numbers of {0} are exhausted; restart them with `zk renumber`, unless they are IDs that must not repeat"
+    )]
     SequenceExhausted(String),
     /// The node, such as that of a member's ID, belongs to another session.
     #[error("the ID or path is already in use by session {owner}")]
@@ -104,6 +106,8 @@ pub enum LossReason {
     Released,
     /// The client was closed.
     Closed,
+    /// A contender with another [layout](crate::Layout) has joined. It does not see this holder, so it holds too.
+    MixedLayout,
 }
 
 impl LossReason {
@@ -116,6 +120,7 @@ impl LossReason {
             LossReason::NodeDeleted => "node_deleted",
             LossReason::Released => "released",
             LossReason::Closed => "closed",
+            LossReason::MixedLayout => "mixed_layout",
         }
     }
 }
@@ -129,6 +134,7 @@ impl fmt::Display for LossReason {
             LossReason::NodeDeleted => "the node was deleted",
             LossReason::Released => "released",
             LossReason::Closed => "client closed",
+            LossReason::MixedLayout => "a contender with an incompatible layout has joined",
         })
     }
 }

@@ -3,6 +3,7 @@
 use zk_client::{Cleanup, Client, Parents};
 
 use crate::error::{RecipeError, Result};
+use crate::internal::exhaustion::explain;
 
 /// The name prefix before the sequence number.
 const BASE: &str = "id-";
@@ -41,7 +42,10 @@ impl IdGenerator {
     pub async fn next_id(&self) -> Result<u32> {
         let path = format!("{}/{BASE}", self.dir.trim_end_matches('/'));
         let create = self.client.create(&path, "").ephemeral().sequential();
-        let created = create.parents(Parents::Persistent).protected().await?;
+        let created = match create.parents(Parents::Persistent).protected().await {
+            Ok(created) => created,
+            Err(error) => return Err(explain(&self.client, &self.dir, error).await),
+        };
         let id = number(&created.path);
         self.forget(created.path);
         id.ok_or_else(|| RecipeError::SequenceExhausted(self.dir.clone()))

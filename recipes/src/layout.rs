@@ -164,6 +164,16 @@ impl Layout {
         Ok(queue)
     }
 
+    /// Whether `name` is that of a contender in a queue of `kind`.
+    pub(crate) fn is_contender(&self, kind: Kind, name: &str) -> bool {
+        self.contender(kind, name).is_some()
+    }
+
+    /// Whether a contender has a number with which it must not win.
+    pub(crate) fn is_exhausted(&self, kind: Kind, name: &str) -> bool {
+        self.contender(kind, name).is_some_and(|(sequence, _)| sequence.is_exhausted())
+    }
+
     /// Parses the sequence number and kind of a contender in a queue of `kind`.
     fn contender(&self, kind: Kind, name: &str) -> Option<(Sequence, Kind)> {
         let kinds: &[Kind] = match kind {

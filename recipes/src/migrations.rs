@@ -187,6 +187,9 @@ impl Migrations {
                 }) if index < fence => {
                     return Err(RecipeError::Lost(LossReason::NodeDeleted));
                 }
+                Err(Error::MultiOp { path, code: ServerCode::NODE_EXISTS, .. }) if path == meta => {
+                    return Err(RecipeError::SequenceExhausted(self.meta.clone()));
+                }
                 Err(error) => reconnected(&self.client, error).await?,
             }
             known = self.applied().await?;

@@ -102,6 +102,7 @@ struct State {
 struct Seen {
     data: Bytes,
     version: i32,
+    czxid: i64,
 }
 
 enum Commit {
@@ -135,8 +136,11 @@ impl Tx {
             return Ok(seen.clone());
         }
         let found = retry_read(&self.client, path).await?;
-        let seen =
-            found.map(|(data, stat)| Seen { data: Bytes::copy_from_slice(&data), version: stat.version });
+        let seen = found.map(|(data, stat)| Seen {
+            data: Bytes::copy_from_slice(&data),
+            version: stat.version,
+            czxid: stat.czxid,
+        });
         if seen.as_ref().is_some_and(|seen| seen.version == -1) {
             // In a check, -1 would match any version.
             return Err(RecipeError::BadData(format!("the version counter of {path} is exhausted")));
@@ -165,6 +169,14 @@ impl Tx {
         }
         loop {
             let multi = self.multi(&reads, &writes).await?;
+            if let Some(path) = self.find_recreated(&reads).await? {
+                return Ok(Commit::Conflict(Error::Server {
+                    op: "check",
+                    path,
+                    code: ServerCode::BAD_VERSION,
+                }));
+            }
+            self.client.gate("stm.send").await;
             match multi.commit().await {
                 Ok(_) => return Ok(Commit::Applied),
                 Err(error) if is_conflict(&error) => {
@@ -182,6 +194,22 @@ impl Tx {
                 }
             }
         }
+    }
+
+    /// Finds a node that was deleted and created again while the transaction ran, which its version may not reveal.
+    async fn find_recreated(&self, reads: &BTreeMap<String, Option<Seen>>) -> Result<Option<String>> {
+        let client = &self.client.linearizable();
+        let check = |(path, seen): (String, Seen)| async move {
+            loop {
+                match client.exists(&path).await {
+                    Ok(now) => return Ok(now.filter(|now| now.czxid != seen.czxid).map(|_| path)),
+                    Err(error) => reconnected(client, error).await?,
+                }
+            }
+        };
+        let found = reads.clone().into_iter().filter_map(|(path, seen)| Some((path, seen?)));
+        let recreated: Result<Vec<_>> = client.pipeline(found.map(check)).try_collect().await;
+        Ok(recreated?.into_iter().flatten().next())
     }
 
     /// Checks of everything that was read, and the writes.
@@ -284,8 +312,9 @@ impl Tx {
                     Err(error) => reconnected(&self.client, error).await?,
                 }
             };
-            let before = reads.get(path).and_then(|seen| seen.as_ref()).map(|seen| seen.version);
-            Ok::<_, RecipeError>(now.map(|stat| stat.version) != before)
+            let before =
+                reads.get(path).and_then(|seen| seen.as_ref()).map(|seen| (seen.czxid, seen.version));
+            Ok::<_, RecipeError>(now.map(|stat| (stat.czxid, stat.version)) != before)
         }));
         while let Some(has_changed) = changes.try_next().await? {
             if has_changed {

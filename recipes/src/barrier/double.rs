@@ -143,6 +143,16 @@ pub struct BarrierGuard {
     ready: i64,
 }
 
+/// How far a member has come in leaving.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Place {
+    Inside,
+    /// It has given up its node, and waits for the others. It holds nothing, so no outage ends that wait.
+    Outside,
+    /// It has given up its node, and has seen no other.
+    Last,
+}
+
 impl BarrierGuard {
     /// Leaves the barrier and waits until every member has left or died.
     ///
@@ -150,21 +160,39 @@ impl BarrierGuard {
     /// wait. If the future is dropped, the node is removed in the background.
     pub async fn leave(self) -> Result<()> {
         let mut wakeup = Wakeup::new(&self.client);
-        let mut inside = true;
+        let mut place = Place::Inside;
         loop {
-            if inside {
+            if place == Place::Inside {
                 self.holding.ensure_held().await?;
             }
-            match self.check(&mut inside).await {
-                Ok(Check::Done(())) => return Ok(()),
-                Ok(Check::Again) => {}
-                Ok(Check::Wait(watches)) => drop(wakeup.any(watches).await),
-                Err(RecipeError::Client(Error::SessionExpired(_))) => {
-                    return Err(RecipeError::Lost(LossReason::SessionExpired));
+            let is_done = match place {
+                Place::Outside => self.step(&mut place, &mut wakeup).await,
+                Place::Inside | Place::Last => {
+                    match self.holding.conclude(self.step(&mut place, &mut wakeup)).await {
+                        Some(is_done) => is_done,
+                        None if place == Place::Outside => Ok(false),
+                        None => Err(self.holding.fail(LossReason::LeaseDeadline)),
+                    }
                 }
-                Err(error) => recover(&self.client, error).await?,
+            };
+            if is_done? {
+                return Ok(());
             }
         }
+    }
+
+    /// Checks the barrier once, and waits for a change. Returns whether all members have left. Cancel safe.
+    async fn step(&self, place: &mut Place, wakeup: &mut Wakeup) -> Result<bool> {
+        match self.check(place).await {
+            Ok(Check::Done(())) => return Ok(true),
+            Ok(Check::Again) => {}
+            Ok(Check::Wait(watches)) => drop(wakeup.any(watches).await),
+            Err(RecipeError::Client(Error::SessionExpired(_))) => {
+                return Err(RecipeError::Lost(LossReason::SessionExpired));
+            }
+            Err(error) => recover(&self.client, error).await?,
+        }
+        Ok(false)
     }
 
     /// Like [`leave`](BarrierGuard::leave), but returns `false` if others are still inside after `within`.
@@ -175,23 +203,25 @@ impl BarrierGuard {
 
     /// The lowest member leaves last and watches the highest. The others leave immediately and watch the
     /// lowest. This avoids a herd effect.
-    async fn check(&self, inside: &mut bool) -> Result<Check<()>> {
+    async fn check(&self, place: &mut Place) -> Result<Check<()>> {
         let own = self.holding.path();
         let others: Vec<String> =
             self.round.members(&self.client).await?.into_iter().filter(|member| member != own).collect();
         let (Some(lowest), Some(highest)) = (others.first(), others.last()) else {
-            if std::mem::take(inside) {
+            if std::mem::replace(place, Place::Last) == Place::Inside {
+                self.client.gate("barrier.last").await;
                 self.holding.release().await?;
                 // Another member may have arrived in the meantime.
                 return Ok(Check::Again);
             }
-            self.round.close(&self.client, self.ready).await?;
+            // Without a server, the next round cleans up, as after a crash.
+            self.holding.conclude(self.round.close(&self.client, self.ready)).await.transpose()?;
             return Ok(Check::Done(()));
         };
-        let watched = if *inside && own < lowest.as_str() {
+        let watched = if *place == Place::Inside && own < lowest.as_str() {
             highest
         } else {
-            if std::mem::take(inside) {
+            if std::mem::replace(place, Place::Outside) == Place::Inside {
                 self.holding.release().await?;
             }
             lowest

@@ -10,6 +10,7 @@ use super::turn::TurnGuard;
 use crate::error::{RecipeError, Result};
 use crate::held::{OnSuspend, hold_setters};
 use crate::internal::contender::Contender;
+use crate::internal::exhaustion::explain;
 use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::paths::child;
 use crate::internal::telemetry::{Name, Waiting};
@@ -93,10 +94,13 @@ impl BarrierQueue {
         let _waiting = Waiting::begin(&self.client, "turn", self.name, &self.rosters.path);
         self.client.connected().await?;
         let client = self.client.pinned();
-        check_until_done!(&client, async { self.rosters.read_size(&client).await.map(Check::Done) });
+        check_until_done!(&client, async { self.rosters.read_size(&client).await.map(Check::<_>::Done) });
         let path = child(&self.rosters.path, "member-");
         let create = client.create(&path, payload).ephemeral().sequential().protected();
-        let created = create.await?;
+        let created = match create.await {
+            Ok(created) => created,
+            Err(error) => return Err(explain(&client, &self.rosters.path, error).await),
+        };
         let member = Contender::adopt(&client, created.path, created.stat.czxid);
         client.gate("turn.joined").await;
         match sequence(&member.name) {

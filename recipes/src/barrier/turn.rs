@@ -44,11 +44,11 @@ impl TurnGuard {
         self.size
     }
 
-    /// Ends the turn and waits until the next one can start. Succeeds even if the turn was already lost.
+    /// Ends the turn and waits until the next one can start, or the session may have expired. Succeeds even if the turn was already lost.
     /// Dropping the future does not cancel this.
     pub async fn finish(mut self) -> Result<()> {
         match self.end() {
-            Some(ending) => ending.await.unwrap_or(Ok(())),
+            Some(ending) => self.holding.conclude(ending).await.and_then(Result::ok).unwrap_or(Ok(())),
             None => Ok(()),
         }
     }

@@ -5,6 +5,7 @@ use futures::TryStreamExt;
 use zk_client::Client;
 
 use crate::error::Result;
+use crate::internal::exhaustion::{self, Children};
 use crate::internal::paths::child;
 use crate::internal::retry::{reconnected, retry_read};
 
@@ -67,6 +68,11 @@ pub(super) async fn prune(client: &Client, path: &str, keep: usize) {
     for name in names.iter().take(surplus) {
         drop(client.delete(&child(&dir(path), name)).if_exists().send());
     }
+}
+
+/// Starts a new history, because the sequence numbers are exhausted. Its directory keeps its ACL.
+pub(super) async fn restart(client: &Client, path: &str) -> Result<()> {
+    exhaustion::replace(client, &dir(path), Children::Discard, |name| parse(name).is_some()).await.map(drop)
 }
 
 #[cfg(test)]

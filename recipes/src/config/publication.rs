@@ -126,12 +126,8 @@ impl Publication {
                 Error::MultiOp { index, code: ServerCode::NODE_EXISTS, .. }
                     if matches!(parts.get(index), Some((_, Part::History))) =>
                 {
-                    // The sequence numbers are exhausted. Start a new history directory.
                     if let Some((item, _)) = parts.get(index) {
-                        let dir = history::dir(&self.items[*item].path);
-                        if let Err(error) = self.client.delete(&dir).recursive().if_exists().await {
-                            reconnected(&self.client, error).await?;
-                        }
+                        history::restart(&self.client, &self.items[*item].path).await?;
                     }
                 }
                 // A concurrent write; read again.

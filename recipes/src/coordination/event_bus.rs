@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
-use zk_client::{Cleanup, Client, Parents, SessionId};
+use zk_client::{Cleanup, Client, Error, Parents, ServerCode, SessionId};
 
 use crate::codec::Codec;
 use crate::error::{RecipeError, Result};
 use crate::internal::marker::create_once;
 use crate::internal::paths::child;
-use crate::internal::retry::{is_conflict, reconnected};
+use crate::internal::retry::{is_conflict, reconnected, retry_read};
 use crate::internal::wakeup::{Check, check_until_done};
 use crate::sequence::Sequence;
 use crate::value::CodecOf;
@@ -241,10 +241,20 @@ impl<T: Send + Sync + 'static> Consumer<T> {
                 self.attempted.push(self.cursor);
             }
             let written = match self.committed.0 {
-                Some(_) => {
-                    let set = client.set(&self.path, data.clone()).version(self.committed.1);
-                    set.idempotent().await.map(|stat| stat.version)
-                }
+                // The version starts again if the node is deleted and created, so the data must match too.
+                Some(committed) => match retry_read(&client, &self.path).await? {
+                    Some((now, _)) if serde_json::from_slice(&now).ok() != Some(committed) => {
+                        Err(Error::Server {
+                            op: "setData",
+                            path: self.path.clone(),
+                            code: ServerCode::BAD_VERSION,
+                        })
+                    }
+                    _ => {
+                        let set = client.set(&self.path, data.clone()).version(self.committed.1);
+                        set.idempotent().await.map(|stat| stat.version)
+                    }
+                },
                 None => {
                     let create = client.create(&self.path, data.clone()).parents(Parents::Persistent);
                     create.idempotent().await.map(|_| 0)

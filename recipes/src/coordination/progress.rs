@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
-use zk_client::{Client, Mode, Parents, Stat};
+use zk_client::{Client, Mode, Parents, ServerCode, Stat};
 
 use crate::cache::{CacheEvent, CacheEvents, ChildrenCache};
 use crate::error::{RecipeError, Result};
 use crate::internal::marker::apply_once;
-use crate::internal::paths::{child, name};
+use crate::internal::paths::{child, list, name};
 use crate::internal::retry::reconnected;
 use crate::node::PersistentNode;
 
@@ -57,7 +58,7 @@ impl Report {
 }
 
 /// Reports a worker's progress on a task in `<root>/progress/<task>/<worker>`. The node is ephemeral while the worker
-/// runs, and persistent once it has finished.
+/// runs, and persistent once it has finished, until the task is [cleared](Progress::clear).
 ///
 /// ```no_run
 /// # async fn example(zk: &zk_client::Client) -> Result<(), zk_recipes::RecipeError> {
@@ -116,6 +117,18 @@ impl Progress {
         Ok(Progress { client: client.clone(), dir, path, reports, task: Some(task) })
     }
 
+    /// Deletes the reports of a task's finished workers, and its directory unless a worker is still running. Their names can
+    /// then be used again. Survives connection losses. If cancelled, some reports may remain.
+    pub async fn clear(client: &Client, root: &str, task: &str) -> Result<()> {
+        let dir = child(&child(root, "progress"), task);
+        loop {
+            match delete_finished(client, &dir).await {
+                Ok(()) => return Ok(()),
+                Err(error) => reconnected(client, error).await?,
+            }
+        }
+    }
+
     /// Updates the progress without waiting. Updates within one second are coalesced.
     pub fn report(&self, done: u64, msg: &str) {
         self.reports.send_modify(|report| {
@@ -165,6 +178,21 @@ impl Drop for Progress {
         if let Some(task) = &self.task {
             task.abort();
         }
+    }
+}
+
+async fn delete_finished(client: &Client, dir: &str) -> zk_client::Result<()> {
+    let delete = |path: String| async move {
+        match client.exists(&path).await? {
+            Some(stat) if stat.ephemeral_owner == 0 => client.delete(&path).if_exists().await.map(drop),
+            _ => Ok(()),
+        }
+    };
+    let paths = list(&client.linearizable(), dir).await?.into_iter().map(|worker| child(dir, &worker));
+    client.pipeline(paths.map(delete)).try_collect::<()>().await?;
+    match client.delete(dir).if_exists().await {
+        Err(error) if error.code() != Some(ServerCode::NOT_EMPTY) => Err(error),
+        _ => Ok(()),
     }
 }
 

@@ -5,7 +5,8 @@ use tokio::sync::oneshot;
 use zk_client::{Cleanup, Client, Error, Parents};
 
 use crate::error::{RecipeError, Result};
-use crate::internal::retry::reconnected;
+use crate::internal::exhaustion::explain;
+use crate::internal::retry::{reconnected, recover};
 use crate::sequence::Sequence;
 
 /// A node that was created. Deleted in the background when this is dropped.
@@ -76,7 +77,7 @@ impl Task {
                 },
                 Err(error) => {
                     let unknown = error.may_have_been_applied();
-                    reconnected(client, error).await?;
+                    recover(client, explain(client, &self.dir, error).await).await?;
                     if unknown && let Some(path) = self.find(client).await? {
                         return Ok(path);
                     }

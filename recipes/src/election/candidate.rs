@@ -46,7 +46,13 @@ pub(super) struct Candidate {
 impl Candidate {
     /// Creates this candidate's node at the end of the queue.
     pub async fn join(&self) -> Result<Joined> {
-        self.queue.join(&self.client, self.id.clone().into()).await
+        self.queue.join(&self.client, &self.client.guid(), &self.id.clone().into()).await
+    }
+
+    /// Like [`join`](Candidate::join), for a candidate that has a node already. Returns `None` if the sequence numbers are
+    /// exhausted, because it then has to leave first.
+    pub async fn join_again(&self) -> Result<Option<Joined>> {
+        self.queue.try_join(&self.client, &self.client.guid(), &self.id.clone().into()).await
     }
 
     pub async fn participants(&self) -> Result<Vec<Participant>> {

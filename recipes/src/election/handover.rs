@@ -22,6 +22,7 @@ use crate::internal::contender::Contender;
 use crate::internal::deadline::deadline_after;
 use crate::internal::holding::Holding;
 use crate::internal::retry::{back_off, reconnected};
+use crate::internal::trigger;
 use crate::lock::Participant;
 
 const READY: &[u8] = b"ready";
@@ -114,7 +115,7 @@ impl Candidate {
         let Some(warm_up) = &self.warm_up else { return pending().await };
         let (client, call) = (&contender.client, self.prepare_path(&contender.name));
         loop {
-            match client.exists(&call).watched().await {
+            match trigger::exists(client, &call).await {
                 Ok((None, called)) => drop(called.await),
                 Ok((Some(stat), withdrawn)) => {
                     if stat.version == 0 {
@@ -195,11 +196,11 @@ impl Candidate {
             let call = PrepareRequest { client, path: self.prepare_path(name) };
             client.create(&call.path, "").ephemeral().parents(Parents::Container).idempotent().await?;
             loop {
-                let (data, _, answered) = client.get(&call.path).watched().await?;
+                let (data, _, answered) = trigger::get(client, &call.path).await?;
                 if data == READY {
                     return Ok(Some(next));
                 }
-                let (stat, gone) = client.exists(&next.path).watched().await?;
+                let (stat, gone) = trigger::exists(client, &next.path).await?;
                 if stat.is_none() {
                     break;
                 }

@@ -65,11 +65,12 @@ impl LatchBuilder {
 
     hold_setters!();
 
-    /// Joins the election, and returns once this participant's node exists. Cancel safe.
+    /// Joins the election, and returns once this participant's node exists. If the sequence numbers are exhausted, it
+    /// joins in the background once the others have left. Cancel safe.
     pub async fn start(self) -> Result<LeaderLatch> {
         let queue = WaitQueue::new(&self.path, self.layout, Kind::Latch);
         let guid = self.client.guid();
-        let first = queue.join_as(&self.client, &guid, self.id.clone().into()).await?;
+        let first = queue.try_join(&self.client, &guid, &self.id.clone().into()).await?;
         let status = LatchStatus::new(Leadership::Waiting, None);
         let (publish, state) = watch::channel(status);
         let (stop, stopped) = watch::channel(None);
@@ -178,7 +179,7 @@ impl LeaderLatch {
         LeaderObserver::new(client, WaitQueue::new(path, layout, Kind::Latch))
     }
 
-    /// Leaves the election and waits until the node or its session is gone, reconnecting if necessary.
+    /// Leaves the election and waits until the node is deleted, or its session may have expired.
     /// Dropping the future does not cancel this.
     pub async fn close(self) -> Result<()> {
         self.close_with(CloseMode::Notify).await

@@ -9,6 +9,7 @@ use super::leadership::{CloseMode, LatchStatus, Leadership};
 use crate::error::{RecipeError, Result};
 use crate::held::{LossReason, OnSuspend};
 use crate::internal::contender::Contender;
+use crate::internal::departure::unless_cut_off;
 use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::retry::{back_off, is_permanent, reconnected};
 use crate::internal::telemetry::{Name, Waiting};
@@ -27,7 +28,7 @@ pub(super) struct Task {
 
 impl Task {
     /// Participates until the latch is closed or the client terminates.
-    pub async fn run(mut self, first: Joined, mut stopped: watch::Receiver<Option<CloseMode>>) {
+    pub async fn run(mut self, first: Option<Joined>, mut stopped: watch::Receiver<Option<CloseMode>>) {
         let mode = tokio::select! {
             biased;
             mode = stopped.wait_for(Option::is_some) => mode.ok().and_then(|mode| *mode),
@@ -38,8 +39,8 @@ impl Task {
     }
 
     /// Rejoins after each term, until the client terminates.
-    async fn participate(&mut self, first: Joined) {
-        let mut joined = Some(first);
+    async fn participate(&mut self, first: Option<Joined>) {
+        let mut joined = first;
         let mut waits = RetryPolicy::default().waits();
         let (client, name, dir) = (self.client.clone(), self.name, self.queue.dir.clone());
         // The wait includes disconnections and failures to join, during which there may be no leader.
@@ -62,15 +63,12 @@ impl Task {
                 }
                 Err(error) => {
                     tracing::warn!(dir = %self.queue.dir, %error, "failed to join the election; retrying");
-                    // Exhausted sequence numbers reset once all participants have left.
-                    if !matches!(error, RecipeError::SequenceExhausted(_)) {
-                        self.refuse(error);
-                    }
+                    self.refuse(error);
                     tokio::time::sleep(waits.next().unwrap_or_default()).await;
                 }
             }
             // Wait for a new session if necessary. An error means that there will be none.
-            if self.client.connected().await.is_err() {
+            if self.client.is_closing() || self.client.connected().await.is_err() {
                 return;
             }
         }
@@ -86,7 +84,7 @@ impl Task {
             Some(joined) => joined,
             None => {
                 self.guid = self.client.guid();
-                self.queue.join_as(&self.client, &self.guid, self.id.clone().into()).await?
+                self.queue.join(&self.client, &self.guid, &self.id.clone().into()).await?
             }
         };
         let mut states = contender.client.states();
@@ -108,7 +106,8 @@ impl Task {
         let turn = async {
             self.queue.wait_turn(&contender, listing, always_blocks).await?;
             self.client.gate("latch.won").await;
-            Holding::begin(contender, "latch", HoldOptions::new(self.on_suspend, self.name)).await
+            let options = HoldOptions::new(self.on_suspend, self.name).in_queue(&self.queue);
+            Holding::begin(contender, "latch", options).await
         };
         tokio::pin!(turn);
         loop {
@@ -175,7 +174,7 @@ impl Task {
             // Without a GUID, our node's deletion is already queued. This no-op deletion completes after it.
             true => Cleanup::Delete { path: self.queue.path(&self.guid), czxid: None },
         };
-        let _ = self.client.clean_up(cleanup).await;
+        let _ = unless_cut_off(&self.client, self.client.clean_up(cleanup)).await;
     }
 
     /// Publishes a state, notifying subscribers only if it changed.

@@ -2,10 +2,11 @@
 
 use futures::stream::{self, Stream, StreamExt};
 use tokio::time::sleep;
-use zk_client::{Client, OneShot, RetryPolicy};
+use zk_client::{Client, RetryPolicy};
 
 use crate::error::{RecipeError, Result};
 use crate::internal::retry::back_off;
+use crate::internal::trigger::{self, Trigger};
 use crate::internal::wait_queue::WaitQueue;
 use crate::internal::wakeup::Wakeup;
 use crate::lock::Participant;
@@ -41,7 +42,7 @@ pub struct LeaderObserver {
     /// The last reported leader.
     reported: Option<Option<Participant>>,
     /// Fires when the leader may have changed.
-    changed: Option<OneShot>,
+    changed: Option<Trigger>,
     /// Consecutive failed reads.
     failures: usize,
 }
@@ -92,12 +93,12 @@ impl LeaderObserver {
     }
 
     /// Reads the leader and sets a watch for its change.
-    async fn read_leader(&self) -> Result<(Option<Participant>, OneShot)> {
+    async fn read_leader(&self) -> Result<(Option<Participant>, Trigger)> {
         loop {
             let mut first = self.queue.entries(&self.client).await?.into_iter().next();
             if first.is_none() {
                 // Watch the directory only when there is no leader to watch.
-                match self.client.children(&self.queue.dir).watched().await {
+                match trigger::children(&self.client, &self.queue.dir).await {
                     Ok((children, _, watch)) => {
                         let queue =
                             self.queue.layout.contenders(self.queue.kind, &self.queue.dir, children)?;
@@ -107,7 +108,7 @@ impl LeaderObserver {
                         }
                     }
                     Err(error) if error.is_no_node() => {
-                        match self.client.exists(&self.queue.dir).watched().await? {
+                        match trigger::exists(&self.client, &self.queue.dir).await? {
                             (None, watch) => return Ok((None, watch)),
                             (Some(_), _) => continue,
                         }
@@ -117,7 +118,7 @@ impl LeaderObserver {
             }
             let Some(first) = first else { continue };
             let path = self.queue.path(&first.name);
-            match self.client.get(&path).watched().await {
+            match trigger::get(&self.client, &path).await {
                 Ok((data, stat, watch)) => {
                     let id = String::from_utf8_lossy(&data).into_owned();
                     let leader = Participant { id, path, token: FencingToken(stat.czxid as u64) };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use tracing::Instrument;
-use zk_client::{Client, RetryPolicy};
+use zk_client::Client;
 
 use super::candidate::{Candidate, Requeue, WarmUp};
 use super::handover::SeenHandOver;
@@ -133,18 +133,12 @@ impl LeaderElection {
         Fut: Future<Output = T>,
     {
         let mut joined = None;
-        let mut waits = RetryPolicy::default().waits();
         let (client, dir) = (&self.candidate.client, &self.candidate.queue.dir);
         let mut waiting = None;
         loop {
             waiting.get_or_insert_with(|| Waiting::begin(client, "election", self.name, dir));
             let mut term = match self.win(joined.take()).await {
                 Ok(term) => term,
-                // The directory is recreated with sequence number 0 once all participants have left.
-                Err(RecipeError::SequenceExhausted(_)) => {
-                    tokio::time::sleep(waits.next().unwrap_or_default()).await;
-                    continue;
-                }
                 Err(error) if self.candidate.requeue != Requeue::Never && is_transient(&error) => {
                     // Wait for a new session if necessary. An error means that there will be none.
                     writable(&self.candidate.client).await?;
@@ -152,7 +146,7 @@ impl LeaderElection {
                 }
                 Err(error) => return Err(error),
             };
-            (waits, waiting) = (RetryPolicy::default().waits(), None);
+            waiting = None;
             let ended = match term.holding.loss_reason() {
                 Some(reason) => Err(reason),
                 None => {
@@ -206,15 +200,17 @@ impl LeaderElection {
                 break;
             }
             // Rejoin before leaving, so that this participant is never absent from the election.
-            let behind = candidate.join().await?;
-            (contender, listing) = behind;
+            let behind = candidate.join_again().await?;
+            drop(contender);
+            (contender, listing) = match behind {
+                Some(joined) => joined,
+                None => candidate.join().await?,
+            };
         }
         candidate.take_over(&contender, &seen).await?;
         candidate.client.gate("election.won").await;
-        Ok(TermGuard::new(
-            Holding::begin(contender, "election", HoldOptions::new(self.on_suspend, self.name)).await?,
-            candidate.clone(),
-        ))
+        let options = HoldOptions::new(self.on_suspend, self.name).in_queue(&candidate.queue);
+        Ok(TermGuard::new(Holding::begin(contender, "election", options).await?, candidate.clone()))
     }
 
     /// Lists the participants, leader first. Skips any that leave during the call. Cancel safe.

@@ -139,7 +139,7 @@ impl SharedTermState {
     async fn resign(&self, holding: &Holding) -> Result<()> {
         let next = match self.candidate.requeue {
             Requeue::Never => None,
-            Requeue::OnLoss | Requeue::Always => Some(self.candidate.join().await?),
+            Requeue::OnLoss | Requeue::Always => self.candidate.join_again().await?,
         };
         {
             let mut state = self.lock();

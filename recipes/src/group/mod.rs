@@ -11,6 +11,7 @@ pub use layout::{GroupLayout, Member};
 pub use monitor::{GroupEvent, GroupEvents, GroupMonitor};
 
 use crate::error::{RecipeError, Result};
+use crate::internal::departure::before_cut_off;
 use crate::node::{PersistentNode, PersistentNodeState};
 
 /// Membership in a group: an automatically recreated ephemeral node, and a view of all members.
@@ -140,7 +141,8 @@ impl GroupMember {
         self.node.set_data(payload).await
     }
 
-    /// Leaves the group and waits until the node is deleted. To others this looks like a crash. Dropping the
+    /// Leaves the group and waits until the node is deleted, or its session may have expired.
+    /// To others this looks like a crash. Dropping the
     /// future does not cancel it.
     pub async fn leave(self) -> Result<()> {
         self.node.close().await
@@ -153,6 +155,8 @@ impl GroupMember {
     /// future leaves without a reason.
     pub async fn graceful_leave(self, reason: impl Into<Bytes>) -> Result<()> {
         let Some(node) = self.node.abandon().await else { return Ok(()) };
-        left::leave(&node.client.pinned(), &self.group, &node.path, node.czxid, reason.into()).await
+        let client = node.client.pinned();
+        let left = left::leave(&client, &self.group, &node.path, node.czxid, reason.into());
+        before_cut_off(&client, left).await.unwrap_or(Err(RecipeError::Unknown { data: None }))
     }
 }

@@ -17,9 +17,12 @@ use crate::error::{RecipeError, Result};
 use crate::held::{LossReason, OnSuspend};
 use crate::internal::contender::Contender;
 use crate::internal::deadline::deadline_after;
+use crate::internal::departure::{before_cut_off, briefly, unless_cut_off};
 use crate::internal::own_node_watch::OwnNodeWatch;
 use crate::internal::owned_node::{Deletion, OwnedNode};
 use crate::internal::telemetry::{HoldReporter, Name};
+use crate::internal::trigger;
+use crate::internal::wait_queue::WaitQueue;
 use crate::internal::wakeup::{Check, check_until_done};
 use crate::token::FencingToken;
 
@@ -36,9 +39,11 @@ pub(crate) struct HoldOptions {
     /// Overrides the default token, which is the node's czxid.
     pub token: Option<FencingToken>,
     /// An additional fence for nodes whose names are reused.
-    pub epoch: Option<Epoch>,
+    pub fence: Option<Fence>,
     /// Another node whose deletion ends the hold, such as a claimed item.
     pub subject: Option<Subject>,
+    /// The queue in which a contender of another layout ends the hold.
+    pub queue: Option<WaitQueue>,
 }
 
 /// One incarnation of a node whose name may be reused.
@@ -52,13 +57,17 @@ impl HoldOptions {
     pub fn new(on_suspend: OnSuspend, name: Name) -> Self {
         HoldOptions { on_suspend, name, ..HoldOptions::default() }
     }
+
+    pub fn in_queue(self, queue: &WaitQueue) -> Self {
+        HoldOptions { queue: Some(queue.clone()), ..self }
+    }
 }
 
-/// A node whose version every new holder increments.
+/// A node that every new holder deletes, or whose version it increments.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Epoch {
+pub(crate) struct Fence {
     pub path: String,
-    pub version: i32,
+    pub version: Option<i32>,
 }
 
 /// A held node, monitored by a background task.
@@ -78,7 +87,7 @@ struct Signals {
     reporter: HoldReporter,
     node: Arc<OwnedNode>,
     on_suspend: OnSuspend,
-    /// Cleared while the guard deletes the node in a transaction of its own.
+    /// Cleared if the node has to stay until the guard deletes it.
     delete_on_loss: AtomicBool,
     lost: watch::Sender<Option<LossReason>>,
     /// Revocation was requested.
@@ -103,7 +112,7 @@ impl Signals {
 
     /// Records a loss that the holder did not ask for, and deletes the node if it may still exist.
     fn expire(&self, reason: LossReason) {
-        if !self.end(reason, false) || !self.delete_on_loss.load(Ordering::Relaxed) {
+        if !self.end(reason, false) || !self.delete_on_loss.load(Ordering::SeqCst) {
             return;
         }
         match reason {
@@ -112,7 +121,8 @@ impl Signals {
             LossReason::LeaseDeadline | LossReason::Suspended | LossReason::NodeDeleted => {
                 drop(self.node.abandon())
             }
-            LossReason::SessionExpired | LossReason::Closed => {}
+            // The foreign contender may be waiting for this node after all, so it stays until the work has stopped.
+            LossReason::MixedLayout | LossReason::SessionExpired | LossReason::Closed => {}
         }
     }
 
@@ -139,6 +149,7 @@ impl Signals {
         match client.state() {
             SessionState::Closed | SessionState::AuthFailed => Some(LossReason::Closed),
             _ if client.session_id() != session => Some(LossReason::SessionExpired),
+            _ if client.is_closing() => Some(LossReason::Closed),
             state if strict && state.connected_session().is_none() => Some(LossReason::Suspended),
             _ => (lease_expired && self.on_suspend != OnSuspend::Never).then_some(LossReason::LeaseDeadline),
         }
@@ -149,11 +160,28 @@ impl Holding {
     /// Starts holding the node of a successful contender, as soon as the hold would not count as lost. `kind` is
     /// the metrics label. Cancel safe: dropping the future drops the contender.
     pub async fn begin(contender: Contender, kind: &'static str, options: HoldOptions) -> Result<Self> {
+        Self::await_session(&contender, &options).await?;
+        Ok(Self::start(contender, kind, options))
+    }
+
+    /// Like [`begin`](Holding::begin) for contenders of one session, whose holds start at the same moment.
+    pub async fn begin_all(
+        contenders: Vec<Contender>,
+        kind: &'static str,
+        options: HoldOptions,
+    ) -> Result<Vec<Self>> {
+        if let Some(first) = contenders.first() {
+            Self::await_session(first, &options).await?;
+        }
+        Ok(contenders.into_iter().map(|contender| Self::start(contender, kind, options.clone())).collect())
+    }
+
+    async fn await_session(contender: &Contender, options: &HoldOptions) -> Result<()> {
         let needs_connection = options.on_suspend == OnSuspend::Strict && !contender.is_durable();
         loop {
             contender.secure_lease().await?;
             if !needs_connection || contender.client.state().connected_session().is_some() {
-                return Ok(Self::start(contender, kind, options));
+                return Ok(());
             }
             contender.client.connected().await?;
         }
@@ -182,6 +210,7 @@ impl Holding {
             node: node.clone(),
             on_suspend: options.on_suspend,
             subject: options.subject.clone(),
+            queue: options.queue.clone(),
             signals: signals.clone(),
         };
         let watcher = tokio::spawn(watcher.run(own)).abort_handle();
@@ -265,23 +294,36 @@ impl Holding {
         self.signals.lost.borrow().is_none()
     }
 
-    pub fn fenced(&self) -> Multi<'_> {
-        let multi = self.node.client.multi();
-        let multi = match &self.options.epoch {
-            Some(epoch) => multi.check(&epoch.path, Some(epoch.version)),
-            None => multi,
-        };
-        multi.check(&self.node.path, None)
+    pub fn is_durable(&self) -> bool {
+        self.node.is_durable()
     }
 
-    /// Releases in the background. The returned future resolves when the node is deleted.
+    pub fn fenced(&self) -> Multi<'_> {
+        let (mut multi, path) = (self.node.client.multi(), &self.node.path);
+        if let Some(fence) = &self.options.fence {
+            multi = multi.check(&fence.path, fence.version);
+        } else if self.options.subject.is_some() {
+            // The node is named after its subject. A successor's would pass the check, so there must be none while the
+            // transaction can still be sent.
+            self.signals.delete_on_loss.store(false, Ordering::SeqCst);
+        }
+        match self.is_held() {
+            true => multi.check(path, None),
+            // The node may still exist, or be a successor's. This one never does.
+            false => multi.check(&format!("{path}/lost"), None),
+        }
+    }
+
+    /// Releases in the background. The returned future resolves when the node is deleted, or its session may have
+    /// expired.
     pub fn release(&self) -> Deletion {
         let lost = *self.signals.lost.borrow();
         // The watcher keeps running: the deletion consumes its watch, which saves a request to remove it.
         self.signals.end(LossReason::Released, true);
-        match lost {
-            None => self.node.leave(),
-            Some(_) => self.node.abandon(),
+        let deletion = if lost.is_none() { self.node.leave() } else { self.node.abandon() };
+        match self.node.is_durable() {
+            true => deletion,
+            false => unless_cut_off(&self.node.client, deletion),
         }
     }
 
@@ -307,13 +349,21 @@ impl Holding {
     pub async fn ensure_held(&self) -> Result<()> {
         let Some(reason) = self.loss_reason() else { return Ok(()) };
         let expired = reason == LossReason::NodeDeleted
-            && self.node.check_session().await.is_err_and(|error| error.is_session_expired());
+            && matches!(briefly(self.node.check_session()).await, Some(Err(error)) if error.is_session_expired());
         Err(RecipeError::Lost(if expired { LossReason::SessionExpired } else { reason }))
+    }
+
+    /// Runs the requests that end the hold. Returns `None` if it is lost for lack of a server first.
+    pub fn conclude<T>(&self, requests: impl Future<Output = T>) -> impl Future<Output = Option<T>> {
+        match self.options.on_suspend {
+            OnSuspend::Never => requests.map(Some).left_future(),
+            OnSuspend::Lease | OnSuspend::Strict => before_cut_off(self.client(), requests).right_future(),
+        }
     }
 
     /// Stops monitoring, before the caller deletes the node itself.
     pub fn stop_watching(&self) {
-        self.signals.delete_on_loss.store(false, Ordering::Relaxed);
+        self.signals.delete_on_loss.store(false, Ordering::SeqCst);
         self.watcher.abort();
     }
 
@@ -339,25 +389,26 @@ struct Watcher {
     session: Option<SessionId>,
     on_suspend: OnSuspend,
     subject: Option<Subject>,
+    queue: Option<WaitQueue>,
     signals: Arc<Signals>,
 }
 
 impl Watcher {
     async fn run(self, own: OwnNodeWatch) {
         let reason = tokio::select! {
+            biased;
+            // A server deletes a session's nodes before it confirms the close.
+            () = self.node.client.closing() => self.signals.session_loss().unwrap_or(LossReason::Closed),
             reason = self.watch(own) => reason,
             () = self.overdue() => LossReason::Released,
             Ok(()) = self.subject_gone() => LossReason::NodeDeleted,
+            Some(()) = self.foreign_contender() => LossReason::MixedLayout,
         };
-        let is_closed =
-            reason == LossReason::NodeDeleted && self.signals.lost.borrow().is_none() && self.is_closing();
-        self.signals.expire(if is_closed { LossReason::Closed } else { reason });
+        self.signals.expire(reason);
     }
 
-    /// A server deletes a session's nodes before it confirms the close. A closing client rejects requests at once.
-    fn is_closing(&self) -> bool {
-        let probe = self.node.client.exists(&self.node.path).into_future();
-        matches!(probe.now_or_never(), Some(Err(Error::Closed)))
+    async fn foreign_contender(&self) -> Option<()> {
+        self.queue.as_ref()?.foreign_contender(&self.node).await.ok()
     }
 
     /// Waits until the subject node is deleted.
@@ -366,7 +417,7 @@ impl Watcher {
         sleep(WATCH_DELAY).await;
         let client = &self.node.client;
         check_until_done!(client, async {
-            Ok(match client.exists(&subject.path).watched().await? {
+            Ok(match trigger::exists(client, &subject.path).await? {
                 (Some(stat), changed) if stat.czxid == subject.czxid => Check::Wait(vec![changed]),
                 _ => Check::Done(()),
             })

@@ -8,6 +8,7 @@ use zk_client::{Cleanup, Client, Error, Mode, MultiResult};
 
 use crate::error::{RecipeError, Result};
 use crate::internal::contender::Contender;
+use crate::internal::exhaustion::explain;
 use crate::internal::owned_node::{OwnedNode, ReleaseMode, check_session};
 use crate::internal::paths::child;
 use crate::internal::retry::{needs_quorum, reconnected, writable};
@@ -62,6 +63,11 @@ async fn create(dir: &str, base: &str, client: &Client, data: Bytes) -> Result<C
             // Let the caller wait for a quorum, so that the wait can be cancelled.
             return Err(error.into());
         }
+        if matches!(error, Error::Multi { index: 1, .. } | Error::MultiOp { index: 1, .. })
+            && let exhausted @ RecipeError::SequenceExhausted(_) = explain(client, dir, error.clone()).await
+        {
+            return Err(exhausted);
+        }
         if !error.is_node_exists() {
             reconnected(client, error).await?;
         }
@@ -78,7 +84,7 @@ async fn create(dir: &str, base: &str, client: &Client, data: Bytes) -> Result<C
     drop(client.clean_up(Cleanup::Delete { path: marker, czxid: None }));
     let name = path.rsplit('/').next().unwrap_or_default().to_owned();
     let (client, czxid) = (client.clone(), Some(czxid));
-    Ok(Contender::new(OwnedNode { client, path, name, czxid, exit: ReleaseMode::Delete }))
+    Ok(Contender::new(OwnedNode { client, path, name, czxid, exit: ReleaseMode::DeleteSame }))
 }
 
 /// The state found after a create with an unknown outcome.

@@ -7,13 +7,16 @@ pub(crate) mod paths;
 pub(crate) mod retry;
 pub(crate) mod task;
 pub(crate) mod telemetry;
+pub(crate) mod trigger;
 
-// Waiting for watches, exactly-once transactions, and znodes that this client owns.
+// Waiting for watches, exhausted directories, exactly-once transactions, and znodes that this client owns.
+pub(crate) mod exhaustion;
 pub(crate) mod marker;
 pub(crate) mod owned_node;
 pub(crate) mod wakeup;
 
-// Detecting changes to an owned znode.
+// Detecting changes to an owned znode, and waiting for its deletion.
+pub(crate) mod departure;
 pub(crate) mod own_node_watch;
 
 // An owned znode that is deleted on drop.
@@ -22,6 +25,8 @@ pub(crate) mod contender;
 // Creating a contender whose name cannot carry a GUID.
 mod marked_create;
 
-// Waiting for a lock or for leadership, and holding it.
-pub(crate) mod holding;
+// Waiting for a lock or for leadership.
 pub(crate) mod wait_queue;
+
+// Holding it.
+pub(crate) mod holding;

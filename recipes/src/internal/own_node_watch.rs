@@ -4,11 +4,12 @@ use std::future::pending;
 
 use futures::FutureExt;
 use tokio::time::{Instant, sleep_until};
-use zk_client::{EventKind, OneShot, ServerCode};
+use zk_client::{EventKind, ServerCode};
 
 use crate::error::{RecipeError, Result};
 use crate::internal::owned_node::OwnedNode;
 use crate::internal::retry::reconnected;
+use crate::internal::trigger::{self, Trigger};
 
 /// What Curator's `Revoker` writes into the node of a holder.
 pub(crate) const REVOKE: &[u8] = b"__REVOKE__";
@@ -22,12 +23,11 @@ pub(crate) enum OwnNodeWatch {
     /// To be set at this time.
     Later(Instant),
     Set {
-        watch: OneShot,
+        /// A timer if the server is at its watch limit, or the node's ACL denies reading.
+        watch: Trigger,
         /// The node contained [`REVOKE`].
         revoked: bool,
     },
-    /// The node's ACL denies reading, so it cannot be watched.
-    Unreadable,
 }
 
 impl OwnNodeWatch {
@@ -36,7 +36,7 @@ impl OwnNodeWatch {
         match self {
             OwnNodeWatch::Unset => {}
             OwnNodeWatch::Later(at) => sleep_until(*at).await,
-            OwnNodeWatch::Set { .. } | OwnNodeWatch::Unreadable => return Ok(()),
+            OwnNodeWatch::Set { .. } => return Ok(()),
         }
         *self = OwnNodeWatch::set(node).await?;
         Ok(())
@@ -44,7 +44,7 @@ impl OwnNodeWatch {
 
     /// Whether the watch is set and has not fired. Fails with `NodeDeleted` if it has reported that.
     pub fn is_quiet(&mut self, node: &OwnedNode) -> Result<bool> {
-        let is_set = matches!(self, OwnNodeWatch::Set { .. });
+        let is_set = matches!(self, OwnNodeWatch::Set { watch: Trigger::Watch(_), .. });
         Ok(is_set && self.changed(node).now_or_never().transpose()?.is_none())
     }
 
@@ -59,14 +59,14 @@ impl OwnNodeWatch {
 
     async fn set(node: &OwnedNode) -> Result<OwnNodeWatch> {
         loop {
-            match node.client.get(&node.path).watched().await {
+            match trigger::get(&node.client, &node.path).await {
                 Ok((data, stat, watch)) if node.is_same(&stat) => {
                     return Ok(OwnNodeWatch::Set { watch, revoked: data == REVOKE });
                 }
                 Ok(_) => return Err(RecipeError::NodeDeleted),
                 Err(error) if error.is_no_node() => return Err(RecipeError::NodeDeleted),
                 Err(error) if error.code() == Some(ServerCode::NO_AUTH) => {
-                    return Ok(OwnNodeWatch::Unreadable);
+                    return Ok(OwnNodeWatch::Set { watch: Trigger::timer(), revoked: false });
                 }
                 Err(error) => reconnected(&node.client, error).await?,
             }

@@ -30,35 +30,42 @@ pub(crate) enum ReleaseMode {
     Delete,
     /// Delete it only if its czxid is unchanged, because its name is reused.
     DeleteSame,
+    /// The same, after deleting this uniquely named node.
+    DeleteWithMarker(String),
     /// Delete it from any session. It is persistent and its name is unique.
     DeletePersistent,
-    /// Delete it and atomically set the lock delay state to `free`.
+    /// Delete it, and atomically mark the state of the lock delay as free.
     Free {
         /// The node with the state.
         state: String,
+        /// Whether this holder has created that node. It then deletes it, which also means free.
+        is_own: bool,
     },
 }
 
 impl OwnedNode {
     /// Starts releasing the node according to its [`ReleaseMode`]. Idempotent.
     pub fn leave(&self) -> Deletion {
-        let ReleaseMode::Free { state } = &self.exit else { return self.abandon() };
+        let ReleaseMode::Free { state, is_own } = &self.exit else { return self.abandon() };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return self.abandon() };
-        let (client, path, state) = (self.client.clone(), self.path.clone(), state.clone());
-        let first = client.multi().delete(&path, None).set(&state, "free", None).send();
+        let (client, path, state, mut deletes) =
+            (self.client.clone(), self.path.clone(), state.clone(), *is_own);
+        let release = move |client: &Client, path: &str, deletes: bool| {
+            let multi = client.multi().delete(path, None);
+            if deletes { multi.delete(&state, None) } else { multi.set(&state, "free", None) }.send()
+        };
+        let mut attempt = release(&client, &path, deletes);
         let task = runtime.spawn(async move {
-            let mut result = first.await;
             loop {
-                match result {
+                match attempt.await {
                     Ok(_) => return Ok(()),
-                    Err(error) if error.is_retryable() => {
-                        back_off(&error).await;
-                        client.connected().await?
-                    }
+                    Err(error) if error.is_retryable() => back_off(&error).await,
+                    Err(error) if deletes && !error.is_no_node() => deletes = false,
                     // Gone already, or there is no state to set.
                     Err(_) => return client.clean_up(Cleanup::Delete { path, czxid: None }).await,
-                };
-                result = client.multi().delete(&path, None).set(&state, "free", None).await;
+                }
+                client.connected().await?;
+                attempt = release(&client, &path, deletes);
             }
         });
         Box::pin(async move { task.await.unwrap_or(Err(Error::Closed)) })
@@ -67,9 +74,13 @@ impl OwnedNode {
     /// Deletes the node after a loss, without recording a clean release for the successor.
     pub fn abandon(&self) -> Deletion {
         let path = self.path.clone();
-        Box::pin(self.client.clean_up(match self.exit {
+        Box::pin(self.client.clean_up(match &self.exit {
             ReleaseMode::Delete | ReleaseMode::Free { .. } => Cleanup::Delete { path, czxid: None },
             ReleaseMode::DeleteSame => Cleanup::Delete { path, czxid: self.czxid },
+            ReleaseMode::DeleteWithMarker(marker) => {
+                drop(self.client.clean_up(Cleanup::Delete { path: marker.clone(), czxid: None }));
+                Cleanup::Delete { path, czxid: self.czxid }
+            }
             ReleaseMode::DeletePersistent => Cleanup::DeletePersistent { path },
         }))
     }
@@ -80,8 +91,10 @@ impl OwnedNode {
         let client = &self.client;
         // When the first renewal succeeded.
         let mut renewed: Option<Instant> = None;
-        let mut warned = false;
+        let (mut warned, mut hold) = (false, None);
         while !self.is_durable() && !client.lease_is_renewable() {
+            // Starts confirmations, and paces a bulk transfer that would delay every write.
+            hold.get_or_insert_with(|| client.hold_lease(&self.path));
             if let Some(since) = renewed {
                 let timeout = client.session_timeout();
                 if since.elapsed() > timeout / 2 {

@@ -8,26 +8,30 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{join, join_all, try_join};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::Instrument;
 use zk_client::{
-    Client, Error, Event, EventKind, Mode, OneShot, Parents, RetryPolicy, ServerCode, SessionState,
-    SessionStates,
+    Client, Error, Event, EventKind, Mode, Parents, RetryPolicy, ServerCode, SessionState, SessionStates,
 };
 
 use crate::error::{RecipeError, Result};
 use crate::internal::contender::Contender;
+use crate::internal::departure::own_nodes_gone;
+use crate::internal::exhaustion::{self, Children};
 use crate::internal::marked_create::create_marked;
 use crate::internal::own_node_watch::OwnNodeWatch;
 use crate::internal::owned_node::{OwnedNode, ReleaseMode};
 use crate::internal::paths::list;
 use crate::internal::retry::reconnected;
+use crate::internal::trigger::{self, POLL_INTERVAL, Trigger};
 use crate::layout::{Kind, Layout, QueueEntry};
 
 /// Fallback polling interval, because servers send no events for nodes that the client may not read.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// Polling interval when the predecessor's ACL denies reading.
-pub(crate) const UNREADABLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between a holder's listings, for each contender and for each place from the head of the queue.
+const LISTING_PAUSE: Duration = Duration::from_millis(2);
+/// The least time for which a caller that does not want to wait lets the queue stand still.
+const PATIENCE_MIN: Duration = Duration::from_millis(500);
 
 /// The directory and layout of a wait queue.
 #[derive(Debug, Clone)]
@@ -64,25 +68,16 @@ impl WaitQueue {
         if self.dir == "/" { format!("/{name}") } else { format!("{}/{name}", self.dir) }
     }
 
-    /// Joins the queue and waits until no predecessor `blocks`. If the sequence numbers are exhausted,
-    /// retries until the directory has been recreated. Cancel safe.
+    /// Joins the queue and waits until no predecessor `blocks`. Cancel safe.
     pub async fn acquire(
         &self,
         client: &Client,
         data: &Bytes,
         blocks: impl Fn(&QueueEntry) -> bool,
     ) -> Result<Contender> {
-        let mut waits = RetryPolicy::default().waits();
-        loop {
-            let (contender, listing) = self.join(client, data.clone()).await?;
-            match self.wait_turn(&contender, listing, &blocks).await {
-                Ok(()) => return Ok(contender),
-                Err(RecipeError::SequenceExhausted(_)) => {
-                    sleep(waits.next().unwrap_or(RECHECK_INTERVAL)).await
-                }
-                Err(error) => return Err(error),
-            }
-        }
+        let (contender, listing) = self.join(client, &client.guid(), data).await?;
+        self.wait_turn(&contender, listing, &blocks).await?;
+        Ok(contender)
     }
 
     /// Acquires only if no existing contender `blocks`. Cancel safe.
@@ -93,31 +88,109 @@ impl WaitQueue {
         blocks: impl Fn(&QueueEntry) -> bool,
     ) -> Result<Option<Contender>> {
         self.layout.supports(self.kind)?;
+        own_nodes_gone(client, &self.dir).await;
         if self.entries(client).await?.iter().any(&blocks) {
             return Ok(None);
         }
-        let (contender, listing) = self.join(client, data.clone()).await?;
+        let Some((contender, listing)) = self.try_join(client, &client.guid(), data).await? else {
+            return Ok(None);
+        };
         let queue = match listing {
             Some(children) => self.layout.contenders(self.kind, &self.dir, children)?,
             None => self.entries(&contender.client).await?,
         };
-        match position(&contender, &queue) {
-            Position::After(ahead) if !ahead.iter().any(&blocks) => Ok(Some(contender)),
-            Position::After(_) => Ok(None),
-            Position::Gone => contender.check_session().await.map(|()| None),
-            Position::Exhausted => Err(self.exhausted(&contender).await),
+        match ahead_of(&contender, &queue) {
+            Some(ahead) => Ok((!ahead.iter().any(&blocks)).then_some(contender)),
+            None => contender.check_session().await.map(|()| None),
         }
     }
 
-    /// Creates our node and returns it with a listing pipelined after the create, so an uncontended acquire
-    /// takes one round trip, or two if it creates the directory. Cancel safe.
-    pub async fn join(&self, client: &Client, data: Bytes) -> Result<Joined> {
-        self.join_as(client, &client.guid(), data).await
+    /// Acquires unless the queue stands still. This is `try_acquire` for a lock that is normally held for a few round
+    /// trips. Cancel safe.
+    pub async fn acquire_unless_stalled(&self, client: &Client, data: &Bytes) -> Result<Option<Contender>> {
+        let Some((contender, mut listing)) = self.try_join(client, &client.guid(), data).await? else {
+            return Ok(None);
+        };
+        let patience = PATIENCE_MIN.max(8 * contender.since().elapsed());
+        let mut ahead = listing.as_ref().map_or(usize::MAX, |children| children.len() - 1);
+        loop {
+            match timeout(patience, self.wait_turn(&contender, listing.take(), always_blocks)).await {
+                Ok(Ok(())) => return Ok(Some(contender)),
+                Ok(Err(RecipeError::NodeDeleted)) => return Ok(None),
+                Ok(Err(error)) => return Err(error),
+                Err(_) => {}
+            }
+            match ahead_of(&contender, &self.entries(&contender.client).await?).map(<[_]>::len) {
+                Some(now) if now < ahead || now == 0 => ahead = now,
+                _ => return Ok(None),
+            }
+        }
     }
 
-    /// Like [`join`](WaitQueue::join), with a GUID by which the caller can find the node after cancelling.
-    pub async fn join_as(&self, client: &Client, guid: &str, data: Bytes) -> Result<Joined> {
-        self.create(client, guid, data).instrument(self.span(guid)).await
+    /// Creates our node, which the caller can find by `guid` after cancelling. Returns it with a listing pipelined after
+    /// the create, so an uncontended acquire takes one round trip, or two if it creates the directory. Cancel safe.
+    pub async fn join(&self, client: &Client, guid: &str, data: &Bytes) -> Result<Joined> {
+        let mut waits = RetryPolicy::default().waits();
+        loop {
+            if let Some(joined) = self.try_join(client, guid, data).await? {
+                return Ok(joined);
+            }
+            sleep(waits.next().unwrap_or(POLL_INTERVAL).min(POLL_INTERVAL)).await;
+        }
+    }
+
+    /// Like [`join`](WaitQueue::join), but returns `None` if the sequence numbers are exhausted, and the directory cannot
+    /// be replaced before the present contenders have left.
+    pub async fn try_join(&self, client: &Client, guid: &str, data: &Bytes) -> Result<Option<Joined>> {
+        loop {
+            match self.create(client, guid, data.clone()).instrument(self.span(guid)).await {
+                Ok((contender, _)) if self.layout.is_exhausted(self.kind, &contender.name) => {
+                    contender.abandon().await?
+                }
+                Ok(joined) => return Ok(Some(joined)),
+                Err(RecipeError::SequenceExhausted(_)) => {}
+                Err(RecipeError::Client(error)) if error.is_node_exists() => {}
+                Err(error) => return Err(error),
+            }
+            if !exhaustion::replace(client, &self.dir, Children::Leave, |name| {
+                self.layout.is_contender(self.kind, name)
+            })
+            .await?
+            {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Resolves when a contender of an incompatible layout has joined and stays. It cannot see our nodes, so it holds
+    /// beside us. One of this library's would leave at once, with `MixedLayout`.
+    pub async fn foreign_contender(&self, holder: &OwnedNode) -> Result<()> {
+        let (client, mut suspect) = (&holder.client, None);
+        loop {
+            sleep(POLL_INTERVAL / 2).await;
+            let (children, _, changed) = match trigger::children(client, &self.dir).await {
+                Ok(listing) => listing,
+                Err(error) => {
+                    reconnected(client, error).await?;
+                    continue;
+                }
+            };
+            if suspect.take().is_some_and(|name| children.contains(&name)) {
+                return Ok(());
+            }
+            match self.layout.contenders(self.kind, &self.dir, children) {
+                Err(RecipeError::MixedLayout { name, .. }) => suspect = Some(name),
+                queue => {
+                    // Bounds the traffic while many waiters come and go, or many readers hold.
+                    let queue = queue?;
+                    let place = 1 + ahead_of(holder, &queue).map_or(0, <[_]>::len);
+                    let pause =
+                        LISTING_PAUSE.saturating_mul((place * queue.len()).try_into().unwrap_or(u32::MAX));
+                    drop(queue);
+                    join(changed, sleep(pause)).await;
+                }
+            }
+        }
     }
 
     /// The tracing span for a contender's requests.
@@ -216,17 +289,11 @@ impl WaitQueue {
                 },
             };
             let queue = self.layout.contenders(self.kind, &self.dir, children)?;
-            let closest: Vec<String> = match position(contender, &queue) {
-                Position::After(ahead) => {
-                    let blocking = ahead.iter().rev().filter(|entry| blocks(entry));
-                    blocking
-                        .take(if looks_ahead { 2 } else { 1 })
-                        .map(|entry| self.path(&entry.name))
-                        .collect()
-                }
-                Position::Gone => return Err(RecipeError::NodeDeleted),
-                Position::Exhausted => return Err(self.exhausted(contender).await),
-            };
+            let ahead = ahead_of(contender, &queue).ok_or(RecipeError::NodeDeleted)?;
+            let closest: Vec<String> = (ahead.iter().rev().filter(|entry| blocks(entry)))
+                .take(if looks_ahead { 2 } else { 1 })
+                .map(|entry| self.path(&entry.name))
+                .collect();
             drop(queue);
             if closest.is_empty() {
                 // A name without a GUID may belong to another contender in a recreated directory.
@@ -240,7 +307,7 @@ impl WaitQueue {
             let again = match watched {
                 Ok(()) => RECHECK_INTERVAL,
                 Err(error) if error.is_no_node() => continue,
-                Err(error) if error.code() == Some(ServerCode::NO_AUTH) => UNREADABLE_POLL_INTERVAL,
+                Err(error) if error.code() == Some(ServerCode::NO_AUTH) => POLL_INTERVAL,
                 Err(error) => {
                     reconnected(client, error).await?;
                     continue;
@@ -277,47 +344,25 @@ impl WaitQueue {
         self.kind == Kind::Write
             || matches!(&self.layout, Layout::Custom { foreign, .. } if !foreign.is_empty())
     }
-
-    /// Leaves the queue, and deletes the directory if it is empty, which resets the exhausted counter.
-    async fn exhausted(&self, contender: &OwnedNode) -> RecipeError {
-        let _ = contender.abandon().await;
-        let _ = contender.client.delete(&self.dir).await;
-        RecipeError::SequenceExhausted(self.dir.clone())
-    }
 }
 
-/// Where a contender is in its queue.
-enum Position<'a> {
-    /// After these contenders.
-    After(&'a [QueueEntry]),
-    /// Its node is not there any more.
-    Gone,
-    /// Its sequence number is exhausted.
-    Exhausted,
-}
-
-fn position<'a>(contender: &OwnedNode, queue: &'a [QueueEntry]) -> Position<'a> {
-    let Some(at) = queue.iter().rposition(|entry| entry.name == contender.name) else {
-        return Position::Gone;
-    };
-    let ours = queue[at].sequence;
-    // A duplicate number means that the counter is exhausted.
-    let twice = queue.iter().filter(|entry| entry.sequence == ours).count() > 1;
-    if ours.is_exhausted() || twice { Position::Exhausted } else { Position::After(&queue[..at]) }
+/// The contenders before ours, or `None` if its node is gone.
+fn ahead_of<'a>(contender: &OwnedNode, queue: &'a [QueueEntry]) -> Option<&'a [QueueEntry]> {
+    queue.iter().rposition(|entry| entry.name == contender.name).map(|at| &queue[..at])
 }
 
 /// Makes `watches` cover exactly `paths`, in at most one round trip. Retains those that it could set on failure.
 async fn watch_only(
     client: &Client,
     paths: &[String],
-    watches: &mut Vec<(String, OneShot)>,
+    watches: &mut Vec<(String, Trigger)>,
 ) -> Result<(), Error> {
     watches.retain(|(path, _)| paths.contains(path));
     let mut reads = Vec::new();
     for path in paths {
         if watches.iter().all(|(watched, _)| watched != path) {
             // getData, not exists: on a missing node it leaves no watch behind.
-            reads.push(async move { (path, client.get(path).watched().await) });
+            reads.push(async move { (path, trigger::get(client, path).await) });
         }
     }
     let mut result = Ok(());
@@ -331,7 +376,7 @@ async fn watch_only(
 }
 
 /// Waits until a watch fires, and removes it. Cancel safe.
-async fn first_event(watches: &mut Vec<(String, OneShot)>) -> Event {
+async fn first_event(watches: &mut Vec<(String, Trigger)>) -> Event {
     poll_fn(|cx| {
         for at in 0..watches.len() {
             if let Poll::Ready(event) = watches[at].1.poll_unpin(cx) {

@@ -11,13 +11,13 @@ use zk_client::{Client, Event, OneShot, SessionState, SessionStates, Stat};
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The result of checking a recipe's nodes.
-pub(crate) enum Check<T> {
+pub(crate) enum Check<T, W = OneShot> {
     /// The wait is over.
     Done(T),
     /// The state changed during the check.
     Again,
     /// Nothing to do until one of these fires.
-    Wait(Vec<OneShot>),
+    Wait(Vec<W>),
 }
 
 /// Evaluates `$look`, a future of `Result<Check<T>>`, until it is done. Survives connection losses.
@@ -49,7 +49,7 @@ impl Wakeup {
 
     /// Returns the event of the first watch to fire. Returns `None` after a reconnect, a session expiry,
     /// client termination or a minute; the next read reveals which. Cancel safe.
-    pub async fn any(&mut self, mut watches: Vec<OneShot>) -> Option<Event> {
+    pub async fn any(&mut self, mut watches: Vec<impl Future<Output = Event> + Unpin>) -> Option<Event> {
         let fired = poll_fn(|cx| {
             for watch in &mut watches {
                 if let Poll::Ready(event) = Pin::new(watch).poll(cx) {

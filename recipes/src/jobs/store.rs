@@ -36,6 +36,7 @@ use super::rules::Rules;
 use crate::internal::retry::is_conflict;
 
 pub(super) const MASTER: &str = "master";
+pub(super) const MASTER_EPOCH: &str = "master-ext/epoch";
 pub(super) const MASTER_STATE: &str = "master-ext/state";
 pub(super) const WORKERS: &str = "workers";
 pub(super) const TASKS: &str = "tasks";

@@ -66,7 +66,7 @@ impl LockBuilder {
     /// tokens](crate::FencingToken) do not need it.
     ///
     /// All contenders must set this option, and other libraries ignore it. The persistent node
-    /// `<path>-ext/state` holds `free`, `held:<node>` or `gone:<node>`. Has no effect on
+    /// `<path>-ext/state` exists while the lock is held, and remains once a hold was lost. Has no effect on
     /// [durable](LockBuilder::durable) locks.
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.options.lock_delay = Some(delay);

@@ -1,7 +1,7 @@
 //! Lock delay, as in Chubby and Consul.
 //!
-//! `<path>-ext/state` is `free` or `held:<node name>`. A release sets `free` in the transaction that deletes
-//! the node, so a successor that reads `held:` knows that the lock was lost. Watching the predecessor would
+//! `<path>-ext/state` is `held:<node name>` during a hold. The transaction that releases the lock sets it to `free`, or deletes it
+//! if this holder has created it. A successor that reads `held:` therefore knows that the lock was lost. Watching the predecessor would
 //! miss contenders that arrive during the delay. The first to notice writes `gone:<node name>`, which starts
 //! the delay. `acquire` waits the full delay on its own clock. `try_acquire` compares two timestamps from the
 //! same leader, because the clocks of different leaders may differ.
@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::sleep;
-use zk_client::{Client, Error, Stat};
+use zk_client::{Error, Mode};
 
 use crate::error::{RecipeError, Result};
 use crate::internal::contender::Contender;
 use crate::internal::owned_node::ReleaseMode;
-use crate::internal::retry::reconnected;
+use crate::internal::retry::{is_conflict, reconnected};
 use crate::internal::wait_queue::WaitQueue;
 
 /// Completes the acquisition for the first contender, after the delay if one applies. Returns `None` if a
@@ -30,18 +30,22 @@ pub(super) async fn take_over(
     let ext = format!("{}-ext", queue.dir);
     let state = format!("{ext}/state");
     let held = Bytes::from(format!("held:{}", contender.name));
-    let mut waited_for = Bytes::new();
+    let (mut waited_for, mut needs_dir) = (Bytes::new(), false);
     loop {
-        let (data, version, since) = match read(&client, &ext, &state).await {
-            Ok(read) => read,
+        let found = match client.get(&state).optional().await {
+            Ok(found) => found,
             Err(error) => {
                 reconnected(&client, error).await?;
                 continue;
             }
         };
+        let exists = found.is_some();
+        let (data, since) = found.unwrap_or_default();
+        let version = since.version;
         if data == held {
             // An earlier attempt was applied, and its reply was lost.
-            contender = contender.with_release_mode(ReleaseMode::Free { state });
+            contender =
+                contender.with_release_mode(ReleaseMode::Free { state, is_own: since.czxid == since.mzxid });
             break;
         }
         if let Some(name) = data.strip_prefix(b"held:") {
@@ -85,15 +89,24 @@ pub(super) async fn take_over(
             waited_for = data;
             continue;
         }
-        // The state may name us from here on, so a release must set `free`. That is also correct if it does
+        // The state may name us from here on, so a release must free it. That is also correct if it does
         // not, because the delay has elapsed.
-        contender = contender.with_release_mode(ReleaseMode::Free { state: state.clone() });
+        contender = contender.with_release_mode(ReleaseMode::Free { state: state.clone(), is_own: !exists });
         client.gate("lock: take over").await;
-        let multi = client.multi().check(&contender.path, None).set(&state, held.clone(), Some(version));
+        let multi = client.multi().check(&contender.path, None);
+        let multi = match (exists, needs_dir) {
+            (true, _) => multi.set(&state, held.clone(), Some(version)),
+            (false, false) => multi.create(&state, held.clone(), Mode::Persistent),
+            // In one transaction, because servers never delete a container that has not been used.
+            (false, true) => {
+                multi.create(&ext, "", Mode::Container).create(&state, held.clone(), Mode::Persistent)
+            }
+        };
         match multi.commit().await {
             Ok(_) => break,
             Err(Error::MultiOp { index: 0, .. }) => return Err(RecipeError::NodeDeleted),
-            Err(error) if error.is_bad_version() || error.is_no_node() => {
+            Err(error) if is_conflict(&error) => {
+                needs_dir = !exists && error.is_no_node();
                 contender = contender.with_release_mode(ReleaseMode::Delete);
             }
             Err(error) => reconnected(&client, error).await?,
@@ -105,18 +118,4 @@ pub(super) async fn take_over(
 /// The leader epoch of a zxid.
 fn epoch(zxid: i64) -> i64 {
     zxid >> 32
-}
-
-/// The state, its version, and its Stat; creates it if it is not there.
-async fn read(client: &Client, ext: &str, state: &str) -> Result<(Bytes, i32, Stat), Error> {
-    loop {
-        if let Some((data, stat)) = client.get(state).optional().await? {
-            return Ok((Bytes::copy_from_slice(&data), stat.version, stat));
-        }
-        client.ensure_path(ext).await?;
-        match client.create(state, "free").await {
-            Err(error) if !error.is_node_exists() => return Err(error),
-            _ => {}
-        }
-    }
 }

@@ -18,8 +18,8 @@ pub struct LockGuard {
 held_by_holding!(LockGuard, LockMode::Exclusive);
 
 impl LockGuard {
-    /// Releases the lock and waits until its node is deleted. Succeeds even if the lock was already lost.
-    /// Dropping the future does not cancel the release.
+    /// Releases the lock and waits until its node is deleted, or its session may have expired. Succeeds even if the
+    /// lock was already lost. Dropping the future does not cancel the release.
     pub async fn release(self) -> Result<()> {
         released(self.holding).await
     }

@@ -18,6 +18,7 @@ use zk_client::{Client, Error};
 use crate::error::{RecipeError, Result};
 use crate::held::{Held, OnSuspend};
 use crate::internal::contender::Contender;
+use crate::internal::departure::release_briefly;
 use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::own_node_watch::REVOKE;
 use crate::internal::telemetry::{Name, Waiting};
@@ -157,19 +158,19 @@ impl DistributedLock {
     }
 
     /// Acquires the lock, runs `work` [while it is held](Held::while_held), and releases it. Fails with
-    /// [`RecipeError::Lost`] if the lock is lost before `work` completes. A failed release does not affect
-    /// the result. Dropping the future releases the lock.
+    /// [`RecipeError::Lost`] if the lock is lost before `work` completes. The release does not affect
+    /// the result, and delays it by at most a second unless the lock is durable. Dropping the future releases the lock.
     pub async fn with<T, F, Fut>(&self, work: F) -> Result<T>
     where
         F: FnOnce(FencingToken) -> Fut,
         Fut: Future<Output = T>,
     {
         let guard = self.acquire().await?;
-        let result = guard.while_held(async { work(guard.token()).await }).await;
-        if let Err(error) = guard.release().await {
+        let result = guard.while_held(async { work(guard.token()).await }).await?;
+        if let Some(Err(error)) = release_briefly(guard.holding.is_durable(), guard.release()).await {
             tracing::debug!(%error, "failed to release the lock");
         }
-        result
+        Ok(result)
     }
 
     /// Takes over a [durable](LockBuilder::durable) node and waits until it holds the lock. `path` comes from
@@ -212,7 +213,7 @@ impl DistributedLock {
 
     async fn guard(&self, contender: Contender) -> Result<LockGuard> {
         let Options { on_suspend, name, max_hold, .. } = self.options;
-        let options = HoldOptions { on_suspend, name, max_hold, ..HoldOptions::default() };
+        let options = HoldOptions { max_hold, ..HoldOptions::new(on_suspend, name).in_queue(&self.queue) };
         Ok(LockGuard { holding: Holding::begin(contender, "lock", options).await? })
     }
 }

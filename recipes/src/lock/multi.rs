@@ -10,6 +10,7 @@ use tracing::Span;
 use super::{DistributedLock, LockGuard};
 use crate::error::{RecipeError, Result};
 use crate::held::{Held, LossReason, WhileHeld};
+use crate::internal::departure::release_briefly;
 
 /// Several locks that are held together or not at all. Locks on different ensembles need different paths.
 ///
@@ -59,7 +60,7 @@ impl MultiLock {
             match next {
                 Ok(guard) => held.guards.push(guard),
                 Err(error) => {
-                    let _ = held.release().await;
+                    held.give_up().await;
                     return Err(error);
                 }
             }
@@ -74,7 +75,7 @@ impl MultiLock {
             match lock.try_acquire().await {
                 Ok(Some(guard)) => held.guards.push(guard),
                 other => {
-                    let _ = held.release().await;
+                    held.give_up().await;
                     return other.map(|_| None);
                 }
             }
@@ -99,8 +100,13 @@ impl MultiGuard {
     /// Releases the locks and fails if an earlier one was lost while the last was acquired.
     async fn verified(self) -> Result<Self> {
         let Err(error) = self.ensure_held().await else { return Ok(self) };
-        let _ = self.release().await;
+        self.give_up().await;
         Err(error)
+    }
+
+    /// Releases the locks after a failed attempt.
+    async fn give_up(self) {
+        release_briefly(self.guards.iter().any(|guard| guard.holding.is_durable()), self.release()).await;
     }
 
     async fn ensure_held(&self) -> Result<()> {

@@ -138,7 +138,7 @@ impl RwLock {
     }
 
     fn options(&self) -> HoldOptions {
-        HoldOptions::new(self.on_suspend, self.name)
+        HoldOptions::new(self.on_suspend, self.name).in_queue(&self.queue)
     }
 
     fn writers(&self) -> WaitQueue {
@@ -163,8 +163,8 @@ pub struct ReadGuard {
 held_by_holding!(ReadGuard, LockMode::Shared);
 
 impl ReadGuard {
-    /// Releases the lock and waits until its node is deleted. Succeeds even if the lock was already lost.
-    /// Dropping the future does not cancel the release.
+    /// Releases the lock and waits until its node is deleted, or its session may have expired. Succeeds even if the
+    /// lock was already lost. Dropping the future does not cancel the release.
     pub async fn release(self) -> Result<()> {
         released(self.holding).await
     }
@@ -186,8 +186,8 @@ pub struct WriteGuard {
 held_by_holding!(WriteGuard, LockMode::Exclusive);
 
 impl WriteGuard {
-    /// Releases the lock and waits until its node is deleted. Succeeds even if the lock was already lost.
-    /// Dropping the future does not cancel the release.
+    /// Releases the lock and waits until its node is deleted, or its session may have expired. Succeeds even if the
+    /// lock was already lost. Dropping the future does not cancel the release.
     pub async fn release(self) -> Result<()> {
         released(self.holding).await
     }
@@ -203,6 +203,11 @@ impl WriteGuard {
     /// Fails with [`RecipeError::Lost`] if the lock was lost. Dropping the future releases the lock.
     pub async fn downgrade(self) -> Result<ReadGuard> {
         self.holding.ensure_held().await?;
+        let read = self.holding.conclude(self.swap_nodes()).await;
+        read.unwrap_or_else(|| Err(self.holding.fail(LossReason::LeaseDeadline)))
+    }
+
+    async fn swap_nodes(&self) -> Result<ReadGuard> {
         let (write, client) = (self.holding.node(), self.holding.client().clone());
         let number = Sequence::behind(&write.name, self.queue.layout.base(Kind::Write));
         let number = number.ok_or_else(|| RecipeError::BadData(write.name.clone()))?;

@@ -2,20 +2,26 @@
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
-use zk_client::{Cleanup, Client, Error, Mode, MultiResult, Parents, ServerCode};
+use zk_client::{Cleanup, Client, Error, Mode, MultiResult, Parents, ServerCode, Stat};
 
 use super::released;
 use crate::error::{RecipeError, Result};
 use crate::held::{OnSuspend, held_by_holding, hold_setters};
 use crate::internal::contender::Contender;
-use crate::internal::holding::{Epoch, HoldOptions, Holding};
+use crate::internal::departure::own_nodes_gone;
+use crate::internal::holding::{Fence, HoldOptions, Holding};
 use crate::internal::owned_node::{OwnedNode, ReleaseMode};
-use crate::internal::retry::{needs_quorum, reconnected, writable};
+use crate::internal::paths::{child, list, name};
+use crate::internal::retry::{is_conflict, needs_quorum, reconnected, writable};
 use crate::internal::task::run_to_completion;
 use crate::internal::telemetry::{Name, Waiting};
-use crate::internal::wait_queue::UNREADABLE_POLL_INTERVAL;
+use crate::internal::trigger::{self, POLL_INTERVAL};
 use crate::internal::wakeup::Wakeup;
 use crate::token::{FencingToken, LockMode};
+
+/// The names of the nodes in `<path>-ext`.
+const EPOCH: &str = "epoch";
+const MARKER_PREFIX: &str = "holder-";
 
 /// An exclusive lock that is one ephemeral node, such as `/master`. Use it with few candidates, or when
 /// others look up the holder by a fixed path. It is not fair, and a release wakes all waiters;
@@ -32,9 +38,9 @@ use crate::token::{FencingToken, LockMode};
 /// # }
 /// ```
 ///
-/// Each holder also increments `<path>-ext/epoch` in the transaction that creates the node, because the
-/// reused name alone cannot fence a stale holder. Clients that only create the node are mutually excluded
-/// too, but do not increment the epoch.
+/// The reused name alone cannot fence a stale holder. Each holder therefore also has an ephemeral marker in `<path>-ext`, and
+/// deletes those of its predecessors. Where `<path>-ext/epoch` exists, it increments that instead, as releases before 0.1.3 do.
+/// Clients that only create the node are mutually excluded too, but fence no predecessor.
 #[derive(Debug, Clone)]
 pub struct SingleNodeLock {
     client: Client,
@@ -76,13 +82,11 @@ impl SingleNodeLock {
             }
             client.gate("single node: watch").await;
             // getData, not exists: on a missing node it leaves no watch behind.
-            match client.get(&self.path).watched().await {
+            match trigger::get(&client, &self.path).await {
                 // Also ends when the session is over; the next attempt then fails.
                 Ok((_, _, mut gone)) => wakeup.one(&mut gone).await,
                 Err(error) if error.is_no_node() => {}
-                Err(error) if error.code() == Some(ServerCode::NO_AUTH) => {
-                    sleep(UNREADABLE_POLL_INTERVAL).await
-                }
+                Err(error) if error.code() == Some(ServerCode::NO_AUTH) => sleep(POLL_INTERVAL).await,
                 Err(error) => reconnected(&client, error).await?,
             }
         }
@@ -92,6 +96,7 @@ impl SingleNodeLock {
     pub async fn try_acquire(&self, data: impl Into<Bytes>) -> Result<Option<SingleNodeGuard>> {
         let since = Instant::now();
         self.client.connected().await?;
+        own_nodes_gone(&self.client, &self.path).await;
         self.attempt(&self.client.pinned(), &data.into(), since).await
     }
 
@@ -112,111 +117,166 @@ impl SingleNodeLock {
         let attempt = Attempt {
             client: client.clone(),
             path: self.path.clone(),
-            epoch: format!("{}-ext/epoch", self.path),
+            dir: format!("{}-ext", self.path),
             data: data.clone(),
             guid: client.guid(),
         };
         let taken = run_to_completion(attempt.run()).await.unwrap_or(Err(Error::Closed.into()))?;
-        let Some((contender, epoch)) = taken else { return Ok(None) };
-        let options = HoldOptions { epoch: Some(epoch), ..HoldOptions::new(self.on_suspend, self.name) };
-        Ok(Some(SingleNodeGuard {
-            holding: Holding::begin(contender.waiting_since(since), "single", options).await?,
-        }))
+        let Some((contender, fence)) = taken else { return Ok(None) };
+        let options = HoldOptions { fence: Some(fence), ..HoldOptions::new(self.on_suspend, self.name) };
+        let holding = Holding::begin(contender.waiting_since(since), "single", options).await?;
+        Ok(Some(SingleNodeGuard { holding }))
     }
 }
 
 struct Attempt {
     client: Client,
     path: String,
-    epoch: String,
+    dir: String,
     data: Bytes,
     /// Distinguishes this attempt from other tasks in the same session.
     guid: String,
 }
 
 impl Attempt {
-    async fn run(self) -> Result<Option<(Contender, Epoch)>> {
-        let client = &self.client;
-        let mut unknown = false;
-        loop {
-            let multi = client.multi().create(&self.path, self.data.clone(), Mode::Ephemeral);
-            client.gate("single node: create").await;
-            let error = match multi.set(&self.epoch, self.guid.clone(), None).commit().await {
-                Ok(results) => match results.as_slice() {
-                    // The epoch's mzxid equals the node's czxid, which servers before 3.9 do not return from
-                    // a multi.
-                    [MultiResult::Created { .. }, MultiResult::Set { stat: epoch }] => {
-                        return Ok(Some(self.taken(epoch.mzxid, epoch.version)));
+    async fn run(self) -> Result<Option<(Contender, Fence)>> {
+        let (epoch, marker) =
+            (child(&self.dir, EPOCH), child(&self.dir, &format!("{MARKER_PREFIX}{}", self.guid)));
+        // Either is safe, whatever has changed since this read.
+        let mut fence = if matches!(self.client.exists(&epoch).await, Ok(None)) { &marker } else { &epoch };
+        let stat = loop {
+            match self.create(fence).await {
+                Ok(Some(stat)) => break stat,
+                Err(RecipeError::Client(error)) if error.is_no_node() => {
+                    if std::mem::replace(&mut fence, &marker) == &marker {
+                        self.create_directory().await?;
                     }
-                    _ => return Err(Error::Protocol("multi reply lacks the expected results".into()).into()),
-                },
-                Err(error) => error,
-            };
-            if error.is_no_node() {
-                self.prepare().await?;
-                continue;
+                }
+                other => return other.map(|_| None),
             }
-            if needs_quorum(&error) && !unknown {
+        };
+        let (exit, version) = match fence == &marker {
+            true => (ReleaseMode::DeleteWithMarker(marker.clone()), None),
+            false => (ReleaseMode::DeleteSame, Some(stat.version)),
+        };
+        let (contender, fence) = (self.contender(&stat, exit), Fence { path: fence.clone(), version });
+        loop {
+            match self.fence_predecessors(&fence).await {
+                Ok(()) => return Ok(Some((contender, fence))),
+                // An operator has deleted our node too, and a successor was faster.
+                Err(error @ Error::MultiOp { index: 0, .. }) if is_conflict(&error) => return Ok(None),
+                Err(error) if error.is_no_node() => {}
+                // The epoch needs no permission on its directory.
+                Err(error) if version.is_some() && error.code() == Some(ServerCode::NO_AUTH) => {
+                    return Ok(Some((contender, fence)));
+                }
+                Err(error) => reconnected(&self.client, error).await?,
+            }
+        }
+    }
+
+    async fn create_directory(&self) -> Result<()> {
+        match self.client.create(&self.dir, "").mode(Mode::Container).parents(Parents::Container).await {
+            Err(error) if !error.is_node_exists() => reconnected(&self.client, error).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Creates the lock's node, and writes the GUID to `fence`, which is the epoch or a new marker. Returns the `Stat` of
+    /// that, or `None` if the lock is taken.
+    async fn create(&self, fence: &str) -> Result<Option<Stat>> {
+        let client = &self.client;
+        loop {
+            let mut multi = client.multi().create(&self.path, self.data.clone(), Mode::Ephemeral);
+            if name(fence) != EPOCH {
+                // With its data, because a full server refuses a write that makes a node grow.
+                multi = multi.create(fence, self.guid.clone(), Mode::Ephemeral);
+            }
+            client.gate("single node: create").await;
+            match multi.set(fence, self.guid.clone(), None).commit().await.map(|mut results| results.pop()) {
+                Ok(Some(MultiResult::Set { stat })) => return Ok(Some(stat)),
+                Ok(_) => return Err(Error::Protocol("multi reply lacks the expected results".into()).into()),
+                Err(error) if error.is_node_exists() => return Ok(None),
                 // Let the caller wait for a quorum, so that the wait can be cancelled.
-                return Err(error.into());
-            }
-            if !error.is_node_exists() {
-                unknown |= error.may_have_been_applied();
-                reconnected(client, error).await?;
-                continue;
-            }
-            if !unknown {
-                return Ok(None);
-            }
-            // An attempt whose reply was lost may have created it.
-            match self.find_created().await {
-                Ok(ours) => return Ok(ours),
+                Err(error) if needs_quorum(&error) => return Err(error.into()),
                 Err(error) => reconnected(client, error).await?,
             }
+            loop {
+                match self.find_created(fence).await {
+                    Ok(None) => break,
+                    Ok(found) => return Ok(found),
+                    Err(error) => reconnected(client, error).await?,
+                }
+            }
         }
     }
 
-    /// Creates the epoch node and missing parents.
-    async fn prepare(&self) -> Result<()> {
-        match self.client.create(&self.epoch, "").parents(Parents::Persistent).await {
-            Err(error) if !error.is_node_exists() => reconnected(&self.client, error).await?,
+    /// Finds what a transaction whose reply was lost has written. The node's owner is not enough, because two tasks may
+    /// share a session.
+    async fn find_created(&self, fence: &str) -> zk_client::Result<Option<Stat>> {
+        let client = &self.client;
+        let node = client.linearizable().get(&self.path).optional().await.or_else(unreadable_is_foreign)?;
+        let session = client.pinned_session().map(|session| session.0);
+        let node = node.filter(|(_, node)| Some(node.ephemeral_owner) == session);
+        let written = client.get(fence).optional().await?.filter(|(guid, _)| *guid == self.guid);
+        match (node, written) {
+            (Some((_, node)), Some((_, stat))) if stat.mzxid == node.czxid => return Ok(Some(stat)),
+            // An operator has deleted the node.
+            (_, Some((_, stat))) if stat.ephemeral_owner != 0 => {
+                client.clean_up(Cleanup::Delete { path: fence.to_owned(), czxid: None }).await?
+            }
+            // An operator has deleted the fence, and the GUID with it. If the node is ours, nothing would ever delete it. If
+            // it is another task's, that task is releasing it or can no longer fence its writes.
+            (Some((data, node)), None) if data == self.data && !self.has_fence(&node).await? => {
+                client.clean_up(Cleanup::Delete { path: self.path.clone(), czxid: Some(node.czxid) }).await?
+            }
             _ => {}
-        }
-        if let Some((parent, _)) = self.path.rsplit_once('/')
-            && !parent.is_empty()
-        {
-            self.client.ensure_path(parent).await?;
-        }
-        Ok(())
-    }
-
-    /// Whether the node is ours: the owner alone is not enough, two tasks may share a session.
-    async fn find_created(&self) -> zk_client::Result<Option<(Contender, Epoch)>> {
-        let Some(stat) = self.client.linearizable().exists(&self.path).await? else { return Ok(None) };
-        if self.client.pinned_session().is_none_or(|session| session.0 != stat.ephemeral_owner) {
-            return Ok(None);
-        }
-        if let Some((guid, epoch)) = self.client.get(&self.epoch).optional().await?
-            && epoch.czxid < stat.czxid
-        {
-            return Ok((guid[..] == *self.guid.as_bytes()).then(|| self.taken(stat.czxid, epoch.version)));
-        }
-        // The epoch was deleted by hand, and the GUID with it. If the node is ours, nothing would ever delete it. If it is
-        // another task's, that task can no longer fence its writes.
-        if self.client.get(&self.path).optional().await?.is_some_and(|(data, _)| data == self.data) {
-            self.client
-                .clean_up(Cleanup::Delete { path: self.path.clone(), czxid: Some(stat.czxid) })
-                .await?;
         }
         Ok(None)
     }
 
-    fn taken(&self, czxid: i64, version: i32) -> (Contender, Epoch) {
-        let name = self.path.rsplit('/').next().unwrap_or_default().to_owned();
-        let (client, path) = (self.client.clone(), self.path.clone());
-        let node = OwnedNode { client, path, name, czxid: Some(czxid), exit: ReleaseMode::DeleteSame };
-        (Contender::new(node), Epoch { path: self.epoch.clone(), version })
+    /// Whether the epoch or marker that was written together with the lock's node still exists.
+    async fn has_fence(&self, node: &Stat) -> zk_client::Result<bool> {
+        for name in list(&self.client, &self.dir).await? {
+            if self
+                .client
+                .exists(&child(&self.dir, &name))
+                .await?
+                .is_some_and(|stat| stat.mzxid == node.czxid)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
+
+    /// Invalidates the fences of earlier holders. There are none unless their node was deleted by somebody else.
+    async fn fence_predecessors(&self, own: &Fence) -> zk_client::Result<()> {
+        let mut multi = self.client.multi().check(&own.path, own.version);
+        let names = list(&self.client, &self.dir).await?;
+        for other in names.iter().filter(|other| *other != name(&own.path)) {
+            if other == EPOCH {
+                multi = multi.set(&child(&self.dir, other), self.guid.clone(), None);
+            } else if other.starts_with(MARKER_PREFIX) {
+                multi = multi.delete(&child(&self.dir, other), None);
+            }
+        }
+        if multi.len() == 1 && names.iter().any(|listed| listed == name(&own.path)) {
+            return Ok(());
+        }
+        multi.commit().await.map(drop)
+    }
+
+    /// The fence's mzxid equals the node's czxid, which servers before 3.9 do not return from a multi.
+    fn contender(&self, fence: &Stat, exit: ReleaseMode) -> Contender {
+        let (client, path, name) = (self.client.clone(), self.path.clone(), name(&self.path).to_owned());
+        Contender::new(OwnedNode { client, path, name, czxid: Some(fence.mzxid), exit })
+    }
+}
+
+/// A node that this client may not read is another client's.
+fn unreadable_is_foreign<T>(error: Error) -> zk_client::Result<Option<T>> {
+    if error.code() == Some(ServerCode::NO_AUTH) { Ok(None) } else { Err(error) }
 }
 
 /// A [`SingleNodeLock`] that is held. Dropping it releases the lock in the background.
@@ -229,8 +289,8 @@ pub struct SingleNodeGuard {
 held_by_holding!(SingleNodeGuard, LockMode::Exclusive);
 
 impl SingleNodeGuard {
-    /// Releases the lock and waits until its node is deleted. Succeeds even if the lock was already lost.
-    /// Dropping the future does not cancel the release.
+    /// Releases the lock and waits until its node is deleted, or its session may have expired. Succeeds even if the
+    /// lock was already lost. Dropping the future does not cancel the release.
     pub async fn release(self) -> Result<()> {
         released(self.holding).await
     }

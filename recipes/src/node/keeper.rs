@@ -12,6 +12,7 @@ use zk_client::{
 
 use super::{Desired, NodeStatus, PersistentNodeBuilder, PersistentNodeMode, PersistentNodeState, Stop};
 use crate::error::{RecipeError, Result};
+use crate::internal::exhaustion::explain;
 use crate::internal::limits::check_size;
 use crate::internal::retry::{is_permanent, waits};
 
@@ -235,7 +236,13 @@ impl Keeper {
         let wanted = self.wanted();
         client.gate("node.create").await;
         let create = client.create(&self.base, wanted.data.clone()).ephemeral().sequential();
-        let created = create.parents(self.parents).protected().await?;
+        let created = match create.parents(self.parents).protected().await {
+            Ok(created) => created,
+            Err(error) => {
+                let dir = self.base.rsplit_once('/').map_or("/", |(dir, _)| dir);
+                return Err(explain(client, dir, error).await);
+            }
+        };
         self.path = Some(created.path.into());
         self.czxid = Some(created.stat.czxid);
         self.record_written(wanted);

@@ -12,6 +12,7 @@ use zk_client::{Cleanup, Client, Error, Parents, SessionId};
 pub use ttl::{TtlBuilder, TtlNode};
 
 use crate::error::{RecipeError, Result};
+use crate::internal::departure::before_cut_off;
 use keeper::Keeper;
 
 /// The create mode of a [`PersistentNode`].
@@ -90,6 +91,7 @@ struct NodeStatus {
 #[must_use = "the node is deleted when the handle is dropped"]
 pub struct PersistentNode {
     client: Client,
+    mode: PersistentNodeMode,
     desired: watch::Sender<Desired>,
     status: watch::Receiver<NodeStatus>,
     stop: watch::Sender<Stop>,
@@ -164,10 +166,10 @@ impl PersistentNodeBuilder {
         let (publish, status) =
             watch::channel(NodeStatus { state: PersistentNodeState::Absent, written: 0, refused: None });
         let (stop, stopped) = watch::channel(Stop::No);
-        let client = self.client.clone();
+        let (client, mode) = (self.client.clone(), self.mode);
         let keeper = Keeper::new(self, wanted, publish);
         tokio::spawn(keeper.run(stopped));
-        PersistentNode { client, desired, status, stop }
+        PersistentNode { client, mode, desired, status, stop }
     }
 }
 
@@ -252,7 +254,8 @@ impl PersistentNode {
         }
     }
 
-    /// Deletes the node and waits for the deletion. A rejected delete is logged. Dropping the future does not
+    /// Deletes the node and waits for the deletion, or until the session of an ephemeral one may have expired.
+    /// A rejected delete is logged. Dropping the future does not
     /// cancel it.
     pub async fn close(self) -> Result<()> {
         self.end(Stop::Retire).await;
@@ -275,7 +278,13 @@ impl PersistentNode {
     async fn end(&self, stop: Stop) {
         self.stop.send_replace(stop);
         let mut status = self.status.clone();
-        while status.changed().await.is_ok() {}
+        let ended = async { while status.changed().await.is_ok() {} };
+        match self.mode {
+            PersistentNodeMode::Ephemeral | PersistentNodeMode::EphemeralSequential => {
+                before_cut_off(&self.client, ended).await;
+            }
+            PersistentNodeMode::Persistent => ended.await,
+        }
     }
 }
 

@@ -13,12 +13,13 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{OptionFuture, select_all, try_join, try_join3};
 use tokio::time::sleep;
-use zk_client::{Client, Error, OneShot};
+use zk_client::{Client, Error};
 
 use super::assign::Shares;
 use super::{Partitioner, is_node_name};
 use crate::error::{RecipeError, Result};
 use crate::internal::retry::{is_conflict, reconnected};
+use crate::internal::trigger::{self, Trigger};
 use crate::internal::wakeup::Wakeup;
 
 pub(super) const PARTY: &str = "party";
@@ -73,7 +74,7 @@ pub(super) struct Party {
     is_sticky: bool,
     wakeup: Wakeup,
     /// The view is `None` while the stored items are invalid.
-    seen: Option<(Option<View>, Vec<OneShot>)>,
+    seen: Option<(Option<View>, Vec<Trigger>)>,
     /// The members that were last stable for the time boundary.
     settled: BTreeSet<String>,
 }
@@ -148,12 +149,12 @@ impl Party {
 
     /// Requests are answered in order, and the assignment is read first. The members and items are therefore at least as
     /// recent as those that it was made for, and no proposal takes it back to older ones.
-    async fn read(&self) -> zk_client::Result<(Option<View>, Vec<OneShot>)> {
+    async fn read(&self) -> zk_client::Result<(Option<View>, Vec<Trigger>)> {
         let dir = format!("{}/{PARTY}", self.path);
         let (stored, items, (members, _, changed)) = try_join3(
             OptionFuture::from(self.is_sticky.then(|| self.watch_node(ASSIGNMENT))).map(Option::transpose),
             self.watch_node(ITEMS),
-            self.client.children(&dir).watched(),
+            trigger::children(&self.client, &dir),
         )
         .await?;
         let ((stored, stored_changed), (items, items_changed)) = (stored.unzip(), items);
@@ -173,10 +174,10 @@ impl Party {
     }
 
     /// Reads the data and version of a node that may not exist.
-    async fn watch_node(&self, name: &str) -> zk_client::Result<(Option<(Bytes, i32)>, OneShot)> {
+    async fn watch_node(&self, name: &str) -> zk_client::Result<(Option<(Bytes, i32)>, Trigger)> {
         let path = format!("{}/{name}", self.path);
         let ((_, changed), node) =
-            try_join(self.client.exists(&path).watched(), self.client.get(&path).optional()).await?;
+            try_join(trigger::exists(&self.client, &path), self.client.get(&path).optional()).await?;
         Ok((node.map(|(data, stat)| (data, stat.version)), changed))
     }
 }

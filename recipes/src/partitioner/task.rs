@@ -19,6 +19,7 @@ use super::{Assignment, Partition, PartitionItem, PartitionState, PartitionerBui
 use crate::error::{RecipeError, Result};
 use crate::held::LossReason;
 use crate::internal::contender::Contender;
+use crate::internal::departure::unless_cut_off;
 use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::retry::{back_off, is_permanent};
 use crate::internal::telemetry::Waiting;
@@ -268,9 +269,12 @@ impl Task {
             // The sender lives as long as the handle; without it this task is stopped.
             _ = requests.wait_for(|request| request.releases > before) => None,
         };
-        join_all(items.values().map(|item| item.holding.release())).await;
-        if lost.is_none() {
-            self.publish.send_replace(PartitionState::Allocating);
+        match lost {
+            Some(reason) => items.values().for_each(|item| item.holding.lose(reason)),
+            None => {
+                join_all(items.values().map(|item| item.holding.release())).await;
+                self.publish.send_replace(PartitionState::Allocating);
+            }
         }
         lost
     }
@@ -279,11 +283,7 @@ impl Task {
     fn lose(&mut self, reason: LossReason) {
         let had = !self.held.is_empty() || matches!(&*self.publish.borrow(), PartitionState::Release(_));
         for item in std::mem::take(&mut self.held).into_values() {
-            item.holding.lose(match reason {
-                // All nodes are gone with the session.
-                LossReason::SessionExpired | LossReason::Closed => reason,
-                _ => LossReason::Released,
-            });
+            item.holding.lose(reason);
         }
         self.member = None;
         self.publish.send_replace(match had {
@@ -303,7 +303,7 @@ impl Task {
         self.member = None;
         // This completes after the deletions that are already queued.
         let cleanup = Cleanup::DeleteByGuid { dir: self.party(), prefix: format!("{}-", self.guid) };
-        let _ = self.options.client.clean_up(cleanup).await;
+        let _ = unless_cut_off(self.client(), self.client().clean_up(cleanup)).await;
     }
 }
 

@@ -22,7 +22,8 @@ use crate::token::FencingToken;
 ///
 /// Another consumer can claim the item once this claim is [lost](Held::lost). Run the work with
 /// [`while_held`](Held::while_held). Fence ZooKeeper writes with [`done_with`](Claim::done_with) or
-/// [`fenced`](Held::fenced), and external effects with the [token](Held::token), which is unique per claim.
+/// [`fenced`](Held::fenced), and external effects with the [token](Held::token), which is unique per claim. After a
+/// call of `fenced`, a lost claim keeps the item until it is dropped or its session ends.
 #[must_use = "the item goes back to the queue when the claim is dropped"]
 pub struct Claim<T> {
     items: Vec<T>,
@@ -83,7 +84,7 @@ impl<T> Claim<T> {
     /// Completes the item and removes it from the queue. Survives connection losses.
     ///
     /// Fails with [`RecipeError::Lost`] if the claim was lost or the item is gone; another consumer may then
-    /// have processed it. Fails with [`RecipeError::Unknown`] if the session ends before the outcome is
+    /// have processed it. Fails with [`RecipeError::Unknown`] if the session may have ended before the outcome is
     /// known. If cancelled, the item is either removed or returned to the queue.
     pub async fn done(self) -> Result<()> {
         self.into_parts().1.done().await
@@ -158,7 +159,7 @@ impl Claimed {
                 break;
             }
             if error.is_no_node() {
-                return Err(RecipeError::Lost(LossReason::NodeDeleted));
+                return Err(RecipeError::Lost(self.holding.loss_reason().unwrap_or(LossReason::NodeDeleted)));
             }
             recover(self.holding.client(), error.into()).await?;
         }
@@ -169,7 +170,13 @@ impl Claimed {
     /// Atomically replaces the item with a new sequential node at `base`.
     pub async fn move_to(self, base: String) -> Result<()> {
         let data = self.node.data.clone();
-        self.done_with(|multi| multi.create_sequential(&base, data.clone(), Mode::Persistent)).await
+        match self.done_with(|multi| multi.create_sequential(&base, data.clone(), Mode::Persistent)).await {
+            Err(RecipeError::Client(error)) if error.is_node_exists() => {
+                let dir = base.rsplit_once('/').map_or("/", |(dir, _)| dir);
+                Err(RecipeError::SequenceExhausted(dir.to_owned()))
+            }
+            moved => moved,
+        }
     }
 
     /// Removes the item and its lock, together with what `add` adds.
@@ -180,20 +187,25 @@ impl Claimed {
         self.holding.ensure_held().await?;
         // The transaction checks the lock itself, and our own delete must not be reported as a loss.
         self.holding.stop_watching();
+        self.holding.conclude(self.complete(add)).await.ok_or(RecipeError::Unknown { data: None })??;
+        self.holding.keep();
+        Ok(())
+    }
+
+    async fn complete<F>(&self, add: F) -> Result<()>
+    where
+        F: for<'m> Fn(Multi<'m>) -> Multi<'m>,
+    {
         let client = self.holding.client();
         let mut unknown = false;
         loop {
             if unknown && self.was_applied(client).await? {
-                self.holding.keep();
                 return Ok(());
             }
             client.gate("claim.done").await;
             let group = client.multi().check(self.holding.path(), None).delete(&self.node.path, None);
             match add(group).delete(self.holding.path(), None).await {
-                Ok(_) => {
-                    self.holding.keep();
-                    return Ok(());
-                }
+                Ok(_) => return Ok(()),
                 // The lock is gone, or the item.
                 Err(Error::Multi { index: 0 | 1, code: ServerCode::NO_NODE, .. }) => {
                     return Err(self.holding.fail(LossReason::NodeDeleted));

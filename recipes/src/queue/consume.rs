@@ -18,6 +18,7 @@ use crate::codec::Codec;
 use crate::error::{RecipeError, Result};
 use crate::held::WhileHeld;
 use crate::internal::contender::Contender;
+use crate::internal::departure::own_nodes_gone;
 use crate::internal::owned_node::ReleaseMode;
 use crate::internal::paths::child;
 use crate::internal::retry::recover;
@@ -61,6 +62,7 @@ impl<T, C: Codec<T>> WorkQueue<T, C> {
 
     /// Claims the first unclaimed item, if one is available. Cancel safe.
     pub async fn try_claim(&self) -> Result<Option<Claim<T>>> {
+        own_nodes_gone(&self.shared.client, &self.shared.locks).await;
         self.claim_first(false).await
     }
 

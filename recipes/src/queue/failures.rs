@@ -62,7 +62,14 @@ impl DelayedRetries {
             tokio::time::sleep(delay).await;
             let item = claimed.node.path.clone();
             // Dropping the claim leaves the node, and with it the count, in place.
-            if counted_in_node { Ok(()) } else { tolerate_item_error(&item, claimed.requeue().await) }
+            if counted_in_node {
+                return Ok(());
+            }
+            match claimed.requeue().await {
+                // The item stays in place, so that the queue can be drained.
+                Err(RecipeError::SequenceExhausted(_)) => Ok(()),
+                requeued => tolerate_item_error(&item, requeued),
+            }
         });
     }
 

@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use zk_client::{Client, Parents, SessionId};
+use zk_client::{Client, Parents, SessionId, Stat};
 
 use super::names::number;
 use crate::codec::{Codec, Json};
@@ -15,6 +15,7 @@ use crate::internal::marker::{apply_once, create_once};
 use crate::internal::paths::child;
 use crate::internal::retry::recover;
 use crate::internal::wakeup::{Wakeup, watch_children};
+use crate::sequence::Sequence;
 
 const PREFIX: &str = "qn-";
 
@@ -60,6 +61,8 @@ struct Backlog {
     names: VecDeque<String>,
     /// Last change of the directory that the listing shows.
     pzxid: i64,
+    /// The number of nodes that were listed. It reveals the creates that do not advance `pzxid`.
+    children: usize,
     /// The session that listed. Zxids of different sessions are not comparable after a history reset.
     session: SessionId,
 }
@@ -71,6 +74,12 @@ impl Backlog {
             self.names.pop_front();
         }
     }
+}
+
+/// Whether an item was created after the listing at `pzxid`. Once the sequence numbers are exhausted, creates no longer
+/// advance `pzxid`.
+fn is_newer_than_listing(name: &str, item: &Stat, pzxid: i64) -> bool {
+    item.czxid > pzxid && !Sequence::behind(name, PREFIX).is_some_and(Sequence::is_exhausted)
 }
 
 /// How an item is deleted.
@@ -187,7 +196,9 @@ impl<T, C: Codec<T>> FifoQueue<T, C> {
                 Ok((names, stat, watch)) => {
                     let unchanged = {
                         let backlog = self.backlog();
-                        backlog.names.is_empty() && backlog.pzxid == stat.pzxid
+                        backlog.names.is_empty()
+                            && backlog.pzxid == stat.pzxid
+                            && backlog.children == names.len()
                     };
                     if unchanged || names.is_empty() {
                         wakeup.any(vec![watch]).await;
@@ -220,26 +231,26 @@ impl<T, C: Codec<T>> FifoQueue<T, C> {
 
     /// Refreshes the cached listing, unless a clone has stored a newer one.
     async fn refill(&self) -> Result<()> {
-        let (names, pzxid) = self.list().await?;
+        let (names, Stat { pzxid, num_children, .. }) = self.list().await?;
         let session = self.client.session_id();
         let mut backlog = self.backlog();
         if pzxid >= backlog.pzxid || session != backlog.session {
-            *backlog = Backlog { names: names.into(), pzxid, session };
+            *backlog = Backlog { names: names.into(), pzxid, children: num_children as usize, session };
         }
         Ok(())
     }
 
-    /// The names of the items, in order, and the directory's last change.
-    async fn list(&self) -> Result<(Vec<String>, i64)> {
+    /// The names of the items, in order, and the directory's `Stat`.
+    async fn list(&self) -> Result<(Vec<String>, Stat)> {
         let (mut names, stat) = match self.client.children(&self.path).await {
-            Err(error) if error.is_no_node() => return Ok((Vec::new(), 0)),
+            Err(error) if error.is_no_node() => return Ok(Default::default()),
             children => children?,
         };
         let sequence = |name: &str| name.strip_prefix(PREFIX).and_then(number);
         names.retain(|name| sequence(name).is_some());
         names.sort_by_key(|name| sequence(name));
         self.client.gate("fifo.listed").await;
-        Ok((names, stat.pzxid))
+        Ok((names, stat))
     }
 
     /// Removes and returns the item `name` from the listing at `pzxid`. Returns `None` if the caller should
@@ -250,7 +261,7 @@ impl<T, C: Codec<T>> FifoQueue<T, C> {
             self.forget(name, pzxid);
             return Ok(None);
         };
-        if stat.czxid > pzxid {
+        if is_newer_than_listing(name, &stat, pzxid) {
             // The directory was deleted and created again: this is a new item under an old name.
             self.refill().await?;
             return Ok(None);
@@ -287,11 +298,11 @@ impl<T, C: Codec<T>> FifoQueue<T, C> {
 
     async fn peek_once(&self) -> Result<Option<T>> {
         'listing: loop {
-            let (names, pzxid) = self.list().await?;
+            let (names, Stat { pzxid, .. }) = self.list().await?;
             for name in names {
                 let path = child(&self.path, &name);
                 let Some((data, stat)) = self.client.get(&path).optional().await? else { continue };
-                if stat.czxid > pzxid {
+                if is_newer_than_listing(&name, &stat, pzxid) {
                     // The directory was recreated after the listing.
                     continue 'listing;
                 }

@@ -128,7 +128,7 @@ impl<T, C: Codec<T>> ShardedQueueBuilder<T, C> {
             if shared.shards().await?.is_empty() {
                 add_shard(&client, &path).await?;
             }
-            Ok(Check::Done(()))
+            Ok(Check::<_>::Done(()))
         });
         let latch = LeaderLatch::start(&client, &leader_path, "").await?;
         let (stop, stopped) = watch::channel(false);
@@ -190,8 +190,9 @@ impl<T, C: Codec<T>> ShardedQueue<T, C> {
 
     /// The shards now, each with the same codec. Cancel safe.
     pub async fn shards(&self) -> Result<Vec<WorkQueue<T, C>>> {
-        let paths =
-            check_until_done!(&self.shared.client, async { self.shared.shards().await.map(Check::Done) });
+        let paths = check_until_done!(&self.shared.client, async {
+            self.shared.shards().await.map(Check::<_>::Done)
+        });
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
         queues.retain(|path, _| paths.contains(path));
         let queue = |path: String| queues.entry(path).or_insert_with_key(|path| self.shard(path)).clone();

@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use zk_client::{Client, Mode, Multi, RetryPolicy};
+use zk_client::{Client, Mode, Multi, MultiResult, RetryPolicy};
 
 use super::failures::FailurePolicy;
 use super::feed::Feed;
@@ -20,10 +20,11 @@ use crate::error::{RecipeError, Result};
 use crate::held::{OnSuspend, hold_setters};
 use crate::internal::limits::check_size;
 use crate::internal::marker::{apply_once, is_marker_denied};
-use crate::internal::paths::child;
-use crate::internal::retry::recover;
+use crate::internal::paths::{child, name};
+use crate::internal::retry::{is_conflict, recover};
 use crate::internal::telemetry::Name;
 use crate::internal::wakeup::{Check, check_until_done};
+use crate::sequence::Sequence;
 
 /// The wall clock of a delay queue.
 pub(super) type Clock = Arc<dyn Fn() -> SystemTime + Send + Sync>;
@@ -398,15 +399,17 @@ impl<C> Shared<C> {
             let put = match nodes {
                 [data] if !protected => {
                     let create = self.client.create(&path, data.clone());
-                    create.sequential().await.map(drop).map_err(unknown)
+                    create.sequential().await.map(|created| vec![created.path]).map_err(unknown)
                 }
-                nodes if !protected => {
-                    create_all(self.client.multi(), &path, nodes).commit().await.map(drop).map_err(unknown)
-                }
+                nodes if !protected => create_all(self.client.multi(), &path, nodes)
+                    .commit()
+                    .await
+                    .map(created_paths)
+                    .map_err(unknown),
                 nodes => {
                     let put =
                         apply_once(&self.client, &self.markers, |multi| create_all(multi, &path, nodes));
-                    put.await.map(drop)
+                    put.await.map(|results| created_paths(results.unwrap_or_default()))
                 }
             };
             match put {
@@ -427,8 +430,26 @@ impl<C> Shared<C> {
                 }
                 // Nothing was put.
                 Err(error) => recover(&self.client, error).await?,
-                Ok(()) => return Ok(()),
+                Ok(paths) => return self.withdraw_if_exhausted(&path, &paths).await,
             }
+        }
+    }
+
+    /// Takes back items that have no place in the order, because Apache's servers give the last number to all of them.
+    async fn withdraw_if_exhausted(&self, base: &str, paths: &[String]) -> Result<()> {
+        if !paths.iter().any(|path| Sequence::behind(path, base).is_some_and(Sequence::is_exhausted)) {
+            return Ok(());
+        }
+        // The locks can be created only while no consumer has claimed an item.
+        let withdrawal = paths.iter().fold(self.client.multi(), |multi, path| {
+            let lock = child(&self.locks, name(path));
+            multi.create(&lock, "", Mode::Ephemeral).delete(&lock, None).delete(path, None)
+        });
+        self.client.ensure_path(&self.locks).await.map_err(|_| RecipeError::Unknown { data: None })?;
+        match withdrawal.commit().await {
+            Ok(_) => Err(RecipeError::SequenceExhausted(self.items.clone())),
+            Err(error) if is_conflict(&error) => Ok(()),
+            Err(_) => Err(RecipeError::Unknown { data: None }),
         }
     }
 
@@ -445,6 +466,14 @@ impl<C> Shared<C> {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+fn created_paths(results: Vec<MultiResult>) -> Vec<String> {
+    let path = |result| match result {
+        MultiResult::Created { path, .. } => Some(path),
+        _ => None,
+    };
+    results.into_iter().filter_map(path).collect()
 }
 
 fn create_all<'m>(multi: Multi<'m>, path: &str, nodes: &[Bytes]) -> Multi<'m> {

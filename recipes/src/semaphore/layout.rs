@@ -75,15 +75,11 @@ impl Pool {
         Pool { layout, locks, leases }
     }
 
-    /// Creates the directory of the leases.
-    pub async fn create(&self, client: &Client) -> Result<()> {
-        let (mode, parents) = match self.layout {
-            SemaphoreLayout::Kazoo => (Mode::Persistent, Parents::Persistent),
-            SemaphoreLayout::Curator | SemaphoreLayout::Native => (Mode::Container, Parents::Container),
-        };
-        match client.create(&self.leases, "").mode(mode).parents(parents).await {
-            Err(error) if !error.is_node_exists() => Err(error.into()),
-            _ => Ok(()),
+    /// The mode of the leases' directory. Its parent is that of the inner lock's directory, so it exists under the lock.
+    pub fn directory_mode(&self) -> Mode {
+        match self.layout {
+            SemaphoreLayout::Kazoo => Mode::Persistent,
+            SemaphoreLayout::Curator | SemaphoreLayout::Native => Mode::Container,
         }
     }
 
@@ -139,6 +135,25 @@ impl Pool {
         Batch { dir, prefix, sequential: self.layout != SemaphoreLayout::Kazoo, nodes }
     }
 
+    /// Fails if kazoo's semaphore has a lease at this path. It would not be counted.
+    pub async fn check_layout(&self, client: &Client) -> Result<()> {
+        let Some(dir) = self.leases.strip_suffix("/leases").filter(|_| self.layout != SemaphoreLayout::Kazoo)
+        else {
+            return Ok(());
+        };
+        // kazoo leaves its lock's directory behind. Without that, a child with such a name is the application's.
+        if !matches!(client.exists(&format!("{dir}-__lock__")).await, Ok(Some(_))) {
+            return Ok(());
+        }
+        let is_kazoo_lease =
+            |name: &String| name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+        // A parent that cannot be read is no reason to fail.
+        match list(client, dir).await.unwrap_or_default().into_iter().find(is_kazoo_lease) {
+            Some(name) => Err(crate::RecipeError::MixedLayout { dir: dir.to_owned(), name }),
+            None => Ok(()),
+        }
+    }
+
     /// Counts the held permits. In the Curator and kazoo layouts every child counts, as in those libraries.
     pub async fn count_permits(&self, client: &Client, children: &[String]) -> Result<u64> {
         if self.layout != SemaphoreLayout::Native {
@@ -173,6 +188,13 @@ impl Pool {
 }
 
 impl Batch {
+    /// Numbers the nodes without the server, whose counter is exhausted. The order of leases does not matter.
+    pub fn number_locally(&mut self) {
+        if std::mem::take(&mut self.sequential) {
+            (0..).zip(&mut self.nodes).for_each(|(number, (path, _))| *path += &Sequence(number).to_string());
+        }
+    }
+
     /// Finds the batch's nodes and czxids after a create with an unknown outcome. `None` means that it can be
     /// retried.
     pub async fn find(&self, client: &Client) -> Result<Option<Vec<(String, i64)>>> {

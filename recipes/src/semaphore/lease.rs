@@ -31,11 +31,7 @@ impl Lease {
         permits: u32,
         options: HoldOptions,
     ) -> Result<Option<Self>> {
-        let mut holdings = Vec::new();
-        for node in nodes {
-            holdings.push(Holding::begin(node, "semaphore", options.clone()).await?);
-        }
-        let mut holdings = holdings.into_iter();
+        let mut holdings = Holding::begin_all(nodes, "semaphore", options).await?.into_iter();
         Ok(holdings.next().map(|first| Lease { first, others: holdings.collect(), permits }))
     }
 

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::watch;
-use zk_client::{Client, OneShot, Parents};
+use zk_client::{Client, Parents};
 
 use super::layout::SemaphoreLayout;
 use crate::error::{RecipeError, Result};
+use crate::internal::trigger::{self, Trigger};
 
 /// The source of the maximum.
 #[derive(Debug, Clone)]
@@ -41,7 +42,7 @@ pub(super) struct CurrentLimit {
 enum Change {
     Never,
     Local(watch::Receiver<u32>),
-    Stored(OneShot),
+    Stored(Trigger),
 }
 
 impl Limit {
@@ -83,7 +84,7 @@ impl Limit {
             Limit::Stored { seed, path, form } => {
                 let (data, stat, change) = loop {
                     let found = if watch {
-                        let found = client.get(path).watched().await;
+                        let found = trigger::get(client, path).await;
                         found.map(|(data, stat, changed)| (data, stat, Change::Stored(changed)))
                     } else {
                         client.get(path).await.map(|(data, stat)| (data, stat, Change::Never))

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::timeout;
-use zk_client::{Cleanup, Client, CreateOp, Error, Mode, MultiResult, OneShot, ServerCode};
+use zk_client::{Cleanup, Client, CreateOp, Error, Mode, MultiResult, ServerCode, Stat};
 
 pub use layout::SemaphoreLayout;
 pub use lease::Lease;
@@ -25,9 +25,12 @@ pub use mutex::SemaphoreMutex;
 use crate::error::{RecipeError, Result};
 use crate::held::{OnSuspend, hold_setters};
 use crate::internal::contender::Contender;
+use crate::internal::departure::own_nodes_gone;
 use crate::internal::holding::HoldOptions;
+use crate::internal::paths::list;
 use crate::internal::retry::reconnected;
 use crate::internal::telemetry::{Name, Waiting};
+use crate::internal::trigger::{self, Trigger};
 use crate::internal::wait_queue::always_blocks;
 use crate::internal::wakeup::Wakeup;
 use crate::lock::Participant;
@@ -113,16 +116,16 @@ impl SemaphoreBuilder {
 
 /// The result of counting the leases.
 enum Capacity {
-    /// There is capacity under this limit.
-    Available(CurrentLimit),
+    /// There is capacity under this limit. With the `Stat` of the leases' directory, unless that is missing.
+    Available(CurrentLimit, Option<Stat>),
     /// Check again when the limit changes or a watch fires.
     Full(CurrentLimit, Option<Watches>),
 }
 
 /// Watches on the leases and on our node in the inner lock.
 struct Watches {
-    leases: OneShot,
-    own: OneShot,
+    leases: Trigger,
+    own: Trigger,
 }
 
 impl Semaphore {
@@ -182,19 +185,26 @@ impl Semaphore {
         self.try_acquire_many(1).await
     }
 
-    /// Acquires `permits` permits if they are free and there are no waiters. Cancel safe.
+    /// Acquires `permits` permits if they are free and there are no waiters. Concurrent callers take turns to count. It
+    /// takes half a second to tell one of those from a waiter that needs more permits than are free. Cancel safe.
     pub async fn try_acquire_many(&self, permits: u32) -> Result<Option<Lease>> {
-        // The count is valid only under the lock (kazoo #213).
+        let client = &self.client;
+        own_nodes_gone(client, &self.pool.leases).await;
+        let limit = self.limit.read(client, false).await?;
+        self.validate_permits(permits, &limit)?;
+        if !self.has_capacity(client, &list(client, &self.pool.leases).await?, permits, &limit).await? {
+            return Ok(None);
+        }
+        // Only a count under the lock permits a grant (kazoo #213).
         let data = self.pool.lock_data(&self.id);
-        let lock = match self.pool.locks.try_acquire(&self.client, &data, always_blocks).await? {
-            Some(lock) => lock,
-            None => return Ok(None),
+        let Some(lock) = self.pool.locks.acquire_unless_stalled(client, &data).await? else {
+            return Ok(None);
         };
         loop {
-            let Capacity::Available(limit) = self.check_capacity(&lock, permits, false).await? else {
+            let Capacity::Available(limit, dir) = self.check_capacity(&lock, permits, false).await? else {
                 return Ok(None);
             };
-            if let Some(lease) = self.grant(&lock, &limit, permits).await? {
+            if let Some(lease) = self.grant(&lock, &limit, dir, permits).await? {
                 lock.disarm();
                 return Ok(Some(lease));
             }
@@ -231,8 +241,8 @@ impl Semaphore {
         let mut watch = false;
         loop {
             match self.check_capacity(&lock, permits, watch).await {
-                Ok(Capacity::Available(limit)) => {
-                    if let Some(lease) = self.grant(&lock, &limit, permits).await? {
+                Ok(Capacity::Available(limit, dir)) => {
+                    if let Some(lease) = self.grant(&lock, &limit, dir, permits).await? {
                         lock.disarm();
                         return Ok(lease);
                     }
@@ -276,37 +286,56 @@ impl Semaphore {
         let limit = self.limit.read(client, watch).await?;
         self.validate_permits(permits, &limit)?;
         let dir = &self.pool.leases;
-        loop {
-            let listed = if watch {
-                client.children(dir).watched().await.map(|(children, _, leases)| (children, Some(leases)))
-            } else {
-                client.children(dir).await.map(|(children, _)| (children, None))
-            };
-            let (children, leases) = match listed {
-                // A container that was reaped, or the first lease ever.
-                Err(error) if error.is_no_node() => {
-                    self.pool.create(client).await?;
-                    continue;
-                }
-                listed => listed?,
-            };
-            let held = self.pool.count_permits(client, &children).await?;
-            if held.saturating_add(permits.into()) <= limit.max.into() {
-                return Ok(Capacity::Available(limit));
+        let listing = async {
+            match watch {
+                true => trigger::children(client, dir)
+                    .await
+                    .map(|(children, stat, leases)| (children, stat, Some(leases))),
+                false => client.children(dir).await.map(|(children, stat)| (children, stat, None)),
             }
-            let Some(leases) = leases else { return Ok(Capacity::Full(limit, None)) };
-            return match client.exists(&lock.path).watched().await? {
-                (Some(_), own) => Ok(Capacity::Full(limit, Some(Watches { leases, own }))),
-                (None, _) => lock.detect_expiry(Err(RecipeError::NodeDeleted)).await,
-            };
+        };
+        let (listed, layout) = futures::future::join(listing, self.pool.check_layout(client)).await;
+        layout?;
+        let (children, stat, leases) = match listed {
+            // A container that was reaped, or the first lease ever.
+            Err(error) if error.is_no_node() => return Ok(Capacity::Available(limit, None)),
+            listed => listed?,
+        };
+        if self.has_capacity(client, &children, permits, &limit).await? {
+            return Ok(Capacity::Available(limit, Some(stat)));
         }
+        let Some(leases) = leases else { return Ok(Capacity::Full(limit, None)) };
+        match trigger::exists(client, &lock.path).await? {
+            (Some(_), own) => Ok(Capacity::Full(limit, Some(Watches { leases, own }))),
+            (None, _) => lock.detect_expiry(Err(RecipeError::NodeDeleted)).await,
+        }
+    }
+
+    async fn has_capacity(
+        &self,
+        client: &Client,
+        leases: &[String],
+        permits: u32,
+        limit: &CurrentLimit,
+    ) -> Result<bool> {
+        let held = self.pool.count_permits(client, leases).await?;
+        Ok(held.saturating_add(permits.into()) <= limit.max.into())
     }
 
     /// Atomically releases the lock and creates the leases. Returns `None` if the limit or the directory has
     /// changed.
-    async fn grant(&self, lock: &Contender, limit: &CurrentLimit, permits: u32) -> Result<Option<Lease>> {
+    async fn grant(
+        &self,
+        lock: &Contender,
+        limit: &CurrentLimit,
+        dir: Option<Stat>,
+        permits: u32,
+    ) -> Result<Option<Lease>> {
         let client = &lock.client;
-        let batch = self.pool.batch(&client.guid(), permits, &self.id);
+        let mut batch = self.pool.batch(&client.guid(), permits, &self.id);
+        if dir.is_some_and(|dir| dir.next_sequence().checked_add_unsigned(permits).is_none()) {
+            batch.number_locally();
+        }
         // From here on, created nodes are either returned or deleted, even on cancellation.
         let mut pending = Pending { client, batch: &batch, armed: true };
         let created = loop {
@@ -314,12 +343,16 @@ impl Semaphore {
             if let Some((path, version)) = &limit.version {
                 multi = multi.check(path, Some(*version));
             }
+            if dir.is_none() {
+                // In this transaction, because servers never delete a container that has not been used.
+                multi = multi.create(&batch.dir, "", self.pool.directory_mode());
+            }
             for (path, data) in &batch.nodes {
                 let node = CreateOp::new(path, data.clone()).mode(Mode::Ephemeral);
                 multi = multi.create_with(if batch.sequential { node.sequential() } else { node });
             }
             let error = match multi.commit().await {
-                Ok(results) => break created_nodes(results),
+                Ok(results) => break created_nodes(results).split_off(usize::from(dir.is_none())),
                 Err(error) => error,
             };
             match &error {
@@ -327,12 +360,10 @@ impl Semaphore {
                     pending.armed = false;
                     return Err(RecipeError::NodeDeleted);
                 }
-                // The sequence counter is exhausted and repeats its last value.
-                Error::MultiOp { code: ServerCode::NODE_EXISTS, .. } if batch.sequential => {
-                    pending.armed = false;
-                    return Err(RecipeError::SequenceExhausted(self.pool.leases.clone()));
-                }
-                Error::MultiOp { code: ServerCode::BAD_VERSION | ServerCode::NO_NODE, .. } => {
+                Error::MultiOp {
+                    code: ServerCode::BAD_VERSION | ServerCode::NO_NODE | ServerCode::NODE_EXISTS,
+                    ..
+                } => {
                     pending.armed = false;
                     return Ok(None);
                 }

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::sleep;
-use zk_client::{Client, Error, Mode, Parents, RetryPolicy, Stat};
+use zk_client::{Client, Error, Mode, MultiResult, Parents, RetryPolicy, Stat};
 
 use crate::error::{RecipeError, Result};
 use crate::held::Held;
+use crate::internal::departure::briefly;
 use crate::internal::marker::apply_once;
 use crate::internal::retry::{is_conflict, reconnected};
 use crate::lock::{DistributedLock, LockGuard};
@@ -44,6 +45,17 @@ enum Swap {
     Conflict,
     /// Not applied because of a transient error.
     Again,
+}
+
+/// Checks the outcome of a write. The protocol compares only versions, so the write can hit a node that was deleted, created
+/// again and brought to the same version since the read. It then rests on the wrong value.
+fn applied(before: Option<&Stat>, after: Option<Stat>) -> Result<Swap> {
+    match (before, &after) {
+        (Some(before), Some(after)) if before.czxid != after.czxid => {
+            Err(RecipeError::Unknown { data: None })
+        }
+        _ => Ok(Swap::Applied(after)),
+    }
 }
 
 /// Delays between conflicts. They are short, because a conflict means that another client made progress.
@@ -105,7 +117,7 @@ impl Cas {
             }
         };
         if let Some(lock) = lock {
-            lock.release().await?;
+            briefly(lock.release()).await;
         }
         Ok(done)
     }
@@ -128,10 +140,20 @@ impl Cas {
         Ok(create.or_set().idempotent().await?.stat)
     }
 
-    /// Replaces the data if the node is still what `stat` says.
-    pub async fn compare_and_set(&self, stat: &Stat, data: &Bytes) -> Result<Option<Option<Stat>>> {
+    /// Replaces the data if the node still has this version and, unless that is 0, this `mzxid`. The version alone starts again
+    /// when the node is deleted and created.
+    pub async fn compare_and_set(
+        &self,
+        version: i32,
+        mzxid: i64,
+        data: &Bytes,
+    ) -> Result<Option<Option<Stat>>> {
+        let is_unchanged = |stat: &Stat| stat.version == version && [0, stat.mzxid].contains(&mzxid);
         loop {
-            match self.swap(Some(stat), data, None).await? {
+            let Some((_, stat)) = self.read(true).await?.filter(|(_, stat)| is_unchanged(stat)) else {
+                return Ok(None);
+            };
+            match self.swap(Some(&stat), data, None).await? {
                 Swap::Applied(stat) => return Ok(Some(stat)),
                 Swap::Conflict => return Ok(None),
                 Swap::Again => {}
@@ -155,10 +177,10 @@ impl Cas {
                 let create = self.client.create(&self.path, data.clone()).parents(Parents::Container);
                 create.await.map(|created| Some(created.stat))
             }
-            (version, _) => return self.swap_once(version, data).await,
+            _ => return self.swap_once(stat, data).await,
         };
         let error = match written {
-            Ok(stat) => return Ok(Swap::Applied(stat)),
+            Ok(after) => return applied(stat, after),
             Err(error) => error,
         };
         match error {
@@ -169,14 +191,17 @@ impl Cas {
     }
 
     /// Like `swap`, with a marker.
-    async fn swap_once(&self, version: Option<i32>, data: &Bytes) -> Result<Swap> {
-        let path = &self.path;
-        let applied = apply_once(&self.client, path, |multi| match version {
+    async fn swap_once(&self, stat: Option<&Stat>, data: &Bytes) -> Result<Swap> {
+        let (path, version) = (&self.path, stat.map(|stat| stat.version));
+        let written = apply_once(&self.client, path, |multi| match version {
             Some(version) => multi.set(path, data.clone(), Some(version)),
             None => multi.create(path, data.clone(), Mode::Persistent),
         });
-        match applied.await {
-            Ok(_) => Ok(Swap::Applied(None)),
+        match written.await {
+            Ok(results) => match results.as_deref() {
+                Some([MultiResult::Set { stat: after }]) => applied(stat, Some(*after)),
+                _ => Ok(Swap::Applied(None)),
+            },
             Err(RecipeError::Client(error)) if version.is_none() && error.is_no_node() => {
                 let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
                 if !parent.is_empty() {

@@ -127,22 +127,25 @@ impl<T: Send + Sync + 'static> SharedValue<T> {
     /// [`RecipeError::Unknown`] if the reply is lost and the node has changed. Not cancel safe.
     pub async fn set_if_unchanged(&self, than: &Versioned<T>, value: T) -> Result<Option<Versioned<T>>> {
         let data = self.codec.encode(&value)?;
-        let stat = Stat { version: than.version, mzxid: than.mzxid, ..Stat::default() };
-        match self.cas.compare_and_set(&stat, &data).await? {
+        match self.cas.compare_and_set(than.version, than.mzxid, &data).await? {
             Some(stat) => self.written(value, &data, stat).await.map(Some),
             None => Ok(None),
         }
     }
 
     /// Updates the value with `change`, which returns `None` for no change and is called again after a
-    /// conflict. Returns the resulting value. Not cancel safe: the update may still be applied.
+    /// conflict. Returns the resulting value, or `NotConfigured` if the node was deleted. Not cancel safe: the update may still be applied.
     pub async fn update(&self, mut change: impl FnMut(&T) -> Option<T>) -> Result<Versioned<T>> {
+        let mut was_missing = false;
         let swap = |data: Option<&[u8]>| {
-            let now = self.codec.decode(data.unwrap_or_default())?;
-            change(&now).map(|value| self.codec.encode(&value)).transpose()
+            was_missing = data.is_none();
+            // Declining makes the caller confirm that the node is missing.
+            let Some(data) = data else { return Ok(None) };
+            change(&self.codec.decode(data)?).map(|value| self.codec.encode(&value)).transpose()
         };
         match self.cas.update(swap).await? {
             Some(done) => self.written(self.codec.decode(&done.after)?, &done.after, done.stat).await,
+            None if was_missing => Err(RecipeError::NotConfigured(self.cas.path.clone())),
             None => self.read().await,
         }
     }
@@ -186,8 +189,7 @@ impl Codec<i32> for BigEndian {
 /// ```no_run
 /// # async fn example(zk: &zk_client::Client) -> Result<(), zk_recipes::RecipeError> {
 /// let limit = zk_recipes::SharedCount::open(zk, "/limit", 10).await?;
-/// limit.add(5).await?;
-/// println!("{}", limit.get()?);
+/// println!("{} before, {} after", limit.get()?, limit.add(5).await?);
 /// # Ok(())
 /// # }
 /// ```
@@ -207,7 +209,7 @@ impl SharedCount {
         SharedCount { value: self.value.exactly_once() }
     }
 
-    /// The cached count.
+    /// The cached count. It follows every write, also this client's, a round trip later.
     pub fn get(&self) -> Result<i32> {
         Ok(*self.value.current()?.value)
     }

@@ -63,3 +63,19 @@ async fn reports_are_written_once_per_second_at_most() {
     let (data, _) = zk.get(&path).await.unwrap();
     assert_eq!(&data[..], br#"{"done":200,"total":200,"state":"failed","msg":"enough"}"#);
 }
+
+#[tokio::test]
+async fn clearing_a_task_deletes_its_finished_reports() {
+    let (zk, root) = (connect().await, fresh_path("cleared"));
+    let dir = format!("{root}/progress/import");
+    let start = async |worker| Progress::start(&zk, &root, "import", worker, 1).await.unwrap();
+    let running = start("b").await;
+    start("a").await.finish(WorkState::Done, "").await.unwrap();
+    Progress::clear(&zk, &root, "import").await.unwrap();
+    assert_eq!(zk.children(&dir).await.unwrap().0, ["b"]);
+    running.finish(WorkState::Done, "").await.unwrap();
+    for _ in 0..2 {
+        Progress::clear(&zk, &root, "import").await.unwrap();
+        assert_eq!(zk.exists(&dir).await.unwrap(), None);
+    }
+}

@@ -63,7 +63,9 @@ impl Term {
         self.load(&self.job_ids(entries.iter().filter(|entry| !announced.contains(*entry)))).await?;
         self.index.order.advance_horizon(stat.pzxid);
         self.inbox.handled.extend(entries);
-        if self.inbox.handled.len() >= MIN_DELETE_BATCH {
+        // Once the inbox's counter is exhausted, only deletions advance `pzxid`, and with it the horizon.
+        let batch_min = if stat.next_sequence() == i32::MAX { 1 } else { MIN_DELETE_BATCH };
+        if self.inbox.handled.len() >= batch_min {
             self.inbox.delete_at.get_or_insert_with(|| Instant::now() + DELETE_DELAY);
         }
         Ok(())

@@ -37,8 +37,8 @@ use super::arrivals::Arrivals;
 use super::plain::is_adoptable;
 use super::record::{Job, JobKind, Record, Returned};
 use super::store::{
-    ASSIGN, BATCH, Backoff, INBOX, MASTER, PLAIN_TASKS, Store, TASKS, WORKERS, failed_operation,
-    is_out_of_space,
+    ASSIGN, BATCH, Backoff, INBOX, MASTER, MASTER_EPOCH, PLAIN_TASKS, Store, TASKS, WORKERS,
+    failed_operation, is_out_of_space,
 };
 use super::{AttemptOutcome, JobState, QueueSettings};
 use crate::internal::retry::is_conflict;
@@ -73,7 +73,8 @@ pub(super) async fn run(store: &Store, name: &str) -> Result<()> {
 }
 
 async fn run_term(store: &Store, lock: &SingleNodeLock, name: &str) -> Result<()> {
-    store.refresh_acl(Duration::ZERO).await?;
+    // With the epoch, masters of all releases fence each other.
+    tokio::try_join!(store.refresh_acl(Duration::ZERO), store.ensure(&[MASTER_EPOCH]))?;
     let guard = tokio::select! {
         guard = lock.acquire(name.to_owned()) => guard?,
         error = stand_by(store) => return Err(error.into()),

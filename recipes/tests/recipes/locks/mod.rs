@@ -6,7 +6,6 @@ use zk_test_support::{TIMEOUT, eventually};
 use crate::fixtures::children;
 
 mod exclusive;
-mod exhausted;
 mod faults;
 mod layouts;
 mod options;

@@ -95,7 +95,7 @@ async fn lock_delay_applies_after_session_expiry_but_not_after_a_release() {
     // Both an explicit release and a drop mark the lock as free.
     lock(&zk).acquire().await.unwrap().release().await.unwrap();
     drop(lock(&zk).acquire().await.unwrap());
-    eventually(async || zk.get(&state).await.unwrap().0 == "free").await;
+    eventually(async || zk.exists(&state).await.unwrap().is_none()).await;
     drop(lock(&zk).try_acquire().await.unwrap().expect("free"));
     until_empty(&zk, &path).await;
 

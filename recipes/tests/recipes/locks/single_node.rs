@@ -70,7 +70,13 @@ async fn stale_holder_cannot_write_or_release_as_its_successor() {
 
 #[tokio::test]
 async fn only_one_task_of_a_session_acquires_after_a_lost_reply() {
+    lose_a_reply_with_two_tasks("-ext").await;
+    lose_a_reply_with_two_tasks("-ext/epoch").await;
+}
+
+async fn lose_a_reply_with_two_tasks(existing: &str) {
     let (zk, other, path) = (connect().await, connect().await, fresh_path("single-lost"));
+    zk.ensure_path(&format!("{path}{existing}")).await.unwrap();
     let lock = SingleNodeLock::new(&zk, &path);
     drop(lock.acquire("warm up").await.unwrap());
     eventually(async || other.exists(&path).await.unwrap().is_none()).await;
@@ -98,16 +104,18 @@ async fn only_one_task_of_a_session_acquires_after_a_lost_reply() {
 }
 
 #[tokio::test]
-async fn a_lost_reply_and_a_deleted_epoch_do_not_block_the_lock() {
-    let (zk, operator, path) = (connect().await, connect().await, fresh_path("single-epoch"));
-    let lock = SingleNodeLock::new(&zk, &path);
-    lock.acquire("first").await.unwrap().release().await.unwrap();
-    let fault = drop_reply(&zk, zk.testing().close_gate("single node: create"), async || {
-        let created = operator.exists(&path).await.unwrap().is_some();
-        created && operator.delete(&format!("{path}-ext")).recursive().await.is_ok()
-    });
-    let guard = soon(async { tokio::join!(fault, lock.acquire("second")) }).await.1.unwrap();
-    guard.fenced().await.unwrap();
+async fn a_lost_reply_and_a_deleted_fence_do_not_block_the_lock() {
+    for existing in ["-ext", "-ext/epoch"] {
+        let (zk, operator, path) = (connect().await, connect().await, fresh_path("single-epoch"));
+        let lock = SingleNodeLock::new(&zk, &path);
+        zk.ensure_path(&format!("{path}{existing}")).await.unwrap();
+        let fault = drop_reply(&zk, zk.testing().close_gate("single node: create"), async || {
+            let created = operator.exists(&path).await.unwrap().is_some();
+            created && operator.delete(&format!("{path}-ext")).recursive().await.is_ok()
+        });
+        let guard = soon(async { tokio::join!(fault, lock.acquire("second")) }).await.1.unwrap();
+        guard.fenced().await.unwrap();
+    }
 }
 
 #[tokio::test]
