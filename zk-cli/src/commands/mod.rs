@@ -77,6 +77,8 @@ enum Command {
     Export(subtree::export::ExportArgs),
     /// Create a subtree from a file written by `zk export`.
     Import(subtree::import::ImportArgs),
+    /// Reset a node's sequence counter before it runs out, keeping its children and their order. IDs drawn from it will repeat.
+    Renumber(subtree::renumber::RenumberArgs),
     /// Check a Dubbo override, tag or condition rule for mistakes.
     CheckRule(rule::CheckRuleArgs),
     /// Print a completion script for a shell.
@@ -125,6 +127,7 @@ pub fn run() -> error::Result<ExitCode> {
         Command::Du(args) => subtree::report::du(&args),
         Command::Export(args) => subtree::export::run(&args),
         Command::Import(args) => subtree::import::run(&args),
+        Command::Renumber(args) => subtree::renumber::run(&args),
         Command::CheckRule(args) => rule::check(&args),
         Command::Completions { shell } => print_completions(shell),
         Command::Digest(args) => {

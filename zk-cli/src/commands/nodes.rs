@@ -198,6 +198,8 @@ async fn execute(zk: &Client, command: &NodeCommand, data: Vec<u8>) -> Result<()
                 create = create.parents(Parents::Persistent);
             }
             let created = create.await.map_err(|error| match error.is_node_exists() {
+                true if *sequential => Error::from(error)
+                    .with_hint("the parent's sequence numbers may be exhausted; see `zk renumber --help`"),
                 true => Error::from(error).with_hint("`zk set` changes its data"),
                 false => error.into(),
             })?;

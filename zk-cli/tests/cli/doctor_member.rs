@@ -7,15 +7,14 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
-use zk_proto::{Acl, Perms, Zxid};
+use zk_proto::{Acl, Perms};
 use zk_server::config::{Overrides, ServerConfig};
-use zk_server::storage::RecordHeader;
-use zk_server::tree::{Ignore, Tree};
-use zk_server::txn::{NodeKind, Txn, kind};
+use zk_server::tree::Tree;
+use zk_server::txn::NodeKind;
 use zk_server::{ReservedPort, Server};
 
 use crate::doctor::Diagnosis;
-use crate::support::Started;
+use crate::support::{Started, create_in_tree};
 
 const EXPLICIT_SETTINGS: &str =
     "4lw.commands.whitelist=*\nautopurge.purgeInterval=0\nadmin.enableServer=false\n";
@@ -63,19 +62,6 @@ impl Member {
     fn doctor(&self, args: &[&str]) -> Diagnosis {
         Diagnosis::run(&[&["--config", &self.file], args].concat())
     }
-}
-
-fn create(tree: &mut Tree, path: &str, data: &[u8], node: NodeKind, acl: Acl<'_>, parent_cversion: i32) {
-    let (zxid, kind) = (Zxid(tree.last_zxid().0 + 1), kind::CREATE);
-    let txn =
-        Txn::Create { kind, path: path.into(), data: Some(data), acl: vec![acl], node, parent_cversion };
-    tree.apply(
-        &RecordHeader { client_id: 1, cxid: 0, zxid, time_ms: 0, kind },
-        &txn,
-        None,
-        &mut Ignore,
-        None,
-    );
 }
 
 #[test]
@@ -203,7 +189,7 @@ fn the_file_is_checked_as_at_startup_and_against_the_running_server() {
 fn nodes_near_a_limit_are_found_in_files_and_through_a_session() {
     let mut tree = Tree::new(0);
     let mut add =
-        |path: &str, acl, cversion| create(&mut tree, path, b"", NodeKind::Persistent, acl, cversion);
+        |path: &str, acl, cversion| create_in_tree(&mut tree, path, b"", NodeKind::Persistent, acl, cversion);
     add("/queue", Acl::open(), 1);
     add("/queue/item", Acl::open(), 2_000_000_000);
     add("/wide", Acl::open(), 2);
@@ -230,8 +216,8 @@ fn nodes_near_a_limit_are_found_in_files_and_through_a_session() {
 #[test]
 fn data_that_the_configuration_does_not_allow_or_that_is_corrupt_is_an_error() {
     let mut tree = Tree::new(0);
-    create(&mut tree, "/large", &[0; 1_500_000], NodeKind::Persistent, Acl::open(), 1);
-    create(&mut tree, "/ttl", b"", NodeKind::Ttl(1 << 39), Acl::open(), 2);
+    create_in_tree(&mut tree, "/large", &[0; 1_500_000], NodeKind::Persistent, Acl::open(), 1);
+    create_in_tree(&mut tree, "/ttl", b"", NodeKind::Ttl(1 << 39), Acl::open(), 2);
     let member = Member::start(tree);
     let diagnosis = member.doctor(&[]);
     diagnosis.expect("data", "error", "/large holds 1500000 bytes").expect(

@@ -23,6 +23,7 @@ mod pipes;
 mod processes;
 mod released_files;
 mod remedies;
+mod renumber;
 mod rule;
 mod security;
 mod shell;

@@ -3,7 +3,11 @@
 use std::io::{BufRead, BufReader, Seek, Write};
 use std::process::{Child, Command, Output, Stdio};
 
+use zk_proto::{Acl, Zxid};
 use zk_server::Server;
+use zk_server::storage::RecordHeader;
+use zk_server::tree::{Ignore, Tree};
+use zk_server::txn::{NodeKind, Txn, kind};
 
 /// `program` without the environment variables that would give `zk` an address or credentials.
 pub fn isolated(program: &str) -> Command {
@@ -136,4 +140,25 @@ impl Drop for Started {
     fn drop(&mut self) {
         let _ = self.0.kill().and_then(|()| self.0.wait());
     }
+}
+
+/// Adds a node to a tree without a server, and sets its parent's counter.
+pub fn create_in_tree(
+    tree: &mut Tree,
+    path: &str,
+    data: &[u8],
+    node: NodeKind,
+    acl: Acl<'_>,
+    parent_cversion: i32,
+) {
+    let (zxid, kind) = (Zxid(tree.last_zxid().0 + 1), kind::CREATE);
+    let txn =
+        Txn::Create { kind, path: path.into(), data: Some(data), acl: vec![acl], node, parent_cversion };
+    tree.apply(
+        &RecordHeader { client_id: 1, cxid: 0, zxid, time_ms: 0, kind },
+        &txn,
+        None,
+        &mut Ignore,
+        None,
+    );
 }

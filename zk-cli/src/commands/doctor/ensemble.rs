@@ -22,7 +22,7 @@ const SHARED_SETTINGS: [&str; 7] = [
 /// Servers record the digest at every zxid that is a multiple of this.
 const DIGEST_INTERVAL: u64 = 128;
 /// The share of a counter's range from which it is reported.
-pub const COUNTER_WARNING_PERCENT: u64 = 90;
+const COUNTER_WARNING_PERCENT: u64 = 90;
 
 const LIST_ALL: &str = "list every member in --connect";
 
@@ -227,7 +227,7 @@ fn leader_timeout(survey: &Survey, confs: &[(&Member, &Conf)], report: &mut Repo
         report.warning(CHECK, format!("leaderTimeout differs: {}", describe(&values)), step);
     }
     let others: Vec<_> = survey.members.iter().filter(|m| m.srvr.is_serving() && !m.is_current()).collect();
-    if !others.is_empty() && confs.iter().any(|(_, conf)| value(conf).is_some()) {
+    if !others.is_empty() && confs.iter().any(|(_, conf)| value(conf).is_some_and(|ms| ms != "0")) {
         let message = format!(
             "leaderTimeout is suspended because of {}, which may ignore it; a frozen leader is replaced after syncLimit",
             list(others)

@@ -1,10 +1,9 @@
 //! Finds the nodes that are close to a limit, in a member's files or through a session.
 
-use zk_client::{Client, Stat};
+use zk_client::Client;
 use zk_server::tree::owner::{Owner, classify};
 use zk_server::tree::{ROOT, Tree};
 
-use super::ensemble::COUNTER_WARNING_PERCENT;
 use super::report::{Check, Report};
 use crate::error::Result;
 use crate::nodes::walk::{Walk, listing_bytes};
@@ -115,7 +114,9 @@ impl TreeSummary {
             match node.stat {
                 Ok(stat) => {
                     let data = stat.data_length as u64;
-                    self.add(next_sequence(&stat), node.listing_bytes, data, || node.path.clone());
+                    self.add(stat.next_sequence().unsigned_abs(), node.listing_bytes, data, || {
+                        node.path.clone()
+                    });
                 }
                 Err(_) => (first_denied, denied) = (first_denied.or(Some(node.path)), denied + 1),
             }
@@ -139,13 +140,13 @@ impl TreeSummary {
         const SEQUENCE_MAX: u64 = i32::MAX as u64;
         self.sequences.warn(
             Check::Sequences,
-            SEQUENCE_MAX * COUNTER_WARNING_PERCENT / 100,
+            SEQUENCE_MAX / 2,
             |next| {
                 format!(
-                    "the sequence counter is at {next} of {SEQUENCE_MAX}, where sequential names stop growing"
+                    "the sequence counter is at {next} of {SEQUENCE_MAX}, where sequential creates stop working"
                 )
             },
-            "stop its users, then delete and recreate the node, which resets the counter",
+            "`zk renumber PATH` restarts the counter and keeps the data, but an ID generator would repeat its IDs",
             report,
         );
         let (next, path) = self.sequences.highest();
@@ -165,9 +166,4 @@ impl TreeSummary {
         let (bytes, path) = self.listings.highest();
         report.otherwise_ok(Check::Listings, format!("the largest has {bytes} bytes, at {path}"));
     }
-}
-
-/// The number of the next sequential child. Clients see `cversion` as creates plus deletes, wrapped to 32 bits.
-fn next_sequence(stat: &Stat) -> u32 {
-    (stat.cversion as u32).wrapping_add(stat.num_children as u32) / 2
 }

@@ -4,5 +4,6 @@ mod archive;
 pub mod export;
 pub mod import;
 mod plan;
+pub mod renumber;
 pub mod report;
 mod sequence;

@@ -36,9 +36,7 @@ impl<'a> Advancer<'a> {
     /// and deletes a child repeatedly, in multis that no reader sees the inside of.
     pub async fn advance_past(&self, parent: &str, last: i32) -> Result<()> {
         let Some(stat) = self.zk.exists(parent).await? else { return Ok(()) };
-        // cversion counts creates and deletes.
-        let next = (i64::from(stat.cversion) + i64::from(stat.num_children)) / 2;
-        let missing = i64::from(last) + 1 - next;
+        let missing = i64::from(last) + 1 - i64::from(stat.next_sequence());
         if missing > ADVANCE_MAX {
             return Err(format!("that would take more than {ADVANCE_MAX} creates").into());
         }
