@@ -21,6 +21,8 @@ KINDS = ["ours"] * 3
 # Ten minutes, so that neither syncLimit nor the shutdown timeout can explain a result.
 LONG_SYNC_TICKS = 1200
 LONG_SHUTDOWN = "request_throttler.shutdownTimeout=600000"
+# Keeps a member in its role while the others are frozen.
+NO_LEADER_TIMEOUT = "leaderTimeout=0"
 PENDING_WRITES = 50
 
 
@@ -79,7 +81,7 @@ def terminate_with_pending_writes(ensemble, server):
 
 def drain(_rounds):
     """A stopping follower, and a leader that finds no successor, answer the requests that they have read."""
-    with running("drain", KINDS, LONG_SHUTDOWN, sync_ticks=LONG_SYNC_TICKS) as ensemble:
+    with running("drain", KINDS, LONG_SHUTDOWN, NO_LEADER_TIMEOUT, sync_ticks=LONG_SYNC_TICKS) as ensemble:
         for role in ("follower", "leader"):
             await_leader(ensemble)
             server = next(server for server in ensemble.servers if server.mode() == role)
@@ -102,7 +104,7 @@ def drain(_rounds):
 
 def second_signal(_rounds):
     """A second SIGTERM ends a shutdown that would otherwise wait for ten minutes."""
-    with running("second-signal", KINDS, LONG_SHUTDOWN, sync_ticks=LONG_SYNC_TICKS) as ensemble:
+    with running("second-signal", KINDS, LONG_SHUTDOWN, NO_LEADER_TIMEOUT, sync_ticks=LONG_SYNC_TICKS) as ensemble:
         leader = await_leader(ensemble)
         _session, _ = terminate_with_pending_writes(ensemble, leader)
         leader.process.terminate()

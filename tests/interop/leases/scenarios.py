@@ -95,13 +95,13 @@ def stalled_disks():
 
 
 def frozen_member():
-    """Holders leave a frozen follower in time, with either proof."""
-    for kind in ("ours", APACHE):
+    """Holders leave a frozen follower in time, with either proof. With default settings, they outlast a frozen leader."""
+    for kind, name, role in (("ours", "a follower", FOLLOWER), (APACHE, "a follower", FOLLOWER), ("ours", "the leader", LEADER)):
         with holding(kind, 30) as (ensemble, holders):
             time.sleep(holders.timeout)
-            ensemble.roles()[FOLLOWER].pause()
+            ensemble.roles()[role].pause()
             time.sleep(1.5 * holders.timeout)
-            holders.expect_held(f"a follower of {kind} froze")
+            holders.expect_held(f"{name} of {kind} froze")
 
 
 def ignored_requests(kind=APACHE):

@@ -71,9 +71,9 @@ def client(*command):
             process.kill()
 
 
-def curator(addresses, session_timeout_ms):
+def curator(addresses, session_timeout_ms, *recipe):
     return client("java", "-Xmx64m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dlog4j2.level=OFF",
-                  "-cp", os.environ["ZK_INTEROP_CLASSPATH"], "Latch", addresses, str(session_timeout_ms))
+                  "-cp", os.environ["ZK_INTEROP_CLASSPATH"], "Latch", addresses, str(session_timeout_ms), *recipe)
 
 
 def times(latch, *events):
@@ -203,6 +203,48 @@ def resume_session():
                 expect(not lost, f"Curator reports {'LOST' if lost else 'RECONNECTED'}; first outcome after {waited:.2f} s")
                 return
         raise Failed("Curator never connected to a follower")
+
+
+def stalled_curator(kinds):
+    """Curator's mutex and latch are acquired although their client reconnects while its create waits for the disks."""
+    with Machines(kinds) as ensemble, contextlib.ExitStack() as stack:
+        for member in ensemble.servers:
+            member.start()
+        until(TIMEOUT, "all members serve", lambda: all(member.mode() for member in ensemble.servers))
+        signal_file, session = Path(ensemble.directory, "contend"), ensemble[1].session()
+        session.call([wire.create("/latch"), wire.create("/mutex")])
+        contenders = {recipe: stack.enter_context(curator(ensemble.hosts(), 9000, recipe, signal_file))
+                      for recipe in ("latch", "mutex")}
+        for contender in contenders.values():
+            await_event(contender, "CONNECTED")
+        ensemble.delay_syncs(HUNG)
+        signal_file.touch()
+        time.sleep(9)
+        ensemble.delay_syncs(5)
+        time.sleep(8)
+        session = ensemble[1].session()
+        for recipe, contender in contenders.items():
+            reconnects, is_acquired = len(times(contender, "RECONNECTED")), bool(times(contender, "ACQUIRED"))
+            nodes = int.from_bytes(session.call([wire.children(f"/{recipe}")])[0][1][:4], "big")
+            expect(reconnects and is_acquired and nodes == 1 and not times(contender, "LOST"),
+                   f"{recipe}: {'acquired' if is_acquired else 'not acquired'}, {reconnects} reconnects, {nodes} nodes")
+
+
+def busy_machine():
+    """With default settings, members that share one CPU with 400 busy processes hold few elections."""
+    with serving(THREE) as ensemble, writing(ensemble.servers, rate=15) as writers, contextlib.ExitStack() as stack:
+        epoch, cpu, begin = ensemble.epoch(), str(min(os.sched_getaffinity(0))), time.monotonic()
+        hogs = [stack.enter_context(client("sh", "-c", "kill -STOP $$; while :; do :; done")) for _ in range(400)]
+        for process in hogs + [member.process for member in ensemble.servers]:
+            subprocess.run(["taskset", "--all-tasks", "--pid", "--cpu-list", cpu, str(process.pid)], check=True,
+                           stdout=subprocess.DEVNULL)
+        for hog in hogs:
+            hog.send_signal(signal.SIGCONT)
+        time.sleep(90)
+        for hog in hogs:
+            hog.kill()
+        say(f"  longest write gap: {max(writer.gap_since(begin) for writer in writers):.2f} s")
+        expect_elections(ensemble, epoch, *range(6))
 
 
 def slow_leader():
@@ -368,10 +410,13 @@ SCENARIOS = {
     "lock-hung-follower": [stalled_lock, FOLLOWER, "syncLimit=10"],
     "hung-member-is-named": [hung_member_is_named],
     "resume-session": [resume_session],
+    "stalled-curator-ensemble": [stalled_curator, THREE],
+    "stalled-curator-standalone": [stalled_curator, ["ours"]],
     "slow-leader": [slow_leader],
     "no-flapping": [no_flapping],
     "busy-disks": [busy_disks],
     "busy-links": [busy_links],
+    "busy-machine": [busy_machine],
     "handover-slow-follower": [handover, THREE, 150],
     "handover-apache-follower": [handover, [APACHE, "ours", "ours"], 500],
     "frozen-apache-observer": [frozen_leader, [*THREE, f"{APACHE} observer"]],

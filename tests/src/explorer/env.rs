@@ -22,11 +22,12 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use zk_client::{Client, SessionId};
 use zk_proto::{Stat, Zxid};
+use zk_recipes::RecipeError;
 
 use super::cancellation::Cancellation;
 use super::models::Model;
 use super::plan::Plan;
-use super::transport::{ConnectBehavior, Connections, SimConnector};
+use super::transport::{ANY_SERVER, ConnectBehavior, Connections, SimConnector};
 use crate::sim::{Micros, Simulation, Tracing};
 
 /// The phases of a run, in order.
@@ -75,9 +76,20 @@ pub struct Process {
     pub id: usize,
     /// The client that the process's actors share.
     pub client: Client,
-    /// Whether the process has crashed.
+    /// Whether the process has crashed or exited.
     pub crashed: Cell<bool>,
+    /// Whether the process has begun to close its client.
+    pub is_closing: Cell<bool>,
+    /// Whether its client is in a bulk transfer.
+    pub(super) is_transferring: Cell<bool>,
     actors: RefCell<Vec<(Rc<ActorStats>, JoinHandle<()>)>>,
+}
+
+impl Process {
+    /// Whether the process is gone, but its client is still running.
+    pub(super) fn has_stranded_client(&self) -> bool {
+        self.crashed.get() && !self.is_closing.get()
+    }
 }
 
 /// An actor's status and progress, for failure messages and liveness checks.
@@ -238,14 +250,17 @@ impl Env {
         let mut rng = self.rng.borrow_mut().fork();
         let servers: Vec<String> =
             (0..self.plan.servers.servers()).map(|server| format!("s{server}:1")).collect();
-        let client = Client::connect(&servers.join(","))
-            .connector(SimConnector { process: id, connections: self.connections.clone() })
+        let names =
+            if self.plan.circumstances.has_one_name { ANY_SERVER.to_owned() } else { servers.join(",") };
+        let client = Client::connect(&names)
+            .connector(SimConnector::new(id, self.connections.clone(), servers.len(), self.plan.seed))
             .session_timeout(Duration::from_millis(self.plan.session_timeout_ms))
             .seed(rng.u64(..))
             .lazy()
             .expect("the connection string is valid");
         self.trace(|| format!("p{id} starts"));
-        let process = Rc::new(Process { id, client, crashed: Cell::new(false), actors: RefCell::default() });
+        let (crashed, is_closing, is_transferring, actors) = Default::default();
+        let process = Rc::new(Process { id, client, crashed, is_closing, is_transferring, actors });
         self.processes.borrow_mut().push(process.clone());
         for role in 0..model.actors_per_process() {
             let stats = Rc::new(ActorStats::default());
@@ -259,6 +274,20 @@ impl Env {
             let task = tokio::task::spawn_local(model.clone().run_actor(actor));
             process.actors.borrow_mut().push((stats, task));
         }
+        if self.plan.circumstances.link_bytes_per_s.is_some() {
+            tokio::task::spawn_local(super::bulk::run(self.clone(), process.clone(), rng.fork()));
+        }
+    }
+
+    /// Closes a process's client while its actors go on. The process exits when the client has closed.
+    pub(super) fn close(self: &Rc<Self>, process: &Rc<Process>) {
+        self.trace(|| format!("p{} closes its client", process.id));
+        process.is_closing.set(true);
+        let (env, process) = (self.clone(), process.clone());
+        tokio::task::spawn_local(async move {
+            let _ = process.client.clone().close().await;
+            env.crash(&process);
+        });
     }
 
     /// Crashes a process: aborts its actors and prevents its client from reconnecting.
@@ -346,9 +375,28 @@ impl Actor {
         *self.stats.status.borrow_mut() = status;
     }
 
-    /// Reports a violated invariant, prefixed with the actor's name.
+    /// Reports a violated invariant, prefixed with the actor's name. Any call of a closing client may fail, so only
+    /// the model's checks apply to such an actor.
     pub fn violation(&self, text: String) {
-        self.env.violation(format!("{}: {text}", self.name()));
+        if !self.process.is_closing.get() {
+            self.env.violation(format!("{}: {text}", self.name()));
+        }
+    }
+
+    /// Whether its session may have expired for lack of a server. A release then no longer waits for one.
+    pub fn is_cut_off(&self) -> bool {
+        matches!(self.client().state(), zk_client::SessionState::Expired { confirmed: false, .. })
+    }
+
+    /// Whether `error` is the right outcome in a directory that is stuck at its last sequence number. That counts as
+    /// progress.
+    pub fn accepts_exhaustion(&self, error: &RecipeError) -> bool {
+        let is_expected = matches!(error, RecipeError::SequenceExhausted(_))
+            && self.env.plan.circumstances.is_directory_stuck();
+        if is_expected {
+            self.record_success();
+        }
+        is_expected
     }
 
     /// Records progress. Every actor must do so at least once after the faults have stopped.

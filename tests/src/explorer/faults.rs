@@ -12,7 +12,9 @@ use zk_proto::jute::Writer;
 use zk_proto::{ConnectRequest, OpCode, Request, RequestHeader, SessionId, Zxid};
 use zk_server::tree::{NodeIdx, Tree};
 
+use super::circumstances::Directory;
 use super::env::{Env, Phase, Process};
+use super::freeze::Freeze;
 use super::gate_faults::GateFaults;
 use super::isolation::Isolation;
 use super::models::Model;
@@ -34,6 +36,8 @@ pub(super) enum FaultKind {
     Delete,
     Gate,
     Isolate,
+    Close,
+    Freeze,
 }
 
 /// Schedules faults, injects them, and undoes the temporary ones.
@@ -49,6 +53,7 @@ pub(super) struct FaultInjector {
     operator: Operator,
     gate_faults: GateFaults,
     isolation: Isolation,
+    freeze: Freeze,
     /// The number of faults injected so far.
     pub count: u64,
 }
@@ -67,6 +72,7 @@ impl FaultInjector {
             operator: Operator::default(),
             gate_faults: GateFaults::default(),
             isolation: Isolation::default(),
+            freeze: Freeze::default(),
             count: 0,
         }
     }
@@ -81,6 +87,7 @@ impl FaultInjector {
             .chain(self.restart_at.iter().copied())
             .chain(gate_faults)
             .chain(self.isolation.next_due())
+            .chain(self.freeze.next_due())
             .min()
     }
 
@@ -99,6 +106,7 @@ impl FaultInjector {
             env.start_process(model);
         }
         self.isolation.poll(&env, now);
+        self.freeze.poll(&env, now);
         self.operator.poll(&env, network).map_err(|violation| violation.0)?;
         if env.phase() > Phase::Faulty {
             return Ok(());
@@ -110,7 +118,7 @@ impl FaultInjector {
             return Ok(());
         }
         let faults = &env.plan.faults;
-        if faults.total() == 0.0 {
+        if faults.total() == 0.0 || now > env.plan.faulty_us {
             self.next = Micros::MAX;
             return Ok(());
         }
@@ -125,6 +133,8 @@ impl FaultInjector {
             (faults.delete, FaultKind::Delete),
             (faults.gate, FaultKind::Gate),
             (faults.isolate, FaultKind::Isolate),
+            (faults.close, FaultKind::Close),
+            (faults.freeze, FaultKind::Freeze),
         ];
         // Choose a kind with a probability proportional to its rate.
         let mut weight_left = self.rng.f64() * faults.total();
@@ -229,6 +239,15 @@ impl FaultInjector {
                     env.sim.borrow_mut().expire_session(session).map_err(|violation| violation.0)?;
                 }
             }
+            FaultKind::Close if process.is_closing.get() => {}
+            FaultKind::Close => {
+                env.close(process);
+                // The reply may be late.
+                let to_client_until = now + self.rng.u64(0..timeout) * u64::from(self.rng.bool());
+                network.partition(process.id, Partition { to_server_until: 0, to_client_until });
+                self.restart_at.push(now + self.rng.u64(0..2 * timeout));
+            }
+            FaultKind::Freeze => self.freeze.begin(&env, now, &mut self.rng),
             FaultKind::Gate => self.gate_faults.close_random_gate(&env, process, now, &mut self.rng),
             FaultKind::Isolate => {
                 self.isolation.begin(&env, now, &mut self.rng).map_err(|violation| violation.0)?
@@ -236,6 +255,9 @@ impl FaultInjector {
             FaultKind::Delete => {
                 let mut nodes =
                     env.sim.borrow().with_newest_tree(|tree| model.deletable_nodes(tree)).unwrap_or_default();
+                if env.plan.circumstances.directory != Directory::Open {
+                    nodes.retain(|node| env.plan.servers.preset.iter().all(|(preset, _)| preset != node));
+                }
                 nodes.sort();
                 if let Some(mut node) = self.rng.choice(&nodes).cloned() {
                     // Prefer the parent half of the time. A uniform choice would rarely hit the directory,
@@ -263,6 +285,7 @@ impl FaultInjector {
     pub fn heal(&mut self, network: &mut Network) -> Result<(), String> {
         let env = self.env.clone();
         self.isolation.poll(&env, Micros::MAX);
+        self.freeze.poll(&env, Micros::MAX);
         env.sim.borrow_mut().heal_servers();
         self.operator.pending_deletions.clear();
         self.gate_faults = GateFaults::default();
@@ -336,7 +359,7 @@ impl Operator {
                 read_only: Some(false),
             }
             .encode(&mut connect_request);
-            sim.send_connect_request(link, &connect_request, 1000)?;
+            sim.send_connect_request(link, &connect_request, 1000, i32::MAX)?;
             (self.link, self.ready) = (Some(link), false);
             return Ok(());
         };

@@ -5,7 +5,8 @@
 //! - fencing tokens increase from one exclusive holder to the next;
 //! - fenced writes commit in token order;
 //! - no server expires the session of a holder whose lease is valid;
-//! - a holder whose node is gone notices within the session timeout.
+//! - a holder whose node is gone notices within the session timeout;
+//! - no hold is lost while a quorum works and is reachable.
 //!
 //! The *operator* is the explorer's simulated administrator, who deletes nodes and expires sessions as faults.
 
@@ -16,7 +17,7 @@ use std::rc::{Rc, Weak};
 
 use zk_client::{Error, MultiResult};
 use zk_proto::{SessionId, Zxid};
-use zk_recipes::Held;
+use zk_recipes::{Held, LossReason};
 
 use super::env::{Actor, Env};
 use crate::sim::{Micros, SECOND};
@@ -99,6 +100,15 @@ impl HolderChecker {
                 ));
             }
             *highest = Some((token, name.clone()));
+        }
+        if actor.env.plan.circumstances.is_survivable {
+            let (env, name, lost) = (actor.env.clone(), name.clone(), guard.lost());
+            tokio::task::spawn_local(async move {
+                let reason = lost.await;
+                if !matches!(reason, LossReason::Released | LossReason::Suspended) {
+                    env.violation(format!("{name} lost its hold although a quorum was reachable: {reason}"));
+                }
+            });
         }
         let owner = actor.env.stat(&path).flatten().map(|stat| SessionId(stat.ephemeral_owner));
         let owner = owner.filter(|&owner| owner == actor.client().session_id() && owner != SessionId::NONE);

@@ -21,12 +21,15 @@
 //! | module | purpose |
 //! |---|---|
 //! | `plan` | the parameters of a run, derived from its seed |
+//! | `circumstances` | the unusual settings, links and directories of a run |
+//! | `bulk` | large reads and writes beside the recipe |
 //! | `env` | the state shared by a run; processes and actors |
 //! | `transport` | in-memory byte streams for the production client |
 //! | `network` | carries frames between clients and servers, with delays and broken connections |
 //! | `faults` | schedules and injects client faults; the operator |
 //! | `gate_faults` | pauses a recipe at a named await point and injects a fault there |
 //! | `isolation` | cuts a server off from the other servers, while its clients still reach it |
+//! | `freeze` | freezes one server at a time |
 //! | `cancellation` | drops futures before they complete |
 //! | `panics` | turns a panic in any task into a failure |
 //! | `holder_checker` | checks mutual exclusion and fencing |
@@ -37,9 +40,12 @@
 //! alias in `.cargo/config.toml` sets. In other builds a seed still determines faults and delays, but runs may
 //! differ. The random branch order of `select!` is useful: it exposes code that depends on one order.
 
+mod bulk;
 mod cancellation;
+mod circumstances;
 mod env;
 mod faults;
+mod freeze;
 mod gate_faults;
 pub mod holder_checker;
 mod isolation;
@@ -51,11 +57,12 @@ mod transport;
 
 use std::rc::Rc;
 
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::LocalSet;
 use tokio::time::sleep_until;
 
 use crate::sim::{Micros, Tracing};
+pub use circumstances::{Circumstances, Directory};
 pub use env::{Actor, Env, Phase, Process};
 use faults::FaultInjector;
 use models::Model;
@@ -145,6 +152,12 @@ impl EventLoop {
         }
         let faulty_until = env.plan.faulty_us;
         self.advance(faulty_until, |_| false).await?;
+        // A client's requests wait behind its transfer, so the time limits of the healthy phase cannot apply before.
+        let are_idle = |env: &Env| env.live_processes().iter().all(|process| !process.is_transferring.get());
+        if !are_idle(&env) && !self.advance(faulty_until + 5 * env.plan.liveness_timeout_us, are_idle).await?
+        {
+            return Err("a bulk transfer does not finish".to_owned());
+        }
         self.faults.heal(&mut self.network)?;
         env.set_phase(Phase::Healthy);
         let healthy_until = env.now_us() + env.plan.healthy_us;
@@ -194,6 +207,7 @@ impl EventLoop {
                 return Err(text);
             }
             self.model.check(&env)?;
+            check_private_directory(&*self.model, &env)?;
             if done(&env) {
                 return Ok(true);
             }
@@ -211,8 +225,27 @@ impl EventLoop {
     }
 }
 
-/// Checks that no watches, background deletions or recipe nodes are left over.
+/// Checks that a directory with its own ACL never has another.
+fn check_private_directory(model: &dyn Model, env: &Env) -> Result<(), String> {
+    if env.plan.circumstances.directory != Directory::Private {
+        return Ok(());
+    }
+    let acl = env.sim.borrow().with_newest_tree(|tree| Some(tree.acl(tree.find(model.root())?).to_vec()));
+    match acl {
+        Some(acl) if acl != Some(circumstances::private_acl()) => {
+            Err(format!("{} has lost its private ACL, and has {acl:?}", model.root()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks that no tasks, watches, background deletions or recipe nodes are left over.
 fn check_cleanup(model: &dyn Model, env: &Env) -> Result<(), String> {
+    // Each client has one task. The recipes of a crashed process wait for a server for ever.
+    let (tasks, live) = (Handle::current().metrics().num_alive_tasks(), env.live_processes().len());
+    if tasks > live && !env.processes.borrow().iter().any(|process| process.has_stranded_client()) {
+        return Err(format!("{} tasks are left over", tasks - live));
+    }
     for process in env.live_processes() {
         let (watches, backlog) =
             (process.client.testing().server_watches(), process.client.testing().cleanup_backlog());

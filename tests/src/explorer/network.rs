@@ -21,7 +21,7 @@ use zk_proto::{EventType, OpCode, Reader, ReplyHeader, RequestHeader, WatcherEve
 use super::env::{Env, Phase};
 use super::transport::Conn;
 use crate::sim::external_client::{ExternalLink, FromServer};
-use crate::sim::{Micros, Violation};
+use crate::sim::{Micros, SECOND, Violation};
 
 /// The times until which a process's traffic is held back, in each direction.
 #[derive(Debug, Clone, Copy, Default)]
@@ -43,6 +43,8 @@ struct Link {
     delivers_replies: bool,
     /// The arrival time of the last message to the client. Later messages must not overtake it.
     last_arrival: Micros,
+    /// Until when a narrow link is busy with earlier requests, and with earlier replies.
+    busy_until: [Micros; 2],
 }
 
 /// Something that is scheduled to arrive at a client.
@@ -78,6 +80,22 @@ fn latency(env: &Env) -> Micros {
     let mut rng = env.rng.borrow_mut();
     // Mostly fast, sometimes slow.
     low + ((high - low) as f64 * rng.f64().powi(3)) as Micros
+}
+
+/// Occupies one direction of a link with a message, and returns how long it takes until the message has crossed.
+fn transfer(env: &Env, busy_until: &mut Micros, now: Micros, bytes: usize) -> Micros {
+    let rate = env.plan.circumstances.link_bytes_per_s.filter(|_| env.phase() == Phase::Faulty);
+    *busy_until = now.max(*busy_until) + rate.map_or(0, |rate| bytes as u64 * SECOND / rate);
+    *busy_until - now
+}
+
+/// Draws the `maxSessionTimeout` of the server that receives a connect request.
+fn timeout_max_ms(env: &Env) -> i32 {
+    let requested = env.plan.session_timeout_ms as i32;
+    match env.plan.circumstances.has_unequal_timeouts && env.phase() == Phase::Faulty {
+        true => requested >> env.rng.borrow_mut().u8(0..3),
+        false => requested,
+    }
 }
 
 impl Network {
@@ -170,6 +188,7 @@ impl Network {
                 delivers_requests: true,
                 delivers_replies: true,
                 last_arrival: 0,
+                busy_until: [0; 2],
             }
         });
         let held_for =
@@ -183,9 +202,9 @@ impl Network {
             if !link.delivers_requests {
                 continue;
             }
-            let delay = latency(env).max(held_for);
+            let delay = (latency(env) + transfer(env, &mut link.busy_until[0], now, length)).max(held_for);
             if !std::mem::replace(&mut link.handshake_sent, true) {
-                sim.send_connect_request(link.server_link, &frame, delay)?;
+                sim.send_connect_request(link.server_link, &frame, delay, timeout_max_ms(env))?;
                 continue;
             }
             let header = RequestHeader::decode(&mut Reader::new(&frame));
@@ -248,7 +267,9 @@ impl Network {
                 continue;
             }
             let held_until = self.partitions.get(&link.process).map_or(0, |s| s.to_client_until);
-            link.last_arrival = (now + latency(env)).max(held_until).max(link.last_arrival);
+            let bytes = if let FromServer::Frames(bytes) = &message { bytes.len() } else { 0 };
+            let delay = latency(env) + transfer(env, &mut link.busy_until[1], now, bytes);
+            link.last_arrival = (now + delay).max(held_until).max(link.last_arrival);
             let at = link.last_arrival;
             let delivery = match message {
                 FromServer::Frames(bytes) => Delivery::Bytes(bytes),

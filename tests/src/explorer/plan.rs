@@ -7,6 +7,7 @@
 
 use fastrand::Rng;
 
+use super::circumstances::{self, Circumstances};
 use super::models::Recipe;
 use crate::sim::{Faults as ServerFaults, Micros, Params, SECOND};
 
@@ -35,6 +36,10 @@ pub struct FaultRates {
     pub gate: f64,
     /// A server is cut off from the other servers, but not from its clients.
     pub isolate: f64,
+    /// A process closes its client while its recipes are in use, and a new process replaces it.
+    pub close: f64,
+    /// A server freezes, while the others work.
+    pub freeze: f64,
 }
 
 impl FaultRates {
@@ -58,6 +63,9 @@ impl FaultRates {
             // Drawn last, in `Plan::from_seed`.
             gate: 0.0,
             isolate: 0.0,
+            // Drawn with the circumstances.
+            close: 0.0,
+            freeze: 0.0,
         }
     }
 
@@ -71,6 +79,8 @@ impl FaultRates {
             + self.delete
             + self.gate
             + self.isolate
+            + self.close
+            + self.freeze
     }
 }
 
@@ -101,6 +111,8 @@ pub struct Plan {
     /// The servers, by index, that ignore requests for a session confirmation, as Apache's do. Their clients prove
     /// their leases by writes.
     pub plain_servers: Vec<usize>,
+    /// What else is unusual about the run.
+    pub circumstances: Circumstances,
     /// The configuration and fault rates of the simulated servers.
     pub servers: Params,
 }
@@ -121,6 +133,7 @@ impl Plan {
             faults: FaultRates::default(),
             exhaust_sequence: false,
             plain_servers: Vec::new(),
+            circumstances: Circumstances::default(),
             servers: Params {
                 voters: 1,
                 clients: 0,
@@ -136,7 +149,9 @@ impl Plan {
 
     /// Whether neither the clients nor the servers suffer faults.
     pub fn is_fault_free(&self) -> bool {
-        self.faults == FaultRates::default() && !self.servers.faults.any()
+        self.faults == FaultRates::default()
+            && !self.servers.faults.any()
+            && self.circumstances == Circumstances::default()
     }
 
     /// Derives a plan from a seed. Every 16th seed is free of faults.
@@ -193,17 +208,15 @@ impl Plan {
         if rng.bool() {
             plan.plain_servers = (0..voters).filter(|_| rng.u8(0..3) > 0).collect();
         }
-        if voters > 1 && relies_on_leases(recipe) && rng.u8(0..4) > 0 {
+        if voters > 1 && recipe.relies_on_leases() && rng.u8(0..4) > 0 {
             plan.faults.isolate = 20.0;
             // Long enough for an isolated server to outlast the sessions of its clients.
             plan.servers.sync_limit = 25;
         }
+        let mut plan = circumstances::draw(plan);
+        if plan.circumstances.link_bytes_per_s.is_some() {
+            plan.servers.preset.push((super::bulk::PATH.to_owned(), 0));
+        }
         plan
     }
-}
-
-/// Whether the recipe's model checks that holders exclude each other.
-fn relies_on_leases(recipe: Recipe) -> bool {
-    use Recipe::{Election, Latch, Lock, LockOptions, Multi, Mutex, Rw, Semaphore, Single};
-    matches!(recipe, Lock | LockOptions | Latch | Election | Rw | Single | Semaphore | Mutex | Multi)
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::BytesMut;
+use fastrand::Rng;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
@@ -131,17 +132,42 @@ impl Connections {
     }
 }
 
+/// The host name that leads to any server, as that of a load balancer does.
+pub(super) const ANY_SERVER: &str = "any";
+
 /// Connects one process to the simulated servers, whose host names are `s0`, `s1` and so on.
 pub(super) struct SimConnector {
-    pub process: usize,
-    pub connections: Arc<Connections>,
+    process: usize,
+    connections: Arc<Connections>,
+    servers: usize,
+    /// The servers that [`ANY_SERVER`] leads to next, and the source of their order. Each round has every server
+    /// twice, so one is chosen at most four times in a row.
+    balancer: Mutex<(Vec<usize>, Rng)>,
+}
+
+impl SimConnector {
+    pub fn new(process: usize, connections: Arc<Connections>, servers: usize, seed: u64) -> Self {
+        let balancer = Mutex::new((Vec::new(), Rng::with_seed(seed ^ (process as u64) << 32)));
+        SimConnector { process, connections, servers, balancer }
+    }
+
+    fn resolve(&self, name: &str) -> Option<usize> {
+        if name != ANY_SERVER {
+            return name.strip_prefix('s')?.parse().ok();
+        }
+        let (round, rng) = &mut *self.balancer.lock();
+        if round.is_empty() {
+            round.extend((0..self.servers).chain(0..self.servers));
+            rng.shuffle(round);
+        }
+        round.pop()
+    }
 }
 
 #[async_trait]
 impl Connector for SimConnector {
     async fn connect(&self, host: &Host, _: Duration) -> io::Result<Box<dyn Transport>> {
-        let server = host.name.strip_prefix('s').and_then(|server| server.parse().ok());
-        let server = server.ok_or(io::ErrorKind::NotFound)?;
+        let server = self.resolve(&host.name).ok_or(io::ErrorKind::NotFound)?;
         let behavior =
             self.connections.state.lock().connect_behaviors.get(&self.process).copied().unwrap_or_default();
         match behavior {

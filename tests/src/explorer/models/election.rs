@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use zk_recipes::{LeaderCtx, LeaderElection, OnSuspend, RecipeError, Requeue};
 
 use super::super::holder_checker::{HoldMode, HolderChecker};
+use super::holder::hold_max_ms;
 use super::{Actor, ActorFuture, Env, Model, NEAR_SEQUENCE_LIMIT, Plan, check_no_herd_effect};
 
 const PATH: &str = "/election";
@@ -64,6 +65,7 @@ impl ElectionModel {
         match result {
             None | Some(Ok(())) => {}
             Some(Err(RecipeError::Lost(_))) if requeue == Requeue::Never => {}
+            Some(Err(error)) if actor.accepts_exhaustion(&error) => {}
             Some(Err(RecipeError::SequenceExhausted(_))) if self.exhaust_sequence => {}
             Some(Err(error)) if requeue == Requeue::Never && error.is_session_expired() => {}
             Some(Err(RecipeError::NodeDeleted)) if requeue == Requeue::Never => {}
@@ -77,7 +79,7 @@ impl ElectionModel {
         actor.record_success();
         actor.set_status("leading");
         for _ in 0..actor.random_below(4) {
-            sleep(actor.random_duration(2000)).await;
+            sleep(actor.random_duration(hold_max_ms(actor))).await;
             self.holders.fenced_write(actor, &*ctx, DATA).await;
         }
         // A handover delays every candidate ahead of the target, so resign and hand over only while faults are

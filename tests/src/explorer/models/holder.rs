@@ -201,7 +201,7 @@ impl Contender<'_> {
         let (path, was_held) = (guard.path().to_owned(), guard.is_held());
         match actor.maybe_cancel(guard.release()).await {
             // Once `release` has returned, the next waiter must be able to acquire.
-            Some(Ok(())) if was_held && actor.env.certainly_exists(&path) => {
+            Some(Ok(())) if was_held && !actor.is_cut_off() && actor.env.certainly_exists(&path) => {
                 actor.violation(format!("released, but {path} still exists"));
             }
             None | Some(Ok(())) => {}
@@ -239,6 +239,7 @@ pub(super) async fn check_acquire_error(
 ) {
     actor.trace(|| format!("failed: {error}"));
     match error {
+        error if actor.accepts_exhaustion(&error) => {}
         RecipeError::SequenceExhausted(_) if exhaust_sequence => {}
         RecipeError::NodeDeleted if actor.env.has_operator_faults() => {}
         RecipeError::Client(error) if error.is_retryable() && !waits => {}
@@ -254,6 +255,14 @@ pub(super) fn should_ignore_loss(actor: &Actor) -> bool {
     !actor.is_healthy() && actor.chance(0.3)
 }
 
+/// The longest time between two writes of a holder. A wrong or lost lease, or a deletion that goes unnoticed, shows only
+/// if the hold outlasts the session.
+pub(super) fn hold_max_ms(actor: &Actor) -> u64 {
+    let Plan { faults, servers, session_timeout_ms, .. } = &actor.env.plan;
+    let is_long = faults.isolate + faults.freeze > 0.0 || servers.watch_bytes_per_session.is_some();
+    if is_long && !actor.is_healthy() { 2 * session_timeout_ms } else { 2000 }
+}
+
 /// Holds a guard for a random time. Returns false as soon as the guard reports its loss, unless `ignore_loss` is
 /// set, in which case the holder also tends to wait longer.
 pub(super) async fn hold_briefly(
@@ -262,9 +271,7 @@ pub(super) async fn hold_briefly(
     is_held: impl Fn() -> bool,
     ignore_loss: bool,
 ) -> bool {
-    // A wrong lease from an isolated server shows only if the hold outlasts the session.
-    let is_long = ignore_loss || !actor.is_healthy() && actor.env.plan.faults.isolate > 0.0;
-    let hold_time = sleep(actor.random_duration(if is_long { 8000 } else { 2000 }));
+    let hold_time = sleep(actor.random_duration(if ignore_loss { 8000 } else { hold_max_ms(actor) }));
     tokio::select! {
         biased;
         reason = lost, if !ignore_loss => {

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use zk_recipes::{Held, LeaderLatch, LeaderTerm, LossReason, OnSuspend};
 
 use super::super::holder_checker::{HoldMode, HolderChecker};
+use super::holder::hold_max_ms;
 use super::{Actor, ActorFuture, Env, Model, NEAR_SEQUENCE_LIMIT, Plan, check_no_herd_effect};
 
 const PATH: &str = "/latch";
@@ -48,7 +49,8 @@ impl LatchModel {
             Some(Ok(latch)) => latch,
             Some(Err(error)) => {
                 actor.trace(|| format!("could not join: {error}"));
-                if !error.is_session_expired() && !self.exhaust_sequence {
+                if !actor.accepts_exhaustion(&error) && !error.is_session_expired() && !self.exhaust_sequence
+                {
                     actor.violation(format!("start failed: {error}"));
                 }
                 return sleep(Duration::from_millis(100)).await;
@@ -65,6 +67,7 @@ impl LatchModel {
             match term {
                 None => continue,
                 Some(Ok(term)) => self.lead(actor, term).await,
+                Some(Err(error)) if actor.accepts_exhaustion(&error) => break,
                 Some(Err(error)) => return actor.violation(format!("leadership failed: {error}")),
             }
         }
@@ -74,7 +77,7 @@ impl LatchModel {
             return;
         }
         actor.set_status("closing the latch");
-        if actor.maybe_cancel(latch.close()).await.is_some() {
+        if actor.maybe_cancel(latch.close()).await.is_some() && !actor.is_cut_off() {
             // After `close`, no node with this latch's ID may exist.
             for node in actor.env.children(PATH).unwrap_or_default() {
                 let is_own_node = actor.env.data(&node).as_deref() == Some(id.as_bytes());
@@ -91,7 +94,7 @@ impl LatchModel {
         actor.record_success();
         actor.set_status("leading");
         for _ in 0..actor.random_below(4) {
-            let hold_time = sleep(actor.random_duration(2000));
+            let hold_time = sleep(actor.random_duration(hold_max_ms(actor)));
             tokio::select! {
                 biased;
                 reason = term.lost() => {

@@ -15,6 +15,7 @@ mod dubbo;
 mod election;
 mod event_bus;
 mod fifo_queue;
+mod fresh_paths;
 mod gates;
 mod group;
 mod heartbeat;
@@ -110,9 +111,12 @@ pub trait Model {
     }
 }
 
-/// Fails if any node exists under `path`.
+/// Fails if any node exists under `path`, except a [nested directory](super::Directory::Nested).
 pub(super) fn check_no_descendants(env: &Env, path: &str) -> Result<(), String> {
-    match env.sim.borrow().with_newest_tree(|tree| descendants(tree, path)) {
+    let nested = format!("{path}/nested");
+    let others =
+        |tree: &Tree| Vec::from_iter(descendants(tree, path).into_iter().filter(|node| *node != nested));
+    match env.sim.borrow().with_newest_tree(others) {
         None => Err("no server is available".to_owned()),
         Some(leftover) if leftover.is_empty() => Ok(()),
         Some(leftover) => Err(format!("leftover nodes: {}", leftover.join(", "))),
@@ -264,6 +268,8 @@ recipes! {
     Progress "progress" progress::ProgressModel,
     /// Every recipe, in a directory whose ACL denies the access that it needs.
     Refused "refused" access_denied::AccessDeniedModel,
+    /// Locks, semaphores and counts that each have a path of their own.
+    Fresh "fresh" fresh_paths::FreshPathsModel,
     /// Holders that stall while working under a lock, a term or a claim.
     Stalled "stalled" stalled::StalledModel,
 }

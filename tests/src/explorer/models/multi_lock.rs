@@ -151,7 +151,7 @@ impl MultiLockModel {
         let held = guard.is_held();
         match actor.maybe_cancel(guard.release()).await {
             None => {}
-            Some(Ok(())) if !held => {}
+            Some(Ok(())) if !held || actor.is_cut_off() => {}
             Some(Ok(())) => {
                 if let Some(path) = nodes.iter().find(|path| actor.env.certainly_exists(path)) {
                     actor.violation(format!("released, but {path} still exists"));

@@ -95,6 +95,7 @@ impl PersistentNodeModel {
         // Ephemeral mode is exempt, because its path is reused.
         if let (Some(Ok(())), Some(path)) = (&closed, &path)
             && mode != PersistentNodeMode::Ephemeral
+            && (mode == PersistentNodeMode::Persistent || !actor.is_cut_off())
             && actor.env.certainly_exists(path)
         {
             actor.violation(format!("closed, but {path} still exists"));

@@ -16,10 +16,14 @@ use super::holder::{check_acquire_error, should_ignore_loss};
 use super::{Actor, ActorFuture, Env, Model, Plan};
 
 const PATH: &str = "/master";
+const FENCES: &str = "/master-ext";
+const EPOCH: &str = "/master-ext/epoch";
 const DATA: &str = "/data";
 
 pub(super) struct SingleNodeLockModel {
     holders: HolderChecker,
+    /// Whether the epoch appears during the run, as it does when a release before 0.1.3 contends.
+    gets_epoch: bool,
 }
 
 impl SingleNodeLockModel {
@@ -27,11 +31,14 @@ impl SingleNodeLockModel {
         vec![(DATA.to_owned(), 0)]
     }
 
-    pub fn new(_plan: &Plan) -> Self {
-        SingleNodeLockModel { holders: HolderChecker::default() }
+    pub fn new(plan: &Plan) -> Self {
+        SingleNodeLockModel { holders: HolderChecker::default(), gets_epoch: plan.seed % 3 == 1 }
     }
 
     async fn run_once(&self, actor: &Actor) {
+        if self.gets_epoch && actor.chance(0.1) {
+            let _ = actor.client().ensure_path(EPOCH).await;
+        }
         let lock = SingleNodeLock::new(actor.client(), PATH);
         let (cancellation, waits) = (actor.cancellation(), actor.chance(0.8));
         actor.set_status(format!("acquiring (blocking: {waits}, cancellation: {cancellation:?})"));
@@ -101,6 +108,10 @@ impl Model for SingleNodeLockModel {
 
     fn check_cleanup(&self, env: &Env) -> Result<(), String> {
         // `exists` is also true while no server is available, which makes the explorer check again later.
-        if env.exists(PATH) { Err(format!("{PATH} still exists")) } else { Ok(()) }
+        let marker = env.children(FENCES).unwrap_or_default().into_iter().find(|path| path != EPOCH);
+        match env.exists(PATH).then(|| PATH.to_owned()).or(marker) {
+            Some(path) => Err(format!("{path} still exists")),
+            None => Ok(()),
+        }
     }
 }
