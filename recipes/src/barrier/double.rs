@@ -176,9 +176,21 @@ impl BarrierGuard {
                 }
             };
             if is_done? {
-                return Ok(());
+                // Without a server, the next round cleans up, as after a crash.
+                return self.holding.conclude(self.close_round()).await.unwrap_or(Ok(()));
             }
         }
+    }
+
+    async fn close_round(&self) -> Result<()> {
+        self.client.gate("barrier.over").await;
+        while let Err(error) = self.round.close(&self.client, self.ready).await {
+            match recover(&self.client, error).await {
+                Err(error) if error.is_session_expired() => break,
+                recovered => recovered?,
+            }
+        }
+        Ok(())
     }
 
     /// Checks the barrier once, and waits for a change. Returns whether all members have left. Cancel safe.
@@ -214,8 +226,6 @@ impl BarrierGuard {
                 // Another member may have arrived in the meantime.
                 return Ok(Check::Again);
             }
-            // Without a server, the next round cleans up, as after a crash.
-            self.holding.conclude(self.round.close(&self.client, self.ready)).await.transpose()?;
             return Ok(Check::Done(()));
         };
         let watched = if *place == Place::Inside && own < lowest.as_str() {

@@ -176,17 +176,26 @@ async fn a_member_that_has_left_a_barrier_goes_on_waiting_without_a_server() {
 
 #[tokio::test]
 async fn the_last_member_of_a_barrier_does_not_wait_for_a_server_indefinitely() {
+    let left = leave_and_lose_the_server("barrier.last").await;
+    assert!(matches!(left, Err(RecipeError::Lost(_))), "{left:?}");
+}
+
+#[tokio::test]
+async fn a_barrier_that_all_have_left_needs_no_server() {
+    leave_and_lose_the_server("barrier.over").await.unwrap();
+}
+
+async fn leave_and_lose_the_server(gate: &'static str) -> Result<(), RecipeError> {
     let zk = connect().await;
     let member = DoubleBarrier::new(&zk, &fresh_path("last-member"), 1).enter().await.unwrap();
-    let gate = zk.testing().close_gate("barrier.last");
+    let gate = zk.testing().close_gate(gate);
     let leaving = tokio::spawn(member.leave());
     soon(gate.reached(1)).await;
     zk.testing().pause_dialing(true);
     zk.testing().kill_connection();
     drop(gate);
     tokio::time::pause();
-    let left = within(3 * SESSION_TIMEOUT, leaving).await;
-    assert!(matches!(left, Ok(Err(RecipeError::Lost(_)))), "{left:?}");
+    within(3 * SESSION_TIMEOUT, leaving).await.unwrap()
 }
 
 #[tokio::test]
