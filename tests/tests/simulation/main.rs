@@ -24,7 +24,8 @@ use zk_tests::sim::{Faults, Params, ReplyCounts, Report, SECOND, Tracing, run, r
 
 /// Seeds that once found a bug. A seed's schedule changes with the simulator, so each bug also has a test of
 /// its own next to the fixed code.
-const REGRESSIONS: [(u64, &str); 13] = [
+const REGRESSIONS: [(u64, &str); 14] = [
+    (75, "two winners of elections kept deposing each other before a distant voter had settled"),
     (12, "a sync reply had a newer zxid than the write that followed it"),
     (30, "the same, on a server that receives commits late"),
     (23, "a handshake reply reached the next client that used the connection slot"),

@@ -264,6 +264,12 @@ impl Member {
             {
                 let mut out = Vec::new();
                 leader.outvoted(from, &mut out);
+                // A vote for itself could win the next round before the winner's voters have settled, and the two would
+                // depose each other for ever.
+                if !out.is_empty() && self.voting.election.is_outvoted_by(announcement) {
+                    let &Notification { peer_epoch, zxid, leader, .. } = announcement;
+                    self.voting.election.prefer(Vote { peer_epoch, zxid, leader });
+                }
                 self.run_leader(now, out, shell);
             }
             _ => {}
