@@ -157,7 +157,8 @@ impl BarrierGuard {
     /// Leaves the barrier and waits until every member has left or died.
     ///
     /// Fails with [`RecipeError::Lost`] if the membership was lost earlier, in which case the others did not
-    /// wait. If the future is dropped, the node is removed in the background.
+    /// wait, or if the session may have expired before the round was closed.
+    /// If the future is dropped, the node is removed in the background.
     pub async fn leave(self) -> Result<()> {
         let mut wakeup = Wakeup::new(&self.client);
         let mut place = Place::Inside;
@@ -176,8 +177,9 @@ impl BarrierGuard {
                 }
             };
             if is_done? {
-                // Without a server, the next round cleans up, as after a crash.
-                return self.holding.conclude(self.close_round()).await.unwrap_or(Ok(()));
+                // A round that stays open can admit a member of the next one, so that is no success.
+                let closed = self.holding.conclude(self.close_round()).await;
+                return closed.unwrap_or(Err(RecipeError::Lost(LossReason::LeaseDeadline)));
             }
         }
     }
@@ -186,7 +188,9 @@ impl BarrierGuard {
         self.client.gate("barrier.over").await;
         while let Err(error) = self.round.close(&self.client, self.ready).await {
             match recover(&self.client, error).await {
-                Err(error) if error.is_session_expired() => break,
+                Err(error) if error.is_session_expired() => {
+                    return Err(RecipeError::Lost(LossReason::SessionExpired));
+                }
                 recovered => recovered?,
             }
         }

@@ -181,8 +181,9 @@ async fn the_last_member_of_a_barrier_does_not_wait_for_a_server_indefinitely() 
 }
 
 #[tokio::test]
-async fn a_barrier_that_all_have_left_needs_no_server() {
-    leave_and_lose_the_server("barrier.over").await.unwrap();
+async fn a_round_that_cannot_be_closed_for_lack_of_a_server_is_an_error() {
+    let left = leave_and_lose_the_server("barrier.over").await;
+    assert!(matches!(left, Err(RecipeError::Lost(_))), "{left:?}");
 }
 
 async fn leave_and_lose_the_server(gate: &'static str) -> Result<(), RecipeError> {
