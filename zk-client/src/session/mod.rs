@@ -125,7 +125,11 @@ impl Session {
             lease: Lease::new(
                 config.lease_proof,
                 config.lease_margin,
-                config.resume.as_ref().map_or(Duration::ZERO, SessionTicket::timeout),
+                // A process may resume a session in order to shorten it.
+                config
+                    .resume
+                    .as_ref()
+                    .map_or(Duration::ZERO, |ticket| ticket.timeout().min(config.session_timeout)),
             ),
             renewals: Renewals::default(),
             holds: Holds::default(),
