@@ -32,7 +32,7 @@ impl Announcement {
     /// Dropping the future does not stop the withdrawal.
     pub async fn unregister(self) -> Result<()> {
         let within = self.client.session_timeout();
-        match tokio::time::timeout(within, self.node.close()).await {
+        match tokio::time::timeout(within, self.node.delete()).await {
             Ok(closed) => closed,
             Err(_) => Err(RecipeError::Timeout(within)),
         }

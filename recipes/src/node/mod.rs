@@ -262,6 +262,12 @@ impl PersistentNode {
         Ok(())
     }
 
+    /// Like [`close`](PersistentNode::close), but waits for a server however long that takes.
+    pub(crate) async fn delete(self) -> Result<()> {
+        self.stop_keeper(Stop::Retire).await;
+        Ok(())
+    }
+
     /// Stops maintaining the node and hands it to the caller. Returns `None`, leaving nothing behind, if it
     /// is not present.
     pub(crate) async fn abandon(self) -> Option<Abandoned> {
@@ -275,10 +281,14 @@ impl PersistentNode {
         Some(abandoned)
     }
 
-    async fn end(&self, stop: Stop) {
+    async fn stop_keeper(&self, stop: Stop) {
         self.stop.send_replace(stop);
         let mut status = self.status.clone();
-        let ended = async { while status.changed().await.is_ok() {} };
+        while status.changed().await.is_ok() {}
+    }
+
+    async fn end(&self, stop: Stop) {
+        let ended = self.stop_keeper(stop);
         match self.mode {
             PersistentNodeMode::Ephemeral | PersistentNodeMode::EphemeralSequential => {
                 before_cut_off(&self.client, ended).await;
