@@ -54,19 +54,14 @@ impl Identity {
         (self.id, self.password, self.is_local) = (SessionId::NONE, [0; 16], false);
     }
 
-    /// A reconnect asks for at least `trusted`, the timeout of the lease, so that no server grants less.
-    pub(super) fn connect_request(
-        &self,
-        config: &Config,
-        fresh: bool,
-        trusted: Duration,
-    ) -> (SessionId, Vec<u8>) {
+    /// A reconnect asks for the timeout that was last granted, which is at least that of the lease.
+    pub(super) fn connect_request(&self, config: &Config, fresh: bool) -> (SessionId, Vec<u8>) {
         let session_id = if self.is_local || fresh { SessionId::NONE } else { self.id };
-        let trusted = if session_id == SessionId::NONE { Duration::ZERO } else { trusted };
+        let timeout = if session_id == SessionId::NONE { config.session_timeout } else { self.timeout };
         let request = ConnectRequest {
             protocol_version: 0,
             last_zxid_seen: Zxid(if fresh { 0 } else { self.last_zxid }),
-            timeout_ms: i32::try_from(config.session_timeout.max(trusted).as_millis()).unwrap_or(i32::MAX),
+            timeout_ms: i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX),
             session_id,
             passwd: Some(if session_id == SessionId::NONE { &[0; 16] } else { &self.password }),
             read_only: Some(config.read_only),

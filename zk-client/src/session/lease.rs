@@ -12,7 +12,7 @@
 //! The timeout is the shortest that the session was ever granted. Each handshake negotiates it again, but the leader
 //! that counts may have missed any of them. A handshake whose reply is lost does no harm: it asks for at least that
 //! timeout, and zk-server 0.1.3 and later then keep at least as much. Other leaders apply `maxSessionTimeout` as the member
-//! reports it, so under those it must not be lowered beneath a holder.
+//! reports it, so under those no member's maximum may be below a holder's timeout.
 //!
 //! `Ping` assumes both of any acknowledged message. `Commit` accepts two proofs, and uses the newer message.
 //! [`renewal`](super::renewal) decides when to ask for which.
@@ -26,7 +26,8 @@
 //! on the same connection at least [`REPORTED`] eighths of the timeout before the write was sent:
 //!
 //! - If it was the server's leader when the message arrived, the server has reported the message: it does so
-//!   within three quarters of a tick, and a session lasts at least two ticks.
+//!   within three quarters of a tick, and a session lasts at least two ticks unless `minSessionTimeout` is lowered.
+//!   A leader that runs zk-server 0.1.2 or later does not depend on that: it counts the write itself as activity.
 //! - Otherwise the server held the connection through an election. It then reported the session to the new
 //!   leader before it forwarded any write, or it became the leader and started a full timeout.
 //!

@@ -125,11 +125,7 @@ impl Session {
             lease: Lease::new(
                 config.lease_proof,
                 config.lease_margin,
-                // A process may resume a session in order to shorten it.
-                config
-                    .resume
-                    .as_ref()
-                    .map_or(Duration::ZERO, |ticket| ticket.timeout().min(config.session_timeout)),
+                config.resume.as_ref().map_or(Duration::ZERO, SessionTicket::timeout),
             ),
             renewals: Renewals::default(),
             holds: Holds::default(),
@@ -161,7 +157,7 @@ impl Session {
 
     /// Returns the session to request and the encoded connect request. `fresh` requests a new session with zxid 0.
     pub(crate) fn connect_request(&self, fresh: bool) -> (SessionId, Vec<u8>) {
-        self.identity.connect_request(&self.config, fresh, self.lease.timeout())
+        self.identity.connect_request(&self.config, fresh)
     }
 
     /// Returns a ticket for the session.

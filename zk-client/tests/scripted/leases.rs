@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use zk_client::{Client, ConnectBuilder, Error, LeaseHold, LeaseProof, OpCode};
 use zk_proto::{ErrorCode, MultiResult, Reader, RequestHeader, Response, confirmation, xid};
 
-use crate::peer::{Peer, SESSION, SESSION_TIMEOUT as T, connected, script_of};
+use crate::peer::{Peer, SESSION, SESSION_TIMEOUT as T, connected, script, script_of};
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
@@ -387,4 +387,33 @@ async fn a_truncated_confirmation_closes_the_connection() {
     let (_zk, mut peer, _listener) = connected().await;
     peer.reply_raw(confirmation::XID, -1, ErrorCode::OK, |w| w.push(1)).await;
     peer.closed().await;
+}
+
+/// Less could end the session before its lease, and more would have to be committed before any confirmation.
+#[tokio::test(start_paused = true)]
+async fn a_reconnect_asks_for_the_timeout_that_was_granted() {
+    for granted in [T / 2, 2 * T] {
+        let (builder, mut listener) = script();
+        let zk = builder.lazy().unwrap();
+        let mut peer = listener.accept().await;
+        assert_eq!(peer.connect_request().await.timeout, T);
+        peer.reply_connect(SESSION, granted).await;
+        zk.connected().await.unwrap();
+        drop(peer);
+        assert_eq!(listener.accept().await.connect_request().await.timeout, granted);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_lease_of_a_resumed_session_rests_on_granted_timeouts_and_not_on_the_requested_one() {
+    for (requested, granted, shortest) in [(T / 100, T / 2, T / 2), (2 * T, 2 * T, T)] {
+        let (first, _peer, _listener) = connected().await;
+        let (builder, mut listener) = script();
+        let zk = builder.resume(first.detach().await.unwrap()).session_timeout(requested).lazy().unwrap();
+        let mut peer = listener.accept().await;
+        assert_eq!(peer.connect_request().await.timeout, requested);
+        peer.reply_connect(SESSION, granted).await;
+        zk.connected().await.unwrap();
+        assert_eq!(zk.detach().await.unwrap().timeout(), shortest);
+    }
 }

@@ -100,6 +100,7 @@ impl Listener {
 pub struct OwnedConnectRequest {
     pub session_id: SessionId,
     pub last_zxid: i64,
+    pub timeout: Duration,
     pub passwd: Vec<u8>,
     pub read_only: Option<bool>,
 }
@@ -155,6 +156,7 @@ impl Peer {
         OwnedConnectRequest {
             session_id: request.session_id,
             last_zxid: request.last_zxid_seen.0,
+            timeout: Duration::from_millis(request.timeout_ms as u64),
             passwd: request.passwd.expect("a password").to_vec(),
             read_only: request.read_only,
         }
