@@ -243,6 +243,8 @@ impl Member {
         announcement: &Notification,
         shell: &mut dyn MemberShell,
     ) {
+        let is_better = self.voting.election.is_outvoted_by(announcement);
+        let deserves_vote = is_better && !self.is_passed_over(now, from);
         match &mut self.phase {
             Phase::Learning(learner) if learner.leader() == from => {
                 let mut out = Vec::new();
@@ -258,15 +260,12 @@ impl Member {
                 self.run_learner(now, out, shell);
             }
             // A better candidate appeared just after this server had counted the votes, or its voters could not reach it.
-            Phase::Leading(leader)
-                if self.voting.election.is_outvoted_by(announcement)
-                    || announcement.round > self.voting.election.round() =>
-            {
+            Phase::Leading(leader) if is_better || announcement.round > self.voting.election.round() => {
                 let mut out = Vec::new();
                 leader.outvoted(from, &mut out);
                 // A vote for itself could win the next round before the winner's voters have settled, and the two would
                 // depose each other for ever.
-                if !out.is_empty() && self.voting.election.is_outvoted_by(announcement) {
+                if !out.is_empty() && deserves_vote {
                     let &Notification { peer_epoch, zxid, leader, .. } = announcement;
                     self.voting.election.prefer(Vote { peer_epoch, zxid, leader });
                 }
