@@ -406,3 +406,19 @@ fn a_member_with_a_higher_epoch_backs_off() {
     // The delays add up to 1.5 s. This is a lower bound, so a slow machine cannot fail it.
     assert!(started.elapsed() > Duration::from_secs(1));
 }
+
+#[tokio::test]
+async fn a_client_can_shorten_its_session_through_any_member() {
+    let ensemble = builder().voters(3).observers(1).setting("maxSessionTimeout", "3600000").start().unwrap();
+    settle(&ensemble);
+    let watcher = client_of_all(&ensemble).await.linearizable();
+    watcher.create("/abandoned", "").await.unwrap();
+    for index in 0..4 {
+        let connect = || Client::connect(&ensemble.server(index).unwrap().connect_string());
+        let zk = connect().session_timeout(Duration::from_secs(3600)).await.unwrap();
+        zk.create(&format!("/abandoned/{index}"), "").ephemeral().await.unwrap();
+        let resumed = connect().resume(zk.detach().await.unwrap()).session_timeout(Duration::from_secs(2));
+        resumed.await.unwrap().detach().await.unwrap();
+    }
+    zk_test_support::eventually(async || watcher.children("/abandoned").await.unwrap().0.is_empty()).await;
+}

@@ -194,6 +194,12 @@ impl Member {
                 }
                 Output::Revalidate { conn, sid, session, timeout_ms } => {
                     self.metrics.revalidation_requested();
+                    // Only its client may shorten a session, and a learner that lags does not know the current timeout.
+                    let kept_ms = self
+                        .replica
+                        .session_timeout_ms(session)
+                        .filter(|_| leader.may_be_capped(conn, timeout_ms));
+                    let timeout_ms = timeout_ms.max(kept_ms.unwrap_or(0));
                     match self.replica.move_to_learner(sid, session, timeout_ms, now, shell) {
                         Some(Move { record: MoveRecord::Pending(record), last_write }) => {
                             leader.moved(conn, session, record, last_write)

@@ -385,6 +385,11 @@ impl Replica {
         self.sessions.touch(session, now.mono_ms);
     }
 
+    /// The timeout with which this server tracks a session.
+    pub(crate) fn session_timeout_ms(&self, session: SessionId) -> Option<i32> {
+        self.sessions.timeout_ms(session)
+    }
+
     /// Moves a session to learner `from`. Returns `false` if the session is no longer valid.
     pub fn revalidate_for(
         &mut self,
@@ -410,8 +415,6 @@ impl Replica {
         if !known || self.sessions.is_local(session) {
             return None;
         }
-        // A learner that lags does not know the session's timeout, so it may have shortened it without the client asking.
-        let timeout_ms = timeout_ms.max(self.sessions.timeout_ms(session).unwrap_or(0));
         let record = self.move_session(now, session, timeout_ms, owner_of(from));
         self.deliver(shell);
         let record = record.map_or(MoveRecord::Unknown, MoveRecord::Pending);

@@ -3,7 +3,7 @@
 use super::{Learner, Output, Phase, Reason};
 use crate::engine::zab::history::{EpochGap, History};
 use crate::engine::zab::wire::{
-    LeaderExtension, LeaderNotice, LearnerExtension, QuorumPacket, Shortage, kind, offered_gaps,
+    LeaderExtension, LeaderNotice, LearnerExtension, Offer, QuorumPacket, Shortage, kind, offered_gaps,
     offers_extensions,
 };
 use crate::engine::zab::{PeerConn, PeerState, ServerId};
@@ -13,8 +13,8 @@ const SYNC_HEARTBEAT_MS: u64 = 100;
 
 impl Learner {
     /// Offers the extensions to the leader.
-    pub(crate) fn with_extensions(mut self) -> Self {
-        self.offers_extensions = true;
+    pub(crate) fn with_extensions(mut self, timeout_max_ms: Option<i32>) -> Self {
+        self.offer = Some(Offer::Learner(timeout_max_ms));
         self
     }
 
@@ -36,7 +36,7 @@ impl Learner {
         }
         match packet.kind {
             kind::LEADER_INFO => {
-                self.is_extended = self.offers_extensions && offers_extensions(packet);
+                self.is_extended = self.offer.is_some() && offers_extensions(packet);
                 self.leader_gaps = offered_gaps(packet);
                 if self.last_gap.is_some_and(|own| self.leader_gaps.iter().any(|gap| gap.conflicts_with(own)))
                 {

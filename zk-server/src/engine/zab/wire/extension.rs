@@ -13,6 +13,9 @@ use crate::engine::zab::history::EpochGap;
 /// Later versions may append fields.
 const OFFER: &[u8; 4] = b"ZKRS";
 
+/// The standard data of FOLLOWERINFO and OBSERVERINFO.
+const LEARNER_INFO_BYTES: usize = 8 + 4 + 8;
+
 const HEARTBEAT: i32 = 0x5a4b_0001;
 const CONFIRM: i32 = 0x5a4b_0002;
 const CONFIRMED: i32 = 0x5a4b_0003;
@@ -24,7 +27,7 @@ const SHORTAGE: i32 = 0x5a4b_0007;
 /// Whether a handshake packet offers the extensions.
 pub(crate) fn offers_extensions(packet: &QuorumPacket) -> bool {
     let standard_bytes = match packet.kind {
-        kind::FOLLOWER_INFO | kind::OBSERVER_INFO => 8 + 4 + 8,
+        kind::FOLLOWER_INFO | kind::OBSERVER_INFO => LEARNER_INFO_BYTES,
         kind::LEADER_INFO => 4,
         _ => return false,
     };
@@ -47,15 +50,33 @@ pub(crate) fn offered_gaps(packet: &QuorumPacket) -> Vec<EpochGap> {
         .collect()
 }
 
-/// Appends an encoded handshake packet, with the offer and any gaps in a leader's history.
-pub(crate) fn append_with_offer(handshake: &[u8], gaps: &[EpochGap], out: &mut Vec<u8>) {
+/// The `maxSessionTimeout` that a learner has appended to its offer, since 0.1.3.
+pub(crate) fn offered_timeout_max_ms(packet: &QuorumPacket) -> Option<i32> {
+    Reader::new(packet.data_from(LEARNER_INFO_BYTES).strip_prefix(OFFER)?).i32().ok()
+}
+
+/// What follows the offer.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Offer<'a> {
+    /// The gaps in the leader's history.
+    Leader(&'a [EpochGap]),
+    /// The `maxSessionTimeout` that applies to every session that the learner revalidates, if there is one.
+    Learner(Option<i32>),
+}
+
+/// Appends an encoded handshake packet, with the offer.
+pub(crate) fn append_with_offer(handshake: &[u8], fields: Offer<'_>, out: &mut Vec<u8>) {
     let mut offer = OFFER.to_vec();
-    if !gaps.is_empty() {
-        offer.put_len(gaps.len());
-        for gap in gaps {
-            offer.put_long(gap.previous.0);
-            offer.put_long(gap.first.0);
-            offer.put_int(gap.checksum as i32);
+    match fields {
+        Offer::Leader([]) | Offer::Learner(None) => {}
+        Offer::Learner(Some(timeout_max_ms)) => offer.put_int(timeout_max_ms),
+        Offer::Leader(gaps) => {
+            offer.put_len(gaps.len());
+            for gap in gaps {
+                offer.put_long(gap.previous.0);
+                offer.put_long(gap.first.0);
+                offer.put_int(gap.checksum as i32);
+            }
         }
     }
     if let Ok(Some(packet)) = QuorumPacket::decode(&mut BytesMut::from(handshake), usize::MAX) {
@@ -189,7 +210,9 @@ mod tests {
         let plain = packet(|out| hello.encode(out));
         let mut bytes = Vec::new();
         plain.encode(&mut bytes);
-        let offered = packet(|out| append_with_offer(&bytes, &[], out));
+        let offered = packet(|out| append_with_offer(&bytes, Offer::Learner(Some(40_000)), out));
+        let older = packet(|out| append_with_offer(&bytes, Offer::Learner(None), out));
+        assert_eq!([&offered, &older, &plain].map(offered_timeout_max_ms), [Some(40_000), None, None]);
         assert!(offers_extensions(&offered) && !offers_extensions(&plain));
         assert_eq!(ToLeader::try_from(offered), Ok(hello));
         assert!(!offers_extensions(&packet(|out| ToLearner::LeaderInfo { epoch: Epoch(4) }.encode(out))));
