@@ -211,8 +211,8 @@ impl BarrierGuard {
         Ok(false)
     }
 
-    /// Like [`leave`](BarrierGuard::leave), but returns `false` if others are still inside after `within`.
-    /// This member leaves either way.
+    /// Like [`leave`](BarrierGuard::leave), but returns `false` if the round has not ended after `within`,
+    /// because others are still inside or the server is slow. This member leaves either way.
     pub async fn leave_timeout(self, within: Duration) -> Result<bool> {
         Ok(tokio::time::timeout(within, self.leave()).await.ok().transpose()?.is_some())
     }

@@ -82,7 +82,7 @@ impl Heartbeat {
         self.node.set_data(data(&last.0)?).await
     }
 
-    /// Removes the node and waits until it is gone. Dropping the future does not stop that.
+    /// Removes the node and waits until it is gone, or its session may have expired. Dropping the future does not stop that.
     pub async fn close(self) -> Result<()> {
         self.node.close().await
     }

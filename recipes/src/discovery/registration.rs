@@ -100,7 +100,7 @@ impl Registration {
     /// unregistered, but a static one may remain.
     pub async fn unregister(self) -> Result<()> {
         match self.node {
-            Some(node) => node.close().await,
+            Some(node) => node.delete().await,
             None => {
                 let delete = self.client.delete(&self.path).if_exists().idempotent();
                 Ok(delete.await?)

@@ -51,7 +51,7 @@ impl Registration {
     /// dropped.
     pub async fn unregister(self) -> Result<()> {
         match self.node {
-            Some(node) => node.close().await,
+            Some(node) => node.delete().await,
             None => Ok(self.client.delete(&self.path).if_exists().idempotent().await?),
         }
     }

@@ -23,7 +23,7 @@ use crate::internal::owned_node::{Deletion, OwnedNode};
 use crate::internal::telemetry::{HoldReporter, Name};
 use crate::internal::trigger;
 use crate::internal::wait_queue::WaitQueue;
-use crate::internal::wakeup::{Check, check_until_done};
+use crate::internal::wakeup::{Check, RECHECK_INTERVAL, check_until_done};
 use crate::token::FencingToken;
 
 /// Delay before a holder watches its own node. Short holds never need the watch.
@@ -463,6 +463,7 @@ impl Watcher {
                     // Check the node now, because it may have been deleted during the disconnect.
                     None => own = OwnNodeWatch::Unset,
                 },
+                () = sleep(RECHECK_INTERVAL) => own = OwnNodeWatch::Unset,
             }
         }
     }

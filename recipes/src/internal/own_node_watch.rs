@@ -66,6 +66,9 @@ impl OwnNodeWatch {
                 Ok(_) => return Err(RecipeError::NodeDeleted),
                 Err(error) if error.is_no_node() => return Err(RecipeError::NodeDeleted),
                 Err(error) if error.code() == Some(ServerCode::NO_AUTH) => {
+                    if node.is_missing_from_session().await {
+                        return Err(RecipeError::NodeDeleted);
+                    }
                     return Ok(OwnNodeWatch::Set { watch: Trigger::timer(), revoked: false });
                 }
                 Err(error) => reconnected(&node.client, error).await?,

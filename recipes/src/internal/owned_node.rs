@@ -131,6 +131,12 @@ impl OwnedNode {
         if self.is_durable() { Ok(()) } else { check_session(&self.client, &self.path).await }
     }
 
+    /// Whether the node at our path is known to be a successor's. This needs no permission.
+    pub async fn is_missing_from_session(&self) -> bool {
+        let is_name_reused = matches!(self.exit, ReleaseMode::DeleteSame | ReleaseMode::DeleteWithMarker(_));
+        is_name_reused && self.client.ephemerals(&self.path).await.is_ok_and(|own| !own.contains(&self.path))
+    }
+
     /// Whether it outlives sessions.
     pub fn is_durable(&self) -> bool {
         self.exit == ReleaseMode::DeletePersistent

@@ -24,10 +24,9 @@ use crate::internal::owned_node::{OwnedNode, ReleaseMode};
 use crate::internal::paths::list;
 use crate::internal::retry::reconnected;
 use crate::internal::trigger::{self, POLL_INTERVAL, Trigger};
+use crate::internal::wakeup::RECHECK_INTERVAL;
 use crate::layout::{Kind, Layout, QueueEntry};
 
-/// Fallback polling interval, because servers send no events for nodes that the client may not read.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The time between a holder's listings, for each contender and for each place from the head of the queue.
 const LISTING_PAUSE: Duration = Duration::from_millis(2);
 /// The least time for which a caller that does not want to wait lets the queue stand still.

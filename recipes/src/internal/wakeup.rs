@@ -8,7 +8,7 @@ use std::time::Duration;
 use zk_client::{Client, Event, OneShot, SessionState, SessionStates, Stat};
 
 /// Fallback polling interval, because servers send no events for nodes that the client may not read.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The result of checking a recipe's nodes.
 pub(crate) enum Check<T, W = OneShot> {

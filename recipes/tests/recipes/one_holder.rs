@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use tokio::time::sleep;
-use zk_client::{Acl, Client, MetricsSink, Perms, ServerCode};
+use zk_client::{Acl, Client, CreateOp, MetricsSink, Mode, Perms, ServerCode};
+use zk_recipes::discovery::{Instance, ServiceDiscovery};
+use zk_recipes::dubbo::Registry;
 use zk_recipes::{
     BarrierQueue, DistributedLock, DoubleBarrier, Held, Layout, LeaderLatch, LossReason, OnSuspend,
     PartitionState, Partitioner, PersistentNode, RecipeError, RwLock, Semaphore, SingleNodeLock, WorkQueue,
@@ -16,7 +18,9 @@ use zk_server::Server;
 use zk_server::config::{Overrides, PropertySource, ServerConfig};
 use zk_test_support::{eventually, soon, within};
 
-use crate::fixtures::{SESSION_TIMEOUT, assert_fenced, children, connect, connect_to, fresh_path, server};
+use crate::fixtures::{
+    SESSION_TIMEOUT, assert_fenced, children, connect, connect_to, fresh_path, server, stall,
+};
 
 /// Well below the session timeout, which would end any wait.
 const PROMPTLY: Duration = Duration::from_secs(20);
@@ -369,4 +373,60 @@ async fn the_items_of_a_lost_partition_count_as_lost() {
     zk.delete(items.get("a").unwrap().path()).await.unwrap();
     eventually(async || reasons.0.lock().unwrap().len() >= 3).await;
     assert_eq!(reasons.0.lock().unwrap()[..3], ["node_deleted"; 3]);
+}
+
+fn unreadable() -> Vec<Acl> {
+    vec![Acl::new(Perms::ADMIN, "world", "anyone")]
+}
+
+/// Advances the clock by over a minute, in steps that both connections survive.
+async fn pass_a_minute(holder: &Client, other: &Client) {
+    for _ in 0..70 {
+        stall(Duration::from_secs(1)).await;
+        tokio::try_join!(holder.sync("/"), other.sync("/")).unwrap();
+    }
+}
+
+/// Servers send no event for a node that the watcher may not read.
+#[tokio::test]
+async fn a_holder_notices_the_deletion_of_a_node_that_has_become_unreadable() {
+    let (zk, operator, path) = (connect().await, connect().await, fresh_path("hidden"));
+    let guard =
+        DistributedLock::builder(&zk, &path).on_suspend(OnSuspend::Never).build().acquire().await.unwrap();
+    // The watch is set again before the request is reported.
+    operator.set(guard.path(), "__REVOKE__").await.unwrap();
+    soon(guard.revoked()).await;
+    operator.set_acl(guard.path(), &unreadable(), None).await.unwrap();
+    operator.delete(guard.path()).await.unwrap();
+    pass_a_minute(&zk, &operator).await;
+    assert_eq!(within(PROMPTLY, guard.lost()).await, LossReason::NodeDeleted);
+}
+
+#[tokio::test]
+async fn a_holder_tells_its_own_unreadable_node_from_that_of_a_successor() {
+    let (zk, other, path) = (connect().await, connect().await, fresh_path("hidden-successor"));
+    let guard = SingleNodeLock::new(&zk, &path).on_suspend(OnSuspend::Never).acquire("").await.unwrap();
+    other.set_acl(&path, &unreadable(), None).await.unwrap();
+    pass_a_minute(&zk, &other).await;
+    assert!(guard.is_held());
+    let successor = CreateOp::new(&path, "").mode(Mode::Ephemeral).acl(unreadable());
+    other.multi().delete(&path, None).create_with(successor).await.unwrap();
+    assert_eq!(within(PROMPTLY, guard.lost()).await, LossReason::NodeDeleted);
+}
+
+#[tokio::test]
+async fn unregistering_does_not_succeed_without_a_server() {
+    let (zk, path) = (connect().await, fresh_path("unregister"));
+    let instance =
+        ServiceDiscovery::new(&zk, &path).register(Instance::new("orders", "one", "host")).await.unwrap();
+    let url = "dubbo://host:1/com.example.Orders".parse().unwrap();
+    let provider = Registry::new(&zk).group(&path).register(&url).await.unwrap();
+    zk.testing().pause_dialing(true);
+    zk.testing().kill_connection();
+    tokio::time::pause();
+    tokio::select! {
+        result = instance.unregister() => panic!("instance: {result:?}"),
+        result = provider.unregister() => panic!("provider: {result:?}"),
+        () = sleep(SESSION_TIMEOUT * 5 / 4) => {}
+    }
 }
