@@ -48,7 +48,8 @@ struct Node {
 
 pub fn run(args: &RenumberArgs) -> Result<ExitCode> {
     args.common.run(async |zk| {
-        let (zk, root) = (&zk.linearizable(), args.path.as_str());
+        let root = args.path.as_str();
+        zk.sync(root).await?;
         let counter = zk.exists(root).await?.ok_or_else(|| Error::no_node(root))?.next_sequence();
         if root == "/" {
             return Err(
@@ -68,6 +69,7 @@ pub fn run(args: &RenumberArgs) -> Result<ExitCode> {
         let renamed = new_names(args, &nodes);
         let replacement = replacement(zk, root, &nodes, &renamed)?;
         if !args.dry_run {
+            zk.sync(root).await?;
             check_unchanged(zk, &nodes).await?;
             replacement.commit().await.map_err(|error| match error.may_have_been_applied() {
                 true => Error::from(error).with_hint("run this again to see whether it was applied"),
