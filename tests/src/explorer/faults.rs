@@ -250,7 +250,13 @@ impl FaultInjector {
             FaultKind::Freeze => self.freeze.begin(&env, now, &mut self.rng),
             FaultKind::Gate => self.gate_faults.close_random_gate(&env, process, now, &mut self.rng),
             FaultKind::Isolate => {
-                self.isolation.begin(&env, now, &mut self.rng).map_err(|violation| violation.0)?
+                self.isolation.begin(&env, now, &mut self.rng).map_err(|violation| violation.0)?;
+                // The isolated server may grant a timeout of which the others never learn.
+                if env.plan.circumstances.has_unequal_timeouts && self.rng.bool() {
+                    for (conn, _) in env.connections.list_open() {
+                        network.reset(&env, conn);
+                    }
+                }
             }
             FaultKind::Delete => {
                 let mut nodes =

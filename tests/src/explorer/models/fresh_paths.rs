@@ -121,40 +121,45 @@ async fn foreign_contender(zk: &Client, path: &str) -> Finding {
     Ok(timeout(TIMEOUT, guard.lost()).await.err().map(|_| "the lock stays held beside kazoo's"))
 }
 
-/// Puts items until the sequence numbers are exhausted, and takes those that were accepted.
+/// Puts more items than there are sequence numbers, and takes the accepted ones after each `batch` of them.
 async fn fill_and_drain(
+    batch: usize,
     put: impl AsyncFn(u32) -> Result<()>,
     take: impl AsyncFn() -> Result<u32>,
 ) -> Finding {
-    let mut accepted = Vec::new();
-    for item in [3, 2, 1] {
-        match put(item).await {
-            Err(RecipeError::SequenceExhausted(_)) => break,
-            put => accepted.push(put.map(|()| item)?),
+    for items in [3, 2, 1].chunks(batch) {
+        let mut accepted = Vec::new();
+        for &item in items {
+            match put(item).await {
+                Err(RecipeError::SequenceExhausted(_)) => break,
+                put => accepted.push(put.map(|()| item)?),
+            }
         }
-    }
-    for item in accepted {
-        let Ok(taken) = timeout(TIMEOUT, take()).await else { return Ok(Some("an item is never delivered")) };
-        if taken? != item {
-            return Ok(Some("items are delivered out of order"));
+        for item in accepted {
+            let Ok(taken) = timeout(TIMEOUT, take()).await else {
+                return Ok(Some("an item is never delivered"));
+            };
+            if taken? != item {
+                return Ok(Some("items are delivered out of order"));
+            }
         }
     }
     Ok(None)
 }
 
-async fn fifo_queue(zk: &Client, path: &str) -> Finding {
+async fn fifo_queue(zk: &Client, path: &str, batch: usize) -> Finding {
     let queue = FifoQueue::<u32>::new(zk, path);
-    fill_and_drain(async |item| queue.put(&item).await.map(drop), async || queue.take().await).await
+    fill_and_drain(batch, async |item| queue.put(&item).await.map(drop), async || queue.take().await).await
 }
 
-async fn id_queue(zk: &Client, path: &str) -> Finding {
+async fn id_queue(zk: &Client, path: &str, batch: usize) -> Finding {
     let queue = WorkQueue::<u32>::builder(zk, path).layout(QueueLayout::Id).build();
     let take = async || {
         let claim = queue.claim().await?;
         let item = *claim.item();
         claim.done().await.map(|()| item)
     };
-    fill_and_drain(async |item| queue.put_with_id(&item, &item.to_string()).await, take).await
+    fill_and_drain(batch, async |item| queue.put_with_id(&item, &item.to_string()).await, take).await
 }
 
 fn full_directory(number: u32) -> String {
@@ -186,6 +191,7 @@ impl FreshPathsModel {
             return;
         }
         let (connection, was_healthy) = (zk.state(), actor.is_healthy());
+        let batch = 1 + actor.random_below(3) as usize;
         let scenario = async {
             match choice {
                 Scenario::Lock => lock(zk, &path).await,
@@ -195,8 +201,8 @@ impl FreshPathsModel {
                 Scenario::Semaphore => semaphore(zk, &path).await,
                 Scenario::SharedCount => shared_count(zk, &path).await,
                 Scenario::ForeignContender => foreign_contender(zk, &path).await,
-                Scenario::FullFifoQueue => fifo_queue(zk, &self.next_full_directory()).await,
-                Scenario::FullIdQueue => id_queue(zk, &self.next_full_directory()).await,
+                Scenario::FullFifoQueue => fifo_queue(zk, &self.next_full_directory(), batch).await,
+                Scenario::FullIdQueue => id_queue(zk, &self.next_full_directory(), batch).await,
             }
         };
         let finding = actor.maybe_cancel(scenario).await;
