@@ -9,10 +9,11 @@
 //! By 1, that leader waits for a timeout. By 2, every later leader starts after the message was sent, because
 //! its quorum includes a server that still followed this one. Earlier leaders can commit nothing any more.
 //!
-//! The timeout is the shortest that the session was ever granted. Each handshake negotiates it again, but the leader
-//! that counts may have missed any of them. A handshake whose reply is lost does no harm: it asks for at least that
-//! timeout, and zk-server 0.1.3 and later then keep at least as much. Other leaders apply `maxSessionTimeout` as the member
-//! reports it, so under those no member's maximum may be below a holder's timeout.
+//! The timeout is the shortest that the session may ever have been granted. Each handshake negotiates it again, but the
+//! leader that counts may have missed any of them. A handshake without a reply counts with the timeout that it asked for,
+//! because zk-server 0.1.3 and later shorten a session to no less. A reconnect asks for the last grant, so only a process
+//! that resumes a ticket can lose anything by that. Other leaders apply `maxSessionTimeout` as the member reports it, so
+//! under those no member's maximum may be below a holder's timeout.
 //!
 //! `Ping` assumes both of any acknowledged message. `Commit` accepts two proofs, and uses the newer message.
 //! [`renewal`](super::renewal) decides when to ask for which.
@@ -48,8 +49,10 @@ use crate::config::LeaseProof;
 pub(crate) struct Lease {
     proof: LeaseProof,
     margin: Option<Duration>,
-    /// The shortest timeout that the session was granted.
+    /// The shortest timeout that the session may have been granted.
     timeout: Duration,
+    /// The timeout that the last handshake asked for, until it is answered.
+    unanswered: Option<Duration>,
     /// Send time of the latest answered message.
     acknowledged: Option<Instant>,
     /// Send time of the latest message that is proven to have reached the leader.
@@ -82,6 +85,7 @@ impl Lease {
             proof,
             margin,
             timeout,
+            unanswered: None,
             acknowledged: None,
             proven: None,
             candidates: VecDeque::new(),
@@ -91,9 +95,17 @@ impl Lease {
         }
     }
 
+    /// Records that a handshake asks for `timeout`. An earlier one that went unanswered may still take effect.
+    pub(crate) fn resuming(&mut self, timeout: Duration) {
+        if let Some(lost) = self.unanswered.replace(timeout) {
+            self.timeout = self.timeout.min(lost);
+        }
+    }
+
     /// Records a handshake sent at `sent`. Creating a session is a committed transaction, so it needs no
     /// further proof.
     pub(crate) fn attached(&mut self, timeout: Duration, sent: Instant, is_new: bool) {
+        self.unanswered = None;
         self.candidates.clear();
         let sent = match self.resumed {
             Some((at, gap)) if sent <= at => sent.checked_sub(gap),

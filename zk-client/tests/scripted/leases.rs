@@ -417,3 +417,16 @@ async fn the_lease_of_a_resumed_session_rests_on_granted_timeouts_and_not_on_the
         assert_eq!(zk.detach().await.unwrap().timeout(), shortest);
     }
 }
+
+/// A member with a lower minimum may receive the first handshake later.
+#[tokio::test(start_paused = true)]
+async fn an_unanswered_handshake_counts_with_the_timeout_that_it_asked_for() {
+    let (first, _peer, _listener) = connected().await;
+    let (builder, mut listener) = script();
+    let zk = builder.resume(first.detach().await.unwrap()).session_timeout(T / 4).lazy().unwrap();
+    listener.accept().await.connect_request().await;
+    let _peer = listener.accept_reconnect().await;
+    zk.connected().await.unwrap();
+    assert_eq!(zk.session_timeout(), T);
+    assert_eq!(zk.detach().await.unwrap().timeout(), T / 4);
+}
