@@ -48,7 +48,7 @@ async fn an_update_that_hits_a_recreated_node_does_not_report_success() {
 #[tokio::test]
 async fn a_transaction_runs_again_if_a_node_that_it_read_is_recreated() {
     let (zk, path) = (connect().await, fresh_path("recreated-read"));
-    zk.create(&path, "old").await.unwrap();
+    zk.create(&path, "old").parents(zk_client::Parents::Persistent).await.unwrap();
     let (zk, path, is_first) = (&zk, &path, &AtomicBool::new(true));
     let transaction = stm(zk, |tx| async move {
         let read = tx.get(path).await?.unwrap_or_default();
@@ -65,7 +65,7 @@ async fn a_transaction_runs_again_if_a_node_that_it_read_is_recreated() {
 #[tokio::test]
 async fn a_transaction_does_not_overwrite_a_node_that_is_recreated_during_an_outage() {
     let (zk, other, path) = (connect().await, connect().await, fresh_path("recreated-outage"));
-    zk.create(&path, "old").await.unwrap();
+    zk.create(&path, "old").parents(zk_client::Parents::Persistent).await.unwrap();
     let path = &path;
     let outage = drop_reply(&zk, zk.testing().close_gate("stm.send"), async || {
         let is_written = other.get(path).await.unwrap().0 == "older";
