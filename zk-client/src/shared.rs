@@ -16,6 +16,8 @@ pub(crate) struct Shared {
     states: watch::Receiver<SessionState>,
     pub(crate) config: Arc<Config>,
     pub(crate) random: Mutex<fastrand::Rng>,
+    /// Held during a periodic check.
+    pub(crate) check_turn: tokio::sync::Mutex<()>,
     #[cfg(feature = "testing")]
     pub(crate) gates: crate::gate::Gates,
 }
@@ -30,6 +32,7 @@ impl Shared {
             states,
             config,
             random: Mutex::new(random),
+            check_turn: Default::default(),
             #[cfg(feature = "testing")]
             gates: crate::gate::Gates::default(),
         })

@@ -401,6 +401,7 @@ impl Watcher {
             () = self.node.client.closing() => self.signals.session_loss().unwrap_or(LossReason::Closed),
             reason = self.watch(own) => reason,
             () = self.overdue() => LossReason::Released,
+            () = self.silently_deleted() => LossReason::NodeDeleted,
             Ok(()) = self.subject_gone() => LossReason::NodeDeleted,
             Some(()) = self.foreign_contender() => LossReason::MixedLayout,
         };
@@ -409,6 +410,16 @@ impl Watcher {
 
     async fn foreign_contender(&self) -> Option<()> {
         self.queue.as_ref()?.foreign_contender(&self.node).await.ok()
+    }
+
+    /// Waits for a deletion that fires no watch, because a new ACL has hidden the node.
+    async fn silently_deleted(&self) {
+        loop {
+            sleep(RECHECK_INTERVAL).await;
+            if Box::pin(self.node.client.in_turn(self.node.is_gone())).await {
+                return;
+            }
+        }
     }
 
     /// Waits until the subject node is deleted.
@@ -463,7 +474,6 @@ impl Watcher {
                     // Check the node now, because it may have been deleted during the disconnect.
                     None => own = OwnNodeWatch::Unset,
                 },
-                () = sleep(RECHECK_INTERVAL) => own = OwnNodeWatch::Unset,
             }
         }
     }

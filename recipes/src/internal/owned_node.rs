@@ -131,6 +131,15 @@ impl OwnedNode {
         if self.is_durable() { Ok(()) } else { check_session(&self.client, &self.path).await }
     }
 
+    /// Whether a read shows that the node was deleted or replaced.
+    pub async fn is_gone(&self) -> bool {
+        self.client.gate("hold: recheck").await;
+        match self.client.exists(&self.path).await {
+            Ok(stat) => !stat.is_some_and(|stat| self.is_same(&stat)),
+            Err(error) => error.code() == Some(ServerCode::NO_AUTH) && self.is_missing_from_session().await,
+        }
+    }
+
     /// Whether the node at our path is known to be a successor's. This needs no permission.
     pub async fn is_missing_from_session(&self) -> bool {
         let is_name_reused = matches!(self.exit, ReleaseMode::DeleteSame | ReleaseMode::DeleteWithMarker(_));

@@ -411,6 +411,7 @@ async fn a_holder_tells_its_own_unreadable_node_from_that_of_a_successor() {
     assert!(guard.is_held());
     let successor = CreateOp::new(&path, "").mode(Mode::Ephemeral).acl(unreadable());
     other.multi().delete(&path, None).create_with(successor).await.unwrap();
+    pass_a_minute(&zk, &other).await;
     assert_eq!(within(PROMPTLY, guard.lost()).await, LossReason::NodeDeleted);
 }
 
@@ -428,5 +429,21 @@ async fn unregistering_does_not_succeed_without_a_server() {
         result = instance.unregister() => panic!("instance: {result:?}"),
         result = provider.unregister() => panic!("provider: {result:?}"),
         () = sleep(SESSION_TIMEOUT * 5 / 4) => {}
+    }
+}
+
+#[tokio::test]
+async fn many_holds_are_checked_one_at_a_time_and_stay_watched_meanwhile() {
+    let (zk, operator, path) = (connect().await, connect().await, fresh_path("many-holds"));
+    let lock =
+        |key| DistributedLock::builder(&zk, &format!("{path}/{key}")).on_suspend(OnSuspend::Never).build();
+    let guards = try_join_all((0..3).map(async |key| lock(key).acquire().await)).await.unwrap();
+    let gate = zk.testing().close_gate("hold: recheck");
+    pass_a_minute(&zk, &operator).await;
+    soon(gate.reached(1)).await;
+    assert!(futures::poll!(std::pin::pin!(gate.reached(2))).is_pending());
+    for guard in guards {
+        operator.delete(guard.path()).await.unwrap();
+        assert_eq!(within(PROMPTLY, guard.lost()).await, LossReason::NodeDeleted);
     }
 }

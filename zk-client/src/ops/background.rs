@@ -73,6 +73,14 @@ impl Client {
         LeaseHold { handle: self.handle.clone(), id }
     }
 
+    /// Runs the recipes' periodic checks one at a time. Many reads behind a stalled write would keep the server from
+    /// reading the renewals.
+    #[doc(hidden)]
+    pub async fn in_turn<T>(&self, check: impl Future<Output = T>) -> T {
+        let _turn = self.handle.check_turn.lock().await;
+        check.await
+    }
+
     /// Returns a hyphenated version 4 UUID, from OS entropy unless a [seed](crate::ConnectBuilder::seed) is
     /// set.
     pub fn guid(&self) -> String {
