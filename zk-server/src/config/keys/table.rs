@@ -110,7 +110,7 @@ pub(super) const ROWS: &[Row] = &[
     used("minSessionTimeout", int(-1, I32, MS), "-1",
         "Shortest session timeout that a client can negotiate. -1 means 2 ticks."),
     used("maxSessionTimeout", int(-1, I32, MS), "-1",
-        "Longest session timeout that a client can negotiate. -1 means 20 ticks."),
+        "Longest session timeout that a client can negotiate. Existing sessions keep theirs. -1 means 20 ticks."),
     used("localSessionsEnabled", Bool, "false",
         "In an ensemble, new sessions exist only on their server, so opening one needs no quorum write."),
     used("localSessionsUpgradingEnabled", Bool, "false",

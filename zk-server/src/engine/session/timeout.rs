@@ -23,9 +23,12 @@ impl TimeoutLimits {
     /// The timeout of a session that reconnects, and has `current_ms` if this server knows it.
     ///
     /// Only the client can shorten it. If a lower maximum did, and the reply were lost, the client would go on trusting the
-    /// longer timeout. A learner may not know the session yet, so the leader accepts no shorter timeout from one.
+    /// longer timeout. Nor does a higher minimum lengthen it, because the session would then have to wait for a disk.
     #[doc(hidden)]
     pub fn renegotiate(self, requested_ms: i32, current_ms: Option<i32>) -> i32 {
+        if current_ms == Some(requested_ms) {
+            return requested_ms;
+        }
         self.negotiate(requested_ms).max(current_ms.unwrap_or(0).min(requested_ms))
     }
 }
@@ -43,6 +46,7 @@ mod tests {
             (20, Some(40), 20),
             (1, Some(40), 4),
             (40, Some(5), 10),
+            (2, Some(2), 2),
             (40, None, 10),
         ] {
             assert_eq!(limits.renegotiate(requested, current), granted, "{requested} after {current:?}");
