@@ -154,7 +154,7 @@ impl ConnectBuilder {
     /// [`on_expired`](ConnectBuilder::on_expired) applies. Requests the ticket's session timeout unless
     /// another one is set afterwards. The session remains exported, so a runtime shutdown leaves it open.
     ///
-    /// To hold locks, do not set a timeout below the servers' minimum: after a lost handshake, leases rest on the requested one.
+    /// zk-server applies a shorter timeout only if the ticket is newer than the session's ephemeral nodes.
     pub fn resume(mut self, ticket: SessionTicket) -> Self {
         if !ticket.timeout().is_zero() {
             self.config.session_timeout = ticket.timeout();

@@ -34,6 +34,8 @@ pub struct Circumstances {
     pub link_bytes_per_s: Option<u64>,
     /// The connect string is one name, which leads to any member.
     pub has_one_name: bool,
+    /// Each partition begins with a late handshake of a process that had the session earlier, which asks for a short timeout.
+    pub has_stale_handshakes: bool,
     /// The state of the recipe's directory.
     pub directory: Directory,
     /// A quorum works and is reachable throughout, so no hold may be lost.
@@ -75,6 +77,7 @@ pub(super) fn draw(mut plan: Plan) -> Plan {
     if let Some(path) = plan.recipe.wait_queue().filter(|_| plan.exhaust_sequence || rng.u8(0..8) == 0) {
         draw_directory(&mut plan, path, rng);
     }
+    plan.circumstances.has_stale_handshakes = holds && rng.u8(0..4) == 0;
     plan
 }
 

@@ -10,6 +10,7 @@ use std::rc::Rc;
 use fastrand::Rng;
 use zk_proto::jute::Writer;
 use zk_proto::{ConnectRequest, OpCode, Request, RequestHeader, SessionId, Zxid};
+use zk_server::session::Passwords;
 use zk_server::tree::{NodeIdx, Tree};
 
 use super::circumstances::Directory;
@@ -201,6 +202,9 @@ impl FaultInjector {
                     )
                 });
                 network.partition(process.id, Partition { to_server_until, to_client_until });
+                if env.plan.circumstances.has_stale_handshakes {
+                    send_stale_handshake(&env, process).map_err(|violation| violation.0)?;
+                }
             }
             FaultKind::Refuse => {
                 let behavior = if self.rng.bool() { ConnectBehavior::Refuse } else { ConnectBehavior::Hang };
@@ -311,6 +315,30 @@ impl FaultInjector {
         self.restart_at.iter_mut().for_each(|at| *at = now);
         Ok(())
     }
+}
+
+/// Delivers a handshake with a ticket from the start of the process's session. Its sender never reads the reply.
+fn send_stale_handshake(env: &Env, process: &Process) -> Result<(), Violation> {
+    let session = process.client.session_id();
+    if session == SessionId::NONE {
+        return Ok(());
+    }
+    env.trace(|| format!("a stale handshake asks to shorten session {session} of p{}", process.id));
+    let mut request = Vec::new();
+    ConnectRequest {
+        protocol_version: 0,
+        last_zxid_seen: Zxid(0),
+        timeout_ms: env.plan.session_timeout_ms as i32 / 8,
+        session_id: session,
+        passwd: Some(&Passwords::default().of(session)),
+        read_only: Some(false),
+    }
+    .encode(&mut request);
+    let mut sim = env.sim.borrow_mut();
+    let link = sim.open_external_link(env.rng.borrow_mut().usize(0..env.plan.servers.servers()));
+    sim.send_connect_request(link, &request, MS, i32::MAX)?;
+    sim.close_external_link(link);
+    Ok(())
 }
 
 /// The paths of all descendants of `path`.

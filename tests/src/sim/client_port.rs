@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use zk_proto::jute::frame;
-use zk_proto::{ErrorCode, OpCode, Perms, Reader, ReplyHeader, Request, SessionId, Zxid};
+use zk_proto::{ConnectRequest, ErrorCode, OpCode, Perms, Reader, ReplyHeader, Request, SessionId, Zxid};
 use zk_server::auth::{self, AuthOutcome, ConnAuth, Providers};
 use zk_server::member::Serving;
 use zk_server::replica::Shared;
@@ -304,17 +304,27 @@ impl Simulation {
             pending: VecDeque::new(),
             is_resuming: session.is_some(),
             open: true,
-            auth,
+            auth: auth.clone(),
         };
         let slot = process.port.insert(conn);
         self.links[link].slot = Some(slot);
+        let conn = conn_id(0, slot);
         let kind = match session {
-            Some((session, passwd)) => ItemKind::Reattach { session, passwd, passwd_ok: true, timeout_ms },
+            Some((session_id, passwd)) => {
+                let request = ConnectRequest {
+                    protocol_version: 0,
+                    last_zxid_seen: last_zxid,
+                    timeout_ms: requested_ms,
+                    session_id,
+                    passwd: Some(&passwd),
+                    read_only: None,
+                };
+                process.port.submission.push_reattach(conn, &request, timeout_ms, auth);
+                ItemKind::Canned { frame: 0..0, close: false }
+            }
             None => ItemKind::CreateSession { timeout_ms },
         };
-        let barrier = session.map(|_| ItemKind::Canned { frame: 0..0, close: false });
-        let items = [kind].into_iter().chain(barrier).map(|kind| Item { conn: conn_id(0, slot), kind });
-        process.port.submission.items.extend(items);
+        process.port.submission.items.push(Item { conn, kind });
         self.schedule_submit(node);
     }
 

@@ -39,6 +39,10 @@ pub struct Connection {
     passwd: [u8; 16],
     /// The session timeout that it asks for when it moves.
     pub timeout_ms: i32,
+    /// The last zxid that it claims to have seen when it moves.
+    pub last_zxid: Zxid,
+    /// The `maxSessionTimeout` of the server that it moves to.
+    pub timeout_max_ms: i32,
     next_xid: i32,
 }
 
@@ -253,7 +257,7 @@ impl Simulation {
     /// An invariant is violated, or the server does not reply in time.
     pub fn move_session(&mut self, old: &Connection, server: usize) -> Result<Connection, Violation> {
         self.checker.restart_xids(old.session);
-        self.handshake(server, Some((old.session, old.passwd)), old.timeout_ms)
+        self.handshake(server, Some(old), old.timeout_ms)
     }
 
     /// Delays whatever is sent on a connection until `ms` have passed.
@@ -276,12 +280,17 @@ impl Simulation {
     fn handshake(
         &mut self,
         server: usize,
-        session: Option<(SessionId, [u8; 16])>,
+        old: Option<&Connection>,
         timeout_ms: i32,
     ) -> Result<Connection, Violation> {
         let link = self.link(SCRIPT_CLIENT, server - 1);
-        let connect = ToServer::Connect { session, last_zxid: Zxid::ZERO, timeout_ms, max_ms: i32::MAX };
-        self.send_to_server(link, connect);
+        let session = old.map(|old| (old.session, old.passwd));
+        let (last_zxid, timeout_max_ms) =
+            old.map_or((Zxid::ZERO, i32::MAX), |old| (old.last_zxid, old.timeout_max_ms));
+        self.send_to_server(
+            link,
+            ToServer::Connect { session, last_zxid, timeout_ms, max_ms: timeout_max_ms },
+        );
         let end = self.now + TIMEOUT;
         while self.now < end {
             self.wait_ms(1)?;
@@ -291,7 +300,15 @@ impl Simulation {
             if let Some(at) = self.script_inbox.iter().position(ready)
                 && let (_, ToClient::Ready { session, passwd, .. }) = self.script_inbox.remove(at)
             {
-                return Ok(Connection { link, session, passwd, timeout_ms, next_xid: 1 });
+                return Ok(Connection {
+                    link,
+                    session,
+                    passwd,
+                    timeout_ms,
+                    last_zxid,
+                    timeout_max_ms,
+                    next_xid: 1,
+                });
             }
         }
         Err(Violation(format!("timed out opening a session on server {server}\n{}", self.describe())))

@@ -2,10 +2,10 @@
 //!
 //! Server 3 leads, and server 4 is an observer.
 
-use zk_proto::ErrorCode;
+use zk_proto::{CreateMode, ErrorCode, Request};
 use zk_test_support::wire::get;
-use zk_tests::sim::script::{Outcome, create};
-use zk_tests::sim::{Hardware, MS, Params};
+use zk_tests::sim::script::{Connection, Outcome, create};
+use zk_tests::sim::{Hardware, MS, Params, Simulation, Violation};
 
 use crate::uneven::{ensemble, with_servers};
 
@@ -80,15 +80,88 @@ fn no_request_overtakes_a_write_that_reaches_an_observer_master_during_the_move(
     }
 }
 
-/// A member that lags applies its own `maxSessionTimeout`, and its reply may never reach the client.
+/// Creates an ephemeral node in a session of 30 s on the leader. The connection has seen it, and will ask for 4 s.
+fn holder(sim: &mut Simulation) -> Result<Connection, Violation> {
+    let mut holder = sim.connect_with_timeout(3, 30_000)?;
+    sim.send_request(&mut holder, &ephemeral("/lock"));
+    let Outcome::Reply(zxid, ErrorCode::OK) = sim.await_reply(&holder, 1000)? else { panic!("no node") };
+    sim.wait_ms(100)?;
+    (holder.last_zxid, holder.timeout_ms) = (zxid, 4000);
+    Ok(holder)
+}
+
+fn ephemeral(path: &str) -> Request<'_> {
+    zk_test_support::wire::create(path, b"", CreateMode::Ephemeral as i32)
+}
+
+/// Runs a scenario for a follower, the leader, an observer, and an observer behind a master.
+fn through_each_role(scenario: impl Fn(&mut Simulation, usize) -> Result<(), Violation>) {
+    for (server, observer_masters) in [(1, false), (3, false), (4, false), (4, true)] {
+        with_servers(Params { observer_masters, ..ensemble(3, 1) }, |sim| scenario(sim, server));
+    }
+}
+
+fn assert_lasts_30_s(sim: &mut Simulation, holder: &Connection, server: usize) -> Result<(), Violation> {
+    sim.wait_ms(29_000)?;
+    assert!(sim.has_session(1, holder.session), "shortened through server {server}");
+    sim.wait_until("the session expires", |sim| !sim.has_session(1, holder.session))
+}
+
 #[test]
-fn a_follower_cannot_shorten_the_timeout_of_a_session() {
-    with_servers(ensemble(3, 0), |sim| {
+fn a_client_that_has_seen_its_nodes_shortens_its_session() {
+    through_each_role(|sim, server| {
+        let holder = holder(sim)?;
+        sim.move_session(&holder, server)?;
+        sim.wait_ms(8000)?;
+        assert!(!sim.has_session(3, holder.session), "not shortened through server {server}");
+        Ok(())
+    });
+}
+
+/// Another process has resumed the session and taken a lock while this handshake was on its way.
+#[test]
+fn a_handshake_that_is_older_than_a_node_does_not_shorten_the_session() {
+    through_each_role(|sim, server| {
+        let mut holder = holder(sim)?;
+        holder.last_zxid.0 -= 1;
+        sim.move_session(&holder, server)?;
+        assert_lasts_30_s(sim, &holder, server)
+    });
+}
+
+#[test]
+fn a_handshake_does_not_shorten_a_session_whose_write_is_pending() {
+    through_each_role(|sim, server| {
+        let mut holder = holder(sim)?;
+        (1..=4).for_each(|server| sim.stall_disk_for_ms(server, 500));
+        sim.send_request(&mut holder, &ephemeral("/second"));
+        sim.wait_ms(100)?;
+        sim.move_session(&holder, server)?;
+        assert_lasts_30_s(sim, &holder, server)
+    });
+}
+
+/// The member's reply may never reach the client.
+#[test]
+fn the_maximum_of_a_member_that_lags_does_not_shorten_a_session() {
+    let hardware = Some(Hardware::even(3, MS, 50 * MS));
+    with_servers(Params { hardware, ..ensemble(3, 0) }, |sim| {
         let mut old = sim.connect_with_timeout(3, 30_000)?;
-        old.timeout_ms = 4000;
+        old.timeout_max_ms = 4000;
+        assert!(!sim.has_session(1, old.session));
         sim.move_session(&old, 1)?;
-        sim.wait_ms(29_000)?;
-        assert!(sim.has_session(3, old.session));
-        sim.wait_until("the session expires", |sim| !sim.has_session(3, old.session))
+        assert_lasts_30_s(sim, &old, 1)
+    });
+}
+
+/// A leader that logs no moves could not restore the longer timeout for its own successors.
+#[test]
+fn the_next_leader_does_not_inherit_a_shorter_timeout() {
+    with_servers(ensemble(3, 0), |sim| {
+        let holder = holder(sim)?;
+        sim.move_session(&holder, 3)?;
+        sim.wait_ms(100)?;
+        sim.kill(&[3]);
+        assert_lasts_30_s(sim, &holder, 3)
     });
 }

@@ -10,10 +10,14 @@
 //! its quorum includes a server that still followed this one. Earlier leaders can commit nothing any more.
 //!
 //! The timeout is the shortest that the session may ever have been granted. Each handshake negotiates it again, but the
-//! leader that counts may have missed any of them. A handshake without a reply counts with the timeout that it asked for,
-//! because zk-server 0.1.3 and later shorten a session to no less. A reconnect asks for the last grant, so only a process
-//! that resumes a ticket can lose anything by that. Other leaders apply `maxSessionTimeout` as the member reports it, so
-//! under those no member's maximum may be below a holder's timeout.
+//! leader that counts may have missed any of them. A reconnect asks for the last grant, and zk-server 0.1.3 and later shorten
+//! a session to no less than a handshake asks for.
+//!
+//! A process that resumes a ticket may ask for less, in a handshake that arrives after another has succeeded. Those servers
+//! keep the timeout if the session has an ephemeral node that the handshake's sender had not seen, and every hold has one,
+//! because it creates its own. If the handshake arrives earlier, it takes the session from the holder's connection, which
+//! can then create no node until another handshake has restored the timeout. Other leaders apply every timeout as the
+//! member reports it. The manual states the conditions under those.
 //!
 //! `Ping` assumes both of any acknowledged message. `Commit` accepts two proofs, and uses the newer message.
 //! [`renewal`](super::renewal) decides when to ask for which.
@@ -51,8 +55,6 @@ pub(crate) struct Lease {
     margin: Option<Duration>,
     /// The shortest timeout that the session may have been granted.
     timeout: Duration,
-    /// The timeout that the last handshake asked for, until it is answered.
-    unanswered: Option<Duration>,
     /// Send time of the latest answered message.
     acknowledged: Option<Instant>,
     /// Send time of the latest message that is proven to have reached the leader.
@@ -85,7 +87,6 @@ impl Lease {
             proof,
             margin,
             timeout,
-            unanswered: None,
             acknowledged: None,
             proven: None,
             candidates: VecDeque::new(),
@@ -95,17 +96,9 @@ impl Lease {
         }
     }
 
-    /// Records that a handshake asks for `timeout`. An earlier one that went unanswered may still take effect.
-    pub(crate) fn resuming(&mut self, timeout: Duration) {
-        if let Some(lost) = self.unanswered.replace(timeout) {
-            self.timeout = self.timeout.min(lost);
-        }
-    }
-
     /// Records a handshake sent at `sent`. Creating a session is a committed transaction, so it needs no
     /// further proof.
     pub(crate) fn attached(&mut self, timeout: Duration, sent: Instant, is_new: bool) {
-        self.unanswered = None;
         self.candidates.clear();
         let sent = match self.resumed {
             Some((at, gap)) if sent <= at => sent.checked_sub(gap),

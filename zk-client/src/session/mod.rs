@@ -156,12 +156,8 @@ impl Session {
     }
 
     /// Returns the session to request and the encoded connect request. `fresh` requests a new session with zxid 0.
-    pub(crate) fn connect_request(&mut self, fresh: bool) -> (SessionId, Vec<u8>) {
-        let (session, request) = self.identity.connect_request(&self.config, fresh);
-        if session != SessionId::NONE {
-            self.lease.resuming(self.identity.timeout);
-        }
-        (session, request)
+    pub(crate) fn connect_request(&self, fresh: bool) -> (SessionId, Vec<u8>) {
+        self.identity.connect_request(&self.config, fresh)
     }
 
     /// Returns a ticket for the session.

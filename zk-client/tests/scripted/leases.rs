@@ -418,15 +418,14 @@ async fn the_lease_of_a_resumed_session_rests_on_granted_timeouts_and_not_on_the
     }
 }
 
-/// A member with a lower minimum may receive the first handshake later.
 #[tokio::test(start_paused = true)]
-async fn an_unanswered_handshake_counts_with_the_timeout_that_it_asked_for() {
+async fn a_rejected_handshake_does_not_cost_a_resumed_session_its_lease() {
     let (first, _peer, _listener) = connected().await;
     let (builder, mut listener) = script();
-    let zk = builder.resume(first.detach().await.unwrap()).session_timeout(T / 4).lazy().unwrap();
+    let ticket = first.detach().await.unwrap();
+    let zk = builder.resume(ticket).session_timeout(Duration::from_millis(100)).lazy().unwrap();
     listener.accept().await.connect_request().await;
     let _peer = listener.accept_reconnect().await;
     zk.connected().await.unwrap();
-    assert_eq!(zk.session_timeout(), T);
-    assert_eq!(zk.detach().await.unwrap().timeout(), T / 4);
+    assert_eq!(zk.detach().await.unwrap().timeout(), T);
 }

@@ -92,7 +92,6 @@ impl MemberSetup {
         )
         .with_held_connections(config.hold_connections)
         .with_leader_timeout(config.leader_timeout_ms)
-        .with_session_timeout_max(options::timeouts(config).max_ms)
         .with_buffer_limit(memory.buffer)
         .with_safe_bootstrap(config.safe_bootstrap)
         .with_gaps(gaps))

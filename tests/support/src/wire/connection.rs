@@ -5,7 +5,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use zk_proto::jute::frame;
-use zk_proto::{ConnectRequest, ConnectResponse, ErrorCode, OpCode, Reader, Request, SessionId, xid};
+use zk_proto::{ConnectRequest, ConnectResponse, ErrorCode, OpCode, Reader, Request, SessionId, Zxid, xid};
 
 use super::{Reply, auth, body, encode, encode_connect, new_session};
 use crate::TIMEOUT;
@@ -22,6 +22,8 @@ pub struct Wire {
     /// The negotiated session timeout.
     pub timeout_ms: i32,
     pub(super) next_xid: i32,
+    /// The highest zxid in a reply.
+    last_zxid: Zxid,
     closed_mid_frame: bool,
 }
 
@@ -34,7 +36,15 @@ impl Wire {
         socket.set_read_timeout(Some(TIMEOUT)).expect("a read timeout");
         socket.set_write_timeout(Some(TIMEOUT)).expect("a write timeout");
         let (session, passwd) = (SessionId::NONE, [0; 16]);
-        Wire { socket, session, passwd, timeout_ms: 0, next_xid: 1, closed_mid_frame: false }
+        Wire {
+            socket,
+            session,
+            passwd,
+            timeout_ms: 0,
+            next_xid: 1,
+            last_zxid: Zxid::ZERO,
+            closed_mid_frame: false,
+        }
     }
 
     /// Connects and opens a new session, requesting the given timeout.
@@ -47,14 +57,19 @@ impl Wire {
 
     /// Resumes this session on a new connection. Returns `None` if the server refuses.
     pub fn reattach(&self, server: impl ToSocketAddrs) -> Option<Wire> {
-        self.reattach_with_timeout(server, self.timeout_ms)
+        self.resume(server, self.timeout_ms, Zxid::ZERO)
     }
 
     /// Like [`Wire::reattach`], with a new timeout. Tests of expiry shorten the timeout only after their setup, so
     /// that a slow machine cannot expire the session early.
     pub fn reattach_with_timeout(&self, server: impl ToSocketAddrs, timeout_ms: i32) -> Option<Wire> {
+        self.resume(server, timeout_ms, self.last_zxid)
+    }
+
+    fn resume(&self, server: impl ToSocketAddrs, timeout_ms: i32, last_zxid_seen: Zxid) -> Option<Wire> {
         let mut wire = Wire::connect(server);
         let request = ConnectRequest {
+            last_zxid_seen,
             session_id: self.session,
             passwd: Some(&self.passwd),
             ..new_session(timeout_ms)
@@ -156,7 +171,9 @@ impl Wire {
 
     /// Reads the next reply or event. Returns `None` if the server has closed the connection.
     pub fn try_reply(&mut self) -> Option<Reply> {
-        self.recv().map(|frame| Reply::decode(&frame))
+        let reply = Reply::decode(&self.recv()?);
+        self.last_zxid = self.last_zxid.max(Zxid(reply.zxid));
+        Some(reply)
     }
 
     /// Reads the next frame and strips its length prefix. Returns `None` if the server has closed the connection,

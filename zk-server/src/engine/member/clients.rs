@@ -13,8 +13,6 @@ pub(super) struct Clients {
     pub may_hold: bool,
     /// Client connections are being held. `serving` is then [`Serving::No`].
     pub are_held: bool,
-    /// The `maxSessionTimeout` of all sessions that reach the leader through this server, if that is known.
-    pub timeout_max_ms: Option<i32>,
 }
 
 impl Member {
@@ -25,13 +23,6 @@ impl Member {
         self.clients.may_hold = enabled;
         self.notice.records_moves = enabled;
         self.replica.set_records_moves(enabled);
-        self
-    }
-
-    /// Reports `maxSessionTimeout` to leaders, so that they can tell its effect from a client's request.
-    pub(crate) fn with_session_timeout_max(mut self, max_ms: i32) -> Self {
-        // The observers of a master have limits of their own.
-        self.clients.timeout_max_ms = self.options.observer_master_port.is_none().then_some(max_ms);
         self
     }
 

@@ -8,7 +8,7 @@ use super::metrics::ActiveRole;
 use super::{DiskOp, Member, MemberShell, Next, Now, PeerConn, Phase};
 use crate::engine::auth::{ConnAuth, Identity};
 use crate::engine::replica::ensemble::RemoteRequest;
-use crate::engine::replica::{HoldOutcome, Move, MoveRecord, Upstream};
+use crate::engine::replica::{HoldOutcome, Move, MoveRecord, NewTimeout, Upstream};
 use crate::engine::zab::leader::{Output, StepDownReason};
 use crate::engine::zab::wire::{LearnerExtension, QuorumPacket, kind};
 
@@ -194,13 +194,8 @@ impl Member {
                 }
                 Output::Revalidate { conn, sid, session, timeout_ms } => {
                     self.metrics.revalidation_requested();
-                    // Only its client may shorten a session, and a learner that lags does not know the current timeout.
-                    let kept_ms = self
-                        .replica
-                        .session_timeout_ms(session)
-                        .filter(|_| leader.may_be_capped(conn, timeout_ms));
-                    let timeout_ms = timeout_ms.max(kept_ms.unwrap_or(0));
-                    match self.replica.move_to_learner(sid, session, timeout_ms, now, shell) {
+                    let timeout = NewTimeout { ms: timeout_ms, last_zxid_seen: leader.last_zxid_seen(conn) };
+                    match self.replica.move_to_learner(sid, session, timeout, now, shell) {
                         Some(Move { record: MoveRecord::Pending(record), last_write }) => {
                             leader.moved(conn, session, record, last_write)
                         }

@@ -156,7 +156,12 @@ impl Member {
                     learner.request(request, &mut out);
                 }
                 Upstream::Revalidate { session, timeout_ms } => {
-                    learner.revalidate(session, timeout_ms, &mut out);
+                    learner.revalidate_with(
+                        session,
+                        timeout_ms,
+                        self.replica.last_zxid_seen(session),
+                        &mut out,
+                    );
                 }
                 Upstream::Proposed(_)
                 | Upstream::Reconfigured { .. }

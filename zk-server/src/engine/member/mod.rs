@@ -175,12 +175,7 @@ impl Member {
             configs: Configurations::new(ensemble, last_seen),
             voting: looking::Voting::new(&options),
             phase: Phase::New,
-            clients: clients::Clients {
-                serving: Serving::No,
-                may_hold: false,
-                are_held: false,
-                timeout_max_ms: None,
-            },
+            clients: clients::Clients { serving: Serving::No, may_hold: false, are_held: false },
             data: lost_commits::DataState { damaged, ..Default::default() },
             handover: Default::default(),
             notice: LeaderNotice::default(),

@@ -4,7 +4,7 @@ use super::{Member, MemberShell, Now, PeerConn, Phase};
 use crate::engine::replica::Upstream;
 use crate::engine::zab::leader::{Following, ObserverMaster, Output, RequestOrigin};
 use crate::engine::zab::learner::{Forward, Output as LearnerOutput};
-use crate::engine::zab::wire::QuorumPacket;
+use crate::engine::zab::wire::{QuorumPacket, kind};
 use crate::engine::zab::{Epoch, ServerId};
 use zk_proto::{OpCode, Zxid};
 
@@ -57,9 +57,14 @@ impl Member {
         let mut out = Vec::new();
         for packet in packets {
             let Some(master) = &mut self.observers else { return };
+            let is_revalidation = packet.kind == kind::REVALIDATE;
             match master.extension(now.mono_ms, conn, packet, &mut out) {
                 Ok(extension) => self.learner_extension(now, conn, extension, shell),
                 Err(packet) => master.packet(now.mono_ms, conn, packet, &self.history, &mut out),
+            }
+            if is_revalidation {
+                // The next one would replace its `last_zxid_seen`.
+                self.run_master(now, std::mem::take(&mut out), shell);
             }
         }
         self.run_master(now, out, shell);
@@ -132,7 +137,7 @@ impl Member {
                 Output::Revalidate { conn, session, timeout_ms, .. } => {
                     self.metrics.revalidation_requested();
                     master.revalidating(session, RequestOrigin::Observer(conn));
-                    learner.revalidate(session, timeout_ms, &mut forwarded);
+                    learner.revalidate_with(session, timeout_ms, master.last_zxid_seen(conn), &mut forwarded);
                     // The leader would accept a later write of this server's own connection.
                     self.replica.moved_to_observer(session, shell);
                 }

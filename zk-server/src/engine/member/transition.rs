@@ -61,8 +61,7 @@ impl Member {
                 let mut options = self.options.learner.clone();
                 options.dial_delay_ms =
                     options.dial_delay_ms.max(self.connector.backoff_ms(leader, &options));
-                let learner = Learner::new(start, options, now.mono_ms, &mut out)
-                    .with_extensions(self.clients.timeout_max_ms);
+                let learner = Learner::new(start, options, now.mono_ms, &mut out).with_extensions();
                 self.phase = Phase::Learning(Box::new(learner.with_history(&self.history)));
                 self.run_learner(now, out, shell);
             }

@@ -13,7 +13,7 @@ pub use super::role::{Role, Upstream};
 use super::sessions::all_sessions;
 use super::sweep::Sweep;
 use super::watching::WatchCollector;
-use super::{Move, MoveRecord, Replica};
+use super::{Move, MoveRecord, NewTimeout, Replica};
 use crate::engine::auth::ConnAuth;
 use crate::engine::session::{NO_OWNER, SessionTracker};
 use crate::engine::tree::{Observer, SnapshotPin, Tree};
@@ -385,11 +385,6 @@ impl Replica {
         self.sessions.touch(session, now.mono_ms);
     }
 
-    /// The timeout with which this server tracks a session.
-    pub(crate) fn session_timeout_ms(&self, session: SessionId) -> Option<i32> {
-        self.sessions.timeout_ms(session)
-    }
-
     /// Moves a session to learner `from`. Returns `false` if the session is no longer valid.
     pub fn revalidate_for(
         &mut self,
@@ -399,7 +394,7 @@ impl Replica {
         now: Now,
         shell: &mut dyn Shell,
     ) -> bool {
-        self.move_to_learner(from, session, timeout_ms, now, shell).is_some()
+        self.move_to_learner(from, session, NewTimeout::unconditional(timeout_ms), now, shell).is_some()
     }
 
     /// Like [`Replica::revalidate_for`]. Returns `None` if the session is no longer valid.
@@ -407,7 +402,7 @@ impl Replica {
         &mut self,
         from: ServerId,
         session: SessionId,
-        timeout_ms: i32,
+        timeout: NewTimeout,
         now: Now,
         shell: &mut dyn Shell,
     ) -> Option<Move> {
@@ -415,7 +410,8 @@ impl Replica {
         if !known || self.sessions.is_local(session) {
             return None;
         }
-        let record = self.move_session(now, session, timeout_ms, owner_of(from));
+        let shared = self.shared.clone();
+        let record = self.move_session(&shared.tree.read(), now, session, timeout, owner_of(from));
         self.deliver(shell);
         let record = record.map_or(MoveRecord::Unknown, MoveRecord::Pending);
         Some(Move { record, last_write: Some(self.last_write(session)) })

@@ -17,7 +17,7 @@ use super::replies::{encode_reply, stamp};
 use super::resume::UNKNOWN_WRITE;
 use super::role::{Role, Upstream};
 use super::waiting::{Done, ForwardedWrite, PendingRequest};
-use super::{Move, MoveRecord, Replica};
+use super::{Move, MoveRecord, NewTimeout, Replica};
 use crate::engine::auth::ConnAuth;
 use crate::engine::tree::{Tree, is_poison, is_poison_data, is_poison_update};
 use crate::engine::txn::{TxnHeader, kind};
@@ -45,7 +45,7 @@ pub(super) struct Revalidating {
     /// `None` for a request of the server itself.
     conn: Option<ConnId>,
     ticket: u64,
-    timeout_ms: i32,
+    timeout: NewTimeout,
 }
 
 /// Whether a learner rejects a write without forwarding it, so that the result is the same under any leader.
@@ -138,14 +138,20 @@ impl Replica {
         self.upstream.push(Upstream::create_session(session, timeout_ms));
     }
 
-    pub(super) fn revalidate(&mut self, conn: Option<ConnId>, session: SessionId, timeout_ms: i32) {
+    pub(super) fn revalidate(&mut self, conn: Option<ConnId>, session: SessionId, timeout: NewTimeout) {
         let ticket = self.ticket();
         if let Some(conn) = conn {
             self.conn(conn).revalidation = ticket;
-            self.raise_barrier(conn, ticket, session, timeout_ms);
+            self.raise_barrier(conn, ticket, session, timeout.ms);
         }
-        self.exchange.revalidating.push_back(Revalidating { session, conn, ticket, timeout_ms });
-        self.upstream.push(Upstream::Revalidate { session, timeout_ms });
+        self.exchange.revalidating.push_back(Revalidating { session, conn, ticket, timeout });
+        self.upstream.push(Upstream::Revalidate { session, timeout_ms: timeout.ms });
+    }
+
+    /// The [`NewTimeout::last_zxid_seen`] for an [`Upstream::Revalidate`]: the lowest, if the session has several.
+    pub(crate) fn last_zxid_seen(&self, session: SessionId) -> Option<Zxid> {
+        let handshakes = self.exchange.revalidating.iter().filter(|waiting| waiting.session == session);
+        handshakes.map(|waiting| waiting.timeout.last_zxid_seen).min().flatten()
     }
 
     pub(super) fn sync(&mut self, conn: ConnId, session: SessionId, xid: i32, body: &[u8]) {
@@ -232,7 +238,7 @@ impl Replica {
         if record != MoveRecord::Applied {
             self.moves.unrecorded.insert(conn, record);
         }
-        let Revalidating { session, ticket, timeout_ms, .. } = handshake;
+        let Revalidating { session, ticket, timeout: NewTimeout { ms: timeout_ms, .. }, .. } = handshake;
         self.close_owner(session, Some(conn));
         // A learner expires no global session, so the time does not matter.
         self.sessions.add(session, timeout_ms, u64::from(conn.0), 0);

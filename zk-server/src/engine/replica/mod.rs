@@ -22,6 +22,7 @@ mod resume;
 mod role;
 mod sessions;
 mod shared;
+mod shortening;
 mod snapshot_due;
 mod space;
 mod stats;
@@ -49,6 +50,7 @@ use self::replies::stamp_canned;
 pub use self::role::{Role, Upstream};
 use self::sessions::all_sessions;
 pub use self::shared::Shared;
+pub(crate) use self::shortening::NewTimeout;
 use self::snapshot_due::SnapshotDue;
 use self::sweep::Sweep;
 use self::waiting::{PendingRequest, WaitingRequests};
@@ -254,6 +256,7 @@ impl Replica {
                 _ => None,
             }));
         }
+        let mut preamble = None;
         for Item { conn, kind } in submission.items {
             let bytes = |span: &messages::Span| &submission.bytes[span.start as usize..span.end as usize];
             if self.role == Role::Idle && !matches!(kind, ItemKind::Closed) {
@@ -273,6 +276,7 @@ impl Replica {
                 {
                     self.sync(conn, session, xid, bytes(&body));
                 }
+                ItemKind::Read { op: OpCode::CreateSession, body, .. } => preamble = Some(bytes(&body)),
                 ItemKind::Read { session, xid, op, body, auth } => {
                     if op == OpCode::Sync {
                         // Complete after all earlier writes on any connection. A client that reconnects can then
@@ -290,7 +294,8 @@ impl Replica {
                 }
                 ItemKind::CreateSession { timeout_ms } => self.create_session(now, conn, timeout_ms),
                 ItemKind::Reattach { session, passwd, passwd_ok, timeout_ms } => {
-                    self.reattach(&tree, now, conn, session, passwd_ok.then_some(passwd), timeout_ms);
+                    let timeout = NewTimeout::of_handshake(timeout_ms, preamble.take());
+                    self.reattach(&tree, now, conn, session, passwd_ok.then_some(passwd), timeout);
                 }
                 ItemKind::Closed => {
                     // Late replies from the leader must not reach the next connection in this slot.

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 
 use zk_proto::{ErrorCode, SessionId, Zxid};
 
-use super::Replica;
 use super::messages::Now;
 use super::pipeline::Origin;
 use super::role::Role;
+use super::{NewTimeout, Replica};
 use crate::engine::tree::Tree;
 use crate::engine::txn::{Txn, TxnHeader, kind};
 use crate::engine::watch::ConnId;
@@ -65,12 +65,16 @@ impl Replica {
     /// Gives an open session to `owner`. Returns the zxid of the record, if there is one.
     pub(super) fn move_session(
         &mut self,
+        tree: &Tree,
         now: Now,
         session: SessionId,
-        timeout_ms: i32,
+        timeout: NewTimeout,
         owner: u64,
     ) -> Option<Zxid> {
-        let has_new_timeout = self.sessions.timeout_ms(session) != Some(timeout_ms);
+        let timeout_ms = self.timeout_after(tree, session, timeout);
+        // Later leaders never get a shorter timeout than the session was created with, so they honour every lease.
+        let has_new_timeout = self.sessions.timeout_ms(session) != Some(timeout_ms)
+            && tree.session_timeout_ms(session.0) < Some(timeout_ms);
         self.close_owner(session, own_connection(owner));
         self.sessions.attach(session, timeout_ms, owner, now.mono_ms);
         if !self.moves.are_recorded || self.role != Role::Leading || self.sessions.is_local(session) {

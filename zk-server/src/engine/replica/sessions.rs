@@ -6,7 +6,7 @@ use super::messages::{Now, OutboundMessage};
 use super::moves::own_connection;
 use super::pipeline::Origin;
 use super::role::{Role, Upstream};
-use super::{MoveRecord, Replica};
+use super::{MoveRecord, NewTimeout, Replica};
 use crate::engine::session::{self, SessionTracker};
 use crate::engine::tree::Tree;
 use crate::engine::txn::{TxnHeader, kind};
@@ -37,7 +37,7 @@ impl Replica {
         conn: ConnId,
         session: SessionId,
         passwd: Option<[u8; 16]>,
-        timeout_ms: i32,
+        timeout: NewTimeout,
     ) {
         self.conn(conn).session = Some(SessionId::NONE);
         let passwd_ok = passwd.is_some_and(|passwd| self.options.passwords.matches(session, &passwd));
@@ -45,7 +45,7 @@ impl Replica {
             // The leader is about to accept this server's requests for the session, but not those of the old connection.
             self.close_owner(session, Some(conn));
             self.sessions.set_owner(session, session::NO_OWNER);
-            self.revalidate(Some(conn), session, timeout_ms);
+            self.revalidate(Some(conn), session, timeout);
             return;
         }
         if self.role == Role::ReadOnly && passwd_ok && tree.has_session(session.0) {
@@ -59,11 +59,11 @@ impl Replica {
             self.send(conn, OutboundMessage::SessionRefused { conn });
             return;
         }
-        if let Some(record) = self.move_session(now, session, timeout_ms, u64::from(conn.0)) {
+        if let Some(record) = self.move_session(tree, now, session, timeout, u64::from(conn.0)) {
             self.moves.unrecorded.insert(conn, MoveRecord::Pending(record));
         }
-        self.session_ready(conn, session, timeout_ms);
-        self.order_after_earlier_writes(tree, conn, session, timeout_ms);
+        self.session_ready(conn, session, timeout.ms);
+        self.order_after_earlier_writes(tree, conn, session, timeout.ms);
     }
 
     /// Whether the tree has this global session.
@@ -117,9 +117,9 @@ impl Replica {
     /// The leader accepts closeSession only from the session's server, so a learner first takes the session over.
     fn close_through_leader(&mut self, session: SessionId) {
         let known = self.shared.tree.read().sessions().find(|(id, _)| *id == session.0);
-        let Some((_, timeout_ms)) = known else { return };
+        let Some((_, ms)) = known else { return };
         let (op, body, auth) = (OpCode::CloseSession, Default::default(), Vec::new());
-        self.revalidate(None, session, timeout_ms);
+        self.revalidate(None, session, NewTimeout { ms, last_zxid_seen: None });
         self.upstream.push(Upstream::Request { session, cxid: 0, op, body, auth });
     }
 

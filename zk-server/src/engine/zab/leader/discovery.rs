@@ -10,7 +10,7 @@ use super::{
     CloseReason, Epoch, History, Leader, Output, PeerConn, Phase, ServerId, StepDownReason, ToLearner,
 };
 use crate::engine::zab::history::EpochGap;
-use crate::engine::zab::wire::{LearnerInfo, Offer, PROTOCOL_VERSION, append_with_offer};
+use crate::engine::zab::wire::{LearnerInfo, PROTOCOL_VERSION, append_with_offer};
 
 /// How far a learner's accepted epoch may exceed the leader's. Even a hundred bogus claims within this limit
 /// cannot exhaust the 31-bit epoch space.
@@ -110,7 +110,7 @@ impl Leader {
         gaps.extend(is_open.then_some(own));
         for link in self.links.values_mut().filter(|link| link.step == Step::LeaderInfo) {
             match link.extended {
-                true => append_with_offer(&info, Offer::Leader(&gaps), &mut link.outbox),
+                true => append_with_offer(&info, &gaps, &mut link.outbox),
                 false => link.outbox.extend_from_slice(&info),
             }
             link.step = Step::AckEpoch;

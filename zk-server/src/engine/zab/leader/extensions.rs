@@ -60,6 +60,11 @@ impl Leader {
         }
     }
 
+    /// The last zxid that the client had seen, if the learner has named it in its latest REVALIDATE.
+    pub(crate) fn last_zxid_seen(&self, conn: PeerConn) -> Option<Zxid> {
+        self.links.get(&conn)?.last_zxid_seen
+    }
+
     /// Like [`Leader::revalidated`] for a valid session, with the zxids of the record of its move and of its last write.
     pub(crate) fn moved(
         &mut self,

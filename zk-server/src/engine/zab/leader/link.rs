@@ -80,8 +80,8 @@ pub(super) struct Link {
     pub(super) follower: bool,
     /// Both sides use the extension packets.
     pub(super) extended: bool,
-    /// The `maxSessionTimeout` in its offer.
-    pub(super) timeout_max_ms: Option<i32>,
+    /// What it has appended to its latest REVALIDATE.
+    pub(super) last_zxid_seen: Option<Zxid>,
     /// What the learner has reported that it lacks.
     pub(super) shortage: Option<Shortage>,
     /// Its accepted epoch when it connected.
@@ -132,7 +132,7 @@ impl Link {
             sid: None,
             follower: false,
             extended: false,
-            timeout_max_ms: None,
+            last_zxid_seen: None,
             shortage: None,
             accepted: Epoch::default(),
             last: Zxid::ZERO,

@@ -50,9 +50,7 @@ use zk_proto::{SessionId, Zxid};
 
 use super::ensemble::Ensemble;
 use super::history::{EpochGap, History};
-use super::wire::{
-    LeaderNotice, QuorumPacket, ToLeader, ToLearner, offered_timeout_max_ms, offers_extensions,
-};
+use super::wire::{LeaderNotice, QuorumPacket, ToLeader, ToLearner, kind, last_zxid_seen, offers_extensions};
 use super::{Epoch, Epochs, PeerConn, Proposal, ServerId};
 
 pub use message::{
@@ -247,7 +245,8 @@ impl Leader {
         link.heard_ms = now_ms;
         if link.step == Step::Info {
             link.extended = self.accepts_extensions && offers_extensions(&packet);
-            link.timeout_max_ms = offered_timeout_max_ms(&packet);
+        } else if packet.kind == kind::REVALIDATE {
+            link.last_zxid_seen = last_zxid_seen(&packet).filter(|_| link.extended);
         }
         let packet = match ToLeader::try_from(packet) {
             Ok(packet) => packet,
@@ -441,11 +440,6 @@ impl Leader {
     /// The ID of the learner on `conn`, if a configuration lists it.
     pub(crate) fn member_id(&self, conn: PeerConn) -> Option<ServerId> {
         self.links.get(&conn)?.sid.filter(|sid| self.electorates.is_member(*sid))
-    }
-
-    /// Whether a session timeout from this learner may be less than the client has asked for.
-    pub(crate) fn may_be_capped(&self, conn: PeerConn, timeout_ms: i32) -> bool {
-        self.links.get(&conn).and_then(|link| link.timeout_max_ms).is_none_or(|max_ms| timeout_ms >= max_ms)
     }
 
     /// The connected learner with this id.

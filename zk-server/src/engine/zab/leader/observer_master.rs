@@ -106,6 +106,11 @@ impl ObserverMaster {
         self.inner.extension(now_ms, conn, packet, out)
     }
 
+    /// See [`Leader::last_zxid_seen`].
+    pub(crate) fn last_zxid_seen(&self, conn: PeerConn) -> Option<Zxid> {
+        self.inner.last_zxid_seen(conn)
+    }
+
     /// Relays the leader's reply to an observer's batch of confirmations.
     pub(crate) fn confirmed(&mut self, conn: PeerConn, refused: Vec<SessionId>) {
         self.inner.send_extension(conn, &LeaderExtension::Confirmed(refused));

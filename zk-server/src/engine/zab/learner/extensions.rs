@@ -1,10 +1,12 @@
 //! The learner's side of the [extension packets](crate::engine::zab::wire::LearnerExtension).
 
+use zk_proto::{SessionId, Zxid};
+
 use super::{Learner, Output, Phase, Reason};
 use crate::engine::zab::history::{EpochGap, History};
 use crate::engine::zab::wire::{
-    LeaderExtension, LeaderNotice, LearnerExtension, Offer, QuorumPacket, Shortage, kind, offered_gaps,
-    offers_extensions,
+    LeaderExtension, LeaderNotice, LearnerExtension, QuorumPacket, Shortage, append_revalidate, kind,
+    offered_gaps, offers_extensions,
 };
 use crate::engine::zab::{PeerConn, PeerState, ServerId};
 
@@ -13,8 +15,8 @@ const SYNC_HEARTBEAT_MS: u64 = 100;
 
 impl Learner {
     /// Offers the extensions to the leader.
-    pub(crate) fn with_extensions(mut self, timeout_max_ms: Option<i32>) -> Self {
-        self.offer = Some(Offer::Learner(timeout_max_ms));
+    pub(crate) fn with_extensions(mut self) -> Self {
+        self.offers_extensions = true;
         self
     }
 
@@ -36,7 +38,7 @@ impl Learner {
         }
         match packet.kind {
             kind::LEADER_INFO => {
-                self.is_extended = self.offer.is_some() && offers_extensions(packet);
+                self.is_extended = self.offers_extensions && offers_extensions(packet);
                 self.leader_gaps = offered_gaps(packet);
                 if self.last_gap.is_some_and(|own| self.leader_gaps.iter().any(|gap| gap.conflicts_with(own)))
                 {
@@ -60,6 +62,24 @@ impl Learner {
             let mut bytes = Vec::new();
             extension.encode(&mut bytes);
             out.push(Output::Send { conn, bytes });
+        }
+    }
+
+    /// Like [`Learner::revalidate`], with the last zxid that the client has seen.
+    pub(crate) fn revalidate_with(
+        &mut self,
+        session: SessionId,
+        timeout_ms: i32,
+        last_zxid_seen: Option<Zxid>,
+        out: &mut Vec<Output>,
+    ) {
+        match (self.conn, last_zxid_seen) {
+            (Some(conn), Some(seen)) if self.is_extended && self.is_established() => {
+                let mut bytes = Vec::new();
+                append_revalidate(session, timeout_ms, seen, &mut bytes);
+                out.push(Output::Send { conn, bytes });
+            }
+            _ => drop(self.revalidate(session, timeout_ms, out)),
         }
     }
 

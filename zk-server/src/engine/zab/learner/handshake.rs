@@ -24,10 +24,10 @@ impl Learner {
             Role::Follower | Role::NonVoting => ToLeader::FollowerInfo(info),
             Role::Observer => ToLeader::ObserverInfo(info),
         };
-        if let Some(offer) = self.offer {
+        if self.offers_extensions {
             let (mut plain, mut bytes) = (Vec::new(), Vec::new());
             hello.encode(&mut plain);
-            append_with_offer(&plain, offer, &mut bytes);
+            append_with_offer(&plain, &[], &mut bytes);
             out.push(Output::Send { conn, bytes });
         } else {
             self.send([hello], out);

@@ -212,7 +212,7 @@ pub struct Learner {
     heard_ms: u64,
     /// When this server last replied to a PING or sent a heartbeat.
     reported_ms: u64,
-    offer: Option<super::wire::Offer<'static>>,
+    offers_extensions: bool,
     /// Both sides use the extension packets.
     is_extended: bool,
     /// From the leader's last PING.
@@ -267,7 +267,7 @@ impl Learner {
             dial: timing::Dial::new(now_ms, options.dial_delay_ms),
             heard_ms: now_ms,
             reported_ms: now_ms,
-            offer: None,
+            offers_extensions: false,
             is_extended: false,
             notice: LeaderNotice::default(),
             excused_until_ms: 0,

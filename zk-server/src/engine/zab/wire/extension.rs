@@ -13,9 +13,6 @@ use crate::engine::zab::history::EpochGap;
 /// Later versions may append fields.
 const OFFER: &[u8; 4] = b"ZKRS";
 
-/// The standard data of FOLLOWERINFO and OBSERVERINFO.
-const LEARNER_INFO_BYTES: usize = 8 + 4 + 8;
-
 const HEARTBEAT: i32 = 0x5a4b_0001;
 const CONFIRM: i32 = 0x5a4b_0002;
 const CONFIRMED: i32 = 0x5a4b_0003;
@@ -27,7 +24,7 @@ const SHORTAGE: i32 = 0x5a4b_0007;
 /// Whether a handshake packet offers the extensions.
 pub(crate) fn offers_extensions(packet: &QuorumPacket) -> bool {
     let standard_bytes = match packet.kind {
-        kind::FOLLOWER_INFO | kind::OBSERVER_INFO => LEARNER_INFO_BYTES,
+        kind::FOLLOWER_INFO | kind::OBSERVER_INFO => 8 + 4 + 8,
         kind::LEADER_INFO => 4,
         _ => return false,
     };
@@ -50,38 +47,33 @@ pub(crate) fn offered_gaps(packet: &QuorumPacket) -> Vec<EpochGap> {
         .collect()
 }
 
-/// The `maxSessionTimeout` that a learner has appended to its offer, since 0.1.3.
-pub(crate) fn offered_timeout_max_ms(packet: &QuorumPacket) -> Option<i32> {
-    Reader::new(packet.data_from(LEARNER_INFO_BYTES).strip_prefix(OFFER)?).i32().ok()
-}
-
-/// What follows the offer.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Offer<'a> {
-    /// The gaps in the leader's history.
-    Leader(&'a [EpochGap]),
-    /// The `maxSessionTimeout` that applies to every session that the learner revalidates, if there is one.
-    Learner(Option<i32>),
-}
-
-/// Appends an encoded handshake packet, with the offer.
-pub(crate) fn append_with_offer(handshake: &[u8], fields: Offer<'_>, out: &mut Vec<u8>) {
+/// Appends an encoded handshake packet, with the offer and any gaps in a leader's history.
+pub(crate) fn append_with_offer(handshake: &[u8], gaps: &[EpochGap], out: &mut Vec<u8>) {
     let mut offer = OFFER.to_vec();
-    match fields {
-        Offer::Leader([]) | Offer::Learner(None) => {}
-        Offer::Learner(Some(timeout_max_ms)) => offer.put_int(timeout_max_ms),
-        Offer::Leader(gaps) => {
-            offer.put_len(gaps.len());
-            for gap in gaps {
-                offer.put_long(gap.previous.0);
-                offer.put_long(gap.first.0);
-                offer.put_int(gap.checksum as i32);
-            }
+    if !gaps.is_empty() {
+        offer.put_len(gaps.len());
+        for gap in gaps {
+            offer.put_long(gap.previous.0);
+            offer.put_long(gap.first.0);
+            offer.put_int(gap.checksum as i32);
         }
     }
     if let Ok(Some(packet)) = QuorumPacket::decode(&mut BytesMut::from(handshake), usize::MAX) {
         put_data(out, packet.kind, packet.zxid, &packet.data_from(0), &offer);
     }
+}
+
+/// Appends a REVALIDATE, with the last zxid that the client has seen. Releases before 0.1.3 ignore that.
+pub(crate) fn append_revalidate(session: SessionId, timeout_ms: i32, seen: Zxid, out: &mut Vec<u8>) {
+    let mut data = Vec::new();
+    data.put_long(session.0);
+    data.put_int(timeout_ms);
+    put_data(out, kind::REVALIDATE, -1, &data, &seen.0.to_be_bytes());
+}
+
+/// The client's zxid in a REVALIDATE, if there is one.
+pub(crate) fn last_zxid_seen(packet: &QuorumPacket) -> Option<Zxid> {
+    Reader::new(&packet.data_from(8 + 4)).i64().ok().map(Zxid)
 }
 
 /// What a server is running out of.
@@ -210,12 +202,20 @@ mod tests {
         let plain = packet(|out| hello.encode(out));
         let mut bytes = Vec::new();
         plain.encode(&mut bytes);
-        let offered = packet(|out| append_with_offer(&bytes, Offer::Learner(Some(40_000)), out));
-        let older = packet(|out| append_with_offer(&bytes, Offer::Learner(None), out));
-        assert_eq!([&offered, &older, &plain].map(offered_timeout_max_ms), [Some(40_000), None, None]);
+        let offered = packet(|out| append_with_offer(&bytes, &[], out));
         assert!(offers_extensions(&offered) && !offers_extensions(&plain));
         assert_eq!(ToLeader::try_from(offered), Ok(hello));
         assert!(!offers_extensions(&packet(|out| ToLearner::LeaderInfo { epoch: Epoch(4) }.encode(out))));
+    }
+
+    #[test]
+    fn the_zxid_of_a_client_does_not_change_the_meaning_of_revalidate() {
+        let (session, timeout_ms) = (SessionId(9), 4000);
+        let standard = ToLeader::Revalidate { session, timeout_ms };
+        let extended = packet(|out| append_revalidate(session, timeout_ms, Zxid(7), out));
+        assert_eq!(last_zxid_seen(&extended), Some(Zxid(7)));
+        assert_eq!(last_zxid_seen(&packet(|out| standard.encode(out))), None);
+        assert_eq!(ToLeader::try_from(extended), Ok(standard));
     }
 
     #[test]

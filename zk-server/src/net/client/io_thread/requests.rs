@@ -173,23 +173,14 @@ impl<'a> IoThread<'a> {
         conn.phase = Phase::Connecting { read_only_field: request.read_only.is_some() };
         conn.in_replica = true;
         conn.generation = generation;
-        let kind = if renew {
-            self.recorder.count(Counter::ConnectionRevalidateCount);
-            let passwd = request.passwd.and_then(|passwd| <[u8; 16]>::try_from(passwd).ok());
-            ItemKind::Reattach {
-                session: request.session_id,
-                passwd: passwd.unwrap_or_default(),
-                passwd_ok: passwd.is_some(),
-                timeout_ms,
-            }
-        } else {
-            ItemKind::CreateSession { timeout_ms }
-        };
-        self.batch.push_control(id, kind);
         if renew {
+            self.recorder.count(Counter::ConnectionRevalidateCount);
+            self.batch.push_reattach(id, &request, timeout_ms, conn.auth.clone());
             // Reads pass through the replica until it returns this, after the session's earlier writes.
             conn.pending_replies += 1;
             self.batch.push_request(id, ItemKind::Canned { frame: 0..0, close: false });
+        } else {
+            self.batch.push_control(id, ItemKind::CreateSession { timeout_ms });
         }
     }
 
