@@ -65,7 +65,7 @@ impl Session {
         }
         let mut frames = Vec::new();
         self.outbox.is_paced = false;
-        self.outbox.admit_parked();
+        self.outbox.admit_parked(self.clock);
         self.outbox.take(&mut frames, self.clock);
         if !self.closing.as_ref().is_some_and(|closing| closing.sent) {
             let header = |op: OpCode| RequestHeader { xid: i32::MAX, op: op as i32 };

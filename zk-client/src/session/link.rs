@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use zk_proto::{OpCode, Request, SessionId, SetWatches};
+use zk_proto::{Request, SessionId, SetWatches};
 
 use super::outbox::{Outbox, Target};
 use super::{Failure, Phase, Session};
@@ -292,20 +292,4 @@ fn set_watches(outbox: &mut Outbox, rearm: &Rearm, relative_zxid: i64, now: Inst
     if bytes > FIXED {
         flush(&mut chunk);
     }
-}
-
-/// Whether a successful reply to `op` proves a commit by a quorum.
-pub(super) fn is_committed_write(op: OpCode) -> bool {
-    matches!(
-        op,
-        OpCode::Create
-            | OpCode::Create2
-            | OpCode::CreateContainer
-            | OpCode::CreateTtl
-            | OpCode::Delete
-            | OpCode::SetData
-            | OpCode::SetAcl
-            | OpCode::Multi
-            | OpCode::Reconfig
-    )
 }

@@ -202,9 +202,9 @@ impl Session {
         }
     }
 
-    /// The enqueue time matters only while disconnected, so a connected client skips the clock read.
+    /// The enqueue time matters only while disconnected or holding, so other clients skip the clock read.
     fn enqueue_time(&self) -> Instant {
-        if self.phase == Phase::Up { self.clock } else { Instant::now() }
+        if self.phase == Phase::Up && self.holds.is_empty() { self.clock } else { Instant::now() }
     }
 
     /// Enqueues a request; `encode` writes its body. The slot is the caller's until it has taken the

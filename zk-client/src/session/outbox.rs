@@ -10,7 +10,7 @@ use zk_proto::OpCode;
 use zk_proto::jute::Writer;
 
 use super::slots::SlotId;
-use super::window::{READS_AT_FIRST, Window, is_read};
+use super::window::{READS_AT_FIRST, STALLED_REQUESTS, Window, is_read};
 use crate::watch::Registration;
 
 /// The recipient of a reply.
@@ -105,6 +105,22 @@ pub(crate) struct Outbox {
     last_xid: i32,
 }
 
+/// Whether a successful reply to `op` proves a commit by a quorum.
+pub(super) fn is_committed_write(op: OpCode) -> bool {
+    matches!(
+        op,
+        OpCode::Create
+            | OpCode::Create2
+            | OpCode::CreateContainer
+            | OpCode::CreateTtl
+            | OpCode::Delete
+            | OpCode::SetData
+            | OpCode::SetAcl
+            | OpCode::Multi
+            | OpCode::Reconfig
+    )
+}
+
 /// Position of the xid in a frame, after the length prefix.
 const XID_AT: std::ops::Range<usize> = 4..8;
 
@@ -147,10 +163,19 @@ impl Outbox {
     }
 
     /// Whether one more request of a caller may be in flight.
-    fn has_room(&self) -> bool {
+    fn has_room(&self, op: OpCode, now: Instant) -> bool {
         self.requests < self.limits.requests
             && self.bytes < self.limits.bytes
-            && (!self.is_paced || self.window.has_room(self.bytes, self.reads))
+            && (!self.is_paced
+                || self.window.has_room(self.bytes, self.reads) && !self.would_pile_up(op, now))
+    }
+
+    /// Whether `op` would be one read too many behind a stalled request.
+    fn would_pile_up(&self, op: OpCode, now: Instant) -> bool {
+        let oldest = self.entries.front().filter(|_| self.taken > 0);
+        self.requests >= STALLED_REQUESTS
+            && !is_committed_write(op)
+            && oldest.is_some_and(|oldest| self.window.is_stalled(oldest.since, now))
     }
 
     /// Whether far more is in flight than the window would have admitted. A renewal may then wait for any time.
@@ -211,7 +236,7 @@ impl Outbox {
         body: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), TooLong> {
         let mut entry = Entry { xid: 0, op, target, registration, start: 0, bytes: 0, since: now };
-        let park = entry.counts() && (self.has_parked() || !self.has_room());
+        let park = entry.counts() && (self.has_parked() || !self.has_room(op, now));
         entry.xid = if park { 0 } else { self.next_xid() };
         let mut parked_frame = Vec::new();
         let buffer = if park { &mut parked_frame } else { &mut self.buffer };
@@ -263,8 +288,8 @@ impl Outbox {
     }
 
     /// Admits parked requests up to the in-flight limits.
-    pub(crate) fn admit_parked(&mut self) {
-        while self.has_parked() && self.has_room() {
+    pub(crate) fn admit_parked(&mut self, now: Instant) {
+        while self.parked.front().is_some_and(|parked| self.has_room(parked.entry.op, now)) {
             let Some(Parked { mut entry, mut frame, .. }) = self.unpark(0) else { return };
             entry.xid = self.next_xid();
             frame[XID_AT].copy_from_slice(&entry.xid.to_be_bytes());

@@ -75,16 +75,16 @@ fn parked_requests_follow_in_order() {
     (1..6).for_each(|slot| push(&mut outbox, slot, 1));
     assert!(outbox.is_full() && outbox.has_parked());
     assert_eq!(taken(&mut outbox), [(1, 1), (2, 2)]);
-    outbox.admit_parked();
+    outbox.admit_parked(Instant::now());
     assert_eq!(taken(&mut outbox), []);
     // The client's internal requests bypass the limit.
     outbox.push(OpCode::Delete, Target::Lease, None, Instant::now(), |w| w.push(9)).expect("short");
     assert!(outbox.answered(1).is_some());
     assert!(outbox.withdraw(4).is_some(), "a parked request can be withdrawn");
-    outbox.admit_parked();
+    outbox.admit_parked(Instant::now());
     assert_eq!(taken(&mut outbox), [(9, 3), (3, 4)]);
     assert!(outbox.answered(2).is_some());
-    outbox.admit_parked();
+    outbox.admit_parked(Instant::now());
     assert_eq!(taken(&mut outbox), [(5, 5)]);
 }
 

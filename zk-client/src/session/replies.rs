@@ -5,8 +5,7 @@ use tokio::time::Instant;
 use zk_proto::jute::Writer;
 use zk_proto::{ErrorCode, OpCode, Reader, ReplyHeader, WatcherEvent, Zxid, confirmation, xid};
 
-use super::link::is_committed_write;
-use super::outbox::{Entry, Target};
+use super::outbox::{Entry, Target, is_committed_write};
 use super::slots::Completion;
 use super::{Answer, Failure, Session};
 use crate::ensemble::{self, CONFIG};

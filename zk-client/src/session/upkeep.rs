@@ -37,7 +37,7 @@ impl Session {
         self.renew_lease(now);
         self.outbox.tick(now);
         self.outbox.is_paced = !self.holds.is_empty();
-        self.outbox.admit_parked();
+        self.outbox.admit_parked(now);
         self.start_cleanup(now);
         self.check_close(now);
     }

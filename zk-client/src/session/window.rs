@@ -6,6 +6,9 @@
 //!
 //! That fails if large replies suddenly follow small ones. The holder then saves its lease by [reconnecting](super::renewal),
 //! and for a while assumes that every reply is as large as a node can be.
+//!
+//! A server also stops reading a connection on which many reads wait behind a write. While no reply arrives, the window
+//! therefore admits only a few requests. The others could not be answered yet anyway.
 
 use std::time::Duration;
 
@@ -25,6 +28,9 @@ const BYTES_PER_READ: usize = 64 * 1024;
 const WARY_READS: usize = 2;
 const WARY_BYTES_PER_READ: usize = 1024 * 1024;
 const WARY_INTERVALS: u32 = 16 * 30;
+
+/// The requests in flight at which a read is held back while no reply arrives. A server accepts six listings behind a write.
+pub(super) const STALLED_REQUESTS: usize = 4;
 
 /// Whether the reply to `op` can be large.
 pub(super) fn is_read(op: OpCode) -> bool {
@@ -49,12 +55,20 @@ pub(super) struct Window {
     current: Traffic,
     previous: Traffic,
     wary_until: Option<Instant>,
+    last_reply: Instant,
 }
 
 impl Window {
     pub(super) fn new(session_timeout: Duration, now: Instant) -> Self {
         let (current, previous) = Default::default();
-        Window { interval: session_timeout / 16, started: now, current, previous, wary_until: None }
+        Window {
+            interval: session_timeout / 16,
+            started: now,
+            current,
+            previous,
+            wary_until: None,
+            last_reply: now,
+        }
     }
 
     /// Records that replies have delayed a renewal for too long.
@@ -88,11 +102,17 @@ impl Window {
     /// Records a reply.
     pub(super) fn answered(&mut self, op: OpCode, request_bytes: usize, reply_bytes: usize, now: Instant) {
         self.advance(now);
+        self.last_reply = now;
         self.current.bytes = self.current.bytes.saturating_add(request_bytes + reply_bytes);
         if is_read(op) {
             self.current.reads += 1;
             self.current.read_bytes = self.current.read_bytes.saturating_add(reply_bytes);
         }
+    }
+
+    /// Whether replies have stopped for a sixty-fourth of the session timeout, although a request was sent at `oldest`.
+    pub(super) fn is_stalled(&self, oldest: Instant, now: Instant) -> bool {
+        now > oldest.max(self.last_reply) + self.interval / 4
     }
 
     /// Whether another request may follow those in flight, which have `request_bytes` and include `reads`.

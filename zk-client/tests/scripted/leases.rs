@@ -429,3 +429,28 @@ async fn a_rejected_handshake_does_not_cost_a_resumed_session_its_lease() {
     zk.connected().await.unwrap();
     assert_eq!(zk.detach().await.unwrap().timeout(), T);
 }
+
+/// A server stops reading a connection on which many reads wait, and would then miss the renewals.
+#[tokio::test(start_paused = true)]
+async fn a_holder_keeps_its_reads_back_while_a_write_is_stalled() {
+    let (zk, mut peer, _listener) = connected().await;
+    let _hold = zk.hold_lease("/held");
+    let write = zk.delete("/stalled").send();
+    let stalled = peer.expect(OpCode::Delete, "/stalled").await;
+    sleep(T / 32).await;
+    let reads: Vec<_> = (0..40).map(|_| zk.exists("/read").send()).collect();
+    let mut received = Vec::new();
+    while let Ok(read) = tokio::time::timeout(T / 100, peer.next()).await {
+        received.push(read);
+    }
+    assert_eq!(received.len(), 3);
+    peer.reply_ok(&stalled).await;
+    write.await.unwrap();
+    while received.len() < reads.len() {
+        received.push(peer.expect(OpCode::Exists, "/read").await);
+    }
+    for (request, read) in received.iter().zip(reads) {
+        peer.reply_error(request, ErrorCode::NO_NODE).await;
+        assert!(read.await.unwrap().is_none());
+    }
+}
