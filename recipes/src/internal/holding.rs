@@ -18,7 +18,7 @@ use crate::held::{LossReason, OnSuspend};
 use crate::internal::contender::Contender;
 use crate::internal::deadline::deadline_after;
 use crate::internal::departure::{before_cut_off, briefly, unless_cut_off};
-use crate::internal::own_node_watch::OwnNodeWatch;
+use crate::internal::own_node_watch::{OwnNodeWatch, REVOKE};
 use crate::internal::owned_node::{Deletion, OwnedNode};
 use crate::internal::telemetry::{HoldReporter, Name};
 use crate::internal::trigger;
@@ -110,6 +110,10 @@ impl Signals {
         first
     }
 
+    fn set_revoked(&self, revoked: bool) {
+        self.revoked.send_if_modified(|before| std::mem::replace(before, revoked) != revoked);
+    }
+
     /// Records a loss that the holder did not ask for, and deletes the node if it may still exist.
     fn expire(&self, reason: LossReason) {
         if !self.end(reason, false) || !self.delete_on_loss.load(Ordering::SeqCst) {
@@ -118,9 +122,8 @@ impl Signals {
         match reason {
             LossReason::Released => drop(self.node.leave()),
             // The session may recover, or only the subject was deleted. Our node must not block its successors.
-            LossReason::LeaseDeadline | LossReason::Suspended | LossReason::NodeDeleted => {
-                drop(self.node.abandon())
-            }
+            LossReason::LeaseDeadline | LossReason::Suspended => drop(self.node.delete()),
+            LossReason::NodeDeleted => drop(self.node.abandon()),
             // The foreign contender may be waiting for this node after all, so it stays until the work has stopped.
             LossReason::MixedLayout | LossReason::SessionExpired | LossReason::Closed => {}
         }
@@ -412,12 +415,14 @@ impl Watcher {
         self.queue.as_ref()?.foreign_contender(&self.node).await.ok()
     }
 
-    /// Waits for a deletion that fires no watch, because a new ACL has hidden the node.
+    /// Finds the changes that fired no watch, because an ACL hid the node. Returns when it is deleted.
     async fn silently_deleted(&self) {
         loop {
             sleep(RECHECK_INTERVAL).await;
-            if Box::pin(self.node.client.in_turn(self.node.is_gone())).await {
-                return;
+            match Box::pin(self.node.client.in_turn(self.node.recheck())).await {
+                Ok(Some(data)) if data == REVOKE => self.signals.set_revoked(true),
+                Ok(_) => {}
+                Err(_) => return,
             }
         }
     }
@@ -483,9 +488,7 @@ impl Watcher {
         loop {
             let result = own.arm(&self.node).await;
             if let OwnNodeWatch::Set { revoked, .. } = own {
-                self.signals
-                    .revoked
-                    .send_if_modified(|before| std::mem::replace(before, *revoked) != *revoked);
+                self.signals.set_revoked(*revoked);
             }
             let result = match result {
                 Ok(()) => own.changed(&self.node).await,

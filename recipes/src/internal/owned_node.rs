@@ -2,6 +2,8 @@
 
 use std::pin::Pin;
 
+use bytes::Bytes;
+use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 use zk_client::{Cleanup, Client, Error, ServerCode};
 
@@ -44,10 +46,10 @@ pub(crate) enum ReleaseMode {
 }
 
 impl OwnedNode {
-    /// Starts releasing the node according to its [`ReleaseMode`]. Idempotent.
+    /// Starts releasing the node according to its [`ReleaseMode`]. Call it at most once, like [`delete`](Self::delete).
     pub fn leave(&self) -> Deletion {
-        let ReleaseMode::Free { state, is_own } = &self.exit else { return self.abandon() };
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return self.abandon() };
+        let ReleaseMode::Free { state, is_own } = &self.exit else { return self.delete() };
+        let Ok(runtime) = Handle::try_current() else { return self.abandon() };
         let (client, path, state, mut deletes) =
             (self.client.clone(), self.path.clone(), state.clone(), *is_own);
         let release = move |client: &Client, path: &str, deletes: bool| {
@@ -71,7 +73,35 @@ impl OwnedNode {
         Box::pin(async move { task.await.unwrap_or(Err(Error::Closed)) })
     }
 
-    /// Deletes the node after a loss, without recording a clean release for the successor.
+    /// Like [`abandon`](Self::abandon), also if an ACL hides the node. Only its session then identifies it, so call this at
+    /// most once, and not if the node is known to be gone: another task may have reused its name.
+    pub fn delete(&self) -> Deletion {
+        let deletion = self.abandon();
+        let Some(runtime) = Handle::try_current().ok().filter(|_| self.is_name_reused()) else {
+            return deletion;
+        };
+        let (client, path) = (self.client.clone(), self.path.clone());
+        let task = runtime.spawn(async move {
+            match deletion.await {
+                Err(error) if error.code() == Some(ServerCode::NO_AUTH) => {}
+                deleted => return deleted,
+            }
+            loop {
+                match client.ephemerals(&path).await {
+                    Ok(own) if own.contains(&path) => {
+                        return client.clean_up(Cleanup::Delete { path, czxid: None }).await;
+                    }
+                    Ok(_) => return Ok(()),
+                    Err(error) if error.is_retryable() => back_off(&error).await,
+                    Err(error) => return Err(error),
+                }
+                client.connected().await?;
+            }
+        });
+        Box::pin(async move { task.await.unwrap_or(Err(Error::Closed)) })
+    }
+
+    /// Deletes the node after a loss, without recording a clean release for the successor. Idempotent.
     pub fn abandon(&self) -> Deletion {
         let path = self.path.clone();
         Box::pin(self.client.clean_up(match &self.exit {
@@ -131,19 +161,28 @@ impl OwnedNode {
         if self.is_durable() { Ok(()) } else { check_session(&self.client, &self.path).await }
     }
 
-    /// Whether a read shows that the node was deleted or replaced.
-    pub async fn is_gone(&self) -> bool {
+    /// Reads the node's data, if that is possible now. Fails with `NodeDeleted` if it was deleted or replaced.
+    pub async fn recheck(&self) -> Result<Option<Bytes>> {
         self.client.gate("hold: recheck").await;
-        match self.client.exists(&self.path).await {
-            Ok(stat) => !stat.is_some_and(|stat| self.is_same(&stat)),
-            Err(error) => error.code() == Some(ServerCode::NO_AUTH) && self.is_missing_from_session().await,
+        match self.client.get(&self.path).optional().await {
+            Ok(Some((data, stat))) if self.is_same(&stat) => Ok(Some(data)),
+            Err(error)
+                if error.code() != Some(ServerCode::NO_AUTH) || !self.is_missing_from_session().await =>
+            {
+                Ok(None)
+            }
+            _ => Err(RecipeError::NodeDeleted),
         }
     }
 
     /// Whether the node at our path is known to be a successor's. This needs no permission.
     pub async fn is_missing_from_session(&self) -> bool {
-        let is_name_reused = matches!(self.exit, ReleaseMode::DeleteSame | ReleaseMode::DeleteWithMarker(_));
-        is_name_reused && self.client.ephemerals(&self.path).await.is_ok_and(|own| !own.contains(&self.path))
+        self.is_name_reused()
+            && self.client.ephemerals(&self.path).await.is_ok_and(|own| !own.contains(&self.path))
+    }
+
+    fn is_name_reused(&self) -> bool {
+        matches!(self.exit, ReleaseMode::DeleteSame | ReleaseMode::DeleteWithMarker(_))
     }
 
     /// Whether it outlives sessions.

@@ -329,7 +329,7 @@ impl Keeper {
                 Err(error) if error.is_session_fatal() => return,
                 Err(error) => {
                     tracing::error!(%path, %error, "failed to delete a persistent node");
-                    return;
+                    return self.publish.send_modify(|status| status.undeleted = Some(error));
                 }
             }
         }

@@ -70,6 +70,8 @@ struct NodeStatus {
     written: u64,
     /// Latest revision that was refused, and why.
     refused: Option<(u64, RecipeError)>,
+    /// Why the server rejected the final deletion.
+    undeleted: Option<Error>,
 }
 
 /// A node that exists for the life of this handle. It is recreated after a deletion and in every new session.
@@ -163,8 +165,12 @@ impl PersistentNodeBuilder {
     /// Starts maintaining the node without waiting for it. Must be called within a tokio runtime.
     pub fn spawn(self) -> PersistentNode {
         let (desired, wanted) = watch::channel(Desired { data: self.data.clone(), revision: 1 });
-        let (publish, status) =
-            watch::channel(NodeStatus { state: PersistentNodeState::Absent, written: 0, refused: None });
+        let (publish, status) = watch::channel(NodeStatus {
+            state: PersistentNodeState::Absent,
+            written: 0,
+            refused: None,
+            undeleted: None,
+        });
         let (stop, stopped) = watch::channel(Stop::No);
         let (client, mode) = (self.client.clone(), self.mode);
         let keeper = Keeper::new(self, wanted, publish);
@@ -262,10 +268,10 @@ impl PersistentNode {
         Ok(())
     }
 
-    /// Like [`close`](PersistentNode::close), but waits for a server however long that takes.
+    /// Like [`close`](PersistentNode::close), but waits for a server however long that takes, and fails if it rejects the delete.
     pub(crate) async fn delete(self) -> Result<()> {
         self.stop_keeper(Stop::Retire).await;
-        Ok(())
+        self.status.borrow().undeleted.clone().map_or(Ok(()), |error| Err(error.into()))
     }
 
     /// Stops maintaining the node and hands it to the caller. Returns `None`, leaving nothing behind, if it

@@ -447,3 +447,41 @@ async fn many_holds_are_checked_one_at_a_time_and_stay_watched_meanwhile() {
         assert_eq!(within(PROMPTLY, guard.lost()).await, LossReason::NodeDeleted);
     }
 }
+
+#[tokio::test]
+async fn a_holder_releases_a_node_that_it_may_not_read() {
+    let (zk, path) = (connect().await, fresh_path("hidden-release"));
+    let lock = SingleNodeLock::new(&zk, &path);
+    let guard = lock.acquire("").await.unwrap();
+    zk.set_acl(&path, &unreadable(), None).await.unwrap();
+    guard.release().await.unwrap();
+    assert!(lock.try_acquire("").await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn a_holder_notices_a_revocation_that_was_written_while_its_node_was_unreadable() {
+    let (zk, operator, path) = (connect().await, connect().await, fresh_path("hidden-revocation"));
+    let guard =
+        DistributedLock::builder(&zk, &path).on_suspend(OnSuspend::Never).build().acquire().await.unwrap();
+    // The watch is set by then.
+    pass_a_minute(&zk, &operator).await;
+    let acl = |perms| [Acl::new(perms, "world", "anyone")];
+    operator.set_acl(guard.path(), &acl(Perms::ADMIN | Perms::WRITE), None).await.unwrap();
+    operator.set(guard.path(), "__REVOKE__").await.unwrap();
+    operator.set_acl(guard.path(), &acl(Perms::ALL), None).await.unwrap();
+    pass_a_minute(&zk, &operator).await;
+    within(PROMPTLY, guard.revoked()).await;
+}
+
+#[tokio::test]
+async fn unregistering_fails_if_the_server_rejects_the_deletion() {
+    let (zk, path) = (connect().await, fresh_path("unregister-denied"));
+    let instance =
+        ServiceDiscovery::new(&zk, &path).register(Instance::new("orders", "one", "host")).await.unwrap();
+    zk.set_acl(&format!("{path}/orders"), &[Acl::new(Perms::READ, "world", "anyone")], None).await.unwrap();
+    let result = soon(instance.unregister()).await;
+    assert!(
+        matches!(&result, Err(RecipeError::Client(error)) if error.code() == Some(ServerCode::NO_AUTH)),
+        "{result:?}"
+    );
+}
