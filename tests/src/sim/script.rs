@@ -196,6 +196,12 @@ impl Simulation {
         process.is_some_and(|process| process.shared.tree.read().has_session(session.0))
     }
 
+    /// Whether a server is running and has this local session.
+    pub fn has_local_session(&self, server: usize, session: SessionId) -> bool {
+        let process = self.nodes[server - 1].process.as_ref();
+        process.is_some_and(|process| process.member.replica().sessions().is_local(session))
+    }
+
     /// Number of epochs that have had an established leader.
     pub fn epochs(&self) -> usize {
         self.checker.epochs()

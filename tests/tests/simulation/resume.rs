@@ -2,6 +2,8 @@
 //!
 //! Server 3 leads, and server 4 is an observer.
 
+use std::cell::Cell;
+
 use zk_proto::{CreateMode, ErrorCode, Request};
 use zk_test_support::wire::get;
 use zk_tests::sim::script::{Connection, Outcome, create};
@@ -78,6 +80,34 @@ fn no_request_overtakes_a_write_that_reaches_an_observer_master_during_the_move(
             });
         }
     }
+}
+
+/// The observer leaves its frozen master, which passes the write on when it thaws.
+#[test]
+fn a_local_session_ends_if_its_write_may_still_be_with_an_observer_master() {
+    let mut ended = 0;
+    // One of the two followers is the observer's master.
+    for frozen in [1, 2] {
+        let params = Params { observer_masters: true, local_sessions: true, ..ensemble(3, 1) };
+        let has_ended = Cell::new(false);
+        with_servers(Params { leader_timeout_ms: Some(1000), ..params }, |sim| {
+            let (mut old, mut settled) = (sim.connect_to(4)?, sim.connect_to(4)?);
+            sim.send_request(&mut settled, &create("/settled"));
+            sim.await_reply(&settled, 1000)?;
+            sim.wait_ms(1000)?;
+            sim.set_paused(frozen, true);
+            sim.send_request(&mut old, &create("/x"));
+            sim.wait_ms(4000)?;
+            let is_applied = sim.has_znode(3, "/x");
+            sim.move_session(&settled, 4)?;
+            assert_eq!(sim.has_local_session(4, old.session), is_applied, "server {frozen} froze");
+            has_ended.set(!is_applied);
+            sim.set_paused(frozen, false);
+            Ok(())
+        });
+        ended += usize::from(has_ended.get());
+    }
+    assert_eq!(ended, 1);
 }
 
 /// Creates an ephemeral node in a session of 30 s on the leader. The connection has seen it, and will ask for 4 s.

@@ -14,7 +14,6 @@ use super::messages::{Now, OutboundMessage, Shell, thread_of};
 use super::moves::own_connection;
 use super::pipeline::Origin;
 use super::replies::{encode_reply, stamp};
-use super::resume::UNKNOWN_WRITE;
 use super::role::{Role, Upstream};
 use super::waiting::{Done, ForwardedWrite, PendingRequest};
 use super::{Move, MoveRecord, NewTimeout, Replica};
@@ -22,6 +21,7 @@ use crate::engine::auth::ConnAuth;
 use crate::engine::tree::{Tree, is_poison, is_poison_data, is_poison_update};
 use crate::engine::txn::{TxnHeader, kind};
 use crate::engine::watch::ConnId;
+use crate::engine::zab::Epoch;
 
 /// What is outstanding with the leader. It is forgotten when the role ends.
 #[derive(Debug, Default)]
@@ -104,14 +104,14 @@ impl Replica {
         };
         let write = ForwardedWrite { op, body: Bytes::copy_from_slice(body), auth: auth.clone() };
         self.send_write(session, cxid, &write);
-        if self.sessions.is_local(session) {
-            self.note_write(self.shared.last_zxid(), session, UNKNOWN_WRITE);
-        }
         let what = PendingRequest::Write { session, cxid, close, with_stat, after };
         self.waiting.push_forwarded(conn, what, Some(write));
     }
 
     fn send_write(&mut self, session: SessionId, cxid: i32, write: &ForwardedWrite) {
+        if self.sessions.is_local(session) {
+            self.last_writes.forwarded(session, Epoch(self.shared.last_zxid().epoch()));
+        }
         let (op, body, auth) = (write.op, write.body.clone(), write.auth.for_peer());
         self.upstream.push(Upstream::Request { session, cxid, op, body, auth });
     }

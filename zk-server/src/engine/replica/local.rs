@@ -35,6 +35,7 @@ impl Replica {
         }
         self.carry_over_held(&mut sessions, now);
         self.sessions = sessions;
+        self.last_writes.retain_local(&self.sessions);
         self.closed = Default::default();
         self.expiry.restart(now.mono_ms);
     }

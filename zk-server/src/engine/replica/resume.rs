@@ -11,6 +11,9 @@
 //!
 //! A member must hear from a quorum even then. A deposed leader does not know the session's last write. And the members that
 //! confirm have received the [record of the move](super::moves), so the next leader does not resume the old connection.
+//!
+//! The leader knows no owner of a local session, so it accepts the session's writes from any learner. An observer master that
+//! its observer has left may still pass one on, behind any barrier. The observer therefore ends such a session.
 
 use std::collections::BTreeMap;
 
@@ -20,11 +23,10 @@ use zk_proto::{SessionId, Zxid};
 use super::Replica;
 use super::role::Role;
 use super::waiting::PendingRequest;
+use crate::engine::session::SessionTracker;
 use crate::engine::tree::Tree;
 use crate::engine::watch::ConnId;
-
-/// Stands for a write that a learner has forwarded for a local session. It is not told what becomes of that.
-pub(super) const UNKNOWN_WRITE: Zxid = Zxid(i64::MAX);
+use crate::engine::zab::Epoch;
 
 /// The last write of each session for which it may still be pending.
 #[derive(Debug, Default)]
@@ -34,12 +36,40 @@ pub(super) struct LastWrites {
     pruned: usize,
     /// No pruned write is later than this.
     forgotten: Zxid,
+    /// For local sessions: the epoch in which writes were last forwarded, and how many of those are not applied yet.
+    forwarded: BTreeMap<SessionId, (Epoch, usize)>,
+}
+
+impl LastWrites {
+    /// Records that a learner has forwarded a write of a local session.
+    pub(super) fn forwarded(&mut self, session: SessionId, epoch: Epoch) {
+        let earlier =
+            self.forwarded.get(&session).filter(|(of, _)| *of == epoch).map_or(0, |(_, count)| *count);
+        self.forwarded.insert(session, (epoch, earlier + 1));
+    }
+
+    /// Records that a transaction of the session was applied. The leader proposes one for each forwarded write.
+    pub(super) fn applied(&mut self, session: SessionId, zxid: Zxid) {
+        if let Some((epoch, count)) = self.forwarded.get_mut(&session)
+            && epoch.0 == zxid.epoch()
+        {
+            *count -= 1;
+            if *count == 0 {
+                self.forwarded.remove(&session);
+            }
+        }
+    }
+
+    /// Forgets the forwarded writes of sessions that are no longer local. Writes are lost only when a role ends.
+    pub(super) fn retain_local(&mut self, sessions: &SessionTracker) {
+        self.forwarded.retain(|session, _| sessions.is_local(*session));
+    }
 }
 
 impl Replica {
     /// Records a session's write. Forgets those that are applied whenever the entries have doubled.
     pub(super) fn note_write(&mut self, applied: Zxid, session: SessionId, zxid: Zxid) {
-        let LastWrites { zxids, pruned, forgotten } = &mut self.last_writes;
+        let LastWrites { zxids, pruned, forgotten, .. } = &mut self.last_writes;
         if zxids.len() >= 2 * *pruned + 64 {
             zxids.retain(|session, zxid| *zxid > applied && self.sessions.is_tracked(*session));
             (*pruned, *forgotten) = (zxids.len(), applied);
@@ -50,6 +80,16 @@ impl Replica {
     /// A zxid that no write of the session follows, among those that this server has prepared.
     pub(super) fn last_write(&self, session: SessionId) -> Zxid {
         self.last_writes.zxids.get(&session).copied().unwrap_or(self.last_writes.forgotten)
+    }
+
+    /// Ends the local sessions whose writes a former observer master may still pass on to the leader of `epoch`.
+    pub(crate) fn end_local_sessions_in_doubt(&mut self, epoch: Epoch) {
+        let in_doubt = self.last_writes.forwarded.iter().filter(|(_, (of, _))| *of == epoch);
+        for session in in_doubt.map(|(session, _)| *session).collect::<Vec<_>>() {
+            tracing::warn!(%session, "expiring a local session: its last write may still be with the previous observer master");
+            self.session_moved(session);
+        }
+        self.last_writes.retain_local(&self.sessions);
     }
 
     /// Makes the connection's later requests wait until the barrier with this ticket is passed.
@@ -82,15 +122,16 @@ impl Replica {
         session: SessionId,
         timeout_ms: i32,
     ) {
-        let last_write = self.last_write(session);
-        let is_pending = last_write > tree.last_zxid();
+        let last_write =
+            (!self.last_writes.forwarded.contains_key(&session)).then(|| self.last_write(session));
+        let is_pending = last_write.is_none_or(|zxid| zxid > tree.last_zxid());
         match self.role {
             // It has written through no other server.
             Role::Leading | Role::Learning if self.sessions.is_local(session) && !is_pending => {}
             Role::Leading | Role::Learning => {
                 let ticket = self.ticket();
                 self.raise_barrier(conn, ticket, session, timeout_ms);
-                self.pass_barrier(tree, (conn, ticket), session, Some(last_write));
+                self.pass_barrier(tree, (conn, ticket), session, last_write);
             }
             Role::Standalone if is_pending => self.conn(conn).last_write = self.pipeline.next_position() - 1,
             Role::Standalone | Role::ReadOnly | Role::Idle => {}
