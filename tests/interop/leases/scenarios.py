@@ -104,6 +104,23 @@ def frozen_member():
             holders.expect_held(f"{name} of {kind} froze")
 
 
+def network_outage():
+    """Holders outlast an outage between all members, although it starts an election."""
+    with holding("ours", 30) as (ensemble, holders):
+        for seconds in (2, 3, 4, 4.6, 4.8, 5):
+            time.sleep(holders.timeout / 2)
+            for member in ensemble.servers:
+                ensemble.shape_links_of(member, drop="all")
+            time.sleep(seconds)
+            ensemble.set_round_trip(0)
+            healed = time.monotonic()
+            ensemble.roles()
+            delay = time.monotonic() - healed
+            expect(delay < 2, f"all members serve {delay:.1f} s after an outage of {seconds} s")
+            time.sleep(holders.timeout / 2)
+            holders.expect_held("afterwards")
+
+
 def ignored_requests(kind=APACHE):
     """Servers without the extension neither log nor disconnect, and their holders write."""
     with holding(kind, 30) as (ensemble, holders):
@@ -143,7 +160,7 @@ def main():
 
 
 SCENARIOS = {scenario.__name__.replace("_", "-"): scenario
-             for scenario in (idle, stalled_disks, frozen_member, ignored_requests, migration)}
+             for scenario in (idle, stalled_disks, frozen_member, network_outage, ignored_requests, migration)}
 parser = argparse.ArgumentParser(prog="check", description=__doc__)
 parser.add_argument("names", nargs="*", metavar="SCENARIO", help=f"{', '.join(SCENARIOS)}; default: all")
 parser.add_argument("--previous", metavar="PATH", help="also run ignored-requests on this zk-server before 0.1.2")

@@ -309,6 +309,7 @@ pub(crate) fn peers(
         stream: StreamOptions { data_bytes_max, node_bytes_max: data_bytes_max, tree_seed: seed },
         keep_alive: quorum.election_tcp_keep_alive,
         silence_ms: u64::from(quorum.election_read_timeout_ms),
+        retry_after: config.leader_timeout_ms.map(|ms| Duration::from_millis(ms.into())),
         tls,
         sasl: config.sasl.quorum.as_ref().map(|sasl| PeerSasl {
             config: sasl.clone(),

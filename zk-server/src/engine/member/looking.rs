@@ -13,6 +13,9 @@ use crate::engine::zab::wire::Notification;
 use crate::engine::zab::{PeerConn, PeerState, ServerId};
 use crate::model::membership::HostPort;
 
+/// For how many ticks an election redials without backoff. By then, the longest session of the default limits has expired.
+const REDIAL_TICKS: u64 = 20;
+
 /// The election, its connections, and what this server knows of the other voters.
 #[derive(Debug)]
 pub(super) struct Voting {
@@ -24,6 +27,8 @@ pub(super) struct Voting {
     /// The leader that this server has just lost, whose vote the next election does not wait for.
     pub lost_leader: Option<ServerId>,
     pub warnings: ElectionWarnings,
+    /// The earliest time for the next [redial](Member::redial_voters).
+    redial_ms: u64,
 }
 
 impl Voting {
@@ -31,7 +36,7 @@ impl Voting {
         let (deferred, candidates, lost_leader, warnings) = Default::default();
         let connections = ConnTable::new(options.connections.clone());
         let election = Election::new(options.me, options.election.clone());
-        Voting { connections, election, deferred, candidates, lost_leader, warnings }
+        Voting { connections, election, deferred, candidates, lost_leader, warnings, redial_ms: 0 }
     }
 }
 
@@ -62,6 +67,20 @@ impl Member {
             self.drive_election(now, shell, |election, out| {
                 election.notification(now.mono_ms, from, notification, out)
             });
+        }
+    }
+
+    /// Restores the connections of an election sooner than the backoff of its votes would. With `leaderTimeout`, a short
+    /// network outage starts an election, which must end before the holders' leases do.
+    pub(super) fn redial_voters(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        let (&Phase::Looking(since_ms), Some(timeout_ms)) = (&self.phase, self.notice.timeout_ms) else {
+            return;
+        };
+        let until_ms = since_ms + REDIAL_TICKS * self.options.leader.tick_ms;
+        let pause_ms = u64::from(timeout_ms) / 4;
+        if (self.voting.redial_ms.max(since_ms + pause_ms)..until_ms).contains(&now.mono_ms) {
+            self.voting.redial_ms = now.mono_ms + pause_ms;
+            self.drive_connections(now, shell, ConnTable::redial);
         }
     }
 

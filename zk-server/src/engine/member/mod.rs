@@ -361,6 +361,7 @@ impl Member {
         self.drive_connections(now, shell, |table, out| table.tick(now.mono_ms, out));
         self.drive_election(now, shell, |election, out| election.tick(now.mono_ms, out));
         self.reconsider_failed_leaders(now, shell);
+        self.redial_voters(now, shell);
         match &mut self.phase {
             Phase::Leading(leader) => {
                 let mut out = Vec::new();

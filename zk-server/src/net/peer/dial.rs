@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::PeerEvent;
 use super::shared::{Command, Connected, Dial, Shared};
-use crate::net::Resolver;
+use super::{PeerEvent, PeerOptions};
 
 /// Maximum number of concurrent dials.
 const DIALS_MAX: usize = 32;
@@ -60,7 +59,7 @@ fn run(shared: &Arc<Shared>, first: Dial) {
 
 /// Connects and starts SASL, which may block on the KDC.
 fn establish(shared: &Shared, dial: &Dial) -> Result<Connected, String> {
-    let (stream, host, remote) = connect(dial, &shared.options.resolver)?;
+    let (stream, host, remote) = connect(dial, &shared.options)?;
     let host = dial.name.clone().unwrap_or(host);
     let login = shared.options.sasl.as_ref().map_or(Ok(None), |sasl| sasl.initiate(&host));
     let login = login.map_err(|error| format!("{remote}: {error}"))?;
@@ -79,10 +78,10 @@ fn failed(shared: &Shared, token: u64, reason: String) {
 }
 
 /// Returns the first successful connection with its host name and address, or the error of each address.
-fn connect(dial: &Dial, resolver: &Resolver) -> Result<(TcpStream, String, SocketAddr), String> {
+fn connect(dial: &Dial, options: &PeerOptions) -> Result<(TcpStream, String, SocketAddr), String> {
     let mut failures = Vec::new();
     for host in &dial.addresses {
-        let addresses = match resolver.resolve(&host.host, host.port) {
+        let addresses = match options.resolver.resolve(&host.host, host.port) {
             Ok(addresses) => addresses,
             Err(error) => {
                 failures.push(error.to_string());
@@ -90,7 +89,7 @@ fn connect(dial: &Dial, resolver: &Resolver) -> Result<(TcpStream, String, Socke
             }
         };
         for address in addresses.into_iter().take(ADDRESSES_PER_NAME) {
-            match connect_to(address, dial.timeout) {
+            match connect_to(address, dial.timeout, options.retry_after) {
                 Ok(stream) => return Ok((stream, host.host.clone(), address)),
                 Err(error) => failures.push(format!("{address}: {error}")),
             }
@@ -102,8 +101,20 @@ fn connect(dial: &Dial, resolver: &Resolver) -> Result<(TcpStream, String, Socke
     Err(failures.join("; "))
 }
 
-fn connect_to(address: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&address, timeout)?;
+/// Connects within `timeout`, and starts over after each `retry_after`.
+fn connect_to(
+    address: SocketAddr,
+    mut timeout: Duration,
+    retry_after: Option<Duration>,
+) -> io::Result<TcpStream> {
+    let stream = loop {
+        let attempt = timeout.min(retry_after.unwrap_or(timeout));
+        timeout -= attempt;
+        match TcpStream::connect_timeout(&address, attempt) {
+            Err(error) if error.kind() == io::ErrorKind::TimedOut && !timeout.is_zero() => {}
+            connected => break connected?,
+        }
+    };
     if stream.local_addr()? == address {
         // A TCP self-connection, which means that nothing listens on this port.
         return Err(io::ErrorKind::ConnectionRefused.into());

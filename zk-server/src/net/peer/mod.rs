@@ -32,6 +32,7 @@ mod transport;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use zk_proto::Zxid;
 
@@ -135,6 +136,9 @@ pub struct PeerOptions {
     pub stream: StreamOptions,
     /// A connection fails if sent data stays unacknowledged for this long.
     pub silence_ms: u64,
+    /// `leaderTimeout`. Also limits the silence of an election connection, and the time for one attempt to connect. TCP's
+    /// backoff would otherwise keep the members apart for as long again as a network outage has lasted.
+    pub(crate) retry_after: Option<Duration>,
     /// TCP keep-alive, `tcpKeepAlive`.
     pub keep_alive: bool,
     pub(crate) resolver: Resolver,
@@ -187,6 +191,7 @@ impl Default for PeerOptions {
             backlog_bytes: 16 << 20,
             stream: StreamOptions::default(),
             silence_ms: 15_000,
+            retry_after: None,
             keep_alive: false,
             resolver: Resolver::default(),
             supervisor: Supervisor::default(),

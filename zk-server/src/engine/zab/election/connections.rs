@@ -209,6 +209,16 @@ impl ConnTable {
         }
     }
 
+    /// Dials the servers that lack this server's last message, if it owns the connection to them. Asking the others to
+    /// dial back could replace a connection that is just being established.
+    pub(crate) fn redial(&mut self, out: &mut Vec<ConnOutput>) {
+        for (&to, peer) in self.peers.range_mut(..self.options.me) {
+            if peer.last.is_some() && peer.conn.is_none() && !std::mem::replace(&mut peer.dialing, true) {
+                out.push(ConnOutput::Dial { to, address: None });
+            }
+        }
+    }
+
     /// Stops resending the finished election's votes on new connections. Later replies are still resent.
     pub fn forget_votes(&mut self) {
         for peer in self.peers.values_mut() {

@@ -141,7 +141,8 @@ impl EventLoop {
     ) -> io::Result<PeerConn> {
         let options = &self.shared.options;
         let conn = PeerConn(self.shared.next_number());
-        let silence = Duration::from_millis(options.silence_ms);
+        let retry_after = options.retry_after.filter(|_| port == PeerPort::Election);
+        let silence = Duration::from_millis(options.silence_ms).min(retry_after.unwrap_or(Duration::MAX));
         let mut transport = Transport::open(stream, remote, secure, options.keep_alive, silence)?;
         transport.register(self.poll.registry(), Token(conn.0 as usize))?;
         let socket = Arc::new(PeerSocket::new(conn, port, transport, options.backlog_bytes));

@@ -350,3 +350,20 @@ fn removed_server_advertises_its_last_configured_address() {
     let Some(ConnOutput::Write { bytes, .. }) = out.first() else { panic!("{out:?}") };
     assert_eq!(bytes[..], hello(3, "127.0.0.9:3888"));
 }
+
+#[test]
+fn a_redial_restores_only_own_connections_that_lack_a_message() {
+    let mut table = table(2, &ensemble(3, 0));
+    let redial = |table: &mut ConnTable| run(table, ConnTable::redial);
+    for to in [1, 3] {
+        send(&mut table, to, &looking(1, 2, 0, 0));
+        table.dial_failed(ServerId(to));
+    }
+    assert_eq!(redial(&mut table), "dial 1");
+    assert_eq!(redial(&mut table), "", "a dial is in progress");
+    dialed(&mut table, 7, 1);
+    assert_eq!(redial(&mut table), "");
+    table.closed(PeerConn(7));
+    table.forget_votes();
+    assert_eq!(redial(&mut table), "");
+}
