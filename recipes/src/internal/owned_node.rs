@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use zk_client::{Cleanup, Client, Error, ServerCode};
 
 use crate::error::{RecipeError, Result};
@@ -76,27 +76,27 @@ impl OwnedNode {
     /// Like [`abandon`](Self::abandon), also if an ACL hides the node. Only its session then identifies it, so call this at
     /// most once, and not if the node is known to be gone: another task may have reused its name.
     pub fn delete(&self) -> Deletion {
-        let deletion = self.abandon();
+        let mut deletion = self.abandon();
         let Some(runtime) = Handle::try_current().ok().filter(|_| self.is_name_reused()) else {
             return deletion;
         };
         let (client, path) = (self.client.clone(), self.path.clone());
         let task = runtime.spawn(async move {
-            match deletion.await {
-                Err(error) if error.code() == Some(ServerCode::NO_AUTH) => {}
-                deleted => return deleted,
-            }
-            loop {
-                match client.ephemerals(&path).await {
-                    Ok(own) if own.contains(&path) => {
-                        return client.clean_up(Cleanup::Delete { path, czxid: None }).await;
-                    }
-                    Ok(_) => return Ok(()),
-                    Err(error) if error.is_retryable() => back_off(&error).await,
-                    Err(error) => return Err(error),
+            match timeout(client.session_timeout(), &mut deletion).await {
+                Ok(Err(error)) if error.code() == Some(ServerCode::NO_AUTH) => {}
+                Ok(deleted) => return deleted,
+                Err(_) => {
+                    // This task must not keep a client alive that has no server.
+                    drop(client);
+                    return deletion.await;
                 }
-                client.connected().await?;
             }
+            if !client.ephemerals(&path).await?.contains(&path) {
+                return Ok(());
+            }
+            client.gate("hidden node: delete").await;
+            // Never repeated, because after a lost reply the name may be a successor's.
+            client.delete(&path).if_exists().await
         });
         Box::pin(async move { task.await.unwrap_or(Err(Error::Closed)) })
     }

@@ -485,3 +485,21 @@ async fn unregistering_fails_if_the_server_rejects_the_deletion() {
         "{result:?}"
     );
 }
+
+#[tokio::test]
+async fn the_lost_reply_to_the_deletion_of_an_unreadable_node_does_not_cost_its_successor() {
+    let (zk, other, path) = (connect().await, connect().await, fresh_path("hidden-lost-reply"));
+    let guard = SingleNodeLock::new(&zk, &path).acquire("").await.unwrap();
+    zk.set_acl(&path, &unreadable(), None).await.unwrap();
+    let gate = zk.testing().close_gate("hidden node: delete");
+    let release = tokio::spawn(guard.release());
+    soon(gate.reached(1)).await;
+    zk.testing().pause_reads(true);
+    drop(gate);
+    let next = soon(SingleNodeLock::new(&other, &path).acquire("")).await.unwrap();
+    zk.testing().kill_connection();
+    zk.testing().pause_reads(false);
+    // Its outcome is unknown.
+    let _ = soon(release).await.unwrap();
+    next.fenced().await.unwrap();
+}
