@@ -284,7 +284,7 @@ impl Member {
                     self.discard_unconfirmed_config(now, shell);
                     self.replica.start_serving_as_learner(epoch, observes, now);
                     if observes && self.options.observer_master_port.is_some() {
-                        self.replica.end_local_sessions_in_doubt(epoch);
+                        self.replica.end_local_sessions_in_doubt();
                     }
                     if !self.clients.are_held {
                         self.serve(Serving::Yes, shell);

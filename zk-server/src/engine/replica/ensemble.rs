@@ -256,6 +256,7 @@ impl Replica {
     pub(crate) fn start_serving_as_learner(&mut self, epoch: Epoch, is_observer: bool, now: Now) {
         self.role = Role::Learning;
         self.is_observer = is_observer;
+        self.last_writes.epoch = epoch;
         self.take_over_sessions(SessionTracker::of_learner(self.options.tick_ms), now);
         let last = self.last_zxid();
         self.shared.set_last_zxid(epoch.start().max(last));

@@ -18,10 +18,10 @@ use super::role::{Role, Upstream};
 use super::waiting::{Done, ForwardedWrite, PendingRequest};
 use super::{Move, MoveRecord, NewTimeout, Replica};
 use crate::engine::auth::ConnAuth;
+use crate::engine::session::NO_OWNER;
 use crate::engine::tree::{Tree, is_poison, is_poison_data, is_poison_update};
 use crate::engine::txn::{TxnHeader, kind};
 use crate::engine::watch::ConnId;
-use crate::engine::zab::Epoch;
 
 /// What is outstanding with the leader. It is forgotten when the role ends.
 #[derive(Debug, Default)]
@@ -110,7 +110,7 @@ impl Replica {
 
     fn send_write(&mut self, session: SessionId, cxid: i32, write: &ForwardedWrite) {
         if self.sessions.is_local(session) {
-            self.last_writes.forwarded(session, Epoch(self.shared.last_zxid().epoch()));
+            self.last_writes.forwarded(session);
         }
         let (op, body, auth) = (write.op, write.body.clone(), write.auth.for_peer());
         self.upstream.push(Upstream::Request { session, cxid, op, body, auth });
@@ -217,10 +217,15 @@ impl Replica {
             return;
         };
         let Some(handshake) = self.exchange.revalidating.remove(at) else { return };
-        let Some(conn) = self.connection_of(handshake) else { return };
-        match moved {
-            Some(moved) => self.attach_revalidated(conn, handshake, moved),
-            None => self.send(conn, OutboundMessage::SessionRefused { conn }),
+        match (self.connection_of(handshake), moved) {
+            (Some(conn), Some(moved)) => self.attach_revalidated(conn, handshake, moved),
+            (Some(conn), None) => self.send(conn, OutboundMessage::SessionRefused { conn }),
+            // The leader has applied its timeout, so the connection of an earlier handshake must not go on.
+            (None, Some(_)) if handshake.conn.is_some() && self.role == Role::Learning => {
+                self.close_owner(session, None);
+                self.sessions.set_owner(session, NO_OWNER);
+            }
+            (None, _) => return,
         }
         self.deliver(shell);
     }

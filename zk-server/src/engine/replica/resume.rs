@@ -38,11 +38,14 @@ pub(super) struct LastWrites {
     forgotten: Zxid,
     /// For local sessions: the epoch in which writes were last forwarded, and how many of those are not applied yet.
     forwarded: BTreeMap<SessionId, (Epoch, usize)>,
+    /// The epoch of the leader that this server last followed.
+    pub(super) epoch: Epoch,
 }
 
 impl LastWrites {
     /// Records that a learner has forwarded a write of a local session.
-    pub(super) fn forwarded(&mut self, session: SessionId, epoch: Epoch) {
+    pub(super) fn forwarded(&mut self, session: SessionId) {
+        let epoch = self.epoch;
         let earlier =
             self.forwarded.get(&session).filter(|(of, _)| *of == epoch).map_or(0, |(_, count)| *count);
         self.forwarded.insert(session, (epoch, earlier + 1));
@@ -82,8 +85,9 @@ impl Replica {
         self.last_writes.zxids.get(&session).copied().unwrap_or(self.last_writes.forgotten)
     }
 
-    /// Ends the local sessions whose writes a former observer master may still pass on to the leader of `epoch`.
-    pub(crate) fn end_local_sessions_in_doubt(&mut self, epoch: Epoch) {
+    /// Ends the local sessions whose writes a former observer master may still pass on to the present leader.
+    pub(crate) fn end_local_sessions_in_doubt(&mut self) {
+        let epoch = self.last_writes.epoch;
         let in_doubt = self.last_writes.forwarded.iter().filter(|(_, (of, _))| *of == epoch);
         for session in in_doubt.map(|(session, _)| *session).collect::<Vec<_>>() {
             tracing::warn!(%session, "expiring a local session: its last write may still be with the previous observer master");

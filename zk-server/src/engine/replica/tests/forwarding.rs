@@ -84,3 +84,18 @@ fn an_observer_resumes_a_session_only_after_its_forwarded_writes() {
     assert_eq!(fixture.shell.sessions.last(), Some(&(conn_id(0, 2), session)));
     assert_eq!(fixture.shell.letters, ["close 1"]);
 }
+
+/// The leader may have shortened the session for that handshake, beneath the lease of the connection that it had before.
+#[test]
+fn a_handshake_takes_the_session_even_if_its_connection_has_closed() {
+    let (mut fixture, session) = fixture(false);
+    let passwd = session::password(session);
+    let kind = || ItemKind::Reattach { session, passwd, passwd_ok: true, timeout_ms: 10_000 };
+    let items = [(2, kind()), (3, kind()), (3, ItemKind::Closed)];
+    let items = items.map(|(slot, kind)| Item { conn: conn_id(0, slot), kind }).into();
+    fixture.step(Input::Submit(Submission { bytes: vec![], items }));
+    for _ in 0..2 {
+        fixture.replica.revalidated(session, true, fixture.now, &mut fixture.shell);
+    }
+    assert!(fixture.shell.letters.contains(&"close 2".to_owned()), "{:?}", fixture.shell.letters);
+}
