@@ -110,7 +110,7 @@ impl Replica {
 
     fn send_write(&mut self, session: SessionId, cxid: i32, write: &ForwardedWrite) {
         if self.sessions.is_local(session) {
-            self.last_writes.forwarded(session);
+            self.last_writes.forwarded(session, self.shared.last_zxid());
         }
         let (op, body, auth) = (write.op, write.body.clone(), write.auth.for_peer());
         self.upstream.push(Upstream::Request { session, cxid, op, body, auth });

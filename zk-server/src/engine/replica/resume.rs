@@ -36,28 +36,35 @@ pub(super) struct LastWrites {
     pruned: usize,
     /// No pruned write is later than this.
     forgotten: Zxid,
-    /// For local sessions: the epoch in which writes were last forwarded, and how many of those are not applied yet.
-    forwarded: BTreeMap<SessionId, (Epoch, usize)>,
+    /// The local sessions that have forwarded writes.
+    forwarded: BTreeMap<SessionId, Forwarded>,
     /// The epoch of the leader that this server last followed.
     pub(super) epoch: Epoch,
 }
 
+/// The writes of a local session that were forwarded in one epoch, and are not applied yet.
+#[derive(Debug, Clone, Copy)]
+struct Forwarded {
+    epoch: Epoch,
+    count: usize,
+    /// Their transactions follow this one. An observer without a log applies earlier ones again when it reconnects.
+    after: Zxid,
+}
+
 impl LastWrites {
-    /// Records that a learner has forwarded a write of a local session.
-    pub(super) fn forwarded(&mut self, session: SessionId) {
-        let epoch = self.epoch;
-        let earlier =
-            self.forwarded.get(&session).filter(|(of, _)| *of == epoch).map_or(0, |(_, count)| *count);
-        self.forwarded.insert(session, (epoch, earlier + 1));
+    /// Records that a learner, which has applied everything up to `after`, has forwarded a write of a local session.
+    pub(super) fn forwarded(&mut self, session: SessionId, after: Zxid) {
+        let none = Forwarded { epoch: self.epoch, count: 0, after: after.max(self.epoch.start()) };
+        let earlier = self.forwarded.get(&session).copied().filter(|writes| writes.epoch == self.epoch);
+        let writes = earlier.unwrap_or(none);
+        self.forwarded.insert(session, Forwarded { count: writes.count + 1, ..writes });
     }
 
     /// Records that a transaction of the session was applied. The leader proposes one for each forwarded write.
     pub(super) fn applied(&mut self, session: SessionId, zxid: Zxid) {
-        if let Some((epoch, count)) = self.forwarded.get_mut(&session)
-            && epoch.0 == zxid.epoch()
-        {
-            *count -= 1;
-            if *count == 0 {
+        if let Some(writes) = self.forwarded.get_mut(&session).filter(|writes| zxid > writes.after) {
+            (writes.count, writes.after) = (writes.count - 1, zxid);
+            if writes.count == 0 {
                 self.forwarded.remove(&session);
             }
         }
@@ -88,7 +95,7 @@ impl Replica {
     /// Ends the local sessions whose writes a former observer master may still pass on to the present leader.
     pub(crate) fn end_local_sessions_in_doubt(&mut self) {
         let epoch = self.last_writes.epoch;
-        let in_doubt = self.last_writes.forwarded.iter().filter(|(_, (of, _))| *of == epoch);
+        let in_doubt = self.last_writes.forwarded.iter().filter(|(_, writes)| writes.epoch == epoch);
         for session in in_doubt.map(|(session, _)| *session).collect::<Vec<_>>() {
             tracing::warn!(%session, "expiring a local session: its last write may still be with the previous observer master");
             self.session_moved(session);
@@ -140,5 +147,24 @@ impl Replica {
             Role::Standalone if is_pending => self.conn(conn).last_write = self.pipeline.next_position() - 1,
             Role::Standalone | Role::ReadOnly | Role::Idle => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transaction_that_is_applied_again_completes_no_forwarded_write() {
+        let (session, epoch) = (SessionId(7), Epoch(2));
+        let zxid = |counter| Zxid(epoch.start().0 + counter);
+        let mut writes = LastWrites { epoch, ..LastWrites::default() };
+        (0..2).for_each(|_| writes.forwarded(session, zxid(1)));
+        for counter in [2, 1, 2] {
+            writes.applied(session, zxid(counter));
+            assert!(writes.forwarded.contains_key(&session), "after {counter}");
+        }
+        writes.applied(session, zxid(3));
+        assert!(writes.forwarded.is_empty());
     }
 }
