@@ -387,6 +387,18 @@ def deaf_leader():
             expect_leader_soon(followers[0], begin, f"dropping {drop} packets to {'its quorum port' if port else 'any port'}")
 
 
+def distant_observer():
+    """An observer joins although its round trip is longer than the default leaderTimeout."""
+    with Machines([*THREE, "ours observer"]) as ensemble:
+        *voters, observer = ensemble.servers
+        ensemble.shape_links_of(observer, delay_ms=600)
+        ensemble.launch(voters)
+        begin = time.monotonic()
+        observer.start()
+        until(60, "the observer serves", lambda: observer.mode() == "observer")
+        expect_below("time until it serves", time.monotonic() - begin, 30)
+
+
 def distant_handover():
     """A handover pauses writes for less time than a crash. Round trips of 200 ms outweigh the machine's speed."""
     gaps = {signal.SIGTERM: [], signal.SIGKILL: []}
@@ -427,6 +439,7 @@ SCENARIOS = {
     "silent-winner-of-three": [silent_winner, 3],
     "silent-successor": [silent_successor],
     "deaf-leader": [deaf_leader],
+    "distant-observer": [distant_observer],
     "distant-handover": [distant_handover],
 }
 

@@ -2,10 +2,12 @@
 //! threads.
 
 use std::io;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+use mio::net::TcpStream;
 
 use super::shared::{Command, Connected, Dial, Shared};
 use super::{PeerEvent, PeerOptions};
@@ -63,14 +65,7 @@ fn establish(shared: &Shared, dial: &Dial) -> Result<Connected, String> {
     let host = dial.name.clone().unwrap_or(host);
     let login = shared.options.sasl.as_ref().map_or(Ok(None), |sasl| sasl.initiate(&host));
     let login = login.map_err(|error| format!("{remote}: {error}"))?;
-    Ok(Connected {
-        token: dial.token,
-        port: dial.port,
-        stream: mio::net::TcpStream::from_std(stream),
-        host,
-        remote,
-        login,
-    })
+    Ok(Connected { token: dial.token, port: dial.port, stream, host, remote, login })
 }
 
 fn failed(shared: &Shared, token: u64, reason: String) {
@@ -101,24 +96,40 @@ fn connect(dial: &Dial, options: &PeerOptions) -> Result<(TcpStream, String, Soc
     Err(failures.join("; "))
 }
 
-/// Connects within `timeout`, and starts over after each `retry_after`.
 fn connect_to(
     address: SocketAddr,
-    mut timeout: Duration,
+    timeout: Duration,
     retry_after: Option<Duration>,
 ) -> io::Result<TcpStream> {
-    let stream = loop {
-        let attempt = timeout.min(retry_after.unwrap_or(timeout));
-        timeout -= attempt;
-        match TcpStream::connect_timeout(&address, attempt) {
-            Err(error) if error.kind() == io::ErrorKind::TimedOut && !timeout.is_zero() => {}
-            connected => break connected?,
-        }
-    };
+    let stream = first_connection(address, timeout, retry_after)?;
     if stream.local_addr()? == address {
         // A TCP self-connection, which means that nothing listens on this port.
         return Err(io::ErrorKind::ConnectionRefused.into());
     }
-    stream.set_nonblocking(true)?;
     Ok(stream)
+}
+
+/// Connects within `timeout`, and starts over after each `retry_after`. One attempt stays open meanwhile, in case the round
+/// trip is longer than that.
+fn first_connection(
+    address: SocketAddr,
+    mut timeout: Duration,
+    retry_after: Option<Duration>,
+) -> io::Result<TcpStream> {
+    let mut patient: Option<TcpStream> = None;
+    loop {
+        let attempt = timeout.min(retry_after.unwrap_or(timeout));
+        timeout -= attempt;
+        let error = match std::net::TcpStream::connect_timeout(&address, attempt) {
+            Ok(stream) => return stream.set_nonblocking(true).map(|()| TcpStream::from_std(stream)),
+            Err(error) => error,
+        };
+        if let Some(stream) = patient.take_if(|stream| stream.peer_addr().is_ok()) {
+            return Ok(stream);
+        }
+        if error.kind() != io::ErrorKind::TimedOut || timeout.is_zero() {
+            return Err(error);
+        }
+        patient = patient.or_else(|| TcpStream::connect(address).ok());
+    }
 }

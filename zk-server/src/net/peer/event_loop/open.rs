@@ -22,6 +22,9 @@ use crate::net::secure::Secure;
 /// Connections accepted on a port per round.
 const ACCEPTS_PER_ROUND: usize = 32;
 
+/// Leaves room for a long round trip. Until then, TCP's own retransmissions are less than a second apart.
+const ELECTION_SILENCE_MIN: Duration = Duration::from_secs(2);
+
 impl EventLoop {
     /// Accepts a batch of connections on each port.
     pub(super) fn accept(&mut self) {
@@ -142,7 +145,8 @@ impl EventLoop {
         let options = &self.shared.options;
         let conn = PeerConn(self.shared.next_number());
         let retry_after = options.retry_after.filter(|_| port == PeerPort::Election);
-        let silence = Duration::from_millis(options.silence_ms).min(retry_after.unwrap_or(Duration::MAX));
+        let limit = retry_after.map_or(Duration::MAX, |after| after.max(ELECTION_SILENCE_MIN));
+        let silence = Duration::from_millis(options.silence_ms).min(limit);
         let mut transport = Transport::open(stream, remote, secure, options.keep_alive, silence)?;
         transport.register(self.poll.registry(), Token(conn.0 as usize))?;
         let socket = Arc::new(PeerSocket::new(conn, port, transport, options.backlog_bytes));
