@@ -58,6 +58,8 @@ pub struct Env {
     pub(super) rng: RefCell<Rng>,
     start: Instant,
     phase: watch::Sender<Phase>,
+    /// When the faults ended. Bulk transfers can delay that beyond the plan's time.
+    healed_us: Cell<Option<Micros>>,
     violation: RefCell<Option<String>>,
     tracing: Tracing,
     /// Nodes that the operator deleted, directly or by expiring their session.
@@ -110,6 +112,7 @@ impl Env {
             rng: RefCell::new(Rng::with_seed(plan.seed ^ 0x5743_6f72_6c64)),
             start: Instant::now(),
             phase: watch::Sender::new(Phase::Faulty),
+            healed_us: Cell::new(None),
             violation: RefCell::default(),
             tracing,
             operator_deletions: RefCell::default(),
@@ -169,7 +172,15 @@ impl Env {
         *self.phase.borrow()
     }
 
+    /// Whether the faults ended at least `us` ago.
+    pub fn has_been_healthy_for(&self, us: Micros) -> bool {
+        self.healed_us.get().is_some_and(|healed_us| self.now_us() >= healed_us + us)
+    }
+
     pub(super) fn set_phase(&self, phase: Phase) {
+        if phase == Phase::Healthy {
+            self.healed_us.set(Some(self.now_us()));
+        }
         self.trace(|| format!("entering phase {phase:?}"));
         self.phase.send_replace(phase);
     }

@@ -191,7 +191,7 @@ impl AccessDeniedModel {
         let is_healthy = actor.is_healthy();
         // After a delayed handshake, the client needs 3/8 of the session timeout to prove a newer lease.
         let plan = &actor.env.plan;
-        let lease_may_lapse = actor.env.now_us() < plan.faulty_us + plan.session_timeout_ms * 1000 / 2;
+        let lease_may_lapse = !actor.env.has_been_healthy_for(plan.session_timeout_ms * 1000 / 2);
         let attempt = actor.maybe_cancel(operation(actor.client().clone(), dir.clone()));
         if !unreadable {
             self.read_only_dirs.borrow_mut().push(dir.clone());

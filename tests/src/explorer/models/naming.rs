@@ -76,8 +76,7 @@ impl NamingModel {
         if actor.chance(0.5) {
             actor.set_status("unregistering");
             // A connection that the last fault blocked stays blocked until its session times out.
-            let plan = &actor.env.plan;
-            let has_recovered = actor.env.now_us() > plan.faulty_us + plan.session_timeout_ms * 1000;
+            let has_recovered = actor.env.has_been_healthy_for(actor.env.plan.session_timeout_ms * 1000);
             match actor.maybe_cancel(announcement.unregister()).await {
                 // While disconnected, `unregister` waits no longer than the session can live.
                 Some(Err(RecipeError::Timeout(_))) if !has_recovered => {}
