@@ -73,6 +73,9 @@ pub fn elect(args: &HoldArgs) -> Result<ExitCode> {
                 Some(timeout) => tokio::time::sleep(timeout).await,
                 None => std::future::pending().await,
             }
+            if zk.state().connected_session().is_none() {
+                return;
+            }
             // The first participant waits for no other, only for its latch to see the result.
             let _ = tokio::time::timeout(args.common.connect_timeout, async {
                 if is_first(zk, &latch).await == Some(true) {

@@ -36,7 +36,7 @@ pub struct Common {
     /// Fail if no server accepts the connection within this time.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_nonzero_timeout)]
     pub connect_timeout: Duration,
-    /// Session timeout to request, such as `30s`. The server may adjust it.
+    /// Session timeout to request, such as `30s`. The server may adjust it. Default: 10s.
     #[arg(long, value_name = "TIME", value_parser = parse_nonzero_timeout)]
     pub session_timeout: Option<Duration>,
     /// Largest request to send, such as `8MiB`. It must not exceed the servers' `jute.maxbuffer`.

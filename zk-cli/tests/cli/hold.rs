@@ -42,6 +42,23 @@ fn commands_run_one_at_a_time_with_increasing_fencing_tokens() {
 }
 
 #[test]
+fn a_candidate_times_out_without_a_server() {
+    let hour = std::time::Duration::from_secs(3600);
+    let zk = Fixture {
+        server: zk_server::Server::builder().memory().session_timeouts(hour, hour).start().unwrap(),
+    };
+    let leader = zk.start(&["elect", "/l", "--", "sh", "-c", "echo leading; read line"]);
+    leader.expect("leading");
+    let mut candidate =
+        zk.start(&["elect", "/l", "--timeout", "2s", "--connect-timeout", "1h", "--", "true"]);
+    wait_until("the candidate waits or has given up", || {
+        candidate.process.0.try_wait().unwrap().is_some() || zk.run(&["ls", "/l"]).lines().count() == 2
+    });
+    drop(zk);
+    assert_eq!(candidate.finish(), Some(75));
+}
+
+#[test]
 fn losing_the_lock_or_leadership_kills_the_whole_process_group() {
     for recipe in ["lock", "elect"] {
         let zk = Fixture::new();
