@@ -169,6 +169,11 @@ impl Layout {
         self.contender(kind, name).is_some()
     }
 
+    /// Whether `name` is no contender in a queue of `kind`, but waits for those, as kazoo's readers do.
+    pub(crate) fn is_awaited_by(&self, kind: Kind, name: &str) -> bool {
+        *self == Layout::Kazoo && self.is_contender(Kind::Read, name) && !self.is_contender(kind, name)
+    }
+
     /// Whether a contender has a number with which it must not win.
     pub(crate) fn is_exhausted(&self, kind: Kind, name: &str) -> bool {
         self.contender(kind, name).is_some_and(|(sequence, _)| sequence.is_exhausted())

@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use zk_client::{Cleanup, Client, Error, ServerCode};
 
 use crate::error::{RecipeError, Result};
@@ -76,42 +76,23 @@ impl OwnedNode {
     /// Like [`abandon`](Self::abandon), also if an ACL hides the node. Only its session then identifies it, so call this at
     /// most once, and not if the node is known to be gone: another task may have reused its name.
     pub fn delete(&self) -> Deletion {
-        let mut deletion = self.abandon();
-        let Some(runtime) = Handle::try_current().ok().filter(|_| self.is_name_reused()) else {
-            return deletion;
-        };
-        let (client, path) = (self.client.clone(), self.path.clone());
-        let task = runtime.spawn(async move {
-            match timeout(client.session_timeout(), &mut deletion).await {
-                Ok(Err(error)) if error.code() == Some(ServerCode::NO_AUTH) => {}
-                Ok(deleted) => return deleted,
-                Err(_) => {
-                    // This task must not keep a client alive that has no server.
-                    drop(client);
-                    return deletion.await;
-                }
-            }
-            if !client.ephemerals(&path).await?.contains(&path) {
-                return Ok(());
-            }
-            client.gate("hidden node: delete").await;
-            // Never repeated, because after a lost reply the name may be a successor's.
-            client.delete(&path).if_exists().await
-        });
-        Box::pin(async move { task.await.unwrap_or(Err(Error::Closed)) })
+        self.clean_up(true)
     }
 
     /// Deletes the node after a loss, without recording a clean release for the successor. Idempotent.
     pub fn abandon(&self) -> Deletion {
+        self.clean_up(false)
+    }
+
+    fn clean_up(&self, even_if_hidden: bool) -> Deletion {
         let path = self.path.clone();
-        Box::pin(self.client.clean_up(match &self.exit {
-            ReleaseMode::Delete | ReleaseMode::Free { .. } => Cleanup::Delete { path, czxid: None },
-            ReleaseMode::DeleteSame => Cleanup::Delete { path, czxid: self.czxid },
-            ReleaseMode::DeleteWithMarker(marker) => {
-                drop(self.client.clean_up(Cleanup::Delete { path: marker.clone(), czxid: None }));
-                Cleanup::Delete { path, czxid: self.czxid }
-            }
-            ReleaseMode::DeletePersistent => Cleanup::DeletePersistent { path },
+        if let ReleaseMode::DeleteWithMarker(marker) = &self.exit {
+            drop(self.client.clean_up(Cleanup::Delete { path: marker.clone(), czxid: None }));
+        }
+        Box::pin(self.client.clean_up(match self.czxid.filter(|_| self.is_name_reused()) {
+            _ if self.is_durable() => Cleanup::DeletePersistent { path },
+            Some(czxid) if even_if_hidden => Cleanup::DeleteOwn { path, czxid },
+            czxid => Cleanup::Delete { path, czxid },
         }))
     }
 

@@ -167,13 +167,14 @@ impl WaitQueue {
         let (client, mut suspect) = (&holder.client, None);
         loop {
             sleep(POLL_INTERVAL / 2).await;
-            let (children, _, changed) = match trigger::children(client, &self.dir).await {
+            let (mut children, _, changed) = match trigger::children(client, &self.dir).await {
                 Ok(listing) => listing,
                 Err(error) => {
                     reconnected(client, error).await?;
                     continue;
                 }
             };
+            children.retain(|name| !self.layout.is_awaited_by(self.kind, name));
             if suspect.take().is_some_and(|name| children.contains(&name)) {
                 return Ok(());
             }

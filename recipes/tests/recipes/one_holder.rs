@@ -452,10 +452,10 @@ async fn many_holds_are_checked_one_at_a_time_and_stay_watched_meanwhile() {
 async fn a_holder_releases_a_node_that_it_may_not_read() {
     let (zk, path) = (connect().await, fresh_path("hidden-release"));
     let lock = SingleNodeLock::new(&zk, &path);
-    let guard = lock.acquire("").await.unwrap();
-    zk.set_acl(&path, &unreadable(), None).await.unwrap();
-    guard.release().await.unwrap();
-    assert!(lock.try_acquire("").await.unwrap().is_some());
+    for _ in 0..20 {
+        let _guard = lock.try_acquire("").await.unwrap().expect("the previous guard was dropped");
+        zk.set_acl(&path, &unreadable(), None).await.unwrap();
+    }
 }
 
 #[tokio::test]
@@ -487,19 +487,12 @@ async fn unregistering_fails_if_the_server_rejects_the_deletion() {
 }
 
 #[tokio::test]
-async fn the_lost_reply_to_the_deletion_of_an_unreadable_node_does_not_cost_its_successor() {
-    let (zk, other, path) = (connect().await, connect().await, fresh_path("hidden-lost-reply"));
-    let guard = SingleNodeLock::new(&zk, &path).acquire("").await.unwrap();
-    zk.set_acl(&path, &unreadable(), None).await.unwrap();
-    let gate = zk.testing().close_gate("hidden node: delete");
-    let release = tokio::spawn(guard.release());
-    soon(gate.reached(1)).await;
-    zk.testing().pause_reads(true);
-    drop(gate);
-    let next = soon(SingleNodeLock::new(&other, &path).acquire("")).await.unwrap();
-    zk.testing().kill_connection();
-    zk.testing().pause_reads(false);
-    // Its outcome is unknown.
-    let _ = soon(release).await.unwrap();
-    next.fenced().await.unwrap();
+async fn a_holder_keeps_its_lock_beside_a_reader_of_kazoo_that_waits_for_it() {
+    let (zk, kazoo, path) = (connect().await, connect().await, fresh_path("waiting-reader"));
+    let lock = DistributedLock::builder(&zk, &path).layout(Layout::Kazoo).on_suspend(OnSuspend::Never);
+    let guard = lock.build().acquire().await.unwrap();
+    let name = format!("{path}/6f1c0c1e5a4b4c0f8a3d2e1f0a9b8c7d__rlock__");
+    kazoo.create(&name, "").ephemeral().sequential().await.unwrap();
+    pass_a_minute(&zk, &kazoo).await;
+    assert!(guard.is_held());
 }

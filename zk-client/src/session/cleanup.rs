@@ -30,6 +30,15 @@ pub enum Cleanup {
         /// unless the name is unique.
         czxid: Option<i64>,
     },
+    /// Like `Delete`. If an ACL hides the node, one deletion is sent if the node is this session's. The caller must know that
+    /// the session has not created a newer one.
+    #[doc(hidden)]
+    DeleteOwn {
+        /// The node.
+        path: String,
+        /// The zxid that created the node.
+        czxid: i64,
+    },
     /// Deletes this session's children of `dir` whose names start with `prefix`. Cleans up after a create
     /// with an unknown outcome.
     DeleteByGuid {
@@ -60,6 +69,8 @@ pub(crate) enum Step {
     Delete,
     /// `exists` on the node itself.
     Stat,
+    /// `getEphemerals`, for a node that may not be read.
+    Owned,
     List,
     /// `exists` on a child with the prefix.
     StatChild(Box<str>),
@@ -78,6 +89,9 @@ pub(crate) struct Item {
     pub(crate) job: Job,
     /// The owning session, or `None` for persistent nodes.
     pub(crate) session: Option<SessionId>,
+    /// A node that may not be read can still be deleted. That is never repeated, because after a lost reply its name may be
+    /// a successor's.
+    pub(crate) deletes_hidden: bool,
     /// Outbox position up to which earlier requests must be sent first.
     after: u64,
     attempts: u32,
@@ -103,6 +117,7 @@ impl CleanupQueue {
         &mut self,
         job: Job,
         session: Option<SessionId>,
+        deletes_hidden: bool,
         after: u64,
     ) -> oneshot::Receiver<Result<()>> {
         let (done, receiver) = oneshot::channel();
@@ -119,6 +134,7 @@ impl CleanupQueue {
             id: self.next_id,
             job,
             session,
+            deletes_hidden,
             after,
             attempts: 0,
             outstanding: 0,

@@ -176,7 +176,11 @@ impl Session {
         root: &Root,
         session: SessionId,
     ) -> Option<oneshot::Receiver<Result<()>>> {
+        let deletes_hidden = matches!(cleanup, Cleanup::DeleteOwn { .. });
         let (job, session) = match cleanup {
+            Cleanup::DeleteOwn { path, czxid } => {
+                (Job::Delete { path: root.full(&path).into(), czxid: Some(czxid) }, Some(session))
+            }
             Cleanup::Delete { path, czxid } => {
                 (Job::Delete { path: root.full(&path).into(), czxid }, Some(session))
             }
@@ -194,7 +198,7 @@ impl Session {
         if gone || self.phase == Phase::Over || self.is_detaching() {
             return None;
         }
-        let receiver = self.cleanup.push(job, session, self.outbox.tail_position());
+        let receiver = self.cleanup.push(job, session, deletes_hidden, self.outbox.tail_position());
         self.driver.wake();
         Some(receiver)
     }
@@ -231,6 +235,7 @@ impl Session {
             Step::Nothing => Request::Sync { path: Some(path) },
             Step::Delete => Request::Delete { path, version: -1 },
             Step::Stat | Step::StatChild(_) => Request::Exists { path, watch: false },
+            Step::Owned => Request::GetEphemerals { prefix: Some(path) },
             Step::List => Request::GetChildren { path, watch: false },
         };
         let _ =
@@ -248,8 +253,8 @@ impl Session {
         body: &[u8],
         now: Instant,
     ) {
-        let (job, session) = match self.cleanup.item(item) {
-            Some(item) => (item.job.clone(), item.session),
+        let (job, session, deletes_hidden) = match self.cleanup.item(item) {
+            Some(item) => (item.job.clone(), item.session, item.deletes_hidden),
             None => return,
         };
         let mut reader = Reader::new(body);
@@ -260,6 +265,19 @@ impl Session {
                 Ok(_) => tracing::debug!(%path, "skipping deletion: the node was recreated"),
                 Err(e) => self.cleanup.record_error(item, Error::Protocol(e.to_string()), false),
             },
+            (ErrorCode::NO_AUTH, Step::Stat, Job::Delete { path, .. }) if deletes_hidden => {
+                self.push_step(item, Step::Owned, path, now);
+            }
+            (ErrorCode::OK, Step::Owned, Job::Delete { path, .. }) => {
+                match Response::decode(OpCode::GetEphemerals, &mut reader) {
+                    Ok(Response::Paths(own)) if own.iter().any(|own| **own == **path) => {
+                        self.cleanup.item(item).into_iter().for_each(|item| item.deletes_hidden = false);
+                        self.push_step(item, Step::Delete, path, now);
+                    }
+                    Ok(_) => {}
+                    Err(e) => self.cleanup.record_error(item, Error::Protocol(e.to_string()), false),
+                }
+            }
             (ErrorCode::OK, Step::List, Job::ByPrefix { dir, prefix }) => {
                 let Ok(Response::Paths(names)) = Response::decode(OpCode::GetChildren, &mut reader) else {
                     let error = Error::Protocol("malformed child list".to_owned());

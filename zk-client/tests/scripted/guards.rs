@@ -334,3 +334,28 @@ async fn guids_are_random_and_of_version_four() {
     assert_eq!(&a[14..15], "4");
     assert!("89ab".contains(&a[19..20]), "{a}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_hidden_node_is_deleted_across_reconnects_but_only_once() {
+    async fn deny_stat(peer: &mut Peer) {
+        let (sync, exists) = (peer.expect(OpCode::Sync, "/l").await, peer.expect(OpCode::Exists, "/l").await);
+        peer.reply_ok(&sync).await;
+        peer.reply_error(&exists, ErrorCode::NO_AUTH).await;
+    }
+    let (zk, mut peer, mut listener) = connected().await;
+    let deletion = zk.clean_up(Cleanup::DeleteOwn { path: "/l".to_owned(), czxid: 5 });
+    deny_stat(&mut peer).await;
+    peer.next().await;
+    drop(peer);
+    let mut peer = listener.accept_reconnect().await;
+    deny_stat(&mut peer).await;
+    let owned = peer.next().await;
+    assert_eq!(owned.request(), Request::GetEphemerals { prefix: Some("/l".into()) });
+    peer.reply(&owned, &Response::Paths(vec!["/l".into()])).await;
+    peer.expect(OpCode::Delete, "/l").await;
+    drop(peer);
+    let mut peer = listener.accept_reconnect().await;
+    deny_stat(&mut peer).await;
+    assert!(peer.is_idle(Duration::from_secs(1)).await, "the name may be a successor's by now");
+    assert_eq!(deletion.await.unwrap_err().code(), Some(ErrorCode::NO_AUTH));
+}
