@@ -89,8 +89,8 @@ pub(crate) struct Item {
     pub(crate) job: Job,
     /// The owning session, or `None` for persistent nodes.
     pub(crate) session: Option<SessionId>,
-    /// A node that may not be read can still be deleted. That is never repeated, because after a lost reply its name may be
-    /// a successor's.
+    /// A node that may not be read can still be deleted. Cleared by the first deletion, because after a lost reply the name
+    /// may be a successor's.
     pub(crate) deletes_hidden: bool,
     /// Outbox position up to which earlier requests must be sent first.
     after: u64,

@@ -231,6 +231,7 @@ impl Session {
     /// Enqueues the request of one step of a background deletion.
     fn push_step(&mut self, item: u64, step: Step, path: &str, now: Instant) {
         let path = path.into();
+        let is_deletion = matches!(step, Step::Delete);
         let request = match step {
             Step::Nothing => Request::Sync { path: Some(path) },
             Step::Delete => Request::Delete { path, version: -1 },
@@ -242,6 +243,7 @@ impl Session {
             self.outbox.push(request.op(), Target::Cleanup { item, step }, None, now, |w| request.encode(w));
         if let Some(item) = self.cleanup.item(item) {
             item.outstanding += 1;
+            item.deletes_hidden &= !is_deletion;
         }
     }
 
@@ -265,16 +267,18 @@ impl Session {
                 Ok(_) => tracing::debug!(%path, "skipping deletion: the node was recreated"),
                 Err(e) => self.cleanup.record_error(item, Error::Protocol(e.to_string()), false),
             },
-            (ErrorCode::NO_AUTH, Step::Stat, Job::Delete { path, .. }) if deletes_hidden => {
-                self.push_step(item, Step::Owned, path, now);
+            (ErrorCode::NO_AUTH, Step::Stat, Job::Delete { path, .. }) => {
+                self.push_step(item, Step::Owned, path, now)
             }
             (ErrorCode::OK, Step::Owned, Job::Delete { path, .. }) => {
                 match Response::decode(OpCode::GetEphemerals, &mut reader) {
-                    Ok(Response::Paths(own)) if own.iter().any(|own| **own == **path) => {
-                        self.cleanup.item(item).into_iter().for_each(|item| item.deletes_hidden = false);
-                        self.push_step(item, Step::Delete, path, now);
+                    Ok(Response::Paths(own)) if own.iter().all(|own| **own != **path) => {}
+                    Ok(_) if deletes_hidden => self.push_step(item, Step::Delete, path, now),
+                    Ok(_) => {
+                        let error =
+                            Error::Server { op: "cleanup", path: path.to_string(), code: ErrorCode::NO_AUTH };
+                        self.cleanup.record_error(item, error, false);
                     }
-                    Ok(_) => {}
                     Err(e) => self.cleanup.record_error(item, Error::Protocol(e.to_string()), false),
                 }
             }

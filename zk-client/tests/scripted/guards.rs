@@ -335,27 +335,49 @@ async fn guids_are_random_and_of_version_four() {
     assert!("89ab".contains(&a[19..20]), "{a}");
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_hidden_node_is_deleted_across_reconnects_but_only_once() {
-    async fn deny_stat(peer: &mut Peer) {
-        let (sync, exists) = (peer.expect(OpCode::Sync, "/l").await, peer.expect(OpCode::Exists, "/l").await);
-        peer.reply_ok(&sync).await;
-        peer.reply_error(&exists, ErrorCode::NO_AUTH).await;
+/// Replies to a deletion's check of `/l` with this node, or else denies it.
+async fn reply_to_check(peer: &mut Peer, node: Option<Stat>) {
+    let (sync, exists) = (peer.expect(OpCode::Sync, "/l").await, peer.expect(OpCode::Exists, "/l").await);
+    peer.reply_ok(&sync).await;
+    match node {
+        Some(stat) => peer.reply(&exists, &Response::Stat(stat)).await,
+        None => peer.reply_error(&exists, ErrorCode::NO_AUTH).await,
     }
-    let (zk, mut peer, mut listener) = connected().await;
-    let deletion = zk.clean_up(Cleanup::DeleteOwn { path: "/l".to_owned(), czxid: 5 });
-    deny_stat(&mut peer).await;
-    peer.next().await;
-    drop(peer);
-    let mut peer = listener.accept_reconnect().await;
-    deny_stat(&mut peer).await;
-    let owned = peer.next().await;
-    assert_eq!(owned.request(), Request::GetEphemerals { prefix: Some("/l".into()) });
-    peer.reply(&owned, &Response::Paths(vec!["/l".into()])).await;
-    peer.expect(OpCode::Delete, "/l").await;
-    drop(peer);
-    let mut peer = listener.accept_reconnect().await;
-    deny_stat(&mut peer).await;
-    assert!(peer.is_idle(Duration::from_secs(1)).await, "the name may be a successor's by now");
-    assert_eq!(deletion.await.unwrap_err().code(), Some(ErrorCode::NO_AUTH));
+}
+
+async fn reply_hidden(peer: &mut Peer, ephemeral: &str) {
+    reply_to_check(peer, None).await;
+    let request = peer.next().await;
+    assert_eq!(request.request(), Request::GetEphemerals { prefix: Some("/l".into()) });
+    peer.reply(&request, &Response::Paths(vec![ephemeral.into()])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hidden_node_is_deleted_across_reconnects_unless_a_deletion_was_sent() {
+    for was_hidden in [false, true] {
+        let (zk, mut peer, mut listener) = connected().await;
+        let deletion = zk.clean_up(Cleanup::DeleteOwn { path: "/l".to_owned(), czxid: 5 });
+        reply_to_check(&mut peer, None).await;
+        peer.next().await;
+        drop(peer);
+        let mut peer = listener.accept_reconnect().await;
+        match was_hidden {
+            true => reply_hidden(&mut peer, "/l").await,
+            false => reply_to_check(&mut peer, Some(Stat { czxid: 5, ..owned_stat() })).await,
+        }
+        peer.expect(OpCode::Delete, "/l").await;
+        drop(peer);
+        let mut peer = listener.accept_reconnect().await;
+        reply_hidden(&mut peer, "/l").await;
+        assert!(peer.is_idle(Duration::from_secs(1)).await, "the name may be a successor's by now");
+        assert_eq!(deletion.await.unwrap_err().code(), Some(ErrorCode::NO_AUTH));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hidden_node_of_another_session_needs_no_deletion() {
+    let (zk, mut peer, _listener) = connected().await;
+    let deletion = zk.clean_up(Cleanup::Delete { path: "/l".to_owned(), czxid: Some(5) });
+    reply_hidden(&mut peer, "/l-ext/holder").await;
+    deletion.await.unwrap();
 }
