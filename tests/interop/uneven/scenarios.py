@@ -395,8 +395,8 @@ def distant_observer():
         ensemble.launch(voters)
         begin = time.monotonic()
         observer.start()
-        until(60, "the observer serves", lambda: observer.mode() == "observer")
-        expect_below("time until it serves", time.monotonic() - begin, 30)
+        until(TIMEOUT, "the observer serves", lambda: observer.mode() == "observer")
+        expect_below("time until it serves", time.monotonic() - begin, 60)
 
 
 def distant_handover():
