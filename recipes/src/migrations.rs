@@ -137,9 +137,8 @@ impl Migrations {
     /// Applies all pending migrations in one transaction and returns their number. Waits for concurrent runs.
     ///
     /// Applies nothing and fails with `BadData` if the recorded migrations are not a prefix of this set, or
-    /// with the error of a failed operation. Survives connection losses and session changes. If the lock node
-    /// is deleted manually while a reply is lost, two callers may both count migrations that were applied
-    /// once. If cancelled, either all or none are applied.
+    /// with the error of a failed operation. Survives connection losses and session changes. If both the reply
+    /// and the lock are lost, the migrations may be applied without being counted. If cancelled, either all or none are applied.
     pub async fn run(&self) -> Result<usize> {
         loop {
             match self.run_once().await {
@@ -169,10 +168,11 @@ impl Migrations {
         loop {
             self.client.gate("migrations.apply").await;
             let pending = &self.migrations[known..];
-            if pending.is_empty() {
-                return Ok(known - before);
+            if before == self.migrations.len() {
+                return Ok(0);
             }
-            // One fenced transaction. After a lost reply, the records show whether it was applied.
+            // One fenced transaction. After a lost reply, the records show whether it was applied, and the fence that no
+            // other run has written them.
             let fence = guard.fenced().len();
             let multi = pending.iter().fold(guard.fenced(), |multi, migration| {
                 let recorded = Bytes::copy_from_slice(&migration.hash());

@@ -27,6 +27,11 @@ const REGRESSIONS: &[(Recipe, u64, &str)] = &[
     (Recipe::Cache, 3, "a root node with creation zxid 0 was never read"),
     (Recipe::Config, 1, "a publication failed if the session expired while it created directories"),
     (Recipe::Migrations, 5, "the deletion of the lock node was reported as the failure of a migration"),
+    (
+        Recipe::Migrations,
+        7000002,
+        "a run that had lost its lock and a reply counted its successor's migrations",
+    ),
     (Recipe::Discovery, 51, "updating a static instance failed if the session expired during the write"),
     (Recipe::Dubbo, 12, "registering a URL failed if the session expired while it created directories"),
     (Recipe::Bus, 4, "after a cancelled commit, all later commits failed with BadVersion"),

@@ -65,8 +65,7 @@ impl MigrationsModel {
             Some(Ok(count)) => {
                 actor.record_success();
                 self.applied.set(self.applied.get() + count as u64);
-                // Two actors can count the same migrations if the lock was deleted while a reply was lost.
-                if self.applied.get() > TOTAL && !actor.env.has_operator_faults() {
+                if self.applied.get() > TOTAL {
                     actor.violation(format!(
                         "the runs report {} applied migrations, more than exist",
                         self.applied.get()
