@@ -32,6 +32,11 @@ const REGRESSIONS: &[(Recipe, u64, &str)] = &[
         7000002,
         "a run that had lost its lock and a reply counted its successor's migrations",
     ),
+    (
+        Recipe::KazooQueue,
+        7000019,
+        "a claim that had lost its lock and a reply took its successor's completion for its own",
+    ),
     (Recipe::Discovery, 51, "updating a static instance failed if the session expired during the write"),
     (Recipe::Dubbo, 12, "registering a URL failed if the session expired while it created directories"),
     (Recipe::Bus, 4, "after a cancelled commit, all later commits failed with BadVersion"),

@@ -35,7 +35,7 @@ where
     client.connected().await?;
     let client = client.pinned();
     let dir = format!("{path}-ops");
-    let mut marker = Marker { path: child(&dir, &client.guid()), client: &client, may_exist: true };
+    let mut marker = Marker::new(&client, &dir);
     let mut unknown = false;
     let mut dir_attempts = 0;
     loop {
@@ -146,11 +146,22 @@ async fn retry(client: &Client, error: Error, unknown: bool) -> Result<()> {
     Err(if unknown { RecipeError::Unknown { data: None } } else { ended.into() })
 }
 
-/// Deletes the marker on completion or cancellation.
-struct Marker<'a> {
+/// Names a marker, and deletes it on completion or cancellation.
+pub(crate) struct Marker<'a> {
     client: &'a Client,
     path: String,
     may_exist: bool,
+}
+
+impl<'a> Marker<'a> {
+    /// `client` must be pinned to the session that creates the marker in `dir`.
+    pub fn new(client: &'a Client, dir: &str) -> Self {
+        Marker { path: child(dir, &client.guid()), client, may_exist: true }
+    }
+
+    pub fn path(&self) -> &str {
+        &self.path
+    }
 }
 
 impl Drop for Marker<'_> {

@@ -12,6 +12,11 @@ pub(crate) fn name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or_default()
 }
 
+/// The directory that contains `path`.
+pub(crate) fn parent(path: &str) -> &str {
+    path.rsplit_once('/').map(|(dir, _)| dir).filter(|dir| !dir.is_empty()).unwrap_or("/")
+}
+
 /// The names of the children of `dir`, in no particular order. A missing directory has none.
 pub(crate) async fn list(client: &Client, dir: &str) -> zk_client::Result<Vec<String>> {
     match client.children(dir).await {
@@ -28,5 +33,6 @@ mod tests {
     fn children_of_the_root_have_one_slash() {
         assert_eq!((child("/", "a"), child("/a", "b")), ("/a".to_owned(), "/a/b".to_owned()));
         assert_eq!((name("/a"), name("/a/b")), ("a", "b"));
+        assert_eq!((parent("/a"), parent("/a/b")), ("/", "/a"));
     }
 }

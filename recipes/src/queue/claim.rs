@@ -12,7 +12,8 @@ use crate::error::{RecipeError, Result};
 use crate::held::{Held, LossReason, OnSuspend};
 use crate::internal::contender::Contender;
 use crate::internal::holding::{HoldOptions, Holding, Subject};
-use crate::internal::paths::child;
+use crate::internal::marker::Marker;
+use crate::internal::paths::{child, parent};
 use crate::internal::retry::recover;
 use crate::internal::telemetry::Name;
 use crate::token::FencingToken;
@@ -84,8 +85,9 @@ impl<T> Claim<T> {
     /// Completes the item and removes it from the queue. Survives connection losses.
     ///
     /// Fails with [`RecipeError::Lost`] if the claim was lost or the item is gone; another consumer may then
-    /// have processed it. Fails with [`RecipeError::Unknown`] if the session may have ended before the outcome is
-    /// known. If cancelled, the item is either removed or returned to the queue.
+    /// have processed it. Fails with [`RecipeError::Unknown`] if the reply is lost and nothing shows the outcome:
+    /// the session may have ended, an operator deleted the claim, or the request was within about 100 bytes and a path of
+    /// the size limit. If cancelled, the item is either removed or returned to the queue.
     pub async fn done(self) -> Result<()> {
         self.into_parts().1.done().await
     }
@@ -172,8 +174,7 @@ impl Claimed {
         let data = self.node.data.clone();
         match self.done_with(|multi| multi.create_sequential(&base, data.clone(), Mode::Persistent)).await {
             Err(RecipeError::Client(error)) if error.is_node_exists() => {
-                let dir = base.rsplit_once('/').map_or("/", |(dir, _)| dir);
-                Err(RecipeError::SequenceExhausted(dir.to_owned()))
+                Err(RecipeError::SequenceExhausted(parent(&base).to_owned()))
             }
             moved => moved,
         }
@@ -192,19 +193,27 @@ impl Claimed {
         Ok(())
     }
 
+    /// The transaction replaces the lock with a receipt. That lock and item are gone would not prove that it was applied:
+    /// an operator may have deleted the lock, and another consumer completed the item.
     async fn complete<F>(&self, add: F) -> Result<()>
     where
         F: for<'m> Fn(Multi<'m>) -> Multi<'m>,
     {
-        let client = self.holding.client();
+        let (client, lock) = (self.holding.client(), self.holding.path());
+        let receipt = Marker::new(client, parent(lock));
+        let writes =
+            || add(client.multi().check(lock, None).delete(&self.node.path, None)).delete(lock, None);
         let mut unknown = false;
         loop {
-            if unknown && self.was_applied(client).await? {
+            if unknown && self.was_applied(&receipt).await? {
                 return Ok(());
             }
             client.gate("claim.done").await;
-            let group = client.multi().check(self.holding.path(), None).delete(&self.node.path, None);
-            match add(group).delete(self.holding.path(), None).await {
+            let mut multi = writes().create(receipt.path(), "", Mode::Ephemeral);
+            if multi.request_bytes() > client.max_request_bytes() {
+                multi = writes();
+            }
+            match multi.await {
                 Ok(_) => return Ok(()),
                 // The lock is gone, or the item.
                 Err(Error::Multi { index: 0 | 1, code: ServerCode::NO_NODE, .. }) => {
@@ -219,24 +228,27 @@ impl Claimed {
         }
     }
 
-    /// Determines the outcome after a lost reply: it was applied if both lock and item are gone. This is
-    /// wrong only if an operator deleted the lock and another consumer then completed the item.
-    async fn was_applied(&self, client: &Client) -> Result<bool> {
-        let lock = (self.holding.path(), self.holding.token().0 as i64);
-        for (path, czxid) in [lock, (&self.node.path, self.node.czxid)] {
-            if is_still_there(client, path, czxid).await? {
-                return Ok(false);
-            }
+    /// Determines the outcome after a lost reply. `false` means that the claim still holds, so the transaction can be sent
+    /// again.
+    async fn was_applied(&self, receipt: &Marker<'_>) -> Result<bool> {
+        let client = self.holding.client();
+        if czxid(client, receipt.path()).await?.is_some() {
+            Ok(true)
+        } else if czxid(client, self.holding.path()).await? == self.holding.node().czxid {
+            Ok(false)
+        } else if czxid(client, &self.node.path).await? == Some(self.node.czxid) {
+            Err(self.holding.fail(LossReason::NodeDeleted))
+        } else {
+            Err(RecipeError::Unknown { data: None })
         }
-        Ok(true)
     }
 }
 
-/// Whether the node still exists with this czxid.
-async fn is_still_there(client: &Client, path: &str, czxid: i64) -> Result<bool> {
+/// The czxid of the node, if it exists.
+async fn czxid(client: &Client, path: &str) -> Result<Option<i64>> {
     loop {
         match client.linearizable().exists(path).await {
-            Ok(stat) => return Ok(stat.is_some_and(|stat| stat.czxid == czxid)),
+            Ok(stat) => return Ok(stat.map(|stat| stat.czxid)),
             Err(error) => {
                 recover(client, error.into()).await.map_err(|error| unknown_end(true, error))?;
             }

@@ -54,8 +54,9 @@ pub(super) type Clock = Arc<dyn Fn() -> SystemTime + Send + Sync>;
 /// If an operator deletes the directory, its claims are lost and names restart. A claim that completes before
 /// noticing may remove a new item with the same name.
 ///
-/// Claiming and completing an item costs two writes and one read, regardless of the queue's length. Each
-/// consumer watches both directories and receives four events per item. It lists them at the start, after a
+/// Claiming and completing an item costs two writes and one read, regardless of the queue's length. A third write, in the
+/// background, deletes the receipt that proves the completion if its reply is lost. Each
+/// consumer watches both directories and receives six events per item. It lists them at the start, after a
 /// reconnect, after a few idle seconds, and once a minute.
 ///
 /// Keep items small and queues short. An item must be slightly smaller than the request limit, so that it can

@@ -8,7 +8,7 @@ use zk_client::{Client, MetricsSink, OpCode};
 use zk_recipes::{DistributedLock, Held, LeaderLatch, Utf8, WorkQueue};
 use zk_test_support::{eventually, soon};
 
-use crate::fixtures::{self, connect, fresh_path};
+use crate::fixtures::{self, children, connect, fresh_path};
 
 /// Request counts by operation name.
 type Requests = BTreeMap<&'static str, usize>;
@@ -125,10 +125,19 @@ async fn claim_cost_is_independent_of_queue_length() {
         let queue: WorkQueue<String, Utf8> = WorkQueue::<String>::builder(&zk, &path).codec(Utf8).build();
         let items: Vec<String> = (0..length).map(|item| item.to_string()).collect();
         queue.put_many(&items).await.unwrap();
-        soon(queue.claim()).await.unwrap().done().await.unwrap();
-        let turn = async || queue.claim().await.unwrap().done().await.unwrap();
+        let (observer, locks) = (connect().await, format!("{path}-locks"));
+        let turn = async || {
+            soon(queue.claim()).await.unwrap().done().await.unwrap();
+            // The receipt is deleted in the background.
+            eventually(async || children(&observer, &locks).await.is_empty()).await;
+        };
+        turn().await;
         let turn = fewest_requests(&counter, turn).await;
-        assert_eq!(turn, [("create2", 1), ("getData", 1), ("multi", 1)].into(), "{length} items");
+        assert_eq!(
+            turn,
+            [("create2", 1), ("delete", 1), ("getData", 1), ("multi", 1)].into(),
+            "{length} items"
+        );
     }
 }
 

@@ -495,7 +495,7 @@ async fn item_deleted_while_being_claimed_leaves_no_lock() {
         assert_eq!(claim.item(), "next");
         eventually(async || children(&zk, &locks).await.len() == 1).await;
         claim.done().await.unwrap();
-        assert!(children(&zk, &locks).await.is_empty());
+        eventually(async || children(&zk, &locks).await.is_empty()).await;
     }
 }
 
@@ -543,6 +543,32 @@ async fn lost_error_reply_is_not_mistaken_for_success() {
     assert_eq!(drain(&queue).await, ["item"]);
 }
 
+/// Lock and item are both gone, as they would be after a success.
+#[tokio::test]
+async fn a_successors_completion_is_not_mistaken_for_success() {
+    let (zk, other, path) = (connect().await, connect().await, fresh_path("overtaken-done"));
+    let queue = texts(&zk, &path, QueueLayout::Plain);
+    put(&queue, &["item"]).await;
+    let claim = soon(queue.claim()).await.unwrap();
+    let (lock, effect) = (claim.path().to_owned(), format!("{path}-effect"));
+    let gate = zk.testing().close_gate("claim.done");
+    let done = tokio::spawn({
+        let effect = effect.clone();
+        claim.done_with(move |multi| multi.create(&effect, "", Mode::Persistent))
+    });
+    gate.reached(1).await;
+    other.delete(&lock).await.unwrap();
+    soon(texts(&other, &path, QueueLayout::Plain).claim()).await.unwrap().done().await.unwrap();
+    let sent = async || {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        true
+    };
+    drop_reply(&zk, gate, sent).await;
+    let done = soon(done).await.unwrap();
+    assert!(matches!(done, Err(RecipeError::Unknown { .. })), "{done:?}");
+    assert_eq!(other.exists(&effect).await.unwrap(), None);
+}
+
 #[tokio::test]
 async fn outcomes_are_recovered_after_lost_replies() {
     let (zk, other, path) = (connect().await, connect().await, fresh_path("lost"));
@@ -577,7 +603,7 @@ async fn outcomes_are_recovered_after_lost_replies() {
     let done = tokio::spawn(claim.done());
     drop_reply(&zk, gate, async || children(&other, &path).await.len() == 1).await;
     soon(done).await.unwrap().unwrap();
-    assert!(children(&other, &locks).await.is_empty());
+    eventually(async || children(&other, &locks).await.is_empty()).await;
 
     // Without protection, the outcome is unknown and the caller must decide what to do.
     let unprotected: Texts = WorkQueue::<String>::builder(&zk, &path).codec(Utf8).protected(false).build();
