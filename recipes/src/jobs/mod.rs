@@ -29,48 +29,27 @@
 //! Every state change is one transaction that is conditional on the version of the job's record, so a stale master
 //! or worker changes nothing.
 
-mod acl;
-mod arrivals;
-mod attempt;
-mod blocking;
-mod context;
-mod control;
-mod details;
+mod client;
 mod error;
-mod history;
-mod json;
+mod format;
 mod master;
-mod options;
-mod plain;
-mod plan;
-mod queue;
-mod record;
-mod reports;
-mod rules;
-mod schedule;
-mod scheduling;
-mod settings;
-mod status;
 mod store;
-mod submission;
-mod submitter_context;
-mod waiting;
 mod worker;
 
-pub use blocking::blocking;
-pub use context::{Attempt, TestAttempt};
-pub use details::JobDetails;
+pub use client::JobQueue;
+pub use client::details::JobDetails;
+pub use client::new_job::NewJob;
+pub use client::waiting::Waiting;
 pub use error::{Failure, JobError};
-pub use history::{AttemptInfo, AttemptOutcome};
-pub use options::JobOptions;
-pub use queue::JobQueue;
-pub use rules::{Shard, shard_id};
-pub use schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleStatus};
-pub use settings::{QueueSettings, RateLimit};
-pub use status::{JobState, JobStatus, Submission, WorkerInfo};
-pub use submission::NewJob;
-pub use waiting::Waiting;
+pub use format::history::{AttemptInfo, AttemptOutcome};
+pub use format::options::JobOptions;
+pub use format::rules::{Shard, shard_id};
+pub use format::schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleStatus};
+pub use format::settings::{QueueSettings, RateLimit};
+pub use format::status::{JobState, JobStatus, Submission, WorkerInfo};
 pub use worker::Worker;
+pub use worker::attempt::{Attempt, TestAttempt};
+pub use worker::blocking::blocking;
 
 /// Maximum size of an encoded payload or result. Leaves room for the rest of a 1 MiB request.
 pub const MAX_DATA_BYTES: usize = 1_000_000;

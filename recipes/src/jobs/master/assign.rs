@@ -9,9 +9,9 @@ use zk_client::{Mode, MultiResult, Stat};
 
 use super::{CONFLICT_DELAY, Term, Write};
 use crate::Result;
-use crate::jobs::acl::ACL_MAX_AGE;
-use crate::jobs::json::{from_json, to_json};
-use crate::jobs::record::{Assignment, BATCHED, Job, Record};
+use crate::jobs::format::json::{from_json, to_json};
+use crate::jobs::format::record::{Assignment, BATCHED, Job, Record};
+use crate::jobs::store::acl::ACL_MAX_AGE;
 use crate::jobs::store::{
     BATCH, SETTINGS, WORKERS, failed_operation, is_node_error, is_out_of_space, retrying,
 };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::jobs::options::from_millis;
+use crate::jobs::format::options::from_millis;
 
 /// A timestamp that differs from the estimate by more than this is a step.
 const TOLERANCE_MS: i64 = 60_000;

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::{CONFLICT_DELAY, Term, Write};
 use crate::Result;
 use crate::jobs::JobState;
-use crate::jobs::record::Job;
+use crate::jobs::format::record::Job;
 use crate::jobs::store::BATCH;
 
 impl Term {

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::{Term, Write};
 use crate::Result;
-use crate::jobs::arrivals::Arrivals;
-use crate::jobs::record::{BATCHED, nonce, without_nonce};
+use crate::jobs::format::record::{BATCHED, nonce, without_nonce};
+use crate::jobs::store::arrivals::Arrivals;
 use crate::jobs::store::{BATCH, INBOX, retrying};
 
 /// Handled entries are deleted with the next assignment, so that both share a disk sync, or else after this time.

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::order::Order;
 use crate::jobs::JobState;
-use crate::jobs::record::{Assignment, Job, MAX_DECLINED, Sequence, nonce, without_nonce};
-use crate::jobs::rules::Rules;
+use crate::jobs::format::record::{Assignment, Job, MAX_DECLINED, Sequence, nonce, without_nonce};
+use crate::jobs::format::rules::Rules;
 
 /// How long a retry waits for a worker that has not tried it, before any other may take it.
 const PREFER_UNTRIED: Duration = Duration::from_secs(5);
@@ -317,7 +317,7 @@ mod tests {
     use zk_client::Stat;
 
     use super::*;
-    use crate::jobs::record::{JobKind, Record};
+    use crate::jobs::format::record::{JobKind, Record};
 
     const WORKER: [Candidate<'_>; 1] =
         [Candidate { node: "w@1", concurrency: 9, suspended: false, suspect: false, supports_rules: true }];

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::clock::span;
 use crate::jobs::JobState;
-use crate::jobs::record::Job;
+use crate::jobs::format::record::Job;
 use crate::jobs::store::Store;
 
 pub(super) fn report<'a>(store: &Store, jobs: impl Iterator<Item = &'a Job>, now_ms: i64) {

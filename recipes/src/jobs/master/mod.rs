@@ -8,7 +8,6 @@ mod inbox;
 mod index;
 mod metrics;
 mod order;
-mod rate;
 mod retention;
 mod schedules;
 mod state;
@@ -27,21 +26,20 @@ use zk_client::{Multi, OneShot};
 use self::clock::{ServerClock, span};
 use self::inbox::Inbox;
 use self::index::Index;
-use self::rate::RateLog;
 use self::schedules::ActiveSchedule;
 use self::state::SHORT_REFRESH_INTERVAL;
 pub(super) use self::state::SavedState;
 use self::workers::Workers;
-use super::acl::ACL_MAX_AGE;
-use super::arrivals::Arrivals;
-use super::plain::is_adoptable;
-use super::record::{Job, JobKind, Record, Returned};
-use super::store::{
+use crate::internal::retry::is_conflict;
+use crate::jobs::format::rate::RateLog;
+use crate::jobs::format::record::{Job, JobKind, Record, Returned};
+use crate::jobs::store::acl::ACL_MAX_AGE;
+use crate::jobs::store::arrivals::Arrivals;
+use crate::jobs::store::{
     ASSIGN, BATCH, Backoff, INBOX, MASTER, MASTER_EPOCH, PLAIN_TASKS, Store, TASKS, WORKERS,
     failed_operation, is_out_of_space,
 };
-use super::{AttemptOutcome, JobState, QueueSettings};
-use crate::internal::retry::is_conflict;
+use crate::jobs::{AttemptOutcome, JobState, QueueSettings};
 use crate::{Held, LossReason, OnSuspend, RecipeError, Result, SingleNodeGuard, SingleNodeLock};
 
 /// Interval of the check for changes that trigger no watch: draining workers, and nodes created or deleted by hand.
@@ -313,7 +311,7 @@ impl Term {
     /// An unchanged job keeps its timer.
     async fn update_index(&mut self, ids: &[String], jobs: Vec<Option<Job>>) {
         // Where plain tasks are in use, a worker is about to adopt such nodes.
-        let expects_adoption = jobs.iter().flatten().any(is_adoptable)
+        let expects_adoption = jobs.iter().flatten().any(Job::is_adoptable)
             && matches!(self.store.stat(&self.store.path(&[PLAIN_TASKS])).await, Ok(Some(_)));
         for (job, id) in jobs.into_iter().zip(ids) {
             if self.may_start_or_end_a_stop(id, job.as_ref()) {
@@ -325,7 +323,7 @@ impl Term {
                     self.skipped.remove(id);
                 }
                 Some(job) if job.kind == JobKind::Foreign => {
-                    if self.skip(id) && !(expects_adoption && is_adoptable(&job)) {
+                    if self.skip(id) && !(expects_adoption && job.is_adoptable()) {
                         tracing::warn!(
                             node = self.store.task(id),
                             error = job.record.error,

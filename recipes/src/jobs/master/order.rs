@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 
 use crate::jobs::JobState;
-use crate::jobs::record::{Job, Sequence, without_nonce};
-use crate::jobs::rules::Rules;
+use crate::jobs::format::record::{Job, Sequence, without_nonce};
+use crate::jobs::format::rules::Rules;
 
 #[derive(Default)]
 pub(super) struct Order {

@@ -4,7 +4,7 @@ use futures::future::try_join_all;
 
 use super::{Term, Write};
 use crate::Result;
-use crate::jobs::record::{Job, JobKind};
+use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::store::{CONTEXT, PAYLOAD, STATUS, TASKS, retrying};
 
 impl Term {

@@ -11,9 +11,10 @@ use zk_client::{MultiResult, Stat};
 
 use super::{Term, Write};
 use crate::Result;
-use crate::jobs::acl::ACL_MAX_AGE;
-use crate::jobs::json::to_json;
-use crate::jobs::schedule::{Occurrence, ScheduleRecord, Timetable, read_input, read_schedule, schedule_of};
+use crate::jobs::format::json::to_json;
+use crate::jobs::format::schedule::{Occurrence, ScheduleRecord, Timetable, schedule_of};
+use crate::jobs::store::acl::ACL_MAX_AGE;
+use crate::jobs::store::schedules::{read_input, read_schedule};
 use crate::jobs::store::{BATCH, SCHEDULES, failed_operation, is_node_error, retrying};
 use crate::jobs::{MissedPolicy, OverlapPolicy};
 

@@ -9,11 +9,11 @@ use zk_client::MultiResult;
 
 use super::Term;
 use super::clock::ServerClock;
-use super::rate::RateLog;
 use crate::Result;
 use crate::jobs::JobState;
-use crate::jobs::json::{from_json, to_json};
-use crate::jobs::record::{FORMAT, Job};
+use crate::jobs::format::json::{from_json, to_json};
+use crate::jobs::format::rate::RateLog;
+use crate::jobs::format::record::{FORMAT, Job};
 use crate::jobs::store::{MASTER_STATE, retrying};
 
 /// Interval at which the master reads the server's clock, and tries the jobs that it has skipped again.

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 use super::index::Candidate;
 use super::{Term, Write};
 use crate::Result;
-use crate::jobs::record::{Assignment, FORMAT, Job, Record, STOPPING, WorkerRecord};
-use crate::jobs::rules::Rules;
+use crate::jobs::format::record::{Assignment, FORMAT, Job, Record, STOPPING, WorkerRecord};
+use crate::jobs::format::rules::Rules;
 use crate::jobs::store::{ASSIGN, WORKERS, failed_operation, is_node_error, retrying};
 
 const FIRST_SUSPENSION: Duration = Duration::from_secs(1);

@@ -16,28 +16,28 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::Instrument;
 use zk_client::{Client, Result};
 
-use super::acl::ACL_MAX_AGE;
-use super::blocking::warn_if_blocking;
-use super::context::{Slot, stop_requested};
-use super::options::to_millis;
-use super::record::{Assignment, Job, JobKind, Record, without_nonce};
-use super::reports::Reports;
-use super::store::{Backoff, CONTEXT, PAYLOAD, Store, is_node_error, retrying};
-use super::{Attempt, Failure, MAX_DATA_BYTES, submitter_context};
 use crate::Codec;
 use crate::internal::retry::is_conflict;
+use crate::jobs::format::options::to_millis;
+use crate::jobs::format::record::{Assignment, Job, JobKind, Record, without_nonce};
+use crate::jobs::store::acl::ACL_MAX_AGE;
+use crate::jobs::store::{Backoff, CONTEXT, PAYLOAD, Store, context_from, is_node_error, retrying};
+use crate::jobs::worker::attempt::{Slot, stop_requested};
+use crate::jobs::worker::blocking::warn_if_blocking;
+use crate::jobs::worker::reports::Reports;
+use crate::jobs::{Attempt, Failure, MAX_DATA_BYTES};
 
 /// A handler that works on encoded payloads and results.
-pub(super) type Handler =
+pub(crate) type Handler =
     Arc<dyn Fn(Bytes, Attempt) -> BoxFuture<'static, Result<Bytes, Failure>> + Send + Sync>;
 
-pub(super) struct Codecs<P, R> {
+pub(crate) struct Codecs<P, R> {
     pub payload: Box<dyn Codec<P>>,
     pub result: Box<dyn Codec<R>>,
 }
 
 /// Runs the attempts of one worker registration.
-pub(super) struct Executor {
+pub(crate) struct Executor {
     /// Pinned to the worker's session.
     pub store: Store,
     /// The handle that handlers get.
@@ -135,7 +135,7 @@ impl Executor {
                 return self.report(path, &job, &next, Bytes::new()).await;
             }
         };
-        let context = submitter_context::decode(context)?.unwrap_or_else(|error| {
+        let context = context_from(context)?.unwrap_or_else(|error| {
             tracing::warn!(queue = store.name(), job = id, error, "ignoring an invalid job context");
             Default::default()
         });
@@ -292,7 +292,7 @@ fn panic_message(panic: &(dyn Any + Send)) -> &str {
 
 /// Resolves when the session can no longer be proven alive. Reads the clock on every poll, because a timer that is
 /// overdue after a stall may not have fired yet.
-pub(super) async fn lease_expired(client: &Client) {
+pub(crate) async fn lease_expired(client: &Client) {
     let mut timer = pin!(sleep_until(client.lease_deadline()));
     poll_fn(|cx| {
         let deadline = client.lease_deadline();

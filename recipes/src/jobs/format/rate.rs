@@ -13,7 +13,7 @@ const ENTRIES_PER_PERIOD: i64 = 32;
 /// so the limit errs on the safe side.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::jobs) struct RateLog {
+pub(crate) struct RateLog {
     starts: VecDeque<(i64, u32)>,
     /// Whether the newest entry was saved before its assignments were committed, so that its time is too early.
     unsettled: bool,

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use futures::FutureExt;
 use zk_client::{EventKind, Result, Watch};
 
-use super::store::{Store, is_node_error, retrying};
+use crate::jobs::store::{Store, is_node_error, retrying};
 
 #[derive(Default)]
-pub(super) struct Arrivals {
+pub(crate) struct Arrivals {
     prefix: String,
     /// `None` if the server refused the watch.
     watch: Option<Watch>,

@@ -5,13 +5,13 @@ use std::fmt;
 use jiff::Timestamp;
 use serde::Serialize;
 
-use super::error::Result;
-use super::json::from_json;
-use super::master::SavedState;
-use super::record::{Assignment, FORMAT, Job, without_nonce};
-use super::rules::Rules;
-use super::store::{MASTER, MASTER_STATE, TASKS};
-use super::{JobQueue, JobState};
+use crate::jobs::error::Result;
+use crate::jobs::format::json::from_json;
+use crate::jobs::format::record::{Assignment, FORMAT, Job, without_nonce};
+use crate::jobs::format::rules::Rules;
+use crate::jobs::master::SavedState;
+use crate::jobs::store::{MASTER, MASTER_STATE, TASKS};
+use crate::jobs::{JobQueue, JobState};
 
 /// Why a pending job waits, from [`JobQueue::waiting`]. Times are milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

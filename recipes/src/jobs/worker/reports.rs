@@ -6,17 +6,17 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use zk_client::Mode;
 
-use super::JobState;
-use super::json::to_json;
-use super::record::{BATCHED, Job, Record, nonce};
-use super::store::{INBOX, Store, retrying};
+use crate::jobs::JobState;
+use crate::jobs::format::json::to_json;
+use crate::jobs::format::record::{BATCHED, Job, Record, nonce};
+use crate::jobs::store::{INBOX, Store, retrying};
 
 const MAX_BATCH: usize = 50;
 /// A larger result has a transaction of its own, so that a batch fits one request.
 const MAX_RESULT_BYTES: usize = 16 << 10;
 
 #[derive(Default)]
-pub(super) struct Reports(Mutex<Vec<Report>>);
+pub(crate) struct Reports(Mutex<Vec<Report>>);
 
 struct Report {
     id: String,

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
-use super::json::is_default;
+use crate::jobs::format::json::is_default;
 
 const HOUR_MS: u64 = 3_600_000;
 /// Longer durations are clamped, so that deadlines cannot overflow the clock.
@@ -16,19 +16,19 @@ const MAX_MS: u64 = 10 * 365 * 24 * HOUR_MS;
 #[serde(default)]
 #[must_use]
 pub struct JobOptions {
-    pub(super) max_attempts: u32,
-    pub(super) max_interruptions: u32,
+    pub(crate) max_attempts: u32,
+    pub(crate) max_interruptions: u32,
     timeout_ms: u64,
     backoff_ms: u64,
     max_backoff_ms: u64,
     retention_ms: u64,
     failed_retention_ms: u64,
     #[serde(skip_serializing_if = "is_default")]
-    pub(super) priority: i32,
+    pub(crate) priority: i32,
     #[serde(skip_serializing_if = "is_default")]
     delay_ms: u64,
     #[serde(skip_serializing_if = "is_default")]
-    pub(super) run_at_ms: Option<i64>,
+    pub(crate) run_at_ms: Option<i64>,
 }
 
 impl Default for JobOptions {
@@ -99,38 +99,38 @@ impl JobOptions {
     }
 
     /// The earliest start of a delayed job that was submitted at `submitted_ms`.
-    pub(super) fn start_ms(&self, submitted_ms: i64) -> Option<i64> {
+    pub(crate) fn start_ms(&self, submitted_ms: i64) -> Option<i64> {
         let delay_ms = Some(self.start_delay().as_millis() as i64).filter(|delay_ms| *delay_ms > 0);
         delay_ms.map(|delay_ms| submitted_ms.saturating_add(delay_ms)).max(self.run_at_ms)
     }
 
-    pub(super) fn start_delay(&self) -> Duration {
+    pub(crate) fn start_delay(&self) -> Duration {
         from_millis(self.delay_ms)
     }
 
-    pub(super) fn undelayed(self) -> Self {
+    pub(crate) fn undelayed(self) -> Self {
         JobOptions { delay_ms: 0, run_at_ms: None, ..self }
     }
 
-    pub(super) fn time_limit(&self) -> Duration {
+    pub(crate) fn time_limit(&self) -> Duration {
         from_millis(self.timeout_ms)
     }
 
-    pub(super) fn delay_after(&self, failures: u32) -> Duration {
+    pub(crate) fn delay_after(&self, failures: u32) -> Duration {
         let factor = 2u64.saturating_pow(failures.saturating_sub(1));
         from_millis(self.backoff_ms.saturating_mul(factor).min(self.max_backoff_ms))
     }
 
-    pub(super) fn retained_for(&self, failed: bool) -> Duration {
+    pub(crate) fn retained_for(&self, failed: bool) -> Duration {
         from_millis(if failed { self.failed_retention_ms } else { self.retention_ms })
     }
 }
 
-pub(super) fn to_millis(duration: Duration) -> u64 {
+pub(crate) fn to_millis(duration: Duration) -> u64 {
     duration.as_millis().min(MAX_MS.into()) as u64
 }
 
-pub(super) fn from_millis(millis: u64) -> Duration {
+pub(crate) fn from_millis(millis: u64) -> Duration {
     Duration::from_millis(millis.min(MAX_MS))
 }
 

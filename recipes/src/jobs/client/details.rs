@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use super::error::{Result, validate_name};
-use super::record::JobKind;
-use super::store::is_node_error;
-use super::{AttemptInfo, JobError, JobOptions, JobQueue, JobStatus};
+use crate::jobs::error::{Result, validate_name};
+use crate::jobs::format::record::JobKind;
+use crate::jobs::store::is_node_error;
+use crate::jobs::{AttemptInfo, JobError, JobOptions, JobQueue, JobStatus};
 
 /// A job with its data, from [`JobQueue::details`].
 #[derive(Debug, Clone)]
@@ -23,7 +23,7 @@ pub struct JobDetails {
     pub unsuccessful_workers: Vec<String>,
     /// How many jobs of its key may run at once, if it has a key.
     pub key_concurrency: Option<u32>,
-    /// Its last [`MAX_HISTORY`](super::MAX_HISTORY) unsuccessful attempts, or fewer if they exceed 16 KiB, and then the
+    /// Its last [`MAX_HISTORY`](crate::jobs::MAX_HISTORY) unsuccessful attempts, or fewer if they exceed 16 KiB, and then the
     /// running or successful one.
     pub history: Vec<AttemptInfo>,
     /// The encoded payload, unless it is missing or unreadable.

@@ -10,31 +10,32 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use zk_client::Stat;
 
-use super::error::FailureKind;
-use super::json::{is_default, object_without_nulls};
-use super::options::{from_millis, to_millis};
-use super::rules::Rules;
-use super::{AttemptInfo, AttemptOutcome, Failure, JobOptions, JobState, MAX_MESSAGE_BYTES, history};
+use crate::jobs::error::FailureKind;
+use crate::jobs::format::history;
+use crate::jobs::format::json::{is_default, object_without_nulls};
+use crate::jobs::format::options::{from_millis, to_millis};
+use crate::jobs::format::rules::Rules;
+use crate::jobs::{AttemptInfo, AttemptOutcome, Failure, JobOptions, JobState, MAX_MESSAGE_BYTES};
 
 /// The format version that this code writes into worker records and the master's state. Version 2 wrote none.
-pub(super) const FORMAT: u32 = 4;
+pub(crate) const FORMAT: u32 = 4;
 /// The first format version with delays, priorities, schedules and queue settings.
-pub(super) const FORMAT_WITH_SETTINGS: u32 = 3;
+pub(crate) const FORMAT_WITH_SETTINGS: u32 = 3;
 /// The `task_zxid` of a job with rules. Version 0.1.1 would ignore the rules. It expects a number here, so it leaves the
 /// job alone and reports this text.
-pub(super) const VERSION_GUARD: &str = "needs version 0.1.2";
+pub(crate) const VERSION_GUARD: &str = "needs version 0.1.2";
 /// Appended to the name of a cancelled attempt's node until its handler has stopped.
-pub(super) const STOPPING: &str = ".stopping";
+pub(crate) const STOPPING: &str = ".stopping";
 /// Ends the name of an assignment whose master accepts one inbox entry for several reports. That entry lists the nonces
 /// of the further assignments after this separator.
-pub(super) const BATCHED: char = '+';
+pub(crate) const BATCHED: char = '+';
 /// The fields by which a [`Record`] is recognized.
 const FIELDS: &str = "state options attempts failures interruptions assignment avoid error tried declined returned \
     duration_ms task_zxid";
 /// Maximum number of workers that a job remembers to avoid.
 const MAX_AVOIDED: usize = 8;
 /// A job that this many workers have declined is treated as declined by all.
-pub(super) const MAX_DECLINED: usize = 1000;
+pub(crate) const MAX_DECLINED: usize = 1000;
 /// A job runs alone after this many interruptions, because it may be what crashes its workers.
 const ISOLATE_AFTER: u32 = 2;
 /// Extra time for a worker to start an attempt and report its timeout before the master revokes it.
@@ -42,7 +43,7 @@ const REPORT_GRACE: Duration = Duration::from_secs(5);
 
 /// A job as read from ZooKeeper.
 #[derive(Debug, Clone)]
-pub(super) struct Job {
+pub(crate) struct Job {
     pub id: String,
     pub record: Record,
     /// Of the node that holds the record.
@@ -53,10 +54,10 @@ pub(super) struct Job {
 }
 
 /// Submission order: the job's `czxid`, and its position within that transaction.
-pub(super) type Sequence = (i64, u32);
+pub(crate) type Sequence = (i64, u32);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum JobKind {
+pub(crate) enum JobKind {
     /// `tasks/<id>` holds the record.
     Regular,
     /// `tasks/<id>` holds the payload, and `plain-tasks/<id>` the record.
@@ -67,7 +68,7 @@ pub(super) enum JobKind {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Record {
+pub(crate) struct Record {
     pub state: JobState,
     pub options: JobOptions,
     pub attempts: u32,
@@ -107,28 +108,28 @@ pub(super) struct Record {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub(super) enum TaskZxid {
+pub(crate) enum TaskZxid {
     Zxid(i64),
     VersionGuard(String),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Returned {
+pub(crate) enum Returned {
     WorkerFault,
     Unsupported,
 }
 
 /// Identifies the node `assign/<worker>/<node>`. Neither name is ever reused.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Assignment {
+pub(crate) struct Assignment {
     pub worker: String,
     pub node: String,
 }
 
 /// The data of `workers/<worker>`.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(super) struct WorkerRecord {
+pub(crate) struct WorkerRecord {
     pub concurrency: usize,
     pub draining: bool,
     #[serde(default)]
@@ -161,6 +162,13 @@ impl Job {
     pub fn foreign(id: &str, stat: Stat, error: &str) -> Self {
         let record = Record::default().failed(&Failure::permanent(error));
         Job::new(id.to_owned(), record, stat, JobKind::Foreign)
+    }
+
+    /// Whether the node can become a plain task. One with children already has a status, or belongs to something else. An
+    /// unreadable node has no `czxid`.
+    pub fn is_adoptable(&self) -> bool {
+        let Stat { czxid, ephemeral_owner, num_children, .. } = self.stat;
+        self.kind == JobKind::Foreign && czxid != 0 && ephemeral_owner == 0 && num_children == 0
     }
 
     /// The earliest start by the server's clock, if the job is delayed.
@@ -459,22 +467,22 @@ fn push_unique(list: &mut Vec<String>, item: &str, limit: usize) {
 }
 
 /// Returns the job ID or worker name in a node name of the form `<name>@<nonce>`.
-pub(super) fn without_nonce(node: &str) -> &str {
+pub(crate) fn without_nonce(node: &str) -> &str {
     node.rsplit_once('@').map_or(node, |(name, _)| name)
 }
 
-pub(super) fn nonce(node: &str) -> &str {
+pub(crate) fn nonce(node: &str) -> &str {
     node.rsplit_once('@').map_or(node, |(_, nonce)| nonce)
 }
 
-pub(super) fn truncate(message: &str) -> &str {
+pub(crate) fn truncate(message: &str) -> &str {
     (0..=MAX_MESSAGE_BYTES.min(message.len())).rev().find_map(|end| message.get(..end)).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::jobs::json::to_json;
+    use crate::jobs::format::json::to_json;
 
     fn assigned_to(record: &Record, worker: &str) -> Record {
         record.assigned(Assignment { worker: worker.to_owned(), node: "job@1".to_owned() })

@@ -4,22 +4,22 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-pub(super) fn to_json(record: &impl Serialize) -> Vec<u8> {
+pub(crate) fn to_json(record: &impl Serialize) -> Vec<u8> {
     let mut json = Vec::with_capacity(512);
     serde_json::to_writer(&mut json, record).expect("records contain only strings and numbers");
     json
 }
 
 /// Decodes a JSON object in which `null` means the same as a missing field. Empty data is an empty object.
-pub(super) fn from_json<T: DeserializeOwned>(data: &[u8]) -> serde_json::Result<T> {
+pub(crate) fn from_json<T: DeserializeOwned>(data: &[u8]) -> serde_json::Result<T> {
     serde_json::from_value(object_without_nulls(data)?.into())
 }
 
-pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-pub(super) fn object_without_nulls(data: &[u8]) -> serde_json::Result<Map<String, Value>> {
+pub(crate) fn object_without_nulls(data: &[u8]) -> serde_json::Result<Map<String, Value>> {
     fn strip(object: &mut Map<String, Value>) {
         object.retain(|_, value| !value.is_null());
         object.values_mut().filter_map(Value::as_object_mut).for_each(strip);

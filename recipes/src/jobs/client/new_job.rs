@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use super::error::{Result, validate_name};
-use super::plan::Plan;
-use super::rules::Rules;
-use super::store::JobInput;
-use super::{JobOptions, JobQueue, Submission};
+use crate::jobs::error::{Result, validate_name};
+use crate::jobs::format::rules::Rules;
+use crate::jobs::store::JobInput;
+use crate::jobs::store::submission::Plan;
+use crate::jobs::{JobOptions, JobQueue, Submission};
 
 /// A job that is not submitted yet. Created by [`JobQueue::job`].
 ///
@@ -64,21 +64,21 @@ impl<P: 'static, R: 'static> NewJob<'_, P, R> {
     }
 
     /// How many jobs of the [key](NewJob::key) may run at once. Default 1, at most
-    /// [`MAX_KEY_CONCURRENCY`](super::MAX_KEY_CONCURRENCY). Of jobs that would run together, the lowest number applies.
+    /// [`MAX_KEY_CONCURRENCY`](crate::jobs::MAX_KEY_CONCURRENCY). Of jobs that would run together, the lowest number applies.
     pub fn key_concurrency(mut self, jobs: u32) -> Self {
         self.rules.key_concurrency = Some(jobs);
         self
     }
 
-    /// Adds jobs that must succeed first, up to [`MAX_DEPENDENCIES`](super::MAX_DEPENDENCIES). They must exist already,
+    /// Adds jobs that must succeed first, up to [`MAX_DEPENDENCIES`](crate::jobs::MAX_DEPENDENCIES). They must exist already,
     /// so there are no cycles. If one fails, or is cancelled or deleted, this job fails without an attempt.
     pub fn after(mut self, ids: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.rules.after.extend(ids.into_iter().map(Into::into));
         self
     }
 
-    /// Submits `count` jobs in place of one, up to [`MAX_SHARDS`](super::MAX_SHARDS). Each has the payload, options, key
-    /// and dependencies, an [ID](super::shard_id) such as `report.3`, and its [`Shard`](super::Shard). All of them must fit one request.
+    /// Submits `count` jobs in place of one, up to [`MAX_SHARDS`](crate::jobs::MAX_SHARDS). Each has the payload, options, key
+    /// and dependencies, an [ID](crate::jobs::shard_id) such as `report.3`, and its [`Shard`](crate::jobs::Shard). All of them must fit one request.
     pub fn shards(self, count: u32) -> Self {
         NewJob { shards: Some(count), ..self }
     }
@@ -88,9 +88,9 @@ impl<P: 'static, R: 'static> NewJob<'_, P, R> {
         NewJob { final_input: Some(self.queue.encode(&self.id, payload)), ..self }
     }
 
-    /// Submits all the jobs or none, and is idempotent like [`JobQueue::submit`]. Fails with [`JobError::NotFound`](super::JobError::NotFound) if
-    /// a dependency does not exist, and with [`JobError::InvalidRules`](super::JobError::InvalidRules) beyond a limit. Repeating a fan-out that
-    /// has lost jobs fails with [`JobError::IncompleteFanOut`](super::JobError::IncompleteFanOut), unless its final job has succeeded.
+    /// Submits all the jobs or none, and is idempotent like [`JobQueue::submit`]. Fails with [`JobError::NotFound`](crate::jobs::JobError::NotFound) if
+    /// a dependency does not exist, and with [`JobError::InvalidRules`](crate::jobs::JobError::InvalidRules) beyond a limit. Repeating a fan-out that
+    /// has lost jobs fails with [`JobError::IncompleteFanOut`](crate::jobs::JobError::IncompleteFanOut), unless its final job has succeeded.
     pub async fn submit(self) -> Result<Submission> {
         let NewJob { queue, id, input, options, rules, shards, final_input } = self;
         validate_name(&id)?;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use super::{Attempt, Failure};
+use crate::jobs::{Attempt, Failure};
 
 /// A poll that takes this long can delay the session's heartbeats enough to matter.
 const SLOW_POLL: Duration = Duration::from_secs(1);
@@ -65,7 +65,7 @@ impl Drop for StopOnDrop {
 }
 
 /// Runs a handler's future, and logs a warning if it blocks the runtime's thread.
-pub(super) async fn warn_if_blocking<T>(handler: impl Future<Output = T>) -> T {
+pub(crate) async fn warn_if_blocking<T>(handler: impl Future<Output = T>) -> T {
     let mut handler = pin!(handler);
     poll_fn(|cx| {
         let started = Instant::now();

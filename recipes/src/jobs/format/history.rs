@@ -4,18 +4,18 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::MAX_HISTORY;
-use super::json::to_json;
+use crate::jobs::MAX_HISTORY;
+use crate::jobs::format::json::to_json;
 
 /// Size of the encoded history above which its oldest attempts are dropped. A record must fit one request together
 /// with the largest result.
 const MAX_HISTORY_BYTES: usize = 16 << 10;
 
-/// One attempt in a job's [history](super::JobDetails::history).
+/// One attempt in a job's [history](crate::jobs::JobDetails::history).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AttemptInfo {
-    /// The attempt's [number](super::Attempt::number).
+    /// The attempt's [number](crate::jobs::Attempt::number).
     pub number: u32,
     /// The name of its worker.
     pub worker: String,
@@ -64,7 +64,7 @@ impl fmt::Display for AttemptOutcome {
     }
 }
 
-pub(super) fn append(history: &mut Vec<AttemptInfo>, attempt: AttemptInfo) {
+pub(crate) fn append(history: &mut Vec<AttemptInfo>, attempt: AttemptInfo) {
     history.push(attempt);
     while history.len() > MAX_HISTORY || (history.len() > 1 && to_json(history).len() > MAX_HISTORY_BYTES) {
         history.remove(0);

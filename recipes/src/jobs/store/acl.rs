@@ -11,11 +11,11 @@ use tokio::time::Instant;
 use zk_client::{Acl, AclProvider, Client, Error, Perms, Result};
 
 /// How long masters and workers use an ACL before they read it again.
-pub(super) const ACL_MAX_AGE: Duration = Duration::from_secs(1);
+pub(crate) const ACL_MAX_AGE: Duration = Duration::from_secs(1);
 
 /// The cached ACL of a queue, as the default ACL of the queue's client handle.
 #[derive(Clone)]
-pub(super) struct InheritedAcl(Arc<Mutex<State>>);
+pub(crate) struct InheritedAcl(Arc<Mutex<State>>);
 
 struct State {
     client: Client,

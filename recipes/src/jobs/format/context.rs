@@ -6,16 +6,15 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
 
-use super::MAX_CONTEXT_BYTES;
-use super::json::{from_json, to_json};
-use super::store::{Node, is_node_error};
+use crate::jobs::MAX_CONTEXT_BYTES;
+use crate::jobs::format::json::{from_json, to_json};
 
 const MAX_KEY_BYTES: usize = 64;
 
-pub(super) type Context = HashMap<String, String>;
+pub(crate) type Context = HashMap<String, String>;
 
 /// Returns the node's data, or `None` for an empty context, which needs no node.
-pub(super) fn encode(context: &Context) -> Result<Option<Bytes>, String> {
+pub(crate) fn encode(context: &Context) -> Result<Option<Bytes>, String> {
     let sorted: BTreeMap<_, _> = context.iter().collect();
     let mut variables = BTreeSet::new();
     for (key, value) in &sorted {
@@ -44,14 +43,8 @@ pub(super) fn encode(context: &Context) -> Result<Option<Bytes>, String> {
     Ok((!context.is_empty()).then(|| data.into()))
 }
 
-/// Interprets a read of a job's context. Any client can write the node, so the inner error says why it is unusable.
-pub(super) fn decode(read: zk_client::Result<Option<Node>>) -> zk_client::Result<Result<Context, String>> {
-    Ok(match read {
-        Ok(None) => Ok(Context::new()),
-        Ok(Some((data, _))) => from_json(&data)
-            .map_err(|error| error.to_string())
-            .and_then(|context| encode(&context).map(|_| context)),
-        Err(error) if is_node_error(&error) => Err(error.to_string()),
-        Err(error) => return Err(error),
-    })
+/// Any client can write the node, so it is validated again.
+pub(crate) fn decode(data: &[u8]) -> Result<Context, String> {
+    let context = from_json(data).map_err(|error| error.to_string())?;
+    encode(&context).map(|_| context)
 }

@@ -1,10 +1,10 @@
 //! The client API for a queue's settings.
 
-use super::error::{Result, bad_data};
-use super::json::{from_json, to_json};
-use super::store::{INBOX, SETTINGS, TASKS, retrying};
-use super::{JobQueue, QueueSettings, RateLimit};
 use crate::internal::retry::is_conflict;
+use crate::jobs::error::{Result, bad_data};
+use crate::jobs::format::json::{from_json, to_json};
+use crate::jobs::store::{INBOX, SETTINGS, TASKS, retrying};
+use crate::jobs::{JobQueue, QueueSettings, RateLimit};
 
 impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// Returns the queue's pause flag and limits.

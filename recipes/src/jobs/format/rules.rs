@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::error::validate_name;
-use super::json::is_default;
-use super::{MAX_DEPENDENCIES, MAX_KEY_CONCURRENCY, MAX_NAME_BYTES, MAX_SHARDS};
+use crate::jobs::error::validate_name;
+use crate::jobs::format::json::is_default;
+use crate::jobs::{MAX_DEPENDENCIES, MAX_KEY_CONCURRENCY, MAX_NAME_BYTES, MAX_SHARDS};
 
-/// A job's place in a [fan-out](super::NewJob::shards).
+/// A job's place in a [fan-out](crate::jobs::NewJob::shards).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Shard {
@@ -24,7 +24,7 @@ pub fn shard_id(id: &str, index: u32) -> String {
 /// Unknown fields are an error, so that a rule of a later release is never ignored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct Rules {
+pub(crate) struct Rules {
     #[serde(skip_serializing_if = "is_default")]
     pub key: Option<String>,
     #[serde(skip_serializing_if = "is_default")]

@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::Shard;
-use super::json::is_default;
+use crate::jobs::Shard;
+use crate::jobs::format::json::is_default;
 
 /// The lifecycle state of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ impl JobState {
         !matches!(self, JobState::Pending | JobState::Running)
     }
 
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             JobState::Pending => "pending",
             JobState::Running => "running",
@@ -67,27 +67,27 @@ pub struct JobStatus {
     pub submitted_ms: i64,
     /// Time of the last state change, by the same clock.
     pub updated_ms: i64,
-    /// The job's [priority](super::JobOptions::priority).
+    /// The job's [priority](crate::jobs::JobOptions::priority).
     pub priority: i32,
     /// The earliest start of a job that is delayed or waits for a retry, by the same clock.
     pub run_at_ms: Option<i64>,
     /// How long the handler ran in the last attempt that reported an outcome.
     pub duration_ms: Option<u64>,
-    /// The job's [key](super::NewJob::key).
+    /// The job's [key](crate::jobs::NewJob::key).
     #[serde(skip_serializing_if = "is_default")]
     pub key: Option<String>,
-    /// The jobs that it [depends on](super::NewJob::after).
+    /// The jobs that it [depends on](crate::jobs::NewJob::after).
     #[serde(skip_serializing_if = "is_default")]
     pub after: Vec<String>,
     /// Its place in a fan-out.
     #[serde(skip_serializing_if = "is_default")]
     pub shard: Option<Shard>,
-    /// For the [final job](super::NewJob::final_job) of a fan-out, the number of shards.
+    /// For the [final job](crate::jobs::NewJob::final_job) of a fan-out, the number of shards.
     #[serde(skip_serializing_if = "is_default")]
     pub after_shards: Option<u32>,
 }
 
-/// The effect of [`JobQueue::submit_with`](super::JobQueue::submit_with).
+/// The effect of [`JobQueue::submit_with`](crate::jobs::JobQueue::submit_with).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Submission {

@@ -5,16 +5,17 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use zk_client::{Mode, Multi, Stat};
 
-use super::error::{Result, validate_name};
-use super::json::{from_json, to_json};
-use super::record::{Job, without_nonce};
-use super::schedule::{
-    InlinePayload, MAX_FINAL_PAYLOAD_BYTES, OverlapPolicy, Schedule, ScheduleRead, ScheduleRecord,
-    ScheduleStatus, occurrence_of, read_input, read_schedule, schedule_of, validate_schedule_name,
-};
-use super::store::{CONTEXT, INBOX, PAYLOAD, SCHEDULES, Store, TASKS, retrying};
-use super::{JobError, JobQueue};
 use crate::internal::retry::is_conflict;
+use crate::jobs::error::{Result, validate_name};
+use crate::jobs::format::json::{from_json, to_json};
+use crate::jobs::format::record::{Job, without_nonce};
+use crate::jobs::format::schedule::{
+    InlinePayload, MAX_FINAL_PAYLOAD_BYTES, OverlapPolicy, Schedule, ScheduleRecord, ScheduleStatus,
+    occurrence_of, schedule_of,
+};
+use crate::jobs::store::schedules::{ScheduleRead, read_input, read_schedule, validate_schedule_name};
+use crate::jobs::store::{CONTEXT, INBOX, PAYLOAD, SCHEDULES, Store, TASKS, retrying};
+use crate::jobs::{JobError, JobQueue};
 
 impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// Creates or replaces a recurring job. For each occurrence, the master submits `payload` with this handle's
@@ -91,7 +92,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     }
 
     /// Like [`schedule`](Self::schedule), for a schedule with [shards](Schedule::shards). Each occurrence also has a
-    /// [final job](super::NewJob::final_job), whose encoded payload is limited to 1,024 bytes.
+    /// [final job](crate::jobs::NewJob::final_job), whose encoded payload is limited to 1,024 bytes.
     pub async fn schedule_with_final_job(
         &self,
         name: &str,
@@ -175,7 +176,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
 
     /// What a retry of `job` must commit, if it belongs to a fan-out of a schedule that forbids overlap. Such jobs have
     /// no key to keep them apart. Instead, only the occurrence of the schedule's last job may be unfinished.
-    pub(super) async fn schedule_turn(&self, job: &Job) -> Result<Option<Turn>> {
+    pub(crate) async fn schedule_turn(&self, job: &Job) -> Result<Option<Turn>> {
         let (store, rules, occurrence) = (&self.store, job.record.rules(), occurrence_of(&job.id));
         let is_fan_out = rules.shard.is_some() || rules.after_shards.is_some();
         let Some(name) = schedule_of(&job.id).filter(|_| is_fan_out) else { return Ok(None) };
@@ -201,7 +202,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         self.set_suspended(name, true).await
     }
 
-    /// Resumes a suspended schedule. Its [`MissedPolicy`](super::MissedPolicy) applies to the occurrences in between.
+    /// Resumes a suspended schedule. Its [`MissedPolicy`](crate::jobs::MissedPolicy) applies to the occurrences in between.
     /// Returns whether it exists.
     pub async fn resume_schedule(&self, name: &str) -> Result<bool> {
         self.set_suspended(name, false).await
@@ -224,7 +225,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
 }
 
 /// Permission to requeue a job of a schedule, until its record changes.
-pub(super) struct Turn {
+pub(crate) struct Turn {
     name: String,
     read: Stat,
     /// `None` if the job's occurrence is active already. Otherwise this write stops any other from starting meanwhile.

@@ -7,17 +7,17 @@ use futures::FutureExt;
 use futures::future::try_join_all;
 use zk_client::{Error, EventKind, Mode, Result};
 
-use super::JobOptions;
-use super::acl::ACL_MAX_AGE;
-use super::json::to_json;
-use super::record::{Job, JobKind, Record, TaskZxid};
-use super::store::{
+use crate::internal::retry::is_conflict;
+use crate::jobs::JobOptions;
+use crate::jobs::format::json::to_json;
+use crate::jobs::format::record::{Job, Record, TaskZxid};
+use crate::jobs::store::acl::ACL_MAX_AGE;
+use crate::jobs::store::{
     BATCH, Backoff, INBOX, PLAIN_TASKS, Store, TASKS, is_node_error, is_out_of_space, retrying,
 };
-use crate::internal::retry::is_conflict;
 
 /// Adopts new tasks as they appear. Several workers may do so at once. Returns only on a permanent error.
-pub(super) async fn adopt(store: &Store, options: JobOptions) -> Result<()> {
+pub(crate) async fn adopt(store: &Store, options: JobOptions) -> Result<()> {
     let mut backoff = Backoff::default();
     loop {
         match follow_tasks(store, options).await {
@@ -43,7 +43,7 @@ async fn follow_tasks(store: &Store, options: JobOptions) -> Result<()> {
         }
         let ids: Vec<String> = std::mem::take(&mut changed).into_iter().collect();
         let mut tasks: Vec<_> = store.jobs(&ids).await?.into_iter().zip(ids).collect();
-        tasks.retain(|(job, _)| job.as_ref().is_none_or(is_adoptable));
+        tasks.retain(|(job, _)| job.as_ref().is_none_or(Job::is_adoptable));
         tasks.sort_by_key(|(job, _)| job.as_ref().map(|job| job.stat.czxid));
         for batch in tasks.chunks(BATCH) {
             try_join_all(batch.iter().map(|(task, id)| replace_record(store, id, task.as_ref(), options)))
@@ -63,14 +63,6 @@ async fn follow_tasks(store: &Store, options: JobOptions) -> Result<()> {
             next = watch.next().now_or_never();
         }
     }
-}
-
-/// A task with children already has a status, or belongs to something else. An unreadable node has no `czxid`.
-pub(super) fn is_adoptable(job: &Job) -> bool {
-    job.kind == JobKind::Foreign
-        && job.stat.czxid != 0
-        && job.stat.ephemeral_owner == 0
-        && job.stat.num_children == 0
 }
 
 /// Deletes the record of an earlier task with this ID, and creates one for `task` if there is one.

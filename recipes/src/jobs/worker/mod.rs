@@ -1,5 +1,11 @@
 //! The worker: registers, watches its assignments, and runs each in a task.
 
+pub mod attempt;
+pub mod blocking;
+pub mod executor;
+mod plain_tasks;
+mod reports;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::pending;
@@ -13,20 +19,20 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use zk_client::{Mode, Result};
 
-use super::arrivals::Arrivals;
-use super::attempt::{Codecs, Executor, Handler, lease_expired};
-use super::error::validate_name;
-use super::json::to_json;
-use super::options::{from_millis, to_millis};
-use super::record::{Assignment, FORMAT, STOPPING, WorkerRecord};
-use super::store::{ASSIGN, Backoff, Store, WORKERS, is_node_error, is_out_of_space, retrying};
-use super::{Attempt, Failure, JobError, JobOptions, master, plain};
+use crate::jobs::error::validate_name;
+use crate::jobs::format::json::to_json;
+use crate::jobs::format::options::{from_millis, to_millis};
+use crate::jobs::format::record::{Assignment, FORMAT, STOPPING, WorkerRecord};
+use crate::jobs::store::arrivals::Arrivals;
+use crate::jobs::store::{ASSIGN, Backoff, Store, WORKERS, is_node_error, is_out_of_space, retrying};
+use crate::jobs::worker::executor::{Codecs, Executor, Handler, lease_expired};
+use crate::jobs::{Attempt, Failure, JobError, JobOptions, master};
 
 const MAX_CONCURRENCY: usize = 1024;
 /// Interval at which a worker checks that it can still read its nodes. A change of ACL triggers no watch.
 const ACL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A worker that is not running yet. Created by [`JobQueue::worker`](super::JobQueue::worker).
+/// A worker that is not running yet. Created by [`JobQueue::worker`](crate::jobs::JobQueue::worker).
 #[must_use = "call run or run_until"]
 pub struct Worker<P, R> {
     store: Store,
@@ -47,7 +53,7 @@ impl<P, R> fmt::Debug for Worker<P, R> {
 }
 
 impl<P, R> Worker<P, R> {
-    pub(super) fn new(store: Store, codecs: Arc<Codecs<P, R>>, name: &str, options: JobOptions) -> Self {
+    pub(crate) fn new(store: Store, codecs: Arc<Codecs<P, R>>, name: &str, options: JobOptions) -> Self {
         let (name, grace) = (name.to_owned(), Duration::ZERO);
         Worker {
             store,
@@ -79,7 +85,7 @@ impl<P, R> Worker<P, R> {
 
     /// Whether other nodes in `tasks` become jobs, such as those of `create -s /tasks/task- "cmd"`. Default `false`.
     ///
-    /// The node's data is the payload, and the job has the [options](super::JobQueue::options) of this queue handle.
+    /// The node's data is the payload, and the job has the [options](crate::jobs::JobQueue::options) of this queue handle.
     /// The node gets a child `status` with the result, and is deleted after the retention period. Nodes that are
     /// ephemeral or already have a `status` are left alone. Requires server 3.6.
     pub fn plain_tasks(self, plain_tasks: bool) -> Self {
@@ -93,7 +99,7 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
     ///
     /// Each attempt runs in its own task. The handler's future is dropped when the job is cancelled or times out
     /// (after the [grace period](Worker::grace)), and when the session can no longer be proven alive. A panic fails only that attempt.
-    /// A handler that blocks its thread needs [`blocking`](super::blocking).
+    /// A handler that blocks its thread needs [`blocking`](crate::jobs::blocking).
     /// Dropping the returned future aborts the running attempts, which are then requeued.
     pub async fn run<F, Fut>(self, handler: F) -> Result<(), JobError>
     where
@@ -129,7 +135,7 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
             tokio::select! {
                 result = runner.run().boxed() => Ok(result?),
                 result = master::run(store, name).boxed(), if stand_for_master => Ok(result?),
-                result = plain::adopt(store, options).boxed(), if plain_tasks => Ok(result?),
+                result = plain_tasks::adopt(store, options).boxed(), if plain_tasks => Ok(result?),
                 () = abandoned => Ok(()),
             }
         };

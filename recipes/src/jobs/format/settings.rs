@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::options::{from_millis, to_millis};
+use crate::jobs::format::options::{from_millis, to_millis};
 
 /// The pause flag and the limits of a queue, across all its workers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,18 +5,18 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use zk_client::{Mode, Multi};
 
-use super::error::{Result, validate_name};
-use super::json::to_json;
-use super::record::{JobKind, Record, VERSION_GUARD};
-use super::rules::Rules;
-use super::store::{INBOX, JobInput, Store, TASKS, failed_operation, retrying};
-use super::{JobError, JobOptions, JobState, Shard, Submission, shard_id};
+use crate::jobs::error::{Result, validate_name};
+use crate::jobs::format::json::to_json;
+use crate::jobs::format::record::{JobKind, Record, VERSION_GUARD};
+use crate::jobs::format::rules::Rules;
+use crate::jobs::store::{INBOX, JobInput, Store, TASKS, failed_operation, retrying};
+use crate::jobs::{JobError, JobOptions, JobState, Shard, Submission, shard_id};
 
 /// Maximum size of the operations that create a fan-out. Leaves room for the rest of a 1 MiB request.
-pub(super) const MAX_PLAN_BYTES: usize = 1_040_000;
+pub(crate) const MAX_PLAN_BYTES: usize = 1_040_000;
 
 /// The jobs of one submission.
-pub(super) struct Plan<'a> {
+pub(crate) struct Plan<'a> {
     pub options: JobOptions,
     pub rules: Rules,
     pub input: &'a JobInput,

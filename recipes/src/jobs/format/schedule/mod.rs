@@ -1,8 +1,7 @@
-//! Recurring jobs: cron schedules, and which of their occurrences is due. Only `read` does I/O.
+//! Recurring jobs: cron schedules, and which of their occurrences is due.
 
 mod days;
 mod fields;
-mod read;
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule};
@@ -11,17 +10,13 @@ use jiff::{Timestamp, ZonedDateTime};
 use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub(super) use self::read::{ScheduleRead, read_input, read_schedule, validate_schedule_name};
-use super::json::{is_default, to_json};
-use super::plan::{MAX_PLAN_BYTES, Plan};
-use super::rules::Rules;
-use super::store::{JobInput, Store};
-use super::{JobError, JobOptions};
+use crate::jobs::format::json::is_default;
+use crate::jobs::{JobError, JobOptions};
 
 /// Leaves room for the timestamp in the IDs of a schedule's jobs.
-const MAX_SCHEDULE_NAME_BYTES: usize = 180;
+pub(crate) const MAX_SCHEDULE_NAME_BYTES: usize = 180;
 /// The record holds this payload, and is rewritten for each occurrence.
-pub(super) const MAX_FINAL_PAYLOAD_BYTES: usize = 1024;
+pub(crate) const MAX_FINAL_PAYLOAD_BYTES: usize = 1024;
 const MAX_CRON_BYTES: usize = 1000;
 /// [`MissedPolicy::All`] submits at most this many of the most recent occurrences.
 const MAX_CATCH_UP: usize = 1000;
@@ -59,7 +54,7 @@ pub enum OverlapPolicy {
     Wait,
 }
 
-/// When a recurring job runs. Register it with [`JobQueue::schedule`](super::JobQueue::schedule).
+/// When a recurring job runs. Register it with [`JobQueue::schedule`](crate::jobs::JobQueue::schedule).
 ///
 /// ```
 /// use zk_recipes::jobs::{OverlapPolicy, Schedule};
@@ -77,17 +72,17 @@ pub struct Schedule {
     #[serde(default)]
     missed: MissedPolicy,
     #[serde(default)]
-    pub(super) overlap: OverlapPolicy,
+    pub(crate) overlap: OverlapPolicy,
     #[serde(default, skip_serializing_if = "is_default")]
-    shards: Option<u32>,
+    pub(crate) shards: Option<u32>,
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(super) final_payload: Option<InlinePayload>,
+    pub(crate) final_payload: Option<InlinePayload>,
 }
 
 /// An encoded payload within a record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub(super) enum InlinePayload {
+pub(crate) enum InlinePayload {
     Text(String),
     Binary(Vec<u8>),
 }
@@ -134,19 +129,10 @@ impl Schedule {
         Schedule { overlap, ..self }
     }
 
-    /// Makes each occurrence a [fan-out](super::NewJob::shards) of `count` jobs. For a job that runs after them, register
-    /// it with [`JobQueue::schedule_with_final_job`](super::JobQueue::schedule_with_final_job).
+    /// Makes each occurrence a [fan-out](crate::jobs::NewJob::shards) of `count` jobs. For a job that runs after them, register
+    /// it with [`JobQueue::schedule_with_final_job`](crate::jobs::JobQueue::schedule_with_final_job).
     pub fn shards(self, count: u32) -> Self {
         Schedule { shards: Some(count), ..self }
-    }
-
-    /// The input of the final job, given that of the shards.
-    pub(super) fn final_input(&self, input: &JobInput) -> Option<JobInput> {
-        let payload = match self.final_payload.clone()? {
-            InlinePayload::Text(text) => text.into(),
-            InlinePayload::Binary(bytes) => bytes.into(),
-        };
-        Some(JobInput { payload, context: input.context.clone() })
     }
 
     fn as_in_cron(&self) -> Self {
@@ -167,7 +153,7 @@ impl Schedule {
         Ok(self)
     }
 
-    pub(super) fn timetable(&self) -> Result<Timetable, String> {
+    pub(crate) fn timetable(&self) -> Result<Timetable, String> {
         if self.cron.len() > MAX_CRON_BYTES {
             return Err(format!("cron expression exceeds the limit of {MAX_CRON_BYTES} bytes"));
         }
@@ -210,7 +196,7 @@ pub struct ScheduleStatus {
     pub next_ms: Option<i64>,
     /// That occurrence and up to four more.
     pub upcoming_ms: Vec<i64>,
-    /// Whether it is [suspended](super::JobQueue::suspend_schedule).
+    /// Whether it is [suspended](crate::jobs::JobQueue::suspend_schedule).
     pub suspended: bool,
     /// Reasons why its times may not be the intended ones: a step exceeds its field, Quartz numbers weekdays differently,
     /// and for a step such as `*/2` in a day field, version 0.1.1 combined the day fields differently than cron.
@@ -222,7 +208,7 @@ pub struct ScheduleStatus {
 /// The data of `job-schedules/<name>`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
-pub(super) struct ScheduleRecord {
+pub(crate) struct ScheduleRecord {
     #[serde(flatten)]
     pub schedule: Schedule,
     #[serde(default)]
@@ -285,36 +271,6 @@ impl ScheduleRecord {
         (self.schedule.missed, self.schedule.overlap)
     }
 
-    /// The jobs of one occurrence. Where overlap is forbidden and the workers support it, they share a key, so that a job
-    /// that an operator retries does not overlap either. A key would make shards run one by one.
-    pub fn plan<'a>(
-        &self,
-        name: &str,
-        input: &'a JobInput,
-        final_input: Option<&'a JobInput>,
-        supports_keys: bool,
-    ) -> Plan<'a> {
-        let (shards, overlap) = (self.schedule.shards, self.schedule.overlap);
-        let key = (supports_keys && shards.is_none() && overlap != OverlapPolicy::Allow)
-            .then(|| format!("schedule/{name}"));
-        Plan { options: self.options, rules: Rules { key, ..Rules::default() }, input, shards, final_input }
-    }
-
-    /// Fails if the fan-out of an occurrence cannot be submitted.
-    pub fn check_fan_out(&self, store: &Store, name: &str, input: &JobInput) -> Result<(), JobError> {
-        let final_input = self.schedule.final_input(input);
-        let plan = self.plan(name, input, final_input.as_ref(), false);
-        let id = Occurrence { time_ms: 0, too_late: false }.job_id(name);
-        plan.validate(&id)?;
-        let Some(count) = plan.shards else { return Ok(()) };
-        match plan.size(store, &id) + to_json(self).len() {
-            size @ MAX_PLAN_BYTES.. => Err(JobError::InvalidRules(format!(
-                "{count} shards take at least {size} bytes, but a fan-out is limited to {MAX_PLAN_BYTES}; use fewer shards or a smaller payload"
-            ))),
-            _ => Ok(()),
-        }
-    }
-
     /// Says so if the schedule has other days than cron would give it.
     pub fn cron_note(&self) -> Option<String> {
         days::cron_note(&self.schedule.cron)
@@ -358,7 +314,7 @@ impl ScheduleRecord {
 
 /// An occurrence that the master must handle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Occurrence {
+pub(crate) struct Occurrence {
     pub time_ms: i64,
     /// Whether the policy forbids submitting it.
     pub too_late: bool,
@@ -372,13 +328,13 @@ impl Occurrence {
 }
 
 /// A job's ID without the index of a shard.
-pub(super) fn occurrence_of(id: &str) -> &str {
+pub(crate) fn occurrence_of(id: &str) -> &str {
     let shard = id.rsplit_once('.').filter(|(_, index)| index.bytes().all(|byte| byte.is_ascii_digit()));
     shard.map_or(id, |(id, _)| id)
 }
 
 /// The name of the schedule that would submit a job with this ID: `<name>-<time>` or `<name>-now-<nonce>`, or a shard of one.
-pub(super) fn schedule_of(id: &str) -> Option<&str> {
+pub(crate) fn schedule_of(id: &str) -> Option<&str> {
     let id = occurrence_of(id);
     let (name, suffix) = id.split_at_checked(id.len().checked_sub("-20270101T000000Z".len())?)?;
     let is_occurrence = || jiff::civil::DateTime::strptime("-%Y%m%dT%H%M%SZ", suffix).is_ok();
@@ -387,7 +343,7 @@ pub(super) fn schedule_of(id: &str) -> Option<&str> {
 }
 
 /// A parsed schedule. Times are milliseconds since the Unix epoch.
-pub(super) struct Timetable {
+pub(crate) struct Timetable {
     cron: Cron,
     zone: TimeZone,
 }

@@ -1,5 +1,11 @@
 //! The client API: submit, await, inspect, cancel, retry and delete jobs.
 
+pub mod details;
+pub mod new_job;
+mod schedules;
+mod settings;
+pub mod waiting;
+
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::Arc;
@@ -12,20 +18,20 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zk_client::{Client, Mode};
 
-use super::attempt::Codecs;
-use super::error::{Result, bad_data, validate_name};
-use super::json::to_json;
-use super::record::{FORMAT, FORMAT_WITH_SETTINGS, Job, JobKind, STOPPING, without_nonce};
-use super::rules::Rules;
-use super::store::{
-    ASSIGN, BATCH, Backoff, CONTEXT, INBOX, JobInput, MASTER, Node, PAYLOAD, STATUS, Store, TASKS, WORKERS,
-    failed_operation, is_node_error, retrying,
-};
-use super::{
-    JobError, JobOptions, JobState, JobStatus, MAX_DATA_BYTES, MAX_SHARDS, Submission, Worker, WorkerInfo,
-    master, shard_id, submitter_context,
-};
 use crate::internal::retry::is_conflict;
+use crate::jobs::error::{Result, bad_data, validate_name};
+use crate::jobs::format::json::to_json;
+use crate::jobs::format::record::{FORMAT, FORMAT_WITH_SETTINGS, Job, JobKind, STOPPING, without_nonce};
+use crate::jobs::format::rules::Rules;
+use crate::jobs::store::{
+    ASSIGN, BATCH, Backoff, CONTEXT, INBOX, JobInput, MASTER, Node, PAYLOAD, STATUS, Store, TASKS, WORKERS,
+    context_from, failed_operation, is_node_error, retrying,
+};
+use crate::jobs::worker::executor::Codecs;
+use crate::jobs::{
+    JobError, JobOptions, JobState, JobStatus, MAX_DATA_BYTES, MAX_SHARDS, Submission, Worker, WorkerInfo,
+    format, master, shard_id,
+};
 use crate::{Codec, Json, Raw};
 
 /// How long `wait` watches only for the result, before it follows every change to the record.
@@ -39,8 +45,8 @@ const QUICK_WAIT: Duration = Duration::from_secs(1);
 /// New nodes get the client's default ACL if it has one. Otherwise they get the ACL of the queue's `tasks` node, or
 /// that of the queue's root if `tasks` is missing or open to everyone.
 pub struct JobQueue<P, R> {
-    pub(super) store: Store,
-    pub(super) options: JobOptions,
+    pub(crate) store: Store,
+    pub(crate) options: JobOptions,
     /// The encoded context of the jobs that this handle submits.
     context: Option<Bytes>,
     codecs: Arc<Codecs<P, R>>,
@@ -92,18 +98,18 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         JobQueue { options, ..self }
     }
 
-    /// Returns a handle whose jobs and schedules carry `context` to [`Attempt::context`](super::Attempt::context),
+    /// Returns a handle whose jobs and schedules carry `context` to [`Attempt::context`](crate::jobs::Attempt::context),
     /// in place of this handle's. It is meant for a W3C `traceparent`, a request ID and the like.
     ///
     /// A key has 1 to 64 ASCII letters, digits, `-`, `_` or `.`, and must differ from the others in more than case and
     /// punctuation. A value has no control characters except tabs. The whole map is limited to
-    /// [`MAX_CONTEXT_BYTES`](super::MAX_CONTEXT_BYTES). Anything else fails with [`JobError::InvalidContext`].
+    /// [`MAX_CONTEXT_BYTES`](crate::jobs::MAX_CONTEXT_BYTES). Anything else fails with [`JobError::InvalidContext`].
     pub fn with_context<K: Into<String>, V: Into<String>>(
         &self,
         context: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Self> {
         let context = context.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
-        let context = submitter_context::encode(&context).map_err(JobError::InvalidContext)?;
+        let context = format::context::encode(&context).map_err(JobError::InvalidContext)?;
         Ok(JobQueue { context, ..self.clone() })
     }
 
@@ -130,7 +136,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         self.job(id, payload).options(options).submit().await
     }
 
-    pub(super) fn encode(&self, id: &str, payload: &P) -> Result<JobInput> {
+    pub(crate) fn encode(&self, id: &str, payload: &P) -> Result<JobInput> {
         let payload = (self.codecs.payload.encode(payload))
             .map_err(|error| bad_data(format!("failed to encode the payload of job {id:?}: {error}")))?;
         if payload.len() > MAX_DATA_BYTES {
@@ -207,7 +213,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// Returns the [context](JobQueue::with_context) that a job was submitted with, or [`JobError::NotFound`].
     pub async fn context(&self, id: &str) -> Result<HashMap<String, String>> {
         self.find(id).await?;
-        submitter_context::decode(self.store.get(&self.store.path(&[TASKS, id, CONTEXT])).await)?
+        context_from(self.store.get(&self.store.path(&[TASKS, id, CONTEXT])).await)?
             .map_err(JobError::InvalidContext)
     }
 
@@ -232,7 +238,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         stream::iter(jobs).map(|job| self.describe(job)).buffered(BATCH).try_collect().await
     }
 
-    /// Lists the retained [shards](super::NewJob::shards) of the fan-out `id` by index, and then its final job.
+    /// Lists the retained [shards](crate::jobs::NewJob::shards) of the fan-out `id` by index, and then its final job.
     /// The list is empty if there is no such fan-out.
     pub async fn list_fan_out(&self, id: &str) -> Result<Vec<JobStatus>> {
         validate_name(id)?;
@@ -504,7 +510,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         Ok(try_join_all(workers).await?.into_iter().flatten().collect())
     }
 
-    pub(super) async fn find(&self, id: &str) -> Result<Job> {
+    pub(crate) async fn find(&self, id: &str) -> Result<Job> {
         validate_name(id)?;
         self.store.synced().job(id).await?.ok_or_else(|| JobError::NotFound(id.to_owned()))
     }
@@ -515,7 +521,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         if job.kind == JobKind::Foreign { Err(not_a_job(&self.store, id)) } else { Ok(job) }
     }
 
-    pub(super) async fn describe(&self, job: Job) -> Result<JobStatus> {
+    pub(crate) async fn describe(&self, job: Job) -> Result<JobStatus> {
         let run_at_ms = job.due_ms();
         let Job { id, record, stat, .. } = job;
         let assignment = match record.running() {

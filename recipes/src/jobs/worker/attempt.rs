@@ -10,16 +10,16 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use zk_client::{Client, Multi};
 
-use super::record::{Job, truncate};
-use super::rules::Rules;
-use super::store::{BATCH, Store, retrying};
-use super::submitter_context::Context;
-use super::{JobError, Shard};
 use crate::FencingToken;
+use crate::jobs::format::context::Context;
+use crate::jobs::format::record::{Job, truncate};
+use crate::jobs::format::rules::Rules;
+use crate::jobs::store::{BATCH, Store, retrying};
+use crate::jobs::{JobError, Shard};
 
 /// One unit of a worker's concurrency. The thread of a blocking handler shares it, and can outlive its attempt.
 #[derive(Debug)]
-pub(super) struct Slot {
+pub(crate) struct Slot {
     pub stop: watch::Sender<bool>,
     /// Keeps `stop` open, so that its closing shows that the handler has stopped.
     pub _running: watch::Receiver<bool>,
@@ -34,8 +34,8 @@ pub struct Attempt {
     token: FencingToken,
     context: Arc<Context>,
     rules: Rules,
-    pub(super) stop: watch::Sender<bool>,
-    pub(super) slot: Weak<Slot>,
+    pub(crate) stop: watch::Sender<bool>,
+    pub(crate) slot: Weak<Slot>,
     backend: Backend,
 }
 
@@ -46,7 +46,7 @@ enum Backend {
 }
 
 impl Attempt {
-    pub(super) fn new(
+    pub(crate) fn new(
         store: &Store,
         client: &Client,
         path: &str,
@@ -86,23 +86,23 @@ impl Attempt {
         self.token
     }
 
-    /// The map that the submitter passed to [`JobQueue::with_context`](super::JobQueue::with_context). It is empty if
+    /// The map that the submitter passed to [`JobQueue::with_context`](crate::jobs::JobQueue::with_context). It is empty if
     /// there was none, or if another program has stored an invalid one.
     pub fn context(&self) -> &HashMap<String, String> {
         &self.context
     }
 
-    /// The job's [key](super::NewJob::key).
+    /// The job's [key](crate::jobs::NewJob::key).
     pub fn key(&self) -> Option<&str> {
         self.rules.key.as_deref()
     }
 
-    /// The job's place in a [fan-out](super::NewJob::shards).
+    /// The job's place in a [fan-out](crate::jobs::NewJob::shards).
     pub fn shard(&self) -> Option<Shard> {
         self.rules.shard
     }
 
-    /// The IDs of the jobs that this one [depends on](super::NewJob::after), in the order given. For a final job, they
+    /// The IDs of the jobs that this one [depends on](crate::jobs::NewJob::after), in the order given. For a final job, they
     /// are its shards. All have succeeded.
     pub fn dependencies(&self) -> Vec<String> {
         self.rules.dependencies(&self.id)
@@ -153,7 +153,7 @@ impl Attempt {
         }
     }
 
-    /// Publishes a [progress message](super::JobStatus::progress), at the cost of one write.
+    /// Publishes a [progress message](crate::jobs::JobStatus::progress), at the cost of one write.
     /// Fails if this attempt no longer owns the job.
     pub async fn progress(&self, message: &str) -> Result<(), JobError> {
         let message = truncate(message);
@@ -167,20 +167,20 @@ impl Attempt {
     }
 
     /// Resolves when the attempt is cancelled, revoked or timed out. The handler then has the worker's
-    /// [grace period](super::Worker::grace) to clean up, and its result is ignored. After a timeout, an error that it
+    /// [grace period](crate::jobs::Worker::grace) to clean up, and its result is ignored. After a timeout, an error that it
     /// returns in that time is appended to the attempt's error. Cancel safe.
     pub async fn stop_requested(&self) {
         stop_requested(&self.stop).await;
     }
 
-    /// Whether [`stop_requested`](Attempt::stop_requested) has resolved, for a [blocking](super::blocking) handler. Such
+    /// Whether [`stop_requested`](Attempt::stop_requested) has resolved, for a [blocking](crate::jobs::blocking) handler. Such
     /// a handler is also asked to stop when its worker stops or can no longer prove its session alive.
     pub fn is_stop_requested(&self) -> bool {
         *self.stop.borrow()
     }
 }
 
-pub(super) async fn stop_requested(stop: &watch::Sender<bool>) {
+pub(crate) async fn stop_requested(stop: &watch::Sender<bool>) {
     // The channel cannot close while `stop` is borrowed.
     let _ = stop.subscribe().wait_for(|requested| *requested).await;
 }

@@ -20,6 +20,11 @@
 //! The inbox keeps the cost per job independent of the backlog. A watch on `tasks` would force the master to reread
 //! every job after each reconnect and each overflow of its event buffer.
 
+pub mod acl;
+pub mod arrivals;
+pub mod schedules;
+pub mod submission;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,34 +33,35 @@ use futures::FutureExt;
 use futures::future::{join_all, try_join_all};
 use zk_client::{Client, Error, Mode, Multi, OneShot, ReadResult, Result, RetryPolicy, ServerCode, Stat};
 
-use super::JobState;
-use super::acl::{ACL_MAX_AGE, InheritedAcl};
-use super::json::{from_json, to_json};
-use super::record::{Assignment, Job, JobKind, Record, STOPPING, WorkerRecord};
-use super::rules::Rules;
 use crate::internal::retry::is_conflict;
+use crate::jobs::JobState;
+use crate::jobs::format::context::{self, Context};
+use crate::jobs::format::json::{from_json, to_json};
+use crate::jobs::format::record::{Assignment, Job, JobKind, Record, STOPPING, WorkerRecord};
+use crate::jobs::format::rules::Rules;
+use crate::jobs::store::acl::{ACL_MAX_AGE, InheritedAcl};
 
-pub(super) const MASTER: &str = "master";
-pub(super) const MASTER_EPOCH: &str = "master-ext/epoch";
-pub(super) const MASTER_STATE: &str = "master-ext/state";
-pub(super) const WORKERS: &str = "workers";
-pub(super) const TASKS: &str = "tasks";
-pub(super) const PLAIN_TASKS: &str = "plain-tasks";
-pub(super) const ASSIGN: &str = "assign";
-pub(super) const INBOX: &str = "inbox";
-pub(super) const SETTINGS: &str = "job-settings";
-pub(super) const SCHEDULES: &str = "job-schedules";
-pub(super) const PAYLOAD: &str = "payload";
-pub(super) const CONTEXT: &str = "context";
-pub(super) const STATUS: &str = "status";
+pub(crate) const MASTER: &str = "master";
+pub(crate) const MASTER_EPOCH: &str = "master-ext/epoch";
+pub(crate) const MASTER_STATE: &str = "master-ext/state";
+pub(crate) const WORKERS: &str = "workers";
+pub(crate) const TASKS: &str = "tasks";
+pub(crate) const PLAIN_TASKS: &str = "plain-tasks";
+pub(crate) const ASSIGN: &str = "assign";
+pub(crate) const INBOX: &str = "inbox";
+pub(crate) const SETTINGS: &str = "job-settings";
+pub(crate) const SCHEDULES: &str = "job-schedules";
+pub(crate) const PAYLOAD: &str = "payload";
+pub(crate) const CONTEXT: &str = "context";
+pub(crate) const STATUS: &str = "status";
 
 /// Number of jobs per batch of reads or deletions.
-pub(super) const BATCH: usize = 200;
+pub(crate) const BATCH: usize = 200;
 
 /// Number of nodes per multiRead. Even if each has the maximum size, the reply fits the client's default limit.
 const READS_PER_REQUEST: usize = 50;
 
-pub(super) type Node = (Bytes, Stat);
+pub(crate) type Node = (Bytes, Stat);
 
 /// Repeats a request, with backoff, until it succeeds or fails permanently. A write must be idempotent or
 /// conditional: if its reply was lost, the repetition fails with a [conflict](is_conflict).
@@ -70,11 +76,11 @@ macro_rules! retrying {
         }
     }};
 }
-pub(super) use retrying;
+pub(crate) use retrying;
 
 /// The delays of the client's default retry policy, created on first use.
 #[derive(Default)]
-pub(super) struct Backoff(Option<Box<dyn Iterator<Item = Duration> + Send>>);
+pub(crate) struct Backoff(Option<Box<dyn Iterator<Item = Duration> + Send>>);
 
 impl Backoff {
     pub fn wait(&mut self) -> tokio::time::Sleep {
@@ -86,25 +92,35 @@ impl Backoff {
 }
 
 /// Whether an error concerns only the nodes of one request, for example their ACL. Other nodes can still be used.
-pub(super) fn is_node_error(error: &Error) -> bool {
+pub(crate) fn is_node_error(error: &Error) -> bool {
     !error.is_session_fatal() && (error.code().is_some() || matches!(error, Error::InvalidArgument(_)))
 }
 
 /// Whether the server refused a write because of a quota or its size limit. It may accept the same write later.
-pub(super) fn is_out_of_space(error: &Error) -> bool {
+pub(crate) fn is_out_of_space(error: &Error) -> bool {
     error.code() == Some(ServerCode::QUOTA_EXCEEDED)
 }
 
 /// The position of the operation that made a transaction fail.
-pub(super) fn failed_operation(error: &Error) -> Option<usize> {
+pub(crate) fn failed_operation(error: &Error) -> Option<usize> {
     match error {
         Error::Multi { index, .. } | Error::MultiOp { index, .. } => Some(*index),
         _ => None,
     }
 }
 
+/// Interprets a read of a job's context. The inner error says why it is unusable.
+pub(crate) fn context_from(read: Result<Option<Node>>) -> Result<Result<Context, String>> {
+    Ok(match read {
+        Ok(None) => Ok(Context::new()),
+        Ok(Some((data, _))) => context::decode(&data),
+        Err(error) if is_node_error(&error) => Err(error.to_string()),
+        Err(error) => return Err(error),
+    })
+}
+
 /// The encoded children of a new job or of a schedule.
-pub(super) struct JobInput {
+pub(crate) struct JobInput {
     pub payload: Bytes,
     pub context: Option<Bytes>,
 }
@@ -125,7 +141,7 @@ impl JobInput {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Store {
+pub(crate) struct Store {
     /// Creates nodes with the queue's ACL, as of the last [`refresh_acl`](Store::refresh_acl).
     pub client: Client,
     root: Arc<str>,
