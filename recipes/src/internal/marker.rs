@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::runtime::Handle;
 use zk_client::{Cleanup, Client, Error, Mode, Multi, MultiResult, Parents, ServerCode};
 
 use crate::error::{RecipeError, Result};
@@ -166,9 +167,20 @@ impl<'a> Marker<'a> {
 
 impl Drop for Marker<'_> {
     fn drop(&mut self) {
-        if self.may_exist {
-            let path = std::mem::take(&mut self.path);
-            drop(self.client.clean_up(Cleanup::Delete { path, czxid: None }));
+        if !self.may_exist {
+            return;
         }
+        let (client, path) = (self.client.clone(), std::mem::take(&mut self.path));
+        let Ok(runtime) = Handle::try_current() else {
+            return drop(client.clean_up(Cleanup::Delete { path, czxid: None }));
+        };
+        // An ordinary request precedes the caller's next one. In the cleanup queue, the markers of many busy tasks would pile
+        // up, and delay the release of locks.
+        let deletion = client.delete(&path).send();
+        runtime.spawn(async move {
+            if deletion.await.is_err_and(|error| !error.is_no_node()) {
+                drop(client.clean_up(Cleanup::Delete { path, czxid: None }));
+            }
+        });
     }
 }

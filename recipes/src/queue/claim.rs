@@ -86,8 +86,8 @@ impl<T> Claim<T> {
     ///
     /// Fails with [`RecipeError::Lost`] if the claim was lost or the item is gone; another consumer may then
     /// have processed it. Fails with [`RecipeError::Unknown`] if the reply is lost and nothing shows the outcome:
-    /// the session may have ended, an operator deleted the claim, or the request was within about 100 bytes and a path of
-    /// the size limit. If cancelled, the item is either removed or returned to the queue.
+    /// the session may have ended, an operator deleted the claim, or a limit or an ACL allowed no receipt in the lock
+    /// directory. If cancelled, the item is either removed or returned to the queue.
     pub async fn done(self) -> Result<()> {
         self.into_parts().1.done().await
     }
@@ -203,14 +203,16 @@ impl Claimed {
         let receipt = Marker::new(client, parent(lock));
         let writes =
             || add(client.multi().check(lock, None).delete(&self.node.path, None)).delete(lock, None);
-        let mut unknown = false;
+        let (mut unknown, mut is_receipt_refused) = (false, false);
         loop {
             if unknown && self.was_applied(&receipt).await? {
                 return Ok(());
             }
             client.gate("claim.done").await;
             let mut multi = writes().create(receipt.path(), "", Mode::Ephemeral);
-            if multi.request_bytes() > client.max_request_bytes() {
+            let receipt_index = multi.len() - 1;
+            // The item must be completed even if there is no room or permission for the receipt.
+            if is_receipt_refused || multi.request_bytes() > client.max_request_bytes() {
                 multi = writes();
             }
             match multi.await {
@@ -219,6 +221,7 @@ impl Claimed {
                 Err(Error::Multi { index: 0 | 1, code: ServerCode::NO_NODE, .. }) => {
                     return Err(self.holding.fail(LossReason::NodeDeleted));
                 }
+                Err(Error::Multi { index, .. }) if index == receipt_index => is_receipt_refused = true,
                 Err(Error::SessionExpired(_)) => return Err(self.holding.fail(LossReason::SessionExpired)),
                 Err(error) => {
                     unknown = error.may_have_been_applied();

@@ -495,7 +495,7 @@ async fn item_deleted_while_being_claimed_leaves_no_lock() {
         assert_eq!(claim.item(), "next");
         eventually(async || children(&zk, &locks).await.len() == 1).await;
         claim.done().await.unwrap();
-        eventually(async || children(&zk, &locks).await.is_empty()).await;
+        assert!(children(&zk, &locks).await.is_empty());
     }
 }
 
@@ -567,6 +567,30 @@ async fn a_successors_completion_is_not_mistaken_for_success() {
     let done = soon(done).await.unwrap();
     assert!(matches!(done, Err(RecipeError::Unknown { .. })), "{done:?}");
     assert_eq!(other.exists(&effect).await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn markers_and_receipts_are_deleted_as_fast_as_they_are_made() {
+    let (zk, path) = (connect().await, fresh_path("busy"));
+    let queue = texts(&zk, &path, QueueLayout::Plain);
+    let items: Vec<_> = (0..300).map(|item| item.to_string()).collect();
+    futures::future::try_join_all(items.iter().map(|item| queue.put(item))).await.unwrap();
+    assert_eq!(children(&zk, &format!("{path}-ops")).await.len(), 0);
+    let claims = futures::future::try_join_all(items.iter().map(|_| queue.claim())).await.unwrap();
+    futures::future::try_join_all(claims.into_iter().map(Claim::done)).await.unwrap();
+    assert_eq!(children(&zk, &format!("{path}-locks")).await.len(), 0);
+}
+
+#[tokio::test]
+async fn an_item_is_completed_although_its_receipt_is_refused() {
+    let (zk, path) = (connect().await, fresh_path("no-receipt"));
+    let queue = texts(&zk, &path, QueueLayout::Plain);
+    put(&queue, &["item"]).await;
+    let claim = soon(queue.claim()).await.unwrap();
+    let without_create = Acl::new(Perms::READ | Perms::DELETE, "world", "anyone");
+    zk.set_acl(&format!("{path}-locks"), &[without_create], None).await.unwrap();
+    soon(claim.done()).await.unwrap();
+    assert!(queue.is_empty().await.unwrap());
 }
 
 #[tokio::test]
