@@ -32,7 +32,10 @@ impl Oracle {
         match request {
             Request::Create(create) => self.predict_create(write, create),
             Request::Delete { path, version } => self.predict_delete(write, path, version),
-            Request::DeleteContainer { path } => self.predict_delete_container(write, path),
+            Request::DeleteContainer { path } => {
+                self.require_open_session(write)?;
+                self.predict_delete_container(write, path)
+            }
             Request::SetData { path, data, version } => {
                 self.require_open_session(write)?;
                 self.predict_set_data(write, path, data, version)

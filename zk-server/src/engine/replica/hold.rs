@@ -358,8 +358,8 @@ impl Replica {
             return Err(HoldOutcome::WriteInDoubt);
         }
         let requests = self.waiting.unanswered(conn);
-        // A proposed reconfiguration can take effect without its transaction. Leaders do not check who sends
-        // deleteContainer, so it would succeed after the session has moved.
+        // A proposed reconfiguration can take effect without its transaction. Apache's leaders, and ours before 0.1.3, do
+        // not check who sends deleteContainer, so it would succeed after the session has moved.
         let is_repeatable = |op| is_settled && !matches!(op, OpCode::Reconfig | OpCode::DeleteContainer);
         let in_doubt = requests.iter().any(|(what, write)| {
             !matches!(what, PendingRequest::Sync { .. } | PendingRequest::Resume { .. })

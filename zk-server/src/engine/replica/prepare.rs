@@ -284,7 +284,10 @@ impl Prepare {
                 req.session_check?;
                 self.delete(scope, req.auth, path, version)
             }
-            Request::DeleteContainer { path } => self.delete_container(scope, Some(req.auth), path),
+            Request::DeleteContainer { path } => {
+                req.session_check?;
+                self.delete_container(scope, Some(req.auth), path)
+            }
             Request::SetData { path, data, version } => {
                 req.session_check?;
                 self.set_data(scope, req, path, data, version)
