@@ -80,6 +80,7 @@ impl Simulation {
         // leader's quorum has committed them, so they may be missing from the history.
         let base = model.log.base;
         self.extend_history_from_other_log(Some(node), base)?;
+        self.extend_history_from_former_log(node, base)?;
         self.checker.position(base).ok_or_else(|| {
             Violation(format!(
                 "node {} serves a tree based on snapshot {base}, which is not committed",
@@ -166,6 +167,29 @@ impl Simulation {
                 node + 1,
                 entry.zxid
             )));
+        }
+        Ok(())
+    }
+
+    /// Extends the history up to `last`, which is in the snapshot of `node`, from a log that has since been damaged, lost or
+    /// replaced. Does nothing unless such a log continues the history up to there.
+    fn extend_history_from_former_log(&mut self, node: NodeId, last: Zxid) -> Result<(), Violation> {
+        if self.checker.is_committed(last) {
+            return Ok(());
+        }
+        let mut tails = self.nodes.iter().flat_map(|node| &node.model.former_tails);
+        let Some(tail) = tails.find(|tail| tail.position(last) > Some(0)).cloned() else { return Ok(()) };
+        self.extend_history_from_former_log(node, tail.base)?;
+        let Some(start) = self.checker.position(tail.base) else { return Ok(()) };
+        for (position, entry) in (start..).zip(tail.entries.iter().take_while(|entry| entry.zxid <= last)) {
+            match self.checker.entry(position) {
+                Some(known) if known == entry => {}
+                Some(_) => break,
+                None => {
+                    self.checker.commit(entry.clone(), self.now)?;
+                    self.check_commit_was_allowed(node, entry)?;
+                }
+            }
         }
         Ok(())
     }

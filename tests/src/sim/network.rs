@@ -187,6 +187,12 @@ impl Network {
         backlog
     }
 
+    /// When the last of the bytes that are now in flight to a node will arrive.
+    pub fn last_arrival(&self, node: NodeId) -> Micros {
+        let ends = self.conns.iter().flatten().flat_map(|conn| &conn.ends);
+        ends.filter(|end| end.node == node).filter_map(|end| Some(end.in_flight.back()?.0)).max().unwrap_or(0)
+    }
+
     /// The sender and receiver of what one end of a connection sends.
     fn direction(&self, conn: usize, from: Side) -> Option<(NodeId, NodeId)> {
         self.owner(conn, from).zip(self.owner(conn, from.other()))

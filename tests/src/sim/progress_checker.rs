@@ -93,8 +93,13 @@ impl Simulation {
         let hardware = self.params.hardware.clone();
         let hardware = hardware.ok_or_else(|| Violation("progress checks need `Params::hardware`".into()))?;
         self.wait_until("the ensemble has settled", |sim| sim.settled_term().is_some())?;
-        let excuse = Excuse { late_until: self.now, absent_until: self.now, overdue_at: None };
-        let excuses = vec![excuse; self.nodes.len()];
+        // A member serves before it has received the commits that were made while it synchronized.
+        let excuse = |node| Excuse {
+            late_until: self.net.last_arrival(node).max(self.now),
+            absent_until: self.now,
+            overdue_at: None,
+        };
+        let excuses = (0..self.nodes.len()).map(excuse).collect();
         self.progress = self.settled_term().map(|term| ProgressChecker { hardware, term, excuses });
         Ok(())
     }

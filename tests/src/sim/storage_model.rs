@@ -91,6 +91,8 @@ pub(super) struct StorageModel {
     previous_log: Option<Log>,
     /// The log on a volume that was lost. The leader may still count the ACKs of it.
     lost_log: Option<Log>,
+    /// The unverified ends of the logs that the node no longer has. Another node's snapshot may still contain them.
+    pub former_tails: Vec<Log>,
     /// The contents of `acceptedEpoch`.
     pub accepted: Epoch,
     /// The contents of `currentEpoch`.
@@ -137,6 +139,7 @@ impl StorageModel {
                 }
             }
             DiskOp::Install { pin, .. } => {
+                self.keep_tail();
                 self.previous_log = Some(self.log.clone());
                 self.log =
                     Log { base: pin.zxid, entries: Vec::new(), durable: self.log.durable.min(pin.zxid) };
@@ -194,13 +197,23 @@ impl StorageModel {
 
     /// Forgets the log after recovery found it damaged. The epochs remain.
     pub fn discard_history(&mut self) {
-        *self = StorageModel { accepted: self.accepted, current: self.current, ..StorageModel::default() };
+        self.keep_tail();
+        let StorageModel { accepted, current, former_tails, .. } = std::mem::take(self);
+        *self = StorageModel { former_tails, accepted, current, ..StorageModel::default() };
     }
 
     /// Forgets everything, because the disk was replaced.
     pub fn lose_volume(&mut self) {
-        let lost_log = Some(std::mem::take(&mut self.log)).filter(|log| log.durable > Zxid::ZERO);
-        *self = StorageModel { lost_log: lost_log.or(self.lost_log.take()), ..StorageModel::default() };
+        self.keep_tail();
+        let StorageModel { log, lost_log, former_tails, .. } = std::mem::take(self);
+        let lost_log = Some(log).filter(|log| log.durable > Zxid::ZERO).or(lost_log);
+        *self = StorageModel { lost_log, former_tails, ..StorageModel::default() };
+    }
+
+    fn keep_tail(&mut self) {
+        let (verified, tail) = self.log.entries.split_at(self.verified_entries);
+        let base = verified.last().map_or(self.log.base, |entry| entry.zxid);
+        self.former_tails.push(Log { base, entries: tail.to_vec(), durable: Zxid::ZERO });
     }
 
     /// The configurations in logged reconfigurations after `zxid`.

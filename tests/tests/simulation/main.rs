@@ -24,7 +24,7 @@ use zk_tests::sim::{Faults, Params, ReplyCounts, Report, SECOND, Tracing, run, r
 
 /// Seeds that once found a bug. A seed's schedule changes with the simulator, so each bug also has a test of
 /// its own next to the fixed code.
-const REGRESSIONS: [(u64, &str); 14] = [
+const REGRESSIONS: [(u64, &str); 17] = [
     (75, "two winners of elections kept deposing each other before a distant voter had settled"),
     (12, "a sync reply had a newer zxid than the write that followed it"),
     (30, "the same, on a server that receives commits late"),
@@ -39,6 +39,9 @@ const REGRESSIONS: [(u64, &str); 14] = [
     (1798187903, "the checker expected a replaced leader to keep a session alive"),
     (122, "an observer resumed its connections through an observer master"),
     (1798269622, "the checker counted a request that arrived after the leader had proposed the expiry"),
+    (9001438, "the checker timed a member while its backlog from synchronizing was still on a narrow link"),
+    (9002293, "the checker missed a commit that only snapshots contained, after its log was damaged"),
+    (9002852, "a deleteContainer from a session's old connection took effect after its later requests"),
 ];
 
 fn number_from_environment(name: &str) -> Option<u64> {

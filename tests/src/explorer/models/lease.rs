@@ -12,8 +12,8 @@ use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
 use serde_json::Value;
-use tokio::time::sleep;
-use zk_recipes::{MultiNonBlockingLease, NonBlockingLease, RecipeError, Result, TimedLease};
+use tokio::time::{Instant, sleep};
+use zk_recipes::{LossReason, MultiNonBlockingLease, NonBlockingLease, RecipeError, Result, TimedLease};
 
 use super::{Actor, ActorFuture, Env, Model, Plan, check_no_ephemerals, descendants};
 use crate::sim::SECOND;
@@ -80,8 +80,12 @@ impl LeaseModel {
                 leases.clock(clock.clone()).try_acquire(duration).await
             }
         };
+        // A lease ends at a whole second, so it lasts at least this long. Three can run out during one slow call.
+        let (began, shortest) = (Instant::now(), duration.saturating_sub(Duration::from_secs(1)));
+        let three_lapses = (3 * shortest).max(Duration::from_secs(2));
         match actor.maybe_cancel(take).await {
             None => {}
+            Some(Err(RecipeError::Lost(LossReason::LeaseDeadline))) if began.elapsed() >= three_lapses => {}
             Some(Ok(lease)) => {
                 actor.record_success();
                 if let Some(lease) = lease {
