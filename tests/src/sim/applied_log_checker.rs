@@ -97,10 +97,9 @@ impl Simulation {
         mut position: usize,
         last: Zxid,
     ) -> Result<Vec<Entry>, Violation> {
-        let stable = self.healed_at.is_some_and(|since| self.now > since + STABLE_AFTER);
-        let model = &mut self.nodes[node].model;
         let mut newly_committed = Vec::new();
-        while let Some(entry) = model.log.entries.get(model.verified_entries)
+        while let StorageModel { log, verified_entries, .. } = &self.nodes[node].model
+            && let Some(entry) = log.entries.get(*verified_entries)
             && entry.zxid <= last
         {
             match self.checker.entry(position) {
@@ -112,23 +111,25 @@ impl Simulation {
                     )));
                 }
                 None => {
-                    if entry.kind == CLOSE_SESSION && entry.cxid == 0 {
-                        self.checker.check_expiry(
-                            entry.session,
-                            self.now,
-                            stable,
-                            self.params.max_clock_speed(),
-                        )?;
-                    }
-                    self.checker.commit(entry.clone(), self.now)?;
-                    newly_committed.push(entry.clone());
+                    let entry = entry.clone();
+                    self.commit(&entry)?;
+                    newly_committed.push(entry);
                 }
             }
             position += 1;
-            model.verified_entries += 1;
+            self.nodes[node].model.verified_entries += 1;
         }
-        model.history_position = Some(position);
+        self.nodes[node].model.history_position = Some(position);
         Ok(newly_committed)
+    }
+
+    /// Appends a transaction to the history. If it expires a session, that must not be premature.
+    fn commit(&mut self, entry: &Entry) -> Result<(), Violation> {
+        if entry.kind == CLOSE_SESSION && entry.cxid == 0 {
+            let stable = self.healed_at.is_some_and(|since| self.now > since + STABLE_AFTER);
+            self.checker.check_expiry(entry.session, self.now, stable, self.params.max_clock_speed())?;
+        }
+        self.checker.commit(entry.clone(), self.now)
     }
 
     /// Checks that the verified part of the node's log ends at `last`. Otherwise the node has applied a transaction
@@ -186,7 +187,7 @@ impl Simulation {
                 Some(known) if known == entry => {}
                 Some(_) => break,
                 None => {
-                    self.checker.commit(entry.clone(), self.now)?;
+                    self.commit(entry)?;
                     self.check_commit_was_allowed(node, entry)?;
                 }
             }

@@ -51,6 +51,8 @@ pub(super) struct StateChecker {
     last_activity_on_leader: HashMap<i64, Micros>,
     /// When each session was last active on any serving server.
     last_activity: HashMap<i64, Micros>,
+    /// The start and end of each session's last pause that was longer than [`REPORT_DELAY`].
+    last_silence: HashMap<i64, (Micros, Micros)>,
     /// The zxid at which each sequence number was assigned.
     sequence_numbers: BTreeMap<i64, Zxid>,
     /// The reference model of all operations. Present only if the run has workload clients.
@@ -65,6 +67,9 @@ pub(super) struct StateChecker {
 const MIN_LIFETIME_AFTER_LEADER_ACTIVITY: Micros = 3200 * MS;
 /// The same bound for a request that a follower receives. It applies only while the ensemble is stable.
 const MIN_LIFETIME_AFTER_FOLLOWER_ACTIVITY: Micros = 2500 * MS;
+/// How long the leader may take to hear of a follower's or an observer's request. One that ends a silence of a whole
+/// lifetime may come too late.
+const REPORT_DELAY: Micros = 500 * MS;
 
 impl StateChecker {
     pub fn new(config: EnsembleConfig, oracle: Option<Oracle>) -> Self {
@@ -82,6 +87,7 @@ impl StateChecker {
             snapshots: Vec::new(),
             last_activity_on_leader: HashMap::new(),
             last_activity: HashMap::new(),
+            last_silence: HashMap::new(),
             sequence_numbers: BTreeMap::new(),
         }
     }
@@ -136,7 +142,11 @@ impl StateChecker {
     /// Records session activity on a serving server. `leader_epoch` is set if the server considers itself the
     /// leader.
     pub fn record_activity(&mut self, session: SessionId, now: Micros, leader_epoch: Option<Epoch>) {
-        self.last_activity.insert(session.0, now);
+        if let Some(previous) =
+            self.last_activity.insert(session.0, now).filter(|previous| now - previous > REPORT_DELAY)
+        {
+            self.last_silence.insert(session.0, (previous, now));
+        }
         // A leader that has already been replaced cannot extend a session.
         if leader_epoch.is_some_and(|epoch| self.leaders.range(epoch.0 + 1..).next().is_none()) {
             self.last_activity_on_leader.insert(session.0, now);
@@ -178,8 +188,12 @@ impl StateChecker {
         };
         let by_leader =
             since(&self.last_activity_on_leader).filter(|since| *since < MIN_LIFETIME_AFTER_LEADER_ACTIVITY);
+        let was_too_late = self.last_silence.get(&session).is_some_and(|(start, end)| {
+            now - end < REPORT_DELAY
+                && ((now - start) as f64 * clock_speed) as Micros >= MIN_LIFETIME_AFTER_LEADER_ACTIVITY
+        });
         let by_any = since(&self.last_activity)
-            .filter(|since| stable && *since < MIN_LIFETIME_AFTER_FOLLOWER_ACTIVITY);
+            .filter(|since| stable && !was_too_late && *since < MIN_LIFETIME_AFTER_FOLLOWER_ACTIVITY);
         match by_leader.or(by_any) {
             Some(since) => Err(Violation(format!(
                 "session {session:#x} expired only {} ms after its last activity",

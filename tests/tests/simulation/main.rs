@@ -24,7 +24,7 @@ use zk_tests::sim::{Faults, Params, ReplyCounts, Report, SECOND, Tracing, run, r
 
 /// Seeds that once found a bug. A seed's schedule changes with the simulator, so each bug also has a test of
 /// its own next to the fixed code.
-const REGRESSIONS: [(u64, &str); 17] = [
+const REGRESSIONS: [(u64, &str); 18] = [
     (75, "two winners of elections kept deposing each other before a distant voter had settled"),
     (12, "a sync reply had a newer zxid than the write that followed it"),
     (30, "the same, on a server that receives commits late"),
@@ -42,6 +42,7 @@ const REGRESSIONS: [(u64, &str); 17] = [
     (9001438, "the checker timed a member while its backlog from synchronizing was still on a narrow link"),
     (9002293, "the checker missed a commit that only snapshots contained, after its log was damaged"),
     (9002852, "a deleteContainer from a session's old connection took effect after its later requests"),
+    (11000357, "the checker counted a ping that an observer got when a fast clock had used up the timeout"),
 ];
 
 fn number_from_environment(name: &str) -> Option<u64> {
