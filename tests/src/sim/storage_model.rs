@@ -89,7 +89,7 @@ pub(super) struct StorageModel {
     pub log: Log,
     /// The log before a pending truncation or snapshot installation. A crash may bring it back.
     previous_log: Option<Log>,
-    /// The log on a volume that was lost. The leader may still count the ACKs of it.
+    /// The log that was lost with its volume, or damaged. The leader may still count the ACKs of it.
     lost_log: Option<Log>,
     /// The unverified ends of the logs that the node no longer has. Another node's snapshot may still contain them.
     pub former_tails: Vec<Log>,
@@ -197,9 +197,9 @@ impl StorageModel {
 
     /// Forgets the log after recovery found it damaged. The epochs remain.
     pub fn discard_history(&mut self) {
-        self.keep_tail();
-        let StorageModel { accepted, current, former_tails, .. } = std::mem::take(self);
-        *self = StorageModel { former_tails, accepted, current, ..StorageModel::default() };
+        let epochs = (self.accepted, self.current);
+        self.lose_volume();
+        (self.accepted, self.current) = epochs;
     }
 
     /// Forgets everything, because the disk was replaced.
