@@ -38,6 +38,7 @@ mod worker;
 
 pub use client::JobQueue;
 pub use client::details::JobDetails;
+pub use client::listing::QueueStats;
 pub use client::new_job::NewJob;
 pub use client::waiting::Waiting;
 pub use error::{Failure, JobError};
@@ -45,7 +46,7 @@ pub use format::history::{AttemptInfo, AttemptOutcome};
 pub use format::options::JobOptions;
 pub use format::rules::{Shard, shard_id};
 pub use format::schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleStatus};
-pub use format::settings::{QueueSettings, RateLimit};
+pub use format::settings::{QueueSettings, RateLimit, RetentionLimit};
 pub use format::status::{JobState, JobStatus, Submission, WorkerInfo};
 pub use worker::Worker;
 pub use worker::attempt::{Attempt, TestAttempt};

@@ -221,16 +221,22 @@ pub fn at_least_one_millisecond(time: Duration) -> Result<Duration, String> {
     }
 }
 
-fn parse_size(text: &str) -> Result<usize, &'static str> {
+/// Parses a number of bytes, KiB, MiB or GiB.
+pub fn parse_bytes(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let unit = match unit.trim() {
         "" => Some(1),
         "K" | "KiB" => Some(1 << 10),
         "M" | "MiB" => Some(1 << 20),
+        "G" | "GiB" => Some(1 << 30),
         _ => None,
     };
-    let bytes = number.parse::<usize>().ok().zip(unit).and_then(|(number, unit)| number.checked_mul(unit));
-    bytes
+    number.parse::<u64>().ok()?.checked_mul(unit?)
+}
+
+fn parse_size(text: &str) -> Result<usize, &'static str> {
+    parse_bytes(text)
         .filter(|bytes| (1 << 10..=1 << 30).contains(bytes))
+        .map(|bytes| bytes as usize)
         .ok_or("expected a size from 1KiB to 1024MiB, in bytes, KiB or MiB")
 }

@@ -2,6 +2,7 @@
 
 pub mod acl;
 pub mod delete;
+pub mod job_order;
 pub mod lockout;
 pub mod show;
 pub mod walk;

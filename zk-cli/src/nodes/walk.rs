@@ -4,6 +4,7 @@ use futures::StreamExt;
 use zk_client::{Client, ServerCode, Stat};
 use zk_proto::path::join;
 
+use super::job_order;
 use crate::error::Result;
 use crate::progress;
 
@@ -44,12 +45,13 @@ pub struct Walk<'a> {
     stack: Vec<Pending>,
     max_depth: Option<usize>,
     skip_system_nodes: bool,
+    orders_jobs: bool,
 }
 
 impl<'a> Walk<'a> {
     pub fn new(zk: &'a Client, root: &str) -> Self {
         let stack = vec![Pending::Unlisted { parent: None, names: vec![root.to_owned()], depth: 0 }];
-        Walk { zk, stack, max_depth: None, skip_system_nodes: false }
+        Walk { zk, stack, max_depth: None, skip_system_nodes: false, orders_jobs: false }
     }
 
     pub fn max_depth(self, max_depth: Option<usize>) -> Self {
@@ -59,6 +61,11 @@ impl<'a> Walk<'a> {
     /// Does not descend from `/` into `/zookeeper`.
     pub fn without_system_nodes(self) -> Self {
         Walk { skip_system_nodes: true, ..self }
+    }
+
+    /// Visits the jobs of a job queue in [submission order](job_order), at the cost of one more read each.
+    pub fn with_jobs_in_order(self) -> Self {
+        Walk { orders_jobs: true, ..self }
     }
 
     /// The next node. Skips nodes deleted during the walk; a missing or unreadable root is an error.
@@ -94,7 +101,7 @@ impl<'a> Walk<'a> {
             }
         }
         let listings: Vec<_> =
-            self.zk.pipeline(places.iter().map(|place| self.zk.children(&place.path))).collect().await;
+            self.zk.pipeline(places.iter().map(|place| self.list(&place.path))).collect().await;
         let mut listed = places.into_iter().zip(listings).rev();
         for entry in top.into_iter().rev() {
             if let Some(entry) = entry {
@@ -103,6 +110,15 @@ impl<'a> Walk<'a> {
                 self.push(place, listing);
             }
         }
+    }
+
+    /// Lists a node's children in the order of the walk.
+    async fn list(&self, path: &str) -> zk_client::Result<(Vec<String>, Stat)> {
+        let (mut names, stat) = self.zk.children(path).await?;
+        if !self.orders_jobs || !Box::pin(job_order::sort_children(self.zk, path, &mut names)).await? {
+            names.sort_unstable();
+        }
+        Ok((names, stat))
     }
 
     /// Pushes a node's children, then the node.
@@ -121,7 +137,7 @@ impl<'a> Walk<'a> {
             names.retain(|name| !is_system_root(self.zk, &join("/", name)));
         }
         if self.max_depth != Some(depth) && !names.is_empty() {
-            names.sort_unstable_by(|a, b| b.cmp(a));
+            names.reverse();
             self.stack.push(Pending::Unlisted { parent: Some(path.clone()), names, depth: depth + 1 });
         }
         self.stack.push(Pending::Listed(Ok(Node { path, depth, is_last_sibling, stat, listing_bytes })));

@@ -129,7 +129,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             let read = read_record(store, name).await?;
             let (mut record, stat) = read.ok_or_else(|| JobError::ScheduleNotFound(name.to_owned()))?;
             if record.schedule.overlap != OverlapPolicy::Allow {
-                self.require_idle(name, &id).await?;
+                require_idle(store, name, &id).await?;
             }
             let (input, workers) = tokio::join!(read_input(store, name), self.workers());
             let input =
@@ -160,42 +160,6 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         }
     }
 
-    /// Fails if a job of the schedule outside `occurrence` is unfinished, or was cancelled and is still stopping.
-    async fn require_idle(&self, name: &str, occurrence: &str) -> Result<()> {
-        let is_other = |id: &String| schedule_of(id) == Some(name) && occurrence_of(id) != occurrence;
-        let mut ids = self.store.list(&[TASKS]).await?;
-        ids.retain(is_other);
-        let unfinished = self.list_by_id(&ids).await?.into_iter().find(|job| !job.state.is_finished());
-        let stopping = self.store.stopping().await?;
-        let stopping = stopping.iter().map(|attempt| without_nonce(&attempt.node).to_owned()).find(is_other);
-        match unfinished.map(|job| job.id).or(stopping) {
-            Some(job) => Err(JobError::ScheduleBusy { name: name.to_owned(), job }),
-            None => Ok(()),
-        }
-    }
-
-    /// What a retry of `job` must commit, if it belongs to a fan-out of a schedule that forbids overlap. Such jobs have
-    /// no key to keep them apart. Instead, only the occurrence of the schedule's last job may be unfinished.
-    pub(crate) async fn schedule_turn(&self, job: &Job) -> Result<Option<Turn>> {
-        let (store, rules, occurrence) = (&self.store, job.record.rules(), occurrence_of(&job.id));
-        let is_fan_out = rules.shard.is_some() || rules.after_shards.is_some();
-        let Some(name) = schedule_of(&job.id).filter(|_| is_fan_out) else { return Ok(None) };
-        let (mut record, read) = match read_record(store, name).await {
-            Ok(Some(read)) if read.0.schedule.overlap != OverlapPolicy::Allow => read,
-            Err(error @ JobError::Recipe(_)) => return Err(error),
-            _ => return Ok(None),
-        };
-        let last = record.last_job.replace(job.id.clone()).unwrap_or_default();
-        let is_active =
-            !last.is_empty() && store.job(&last).await?.is_some_and(|last| !last.record.state.is_finished());
-        match (occurrence_of(&last) == occurrence, is_active) {
-            (true, _) => {}
-            (false, true) => return Err(JobError::ScheduleBusy { name: name.to_owned(), job: last }),
-            (false, false) => self.require_idle(name, occurrence).await?,
-        }
-        Ok(Some(Turn { name: name.to_owned(), read, record: (!is_active).then_some(record) }))
-    }
-
     /// Suspends a schedule: once this returns, it submits nothing until [`resume_schedule`](Self::resume_schedule), even
     /// if it is registered again. Jobs that it has submitted are not affected. Returns whether it exists.
     pub async fn suspend_schedule(&self, name: &str) -> Result<bool> {
@@ -222,6 +186,45 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         }
         Ok(false)
     }
+}
+
+/// Fails if a job of the schedule outside `occurrence` is unfinished, or was cancelled and is still stopping.
+async fn require_idle(store: &Store, name: &str, occurrence: &str) -> Result<()> {
+    let is_other = |id: &str| schedule_of(id) == Some(name) && occurrence_of(id) != occurrence;
+    let unfinished = store.unfinished_jobs(is_other).await?.into_iter().min_by_key(Job::sequence);
+    let stopping = store.cancelled_attempts().await?;
+    let stopping = stopping.iter().map(|(node, _)| without_nonce(node)).find(|id| is_other(id));
+    match unfinished.map(|job| job.id).or(stopping.map(str::to_owned)) {
+        Some(job) => Err(JobError::ScheduleBusy { name: name.to_owned(), job }),
+        None => Ok(()),
+    }
+}
+
+/// The occurrence of a job that belongs to a schedule's fan-out. One [turn](schedule_turn) serves all its jobs.
+pub(super) fn turn_group(job: &Job) -> Option<&str> {
+    let rules = job.record.rules();
+    let is_fan_out = rules.shard.is_some() || rules.after_shards.is_some();
+    (is_fan_out && schedule_of(&job.id).is_some()).then(|| occurrence_of(&job.id))
+}
+
+/// What a retry of `job` must commit, if it belongs to a fan-out of a schedule that forbids overlap. Such jobs have
+/// no key to keep them apart. Instead, only the occurrence of the schedule's last job may be unfinished.
+pub(super) async fn schedule_turn(store: &Store, job: &Job) -> Result<Option<Turn>> {
+    let Some((name, occurrence)) = schedule_of(&job.id).zip(turn_group(job)) else { return Ok(None) };
+    let (mut record, read) = match read_record(store, name).await {
+        Ok(Some(read)) if read.0.schedule.overlap != OverlapPolicy::Allow => read,
+        Err(error @ JobError::Recipe(_)) => return Err(error),
+        _ => return Ok(None),
+    };
+    let last = record.last_job.replace(job.id.clone()).unwrap_or_default();
+    let is_active =
+        !last.is_empty() && store.job(&last).await?.is_some_and(|last| !last.record.state.is_finished());
+    match (occurrence_of(&last) == occurrence, is_active) {
+        (true, _) => {}
+        (false, true) => return Err(JobError::ScheduleBusy { name: name.to_owned(), job: last }),
+        (false, false) => require_idle(store, name, occurrence).await?,
+    }
+    Ok(Some(Turn { name: name.to_owned(), read, record: (!is_active).then_some(record) }))
 }
 
 /// Permission to requeue a job of a schedule, until its record changes.

@@ -7,10 +7,11 @@ use serde::Serialize;
 
 use crate::jobs::error::Result;
 use crate::jobs::format::json::from_json;
-use crate::jobs::format::record::{Assignment, FORMAT, Job, without_nonce};
-use crate::jobs::format::rules::Rules;
-use crate::jobs::master::SavedState;
-use crate::jobs::store::{MASTER, MASTER_STATE, TASKS};
+use crate::jobs::format::master_state::MasterState;
+use crate::jobs::format::record::{Job, without_nonce};
+use crate::jobs::format::rules::{Standing, admitted};
+use crate::jobs::format::version::FORMAT_WITH_RULES;
+use crate::jobs::store::{MASTER, MASTER_STATE};
 use crate::jobs::{JobQueue, JobState};
 
 /// Why a pending job waits, from [`JobQueue::waiting`]. Times are milliseconds since the Unix epoch.
@@ -54,6 +55,8 @@ pub enum Waiting {
     RateLimit,
     /// The workers that it can go to are busy, or other jobs come first.
     Turn,
+    /// The server refuses assignments or results, because its tree is full or a quota is exceeded.
+    OutOfSpace,
 }
 
 impl fmt::Display for Waiting {
@@ -73,6 +76,9 @@ impl fmt::Display for Waiting {
             Waiting::NoWorker => f.write_str("no registered worker can take it"),
             Waiting::ConcurrencyLimit => f.write_str("the queue is at its concurrency limit"),
             Waiting::RateLimit => f.write_str("the queue is at its rate limit"),
+            Waiting::OutOfSpace => f.write_str(
+                "the server is out of space; delete finished jobs, or raise its limit or the quota",
+            ),
             Waiting::Turn => f.write_str("the workers are busy, or other jobs come first"),
         }
     }
@@ -80,13 +86,14 @@ impl fmt::Display for Waiting {
 
 impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// Returns the first reason why a job waits, or `None` if it is not pending. Not an atomic snapshot, and times
-    /// are compared with this host's clock. For a job with a key, it may read every job of the queue.
+    /// are compared with this host's clock. For a job with a key, it reads every unfinished job.
     pub async fn waiting(&self, id: &str) -> Result<Option<Waiting>> {
         let job = self.find(id).await?;
         if job.record.state != JobState::Pending {
             return Ok(None);
         }
         let (rules, now_ms) = (job.record.rules(), Timestamp::now().as_millisecond());
+        let needs_rules = job.record.min_format() >= FORMAT_WITH_RULES;
         if let Some(until_ms) =
             job.start_ms().filter(|start_ms| *start_ms > now_ms && job.record.attempts == 0)
         {
@@ -97,19 +104,18 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         }
         let master = self.store.stat(&self.store.path(&[MASTER])).await?;
         let (data, saved) = self.store.get(&self.store.path(&[MASTER_STATE])).await?.unwrap_or_default();
-        let mut state: SavedState = from_json(&data).unwrap_or_default();
+        let mut state: MasterState = from_json(&data).unwrap_or_default();
         // A master saves its format just after its election. The first one creates the node empty before that.
         if master.is_some_and(|master| master.czxid < saved.mzxid)
             && !data.is_empty()
-            && rules != Rules::NONE
-            && state.format < FORMAT
+            && state.format < job.record.min_format()
         {
             return Ok(Some(Waiting::OutdatedMaster));
         }
         let ids = rules.dependencies(id);
-        let mut unmet = self.store.jobs(&ids).await?.into_iter().zip(ids).filter(|(dependency, _)| {
-            dependency.as_ref().is_none_or(|dependency| dependency.record.state != JobState::Succeeded)
-        });
+        let dependencies = self.store.jobs(&ids).await?.into_iter().zip(ids);
+        let mut unmet =
+            dependencies.filter(|(dependency, _)| job.standing(dependency.as_ref()) != Standing::Succeeded);
         if let Some((_, job)) = unmet.next() {
             return Ok(Some(Waiting::Dependency { job, remaining: 1 + unmet.count() }));
         }
@@ -118,11 +124,13 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         }
         let (settings, workers) = (self.settings().await?, self.workers().await?);
         let running: usize = workers.iter().map(|worker| worker.running).sum();
-        let mut usable = workers.iter().filter(|worker| worker.supports_rules || rules == Rules::NONE);
+        let mut usable = workers.iter().filter(|worker| worker.supports_rules || !needs_rules);
         Ok(Some(if settings.paused {
             Waiting::Paused
         } else if master.is_none() {
             Waiting::NoMaster
+        } else if state.out_of_space || workers.iter().any(|worker| worker.out_of_space) {
+            Waiting::OutOfSpace
         } else if usable.all(|worker| worker.draining) {
             Waiting::NoWorker
         } else if settings.concurrency.is_some_and(|limit| running >= limit) {
@@ -140,20 +148,23 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         if rules.key.is_none() {
             return Ok(None);
         }
-        let mut holders = Vec::new();
-        for Assignment { worker, node } in store.stopping().await? {
-            holders.push((without_nonce(&node).to_owned(), store.stopping_rules(&worker, &node).await?));
-        }
-        let mut others: Vec<Job> =
-            store.jobs(&store.list(&[TASKS]).await?).await?.into_iter().flatten().collect();
-        others.retain(|other| match other.record.state {
-            JobState::Pending => (other.sequence(), &other.id) < (job.sequence(), &job.id),
-            state => state == JobState::Running,
-        });
-        others.sort_by_key(|other| (other.record.state != JobState::Running, other.sequence()));
-        holders.extend(others.into_iter().map(|other| (other.id, other.record.rules().clone())));
-        holders.retain(|(_, other)| other.key == rules.key);
-        let limit = holders.iter().map(|(_, other)| other.key_limit()).fold(rules.key_limit(), u32::min);
-        Ok((holders.len() >= limit as usize).then(|| holders.swap_remove(0).0))
+        let stopping = store.cancelled_attempts().await?;
+        let stopping = stopping.iter().filter(|(_, attempt)| attempt.key == rules.key);
+        let mut jobs = store.unfinished_jobs(|id| id != job.id).await?;
+        jobs.retain(|other| other.record.rules().key == rules.key);
+        jobs.push(job.clone());
+        jobs.sort_by(|a, b| (a.sequence(), &a.id).cmp(&(b.sequence(), &b.id)));
+        let with_state = |state| {
+            let jobs = jobs.iter().filter(move |job| job.record.state == state);
+            jobs.map(|job| (job.id.as_str(), job.record.rules().key_limit()))
+        };
+        let active: Vec<_> = stopping
+            .map(|(node, attempt)| (without_nonce(node), attempt.key_limit()))
+            .chain(with_state(JobState::Running))
+            .collect();
+        let has_place = admitted(active.iter().map(|(_, limit)| *limit), with_state(JobState::Pending))
+            .any(|id| id == job.id);
+        let first = active.into_iter().chain(with_state(JobState::Pending)).next();
+        Ok(first.filter(|_| !has_place).map(|(id, _)| id.to_owned()))
     }
 }

@@ -1,4 +1,4 @@
-//! The bounded history of a job's attempts. No I/O.
+//! The bounded history of a job's attempts.
 
 use std::fmt;
 

@@ -1,8 +1,11 @@
 //! The data of a queue's nodes, and the rules that every role applies to it. No I/O.
 
+pub mod catalog;
 pub mod context;
 pub mod history;
+pub mod inbox;
 pub mod json;
+pub mod master_state;
 pub mod options;
 pub mod rate;
 pub mod record;
@@ -10,3 +13,5 @@ pub mod rules;
 pub mod schedule;
 pub mod settings;
 pub mod status;
+pub mod version;
+pub mod worker;

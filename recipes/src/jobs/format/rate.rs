@@ -1,4 +1,4 @@
-//! The sliding window of a queue's rate limit. No I/O.
+//! The sliding window of a queue's rate limit.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! The JSON records of jobs and workers, and the state transitions of a job. No I/O.
+//! The JSON record of a job, and its state transitions.
 //!
 //! Every field is optional on input. The fields of format version 2 are always written, because its readers require
 //! them.
@@ -7,31 +7,21 @@ use std::time::Duration;
 
 use serde::de::Error;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use serde_json::json;
 use zk_client::Stat;
 
 use crate::jobs::error::FailureKind;
 use crate::jobs::format::history;
-use crate::jobs::format::json::{is_default, object_without_nulls};
+use crate::jobs::format::json::{is_default, object_without_nulls, to_json, without_defaults};
 use crate::jobs::format::options::{from_millis, to_millis};
-use crate::jobs::format::rules::Rules;
+use crate::jobs::format::rules::{Rules, Standing};
+use crate::jobs::format::version::{self, FORMAT_WITH_RULES, LEGACY_GUARD};
+use crate::jobs::format::worker::Assignment;
 use crate::jobs::{AttemptInfo, AttemptOutcome, Failure, JobOptions, JobState, MAX_MESSAGE_BYTES};
 
-/// The format version that this code writes into worker records and the master's state. Version 2 wrote none.
-pub(crate) const FORMAT: u32 = 4;
-/// The first format version with delays, priorities, schedules and queue settings.
-pub(crate) const FORMAT_WITH_SETTINGS: u32 = 3;
-/// The `task_zxid` of a job with rules. Version 0.1.1 would ignore the rules. It expects a number here, so it leaves the
-/// job alone and reports this text.
-pub(crate) const VERSION_GUARD: &str = "needs version 0.1.2";
-/// Appended to the name of a cancelled attempt's node until its handler has stopped.
-pub(crate) const STOPPING: &str = ".stopping";
-/// Ends the name of an assignment whose master accepts one inbox entry for several reports. That entry lists the nonces
-/// of the further assignments after this separator.
-pub(crate) const BATCHED: char = '+';
 /// The fields by which a [`Record`] is recognized.
 const FIELDS: &str = "state options attempts failures interruptions assignment avoid error tried declined returned \
-    duration_ms task_zxid";
+    duration_ms task_zxid bytes min_format";
 /// Maximum number of workers that a job remembers to avoid.
 const MAX_AVOIDED: usize = 8;
 /// A job that this many workers have declined is treated as declined by all.
@@ -49,8 +39,6 @@ pub(crate) struct Job {
     /// Of the node that holds the record.
     pub stat: Stat,
     pub kind: JobKind,
-    /// When this version of the record was read or written.
-    pub seen: Instant,
 }
 
 /// Submission order: the job's `czxid`, and its position within that transaction.
@@ -90,6 +78,12 @@ pub(crate) struct Record {
     pub returned: Option<Returned>,
     #[serde(skip_serializing_if = "is_default")]
     pub duration_ms: Option<u64>,
+    /// Of a finished job's payload, context and result together, if its worker has said so.
+    #[serde(skip_serializing_if = "is_default")]
+    pub bytes: Option<u64>,
+    /// The format that a process must know to run or change the job.
+    #[serde(skip_serializing_if = "is_default")]
+    min_format: u32,
     /// For a plain task, the `czxid` of its node. A later node of the same name is another task.
     #[serde(skip_serializing_if = "is_default")]
     pub task_zxid: Option<TaskZxid>,
@@ -110,7 +104,8 @@ pub(crate) struct Record {
 #[serde(untagged)]
 pub(crate) enum TaskZxid {
     Zxid(i64),
-    VersionGuard(String),
+    /// See [`LEGACY_GUARD`].
+    LegacyGuard(String),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,43 +115,23 @@ pub(crate) enum Returned {
     Unsupported,
 }
 
-/// Identifies the node `assign/<worker>/<node>`. Neither name is ever reused.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Assignment {
-    pub worker: String,
-    pub node: String,
-}
-
-/// The data of `workers/<worker>`.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct WorkerRecord {
-    pub concurrency: usize,
-    pub draining: bool,
-    #[serde(default)]
-    pub grace_ms: u64,
-    #[serde(default)]
-    pub format: u32,
-}
-
-impl WorkerRecord {
-    /// How much the grace period can delay a report: the attempt may wait for a slot that a stopping handler holds,
-    /// and then has to stop itself.
-    pub fn report_delay(&self) -> Duration {
-        2 * from_millis(self.grace_ms)
-    }
-}
-
 impl Job {
     pub fn new(id: String, mut record: Record, stat: Stat, kind: JobKind) -> Self {
         record.updated_ms = stat.mtime;
         if let Some(attempt) = record.history.last_mut() {
             attempt.ended_ms.get_or_insert(stat.mtime);
         }
-        Job { id, record, stat, kind, seen: Instant::now() }
+        Job { id, record, stat, kind }
     }
 
     pub fn sequence(&self) -> Sequence {
         (self.stat.czxid, self.record.rules().position())
+    }
+
+    /// What `dependency`, which is the result of reading one of this job's dependencies, means for this job.
+    pub fn standing(&self, dependency: Option<&Job>) -> Standing {
+        let dependency = dependency.filter(|job| job.kind != JobKind::Foreign);
+        Standing::of(self.sequence(), dependency.map(|job| (job.sequence(), job.record.state)))
     }
 
     pub fn foreign(id: &str, stat: Stat, error: &str) -> Self {
@@ -210,6 +185,8 @@ impl Record {
             declined: Vec::new(),
             returned: None,
             duration_ms: None,
+            bytes: None,
+            min_format: 0,
             task_zxid: None,
             rules: None,
             retry_delay_ms: None,
@@ -222,12 +199,17 @@ impl Record {
         if rules == *Rules::NONE {
             return self;
         }
-        let task_zxid = Some(TaskZxid::VersionGuard(VERSION_GUARD.to_owned()));
+        let task_zxid = Some(TaskZxid::LegacyGuard(LEGACY_GUARD.to_owned()));
         Record { rules: Some(Box::new(rules)), task_zxid, ..self }
     }
 
     pub fn rules(&self) -> &Rules {
         self.rules.as_deref().unwrap_or(Rules::NONE)
+    }
+
+    /// The format that a master or worker must know for this job.
+    pub fn min_format(&self) -> u32 {
+        self.min_format.max(if self.rules.is_some() { FORMAT_WITH_RULES } else { 0 })
     }
 
     /// For a plain task, the `czxid` of its node.
@@ -248,6 +230,7 @@ impl Record {
         let (mut record, recognizable): (Record, bool) = match own_format.flatten() {
             Some(record) => (record, true),
             None => {
+                version::require_readable(data).map_err(Error::custom)?;
                 let object = object_without_nulls(data)?;
                 let is_known = |key: &String| FIELDS.split(' ').any(|field| field == key);
                 let recognizable = object.contains_key("state") && object.keys().all(is_known);
@@ -257,16 +240,19 @@ impl Record {
         if record.state == JobState::Running && record.assignment.is_none() {
             record.state = JobState::Pending;
         }
-        let is_guarded = matches!(record.task_zxid, Some(TaskZxid::VersionGuard(_)));
-        if let Some(rules) = &record.rules {
+        version::require(record.min_format).map_err(Error::custom)?;
+        let is_versioned = record.min_format >= FORMAT_WITH_RULES
+            || matches!(record.task_zxid, Some(TaskZxid::LegacyGuard(_)));
+        if let Some(rules) = record.rules.take() {
             rules.validate().map_err(Error::custom)?;
-            if !is_guarded {
+            if !is_versioned {
                 return Err(Error::custom(format!(
-                    "a record with rules needs \"task_zxid\": {VERSION_GUARD:?}"
+                    "a record with rules needs \"min_format\": {FORMAT_WITH_RULES}"
                 )));
             }
+            record = record.with_rules(*rules);
         }
-        Ok((record, recognizable || is_guarded))
+        Ok((record, recognizable || is_versioned))
     }
 
     /// The assignment, if the job is running.
@@ -334,7 +320,7 @@ impl Record {
     /// Restores the budget of failures and interruptions. Attempt numbers continue.
     pub fn retried(&self) -> Self {
         let (state, error, retry_delay_ms) = (JobState::Pending, None, None);
-        Record { state, failures: 0, interruptions: 0, error, retry_delay_ms, ..self.clone() }
+        Record { state, failures: 0, interruptions: 0, error, retry_delay_ms, bytes: None, ..self.clone() }
     }
 
     pub fn failed(&self, failure: &Failure) -> Self {
@@ -377,6 +363,21 @@ impl Record {
             error.extend((excess..text.len()).find_map(|start| text.get(start..)));
         }
         self.logged(self.charged(&error.into()), AttemptOutcome::TimedOut)
+    }
+
+    /// Takes the job from its worker, which has not reported in time or is gone. `has_started` is whether the worker has
+    /// written to the assignment.
+    pub fn revoked(&self, is_overdue: bool, has_started: bool) -> Self {
+        match (has_started || self.starts_eagerly(), is_overdue) {
+            (false, _) => self.unassigned(),
+            (true, true) => self.timed_out(),
+            (true, false) => self.interrupted(),
+        }
+    }
+
+    /// Encodes the record without the fields that have their defaults. Release 0.1.0 cannot read that.
+    pub fn to_compact_json(&self) -> Vec<u8> {
+        to_json(&without_defaults(json!(self), &json!(Record::default())))
     }
 
     pub fn interrupted(&self) -> Self {
@@ -482,7 +483,6 @@ pub(crate) fn truncate(message: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::jobs::format::json::to_json;
 
     fn assigned_to(record: &Record, worker: &str) -> Record {
         record.assigned(Assignment { worker: worker.to_owned(), node: "job@1".to_owned() })

@@ -1,10 +1,13 @@
-//! A job's key, dependencies and place in a fan-out. No I/O.
+//! A job's key, dependencies and place in a fan-out, and when they let it run.
+//!
+//! A job waits only for running jobs and for jobs that were submitted before it, so there are no cycles.
 
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::error::validate_name;
 use crate::jobs::format::json::is_default;
-use crate::jobs::{MAX_DEPENDENCIES, MAX_KEY_CONCURRENCY, MAX_NAME_BYTES, MAX_SHARDS};
+use crate::jobs::format::record::Sequence;
+use crate::jobs::{JobState, MAX_DEPENDENCIES, MAX_KEY_CONCURRENCY, MAX_NAME_BYTES, MAX_SHARDS};
 
 /// A job's place in a [fan-out](crate::jobs::NewJob::shards).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,5 +92,52 @@ impl Rules {
     /// Orders the jobs of one transaction.
     pub fn position(&self) -> u32 {
         self.after_shards.or(self.shard.map(|shard| shard.index)).unwrap_or(0)
+    }
+}
+
+/// The pending jobs of a key that may start. `active` has the [limits](Rules::key_limit) of the attempts that hold the key,
+/// and `pending` the jobs with their limits, in submission order.
+pub(crate) fn admitted<T>(
+    active: impl IntoIterator<Item = u32>,
+    pending: impl IntoIterator<Item = (T, u32)>,
+) -> impl Iterator<Item = T> {
+    let (mut taken, mut limit) =
+        active.into_iter().fold((0, u32::MAX), |(taken, limit), own| (taken + 1, limit.min(own)));
+    pending.into_iter().map_while(move |(job, own)| {
+        (taken, limit) = (taken + 1, limit.min(own));
+        (taken <= limit).then_some(job)
+    })
+}
+
+/// What a dependency means for a job that names it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Standing {
+    Succeeded,
+    Unfinished,
+    Failed,
+    Cancelled,
+    /// No job has its ID, or only a newer one.
+    Gone,
+}
+
+impl Standing {
+    pub fn of(dependent: Sequence, dependency: Option<(Sequence, JobState)>) -> Self {
+        match dependency.filter(|(sequence, _)| *sequence < dependent).map(|(_, state)| state) {
+            Some(JobState::Succeeded) => Standing::Succeeded,
+            Some(JobState::Pending | JobState::Running) => Standing::Unfinished,
+            Some(JobState::Failed) => Standing::Failed,
+            Some(JobState::Cancelled) => Standing::Cancelled,
+            None => Standing::Gone,
+        }
+    }
+
+    /// Why the dependent fails, if it does.
+    pub fn failure(self) -> Option<&'static str> {
+        match self {
+            Standing::Succeeded | Standing::Unfinished => None,
+            Standing::Failed => Some("failed"),
+            Standing::Cancelled => Some("was cancelled"),
+            Standing::Gone => Some("was deleted, has expired or is not a job"),
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::jobs::format::json::is_default;
 use crate::jobs::format::options::{from_millis, to_millis};
 
 /// The pause flag and the limits of a queue, across all its workers.
@@ -17,6 +18,34 @@ pub struct QueueSettings {
     pub concurrency: Option<usize>,
     /// Maximum rate at which attempts are assigned.
     pub rate: Option<RateLimit>,
+    /// How many finished jobs are retained.
+    #[serde(skip_serializing_if = "is_default")]
+    pub retention: RetentionLimit,
+}
+
+/// A limit on the finished jobs that a queue retains. Beyond it, the master deletes those that are closest to the end of their
+/// [retention](crate::jobs::JobOptions::retention), except dependencies that are still needed. The default is no limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+#[must_use]
+pub struct RetentionLimit {
+    /// Maximum number of finished jobs.
+    pub jobs: Option<u64>,
+    /// Maximum memory that they take on a server: their payloads, contexts and results, and about 1 KB each.
+    pub bytes: Option<u64>,
+}
+
+impl RetentionLimit {
+    /// Retains at most this many finished jobs.
+    pub fn jobs(self, jobs: u64) -> Self {
+        RetentionLimit { jobs: Some(jobs), ..self }
+    }
+
+    /// Retains finished jobs that take at most this much memory on a server.
+    pub fn bytes(self, bytes: u64) -> Self {
+        RetentionLimit { bytes: Some(bytes), ..self }
+    }
 }
 
 /// At most a number of attempts in any period of a given length.

@@ -115,4 +115,9 @@ pub struct WorkerInfo {
     pub outdated: bool,
     /// Whether its release has keys, dependencies and shards. Otherwise it gets no such job, and assigns none as master.
     pub supports_rules: bool,
+    /// Whether, as master, it enforces a [`RetentionLimit`](crate::jobs::RetentionLimit).
+    pub supports_retention_limit: bool,
+    /// Whether it has finished attempts whose outcomes the server refuses for lack of space. Their jobs stay running.
+    #[serde(skip_serializing_if = "is_default")]
+    pub out_of_space: bool,
 }

@@ -3,17 +3,24 @@
 //! | node | data |
 //! |---|---|
 //! | `master` | ephemeral: the active master's name |
-//! | `master-ext/state` | a `SavedState`; its `mtime` tells the master the server's time |
+//! | `master-ext/state` | a `MasterState`; its `mtime` tells the master the server's time |
+//! | `master-ext/unfinished/<number>` | a page of the catalog: an `UnfinishedPage` |
+//! | `master-ext/finished/<key>` | a page of the catalog: a `Summary`; its child `entries` has the `Entries` |
 //! | `workers/<name>@<nonce>` | ephemeral: a `WorkerRecord`; version 0 until the worker drains |
 //! | `tasks/<id>` | a `Record`, or the payload of a plain task |
 //! | `tasks/<id>/payload` | the payload |
 //! | `tasks/<id>/context` | the submitter's context, if there is one |
 //! | `tasks/<id>/status` | the result; exists exactly while the job is finished |
+//! | `tasks/<id>/needed` | empty; written by each submission that depends on the job, so that it cannot expire unnoticed |
 //! | `plain-tasks/<id>` | the `Record` of a plain task |
+//! | `assign/<worker>` | a `WorkerCondition` |
 //! | `assign/<worker>/<id>@<nonce>` | progress; version 0 until the attempt starts, unless it starts eagerly |
-//! | `assign/<worker>/<id>@<nonce>.stopping` | the key of a cancelled attempt, until its handler has stopped |
+//! | `assign/<worker>/<id>@<nonce>.stopping` | a `Stopping`: a cancelled or overdue attempt, until its handler has stopped |
+//! | `inbox` | empty; written with a change that the server has no space to announce |
 //! | `inbox/<id>@<nonce>` | empty: notifies the master that a client or worker changed the job |
 //! | `job-settings` | the `QueueSettings`; every assignment is conditional on their version |
+//! | `job-settings/retention` | the `RetentionLimit`, apart because earlier releases drop unknown settings |
+//! | `job-settings/hold@<nonce>` | ephemeral: a bulk action is under way, and the master waits for its end |
 //! | `job-schedules` | empty; written with each change to a schedule, to notify the master |
 //! | `job-schedules/<name>` | a `ScheduleRecord`; its children are the `payload` and `context` of its jobs |
 //!
@@ -22,6 +29,7 @@
 
 pub mod acl;
 pub mod arrivals;
+pub mod catalog;
 pub mod schedules;
 pub mod submission;
 
@@ -31,35 +39,46 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{join_all, try_join_all};
+use serde::de::DeserializeOwned;
 use zk_client::{Client, Error, Mode, Multi, OneShot, ReadResult, Result, RetryPolicy, ServerCode, Stat};
 
 use crate::internal::retry::is_conflict;
 use crate::jobs::JobState;
 use crate::jobs::format::context::{self, Context};
+use crate::jobs::format::inbox::entry_for_change;
 use crate::jobs::format::json::{from_json, to_json};
-use crate::jobs::format::record::{Assignment, Job, JobKind, Record, STOPPING, WorkerRecord};
-use crate::jobs::format::rules::Rules;
+use crate::jobs::format::record::{Job, JobKind, Record};
+use crate::jobs::format::worker::{Assignment, STOPPING, Stopping, WorkerCondition, WorkerRecord};
 use crate::jobs::store::acl::{ACL_MAX_AGE, InheritedAcl};
 
 pub(crate) const MASTER: &str = "master";
 pub(crate) const MASTER_EPOCH: &str = "master-ext/epoch";
 pub(crate) const MASTER_STATE: &str = "master-ext/state";
+pub(crate) const UNFINISHED: &str = "master-ext/unfinished";
+pub(crate) const FINISHED: &str = "master-ext/finished";
+pub(crate) const ENTRIES: &str = "entries";
 pub(crate) const WORKERS: &str = "workers";
 pub(crate) const TASKS: &str = "tasks";
 pub(crate) const PLAIN_TASKS: &str = "plain-tasks";
 pub(crate) const ASSIGN: &str = "assign";
 pub(crate) const INBOX: &str = "inbox";
 pub(crate) const SETTINGS: &str = "job-settings";
+pub(crate) const RETENTION: &str = "retention";
+pub(crate) const HOLD: &str = "hold";
 pub(crate) const SCHEDULES: &str = "job-schedules";
 pub(crate) const PAYLOAD: &str = "payload";
 pub(crate) const CONTEXT: &str = "context";
 pub(crate) const STATUS: &str = "status";
+pub(crate) const NEEDED: &str = "needed";
 
-/// Number of jobs per batch of reads or deletions.
+/// Number of jobs per transaction.
 pub(crate) const BATCH: usize = 200;
 
 /// Number of nodes per multiRead. Even if each has the maximum size, the reply fits the client's default limit.
 const READS_PER_REQUEST: usize = 50;
+
+/// Number of nodes that are read in one round trip.
+const PIPELINED_READS: usize = 1000;
 
 pub(crate) type Node = (Bytes, Stat);
 
@@ -94,6 +113,14 @@ impl Backoff {
 /// Whether an error concerns only the nodes of one request, for example their ACL. Other nodes can still be used.
 pub(crate) fn is_node_error(error: &Error) -> bool {
     !error.is_session_fatal() && (error.code().is_some() || matches!(error, Error::InvalidArgument(_)))
+}
+
+/// Treats a node that cannot be used as an empty one.
+pub(crate) fn or_default<T: Default>(read: Result<T>) -> Result<T> {
+    match read {
+        Err(error) if is_node_error(&error) => Ok(T::default()),
+        read => read,
+    }
 }
 
 /// Whether the server refused a write because of a quota or its size limit. It may accept the same write later.
@@ -138,6 +165,15 @@ impl JobInput {
             multi.create(&format!("{parent}/{name}"), data.clone(), Mode::Persistent)
         })
     }
+}
+
+/// The content of `assign/<worker>`.
+#[derive(Debug, Default)]
+pub(crate) struct WorkerDirectory {
+    pub condition: WorkerCondition,
+    /// The names of the assignments.
+    pub running: Vec<String>,
+    pub stopping: Vec<(String, Stopping)>,
 }
 
 #[derive(Debug, Clone)]
@@ -217,7 +253,11 @@ impl Store {
     }
 
     pub fn record(&self, job: &Job) -> String {
-        self.path(&[if job.kind == JobKind::Plain { PLAIN_TASKS } else { TASKS }, &job.id])
+        self.record_of(&job.id, job.kind)
+    }
+
+    pub fn record_of(&self, id: &str, kind: JobKind) -> String {
+        self.path(&[if kind == JobKind::Plain { PLAIN_TASKS } else { TASKS }, id])
     }
 
     pub fn payload(&self, id: &str) -> String {
@@ -276,6 +316,18 @@ impl Store {
         let repeated = join_all(failed.iter().map(|index| self.get(&paths[*index]))).await;
         failed.into_iter().zip(repeated).for_each(|(index, read)| reads[index] = read);
         reads
+    }
+
+    /// Like [`get_all`](Store::get_all), for any number of nodes. One that cannot be read is missing.
+    pub async fn get_many(&self, paths: &[String]) -> Result<Vec<Option<Node>>> {
+        let mut nodes = Vec::with_capacity(paths.len());
+        for batch in paths.chunks(PIPELINED_READS) {
+            let reads = join_all(batch.chunks(READS_PER_REQUEST).map(|paths| self.get_all(paths))).await;
+            for read in reads.into_iter().flatten() {
+                nodes.push(or_default(read)?);
+            }
+        }
+        Ok(nodes)
     }
 
     /// Reads a job and some of its children in one request.
@@ -345,7 +397,7 @@ impl Store {
     /// Reads jobs in pipelined batches, in the order of `ids`. An unreadable job does not fail the others.
     pub async fn jobs(&self, ids: &[String]) -> Result<Vec<Option<Job>>> {
         let mut jobs = Vec::with_capacity(ids.len());
-        for batch in ids.chunks(BATCH) {
+        for batch in ids.chunks(PIPELINED_READS) {
             let paths: Vec<_> = batch.iter().map(|id| self.task(id)).collect();
             let reads = join_all(paths.chunks(READS_PER_REQUEST).map(|paths| self.get_all(paths))).await;
             let decoded =
@@ -381,23 +433,30 @@ impl Store {
         })
     }
 
-    /// Lists the cancelled attempts whose handlers are still stopping.
-    pub async fn stopping(&self) -> Result<Vec<Assignment>> {
-        let workers = self.list(&[WORKERS]).await?;
-        let listings = workers.iter().map(async |worker| {
-            let nodes = self.list(&[ASSIGN, worker]).await.unwrap_or_default().into_iter();
-            let nodes = nodes.filter(|node| node.ends_with(STOPPING));
-            nodes.map(|node| Assignment { worker: worker.clone(), node }).collect::<Vec<_>>()
+    /// Reads a worker's directory. One that is missing or unreadable is empty.
+    pub async fn worker_directory(&self, worker: &str) -> Result<WorkerDirectory> {
+        let (dir, path) = ([ASSIGN, worker], self.path(&[ASSIGN, worker]));
+        let (nodes, condition) =
+            tokio::try_join!(async { or_default(self.list(&dir).await) }, self.json(&path))?;
+        let (stopping, running): (Vec<_>, Vec<_>) =
+            nodes.into_iter().partition(|node| node.ends_with(STOPPING));
+        let reads = stopping.into_iter().map(async |node| {
+            self.json(&self.path(&[ASSIGN, worker, &node])).await.map(|stopping| (node, stopping))
         });
-        Ok(join_all(listings.collect::<Vec<_>>()).await.concat())
+        Ok(WorkerDirectory { condition, running, stopping: try_join_all(reads).await? })
     }
 
-    /// Reads the key that a cancelled attempt still holds.
-    pub async fn stopping_rules(&self, worker: &str, node: &str) -> Result<Rules> {
-        match self.get(&self.path(&[ASSIGN, worker, node])).await {
-            Err(error) if is_node_error(&error) => Ok(Rules::default()),
-            read => Ok(read?.and_then(|(data, _)| from_json(&data).ok()).unwrap_or_default()),
-        }
+    /// Lists the cancelled attempts whose handlers are still stopping, by the names of their nodes.
+    pub async fn cancelled_attempts(&self) -> Result<Vec<(String, Stopping)>> {
+        let workers = self.list(&[WORKERS]).await?;
+        let directories = try_join_all(workers.iter().map(|worker| self.worker_directory(worker))).await?;
+        let stopping = directories.into_iter().flat_map(|directory| directory.stopping);
+        Ok(stopping.filter(|(_, attempt)| !attempt.overdue).collect())
+    }
+
+    /// Reads a node that has the default value if it is missing, unreadable or invalid.
+    pub async fn json<T: DeserializeOwned + Default>(&self, path: &str) -> Result<T> {
+        Ok(or_default(self.get(path).await)?.and_then(|(data, _)| from_json(&data).ok()).unwrap_or_default())
     }
 
     /// Starts a transaction that notifies the master of a change to a job.
@@ -409,6 +468,26 @@ impl Store {
         multi.create(&self.path(&[INBOX, &self.with_nonce(id)]), "", Mode::Persistent)
     }
 
+    /// Like [`notify`](Store::notify), for a change that may take a finished job out of the catalog.
+    pub fn notify_of_change<'a>(&self, multi: Multi<'a>, job: &Job) -> Multi<'a> {
+        multi.create(
+            &self.path(&[INBOX, &entry_for_change(self.with_nonce(&job.id), job)]),
+            "",
+            Mode::Persistent,
+        )
+    }
+
+    /// Adds the replacement of an attempt's node with one that keeps its slot until its handler has stopped.
+    pub fn stopping<'a>(
+        &self,
+        multi: Multi<'a>,
+        path: &str,
+        version: Option<i32>,
+        stopping: &Stopping,
+    ) -> Multi<'a> {
+        multi.delete(path, version).create(&format!("{path}{STOPPING}"), to_json(stopping), Mode::Persistent)
+    }
+
     /// Adds the deletion of a job whose task node has `children`, conditional on the version that was read.
     pub fn deleting<'a>(&self, multi: Multi<'a>, job: &Job, children: &[impl AsRef<str>]) -> Multi<'a> {
         let paths = children.iter().map(|child| self.path(&[TASKS, &job.id, child.as_ref()]));
@@ -417,8 +496,31 @@ impl Store {
         if job.kind == JobKind::Plain { multi.delete(&self.task(&job.id), None) } else { multi }
     }
 
-    /// Commits the operations of `begin` and the transition of `job` to `next`, conditional on the version that was
-    /// read.
+    /// Adds the transition of `job` to `next`, conditional on the version that was read. `has_status` is whether the job has a
+    /// status node now.
+    pub fn changing<'a>(
+        &self,
+        multi: Multi<'a>,
+        job: &Job,
+        next: &Record,
+        result: &Bytes,
+        has_status: bool,
+    ) -> Multi<'a> {
+        // The submitter of a plain task sees only its status node.
+        let result = match (job.kind, next.state) {
+            (JobKind::Plain, JobState::Failed) => {
+                format!("failed: {}", next.error.as_deref().unwrap_or_default()).into()
+            }
+            (JobKind::Plain, JobState::Cancelled) => "cancelled".into(),
+            _ => result.clone(),
+        };
+        let status = self.result(&job.id);
+        let multi = multi.set(&self.record(job), to_json(next), Some(job.stat.version));
+        let multi = if has_status { multi.delete(&status, None) } else { multi };
+        if next.state.is_finished() { multi.create(&status, result, Mode::Persistent) } else { multi }
+    }
+
+    /// Commits the operations of `begin` and the [transition](Store::changing) of `job` to `next`.
     pub async fn transition<'a>(
         &self,
         begin: impl Fn() -> Multi<'a>,
@@ -426,24 +528,7 @@ impl Store {
         next: &Record,
         result: Bytes,
     ) -> Result<()> {
-        // The submitter of a plain task sees only its status node.
-        let result = match (job.kind, next.state) {
-            (JobKind::Plain, JobState::Failed) => {
-                format!("failed: {}", next.error.as_deref().unwrap_or_default()).into()
-            }
-            (JobKind::Plain, JobState::Cancelled) => "cancelled".into(),
-            _ => result,
-        };
-        let status = self.result(&job.id);
-        let multi = |has_status: bool| {
-            let multi = begin().set(&self.record(job), to_json(next), Some(job.stat.version));
-            let multi = if has_status { multi.delete(&status, None) } else { multi };
-            if next.state.is_finished() {
-                multi.create(&status, result.clone(), Mode::Persistent)
-            } else {
-                multi
-            }
-        };
+        let multi = |has_status| self.changing(begin(), job, next, &result, has_status);
         let was_finished = job.record.state.is_finished();
         match retrying!(self, multi(was_finished)) {
             // The status node was created or deleted by hand.
@@ -452,7 +537,9 @@ impl Store {
             }
             result => result?,
         };
-        self.count_outcome(next.state);
+        if !was_finished {
+            self.count_outcome(next.state);
+        }
         Ok(())
     }
 

@@ -9,6 +9,7 @@ use crate::jobs::format::rules::Rules;
 use crate::jobs::format::schedule::{
     InlinePayload, MAX_SCHEDULE_NAME_BYTES, Occurrence, OverlapPolicy, Schedule, ScheduleRecord,
 };
+use crate::jobs::format::version;
 use crate::jobs::store::{CONTEXT, JobInput, PAYLOAD, SCHEDULES, Store, is_node_error};
 
 /// A schedule's record, or why it cannot be used.
@@ -18,6 +19,7 @@ pub async fn read_schedule(store: &Store, name: &str) -> zk_client::Result<Optio
     Ok(match store.get(&store.path(&[SCHEDULES, name])).await {
         Ok(node) => node.map(|(data, stat)| {
             validate_schedule_name(name).map_err(|error| error.to_string())?;
+            version::require_readable(&data)?;
             Ok((from_json(&data).map_err(|error| format!("invalid schedule record: {error}"))?, stat))
         }),
         Err(error) if is_node_error(&error) => Some(Err(error.to_string())),

@@ -1,15 +1,21 @@
 //! The jobs of one submission, and the transaction that creates them all.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use futures::future::try_join_all;
+use serde_json::json;
 use zk_client::{Mode, Multi};
 
+use crate::internal::retry::is_conflict;
 use crate::jobs::error::{Result, validate_name};
-use crate::jobs::format::json::to_json;
-use crate::jobs::format::record::{JobKind, Record, VERSION_GUARD};
+use crate::jobs::format::json::{to_json, without_defaults};
+use crate::jobs::format::record::{JobKind, Record};
 use crate::jobs::format::rules::Rules;
-use crate::jobs::store::{INBOX, JobInput, Store, TASKS, failed_operation, retrying};
+use crate::jobs::format::version::LEGACY_GUARD;
+use crate::jobs::store::{
+    INBOX, JobInput, NEEDED, PAYLOAD, STATUS, Store, TASKS, failed_operation, or_default, retrying,
+};
 use crate::jobs::{JobError, JobOptions, JobState, Shard, Submission, shard_id};
 
 /// Maximum size of the operations that create a fan-out. Leaves room for the rest of a 1 MiB request.
@@ -70,12 +76,14 @@ impl Plan<'_> {
 
     /// Adds the creation of the jobs and of their inbox entries.
     pub fn creating<'a>(&self, store: &Store, multi: Multi<'a>, id: &str) -> Multi<'a> {
-        let options = self.shards.map(|_| changed_options(self.options));
+        let options =
+            self.shards.map(|_| without_defaults(json!(self.options), &json!(JobOptions::default())));
         self.jobs(id).into_iter().fold(multi, |multi, (id, rules, input)| {
             let record = match &options {
-                // Omitting the defaults leaves more of the request for payloads.
+                // Omitting the defaults leaves more of the request for payloads. `attempts` stays, so that a cancellation can
+                // shorten the record on a full server.
                 Some(options) => to_json(
-                    &json!({"state": JobState::Pending, "options": options, "rules": rules, "task_zxid": VERSION_GUARD}),
+                    &json!({"state": JobState::Pending, "options": options, "attempts": 0, "rules": rules, "task_zxid": LEGACY_GUARD}),
                 ),
                 None => to_json(&Record::new(self.options).with_rules(rules)),
             };
@@ -86,7 +94,9 @@ impl Plan<'_> {
 
     pub async fn submit(&self, store: &Store, id: &str) -> Result<Submission> {
         self.validate(id)?;
-        store.refresh_acl(Duration::ZERO).await?;
+        let after = Vec::from_iter(BTreeSet::from_iter(&self.rules.after));
+        let read_marks = || try_join_all(after.iter().map(|dependency| Mark::read(store, dependency)));
+        let (mut marks, ()) = tokio::try_join!(read_marks(), store.refresh_acl(Duration::ZERO))?;
         if let Some(count) = self.shards
             && let size @ MAX_PLAN_BYTES.. = self.size(store, id)
         {
@@ -96,29 +106,55 @@ impl Plan<'_> {
             )));
         }
         store.client.gate("jobs: submit").await;
-        // The checks come last, so that a repeated submission is recognized after a dependency has expired.
-        let after = &self.rules.after;
-        let multi = || {
-            let multi = self.creating(store, store.client.multi(), id);
-            after.iter().fold(multi, |multi, dependency| multi.check(&store.task(dependency), None))
-        };
+        let mut rival = self.rival(id);
         loop {
-            match retrying!(store, multi().commit()) {
-                Ok(_) => {
-                    tracing::debug!(queue = store.name(), job = id, "job submitted");
-                    return Ok(Submission::Created);
-                }
-                Err(error) if error.is_no_node() => {
-                    let check =
-                        failed_operation(&error).and_then(|at| (at + after.len()).checked_sub(multi().len()));
-                    match check.and_then(|check| after.get(check)) {
-                        Some(dependency) => return Err(JobError::NotFound(dependency.clone())),
-                        None => store.ensure(&[TASKS, INBOX]).await?,
+            // The jobs come first, so that a repeated submission is recognized after a dependency has expired.
+            let jobs = || self.creating(store, store.client.multi(), id);
+            let multi = || {
+                let multi =
+                    after.iter().zip(&marks).fold(jobs(), |multi, (id, mark)| mark.adding(store, multi, id));
+                // No operation checks that a node does not exist, but this pair does.
+                let paths = rival.iter().map(|rival| store.task(rival));
+                paths.fold(multi, |multi, path| multi.create(&path, "", Mode::Persistent).delete(&path, None))
+            };
+            let Err(error) = retrying!(store, multi().commit()) else {
+                tracing::debug!(queue = store.name(), job = id, "job submitted");
+                return Ok(Submission::Created);
+            };
+            match failed_operation(&error).and_then(|index| index.checked_sub(jobs().len())) {
+                None if error.is_no_node() => store.ensure(&[TASKS, INBOX]).await?,
+                None if error.is_node_exists() => return self.compare(store, id).await,
+                None => return Err(error.into()),
+                Some(index) if index >= marks.len() => {
+                    if let Some(rival) = rival.take().filter(|_| error.is_node_exists()) {
+                        self.refuse_rival(store, id, &rival).await?;
                     }
                 }
-                Err(error) if error.is_node_exists() => return self.compare(store, id).await,
-                Err(error) => return Err(error.into()),
+                Some(index) if marks[index] == Mark::Check && error.is_no_node() => {
+                    return Err(JobError::NotFound(after[index].clone()));
+                }
+                Some(index) if marks[index] == Mark::Check => return Err(error.into()),
+                Some(_) if is_conflict(&error) => marks = read_marks().await?,
+                // The submitter may not change the dependency.
+                Some(index) => marks[index] = Mark::Check,
             }
+        }
+    }
+
+    /// The job that would show `id` to be in use in another form: as a fan-out, or as a single job.
+    fn rival(&self, id: &str) -> Option<String> {
+        match self.shards {
+            None => Some(shard_id(id, 0)),
+            Some(_) => self.final_input.is_none().then(|| id.to_owned()),
+        }
+    }
+
+    /// Fails unless the rival is an unrelated node with the name of a shard.
+    async fn refuse_rival(&self, store: &Store, id: &str, rival: &str) -> Result<()> {
+        let rival = or_default(store.job(rival).await)?.filter(|job| job.kind != JobKind::Foreign);
+        match rival.is_some_and(|job| self.shards.is_some() || job.record.rules().shard.is_some()) {
+            true => Err(JobError::Conflict(id.to_owned())),
+            false => Ok(()),
         }
     }
 
@@ -157,11 +193,34 @@ impl Plan<'_> {
     }
 }
 
-/// The options that differ from the defaults of the record format.
-fn changed_options(options: JobOptions) -> Value {
-    let (mut options, defaults) = (json!(options), json!(JobOptions::default()));
-    if let Some(options) = options.as_object_mut() {
-        options.retain(|name, value| defaults.get(name) != Some(value));
+/// What a submission does to one of its dependencies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mark {
+    /// It creates or writes the `needed` node, so that a master which has not seen the submission cannot delete the dependency.
+    Create,
+    Write,
+    /// It only checks that the dependency exists. A plain task must have no child before its status.
+    Check,
+}
+
+impl Mark {
+    async fn read(store: &Store, id: &str) -> zk_client::Result<Mark> {
+        let children = or_default(store.list(&[TASKS, id]).await)?;
+        let has = |name: &str| children.iter().any(|child| child == name);
+        Ok(match (has(NEEDED), has(PAYLOAD) || has(STATUS)) {
+            (true, _) => Mark::Write,
+            (false, true) => Mark::Create,
+            (false, false) => Mark::Check,
+        })
     }
-    options
+
+    /// Adds one operation.
+    fn adding<'a>(self, store: &Store, multi: Multi<'a>, id: &str) -> Multi<'a> {
+        let path = store.path(&[TASKS, id, NEEDED]);
+        match self {
+            Mark::Create => multi.create(&path, "", Mode::Persistent),
+            Mark::Write => multi.set(&path, "", None),
+            Mark::Check => multi.check(&store.task(id), None),
+        }
+    }
 }

@@ -23,7 +23,7 @@ pub(crate) struct Slot {
     pub stop: watch::Sender<bool>,
     /// Keeps `stop` open, so that its closing shows that the handler has stopped.
     pub _running: watch::Receiver<bool>,
-    pub _permit: Option<OwnedSemaphorePermit>,
+    pub _permit: OwnedSemaphorePermit,
 }
 
 /// What a handler receives with its payload. [`TestAttempt`] builds one for a unit test.

@@ -12,20 +12,27 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::Instrument;
 use zk_client::{Client, Result};
 
 use crate::Codec;
 use crate::internal::retry::is_conflict;
 use crate::jobs::format::options::to_millis;
-use crate::jobs::format::record::{Assignment, Job, JobKind, Record, without_nonce};
+use crate::jobs::format::record::{Job, JobKind, Record, without_nonce};
+use crate::jobs::format::worker::Assignment;
 use crate::jobs::store::acl::ACL_MAX_AGE;
-use crate::jobs::store::{Backoff, CONTEXT, PAYLOAD, Store, context_from, is_node_error, retrying};
+use crate::jobs::store::{
+    Backoff, CONTEXT, PAYLOAD, Store, context_from, is_node_error, is_out_of_space, or_default, retrying,
+};
 use crate::jobs::worker::attempt::{Slot, stop_requested};
 use crate::jobs::worker::blocking::warn_if_blocking;
 use crate::jobs::worker::reports::Reports;
+use crate::jobs::worker::shortage::Shortage;
 use crate::jobs::{Attempt, Failure, MAX_DATA_BYTES};
+
+/// How long an attempt waits for a slot before it is returned.
+const SLOT_WAIT: Duration = Duration::from_secs(1);
 
 /// A handler that works on encoded payloads and results.
 pub(crate) type Handler =
@@ -47,6 +54,7 @@ pub(crate) struct Executor {
     /// Enforces the concurrency even while a revoked handler is stopping, or blocks its thread.
     pub slots: Arc<Semaphore>,
     pub reports: Reports,
+    pub shortage: Shortage,
 }
 
 enum Outcome {
@@ -77,9 +85,10 @@ impl Outcome {
 impl Executor {
     /// Runs an assignment to its end. `stop` is set when the assignment is deleted. Fails only if the session does.
     pub async fn run(&self, assignment: &Assignment, stop: &watch::Sender<bool>) -> Result<()> {
-        let (store, _permit) = (&self.store, self.slots.clone().acquire_owned().await.ok());
-        let slot = Arc::new(Slot { stop: stop.clone(), _running: stop.subscribe(), _permit });
-        let path = store.assignment(assignment);
+        let permit = timeout(SLOT_WAIT, self.slots.clone().acquire_owned()).await.ok().and_then(Result::ok);
+        let slot =
+            permit.map(|_permit| Arc::new(Slot { stop: stop.clone(), _running: stop.subscribe(), _permit }));
+        let path = self.store.assignment(assignment);
         match self.run_job(assignment, &path, slot).await {
             Ok(true) => return Ok(()),
             Ok(false) => {}
@@ -116,12 +125,20 @@ impl Executor {
     }
 
     /// Returns whether it has reported an outcome.
-    async fn run_job(&self, assignment: &Assignment, path: &str, slot: Arc<Slot>) -> Result<bool> {
+    async fn run_job(&self, assignment: &Assignment, path: &str, slot: Option<Arc<Slot>>) -> Result<bool> {
         let (store, id) = (&self.store, without_nonce(&assignment.node));
         let read = async |path: String| retrying!(store, store.client.get(&path));
         let (reads, ()) = tokio::join!(store.job_with(id, [PAYLOAD, CONTEXT]), store.prefetch_acl());
         let (job, [payload, context]) = reads?;
-        let Some(job) = job.filter(|job| job.record.running() == Some(assignment)) else { return Ok(false) };
+        let Some(mut job) = job.filter(|job| job.record.running() == Some(assignment)) else {
+            return Ok(false);
+        };
+        // The master cannot know of a handler from an earlier registration, and those before 0.1.3 count no stopping one.
+        let Some(slot) = slot else {
+            let failure =
+                Failure::worker_fault("its worker's slots were held by handlers that had not stopped");
+            return self.report(path, &job, &job.record.failed(&failure), Bytes::new()).await;
+        };
         let payload = match (job.kind, payload) {
             (JobKind::Plain, _) => read(store.task(id)).await,
             (_, Ok(Some(payload))) => Ok(payload),
@@ -135,6 +152,8 @@ impl Executor {
                 return self.report(path, &job, &next, Bytes::new()).await;
             }
         };
+        let context_bytes = context.as_ref().ok().and_then(Option::as_ref).map_or(0, |(data, _)| data.len());
+        job.record.bytes = Some((payload.len() + context_bytes) as u64);
         let context = context_from(context)?.unwrap_or_else(|error| {
             tracing::warn!(queue = store.name(), job = id, error, "ignoring an invalid job context");
             Default::default()
@@ -192,11 +211,13 @@ impl Executor {
             Outcome::Revoked => return Ok(false),
         };
         next.duration_ms = Some(to_millis(duration));
+        next.bytes = next.bytes.filter(|_| next.state.is_finished()).map(|input| input + result.len() as u64);
         store.client.gate("jobs: report").await;
         match self.report(path, job, &next, result).await {
-            // For example, the result exceeds a quota or the client's request limit.
+            // For example, the result exceeds the client's request limit.
             Err(error) if !is_conflict(&error) && !error.is_session_fatal() => {
-                let next = job.record.failed(&format!("failed to store the result: {error}").into());
+                let mut next = job.record.failed(&format!("failed to store the result: {error}").into());
+                next.bytes = None;
                 self.report(path, job, &next, Bytes::new()).await
             }
             reported => reported,
@@ -253,11 +274,34 @@ impl Executor {
         }
         let store = &self.store;
         store.refresh_acl(ACL_MAX_AGE).await?;
-        if !self.reports.commit(store, path, job, next, &result).await {
-            Box::pin(store.transition(|| store.notifying(&job.id).delete(path, None), job, next, result))
-                .await?;
+        if self.reports.commit(store, path, job, next, &result).await {
+            return Ok(true);
         }
-        Ok(true)
+        let write = || {
+            Box::pin(store.transition(
+                || store.notifying(&job.id).delete(path, None),
+                job,
+                next,
+                result.clone(),
+            ))
+        };
+        let error = match write().await {
+            Err(error) if is_out_of_space(&error) => error,
+            written => return written.map(|()| true),
+        };
+        // Giving up would run the job again, or charge it for what is no fault of its own.
+        tracing::error!(job = job.id, %error, "the server has no space for the outcome of a job; keeping it until there is");
+        self.shortage.note(store, true).await?;
+        let mut backoff = Backoff::default();
+        let written = loop {
+            backoff.wait().await;
+            match write().await {
+                Err(error) if is_out_of_space(&error) && or_default(store.stat(path).await)?.is_some() => {}
+                Err(error) if is_out_of_space(&error) => break Ok(false),
+                written => break written.map(|()| true),
+            }
+        };
+        self.shortage.note(store, false).await.and(written)
     }
 }
 

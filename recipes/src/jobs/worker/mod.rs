@@ -5,6 +5,7 @@ pub mod blocking;
 pub mod executor;
 mod plain_tasks;
 mod reports;
+mod shortage;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,10 +23,12 @@ use zk_client::{Mode, Result};
 use crate::jobs::error::validate_name;
 use crate::jobs::format::json::to_json;
 use crate::jobs::format::options::{from_millis, to_millis};
-use crate::jobs::format::record::{Assignment, FORMAT, STOPPING, WorkerRecord};
+use crate::jobs::format::version::FORMAT;
+use crate::jobs::format::worker::{Assignment, STOPPING, WorkerCondition, WorkerRecord};
 use crate::jobs::store::arrivals::Arrivals;
 use crate::jobs::store::{ASSIGN, Backoff, Store, WORKERS, is_node_error, is_out_of_space, retrying};
 use crate::jobs::worker::executor::{Codecs, Executor, Handler, lease_expired};
+use crate::jobs::worker::shortage::Shortage;
 use crate::jobs::{Attempt, Failure, JobError, JobOptions, master};
 
 const MAX_CONCURRENCY: usize = 1024;
@@ -232,7 +235,7 @@ impl Runner {
         let registration = Registration { store: store.clone(), path: path.clone() };
         let register = || {
             let multi = store.client.multi().create(&path, self.record(false), Mode::Ephemeral);
-            multi.create(&dir, "", Mode::Persistent).commit()
+            multi.create(&dir, WorkerCondition::default().encode(), Mode::Persistent).commit()
         };
         match retrying!(store, register()) {
             Err(error) if !error.is_node_exists() => return Err(error),
@@ -263,6 +266,7 @@ impl Runner {
             grace: self.grace,
             slots: self.slots.clone(),
             reports: Default::default(),
+            shortage: Shortage::new(store.path(&[ASSIGN, worker])),
         });
         let mut drain_requested = self.draining.clone();
         // The master assigns only to version 0 of the registration. If someone else writes to it, the worker finishes

@@ -9,6 +9,7 @@ use zk_client::{Error, EventKind, Mode, Result};
 
 use crate::internal::retry::is_conflict;
 use crate::jobs::JobOptions;
+use crate::jobs::format::catalog::LISTING_MAX;
 use crate::jobs::format::json::to_json;
 use crate::jobs::format::record::{Job, Record, TaskZxid};
 use crate::jobs::store::acl::ACL_MAX_AGE;
@@ -38,8 +39,12 @@ async fn follow_tasks(store: &Store, options: JobOptions) -> Result<()> {
             store.ensure(&[TASKS, INBOX, PLAIN_TASKS]).await?;
         }
         if std::mem::take(&mut missed_events) {
-            changed.extend(store.list(&[TASKS]).await?);
-            changed.extend(store.list(&[PLAIN_TASKS]).await?);
+            // Only a listing shows a task at once. A queue that is too large for one has it in its catalog.
+            let directory = store.directory_above(LISTING_MAX).await?;
+            if directory.pages.is_empty() {
+                changed.extend(store.list(&[PLAIN_TASKS]).await?);
+            }
+            changed.extend(directory.unfinished.into_keys());
         }
         let ids: Vec<String> = std::mem::take(&mut changed).into_iter().collect();
         let mut tasks: Vec<_> = store.jobs(&ids).await?.into_iter().zip(ids).collect();

@@ -7,8 +7,9 @@ use tokio::sync::oneshot;
 use zk_client::Mode;
 
 use crate::jobs::JobState;
+use crate::jobs::format::inbox::BATCHED;
 use crate::jobs::format::json::to_json;
-use crate::jobs::format::record::{BATCHED, Job, Record, nonce};
+use crate::jobs::format::record::{Job, Record, nonce};
 use crate::jobs::store::{INBOX, Store, retrying};
 
 const MAX_BATCH: usize = 50;

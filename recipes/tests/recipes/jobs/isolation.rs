@@ -142,7 +142,11 @@ async fn a_stopping_handler_keeps_its_slot_and_records_no_result() {
     let (attempt, reply) = worker.next().await;
     queue.cancel("cancelled").await.unwrap();
     soon(attempt.stop_requested()).await;
-    eventually(async || queue.status("slow").await.unwrap().state == JobState::Running).await;
+    // The master has had its chance to assign "slow" once it has deleted this job.
+    queue.submit_with("marker", &0, options().retention(Duration::ZERO)).await.unwrap();
+    queue.cancel("marker").await.unwrap();
+    eventually(async || queue.status("marker").await.is_err()).await;
+    assert_eq!(queue.status("slow").await.unwrap().state, JobState::Pending);
     assert!(worker.attempts.is_empty());
     reply.send(Ok(1)).unwrap();
 

@@ -362,10 +362,14 @@ async fn rules_from_other_programs_run_only_if_they_are_valid_and_guarded() {
     let guarded = |rules: &str| format!(r#"{{"rules":{rules},"task_zxid":"needs version 0.1.2"}}"#);
     let records = [
         (guarded(r#"{"key":"k","after":["first"]}"#), ""),
-        (r#"{"rules":{"key":"k"}}"#.to_owned(), "needs \"task_zxid\""),
+        (r#"{"rules":{"key":"k"}}"#.to_owned(), "needs \"min_format\": 4"),
+        (
+            r#"{"min_format":6,"rules":["of a later release"]}"#.to_owned(),
+            "needs job format 6, and this release knows only 5",
+        ),
         (guarded(r#"{"kee":"k"}"#), "unknown field `kee`"),
         (guarded(r#"{"after_shards":4000000000}"#), "expected 1 to 1000"),
-        (guarded(r#"{"after":["4"]}"#), "dependency \"4\""),
+        (guarded(r#"{"after":["5"]}"#), "dependency \"5\""),
     ];
     for (id, (record, _)) in records.iter().enumerate() {
         let multi = zk.multi().create(&format!("{root}/tasks/{id}"), record.clone(), Mode::Persistent);

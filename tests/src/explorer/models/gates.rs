@@ -49,7 +49,9 @@ impl Recipe {
             Recipe::Transactions => &["stm.commit"],
             Recipe::Migrations => &["migrations.apply", "semaphore.locked", "semaphore.granted"],
             Recipe::Discovery | Recipe::Dubbo | Recipe::Naming | Recipe::Heartbeat => NODE,
-            Recipe::Jobs => &["jobs: submit", "jobs: assign", "jobs: report"],
+            Recipe::Jobs | Recipe::JobOperations => {
+                &["jobs: submit", "jobs: assign", "jobs: report", "jobs: expire"]
+            }
             Recipe::Bus => &["bus.listed", "bus.published", "marker.send"],
             Recipe::Scheduler => &["scheduler.tick", "marker.send", "line: joined"],
             Recipe::Progress => &["node.create", "node.created", "node.write", "marker.send", "cache.read"],

@@ -25,6 +25,7 @@ use zk_recipes::jobs::{
 };
 use zk_server::tree::Tree;
 
+use super::job_structure::{check_catalog, check_slots};
 use super::{Actor, ActorFuture, Env, Model, Plan, check_no_descendants, check_no_ephemerals, descendants};
 
 const ROOT: &str = "/jobs";
@@ -65,7 +66,7 @@ pub(super) struct JobsModel {
     attempts: Attempts,
     /// Jobs whose submission was acknowledged.
     accepted: RefCell<BTreeSet<String>>,
-    /// Jobs that need not succeed: a client tried to cancel them, or they may have lost a dependency.
+    /// Jobs that need not succeed: a client tried to cancel them or a dependency.
     cancelled: RefCell<BTreeSet<String>>,
     /// Jobs that a client may have retried, and that later jobs of their key may therefore have overtaken.
     retried: RefCell<BTreeSet<String>>,
@@ -80,21 +81,6 @@ pub(super) struct JobsModel {
     assignable: RefCell<BTreeMap<String, i64>>,
     /// The servers' last zxid at the previous check.
     checked_zxid: Cell<Option<zk_proto::Zxid>>,
-}
-
-/// Spans the submission of a dependent job. The master can delete a dependency that finished before its end.
-struct ExpiryRisk<'a> {
-    model: &'a JobsModel,
-    previous: &'a str,
-    ids: &'a [String],
-}
-
-impl Drop for ExpiryRisk<'_> {
-    fn drop(&mut self) {
-        if self.model.has_succeeded(self.previous) {
-            self.model.cancelled.borrow_mut().extend(self.ids.iter().cloned());
-        }
-    }
 }
 
 fn options() -> JobOptions {
@@ -218,7 +204,6 @@ impl JobsModel {
                     if shape == Shape::FanOut { job.shards(earlier).final_job(&behaviour) } else { job };
                 Box::pin(job.submit())
             };
-            let _risk = previous.map(|previous| ExpiryRisk { model: self, previous, ids: &ids[index..] });
             actor.maybe_cancel(submit()).await.transpose()?;
             submit().await?;
             let submitted = if shape == Shape::FanOut { &ids[..] } else { &ids[index..=index] };
@@ -492,6 +477,8 @@ impl Model for JobsModel {
                 return Err(format!("{id} is assigned twice: {assignments:?}"));
             }
         }
+        check_slots(env, ROOT)?;
+        check_catalog(env, ROOT)?;
         let checked_zxid = checked_zxid.map_or(0, |zxid| zxid.0);
         self.check_settings(env, &assignments, checked_zxid)?;
         let mut tasks = env.children(TASKS).unwrap_or_default();

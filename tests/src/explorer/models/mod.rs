@@ -21,6 +21,8 @@ mod group;
 mod heartbeat;
 mod holder;
 mod ids;
+mod job_operations;
+mod job_structure;
 mod jobs;
 mod latch;
 mod lease;
@@ -254,6 +256,8 @@ recipes! {
     Discovery "discovery" discovery::DiscoveryModel,
     /// `jobs::JobQueue`.
     Jobs "jobs" jobs::JobsModel,
+    /// `jobs::JobQueue` under an operator's actions.
+    JobOperations "job-operations" job_operations::JobOperationsModel,
     /// `dubbo::Registry`.
     Dubbo "dubbo" dubbo::DubboModel,
     /// `naming::Resolver`.

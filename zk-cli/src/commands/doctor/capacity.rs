@@ -1,15 +1,22 @@
 //! The check that warns before a member reaches a limit on memory or disk space.
 
 use indicatif::HumanBytes;
+use zk_recipes::jobs::{JobQueue, Waiting};
 
 use super::ensemble::replies;
 use super::report::{Check, Report};
 use super::survey::{Member, Metrics, Survey};
+use crate::commands::inspect::jobs::while_connected;
 
 const CHECK: Check = Check::Capacity;
 
 /// The share of a memory limit from which it is reported.
 const MEMORY_WARNING_PERCENT: u64 = 80;
+
+/// The share of the tree's limit that the finished jobs of a queue may take unreported, unless they are limited to less than all
+/// of it. Where the tree has no limit, [`ASSUMED_TREE_BYTES`] stands for it.
+const JOBS_WARNING_PERCENT: u64 = 25;
+const ASSUMED_TREE_BYTES: u64 = 1 << 30;
 
 /// The key of each memory limit in `mntr`, what it limits, its setting, and how to find the cause.
 const MEMORY_LIMITS: [(&str, &str, &str, &str); 3] = [
@@ -36,6 +43,45 @@ pub fn check(survey: &Survey, min_free_percent: u8, report: &mut Report) {
         disks(member, metrics, min_free_percent, report);
     }
     report.otherwise_ok(CHECK, "no zk-server member is near a limit on memory or disk space");
+}
+
+pub async fn check_job_queues(survey: &Survey, roots: &[String], report: &mut Report) {
+    let (Ok(zk), true) = (&survey.session, report.wants(CHECK)) else { return };
+    let metrics = survey.members.iter().filter_map(|member| member.metrics.as_ref().ok());
+    let tree_limits = metrics.filter_map(|metrics| metrics.get("tree_budget_limit_bytes").copied());
+    let tree_bytes = tree_limits.filter(|limit| *limit > 0).min().unwrap_or(ASSUMED_TREE_BYTES);
+    for root in roots {
+        let queue = JobQueue::raw(zk, root);
+        let read = Box::pin(async { tokio::try_join!(queue.settings(), queue.stats()) });
+        let (settings, stats) = match while_connected(zk, read).await {
+            Ok(read) => read,
+            Err(error) => {
+                report.not_checked(
+                    CHECK,
+                    format!("cannot read the job queue {root}: {error}"),
+                    "pass its credentials with --auth",
+                );
+                continue;
+            }
+        };
+        let (jobs, bytes, limit) =
+            (stats.succeeded + stats.failed + stats.cancelled, stats.retained_bytes, settings.retention);
+        let by_count = limit.jobs.map(|limit| limit.saturating_mul(bytes / jobs.max(1)));
+        let is_limited = by_count
+            .into_iter()
+            .chain(limit.bytes)
+            .any(|limit| limit < tree_bytes / 100 * MEMORY_WARNING_PERCENT);
+        let step = "retain fewer with `zk job limit --retained-bytes SIZE --queue PATH`";
+        if stats.out_of_space {
+            report.warning(CHECK, format!("the job queue {root} is stalled: {}", Waiting::OutOfSpace), step);
+        } else if !is_limited && bytes >= tree_bytes / 100 * JOBS_WARNING_PERCENT {
+            let message = format!(
+                "the job queue {root} retains {jobs} finished jobs in {}, and can fill the tree",
+                HumanBytes(bytes)
+            );
+            report.warning(CHECK, message, step);
+        }
+    }
 }
 
 fn memory(member: &Member, metrics: &Metrics, report: &mut Report) {

@@ -87,7 +87,6 @@ pub fn run(args: &DoctorArgs) -> Result<ExitCode> {
     block_on(async {
         let survey = Box::pin(survey(args, local.as_ref())).await?;
         ensemble::check(&survey, &mut report);
-        capacity::check(&survey, args.min_free, &mut report);
         let mut tree = None;
         if let Some(local) = &local {
             local.compare_with_running(&survey, &mut report);
@@ -99,6 +98,8 @@ pub fn run(args: &DoctorArgs) -> Result<ExitCode> {
             None => TreeSummary::scan(&survey.session, args.max_nodes, &mut report).await,
         };
         tree.check(&mut report);
+        Box::pin(capacity::check_job_queues(&survey, &tree.job_queues, &mut report)).await;
+        capacity::check(&survey, args.min_free, &mut report);
         let printed = print(args, &survey, &report);
         if let Ok(zk) = survey.session {
             let _ = zk.close().await;

@@ -62,6 +62,8 @@ pub struct TreeSummary {
     sequences: Ranking,
     listings: Ranking,
     pub data_sizes: Ranking,
+    /// The roots of the job queues that have a catalog.
+    pub job_queues: Vec<String>,
     /// Known only from files.
     pub has_ttl_nodes: bool,
     pub has_quotas: bool,
@@ -76,6 +78,9 @@ impl TreeSummary {
             let listing = listing_bytes(tree.children(node).map(|child| tree.name(child)));
             let data = tree.data(node).map_or(0, <[u8]>::len) as u64;
             summary.add(stat.cversion as u32, listing, data, || tree.path(node));
+            if tree.name(node) == "finished" {
+                summary.note_job_queue(&tree.path(node));
+            }
             summary.has_ttl_nodes |= matches!(classify(stat.ephemeral_owner), Owner::Ttl(_));
             pending.extend(tree.children(node));
         }
@@ -114,6 +119,7 @@ impl TreeSummary {
             match node.stat {
                 Ok(stat) => {
                     let data = stat.data_length as u64;
+                    self.note_job_queue(&node.path);
                     self.add(stat.next_sequence().unsigned_abs(), node.listing_bytes, data, || {
                         node.path.clone()
                     });
@@ -127,6 +133,11 @@ impl TreeSummary {
             gaps.push((message, format!("pass the super user's credentials with --auth, or {READ_FILES}")));
         }
         Ok(())
+    }
+
+    fn note_job_queue(&mut self, path: &str) {
+        let root = path.strip_suffix("/master-ext/finished");
+        self.job_queues.extend(root.map(|root| if root.is_empty() { "/" } else { root }.to_owned()));
     }
 
     fn add(&mut self, sequence: u32, listing_bytes: u64, data_bytes: u64, path: impl Fn() -> String) {

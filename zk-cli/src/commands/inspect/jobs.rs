@@ -1,15 +1,18 @@
-//! An index of all jobs of a queue, which rereads only the jobs that have changed, and the queue's view.
+//! An index of the jobs of a queue, which rereads only the jobs that have changed, and the queue's view.
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use jiff::Timestamp;
 use serde::Serialize;
 use zk_client::Client;
 use zk_proto::path::join;
-use zk_recipes::jobs::{JobError, JobQueue, JobState, JobStatus, QueueSettings, ScheduleStatus, WorkerInfo};
+use zk_recipes::jobs::{
+    JobError, JobQueue, JobState, JobStatus, QueueSettings, ScheduleStatus, Waiting, WorkerInfo,
+};
 
 use super::job_text;
 use super::view::{Entry, Kind, View, count, preview};
@@ -17,6 +20,11 @@ use crate::error::{Error, Exit, Result};
 
 /// Jobs per step of a refresh.
 const STEP: usize = 1000;
+/// Of a larger queue, the index holds this many of the most recently finished jobs, and as many failed ones. It only counts
+/// the others.
+const MAX_FINISHED: usize = 100_000;
+/// How often they are counted.
+const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 /// The states in the order of their urgency. `delayed` jobs are pending, but not due yet.
 pub const STATES: [&str; 6] = ["failed", "running", "pending", "delayed", "succeeded", "cancelled"];
 
@@ -27,6 +35,8 @@ pub struct Overview {
     workers: Vec<WorkerInfo>,
     schedules: Vec<ScheduleStatus>,
     settings: QueueSettings,
+    #[serde(skip)]
+    is_out_of_space: bool,
     /// Why some of the above could not be read.
     #[serde(skip)]
     problems: Vec<String>,
@@ -57,6 +67,9 @@ pub struct JobIndex {
     path: String,
     jobs: RefCell<Jobs>,
     pub overview: RefCell<Overview>,
+    /// The finished jobs that are not in the index, by state, and when they were counted.
+    pub unlisted: RefCell<BTreeMap<&'static str, usize>>,
+    counted: Cell<Option<Instant>>,
     /// Changes that have been reported but not read yet.
     stale_jobs: RefCell<BTreeSet<String>>,
     stale_list: Cell<bool>,
@@ -77,6 +90,8 @@ impl JobIndex {
             path: path.to_owned(),
             jobs: RefCell::default(),
             overview: RefCell::default(),
+            unlisted: RefCell::default(),
+            counted: Cell::new(None),
             stale_jobs: RefCell::default(),
             stale_list: Cell::new(true),
             stale_overview: Cell::new(true),
@@ -92,6 +107,7 @@ impl JobIndex {
         self.changes.set(self.changes.get() + u64::from(!relative.starts_with("master-ext")));
         let mut names = relative.split('/');
         let id = match (names.next().unwrap_or(""), names.next(), names.next()) {
+            ("master-ext", Some("state"), _) => return self.stale_overview.set(true),
             ("inbox" | "master-ext", ..) => return,
             ("tasks" | "plain-tasks", Some(id), _) => id,
             ("assign", _, Some(node)) => {
@@ -113,6 +129,11 @@ impl JobIndex {
         self.refreshing.try_lock().is_err()
     }
 
+    /// Whether a job that the index lacks does not exist.
+    pub fn is_whole(&self) -> bool {
+        self.complete.get() && !self.is_refreshing() && self.unlisted.borrow().is_empty()
+    }
+
     /// Reads what has changed. Not cancel safe.
     pub async fn refresh(&self) -> Result<()> {
         let _exclusive = self.refreshing.lock().await;
@@ -123,8 +144,13 @@ impl JobIndex {
     async fn read_changes(&self) -> Result<(), JobError> {
         let queue = JobQueue::raw(&self.zk, &self.path);
         if self.stale_overview.replace(false) {
-            let (master, workers, schedules, settings) =
-                tokio::join!(queue.master(), queue.workers(), queue.schedules(), queue.settings());
+            let (master, workers, schedules, settings, is_out_of_space) = tokio::join!(
+                queue.master(),
+                queue.workers(),
+                queue.schedules(),
+                queue.settings(),
+                queue.is_out_of_space()
+            );
             let errors = [
                 master.as_ref().err(),
                 workers.as_ref().err(),
@@ -137,11 +163,12 @@ impl JobIndex {
                 workers: workers.unwrap_or_default(),
                 schedules: schedules.unwrap_or_default(),
                 settings: settings.unwrap_or_default(),
+                is_out_of_space: is_out_of_space.unwrap_or_default(),
             });
         }
         let mut ids = BTreeSet::new();
         if self.stale_list.replace(false) {
-            ids.extend(self.zk.children(&join(&self.path, "tasks")).await?.0);
+            ids.extend(queue.list_ids(MAX_FINISHED).await?);
             ids.extend(self.jobs.borrow().updated_ms.keys().cloned());
         }
         ids.append(&mut self.stale_jobs.take());
@@ -150,6 +177,7 @@ impl JobIndex {
         loop {
             let step: Vec<_> = self.unread.borrow().iter().rev().take(STEP).cloned().collect();
             if step.is_empty() {
+                self.count_unlisted(&queue).await?;
                 self.complete.set(true);
                 return Ok(());
             }
@@ -160,6 +188,37 @@ impl JobIndex {
             let left = unread.len() - step.len();
             unread.truncate(left);
         }
+    }
+
+    /// Drops the jobs that no longer belong in a large index, and counts all that it lacks.
+    async fn count_unlisted(&self, queue: &JobQueue<Bytes, Bytes>) -> Result<(), JobError> {
+        let is_partial =
+            self.jobs.borrow().ordered.len() >= MAX_FINISHED || !self.unlisted.borrow().is_empty();
+        if !is_partial || self.counted.get().is_some_and(|time| time.elapsed() < COUNT_INTERVAL) {
+            return Ok(());
+        }
+        let stats = queue.stats().await?;
+        let (mut jobs, mut listed) = (self.jobs.borrow_mut(), BTreeMap::<JobState, usize>::new());
+        let finished = jobs.ordered.values().filter(|job| job.state.is_finished());
+        let outdated = finished.filter(|job| {
+            let count = listed.entry(job.state).or_default();
+            // The margin covers the pages that a listing reads beyond its limit.
+            let is_kept = *count < MAX_FINISHED + MAX_FINISHED / 10;
+            *count += usize::from(is_kept);
+            !is_kept
+        });
+        outdated.map(|job| job.id.clone()).collect::<Vec<_>>().iter().for_each(|id| jobs.remove(id));
+        let totals = [
+            ("succeeded", JobState::Succeeded, stats.succeeded),
+            ("failed", JobState::Failed, stats.failed),
+            ("cancelled", JobState::Cancelled, stats.cancelled),
+        ];
+        let unlisted = totals.map(|(name, state, total)| {
+            (name, (total as usize).saturating_sub(listed.get(&state).copied().unwrap_or(0)))
+        });
+        self.unlisted.replace(unlisted.into_iter().filter(|(_, count)| *count > 0).collect());
+        self.counted.set(Some(Instant::now()));
+        Ok(())
     }
 
     pub fn status(&self, id: &str) -> Option<JobStatus> {
@@ -215,6 +274,9 @@ impl JobIndex {
                 }
             }
         });
+        for (state, (total, _)) in STATES.iter().zip(&mut states) {
+            *total += self.unlisted.borrow().get(state).unwrap_or(&0);
+        }
         for (state, (total, entries)) in STATES.into_iter().zip(states).filter(|(_, (total, _))| *total > 0) {
             summary.push(format!("{total} {state}"));
             view.omitted += if is_listed(state) { total - entries.len() } else { 0 };
@@ -226,6 +288,9 @@ impl JobIndex {
         let (has_work, has_worker) = (has("pending") || has("running") || has("delayed"), has("worker"));
         if overview.settings.paused {
             view.warn("the queue is paused");
+        }
+        if overview.is_out_of_space {
+            view.warn(Waiting::OutOfSpace.to_string());
         }
         if has_work && overview.master.is_none() {
             view.warn("there is no master to assign jobs");
@@ -266,14 +331,6 @@ pub fn state_of(job: &JobStatus, now_ms: i64) -> &'static str {
         JobState::Cancelled => "cancelled",
         _ => "failed",
     }
-}
-
-/// Those of `ids` that are failed or cancelled. Retrying one of them may requeue others, as its dependencies, before
-/// their own turn.
-pub async fn retriable(queue: &JobQueue<Bytes, Bytes>, ids: &[String]) -> Result<BTreeSet<String>, JobError> {
-    let jobs = if ids.len() > 1 { queue.list_by_id(ids).await? } else { Vec::new() };
-    let jobs = jobs.into_iter().filter(|job| matches!(job.state, JobState::Failed | JobState::Cancelled));
-    Ok(jobs.map(|job| job.id).collect())
 }
 
 /// Runs a job operation, which on its own would retry for as long as the client is disconnected.

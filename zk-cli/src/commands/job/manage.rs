@@ -1,21 +1,13 @@
-//! The `zk job` commands that change existing jobs or the queue's settings.
-
-use std::collections::HashMap;
+//! The `zk job` commands that change existing jobs.
 
 use clap::Args;
-use futures::StreamExt;
-use serde_json::json;
-use zk_recipes::jobs::{JobError, JobState, JobStatus, QueueSettings, RateLimit};
+use zk_recipes::jobs::{JobError, JobState, JobStatus};
 
 use super::fan_out::{self, FanOutArgs};
-use super::report::{StateFilter, describe_limits, parse_state};
-use super::{Queue, QueueArgs, job_error, warn_of_outdated_workers};
-use crate::commands::inspect::jobs::retriable;
-use crate::connect::parse_timeout;
+use super::report::{StateFilter, parse_state};
+use super::{Queue, QueueArgs, job_error};
 use crate::error::{Context, Error, Result};
-use crate::output::{note, print_json, print_line};
-
-const CHANGES_IN_FLIGHT: usize = 128;
+use crate::output::note;
 
 #[derive(Args)]
 #[command(group = clap::ArgGroup::new("jobs").required(true).args(["ids", "all", "all_pending"]))]
@@ -74,46 +66,6 @@ pub struct DeleteArgs {
     queue: QueueArgs,
 }
 
-#[derive(Args)]
-pub struct LimitArgs {
-    /// Maximum number of jobs that run at once, or `none`.
-    #[arg(long, value_name = "N", value_parser = parse_concurrency)]
-    concurrency: Option<Limit<usize>>,
-    /// Maximum number of attempts in any period, such as `100/1m`, or `none`.
-    #[arg(long, value_name = "N/TIME", value_parser = parse_rate)]
-    rate: Option<Limit<RateLimit>>,
-    #[command(flatten)]
-    queue: QueueArgs,
-}
-
-/// A limit, or its removal.
-#[derive(Clone, Copy)]
-struct Limit<T>(Option<T>);
-
-fn parse_count(text: &str) -> Result<u32, String> {
-    let count = text.trim().parse().ok().filter(|count| *count > 0);
-    count.ok_or_else(|| {
-        "expected a number from 1; use `none` for no limit, and `zk job pause` to run nothing".into()
-    })
-}
-
-fn parse_concurrency(text: &str) -> Result<Limit<usize>, String> {
-    Ok(Limit(if text == "none" { None } else { Some(parse_count(text)? as usize) }))
-}
-
-fn parse_rate(text: &str) -> Result<Limit<RateLimit>, String> {
-    if text == "none" {
-        return Ok(Limit(None));
-    }
-    let (jobs, period) = text.split_once('/').ok_or("expected a number and a period, such as 100/1m")?;
-    let period =
-        parse_timeout(period).or_else(|error| parse_timeout(&format!("1{period}")).or(Err(error)))?;
-    if period.as_millis() == 0 {
-        return Err("the period must be at least 1ms".into());
-    }
-    Ok(Limit(Some(RateLimit::new(parse_count(jobs)?, period))))
-}
-
 pub fn cancel(args: &CancelArgs) -> Result<()> {
     if args.ids.is_empty() {
         return args.queue.run_on_existing(async |queue| {
@@ -126,17 +78,13 @@ pub fn cancel(args: &CancelArgs) -> Result<()> {
         });
     }
     args.queue.run_on_existing(async |queue| {
-        let mut ids =
+        let ids =
             select(&queue, &args.ids, &args.fan_out, "unfinished", |state| !state.is_finished()).await?;
-        let cancel = async |id: &str| match queue.cancel(id).await {
+        report(&args.queue, &ids, queue.cancel_many(&ids).await, async |id, result| match result {
             Ok(false) if !args.fan_out.shards => Err(format!("job {id:?} has already finished").into()),
             result => explained(&queue, id, result).await,
-        };
-        if args.fan_out.shards {
-            // The newest go first, so that a cancellation neither releases nor fails a job that waits for it.
-            ids.reverse();
-        }
-        for_each_job(&args.queue, &ids, cancel).await
+        })
+        .await
     })
 }
 
@@ -148,10 +96,7 @@ pub fn retry(args: &RetryArgs) -> Result<()> {
             let is_wanted = |state| matches!(state, JobState::Failed | JobState::Cancelled);
             select(&queue, &args.ids, &args.fan_out, "failed or cancelled", is_wanted).await?
         };
-        let retriable = retriable(&queue, &ids).await.map_err(job_error)?;
-        let results = retry_all(&queue, &ids).await.map_err(job_error)?;
-        for_each_job(&args.queue, &ids, async |id| match results[id].clone() {
-            Ok(false) if retriable.contains(id) => Ok(true),
+        report(&args.queue, &ids, queue.retry_many(&ids).await, async |id, result| match result {
             Ok(false) | Err(JobError::NotFound(_)) if args.all_failed => Ok(false),
             Ok(false) => Err(format!("job {id:?} is neither failed nor cancelled").into()),
             Err(error @ (JobError::Dependency { .. } | JobError::ScheduleBusy { .. })) => {
@@ -163,29 +108,11 @@ pub fn retry(args: &RetryArgs) -> Result<()> {
     })
 }
 
-/// Retries jobs together. Those that a dependency held back get a second try, in submission order.
-async fn retry_all(
-    queue: &Queue,
-    ids: &[String],
-) -> Result<HashMap<String, Result<bool, JobError>>, JobError> {
-    let retries = futures::stream::iter(ids).map(async |id| (id.clone(), queue.retry(id).await));
-    let mut results: HashMap<_, _> = retries.buffered(CHANGES_IN_FLIGHT).collect().await;
-    if results.values().any(Result::is_ok) {
-        let is_held = |id: &&String| matches!(results[*id], Err(JobError::Dependency { .. }));
-        let held: Vec<_> = ids.iter().filter(is_held).cloned().collect();
-        for job in queue.list_by_id(&held).await? {
-            let result = queue.retry(&job.id).await;
-            results.insert(job.id, result);
-        }
-    }
-    Ok(results)
-}
-
 pub fn start(args: &StartArgs) -> Result<()> {
     args.queue.run_on_existing(async |queue| {
         let ids =
             select(&queue, &args.ids, &args.fan_out, "pending", |state| state == JobState::Pending).await?;
-        for_each_job(&args.queue, &ids, async |id| match queue.start_now(id).await {
+        report(&args.queue, &ids, queue.start_many(&ids).await, async |id, result| match result {
             Ok(false) if !args.fan_out.shards => Err(format!("job {id:?} is not pending").into()),
             result => explained(&queue, id, result).await,
         })
@@ -195,17 +122,15 @@ pub fn start(args: &StartArgs) -> Result<()> {
 
 pub fn delete(args: &DeleteArgs) -> Result<()> {
     args.queue.run_on_existing(async |queue| {
-        let Some(state) = args.state else {
-            let ids =
-                if args.fan_out.shards { deletable(&queue, &args.ids).await? } else { args.ids.clone() };
-            let delete = async |id: &str| explained(&queue, id, queue.delete(id).await.map(|()| true)).await;
-            return for_each_job(&args.queue, &ids, delete).await;
+        let ids = match args.state {
+            Some(state) => ids_in(&args.queue, &queue, state).await?,
+            None if args.fan_out.shards => deletable(&queue, &args.ids).await?,
+            None => args.ids.clone(),
         };
-        for_each_job(&args.queue, &ids_in(&args.queue, &queue, state).await?, async |id| {
-            match queue.delete_if(id, state.stored()).await {
-                Err(JobError::NotFound(_)) => Ok(false),
-                result => result.map_err(job_error),
-            }
+        let results = queue.delete_many(&ids, args.state.map(StateFilter::stored)).await;
+        report(&args.queue, &ids, results, async |id, result| match result {
+            Err(JobError::NotFound(_)) if args.state.is_some() => Ok(false),
+            result => explained(&queue, id, result).await,
         })
         .await
     })
@@ -257,27 +182,26 @@ async fn deletable(queue: &Queue, ids: &[String]) -> Result<Vec<String>> {
 
 /// The IDs of the jobs in a state, for a bulk change. Prints a note if there are none.
 async fn ids_in(args: &QueueArgs, queue: &Queue, state: StateFilter) -> Result<Vec<String>> {
-    let jobs = queue.list().await.map_err(job_error)?;
     let is_spared = |job: &JobStatus| matches!(state, StateFilter::Delayed) && job.error.is_some();
-    let ids: Vec<_> =
-        jobs.into_iter().filter(|job| state.matches(job) && !is_spared(job)).map(|job| job.id).collect();
+    let jobs =
+        queue.list_newest(usize::MAX, Some(state.stored()), |job| state.matches(job) && !is_spared(job));
+    let ids: Vec<_> = jobs.await.map_err(job_error)?.into_iter().map(|job| job.id).collect();
     if ids.is_empty() {
         note(&format!("zk: there is no {state} job in {}", args.root));
     }
     Ok(ids)
 }
 
-/// Applies `change` to every job, and prints the IDs of those that it changed. One error does not stop the rest.
-async fn for_each_job(
+/// Prints the IDs of the jobs that were changed, and the errors of the others. `judge` interprets each result.
+async fn report(
     args: &QueueArgs,
     ids: &[String],
-    change: impl AsyncFn(&str) -> Result<bool>,
+    results: Result<Vec<Result<bool, JobError>>, JobError>,
+    judge: impl AsyncFn(&str, Result<bool, JobError>) -> Result<bool>,
 ) -> Result<()> {
-    let mut results =
-        futures::stream::iter(ids).map(async |id| (change(id).await, id)).buffered(CHANGES_IN_FLIGHT);
     let mut errors = Vec::new();
-    while let Some((result, id)) = results.next().await {
-        match result {
+    for (id, result) in ids.iter().zip(results.map_err(job_error)?) {
+        match judge(id, result).await {
             Ok(true) => args.print_id(id)?,
             Ok(false) => {}
             Err(error) if ids.len() == 1 => return Err(error),
@@ -293,33 +217,4 @@ async fn for_each_job(
             Err(Error::new(*exit, format!("{} of {} jobs were not changed", errors.len(), ids.len())))
         }
     }
-}
-
-pub fn set_paused(args: &QueueArgs, paused: bool) -> Result<()> {
-    args.run_on_existing(async |queue| {
-        if paused { queue.pause().await } else { queue.resume().await }.map_err(job_error)?;
-        if paused {
-            warn_of_outdated_workers(&queue, "the pause").await;
-        }
-        print_settings(args, queue.settings().await.map_err(job_error)?)
-    })
-}
-
-pub fn limit(args: &LimitArgs) -> Result<()> {
-    // Setting a limit creates the queue, so that the limit can apply from the first job.
-    args.queue.run_noting_missing(async |queue| {
-        if let Some(Limit(jobs)) = args.concurrency {
-            queue.limit_concurrency(jobs).await.map_err(job_error)?;
-        }
-        if let Some(Limit(rate)) = args.rate {
-            queue.limit_rate(rate).await.map_err(job_error)?;
-        }
-        warn_of_outdated_workers(&queue, "the limits").await;
-        print_settings(&args.queue, queue.settings().await.map_err(job_error)?)
-    })
-}
-
-fn print_settings(args: &QueueArgs, settings: QueueSettings) -> Result<()> {
-    let text = format!("{}: {}", crate::output::escape(&args.root), describe_limits(settings));
-    Ok(if args.common.json { print_json(&json!(settings)) } else { print_line(&text) }?)
 }

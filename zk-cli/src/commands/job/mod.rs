@@ -1,10 +1,13 @@
 //! `zk job`: submit, run and manage the jobs of a `zk_recipes::jobs` queue.
 
 mod fan_out;
+mod log;
 mod manage;
+mod master;
 mod options;
 mod report;
 mod schedule;
+mod settings;
 mod status;
 mod submit;
 mod work;
@@ -16,12 +19,13 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use zk_client::Client;
-use zk_recipes::jobs::{JobError, JobQueue};
+use zk_recipes::jobs::{JobError, JobQueue, Waiting};
 
 use crate::connect::Common;
 use crate::error::{Error, Exit, Result};
 use crate::nodes::acl::{AclList, parse_list};
 use crate::output::{escape, note, print_json, print_line};
+use crate::platform::host_name;
 
 type Queue = JobQueue<Bytes, Bytes>;
 
@@ -41,6 +45,8 @@ pub enum JobCommand {
     ///
     /// The first SIGINT or SIGTERM drains the worker; the second stops its commands, and the third kills them.
     Work(work::WorkArgs),
+    /// Run a master without a worker, for example for workers in other languages. Several stand by for each other.
+    Master(master::MasterArgs),
     /// Wait for a job and print its result.
     Wait(submit::WaitArgs),
     /// List jobs in submission order.
@@ -69,7 +75,7 @@ pub enum JobCommand {
     /// Resume a paused queue.
     Resume(QueueArgs),
     /// Set or show the limits that apply across all workers.
-    Limit(manage::LimitArgs),
+    Limit(settings::LimitArgs),
     /// Manage recurring jobs.
     #[command(subcommand)]
     Schedule(schedule::ScheduleCommand),
@@ -131,6 +137,7 @@ impl QueueArgs {
 pub fn run(command: JobCommand) -> Result<ExitCode> {
     match command {
         JobCommand::Work(args) => return work::run(&args),
+        JobCommand::Master(args) => master::run(&args),
         JobCommand::Submit(args) => submit::run(&args),
         JobCommand::Wait(args) => submit::wait(&args),
         JobCommand::List(args) => report::list(&args),
@@ -141,12 +148,28 @@ pub fn run(command: JobCommand) -> Result<ExitCode> {
         JobCommand::Retry(args) => manage::retry(&args),
         JobCommand::Start(args) => manage::start(&args),
         JobCommand::Delete(args) => manage::delete(&args),
-        JobCommand::Pause(args) => manage::set_paused(&args, true),
-        JobCommand::Resume(args) => manage::set_paused(&args, false),
-        JobCommand::Limit(args) => manage::limit(&args),
+        JobCommand::Pause(args) => settings::set_paused(&args, true),
+        JobCommand::Resume(args) => settings::set_paused(&args, false),
+        JobCommand::Limit(args) => settings::limit(&args),
         JobCommand::Schedule(command) => schedule::run(&command),
     }?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Explains why jobs that have finished may still be listed as running.
+async fn warn_of_waiting_results(queue: &Queue) {
+    for worker in queue.workers().await.unwrap_or_default().iter().filter(|worker| worker.out_of_space) {
+        note(&format!(
+            "zk: worker {} has finished jobs that are shown as running: {}",
+            worker.name,
+            Waiting::OutOfSpace
+        ));
+    }
+}
+
+/// The default name of a worker or master.
+fn process_name() -> String {
+    format!("{}:{}", host_name(), std::process::id())
 }
 
 /// Warns if a worker of an earlier release could become master and ignore `feature`.

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use indicatif::HumanBytes;
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::json;
-use zk_recipes::jobs::{JobState, JobStatus, QueueSettings};
+use zk_recipes::jobs::{JobState, JobStatus, QueueSettings, RetentionLimit, Waiting};
 
-use super::{QueueArgs, job_error};
+use super::{QueueArgs, job_error, warn_of_waiting_results};
 use crate::commands::inspect::job_text;
 use crate::commands::inspect::view::Filter;
 use crate::error::Result;
@@ -87,14 +88,25 @@ pub fn parse_state(names: &'static [&'static str]) -> impl TypedValueParser<Valu
 
 pub fn list(args: &ListArgs) -> Result<()> {
     args.queue.run_noting_missing(async |queue| {
-        let mut jobs = queue.list().await.map_err(job_error)?;
         let filter = Filter::new(None, args.search.as_deref().unwrap_or_default(), false);
-        jobs.retain(|job| {
+        let matches = |job: &JobStatus| {
             args.state.is_none_or(|state| state.matches(job)) && job_text::matches(&filter, job)
-        });
-        if let Some(limit) = args.limit.map(|limit| limit as usize).filter(|limit| *limit < jobs.len()) {
-            note(&format!("zk: showing the last {limit} of {} jobs", jobs.len()));
-            jobs.drain(..jobs.len() - limit);
+        };
+        let limit = args.limit.map_or(usize::MAX, |limit| limit as usize);
+        let jobs = queue.list_newest(limit.saturating_add(1), args.state.map(StateFilter::stored), matches);
+        let mut jobs = jobs.await.map_err(job_error)?;
+        if jobs.len() > limit {
+            jobs.remove(0);
+            note(&match (args.state, &args.search) {
+                (None, None) => format!(
+                    "zk: showing the last {limit} of {} jobs",
+                    queue.count().await.map_err(job_error)?
+                ),
+                _ => format!("zk: showing the last {limit} of the matching jobs"),
+            });
+        }
+        if jobs.iter().any(|job| job.state == JobState::Running) {
+            warn_of_waiting_results(&queue).await;
         }
         Ok(if args.queue.common.json { print_json(&json!(jobs)) } else { print_line(&job_table(jobs)) }?)
     })
@@ -125,7 +137,15 @@ pub fn describe_limits(settings: QueueSettings) -> String {
         format!("{}/{}", rate.jobs(), humantime::format_duration(rate.period()))
     });
     let state = if settings.paused { "paused" } else { "active" };
-    format!("{state}; concurrency limit {concurrency}; rate limit {rate}")
+    let RetentionLimit { jobs, bytes, .. } = settings.retention;
+    let limits = jobs
+        .map(|jobs| format!("{jobs} jobs"))
+        .into_iter()
+        .chain(bytes.map(|bytes| HumanBytes(bytes).to_string()));
+    let retention = limits
+        .reduce(|jobs, bytes| format!("{jobs} and {bytes}"))
+        .map(|limit| format!("; retains at most {limit}"));
+    format!("{state}; concurrency limit {concurrency}; rate limit {rate}{}", retention.unwrap_or_default())
 }
 
 #[derive(Serialize)]
@@ -134,33 +154,21 @@ struct Stats {
     master: Option<String>,
     workers: usize,
     slots: usize,
-    jobs: BTreeMap<String, usize>,
+    jobs: BTreeMap<&'static str, u64>,
+    retained_bytes: u64,
+    out_of_space: bool,
     oldest_waiting_ms: u64,
-    /// Of the retained jobs that succeeded, by percentile.
+    /// Of the recent jobs that succeeded, by percentile.
     duration_ms: BTreeMap<u8, u64>,
 }
 
 pub fn stats(args: &StatsArgs) -> Result<()> {
     let stats = args.queue.run_on_existing(async |queue| {
-        let read = tokio::try_join!(queue.settings(), queue.master(), queue.workers(), queue.list());
-        let (settings, master, workers, list) = read.map_err(job_error)?;
-        let now_ms = Timestamp::now().as_millisecond();
-        let mut jobs = BTreeMap::from(STATES.map(|state| (state.to_owned(), 0)));
-        let (mut oldest_ms, mut durations) = (now_ms, Vec::new());
-        for job in list {
-            let is_delayed = delayed_until(&job, now_ms).is_some();
-            *jobs
-                .entry(if is_delayed { "delayed".to_owned() } else { job.state.to_string() })
-                .or_default() += 1;
-            match job.state {
-                JobState::Pending => {
-                    oldest_ms = oldest_ms.min(job.updated_ms.max(job.run_at_ms.unwrap_or(0)))
-                }
-                JobState::Succeeded => durations.extend(job.duration_ms),
-                _ => {}
-            }
-        }
-        durations.sort_unstable();
+        let read = tokio::try_join!(queue.settings(), queue.master(), queue.workers(), queue.stats());
+        let (settings, master, workers, stats) = read.map_err(job_error)?;
+        let counts =
+            [stats.delayed, stats.pending, stats.running, stats.succeeded, stats.failed, stats.cancelled];
+        let durations = stats.durations_ms;
         let percentile = |percent: u8| {
             let rank = (durations.len() * usize::from(percent)).div_ceil(100);
             Some((percent, *durations.get(rank.checked_sub(1)?)?))
@@ -170,8 +178,10 @@ pub fn stats(args: &StatsArgs) -> Result<()> {
             master,
             workers: workers.len(),
             slots: workers.iter().map(|worker| worker.concurrency).sum(),
-            jobs,
-            oldest_waiting_ms: now_ms.abs_diff(oldest_ms),
+            jobs: STATES.into_iter().zip(counts).collect(),
+            retained_bytes: stats.retained_bytes,
+            out_of_space: stats.out_of_space,
+            oldest_waiting_ms: stats.longest_wait.as_millis() as u64,
             duration_ms: [50, 99, 100].into_iter().filter_map(percentile).collect(),
         })
     })?;
@@ -192,13 +202,15 @@ impl Stats {
             format!("{queue}: {}", describe_limits(self.settings)),
             format!("workers: {}; slots: {}; master: {master}", self.workers, self.slots),
             format!("jobs: {}", STATES.map(|state| format!("{} {state}", self.jobs[state])).join(", ")),
+            format!("finished jobs take: {}", HumanBytes(self.retained_bytes)),
             format!("longest wait: {}", time(self.oldest_waiting_ms / 1000 * 1000)),
             format!(
                 "durations: {}",
                 durations.reduce(|all, next| all + ", " + &next).as_deref().unwrap_or("none")
             ),
         ];
-        lines.map(escape).join("\n")
+        let stalled = self.out_of_space.then(|| format!("stalled: {}", Waiting::OutOfSpace));
+        lines.into_iter().chain(stalled).map(escape).collect::<Vec<_>>().join("\n")
     }
 
     fn prometheus(&self, queue: &str) -> String {
@@ -219,6 +231,8 @@ impl Stats {
         let duration =
             |(percent, millis): (&u8, &u64)| (format!(",percentile=\"{percent}\""), *millis as f64 / 1e3);
         gauge("duration_seconds", self.duration_ms.iter().map(duration).collect());
+        gauge("retained_bytes", single(self.retained_bytes as f64));
+        gauge("out_of_space", single(u8::from(self.out_of_space).into()));
         gauge("workers", single(self.workers as f64));
         gauge("paused", single(u8::from(self.settings.paused).into()));
         text

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use zk_recipes::jobs::{AttemptInfo, JobDetails, JobError, Waiting};
+use zk_recipes::jobs::{AttemptInfo, JobDetails, JobError, JobState, Waiting};
 
 use super::report::{format_time, job_table};
-use super::{QueueArgs, fan_out, job_error, set_data};
+use super::{QueueArgs, fan_out, job_error, set_data, warn_of_waiting_results};
 use crate::error::Result;
 use crate::output::{escape, escape_multiline, note, print_json, print_line, table};
 
@@ -31,6 +31,9 @@ pub fn run(id: &str, args: &QueueArgs) -> Result<()> {
         let waiting =
             waiting.inspect_err(|error| note(&format!("zk: cannot tell why the job waits: {error}")));
         let waiting = waiting.unwrap_or_default();
+        if job.status.state == JobState::Running {
+            warn_of_waiting_results(&queue).await;
+        }
         if !args.common.json {
             return Ok(print_line(&text(&job, waiting, context))?);
         }

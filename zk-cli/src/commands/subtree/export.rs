@@ -18,6 +18,7 @@ use crate::commands::history;
 use crate::commands::history::point::PointArgs;
 use crate::connect::Common;
 use crate::error::{Context, Result};
+use crate::nodes::job_order;
 use crate::nodes::walk::{BATCH, BATCH_BYTES, Walk, unless_deleted};
 use crate::output::{directory_of, ensure_stdout_is_open, note, print_json, stream_stdout, to_json};
 use crate::progress;
@@ -104,7 +105,15 @@ fn export_past(tree: &Tree, root: NodeIdx, no_acl: bool, out: impl Write) -> Res
         bar.inc(1);
         let first_child = pending.len();
         pending.extend(tree.children(node).filter(|&child| Some(child) != system_root));
-        pending[first_child..].sort_by_key(|&child| std::cmp::Reverse(tree.name(child)));
+        let children = &mut pending[first_child..];
+        if children.len() > 1
+            && job_order::inbox_beside(&tree.path(node)).is_some_and(|inbox| tree.find(&inbox).is_some())
+        {
+            job_order::sort(children, |&child| (tree.name(child).to_owned(), tree.stat(child).czxid));
+        } else {
+            children.sort_by_key(|&child| tree.name(child));
+        }
+        children.reverse();
     }
     writeln!(out, "{}", archive::trailer(nodes))?;
     out.flush()?;
@@ -114,7 +123,7 @@ fn export_past(tree: &Tree, root: NodeIdx, no_acl: bool, out: impl Write) -> Res
 pub async fn export_current(zk: &Client, args: &ExportArgs, out: impl Write) -> Result<(u64, u64)> {
     zk.sync(&args.path).await?;
     let mut out = BufWriter::new(out);
-    let mut walk = Walk::new(zk, &args.path).without_system_nodes();
+    let mut walk = Walk::new(zk, &args.path).without_system_nodes().with_jobs_in_order();
     let bar = progress::items("Exporting nodes", None);
     let (mut nodes, mut ephemeral) = (0, 0);
     // Descendants of a skipped node can exist if it was recreated; they must not appear without it.

@@ -10,7 +10,7 @@ use super::query::Query;
 use crate::output::{note, to_json};
 
 /// The parameters that say what is changed. Node data and ACLs are not logged, because they may be secret.
-const TARGETS: [&str; 6] = ["path", "id", "name", "address", "version", "force"];
+const TARGETS: [&str; 8] = ["path", "id", "name", "address", "version", "force", "state", "search"];
 const MAX_TEXT_CHARS: usize = 2000;
 const MAX_LIST_ITEMS: usize = 1000;
 

@@ -1,7 +1,6 @@
 //! `zk job work`: runs one supervised command per attempt.
 
 mod environment;
-mod log;
 mod results;
 mod stderr;
 
@@ -22,11 +21,11 @@ use tokio::sync::{Notify, watch};
 use zk_client::Client;
 use zk_recipes::jobs::{Attempt, Failure, MAX_DATA_BYTES};
 
-use super::{QueueArgs, job_error};
+use super::{QueueArgs, job_error, log, process_name};
 use crate::connect::parse_timeout;
 use crate::error::{Context, Error, Result};
 use crate::output::note;
-use crate::platform::{Invocation, Signal, Signals, Termination, host_name};
+use crate::platform::{Invocation, Signal, Signals, Termination};
 use crate::supervise::{DRAIN, Leftovers, StartFailure, Supervised, check_executable};
 
 /// `EX_DATAERR` of sysexits.h: the payload is invalid, so another attempt is pointless.
@@ -65,7 +64,7 @@ pub fn run(args: &WorkArgs) -> Result<ExitCode> {
     let log = log::Log::install().context("cannot start a thread")?;
     let termination = args.queue.run(async |zk, queue| {
         let mut signals = Signals::new()?;
-        let name = args.name.clone().unwrap_or_else(|| format!("{}:{}", host_name(), std::process::id()));
+        let name = args.name.clone().unwrap_or_else(process_name);
         let runner = Arc::new(Runner {
             zk: zk.clone(),
             command: args.command.clone(),

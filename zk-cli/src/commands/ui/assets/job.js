@@ -8,7 +8,7 @@ import {
 import { label } from "./names.js";
 import { jobHref, stateBadge } from "./recipe.js";
 
-const IDS_PER_REQUEST = 200;
+const IDS_PER_REQUEST = 500;
 const EFFECTS = {
   Retry: "A retried job is queued again with a fresh budget of attempts, and so are the failed jobs that it depends on.",
   Cancel: "A cancelled job does not start. If it is running, its handler is stopped.",
@@ -16,22 +16,14 @@ const EFFECTS = {
 };
 const OUTCOME_TONES = { running: "accent", succeeded: "good", failed: "bad", timed_out: "bad", interrupted: "warn" };
 
-/** `verb` is Retry, Cancel or Start. Submitting again continues with the jobs that have not been sent. */
-export function changeJobs(path, verb, ids, description) {
+/** `verb` is Retry, Cancel or Start. One request changes all the jobs. If they are too many to list, it names their `selection`. */
+export function changeJobs(path, verb, ids, description, selection) {
   const progress = h("div.muted", { role: "status" });
-  let [sent, changed] = [0, 0];
-  const errors = [];
-  const title = `${verb} ${description}?`;
-  const dialog = openDialog(title, `${verb} job${ids.length === 1 ? "" : "s"}`, [h("div", EFFECTS[verb]), progress], async () => {
-    while (sent < ids.length && dialog.open) {
-      const batch = ids.slice(sent, sent + IDS_PER_REQUEST);
-      const reply = await api(`jobs/${verb.toLowerCase()}`, { path }, { method: "POST", body: JSON.stringify(batch) });
-      sent += batch.length;
-      changed += reply.changed;
-      errors.push(...reply.errors);
-      render(progress, `${number(changed)} of ${number(ids.length)} changed`);
-    }
-    if (errors.length) throw new Error(`${number(errors.length)} not changed: ${errors.slice(0, 3).join("; ")}${errors.length > 3 ? "; …" : ""}`);
+  const [query, body] = ids.length > IDS_PER_REQUEST ? [{ path, ...selection }, ""] : [{ path }, JSON.stringify(ids)];
+  openDialog(`${verb} ${description}?`, `${verb} job${ids.length === 1 ? "" : "s"}`, [h("div", EFFECTS[verb]), progress], async () => {
+    const { changed, unchanged, errors } = await api(`jobs/${verb.toLowerCase()}`, query, { method: "POST", body });
+    render(progress, `${number(changed)} of ${number(changed + unchanged)} changed`);
+    if (unchanged) throw new Error(`${number(unchanged)} not changed: ${errors.slice(0, 3).join("; ")}${unchanged > 3 ? "; …" : ""}`);
   }, "Close");
 }
 

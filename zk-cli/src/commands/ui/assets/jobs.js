@@ -98,11 +98,13 @@ function jobRow(queue, job) {
   ]);
 }
 
-function workers({ master, workers: all, settings: { concurrency, rate } }) {
+function workers({ master, workers: all, settings: { concurrency, rate, retention } }) {
   const limits = [
     master && `master ${master}`,
     concurrency !== null && `at most ${number(concurrency)} at once`,
     rate && `at most ${number(rate.jobs)} per ${rate.period_ms < 1000 ? `${rate.period_ms} ms` : duration(rate.period_ms)}`,
+    retention?.jobs && `retains at most ${count(retention.jobs, "job")}`,
+    retention?.bytes && `retains at most ${number(retention.bytes / 2 ** 20)} MiB`,
   ];
   const row = (worker) => keyed(worker.name, [
     stateBadge(worker.draining ? "draining" : "worker"),
@@ -151,5 +153,5 @@ function setPaused(path, paused) {
 async function changeAll(path, verb, state, search) {
   const ids = await api("jobs/ids", { path, state, search }).catch((error) => error);
   if (ids instanceof Error) openDialog("The jobs could not be listed", "Close", notice(ids.message), async () => {});
-  else changeJobs(path, verb, ids, `${count(ids.length, `${state} job`)}${search && ` that match “${search}”`}`);
+  else changeJobs(path, verb, ids, `${count(ids.length, `${state} job`)}${search && ` that match “${search}”`}`, { state, search });
 }

@@ -1,12 +1,11 @@
 //! The job pages' data, and the operations on jobs.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Instant;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use futures::future::join_all;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use zk_proto::path::join;
@@ -14,7 +13,7 @@ use zk_recipes::jobs::{JobError, JobQueue, JobState, JobStatus};
 
 use super::{Live, Queue};
 use crate::commands::inspect::job_text::{detail, matches};
-use crate::commands::inspect::jobs::{JobIndex, STATES, retriable, state_of, while_connected};
+use crate::commands::inspect::jobs::{JobIndex, STATES, state_of, while_connected};
 use crate::commands::inspect::shape::Shape;
 use crate::commands::inspect::shape_of;
 use crate::commands::inspect::view::Filter;
@@ -77,6 +76,14 @@ pub async fn list(live: &Live, query: &Query) -> Result<Value> {
         let page = Page::new(query, found.len(), JOBS_PER_PAGE);
         (page.of(found.into_iter()).map(|(state, job)| row(state, job)).collect::<Vec<_>>(), page)
     });
+    let unlisted = index.unlisted.borrow();
+    if query.text("search").is_empty() {
+        unlisted.iter().for_each(|(state, count)| *counts.entry(state).or_default() += count);
+    }
+    let omitted = (!unlisted.is_empty()).then(|| {
+        let count: usize = unlisted.values().sum();
+        format!("{count} older finished jobs are counted, but not listed or searched here. `zk job list` finds them.")
+    });
     Ok(json!({
         "queue": *index.overview.borrow(),
         "warning": index.view(0).warning,
@@ -84,20 +91,30 @@ pub async fn list(live: &Live, query: &Query) -> Result<Value> {
         "counts": counts,
         "jobs": rows,
         "paging": page,
-        "notes": live.notes().as_slice(),
+        "notes": Vec::from_iter(live.notes().into_iter().chain(omitted)),
     }))
 }
 
-/// The IDs of all jobs in a state that match a search.
 pub async fn ids(live: &Live, query: &Query) -> Result<Value> {
-    let index = &open(live, query).await?.index;
+    Ok(json!(select(live, query).await?))
+}
+
+/// The IDs of all jobs in a state that match a search: those that the page counts.
+async fn select(live: &Live, query: &Query) -> Result<Vec<String>> {
+    let (index, zk, state) = (&open(live, query).await?.index, &live.cache.zk, query.text("state"));
     if index.progress().is_some() {
         return Err("the jobs are still being read; try again in a moment".into());
     }
+    if query.text("search").is_empty() && index.unlisted.borrow().contains_key(state) {
+        let (queue, state) = (JobQueue::raw(zk, query.text("path")), serde_json::from_value(state.into())?);
+        let jobs =
+            while_connected(zk, Box::pin(queue.list_newest(usize::MAX, Some(state), |_| true))).await?;
+        return Ok(jobs.into_iter().map(|job| job.id).collect());
+    }
     let filter = Filter::new(None, query.text("search"), false);
     Ok(index.with_jobs(|jobs| {
-        let found = jobs.filter(|(state, job)| *state == query.text("state") && matches(&filter, job));
-        found.map(|(_, job)| json!(job.id)).collect()
+        let found = jobs.filter(|(other, job)| *other == state && matches(&filter, job));
+        found.map(|(_, job)| job.id.clone()).collect()
     }))
 }
 
@@ -108,7 +125,7 @@ pub async fn job(live: &Live, query: &Query) -> Result<Value> {
     let cached = live.open_jobs.details.borrow().iter().find(|job| job.0 == node).cloned();
     let (status, mut reply) = match cached {
         Some((_, status, reply)) if indexed.as_ref() == Some(&status) => (status, reply),
-        _ if indexed.is_none() && index.progress().is_none() && !index.is_refreshing() => {
+        _ if indexed.is_none() && index.is_whole() => {
             return Err(JobError::NotFound(id.to_owned()).into());
         }
         _ => {
@@ -136,7 +153,7 @@ pub async fn job(live: &Live, query: &Query) -> Result<Value> {
     Ok(reply)
 }
 
-/// Why a pending job waits. Finding out can take a read of every job, so the answer is reused until the queue has
+/// Why a pending job waits. Finding out can take a read of every unfinished job, so the answer is reused until the queue has
 /// changed, and then for twenty times as long as it took.
 async fn waiting(live: &Live, path: &str, index: &JobIndex, job: &JobStatus) -> Value {
     if job.state != JobState::Pending {
@@ -180,26 +197,33 @@ pub enum JobChange {
     Start,
 }
 
-/// Changes the jobs whose IDs the body lists. One job's error does not stop the others.
+/// Changes the jobs whose IDs the body lists, or without a body those that the query [selects](select). One job's error does
+/// not stop the others.
 pub async fn change(live: &Live, query: &Query, body: &[u8], change: JobChange) -> Result<Value> {
     let (path, zk) = (query.text("path"), &live.cache.zk);
     ensure_queue(live, path).await?;
-    let ids: Vec<String> =
-        serde_json::from_slice(body).map_err(|error| format!("expected a JSON array of job IDs: {error}"))?;
-    if ids.len() > MAX_IDS_PER_REQUEST {
-        return Err(format!("a request can change at most {MAX_IDS_PER_REQUEST} jobs").into());
+    let ids: Vec<String> = match body.is_empty() && !query.text("state").is_empty() {
+        true => select(live, query).await?,
+        false => serde_json::from_slice(body)
+            .map_err(|error| format!("expected a JSON array of job IDs: {error}"))?,
+    };
+    if ids.len() > MAX_IDS_PER_REQUEST && !body.is_empty() {
+        return Err(format!("a request can list at most {MAX_IDS_PER_REQUEST} jobs").into());
     }
-    let queue = JobQueue::raw(zk, path);
-    let retriable = match change {
-        JobChange::Retry => while_connected(zk, Box::pin(retriable(&queue, &ids))).await?,
-        _ => BTreeSet::new(),
-    };
-    let apply = async |id: &String| match change {
-        JobChange::Retry => Ok(queue.retry(id).await? || retriable.contains(id)),
-        JobChange::Cancel => queue.cancel(id).await,
-        JobChange::Start => queue.start_now(id).await,
-    };
-    let results = while_connected(zk, async { Ok(join_all(ids.iter().map(apply)).await) }).await?;
+    let (zk, queue) = (zk.clone(), JobQueue::raw(zk, path));
+    // In a task of its own, the action does not stop half way if the browser goes away.
+    let action = tokio::task::spawn_local(async move {
+        let apply = async {
+            match change {
+                JobChange::Retry => queue.retry_many(&ids).await,
+                JobChange::Cancel => queue.cancel_many(&ids).await,
+                JobChange::Start => queue.start_many(&ids).await,
+            }
+        };
+        (while_connected(&zk, Box::pin(apply)).await, ids)
+    });
+    let (results, ids) = action.await.map_err(|error| error.to_string())?;
+    let results = results?;
     let refusal = match change {
         JobChange::Retry => "is neither failed nor cancelled",
         JobChange::Cancel => "has already finished",
@@ -211,7 +235,8 @@ pub async fn change(live: &Live, query: &Query, body: &[u8], change: JobChange) 
         Err(error) => Some(format!("{id}: {error}")),
     });
     let errors: Vec<_> = errors.collect();
-    Ok(json!({ "changed": ids.len() - errors.len(), "errors": errors }))
+    let shown = &errors[..errors.len().min(MAX_IDS_PER_REQUEST)];
+    Ok(json!({ "changed": ids.len() - errors.len(), "unchanged": errors.len(), "errors": shown }))
 }
 
 pub async fn set_paused(live: &Live, query: &Query, paused: bool) -> Result<Value> {

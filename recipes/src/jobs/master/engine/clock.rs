@@ -1,4 +1,4 @@
-//! The master's estimate of the ZooKeeper servers' clock. No I/O.
+//! The master's estimate of the ZooKeeper servers' clock.
 //!
 //! Starting a job or deleting a result too early cannot be undone. The estimate therefore follows a step back at once,
 //! but a step forward only after it has lasted.
@@ -29,8 +29,8 @@ pub(super) struct ServerClock {
 }
 
 impl ServerClock {
-    pub fn new(time_ms: i64) -> Self {
-        ServerClock { received: Instant::now(), time_ms, jumped_ms: None, is_inherited: false }
+    pub fn new(time_ms: i64, now: Instant) -> Self {
+        ServerClock { received: now, time_ms, jumped_ms: None, is_inherited: false }
     }
 
     /// The clock of a new master, given the previous master's last estimate and unconfirmed step. This host's time
@@ -39,26 +39,27 @@ impl ServerClock {
         time_ms: i64,
         previous_ms: i64,
         jumped_ms: Option<i64>,
-        host_ms: impl FnOnce() -> i64,
+        host_ms: i64,
+        now: Instant,
     ) -> Self {
         let gap_ms = time_ms.saturating_sub(previous_ms);
         let is_outage = || {
             jumped_ms.is_none()
                 && gap_ms <= LONGEST_OUTAGE_MS
-                && time_ms.abs_diff(host_ms()) <= TOLERANCE_MS as u64
+                && time_ms.abs_diff(host_ms) <= TOLERANCE_MS as u64
         };
         // The previous estimate was saved up to a minute before its master stopped.
         if gap_ms <= 2 * TOLERANCE_MS || is_outage() {
-            return ServerClock::new(time_ms);
+            return ServerClock::new(time_ms, now);
         }
-        let mut clock = ServerClock { jumped_ms, is_inherited: true, ..ServerClock::new(previous_ms) };
-        clock.observe(time_ms);
+        let mut clock = ServerClock { jumped_ms, is_inherited: true, ..ServerClock::new(previous_ms, now) };
+        clock.observe(time_ms, now);
         clock
     }
 
     /// Takes the timestamp of a write that has just completed. Returns the step that the estimate makes, or zero.
-    pub fn observe(&mut self, time_ms: i64) -> i64 {
-        let step_ms = time_ms.saturating_sub(self.now_ms());
+    pub fn observe(&mut self, time_ms: i64, now: Instant) -> i64 {
+        let step_ms = time_ms.saturating_sub(self.time_at(now));
         if step_ms > TOLERANCE_MS {
             let lasted_ms = time_ms.saturating_sub(*self.jumped_ms.get_or_insert(time_ms));
             // A clock that has come back is believed too, if the estimate is known to lag.
@@ -68,17 +69,17 @@ impl ServerClock {
                 return 0;
             }
         }
-        let is_step = !self.agrees_with(time_ms) || self.is_inherited;
-        *self = ServerClock::new(time_ms);
+        let is_step = !self.agrees_with(time_ms, now) || self.is_inherited;
+        *self = ServerClock::new(time_ms, now);
         if is_step { step_ms } else { 0 }
     }
 
-    pub fn agrees_with(&self, time_ms: i64) -> bool {
-        time_ms.abs_diff(self.now_ms()) <= TOLERANCE_MS as u64
+    pub fn agrees_with(&self, time_ms: i64, now: Instant) -> bool {
+        time_ms.abs_diff(self.time_at(now)) <= TOLERANCE_MS as u64
     }
 
-    pub fn now_ms(&self) -> i64 {
-        self.time_ms.saturating_add(self.received.elapsed().as_millis() as i64)
+    pub fn time_at(&self, now: Instant) -> i64 {
+        self.time_ms.saturating_add((now - self.received).as_millis() as i64)
     }
 
     /// The instant at which the clock reaches `time_ms`, or one in the past if it has.
@@ -108,7 +109,7 @@ mod tests {
             (365 * DAY_MS, 365 * DAY_MS, None, false),
             (365 * DAY_MS, 0, Some(365 * DAY_MS - CONFIRMATION_MS), true),
         ] {
-            let clock = ServerClock::elected(gap_ms, 0, jumped_ms, || host_ms);
+            let clock = ServerClock::elected(gap_ms, 0, jumped_ms, host_ms, Instant::now());
             assert_eq!(clock.time_ms == gap_ms, is_believed, "{gap_ms} {host_ms} {jumped_ms:?}");
         }
     }

@@ -1,0 +1,96 @@
+//! Cancels, retries, starts and deletes jobs.
+
+use super::JobQueue;
+use super::bulk::Action;
+use crate::jobs::error::Result;
+use crate::jobs::{JobError, JobState, JobStatus};
+
+/// # Changing jobs
+///
+/// The methods for many jobs have the outcome that they would have if they were instantaneous: they use one transaction, or else
+/// keep the master from assigning until they are done. They return the result for each ID, in order, and one job's error stops no
+/// other. If such a call is dropped, the changes so far remain; they are made in an order that keeps keys and dependencies intact.
+impl<P: 'static, R: 'static> JobQueue<P, R> {
+    /// Cancels a job. A running handler is stopped as soon as its worker is notified, and cannot record a result.
+    /// Until it has stopped, it keeps its slot, and counts towards its key and the concurrency limit.
+    /// Returns `false` if the job had already succeeded or failed.
+    pub async fn cancel(&self, id: &str) -> Result<bool> {
+        self.change_one(Action::Cancel { running: true }, id).await
+    }
+
+    /// [Cancels](JobQueue::cancel) these jobs.
+    pub async fn cancel_many(&self, ids: &[String]) -> Result<Vec<Result<bool>>> {
+        self.change(Action::Cancel { running: true }, ids).await
+    }
+
+    /// Cancels every pending job, and with `running` also every running one. Returns their IDs. Jobs that are submitted
+    /// meanwhile may be missed. If a job cannot be read or cancelled, the others still are, and its error is returned.
+    pub async fn cancel_all(&self, running: bool) -> Result<Vec<String>> {
+        // An unreadable job is listed as failed, but may be pending.
+        let is_wanted = |job: &JobStatus| {
+            job.state == JobState::Pending
+                || (running && job.state == JobState::Running)
+                || job.submitted_ms == 0
+        };
+        let mut jobs = self.list_unfinished(is_wanted).await?;
+        jobs.sort_by_key(|job| job.state == JobState::Running);
+        let ids: Vec<_> = jobs.into_iter().map(|job| job.id).collect();
+        let results = self.change(Action::Cancel { running }, &ids).await?;
+        let cancelled = ids.into_iter().zip(results).filter_map(|(id, result)| match result {
+            Ok(false) | Err(JobError::NotFound(_)) => None,
+            result => Some(result.map(|_| id)),
+        });
+        cancelled.collect()
+    }
+
+    /// Makes a pending job due now, whatever its delay or backoff. Its key, its dependencies and the queue's settings
+    /// still apply. Returns `false` if the job is not pending. A final job's pending shards become due too.
+    pub async fn start_now(&self, id: &str) -> Result<bool> {
+        self.change_one(Action::Start, id).await
+    }
+
+    /// [Makes these jobs due](JobQueue::start_now).
+    pub async fn start_many(&self, ids: &[String]) -> Result<Vec<Result<bool>>> {
+        self.change(Action::Start, ids).await
+    }
+
+    /// Requeues a failed or cancelled job with a fresh budget of attempts. Returns `false` in any other state.
+    ///
+    /// Its failed dependencies are retried too, and theirs. If one was cancelled or is gone, nothing changes and the
+    /// call fails with [`JobError::Dependency`]. The job regains its place in its key, after those that are running.
+    ///
+    /// If the job is part of a fan-out whose schedule forbids overlap, the call fails with [`JobError::ScheduleBusy`]
+    /// while another occurrence is unfinished.
+    pub async fn retry(&self, id: &str) -> Result<bool> {
+        self.change_one(Action::Retry, id).await
+    }
+
+    /// [Retries](JobQueue::retry) these jobs. A cancelled dependency is no obstacle if it is among them.
+    pub async fn retry_many(&self, ids: &[String]) -> Result<Vec<Result<bool>>> {
+        self.change(Action::Retry, ids).await
+    }
+
+    /// Deletes a pending or finished job with its payload and result, which frees its ID. Fails with
+    /// [`JobError::Running`] if the job is running. Those who wait for it get [`JobError::NotFound`].
+    pub async fn delete(&self, id: &str) -> Result<()> {
+        self.change_one(Action::Delete(None), id).await.map(drop)
+    }
+
+    /// Like [`delete`](JobQueue::delete), but only if the job is still in `state`. Returns whether it was.
+    pub async fn delete_if(&self, id: &str, state: JobState) -> Result<bool> {
+        self.change_one(Action::Delete(Some(state)), id).await
+    }
+
+    /// [Deletes](JobQueue::delete) these jobs, or with `state` those of them that [are in it](JobQueue::delete_if).
+    pub async fn delete_many(&self, ids: &[String], state: Option<JobState>) -> Result<Vec<Result<bool>>> {
+        self.change(Action::Delete(state), ids).await
+    }
+
+    async fn change_one(&self, action: Action, id: &str) -> Result<bool> {
+        self.change(action, &[id.to_owned()]).await?.pop().unwrap_or(Ok(false))
+    }
+
+    async fn change(&self, action: Action, ids: &[String]) -> Result<Vec<Result<bool>>> {
+        Box::pin(super::bulk::run(&self.store, action, ids)).await
+    }
+}

@@ -1,0 +1,276 @@
+//! Applies an action to any number of jobs, as if at one instant.
+//!
+//! The jobs are changed in one transaction if that holds them all. Otherwise the action first takes a [`Hold`], under which the
+//! master assigns, fails and deletes nothing. Masters before 0.1.3 ignore that, and a client may stop half way, so the
+//! transactions also go in an order in which no job is released or failed too early.
+
+mod hold;
+mod selection;
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use zk_client::{Error, Multi};
+
+use self::hold::Hold;
+use super::schedules::{Turn, schedule_turn, turn_group};
+use crate::internal::retry::is_conflict;
+use crate::jobs::error::Result;
+use crate::jobs::format::record::{Job, JobKind};
+use crate::jobs::format::worker::Stopping;
+use crate::jobs::store::{
+    BATCH, Backoff, INBOX, STATUS, Store, TASKS, failed_operation, is_node_error, is_out_of_space, or_default,
+};
+use crate::jobs::{JobError, JobState};
+
+/// No further job joins a transaction of this size.
+const TRANSACTION_BYTES: usize = 512 << 10;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Cancel {
+        running: bool,
+    },
+    Retry,
+    Start,
+    /// Only in this state, if there is one.
+    Delete(Option<JobState>),
+}
+
+/// The result for each job that needs no further change.
+type Results = HashMap<String, Result<bool>>;
+
+impl Action {
+    fn needs_no_space(self) -> bool {
+        matches!(self, Action::Cancel { .. } | Action::Delete(_))
+    }
+
+    /// The result for a job that this action leaves as it is.
+    fn result_without_change(self, job: &Job) -> Option<Result<bool>> {
+        match (self, job.record.state) {
+            (Action::Cancel { running: false }, JobState::Running) => Some(Ok(false)),
+            (Action::Cancel { .. }, state) => state.is_finished().then_some(Ok(state == JobState::Cancelled)),
+            (Action::Retry, state) => {
+                (!matches!(state, JobState::Failed | JobState::Cancelled)).then_some(Ok(false))
+            }
+            (Action::Start, state) => (state != JobState::Pending).then_some(Ok(false)),
+            (Action::Delete(Some(wanted)), state) if state != wanted => Some(Ok(false)),
+            (Action::Delete(_), state) => {
+                (state == JobState::Running).then(|| Err(JobError::Running(job.id.clone())))
+            }
+        }
+    }
+
+    /// The same, after a transaction for `old` that may have been applied.
+    fn result_after_conflict(self, old: &Job, new: Option<&Job>) -> Option<Result<bool>> {
+        match (self, new.filter(|new| new.stat.czxid == old.stat.czxid)) {
+            (Action::Delete(_), None) => Some(Ok(true)),
+            (_, None) => Some(Err(JobError::NotFound(old.id.clone()))),
+            (_, Some(new)) if new.kind == JobKind::Foreign => Some(Ok(false)),
+            // The job has been requeued, and may even have failed again.
+            (Action::Retry, Some(new))
+                if new.record.state != old.record.state || new.record.attempts != old.record.attempts =>
+            {
+                Some(Ok(true))
+            }
+            (Action::Start, Some(new)) if new.record.attempts > old.record.attempts => Some(Ok(true)),
+            (_, Some(new)) => self.result_without_change(new),
+        }
+    }
+}
+
+/// A job with what its change must know of its other nodes.
+struct Target {
+    job: Job,
+    /// The children of its task node.
+    children: Vec<String>,
+    /// The path of its assignment, if that exists.
+    assignment: Option<String>,
+}
+
+struct Bulk<'a> {
+    store: &'a Store,
+    action: Action,
+    /// The jobs that are still to be changed, in order.
+    jobs: VecDeque<Job>,
+    results: Results,
+    hold: Option<Hold>,
+    /// Jobs per transaction. It shrinks to isolate an error.
+    limit: usize,
+    /// There has been a conflict, so nothing is assumed of a job's other nodes.
+    is_careful: bool,
+    /// The server is out of space, so a change creates no node, and a cancellation only shortens the record.
+    is_frugal: bool,
+}
+
+pub(super) async fn run(store: &Store, action: Action, ids: &[String]) -> Result<Vec<Result<bool>>> {
+    let (selected, acl) =
+        tokio::join!(selection::select(store, action, ids), store.refresh_acl(Duration::ZERO));
+    let (jobs, results) = selected?;
+    if !jobs.is_empty() {
+        acl?;
+    }
+    let mut bulk =
+        Bulk { store, action, jobs, results, hold: None, limit: BATCH, is_careful: false, is_frugal: false };
+    // Deleting finished jobs changes no order.
+    let mut may_hold = bulk.jobs.iter().any(|job| action == Action::Retry || !job.record.state.is_finished());
+    let mut backoff = Backoff::default();
+    while !bulk.jobs.is_empty() {
+        let (targets, turn) = bulk.prepare().await?;
+        let (multi, ends) = bulk.transaction(&targets, turn.as_ref());
+        if may_hold && ends.len() < bulk.jobs.len() {
+            (may_hold, bulk.hold) = (false, Hold::take(store).await?);
+            // Jobs may have started or failed since they were read.
+            match bulk.is_careful {
+                false => (bulk.jobs, bulk.results) = selection::select(store, action, ids).await?,
+                true => bulk.reconsider(bulk.jobs.len()).await?,
+            }
+        } else if !ends.is_empty() {
+            let result = multi.commit().await.map(drop);
+            match bulk.conclude(result, &ends).await? {
+                true => backoff = Backoff::default(),
+                false => backoff.wait().await,
+            }
+        }
+    }
+    Ok(ids.iter().map(|id| bulk.results.get(id).cloned().unwrap_or(Ok(false))).collect())
+}
+
+impl<'a> Bulk<'a> {
+    /// Reads what the next transaction needs. Drops the jobs at the front that cannot be changed.
+    async fn prepare(&mut self) -> Result<(Vec<Target>, Option<Turn>)> {
+        let store = self.store;
+        let (mut count, mut turn) = (self.limit.min(self.jobs.len()), None);
+        if let (Action::Retry, Some(first)) = (self.action, self.jobs.front()) {
+            let refusal = match self.failed_dependency(first) {
+                Some(error) => Err(error),
+                None => schedule_turn(store, first).await,
+            };
+            match refusal {
+                Ok(granted) => turn = granted,
+                Err(error) => {
+                    self.results.extend(self.jobs.pop_front().map(|job| (job.id, Err(error))));
+                    return Ok((Vec::new(), None));
+                }
+            }
+            let is_alike =
+                |job: &&Job| turn_group(job) == turn_group(first) && self.failed_dependency(job).is_none();
+            count = self.jobs.iter().take(count).take_while(is_alike).count();
+        }
+        let targets = self.jobs.iter().take(count).map(async |job| {
+            let children = match (self.action, self.is_careful) {
+                (Action::Delete(_), _) | (_, true) => or_default(store.list(&[TASKS, &job.id]).await)?,
+                _ => Vec::from_iter(job.record.state.is_finished().then(|| STATUS.to_owned())),
+            };
+            let assignment = match job.record.running().map(|assignment| store.assignment(assignment)) {
+                Some(path) => or_default(store.stat(&path).await)?.map(|_| path),
+                None => None,
+            };
+            Ok::<_, Error>(Target { job: job.clone(), children, assignment })
+        });
+        Ok((try_join_all(targets.collect::<Vec<_>>()).await?, turn))
+    }
+
+    /// Why a dependency of this job could not be retried.
+    fn failed_dependency(&self, job: &Job) -> Option<JobError> {
+        job.record.rules().dependencies(&job.id).iter().find_map(|id| self.results.get(id)?.clone().err())
+    }
+
+    /// A transaction for as many of the targets as fit, and the index at which the operations of each end.
+    fn transaction(&self, targets: &[Target], turn: Option<&Turn>) -> (Multi<'a>, Vec<usize>) {
+        let store = self.store;
+        let multi = self.hold.iter().fold(store.client.multi(), |multi, hold| multi.check(hold.path(), None));
+        let mut multi = turn.into_iter().fold(multi, |multi, turn| turn.taking(store, multi));
+        if self.is_frugal {
+            multi = multi.set(&store.path(&[INBOX]), "", None);
+        }
+        let (mut ends, mut bytes) = (Vec::new(), 0);
+        for target in targets {
+            if bytes >= TRANSACTION_BYTES.min(store.client.max_request_bytes() / 2) {
+                break;
+            }
+            bytes +=
+                target.job.stat.data_length.unsigned_abs() as usize + 8 * store.task(&target.job.id).len();
+            multi = self.changing(multi, target);
+            ends.push(multi.len());
+        }
+        (multi, ends)
+    }
+
+    /// The inbox entry comes last, because a quota is checked for each operation.
+    fn changing(&self, multi: Multi<'a>, Target { job, children, assignment }: &Target) -> Multi<'a> {
+        let (store, rules) = (self.store, job.record.rules());
+        let next = match self.action {
+            Action::Cancel { .. } => job.record.cancelled(),
+            Action::Retry => job.record.retried(),
+            Action::Start => job.record.due_now(),
+            Action::Delete(_) if self.is_frugal => return store.deleting(multi, job, children),
+            Action::Delete(_) => return store.notify_of_change(store.deleting(multi, job, children), job),
+        };
+        let multi = assignment.iter().fold(multi, |multi, path| {
+            let stopping =
+                Stopping { key: rules.key.clone(), key_concurrency: rules.key_concurrency, overdue: false };
+            store.stopping(multi, path, None, &stopping)
+        });
+        if self.is_frugal {
+            return multi.set(&store.record(job), next.to_compact_json(), Some(job.stat.version));
+        }
+        let has_status = children.iter().any(|child| child == STATUS);
+        store.notify_of_change(store.changing(multi, job, &next, &Bytes::new(), has_status), job)
+    }
+
+    /// Takes the result of a transaction. Returns `false` if the next one should wait.
+    async fn conclude(&mut self, result: zk_client::Result<()>, ends: &[usize]) -> Result<bool> {
+        let store = self.store;
+        let Err(error) = result else {
+            for job in self.jobs.drain(..ends.len()) {
+                if matches!(self.action, Action::Cancel { .. }) {
+                    store.count_outcome(JobState::Cancelled);
+                }
+                self.results.insert(job.id, Ok(true));
+            }
+            // A deletion may have made room.
+            self.is_frugal &= !matches!(self.action, Action::Delete(_));
+            self.limit = BATCH.min(2 * self.limit);
+            return Ok(true);
+        };
+        if is_conflict(&error) || store.is_transient(&error) {
+            if self.hold.is_some() && failed_operation(&error) == Some(0) {
+                self.hold = Hold::take(store).await?;
+            }
+            store.ensure(&[INBOX]).await?;
+            let left = self.jobs.len();
+            self.reconsider(ends.len()).await?;
+            return Ok(!std::mem::replace(&mut self.is_careful, true) || self.jobs.len() < left);
+        }
+        if !is_node_error(&error) {
+            return Err(error.into());
+        } else if is_out_of_space(&error) && self.action.needs_no_space() && !self.is_frugal {
+            self.is_frugal = true;
+        } else if ends.len() > 1 {
+            // The jobs before the one that has failed can still go together.
+            let before =
+                failed_operation(&error).map_or(0, |index| ends.partition_point(|end| *end <= index));
+            self.limit = before.max(1);
+        } else {
+            self.limit = 1;
+            self.results.extend(self.jobs.pop_front().map(|job| (job.id, Err(error.into()))));
+        }
+        Ok(true)
+    }
+
+    /// Reads the first jobs again, and keeps those that still need the change.
+    async fn reconsider(&mut self, count: usize) -> Result<()> {
+        let old: Vec<_> = self.jobs.drain(..count).collect();
+        let ids: Vec<_> = old.iter().map(|job| job.id.clone()).collect();
+        for (old, new) in old.into_iter().zip(self.store.synced().jobs(&ids).await?).rev() {
+            match self.action.result_after_conflict(&old, new.as_ref()) {
+                Some(result) => drop(self.results.insert(old.id, result)),
+                None => new.into_iter().for_each(|job| self.jobs.push_front(job)),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,132 @@
+//! Finds the jobs that an action changes, and their order.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::{Action, Results};
+use crate::jobs::error::{Result, bad_data, validate_name};
+use crate::jobs::format::record::{Job, JobKind};
+use crate::jobs::format::rules::Standing;
+use crate::jobs::store::Store;
+use crate::jobs::{JobError, JobState, shard_id};
+
+/// Returns the jobs to change in order, and the results for those of `ids` that stay as they are.
+pub(super) async fn select(
+    store: &Store,
+    action: Action,
+    ids: &[String],
+) -> Result<(VecDeque<Job>, Results)> {
+    let mut results: Results =
+        ids.iter().filter_map(|id| Some((id.clone(), Err(validate_name(id).err()?)))).collect();
+    let ids: BTreeSet<_> = ids.iter().filter(|id| !results.contains_key(*id)).cloned().collect();
+    let (ids, mut jobs) = (Vec::from_iter(ids), Vec::new());
+    for (job, id) in store.synced().jobs(&ids).await?.into_iter().zip(ids) {
+        let result = match &job {
+            None => Some(Err(JobError::NotFound(id.clone()))),
+            Some(job) if job.kind == JobKind::Foreign => Some(foreign_result(store, action, job).await),
+            Some(job) => action.result_without_change(job),
+        };
+        match result {
+            Some(result) => drop(results.insert(id, result)),
+            None => jobs.extend(job),
+        }
+    }
+    match action {
+        // The newest go first, so that no change releases or fails a job that waits. Pending jobs go before running ones, so
+        // that none gets a slot that a cancellation frees.
+        Action::Cancel { .. } | Action::Delete(_) => {
+            jobs.sort_by_key(|job| (job.record.state == JobState::Running, Reverse(job.sequence())));
+        }
+        Action::Retry => jobs = with_failed_dependencies(store, jobs, &mut results).await?,
+        Action::Start => jobs = with_pending_shards(store, jobs).await?,
+    }
+    Ok((jobs.into(), results))
+}
+
+async fn foreign_result(store: &Store, action: Action, node: &Job) -> Result<bool> {
+    let path = store.task(&node.id);
+    // An unreadable node has no `czxid`. Reading it alone gives the error.
+    if node.stat.czxid == 0 {
+        store.get(&path).await?;
+    }
+    match action {
+        Action::Cancel { .. } => Ok(false),
+        _ => Err(bad_data(format!("{path} is not a job record"))),
+    }
+}
+
+async fn with_pending_shards(store: &Store, mut jobs: Vec<Job>) -> Result<Vec<Job>> {
+    for job in
+        jobs.iter().filter(|job| job.record.rules().after_shards.is_some()).cloned().collect::<Vec<_>>()
+    {
+        let ids: Vec<_> =
+            (0..job.record.rules().after_shards.unwrap_or(0)).map(|index| shard_id(&job.id, index)).collect();
+        let shards = store.jobs(&ids).await?.into_iter().flatten();
+        jobs.extend(
+            shards
+                .filter(|shard| shard.record.state == JobState::Pending && shard.sequence() < job.sequence()),
+        );
+    }
+    jobs.sort_by(|a, b| (a.sequence(), &a.id).cmp(&(b.sequence(), &b.id)));
+    jobs.dedup_by(|a, b| a.id == b.id);
+    Ok(jobs)
+}
+
+/// The jobs that can be retried, with the failed jobs that they depend on, oldest first: a job that was requeued before its
+/// dependency would fail again, and one that was requeued before an older job of its key would overtake it.
+async fn with_failed_dependencies(
+    store: &Store,
+    wanted: Vec<Job>,
+    results: &mut Results,
+) -> Result<Vec<Job>> {
+    let dependencies = |job: &Job| job.record.rules().dependencies(&job.id);
+    let wanted_ids: BTreeSet<_> = wanted.iter().map(|job| job.id.clone()).collect();
+    let mut read: BTreeMap<_, _> = wanted.iter().map(|job| (job.id.clone(), Some(job.clone()))).collect();
+    let (mut jobs, mut unvisited) = (Vec::new(), wanted);
+    while !unvisited.is_empty() {
+        let ids: BTreeSet<_> =
+            unvisited.iter().flat_map(dependencies).filter(|id| !read.contains_key(id)).collect();
+        let ids = Vec::from_iter(ids);
+        jobs.append(&mut unvisited);
+        for (job, id) in store.jobs(&ids).await?.into_iter().zip(ids) {
+            unvisited.extend(
+                job.clone()
+                    .filter(|job| job.kind != JobKind::Foreign && job.record.state == JobState::Failed),
+            );
+            read.insert(id, job);
+        }
+    }
+    jobs.sort_by_key(Job::sequence);
+
+    let mut obstacles: BTreeMap<String, JobError> = BTreeMap::new();
+    for job in &jobs {
+        let obstacle = dependencies(job).into_iter().find_map(|id| {
+            let reason = match job.standing(read.get(&id).and_then(Option::as_ref)) {
+                Standing::Gone => {
+                    let shards =
+                        if job.record.rules().after_shards.is_some() { " with its shards" } else { "" };
+                    format!(
+                        "was deleted or has expired; delete job {:?}{shards}, and submit it again",
+                        job.id
+                    )
+                }
+                Standing::Cancelled if !wanted_ids.contains(&id) => {
+                    "was cancelled; retry it first".to_owned()
+                }
+                _ => return obstacles.get(&id).cloned(),
+            };
+            Some(JobError::Dependency { id, reason })
+        });
+        obstacles.extend(obstacle.map(|error| (job.id.clone(), error)));
+    }
+    let mut needed: BTreeSet<_> =
+        wanted_ids.iter().filter(|id| !obstacles.contains_key(*id)).cloned().collect();
+    for job in jobs.iter().rev() {
+        if needed.contains(&job.id) {
+            needed.extend(dependencies(job));
+        }
+    }
+    jobs.retain(|job| needed.contains(&job.id));
+    results.extend(obstacles.into_iter().map(|(id, error)| (id, Err(error))));
+    Ok(jobs)
+}

@@ -1,0 +1,36 @@
+//! Format versions.
+//!
+//! Masters and workers state the `format` that they know. A job, a schedule or the settings can state a `min_format`, and
+//! a process that knows only an earlier one leaves that node alone and says why.
+
+use serde::Deserialize;
+
+/// The format that this release knows. Release 0.1.0 knows format 2, and does not state it.
+pub(crate) const FORMAT: u32 = 5;
+/// The first format with delays, priorities, schedules and queue settings.
+pub(crate) const FORMAT_WITH_SETTINGS: u32 = 3;
+/// The first format with keys, dependencies and shards, and with attempts that are marked as stopping.
+pub(crate) const FORMAT_WITH_RULES: u32 = 4;
+/// The first format with the catalog, and with a limit on the retained jobs.
+pub(crate) const FORMAT_WITH_CATALOG: u32 = 5;
+
+/// Releases before 0.1.3 ignore `min_format`. They take this text in the `task_zxid` of a record to mean format 4: 0.1.1
+/// expects a number there and reports the text, and 0.1.2 requires it beside rules.
+pub(crate) const LEGACY_GUARD: &str = "needs version 0.1.2";
+
+/// Fails if this release is too old for a node with this `min_format`.
+pub(crate) fn require(min_format: u32) -> Result<(), String> {
+    match min_format <= FORMAT {
+        true => Ok(()),
+        false => Err(format!("it needs job format {min_format}, and this release knows only {FORMAT}")),
+    }
+}
+
+/// Like [`require`], for a node whose other fields may have a form that this release cannot decode.
+pub(crate) fn require_readable(data: &[u8]) -> Result<(), String> {
+    #[derive(Deserialize)]
+    struct Versioned {
+        min_format: u32,
+    }
+    serde_json::from_slice(data).map_or(Ok(()), |node: Versioned| require(node.min_format))
+}

@@ -1,0 +1,107 @@
+//! Writes assignments.
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use zk_client::{Mode, MultiResult, Stat};
+
+use super::Driver;
+use crate::Result;
+use crate::jobs::format::inbox::BATCHED;
+use crate::jobs::format::json::to_json;
+use crate::jobs::format::record::{Job, Record};
+use crate::jobs::format::worker::Assignment;
+use crate::jobs::master::engine::messages::{Assigned, Outcome};
+use crate::jobs::store::{BATCH, WORKERS, failed_operation, retrying};
+
+/// Maximum number of assignments per transaction. Several smaller transactions let a worker start earlier.
+const ASSIGNMENTS_PER_WRITE: usize = BATCH / 4;
+
+/// A job and the record that assigns it.
+struct Planned {
+    job: Job,
+    next: Record,
+    assignment: Assignment,
+}
+
+impl Planned {
+    fn applied(self, stat: Stat) -> Assigned {
+        Assigned::Applied(Box::new(Job::new(self.job.id, self.next, stat, self.job.kind)))
+    }
+}
+
+impl Driver<'_> {
+    pub(super) async fn assign(
+        &self,
+        pairs: Vec<(Job, String)>,
+        settings: Option<i32>,
+    ) -> Result<Vec<Assigned>> {
+        let mut planned = pairs.into_iter().map(|(job, worker)| {
+            let assignment =
+                Assignment { worker, node: format!("{}{BATCHED}", self.store.with_nonce(&job.id)) };
+            Planned { next: job.record.assigned(assignment.clone()), job, assignment }
+        });
+        let batches = std::iter::from_fn(|| {
+            Some(planned.by_ref().take(ASSIGNMENTS_PER_WRITE).collect::<Vec<_>>())
+                .filter(|batch| !batch.is_empty())
+        });
+        let batches: Vec<_> = batches.collect();
+        self.store.client.gate("jobs: assign").await;
+        let outcomes =
+            try_join_all(batches.into_iter().map(|batch| self.assign_each(batch, settings))).await?;
+        Ok(outcomes.into_iter().flatten().collect())
+    }
+
+    /// Tries one transaction for the whole batch, then one per job.
+    async fn assign_each(&self, batch: Vec<Planned>, settings: Option<i32>) -> Result<Vec<Assigned>> {
+        let result = self.write_assignments(&batch, settings).await;
+        if let Ok(results) = result {
+            let stats = results.into_iter().filter_map(|result| match result {
+                MultiResult::Set { stat } => Some(stat),
+                _ => None,
+            });
+            return Ok(batch.into_iter().zip(stats).map(|(planned, stat)| planned.applied(stat)).collect());
+        }
+        self.classify(&result)?;
+        try_join_all(batch.into_iter().map(|planned| self.assign_one(planned, settings))).await
+    }
+
+    /// The position of the failed operation shows the cause of a failure.
+    async fn assign_one(&self, planned: Planned, settings: Option<i32>) -> Result<Assigned> {
+        let result = self.write_assignments(std::slice::from_ref(&planned), settings).await;
+        if let Ok([.., MultiResult::Set { stat }, _]) = result.as_deref() {
+            return Ok(planned.applied(*stat));
+        }
+        let (outcome, worker_check) = (self.classify(&result)?, self.under_settings(settings).len());
+        let (job, worker) = (planned.job.id, planned.assignment.worker);
+        Ok(match result.as_ref().err().and_then(failed_operation) {
+            // The engine logs this once, and not for each job.
+            _ if outcome == Outcome::OutOfSpace => Assigned::JobUnavailable(job, outcome),
+            Some(index) if index < worker_check => Assigned::SettingsChanged(job),
+            Some(index) if index != worker_check + 1 => {
+                self.outcome(&worker, result)?;
+                Assigned::WorkerUnavailable { job, worker }
+            }
+            _ => Assigned::JobUnavailable(job.clone(), self.outcome(&job, result)?),
+        })
+    }
+
+    async fn write_assignments(
+        &self,
+        batch: &[Planned],
+        settings: Option<i32>,
+    ) -> zk_client::Result<Vec<MultiResult>> {
+        let store = self.store;
+        let mut workers: Vec<_> = batch.iter().map(|planned| planned.assignment.worker.as_str()).collect();
+        workers.sort_unstable();
+        workers.dedup();
+        let multi = || {
+            let paths = workers.iter().map(|worker| store.path(&[WORKERS, worker]));
+            let multi = paths.fold(self.under_settings(settings), |multi, path| multi.check(&path, Some(0)));
+            batch.iter().fold(multi, |multi, Planned { job, next, assignment }| {
+                let multi = multi.set(&store.record(job), to_json(next), Some(job.stat.version));
+                multi.create(&store.assignment(assignment), Bytes::new(), Mode::Persistent)
+            })
+        };
+        retrying!(store, multi())
+    }
+}

@@ -1,0 +1,213 @@
+//! The master's reads.
+
+use std::collections::BTreeMap;
+
+use futures::future::{OptionFuture, try_join_all};
+use zk_client::{Error, Stat};
+
+use super::Driver;
+use crate::jobs::format::catalog::EntryKey;
+use crate::jobs::format::json::from_json;
+use crate::jobs::format::record::{Job, JobKind, without_nonce};
+use crate::jobs::format::version;
+use crate::jobs::master::engine::messages::{
+    Census, Expiring, Input, Loaded, Read, ScheduleRead, SettingsRead, Source, WorkersRead,
+};
+use crate::jobs::store::schedules::read_schedule;
+use crate::jobs::store::{
+    ASSIGN, CONTEXT, FINISHED, HOLD, INBOX, NEEDED, PAYLOAD, PLAIN_TASKS, RETENTION, SCHEDULES, SETTINGS,
+    STATUS, TASKS, UNFINISHED, WORKERS, is_node_error, is_out_of_space, or_default, retrying,
+};
+use crate::jobs::{JobState, QueueSettings};
+use crate::{RecipeError, Result};
+
+impl Driver<'_> {
+    pub(super) async fn read(&self, read: Read) -> Result<Input> {
+        let store = self.store;
+        Ok(match read {
+            Read::Catalog => Box::pin(self.read_catalog()).await?,
+            Read::Settings => Input::Settings(Box::pin(self.read_settings()).await?),
+            Read::Schedules => Input::Schedules(Box::pin(self.read_schedules()).await?),
+            Read::Workers => Input::Workers(Box::pin(self.read_workers()).await?),
+            Read::Inbox { with_census: false } => {
+                let (entries, stat) = self.list_inbox().await?;
+                Input::Inbox { entries, stat, census: None }
+            }
+            Read::Inbox { with_census: true } => Box::pin(self.take_census()).await?,
+            Read::Jobs(ids) => Box::pin(self.read_jobs(ids)).await?,
+            Read::Dependencies(ids) => {
+                let jobs = store.jobs(&ids).await?;
+                Input::Dependencies(ids.into_iter().zip(jobs).collect())
+            }
+            Read::Pages(pages) => {
+                let entries = store.entries(&pages).await?;
+                Input::Pages(pages.into_iter().zip(entries).collect())
+            }
+            Read::Expiring(keys) => Box::pin(self.read_expiring(keys)).await?,
+            Read::Tasks => Input::Tasks(match store.list(&[TASKS]).await {
+                Err(Error::ReplyTooLarge { .. }) => None,
+                listed => Some(listed?),
+            }),
+        })
+    }
+
+    async fn count_children(&self, dir: &str) -> Result<Option<usize>> {
+        Ok(self
+            .store
+            .stat(&self.store.path(&[dir]))
+            .await?
+            .map(|stat| stat.num_children.unsigned_abs() as usize))
+    }
+
+    async fn count_catalog_nodes(&self) -> Result<usize> {
+        let counts = tokio::try_join!(self.count_children(UNFINISHED), self.count_children(FINISHED))?;
+        Ok(counts.0.unwrap_or(0) + counts.1.unwrap_or(0))
+    }
+
+    async fn read_catalog(&self) -> Result<Input> {
+        let store = self.store;
+        let finished = async {
+            let pages = store.finished_pages().await?;
+            let summaries = store.summaries(&pages).await?;
+            Ok(pages.into_iter().zip(summaries).collect())
+        };
+        let unfinished = async { Ok(store.unfinished_pages().await?) };
+        let (unfinished, finished, nodes) =
+            tokio::try_join!(unfinished, finished, self.count_catalog_nodes())?;
+        Ok(Input::Catalog { unfinished, finished, nodes })
+    }
+
+    async fn read_settings(&self) -> Result<SettingsRead> {
+        let (store, path) = (self.store, self.store.path(&[SETTINGS]));
+        let warn = |error: &dyn std::fmt::Display| tracing::warn!(node = path, %error, "ignoring unusable queue settings");
+        // The version comes first. Whoever changes the children later changes it too, which fails the next assignment.
+        let read = async {
+            store.ensure(&[SETTINGS]).await?;
+            let node = retrying!(store, store.client.get(&path).watched())?;
+            let retention = store.path(&[SETTINGS, RETENTION]);
+            tokio::try_join!(store.watch_children(&[SETTINGS]), store.json(&retention))
+                .map(|children| (node, children))
+        };
+        let ((data, stat, changed), ((children, _, children_changed), retention)) = match read.await {
+            // A refused watch ends the term instead, because the settings that it hides may pause the queue.
+            Err(error) if is_node_error(&error) && !is_out_of_space(&error) => {
+                warn(&error);
+                return Ok(SettingsRead { settings: None, version: None, is_held: false });
+            }
+            read => read?,
+        };
+        self.watch(Source::Settings, [changed, children_changed]);
+        let is_too_new = version::require_readable(&data)
+            .inspect_err(|error| tracing::error!(node = path, error, "this master cannot run the queue"))
+            .is_err();
+        let settings = from_json(&data).inspect_err(|error| warn(error)).ok();
+        Ok(SettingsRead {
+            settings: settings.map(|settings| QueueSettings { retention, ..settings }),
+            version: Some(stat.version),
+            is_held: is_too_new || children.iter().any(|child| without_nonce(child) == HOLD),
+        })
+    }
+
+    async fn read_schedules(&self) -> Result<Option<Vec<ScheduleRead>>> {
+        let (store, dir) = (self.store, self.store.path(&[SCHEDULES]));
+        let list = async {
+            let (_, changed) = retrying!(store, store.client.exists(&dir).watched())?;
+            Ok((store.list(&[SCHEDULES]).await?, changed))
+        };
+        let (names, changed) = match list.await {
+            Err(error) if is_node_error(&error) => {
+                tracing::warn!(node = dir, %error, "failed to list the schedules");
+                return Ok(None);
+            }
+            listed => listed?,
+        };
+        self.watch(Source::Schedules, [changed]);
+        let reads = try_join_all(names.iter().map(|name| read_schedule(store, name))).await?;
+        let schedules = names.into_iter().zip(reads).filter_map(|(name, read)| {
+            let parsed = read?.and_then(|(record, stat)| Ok((record.schedule.timetable()?, record, stat)));
+            let (timetable, record, stat) = parsed
+                .inspect_err(|error| tracing::warn!(schedule = name, error, "skipping an unusable schedule"))
+                .ok()?;
+            Some(ScheduleRead { name, record, stat, timetable })
+        });
+        Ok(Some(schedules.collect()))
+    }
+
+    async fn read_workers(&self) -> Result<WorkersRead> {
+        let store = self.store;
+        // A worker creates its directory and its registration atomically. A directory that is listed first and has no
+        // registration afterwards therefore belongs to a dead worker.
+        let (dead, ()) = tokio::join!(store.list(&[ASSIGN]), store.prefetch_acl());
+        let (mut dead, (names, _, changed)) = (dead?, store.watch_children(&[WORKERS]).await?);
+        self.watch(Source::Workers, [changed]);
+        let reads =
+            names.iter().map(async |name| tokio::try_join!(store.worker(name), store.worker_directory(name)));
+        let reads = try_join_all(reads.collect::<Vec<_>>()).await?;
+        let registered =
+            names.into_iter().zip(reads).filter_map(|(name, (record, dir))| Some((name, (record?, dir))));
+        let registered: BTreeMap<_, _> = registered.collect();
+        dead.retain(|dir| dir.contains('@') && !registered.contains_key(dir));
+        Ok(WorkersRead { registered, dead })
+    }
+
+    async fn list_inbox(&self) -> Result<(Vec<String>, Stat)> {
+        let (entries, stat, changed) = self.store.watch_children(&[INBOX]).await?;
+        self.watch(Source::Inbox, [changed]);
+        self.arrivals.lock().listed(&entries);
+        Ok((entries, stat))
+    }
+
+    /// The server answers these reads in order. If a reconnect reorders them, the worst outcome is a needless scan.
+    async fn take_census(&self) -> Result<Input> {
+        let count_tasks = async || self.count_children(TASKS).await?.ok_or(RecipeError::NodeDeleted);
+        let (tasks_before, (entries, stat), tasks_after, catalog_nodes) = tokio::try_join!(biased; count_tasks(), self.list_inbox(), count_tasks(), self.count_catalog_nodes())?;
+        Ok(Input::Inbox { entries, stat, census: Some(Census { tasks_before, tasks_after, catalog_nodes }) })
+    }
+
+    async fn read_jobs(&self, ids: Vec<String>) -> Result<Input> {
+        let store = self.store;
+        let (jobs, ()) = tokio::join!(store.jobs(&ids), store.prefetch_acl());
+        let mut jobs: Vec<_> =
+            jobs?.into_iter().map(|job| job.map(|job| Loaded { job, lacks_status: false })).collect();
+        let has_plain_tasks = jobs.iter().flatten().any(|loaded| loaded.job.is_adoptable())
+            && or_default(store.stat(&store.path(&[PLAIN_TASKS])).await)?.is_some();
+        let is_unmeasured = |Job { record, kind, .. }: &Job| {
+            record.state.is_finished() && record.bytes.is_none() && *kind != JobKind::Foreign
+        };
+        let unmeasured = jobs.iter_mut().flatten().filter(|loaded| is_unmeasured(&loaded.job));
+        try_join_all(unmeasured.map(|loaded| self.measure(loaded)).collect::<Vec<_>>()).await?;
+        Ok(Input::Jobs { jobs: ids.into_iter().zip(jobs).collect(), has_plain_tasks })
+    }
+
+    /// Finds the size of a job that a client, the master or an earlier release has finished.
+    async fn measure(&self, Loaded { job, lacks_status }: &mut Loaded) -> Result<()> {
+        let store = self.store;
+        let stat = async |child: &str| store.stat(&store.path(&[TASKS, &job.id, child])).await;
+        let payload = async {
+            if job.kind == JobKind::Plain {
+                store.stat(&store.task(&job.id)).await
+            } else {
+                stat(PAYLOAD).await
+            }
+        };
+        let context = OptionFuture::from((job.stat.num_children > 2).then(|| stat(CONTEXT)));
+        let (payload, context, status) = tokio::join!(payload, context, stat(STATUS));
+        *lacks_status = job.record.state == JobState::Cancelled && matches!(status, Ok(None));
+        let stats = [or_default(payload)?, or_default(context.unwrap_or(Ok(None)))?, or_default(status)?];
+        job.record.bytes =
+            Some(stats.iter().flatten().map(|stat| u64::from(stat.data_length.unsigned_abs())).sum());
+        Ok(())
+    }
+
+    async fn read_expiring(&self, keys: Vec<EntryKey>) -> Result<Input> {
+        let store = self.store;
+        let ids: Vec<_> = keys.iter().map(|key| key.id.clone()).collect();
+        let marks: Vec<_> = ids.iter().map(|id| store.path(&[TASKS, id, NEEDED])).collect();
+        let (jobs, marks) = tokio::try_join!(store.jobs(&ids), store.get_many(&marks))?;
+        let jobs = jobs
+            .into_iter()
+            .zip(marks)
+            .map(|(job, mark)| Some(Expiring { job: job?, needed: mark.map(|(_, stat)| stat.version) }));
+        Ok(Input::Expiring(keys.into_iter().zip(jobs).collect()))
+    }
+}

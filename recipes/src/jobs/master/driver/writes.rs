@@ -1,0 +1,187 @@
+//! The master's writes to its state, to single jobs and to the directories of dead workers.
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{OptionFuture, try_join_all};
+use zk_client::{Multi, MultiResult};
+
+use super::Driver;
+use crate::Result;
+use crate::jobs::format::catalog::EntryKey;
+use crate::jobs::format::master_state::MasterState;
+use crate::jobs::format::record::{Job, JobKind, Record};
+use crate::jobs::format::worker::Stopping;
+use crate::jobs::master::engine::messages::{Expiring, Input, Outcome, Revocation, Version, Write, Writes};
+use crate::jobs::store::acl::ACL_MAX_AGE;
+use crate::jobs::store::{
+    ASSIGN, CONTEXT, MASTER_STATE, NEEDED, PAYLOAD, STATUS, TASKS, failed_operation, or_default, retrying,
+};
+
+impl Driver<'_> {
+    pub(super) async fn write(
+        &self,
+        Writes { state, settings_version, writes }: Writes,
+    ) -> Result<Vec<Input>> {
+        let state = OptionFuture::from(state.map(|state| self.write_state(state))).await.transpose()?;
+        if writes.iter().any(|write| !matches!(write, Write::Metrics(_))) {
+            self.store.refresh_acl(ACL_MAX_AGE).await?;
+        }
+        let results =
+            try_join_all(writes.into_iter().map(|write| self.write_one(write, settings_version).boxed()))
+                .await?;
+        Ok(state.into_iter().chain(results.into_iter().flatten()).collect())
+    }
+
+    async fn write_one(&self, write: Write, settings_version: Option<i32>) -> Result<Option<Input>> {
+        Ok(Some(match write {
+            Write::Checkpoint(checkpoint) => self.write_checkpoint(checkpoint).await?,
+            Write::Assign(pairs) => Input::Assigned(self.assign(pairs, settings_version).await?),
+            Write::Change { job, next, dependency } => {
+                Input::JobChanged(job.id.clone(), self.change(&job, &next, dependency.as_ref()).await?)
+            }
+            Write::Revoke { job, cause } => {
+                Input::JobChanged(job.id.clone(), self.revoke(&job, cause).await?)
+            }
+            Write::Expire(jobs) => Input::Expired(self.expire(jobs).await?),
+            Write::RemoveWorker(worker) => {
+                Input::WorkerRemoved(worker.clone(), self.remove_worker(&worker).await?)
+            }
+            Write::Schedule(due) => {
+                Input::ScheduleAdvanced(due.name.clone(), self.advance(&due, settings_version).await?)
+            }
+            Write::Metrics(gauges) => {
+                self.report(&gauges);
+                return Ok(None);
+            }
+        }))
+    }
+
+    async fn write_state(&self, state: MasterState) -> Result<Input> {
+        let (store, path, data) = (self.store, self.store.path(&[MASTER_STATE]), state.encode());
+        let write = async || retrying!(store, self.fenced().set(&path, data.clone(), None));
+        let result = match write().await {
+            Err(error) if error.is_no_node() && !self.is_fenced_off(&error) => {
+                match store.ensure(&[MASTER_STATE]).await {
+                    Ok(()) => write().await,
+                    Err(error) => Err(error),
+                }
+            }
+            result => result,
+        };
+        let time_ms = match result.as_deref() {
+            Ok([.., MultiResult::Set { stat }]) => Some(stat.mtime),
+            _ => None,
+        };
+        self.outcome(&path, result).map(|_| Input::StateWritten(time_ms))
+    }
+
+    async fn change(&self, job: &Job, next: &Record, dependency: Option<&Version>) -> Result<Outcome> {
+        let begin = || {
+            dependency.into_iter().fold(self.fenced(), |multi, Version { id, kind, number }| {
+                multi.check(&self.store.record_of(id, *kind), Some(*number))
+            })
+        };
+        self.outcome(&job.id, self.store.transition(begin, job, next, Bytes::new()).await)
+    }
+
+    async fn revoke(&self, job: &Job, cause: Revocation) -> Result<Outcome> {
+        let (store, record) = (self.store, &job.record);
+        let Some(path) = record.running().map(|assignment| store.assignment(assignment)) else {
+            return Ok(Outcome::Refused);
+        };
+        let Some(stat) = or_default(store.stat(&path).await)? else {
+            return self.change(job, &record.interrupted(), None).await;
+        };
+        let next = record.revoked(cause != Revocation::Orphaned, stat.version != 0);
+        // An attempt that is not charged must not start meanwhile.
+        let version = (next.attempts < record.attempts).then_some(0);
+        let begin = || match cause {
+            Revocation::Overdue { keeps_slot: true } => store.stopping(
+                self.fenced(),
+                &path,
+                version,
+                &Stopping { overdue: true, ..Stopping::default() },
+            ),
+            _ => self.fenced().delete(&path, version),
+        };
+        let result = store.transition(begin, job, &next, Bytes::new()).await;
+        let at_assignment =
+            result.as_ref().err().and_then(failed_operation).is_some_and(|index| index < begin().len());
+        match self.outcome(&path, result)? {
+            // The job must not share the fate of a node that was changed by hand. The record's version fences it.
+            Outcome::Refused if at_assignment => self.change(job, &next, None).await,
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// Adds the deletion of a job with these children, and with its `needed` node only as that was read.
+    fn expiring<'a>(
+        &self,
+        multi: Multi<'a>,
+        Expiring { job, needed }: &Expiring,
+        children: &[&str],
+    ) -> Multi<'a> {
+        let mark = self.store.path(&[TASKS, &job.id, NEEDED]);
+        self.store.deleting(
+            needed.iter().fold(multi, |multi, version| multi.delete(&mark, Some(*version))),
+            job,
+            children,
+        )
+    }
+
+    async fn expire(&self, jobs: Vec<Expiring>) -> Result<Vec<(EntryKey, Outcome)>> {
+        let batch = || {
+            jobs.iter().fold(self.fenced(), |multi, expiring| {
+                let has_context = expiring.job.stat.num_children > 2 + i32::from(expiring.needed.is_some());
+                match expiring.job.kind {
+                    JobKind::Plain => self.expiring(multi, expiring, &[STATUS]),
+                    _ if has_context => self.expiring(multi, expiring, &[PAYLOAD, CONTEXT, STATUS]),
+                    _ => self.expiring(multi, expiring, &[PAYLOAD, STATUS]),
+                }
+            })
+        };
+        self.store.client.gate("jobs: expire").await;
+        // Not repeated blindly: after a lost reply, an ID may already belong to a new job.
+        let result = batch().commit().await;
+        let outcomes = match self.classify(&result)? {
+            Outcome::Applied => vec![Outcome::Applied; jobs.len()],
+            _ if result.is_err_and(|error| self.store.is_transient(&error)) => {
+                vec![Outcome::Conflict; jobs.len()]
+            }
+            _ => try_join_all(jobs.iter().map(|job| self.expire_alone(job))).await?,
+        };
+        Ok(jobs.iter().map(|expiring| EntryKey::of(&expiring.job)).zip(outcomes).collect())
+    }
+
+    async fn expire_alone(&self, expiring: &Expiring) -> Result<Outcome> {
+        let (store, id) = (self.store, &expiring.job.id);
+        let result = async {
+            let children = store.list(&[TASKS, id]).await?;
+            let children: Vec<_> =
+                children.iter().map(String::as_str).filter(|child| *child != NEEDED).collect();
+            self.expiring(self.fenced(), expiring, &children).commit().await
+        };
+        match result.await {
+            Err(error) if store.is_transient(&error) => Ok(Outcome::Conflict),
+            // A submission has just come to depend on the job.
+            Err(error) if error.is_not_empty() && expiring.needed.is_none() && self.is_marked(id).await? => {
+                Ok(Outcome::Conflict)
+            }
+            result => self.outcome(id, result),
+        }
+    }
+
+    async fn is_marked(&self, id: &str) -> Result<bool> {
+        Ok(or_default(self.store.get(&self.store.path(&[TASKS, id, NEEDED])).await)?.is_some())
+    }
+
+    async fn remove_worker(&self, worker: &str) -> Result<Outcome> {
+        let (store, dir) = (self.store, self.store.path(&[ASSIGN, worker]));
+        let nodes = or_default(store.list(&[ASSIGN, worker]).await)?;
+        let delete = || {
+            let paths = nodes.iter().map(|node| store.path(&[ASSIGN, worker, node]));
+            paths.fold(self.fenced(), |multi, path| multi.delete(&path, None)).delete(&dir, None)
+        };
+        self.outcome(&dir, retrying!(store, delete()))
+    }
+}

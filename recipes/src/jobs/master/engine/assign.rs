@@ -1,0 +1,79 @@
+//! Assigns jobs to workers, within the queue's settings.
+
+use tokio::time::Instant;
+
+use super::Engine;
+use super::messages::{Assigned, Source, Write};
+
+impl Engine {
+    /// The number of jobs that may be assigned now.
+    fn capacity(&mut self) -> usize {
+        let (settings, now_ms) = (self.settings, self.now_ms());
+        let active = self.index.running_count() + self.workers.cancelled_attempts().count();
+        let limits = [
+            (settings.paused || self.stalled_until().is_some()).then_some(0),
+            // One job shows whether there is space again.
+            self.refused_at.map(|_| 1),
+            settings.concurrency.map(|limit| limit.saturating_sub(active)),
+            settings.rate.map(|limit| self.rate_log.available(limit, now_ms)),
+        ];
+        limits.into_iter().flatten().min().unwrap_or(usize::MAX)
+    }
+
+    /// When the rate limit next admits a waiting job.
+    pub(super) fn next_rate_slot(&self) -> Option<Instant> {
+        let limit = self.settings.rate.filter(|_| self.index.has_ready())?;
+        Some(self.clock.instant(self.rate_log.next_expiry_ms(limit)?))
+    }
+
+    pub(super) fn assign_jobs(&mut self, writes: &mut Vec<Write>) {
+        let capacity = self.capacity();
+        let pairs = self.index.take_assignments(&self.workers.candidates(self.now), capacity);
+        if pairs.is_empty() {
+            return;
+        }
+        if let Some(limit) = self.settings.rate {
+            // The next master must know of these assignments.
+            self.rate_log.record(limit, self.now_ms(), pairs.len());
+            self.must_save_state = true;
+        }
+        writes.push(Write::Assign(pairs));
+    }
+
+    pub(super) fn on_assigned(&mut self, outcomes: Vec<Assigned>) {
+        let committed = outcomes.iter().filter_map(|outcome| match outcome {
+            Assigned::Applied(job) => Some(job.stat.mtime),
+            _ => None,
+        });
+        let committed_ms = committed.max();
+        if let Some(time_ms) = committed_ms {
+            self.note_space(true);
+            if !self.clock.agrees_with(time_ms, self.now) {
+                self.observe_clock(time_ms);
+            }
+        }
+        let committed_ms = committed_ms.filter(|time_ms| self.clock.agrees_with(*time_ms, self.now));
+        self.rate_log.settle(committed_ms.into_iter().fold(self.now_ms(), i64::max));
+        for outcome in outcomes {
+            let (job, source) = match outcome {
+                Assigned::Applied(job) => {
+                    self.track(*job);
+                    continue;
+                }
+                Assigned::JobUnavailable(job, outcome) => {
+                    self.on_job_changed(job, outcome);
+                    continue;
+                }
+                Assigned::SettingsChanged(job) => (job, Source::Settings),
+                Assigned::WorkerUnavailable { job, worker } => {
+                    self.workers.suspend(&worker, self.now);
+                    (job, Source::Workers)
+                }
+            };
+            // An earlier try may have been applied, if its reply was lost.
+            self.stale.extend([source, Source::Workers]);
+            self.index.postpone(&job, self.now);
+            self.stale_jobs.insert(job);
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! What the engine asks its driver to do, and what the driver tells it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::Instant;
+use zk_client::Stat;
+
+use crate::jobs::QueueSettings;
+use crate::jobs::format::catalog::{Entries, EntryKey, Summary, UnfinishedPage};
+use crate::jobs::format::master_state::MasterState;
+use crate::jobs::format::record::{Job, JobKind, Record};
+use crate::jobs::format::schedule::{Occurrence, ScheduleRecord, Timetable};
+use crate::jobs::format::worker::WorkerRecord;
+use crate::jobs::store::WorkerDirectory;
+
+/// A part of the queue that is read as a whole.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source {
+    Catalog,
+    Settings,
+    Schedules,
+    Workers,
+    Inbox,
+}
+
+/// What the driver does next. The requests of one step run concurrently, and their results come back in order.
+pub enum Step {
+    Read(Vec<Read>),
+    Write(Writes),
+    /// Until this time, or until a watch fires.
+    Wait(Instant),
+    /// End the term, so that the next one starts from the stored data.
+    Resign,
+}
+
+pub enum Read {
+    Catalog,
+    Settings,
+    Schedules,
+    Workers,
+    Inbox {
+        with_census: bool,
+    },
+    Jobs(Vec<String>),
+    /// Jobs of which only the state matters.
+    Dependencies(Vec<String>),
+    Pages(Vec<EntryKey>),
+    Expiring(Vec<EntryKey>),
+    /// The listing of `tasks`.
+    Tasks,
+}
+
+pub struct Writes {
+    /// Written before the rest.
+    pub state: Option<MasterState>,
+    /// Assignments and occurrences are conditional on it. `None` if the settings are unreadable.
+    pub settings_version: Option<i32>,
+    pub writes: Vec<Write>,
+}
+
+pub enum Write {
+    Checkpoint(Checkpoint),
+    /// Jobs with their workers.
+    Assign(Vec<(Job, String)>),
+    /// Conditional on the version of `dependency`, if there is one.
+    Change {
+        job: Box<Job>,
+        next: Box<Record>,
+        dependency: Option<Version>,
+    },
+    Revoke {
+        job: Box<Job>,
+        cause: Revocation,
+    },
+    Expire(Vec<Expiring>),
+    /// Deletes the directory of a dead worker.
+    RemoveWorker(String),
+    Schedule(Box<DueSchedule>),
+    Metrics(Gauges),
+}
+
+pub enum Input {
+    /// A watch has fired.
+    Changed(Source),
+    /// New inbox entries, one round trip before a listing shows them.
+    Announced(BTreeSet<String>),
+
+    Catalog {
+        unfinished: BTreeMap<u64, UnfinishedPage>,
+        finished: Vec<(EntryKey, Summary)>,
+        /// The number of nodes in the catalog's directories, pages or not.
+        nodes: usize,
+    },
+    Settings(SettingsRead),
+    /// `None` if they can be neither listed nor watched.
+    Schedules(Option<Vec<ScheduleRead>>),
+    Workers(WorkersRead),
+    Inbox {
+        entries: Vec<String>,
+        stat: Stat,
+        census: Option<Census>,
+    },
+    Jobs {
+        jobs: Vec<(String, Option<Loaded>)>,
+        /// Workers adopt plain tasks, so such nodes deserve no warning.
+        has_plain_tasks: bool,
+    },
+    Dependencies(Vec<(String, Option<Job>)>),
+    Pages(Vec<(EntryKey, Entries)>),
+    Expiring(Vec<(EntryKey, Option<Expiring>)>),
+    /// `None` if the listing exceeds a reply.
+    Tasks(Option<Vec<String>>),
+
+    /// With the server's time, if the write succeeded.
+    StateWritten(Option<i64>),
+    Checkpointed {
+        pages: Outcome,
+        /// Unless the pages could not be written: the inbox entries that the server refused to delete.
+        undeletable: Option<Vec<String>>,
+    },
+    Assigned(Vec<Assigned>),
+    JobChanged(String, Outcome),
+    Expired(Vec<(EntryKey, Outcome)>),
+    WorkerRemoved(String, Outcome),
+    ScheduleAdvanced(String, Result<(Box<ScheduleRecord>, Stat), Outcome>),
+}
+
+/// The outcome of a write that concerns only its own nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    Applied,
+    /// The nodes have changed, possibly by this very write, if its reply was lost.
+    Conflict,
+    Refused,
+    OutOfSpace,
+}
+
+pub struct SettingsRead {
+    /// `None` if they are unusable. The previous ones then stay in force.
+    pub settings: Option<QueueSettings>,
+    /// `None` if the node can be neither read nor watched.
+    pub version: Option<i32>,
+    /// The master must leave the jobs alone for now.
+    pub is_held: bool,
+}
+
+pub struct ScheduleRead {
+    pub name: String,
+    pub record: ScheduleRecord,
+    pub stat: Stat,
+    pub timetable: Timetable,
+}
+
+pub struct WorkersRead {
+    /// The children of `workers`. An error says why the node is no registration.
+    pub registered: BTreeMap<String, (Result<WorkerRecord, String>, WorkerDirectory)>,
+    /// The directories whose workers are gone.
+    pub dead: Vec<String>,
+}
+
+/// Counts that show changes which nobody has announced.
+#[derive(Debug, Clone, Copy)]
+pub struct Census {
+    /// The children of `tasks` just before the inbox was listed, and just after.
+    pub tasks_before: usize,
+    pub tasks_after: usize,
+    /// The nodes in the catalog's directories.
+    pub catalog_nodes: usize,
+}
+
+/// A job as read. The record of a finished one has its `bytes`.
+pub struct Loaded {
+    pub job: Job,
+    /// It was cancelled while the server had no space for its status node.
+    pub lacks_status: bool,
+}
+
+/// A finished job that may be deleted.
+pub struct Expiring {
+    pub job: Job,
+    /// The version of its `needed` node, which a submission that depends on it writes.
+    pub needed: Option<i32>,
+}
+
+/// A version of a job's record.
+#[derive(Debug, Clone)]
+pub struct Version {
+    pub id: String,
+    pub kind: JobKind,
+    pub number: i32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Revocation {
+    /// The worker or the assignment is gone.
+    Orphaned,
+    /// `keeps_slot` is whether the worker knows how to confirm that the handler has stopped.
+    Overdue { keeps_slot: bool },
+}
+
+pub enum Assigned {
+    Applied(Box<Job>),
+    SettingsChanged(String),
+    /// The worker has left or is draining, or its nodes are unusable.
+    WorkerUnavailable {
+        job: String,
+        worker: String,
+    },
+    JobUnavailable(String, Outcome),
+}
+
+/// Changes to the catalog. They are written in this order, so that every job stays named by something.
+#[derive(Default)]
+pub struct Checkpoint {
+    pub finished: Vec<FinishedPage>,
+    pub unfinished: Vec<(u64, Vec<u8>)>,
+    pub empty_finished: Vec<EntryKey>,
+    pub empty_unfinished: Vec<u64>,
+    pub inbox_entries: Vec<String>,
+}
+
+/// An encoded page of finished jobs.
+pub struct FinishedPage {
+    pub key: EntryKey,
+    pub is_new: bool,
+    pub summary: Vec<u8>,
+    pub entries: Vec<u8>,
+}
+
+/// A schedule whose record must advance.
+pub struct DueSchedule {
+    pub name: String,
+    pub record: ScheduleRecord,
+    pub version: i32,
+    pub action: ScheduleAction,
+}
+
+pub enum ScheduleAction {
+    /// Write the record as it is.
+    Rewind,
+    Skip(Occurrence),
+    /// Submit the first of these occurrences, and as many more as fit one transaction.
+    Submit {
+        occurrences: Vec<Occurrence>,
+        supports_keys: bool,
+    },
+}
+
+#[derive(Default)]
+pub struct Gauges {
+    pub delayed: usize,
+    pub pending: usize,
+    pub running: usize,
+    pub succeeded: usize,
+    pub failed: usize,
+    pub cancelled: usize,
+    pub longest_wait: Duration,
+}

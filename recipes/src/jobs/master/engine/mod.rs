@@ -1,0 +1,393 @@
+//! The master's decisions, as a step function without I/O, clock or randomness.
+//!
+//! The master works in cycles. A cycle first reads until nothing is stale, and then decides all its writes from that view.
+//! There is one way to learn of a change: a watch, a timer or a failed write marks a [`Source`] or a job as stale. Watches
+//! are heard only between cycles, so a busy queue cannot keep a cycle from ending.
+//!
+//! The engine holds the unfinished jobs. Of the finished ones it holds a summary for every few hundred.
+
+mod assign;
+mod audit;
+mod clock;
+mod dependencies;
+mod finished;
+mod inbox;
+mod index;
+mod jobs;
+mod keys;
+pub mod messages;
+mod placement;
+mod retention;
+mod schedules;
+mod timekeeping;
+mod unfinished;
+mod workers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use self::audit::Audit;
+use self::clock::ServerClock;
+use self::finished::Finished;
+use self::inbox::Inbox;
+use self::index::Index;
+use self::messages::{Checkpoint, Expiring, Input, Outcome, Read, Source, Step, Write, Writes};
+use self::schedules::ActiveSchedule;
+use self::unfinished::Unfinished;
+use self::workers::Workers;
+use crate::jobs::QueueSettings;
+use crate::jobs::format::master_state::{MasterState, TermId};
+use crate::jobs::format::rate::RateLog;
+use crate::jobs::format::version::FORMAT;
+
+/// Interval of the check for changes that fire no watch, and the longest that the catalog lags behind.
+pub const AUDIT_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval of the retention, and of writes while the server is out of space.
+const TICK: Duration = Duration::from_secs(1);
+/// Jobs per read. The limit only bounds the memory of their records.
+const JOBS_PER_READ: usize = 4000;
+/// A checkpoint that shares its disk sync with other writes is worth it from this many handled inbox entries.
+const SHARED_CHECKPOINT_ENTRIES: usize = 64;
+const CHECKPOINT_ENTRIES: usize = 256;
+const CHECKPOINT_PAGES: usize = 16;
+/// Up to this many jobs, a debug build checks all invariants after every cycle. Otherwise it does so at each audit.
+const ALWAYS_CHECKED_JOBS: usize = 100;
+
+/// How a term begins.
+pub struct Election {
+    /// The queue's path, for logs.
+    pub queue: String,
+    pub term: TermId,
+    /// The `czxid` and `ctime` of the master's node.
+    pub zxid: i64,
+    pub time_ms: i64,
+    /// What the previous master has left, with the `mtime` of its node.
+    pub previous: Option<(MasterState, i64)>,
+    /// This host's time, which only helps to tell an outage from a step of the server's clock.
+    pub host_ms: i64,
+}
+
+pub struct Engine {
+    queue: String,
+    term: TermId,
+    elected_zxid: i64,
+    /// Start of the term by the server's clock. Gives the age of older records without using this host's clock.
+    elected_ms: i64,
+    started: Instant,
+    /// The time of the current step.
+    now: Instant,
+    clock: ServerClock,
+
+    is_reading: bool,
+    stale: BTreeSet<Source>,
+    stale_jobs: BTreeSet<String>,
+    /// Sources without a watch, which each audit reads.
+    unwatched: BTreeSet<Source>,
+
+    settings: QueueSettings,
+    settings_version: Option<i32>,
+    is_held: bool,
+    inbox: Inbox,
+    workers: Workers,
+    schedules: BTreeMap<String, ActiveSchedule>,
+    index: Index,
+    /// Nodes in `tasks` that are not jobs.
+    foreign: BTreeSet<String>,
+    unfinished: Unfinished,
+    finished: Finished,
+    /// Finished jobs that this cycle has read in order to delete them. `None` until it has chosen them.
+    expiring: Option<Vec<Expiring>>,
+    rate_log: RateLog,
+    audit: Audit,
+
+    next_audit: Instant,
+    next_refresh: Instant,
+    next_retention: Instant,
+    /// When the server last refused to change a job for lack of space, unless it has accepted a change since.
+    refused_at: Option<Instant>,
+    /// The last checkpoint failed, so the next waits for an audit.
+    is_catalog_behind: bool,
+    must_save_state: bool,
+}
+
+impl Engine {
+    pub fn new(election: Election, now: Instant) -> Self {
+        let Election { queue, term, zxid, time_ms, .. } = &election;
+        let catalog = election.previous.as_ref().and_then(|(state, _)| state.catalog);
+        let mut engine = Engine {
+            queue: queue.clone(),
+            term: *term,
+            elected_zxid: *zxid,
+            elected_ms: *time_ms,
+            started: now,
+            now,
+            clock: ServerClock::new(*time_ms, now),
+            is_reading: false,
+            stale: BTreeSet::from([Source::Catalog, Source::Settings, Source::Schedules]),
+            stale_jobs: BTreeSet::new(),
+            unwatched: BTreeSet::new(),
+            settings: QueueSettings::default(),
+            settings_version: None,
+            is_held: false,
+            inbox: Inbox::default(),
+            workers: Workers::default(),
+            schedules: BTreeMap::new(),
+            index: Index::default(),
+            foreign: BTreeSet::new(),
+            unfinished: Unfinished::default(),
+            finished: Finished::default(),
+            expiring: None,
+            rate_log: RateLog::default(),
+            audit: Audit::new(catalog == Some(term.previous()), now),
+            next_audit: now,
+            next_refresh: now + AUDIT_INTERVAL,
+            next_retention: now + TICK,
+            refused_at: None,
+            is_catalog_behind: false,
+            must_save_state: true,
+        };
+        engine.inherit_time(election);
+        engine
+    }
+
+    /// The step with which a term begins. It claims the catalog before anything can take long.
+    pub fn first_step(&mut self) -> Step {
+        Step::Write(Writes { state: self.take_state(), settings_version: None, writes: Vec::new() })
+    }
+
+    /// Takes the results of the previous step, and decides the next.
+    pub fn step(&mut self, now: Instant, inputs: Vec<Input>) -> Step {
+        assert!(now >= self.now, "time runs forward");
+        self.now = now;
+        inputs.into_iter().for_each(|input| self.apply(input));
+        if !std::mem::replace(&mut self.is_reading, true) && self.next_audit <= now {
+            self.begin_audit();
+        }
+        let reads = self.reads();
+        if self.audit.must_resign {
+            return Step::Resign;
+        } else if !reads.is_empty() {
+            return Step::Read(reads);
+        }
+        self.is_reading = false;
+        let is_audit = self.end_audit();
+        let writes = self.writes(is_audit);
+        if cfg!(debug_assertions) && (is_audit || self.index.len() <= ALWAYS_CHECKED_JOBS) {
+            self.check_invariants();
+        }
+        match (self.take_state(), writes) {
+            (None, writes) if writes.is_empty() => Step::Wait(self.next_wake()),
+            (state, writes) => Step::Write(Writes { state, settings_version: self.settings_version, writes }),
+        }
+    }
+
+    fn apply(&mut self, input: Input) {
+        match input {
+            Input::Changed(source) => self.mark(source),
+            Input::Announced(entries) => self.on_announced(entries),
+            Input::Catalog { unfinished, finished, nodes } => {
+                self.audit.stray_nodes = nodes.saturating_sub(unfinished.len() + finished.len());
+                (self.unfinished, self.finished) = (Unfinished::new(unfinished), Finished::new(finished));
+                self.stale_jobs.extend(self.unfinished.ids().map(str::to_owned));
+            }
+            Input::Settings(read) => {
+                self.settings = read.settings.unwrap_or(self.settings);
+                (self.settings_version, self.is_held) = (read.version, read.is_held);
+                self.note_watch(Source::Settings, read.version.is_some());
+                // A bulk action may have ended since the inbox was read.
+                self.mark(Source::Inbox);
+            }
+            Input::Schedules(read) => self.on_schedules(read),
+            Input::Workers(read) => self.workers.update(&self.queue, read, &mut self.index),
+            Input::Inbox { entries, stat, census } => {
+                self.on_inbox(entries, stat);
+                self.audit.census = census.or(self.audit.census);
+            }
+            Input::Jobs { jobs, has_plain_tasks } => {
+                jobs.into_iter().for_each(|(id, job)| self.on_job(id, job, has_plain_tasks));
+            }
+            Input::Dependencies(jobs) => {
+                jobs.iter().for_each(|(id, job)| self.index.note_dependency(id, job.as_ref()));
+            }
+            Input::Pages(pages) => {
+                pages.into_iter().for_each(|(key, entries)| self.finished.load(&key, entries))
+            }
+            Input::Expiring(jobs) => self.on_expiring(jobs),
+            Input::Tasks(ids) => self.on_tasks(ids),
+            Input::StateWritten(time_ms) => {
+                time_ms.into_iter().for_each(|time_ms| self.observe_clock(time_ms))
+            }
+            Input::Checkpointed { pages, undeletable } => self.on_checkpoint(pages, undeletable),
+            Input::Assigned(outcomes) => self.on_assigned(outcomes),
+            Input::JobChanged(id, outcome) => self.on_job_changed(id, outcome),
+            Input::Expired(outcomes) => self.on_expired(outcomes),
+            Input::WorkerRemoved(worker, outcome) => self.workers.on_removed(worker, outcome),
+            Input::ScheduleAdvanced(name, result) => self.on_schedule_advanced(&name, result),
+        }
+    }
+
+    fn mark(&mut self, source: Source) {
+        self.stale.insert(source);
+    }
+
+    fn note_watch(&mut self, source: Source, is_watched: bool) {
+        let _ = if is_watched { self.unwatched.remove(&source) } else { self.unwatched.insert(source) };
+    }
+
+    /// The reads of the first stage that has any. Each stage relies on those before it being current.
+    fn reads(&mut self) -> Vec<Read> {
+        loop {
+            let reads = self.stale_reads();
+            if !reads.is_empty() {
+                return reads;
+            }
+            let read = self.finished.apply_changes().or_else(|| self.audit_read());
+            // The audit may have found jobs to read.
+            if read.is_some() || self.stale_jobs.is_empty() || self.audit.must_resign {
+                return read.or_else(|| self.retention_read()).into_iter().collect();
+            }
+        }
+    }
+
+    fn stale_reads(&mut self) -> Vec<Read> {
+        // A job's own read comes after the read of it as a dependency, and so prevails.
+        let dependencies = self.index.take_unread_dependencies(JOBS_PER_READ);
+        let mut reads =
+            Vec::from_iter((!dependencies.is_empty()).then_some(Read::Dependencies(dependencies)));
+        if !self.stale.contains(&Source::Catalog) && !self.stale_jobs.is_empty() {
+            reads.push(Read::Jobs(
+                std::iter::from_fn(|| self.stale_jobs.pop_first()).take(JOBS_PER_READ).collect(),
+            ));
+        }
+        // These sources make the inbox stale again.
+        let must_wait = self.stale.first().is_some_and(|source| *source < Source::Workers);
+        for source in std::mem::take(&mut self.stale) {
+            match source {
+                Source::Catalog => reads.push(Read::Catalog),
+                Source::Settings => reads.push(Read::Settings),
+                Source::Schedules => reads.push(Read::Schedules),
+                Source::Workers => reads.push(Read::Workers),
+                Source::Inbox if must_wait => self.mark(source),
+                Source::Inbox => {
+                    self.inbox.begin_listing();
+                    reads.push(Read::Inbox { with_census: self.audit.take_census_request() });
+                }
+            }
+        }
+        reads
+    }
+
+    fn writes(&mut self, is_audit: bool) -> Vec<Write> {
+        assert!(self.stale.is_empty() && self.stale_jobs.is_empty(), "writes are decided on a current view");
+        let mut writes = Vec::from_iter(is_audit.then(|| Write::Metrics(self.gauges())));
+        let expiring = self.expiring.take().unwrap_or_default();
+        self.index.settle(self.now);
+        self.revoke_orphans(&mut writes);
+        self.remove_dead_workers(&mut writes);
+        if !self.is_held {
+            self.submit_occurrences(&mut writes);
+            self.change_due_jobs(&mut writes);
+            self.assign_jobs(&mut writes);
+            self.expire(expiring, &mut writes);
+        }
+        self.index.settle(self.now);
+        // Its result comes first, while the catalog is still as it was written.
+        writes.splice(0..0, self.checkpoint(is_audit, !writes.is_empty()).map(Write::Checkpoint));
+        if self.index.awaits_inbox() {
+            self.mark(Source::Inbox);
+        }
+        writes
+    }
+
+    fn checkpoint(&mut self, is_audit: bool, is_writing: bool) -> Option<Checkpoint> {
+        let entries = if is_writing { SHARED_CHECKPOINT_ENTRIES } else { CHECKPOINT_ENTRIES };
+        let is_due = self.inbox.handled_count() >= entries
+            || self.finished.changed_pages() >= CHECKPOINT_PAGES
+            || self.audit.awaits_checkpoint();
+        if !is_audit && (!is_due || self.is_catalog_behind) {
+            return None;
+        }
+        let mut checkpoint = Checkpoint::default();
+        if self.finished.add_to(&mut checkpoint) {
+            self.unfinished.add_to(&mut checkpoint);
+            checkpoint.inbox_entries = self.inbox.begin_deletion();
+        }
+        let Checkpoint { finished, unfinished, empty_finished, empty_unfinished, inbox_entries } =
+            &checkpoint;
+        let pages = finished.len() + unfinished.len() + empty_finished.len() + empty_unfinished.len();
+        if pages + inbox_entries.len() == 0 {
+            self.on_checkpoint(Outcome::Applied, Some(Vec::new()));
+            return None;
+        }
+        Some(checkpoint)
+    }
+
+    fn on_checkpoint(&mut self, pages: Outcome, undeletable: Option<Vec<String>>) {
+        self.inbox.end_deletion(undeletable);
+        self.is_catalog_behind = pages != Outcome::Applied;
+        if pages == Outcome::Applied && self.finished.on_written() {
+            self.unfinished.on_written();
+            self.must_save_state |= self.audit.on_catalog_written();
+        }
+    }
+
+    fn take_state(&mut self) -> Option<MasterState> {
+        std::mem::take(&mut self.must_save_state).then(|| MasterState {
+            rate_log: self.rate_log.clone(),
+            format: FORMAT,
+            time_ms: Some(self.now_ms()),
+            jumped_ms: self.clock.jumped_ms,
+            catalog: self.audit.is_catalog_complete().then_some(self.term),
+            out_of_space: self.refused_at.is_some(),
+        })
+    }
+
+    /// Notes whether the server has space for changes to jobs.
+    fn note_space(&mut self, has_space: bool) {
+        if has_space == self.refused_at.is_some() {
+            self.must_save_state = true;
+            match has_space {
+                true => tracing::info!(queue = self.queue, "the server no longer refuses changes to jobs"),
+                false => tracing::error!(
+                    queue = self.queue,
+                    "jobs cannot start, because the server is out of space (QUOTA_EXCEEDED); delete finished jobs, or \
+                     raise the server's limit or the quota"
+                ),
+            }
+        }
+        self.refused_at = (!has_space).then_some(self.now);
+    }
+
+    /// No job is changed before this time, because the server was out of space.
+    fn stalled_until(&self) -> Option<Instant> {
+        self.refused_at.map(|time| time + TICK).filter(|time| *time > self.now)
+    }
+
+    fn next_wake(&self) -> Instant {
+        if !self.stale.is_empty() {
+            return self.now;
+        }
+        let jobs = match self.stalled_until() {
+            Some(time) => [Some(time), None, None],
+            None => [self.index.next_due(), self.workers.next_resumption(self.now), self.next_rate_slot()],
+        };
+        let work = jobs.into_iter().chain([self.next_occurrence(), Some(self.next_retention)]);
+        work.flatten().filter(|_| !self.is_held).fold(self.next_audit, Instant::min)
+    }
+
+    fn check_invariants(&self) {
+        self.index.check_invariants(self.now);
+        self.finished.check_invariants();
+        self.unfinished.check_invariants();
+        let known: BTreeSet<&str> = self
+            .index
+            .jobs()
+            .map(|job| job.id.as_str())
+            .chain(self.foreign.iter().map(String::as_str))
+            .collect();
+        assert_eq!(known.len(), self.index.len() + self.foreign.len(), "a node is either a job or foreign");
+        assert_eq!(known, self.unfinished.ids().collect(), "the catalog names every unfinished job");
+    }
+}

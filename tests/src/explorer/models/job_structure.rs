@@ -1,0 +1,53 @@
+//! Invariants of a job queue's nodes, which hold after every transaction.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::Env;
+
+fn json(env: &Env, path: &str) -> Value {
+    serde_json::from_slice(&env.data(path).unwrap_or_default()).unwrap_or_default()
+}
+
+fn name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or_default()
+}
+
+/// No worker has more attempts than slots, counting those that are still stopping.
+pub(super) fn check_slots(env: &Env, root: &str) -> Result<(), String> {
+    for worker in env.children(&format!("{root}/workers")).unwrap_or_default() {
+        let attempts = env.children(&format!("{root}/assign/{}", name(&worker))).unwrap_or_default();
+        if json(env, &worker)["concurrency"].as_u64().is_some_and(|slots| attempts.len() as u64 > slots) {
+            return Err(format!("a job was assigned to an occupied slot: {attempts:?}"));
+        }
+    }
+    Ok(())
+}
+
+/// While the catalog is marked as complete, it or the inbox names every job, and every unfinished one as such.
+pub(super) fn check_catalog(env: &Env, root: &str) -> Result<(), String> {
+    if !env.operator_deletions.borrow().is_empty()
+        || json(env, &format!("{root}/master-ext/state"))["catalog"].is_null()
+    {
+        return Ok(());
+    }
+    let children = |dir: &str| env.children(&format!("{root}/{dir}")).unwrap_or_default();
+    let ids = |page: String| {
+        let rows = json(env, &page).as_array().cloned().unwrap_or_default();
+        rows.into_iter().filter_map(|row| Some(row[0].as_str()?.to_owned()))
+    };
+    let announced =
+        children("inbox").into_iter().filter_map(|entry| Some(name(&entry).rsplit_once('@')?.0.to_owned()));
+    let unfinished: BTreeSet<_> =
+        children("master-ext/unfinished").into_iter().flat_map(ids).chain(announced).collect();
+    let finished: BTreeSet<_> =
+        children("master-ext/finished").into_iter().flat_map(|page| ids(format!("{page}/entries"))).collect();
+    for task in children("tasks").iter().filter(|task| !unfinished.contains(name(task))) {
+        let state = &json(env, task)["state"];
+        if state == "pending" || state == "running" || !finished.contains(name(task)) {
+            return Err(format!("the catalog has lost {task}, which is {state}"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! The `zk job` commands that change the queue's settings.
+
+use clap::Args;
+use serde_json::json;
+use zk_recipes::jobs::{QueueSettings, RateLimit, RetentionLimit};
+
+use super::report::describe_limits;
+use super::{Queue, QueueArgs, job_error, warn_of_outdated_workers};
+use crate::connect::{parse_bytes, parse_timeout};
+use crate::error::Result;
+use crate::output::{note, print_json, print_line};
+
+#[derive(Args)]
+pub struct LimitArgs {
+    /// Maximum number of jobs that run at once, or `none`.
+    #[arg(long, value_name = "N", value_parser = parse_concurrency)]
+    concurrency: Option<Limit<usize>>,
+    /// Maximum number of attempts in any period, such as `100/1m`, or `none`.
+    #[arg(long, value_name = "N/TIME", value_parser = parse_rate)]
+    rate: Option<Limit<RateLimit>>,
+    /// Maximum number of finished jobs to retain, or `none`. Those closest to the end of their retention are deleted first.
+    #[arg(long, value_name = "N", value_parser = parse_retained_jobs)]
+    retained_jobs: Option<Limit<u64>>,
+    /// Maximum memory that finished jobs take on a server, such as `64MiB`, or `none`.
+    #[arg(long, value_name = "SIZE", value_parser = parse_retained_bytes)]
+    retained_bytes: Option<Limit<u64>>,
+    #[command(flatten)]
+    queue: QueueArgs,
+}
+
+/// A limit, or its removal.
+#[derive(Clone, Copy)]
+struct Limit<T>(Option<T>);
+
+fn parse_count(text: &str) -> Result<u32, String> {
+    let count = text.trim().parse().ok().filter(|count| *count > 0);
+    count.ok_or_else(|| {
+        "expected a number from 1; use `none` for no limit, and `zk job pause` to run nothing".into()
+    })
+}
+
+fn parse_concurrency(text: &str) -> Result<Limit<usize>, String> {
+    Ok(Limit(if text == "none" { None } else { Some(parse_count(text)? as usize) }))
+}
+
+fn parse_rate(text: &str) -> Result<Limit<RateLimit>, String> {
+    if text == "none" {
+        return Ok(Limit(None));
+    }
+    let (jobs, period) = text.split_once('/').ok_or("expected a number and a period, such as 100/1m")?;
+    let period =
+        parse_timeout(period).or_else(|error| parse_timeout(&format!("1{period}")).or(Err(error)))?;
+    if period.as_millis() == 0 {
+        return Err("the period must be at least 1ms".into());
+    }
+    Ok(Limit(Some(RateLimit::new(parse_count(jobs)?, period))))
+}
+
+fn parse_retained_jobs(text: &str) -> Result<Limit<u64>, &'static str> {
+    let jobs = text.trim().parse().ok().filter(|jobs| *jobs > 0);
+    if text == "none" || jobs.is_some() {
+        Ok(Limit(jobs))
+    } else {
+        Err("expected a number from 1, or `none`")
+    }
+}
+
+fn parse_retained_bytes(text: &str) -> Result<Limit<u64>, &'static str> {
+    let bytes = parse_bytes(text).filter(|bytes| *bytes >= 1 << 20);
+    if text == "none" || bytes.is_some() {
+        Ok(Limit(bytes))
+    } else {
+        Err("expected at least 1MiB, in bytes, KiB, MiB or GiB, or `none`")
+    }
+}
+
+pub fn set_paused(args: &QueueArgs, paused: bool) -> Result<()> {
+    args.run_on_existing(async |queue| {
+        if paused { queue.pause().await } else { queue.resume().await }.map_err(job_error)?;
+        if paused {
+            warn_of_outdated_workers(&queue, "the pause").await;
+        }
+        print_settings(args, queue.settings().await.map_err(job_error)?)
+    })
+}
+
+pub fn limit(args: &LimitArgs) -> Result<()> {
+    // Setting a limit creates the queue, so that the limit can apply from the first job.
+    args.queue.run_noting_missing(async |queue| {
+        if let Some(Limit(jobs)) = args.concurrency {
+            queue.limit_concurrency(jobs).await.map_err(job_error)?;
+        }
+        if let Some(Limit(rate)) = args.rate {
+            queue.limit_rate(rate).await.map_err(job_error)?;
+        }
+        if args.retained_jobs.is_some() || args.retained_bytes.is_some() {
+            let mut limit = queue.settings().await.map_err(job_error)?.retention;
+            limit.jobs = args.retained_jobs.map_or(limit.jobs, |Limit(jobs)| jobs);
+            limit.bytes = args.retained_bytes.map_or(limit.bytes, |Limit(bytes)| bytes);
+            queue.limit_retention(limit).await.map_err(job_error)?;
+        }
+        warn_of_outdated_workers(&queue, "the limits").await;
+        warn_of_ignored_retention_limit(&queue).await;
+        print_settings(&args.queue, queue.settings().await.map_err(job_error)?)
+    })
+}
+
+fn print_settings(args: &QueueArgs, settings: QueueSettings) -> Result<()> {
+    let text = format!("{}: {}", crate::output::escape(&args.root), describe_limits(settings));
+    Ok(if args.common.json { print_json(&json!(settings)) } else { print_line(&text) }?)
+}
+
+async fn warn_of_ignored_retention_limit(queue: &Queue) {
+    let (settings, workers) = tokio::join!(queue.settings(), queue.workers());
+    if settings.is_ok_and(|settings| settings.retention != RetentionLimit::default())
+        && let Some(worker) =
+            workers.unwrap_or_default().iter().find(|worker| !worker.supports_retention_limit)
+    {
+        note(&format!(
+            "zk: worker {} runs an earlier release; as master, it ignores the limit on retained jobs",
+            worker.name
+        ));
+    }
+}
