@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 use zk_server::Ensemble;
 use zk_test_support::wait_until;
 
+use crate::support::Fixture;
+
 /// The exit code and the report of one run.
 pub struct Diagnosis {
     pub code: i32,
@@ -314,4 +316,24 @@ fn safe_bootstrap_is_recommended_and_a_tree_near_its_limit_is_reported() {
     let diagnosis = Diagnosis::run(&["--connect", &safe.connect_string()]);
     diagnosis.exits(3).expect("capacity", "warning", "of maxTreeBytes");
     assert_eq!(diagnosis.text("settings", "advice"), "");
+}
+
+#[test]
+fn a_job_queue_that_can_fill_the_tree_is_reported_until_it_has_a_limit() {
+    let config = zk_server::config::ServerConfig::builder()
+        .data_dir("unused")
+        .client_port(0)
+        .listen_address("127.0.0.1");
+    let config = config.set("maxTreeBytes", 4 << 20).build().unwrap();
+    let zk = Fixture { server: zk_server::Server::builder().memory().server_config(config).start().unwrap() };
+    for id in ["a", "b"] {
+        assert_eq!(zk.pipe(&["job", "submit", "-", "--id", id], &"x".repeat(600_000)).0, 0);
+    }
+    let _worker = zk.start(&["job", "work", "--", "true"]);
+    wait_until("the jobs are in the catalog", || zk.pipe(&["stat", "/jobs/master-ext/finished"], "").0 == 0);
+    zk.run(&["job", "wait", "b"]);
+    let diagnose = || Diagnosis::run(&["--connect", &zk.server.connect_string()]);
+    diagnose().expect("capacity", "warning", "/jobs retains 2 finished jobs");
+    zk.run(&["job", "limit", "--retained-bytes", "2MiB"]);
+    assert_eq!(diagnose().text("capacity", "warning"), "");
 }

@@ -134,3 +134,40 @@ fn delayed_jobs_are_selected_by_state() {
     assert_eq!([count("delayed"), count("pending")], [1, 2]);
     assert_eq!(zk.run(&["job", "delete", "--state", "delayed"]), "later\n");
 }
+
+#[test]
+fn a_dedicated_master_enforces_the_limit_on_retained_jobs() {
+    let zk = Fixture::new();
+    assert!(zk.pipe(&["job", "limit", "--retained-bytes", "10"], "").2.contains("at least 1MiB"));
+    zk.run(&["job", "limit", "--retained-bytes", "64MiB"]);
+    let limits = zk.run(&["job", "limit", "--retained-jobs", "2"]);
+    assert!(limits.ends_with("retains at most 2 jobs and 64.00 MiB\n"), "{limits}");
+    for id in ["a", "b", "c"] {
+        zk.run(&["job", "submit", "", "--id", id]);
+        zk.run(&["job", "cancel", id]);
+    }
+    let _master =
+        Started(zk.command(&["job", "master", "--name", "m"]).stderr(Stdio::null()).spawn().unwrap());
+    wait_until("a job is deleted", || zk.json(&["job", "stats"])["jobs"]["cancelled"] == 2);
+    assert!(zk.fail(&["job", "status", "a"]).contains("not found"));
+    let stats = zk.json(&["job", "stats"]);
+    assert_eq!((&stats["master"], &stats["workers"]), (&json!("m"), &json!(0)));
+    let settings = zk.json(&["job", "limit", "--retained-jobs", "none"]);
+    assert_eq!(settings["retention"], json!({ "jobs": null, "bytes": 64 << 20 }));
+}
+
+#[test]
+fn an_imported_queue_keeps_its_order_and_its_fan_outs() {
+    let zk = Fixture::new();
+    let lines: String = (1..=12).map(|n| format!("{n}\n")).collect();
+    assert_eq!(zk.pipe(&["job", "submit", "--lines", "--id", "k", "--key", "k"], &lines).0, 0);
+    zk.run(&["job", "submit", "s", "--id", "f", "--shards", "11", "--final", "done"]);
+    assert_eq!(zk.pipe(&["import", "/copy"], &zk.run(&["export", "/jobs"])).0, 0);
+    let ids = |queue| {
+        let jobs = zk.json(&["job", "list", "--queue", queue]);
+        Vec::from_iter(jobs.as_array().unwrap().iter().map(|job| job["id"].clone()))
+    };
+    assert_eq!(ids("/copy"), ids("/jobs"));
+    let _worker = upper_case_worker(&zk, &["--queue", "/copy"]);
+    assert_eq!(zk.run(&["job", "wait", "f", "--queue", "/copy"]), "DONE");
+}

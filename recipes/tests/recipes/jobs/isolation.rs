@@ -329,3 +329,27 @@ async fn a_master_that_cannot_watch_the_settings_assigns_nothing() {
     assert_eq!(soon(queue.wait("a")).await.unwrap(), 2);
     drop((watches, leaked));
 }
+
+#[tokio::test]
+async fn no_job_goes_to_the_slot_of_a_handler_that_hangs_past_its_timeout() {
+    let (zk, root, queue) = new_queue().await;
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let released = std::sync::Mutex::new(released);
+    let handler =
+        zk_recipes::jobs::blocking(move |n, _| Ok(released.lock().unwrap().recv().map_or(n, |()| n)));
+    tokio::spawn(queue.worker("stuck").run(handler));
+    queue
+        .submit_with("hangs", &0, options().timeout(Duration::from_millis(1)).max_attempts(1))
+        .await
+        .unwrap();
+    assert!(error_of(&queue, "hangs").await.contains("timed out"));
+
+    queue.submit("next", &1).await.unwrap();
+    // The master has had its chance to assign "next" once it has deleted this job.
+    queue.submit_with("marker", &0, options().retention(Duration::ZERO)).await.unwrap();
+    queue.cancel("marker").await.unwrap();
+    eventually(async || queue.status("marker").await.is_err()).await;
+    assert_eq!(zk.exists(&format!("{root}/tasks/next")).await.unwrap().unwrap().version, 0);
+    drop(release);
+    assert_eq!(soon(queue.wait("next")).await.unwrap(), 1);
+}

@@ -1,10 +1,14 @@
 //! The job system on a real server.
 
 mod attempts;
+mod bulk;
+mod catalog;
 mod context;
 mod control;
+mod full_server;
 mod isolation;
 mod other_writers;
+mod retention;
 mod rules;
 
 use std::future::pending;
@@ -23,6 +27,8 @@ use zk_test_support::{eventually, soon};
 
 use crate::fixtures::{children, connect, drop_reply, end_session, fresh_path, server};
 
+const HOUR: Duration = Duration::from_secs(3600);
+
 type Queue = JobQueue<u32, u32>;
 type Reply = oneshot::Sender<Result<u32, Failure>>;
 
@@ -34,6 +40,20 @@ async fn new_queue() -> (Client, String, Queue) {
     let (zk, root) = (connect().await, fresh_path("jobs"));
     let queue = Queue::new(&zk, &root).options(options());
     (zk, root, queue)
+}
+
+fn start_master(queue: &Queue) -> JoinHandle<Result<(), JobError>> {
+    let queue = queue.clone();
+    tokio::spawn(async move { queue.run_master("m").await })
+}
+
+async fn stop(task: JoinHandle<Result<(), JobError>>) {
+    task.abort();
+    assert!(task.await.is_err_and(|error| error.is_cancelled()));
+}
+
+async fn ids_of(queue: &Queue) -> Vec<String> {
+    queue.list().await.unwrap().into_iter().map(|job| job.id).collect()
 }
 
 async fn double(n: u32, _: Attempt) -> Result<u32, Failure> {

@@ -11,10 +11,8 @@ use zk_recipes::jobs::{
 };
 use zk_test_support::{eventually, soon};
 
-use super::{ManualWorker, Queue, Reply, double, error_of, new_queue, options};
+use super::{HOUR, ManualWorker, Queue, Reply, double, error_of, new_queue, options, start_master};
 use crate::fixtures::children;
-
-const HOUR: Duration = Duration::from_secs(3600);
 
 /// A queue with a dedicated master and one worker, whose attempts the test ends.
 struct Scene {
@@ -73,11 +71,6 @@ impl Scene {
     async fn waiting(&self, id: &str) -> Waiting {
         self.queue.waiting(id).await.unwrap().unwrap()
     }
-}
-
-fn start_master(queue: &Queue) -> tokio::task::JoinHandle<Result<(), JobError>> {
-    let queue = queue.clone();
-    tokio::spawn(async move { queue.run_master("m").await })
 }
 
 #[tokio::test]

@@ -78,8 +78,12 @@ pub fn cancel(args: &CancelArgs) -> Result<()> {
         });
     }
     args.queue.run_on_existing(async |queue| {
-        let ids =
+        let mut ids =
             select(&queue, &args.ids, &args.fan_out, "unfinished", |state| !state.is_finished()).await?;
+        if args.fan_out.shards {
+            // They are printed in the order of their cancellation.
+            ids.reverse();
+        }
         report(&args.queue, &ids, queue.cancel_many(&ids).await, async |id, result| match result {
             Ok(false) if !args.fan_out.shards => Err(format!("job {id:?} has already finished").into()),
             result => explained(&queue, id, result).await,
