@@ -1,8 +1,9 @@
-//! Runs the workloads of `tests/bench/workloads` with zk-recipes. `workloads.py` describes the commands.
+//! Runs the workloads of `tests/bench/workloads` with zk-recipes. `workloads.py` describes the commands, except `fill QUEUE
+//! JOBS`, which `tests/bench/retained` uses.
 //!
 //! Usage: `workload_peer HOST:PORT`
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::error::Error;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -13,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use zk_client::Client;
 use zk_recipes::DistributedLock;
-use zk_recipes::jobs::{Attempt, Failure, JobError, JobOptions, JobQueue, MAX_SHARDS};
+use zk_recipes::jobs::{Attempt, Failure, JobError, JobOptions, JobQueue, MAX_SHARDS, shard_id};
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -48,6 +49,7 @@ async fn main() -> Result<()> {
                 let (queue, shards) = (queue(&client, name), shards.parse()?);
                 repeat(&queue, millis(time)?, async |first| run_fan_out(&queue, first, shards).await).await?
             }
+            ["fill", name, count] => fill(&client, name, count.parse()?).await?,
             ["locks", name, contenders, time] => {
                 contend(&address, &format!("/{name}"), contenders.parse()?, millis(time)?).await?
             }
@@ -148,6 +150,22 @@ async fn block(queue: &JobQueue<u64, u64>, count: u32) -> Result<()> {
         queue.job(&format!("blocked-{first}"), &0).key("blocked").shards(shards).submit().await?;
     }
     Ok(())
+}
+
+/// Runs this many jobs with payloads of 200 bytes, in fan-outs whose IDs are UUIDs.
+async fn fill(client: &Client, name: &str, count: u32) -> Result<String> {
+    let (queue, payload) = (JobQueue::raw(client, &format!("/{name}")), format!("{:200}", 1).into());
+    let mut unfinished = VecDeque::new();
+    for first in (0..count).step_by(MAX_SHARDS as usize) {
+        let (id, shards) = (client.guid(), MAX_SHARDS.min(count - first));
+        queue.job(&id, &payload).shards(shards).submit().await?;
+        unfinished.push_back(shard_id(&id, shards - 1));
+        let is_last = first + shards == count;
+        for id in unfinished.drain(..if is_last { unfinished.len() } else { unfinished.len() / 3 }) {
+            queue.wait(&id).await?;
+        }
+    }
+    Ok("filled".to_owned())
 }
 
 /// Runs batches of jobs for some time. A batch gets its first number, and returns its number of jobs.

@@ -1,0 +1,108 @@
+"""Replaces the workers of a busy queue one at a time: from the previous release to this one, back, and forward again.
+
+Usage: upgrade.py HOSTS PREVIOUS_ZK ZK DIRECTORY
+"""
+
+import itertools
+import json
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from datetime import UTC, datetime
+from pathlib import Path
+
+from order import SCRIPT, check_order
+
+HOSTS, PREVIOUS, CURRENT, DIRECTORY = sys.argv[1:]
+KEYS, JOBS_PER_STEP = 8, 10
+# Above 1,000 jobs, clients of this release rely on the master's catalog.
+SHARDS = 1000
+
+
+def command(zk: str, verb: str, *args: str) -> list[str]:
+    return [zk, "job", *verb.split(), "--connect", HOSTS, "--session-timeout", "30s", *args]
+
+
+def call(zk: str, verb: str, *args: str, stdin: str = "") -> str:
+    argv = command(zk, verb, *args)
+    return subprocess.run(argv, input=stdin, check=True, stdout=subprocess.PIPE, text=True, timeout=300).stdout
+
+
+def listing(zk: str) -> list[dict]:
+    return json.loads(call(zk, "list", "--json"))
+
+
+def stats(zk: str) -> dict:
+    return json.loads(call(zk, "stats", "--json"))
+
+
+def until(what: str, is_true: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + 120
+    while not is_true():
+        if time.monotonic() > deadline:
+            sys.exit(f"timed out before {what}")
+        time.sleep(0.2)
+
+
+def check_occurrences(jobs: list[dict]) -> int:
+    ids = [job["id"] for job in jobs if job["id"].startswith("tick-")]
+    seconds = [datetime.strptime(name, "tick-%Y%m%dT%H%M%SZ").replace(tzinfo=UTC).timestamp() for name in ids]
+    if len(ids) < 2 or any(later != earlier + 1 for earlier, later in itertools.pairwise(seconds)):
+        sys.exit(f"an occurrence was lost or repeated: {ids}")
+    return len(ids)
+
+
+def scenario(cleanup: ExitStack) -> None:
+    log = Path(DIRECTORY, "attempts")
+    log.touch()
+    workers: dict[str, subprocess.Popen[bytes]] = {}
+    names = (f"w{number}" for number in itertools.count())
+    script = '[ -n "$ZK_JOB_KEY" ] || exit 0' + SCRIPT
+
+    def start_worker(zk: str) -> None:
+        name = next(names)
+        argv = command(zk, "work", "--name", name, "-j", "4", "--", "sh", "-c", script, str(log))
+        with Path(DIRECTORY, f"{name}.log").open("w") as stderr:
+            workers[name] = subprocess.Popen(argv, stderr=stderr)
+        cleanup.callback(workers[name].wait)
+        cleanup.callback(workers[name].kill)
+
+    for _ in range(3):
+        start_worker(PREVIOUS)
+    call(PREVIOUS, "submit", "", "--id", "old", "--shards", str(SHARDS), "--final", "", "--wait")
+    call(PREVIOUS, "schedule add", "tick", "", "--cron", "* * * * * *", "--missed", "all")
+    releases = [CURRENT] * 3 + [PREVIOUS] * 3 + [CURRENT] * 3
+    for step, zk in enumerate(releases):
+        client = [PREVIOUS, CURRENT][step % 2]
+        payloads = "".join(f"{step * JOBS_PER_STEP + number}\n" for number in range(JOBS_PER_STEP))
+        for key in range(KEYS):
+            options = ["--id", f"k{key}-{step}", "--key", f"key-{key}", "--backoff", "50ms"]
+            call(client, "submit", "--lines", *options, stdin=payloads)
+        call(client, "submit", "", "--id", f"after-{step}", "--after", f"k0-{step}-{JOBS_PER_STEP}", "--after", "old")
+        oldest = workers.pop(next(iter(workers)))
+        oldest.terminate()
+        if oldest.wait(120) != 0:
+            sys.exit("a worker failed to drain")
+        start_worker(zk)
+        until("a live worker is master", lambda: stats(CURRENT)["master"] in workers)
+        print(f"step {step + 1}: {stats(CURRENT)['master']} is master", file=sys.stderr)
+        call(client, "wait", f"after-{step}")
+    call(CURRENT, "schedule remove", "tick")
+    until("every job has succeeded", lambda: all(job["state"] == "succeeded" for job in listing(PREVIOUS)))
+
+    jobs = listing(PREVIOUS)
+    if [job["id"] for job in listing(CURRENT)] != [job["id"] for job in jobs]:
+        sys.exit("the releases list different jobs")
+    if stats(CURRENT)["jobs"] != stats(PREVIOUS)["jobs"]:
+        sys.exit(f"the releases count differently: {stats(CURRENT)}, {stats(PREVIOUS)}")
+    check_order(log, KEYS, len(releases) * JOBS_PER_STEP)
+    occurrences = check_occurrences(jobs)
+    call(CURRENT, "limit", "--retained-jobs", "10")
+    until("the limit applies to the jobs of both releases", lambda: len(listing(PREVIOUS)) == 10)
+    print(f"{len(releases)} replaced workers kept {len(jobs)} jobs, their keys and {occurrences} occurrences", file=sys.stderr)
+
+
+with ExitStack() as stack:
+    scenario(stack)
