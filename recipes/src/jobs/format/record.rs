@@ -14,7 +14,7 @@ use crate::jobs::error::FailureKind;
 use crate::jobs::format::history;
 use crate::jobs::format::json::{is_default, object_without_nulls, to_json, without_defaults};
 use crate::jobs::format::options::{from_millis, to_millis};
-use crate::jobs::format::rules::{Rules, Standing};
+use crate::jobs::format::rules::{Rules, Sequence, Standing};
 use crate::jobs::format::version::{self, FORMAT_WITH_RULES, LEGACY_GUARD};
 use crate::jobs::format::worker::Assignment;
 use crate::jobs::{AttemptInfo, AttemptOutcome, Failure, JobOptions, JobState, MAX_MESSAGE_BYTES};
@@ -40,9 +40,6 @@ pub(crate) struct Job {
     pub stat: Stat,
     pub kind: JobKind,
 }
-
-/// Submission order: the job's `czxid`, and its position within that transaction.
-pub(crate) type Sequence = (i64, u32);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum JobKind {

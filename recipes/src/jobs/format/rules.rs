@@ -6,18 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::error::validate_name;
 use crate::jobs::format::json::is_default;
-use crate::jobs::format::record::Sequence;
-use crate::jobs::{JobState, MAX_DEPENDENCIES, MAX_KEY_CONCURRENCY, MAX_NAME_BYTES, MAX_SHARDS};
+use crate::jobs::{JobState, MAX_DEPENDENCIES, MAX_KEY_CONCURRENCY, MAX_NAME_BYTES, MAX_SHARDS, Shard};
 
-/// A job's place in a [fan-out](crate::jobs::NewJob::shards).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Shard {
-    /// From 0 to `count - 1`.
-    pub index: u32,
-    /// The number of shards.
-    pub count: u32,
-}
+/// Submission order: the job's `czxid`, and its position within that transaction.
+pub(crate) type Sequence = (i64, u32);
 
 /// The ID of a shard of the fan-out `id`, such as `report.3`.
 pub fn shard_id(id: &str, index: u32) -> String {

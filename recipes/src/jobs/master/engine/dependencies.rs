@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::messages::Version;
 use crate::jobs::JobState;
-use crate::jobs::format::record::{Job, JobKind, Sequence};
-use crate::jobs::format::rules::Standing;
+use crate::jobs::format::record::{Job, JobKind};
+use crate::jobs::format::rules::{Sequence, Standing};
 
 #[derive(Default)]
 pub(super) struct Dependencies {

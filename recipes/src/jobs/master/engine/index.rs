@@ -11,7 +11,8 @@ use super::keys::Keys;
 use super::messages::Version;
 use super::placement::{Candidate, Placement, STAGES, Slots};
 use crate::jobs::JobState;
-use crate::jobs::format::record::{Job, Sequence};
+use crate::jobs::format::record::Job;
+use crate::jobs::format::rules::Sequence;
 use crate::jobs::format::schedule::schedule_of;
 use crate::jobs::format::worker::{Assignment, Stopping};
 

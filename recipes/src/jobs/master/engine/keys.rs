@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::jobs::JobState;
-use crate::jobs::format::record::{Job, Sequence};
-use crate::jobs::format::rules::admitted;
+use crate::jobs::format::record::Job;
+use crate::jobs::format::rules::{Sequence, admitted};
 use crate::jobs::format::worker::Stopping;
 
 #[derive(Default)]
