@@ -53,13 +53,13 @@ fn failed_jobs_are_explained_listed_and_retried() {
 fn cancel_frees_the_worker_and_sigterm_drains_it() {
     let (zk, dir) = (Fixture::new(), tempfile::tempdir().unwrap());
     let script =
-        r#"echo progress: waiting >&2; until [ -e "$0/$ZK_JOB_ID" ]; do sleep 0.05; done; echo done"#;
+        r#"echo progress: at the gate >&2; until [ -e "$0/$ZK_JOB_ID" ]; do sleep 0.05; done; echo done"#;
     let mut worker = worker(&zk, &["sh", "-c", script, dir.path().to_str().unwrap()]);
     zk.run(&["job", "submit", "", "--id", "a"]);
     zk.run(&["job", "submit", "", "--id", "b"]);
-    wait_for_status(&zk, "a", "waiting");
+    wait_for_status(&zk, "a", "at the gate");
     zk.run(&["job", "cancel", "a"]);
-    wait_for_status(&zk, "b", "waiting");
+    wait_for_status(&zk, "b", "at the gate");
     assert!(
         Command::new("sh").args(["-c", "kill $0", &worker.0.id().to_string()]).status().unwrap().success()
     );
