@@ -124,7 +124,7 @@ pub enum Error {
     Protocol(String),
     /// An operation of a multi failed, so none was applied. Use [`Multi::commit`](crate::Multi::commit) to
     /// get the operation's path in the error.
-    #[error("multi failed at op {index}: {code}")]
+    #[error("multi failed at op {index}: {code}{}", likely_cause("multi", *code))]
     Multi {
         /// Position of the operation that failed.
         index: usize,
@@ -159,7 +159,7 @@ pub enum Error {
         cause: TlsError,
     },
     /// Like [`Error::Multi`], with the operation and its path. Returned by [`Multi::commit`](crate::Multi::commit).
-    #[error("multi failed at op {index} ({op} {path}): {code}")]
+    #[error("multi failed at op {index} ({op} {path}): {code}{}", likely_cause(op, *code))]
     #[non_exhaustive]
     MultiOp {
         /// Index of the failed operation.
@@ -198,6 +198,9 @@ fn likely_cause(op: &str, code: ServerCode) -> &'static str {
     match code {
         ServerCode::UNIMPLEMENTED if op.starts_with("create") => {
             "; TTL nodes require extendedTypesEnabled=true on every server"
+        }
+        ServerCode::QUOTA_EXCEEDED => {
+            "; a hard quota or a server's limit on memory, watches or disk space is reached"
         }
         _ => "",
     }

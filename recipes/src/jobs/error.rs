@@ -16,7 +16,9 @@ pub enum JobError {
     #[error(transparent)]
     Recipe(#[from] RecipeError),
     /// No job has this ID.
-    #[error("job {0:?} not found: it was never submitted, or its retention has expired")]
+    #[error(
+        "job {0:?} not found: it was never submitted, or was deleted by a client, by its retention or by the queue's limit"
+    )]
     NotFound(String),
     /// The ID belongs to a job with another payload, key, dependencies or shards.
     #[error(

@@ -47,6 +47,7 @@ pub struct SingleNodeLock {
     path: String,
     on_suspend: OnSuspend,
     name: Name,
+    counts_terms: bool,
 }
 
 impl SingleNodeLock {
@@ -57,10 +58,17 @@ impl SingleNodeLock {
             path: path.to_owned(),
             on_suspend: OnSuspend::default(),
             name: None,
+            counts_terms: false,
         }
     }
 
     hold_setters!();
+
+    /// Makes each acquisition that writes the epoch write its directory too. The difference of their versions then changes only
+    /// when the lock is acquired without this option.
+    pub(crate) fn counting_terms(self) -> Self {
+        SingleNodeLock { counts_terms: true, ..self }
+    }
 
     /// Waits for the lock and stores `data`, such as the holder's address, in its node. Survives connection
     /// losses, and fails with `SessionExpired` if the session expires. Cancel safe.
@@ -120,6 +128,7 @@ impl SingleNodeLock {
             dir: format!("{}-ext", self.path),
             data: data.clone(),
             guid: client.guid(),
+            counts_terms: self.counts_terms,
         };
         let taken = run_to_completion(attempt.run()).await.unwrap_or(Err(Error::Closed.into()))?;
         let Some((contender, fence)) = taken else { return Ok(None) };
@@ -136,6 +145,7 @@ struct Attempt {
     data: Bytes,
     /// Distinguishes this attempt from other tasks in the same session.
     guid: String,
+    counts_terms: bool,
 }
 
 impl Attempt {
@@ -191,6 +201,8 @@ impl Attempt {
             if name(fence) != EPOCH {
                 // With its data, because a full server refuses a write that makes a node grow.
                 multi = multi.create(fence, self.guid.clone(), Mode::Ephemeral);
+            } else if self.counts_terms {
+                multi = multi.set(&self.dir, "", None);
             }
             client.gate("single node: create").await;
             match multi.set(fence, self.guid.clone(), None).commit().await.map(|mut results| results.pop()) {

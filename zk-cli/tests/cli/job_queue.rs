@@ -171,3 +171,22 @@ fn an_imported_queue_keeps_its_order_and_its_fan_outs() {
     let _worker = upper_case_worker(&zk, &["--queue", "/copy"]);
     assert_eq!(zk.run(&["job", "wait", "f", "--queue", "/copy"]), "DONE");
 }
+
+#[test]
+fn an_import_does_not_put_a_job_behind_its_key_or_its_dependents() {
+    for (deleted, problem) in
+        [("a", "after any later job of its key"), ("f.0", "as its dependency"), ("plain", "")]
+    {
+        let zk = Fixture::new();
+        for arguments in ["plain", "a --key k", "b --key k", "f --shards 2 --final x"] {
+            zk.run(&[vec!["job", "submit", "x", "--id"], arguments.split(' ').collect()].concat());
+        }
+        let export = zk.run(&["export", "/jobs"]);
+        zk.run(&["job", "delete", deleted]);
+        let (code, _, stderr) = zk.pipe(&["import", "/jobs", "--skip-existing"], &export);
+        assert!((code == 0) == problem.is_empty() && stderr.contains(problem), "{deleted}: {stderr}");
+        assert_eq!(zk.run(&["job", "list"]).lines().count(), if problem.is_empty() { 7 } else { 6 });
+        assert_eq!(zk.pipe(&["import", "/jobs", "--skip-existing", "--force"], &export).0, 0);
+        zk.run(&["job", "status", deleted]);
+    }
+}

@@ -87,6 +87,15 @@ pub struct Watch {
 }
 
 impl Watch {
+    /// For a reader that needs no particular event: an overflow still yields `Resync`, but is neither logged nor counted.
+    #[doc(hidden)]
+    pub fn expect_overflow(self) -> Self {
+        if let Some(listening) = &self.listening {
+            listening.handle.with(|session| session.watches.expect_overflow(listening.id));
+        }
+        self
+    }
+
     /// The next event; `None` after `Closed`. Cancel safe.
     pub async fn next(&mut self) -> Option<Event> {
         poll_fn(|cx| self.poll_event(cx)).await

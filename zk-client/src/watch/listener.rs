@@ -21,6 +21,8 @@ pub(crate) struct Listener {
     pub(super) root: Root,
     /// Where it is registered; `None` until its request is answered, and after it has fired.
     pub(super) table: Option<usize>,
+    /// Whether an overflow is not worth reporting.
+    pub(super) expects_overflow: bool,
     events: Events,
     waker: Option<Waker>,
 }
@@ -37,10 +39,10 @@ impl Listener {
             true => Events::Stream { queue: VecDeque::new(), ended: false },
             false => Events::Once(None),
         };
-        Listener { path, root, table: None, events, waker: None }
+        Listener { path, root, table: None, expects_overflow: false, events, waker: None }
     }
 
-    /// Buffers an event for the absolute `path`. Returns the number of events dropped on overflow.
+    /// Buffers an event for the absolute `path`. Returns the number of events dropped by an unexpected overflow.
     pub(super) fn deliver(&mut self, mut event: Event, path: &str, wakers: &mut Vec<Waker>) -> usize {
         event.path = self.root.strip(path).to_owned();
         let mut lost = 0;
@@ -51,7 +53,7 @@ impl Listener {
             Events::Stream { queue, ended } => {
                 *ended |= event.kind == EventKind::Closed;
                 if queue.len() >= STREAM_EVENTS_MAX {
-                    lost = queue.len() + 1;
+                    lost = if self.expects_overflow { 0 } else { queue.len() + 1 };
                     queue.clear();
                     event = Event {
                         kind: EventKind::Resync,

@@ -120,6 +120,12 @@ impl Registry {
         self.next_listener
     }
 
+    pub(crate) fn expect_overflow(&mut self, listener: ListenerId) {
+        if let Some(listener) = self.listeners.get_mut(&listener) {
+            listener.expects_overflow = true;
+        }
+    }
+
     /// Starts registering `listener`, just before its request is sent.
     pub(crate) fn begin(&mut self, want: WatchKind, listener: ListenerId) -> (Registration, WatchRequest) {
         let path = match self.listeners.get(&listener) {

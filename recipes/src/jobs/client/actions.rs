@@ -1,7 +1,9 @@
 //! Cancels, retries, starts and deletes jobs.
 
+use std::time::Duration;
+
 use super::JobQueue;
-use super::bulk::Action;
+use super::bulk::{self, Action, Hold};
 use crate::jobs::error::Result;
 use crate::jobs::{JobError, JobState, JobStatus};
 
@@ -70,6 +72,21 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         self.change(Action::Retry, ids).await
     }
 
+    /// [Retries](JobQueue::retry) every failed job, and returns the result for each. The master waits meanwhile, so no further job
+    /// fails because of one of them.
+    pub async fn retry_failed(&self) -> Result<Vec<(String, Result<bool>)>> {
+        if self.count().await? == 0 {
+            return Ok(Vec::new());
+        }
+        let mut hold = Hold::default();
+        self.store.refresh_acl(Duration::ZERO).await?;
+        hold.take(&self.store).await?;
+        let jobs = self.list_newest(usize::MAX, Some(JobState::Failed), |_| true).await?;
+        let ids: Vec<_> = jobs.into_iter().map(|job| job.id).collect();
+        let results = Box::pin(bulk::run(&self.store, Action::Retry, &ids, hold)).await?;
+        Ok(ids.into_iter().zip(results).collect())
+    }
+
     /// Deletes a pending or finished job with its payload and result, which frees its ID. Fails with
     /// [`JobError::Running`] if the job is running. Those who wait for it get [`JobError::NotFound`].
     pub async fn delete(&self, id: &str) -> Result<()> {
@@ -91,6 +108,6 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     }
 
     async fn change(&self, action: Action, ids: &[String]) -> Result<Vec<Result<bool>>> {
-        Box::pin(super::bulk::run(&self.store, action, ids)).await
+        Box::pin(bulk::run(&self.store, action, ids, Hold::default())).await
     }
 }

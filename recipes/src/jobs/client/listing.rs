@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashSet};
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 
@@ -13,7 +14,7 @@ use crate::jobs::format::master_state::MasterState;
 use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::format::rules::Sequence;
 use crate::jobs::store::catalog::Directory;
-use crate::jobs::store::{BATCH, MASTER_STATE, TASKS};
+use crate::jobs::store::{BATCH, MASTER_STATE, TASKS, Unreadable};
 use crate::jobs::{JobState, JobStatus, MAX_SHARDS, shard_id};
 
 const JOBS_PER_READ: usize = 1000;
@@ -92,7 +93,11 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     }
 
     async fn pages_with(&self, pages: Vec<EntryKey>, state: JobState) -> Result<Vec<EntryKey>> {
-        let summaries = if state.is_finished() { self.store.summaries(&pages).await? } else { Vec::new() };
+        let summaries = if state.is_finished() {
+            self.store.summaries(&pages, Unreadable::Fails).await?
+        } else {
+            Vec::new()
+        };
         Ok(pages
             .into_iter()
             .zip(summaries)
@@ -130,7 +135,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             } else if !pages.is_empty() && Some(unread_max) >= oldest_found {
                 let last = pages.split_off(pages.len().saturating_sub(PAGES_PER_READ));
                 unread_max = last[0].mzxid;
-                let entries = self.store.entries(&last).await?.into_iter().flatten();
+                let entries = self.store.entries(&last, Unreadable::Fails).await?.into_iter().flatten();
                 let entries = entries.filter(|(_, entry)| state.is_none_or(|state| entry.state == state));
                 candidates.extend(entries.map(|(key, entry)| (entry.czxid, key.id)));
             } else {
@@ -151,7 +156,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             let wanted = ids.len().saturating_add(finished);
             while ids.len() < wanted && !pages.is_empty() {
                 let last = pages.split_off(pages.len().saturating_sub(PAGES_PER_READ));
-                let entries = self.store.entries(&last).await?.into_iter().flatten();
+                let entries = self.store.entries(&last, Unreadable::Fails).await?.into_iter().flatten();
                 ids.extend(
                     entries
                         .filter(|(_, entry)| !only_failed || entry.state == JobState::Failed)
@@ -222,7 +227,9 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         let directory = store.directory().await?;
         let (mut stats, mut recent) = (QueueStats::default(), BTreeMap::new());
         for ids in Vec::from_iter(directory.unfinished.into_keys()).chunks(JOBS_PER_READ) {
-            for job in store.jobs(ids).await?.into_iter().flatten() {
+            let mut jobs: Vec<_> = store.jobs(ids).await?.into_iter().flatten().collect();
+            try_join_all(jobs.iter_mut().map(|job| store.measure(job)).collect::<Vec<_>>()).await?;
+            for job in jobs {
                 match (job.record.state, job.due_ms().unwrap_or(0)) {
                     _ if job.kind == JobKind::Foreign => stats.failed += 1,
                     (JobState::Pending, due_ms) if due_ms > now_ms => stats.delayed += 1,
@@ -249,8 +256,8 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         let [read, summarized] =
             [read, summarized].map(|pages| pages.into_iter().map(|(_, page)| page).collect::<Vec<_>>());
         let (entries, summaries, out_of_space) = tokio::try_join!(
-            async { Ok(store.entries(&read).await?) },
-            async { Ok(store.summaries(&summarized).await?) },
+            async { Ok(store.entries(&read, Unreadable::Fails).await?) },
+            async { Ok(store.summaries(&summarized, Unreadable::Fails).await?) },
             self.is_out_of_space()
         )?;
         recent.extend(entries.into_iter().flatten().filter(|(key, _)| !directory.replaced.contains(key)));

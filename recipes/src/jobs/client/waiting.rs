@@ -11,7 +11,7 @@ use crate::jobs::format::master_state::MasterState;
 use crate::jobs::format::record::{Job, without_nonce};
 use crate::jobs::format::rules::{Standing, admitted};
 use crate::jobs::format::version::FORMAT_WITH_RULES;
-use crate::jobs::store::{MASTER, MASTER_STATE};
+use crate::jobs::store::{HOLD, MASTER, MASTER_STATE, SETTINGS, or_default};
 use crate::jobs::{JobQueue, JobState};
 
 /// Why a pending job waits, from [`JobQueue::waiting`]. Times are milliseconds since the Unix epoch.
@@ -45,7 +45,7 @@ pub enum Waiting {
     Paused,
     /// No master is elected.
     NoMaster,
-    /// The master's release has no keys, dependencies and shards.
+    /// The job needs a later release than the master's, for example for its key, dependencies or shards.
     OutdatedMaster,
     /// No registered worker can take the job.
     NoWorker,
@@ -57,6 +57,10 @@ pub enum Waiting {
     Turn,
     /// The server refuses assignments or results, because its tree is full or a quota is exceeded.
     OutOfSpace,
+    /// The master waits for the end of an action on many jobs.
+    BulkAction,
+    /// Its own attempt was cancelled, and has not stopped yet.
+    Stopping,
 }
 
 impl fmt::Display for Waiting {
@@ -72,13 +76,15 @@ impl fmt::Display for Waiting {
             Waiting::Key { job } => write!(f, "job {job:?} holds its key"),
             Waiting::Paused => f.write_str("the queue is paused"),
             Waiting::NoMaster => f.write_str("the queue has no master; start a worker"),
-            Waiting::OutdatedMaster => f.write_str("it needs a master of version 0.1.2 or later"),
+            Waiting::OutdatedMaster => f.write_str("it needs a master of a later release"),
             Waiting::NoWorker => f.write_str("no registered worker can take it"),
             Waiting::ConcurrencyLimit => f.write_str("the queue is at its concurrency limit"),
             Waiting::RateLimit => f.write_str("the queue is at its rate limit"),
             Waiting::OutOfSpace => f.write_str(
                 "the server is out of space; delete finished jobs, or raise its limit or the quota",
             ),
+            Waiting::BulkAction => f.write_str("a client is changing many jobs, and the master waits for it"),
+            Waiting::Stopping => f.write_str("its cancelled attempt is still stopping"),
             Waiting::Turn => f.write_str("the workers are busy, or other jobs come first"),
         }
     }
@@ -120,15 +126,18 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             return Ok(Some(Waiting::Dependency { job, remaining: 1 + unmet.count() }));
         }
         if let Some(job) = self.key_holder(&job).await? {
-            return Ok(Some(Waiting::Key { job }));
+            return Ok(Some(if job == id { Waiting::Stopping } else { Waiting::Key { job } }));
         }
         let (settings, workers) = (self.settings().await?, self.workers().await?);
+        let holds = or_default(self.store.list(&[SETTINGS]).await)?;
         let running: usize = workers.iter().map(|worker| worker.running).sum();
         let mut usable = workers.iter().filter(|worker| worker.supports_rules || !needs_rules);
         Ok(Some(if settings.paused {
             Waiting::Paused
         } else if master.is_none() {
             Waiting::NoMaster
+        } else if holds.iter().any(|child| without_nonce(child) == HOLD) {
+            Waiting::BulkAction
         } else if state.out_of_space || workers.iter().any(|worker| worker.out_of_space) {
             Waiting::OutOfSpace
         } else if usable.all(|worker| worker.draining) {

@@ -12,6 +12,8 @@ use super::json::{is_default, to_json};
 use super::record::Job;
 use super::status::JobState;
 
+/// Clients and the master's audit list a queue with at most this many jobs, which is cheap and misses nothing.
+pub(crate) const SMALL_QUEUE: usize = 1000;
 /// The most jobs that are listed in one request where the catalog would do. Their IDs fit a reply if they are UUIDs.
 pub(crate) const LISTING_MAX: usize = 1_500_000;
 /// What a node costs a server besides its name and data.

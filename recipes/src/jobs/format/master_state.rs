@@ -15,8 +15,8 @@ pub(crate) struct MasterState {
     /// The master's estimate of the server's clock, and a step forward that it has not confirmed yet.
     pub time_ms: Option<i64>,
     pub jumped_ms: Option<i64>,
-    /// The term in which the catalog was last known to be complete.
-    pub catalog: Option<TermId>,
+    /// Set if the catalog is complete.
+    pub catalog: Option<Stamp>,
     /// The server has refused the last assignment for lack of space.
     pub out_of_space: bool,
 }
@@ -27,18 +27,12 @@ impl MasterState {
     }
 }
 
-/// Identifies a master's term. A catalog is complete only if no term has passed without maintaining it, and the queue is not
-/// a copy.
+/// A catalog stays complete while this is unchanged: the queue is not a copy, and no earlier release has been its master.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TermId {
+pub(crate) struct Stamp {
     /// The `czxid` of `tasks`.
     pub queue: i64,
-    /// The version of `master-ext/epoch`, which every election increments.
-    pub epoch: i32,
-}
-
-impl TermId {
-    pub fn previous(self) -> Self {
-        TermId { epoch: self.epoch.wrapping_sub(1), ..self }
-    }
+    /// Every election writes `master-ext/epoch`, and those since 0.1.3 also write `master-ext`. This is the difference of their
+    /// versions.
+    pub earlier_terms: i32,
 }

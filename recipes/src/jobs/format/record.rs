@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::de::Error;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use zk_client::Stat;
 
 use crate::jobs::error::FailureKind;
@@ -209,6 +209,11 @@ impl Record {
         self.min_format.max(if self.rules.is_some() { FORMAT_WITH_RULES } else { 0 })
     }
 
+    /// Whether the job needs a later release. This one knows its state, key and dependencies, but must not run or change it.
+    pub fn is_too_new(&self) -> bool {
+        self.min_format > version::FORMAT
+    }
+
     /// For a plain task, the `czxid` of its node.
     pub fn plain_task_zxid(&self) -> Option<i64> {
         match self.task_zxid {
@@ -227,17 +232,22 @@ impl Record {
         let (mut record, recognizable): (Record, bool) = match own_format.flatten() {
             Some(record) => (record, true),
             None => {
-                version::require_readable(data).map_err(Error::custom)?;
-                let object = object_without_nulls(data)?;
+                let mut object = object_without_nulls(data)?;
+                let is_too_new = version::require_readable(data);
+                if let (Err(_), Some(rules)) =
+                    (&is_too_new, object.get_mut("rules").and_then(Value::as_object_mut))
+                {
+                    rules.retain(|name, _| Rules::FIELDS.contains(&name.as_str()));
+                }
                 let is_known = |key: &String| FIELDS.split(' ').any(|field| field == key);
                 let recognizable = object.contains_key("state") && object.keys().all(is_known);
-                (serde_json::from_value(object.into())?, recognizable)
+                let record = serde_json::from_value(object.into());
+                (record.map_err(|error| is_too_new.err().map_or(error, Error::custom))?, recognizable)
             }
         };
         if record.state == JobState::Running && record.assignment.is_none() {
             record.state = JobState::Pending;
         }
-        version::require(record.min_format).map_err(Error::custom)?;
         let is_versioned = record.min_format >= FORMAT_WITH_RULES
             || matches!(record.task_zxid, Some(TaskZxid::LegacyGuard(_)));
         if let Some(rules) = record.rules.take() {

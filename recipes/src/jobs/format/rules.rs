@@ -16,7 +16,7 @@ pub fn shard_id(id: &str, index: u32) -> String {
     format!("{id}.{index}")
 }
 
-/// Unknown fields are an error, so that a rule of a later release is never ignored.
+/// Unknown fields are an error, so that no rule is ignored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Rules {
@@ -34,6 +34,7 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
+    pub const FIELDS: [&str; 5] = ["key", "key_concurrency", "after", "shard", "after_shards"];
     pub const NONE: &'static Rules =
         &Rules { key: None, key_concurrency: None, after: Vec::new(), shard: None, after_shards: None };
 

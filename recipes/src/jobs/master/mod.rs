@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep};
 
 use self::engine::{AUDIT_INTERVAL, Election, Engine};
 use crate::jobs::format::json::from_json;
-use crate::jobs::format::master_state::TermId;
 use crate::jobs::store::acl::ACL_MAX_AGE;
 use crate::jobs::store::{
     ASSIGN, Backoff, INBOX, MASTER, MASTER_EPOCH, MASTER_STATE, Store, TASKS, WORKERS, is_out_of_space,
@@ -25,7 +24,8 @@ pub(super) async fn run(store: &Store, name: &str) -> Result<()> {
     // Every write of a master is fenced, so it can keep its term and its index through a long disconnection.
     let lock = SingleNodeLock::new(&store.client, &store.path(&[MASTER]))
         .on_suspend(OnSuspend::Never)
-        .name("job_master");
+        .name("job_master")
+        .counting_terms();
     let mut backoff = Backoff::default();
     loop {
         match run_term(store, &lock, name).await {
@@ -49,6 +49,7 @@ async fn run_term(store: &Store, lock: &SingleNodeLock, name: &str) -> Result<()
         error = stand_by(store) => return Err(error.into()),
     };
     tracing::info!(master = name, "elected job master");
+    store.client.gate("jobs: elected").await;
     let store = store.with_client(guard.client().clone());
     store.ensure(&[TASKS, INBOX, WORKERS, ASSIGN]).await?;
     let engine = Engine::new(read_election(&store, &guard).await?, Instant::now());
@@ -59,16 +60,13 @@ async fn run_term(store: &Store, lock: &SingleNodeLock, name: &str) -> Result<()
 }
 
 async fn read_election(store: &Store, guard: &SingleNodeGuard) -> Result<Election> {
-    let [tasks, epoch, state] = [TASKS, MASTER_EPOCH, MASTER_STATE].map(|node| store.path(&[node]));
+    let [tasks, state] = [TASKS, MASTER_STATE].map(|node| store.path(&[node]));
     let state = async { or_default(store.get(&state).await) };
-    let (own, tasks, epoch, state) =
-        tokio::try_join!(store.stat(guard.path()), store.stat(&tasks), store.stat(&epoch), state)?;
-    let (Some(own), Some(tasks), Some(epoch)) = (own, tasks, epoch) else {
-        return Err(RecipeError::NodeDeleted);
-    };
+    let (own, tasks, state) = tokio::try_join!(store.stat(guard.path()), store.stat(&tasks), state)?;
+    let (own, tasks) = own.zip(tasks).ok_or(RecipeError::NodeDeleted)?;
     Ok(Election {
         queue: store.name().to_owned(),
-        term: TermId { queue: tasks.czxid, epoch: epoch.version },
+        stamp: store.stamp(&tasks).await?.ok_or(RecipeError::NodeDeleted)?,
         zxid: own.czxid,
         time_ms: own.ctime,
         previous: state.map(|(data, stat)| (from_json(&data).unwrap_or_default(), stat.mtime)),

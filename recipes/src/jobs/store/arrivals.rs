@@ -22,7 +22,7 @@ impl Arrivals {
         let dir = store.path(segments);
         let watch = match retrying!(store, store.client.watch(&dir).recursive()) {
             Err(error) if is_node_error(&error) => None,
-            watch => Some(watch?),
+            watch => Some(watch?.expect_overflow()),
         };
         Ok(Arrivals { prefix: format!("{dir}/"), watch, names: BTreeSet::new() })
     }

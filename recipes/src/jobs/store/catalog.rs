@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use zk_client::Result;
+use zk_client::{Result, Stat};
 
-use super::{ENTRIES, FINISHED, INBOX, MASTER_EPOCH, MASTER_STATE, Store, TASKS, UNFINISHED, or_default};
-use crate::jobs::format::catalog::{Entries, EntryKey, LISTING_MAX, Summary, UnfinishedPage, decode_entries};
+use super::{
+    ENTRIES, FINISHED, INBOX, MASTER_EPOCH, MASTER_EXT, MASTER_STATE, Store, TASKS, UNFINISHED, Unreadable,
+    or_default,
+};
+use crate::jobs::format::catalog::{
+    Entries, EntryKey, LISTING_MAX, SMALL_QUEUE, Summary, UnfinishedPage, decode_entries,
+};
 use crate::jobs::format::inbox;
-use crate::jobs::format::master_state::{MasterState, TermId};
+use crate::jobs::format::master_state::{MasterState, Stamp};
 use crate::jobs::format::record::{Job, without_nonce};
-
-/// A queue with at most this many jobs is listed, which is cheap and needs no master.
-const SMALL_QUEUE: usize = 1000;
 
 /// Where a client finds the jobs of a queue.
 #[derive(Default)]
@@ -32,17 +34,13 @@ impl Store {
 
     /// Like [`directory`](Store::directory), and lists a queue of up to `jobs` in any case.
     pub async fn directory_above(&self, jobs: usize) -> Result<Directory> {
-        let [tasks, epoch, state] = [TASKS, MASTER_EPOCH, MASTER_STATE].map(|node| self.path(&[node]));
+        let [tasks, state] = [TASKS, MASTER_STATE].map(|node| self.path(&[node]));
         let Some(tasks) = self.synced().stat(&tasks).await? else { return Ok(Directory::default()) };
         let count = tasks.num_children.unsigned_abs() as usize;
         if count > jobs {
-            let (epoch, state) = tokio::try_join!(
-                async { or_default(self.stat(&epoch).await) },
-                self.json::<MasterState>(&state)
-            )?;
-            let is_current = epoch.is_some_and(|epoch| {
-                state.catalog == Some(TermId { queue: tasks.czxid, epoch: epoch.version })
-            });
+            let stamp = async { or_default(self.stamp(&tasks).await) };
+            let (stamp, state) = tokio::try_join!(stamp, self.json::<MasterState>(&state))?;
+            let is_current = stamp.is_some() && state.catalog == stamp;
             if is_current || count > LISTING_MAX {
                 let read = or_default(self.read_directory().await.map(Some))?;
                 if let Some(directory) = read.filter(|directory| is_current || !directory.pages.is_empty()) {
@@ -54,10 +52,21 @@ impl Store {
         Ok(Directory { unfinished, ..Directory::default() })
     }
 
+    /// The stamp that a complete catalog has now, given the stat of `tasks`.
+    pub async fn stamp(&self, tasks: &Stat) -> Result<Option<Stamp>> {
+        let [epoch, dir] = [MASTER_EPOCH, MASTER_EXT].map(|node| self.path(&[node]));
+        let (epoch, dir) = tokio::try_join!(self.stat(&epoch), self.stat(&dir))?;
+        Ok(epoch.zip(dir).map(|(epoch, dir)| Stamp {
+            queue: tasks.czxid,
+            earlier_terms: epoch.version.wrapping_sub(dir.version),
+        }))
+    }
+
     /// A job moves from the inbox to the unfinished pages, and then to the finished ones. Reading them in that order misses none.
     async fn read_directory(&self) -> Result<Directory> {
         let inbox = self.list(&[INBOX]).await?;
-        let mut unfinished: BTreeMap<_, _> = self.unfinished_pages().await?.into_values().flatten().collect();
+        let mut unfinished: BTreeMap<_, _> =
+            self.unfinished_pages(Unreadable::Fails).await?.into_values().flatten().collect();
         unfinished.extend(inbox.iter().map(|entry| (without_nonce(entry).to_owned(), i64::MAX)));
         let replaced = inbox.iter().filter_map(|entry| inbox::replaced(entry)).collect();
         Ok(Directory { unfinished, replaced, pages: self.finished_pages().await? })
@@ -88,7 +97,7 @@ impl Store {
     }
 
     /// Reads all pages of unfinished jobs, by their numbers.
-    pub async fn unfinished_pages(&self) -> Result<BTreeMap<u64, UnfinishedPage>> {
+    pub async fn unfinished_pages(&self, unreadable: Unreadable) -> Result<BTreeMap<u64, UnfinishedPage>> {
         let mut pages = BTreeMap::new();
         loop {
             let names = self.list(&[UNFINISHED]).await?;
@@ -96,7 +105,7 @@ impl Store {
                 names.iter().filter_map(|name| name.parse().ok().filter(|n: &u64| n.to_string() == *name));
             let numbers: Vec<u64> = numbers.filter(|number| !pages.contains_key(number)).collect();
             let paths: Vec<_> = numbers.iter().map(|number| self.unfinished_page(*number)).collect();
-            let nodes = self.get_many(&paths).await?;
+            let nodes = self.get_many(&paths, unreadable).await?;
             // The jobs of a page that has just been deleted may be on a new one.
             let is_complete = nodes.iter().all(Option::is_some);
             for (number, node) in numbers.into_iter().zip(nodes) {
@@ -120,18 +129,18 @@ impl Store {
     }
 
     /// A page that is missing or damaged is empty.
-    pub async fn summaries(&self, pages: &[EntryKey]) -> Result<Vec<Summary>> {
+    pub async fn summaries(&self, pages: &[EntryKey], unreadable: Unreadable) -> Result<Vec<Summary>> {
         let paths: Vec<_> = pages.iter().map(|page| self.finished_page(page)).collect();
-        let nodes = self.get_many(&paths).await?.into_iter();
+        let nodes = self.get_many(&paths, unreadable).await?.into_iter();
         Ok(nodes
             .map(|node| node.and_then(|(data, _)| serde_json::from_slice(&data).ok()).unwrap_or_default())
             .collect())
     }
 
     /// A page that is missing or damaged is empty.
-    pub async fn entries(&self, pages: &[EntryKey]) -> Result<Vec<Entries>> {
+    pub async fn entries(&self, pages: &[EntryKey], unreadable: Unreadable) -> Result<Vec<Entries>> {
         let paths: Vec<_> = pages.iter().map(|page| self.page_entries(page)).collect();
-        let nodes = self.get_many(&paths).await?.into_iter();
+        let nodes = self.get_many(&paths, unreadable).await?.into_iter();
         Ok(nodes.map(|node| node.map(|(data, _)| decode_entries(&data)).unwrap_or_default()).collect())
     }
 }

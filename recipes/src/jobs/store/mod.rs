@@ -3,6 +3,7 @@
 //! | node | data |
 //! |---|---|
 //! | `master` | ephemeral: the active master's name |
+//! | `master-ext`, `master-ext/epoch` | written by each election; see `Stamp` |
 //! | `master-ext/state` | a `MasterState`; its `mtime` tells the master the server's time |
 //! | `master-ext/unfinished/<number>` | a page of the catalog: an `UnfinishedPage` |
 //! | `master-ext/finished/<key>` | a page of the catalog: a `Summary`; its child `entries` has the `Entries` |
@@ -38,7 +39,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::{join_all, try_join_all};
+use futures::future::{OptionFuture, join_all, try_join_all};
 use serde::de::DeserializeOwned;
 use zk_client::{Client, Error, Mode, Multi, OneShot, ReadResult, Result, RetryPolicy, ServerCode, Stat};
 
@@ -52,6 +53,7 @@ use crate::jobs::format::worker::{Assignment, STOPPING, Stopping, WorkerConditio
 use crate::jobs::store::acl::{ACL_MAX_AGE, InheritedAcl};
 
 pub(crate) const MASTER: &str = "master";
+pub(crate) const MASTER_EXT: &str = "master-ext";
 pub(crate) const MASTER_EPOCH: &str = "master-ext/epoch";
 pub(crate) const MASTER_STATE: &str = "master-ext/state";
 pub(crate) const UNFINISHED: &str = "master-ext/unfinished";
@@ -144,6 +146,13 @@ pub(crate) fn context_from(read: Result<Option<Node>>) -> Result<Result<Context,
         Err(error) if is_node_error(&error) => Err(error.to_string()),
         Err(error) => return Err(error),
     })
+}
+
+/// What a read of many nodes makes of one that it may not read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Unreadable {
+    Fails,
+    IsMissing,
 }
 
 /// The encoded children of a new job or of a schedule.
@@ -318,13 +327,13 @@ impl Store {
         reads
     }
 
-    /// Like [`get_all`](Store::get_all), for any number of nodes. One that cannot be read is missing.
-    pub async fn get_many(&self, paths: &[String]) -> Result<Vec<Option<Node>>> {
+    /// Like [`get_all`](Store::get_all), for any number of nodes.
+    pub async fn get_many(&self, paths: &[String], unreadable: Unreadable) -> Result<Vec<Option<Node>>> {
         let mut nodes = Vec::with_capacity(paths.len());
         for batch in paths.chunks(PIPELINED_READS) {
             let reads = join_all(batch.chunks(READS_PER_REQUEST).map(|paths| self.get_all(paths))).await;
             for read in reads.into_iter().flatten() {
-                nodes.push(or_default(read)?);
+                nodes.push(if unreadable == Unreadable::IsMissing { or_default(read) } else { read }?);
             }
         }
         Ok(nodes)
@@ -416,6 +425,23 @@ impl Store {
             }
             job => job,
         }
+    }
+
+    /// Gives a finished job's record its `bytes`, which only a current worker stores. Returns whether the job was cancelled
+    /// while the server had no space for its status node.
+    pub async fn measure(&self, job: &mut Job) -> Result<bool> {
+        if !job.record.state.is_finished() || job.record.bytes.is_some() || job.kind == JobKind::Foreign {
+            return Ok(false);
+        }
+        let stat = async |child: &str| self.stat(&self.path(&[TASKS, &job.id, child])).await;
+        let payload = if job.kind == JobKind::Plain { self.task(&job.id) } else { self.payload(&job.id) };
+        let context = OptionFuture::from((job.stat.num_children > 2).then(|| stat(CONTEXT)));
+        let (payload, context, status) = tokio::join!(self.stat(&payload), context, stat(STATUS));
+        let lacks_status = job.record.state == JobState::Cancelled && matches!(status, Ok(None));
+        let stats = [or_default(payload)?, or_default(context.unwrap_or(Ok(None)))?, or_default(status)?];
+        job.record.bytes =
+            Some(stats.iter().flatten().map(|stat| u64::from(stat.data_length.unsigned_abs())).sum());
+        Ok(lacks_status)
     }
 
     /// Reads a worker's registration. The inner error says why the node is not one.

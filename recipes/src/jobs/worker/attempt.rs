@@ -14,7 +14,7 @@ use crate::FencingToken;
 use crate::jobs::format::context::Context;
 use crate::jobs::format::record::{Job, truncate};
 use crate::jobs::format::rules::Rules;
-use crate::jobs::store::{BATCH, Store, retrying};
+use crate::jobs::store::{BATCH, Store, is_out_of_space, retrying};
 use crate::jobs::{JobError, Shard};
 
 /// One unit of a worker's concurrency. The thread of a blocking handler shares it, and can outlive its attempt.
@@ -154,12 +154,15 @@ impl Attempt {
     }
 
     /// Publishes a [progress message](crate::jobs::JobStatus::progress), at the cost of one write.
-    /// Fails if this attempt no longer owns the job.
+    /// Fails if this attempt no longer owns the job. A message for which the server has no space is dropped.
     pub async fn progress(&self, message: &str) -> Result<(), JobError> {
         let message = truncate(message);
         match &self.backend {
             Backend::Queue { store, assignment, .. } => {
-                retrying!(store, store.client.set(assignment, message.to_owned()))?;
+                match retrying!(store, store.client.set(assignment, message.to_owned())) {
+                    Err(error) if !is_out_of_space(&error) => return Err(error.into()),
+                    _ => {}
+                }
             }
             Backend::Test { progress, .. } => progress.lock().push(message.to_owned()),
         }

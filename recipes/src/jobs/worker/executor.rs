@@ -130,7 +130,9 @@ impl Executor {
         let read = async |path: String| retrying!(store, store.client.get(&path));
         let (reads, ()) = tokio::join!(store.job_with(id, [PAYLOAD, CONTEXT]), store.prefetch_acl());
         let (job, [payload, context]) = reads?;
-        let Some(mut job) = job.filter(|job| job.record.running() == Some(assignment)) else {
+        let Some(mut job) =
+            job.filter(|job| job.record.running() == Some(assignment) && !job.record.is_too_new())
+        else {
             return Ok(false);
         };
         // The master cannot know of a handler from an earlier registration, and those before 0.1.3 count no stopping one.

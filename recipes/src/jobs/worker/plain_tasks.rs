@@ -11,7 +11,7 @@ use crate::internal::retry::is_conflict;
 use crate::jobs::JobOptions;
 use crate::jobs::format::catalog::LISTING_MAX;
 use crate::jobs::format::json::to_json;
-use crate::jobs::format::record::{Job, Record, TaskZxid};
+use crate::jobs::format::record::{Job, JobKind, Record, TaskZxid};
 use crate::jobs::store::acl::ACL_MAX_AGE;
 use crate::jobs::store::{
     BATCH, Backoff, INBOX, PLAIN_TASKS, Store, TASKS, is_node_error, is_out_of_space, retrying,
@@ -77,16 +77,20 @@ async fn replace_record(store: &Store, id: &str, task: Option<&Job>, options: Jo
         let old = store.get(&path).await?;
         // Another worker may have adopted the task since it was read.
         let current_zxid = store.stat(&store.task(id)).await?.map(|stat| stat.czxid);
-        let adopted_zxid = old.as_ref().and_then(|(data, _)| Record::decode(data).ok()?.0.plain_task_zxid());
+        let adopted = old.as_ref().and_then(|(data, stat)| {
+            Some(Job::new(id.to_owned(), Record::decode(data).ok()?.0, *stat, JobKind::Plain))
+        });
+        let adopted_zxid = adopted.as_ref().and_then(|job| job.record.plain_task_zxid());
         if current_zxid != task_zxid || adopted_zxid == task_zxid {
             return Ok(());
         }
         let mut record = Record::new(options);
         record.task_zxid = task_zxid.map(TaskZxid::Zxid);
         let write = || {
-            let multi = old
-                .iter()
-                .fold(store.notifying(id), |multi, (_, stat)| multi.delete(&path, Some(stat.version)));
+            let multi = adopted
+                .as_ref()
+                .map_or_else(|| store.notifying(id), |job| store.notify_of_change(store.client.multi(), job));
+            let multi = old.iter().fold(multi, |multi, (_, stat)| multi.delete(&path, Some(stat.version)));
             if task.is_some() { multi.create(&path, to_json(&record), Mode::Persistent) } else { multi }
         };
         retrying!(store, write().commit()).map(drop)

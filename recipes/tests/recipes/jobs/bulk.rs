@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-use zk_client::Client;
-use zk_recipes::jobs::{Failure, JobError, JobState};
+use zk_client::{Acl, Client, Perms};
+use zk_recipes::jobs::{Failure, JobError, JobState, Waiting};
 use zk_test_support::{eventually, soon};
 
-use super::{Queue, double, ids_of, new_queue, options};
+use super::{HOUR, ManualWorker, Queue, double, ids_of, new_queue, options};
 use crate::fixtures::{children, connect_to, server_builder};
 
 /// Starts a worker that fails every job until the returned flag is set. Its results are fencing tokens.
@@ -113,4 +113,57 @@ async fn an_id_names_either_a_job_or_a_fan_out() {
     queue.submit("v.0", &0).await.unwrap();
     queue.submit("v", &0).await.unwrap();
     assert_eq!(ids_of(&queue).await, ["job", "fan-out.0", "fan-out.1", "v.0", "v"]);
+}
+
+#[tokio::test]
+async fn an_action_that_meets_a_conflict_makes_the_master_wait() {
+    let (zk, root, queue) = new_queue().await;
+    let mut worker = ManualWorker::start(queue.worker("w"));
+    for id in ["a", "b", "c"] {
+        queue.submit(id, &0).await.unwrap();
+    }
+    let (_, reply) = worker.next().await;
+    let gate = zk.testing().close_gate("jobs: change");
+    let interfere = async {
+        soon(gate.reached(1)).await;
+        reply.send(Ok(0)).unwrap();
+        let second = worker.next().await;
+        drop(gate);
+        second
+    };
+    let (cancelled, _second) = tokio::join!(queue.cancel_all(true), interfere);
+    assert_eq!(cancelled.unwrap(), ["b", "c"]);
+    assert_eq!(zk.exists(&format!("{root}/job-settings")).await.unwrap().unwrap().version, 1);
+}
+
+#[tokio::test]
+async fn retrying_all_failed_jobs_stops_a_failure_from_spreading() {
+    let (zk, _, queue) = new_queue().await;
+    for n in 0..300_u32 {
+        let previous = n.checked_sub(1).map(|n| n.to_string());
+        queue.job(&n.to_string(), &n).after(previous).submit().await.unwrap();
+    }
+    let is_repaired = start_broken_worker(&queue);
+    soon(queue.wait("1")).await.unwrap_err();
+    is_repaired.store(true, SeqCst);
+    let gate = zk.testing().close_gate("jobs: change");
+    let observe = async {
+        soon(gate.reached(1)).await;
+        queue.submit("other", &0).await.unwrap();
+        assert_eq!(queue.waiting("other").await.unwrap(), Some(Waiting::BulkAction));
+        drop(gate);
+    };
+    let (retried, ()) = tokio::join!(queue.retry_failed(), observe);
+    assert!(retried.unwrap().into_iter().all(|(_, result)| result.unwrap()));
+    soon(queue.wait("299")).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_client_that_may_not_delete_a_hold_takes_none() {
+    let (zk, root, queue) = new_queue().await;
+    queue.job("f", &1).shards(201).options(options().delay(HOUR)).submit().await.unwrap();
+    let (settings, perms) = (format!("{root}/job-settings"), Perms(Perms::ALL.0 & !Perms::DELETE.0));
+    zk.create(&settings, "").acl(vec![Acl { perms, ..Acl::open() }]).await.unwrap();
+    assert!(queue.start_many(&ids_of(&queue).await).await.unwrap().into_iter().all(|result| result.unwrap()));
+    assert!(children(&zk, &settings).await.is_empty());
 }

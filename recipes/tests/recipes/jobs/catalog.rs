@@ -1,7 +1,7 @@
 //! Queues that are large enough for masters and clients to rely on the catalog.
 
 use futures::future::try_join_all;
-use zk_client::Client;
+use zk_client::{Acl, Client, Mode, Perms};
 use zk_recipes::jobs::{JobState, RetentionLimit, Waiting, shard_id};
 use zk_test_support::{eventually, soon};
 
@@ -90,4 +90,66 @@ async fn jobs_still_expire_after_the_catalog_was_deleted() {
     queue.limit_retention(RetentionLimit::default().jobs(10)).await.unwrap();
     start_master(&queue);
     eventually(async || queue.count().await.unwrap() == 10).await;
+}
+
+#[tokio::test]
+async fn a_master_that_stops_just_after_its_election_leaves_the_catalog_usable() {
+    let server = server_builder().start().unwrap();
+    let zk = connect_to(&server.connect_string()).await;
+    fill(&zk, &Queue::new(&zk, "/q")).await;
+    let gate = zk.testing().close_gate("jobs: elected");
+    let master = start_master(&Queue::new(&zk, "/q"));
+    soon(gate.reached(1)).await;
+    stop(master).await;
+    let limited = Client::connect(&server.connect_string()).max_reply_bytes(200_000).await.unwrap();
+    assert_eq!(finished_counts(&Queue::new(&limited, "/q")).await, [u64::from(2 * SHARDS), 0]);
+}
+
+#[tokio::test]
+async fn a_page_that_is_deleted_under_a_master_loses_no_job() {
+    let server = server_builder().start().unwrap();
+    let zk = connect_to(&server.connect_string()).await;
+    let queue = Queue::new(&zk, "/q");
+    let [oldest, _] = fill(&zk, &queue).await;
+    queue.pause().await.unwrap();
+    queue.submit("waiting", &2).await.unwrap();
+    tokio::spawn(queue.worker("w").run(double));
+    checkpointed(&zk).await;
+
+    // With a finished job gone too, the number of jobs gives nothing away.
+    let epoch = async || zk.exists("/q/master-ext/epoch").await.unwrap().unwrap().version;
+    let (term, job) = (epoch().await, format!("/q/tasks/{}", shard_id(&oldest, 7)));
+    zk.delete("/q/master-ext/unfinished").recursive().await.unwrap();
+    zk.delete(&job).recursive().await.unwrap();
+    eventually(async || epoch().await > term).await;
+    queue.resume().await.unwrap();
+    assert_eq!(soon(queue.wait("waiting")).await.unwrap(), 4);
+}
+
+#[tokio::test]
+async fn in_a_small_queue_no_deletion_hides_a_job_without_an_inbox_entry() {
+    let server = server_builder().start().unwrap();
+    let zk = connect_to(&server.connect_string()).await;
+    let queue = Queue::new(&zk, "/q");
+    tokio::spawn(queue.worker("w").run(double));
+    queue.submit("old", &1).await.unwrap();
+    soon(queue.wait("old")).await.unwrap();
+    checkpointed(&zk).await;
+    let old = ["/payload", "/status", ""].map(|child| format!("/q/tasks/old{child}"));
+    let multi = old.iter().fold(zk.multi(), |multi, path| multi.delete(path, None));
+    let multi = multi.create("/q/tasks/new", "{}", Mode::Persistent);
+    multi.create("/q/tasks/new/payload", "2", Mode::Persistent).await.unwrap();
+    assert_eq!(soon(queue.wait("new")).await.unwrap(), 4);
+}
+
+#[tokio::test]
+async fn an_unreadable_page_is_an_error_and_not_an_empty_one() {
+    let server = server_builder().start().unwrap();
+    let zk = connect_to(&server.connect_string()).await;
+    let queue = Queue::new(&zk, "/q");
+    fill(&zk, &queue).await;
+    let page = children(&zk, "/q/master-ext/finished").await.remove(0);
+    let acl = [Acl { perms: Perms::WRITE, ..Acl::open() }];
+    zk.set_acl(&format!("/q/master-ext/finished/{page}/entries"), &acl, None).await.unwrap();
+    assert!(queue.stats().await.unwrap_err().to_string().contains("NoAuth"));
 }

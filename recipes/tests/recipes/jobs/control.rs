@@ -218,6 +218,10 @@ impl Recorded {
 }
 
 impl MetricsSink for Recorded {
+    fn events_dropped(&self, events: usize) {
+        self.add("dropped".to_owned(), events);
+    }
+
     fn job_attempt(&self, _: &str, outcome: &'static str, _: Duration) {
         self.add(format!("attempt {outcome}"), 1);
     }
@@ -260,6 +264,22 @@ async fn masters_and_workers_report_metrics() {
             .eq(expected)
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_burst_of_jobs_is_not_reported_as_lost_events() {
+    let recorded = Recorded::default();
+    let zk =
+        Client::connect(&server()).session_timeout(SESSION_TIMEOUT).metrics(recorded.clone()).await.unwrap();
+    let queue = Queue::new(&zk, &fresh_path("jobs")).options(options());
+    let gate = zk.testing().close_gate("jobs: assign");
+    tokio::spawn(queue.worker("w").run(double));
+    queue.submit("first", &1).await.unwrap();
+    soon(gate.reached(1)).await;
+    for id in ["a", "b"] {
+        queue.job(id, &1).shards(600).submit().await.unwrap();
+    }
+    assert_eq!(recorded.0.lock().unwrap().get("dropped"), None);
 }
 
 #[tokio::test]

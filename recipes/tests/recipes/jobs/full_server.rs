@@ -1,14 +1,16 @@
-//! A queue on a server whose tree is at its limit.
+//! A queue on a server whose tree is at its limit, or at a quota.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
-use zk_client::Client;
+use zk_client::{Client, Parents};
 use zk_recipes::jobs::{JobError, JobQueue, JobState, Waiting};
 use zk_server::Server;
 use zk_server::config::ServerConfig;
 use zk_test_support::{eventually, soon};
 
-use super::{HOUR, options};
+use super::{HOUR, Queue, double, options};
 
 /// Submits ever smaller delayed jobs until none fits, and returns their IDs.
 async fn fill(queue: &JobQueue<Bytes, Bytes>) -> Vec<String> {
@@ -18,24 +20,32 @@ async fn fill(queue: &JobQueue<Bytes, Bytes>) -> Vec<String> {
             let id = format!("filler-{}", ids.len());
             match queue.submit_with(&id, &vec![0; size].into(), options().delay(HOUR)).await {
                 Ok(_) => ids.push(id),
-                Err(error) => break assert!(error.to_string().contains("QuotaExceeded"), "{error}"),
+                Err(error) => break assert!(error.to_string().contains("limit on memory"), "{error}"),
             }
         }
     }
     ids
 }
 
+fn start_server(max_tree_bytes: usize) -> Server {
+    let config = ServerConfig::builder().data_dir("unused").client_port(0).listen_address("127.0.0.1");
+    let config = config.set("maxTreeBytes", max_tree_bytes).set("enforceQuota", true).build().unwrap();
+    Server::builder().memory().server_config(config).start().unwrap()
+}
+
 #[tokio::test]
 async fn a_full_tree_is_named_charges_no_job_and_lets_jobs_be_cancelled_and_deleted() {
-    let config = ServerConfig::builder().data_dir("unused").client_port(0).listen_address("127.0.0.1");
-    let config = config.set("maxTreeBytes", 1 << 20).build().unwrap();
-    let server = Server::builder().memory().server_config(config).start().unwrap();
+    let server = start_server(1 << 20);
     let zk = Client::connect(&server.connect_string()).await.unwrap();
     let queue = JobQueue::raw(&zk, "/q").options(options().max_attempts(1).max_interruptions(1));
     let (finish, may_finish) = watch::channel(false);
-    tokio::spawn(queue.worker("w").run(move |_, _| {
+    tokio::spawn(queue.worker("w").run(move |_, attempt| {
         let mut may_finish = may_finish.clone();
-        async move { Ok(may_finish.wait_for(|may| *may).await.map(|_| vec![1; 50_000].into())?) }
+        async move {
+            may_finish.wait_for(|may| *may).await.map(drop)?;
+            attempt.progress(&"x".repeat(2000)).await?;
+            Ok(vec![1; 50_000].into())
+        }
     }));
     for id in ["running", "next"] {
         queue.submit(id, &Bytes::new()).await.unwrap();
@@ -55,4 +65,50 @@ async fn a_full_tree_is_named_charges_no_job_and_lets_jobs_be_cancelled_and_dele
         assert_eq!(queue.status(id).await.unwrap().attempts, 1);
     }
     eventually(async || !queue.is_out_of_space().await.unwrap()).await;
+}
+
+/// Submits jobs with long IDs until the server refuses one, and then runs them all.
+async fn drain_backlog(zk: &Client, shards: u32) {
+    let queue = Queue::new(zk, "/q").options(options().retention(Duration::ZERO));
+    let mut submitted = 0;
+    for shards in [shards, 1] {
+        while queue.job(&format!("{submitted:0190}"), &1).shards(shards).submit().await.is_ok() {
+            submitted += shards;
+        }
+    }
+    assert!(submitted > shards, "{submitted}");
+    // This makes room for the nodes of the worker and the master.
+    zk.delete("/q/spare").recursive().await.unwrap();
+    tokio::spawn(queue.worker("w").concurrency(50).run(double));
+    eventually(async || queue.count().await.unwrap() == 0).await;
+}
+
+async fn create_spare_nodes(zk: &Client) {
+    for n in 0..10 {
+        zk.create(&format!("/q/spare/{n}"), vec![0; 200]).parents(Parents::Persistent).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_backlog_that_fills_the_tree_is_drained() {
+    let server = start_server(3 << 20);
+    let zk = Client::connect(&server.connect_string()).await.unwrap();
+    create_spare_nodes(&zk).await;
+    drain_backlog(&zk, 50).await;
+}
+
+#[tokio::test]
+async fn a_backlog_that_fills_a_quota_is_drained() {
+    let server = start_server(0);
+    let zk = Client::connect(&server.connect_string()).await.unwrap();
+    let quota =
+        [("limits", "count=-1,bytes=-1=;byteHardLimit=-1;countHardLimit=300"), ("stats", "count=0,bytes=0")];
+    for (node, data) in quota {
+        zk.create(&format!("/zookeeper/quota/q/zookeeper_{node}"), data)
+            .parents(Parents::Persistent)
+            .await
+            .unwrap();
+    }
+    create_spare_nodes(&zk).await;
+    drain_backlog(&zk, 5).await;
 }

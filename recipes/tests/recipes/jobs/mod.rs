@@ -10,6 +10,7 @@ mod isolation;
 mod other_writers;
 mod retention;
 mod rules;
+mod versions;
 
 use std::future::pending;
 use std::sync::Arc;

@@ -2,19 +2,16 @@
 
 use std::time::Duration;
 
-use zk_recipes::jobs::{Failure, JobQueue, RetentionLimit};
+use futures::future::try_join_all;
+use zk_recipes::jobs::{Failure, JobQueue, RetentionLimit, shard_id};
 use zk_test_support::{eventually, soon};
 
-use super::{double, ids_of, new_queue, options};
+use super::{HOUR, Queue, double, ids_of, new_queue, options};
 
 #[tokio::test]
 async fn a_limit_deletes_the_jobs_that_expire_first_but_no_needed_dependency() {
     let (_, _, queue) = new_queue().await;
-    tokio::spawn(
-        queue
-            .worker("w")
-            .run(|n, _| async move { if n == 0 { Err(Failure::permanent("zero")) } else { Ok(n) } }),
-    );
+    start_worker(&queue);
     queue.submit("dependency", &1).await.unwrap();
     queue.job("failed", &0).after(["dependency"]).submit().await.unwrap();
     soon(queue.wait("failed")).await.unwrap_err();
@@ -57,4 +54,68 @@ async fn a_dependency_does_not_expire_under_a_job_that_was_just_accepted() {
     drop(gate);
     assert_eq!(soon(queue.wait("new")).await.unwrap(), 4);
     eventually(async || ids_of(&queue).await == ["new"]).await;
+}
+
+/// Starts a worker that fails the jobs whose payload is 0.
+fn start_worker(queue: &Queue) {
+    let worker = queue.worker("w").concurrency(8);
+    tokio::spawn(
+        worker.run(|n, _| async move { if n == 0 { Err(Failure::permanent("zero")) } else { Ok(n) } }),
+    );
+}
+
+async fn run(queue: &Queue, id: &str, payload: u32) {
+    queue.submit(id, &payload).await.unwrap();
+    assert_eq!(soon(queue.wait(id)).await.is_ok(), payload != 0);
+}
+
+#[tokio::test]
+async fn failed_jobs_that_fill_the_limit_leave_room_for_the_newest_results() {
+    let (_, _, queue) = new_queue().await;
+    start_worker(&queue);
+    for (id, payload) in [("a", 0), ("b", 0), ("c", 0), ("d", 0), ("older", 1), ("newest", 1)] {
+        run(&queue, id, payload).await;
+    }
+    queue.limit_retention(RetentionLimit::default().jobs(4)).await.unwrap();
+    eventually(async || queue.count().await.unwrap() <= 4).await;
+    assert_eq!(ids_of(&queue).await, ["b", "c", "d", "newest"]);
+
+    run(&queue, "next", 1).await;
+    eventually(async || queue.count().await.unwrap() <= 4).await;
+    assert_eq!(ids_of(&queue).await, ["b", "c", "d", "next"]);
+}
+
+#[tokio::test]
+async fn the_shards_that_an_unfinished_job_needs_displace_no_other_job() {
+    let (_, _, queue) = new_queue().await;
+    start_worker(&queue);
+    run(&queue, "failed", 0).await;
+    queue.job("f", &1).shards(10).submit().await.unwrap();
+    let shards: Vec<_> = (0..10).map(|index| shard_id("f", index)).collect();
+    queue.job("later", &1).after(&shards).options(options().delay(HOUR)).submit().await.unwrap();
+    soon(try_join_all(shards.iter().map(|id| queue.wait(id)))).await.unwrap();
+    queue.limit_retention(RetentionLimit::default().jobs(3)).await.unwrap();
+    queue.submit_with("marker", &1, options().retention(Duration::ZERO)).await.unwrap();
+    eventually(async || queue.status("marker").await.is_err()).await;
+    assert_eq!(queue.count().await.unwrap(), 12);
+}
+
+#[tokio::test]
+async fn a_failed_chain_expires_without_a_pause_for_each_job() {
+    let (_, _, queue) = new_queue().await;
+    let queue = queue.options(options().failed_retention(Duration::ZERO));
+    for n in 0..200_u32 {
+        let previous = n.checked_sub(1).map(|n| n.to_string());
+        queue.job(&n.to_string(), &n).after(previous).submit().await.unwrap();
+    }
+    start_worker(&queue);
+    eventually(async || queue.count().await.unwrap() == 0).await;
+}
+
+#[tokio::test]
+async fn the_payloads_of_cancelled_jobs_are_counted() {
+    let (zk, root, queue) = new_queue().await;
+    JobQueue::raw(&zk, &root).submit("a", &vec![0; 50_000].into()).await.unwrap();
+    queue.cancel("a").await.unwrap();
+    assert!((50_000..52_000).contains(&queue.stats().await.unwrap().retained_bytes));
 }

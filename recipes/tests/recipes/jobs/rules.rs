@@ -357,7 +357,7 @@ async fn rules_from_other_programs_run_only_if_they_are_valid_and_guarded() {
         (guarded(r#"{"key":"k","after":["first"]}"#), ""),
         (r#"{"rules":{"key":"k"}}"#.to_owned(), "needs \"min_format\": 4"),
         (
-            r#"{"min_format":6,"rules":["of a later release"]}"#.to_owned(),
+            r#"{"min_format":6,"rules":"of a later release"}"#.to_owned(),
             "needs job format 6, and this release knows only 5",
         ),
         (guarded(r#"{"kee":"k"}"#), "unknown field `kee`"),

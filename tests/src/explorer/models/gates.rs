@@ -49,9 +49,14 @@ impl Recipe {
             Recipe::Transactions => &["stm.commit"],
             Recipe::Migrations => &["migrations.apply", "semaphore.locked", "semaphore.granted"],
             Recipe::Discovery | Recipe::Dubbo | Recipe::Naming | Recipe::Heartbeat => NODE,
-            Recipe::Jobs | Recipe::JobOperations => {
-                &["jobs: submit", "jobs: assign", "jobs: report", "jobs: expire"]
-            }
+            Recipe::Jobs | Recipe::JobOperations => &[
+                "jobs: submit",
+                "jobs: assign",
+                "jobs: report",
+                "jobs: expire",
+                "jobs: elected",
+                "jobs: change",
+            ],
             Recipe::Bus => &["bus.listed", "bus.published", "marker.send"],
             Recipe::Scheduler => &["scheduler.tick", "marker.send", "line: joined"],
             Recipe::Progress => &["node.create", "node.created", "node.write", "marker.send", "cache.read"],

@@ -25,15 +25,15 @@ pub(super) fn check_slots(env: &Env, root: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether the operator has deleted the inbox or a part of the catalog, which hides jobs from the master for a while.
-pub(super) fn has_hidden_jobs(env: &Env, root: &str) -> bool {
+/// Whether the operator has deleted the inbox or a part of the catalog.
+fn is_damaged(env: &Env, root: &str) -> bool {
     let dirs = ["inbox", "master-ext/unfinished", "master-ext/finished"].map(|dir| format!("{root}/{dir}"));
     env.operator_deletions.borrow().iter().any(|path| dirs.iter().any(|dir| path.starts_with(dir)))
 }
 
 /// While the catalog is marked as complete, it or the inbox names every job, and every unfinished one as such.
 pub(super) fn check_catalog(env: &Env, root: &str) -> Result<(), String> {
-    if has_hidden_jobs(env, root) || json(env, &format!("{root}/master-ext/state"))["catalog"].is_null() {
+    if is_damaged(env, root) || json(env, &format!("{root}/master-ext/state"))["catalog"].is_null() {
         return Ok(());
     }
     let children = |dir: &str| env.children(&format!("{root}/{dir}")).unwrap_or_default();

@@ -25,7 +25,7 @@ use zk_recipes::jobs::{
 };
 use zk_server::tree::Tree;
 
-use super::job_structure::{check_catalog, check_slots, has_hidden_jobs};
+use super::job_structure::{check_catalog, check_slots};
 use super::{Actor, ActorFuture, Env, Model, Plan, check_no_descendants, check_no_ephemerals, descendants};
 
 const ROOT: &str = "/jobs";
@@ -352,10 +352,11 @@ impl JobsModel {
             if running + stopping.count() > key_limit(rules) {
                 return Err(format!("{id} exceeds the concurrency of its key {}", rules["key"]));
             }
+            // An operator who deletes the inbox hides new jobs from the master for a while.
             let earlier = same_key
                 .filter(|(other, (_, id, _))| *other < position && !self.retried.borrow().contains(*id));
             let earlier: Vec<_> = earlier.map(|(_, (_, id, _))| id).collect();
-            if earlier.len() >= key_limit(rules) && !has_hidden_jobs(env, ROOT) {
+            if earlier.len() >= key_limit(rules) && !env.operator_deleted(INBOX) {
                 return Err(format!("{id} has overtaken {earlier:?} in its key"));
             }
         }

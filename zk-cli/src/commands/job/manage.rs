@@ -94,13 +94,20 @@ pub fn cancel(args: &CancelArgs) -> Result<()> {
 
 pub fn retry(args: &RetryArgs) -> Result<()> {
     args.queue.run_on_existing(async |queue| {
-        let ids = if args.all_failed {
-            ids_in(&args.queue, &queue, StateFilter::Stored(JobState::Failed)).await?
+        let (ids, results) = if args.all_failed {
+            let (ids, results): (Vec<_>, _) =
+                queue.retry_failed().await.map_err(job_error)?.into_iter().unzip();
+            if ids.is_empty() {
+                note(&format!("zk: there is no failed job in {}", args.queue.root));
+            }
+            (ids, Ok(results))
         } else {
             let is_wanted = |state| matches!(state, JobState::Failed | JobState::Cancelled);
-            select(&queue, &args.ids, &args.fan_out, "failed or cancelled", is_wanted).await?
+            let ids = select(&queue, &args.ids, &args.fan_out, "failed or cancelled", is_wanted).await?;
+            let results = queue.retry_many(&ids).await;
+            (ids, results)
         };
-        report(&args.queue, &ids, queue.retry_many(&ids).await, async |id, result| match result {
+        report(&args.queue, &ids, results, async |id, result| match result {
             Ok(false) | Err(JobError::NotFound(_)) if args.all_failed => Ok(false),
             Ok(false) => Err(format!("job {id:?} is neither failed nor cancelled").into()),
             Err(error @ (JobError::Dependency { .. } | JobError::ScheduleBusy { .. })) => {

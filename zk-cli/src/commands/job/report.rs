@@ -233,6 +233,7 @@ impl Stats {
         gauge("duration_seconds", self.duration_ms.iter().map(duration).collect());
         gauge("retained_bytes", single(self.retained_bytes as f64));
         gauge("out_of_space", single(u8::from(self.out_of_space).into()));
+        gauge("master", single(u8::from(self.master.is_some()).into()));
         gauge("workers", single(self.workers as f64));
         gauge("paused", single(u8::from(self.settings.paused).into()));
         text

@@ -7,7 +7,7 @@ use zk_recipes::jobs::{QueueSettings, RateLimit, RetentionLimit};
 use super::report::describe_limits;
 use super::{Queue, QueueArgs, job_error, warn_of_outdated_workers};
 use crate::connect::{parse_bytes, parse_timeout};
-use crate::error::Result;
+use crate::error::{Exit, Result};
 use crate::output::{note, print_json, print_line};
 
 #[derive(Args)]
@@ -21,7 +21,7 @@ pub struct LimitArgs {
     /// Maximum number of finished jobs to retain, or `none`. Those closest to the end of their retention are deleted first.
     #[arg(long, value_name = "N", value_parser = parse_retained_jobs)]
     retained_jobs: Option<Limit<u64>>,
-    /// Maximum memory that finished jobs take on a server, such as `64MiB`, or `none`.
+    /// Maximum memory that finished jobs take on a server, such as `64MiB` and at least `1MiB`, or `none`.
     #[arg(long, value_name = "SIZE", value_parser = parse_retained_bytes)]
     retained_bytes: Option<Limit<u64>>,
     #[command(flatten)]
@@ -31,6 +31,12 @@ pub struct LimitArgs {
 /// A limit, or its removal.
 #[derive(Clone, Copy)]
 struct Limit<T>(Option<T>);
+
+impl<T> Limit<T> {
+    fn restricts(self) -> bool {
+        self.0.is_some()
+    }
+}
 
 fn parse_count(text: &str) -> Result<u32, String> {
     let count = text.trim().parse().ok().filter(|count| *count > 0);
@@ -85,8 +91,18 @@ pub fn set_paused(args: &QueueArgs, paused: bool) -> Result<()> {
 }
 
 pub fn limit(args: &LimitArgs) -> Result<()> {
-    // Setting a limit creates the queue, so that the limit can apply from the first job.
-    args.queue.run_noting_missing(async |queue| {
+    let sets_limit = args.concurrency.is_some_and(Limit::restricts)
+        || args.rate.is_some_and(Limit::restricts)
+        || [args.retained_jobs, args.retained_bytes].into_iter().flatten().any(Limit::restricts);
+    args.queue.run(async |zk, queue| {
+        match args.queue.require_queue(zk).await {
+            // Setting a limit creates the queue, so that the limit can apply from the first job.
+            Err(error) if error.exit == Exit::Failure && sets_limit => {
+                note(&format!("zk: creating the job queue {}", args.queue.root))
+            }
+            Err(error) if error.exit == Exit::Failure => note(&format!("zk: {error}")),
+            _ => {}
+        }
         if let Some(Limit(jobs)) = args.concurrency {
             queue.limit_concurrency(jobs).await.map_err(job_error)?;
         }

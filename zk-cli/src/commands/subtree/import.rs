@@ -13,6 +13,7 @@ use zk_proto::path::split;
 
 use super::archive::{Reader, Record};
 use super::plan::{Counts, Entry, Plan};
+use super::queues;
 use super::sequence::Advancer;
 use crate::commands::digest::random_secret;
 use crate::connect::Common;
@@ -32,8 +33,9 @@ pub struct ImportArgs {
     /// Replace the data and ACLs of existing nodes. Nodes that are not in the file remain.
     #[arg(long)]
     overwrite: bool,
-    /// With --overwrite: replace the ACL of an existing node even if the new one locks you out.
-    #[arg(long, requires = "overwrite")]
+    /// Replace the ACL of an existing node even if the new one locks you out, and add jobs to a queue even if that breaks the
+    /// order of their keys or their dependencies.
+    #[arg(long)]
     force: bool,
     /// Create only the nodes that are missing, and leave existing ones as they are.
     #[arg(long, conflicts_with = "overwrite")]
@@ -101,6 +103,9 @@ pub async fn import(zk: &Client, args: &ImportArgs, mut file: File, mut plan: Pl
     if args.overwrite && !args.force && !args.no_acl {
         let credentials = args.common.security.credentials()?;
         plan.check_lockout(zk, &credentials, &args.path, &file).await.context("nothing was imported")?;
+    }
+    if !args.force {
+        queues::check_order(zk, &args.path, &file, &plan).await.context("nothing was imported")?;
     }
     if let Some((parent, _)) = split(&args.path).filter(|_| !exists)
         && matches!(zk.exists(parent).await, Ok(None))

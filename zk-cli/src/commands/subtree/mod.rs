@@ -4,6 +4,7 @@ mod archive;
 pub mod export;
 pub mod import;
 mod plan;
+mod queues;
 pub mod renumber;
 pub mod report;
 mod sequence;

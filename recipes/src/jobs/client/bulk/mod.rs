@@ -1,8 +1,8 @@
 //! Applies an action to any number of jobs, as if at one instant.
 //!
-//! The jobs are changed in one transaction if that holds them all. Otherwise the action first takes a [`Hold`], under which the
-//! master assigns, fails and deletes nothing. Masters before 0.1.3 ignore that, and a client may stop half way, so the
-//! transactions also go in an order in which no job is released or failed too early.
+//! The jobs are changed in one transaction if that holds them all and meets no conflict. Otherwise the action takes a [`Hold`],
+//! under which the master assigns, fails and deletes nothing. Masters before 0.1.3 ignore that, and a client may stop half way, so
+//! the transactions also go in an order in which no job is released or failed too early.
 
 mod hold;
 mod selection;
@@ -14,11 +14,12 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use zk_client::{Error, Multi};
 
-use self::hold::Hold;
+pub(super) use self::hold::Hold;
 use super::schedules::{Turn, schedule_turn, turn_group};
 use crate::internal::retry::is_conflict;
-use crate::jobs::error::Result;
+use crate::jobs::error::{Result, bad_data};
 use crate::jobs::format::record::{Job, JobKind};
+use crate::jobs::format::version;
 use crate::jobs::format::worker::Stopping;
 use crate::jobs::store::{
     BATCH, Backoff, INBOX, STATUS, Store, TASKS, failed_operation, is_node_error, is_out_of_space, or_default,
@@ -49,6 +50,9 @@ impl Action {
 
     /// The result for a job that this action leaves as it is.
     fn result_without_change(self, job: &Job) -> Option<Result<bool>> {
+        if let Err(error) = version::require(job.record.min_format()) {
+            return Some(Err(bad_data(format!("cannot change job {:?}: {error}", job.id))));
+        }
         match (self, job.record.state) {
             (Action::Cancel { running: false }, JobState::Running) => Some(Ok(false)),
             (Action::Cancel { .. }, state) => state.is_finished().then_some(Ok(state == JobState::Cancelled)),
@@ -96,7 +100,7 @@ struct Bulk<'a> {
     /// The jobs that are still to be changed, in order.
     jobs: VecDeque<Job>,
     results: Results,
-    hold: Option<Hold>,
+    hold: Hold,
     /// Jobs per transaction. It shrinks to isolate an error.
     limit: usize,
     /// There has been a conflict, so nothing is assumed of a job's other nodes.
@@ -105,7 +109,13 @@ struct Bulk<'a> {
     is_frugal: bool,
 }
 
-pub(super) async fn run(store: &Store, action: Action, ids: &[String]) -> Result<Vec<Result<bool>>> {
+/// `hold` has been taken if the IDs come from a listing that must not become outdated.
+pub(super) async fn run(
+    store: &Store,
+    action: Action,
+    ids: &[String],
+    hold: Hold,
+) -> Result<Vec<Result<bool>>> {
     let (selected, acl) =
         tokio::join!(selection::select(store, action, ids), store.refresh_acl(Duration::ZERO));
     let (jobs, results) = selected?;
@@ -113,21 +123,23 @@ pub(super) async fn run(store: &Store, action: Action, ids: &[String]) -> Result
         acl?;
     }
     let mut bulk =
-        Bulk { store, action, jobs, results, hold: None, limit: BATCH, is_careful: false, is_frugal: false };
+        Bulk { store, action, jobs, results, hold, limit: BATCH, is_careful: false, is_frugal: false };
     // Deleting finished jobs changes no order.
-    let mut may_hold = bulk.jobs.iter().any(|job| action == Action::Retry || !job.record.state.is_finished());
-    let mut backoff = Backoff::default();
+    let may_hold = bulk.jobs.len() > 1
+        && bulk.jobs.iter().any(|job| action == Action::Retry || !job.record.state.is_finished());
+    let (mut backoff, mut has_written) = (Backoff::default(), false);
     while !bulk.jobs.is_empty() {
         let (targets, turn) = bulk.prepare().await?;
         let (multi, ends) = bulk.transaction(&targets, turn.as_ref());
-        if may_hold && ends.len() < bulk.jobs.len() {
-            (may_hold, bulk.hold) = (false, Hold::take(store).await?);
+        if may_hold && (bulk.is_careful || ends.len() < bulk.jobs.len()) && bulk.hold.take(store).await? {
             // Jobs may have started or failed since they were read.
-            match bulk.is_careful {
+            match has_written {
                 false => (bulk.jobs, bulk.results) = selection::select(store, action, ids).await?,
                 true => bulk.reconsider(bulk.jobs.len()).await?,
             }
         } else if !ends.is_empty() {
+            has_written = true;
+            store.client.gate("jobs: change").await;
             let result = multi.commit().await.map(drop);
             match bulk.conclude(result, &ends).await? {
                 true => backoff = Backoff::default(),
@@ -181,7 +193,8 @@ impl<'a> Bulk<'a> {
     /// A transaction for as many of the targets as fit, and the index at which the operations of each end.
     fn transaction(&self, targets: &[Target], turn: Option<&Turn>) -> (Multi<'a>, Vec<usize>) {
         let store = self.store;
-        let multi = self.hold.iter().fold(store.client.multi(), |multi, hold| multi.check(hold.path(), None));
+        let multi =
+            self.hold.path().into_iter().fold(store.client.multi(), |multi, path| multi.check(path, None));
         let mut multi = turn.into_iter().fold(multi, |multi, turn| turn.taking(store, multi));
         if self.is_frugal {
             multi = multi.set(&store.path(&[INBOX]), "", None);
@@ -236,9 +249,14 @@ impl<'a> Bulk<'a> {
             self.limit = BATCH.min(2 * self.limit);
             return Ok(true);
         };
+        // The jobs before the one that has failed can still go together.
+        let before = failed_operation(&error).map(|index| ends.partition_point(|end| *end <= index).max(1));
         if is_conflict(&error) || store.is_transient(&error) {
-            if self.hold.is_some() && failed_operation(&error) == Some(0) {
-                self.hold = Hold::take(store).await?;
+            if self.hold.path().is_some() && failed_operation(&error) == Some(0) {
+                self.hold = Hold::default();
+            } else if self.is_careful {
+                // Jobs keep changing in spite of the hold.
+                self.limit = before.unwrap_or(self.limit);
             }
             store.ensure(&[INBOX]).await?;
             let left = self.jobs.len();
@@ -250,10 +268,7 @@ impl<'a> Bulk<'a> {
         } else if is_out_of_space(&error) && self.action.needs_no_space() && !self.is_frugal {
             self.is_frugal = true;
         } else if ends.len() > 1 {
-            // The jobs before the one that has failed can still go together.
-            let before =
-                failed_operation(&error).map_or(0, |index| ends.partition_point(|end| *end <= index));
-            self.limit = before.max(1);
+            self.limit = before.unwrap_or(1);
         } else {
             self.limit = 1;
             self.results.extend(self.jobs.pop_front().map(|job| (job.id, Err(error.into()))));

@@ -62,10 +62,9 @@ async fn with_pending_shards(store: &Store, mut jobs: Vec<Job>) -> Result<Vec<Jo
         let ids: Vec<_> =
             (0..job.record.rules().after_shards.unwrap_or(0)).map(|index| shard_id(&job.id, index)).collect();
         let shards = store.jobs(&ids).await?.into_iter().flatten();
-        jobs.extend(
-            shards
-                .filter(|shard| shard.record.state == JobState::Pending && shard.sequence() < job.sequence()),
-        );
+        jobs.extend(shards.filter(|shard| {
+            Action::Start.result_without_change(shard).is_none() && shard.sequence() < job.sequence()
+        }));
     }
     jobs.sort_by(|a, b| (a.sequence(), &a.id).cmp(&(b.sequence(), &b.id)));
     jobs.dedup_by(|a, b| a.id == b.id);
@@ -100,6 +99,11 @@ async fn with_failed_dependencies(
 
     let mut obstacles: BTreeMap<String, JobError> = BTreeMap::new();
     for job in &jobs {
+        // Only a dependency can need a later release.
+        if let Some(Err(error)) = Action::Retry.result_without_change(job) {
+            obstacles.insert(job.id.clone(), error);
+            continue;
+        }
         let obstacle = dependencies(job).into_iter().find_map(|id| {
             let reason = match job.standing(read.get(&id).and_then(Option::as_ref)) {
                 Standing::Gone => {

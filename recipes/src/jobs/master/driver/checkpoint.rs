@@ -1,4 +1,7 @@
-//! Writes the catalog's pages, and then deletes the inbox entries whose changes they have.
+//! Writes the catalog's pages, and deletes the inbox entries whose changes they have.
+//!
+//! A page is committed together with the deletions that follow it, and these come first in the transaction. They free more than the
+//! page takes, so a server at its limit or a quota accepts it.
 
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -6,127 +9,190 @@ use zk_client::{Mode, Multi};
 
 use super::Driver;
 use crate::Result;
-use crate::jobs::master::engine::messages::{Checkpoint, Input, Outcome};
-use crate::jobs::store::{BATCH, FINISHED, INBOX, UNFINISHED, or_default, retrying};
+use crate::jobs::master::engine::messages::{CatalogChange, Checkpointed, Outcome};
+use crate::jobs::store::{FINISHED, INBOX, Store, UNFINISHED, or_default, retrying};
 
-/// No further page joins a transaction of this size.
+/// Nothing further joins a group or a transaction of this size.
 const TRANSACTION_BYTES: usize = 256 << 10;
+/// What an operation takes besides its path and data.
+const OPERATION_BYTES: usize = 32;
 
 /// What happens to a node.
-enum Change {
+#[derive(Clone)]
+enum Operation {
     Create(Bytes),
     Set(Bytes),
     Delete,
+    /// It is a directory that is missing at first.
+    Ensure,
 }
 
-/// The changes to the nodes of one page, or to one inbox entry, which are committed together.
-type Unit = Vec<(String, Change)>;
+/// A change with the operations that make it.
+struct Unit {
+    change: CatalogChange,
+    operations: Vec<(String, Operation)>,
+}
 
-fn adding<'a>(multi: Multi<'a>, unit: &Unit) -> Multi<'a> {
-    unit.iter().fold(multi, |multi, (path, change)| match change {
-        Change::Create(data) => multi.create(path, data.clone(), Mode::Persistent),
-        Change::Set(data) => multi.set(path, data.clone(), None),
-        Change::Delete => multi.delete(path, None),
-    })
+impl Unit {
+    fn new(store: &Store, change: CatalogChange) -> Self {
+        let operations = match &change {
+            CatalogChange::WriteUnfinished(number, data) => vec![
+                (store.path(&[UNFINISHED]), Operation::Ensure),
+                (store.unfinished_page(*number), Operation::Create(data.clone())),
+            ],
+            CatalogChange::WriteFinished(page) => {
+                let write = if page.is_new { Operation::Create } else { Operation::Set };
+                vec![
+                    (store.path(&[FINISHED]), Operation::Ensure),
+                    (store.finished_page(&page.key), write(page.summary.clone())),
+                    (store.page_entries(&page.key), write(page.entries.clone())),
+                ]
+            }
+            CatalogChange::DeleteUnfinished(number) => {
+                vec![(store.unfinished_page(*number), Operation::Delete)]
+            }
+            CatalogChange::DeleteFinished(page) => {
+                vec![
+                    (store.page_entries(page), Operation::Delete),
+                    (store.finished_page(page), Operation::Delete),
+                ]
+            }
+            CatalogChange::DeleteInboxEntry(entry) => vec![(store.path(&[INBOX, entry]), Operation::Delete)],
+        };
+        Unit { change, operations }
+    }
+
+    fn writes_page(&self) -> bool {
+        matches!(self.change, CatalogChange::WriteUnfinished(..) | CatalogChange::WriteFinished(_))
+    }
+
+    fn bytes(&self) -> usize {
+        let size = |(path, operation): &(String, Operation)| match operation {
+            Operation::Create(data) | Operation::Set(data) => OPERATION_BYTES + path.len() + data.len(),
+            Operation::Delete | Operation::Ensure => OPERATION_BYTES + path.len(),
+        };
+        self.operations.iter().map(size).sum()
+    }
+}
+
+/// At most one page, and the deletions that follow it.
+type Group = Vec<Unit>;
+
+/// Divides items into runs. A run ends once it has [`TRANSACTION_BYTES`], and before an item that `starts_run` accepts.
+fn runs<T>(
+    items: impl IntoIterator<Item = T>,
+    size: impl Fn(&T) -> usize,
+    starts_run: impl Fn(&T) -> bool,
+) -> Vec<Vec<T>> {
+    let (mut runs, mut bytes) = (Vec::<Vec<T>>::new(), 0);
+    for item in items {
+        let size = size(&item);
+        match runs.last_mut().filter(|_| bytes < TRANSACTION_BYTES && !starts_run(&item)) {
+            Some(run) => {
+                run.push(item);
+                bytes += size;
+            }
+            None => {
+                runs.push(vec![item]);
+                bytes = size;
+            }
+        }
+    }
+    runs
 }
 
 impl Driver<'_> {
-    pub(super) async fn write_checkpoint(&self, checkpoint: Checkpoint) -> Result<Input> {
-        let (store, Checkpoint { finished, unfinished, empty_finished, empty_unfinished, inbox_entries }) =
-            (self.store, checkpoint);
-        let finished = finished.into_iter().map(|page| {
-            let change = if page.is_new { Change::Create } else { Change::Set };
-            let (summary, entries) = (change(page.summary.into()), change(page.entries.into()));
-            vec![(store.finished_page(&page.key), summary), (store.page_entries(&page.key), entries)]
-        });
-        let unfinished = unfinished
-            .into_iter()
-            .map(|(number, data)| vec![(store.unfinished_page(number), Change::Create(data.into()))]);
-        let deletion =
-            |paths: &[String]| paths.iter().map(|path| (path.clone(), Change::Delete)).collect::<Unit>();
-        let pages: Vec<Unit> = finished.chain(unfinished).collect();
-        let empty: Vec<Unit> = (empty_finished.iter())
-            .map(|page| deletion(&[store.page_entries(page), store.finished_page(page)]))
-            .chain(empty_unfinished.iter().map(|number| deletion(&[store.unfinished_page(*number)])))
-            .collect();
-        let entries: Vec<Unit> =
-            inbox_entries.iter().map(|entry| deletion(&[store.path(&[INBOX, entry])])).collect();
-
-        // In one transaction, the entries free the space that the pages take, so a full server accepts it.
-        match self.commit_units(pages.iter().chain(&empty).chain(&entries).collect()).await? {
-            Outcome::Applied => {
-                return Ok(Input::Checkpointed { pages: Outcome::Applied, undeletable: Some(Vec::new()) });
+    pub(super) async fn write_checkpoint(&self, changes: Vec<CatalogChange>) -> Result<Checkpointed> {
+        let units = changes.into_iter().map(|change| Unit::new(self.store, change));
+        let groups: Vec<Group> = runs(units, Unit::bytes, Unit::writes_page);
+        let mut result =
+            Checkpointed { applied: Vec::new(), undeletable: Vec::new(), outcome: Outcome::Applied };
+        for groups in runs(groups, |group| group.iter().map(Unit::bytes).sum(), |_| false) {
+            let operations = groups.iter().flatten().flat_map(|unit| &unit.operations);
+            let committed = retrying!(self.store, self.transaction(operations.clone()));
+            if self.classify(&committed)? == Outcome::Applied {
+                result.applied.extend(groups.into_iter().flatten().map(|unit| unit.change));
+                continue;
             }
-            Outcome::OutOfSpace => {
-                return Ok(Input::Checkpointed { pages: Outcome::OutOfSpace, undeletable: None });
-            }
-            Outcome::Conflict | Outcome::Refused => {}
-        }
-        // A reply was lost, the directories are new, or nodes were changed by hand.
-        let mut outcome = self.outcome(FINISHED, store.ensure(&[FINISHED, UNFINISHED]).await)?;
-        for page in &pages {
-            if outcome == Outcome::Applied {
-                outcome = self.commit_adapted(page).await?;
+            // A reply was lost, the directories are new, nodes were changed by hand, or only some groups fit.
+            for group in groups {
+                self.commit_group(group, &mut result).await?;
+                if result.outcome != Outcome::Applied {
+                    return Ok(result);
+                }
             }
         }
-        if outcome != Outcome::Applied {
-            return Ok(Input::Checkpointed { pages: outcome, undeletable: None });
-        }
-        let deletions = try_join_all(empty.iter().map(|page| self.commit_adapted(page))).await?;
-        let pages = deletions.into_iter().find(|outcome| *outcome != Outcome::Applied).unwrap_or(outcome);
-        let outcomes =
-            try_join_all(entries.chunks(BATCH).map(|batch| self.delete_entries(batch))).await?.concat();
-        let undeletable =
-            inbox_entries.into_iter().zip(outcomes).filter(|(_, outcome)| *outcome == Outcome::Refused);
-        Ok(Input::Checkpointed { pages, undeletable: Some(undeletable.map(|(entry, _)| entry).collect()) })
+        Ok(result)
     }
 
-    /// Commits the units in order, in as few transactions as hold them, and stops at the first that fails.
-    async fn commit_units(&self, units: Vec<&Unit>) -> Result<Outcome> {
-        let size = |(path, change): &(String, Change)| match change {
-            Change::Create(data) | Change::Set(data) => path.len() + data.len(),
-            Change::Delete => path.len(),
+    async fn commit_group(&self, mut group: Group, result: &mut Checkpointed) -> Result<()> {
+        result.outcome = self.classify(&self.commit_adapted(&group).await?)?;
+        if result.outcome == Outcome::Applied {
+            result.applied.extend(group.into_iter().map(|unit| unit.change));
+            return Ok(());
+        } else if result.outcome == Outcome::OutOfSpace {
+            return Ok(());
+        }
+        // A node that cannot be deleted must not block the others.
+        let commit = async |unit: Unit| {
+            let committed = self.commit_adapted(std::slice::from_ref(&unit)).await?;
+            let path = unit.operations.last().map_or("", |(path, _)| path);
+            self.outcome(path, committed).map(|outcome| (unit.change, outcome))
         };
-        let mut units = units.into_iter().peekable();
-        while units.peek().is_some() {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
-            while let Some(unit) = units.next_if(|_| bytes < TRANSACTION_BYTES) {
-                bytes += unit.iter().map(size).sum::<usize>();
-                batch.push(unit);
+        let deletions = group.split_off(group.partition_point(Unit::writes_page));
+        result.outcome = Outcome::Applied;
+        for units in [group, deletions] {
+            for (change, outcome) in try_join_all(units.into_iter().map(commit).collect::<Vec<_>>()).await? {
+                match (change, outcome) {
+                    (CatalogChange::DeleteInboxEntry(entry), Outcome::Refused) => {
+                        result.undeletable.push(entry)
+                    }
+                    // An entry that is still there is listed again.
+                    (change @ CatalogChange::DeleteInboxEntry(_), _) | (change, Outcome::Applied) => {
+                        result.applied.push(change)
+                    }
+                    (_, outcome) => result.outcome = outcome,
+                }
             }
-            let result =
-                retrying!(self.store, batch.iter().fold(self.fenced(), |multi, unit| adding(multi, unit)));
-            if result.is_err() {
-                return self.classify(&result);
+            if result.outcome != Outcome::Applied {
+                break;
             }
         }
-        Ok(Outcome::Applied)
+        Ok(())
     }
 
-    /// Commits a unit whichever of its nodes exist.
-    async fn commit_adapted(&self, unit: &Unit) -> Result<Outcome> {
-        let stats =
-            try_join_all(unit.iter().map(async |(path, _)| or_default(self.store.stat(path).await))).await?;
-        let adapted = unit.iter().zip(stats).filter_map(|((path, change), stat)| {
-            let change = match (change, stat) {
-                (Change::Create(data) | Change::Set(data), Some(_)) => Change::Set(data.clone()),
-                (Change::Create(data) | Change::Set(data), None) => Change::Create(data.clone()),
-                (Change::Delete, stat) => stat.map(|_| Change::Delete)?,
+    /// Commits units whichever of their nodes exist.
+    async fn commit_adapted(&self, units: &[Unit]) -> Result<zk_client::Result<()>> {
+        let adapt = async |(path, operation): &(String, Operation)| {
+            let exists = or_default(self.store.stat(path).await)?.is_some();
+            let operation = match (operation, exists) {
+                (Operation::Create(data) | Operation::Set(data), true) => Some(Operation::Set(data.clone())),
+                (Operation::Create(data) | Operation::Set(data), false) => {
+                    Some(Operation::Create(data.clone()))
+                }
+                (Operation::Delete, true) => Some(Operation::Delete),
+                (Operation::Ensure, false) => Some(Operation::Create(Bytes::new())),
+                (Operation::Delete, false) | (Operation::Ensure, true) => None,
             };
-            Some((path.clone(), change))
-        });
-        let adapted: Unit = adapted.collect();
-        let Some((path, _)) = adapted.first() else { return Ok(Outcome::Applied) };
-        self.outcome(path, retrying!(self.store, adding(self.fenced(), &adapted)))
+            Ok::<_, zk_client::Error>(operation.map(|operation| (path.clone(), operation)))
+        };
+        let operations = units.iter().flat_map(|unit| &unit.operations);
+        let adapted = try_join_all(operations.map(adapt).collect::<Vec<_>>()).await?;
+        if adapted.iter().all(Option::is_none) {
+            return Ok(Ok(()));
+        }
+        Ok(retrying!(self.store, self.transaction(adapted.iter().flatten())).map(drop))
     }
 
-    async fn delete_entries(&self, entries: &[Unit]) -> Result<Vec<Outcome>> {
-        if self.commit_units(entries.iter().collect()).await? == Outcome::Applied {
-            return Ok(vec![Outcome::Applied; entries.len()]);
-        }
-        let delete = async |entry: &Unit| {
-            self.outcome(&entry[0].0, retrying!(self.store, adding(self.fenced(), entry)))
-        };
-        try_join_all(entries.iter().map(delete).collect::<Vec<_>>()).await
+    /// The deletions come first, because a quota is checked for each operation.
+    fn transaction<'a>(&self, operations: impl Iterator<Item = &'a (String, Operation)>) -> Multi<'_> {
+        let (deletions, writes): (Vec<_>, Vec<_>) =
+            operations.partition(|(_, operation)| matches!(operation, Operation::Delete));
+        deletions.into_iter().chain(writes).fold(self.fenced(), |multi, (path, operation)| match operation {
+            Operation::Create(data) => multi.create(path, data.clone(), Mode::Persistent),
+            Operation::Set(data) => multi.set(path, data.clone(), None),
+            Operation::Delete => multi.delete(path, None),
+            Operation::Ensure => multi,
+        })
     }
 }

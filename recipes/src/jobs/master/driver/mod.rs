@@ -45,7 +45,7 @@ pub async fn run(store: &Store, guard: &SingleNodeGuard, mut engine: Engine) -> 
                 inputs
             }
             Step::Wait(until) => driver.changes(until).await,
-            Step::Resign => return Ok(()),
+            Step::Resign(state) => return driver.write_state(state).await.map(drop),
         };
         step = engine.step(Instant::now(), inputs);
     }

@@ -2,23 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use futures::future::{OptionFuture, try_join_all};
+use futures::future::try_join_all;
 use zk_client::{Error, Stat};
 
 use super::Driver;
+use crate::jobs::QueueSettings;
 use crate::jobs::format::catalog::EntryKey;
 use crate::jobs::format::json::from_json;
-use crate::jobs::format::record::{Job, JobKind, without_nonce};
+use crate::jobs::format::record::without_nonce;
 use crate::jobs::format::version;
 use crate::jobs::master::engine::messages::{
     Census, Expiring, Input, Loaded, Read, ScheduleRead, SettingsRead, Source, WorkersRead,
 };
 use crate::jobs::store::schedules::read_schedule;
 use crate::jobs::store::{
-    ASSIGN, CONTEXT, FINISHED, HOLD, INBOX, NEEDED, PAYLOAD, PLAIN_TASKS, RETENTION, SCHEDULES, SETTINGS,
-    STATUS, TASKS, UNFINISHED, WORKERS, is_node_error, is_out_of_space, or_default, retrying,
+    ASSIGN, FINISHED, HOLD, INBOX, NEEDED, PLAIN_TASKS, RETENTION, SCHEDULES, SETTINGS, TASKS, UNFINISHED,
+    Unreadable, WORKERS, is_node_error, is_out_of_space, or_default, retrying,
 };
-use crate::jobs::{JobState, QueueSettings};
 use crate::{RecipeError, Result};
 
 impl Driver<'_> {
@@ -40,7 +40,7 @@ impl Driver<'_> {
                 Input::Dependencies(ids.into_iter().zip(jobs).collect())
             }
             Read::Pages(pages) => {
-                let entries = store.entries(&pages).await?;
+                let entries = store.entries(&pages, Unreadable::IsMissing).await?;
                 Input::Pages(pages.into_iter().zip(entries).collect())
             }
             Read::Expiring(keys) => Box::pin(self.read_expiring(keys)).await?,
@@ -68,10 +68,10 @@ impl Driver<'_> {
         let store = self.store;
         let finished = async {
             let pages = store.finished_pages().await?;
-            let summaries = store.summaries(&pages).await?;
+            let summaries = store.summaries(&pages, Unreadable::IsMissing).await?;
             Ok(pages.into_iter().zip(summaries).collect())
         };
-        let unfinished = async { Ok(store.unfinished_pages().await?) };
+        let unfinished = async { Ok(store.unfinished_pages(Unreadable::IsMissing).await?) };
         let (unfinished, finished, nodes) =
             tokio::try_join!(unfinished, finished, self.count_catalog_nodes())?;
         Ok(Input::Catalog { unfinished, finished, nodes })
@@ -92,7 +92,7 @@ impl Driver<'_> {
             // A refused watch ends the term instead, because the settings that it hides may pause the queue.
             Err(error) if is_node_error(&error) && !is_out_of_space(&error) => {
                 warn(&error);
-                return Ok(SettingsRead { settings: None, version: None, is_held: false });
+                return Ok(SettingsRead { settings: None, version: None, is_held: false, is_too_new: false });
             }
             read => read?,
         };
@@ -104,7 +104,8 @@ impl Driver<'_> {
         Ok(SettingsRead {
             settings: settings.map(|settings| QueueSettings { retention, ..settings }),
             version: Some(stat.version),
-            is_held: is_too_new || children.iter().any(|child| without_nonce(child) == HOLD),
+            is_held: children.iter().any(|child| without_nonce(child) == HOLD),
+            is_too_new,
         })
     }
 
@@ -159,9 +160,14 @@ impl Driver<'_> {
 
     /// The server answers these reads in order. If a reconnect reorders them, the worst outcome is a needless scan.
     async fn take_census(&self) -> Result<Input> {
-        let count_tasks = async || self.count_children(TASKS).await?.ok_or(RecipeError::NodeDeleted);
-        let (tasks_before, (entries, stat), tasks_after, catalog_nodes) = tokio::try_join!(biased; count_tasks(), self.list_inbox(), count_tasks(), self.count_catalog_nodes())?;
-        Ok(Input::Inbox { entries, stat, census: Some(Census { tasks_before, tasks_after, catalog_nodes }) })
+        let path = self.store.path(&[TASKS]);
+        let tasks = async || self.store.stat(&path).await?.ok_or(RecipeError::NodeDeleted);
+        let (before, (entries, stat), after, catalog_nodes) =
+            tokio::try_join!(biased; tasks(), self.list_inbox(), tasks(), self.count_catalog_nodes())?;
+        let [tasks_before, tasks_after] =
+            [before, after].map(|stat| stat.num_children.unsigned_abs() as usize);
+        let census = Census { tasks_before, tasks_after, tasks_zxid: after.pzxid, catalog_nodes };
+        Ok(Input::Inbox { entries, stat, census: Some(census) })
     }
 
     async fn read_jobs(&self, ids: Vec<String>) -> Result<Input> {
@@ -171,39 +177,20 @@ impl Driver<'_> {
             jobs?.into_iter().map(|job| job.map(|job| Loaded { job, lacks_status: false })).collect();
         let has_plain_tasks = jobs.iter().flatten().any(|loaded| loaded.job.is_adoptable())
             && or_default(store.stat(&store.path(&[PLAIN_TASKS])).await)?.is_some();
-        let is_unmeasured = |Job { record, kind, .. }: &Job| {
-            record.state.is_finished() && record.bytes.is_none() && *kind != JobKind::Foreign
+        let measure = async |loaded: &mut Loaded| {
+            store.measure(&mut loaded.job).await.map(|lacks_status| loaded.lacks_status = lacks_status)
         };
-        let unmeasured = jobs.iter_mut().flatten().filter(|loaded| is_unmeasured(&loaded.job));
-        try_join_all(unmeasured.map(|loaded| self.measure(loaded)).collect::<Vec<_>>()).await?;
+        let finished = jobs.iter_mut().flatten().filter(|loaded| loaded.job.record.state.is_finished());
+        try_join_all(finished.map(measure).collect::<Vec<_>>()).await?;
         Ok(Input::Jobs { jobs: ids.into_iter().zip(jobs).collect(), has_plain_tasks })
-    }
-
-    /// Finds the size of a job that a client, the master or an earlier release has finished.
-    async fn measure(&self, Loaded { job, lacks_status }: &mut Loaded) -> Result<()> {
-        let store = self.store;
-        let stat = async |child: &str| store.stat(&store.path(&[TASKS, &job.id, child])).await;
-        let payload = async {
-            if job.kind == JobKind::Plain {
-                store.stat(&store.task(&job.id)).await
-            } else {
-                stat(PAYLOAD).await
-            }
-        };
-        let context = OptionFuture::from((job.stat.num_children > 2).then(|| stat(CONTEXT)));
-        let (payload, context, status) = tokio::join!(payload, context, stat(STATUS));
-        *lacks_status = job.record.state == JobState::Cancelled && matches!(status, Ok(None));
-        let stats = [or_default(payload)?, or_default(context.unwrap_or(Ok(None)))?, or_default(status)?];
-        job.record.bytes =
-            Some(stats.iter().flatten().map(|stat| u64::from(stat.data_length.unsigned_abs())).sum());
-        Ok(())
     }
 
     async fn read_expiring(&self, keys: Vec<EntryKey>) -> Result<Input> {
         let store = self.store;
         let ids: Vec<_> = keys.iter().map(|key| key.id.clone()).collect();
         let marks: Vec<_> = ids.iter().map(|id| store.path(&[TASKS, id, NEEDED])).collect();
-        let (jobs, marks) = tokio::try_join!(store.jobs(&ids), store.get_many(&marks))?;
+        let (jobs, marks) =
+            tokio::try_join!(store.jobs(&ids), store.get_many(&marks, Unreadable::IsMissing))?;
         let jobs = jobs
             .into_iter()
             .zip(marks)

@@ -34,11 +34,12 @@ impl Driver<'_> {
 
     async fn write_one(&self, write: Write, settings_version: Option<i32>) -> Result<Option<Input>> {
         Ok(Some(match write {
-            Write::Checkpoint(checkpoint) => self.write_checkpoint(checkpoint).await?,
+            Write::Checkpoint(changes) => Input::Checkpointed(self.write_checkpoint(changes).await?),
             Write::Assign(pairs) => Input::Assigned(self.assign(pairs, settings_version).await?),
-            Write::Change { job, next, dependency } => {
-                Input::JobChanged(job.id.clone(), self.change(&job, &next, dependency.as_ref()).await?)
-            }
+            Write::Change { job, next, dependency } => Input::JobChanged(
+                job.id.clone(),
+                self.change(&job, &next, dependency.as_ref(), settings_version).await?,
+            ),
             Write::Revoke { job, cause } => {
                 Input::JobChanged(job.id.clone(), self.revoke(&job, cause).await?)
             }
@@ -56,7 +57,7 @@ impl Driver<'_> {
         }))
     }
 
-    async fn write_state(&self, state: MasterState) -> Result<Input> {
+    pub(super) async fn write_state(&self, state: MasterState) -> Result<Input> {
         let (store, path, data) = (self.store, self.store.path(&[MASTER_STATE]), state.encode());
         let write = async || retrying!(store, self.fenced().set(&path, data.clone(), None));
         let result = match write().await {
@@ -75,11 +76,20 @@ impl Driver<'_> {
         self.outcome(&path, result).map(|_| Input::StateWritten(time_ms))
     }
 
-    async fn change(&self, job: &Job, next: &Record, dependency: Option<&Version>) -> Result<Outcome> {
+    async fn change(
+        &self,
+        job: &Job,
+        next: &Record,
+        dependency: Option<&Version>,
+        settings: Option<i32>,
+    ) -> Result<Outcome> {
         let begin = || {
-            dependency.into_iter().fold(self.fenced(), |multi, Version { id, kind, number }| {
-                multi.check(&self.store.record_of(id, *kind), Some(*number))
-            })
+            dependency.into_iter().fold(
+                self.under_settings(settings),
+                |multi, Version { id, kind, number }| {
+                    multi.check(&self.store.record_of(id, *kind), Some(*number))
+                },
+            )
         };
         self.outcome(&job.id, self.store.transition(begin, job, next, Bytes::new()).await)
     }
@@ -90,7 +100,7 @@ impl Driver<'_> {
             return Ok(Outcome::Refused);
         };
         let Some(stat) = or_default(store.stat(&path).await)? else {
-            return self.change(job, &record.interrupted(), None).await;
+            return self.change(job, &record.interrupted(), None, None).await;
         };
         let next = record.revoked(cause != Revocation::Orphaned, stat.version != 0);
         // An attempt that is not charged must not start meanwhile.
@@ -109,7 +119,7 @@ impl Driver<'_> {
             result.as_ref().err().and_then(failed_operation).is_some_and(|index| index < begin().len());
         match self.outcome(&path, result)? {
             // The job must not share the fate of a node that was changed by hand. The record's version fences it.
-            Outcome::Refused if at_assignment => self.change(job, &next, None).await,
+            Outcome::Refused if at_assignment => self.change(job, &next, None, None).await,
             outcome => Ok(outcome),
         }
     }

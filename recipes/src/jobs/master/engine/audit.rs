@@ -1,17 +1,19 @@
 //! Finds the changes that nobody has announced, and rebuilds a catalog that another master has not maintained.
 //!
-//! Each audit compares the number of nodes in `tasks` with the number that the master knows. Only if they differ does it scan:
-//! it lists `tasks`, compares the listing with every page, and reads the jobs on which they disagree.
+//! Each audit compares the number of nodes in `tasks` with the number that the master knows. If they differ it scans: it lists
+//! `tasks`, compares the listing with every page, and reads the jobs on which they disagree. A small queue is scanned after any
+//! change, because a deletion and a creation leave the number as it was.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::checkpoint::Pages;
 use super::finished::PAGES_PER_READ;
 use super::messages::{Census, Read, Source};
-use super::{AUDIT_INTERVAL, Engine};
-use crate::jobs::format::catalog::{EntryKey, LISTING_MAX};
+use super::{AUDIT_INTERVAL, Engine, WARNING_INTERVAL};
+use crate::jobs::format::catalog::{EntryKey, LISTING_MAX, SMALL_QUEUE};
 use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::{JobState, RetentionLimit};
 
@@ -19,7 +21,6 @@ use crate::jobs::{JobState, RetentionLimit};
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a scan, in multiples of its duration. Nothing is assigned during a scan.
 const SCAN_PAUSE: u32 = 20;
-const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 /// From this size, a queue without a limit on its finished jobs is warned of. A server with 512 MiB holds three times as much.
 const UNLIMITED_WARNING_BYTES: u64 = 64 << 20;
 
@@ -33,7 +34,8 @@ pub(super) struct Audit {
     had_surplus: bool,
     /// Nodes in the catalog's directories that are no pages.
     pub stray_nodes: usize,
-    pub must_resign: bool,
+    /// The `pzxid` of `tasks` at the last scan.
+    scanned_zxid: Option<i64>,
     catalog: Catalog,
     scan: Option<Scan>,
     next_scan: Instant,
@@ -69,7 +71,7 @@ impl Audit {
             deletions: 0,
             had_surplus: false,
             stray_nodes: 0,
-            must_resign: false,
+            scanned_zxid: None,
             catalog: if is_catalog_complete { Catalog::Complete } else { Catalog::Unreliable },
             scan: None,
             next_scan: now,
@@ -171,12 +173,12 @@ impl Engine {
     fn judge(&mut self, census: Census) -> Option<Read> {
         let audit = &mut self.audit;
         let pages = self.finished.stored_pages() + self.unfinished.stored_pages();
-        if !self.is_catalog_behind && census.catalog_nodes != pages + audit.stray_nodes {
+        if self.pages == Pages::Known && census.catalog_nodes != pages + audit.stray_nodes {
             tracing::warn!(
                 queue = self.queue,
                 "the catalog was changed by hand; starting a new term to repair it"
             );
-            audit.must_resign = true;
+            (audit.catalog, self.must_resign) = (Catalog::Unreliable, true);
             return None;
         }
         let known = self.index.len() + self.foreign.len() + self.finished.totals().0 as usize;
@@ -184,7 +186,8 @@ impl Engine {
         let has_lasting_surplus = std::mem::replace(&mut audit.had_surplus, has_surplus) && has_surplus;
         let lacks_jobs = known + audit.deletions < census.tasks_before;
         let is_unreliable = audit.catalog == Catalog::Unreliable;
-        if !(is_unreliable || lacks_jobs || has_lasting_surplus) || audit.next_scan > self.now {
+        let is_cheap = census.tasks_after <= SMALL_QUEUE && audit.scanned_zxid != Some(census.tasks_zxid);
+        if !(is_unreliable || lacks_jobs || has_lasting_surplus || is_cheap) || audit.next_scan > self.now {
             return None;
         }
         // An earlier release could run only a queue that it could list, so such a queue is tried at any size.
@@ -195,6 +198,7 @@ impl Engine {
             }
             return None;
         }
+        audit.scanned_zxid = Some(census.tasks_zxid);
         audit.scan = Some(Scan { started: self.now, listed: None, cursor: None, doubtful: BTreeMap::new() });
         Some(Read::Tasks)
     }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use super::messages::{Checkpoint, FinishedPage, Read};
+use super::messages::{CatalogChange, FinishedPage, Read};
 use crate::jobs::format::catalog::{Entries, Entry, EntryKey, Summary, encode_entries};
 use crate::jobs::format::json::to_json;
 
@@ -42,8 +42,14 @@ pub(super) struct Page {
 /// Why a job is kept beyond its time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kept {
-    /// With its `czxid`.
-    Needed(i64),
+    Needed {
+        czxid: i64,
+        bytes: u64,
+    },
+    /// It is exempt from the limit while it is among the newest.
+    Recent {
+        expires_ms: i64,
+    },
     Refused,
 }
 
@@ -62,7 +68,7 @@ impl Finished {
         }
     }
 
-    pub fn pages(&self) -> impl Iterator<Item = (&EntryKey, &Page)> {
+    pub fn pages(&self) -> impl DoubleEndedIterator<Item = (&EntryKey, &Page)> {
         self.pages.iter()
     }
 
@@ -94,6 +100,12 @@ impl Finished {
 
     pub fn entries(&self, page: &EntryKey) -> Option<&Entries> {
         self.loaded.get(page)
+    }
+
+    /// The entries of a page in memory, without those that are kept.
+    pub fn deletable_entries(&self, page: &EntryKey) -> impl Iterator<Item = (&EntryKey, &Entry)> {
+        let kept = &self.pages[page].kept;
+        self.loaded[page].iter().filter(|(key, _)| !kept.contains_key(*key))
     }
 
     pub fn insert(&mut self, key: EntryKey, entry: Entry) {
@@ -220,44 +232,32 @@ impl Finished {
         pages.iter().for_each(|page| self.summarize(page));
     }
 
-    /// The changed pages of the next checkpoint. The highest go first, so that an interrupted split loses no entry.
-    fn next_to_write(&self) -> impl Iterator<Item = &EntryKey> {
-        self.changed.iter().rev().take(PAGES_PER_CHECKPOINT)
-    }
-
-    /// Returns whether the checkpoint has all changes.
-    pub fn add_to(&self, checkpoint: &mut Checkpoint) -> bool {
+    /// The changes of the next checkpoint, and whether they are all. The highest page goes first, so that an interrupted split
+    /// loses no entry.
+    pub fn next_changes(&self) -> (Vec<CatalogChange>, bool) {
         assert!(self.changes.is_empty(), "a checkpoint has every change that the master has read");
-        for key in self.next_to_write() {
-            let (page, entries) = (&self.pages[key], &self.loaded[key]);
-            if entries.is_empty() {
-                checkpoint.empty_finished.push(key.clone());
-            } else {
-                let (summary, entries) = (to_json(&page.summary), encode_entries(entries));
-                checkpoint.finished.push(FinishedPage {
-                    key: key.clone(),
-                    is_new: !page.is_stored,
-                    summary,
-                    entries,
-                });
-            }
-        }
-        self.changed.len() <= PAGES_PER_CHECKPOINT
+        let change = |key: &EntryKey| match (&self.pages[key], &self.loaded[key]) {
+            (_, entries) if entries.is_empty() => CatalogChange::DeleteFinished(key.clone()),
+            (page, entries) => CatalogChange::WriteFinished(FinishedPage {
+                key: key.clone(),
+                is_new: !page.is_stored,
+                summary: to_json(&page.summary).into(),
+                entries: encode_entries(entries).into(),
+            }),
+        };
+        let changes = self.changed.iter().rev().take(PAGES_PER_CHECKPOINT).map(change).collect();
+        (changes, self.changed.len() <= PAGES_PER_CHECKPOINT)
     }
 
-    /// The last checkpoint has been written. Returns whether it had all changes.
-    pub fn on_written(&mut self) -> bool {
-        for key in self.next_to_write().cloned().collect::<Vec<_>>() {
-            self.changed.remove(&key);
-            if self.loaded[&key].is_empty() {
-                self.pages.remove(&key);
-                self.loaded.remove(&key);
-            } else if let Some(page) = self.pages.get_mut(&key) {
-                page.is_stored = true;
-            }
+    /// A change of the last checkpoint has been made.
+    pub fn on_written(&mut self, key: &EntryKey) {
+        self.changed.remove(key);
+        if self.loaded[key].is_empty() {
+            self.pages.remove(key);
+            self.loaded.remove(key);
+        } else if let Some(page) = self.pages.get_mut(key) {
+            page.is_stored = true;
         }
-        self.unload();
-        self.changed.is_empty()
     }
 
     pub fn check_invariants(&self) {

@@ -15,7 +15,6 @@ pub(super) struct Inbox {
     announced: BTreeSet<String>,
     /// Entries that wait for a checkpoint.
     handled: BTreeSet<String>,
-    is_deleting: bool,
     /// Handled entries that the server refused to delete.
     undeletable: BTreeSet<String>,
     /// The version of the inbox's own node.
@@ -38,17 +37,17 @@ impl Inbox {
         self.handled.len()
     }
 
-    pub fn begin_deletion(&mut self) -> Vec<String> {
-        self.is_deleting = true;
-        self.handled.iter().cloned().collect()
+    pub fn handled(&self) -> impl Iterator<Item = &String> {
+        self.handled.iter()
     }
 
-    /// `undeletable` is `None` if the checkpoint did not get as far as the entries.
-    pub fn end_deletion(&mut self, undeletable: Option<Vec<String>>) {
-        if let (true, Some(entries)) = (std::mem::take(&mut self.is_deleting), undeletable) {
-            self.handled.clear();
-            self.undeletable.extend(entries);
-        }
+    pub fn on_deleted(&mut self, entry: &str) {
+        self.handled.remove(entry);
+    }
+
+    pub fn on_undeletable(&mut self, entry: String) {
+        self.handled.remove(&entry);
+        self.undeletable.insert(entry);
     }
 }
 

@@ -51,6 +51,8 @@ enum Access {
     SetAsideUntil(Instant),
     /// A write is under way.
     Writing,
+    /// The job needs a later release. It still has its place in its key, and its dependents wait for it.
+    Never,
 }
 
 /// What the master must do with a job, other than assign it.
@@ -121,7 +123,8 @@ impl Index {
         self.unplaced.extend(self.dependencies.note(&job.id, Some(&job)));
         self.unplaced.push(job.id.clone());
         self.keys.insert(&job);
-        let entry = Entry { job, seen, due, access: Access::From(seen), timer: None, placement: None };
+        let access = if job.record.is_too_new() { Access::Never } else { Access::From(seen) };
+        let entry = Entry { job, seen, due, access, timer: None, placement: None };
         self.running.extend(entry.slot().map(|slot| (slot.clone(), entry.job.id.clone())));
         if let Some(schedule) = entry.schedule() {
             *self.scheduled.entry(schedule.to_owned()).or_default() += 1;
@@ -213,7 +216,7 @@ impl Index {
     /// Returns the previous access.
     fn set_access(&mut self, id: &str, access: Access) -> Option<Access> {
         self.unplace(id)?;
-        let entry = self.jobs.get_mut(id)?;
+        let entry = self.jobs.get_mut(id).filter(|entry| entry.access != Access::Never)?;
         entry.slot().map(|slot| self.running.remove(slot));
         let previous = std::mem::replace(&mut entry.access, access);
         self.running.extend(entry.slot().map(|slot| (slot.clone(), id.to_owned())));

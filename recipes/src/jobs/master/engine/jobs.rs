@@ -7,7 +7,7 @@ use super::messages::{Gauges, Loaded, Outcome, Revocation, Source, Write};
 use super::{AUDIT_INTERVAL, Engine, TICK, clock};
 use crate::jobs::format::catalog::{Entry, EntryKey};
 use crate::jobs::format::record::{Job, JobKind};
-use crate::jobs::format::version::FORMAT_WITH_RULES;
+use crate::jobs::format::version::{self, FORMAT_WITH_RULES};
 use crate::jobs::store::BATCH;
 use crate::jobs::{AttemptOutcome, JobState};
 
@@ -75,6 +75,9 @@ impl Engine {
     }
 
     pub(super) fn track(&mut self, job: Job) {
+        if let Err(error) = version::require(job.record.min_format()) {
+            tracing::warn!(queue = self.queue, job = job.id, error, "leaving a job to a later master");
+        }
         self.foreign.remove(&job.id);
         self.unfinished.insert(&job.id, job.stat.czxid);
         let due = self.due(&job, self.now);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 use zk_client::Stat;
 
@@ -30,8 +31,8 @@ pub enum Step {
     Write(Writes),
     /// Until this time, or until a watch fires.
     Wait(Instant),
-    /// End the term, so that the next one starts from the stored data.
-    Resign,
+    /// End the term, so that the next one starts from the stored data, after writing this state.
+    Resign(MasterState),
 }
 
 pub enum Read {
@@ -54,13 +55,14 @@ pub enum Read {
 pub struct Writes {
     /// Written before the rest.
     pub state: Option<MasterState>,
-    /// Assignments and occurrences are conditional on it. `None` if the settings are unreadable.
+    /// Assignments, changes and occurrences are conditional on it. `None` if the settings are unreadable.
     pub settings_version: Option<i32>,
     pub writes: Vec<Write>,
 }
 
 pub enum Write {
-    Checkpoint(Checkpoint),
+    /// They are made in this order, which keeps every job named by something.
+    Checkpoint(Vec<CatalogChange>),
     /// Jobs with their workers.
     Assign(Vec<(Job, String)>),
     /// Conditional on the version of `dependency`, if there is one.
@@ -114,11 +116,7 @@ pub enum Input {
 
     /// With the server's time, if the write succeeded.
     StateWritten(Option<i64>),
-    Checkpointed {
-        pages: Outcome,
-        /// Unless the pages could not be written: the inbox entries that the server refused to delete.
-        undeletable: Option<Vec<String>>,
-    },
+    Checkpointed(Checkpointed),
     Assigned(Vec<Assigned>),
     JobChanged(String, Outcome),
     Expired(Vec<(EntryKey, Outcome)>),
@@ -143,6 +141,8 @@ pub struct SettingsRead {
     pub version: Option<i32>,
     /// The master must leave the jobs alone for now.
     pub is_held: bool,
+    /// They need a later release.
+    pub is_too_new: bool,
 }
 
 pub struct ScheduleRead {
@@ -165,6 +165,8 @@ pub struct Census {
     /// The children of `tasks` just before the inbox was listed, and just after.
     pub tasks_before: usize,
     pub tasks_after: usize,
+    /// The last write that added or removed one.
+    pub tasks_zxid: i64,
     /// The nodes in the catalog's directories.
     pub catalog_nodes: usize,
 }
@@ -210,22 +212,29 @@ pub enum Assigned {
     JobUnavailable(String, Outcome),
 }
 
-/// Changes to the catalog. They are written in this order, so that every job stays named by something.
-#[derive(Default)]
-pub struct Checkpoint {
-    pub finished: Vec<FinishedPage>,
-    pub unfinished: Vec<(u64, Vec<u8>)>,
-    pub empty_finished: Vec<EntryKey>,
-    pub empty_unfinished: Vec<u64>,
-    pub inbox_entries: Vec<String>,
+/// A part of a checkpoint.
+pub enum CatalogChange {
+    WriteUnfinished(u64, Bytes),
+    WriteFinished(FinishedPage),
+    DeleteUnfinished(u64),
+    DeleteFinished(EntryKey),
+    DeleteInboxEntry(String),
+}
+
+pub struct Checkpointed {
+    pub applied: Vec<CatalogChange>,
+    /// The inbox entries that the server refused to delete.
+    pub undeletable: Vec<String>,
+    /// `Applied`, or why the remaining changes were not made.
+    pub outcome: Outcome,
 }
 
 /// An encoded page of finished jobs.
 pub struct FinishedPage {
     pub key: EntryKey,
     pub is_new: bool,
-    pub summary: Vec<u8>,
-    pub entries: Vec<u8>,
+    pub summary: Bytes,
+    pub entries: Bytes,
 }
 
 /// A schedule whose record must advance.

@@ -8,6 +8,7 @@
 
 mod assign;
 mod audit;
+mod checkpoint;
 mod clock;
 mod dependencies;
 mod finished;
@@ -29,16 +30,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use self::audit::Audit;
+use self::checkpoint::Pages;
 use self::clock::ServerClock;
 use self::finished::Finished;
 use self::inbox::Inbox;
 use self::index::Index;
-use self::messages::{Checkpoint, Expiring, Input, Outcome, Read, Source, Step, Write, Writes};
+use self::messages::{Expiring, Input, Read, Source, Step, Write, Writes};
 use self::schedules::ActiveSchedule;
 use self::unfinished::Unfinished;
 use self::workers::Workers;
 use crate::jobs::QueueSettings;
-use crate::jobs::format::master_state::{MasterState, TermId};
+use crate::jobs::format::master_state::{MasterState, Stamp};
 use crate::jobs::format::rate::RateLog;
 use crate::jobs::format::version::FORMAT;
 
@@ -46,12 +48,10 @@ use crate::jobs::format::version::FORMAT;
 pub const AUDIT_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval of the retention, and of writes while the server is out of space.
 const TICK: Duration = Duration::from_secs(1);
+/// Interval of a warning whose cause lasts.
+const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 /// Jobs per read. The limit only bounds the memory of their records.
 const JOBS_PER_READ: usize = 4000;
-/// A checkpoint that shares its disk sync with other writes is worth it from this many handled inbox entries.
-const SHARED_CHECKPOINT_ENTRIES: usize = 64;
-const CHECKPOINT_ENTRIES: usize = 256;
-const CHECKPOINT_PAGES: usize = 16;
 /// Up to this many jobs, a debug build checks all invariants after every cycle. Otherwise it does so at each audit.
 const ALWAYS_CHECKED_JOBS: usize = 100;
 
@@ -59,7 +59,7 @@ const ALWAYS_CHECKED_JOBS: usize = 100;
 pub struct Election {
     /// The queue's path, for logs.
     pub queue: String,
-    pub term: TermId,
+    pub stamp: Stamp,
     /// The `czxid` and `ctime` of the master's node.
     pub zxid: i64,
     pub time_ms: i64,
@@ -71,7 +71,7 @@ pub struct Election {
 
 pub struct Engine {
     queue: String,
-    term: TermId,
+    stamp: Stamp,
     elected_zxid: i64,
     /// Start of the term by the server's clock. Gives the age of older records without using this host's clock.
     elected_ms: i64,
@@ -107,18 +107,19 @@ pub struct Engine {
     next_retention: Instant,
     /// When the server last refused to change a job for lack of space, unless it has accepted a change since.
     refused_at: Option<Instant>,
-    /// The last checkpoint failed, so the next waits for an audit.
-    is_catalog_behind: bool,
+    next_eviction_warning: Instant,
+    pages: Pages,
+    must_resign: bool,
     must_save_state: bool,
 }
 
 impl Engine {
     pub fn new(election: Election, now: Instant) -> Self {
-        let Election { queue, term, zxid, time_ms, .. } = &election;
+        let Election { queue, stamp, zxid, time_ms, .. } = &election;
         let catalog = election.previous.as_ref().and_then(|(state, _)| state.catalog);
         let mut engine = Engine {
             queue: queue.clone(),
-            term: *term,
+            stamp: *stamp,
             elected_zxid: *zxid,
             elected_ms: *time_ms,
             started: now,
@@ -140,19 +141,21 @@ impl Engine {
             finished: Finished::default(),
             expiring: None,
             rate_log: RateLog::default(),
-            audit: Audit::new(catalog == Some(term.previous()), now),
+            audit: Audit::new(catalog == Some(*stamp), now),
             next_audit: now,
             next_refresh: now + AUDIT_INTERVAL,
             next_retention: now + TICK,
             refused_at: None,
-            is_catalog_behind: false,
+            next_eviction_warning: now,
+            pages: Pages::Known,
+            must_resign: false,
             must_save_state: true,
         };
         engine.inherit_time(election);
         engine
     }
 
-    /// The step with which a term begins. It claims the catalog before anything can take long.
+    /// The step with which a term begins. It states the master's format before anything can take long.
     pub fn first_step(&mut self) -> Step {
         Step::Write(Writes { state: self.take_state(), settings_version: None, writes: Vec::new() })
     }
@@ -166,8 +169,8 @@ impl Engine {
             self.begin_audit();
         }
         let reads = self.reads();
-        if self.audit.must_resign {
-            return Step::Resign;
+        if self.must_resign {
+            return Step::Resign(self.state());
         } else if !reads.is_empty() {
             return Step::Read(reads);
         }
@@ -195,6 +198,8 @@ impl Engine {
             Input::Settings(read) => {
                 self.settings = read.settings.unwrap_or(self.settings);
                 (self.settings_version, self.is_held) = (read.version, read.is_held);
+                // A candidate of a later release may be waiting.
+                self.must_resign |= read.is_too_new;
                 self.note_watch(Source::Settings, read.version.is_some());
                 // A bulk action may have ended since the inbox was read.
                 self.mark(Source::Inbox);
@@ -219,7 +224,7 @@ impl Engine {
             Input::StateWritten(time_ms) => {
                 time_ms.into_iter().for_each(|time_ms| self.observe_clock(time_ms))
             }
-            Input::Checkpointed { pages, undeletable } => self.on_checkpoint(pages, undeletable),
+            Input::Checkpointed(result) => self.on_checkpoint(result),
             Input::Assigned(outcomes) => self.on_assigned(outcomes),
             Input::JobChanged(id, outcome) => self.on_job_changed(id, outcome),
             Input::Expired(outcomes) => self.on_expired(outcomes),
@@ -245,7 +250,7 @@ impl Engine {
             }
             let read = self.finished.apply_changes().or_else(|| self.audit_read());
             // The audit may have found jobs to read.
-            if read.is_some() || self.stale_jobs.is_empty() || self.audit.must_resign {
+            if read.is_some() || self.stale_jobs.is_empty() || self.must_resign {
                 return read.or_else(|| self.retention_read()).into_iter().collect();
             }
         }
@@ -301,47 +306,19 @@ impl Engine {
         writes
     }
 
-    fn checkpoint(&mut self, is_audit: bool, is_writing: bool) -> Option<Checkpoint> {
-        let entries = if is_writing { SHARED_CHECKPOINT_ENTRIES } else { CHECKPOINT_ENTRIES };
-        let is_due = self.inbox.handled_count() >= entries
-            || self.finished.changed_pages() >= CHECKPOINT_PAGES
-            || self.audit.awaits_checkpoint();
-        if !is_audit && (!is_due || self.is_catalog_behind) {
-            return None;
-        }
-        let mut checkpoint = Checkpoint::default();
-        if self.finished.add_to(&mut checkpoint) {
-            self.unfinished.add_to(&mut checkpoint);
-            checkpoint.inbox_entries = self.inbox.begin_deletion();
-        }
-        let Checkpoint { finished, unfinished, empty_finished, empty_unfinished, inbox_entries } =
-            &checkpoint;
-        let pages = finished.len() + unfinished.len() + empty_finished.len() + empty_unfinished.len();
-        if pages + inbox_entries.len() == 0 {
-            self.on_checkpoint(Outcome::Applied, Some(Vec::new()));
-            return None;
-        }
-        Some(checkpoint)
-    }
-
-    fn on_checkpoint(&mut self, pages: Outcome, undeletable: Option<Vec<String>>) {
-        self.inbox.end_deletion(undeletable);
-        self.is_catalog_behind = pages != Outcome::Applied;
-        if pages == Outcome::Applied && self.finished.on_written() {
-            self.unfinished.on_written();
-            self.must_save_state |= self.audit.on_catalog_written();
-        }
-    }
-
     fn take_state(&mut self) -> Option<MasterState> {
-        std::mem::take(&mut self.must_save_state).then(|| MasterState {
+        std::mem::take(&mut self.must_save_state).then(|| self.state())
+    }
+
+    fn state(&self) -> MasterState {
+        MasterState {
             rate_log: self.rate_log.clone(),
             format: FORMAT,
             time_ms: Some(self.now_ms()),
             jumped_ms: self.clock.jumped_ms,
-            catalog: self.audit.is_catalog_complete().then_some(self.term),
+            catalog: self.audit.is_catalog_complete().then_some(self.stamp),
             out_of_space: self.refused_at.is_some(),
-        })
+        }
     }
 
     /// Notes whether the server has space for changes to jobs.

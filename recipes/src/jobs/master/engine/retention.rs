@@ -7,13 +7,67 @@ use std::collections::HashMap;
 
 use super::finished::Kept;
 use super::messages::{Expiring, Outcome, Read, Source, Write};
-use super::{Engine, TICK};
+use super::{Engine, TICK, WARNING_INTERVAL};
+use crate::jobs::JobState;
 use crate::jobs::format::catalog::{self, EntryKey};
 use crate::jobs::format::record::JobKind;
 use crate::jobs::store::BATCH;
 
 /// Pages whose jobs one cycle deletes.
 const PAGES_PER_CYCLE: usize = 4;
+/// The limit spares the newest results, so that jobs with a long retention cannot displace them at once. These may take one
+/// part in this many of the limit, and be at most this many.
+const RECENT_SHARE: u64 = 4;
+const RECENT_JOBS_MAX: u64 = 10_000;
+
+/// An amount of finished jobs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Size {
+    jobs: u64,
+    bytes: u64,
+}
+
+impl Size {
+    fn of_job(bytes: u64) -> Self {
+        Size { jobs: 1, bytes }
+    }
+
+    fn plus(self, other: Size) -> Self {
+        Size { jobs: self.jobs + other.jobs, bytes: self.bytes.saturating_add(other.bytes) }
+    }
+
+    fn minus(self, other: Size) -> Self {
+        Size { jobs: self.jobs.saturating_sub(other.jobs), bytes: self.bytes.saturating_sub(other.bytes) }
+    }
+
+    fn is_zero(self) -> bool {
+        self == Size::default()
+    }
+
+    /// Subtracts `other` if it fits, and returns whether it did.
+    fn take(&mut self, other: Size) -> bool {
+        let fits = other.minus(*self).is_zero();
+        *self = if fits { self.minus(other) } else { *self };
+        fits
+    }
+}
+
+/// How far the finished jobs are above the limit.
+struct Excess {
+    size: Size,
+    /// The jobs that are kept only for finished ones. They go once those have.
+    kept: Size,
+}
+
+impl Excess {
+    /// A job that an unfinished one needs does not count, so that a large fan-out displaces no other job.
+    fn note_needed(&mut self, bytes: u64, by_unfinished: bool) {
+        match by_unfinished {
+            true => self.size = self.size.minus(Size::of_job(bytes)),
+            false => self.kept = self.kept.plus(Size::of_job(bytes)),
+        }
+    }
+}
 
 impl Engine {
     /// A test of whether another job needs a finished one, given its ID and `czxid`.
@@ -27,12 +81,53 @@ impl Engine {
         }
     }
 
-    /// Lets kept jobs expire: those that are no longer needed, and with `all` also those whose deletion was refused.
+    fn limit(&self) -> Size {
+        let limit = self.settings.retention;
+        Size { jobs: limit.jobs.unwrap_or(u64::MAX), bytes: limit.bytes.unwrap_or(u64::MAX) }
+    }
+
+    fn excess(&self) -> Excess {
+        let (jobs, bytes) = self.finished.totals();
+        let mut excess = Excess { size: Size { jobs, bytes }.minus(self.limit()), kept: Size::default() };
+        for (key, reason) in self.finished.pages().flat_map(|(_, page)| &page.kept) {
+            if let Kept::Needed { czxid, bytes } = *reason {
+                excess.note_needed(bytes, self.index.is_needed(&key.id, czxid));
+            }
+        }
+        excess
+    }
+
+    /// The oldest of the newest jobs, which the limit spares. A page that is not in memory counts only as a whole.
+    fn oldest_recent(&self) -> Option<EntryKey> {
+        let limit = self.limit();
+        let mut room = Size {
+            jobs: limit.jobs.div_ceil(RECENT_SHARE).min(RECENT_JOBS_MAX),
+            bytes: limit.bytes / RECENT_SHARE,
+        };
+        let mut oldest = None;
+        for (key, page) in self.finished.pages().rev() {
+            if !room.take(Size { jobs: page.summary.jobs(), bytes: page.summary.bytes }) {
+                let entries = self.finished.entries(key).into_iter().flatten().rev();
+                let recent = entries.take_while(|(_, entry)| room.take(Size::of_job(entry.bytes)));
+                return recent.last().map(|(key, _)| key).or(oldest).cloned();
+            }
+            oldest = Some(key);
+        }
+        oldest.cloned()
+    }
+
+    /// Lets kept jobs expire: those whose reason has ended, and with `all` also those whose deletion was refused.
     pub(super) fn release_kept_jobs(&mut self, all: bool) {
         let mut kept = self.finished.pages().flat_map(|(_, page)| &page.kept).peekable();
-        let is_needed = kept.peek().map(|_| self.needs());
-        let released = kept.filter(|(key, reason)| match reason {
-            Kept::Needed(czxid) => !is_needed.as_ref().is_some_and(|is_needed| is_needed(&key.id, *czxid)),
+        if kept.peek().is_none() {
+            return;
+        }
+        let (is_needed, oldest_recent, now_ms) = (self.needs(), self.oldest_recent(), self.now_ms());
+        let released = kept.filter(|(key, reason)| match **reason {
+            Kept::Needed { czxid, .. } => !is_needed(&key.id, czxid),
+            Kept::Recent { expires_ms } => {
+                expires_ms <= now_ms || oldest_recent.as_ref().is_none_or(|oldest| *key < oldest)
+            }
             Kept::Refused => all,
         });
         let released = released.map(|(key, _)| key.clone()).collect();
@@ -46,61 +141,80 @@ impl Engine {
             return None;
         }
         self.release_kept_jobs(false);
-        let (now_ms, limit, (jobs, bytes)) = (self.now_ms(), self.settings.retention, self.finished.totals());
-        let excess = |total: u64, limit: Option<u64>| total.saturating_sub(limit.unwrap_or(u64::MAX));
-        let (mut excess_jobs, mut excess_bytes) = (excess(jobs, limit.jobs), excess(bytes, limit.bytes));
-        let pages = self.finished.pages().filter_map(|(key, page)| Some((page.next_ms?, key, page)));
+        let (now_ms, excess) = (self.now_ms(), self.excess());
+        let pages = self.finished.pages().filter_map(|(key, page)| Some((page.next_ms?, key)));
         let mut pages: Vec<_> =
-            pages.filter(|(next_ms, ..)| *next_ms <= now_ms || excess_jobs + excess_bytes > 0).collect();
-        let mut following_ms = None;
-        if pages.len() > PAGES_PER_CYCLE {
-            following_ms = Some(
-                pages.select_nth_unstable_by_key(PAGES_PER_CYCLE, |(next_ms, key, _)| (*next_ms, *key)).1.0,
-            );
-            pages.truncate(PAGES_PER_CYCLE);
-        }
-        let missing: Vec<_> = pages
-            .iter()
-            .map(|(_, key, _)| *key)
-            .filter(|key| self.finished.entries(key).is_none())
-            .cloned()
-            .collect();
+            pages.filter(|(next_ms, _)| *next_ms <= now_ms || !excess.size.is_zero()).collect();
+        let following_ms =
+            (pages.len() > PAGES_PER_CYCLE).then(|| pages.select_nth_unstable(PAGES_PER_CYCLE).1.0);
+        let pages: Vec<_> = pages.into_iter().take(PAGES_PER_CYCLE).map(|(_, key)| key.clone()).collect();
+        let missing: Vec<_> =
+            pages.iter().filter(|key| self.finished.entries(key).is_none()).cloned().collect();
         if !missing.is_empty() {
             return Some(Read::Pages(missing));
         }
-        let entries = pages.iter().flat_map(|(_, key, page)| {
-            self.finished.entries(key).into_iter().flatten().filter(|(key, _)| !page.kept.contains_key(*key))
-        });
-        let mut entries: Vec<_> = entries.collect();
+        (self.expiring, self.next_retention) = (Some(Vec::new()), self.now + TICK);
+        let chosen = if pages.is_empty() { Vec::new() } else { self.choose(&pages, excess, following_ms) };
+        (!chosen.is_empty()).then_some(Read::Expiring(chosen))
+    }
+
+    /// Chooses among the jobs of `pages`, and keeps those that must wait. No job of another page expires before `following_ms`.
+    fn choose(&mut self, pages: &[EntryKey], mut excess: Excess, following_ms: Option<i64>) -> Vec<EntryKey> {
+        let (now_ms, is_needed, oldest_recent) = (self.now_ms(), self.needs(), self.oldest_recent());
+        let mut entries: Vec<_> =
+            pages.iter().flat_map(|page| self.finished.deletable_entries(page)).collect();
         entries.sort_unstable_by_key(|(key, entry)| (entry.expires_ms, *key));
-        let (mut chosen, mut kept) = (Vec::new(), Vec::new());
-        let is_needed = (!entries.is_empty()).then(|| self.needs());
+        let (mut chosen, mut kept, mut releases_jobs, mut evicts_failure) =
+            (Vec::new(), Vec::new(), false, false);
         for (key, entry) in entries {
-            let is_next = following_ms.is_none_or(|time_ms| entry.expires_ms <= time_ms);
-            if entry.expires_ms > now_ms && !(is_next && excess_jobs + excess_bytes > 0) {
+            let is_early = entry.expires_ms > now_ms;
+            if is_early
+                && (excess.size.is_zero() || following_ms.is_some_and(|time_ms| time_ms < entry.expires_ms))
+            {
                 break;
-            } else if is_needed.as_ref().is_some_and(|is_needed| is_needed(&key.id, entry.czxid)) {
-                kept.push((key.clone(), Kept::Needed(entry.czxid)));
+            } else if is_needed(&key.id, entry.czxid) {
+                excess.note_needed(entry.bytes, self.index.is_needed(&key.id, entry.czxid));
+                kept.push((key.clone(), Kept::Needed { czxid: entry.czxid, bytes: entry.bytes }));
+            } else if is_early
+                && entry.needs.is_empty()
+                && oldest_recent.as_ref().is_some_and(|oldest| key >= oldest)
+            {
+                kept.push((key.clone(), Kept::Recent { expires_ms: entry.expires_ms }));
             } else {
-                (excess_jobs, excess_bytes) =
-                    (excess_jobs.saturating_sub(1), excess_bytes.saturating_sub(entry.bytes));
+                excess.size = excess.size.minus(Size::of_job(entry.bytes));
+                if !entry.needs.is_empty() {
+                    // The next cycle sees how many jobs this one has released.
+                    (excess.size, releases_jobs) =
+                        (excess.size.minus(std::mem::take(&mut excess.kept)), true);
+                }
+                evicts_failure |= is_early && entry.state == JobState::Failed;
                 chosen.push(key.clone());
             }
         }
         drop(is_needed);
-        let has_more =
-            following_ms.is_some_and(|time_ms| time_ms <= now_ms || excess_jobs + excess_bytes > 0);
-        self.next_retention = if has_more { self.now } else { self.now + TICK };
-        self.expiring = Some(Vec::new());
+        if releases_jobs || following_ms.is_some_and(|time_ms| time_ms <= now_ms || !excess.size.is_zero()) {
+            self.next_retention = self.now;
+        }
+        if evicts_failure && self.next_eviction_warning <= self.now {
+            self.next_eviction_warning = self.now + WARNING_INTERVAL;
+            tracing::warn!(
+                queue = self.queue,
+                "the limit on retained jobs is deleting failed jobs; retry them, or raise it"
+            );
+        }
         self.finished.keep(kept);
-        (!chosen.is_empty()).then_some(Read::Expiring(chosen))
+        chosen
     }
 
     pub(super) fn on_expiring(&mut self, jobs: Vec<(EntryKey, Option<Expiring>)>) {
+        let mut too_new = Vec::new();
         for (key, read) in jobs {
             match read {
                 Some(read) if read.job.kind != JobKind::Foreign && EntryKey::of(&read.job) == key => {
-                    self.expiring.get_or_insert_default().push(read);
+                    match read.job.record.is_too_new() {
+                        true => too_new.push((key, Kept::Refused)),
+                        false => self.expiring.get_or_insert_default().push(read),
+                    }
                 }
                 // The job was changed without a word to this master.
                 _ => {
@@ -109,6 +223,7 @@ impl Engine {
                 }
             }
         }
+        self.finished.keep(too_new);
         self.mark(Source::Inbox);
     }
 

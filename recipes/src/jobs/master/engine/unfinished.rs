@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use super::messages::Checkpoint;
+use bytes::Bytes;
+
 use crate::jobs::format::catalog::UnfinishedPage;
 use crate::jobs::format::json::to_json;
 
@@ -31,7 +32,8 @@ struct Page {
     ids: Vec<Arc<str>>,
     /// How many of them have their place here.
     current: usize,
-    is_stored: bool,
+    /// Its data, until it is known to be stored. A repeated write must not drop a name, whose inbox entry may be gone.
+    unwritten: Option<Bytes>,
 }
 
 impl Unfinished {
@@ -39,7 +41,7 @@ impl Unfinished {
         let mut unfinished = Unfinished::default();
         for (number, jobs) in pages {
             unfinished.last_number = number;
-            unfinished.pages.insert(number, Page { is_stored: true, ..Page::default() });
+            unfinished.pages.insert(number, Page::default());
             for (id, czxid) in jobs {
                 unfinished.remove(&id);
                 unfinished.add_to_last_page(id.into(), czxid);
@@ -60,7 +62,7 @@ impl Unfinished {
     }
 
     pub fn stored_pages(&self) -> usize {
-        self.pages.values().filter(|page| page.is_stored).count()
+        self.pages.values().filter(|page| page.unwritten.is_none()).count()
     }
 
     pub fn insert(&mut self, id: &str, czxid: i64) {
@@ -100,33 +102,49 @@ impl Unfinished {
         }
     }
 
-    pub fn add_to(&mut self, checkpoint: &mut Checkpoint) {
+    /// Puts the jobs that are on no page on new ones.
+    pub fn paginate(&mut self) {
         self.compact();
         let mut jobs = Vec::from_iter(std::mem::take(&mut self.new));
         // Jobs tend to finish in submission order, which then empties whole pages.
         jobs.sort_by_key(|(_, czxid)| *czxid);
-        let mut bytes = PAGE_BYTES;
-        for (id, czxid) in jobs {
-            if bytes >= PAGE_BYTES {
-                (self.last_number, bytes) = (self.last_number.wrapping_add(1), 0);
+        let mut jobs = jobs.into_iter().peekable();
+        while jobs.peek().is_some() {
+            self.last_number = self.last_number.wrapping_add(1);
+            let mut bytes = 0;
+            while let Some((id, czxid)) = jobs.next_if(|_| bytes < PAGE_BYTES) {
+                bytes += id.len() + JOB_BYTES;
+                self.add_to_last_page(id, czxid);
             }
-            bytes += id.len() + JOB_BYTES;
-            self.add_to_last_page(id, czxid);
-        }
-        for (number, page) in &self.pages {
-            if page.current == 0 {
-                checkpoint.empty_unfinished.push(*number);
-            } else if !page.is_stored {
-                let jobs: Vec<_> = self.current(*number).map(|(id, czxid)| (&**id, czxid)).collect();
-                checkpoint.unfinished.push((*number, to_json(&jobs)));
-            }
+            let data =
+                to_json(&Vec::from_iter(self.current(self.last_number).map(|(id, czxid)| (&**id, czxid))));
+            self.pages.entry(self.last_number).or_default().unwritten = Some(data.into());
         }
     }
 
-    /// The last checkpoint has been written whole.
-    pub fn on_written(&mut self) {
-        self.pages.retain(|_, page| page.current > 0);
-        self.pages.values_mut().for_each(|page| page.is_stored = true);
+    pub fn page_of(&self, id: &str) -> Option<u64> {
+        self.places.get(id).map(|(number, _)| *number)
+    }
+
+    /// The pages that must be written, with their data.
+    pub fn unwritten_pages(&self) -> impl Iterator<Item = (u64, Bytes)> {
+        let needed = self.pages.iter().filter(|(_, page)| page.current > 0);
+        needed.filter_map(|(number, page)| Some((*number, page.unwritten.clone()?)))
+    }
+
+    pub fn empty_pages(&self) -> impl Iterator<Item = u64> {
+        self.pages.iter().filter(|(_, page)| page.current == 0).map(|(number, _)| *number)
+    }
+
+    pub fn on_written(&mut self, number: u64) {
+        self.pages.entry(number).or_default().unwritten = None;
+    }
+
+    pub fn on_deleted(&mut self, number: u64) {
+        assert!(
+            self.pages.remove(&number).is_some_and(|page| page.current == 0),
+            "only an empty page is deleted"
+        );
     }
 
     pub fn check_invariants(&self) {
