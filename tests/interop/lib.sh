@@ -38,7 +38,8 @@ need_packages() {
     done
     [ ${#missing[@]} -eq 0 ] && return 0
     say "installing ${missing[*]}"
-    { apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y "${missing[@]}"; } >"$work/apt.log" 2>&1 || {
+    # Checks run concurrently, and apt does not wait for its own locks.
+    { flock 9 && apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y "${missing[@]}"; } 9>"$cache/apt.lock" >"$work/apt.log" 2>&1 || {
         tail -n 5 "$work/apt.log" >&2
         return 1
     }

@@ -128,7 +128,7 @@ def markup_stays_text(page: Page) -> None:
     expect(page.get_by_role("button", name="Edit")).to_have_count(0)
     kazoo.create("/secret", b"hidden", acl=[make_digest_acl("ann", "password", all=True)])
     visit(page, "tree", "/secret")
-    expect(page.locator(".notice")).to_contain_text("permission denied")
+    expect(page.locator("main .notice")).to_contain_text("permission denied")
 
 
 def jobs_in_order_and_in_shards(page: Page) -> None:
@@ -168,7 +168,7 @@ def jobs_in_order_and_in_shards(page: Page) -> None:
     screenshot(page, "job-history")
     page.goto(queue)
     page.get_by_role("link", name="credit", exact=True).click()
-    expect(page.locator(".notice")).to_contain_text(f'job "{markup}" holds its key')
+    expect(page.locator("main .notice")).to_contain_text(f'job "{markup}" holds its key')
     expect(page.locator("main img")).to_have_count(0)
     screenshot(page, "job-waiting")
     page.get_by_role("link", name="Show that job").click()

@@ -197,7 +197,7 @@ def markup_stays_text(page: Page) -> None:
     expect(page.locator("h1")).to_contain_text(markup)
     expect(page.locator("main img")).to_have_count(0)
     run("job", "delete", markup)
-    expect(page.locator(".notice")).to_contain_text("not found")
+    expect(page.locator("main .notice")).to_contain_text("not found")
     url = f"tri://10.0.0.1:1/a.Markup?note={quote(markup, safe='')}"
     kazoo.create(f"/dubbo/a.Markup/providers/{quote(url, safe='')}", makepath=True)
     kazoo.create("/dubbo/config/dubbo/a.Markup::.condition-router", markup.encode())

@@ -11,7 +11,7 @@ use serde::Serialize;
 use zk_client::Client;
 use zk_proto::path::join;
 use zk_recipes::jobs::{
-    JobError, JobQueue, JobState, JobStatus, QueueSettings, ScheduleStatus, Waiting, WorkerInfo,
+    JobError, JobQueue, JobState, JobStatus, QueueSettings, QueueStats, ScheduleStatus, Waiting, WorkerInfo,
 };
 
 use super::job_text;
@@ -23,8 +23,10 @@ const STEP: usize = 1000;
 /// Of a larger queue, the index holds this many of the most recently finished jobs, and as many failed ones. It only counts
 /// the others.
 const MAX_FINISHED: usize = 100_000;
-/// How often they are counted.
+/// How often they are counted while the queue changes.
 const COUNT_INTERVAL: Duration = Duration::from_secs(10);
+/// The least pause after a count, in multiples of its duration. Without a catalog, it reads every job.
+const COUNT_PAUSE: u32 = 20;
 /// The states in the order of their urgency. `delayed` jobs are pending, but not due yet.
 pub const STATES: [&str; 6] = ["failed", "running", "pending", "delayed", "succeeded", "cancelled"];
 
@@ -67,9 +69,11 @@ pub struct JobIndex {
     path: String,
     jobs: RefCell<Jobs>,
     pub overview: RefCell<Overview>,
-    /// The finished jobs that are not in the index, by state, and when they were counted.
+    /// The finished jobs that are not in the index, by state.
     pub unlisted: RefCell<BTreeMap<&'static str, usize>>,
-    counted: Cell<Option<Instant>>,
+    next_count: Cell<Instant>,
+    /// The value of `changes` at the last two counts.
+    counted_changes: Cell<[Option<u64>; 2]>,
     /// Changes that have been reported but not read yet.
     stale_jobs: RefCell<BTreeSet<String>>,
     stale_list: Cell<bool>,
@@ -91,7 +95,8 @@ impl JobIndex {
             jobs: RefCell::default(),
             overview: RefCell::default(),
             unlisted: RefCell::default(),
-            counted: Cell::new(None),
+            next_count: Cell::new(Instant::now()),
+            counted_changes: Cell::default(),
             stale_jobs: RefCell::default(),
             stale_list: Cell::new(true),
             stale_overview: Cell::new(true),
@@ -190,14 +195,8 @@ impl JobIndex {
         }
     }
 
-    /// Drops the jobs that no longer belong in a large index, and counts all that it lacks.
-    async fn count_unlisted(&self, queue: &JobQueue<Bytes, Bytes>) -> Result<(), JobError> {
-        let is_partial =
-            self.jobs.borrow().ordered.len() >= MAX_FINISHED || !self.unlisted.borrow().is_empty();
-        if !is_partial || self.counted.get().is_some_and(|time| time.elapsed() < COUNT_INTERVAL) {
-            return Ok(());
-        }
-        let stats = queue.stats().await?;
+    /// Drops the jobs that no longer belong in a large index, and returns the numbers of the finished ones that it keeps.
+    fn trim(&self) -> BTreeMap<JobState, usize> {
         let (mut jobs, mut listed) = (self.jobs.borrow_mut(), BTreeMap::<JobState, usize>::new());
         let finished = jobs.ordered.values().filter(|job| job.state.is_finished());
         let outdated = finished.filter(|job| {
@@ -208,6 +207,22 @@ impl JobIndex {
             !is_kept
         });
         outdated.map(|job| job.id.clone()).collect::<Vec<_>>().iter().for_each(|id| jobs.remove(id));
+        listed
+    }
+
+    /// Counts the jobs that a large index lacks.
+    async fn count_unlisted(&self, queue: &JobQueue<Bytes, Bytes>) -> Result<(), JobError> {
+        let is_partial =
+            self.jobs.borrow().ordered.len() >= MAX_FINISHED || !self.unlisted.borrow().is_empty();
+        let started = Instant::now();
+        // The catalog lags behind a change, so the count is final only when two in a row have seen the same changes.
+        let is_final = self.counted_changes.get() == [Some(self.changes.get()); 2];
+        if !is_partial || is_final || started < self.next_count.get() {
+            return Ok(());
+        }
+        let (listed, changes) = (self.trim(), self.changes.get());
+        let is_whole = queue.count().await? <= self.jobs.borrow().ordered.len() as u64;
+        let stats = if is_whole { QueueStats::default() } else { queue.stats().await? };
         let totals = [
             ("succeeded", JobState::Succeeded, stats.succeeded),
             ("failed", JobState::Failed, stats.failed),
@@ -217,7 +232,8 @@ impl JobIndex {
             (name, (total as usize).saturating_sub(listed.get(&state).copied().unwrap_or(0)))
         });
         self.unlisted.replace(unlisted.into_iter().filter(|(_, count)| *count > 0).collect());
-        self.counted.set(Some(Instant::now()));
+        self.counted_changes.set([self.counted_changes.get()[1], Some(changes)]);
+        self.next_count.set(Instant::now() + COUNT_INTERVAL.max(COUNT_PAUSE * started.elapsed()));
         Ok(())
     }
 
