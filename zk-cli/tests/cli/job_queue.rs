@@ -190,3 +190,14 @@ fn an_import_does_not_put_a_job_behind_its_key_or_its_dependents() {
         zk.run(&["job", "status", deleted]);
     }
 }
+
+#[test]
+fn an_import_of_one_job_finds_its_dependents_in_the_queue() {
+    let zk = Fixture::new();
+    zk.run(&["job", "submit", "x", "--id", "a"]);
+    zk.run(&["job", "submit", "x", "--id", "b", "--after", "a"]);
+    let export = zk.run(&["export", "/jobs/tasks/a"]);
+    zk.run(&["job", "delete", "a"]);
+    let (code, _, stderr) = zk.pipe(&["import", "/jobs/tasks/a"], &export);
+    assert!(code == 1 && stderr.contains("job /jobs/tasks/b would not accept"), "{stderr}");
+}

@@ -10,7 +10,8 @@ use zk_server::Server;
 use zk_server::config::ServerConfig;
 use zk_test_support::{eventually, soon};
 
-use super::{HOUR, Queue, double, options};
+use super::{HOUR, Queue, double, options, start_master};
+use crate::fixtures::children;
 
 /// Submits ever smaller delayed jobs until none fits, and returns their IDs.
 async fn fill(queue: &JobQueue<Bytes, Bytes>) -> Vec<String> {
@@ -97,18 +98,39 @@ async fn a_backlog_that_fills_the_tree_is_drained() {
     drain_backlog(&zk, 50).await;
 }
 
+/// Allows this many nodes in the queue, which must not exist yet.
+async fn set_quota(zk: &Client, nodes: u32) {
+    let limits = format!("count=-1,bytes=-1=;byteHardLimit=-1;countHardLimit={nodes}");
+    for (node, data) in [("limits", limits), ("stats", "count=0,bytes=0".to_owned())] {
+        let path = format!("/zookeeper/quota/q/zookeeper_{node}");
+        zk.create(&path, data).parents(Parents::Persistent).await.unwrap();
+    }
+}
+
 #[tokio::test]
 async fn a_backlog_that_fills_a_quota_is_drained() {
     let server = start_server(0);
     let zk = Client::connect(&server.connect_string()).await.unwrap();
-    let quota =
-        [("limits", "count=-1,bytes=-1=;byteHardLimit=-1;countHardLimit=300"), ("stats", "count=0,bytes=0")];
-    for (node, data) in quota {
-        zk.create(&format!("/zookeeper/quota/q/zookeeper_{node}"), data)
-            .parents(Parents::Persistent)
-            .await
-            .unwrap();
-    }
+    set_quota(&zk, 300).await;
     create_spare_nodes(&zk).await;
     drain_backlog(&zk, 5).await;
+}
+
+#[tokio::test]
+async fn the_inbox_entries_of_finished_jobs_are_freed_at_a_quota() {
+    let server = start_server(0);
+    let zk = Client::connect(&server.connect_string()).await.unwrap();
+    set_quota(&zk, 3100).await;
+    let queue = Queue::new(&zk, "/q");
+    queue.job("f", &1).shards(600).submit().await.unwrap();
+    queue.cancel_all(false).await.unwrap();
+    let gate = zk.testing().close_gate("jobs: elected");
+    start_master(&queue);
+    soon(gate.reached(1)).await;
+    for dir in ["workers", "assign", "master-ext/state"] {
+        zk.create(&format!("/q/{dir}"), "").await.unwrap();
+    }
+    while zk.create(&format!("/q/filler-{}", zk.guid()), "").await.is_ok() {}
+    drop(gate);
+    eventually(async || children(&zk, "/q/inbox").await.is_empty()).await;
 }

@@ -86,7 +86,7 @@ async fn failed_jobs_that_fill_the_limit_leave_room_for_the_newest_results() {
 }
 
 #[tokio::test]
-async fn the_shards_that_an_unfinished_job_needs_displace_no_other_job() {
+async fn the_shards_that_an_unfinished_job_needs_displace_no_failed_job() {
     let (_, _, queue) = new_queue().await;
     start_worker(&queue);
     run(&queue, "failed", 0).await;

@@ -8,13 +8,15 @@ use std::io::{BufReader, Seek};
 use serde::Deserialize;
 use zk_client::Client;
 use zk_proto::path::split;
-use zk_recipes::jobs::shard_id;
+use zk_recipes::jobs::{JobQueue, JobState, JobStatus, shard_id};
 
 use super::archive::Reader;
 use super::plan::Plan;
 use crate::error::Result;
 use crate::nodes::job_order::inbox_beside;
 use crate::source::below_root;
+
+const REMEDY: &str = "delete the queue and import it whole, or pass --force";
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -27,15 +29,13 @@ struct Job {
 #[serde(default)]
 struct Rules {
     key: Option<String>,
-    after: Option<Vec<String>>,
-    after_shards: Option<u16>,
 }
 
 /// A queue that has jobs, and gains more.
 struct Queue {
     /// Its jobs that the file has not named yet.
     later_jobs: u32,
-    /// The jobs so far that the import would create.
+    /// The jobs that the import would create.
     missing: HashSet<String>,
 }
 
@@ -54,18 +54,30 @@ pub async fn check_order(zk: &Client, root: &str, mut file: &File, plan: &Plan) 
         };
         let job: Job = serde_json::from_slice(&record.data.unwrap_or_default()).unwrap_or_default();
         let rules = job.rules.filter(|_| job.state.as_deref() != Some("succeeded")).unwrap_or_default();
-        let problem = if plan.0.get(&record.path).is_some_and(|entry| entry.existing.is_some()) {
+        if plan.0.get(&record.path).is_some_and(|entry| entry.existing.is_some()) {
             queue.later_jobs = queue.later_jobs.saturating_sub(1);
-            let shards = (0..rules.after_shards.unwrap_or(0)).map(|index| shard_id(id, index.into()));
-            let lost = rules.after.into_iter().flatten().chain(shards).find(|id| queue.missing.contains(id));
-            lost.map(|lost| format!("job {path} would not accept the imported {lost:?} as its dependency"))
+        } else if let Some(key) = rules.key.filter(|_| queue.later_jobs > 0) {
+            return Err(
+                format!("job {path} would run after any later job of its key {key:?}; {REMEDY}").into()
+            );
         } else {
             queue.missing.insert(id.to_owned());
-            let key = rules.key.filter(|_| queue.later_jobs > 0);
-            key.map(|key| format!("job {path} would run after any later job of its key {key:?}"))
+        }
+    }
+    for (dir, Queue { missing, .. }) in &queues {
+        let queue = JobQueue::raw(zk, split(dir).map_or("/", |(root, _)| root));
+        let lost = |job: &JobStatus| {
+            let shards = (0..job.after_shards.unwrap_or(0)).map(|index| shard_id(&job.id, index));
+            job.after.iter().cloned().chain(shards).find(|id| missing.contains(id))
         };
-        if let Some(problem) = problem {
-            return Err(format!("{problem}; delete the queue and import it whole, or pass --force").into());
+        for state in [JobState::Pending, JobState::Failed, JobState::Cancelled] {
+            let dependents = Box::pin(queue.list_newest(1, Some(state), |job| lost(job).is_some())).await?;
+            if let Some((id, lost)) = dependents.first().and_then(|job| Some((&job.id, lost(job)?))) {
+                return Err(format!(
+                    "job {dir}/{id} would not accept the imported {lost:?} as its dependency; {REMEDY}"
+                )
+                .into());
+            }
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! Decides when the catalog is written, and in what order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use super::Engine;
 use super::messages::{CatalogChange, Checkpointed, Outcome};
@@ -44,22 +44,35 @@ impl Engine {
         Some(changes)
     }
 
-    /// Each inbox entry follows the last page that it needs. Those of a backlog need no page of finished jobs, so they free their
+    /// Each inbox entry follows the page that names its job. Those of a backlog need no page of finished jobs, so they free their
     /// space even if the server has none for such a page.
     fn catalog_changes(&mut self) -> Vec<CatalogChange> {
         self.unfinished.paginate();
+        let (finished, has_all) = self.finished.next_changes();
+        let mut positions = HashMap::new();
+        for (position, change) in finished.iter().enumerate() {
+            if let CatalogChange::WriteFinished(page) = change {
+                let keys = self.finished.entries(&page.key).into_iter().flat_map(|entries| entries.keys());
+                positions.extend(keys.map(|key| (key.id.as_str(), position)));
+            }
+        }
         let (mut by_page, mut others) = (BTreeMap::<u64, Vec<_>>::new(), Vec::new());
+        let mut finished: Vec<_> = finished.into_iter().map(|change| vec![change]).collect();
         for entry in self.inbox.handled() {
-            let page = self.unfinished.page_of(without_nonce(entry)).filter(|_| replaced(entry).is_none());
-            let entries = page.map_or(&mut others, |page| by_page.entry(page).or_default());
-            entries.push(CatalogChange::DeleteInboxEntry(entry.clone()));
+            let id = without_nonce(entry);
+            let changes = match (replaced(entry), self.unfinished.page_of(id), positions.get(id)) {
+                (None, Some(page), _) => by_page.entry(page).or_default(),
+                (None, None, Some(position)) => &mut finished[*position],
+                _ => &mut others,
+            };
+            changes.push(CatalogChange::DeleteInboxEntry(entry.clone()));
         }
         let mut new_pages = Vec::new();
         for (number, data) in self.unfinished.unwritten_pages() {
             new_pages.push(CatalogChange::WriteUnfinished(number, data));
             new_pages.extend(by_page.remove(&number).into_iter().flatten());
         }
-        let (finished, has_all) = self.finished.next_changes();
+        let finished = finished.into_iter().flatten();
         let mut changes: Vec<_> = by_page.into_values().flatten().chain(new_pages).chain(finished).collect();
         if has_all {
             changes.extend(self.unfinished.empty_pages().map(CatalogChange::DeleteUnfinished).chain(others));

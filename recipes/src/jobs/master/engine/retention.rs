@@ -60,7 +60,7 @@ struct Excess {
 }
 
 impl Excess {
-    /// A job that an unfinished one needs does not count, so that a large fan-out displaces no other job.
+    /// A job that an unfinished one needs does not count, so that a large fan-out displaces no job that expires later.
     fn note_needed(&mut self, bytes: u64, by_unfinished: bool) {
         match by_unfinished {
             true => self.size = self.size.minus(Size::of_job(bytes)),
