@@ -52,6 +52,11 @@ const REGRESSIONS: &[(Recipe, u64, &str)] = &[
     (Recipe::Lease, 111, "a lease that lost its lock reported that a node had been deleted"),
     (Recipe::Naming, 104, "the model ruled out a timeout on a connection that was still blocked"),
     (Recipe::Refused, 1_798_196_695, "the model ruled out a lapsed lease just after a delayed handshake"),
+    (
+        Recipe::Refused,
+        17_000_041,
+        "the model overlooked a connection that broke just before the faults stopped",
+    ),
 ];
 
 fn assert_no_violation(report: &Report) {

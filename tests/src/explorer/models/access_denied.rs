@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use zk_client::{Acl, Client, Perms, ServerCode};
+use zk_client::{Acl, Client, Error, Perms, ServerCode};
 use zk_recipes::coordination::{Agent, EventBus, Heartbeat, Progress, Scheduler, Signal};
 use zk_recipes::discovery::{Instance, ServiceDiscovery};
 use zk_recipes::dubbo::{Registry, Url};
@@ -192,6 +192,8 @@ impl AccessDeniedModel {
         // After a delayed handshake, the client needs 3/8 of the session timeout to prove a newer lease.
         let plan = &actor.env.plan;
         let lease_may_lapse = !actor.env.has_been_healthy_for(plan.session_timeout_ms * 1000 / 2);
+        // A connection that broke before the faults stopped is noticed only at its reset or its read timeout.
+        let may_be_broken = !actor.env.has_been_healthy_for(plan.session_timeout_ms * 1000);
         let attempt = actor.maybe_cancel(operation(actor.client().clone(), dir.clone()));
         if !unreadable {
             self.read_only_dirs.borrow_mut().push(dir.clone());
@@ -206,6 +208,7 @@ impl AccessDeniedModel {
             Ok(Some(Err(RecipeError::Unknown { .. } | RecipeError::Lost(_) | RecipeError::Timeout(_))))
                 if !is_healthy => {}
             Ok(Some(Err(RecipeError::Lost(LossReason::LeaseDeadline)))) if lease_may_lapse => {}
+            Ok(Some(Err(RecipeError::Client(Error::ConnectionLoss { .. })))) if may_be_broken => {}
             Ok(Some(Err(error))) if is_connection_or_session_loss(&error) && !is_healthy => {}
             Ok(Some(Err(error))) => {
                 return actor.violation(format!("{name} failed with an error other than NoAuth: {error}"));
