@@ -55,7 +55,8 @@ impl Store {
     /// The stamp that a complete catalog has now, given the stat of `tasks`.
     pub async fn stamp(&self, tasks: &Stat) -> Result<Option<Stamp>> {
         let [epoch, dir] = [MASTER_EPOCH, MASTER_EXT].map(|node| self.path(&[node]));
-        let (epoch, dir) = tokio::try_join!(self.stat(&epoch), self.stat(&dir))?;
+        // In this order, an election between the reads cannot hide an earlier release's term.
+        let (dir, epoch) = (self.stat(&dir).await?, self.stat(&epoch).await?);
         Ok(epoch.zip(dir).map(|(epoch, dir)| Stamp {
             queue: tasks.czxid,
             earlier_terms: epoch.version.wrapping_sub(dir.version),
