@@ -66,13 +66,11 @@ impl Entry {
     pub fn of(job: &Job, finished_ms: i64) -> Self {
         let (record, rules) = (&job.record, job.record.rules());
         let shards = rules.after_shards.map(|_| shards_of(&job.id));
-        let data_bytes =
-            u64::from(job.stat.data_length.unsigned_abs()).saturating_add(record.bytes.unwrap_or(0));
         Entry {
             czxid: job.stat.czxid,
             state: record.state,
             expires_ms: finished_ms.saturating_add(record.due_after().as_millis() as i64),
-            bytes: (JOB_BYTES + 2 * job.id.len() as u64 + data_bytes.min(u32::MAX.into())),
+            bytes: bytes_of(job),
             duration_ms: record.duration_ms,
             needs: match record.state {
                 JobState::Succeeded => Vec::new(),
@@ -80,6 +78,13 @@ impl Entry {
             },
         }
     }
+}
+
+/// The server's memory that a finished job takes.
+pub(crate) fn bytes_of(job: &Job) -> u64 {
+    let data_bytes =
+        u64::from(job.stat.data_length.unsigned_abs()).saturating_add(job.record.bytes.unwrap_or(0));
+    JOB_BYTES + 2 * job.id.len() as u64 + data_bytes.min(u32::MAX.into())
 }
 
 /// Stands for all shards of a fan-out. No ID has a slash.

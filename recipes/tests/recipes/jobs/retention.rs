@@ -86,10 +86,36 @@ async fn failed_jobs_that_fill_the_limit_leave_room_for_the_newest_results() {
 }
 
 #[tokio::test]
-async fn the_shards_that_an_unfinished_job_needs_displace_no_failed_job() {
+async fn a_newest_job_with_dependencies_is_spared_unless_they_would_displace_the_failed_jobs() {
+    let (_, _, queue) = new_queue().await;
+    start_worker(&queue);
+    for (id, payload) in [("a", 0), ("b", 0), ("c", 0), ("dependency", 1)] {
+        run(&queue, id, payload).await;
+    }
+    queue.job("newest", &1).after(["dependency"]).options(options().delay(HOUR)).submit().await.unwrap();
+    queue.cancel("newest").await.unwrap();
+    queue.limit_retention(RetentionLimit::default().jobs(4)).await.unwrap();
+    eventually(async || queue.count().await.unwrap() <= 4).await;
+    assert_eq!(ids_of(&queue).await, ["b", "c", "dependency", "newest"]);
+
+    queue.pause().await.unwrap();
+    queue.job("f", &1).shards(10).submit().await.unwrap();
+    let shards: Vec<_> = (0..10).map(|index| shard_id("f", index)).collect();
+    queue.job("final", &1).after(&shards).options(options().delay(HOUR)).submit().await.unwrap();
+    queue.resume().await.unwrap();
+    soon(try_join_all(shards.iter().map(|id| queue.wait(id)))).await.unwrap();
+    queue.cancel("final").await.unwrap();
+    eventually(async || queue.count().await.unwrap() <= 4).await;
+    assert_eq!(ids_of(&queue).await[..2], ["b", "c"]);
+    assert!(queue.status("final").await.is_err());
+}
+
+#[tokio::test]
+async fn the_shards_that_an_unfinished_job_needs_displace_no_other_job() {
     let (_, _, queue) = new_queue().await;
     start_worker(&queue);
     run(&queue, "failed", 0).await;
+    run(&queue, "earlier", 1).await;
     queue.job("f", &1).shards(10).submit().await.unwrap();
     let shards: Vec<_> = (0..10).map(|index| shard_id("f", index)).collect();
     queue.job("later", &1).after(&shards).options(options().delay(HOUR)).submit().await.unwrap();
@@ -97,7 +123,7 @@ async fn the_shards_that_an_unfinished_job_needs_displace_no_failed_job() {
     queue.limit_retention(RetentionLimit::default().jobs(3)).await.unwrap();
     queue.submit_with("marker", &1, options().retention(Duration::ZERO)).await.unwrap();
     eventually(async || queue.status("marker").await.is_err()).await;
-    assert_eq!(queue.count().await.unwrap(), 12);
+    assert_eq!(queue.count().await.unwrap(), 13);
 }
 
 #[tokio::test]

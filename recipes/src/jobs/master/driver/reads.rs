@@ -36,7 +36,9 @@ impl Driver<'_> {
             Read::Inbox { with_census: true } => Box::pin(self.take_census()).await?,
             Read::Jobs(ids) => Box::pin(self.read_jobs(ids)).await?,
             Read::Dependencies(ids) => {
-                let jobs = store.jobs(&ids).await?;
+                let mut jobs = store.jobs(&ids).await?;
+                try_join_all(jobs.iter_mut().flatten().map(|job| store.measure(job)).collect::<Vec<_>>())
+                    .await?;
                 Input::Dependencies(ids.into_iter().zip(jobs).collect())
             }
             Read::Pages(pages) => {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::messages::Version;
 use crate::jobs::JobState;
+use crate::jobs::format::catalog::bytes_of;
 use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::format::rules::{Sequence, Standing};
 
@@ -31,6 +32,7 @@ struct Seen {
     state: JobState,
     kind: JobKind,
     version: i32,
+    bytes: u64,
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -55,11 +57,16 @@ impl Seen {
             state: job.record.state,
             kind: job.kind,
             version: job.stat.version,
+            bytes: bytes_of(job),
         })
     }
 }
 
 impl Named {
+    fn is_needed(&self, czxid: i64) -> bool {
+        self.dependents.values().any(|(dependent, _)| *dependent >= czxid)
+    }
+
     fn standing(&self, dependent: Sequence) -> Standing {
         Standing::of(dependent, self.seen.map(|seen| (seen.sequence, seen.state)))
     }
@@ -152,9 +159,15 @@ impl Dependencies {
 
     /// Whether an unfinished job names this one, which must therefore be retained.
     pub fn is_needed(&self, id: &str, czxid: i64) -> bool {
-        self.named
-            .get(id)
-            .is_some_and(|named| named.dependents.values().any(|(dependent, _)| *dependent >= czxid))
+        self.named.get(id).is_some_and(|named| named.is_needed(czxid))
+    }
+
+    /// The bytes of each finished job that an unfinished one needs.
+    pub fn needed_bytes(&self) -> impl Iterator<Item = u64> {
+        self.named.values().filter_map(|named| {
+            let seen = named.seen.filter(|seen| seen.state.is_finished())?;
+            named.is_needed(seen.sequence.0).then_some(seen.bytes)
+        })
     }
 
     /// Panics unless the dependencies are what `jobs` make them.

@@ -33,7 +33,7 @@ pub(super) struct Finished {
 pub(super) struct Page {
     pub summary: Summary,
     /// Entries that cannot be deleted for now.
-    pub kept: BTreeMap<EntryKey, Kept>,
+    kept: BTreeMap<EntryKey, Kept>,
     /// No other entry expires before this time.
     pub next_ms: Option<i64>,
     is_stored: bool,
@@ -49,6 +49,7 @@ pub(super) enum Kept {
     /// It is exempt from the limit while it is among the newest.
     Recent {
         expires_ms: i64,
+        has_needs: bool,
     },
     Refused,
 }
@@ -81,6 +82,10 @@ impl Finished {
 
     pub fn summaries(&self) -> impl Iterator<Item = &Summary> {
         self.pages.values().map(|page| &page.summary)
+    }
+
+    pub fn kept(&self) -> impl Iterator<Item = (&EntryKey, &Kept)> {
+        self.pages.values().flat_map(|page| &page.kept)
     }
 
     /// The number of jobs, and their bytes.

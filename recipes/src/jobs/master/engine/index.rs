@@ -279,6 +279,11 @@ impl Index {
         self.dependencies.is_needed(id, czxid)
     }
 
+    /// The bytes of each finished job that an unfinished one needs.
+    pub fn needed_bytes(&self) -> impl Iterator<Item = u64> {
+        self.dependencies.needed_bytes()
+    }
+
     pub fn has_jobs_of(&self, schedule: &str) -> bool {
         self.scheduled.contains_key(schedule)
     }

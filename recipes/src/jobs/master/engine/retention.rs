@@ -9,7 +9,7 @@ use super::finished::Kept;
 use super::messages::{Expiring, Outcome, Read, Source, Write};
 use super::{Engine, TICK, WARNING_INTERVAL};
 use crate::jobs::JobState;
-use crate::jobs::format::catalog::{self, EntryKey};
+use crate::jobs::format::catalog::{self, Entry, EntryKey};
 use crate::jobs::format::record::JobKind;
 use crate::jobs::store::BATCH;
 
@@ -53,20 +53,11 @@ impl Size {
 }
 
 /// How far the finished jobs are above the limit.
+#[derive(Default)]
 struct Excess {
     size: Size,
     /// The jobs that are kept only for finished ones. They go once those have.
     kept: Size,
-}
-
-impl Excess {
-    /// A job that an unfinished one needs does not count, so that a large fan-out displaces no job that expires later.
-    fn note_needed(&mut self, bytes: u64, by_unfinished: bool) {
-        match by_unfinished {
-            true => self.size = self.size.minus(Size::of_job(bytes)),
-            false => self.kept = self.kept.plus(Size::of_job(bytes)),
-        }
-    }
 }
 
 impl Engine {
@@ -88,22 +79,43 @@ impl Engine {
 
     fn excess(&self) -> Excess {
         let (jobs, bytes) = self.finished.totals();
-        let mut excess = Excess { size: Size { jobs, bytes }.minus(self.limit()), kept: Size::default() };
-        for (key, reason) in self.finished.pages().flat_map(|(_, page)| &page.kept) {
-            if let Kept::Needed { czxid, bytes } = *reason {
-                excess.note_needed(bytes, self.index.is_needed(&key.id, czxid));
-            }
+        let size = Size { jobs, bytes }.minus(self.limit());
+        if size.is_zero() {
+            return Excess::default();
         }
-        excess
+        // What unfinished jobs need does not count, so that a large fan-out displaces nothing while it runs.
+        let size = self.index.needed_bytes().map(Size::of_job).fold(size, Size::minus);
+        Excess { size, kept: self.kept_for_finished() }
+    }
+
+    /// The jobs that are known to be kept only for failed or cancelled ones.
+    fn kept_for_finished(&self) -> Size {
+        let kept = self.finished.kept().filter_map(|(key, reason)| match *reason {
+            Kept::Needed { czxid, bytes } if !self.index.is_needed(&key.id, czxid) => {
+                Some(Size::of_job(bytes))
+            }
+            _ => None,
+        });
+        kept.fold(Size::default(), Size::plus)
+    }
+
+    fn recent_share(&self) -> Size {
+        let limit = self.limit();
+        Size {
+            jobs: limit.jobs.div_ceil(RECENT_SHARE).min(RECENT_JOBS_MAX),
+            bytes: limit.bytes / RECENT_SHARE,
+        }
+    }
+
+    /// Whether the newest jobs are spared even if they retain dependencies, of which `kept` are known. One such job can retain
+    /// any number, and would then displace all others.
+    fn spares_dependents(&self, kept: Size) -> bool {
+        self.recent_share().take(kept)
     }
 
     /// The oldest of the newest jobs, which the limit spares. A page that is not in memory counts only as a whole.
     fn oldest_recent(&self) -> Option<EntryKey> {
-        let limit = self.limit();
-        let mut room = Size {
-            jobs: limit.jobs.div_ceil(RECENT_SHARE).min(RECENT_JOBS_MAX),
-            bytes: limit.bytes / RECENT_SHARE,
-        };
+        let mut room = self.recent_share();
         let mut oldest = None;
         for (key, page) in self.finished.pages().rev() {
             if !room.take(Size { jobs: page.summary.jobs(), bytes: page.summary.bytes }) {
@@ -118,15 +130,18 @@ impl Engine {
 
     /// Lets kept jobs expire: those whose reason has ended, and with `all` also those whose deletion was refused.
     pub(super) fn release_kept_jobs(&mut self, all: bool) {
-        let mut kept = self.finished.pages().flat_map(|(_, page)| &page.kept).peekable();
+        let mut kept = self.finished.kept().peekable();
         if kept.peek().is_none() {
             return;
         }
         let (is_needed, oldest_recent, now_ms) = (self.needs(), self.oldest_recent(), self.now_ms());
+        let spares_dependents = self.spares_dependents(self.kept_for_finished());
         let released = kept.filter(|(key, reason)| match **reason {
             Kept::Needed { czxid, .. } => !is_needed(&key.id, czxid),
-            Kept::Recent { expires_ms } => {
-                expires_ms <= now_ms || oldest_recent.as_ref().is_none_or(|oldest| *key < oldest)
+            Kept::Recent { expires_ms, has_needs } => {
+                expires_ms <= now_ms
+                    || oldest_recent.as_ref().is_none_or(|oldest| *key < oldest)
+                    || (has_needs && !spares_dependents)
             }
             Kept::Refused => all,
         });
@@ -167,22 +182,24 @@ impl Engine {
         let (mut chosen, mut kept, mut releases_jobs, mut evicts_failure) =
             (Vec::new(), Vec::new(), false, false);
         for (key, entry) in entries {
-            let is_early = entry.expires_ms > now_ms;
-            if is_early
-                && (excess.size.is_zero() || following_ms.is_some_and(|time_ms| time_ms < entry.expires_ms))
+            let Entry { czxid, expires_ms, bytes, .. } = *entry;
+            let (is_early, has_needs) = (expires_ms > now_ms, !entry.needs.is_empty());
+            if is_early && (excess.size.is_zero() || following_ms.is_some_and(|time_ms| time_ms < expires_ms))
             {
                 break;
-            } else if is_needed(&key.id, entry.czxid) {
-                excess.note_needed(entry.bytes, self.index.is_needed(&key.id, entry.czxid));
-                kept.push((key.clone(), Kept::Needed { czxid: entry.czxid, bytes: entry.bytes }));
+            } else if is_needed(&key.id, czxid) {
+                if !self.index.is_needed(&key.id, czxid) {
+                    excess.kept = excess.kept.plus(Size::of_job(bytes));
+                }
+                kept.push((key.clone(), Kept::Needed { czxid, bytes }));
             } else if is_early
-                && entry.needs.is_empty()
                 && oldest_recent.as_ref().is_some_and(|oldest| key >= oldest)
+                && (!has_needs || self.spares_dependents(excess.kept))
             {
-                kept.push((key.clone(), Kept::Recent { expires_ms: entry.expires_ms }));
+                kept.push((key.clone(), Kept::Recent { expires_ms, has_needs }));
             } else {
-                excess.size = excess.size.minus(Size::of_job(entry.bytes));
-                if !entry.needs.is_empty() {
+                excess.size = excess.size.minus(Size::of_job(bytes));
+                if has_needs {
                     // The next cycle sees how many jobs this one has released.
                     (excess.size, releases_jobs) =
                         (excess.size.minus(std::mem::take(&mut excess.kept)), true);
