@@ -35,7 +35,8 @@ const REPORT_GRACE: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 pub(crate) struct Job {
     pub id: String,
-    pub record: Record,
+    /// Boxed, because a job is moved many times.
+    pub record: Box<Record>,
     /// Of the node that holds the record.
     pub stat: Stat,
     pub kind: JobKind,
@@ -100,9 +101,9 @@ pub(crate) struct Record {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum TaskZxid {
-    Zxid(i64),
-    /// See [`LEGACY_GUARD`].
+    /// See [`LEGACY_GUARD`]. It comes first, because every variant that does not match costs an error message.
     LegacyGuard(String),
+    Zxid(i64),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,7 +119,7 @@ impl Job {
         if let Some(attempt) = record.history.last_mut() {
             attempt.ended_ms.get_or_insert(stat.mtime);
         }
-        Job { id, record, stat, kind }
+        Job { id, record: Box::new(record), stat, kind }
     }
 
     pub fn sequence(&self) -> Sequence {
@@ -141,6 +142,11 @@ impl Job {
     pub fn is_adoptable(&self) -> bool {
         let Stat { czxid, ephemeral_owner, num_children, .. } = self.stat;
         self.kind == JobKind::Foreign && czxid != 0 && ephemeral_owner == 0 && num_children == 0
+    }
+
+    /// Whether the job has finished, but its record does not state its `bytes`.
+    pub fn lacks_size(&self) -> bool {
+        self.record.state.is_finished() && self.record.bytes.is_none() && self.kind != JobKind::Foreign
     }
 
     /// The earliest start by the server's clock, if the job is delayed.

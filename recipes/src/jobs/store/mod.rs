@@ -38,8 +38,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use futures::future::{OptionFuture, join_all, try_join_all};
+use futures::{FutureExt, TryFutureExt};
 use serde::de::DeserializeOwned;
 use zk_client::{Client, Error, Mode, Multi, OneShot, ReadResult, Result, RetryPolicy, ServerCode, Stat};
 
@@ -146,6 +146,13 @@ pub(crate) fn context_from(read: Result<Option<Node>>) -> Result<Result<Context,
         Err(error) if is_node_error(&error) => Err(error.to_string()),
         Err(error) => return Err(error),
     })
+}
+
+/// The job in a read of `tasks/<id>`, if its data alone shows it to be one.
+fn recognize(id: &str, read: &Result<Option<Node>>) -> Option<Job> {
+    let (data, stat) = read.as_ref().ok()?.as_ref()?;
+    let (record, _) = Record::decode(data).ok().filter(|(_, is_recognizable)| *is_recognizable)?;
+    Some(Job::new(id.to_owned(), record, *stat, JobKind::Regular))
 }
 
 /// What a read of many nodes makes of one that it may not read.
@@ -372,35 +379,31 @@ impl Store {
 
     /// Interprets a read of `tasks/<id>`.
     async fn job_from(&self, id: &str, read: Result<Option<Node>>) -> Result<Option<Job>> {
-        let Some((data, stat)) = read? else { return Ok(None) };
-        match Record::decode(&data) {
-            Ok((record, true)) => Ok(Some(Job::new(id.to_owned(), record, stat, JobKind::Regular))),
-            decoded => Box::pin(self.identify(id, decoded.map(|(record, _)| record), stat)).await,
+        match recognize(id, &read) {
+            Some(job) => Ok(Some(job)),
+            None => Ok(OptionFuture::from(read?.map(|node| Box::pin(self.identify(id, node))))
+                .await
+                .transpose()?),
         }
     }
 
     /// Finds out what a node is whose data is not recognizable as a record.
-    async fn identify(
-        &self,
-        id: &str,
-        decoded: serde_json::Result<Record>,
-        stat: Stat,
-    ) -> Result<Option<Job>> {
+    async fn identify(&self, id: &str, (data, stat): Node) -> Result<Job> {
         // Other applications' data can be a JSON object too. A job has a payload, unless it was deleted.
-        let error = match decoded {
-            Ok(record) if self.stat(&self.payload(id)).await?.is_some() => {
-                return Ok(Some(Job::new(id.to_owned(), record, stat, JobKind::Regular)));
+        let error = match Record::decode(&data) {
+            Ok((record, _)) if self.stat(&self.payload(id)).await?.is_some() => {
+                return Ok(Job::new(id.to_owned(), record, stat, JobKind::Regular));
             }
             Ok(_) => "it has no payload node".to_owned(),
             Err(error) => error.to_string(),
         };
         let plain = self.get(&self.path(&[PLAIN_TASKS, id])).await?;
-        Ok(Some(match plain.and_then(|(data, stat)| Some((Record::decode(&data).ok()?.0, stat))) {
+        Ok(match plain.and_then(|(data, stat)| Some((Record::decode(&data).ok()?.0, stat))) {
             Some((record, own_stat)) if record.plain_task_zxid() == Some(stat.czxid) => {
                 Job::new(id.to_owned(), record, own_stat, JobKind::Plain)
             }
             _ => Job::foreign(id, stat, &format!("invalid job record: {error}")),
-        }))
+        })
     }
 
     /// Reads jobs in pipelined batches, in the order of `ids`. An unreadable job does not fail the others.
@@ -409,9 +412,15 @@ impl Store {
         for batch in ids.chunks(PIPELINED_READS) {
             let paths: Vec<_> = batch.iter().map(|id| self.task(id)).collect();
             let reads = join_all(paths.chunks(READS_PER_REQUEST).map(|paths| self.get_all(paths))).await;
-            let decoded =
-                reads.into_iter().flatten().zip(batch).map(|(read, id)| self.job_or_placeholder(id, read));
-            jobs.extend(try_join_all(decoded.collect::<Vec<_>>()).await?);
+            let mut others = Vec::new();
+            for (read, id) in reads.into_iter().flatten().zip(batch) {
+                let (index, job) = (jobs.len(), recognize(id, &read));
+                if job.is_none() {
+                    others.push(self.job_or_placeholder(id, read).map_ok(move |job| (index, job)));
+                }
+                jobs.push(job);
+            }
+            try_join_all(others).await?.into_iter().for_each(|(index, job)| jobs[index] = job);
         }
         Ok(jobs)
     }
@@ -430,7 +439,7 @@ impl Store {
     /// Gives a finished job's record its `bytes`, which only a current worker stores. Returns whether the job was cancelled
     /// while the server had no space for its status node.
     pub async fn measure(&self, job: &mut Job) -> Result<bool> {
-        if !job.record.state.is_finished() || job.record.bytes.is_some() || job.kind == JobKind::Foreign {
+        if !job.lacks_size() {
             return Ok(false);
         }
         let stat = async |child: &str| self.stat(&self.path(&[TASKS, &job.id, child])).await;

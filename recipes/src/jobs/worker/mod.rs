@@ -288,7 +288,8 @@ impl Runner {
                 let signal = stop.clone();
                 match node.ends_with(STOPPING) {
                     true => tasks.spawn(async move { executor.confirm_stop(&assignment, cancelled).await }),
-                    false => tasks.spawn(async move { executor.run(&assignment, &signal).await }),
+                    // The runtime copies a task several times, and this future is large.
+                    false => tasks.spawn(async move { Box::pin(executor.run(&assignment, &signal)).await }),
                 };
                 stop
             };

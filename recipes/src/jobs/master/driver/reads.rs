@@ -182,8 +182,8 @@ impl Driver<'_> {
         let measure = async |loaded: &mut Loaded| {
             store.measure(&mut loaded.job).await.map(|lacks_status| loaded.lacks_status = lacks_status)
         };
-        let finished = jobs.iter_mut().flatten().filter(|loaded| loaded.job.record.state.is_finished());
-        try_join_all(finished.map(measure).collect::<Vec<_>>()).await?;
+        let unmeasured = jobs.iter_mut().flatten().filter(|loaded| loaded.job.lacks_size());
+        try_join_all(unmeasured.map(measure).collect::<Vec<_>>()).await?;
         Ok(Input::Jobs { jobs: ids.into_iter().zip(jobs).collect(), has_plain_tasks })
     }
 

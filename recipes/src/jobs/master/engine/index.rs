@@ -187,9 +187,11 @@ impl Index {
     }
 
     fn place(&mut self, id: String, now: Instant) {
-        let Some((timer, placement)) = self.jobs.get(&id).map(|entry| self.place_of(entry, now)) else {
+        let Some(entry) = self.jobs.get(&id) else { return };
+        let (timer, placement) = self.place_of(entry, now);
+        if (timer, &placement) == (entry.timer, &entry.placement) {
             return;
-        };
+        }
         let Some(entry) = self.unplace(&id) else { return };
         (entry.timer, entry.placement) = (timer, placement.clone());
         let rank = rank(&entry.job);

@@ -127,7 +127,7 @@ impl Engine {
                     let next = job.record.abandoned(&error);
                     writes.push(change(job, next, dependency));
                 }
-                Due::LacksStatus => writes.push(change(job.clone(), job.record, None)),
+                Due::LacksStatus => writes.push(change(job.clone(), *job.record, None)),
                 // The attempt may have finished in time.
                 Due::Overdue(worker) if self.workers.is_out_of_space(&worker) => {
                     self.index.postpone(&job.id, self.now + 2 * AUDIT_INTERVAL);

@@ -1,6 +1,6 @@
 //! Hands out the places of each key.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::jobs::JobState;
 use crate::jobs::format::record::Job;
@@ -9,9 +9,9 @@ use crate::jobs::format::worker::Stopping;
 
 #[derive(Default)]
 pub(super) struct Keys {
-    keys: BTreeMap<String, Key>,
+    keys: HashMap<String, Key>,
     /// The keys whose places must be handed out again.
-    changed: BTreeSet<String>,
+    changed: Vec<String>,
     /// Every change up to this zxid is known. After it, an earlier job of a key may have been submitted or retried unnoticed.
     horizon: i64,
 }
@@ -25,6 +25,8 @@ struct Key {
     stopping: BTreeMap<String, u32>,
     /// The pending jobs that have a place.
     admitted: BTreeSet<String>,
+    /// It is in `changed`.
+    is_changed: bool,
 }
 
 impl Key {
@@ -69,8 +71,11 @@ impl Keys {
 
     fn changed_key(&mut self, name: &Option<String>) -> Option<&mut Key> {
         let name = name.as_ref()?;
-        self.changed.insert(name.clone());
-        Some(self.keys.entry(name.clone()).or_default())
+        let key = self.keys.entry(name.clone()).or_default();
+        if !std::mem::replace(&mut key.is_changed, true) {
+            self.changed.push(name.clone());
+        }
+        Some(key)
     }
 
     pub fn advance_horizon(&mut self, zxid: i64) {
@@ -89,7 +94,7 @@ impl Keys {
             let Some(key) = self.keys.get_mut(name) else { return false };
             let (admitted, awaits_horizon) = key.places(self.horizon);
             jobs.extend(admitted.symmetric_difference(&key.admitted).cloned());
-            key.admitted = admitted;
+            (key.admitted, key.is_changed) = (admitted, awaits_horizon);
             if *key == Key::default() {
                 self.keys.remove(name);
             }
@@ -114,6 +119,10 @@ impl Keys {
             assert_eq!(key.admitted, key.places(self.horizon).0, "the places of key {name:?}");
             assert_ne!(*key, Key::default(), "an idle key costs nothing");
         }
-        assert!(expected.keys.values().all(|key| *key == Key::default()), "a key is missing");
+        assert!(
+            expected.keys.values().all(|key| key.pending.is_empty() && key.running.is_empty()),
+            "a key is missing"
+        );
+        assert_eq!(self.changed.len(), self.keys.values().filter(|key| key.is_changed).count());
     }
 }
