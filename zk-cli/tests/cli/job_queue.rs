@@ -201,3 +201,34 @@ fn an_import_of_one_job_finds_its_dependents_in_the_queue() {
     let (code, _, stderr) = zk.pipe(&["import", "/jobs/tasks/a"], &export);
     assert!(code == 1 && stderr.contains("job /jobs/tasks/b would not accept"), "{stderr}");
 }
+
+#[test]
+fn an_import_that_revives_a_dependent_does_not_put_its_dependency_behind_it() {
+    let zk = Fixture::new();
+    zk.run(&["job", "submit", "x", "--id", "a"]);
+    zk.run(&["job", "submit", "x", "--id", "b", "--after", "a"]);
+    let export = zk.run(&["export", "/jobs"]);
+    let _worker = upper_case_worker(&zk, &[]);
+    zk.run(&["job", "wait", "b"]);
+    zk.run(&["job", "delete", "a"]);
+    let (code, _, stderr) = zk.pipe(&["import", "/jobs", "--overwrite"], &export);
+    assert!(code == 1 && stderr.contains("job /jobs/tasks/b would not accept"), "{stderr}");
+
+    zk.run(&["job", "delete", "b"]);
+    zk.run(&["job", "submit", "another", "--id", "a"]);
+    let (code, _, stderr) = zk.pipe(&["import", "/jobs", "--skip-existing"], &export);
+    assert!(code == 1 && stderr.contains("names another job by now"), "{stderr}");
+}
+
+#[test]
+fn a_job_that_an_import_makes_pending_again_runs_in_its_turn() {
+    let zk = Fixture::new();
+    zk.run(&["job", "submit", "x", "--id", "a", "--key", "k"]);
+    let export = zk.run(&["export", "/jobs/tasks/a"]);
+    zk.run(&["job", "cancel", "a"]);
+    let _worker = upper_case_worker(&zk, &[]);
+    wait_until("the job is in the catalog", || zk.pipe(&["stat", "/jobs/master-ext/finished"], "").0 == 0);
+    assert_eq!(zk.pipe(&["import", "/jobs/tasks/a", "--overwrite"], &export).0, 0);
+    zk.run(&["job", "submit", "y", "--id", "b", "--key", "k", "--wait"]);
+    assert_eq!(zk.json(&["job", "status", "a"])["state"], "succeeded");
+}

@@ -13,7 +13,7 @@ use zk_proto::path::split;
 
 use super::archive::{Reader, Record};
 use super::plan::{Counts, Entry, Plan};
-use super::queues;
+use super::queues::{self, ChangedQueues};
 use super::sequence::Advancer;
 use crate::commands::digest::random_secret;
 use crate::connect::Common;
@@ -105,8 +105,13 @@ pub async fn import(zk: &Client, args: &ImportArgs, mut file: File, mut plan: Pl
         plan.check_lockout(zk, &credentials, &args.path, &file).await.context("nothing was imported")?;
     }
     if !args.force {
-        queues::check_order(zk, &args.path, &file, &plan).await.context("nothing was imported")?;
+        queues::check_order(zk, &args.path, &file, &plan, args.overwrite)
+            .await
+            .context("nothing was imported")?;
     }
+    // Before the writes for an import that is interrupted, and after them for a master that is running.
+    let queues = ChangedQueues::find(zk, &args.path, &plan, args.overwrite).await;
+    queues.invalidate_catalogs(zk).await.context("nothing was imported")?;
     if let Some((parent, _)) = split(&args.path).filter(|_| !exists)
         && matches!(zk.exists(parent).await, Ok(None))
     {
@@ -119,6 +124,7 @@ pub async fn import(zk: &Client, args: &ImportArgs, mut file: File, mut plan: Pl
     if result.is_ok() {
         import.advance_sequence_counters().await;
     }
+    result = result.and(queues.invalidate_catalogs(zk).await);
     let mut sets = zk.pipeline(import.deferred_acls.iter().map(|(path, acl)| zk.set_acl(path, acl, None)));
     while let Some(set) = sets.next().await {
         result = result.and(set.map(drop).map_err(Into::into));

@@ -1,4 +1,4 @@
-//! Checks that an import into a job queue keeps its keys and dependencies. A queue orders its jobs by their creation, so an
+//! Keeps the keys and dependencies of a job queue intact through an import. A queue orders its jobs by their creation, so an
 //! imported job is newer than all that exist.
 
 use std::collections::{HashMap, HashSet};
@@ -7,12 +7,12 @@ use std::io::{BufReader, Seek};
 
 use serde::Deserialize;
 use zk_client::Client;
-use zk_proto::path::split;
-use zk_recipes::jobs::{JobQueue, JobState, JobStatus, shard_id};
+use zk_proto::path::{join, split};
+use zk_recipes::jobs::{JobQueue, JobState, JobStatus, MAX_SHARDS, shard_id};
 
 use super::archive::Reader;
 use super::plan::Plan;
-use crate::error::Result;
+use crate::error::{Context, Error, Result};
 use crate::nodes::job_order::inbox_beside;
 use crate::source::below_root;
 
@@ -29,18 +29,45 @@ struct Job {
 #[serde(default)]
 struct Rules {
     key: Option<String>,
+    after: Vec<String>,
+    after_shards: Option<u32>,
 }
 
 /// A queue that has jobs, and gains more.
+#[derive(Default)]
 struct Queue {
     /// Its jobs that the file has not named yet.
     later_jobs: u32,
     /// The jobs that the import would create.
     missing: HashSet<String>,
+    /// The IDs of the file that name other jobs by now, and stay with those.
+    reused: HashSet<String>,
 }
 
-/// Fails if a job that may still run would come after a later one of its key, or after a job that depends on it.
-pub async fn check_order(zk: &Client, root: &str, mut file: &File, plan: &Plan) -> Result<()> {
+/// The first dependency of the job `id` that is among `ids`.
+fn dependency_among(
+    ids: &HashSet<String>,
+    id: &str,
+    after: &[String],
+    shards: Option<u32>,
+) -> Option<String> {
+    let shards = (0..shards.unwrap_or(0).min(MAX_SHARDS)).map(|index| shard_id(id, index));
+    after.iter().cloned().chain(shards).find(|id| ids.contains(id))
+}
+
+fn newer_dependency(job: &str, dependency: &str) -> Error {
+    format!("job {job} would not accept the imported {dependency:?} as its dependency; {REMEDY}").into()
+}
+
+/// Fails if a job that may still run would come after a later one of its key, or after a job that depends on it, or would depend on
+/// another job than in the file.
+pub async fn check_order(
+    zk: &Client,
+    root: &str,
+    mut file: &File,
+    plan: &Plan,
+    overwrites: bool,
+) -> Result<()> {
     let mut queues = growing_queues(zk, root, plan).await;
     if queues.is_empty() {
         return Ok(());
@@ -54,8 +81,22 @@ pub async fn check_order(zk: &Client, root: &str, mut file: &File, plan: &Plan) 
         };
         let job: Job = serde_json::from_slice(&record.data.unwrap_or_default()).unwrap_or_default();
         let rules = job.rules.filter(|_| job.state.as_deref() != Some("succeeded")).unwrap_or_default();
-        if plan.0.get(&record.path).is_some_and(|entry| entry.existing.is_some()) {
+        let existing = |path: &str| plan.0.get(path).and_then(|entry| entry.existing);
+        let dependency = |ids| dependency_among(ids, id, &rules.after, rules.after_shards);
+        if existing(&record.path).is_some() {
+            if let Some(missing) = dependency(&queue.missing).filter(|_| overwrites) {
+                return Err(newer_dependency(&path, &missing));
+            } else if !overwrites
+                && existing(&join(&record.path, "payload")).is_some_and(|node| !node.same_data)
+            {
+                queue.reused.insert(id.to_owned());
+            }
             queue.later_jobs = queue.later_jobs.saturating_sub(1);
+        } else if let Some(reused) = dependency(&queue.reused) {
+            return Err(format!(
+                "job {path} depends on {reused:?}, which names another job by now; {REMEDY}"
+            )
+            .into());
         } else if let Some(key) = rules.key.filter(|_| queue.later_jobs > 0) {
             return Err(
                 format!("job {path} would run after any later job of its key {key:?}; {REMEDY}").into()
@@ -66,17 +107,11 @@ pub async fn check_order(zk: &Client, root: &str, mut file: &File, plan: &Plan) 
     }
     for (dir, Queue { missing, .. }) in &queues {
         let queue = JobQueue::raw(zk, split(dir).map_or("/", |(root, _)| root));
-        let lost = |job: &JobStatus| {
-            let shards = (0..job.after_shards.unwrap_or(0)).map(|index| shard_id(&job.id, index));
-            job.after.iter().cloned().chain(shards).find(|id| missing.contains(id))
-        };
-        for state in [JobState::Pending, JobState::Failed, JobState::Cancelled] {
+        let lost = |job: &JobStatus| dependency_among(missing, &job.id, &job.after, job.after_shards);
+        for state in [JobState::Pending, JobState::Running, JobState::Failed, JobState::Cancelled] {
             let dependents = Box::pin(queue.list_newest(1, Some(state), |job| lost(job).is_some())).await?;
             if let Some((id, lost)) = dependents.first().and_then(|job| Some((&job.id, lost(job)?))) {
-                return Err(format!(
-                    "job {dir}/{id} would not accept the imported {lost:?} as its dependency; {REMEDY}"
-                )
-                .into());
+                return Err(newer_dependency(&join(dir, id), &lost));
             }
         }
     }
@@ -96,9 +131,43 @@ async fn growing_queues(zk: &Client, root: &str, plan: &Plan) -> HashMap<String,
         if let (Ok(Some(_)), Ok(Some(stat))) = tokio::join!(zk.exists(&inbox), zk.exists(&dir))
             && stat.num_children > 0
         {
-            queues
-                .insert(dir, Queue { later_jobs: stat.num_children.unsigned_abs(), missing: HashSet::new() });
+            queues.insert(dir, Queue { later_jobs: stat.num_children.unsigned_abs(), ..Queue::default() });
         }
     }
     queues
+}
+
+/// The existing queues whose jobs an import writes. Their masters keep a catalog of the jobs, which the import bypasses.
+pub struct ChangedQueues {
+    epochs: Vec<String>,
+}
+
+impl ChangedQueues {
+    pub async fn find(zk: &Client, root: &str, plan: &Plan, overwrites: bool) -> Self {
+        let written = plan
+            .0
+            .iter()
+            .filter(|(_, entry)| entry.existing.is_none_or(|node| overwrites && !node.same_data));
+        let queues = written.filter_map(|(path, _)| {
+            let path = below_root(root, path);
+            let (queue, dir) = split(split(&path)?.0)?;
+            matches!(dir, "tasks" | "plain-tasks").then(|| queue.to_owned())
+        });
+        let mut epochs = Vec::new();
+        for queue in queues.collect::<HashSet<_>>() {
+            let [inbox, epoch] = ["inbox", "master-ext/epoch"].map(|node| join(&queue, node));
+            if let (Ok(Some(_)), Ok(Some(_))) = tokio::join!(zk.exists(&inbox), zk.exists(&epoch)) {
+                epochs.push(epoch);
+            }
+        }
+        ChangedQueues { epochs }
+    }
+
+    /// Ends the term of each queue's master, as the election of an earlier release does. The next master reads all jobs again.
+    pub async fn invalidate_catalogs(&self, zk: &Client) -> Result<()> {
+        for epoch in &self.epochs {
+            zk.set(epoch, "").await.context("cannot make the queue's master read the imported jobs")?;
+        }
+        Ok(())
+    }
 }
