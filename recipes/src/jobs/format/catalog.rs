@@ -92,11 +92,15 @@ fn shards_of(id: &str) -> String {
     format!("{id}/")
 }
 
+/// The name that stands for `id` and the other shards of its fan-out, if it has the form of a shard's.
+pub(crate) fn shards_with(id: &str) -> Option<String> {
+    id.rsplit_once('.').filter(|(_, index)| index.parse::<u32>().is_ok()).map(|(id, _)| shards_of(id))
+}
+
 /// Whether a failed or cancelled job needs the finished job `id`. `newest` finds the highest `czxid` among the jobs whose
 /// [`needs`](Entry::needs) have a name. A dependency is never newer than its dependent, so no two jobs retain each other.
 pub(crate) fn is_needed(id: &str, czxid: i64, newest: impl Fn(&str) -> Option<i64>) -> bool {
-    let fan_out = id.rsplit_once('.').filter(|(_, index)| index.parse::<u32>().is_ok());
-    newest(id) > Some(czxid) || fan_out.is_some_and(|(id, _)| newest(&shards_of(id)) >= Some(czxid))
+    newest(id) > Some(czxid) || shards_with(id).is_some_and(|shards| newest(&shards) >= Some(czxid))
 }
 
 /// The entries of a page of finished jobs.

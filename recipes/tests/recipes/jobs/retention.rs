@@ -7,6 +7,7 @@ use zk_recipes::jobs::{Failure, JobQueue, RetentionLimit, shard_id};
 use zk_test_support::{eventually, soon};
 
 use super::{HOUR, Queue, double, ids_of, new_queue, options};
+use crate::fixtures::{connect_to, server_builder};
 
 #[tokio::test]
 async fn a_limit_deletes_the_jobs_that_expire_first_but_no_needed_dependency() {
@@ -124,6 +125,50 @@ async fn the_shards_that_an_unfinished_job_needs_displace_no_other_job() {
     queue.submit_with("marker", &1, options().retention(Duration::ZERO)).await.unwrap();
     eventually(async || queue.status("marker").await.is_err()).await;
     assert_eq!(queue.count().await.unwrap(), 13);
+}
+
+#[tokio::test]
+async fn jobs_that_were_deleted_unannounced_displace_no_result() {
+    let (zk, root, queue) = new_queue().await;
+    start_worker(&queue);
+    queue.limit_retention(RetentionLimit::default().jobs(8)).await.unwrap();
+    for round in 0..3 {
+        run(&queue, &format!("result-{round}"), 1).await;
+    }
+    // Each round takes a tick of the retention, so at most one of them meets an audit.
+    for round in 0..3 {
+        let ids = ["a", "b", "c", "d"].map(|name| format!("{name}-{round}"));
+        for id in &ids {
+            run(&queue, id, 0).await;
+        }
+        queue.submit_with("marker", &1, options().retention(Duration::ZERO)).await.unwrap();
+        eventually(async || queue.status("marker").await.is_err()).await;
+        for id in &ids {
+            zk.delete(&format!("{root}/tasks/{id}")).recursive().await.unwrap();
+        }
+    }
+    assert_eq!(ids_of(&queue).await, ["result-0", "result-1", "result-2"]);
+}
+
+#[tokio::test]
+async fn failed_jobs_with_dependencies_are_deleted_in_batches_and_no_more_than_needed() {
+    let server = server_builder().start().unwrap();
+    let zk = connect_to(&server.connect_string()).await;
+    let queue = Queue::new(&zk, "/jobs");
+    start_worker(&queue);
+    for n in 0..100 {
+        let [first, second, third] = ["first", "second", "third"].map(|stage| format!("{stage}-{n}"));
+        queue.submit(&first, &1).await.unwrap();
+        queue.job(&second, &0).after([&first]).submit().await.unwrap();
+        queue.job(&third, &1).after([&second]).submit().await.unwrap();
+        soon(queue.wait(&third)).await.unwrap_err();
+    }
+    let last_write = async || zk.exists("/jobs/tasks").await.unwrap().unwrap().pzxid;
+    let before = last_write().await;
+    queue.limit_retention(RetentionLimit::default().jobs(60)).await.unwrap();
+    eventually(async || queue.count().await.unwrap() <= 60).await;
+    assert_eq!(queue.count().await.unwrap(), 60);
+    assert!(last_write().await - before < 40);
 }
 
 #[tokio::test]

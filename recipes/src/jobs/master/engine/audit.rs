@@ -26,12 +26,12 @@ const UNLIMITED_WARNING_BYTES: u64 = 64 << 20;
 
 pub(super) struct Audit {
     is_running: bool,
-    wants_census: bool,
+    pub wants_census: bool,
     pub census: Option<Census>,
     /// Jobs that were found deleted since the census began, and that it may have counted.
     deletions: usize,
     /// The last census had fewer nodes than the master knew. A deletion that is not read yet explains that once.
-    had_surplus: bool,
+    pub had_surplus: bool,
     /// Nodes in the catalog's directories that are no pages.
     pub stray_nodes: usize,
     /// The `pzxid` of `tasks` at the last scan.
@@ -171,6 +171,8 @@ impl Engine {
     }
 
     fn judge(&mut self, census: Census) -> Option<Read> {
+        let known = self.index.len() + self.foreign.len() + self.finished.totals().0 as usize;
+        self.eviction.note_surplus(known.saturating_sub(census.tasks_after) as u64);
         let audit = &mut self.audit;
         let pages = self.finished.stored_pages() + self.unfinished.stored_pages();
         if self.pages == Pages::Known && census.catalog_nodes != pages + audit.stray_nodes {
@@ -181,7 +183,6 @@ impl Engine {
             (audit.catalog, self.must_resign) = (Catalog::Unreliable, true);
             return None;
         }
-        let known = self.index.len() + self.foreign.len() + self.finished.totals().0 as usize;
         let has_surplus = known > census.tasks_after;
         let has_lasting_surplus = std::mem::replace(&mut audit.had_surplus, has_surplus) && has_surplus;
         let lacks_jobs = known + audit.deletions < census.tasks_before;

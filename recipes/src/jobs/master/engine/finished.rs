@@ -40,12 +40,9 @@ pub(super) struct Page {
 }
 
 /// Why a job is kept beyond its time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Kept {
-    Needed {
-        czxid: i64,
-        bytes: u64,
-    },
+    Needed(Entry),
     /// It is exempt from the limit while it is among the newest.
     Recent {
         expires_ms: i64,

@@ -22,7 +22,7 @@ impl Engine {
         let job = loaded.as_ref().map(|loaded| &loaded.job);
         self.inbox.note_write(job.map_or(0, |job| job.stat.mzxid));
         for entry in self.audit.disprove(&id, job) {
-            self.finished.remove(entry);
+            self.remove_outdated(entry);
         }
         let known = self.index.get(&id).map(|known| known.stat);
         let is_current = job.is_some_and(|job| known.is_some_and(|known| known.mzxid == job.stat.mzxid));

@@ -11,6 +11,7 @@ mod audit;
 mod checkpoint;
 mod clock;
 mod dependencies;
+mod eviction;
 mod finished;
 mod inbox;
 mod index;
@@ -32,6 +33,7 @@ use tokio::time::Instant;
 use self::audit::Audit;
 use self::checkpoint::Pages;
 use self::clock::ServerClock;
+use self::eviction::Eviction;
 use self::finished::Finished;
 use self::inbox::Inbox;
 use self::index::Index;
@@ -99,6 +101,7 @@ pub struct Engine {
     finished: Finished,
     /// Finished jobs that this cycle has read in order to delete them. `None` until it has chosen them.
     expiring: Option<Vec<Expiring>>,
+    eviction: Eviction,
     rate_log: RateLog,
     audit: Audit,
 
@@ -140,6 +143,7 @@ impl Engine {
             unfinished: Unfinished::default(),
             finished: Finished::default(),
             expiring: None,
+            eviction: Eviction::default(),
             rate_log: RateLog::default(),
             audit: Audit::new(catalog == Some(*stamp), now),
             next_audit: now,

@@ -52,12 +52,36 @@ impl Size {
     }
 }
 
-/// How far the finished jobs are above the limit.
+/// The jobs that are kept only for failed or cancelled ones.
 #[derive(Default)]
-struct Excess {
+struct Retained<'a> {
     size: Size,
-    /// The jobs that are kept only for finished ones. They go once those have.
-    kept: Size,
+    entries: HashMap<&'a str, &'a Entry>,
+    /// The IDs of the shards among them, by the name that stands for those of one fan-out.
+    shards: HashMap<String, Vec<&'a str>>,
+}
+
+impl<'a> Retained<'a> {
+    fn add(&mut self, id: &'a str, entry: &'a Entry) {
+        self.size = self.size.plus(Size::of_job(entry.bytes));
+        self.entries.insert(id, entry);
+        catalog::shards_with(id).into_iter().for_each(|name| self.shards.entry(name).or_default().push(id));
+    }
+
+    /// Removes the jobs that `dependent` needs, directly or through others, and returns their size. Some may have further dependents.
+    fn release(&mut self, dependent: &'a Entry) -> Size {
+        let (mut names, mut released) =
+            (Vec::from_iter(dependent.needs.iter().map(String::as_str)), Size::default());
+        while let Some(name) = names.pop() {
+            names.extend(self.shards.remove(name).into_iter().flatten());
+            if let Some(entry) = self.entries.remove(name) {
+                released = released.plus(Size::of_job(entry.bytes));
+                names.extend(entry.needs.iter().map(String::as_str));
+            }
+        }
+        self.size = self.size.minus(released);
+        released
+    }
 }
 
 impl Engine {
@@ -77,26 +101,25 @@ impl Engine {
         Size { jobs: limit.jobs.unwrap_or(u64::MAX), bytes: limit.bytes.unwrap_or(u64::MAX) }
     }
 
-    fn excess(&self) -> Excess {
-        let (jobs, bytes) = self.finished.totals();
-        let size = Size { jobs, bytes }.minus(self.limit());
-        if size.is_zero() {
-            return Excess::default();
+    /// How far the finished jobs are above the limit.
+    fn excess(&self) -> Size {
+        let ((jobs, bytes), gone) = (self.finished.totals(), self.eviction.discounted());
+        let gone = Size { jobs: gone, bytes: gone.saturating_mul(bytes / jobs.max(1)) };
+        match (Size { jobs, bytes }).minus(gone).minus(self.limit()) {
+            size if size.is_zero() => size,
+            // What unfinished jobs need does not count, so that a large fan-out displaces nothing while it runs.
+            size => self.index.needed_bytes().map(Size::of_job).fold(size, Size::minus),
         }
-        // What unfinished jobs need does not count, so that a large fan-out displaces nothing while it runs.
-        let size = self.index.needed_bytes().map(Size::of_job).fold(size, Size::minus);
-        Excess { size, kept: self.kept_for_finished() }
     }
 
     /// The jobs that are known to be kept only for failed or cancelled ones.
-    fn kept_for_finished(&self) -> Size {
-        let kept = self.finished.kept().filter_map(|(key, reason)| match *reason {
-            Kept::Needed { czxid, bytes } if !self.index.is_needed(&key.id, czxid) => {
-                Some(Size::of_job(bytes))
+    fn kept_for_finished(&self) -> impl Iterator<Item = (&str, &Entry)> {
+        self.finished.kept().filter_map(|(key, reason)| match reason {
+            Kept::Needed(entry) if !self.index.is_needed(&key.id, entry.czxid) => {
+                Some((key.id.as_str(), entry))
             }
             _ => None,
-        });
-        kept.fold(Size::default(), Size::plus)
+        })
     }
 
     fn recent_share(&self) -> Size {
@@ -135,9 +158,10 @@ impl Engine {
             return;
         }
         let (is_needed, oldest_recent, now_ms) = (self.needs(), self.oldest_recent(), self.now_ms());
-        let spares_dependents = self.spares_dependents(self.kept_for_finished());
+        let retained = self.kept_for_finished().map(|(_, entry)| Size::of_job(entry.bytes));
+        let spares_dependents = self.spares_dependents(retained.fold(Size::default(), Size::plus));
         let released = kept.filter(|(key, reason)| match **reason {
-            Kept::Needed { czxid, .. } => !is_needed(&key.id, czxid),
+            Kept::Needed(Entry { czxid, .. }) => !is_needed(&key.id, czxid),
             Kept::Recent { expires_ms, has_needs } => {
                 expires_ms <= now_ms
                     || oldest_recent.as_ref().is_none_or(|oldest| *key < oldest)
@@ -159,7 +183,7 @@ impl Engine {
         let (now_ms, excess) = (self.now_ms(), self.excess());
         let pages = self.finished.pages().filter_map(|(key, page)| Some((page.next_ms?, key)));
         let mut pages: Vec<_> =
-            pages.filter(|(next_ms, _)| *next_ms <= now_ms || !excess.size.is_zero()).collect();
+            pages.filter(|(next_ms, _)| *next_ms <= now_ms || !excess.is_zero()).collect();
         let following_ms =
             (pages.len() > PAGES_PER_CYCLE).then(|| pages.select_nth_unstable(PAGES_PER_CYCLE).1.0);
         let pages: Vec<_> = pages.into_iter().take(PAGES_PER_CYCLE).map(|(_, key)| key.clone()).collect();
@@ -170,46 +194,50 @@ impl Engine {
         }
         (self.expiring, self.next_retention) = (Some(Vec::new()), self.now + TICK);
         let chosen = if pages.is_empty() { Vec::new() } else { self.choose(&pages, excess, following_ms) };
-        (!chosen.is_empty()).then_some(Read::Expiring(chosen))
+        if chosen.is_empty() {
+            return None;
+        }
+        self.eviction.plan(!excess.is_zero());
+        Some(Read::Expiring(chosen))
     }
 
     /// Chooses among the jobs of `pages`, and keeps those that must wait. No job of another page expires before `following_ms`.
-    fn choose(&mut self, pages: &[EntryKey], mut excess: Excess, following_ms: Option<i64>) -> Vec<EntryKey> {
+    fn choose(&mut self, pages: &[EntryKey], mut excess: Size, following_ms: Option<i64>) -> Vec<EntryKey> {
         let (now_ms, is_needed, oldest_recent) = (self.now_ms(), self.needs(), self.oldest_recent());
         let mut entries: Vec<_> =
             pages.iter().flat_map(|page| self.finished.deletable_entries(page)).collect();
         entries.sort_unstable_by_key(|(key, entry)| (entry.expires_ms, *key));
         let (mut chosen, mut kept, mut releases_jobs, mut evicts_failure) =
             (Vec::new(), Vec::new(), false, false);
+        let mut retained = Retained::default();
+        if !excess.is_zero() {
+            self.kept_for_finished().for_each(|(id, entry)| retained.add(id, entry));
+        }
         for (key, entry) in entries {
             let Entry { czxid, expires_ms, bytes, .. } = *entry;
             let (is_early, has_needs) = (expires_ms > now_ms, !entry.needs.is_empty());
-            if is_early && (excess.size.is_zero() || following_ms.is_some_and(|time_ms| time_ms < expires_ms))
-            {
+            if is_early && (excess.is_zero() || following_ms.is_some_and(|time_ms| time_ms < expires_ms)) {
                 break;
             } else if is_needed(&key.id, czxid) {
                 if !self.index.is_needed(&key.id, czxid) {
-                    excess.kept = excess.kept.plus(Size::of_job(bytes));
+                    retained.add(&key.id, entry);
                 }
-                kept.push((key.clone(), Kept::Needed { czxid, bytes }));
+                kept.push((key.clone(), Kept::Needed(entry.clone())));
             } else if is_early
                 && oldest_recent.as_ref().is_some_and(|oldest| key >= oldest)
-                && (!has_needs || self.spares_dependents(excess.kept))
+                && (!has_needs || self.spares_dependents(retained.size))
             {
                 kept.push((key.clone(), Kept::Recent { expires_ms, has_needs }));
             } else {
-                excess.size = excess.size.minus(Size::of_job(bytes));
-                if has_needs {
-                    // The next cycle sees how many jobs this one has released.
-                    (excess.size, releases_jobs) =
-                        (excess.size.minus(std::mem::take(&mut excess.kept)), true);
-                }
+                // The next cycle deletes the jobs that this one releases.
+                excess = excess.minus(Size::of_job(bytes)).minus(retained.release(entry));
+                releases_jobs |= has_needs;
                 evicts_failure |= is_early && entry.state == JobState::Failed;
                 chosen.push(key.clone());
             }
         }
         drop(is_needed);
-        if releases_jobs || following_ms.is_some_and(|time_ms| time_ms <= now_ms || !excess.size.is_zero()) {
+        if releases_jobs || following_ms.is_some_and(|time_ms| time_ms <= now_ms || !excess.is_zero()) {
             self.next_retention = self.now;
         }
         if evicts_failure && self.next_eviction_warning <= self.now {
@@ -236,16 +264,17 @@ impl Engine {
                 // The job was changed without a word to this master.
                 _ => {
                     self.stale_jobs.insert(key.id.clone());
-                    self.finished.remove(key);
+                    self.remove_outdated(key);
                 }
             }
         }
         self.finished.keep(too_new);
+        self.audit.wants_census |= self.eviction.is_planned();
         self.mark(Source::Inbox);
     }
 
     pub(super) fn expire(&mut self, mut jobs: Vec<Expiring>, writes: &mut Vec<Write>) {
-        if jobs.is_empty() {
+        if jobs.is_empty() || !self.confirm_choice() {
             return;
         }
         let is_needed = self.needs();
