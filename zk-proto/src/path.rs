@@ -39,6 +39,13 @@ pub fn validate(path: &str) -> Result<(), PathError> {
         [b'/', ..] => {}
         _ => return Err(PathError::NotAbsolute),
     }
+    // Most paths pass this test, which has no branches and is therefore vectorized.
+    let is_plain = |(&before, &byte): (&u8, &u8)| {
+        (0x20..0x7f).contains(&byte) & ((before != b'/') | ((byte != b'/') & (byte != b'.')))
+    };
+    if bytes.iter().zip(&bytes[1..]).fold(true, |all, pair| all & is_plain(pair)) {
+        return Ok(());
+    }
     let mut component = 1;
     for i in 1..=bytes.len() {
         if i == bytes.len() || bytes[i] == b'/' {
@@ -48,9 +55,6 @@ pub fn validate(path: &str) -> Result<(), PathError> {
                 _ => component = i + 1,
             }
         }
-    }
-    if bytes.iter().all(|&b| (0x20..0x7f).contains(&b)) {
-        return Ok(());
     }
     match path.char_indices().find(|&(_, c)| !allowed(c)) {
         Some((offset, character)) => Err(PathError::InvalidCharacter { offset, character }),

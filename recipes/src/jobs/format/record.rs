@@ -230,11 +230,7 @@ impl Record {
 
     /// Decodes a record, and returns whether it is recognizable as one: it has a `state` and no unknown field.
     pub fn decode(data: &[u8]) -> serde_json::Result<(Record, bool)> {
-        let after_state =
-            data.strip_prefix(br#"{"state":""#).map(|rest| rest.splitn(2, |byte| *byte == b'"'));
-        let rest = after_state.and_then(|mut parts| parts.nth(1)).unwrap_or_default();
-        let own_format =
-            rest.starts_with(br#","options":{"max_attempts":"#).then(|| serde_json::from_slice(data).ok());
+        let own_format = is_own_format(data).then(|| serde_json::from_slice(data).ok());
         let (mut record, recognizable): (Record, bool) = match own_format.flatten() {
             Some(record) => (record, true),
             None => {
@@ -471,6 +467,16 @@ impl Record {
         }
         next
     }
+}
+
+/// Whether this library has written a record, either whole or as a shard's. It can then be decoded in one pass.
+fn is_own_format(data: &[u8]) -> bool {
+    let after_state =
+        data.strip_prefix(br#"{"state":""#).and_then(|rest| rest.splitn(2, |byte| *byte == b'"').nth(1));
+    let before_guard =
+        data.strip_suffix(br#""}"#).and_then(|rest| rest.strip_suffix(LEGACY_GUARD.as_bytes()));
+    after_state.is_some_and(|rest| rest.starts_with(br#","options":{"max_attempts":"#))
+        || before_guard.is_some_and(|rest| rest.ends_with(br#","task_zxid":""#))
 }
 
 /// Moves `item` to the end of a list, and drops the oldest items beyond `limit`.

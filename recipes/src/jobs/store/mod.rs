@@ -35,6 +35,7 @@ pub mod schedules;
 pub mod submission;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -199,6 +200,8 @@ pub(crate) struct Store {
     root: Arc<str>,
     /// `None` if the application has chosen a default ACL.
     acl: Option<InheritedAcl>,
+    /// The next nonce. It starts at random, which saves a system call for each.
+    nonce: Arc<AtomicU64>,
 }
 
 impl Store {
@@ -207,11 +210,13 @@ impl Store {
         let acl =
             (!client.has_default_acl()).then(|| InheritedAcl::new(client, root, format!("{root}/{TASKS}")));
         let client = acl.clone().map_or_else(|| client.clone(), |acl| client.with_default_acl(acl));
-        Store { client, root: root.into(), acl }
+        let nonce = client.guid().rsplit('-').next().and_then(|bits| u64::from_str_radix(bits, 16).ok());
+        let nonce = Arc::new(nonce.expect("a UUID ends in 48 random bits").into());
+        Store { client, root: root.into(), acl, nonce }
     }
 
     pub fn with_client(&self, client: Client) -> Self {
-        Store { client, root: self.root.clone(), acl: self.acl.clone() }
+        Store { client, root: self.root.clone(), acl: self.acl.clone(), nonce: self.nonce.clone() }
     }
 
     /// The client with the application's own default ACL, for nodes outside the queue.
@@ -288,9 +293,9 @@ impl Store {
         self.path(&[ASSIGN, &assignment.worker, &assignment.node])
     }
 
-    /// Appends 48 random bits to a name.
+    /// Appends 48 bits that make a name unique.
     pub fn with_nonce(&self, name: &str) -> String {
-        format!("{name}@{}", self.client.guid().rsplit('-').next().unwrap_or_default())
+        format!("{name}@{:012x}", self.nonce.fetch_add(1, Ordering::Relaxed) % (1 << 48))
     }
 
     /// Creates missing directories. Existing ones need no permission on their parent.

@@ -37,8 +37,8 @@ impl Driver<'_> {
             Read::Jobs(ids) => Box::pin(self.read_jobs(ids)).await?,
             Read::Dependencies(ids) => {
                 let mut jobs = store.jobs(&ids).await?;
-                try_join_all(jobs.iter_mut().flatten().map(|job| store.measure(job)).collect::<Vec<_>>())
-                    .await?;
+                let unmeasured = jobs.iter_mut().flatten().filter(|job| job.lacks_size());
+                try_join_all(unmeasured.map(|job| store.measure(job)).collect::<Vec<_>>()).await?;
                 Input::Dependencies(ids.into_iter().zip(jobs).collect())
             }
             Read::Pages(pages) => {

@@ -135,8 +135,8 @@ impl Dependencies {
         changed.map(|(dependent, _)| dependent.clone()).collect()
     }
 
-    pub fn take_unread(&mut self, limit: usize) -> Vec<String> {
-        std::iter::from_fn(|| self.unread.pop_first()).take(limit).collect()
+    pub fn take_unread(&mut self) -> impl Iterator<Item = String> {
+        std::iter::from_fn(|| self.unread.pop_first())
     }
 
     pub fn read_all_again(&mut self) {

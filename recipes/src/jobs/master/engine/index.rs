@@ -263,7 +263,7 @@ impl Index {
     }
 
     pub fn take_unread_dependencies(&mut self, limit: usize) -> Vec<String> {
-        self.dependencies.take_unread(limit)
+        self.dependencies.take_unread().filter(|id| !self.jobs.contains_key(id)).take(limit).collect()
     }
 
     pub fn read_dependencies_again(&mut self) {
