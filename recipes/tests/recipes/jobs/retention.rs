@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::try_join_all;
 use zk_recipes::jobs::{Failure, JobQueue, RetentionLimit, shard_id};
 use zk_test_support::{eventually, soon};
@@ -148,6 +149,39 @@ async fn jobs_that_were_deleted_unannounced_displace_no_result() {
         }
     }
     assert_eq!(ids_of(&queue).await, ["result-0", "result-1", "result-2"]);
+}
+
+#[tokio::test]
+async fn large_jobs_that_were_deleted_unannounced_displace_no_small_result_while_scans_pause() {
+    let (zk, root, queue) = new_queue().await;
+    let raw = JobQueue::raw(&zk, &root);
+    let handler = |data: Bytes, _| async move {
+        if data.len() > 1 { Err(Failure::permanent("large")) } else { Ok(data) }
+    };
+    tokio::spawn(raw.worker("w").concurrency(8).run(handler));
+    let fail = async |id: &str| {
+        raw.submit(id, &vec![0; 500_000].into()).await.unwrap();
+        soon(raw.wait(id)).await.unwrap_err();
+    };
+    raw.job("small", &"x".into()).shards(20).submit().await.unwrap();
+    soon(raw.wait("small.19")).await.unwrap();
+    queue.limit_retention(RetentionLimit::default().bytes(600_000)).await.unwrap();
+    // A scan that takes a second is followed by a pause of twenty.
+    let gate = zk.testing().close_gate("jobs: scan");
+    fail("first").await;
+    soon(gate.reached(1)).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    drop(gate);
+    queue.submit_with("marker", &1, options().retention(Duration::ZERO)).await.unwrap();
+    eventually(async || queue.status("marker").await.is_err()).await;
+
+    zk.delete(&format!("{root}/tasks/first")).recursive().await.unwrap();
+    fail("second").await;
+    for _ in 0..3 {
+        queue.submit_with("marker", &1, options().retention(Duration::ZERO)).await.unwrap();
+        eventually(async || queue.status("marker").await.is_err()).await;
+    }
+    assert_eq!(queue.count().await.unwrap(), 21);
 }
 
 #[tokio::test]

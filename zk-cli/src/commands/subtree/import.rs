@@ -111,7 +111,11 @@ pub async fn import(zk: &Client, args: &ImportArgs, mut file: File, mut plan: Pl
     }
     // Before the writes for an import that is interrupted, and after them for a master that is running.
     let queues = ChangedQueues::find(zk, &args.path, &plan, args.overwrite).await;
-    queues.invalidate_catalogs(zk).await.context("nothing was imported")?;
+    if let Err(error) = queues.invalidate_catalogs(zk).await
+        && !args.force
+    {
+        return Err(error).context("nothing was imported");
+    }
     if let Some((parent, _)) = split(&args.path).filter(|_| !exists)
         && matches!(zk.exists(parent).await, Ok(None))
     {
@@ -124,7 +128,11 @@ pub async fn import(zk: &Client, args: &ImportArgs, mut file: File, mut plan: Pl
     if result.is_ok() {
         import.advance_sequence_counters().await;
     }
-    result = result.and(queues.invalidate_catalogs(zk).await);
+    if let Err(error) = queues.invalidate_catalogs(zk).await {
+        note(&format!(
+            "A job master may overlook imported jobs until you run `zk set` on this node: {error}"
+        ));
+    }
     let mut sets = zk.pipeline(import.deferred_acls.iter().map(|(path, acl)| zk.set_acl(path, acl, None)));
     while let Some(set) = sets.next().await {
         result = result.and(set.map(drop).map_err(Into::into));

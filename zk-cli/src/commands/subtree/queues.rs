@@ -166,7 +166,7 @@ impl ChangedQueues {
     /// Ends the term of each queue's master, as the election of an earlier release does. The next master reads all jobs again.
     pub async fn invalidate_catalogs(&self, zk: &Client) -> Result<()> {
         for epoch in &self.epochs {
-            zk.set(epoch, "").await.context("cannot make the queue's master read the imported jobs")?;
+            zk.set(epoch, "").await.context("cannot notify the queue's master")?;
         }
         Ok(())
     }

@@ -46,10 +46,13 @@ impl Driver<'_> {
                 Input::Pages(pages.into_iter().zip(entries).collect())
             }
             Read::Expiring(keys) => Box::pin(self.read_expiring(keys)).await?,
-            Read::Tasks => Input::Tasks(match store.list(&[TASKS]).await {
-                Err(Error::ReplyTooLarge { .. }) => None,
-                listed => Some(listed?),
-            }),
+            Read::Tasks => {
+                store.client.gate("jobs: scan").await;
+                Input::Tasks(match store.list(&[TASKS]).await {
+                    Err(Error::ReplyTooLarge { .. }) => None,
+                    listed => Some(listed?),
+                })
+            }
         })
     }
 

@@ -38,6 +38,7 @@ pub(super) struct Audit {
     scanned_zxid: Option<i64>,
     catalog: Catalog,
     scan: Option<Scan>,
+    has_listing_failed: bool,
     next_scan: Instant,
     next_size_warning: Instant,
 }
@@ -74,6 +75,7 @@ impl Audit {
             scanned_zxid: None,
             catalog: if is_catalog_complete { Catalog::Complete } else { Catalog::Unreliable },
             scan: None,
+            has_listing_failed: false,
             next_scan: now,
             next_size_warning: now,
         }
@@ -172,7 +174,13 @@ impl Engine {
 
     fn judge(&mut self, census: Census) -> Option<Read> {
         let known = self.index.len() + self.foreign.len() + self.finished.totals().0 as usize;
-        self.eviction.note_surplus(known.saturating_sub(census.tasks_after) as u64);
+        let surplus = known.saturating_sub(census.tasks_after);
+        if surplus > 0 {
+            self.doubt_excess();
+            if self.audit.had_surplus && (census.tasks_after > LISTING_MAX || self.audit.has_listing_failed) {
+                self.confirm_excess(surplus as u64);
+            }
+        }
         let audit = &mut self.audit;
         let pages = self.finished.stored_pages() + self.unfinished.stored_pages();
         if self.pages == Pages::Known && census.catalog_nodes != pages + audit.stray_nodes {
@@ -183,7 +191,7 @@ impl Engine {
             (audit.catalog, self.must_resign) = (Catalog::Unreliable, true);
             return None;
         }
-        let has_surplus = known > census.tasks_after;
+        let has_surplus = surplus > 0;
         let has_lasting_surplus = std::mem::replace(&mut audit.had_surplus, has_surplus) && has_surplus;
         let lacks_jobs = known + audit.deletions < census.tasks_before;
         let is_unreliable = audit.catalog == Catalog::Unreliable;
@@ -205,6 +213,7 @@ impl Engine {
     }
 
     pub(super) fn on_tasks(&mut self, ids: Option<Vec<String>>) {
+        self.audit.has_listing_failed = ids.is_none();
         let (Some(ids), Some(scan)) = (ids, &mut self.audit.scan) else {
             tracing::error!(
                 queue = self.queue,
@@ -225,6 +234,7 @@ impl Engine {
         let Some(listed) = &mut scan.listed else {
             let next_scan = self.now + SCAN_PAUSE * (self.now - scan.started);
             self.audit.end_scan(next_scan);
+            self.confirm_excess(0);
             return None;
         };
         loop {

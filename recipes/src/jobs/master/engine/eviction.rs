@@ -1,61 +1,109 @@
-//! Confirms the number of finished jobs before the limit deletes any.
+//! How many finished jobs the limit may delete.
 //!
 //! An earlier release, an operator or a client of a full server deletes or retries jobs unannounced. Their entries stay in the catalog, and
-//! must not displace other jobs. So a choice is followed by a census, and dropped if it has counted entries that are outdated.
+//! must not displace other jobs. So a job is deleted early only if a census or a scan has confirmed the excess.
 
-use super::Engine;
+use std::collections::BTreeSet;
+
+use super::{Engine, TICK};
 use crate::jobs::format::catalog::EntryKey;
+
+/// An amount of finished jobs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Size {
+    pub jobs: u64,
+    pub bytes: u64,
+}
+
+impl Size {
+    pub fn of_job(bytes: u64) -> Self {
+        Size { jobs: 1, bytes }
+    }
+
+    pub fn plus(self, other: Size) -> Self {
+        Size { jobs: self.jobs + other.jobs, bytes: self.bytes.saturating_add(other.bytes) }
+    }
+
+    pub fn minus(self, other: Size) -> Self {
+        Size { jobs: self.jobs.saturating_sub(other.jobs), bytes: self.bytes.saturating_sub(other.bytes) }
+    }
+
+    pub fn min(self, other: Size) -> Self {
+        Size { jobs: self.jobs.min(other.jobs), bytes: self.bytes.min(other.bytes) }
+    }
+
+    pub fn is_zero(self) -> bool {
+        self == Size::default()
+    }
+
+    /// Subtracts `other` if it fits, and returns whether it did.
+    pub fn take(&mut self, other: Size) -> bool {
+        let fits = other.minus(*self).is_zero();
+        *self = if fits { self.minus(other) } else { *self };
+        fits
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Eviction {
-    /// The last choice was made because of the limit.
-    is_planned: bool,
-    /// An entry has turned out to be outdated since then.
-    is_disproved: bool,
-    /// The jobs that the master counted beyond those that the last census found.
-    surplus: u64,
-    /// A choice has met that surplus, so the next ones allow for it. A scan may be a long time off.
-    is_discounting: bool,
-}
-
-impl Eviction {
-    pub fn plan(&mut self, is_for_limit: bool) {
-        (self.is_planned, self.is_disproved) = (is_for_limit, false);
-    }
-
-    pub fn is_planned(&self) -> bool {
-        self.is_planned
-    }
-
-    pub fn note_surplus(&mut self, jobs: u64) {
-        self.surplus = jobs;
-        self.is_discounting &= jobs > 0;
-    }
-
-    /// The number of entries that a choice takes to be outdated.
-    pub fn discounted(&self) -> u64 {
-        if self.is_discounting { self.surplus } else { 0 }
-    }
+    /// What is left of the excess that a scan has found.
+    pub confirmed: Size,
+    /// The jobs that this cycle has chosen without such an excess. A census decides on them.
+    pub tentative: BTreeSet<EntryKey>,
+    /// They were chosen while the catalog had outdated entries.
+    pub is_disproved: bool,
 }
 
 impl Engine {
+    pub(super) fn limit(&self) -> Size {
+        let limit = self.settings.retention;
+        Size { jobs: limit.jobs.unwrap_or(u64::MAX), bytes: limit.bytes.unwrap_or(u64::MAX) }
+    }
+
+    /// How far the jobs of the catalog are above the limit.
+    pub(super) fn excess(&self) -> Size {
+        let (jobs, bytes) = self.finished.totals();
+        match (Size { jobs, bytes }).minus(self.limit()) {
+            size if size.is_zero() => size,
+            // What unfinished jobs need does not count, so that a large fan-out displaces nothing while it runs.
+            size => self.index.needed_bytes().map(Size::of_job).fold(size, Size::minus),
+        }
+    }
+
+    /// Lets the limit delete the present excess. `outdated` is the number of outdated entries that no scan can identify.
+    pub(super) fn confirm_excess(&mut self, outdated: u64) {
+        let (jobs, bytes) = self.finished.totals();
+        let outdated = Size { jobs: outdated, bytes: outdated.saturating_mul(bytes / jobs.max(1)) };
+        self.eviction.confirmed = self.excess().minus(outdated);
+        if !self.eviction.confirmed.is_zero() {
+            self.next_retention = self.now;
+        }
+    }
+
+    /// A census has found fewer jobs than the master knows.
+    pub(super) fn doubt_excess(&mut self) {
+        // Unless this choice has found outdated entries, the next one would be the same.
+        if !self.eviction.tentative.is_empty() && !std::mem::replace(&mut self.eviction.is_disproved, true) {
+            self.next_retention = self.now + TICK;
+        }
+    }
+
     /// Removes an entry whose job has changed unannounced.
     pub(super) fn remove_outdated(&mut self, entry: EntryKey) {
         self.finished.remove(entry);
-        (self.eviction.is_disproved, self.eviction.is_discounting) = (true, false);
+        self.eviction.is_disproved = true;
         // After a failover, the retention finds the jobs that the last master has deleted. That needs no scan.
-        self.audit.had_surplus = false;
+        (self.audit.had_surplus, self.next_retention) = (false, self.now);
     }
 
-    /// Whether this cycle's choice stands.
-    pub(super) fn confirm_choice(&mut self) -> bool {
-        let eviction = &mut self.eviction;
-        if !eviction.is_planned {
-            return true;
-        } else if eviction.is_disproved {
-            self.next_retention = self.now;
-            return false;
+    /// The chosen jobs that must stay after all.
+    pub(super) fn take_unconfirmed(&mut self) -> BTreeSet<EntryKey> {
+        let mut jobs = std::mem::take(&mut self.eviction.tentative);
+        if !jobs.is_empty() && !self.eviction.is_disproved {
+            jobs.clear();
+            // A scan in this cycle has counted the same excess.
+            self.eviction.confirmed = Size::default();
         }
-        eviction.surplus == 0 || std::mem::replace(&mut eviction.is_discounting, true)
+        jobs
     }
 }

@@ -3,9 +3,11 @@
 //! A job is read before it is deleted, and the inbox after that. A submission that depends on the job is therefore either known,
 //! or has since written the job's `needed` node, which makes the deletion fail.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
+use super::eviction::{Eviction, Size};
 use super::finished::Kept;
+use super::index::Index;
 use super::messages::{Expiring, Outcome, Read, Source, Write};
 use super::{Engine, TICK, WARNING_INTERVAL};
 use crate::jobs::JobState;
@@ -19,38 +21,6 @@ const PAGES_PER_CYCLE: usize = 4;
 /// part in this many of the limit, and be at most this many.
 const RECENT_SHARE: u64 = 4;
 const RECENT_JOBS_MAX: u64 = 10_000;
-
-/// An amount of finished jobs.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Size {
-    jobs: u64,
-    bytes: u64,
-}
-
-impl Size {
-    fn of_job(bytes: u64) -> Self {
-        Size { jobs: 1, bytes }
-    }
-
-    fn plus(self, other: Size) -> Self {
-        Size { jobs: self.jobs + other.jobs, bytes: self.bytes.saturating_add(other.bytes) }
-    }
-
-    fn minus(self, other: Size) -> Self {
-        Size { jobs: self.jobs.saturating_sub(other.jobs), bytes: self.bytes.saturating_sub(other.bytes) }
-    }
-
-    fn is_zero(self) -> bool {
-        self == Size::default()
-    }
-
-    /// Subtracts `other` if it fits, and returns whether it did.
-    fn take(&mut self, other: Size) -> bool {
-        let fits = other.minus(*self).is_zero();
-        *self = if fits { self.minus(other) } else { *self };
-        fits
-    }
-}
 
 /// The jobs that are kept only for failed or cancelled ones.
 #[derive(Default)]
@@ -68,15 +38,14 @@ impl<'a> Retained<'a> {
         catalog::shards_with(id).into_iter().for_each(|name| self.shards.entry(name).or_default().push(id));
     }
 
-    /// Removes the jobs that `dependent` needs, directly or through others, and returns their size. Some may have further dependents.
-    fn release(&mut self, dependent: &'a Entry) -> Size {
-        let (mut names, mut released) =
-            (Vec::from_iter(dependent.needs.iter().map(String::as_str)), Size::default());
+    /// Removes the jobs that can go once `dependent` has, and returns their size.
+    fn release(&mut self, dependent: &'a Entry, needs: &Needs<'_>) -> Size {
+        let (mut names, mut released) = (Vec::from_iter(needs.last_of(dependent)), Size::default());
         while let Some(name) = names.pop() {
             names.extend(self.shards.remove(name).into_iter().flatten());
             if let Some(entry) = self.entries.remove(name) {
                 released = released.plus(Size::of_job(entry.bytes));
-                names.extend(entry.needs.iter().map(String::as_str));
+                names.extend(needs.last_of(entry));
             }
         }
         self.size = self.size.minus(released);
@@ -84,32 +53,45 @@ impl<'a> Retained<'a> {
     }
 }
 
+/// The jobs that one cycle deletes.
+#[derive(Default)]
+struct Choice {
+    jobs: Vec<EntryKey>,
+    /// Those of them whose retention has not ended.
+    early: BTreeSet<EntryKey>,
+    size: Size,
+}
+
+/// Which finished jobs are needed by others.
+struct Needs<'a> {
+    index: &'a Index,
+    /// The `czxid` of the newest failed or cancelled job that has a name among its [`needs`](Entry::needs).
+    newest: HashMap<&'a str, i64>,
+}
+
+impl Needs<'_> {
+    fn contains(&self, id: &str, czxid: i64) -> bool {
+        self.index.is_needed(id, czxid)
+            || catalog::is_needed(id, czxid, |name| self.newest.get(name).copied())
+    }
+
+    /// The names of which `dependent` is the newest dependent, and so probably the last.
+    fn last_of<'a>(&self, dependent: &'a Entry) -> impl Iterator<Item = &'a str> {
+        dependent
+            .needs
+            .iter()
+            .map(String::as_str)
+            .filter(|name| self.newest.get(name) == Some(&dependent.czxid))
+    }
+}
+
 impl Engine {
-    /// A test of whether another job needs a finished one, given its ID and `czxid`.
-    fn needs(&self) -> impl Fn(&str, i64) -> bool {
+    fn needs(&self) -> Needs<'_> {
         let mut newest: HashMap<&str, i64> = HashMap::new();
         for (name, czxid) in self.finished.summaries().flat_map(|summary| &summary.needs) {
             newest.entry(name).and_modify(|known| *known = *czxid.max(known)).or_insert(*czxid);
         }
-        move |id, czxid| {
-            self.index.is_needed(id, czxid) || catalog::is_needed(id, czxid, |name| newest.get(name).copied())
-        }
-    }
-
-    fn limit(&self) -> Size {
-        let limit = self.settings.retention;
-        Size { jobs: limit.jobs.unwrap_or(u64::MAX), bytes: limit.bytes.unwrap_or(u64::MAX) }
-    }
-
-    /// How far the finished jobs are above the limit.
-    fn excess(&self) -> Size {
-        let ((jobs, bytes), gone) = (self.finished.totals(), self.eviction.discounted());
-        let gone = Size { jobs: gone, bytes: gone.saturating_mul(bytes / jobs.max(1)) };
-        match (Size { jobs, bytes }).minus(gone).minus(self.limit()) {
-            size if size.is_zero() => size,
-            // What unfinished jobs need does not count, so that a large fan-out displaces nothing while it runs.
-            size => self.index.needed_bytes().map(Size::of_job).fold(size, Size::minus),
-        }
+        Needs { index: &self.index, newest }
     }
 
     /// The jobs that are known to be kept only for failed or cancelled ones.
@@ -157,11 +139,11 @@ impl Engine {
         if kept.peek().is_none() {
             return;
         }
-        let (is_needed, oldest_recent, now_ms) = (self.needs(), self.oldest_recent(), self.now_ms());
+        let (needs, oldest_recent, now_ms) = (self.needs(), self.oldest_recent(), self.now_ms());
         let retained = self.kept_for_finished().map(|(_, entry)| Size::of_job(entry.bytes));
         let spares_dependents = self.spares_dependents(retained.fold(Size::default(), Size::plus));
         let released = kept.filter(|(key, reason)| match **reason {
-            Kept::Needed(Entry { czxid, .. }) => !is_needed(&key.id, czxid),
+            Kept::Needed(Entry { czxid, .. }) => !needs.contains(&key.id, czxid),
             Kept::Recent { expires_ms, has_needs } => {
                 expires_ms <= now_ms
                     || oldest_recent.as_ref().is_none_or(|oldest| *key < oldest)
@@ -170,7 +152,6 @@ impl Engine {
             Kept::Refused => all,
         });
         let released = released.map(|(key, _)| key.clone()).collect();
-        drop(is_needed);
         self.finished.release(released);
     }
 
@@ -180,7 +161,8 @@ impl Engine {
             return None;
         }
         self.release_kept_jobs(false);
-        let (now_ms, excess) = (self.now_ms(), self.excess());
+        let (now_ms, confirmed) = (self.now_ms(), self.eviction.confirmed);
+        let excess = if confirmed.is_zero() { self.excess() } else { self.excess().min(confirmed) };
         let pages = self.finished.pages().filter_map(|(key, page)| Some((page.next_ms?, key)));
         let mut pages: Vec<_> =
             pages.filter(|(next_ms, _)| *next_ms <= now_ms || !excess.is_zero()).collect();
@@ -193,22 +175,24 @@ impl Engine {
             return Some(Read::Pages(missing));
         }
         (self.expiring, self.next_retention) = (Some(Vec::new()), self.now + TICK);
-        let chosen = if pages.is_empty() { Vec::new() } else { self.choose(&pages, excess, following_ms) };
-        if chosen.is_empty() {
-            return None;
-        }
-        self.eviction.plan(!excess.is_zero());
-        Some(Read::Expiring(chosen))
+        let Choice { jobs, early, size } =
+            if pages.is_empty() { Choice::default() } else { self.choose(&pages, excess, following_ms) };
+        self.eviction = Eviction {
+            confirmed: if self.next_retention == self.now { confirmed.minus(size) } else { Size::default() },
+            tentative: if confirmed.is_zero() { early } else { BTreeSet::new() },
+            is_disproved: false,
+        };
+        (!jobs.is_empty()).then_some(Read::Expiring(jobs))
     }
 
     /// Chooses among the jobs of `pages`, and keeps those that must wait. No job of another page expires before `following_ms`.
-    fn choose(&mut self, pages: &[EntryKey], mut excess: Size, following_ms: Option<i64>) -> Vec<EntryKey> {
-        let (now_ms, is_needed, oldest_recent) = (self.now_ms(), self.needs(), self.oldest_recent());
+    fn choose(&mut self, pages: &[EntryKey], mut excess: Size, following_ms: Option<i64>) -> Choice {
+        let (now_ms, needs, oldest_recent) = (self.now_ms(), self.needs(), self.oldest_recent());
         let mut entries: Vec<_> =
             pages.iter().flat_map(|page| self.finished.deletable_entries(page)).collect();
         entries.sort_unstable_by_key(|(key, entry)| (entry.expires_ms, *key));
         let (mut chosen, mut kept, mut releases_jobs, mut evicts_failure) =
-            (Vec::new(), Vec::new(), false, false);
+            (Choice::default(), Vec::new(), false, false);
         let mut retained = Retained::default();
         if !excess.is_zero() {
             self.kept_for_finished().for_each(|(id, entry)| retained.add(id, entry));
@@ -218,7 +202,7 @@ impl Engine {
             let (is_early, has_needs) = (expires_ms > now_ms, !entry.needs.is_empty());
             if is_early && (excess.is_zero() || following_ms.is_some_and(|time_ms| time_ms < expires_ms)) {
                 break;
-            } else if is_needed(&key.id, czxid) {
+            } else if needs.contains(&key.id, czxid) {
                 if !self.index.is_needed(&key.id, czxid) {
                     retained.add(&key.id, entry);
                 }
@@ -230,13 +214,14 @@ impl Engine {
                 kept.push((key.clone(), Kept::Recent { expires_ms, has_needs }));
             } else {
                 // The next cycle deletes the jobs that this one releases.
-                excess = excess.minus(Size::of_job(bytes)).minus(retained.release(entry));
+                excess = excess.minus(Size::of_job(bytes)).minus(retained.release(entry, &needs));
                 releases_jobs |= has_needs;
                 evicts_failure |= is_early && entry.state == JobState::Failed;
-                chosen.push(key.clone());
+                chosen.jobs.push(key.clone());
+                chosen.early.extend(is_early.then(|| key.clone()));
+                chosen.size = chosen.size.plus(Size::of_job(bytes));
             }
         }
-        drop(is_needed);
         if releases_jobs || following_ms.is_some_and(|time_ms| time_ms <= now_ms || !excess.is_zero()) {
             self.next_retention = self.now;
         }
@@ -269,16 +254,18 @@ impl Engine {
             }
         }
         self.finished.keep(too_new);
-        self.audit.wants_census |= self.eviction.is_planned();
+        self.audit.wants_census |= !self.eviction.tentative.is_empty();
         self.mark(Source::Inbox);
     }
 
     pub(super) fn expire(&mut self, mut jobs: Vec<Expiring>, writes: &mut Vec<Write>) {
-        if jobs.is_empty() || !self.confirm_choice() {
+        let unconfirmed = self.take_unconfirmed();
+        jobs.retain(|Expiring { job, .. }| !unconfirmed.contains(&EntryKey::of(job)));
+        if jobs.is_empty() {
             return;
         }
-        let is_needed = self.needs();
-        jobs.retain(|Expiring { job, .. }| !is_needed(&job.id, job.stat.czxid));
+        let needs = self.needs();
+        jobs.retain(|Expiring { job, .. }| !needs.contains(&job.id, job.stat.czxid));
         while !jobs.is_empty() {
             writes.push(Write::Expire(jobs.drain(..jobs.len().min(BATCH)).collect()));
         }
