@@ -156,16 +156,16 @@ async fn large_jobs_that_were_deleted_unannounced_displace_no_small_result_while
     let (zk, root, queue) = new_queue().await;
     let raw = JobQueue::raw(&zk, &root);
     let handler = |data: Bytes, _| async move {
-        if data.len() > 1 { Err(Failure::permanent("large")) } else { Ok(data) }
+        if data.len() > 100_000 { Err(Failure::permanent("large")) } else { Ok(Bytes::new()) }
     };
     tokio::spawn(raw.worker("w").concurrency(8).run(handler));
     let fail = async |id: &str| {
         raw.submit(id, &vec![0; 500_000].into()).await.unwrap();
         soon(raw.wait(id)).await.unwrap_err();
     };
-    raw.job("small", &"x".into()).shards(20).submit().await.unwrap();
+    raw.job("small", &vec![0; 40_000].into()).shards(20).submit().await.unwrap();
     soon(raw.wait("small.19")).await.unwrap();
-    queue.limit_retention(RetentionLimit::default().bytes(600_000)).await.unwrap();
+    queue.limit_retention(RetentionLimit::default().bytes(1_400_000)).await.unwrap();
     // A scan that takes a second is followed by a pause of twenty.
     let gate = zk.testing().close_gate("jobs: scan");
     fail("first").await;
@@ -199,9 +199,9 @@ async fn failed_jobs_with_dependencies_are_deleted_in_batches_and_no_more_than_n
     }
     let last_write = async || zk.exists("/jobs/tasks").await.unwrap().unwrap().pzxid;
     let before = last_write().await;
-    queue.limit_retention(RetentionLimit::default().jobs(60)).await.unwrap();
-    eventually(async || queue.count().await.unwrap() <= 60).await;
-    assert_eq!(queue.count().await.unwrap(), 60);
+    queue.limit_retention(RetentionLimit::default().jobs(180)).await.unwrap();
+    eventually(async || queue.count().await.unwrap() <= 180).await;
+    assert_eq!(queue.count().await.unwrap(), 180);
     assert!(last_write().await - before < 40);
 }
 

@@ -111,7 +111,7 @@ pub async fn import(zk: &Client, args: &ImportArgs, mut file: File, mut plan: Pl
     }
     // Before the writes for an import that is interrupted, and after them for a master that is running.
     let queues = ChangedQueues::find(zk, &args.path, &plan, args.overwrite).await;
-    if let Err(error) = queues.invalidate_catalogs(zk).await
+    if let Some(error) = queues.invalidate_catalogs(zk).await.pop()
         && !args.force
     {
         return Err(error).context("nothing was imported");
@@ -128,7 +128,7 @@ pub async fn import(zk: &Client, args: &ImportArgs, mut file: File, mut plan: Pl
     if result.is_ok() {
         import.advance_sequence_counters().await;
     }
-    if let Err(error) = queues.invalidate_catalogs(zk).await {
+    for error in queues.invalidate_catalogs(zk).await {
         note(&format!(
             "A job master may overlook imported jobs until you run `zk set` on this node: {error}"
         ));

@@ -164,10 +164,12 @@ impl ChangedQueues {
     }
 
     /// Ends the term of each queue's master, as the election of an earlier release does. The next master reads all jobs again.
-    pub async fn invalidate_catalogs(&self, zk: &Client) -> Result<()> {
+    /// Returns an error for each queue that has refused it.
+    pub async fn invalidate_catalogs(&self, zk: &Client) -> Vec<Error> {
+        let mut errors = Vec::new();
         for epoch in &self.epochs {
-            zk.set(epoch, "").await.context("cannot notify the queue's master")?;
+            errors.extend(zk.set(epoch, "").await.context("cannot notify the queue's master").err());
         }
-        Ok(())
+        errors
     }
 }

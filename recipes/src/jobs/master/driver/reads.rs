@@ -171,7 +171,13 @@ impl Driver<'_> {
             tokio::try_join!(biased; tasks(), self.list_inbox(), tasks(), self.count_catalog_nodes())?;
         let [tasks_before, tasks_after] =
             [before, after].map(|stat| stat.num_children.unsigned_abs() as usize);
-        let census = Census { tasks_before, tasks_after, tasks_zxid: after.pzxid, catalog_nodes };
+        let census = Census {
+            tasks_before,
+            tasks_after,
+            zxid_before: before.pzxid,
+            tasks_zxid: after.pzxid,
+            catalog_nodes,
+        };
         Ok(Input::Inbox { entries, stat, census: Some(census) })
     }
 

@@ -125,6 +125,12 @@ impl Audit {
     }
 }
 
+/// How many of the `known` jobs a census has not found. `newer` of them were submitted after its first count. The second count alone
+/// would not do, because it can include submissions that the master does not know yet.
+fn surplus(census: &Census, known: usize, newer: usize) -> usize {
+    known.saturating_sub(census.tasks_after.min(census.tasks_before + newer))
+}
+
 impl Engine {
     pub(super) fn begin_audit(&mut self) {
         (self.audit.is_running, self.audit.wants_census) = (true, true);
@@ -174,12 +180,22 @@ impl Engine {
 
     fn judge(&mut self, census: Census) -> Option<Read> {
         let known = self.index.len() + self.foreign.len() + self.finished.totals().0 as usize;
-        let surplus = known.saturating_sub(census.tasks_after);
-        if surplus > 0 {
+        let is_steady = (census.zxid_before, census.tasks_before) == (census.tasks_zxid, census.tasks_after);
+        let newer = if is_steady {
+            0
+        } else {
+            self.index.jobs().filter(|job| job.stat.czxid > census.zxid_before).count()
+        };
+        let surplus = surplus(&census, known, newer);
+        // A deletion and a submission together can hide a surplus from both counts.
+        if surplus > 0 || (!is_steady && self.audit.deletions > 0) {
             self.doubt_excess();
-            if self.audit.had_surplus && (census.tasks_after > LISTING_MAX || self.audit.has_listing_failed) {
-                self.confirm_excess(surplus as u64);
-            }
+        }
+        if surplus > 0
+            && self.audit.had_surplus
+            && (census.tasks_after > LISTING_MAX || self.audit.has_listing_failed)
+        {
+            self.confirm_excess(surplus as u64);
         }
         let audit = &mut self.audit;
         let pages = self.finished.stored_pages() + self.unfinished.stored_pages();
@@ -260,5 +276,21 @@ impl Engine {
         self.stale_jobs.extend(unknown.map(|(id, _)| id).chain(scan.doubtful.keys().cloned()));
         // Without jobs to read, nothing else would end the scan in this cycle.
         if self.stale_jobs.is_empty() { self.continue_scan() } else { None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_submission_during_a_census_neither_hides_a_surplus_nor_causes_one() {
+        let census =
+            Census { tasks_before: 10, tasks_after: 11, zxid_before: 1, tasks_zxid: 2, catalog_nodes: 0 };
+        for outdated in [0, 1] {
+            for is_in_inbox in [0, 1] {
+                assert_eq!(surplus(&census, 10 + outdated + is_in_inbox, is_in_inbox), outdated);
+            }
+        }
     }
 }

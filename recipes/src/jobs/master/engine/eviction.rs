@@ -52,6 +52,8 @@ pub(super) struct Eviction {
     pub tentative: BTreeSet<EntryKey>,
     /// They were chosen while the catalog had outdated entries.
     pub is_disproved: bool,
+    /// This cycle has chosen a failed job before the end of its retention.
+    pub has_failure: bool,
 }
 
 impl Engine {
@@ -80,7 +82,7 @@ impl Engine {
         }
     }
 
-    /// A census has found fewer jobs than the master knows.
+    /// A census has not confirmed the number of jobs.
     pub(super) fn doubt_excess(&mut self) {
         // Unless this choice has found outdated entries, the next one would be the same.
         if !self.eviction.tentative.is_empty() && !std::mem::replace(&mut self.eviction.is_disproved, true) {

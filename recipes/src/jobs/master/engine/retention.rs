@@ -59,6 +59,7 @@ struct Choice {
     jobs: Vec<EntryKey>,
     /// Those of them whose retention has not ended.
     early: BTreeSet<EntryKey>,
+    has_early_failure: bool,
     size: Size,
 }
 
@@ -175,12 +176,13 @@ impl Engine {
             return Some(Read::Pages(missing));
         }
         (self.expiring, self.next_retention) = (Some(Vec::new()), self.now + TICK);
-        let Choice { jobs, early, size } =
+        let Choice { jobs, early, has_early_failure, size } =
             if pages.is_empty() { Choice::default() } else { self.choose(&pages, excess, following_ms) };
         self.eviction = Eviction {
             confirmed: if self.next_retention == self.now { confirmed.minus(size) } else { Size::default() },
             tentative: if confirmed.is_zero() { early } else { BTreeSet::new() },
             is_disproved: false,
+            has_failure: has_early_failure,
         };
         (!jobs.is_empty()).then_some(Read::Expiring(jobs))
     }
@@ -191,8 +193,7 @@ impl Engine {
         let mut entries: Vec<_> =
             pages.iter().flat_map(|page| self.finished.deletable_entries(page)).collect();
         entries.sort_unstable_by_key(|(key, entry)| (entry.expires_ms, *key));
-        let (mut chosen, mut kept, mut releases_jobs, mut evicts_failure) =
-            (Choice::default(), Vec::new(), false, false);
+        let (mut chosen, mut kept, mut releases_jobs) = (Choice::default(), Vec::new(), false);
         let mut retained = Retained::default();
         if !excess.is_zero() {
             self.kept_for_finished().for_each(|(id, entry)| retained.add(id, entry));
@@ -216,7 +217,7 @@ impl Engine {
                 // The next cycle deletes the jobs that this one releases.
                 excess = excess.minus(Size::of_job(bytes)).minus(retained.release(entry, &needs));
                 releases_jobs |= has_needs;
-                evicts_failure |= is_early && entry.state == JobState::Failed;
+                chosen.has_early_failure |= is_early && entry.state == JobState::Failed;
                 chosen.jobs.push(key.clone());
                 chosen.early.extend(is_early.then(|| key.clone()));
                 chosen.size = chosen.size.plus(Size::of_job(bytes));
@@ -224,13 +225,6 @@ impl Engine {
         }
         if releases_jobs || following_ms.is_some_and(|time_ms| time_ms <= now_ms || !excess.is_zero()) {
             self.next_retention = self.now;
-        }
-        if evicts_failure && self.next_eviction_warning <= self.now {
-            self.next_eviction_warning = self.now + WARNING_INTERVAL;
-            tracing::warn!(
-                queue = self.queue,
-                "the limit on retained jobs is deleting failed jobs; retry them, or raise it"
-            );
         }
         self.finished.keep(kept);
         chosen
@@ -263,6 +257,13 @@ impl Engine {
         jobs.retain(|Expiring { job, .. }| !unconfirmed.contains(&EntryKey::of(job)));
         if jobs.is_empty() {
             return;
+        }
+        if unconfirmed.is_empty() && self.eviction.has_failure && self.next_eviction_warning <= self.now {
+            self.next_eviction_warning = self.now + WARNING_INTERVAL;
+            tracing::warn!(
+                queue = self.queue,
+                "the limit on retained jobs is deleting failed jobs; retry them, or raise it"
+            );
         }
         let needs = self.needs();
         jobs.retain(|Expiring { job, .. }| !needs.contains(&job.id, job.stat.czxid));
