@@ -132,6 +132,8 @@ pub(crate) struct Summary {
     pub failed: u32,
     pub cancelled: u32,
     pub bytes: u64,
+    /// Of the largest job.
+    pub largest_bytes: u64,
     /// The earliest end of a retention.
     pub expires_ms: Option<i64>,
     /// The names in the [`needs`](Entry::needs) of its entries, each with the highest `czxid` of those.
@@ -149,6 +151,7 @@ impl Summary {
                 _ => &mut summary.cancelled,
             } += 1;
             summary.bytes += entry.bytes;
+            summary.largest_bytes = summary.largest_bytes.max(entry.bytes);
             summary.expires_ms = Some(summary.expires_ms.unwrap_or(i64::MAX).min(entry.expires_ms));
             for name in &entry.needs {
                 let newest = summary.needs.entry(name.clone()).or_default();

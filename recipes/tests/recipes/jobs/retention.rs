@@ -185,6 +185,34 @@ async fn large_jobs_that_were_deleted_unannounced_displace_no_small_result_while
 }
 
 #[tokio::test]
+async fn a_job_that_is_deleted_just_after_the_masters_count_hides_no_unannounced_deletion() {
+    let (zk, root, queue) = new_queue().await;
+    start_worker(&queue);
+    // A smaller queue is listed after any change.
+    queue.job("result", &1).shards(1000).submit().await.unwrap();
+    soon(try_join_all(
+        (0..1000).map(|index| shard_id("result", index)).collect::<Vec<_>>().iter().map(|id| queue.wait(id)),
+    ))
+    .await
+    .unwrap();
+    run(&queue, "gone", 0).await;
+    run(&queue, "failed", 0).await;
+
+    let expiry = zk.testing().close_gate("jobs: read expiring");
+    queue.limit_retention(RetentionLimit::default().jobs(1001)).await.unwrap();
+    soon(expiry.reached(1)).await;
+    zk.delete(&format!("{root}/tasks/gone")).recursive().await.unwrap();
+    queue.submit("brief", &1).await.unwrap();
+    let count = zk.testing().close_gate("jobs: counted");
+    drop(expiry);
+    soon(count.reached(1)).await;
+    queue.delete("brief").await.unwrap();
+    drop(count);
+    eventually(async || queue.stats().await.unwrap().failed == 1).await;
+    assert_eq!(queue.count().await.unwrap(), 1001);
+}
+
+#[tokio::test]
 async fn failed_jobs_with_dependencies_are_deleted_in_batches_and_no_more_than_needed() {
     let server = server_builder().start().unwrap();
     let zk = connect_to(&server.connect_string()).await;

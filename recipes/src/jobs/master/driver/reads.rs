@@ -169,15 +169,10 @@ impl Driver<'_> {
         let tasks = async || self.store.stat(&path).await?.ok_or(RecipeError::NodeDeleted);
         let (before, (entries, stat), after, catalog_nodes) =
             tokio::try_join!(biased; tasks(), self.list_inbox(), tasks(), self.count_catalog_nodes())?;
+        self.store.client.gate("jobs: counted").await;
         let [tasks_before, tasks_after] =
             [before, after].map(|stat| stat.num_children.unsigned_abs() as usize);
-        let census = Census {
-            tasks_before,
-            tasks_after,
-            zxid_before: before.pzxid,
-            tasks_zxid: after.pzxid,
-            catalog_nodes,
-        };
+        let census = Census { tasks_before, tasks_after, tasks_zxid: after.pzxid, catalog_nodes };
         Ok(Input::Inbox { entries, stat, census: Some(census) })
     }
 
@@ -198,6 +193,7 @@ impl Driver<'_> {
 
     async fn read_expiring(&self, keys: Vec<EntryKey>) -> Result<Input> {
         let store = self.store;
+        store.client.gate("jobs: read expiring").await;
         let ids: Vec<_> = keys.iter().map(|key| key.id.clone()).collect();
         let marks: Vec<_> = ids.iter().map(|id| store.path(&[TASKS, id, NEEDED])).collect();
         let (jobs, marks) =

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::checkpoint::Pages;
+use super::eviction::Size;
 use super::finished::PAGES_PER_READ;
 use super::messages::{Census, Read, Source};
 use super::{AUDIT_INTERVAL, Engine, WARNING_INTERVAL};
@@ -125,12 +126,6 @@ impl Audit {
     }
 }
 
-/// How many of the `known` jobs a census has not found. `newer` of them were submitted after its first count. The second count alone
-/// would not do, because it can include submissions that the master does not know yet.
-fn surplus(census: &Census, known: usize, newer: usize) -> usize {
-    known.saturating_sub(census.tasks_after.min(census.tasks_before + newer))
-}
-
 impl Engine {
     pub(super) fn begin_audit(&mut self) {
         (self.audit.is_running, self.audit.wants_census) = (true, true);
@@ -180,22 +175,15 @@ impl Engine {
 
     fn judge(&mut self, census: Census) -> Option<Read> {
         let known = self.index.len() + self.foreign.len() + self.finished.totals().0 as usize;
-        let is_steady = (census.zxid_before, census.tasks_before) == (census.tasks_zxid, census.tasks_after);
-        let newer = if is_steady {
-            0
-        } else {
-            self.index.jobs().filter(|job| job.stat.czxid > census.zxid_before).count()
-        };
-        let surplus = surplus(&census, known, newer);
-        // A deletion and a submission together can hide a surplus from both counts.
-        if surplus > 0 || (!is_steady && self.audit.deletions > 0) {
-            self.doubt_excess();
-        }
+        // Jobs come and go during a census, so it gives only bounds for the number of outdated entries.
+        let surplus = known.saturating_sub(census.tasks_after);
+        self.judge_tentative((known + self.audit.deletions).saturating_sub(census.tasks_before) as u64);
         if surplus > 0
             && self.audit.had_surplus
             && (census.tasks_after > LISTING_MAX || self.audit.has_listing_failed)
         {
-            self.confirm_excess(surplus as u64);
+            let (jobs, bytes) = self.finished.totals();
+            self.confirm_excess(Size::of_jobs(surplus as u64, bytes / jobs.max(1)));
         }
         let audit = &mut self.audit;
         let pages = self.finished.stored_pages() + self.unfinished.stored_pages();
@@ -250,7 +238,7 @@ impl Engine {
         let Some(listed) = &mut scan.listed else {
             let next_scan = self.now + SCAN_PAUSE * (self.now - scan.started);
             self.audit.end_scan(next_scan);
-            self.confirm_excess(0);
+            self.confirm_excess(Size::default());
             return None;
         };
         loop {
@@ -276,21 +264,5 @@ impl Engine {
         self.stale_jobs.extend(unknown.map(|(id, _)| id).chain(scan.doubtful.keys().cloned()));
         // Without jobs to read, nothing else would end the scan in this cycle.
         if self.stale_jobs.is_empty() { self.continue_scan() } else { None }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_submission_during_a_census_neither_hides_a_surplus_nor_causes_one() {
-        let census =
-            Census { tasks_before: 10, tasks_after: 11, zxid_before: 1, tasks_zxid: 2, catalog_nodes: 0 };
-        for outdated in [0, 1] {
-            for is_in_inbox in [0, 1] {
-                assert_eq!(surplus(&census, 10 + outdated + is_in_inbox, is_in_inbox), outdated);
-            }
-        }
     }
 }

@@ -20,6 +20,10 @@ impl Size {
         Size { jobs: 1, bytes }
     }
 
+    pub fn of_jobs(jobs: u64, bytes_each: u64) -> Self {
+        Size { jobs, bytes: jobs.saturating_mul(bytes_each) }
+    }
+
     pub fn plus(self, other: Size) -> Self {
         Size { jobs: self.jobs + other.jobs, bytes: self.bytes.saturating_add(other.bytes) }
     }
@@ -46,11 +50,11 @@ impl Size {
 
 #[derive(Default)]
 pub(super) struct Eviction {
-    /// What is left of the excess that a scan has found.
+    /// What is left of the excess that a scan or a census has confirmed.
     pub confirmed: Size,
     /// The jobs that this cycle has chosen without such an excess. A census decides on them.
     pub tentative: BTreeSet<EntryKey>,
-    /// They were chosen while the catalog had outdated entries.
+    /// The catalog may have had outdated entries when they were chosen.
     pub is_disproved: bool,
     /// This cycle has chosen a failed job before the end of its retention.
     pub has_failure: bool,
@@ -72,22 +76,25 @@ impl Engine {
         }
     }
 
-    /// Lets the limit delete the present excess. `outdated` is the number of outdated entries that no scan can identify.
-    pub(super) fn confirm_excess(&mut self, outdated: u64) {
-        let (jobs, bytes) = self.finished.totals();
-        let outdated = Size { jobs: outdated, bytes: outdated.saturating_mul(bytes / jobs.max(1)) };
+    /// Lets the limit delete the present excess, less the entries that may be outdated.
+    pub(super) fn confirm_excess(&mut self, outdated: Size) {
         self.eviction.confirmed = self.excess().minus(outdated);
         if !self.eviction.confirmed.is_zero() {
             self.next_retention = self.now;
         }
     }
 
-    /// A census has not confirmed the number of jobs.
-    pub(super) fn doubt_excess(&mut self) {
+    /// Takes the highest number of outdated entries that a census allows. They may be those of the largest jobs.
+    pub(super) fn judge_tentative(&mut self, outdated: u64) {
+        if outdated == 0 || self.eviction.tentative.is_empty() {
+            return;
+        }
         // Unless this choice has found outdated entries, the next one would be the same.
-        if !self.eviction.tentative.is_empty() && !std::mem::replace(&mut self.eviction.is_disproved, true) {
+        if !std::mem::replace(&mut self.eviction.is_disproved, true) {
             self.next_retention = self.now + TICK;
         }
+        let largest = self.finished.summaries().map(|summary| summary.largest_bytes).max();
+        self.confirm_excess(Size::of_jobs(outdated, largest.unwrap_or(0)));
     }
 
     /// Removes an entry whose job has changed unannounced.

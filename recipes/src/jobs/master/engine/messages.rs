@@ -165,8 +165,7 @@ pub struct Census {
     /// The children of `tasks` just before the inbox was listed, and just after.
     pub tasks_before: usize,
     pub tasks_after: usize,
-    /// The last write that added or removed one, at the first count and at the second.
-    pub zxid_before: i64,
+    /// The last write that added or removed one.
     pub tasks_zxid: i64,
     /// The nodes in the catalog's directories.
     pub catalog_nodes: usize,
