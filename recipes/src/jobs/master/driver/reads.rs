@@ -163,12 +163,22 @@ impl Driver<'_> {
         Ok((entries, stat))
     }
 
-    /// The server answers these reads in order. If a reconnect reorders them, the worst outcome is a needless scan.
+    /// The server answers these reads in order. The first count must precede the listing, so it is never repeated alone. Otherwise
+    /// the worst outcome of a reconnect is a needless scan.
     async fn take_census(&self) -> Result<Input> {
-        let path = self.store.path(&[TASKS]);
-        let tasks = async || self.store.stat(&path).await?.ok_or(RecipeError::NodeDeleted);
-        let (before, (entries, stat), after, catalog_nodes) =
-            tokio::try_join!(biased; tasks(), self.list_inbox(), tasks(), self.count_catalog_nodes())?;
+        let (store, path) = (self.store, self.store.path(&[TASKS]));
+        let (before, inbox, after, catalog_nodes) = retrying!(store, async {
+            let (before, inbox, after, nodes) = tokio::join!(
+                biased;
+                async { store.client.exists(&path).await },
+                self.list_inbox(),
+                store.stat(&path),
+                self.count_catalog_nodes()
+            );
+            before.map(|before| (before, inbox, after, nodes))
+        })?;
+        let (before, after) = before.zip(after?).ok_or(RecipeError::NodeDeleted)?;
+        let ((entries, stat), catalog_nodes) = (inbox?, catalog_nodes?);
         self.store.client.gate("jobs: counted").await;
         let [tasks_before, tasks_after] =
             [before, after].map(|stat| stat.num_children.unsigned_abs() as usize);

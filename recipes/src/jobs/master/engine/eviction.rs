@@ -3,10 +3,11 @@
 //! An earlier release, an operator or a client of a full server deletes or retries jobs unannounced. Their entries stay in the catalog, and
 //! must not displace other jobs. So a job is deleted early only if a census or a scan has confirmed the excess.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::{Engine, TICK};
-use crate::jobs::format::catalog::EntryKey;
+use crate::jobs::format::catalog::{EntryKey, Summary};
 
 /// An amount of finished jobs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -46,6 +47,18 @@ impl Size {
         *self = if fits { self.minus(other) } else { *self };
         fits
     }
+}
+
+/// The most that this many jobs of these pages can take.
+fn largest_jobs<'a>(pages: impl Iterator<Item = &'a Summary>, jobs: u64) -> Size {
+    let mut pages: Vec<_> = pages.filter(|page| page.largest_bytes > 0).collect();
+    pages.sort_unstable_by_key(|page| Reverse((page.largest_bytes, page.bytes)));
+    let (mut left, mut bytes) = (jobs, 0_u64);
+    for page in pages {
+        let taken = page.bytes.min(left.saturating_mul(page.largest_bytes));
+        (left, bytes) = (left - taken / page.largest_bytes, bytes.saturating_add(taken));
+    }
+    Size { jobs, bytes }
 }
 
 #[derive(Default)]
@@ -93,8 +106,7 @@ impl Engine {
         if !std::mem::replace(&mut self.eviction.is_disproved, true) {
             self.next_retention = self.now + TICK;
         }
-        let largest = self.finished.summaries().map(|summary| summary.largest_bytes).max();
-        self.confirm_excess(Size::of_jobs(outdated, largest.unwrap_or(0)));
+        self.confirm_excess(largest_jobs(self.finished.summaries(), outdated));
     }
 
     /// Removes an entry whose job has changed unannounced.
@@ -114,5 +126,18 @@ impl Engine {
             self.eviction.confirmed = Size::default();
         }
         jobs
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_large_job_does_not_make_all_others_count_as_large() {
+        let page = |bytes, largest_bytes| Summary { bytes, largest_bytes, ..Summary::default() };
+        let pages = [page(250, 1), page(1249, 1000), page(0, 0), page(500, 2)];
+        let bytes = [0, 1, 100].map(|jobs| largest_jobs(pages.iter(), jobs).bytes);
+        assert_eq!(bytes, [0, 1000, 1249 + 99 * 2]);
     }
 }
