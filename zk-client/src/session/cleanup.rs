@@ -30,15 +30,6 @@ pub enum Cleanup {
         /// unless the name is unique.
         czxid: Option<i64>,
     },
-    /// Like `Delete`. If an ACL hides the node, one deletion is sent if the node is this session's. The caller must know that
-    /// the session has not created a newer one.
-    #[doc(hidden)]
-    DeleteOwn {
-        /// The node.
-        path: String,
-        /// The zxid that created the node.
-        czxid: i64,
-    },
     /// Deletes this session's children of `dir` whose names start with `prefix`. Cleans up after a create
     /// with an unknown outcome.
     DeleteByGuid {
@@ -58,6 +49,15 @@ pub enum Cleanup {
         dir: String,
         /// The prefix; it contains a GUID.
         prefix: String,
+    },
+    /// Like `Delete`. If an ACL hides the node, one deletion is sent if the node is this session's. The caller must know that
+    /// the session has not created a newer one.
+    #[doc(hidden)]
+    DeleteOwn {
+        /// The node.
+        path: String,
+        /// The zxid that created the node.
+        czxid: i64,
     },
 }
 
