@@ -174,6 +174,14 @@ pub fn unless_deleted<T>(result: zk_client::Result<T>) -> Result<Option<T>> {
     }
 }
 
+/// Whether a node exists, even if its ACL denies reading it.
+pub async fn is_present(zk: &Client, path: &str) -> Result<bool> {
+    match zk.exists(path).await {
+        Err(error) if error.code() == Some(ServerCode::NO_AUTH) => Ok(true),
+        stat => Ok(stat?.is_some()),
+    }
+}
+
 /// The last component of a path.
 pub fn name_of(path: &str) -> &str {
     zk_proto::path::split(path).map_or(path, |(_, name)| name)

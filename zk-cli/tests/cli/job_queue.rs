@@ -232,3 +232,31 @@ fn a_job_that_an_import_makes_pending_again_runs_in_its_turn() {
     zk.run(&["job", "submit", "y", "--id", "b", "--key", "k", "--wait"]);
     assert_eq!(zk.json(&["job", "status", "a"])["state"], "succeeded");
 }
+
+#[test]
+fn an_import_checks_the_order_of_a_queue_whose_inbox_it_cannot_read() {
+    let zk = Fixture::new();
+    for id in ["a", "b"] {
+        zk.run(&["job", "submit", "x", "--id", id, "--key", "k"]);
+    }
+    let export = zk.run(&["export", "/jobs/tasks"]);
+    zk.run(&["job", "delete", "a"]);
+    zk.run(&["acl", "set", "/jobs/inbox", "world:anyone:ca"]);
+    let (code, _, stderr) = zk.pipe(&["import", "/jobs/tasks", "--skip-existing"], &export);
+    assert!(code == 1 && stderr.contains("after any later job of its key"), "{stderr}");
+}
+
+#[test]
+fn an_import_fails_if_it_cannot_notify_the_master_afterwards() {
+    let zk = Fixture::new();
+    zk.run(&["job", "submit", "x", "--id", "a"]);
+    zk.run(&["create", "--parents", "/jobs/master-ext/epoch"]);
+    zk.run(&["acl", "set", "/jobs/master-ext/epoch", "world:anyone:ra"]);
+    let export = zk.run(&["export", "/jobs"]);
+    zk.run(&["acl", "set", "/jobs/master-ext/epoch", "world:anyone:cdrwa"]);
+    for (options, expected) in [(&[][..], 77), (&["--force"], 0)] {
+        zk.run(&["job", "delete", "a"]);
+        let (code, _, stderr) = zk.pipe(&[&["import", "/jobs", "--overwrite"], options].concat(), &export);
+        assert!(code == expected && stderr.contains("may overlook imported jobs"), "{code}: {stderr}");
+    }
+}

@@ -18,7 +18,7 @@ use super::sequence::Advancer;
 use crate::commands::digest::random_secret;
 use crate::connect::Common;
 use crate::error::{Context, Result};
-use crate::nodes::walk::{BATCH, BATCH_BYTES};
+use crate::nodes::walk::{BATCH, BATCH_BYTES, is_present};
 use crate::output::{escape, note, print_json, print_line};
 use crate::progress;
 use crate::source::below_root;
@@ -82,10 +82,7 @@ pub fn validate(args: &ImportArgs) -> Result<(File, Plan)> {
 }
 
 pub async fn import(zk: &Client, args: &ImportArgs, mut file: File, mut plan: Plan) -> Result<Counts> {
-    let exists = match zk.exists(&args.path).await {
-        Err(error) if error.code() == Some(ServerCode::NO_AUTH) => true,
-        stat => stat?.is_some(),
-    };
+    let exists = is_present(zk, &args.path).await?;
     if exists && !(args.overwrite || args.skip_existing || args.dry_run) {
         return Err(format!(
                 "{} already exists; pass --skip-existing to create only the missing nodes, or --overwrite to also \
@@ -110,12 +107,9 @@ pub async fn import(zk: &Client, args: &ImportArgs, mut file: File, mut plan: Pl
             .context("nothing was imported")?;
     }
     // Before the writes for an import that is interrupted, and after them for a master that is running.
-    let queues = ChangedQueues::find(zk, &args.path, &plan, args.overwrite).await;
-    if let Some(error) = queues.invalidate_catalogs(zk).await.pop()
-        && !args.force
-    {
-        return Err(error).context("nothing was imported");
-    }
+    let queues =
+        ChangedQueues::find(zk, &args.path, &plan, args.overwrite).await.context("nothing was imported")?;
+    queues.invalidate_catalogs(zk, args.force).await.context("nothing was imported")?;
     if let Some((parent, _)) = split(&args.path).filter(|_| !exists)
         && matches!(zk.exists(parent).await, Ok(None))
     {
@@ -128,10 +122,12 @@ pub async fn import(zk: &Client, args: &ImportArgs, mut file: File, mut plan: Pl
     if result.is_ok() {
         import.advance_sequence_counters().await;
     }
-    for error in queues.invalidate_catalogs(zk).await {
-        note(&format!(
-            "A job master may overlook imported jobs until you run `zk set` on this node: {error}"
-        ));
+    const OVERLOOKED: &str = "the master may overlook imported jobs until you run `zk set` on that node";
+    match queues.invalidate_catalogs(zk, args.force).await {
+        Ok(refusals) => {
+            refusals.into_iter().for_each(|error| note(&format!("Warning: {}.", error.with_hint(OVERLOOKED))))
+        }
+        Err(error) => result = result.and(Err(error.with_hint(OVERLOOKED))),
     }
     let mut sets = zk.pipeline(import.deferred_acls.iter().map(|(path, acl)| zk.set_acl(path, acl, None)));
     while let Some(set) = sets.next().await {

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{BufReader, Seek};
 
 use serde::Deserialize;
-use zk_client::Client;
+use zk_client::{Client, ServerCode};
 use zk_proto::path::{join, split};
 use zk_recipes::jobs::{JobQueue, JobState, JobStatus, MAX_SHARDS, shard_id};
 
@@ -14,6 +14,7 @@ use super::archive::Reader;
 use super::plan::Plan;
 use crate::error::{Context, Error, Result};
 use crate::nodes::job_order::inbox_beside;
+use crate::nodes::walk::is_present;
 use crate::source::below_root;
 
 const REMEDY: &str = "delete the queue and import it whole, or pass --force";
@@ -68,7 +69,7 @@ pub async fn check_order(
     plan: &Plan,
     overwrites: bool,
 ) -> Result<()> {
-    let mut queues = growing_queues(zk, root, plan).await;
+    let mut queues = growing_queues(zk, root, plan).await?;
     if queues.is_empty() {
         return Ok(());
     }
@@ -119,7 +120,7 @@ pub async fn check_order(
 }
 
 /// The queues that have jobs and would gain more, by the paths of their `tasks` nodes.
-async fn growing_queues(zk: &Client, root: &str, plan: &Plan) -> HashMap<String, Queue> {
+async fn growing_queues(zk: &Client, root: &str, plan: &Plan) -> Result<HashMap<String, Queue>> {
     let missing =
         plan.0.iter().filter(|(_, entry)| entry.existing.is_none()).map(|(path, _)| below_root(root, path));
     let dirs = missing.filter_map(|path| {
@@ -128,13 +129,14 @@ async fn growing_queues(zk: &Client, root: &str, plan: &Plan) -> HashMap<String,
     });
     let mut queues = HashMap::new();
     for (inbox, dir) in dirs.collect::<HashSet<_>>() {
-        if let (Ok(Some(_)), Ok(Some(stat))) = tokio::join!(zk.exists(&inbox), zk.exists(&dir))
+        if is_present(zk, &inbox).await?
+            && let Some(stat) = zk.exists(&dir).await.context("cannot check the order of the jobs")?
             && stat.num_children > 0
         {
             queues.insert(dir, Queue { later_jobs: stat.num_children.unsigned_abs(), ..Queue::default() });
         }
     }
-    queues
+    Ok(queues)
 }
 
 /// The existing queues whose jobs an import writes. Their masters keep a catalog of the jobs, which the import bypasses.
@@ -143,7 +145,7 @@ pub struct ChangedQueues {
 }
 
 impl ChangedQueues {
-    pub async fn find(zk: &Client, root: &str, plan: &Plan, overwrites: bool) -> Self {
+    pub async fn find(zk: &Client, root: &str, plan: &Plan, overwrites: bool) -> Result<Self> {
         let written = plan
             .0
             .iter()
@@ -156,20 +158,23 @@ impl ChangedQueues {
         let mut epochs = Vec::new();
         for queue in queues.collect::<HashSet<_>>() {
             let [inbox, epoch] = ["inbox", "master-ext/epoch"].map(|node| join(&queue, node));
-            if let (Ok(Some(_)), Ok(Some(_))) = tokio::join!(zk.exists(&inbox), zk.exists(&epoch)) {
+            if is_present(zk, &inbox).await? && is_present(zk, &epoch).await? {
                 epochs.push(epoch);
             }
         }
-        ChangedQueues { epochs }
+        Ok(ChangedQueues { epochs })
     }
 
     /// Ends the term of each queue's master, as the election of an earlier release does. The next master reads all jobs again.
-    /// Returns an error for each queue that has refused it.
-    pub async fn invalidate_catalogs(&self, zk: &Client) -> Vec<Error> {
+    /// With `force`, the refusals by an ACL are returned instead of failing the call.
+    pub async fn invalidate_catalogs(&self, zk: &Client, force: bool) -> Result<Vec<Error>> {
         let mut errors = Vec::new();
         for epoch in &self.epochs {
             errors.extend(zk.set(epoch, "").await.context("cannot notify the queue's master").err());
         }
-        errors
+        match errors.iter().find(|error| !force || error.code != Some(ServerCode::NO_AUTH)) {
+            Some(error) => Err(error.clone()),
+            None => Ok(errors),
+        }
     }
 }
