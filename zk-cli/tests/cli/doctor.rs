@@ -318,14 +318,18 @@ fn safe_bootstrap_is_recommended_and_a_tree_near_its_limit_is_reported() {
     assert_eq!(diagnosis.text("settings", "advice"), "");
 }
 
-#[test]
-fn a_job_queue_that_can_fill_the_tree_is_reported_until_it_has_a_limit() {
+fn with_tree_limit(bytes: usize) -> Fixture {
     let config = zk_server::config::ServerConfig::builder()
         .data_dir("unused")
         .client_port(0)
         .listen_address("127.0.0.1");
-    let config = config.set("maxTreeBytes", 4 << 20).build().unwrap();
-    let zk = Fixture { server: zk_server::Server::builder().memory().server_config(config).start().unwrap() };
+    let config = config.set("maxTreeBytes", bytes).build().unwrap();
+    Fixture { server: zk_server::Server::builder().memory().server_config(config).start().unwrap() }
+}
+
+#[test]
+fn a_job_queue_that_can_fill_the_tree_is_reported_until_it_has_a_limit() {
+    let zk = with_tree_limit(4 << 20);
     for id in ["a", "b"] {
         assert_eq!(zk.pipe(&["job", "submit", "-", "--id", id], &"x".repeat(600_000)).0, 0);
     }
@@ -336,4 +340,16 @@ fn a_job_queue_that_can_fill_the_tree_is_reported_until_it_has_a_limit() {
     diagnose().expect("capacity", "warning", "/jobs retains 2 finished jobs");
     zk.run(&["job", "limit", "--retained-bytes", "2MiB"]);
     assert_eq!(diagnose().text("capacity", "warning"), "");
+}
+
+#[test]
+fn a_stalled_job_queue_is_reported_although_no_job_has_finished() {
+    let zk = with_tree_limit(1 << 20);
+    let _worker = zk.start(&["job", "work", "--", "head", "-c", "500000", "/dev/zero"]);
+    assert_eq!(zk.pipe(&["job", "submit", "-"], &"x".repeat(700_000)).0, 0);
+    wait_until("the queue stalls", || zk.run(&["job", "stats"]).contains("stalled"));
+    let servers = zk.server.connect_string();
+    Diagnosis::run(&["--connect", &servers]).expect("capacity", "warning", "the job queue /jobs is stalled");
+    let partial = Diagnosis::run(&["--connect", &servers, "--max-nodes", "1"]);
+    partial.expect("capacity", "not_checked", "a job queue may be overlooked");
 }

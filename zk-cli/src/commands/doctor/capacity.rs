@@ -1,7 +1,7 @@
 //! The check that warns before a member reaches a limit on memory or disk space.
 
 use indicatif::HumanBytes;
-use zk_recipes::jobs::{JobQueue, Waiting};
+use zk_recipes::jobs::JobQueue;
 
 use super::ensemble::replies;
 use super::report::{Check, Report};
@@ -73,7 +73,11 @@ pub async fn check_job_queues(survey: &Survey, roots: &[String], report: &mut Re
             .any(|limit| limit < tree_bytes / 100 * MEMORY_WARNING_PERCENT);
         let step = "retain fewer with `zk job limit --retained-bytes SIZE --queue PATH`";
         if stats.out_of_space {
-            report.warning(CHECK, format!("the job queue {root} is stalled: {}", Waiting::OutOfSpace), step);
+            report.warning(
+                CHECK,
+                format!("the job queue {root} is stalled, because the server is out of space"),
+                step,
+            );
         } else if !is_limited && bytes >= tree_bytes / 100 * JOBS_WARNING_PERCENT {
             let message = format!(
                 "the job queue {root} retains {jobs} finished jobs in {}, and can fill the tree",

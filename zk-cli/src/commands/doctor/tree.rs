@@ -1,6 +1,9 @@
 //! Finds the nodes that are close to a limit, in a member's files or through a session.
 
+use std::collections::HashSet;
+
 use zk_client::Client;
+use zk_proto::path::split;
 use zk_server::tree::owner::{Owner, classify};
 use zk_server::tree::{ROOT, Tree};
 
@@ -62,8 +65,10 @@ pub struct TreeSummary {
     sequences: Ranking,
     listings: Ranking,
     pub data_sizes: Ranking,
-    /// The roots of the job queues that have a catalog.
+    /// The roots of the job queues, which have both `assign` and `inbox`. A walk meets these before any job.
     pub job_queues: Vec<String>,
+    /// The nodes under which one of these was seen.
+    possible_queues: HashSet<String>,
     /// Known only from files.
     pub has_ttl_nodes: bool,
     pub has_quotas: bool,
@@ -78,7 +83,7 @@ impl TreeSummary {
             let listing = listing_bytes(tree.children(node).map(|child| tree.name(child)));
             let data = tree.data(node).map_or(0, <[u8]>::len) as u64;
             summary.add(stat.cversion as u32, listing, data, || tree.path(node));
-            if tree.name(node) == "finished" {
+            if matches!(tree.name(node), "assign" | "inbox") {
                 summary.note_job_queue(&tree.path(node));
             }
             summary.has_ttl_nodes |= matches!(classify(stat.ephemeral_owner), Owner::Ttl(_));
@@ -103,6 +108,7 @@ impl TreeSummary {
         }
         for (message, step) in gaps {
             CHECKS.iter().for_each(|check| report.not_checked(*check, &message, &step));
+            report.not_checked(Check::Capacity, format!("a job queue may be overlooked: {message}"), step);
         }
         summary
     }
@@ -136,8 +142,11 @@ impl TreeSummary {
     }
 
     fn note_job_queue(&mut self, path: &str) {
-        let root = path.strip_suffix("/master-ext/finished");
-        self.job_queues.extend(root.map(|root| if root.is_empty() { "/" } else { root }.to_owned()));
+        if let Some((root, "assign" | "inbox")) = split(path)
+            && !self.possible_queues.insert(root.to_owned())
+        {
+            self.job_queues.push(root.to_owned());
+        }
     }
 
     fn add(&mut self, sequence: u32, listing_bytes: u64, data_bytes: u64, path: impl Fn() -> String) {
