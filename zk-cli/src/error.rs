@@ -207,7 +207,7 @@ fn describe_code(op: &str, code: ServerCode) -> Option<(&'static str, Option<&'s
             ("the root and the server's own nodes cannot be deleted", None)
         }
         ServerCode::QUOTA_EXCEEDED => (
-            "a hard quota or a server's limit on memory, watches or disk space would be exceeded",
+            "a hard quota or a server's limit on memory, watches or disk space would be exceeded (QUOTA_EXCEEDED)",
             Some("see `zk doctor`, the server's log, and `listquota` in `zk shell`"),
         ),
         ServerCode::NOT_READ_ONLY => {

@@ -53,12 +53,13 @@ impl Size {
 fn largest_jobs<'a>(pages: impl Iterator<Item = &'a Summary>, jobs: u64) -> Size {
     let mut pages: Vec<_> = pages.filter(|page| page.largest_bytes > 0).collect();
     pages.sort_unstable_by_key(|page| Reverse((page.largest_bytes, page.bytes)));
+    let bound = pages.first().map_or(0, |page| jobs.saturating_mul(page.largest_bytes));
     let (mut left, mut bytes) = (jobs, 0_u64);
     for page in pages {
         let taken = page.bytes.min(left.saturating_mul(page.largest_bytes));
         (left, bytes) = (left - taken / page.largest_bytes, bytes.saturating_add(taken));
     }
-    Size { jobs, bytes }
+    Size { jobs, bytes: bytes.min(bound) }
 }
 
 #[derive(Default)]
@@ -139,5 +140,6 @@ mod tests {
         let pages = [page(250, 1), page(1249, 1000), page(0, 0), page(500, 2)];
         let bytes = [0, 1, 100].map(|jobs| largest_jobs(pages.iter(), jobs).bytes);
         assert_eq!(bytes, [0, 1000, 1249 + 99 * 2]);
+        assert_eq!(largest_jobs([page(999, 500), page(999, 500)].iter(), 2).bytes, 1000);
     }
 }
