@@ -162,10 +162,11 @@ impl Simulation {
             }
             Effect::Close(conn, reason) => {
                 self.trace.log(|| format!("closes {conn:?}: {reason}"));
-                // Correct servers reject each other only on a timeout, or when an observer has learned of a
-                // configuration before the follower that it connects to.
+                // Correct servers reject each other only on a timeout, or when a learner knows of a configuration's
+                // commit before its observer master does, or before a leader that is not established yet.
                 let process = self.nodes[node].process.as_ref();
-                let leads = process.is_some_and(|process| process.member.status().leading.is_some());
+                let leader = process.and_then(|process| process.member.status().leading);
+                let leads = leader.is_some_and(|leader| leader.active);
                 let learner_is_ahead = !leads && reason.contains("is newer than the local version");
                 if reason.starts_with("rejected") && !reason.contains("timed out") && !learner_is_ahead {
                     return Err(Violation(format!("node {}: {conn:?} {reason}", node + 1)));

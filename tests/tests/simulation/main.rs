@@ -24,7 +24,7 @@ use zk_tests::sim::{Faults, Params, ReplyCounts, Report, SECOND, Tracing, run, r
 
 /// Seeds that once found a bug. A seed's schedule changes with the simulator, so each bug also has a test of
 /// its own next to the fixed code.
-const REGRESSIONS: [(u64, &str); 19] = [
+const REGRESSIONS: [(u64, &str); 21] = [
     (75, "two winners of elections kept deposing each other before a distant voter had settled"),
     (12, "a sync reply had a newer zxid than the write that followed it"),
     (30, "the same, on a server that receives commits late"),
@@ -44,6 +44,8 @@ const REGRESSIONS: [(u64, &str); 19] = [
     (9002852, "a deleteContainer from a session's old connection took effect after its later requests"),
     (11000357, "the checker counted a ping that an observer got when a fast clock had used up the timeout"),
     (11001107, "the checker forgot an ACK whose log an accident destroyed before a paused leader read it"),
+    (27001521, "the checker expected a leader to know of a configuration's commit before it was established"),
+    (27002181, "a local session overtook a write that its server had applied and then truncated"),
 ];
 
 fn number_from_environment(name: &str) -> Option<u64> {

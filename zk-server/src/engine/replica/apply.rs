@@ -72,7 +72,7 @@ impl Replica {
         assert!(zxid > tree.last_zxid(), "{zxid} is applied after {}", tree.last_zxid());
         // The payload was either encoded by `prepare` or validated when it arrived from the leader.
         let (header, mut txn, digest) = txn::decode(&payload).expect("an appended transaction decodes");
-        self.last_writes.applied(SessionId(header.client_id), zxid);
+        self.note_applied(tree, SessionId(header.client_id), zxid);
         let mut body = std::mem::take(&mut self.body);
         body.clear();
         let waiting = match origin {

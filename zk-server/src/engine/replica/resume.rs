@@ -60,14 +60,14 @@ impl LastWrites {
         self.forwarded.insert(session, Forwarded { count: writes.count + 1, ..writes });
     }
 
-    /// Records that a transaction of the session was applied. The leader proposes one for each forwarded write.
-    pub(super) fn applied(&mut self, session: SessionId, zxid: Zxid) {
-        if let Some(writes) = self.forwarded.get_mut(&session).filter(|writes| zxid > writes.after) {
-            (writes.count, writes.after) = (writes.count - 1, zxid);
-            if writes.count == 0 {
-                self.forwarded.remove(&session);
-            }
-        }
+    /// Counts an applied transaction of the session. The leader proposes one for each forwarded write. Returns whether it
+    /// belongs to the last of them.
+    fn completes_forwarded(&mut self, session: SessionId, zxid: Zxid) -> bool {
+        let Some(writes) = self.forwarded.get_mut(&session).filter(|writes| zxid > writes.after) else {
+            return false;
+        };
+        (writes.count, writes.after) = (writes.count - 1, zxid);
+        writes.count == 0 && self.forwarded.remove(&session).is_some()
     }
 
     /// Forgets the forwarded writes of sessions that are no longer local. Writes are lost only when a role ends.
@@ -82,12 +82,20 @@ impl Replica {
         let LastWrites { zxids, pruned, forgotten, .. } = &mut self.last_writes;
         if zxids.len() >= 2 * *pruned + 64 {
             zxids.retain(|session, zxid| *zxid > applied && self.sessions.is_tracked(*session));
-            (*pruned, *forgotten) = (zxids.len(), applied);
+            (*pruned, *forgotten) = (zxids.len(), applied.max(*forgotten));
         }
         zxids.insert(session, zxid);
     }
 
-    /// A zxid that no write of the session follows, among those that this server has prepared.
+    /// Records a transaction that is about to be applied to `tree`. A forwarded write keeps its zxid, because it can become
+    /// pending again: a server applies its uncommitted log before an election, and the leader may then truncate it.
+    pub(super) fn note_applied(&mut self, tree: &Tree, session: SessionId, zxid: Zxid) {
+        if self.last_writes.completes_forwarded(session, zxid) {
+            self.note_write(tree.last_zxid(), session, zxid);
+        }
+    }
+
+    /// A zxid that no write of the session follows, among those that this server has prepared, or forwarded and applied.
     pub(super) fn last_write(&self, session: SessionId) -> Zxid {
         self.last_writes.zxids.get(&session).copied().unwrap_or(self.last_writes.forgotten)
     }
@@ -161,10 +169,9 @@ mod tests {
         let mut writes = LastWrites { epoch, ..LastWrites::default() };
         (0..2).for_each(|_| writes.forwarded(session, zxid(1)));
         for counter in [2, 1, 2] {
-            writes.applied(session, zxid(counter));
-            assert!(writes.forwarded.contains_key(&session), "after {counter}");
+            assert!(!writes.completes_forwarded(session, zxid(counter)), "after {counter}");
         }
-        writes.applied(session, zxid(3));
+        assert!(writes.completes_forwarded(session, zxid(3)));
         assert!(writes.forwarded.is_empty());
     }
 }

@@ -54,6 +54,34 @@ fn reattach(fixture: &mut Fixture, session: SessionId) {
     fixture.replica.revalidated(session, true, fixture.now, &mut fixture.shell);
 }
 
+/// The follower loses its leader, applies its log for the election, and is truncated by the same leader.
+#[test]
+fn a_local_session_waits_for_a_write_that_was_applied_and_then_truncated() {
+    let mut fixture = Fixture::with_options(Tree::new(1), |options| options.local_sessions = true);
+    let follow = |fixture: &mut Fixture| {
+        fixture.replica.begin_learning(true);
+        fixture.replica.replace_tree(Tree::new(1));
+        assert!(fixture.replica.end_staging().is_empty());
+        fixture.replica.serve_as_learner(Epoch(1), fixture.now);
+        fixture.shell.last = Epoch(1).start();
+    };
+    fixture.replica.idle(&mut fixture.shell);
+    follow(&mut fixture);
+    let session = fixture.open(1);
+    fixture.send(1, session, 1, &Request::Create(create("/a", 0)));
+    propose(&mut fixture, session, 1, &created("/a"));
+    fixture.replica.idle(&mut fixture.shell);
+    fixture.replica.apply_log(&mut fixture.shell);
+    follow(&mut fixture);
+    let write = propose(&mut fixture, session, 1, &created("/a"));
+    reattach(&mut fixture, session);
+    fixture.send(2, session, 2, &Request::Exists { path: "/a".into(), watch: false });
+    assert_eq!(fixture.shell.letters, Vec::<String>::new());
+    commit(&mut fixture, write);
+    fixture.replica.sync_done(&mut fixture.shell);
+    assert_eq!(fixture.shell.letters, ["reply 2 2 0"]);
+}
+
 /// kazoo restarts its xids on each connection.
 #[test]
 fn a_commit_for_the_previous_connection_does_not_complete_a_write_with_the_same_xid() {
