@@ -125,9 +125,9 @@ pub async fn import(zk: &Client, args: &ImportArgs, mut file: File, mut plan: Pl
     const OVERLOOKED: &str = "the master may overlook imported jobs until you run `zk set` on that node";
     match queues.invalidate_catalogs(zk, args.force).await {
         Ok(refusals) => {
-            refusals.into_iter().for_each(|error| note(&format!("Warning: {}.", error.with_hint(OVERLOOKED))))
+            refusals.into_iter().for_each(|error| note(&format!("Warning: {}.", error.with_note(OVERLOOKED))))
         }
-        Err(error) => result = result.and(Err(error.with_hint(OVERLOOKED))),
+        Err(error) => result = result.and(Err(error.with_note(OVERLOOKED))),
     }
     let mut sets = zk.pipeline(import.deferred_acls.iter().map(|(path, acl)| zk.set_acl(path, acl, None)));
     while let Some(set) = sets.next().await {
