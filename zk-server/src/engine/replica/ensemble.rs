@@ -210,6 +210,7 @@ impl Replica {
         let shared = self.shared.clone();
         let tree = shared.tree.read();
         self.role = Role::Leading;
+        self.last_writes.forget_forwarded();
         self.prepare.restart(&tree);
         self.prepare.begin_epoch(epoch.start());
         self.take_over_sessions(all_sessions(&tree, self.options.tick_ms, now), now);

@@ -362,7 +362,7 @@ impl Replica {
                 PendingRequest::Connect { session, timeout_ms }
                 | PendingRequest::Resume { session, timeout_ms, .. } => {
                     if self.conn(conn).session != Some(session) {
-                        self.session_ready(conn, session, timeout_ms);
+                        self.ready_after_barrier(conn, session, timeout_ms);
                     }
                 }
             }

@@ -12,6 +12,9 @@
 //! A member must hear from a quorum even then. A deposed leader does not know the session's last write. And the members that
 //! confirm have received the [record of the move](super::moves), so the next leader does not resume the old connection.
 //!
+//! A local session's move has no record, so the transactions of its old and new connections cannot be told apart. If it may
+//! have a pending write, a learner therefore answers its handshake after the barrier. Such a session holds no lock.
+//!
 //! The leader knows no owner of a local session, so it accepts the session's writes from any learner. An observer master that
 //! its observer has left may still pass one on, behind any barrier. The observer therefore ends such a session.
 
@@ -70,6 +73,11 @@ impl LastWrites {
         writes.count == 0 && self.forwarded.remove(&session).is_some()
     }
 
+    /// For a server that starts to lead: what it has forwarded is in its tree, or can no longer commit.
+    pub(super) fn forget_forwarded(&mut self) {
+        self.forwarded.clear();
+    }
+
     /// Forgets the forwarded writes of sessions that are no longer local. Writes are lost only when a role ends.
     pub(super) fn retain_local(&mut self, sessions: &SessionTracker) {
         self.forwarded.retain(|session, _| sessions.is_local(*session));
@@ -84,7 +92,7 @@ impl Replica {
             zxids.retain(|session, zxid| *zxid > applied && self.sessions.is_tracked(*session));
             (*pruned, *forgotten) = (zxids.len(), applied.max(*forgotten));
         }
-        zxids.insert(session, zxid);
+        zxids.entry(session).and_modify(|last| *last = zxid.max(*last)).or_insert(zxid);
     }
 
     /// Records a transaction that is about to be applied to `tree`. A forwarded write keeps its zxid, because it can become
@@ -133,8 +141,17 @@ impl Replica {
         }
     }
 
-    /// Orders a connection after the earlier writes of a session that this server has resumed without asking another.
-    pub(super) fn order_after_earlier_writes(
+    /// Answers a handshake that has waited for its barrier. The session's forwarded writes are applied or lost by now.
+    pub(super) fn ready_after_barrier(&mut self, conn: ConnId, session: SessionId, timeout_ms: i32) {
+        if self.owns(conn, session) {
+            self.last_writes.forwarded.remove(&session);
+        }
+        self.session_ready(conn, session, timeout_ms);
+    }
+
+    /// Answers the handshake of a session that this server has resumed without asking another, and orders the connection
+    /// after the session's earlier writes.
+    pub(super) fn resume_after_earlier_writes(
         &mut self,
         tree: &Tree,
         conn: ConnId,
@@ -144,6 +161,9 @@ impl Replica {
         let last_write =
             (!self.last_writes.forwarded.contains_key(&session)).then(|| self.last_write(session));
         let is_pending = last_write.is_none_or(|zxid| zxid > tree.last_zxid());
+        if self.role != Role::Learning || !is_pending {
+            self.session_ready(conn, session, timeout_ms);
+        }
         match self.role {
             // It has written through no other server.
             Role::Leading | Role::Learning if self.sessions.is_local(session) && !is_pending => {}

@@ -62,8 +62,7 @@ impl Replica {
         if let Some(record) = self.move_session(tree, now, session, timeout, u64::from(conn.0)) {
             self.moves.unrecorded.insert(conn, MoveRecord::Pending(record));
         }
-        self.session_ready(conn, session, timeout.ms);
-        self.order_after_earlier_writes(tree, conn, session, timeout.ms);
+        self.resume_after_earlier_writes(tree, conn, session, timeout.ms);
     }
 
     /// Whether the tree has this global session.

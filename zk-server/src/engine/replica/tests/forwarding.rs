@@ -75,10 +75,11 @@ fn a_local_session_waits_for_a_write_that_was_applied_and_then_truncated() {
     follow(&mut fixture);
     let write = propose(&mut fixture, session, 1, &created("/a"));
     reattach(&mut fixture, session);
-    fixture.send(2, session, 2, &Request::Exists { path: "/a".into(), watch: false });
-    assert_eq!(fixture.shell.letters, Vec::<String>::new());
+    assert_eq!(fixture.shell.sessions.len(), 1, "the handshake waits");
     commit(&mut fixture, write);
     fixture.replica.sync_done(&mut fixture.shell);
+    assert_eq!(fixture.shell.sessions.last(), Some(&(conn_id(0, 2), session)));
+    fixture.send(2, session, 2, &Request::Exists { path: "/a".into(), watch: false });
     assert_eq!(fixture.shell.letters, ["reply 2 2 0"]);
 }
 

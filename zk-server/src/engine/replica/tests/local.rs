@@ -170,9 +170,35 @@ fn a_resumed_local_session_waits_for_the_leader_only_if_it_has_written() {
     assert_eq!(std::mem::take(&mut fixture.shell.letters), ["close 1", "reply 2 1 -101"]);
     fixture.send(2, session, 2, &Request::Create(create("/a", 0)));
     reattach(&mut fixture, 3, session);
-    fixture.send(3, session, 1, &exists);
     assert_eq!(fixture.shell.letters, ["close 2"]);
     assert_eq!(take_forwarded(&mut fixture), [(OpCode::Create2, session), (OpCode::Sync, session)]);
+    // Otherwise the old write's transaction could complete a new one with the same xid.
+    assert_eq!(fixture.shell.sessions.last(), Some(&(conn_id(0, 2), session)), "the handshake waits");
+    fixture.replica.sync_done(&mut fixture.shell);
+    assert_eq!(fixture.shell.sessions.last(), Some(&(conn_id(0, 3), session)));
+    reattach(&mut fixture, 4, session);
+    assert_eq!(take_forwarded(&mut fixture), [], "the write is known to be lost");
+}
+
+#[test]
+fn a_write_that_was_lost_with_the_last_leader_hides_no_pending_write() {
+    let mut fixture = learning(true);
+    let session = fixture.open(1);
+    fixture.send(1, session, 1, &Request::Create(create("/lost", 0)));
+    fixture.replica.idle(&mut fixture.shell);
+    fixture.replica.lead(Epoch(2), fixture.now);
+    fixture.shell.last = Epoch(2).start();
+    reattach(&mut fixture, 2, session);
+    assert_eq!(fixture.replica.take_upstream().len(), 0, "there is nothing to wait for");
+    fixture.send(2, session, 2, &Request::Create(create("/a", 0)));
+    let first = fixture.shell.last;
+    fixture.send(2, session, 3, &Request::Create(create("/b", 0)));
+    fixture.flush();
+    fixture.replica.commit(first, &mut fixture.shell);
+    assert_eq!(fixture.shell.letters, ["reply 2 2 0"]);
+    reattach(&mut fixture, 3, session);
+    fixture.send(3, session, 4, &Request::Exists { path: "/b".into(), watch: false });
+    assert_eq!(fixture.shell.letters, ["close 2"]);
 }
 
 #[test]
