@@ -234,6 +234,24 @@ fn a_job_that_an_import_makes_pending_again_runs_in_its_turn() {
 }
 
 #[test]
+fn an_import_does_not_overwrite_a_job_that_was_submitted_again_behind_its_successor() {
+    for (rule, problem) in
+        [(["--key", "k"], "would run before \"a\""), (["--after", "a"], "would not accept")]
+    {
+        let zk = Fixture::new();
+        zk.run(&["job", "submit", "first", "--id", "a", "--key", "k"]);
+        zk.run(&[&["job", "submit", "second", "--id", "b"], &rule[..]].concat());
+        let export = zk.run(&["export", "/jobs"]);
+        zk.run(&["job", "cancel", "b"]);
+        assert_eq!(zk.pipe(&["import", "/jobs", "--overwrite"], &export).0, 0);
+        zk.run(&["job", "delete", "a"]);
+        zk.run(&["job", "submit", "other", "--id", "a", "--key", "k"]);
+        let (code, _, stderr) = zk.pipe(&["import", "/jobs", "--overwrite"], &export);
+        assert!(code == 1 && stderr.contains(problem), "{stderr}");
+    }
+}
+
+#[test]
 fn an_import_checks_the_order_of_a_queue_whose_inbox_it_cannot_read() {
     let zk = Fixture::new();
     for id in ["a", "b"] {

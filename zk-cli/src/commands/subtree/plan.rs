@@ -34,6 +34,7 @@ pub struct Entry {
 pub struct Existing {
     pub same_data: bool,
     pub same_acl: bool,
+    pub czxid: Option<i64>,
     is_ephemeral: bool,
 }
 
@@ -193,6 +194,7 @@ async fn compare(zk: &Client, path: String, record: &Record, no_acl: bool) -> Re
     Ok(Some(Existing {
         same_data: record.data.as_ref().is_none_or(|wanted| *wanted == data),
         same_acl,
+        czxid: Some(stat.czxid),
         is_ephemeral: stat.ephemeral_owner != 0,
     }))
 }

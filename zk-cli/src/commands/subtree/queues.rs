@@ -34,7 +34,7 @@ struct Rules {
     after_shards: Option<u32>,
 }
 
-/// A queue that has jobs, and gains more.
+/// A queue that has jobs, and into which the import writes.
 #[derive(Default)]
 struct Queue {
     /// Its jobs that the file has not named yet.
@@ -43,17 +43,13 @@ struct Queue {
     missing: HashSet<String>,
     /// The IDs of the file that name other jobs by now, and stay with those.
     reused: HashSet<String>,
+    /// For each key, the last job so far that exists and may run, with its `czxid`.
+    last_of_key: HashMap<String, (String, i64)>,
 }
 
-/// The first dependency of the job `id` that is among `ids`.
-fn dependency_among(
-    ids: &HashSet<String>,
-    id: &str,
-    after: &[String],
-    shards: Option<u32>,
-) -> Option<String> {
+fn dependencies(id: &str, after: &[String], shards: Option<u32>) -> impl Iterator<Item = String> {
     let shards = (0..shards.unwrap_or(0).min(MAX_SHARDS)).map(|index| shard_id(id, index));
-    after.iter().cloned().chain(shards).find(|id| ids.contains(id))
+    after.iter().cloned().chain(shards)
 }
 
 fn newer_dependency(job: &str, dependency: &str) -> Error {
@@ -69,7 +65,7 @@ pub async fn check_order(
     plan: &Plan,
     overwrites: bool,
 ) -> Result<()> {
-    let mut queues = growing_queues(zk, root, plan).await?;
+    let mut queues = written_queues(zk, root, plan, overwrites).await?;
     if queues.is_empty() {
         return Ok(());
     }
@@ -83,17 +79,32 @@ pub async fn check_order(
         let job: Job = serde_json::from_slice(&record.data.unwrap_or_default()).unwrap_or_default();
         let rules = job.rules.filter(|_| job.state.as_deref() != Some("succeeded")).unwrap_or_default();
         let existing = |path: &str| plan.0.get(path).and_then(|entry| entry.existing);
-        let dependency = |ids| dependency_among(ids, id, &rules.after, rules.after_shards);
-        if existing(&record.path).is_some() {
-            if let Some(missing) = dependency(&queue.missing).filter(|_| overwrites) {
-                return Err(newer_dependency(&path, &missing));
-            } else if !overwrites
-                && existing(&join(&record.path, "payload")).is_some_and(|node| !node.same_data)
-            {
-                queue.reused.insert(id.to_owned());
-            }
+        let mut dependencies = dependencies(id, &rules.after, rules.after_shards);
+        if let Some(node) = existing(&record.path) {
             queue.later_jobs = queue.later_jobs.saturating_sub(1);
-        } else if let Some(reused) = dependency(&queue.reused) {
+            if !overwrites {
+                if existing(&join(&record.path, "payload")).is_some_and(|node| !node.same_data) {
+                    queue.reused.insert(id.to_owned());
+                }
+                continue;
+            }
+            // A job that was submitted again keeps its new position when it is overwritten.
+            let is_newer = |other: &String| {
+                let other = split(&record.path).and_then(|(dir, _)| existing(&join(dir, other))?.czxid);
+                other.zip(node.czxid).is_some_and(|(other, own)| other > own)
+            };
+            if let Some(newer) = dependencies.find(|other| queue.missing.contains(other) || is_newer(other)) {
+                return Err(newer_dependency(&path, &newer));
+            }
+            if let Some((key, czxid)) = rules.key.zip(node.czxid)
+                && let Some((earlier, earlier_czxid)) = queue.last_of_key.insert(key, (id.to_owned(), czxid))
+                && earlier_czxid > czxid
+            {
+                let problem =
+                    format!("job {path} would run before {earlier:?}, which precedes it in the file");
+                return Err(format!("{problem} and has the same key; {REMEDY}").into());
+            }
+        } else if let Some(reused) = dependencies.find(|other| queue.reused.contains(other)) {
             return Err(format!(
                 "job {path} depends on {reused:?}, which names another job by now; {REMEDY}"
             )
@@ -106,9 +117,11 @@ pub async fn check_order(
             queue.missing.insert(id.to_owned());
         }
     }
-    for (dir, Queue { missing, .. }) in &queues {
+    for (dir, Queue { missing, .. }) in queues.iter().filter(|(_, queue)| !queue.missing.is_empty()) {
         let queue = JobQueue::raw(zk, split(dir).map_or("/", |(root, _)| root));
-        let lost = |job: &JobStatus| dependency_among(missing, &job.id, &job.after, job.after_shards);
+        let lost = |job: &JobStatus| {
+            dependencies(&job.id, &job.after, job.after_shards).find(|other| missing.contains(other))
+        };
         for state in [JobState::Pending, JobState::Running, JobState::Failed, JobState::Cancelled] {
             let dependents = Box::pin(queue.list_newest(1, Some(state), |job| lost(job).is_some())).await?;
             if let Some((id, lost)) = dependents.first().and_then(|job| Some((&job.id, lost(job)?))) {
@@ -119,13 +132,27 @@ pub async fn check_order(
     Ok(())
 }
 
-/// The queues that have jobs and would gain more, by the paths of their `tasks` nodes.
-async fn growing_queues(zk: &Client, root: &str, plan: &Plan) -> Result<HashMap<String, Queue>> {
-    let missing =
-        plan.0.iter().filter(|(_, entry)| entry.existing.is_none()).map(|(path, _)| below_root(root, path));
-    let dirs = missing.filter_map(|path| {
-        let (dir, _) = split(&path)?;
-        Some((inbox_beside(dir)?, dir.to_owned()))
+/// The paths of the nodes whose data the import would write.
+fn written_paths(root: &str, plan: &Plan, overwrites: bool) -> impl Iterator<Item = String> {
+    let written = plan
+        .0
+        .iter()
+        .filter(move |(_, entry)| entry.existing.is_none_or(|node| overwrites && !node.same_data));
+    written.map(|(path, _)| below_root(root, path))
+}
+
+/// The queues that have jobs and in which a job or a payload would be written, by the paths of their `tasks` nodes.
+async fn written_queues(
+    zk: &Client,
+    root: &str,
+    plan: &Plan,
+    overwrites: bool,
+) -> Result<HashMap<String, Queue>> {
+    let dirs = written_paths(root, plan, overwrites).filter_map(|path| {
+        [Some(&*path), path.strip_suffix("/payload")].into_iter().find_map(|job| {
+            let (dir, _) = split(job?)?;
+            Some((inbox_beside(dir)?, dir.to_owned()))
+        })
     });
     let mut queues = HashMap::new();
     for (inbox, dir) in dirs.collect::<HashSet<_>>() {
@@ -146,12 +173,7 @@ pub struct ChangedQueues {
 
 impl ChangedQueues {
     pub async fn find(zk: &Client, root: &str, plan: &Plan, overwrites: bool) -> Result<Self> {
-        let written = plan
-            .0
-            .iter()
-            .filter(|(_, entry)| entry.existing.is_none_or(|node| overwrites && !node.same_data));
-        let queues = written.filter_map(|(path, _)| {
-            let path = below_root(root, path);
+        let queues = written_paths(root, plan, overwrites).filter_map(|path| {
             let (queue, dir) = split(split(&path)?.0)?;
             matches!(dir, "tasks" | "plain-tasks").then(|| queue.to_owned())
         });
