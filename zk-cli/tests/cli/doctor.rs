@@ -343,6 +343,18 @@ fn a_job_queue_that_can_fill_the_tree_is_reported_until_it_has_a_limit() {
 }
 
 #[test]
+fn a_job_queue_with_pending_jobs_and_no_master_gets_advice() {
+    let zk = Fixture::new();
+    let diagnose = || Diagnosis::run(&["--connect", &zk.server.connect_string()]);
+    for path in ["/jobs/assign", "/jobs/inbox"] {
+        zk.run(&["create", "--parents", path]);
+    }
+    assert_eq!(diagnose().text("capacity", "advice"), "");
+    zk.run(&["job", "submit", "y"]);
+    diagnose().expect("capacity", "advice", "the job queue /jobs has pending jobs, but no master");
+}
+
+#[test]
 fn a_stalled_job_queue_is_reported_although_no_job_has_finished() {
     let zk = with_tree_limit(1 << 20);
     let _worker = zk.start(&["job", "work", "--", "head", "-c", "500000", "/dev/zero"]);

@@ -65,6 +65,16 @@ impl Member {
 }
 
 #[test]
+fn a_job_queue_in_the_files_is_not_checked_without_a_session() {
+    let mut tree = Tree::new(0);
+    for (path, cversion) in [("/jobs", 1), ("/jobs/assign", 1), ("/jobs/inbox", 2)] {
+        create_in_tree(&mut tree, path, b"", NodeKind::Persistent, Acl::open(), cversion);
+    }
+    let diagnosis = Member::start(tree).doctor(&["--auth=sasl:bob:wrong", "--connect-timeout", "1s"]);
+    diagnosis.expect("capacity", "not_checked", "cannot read the job queue /jobs");
+}
+
+#[test]
 fn settings_that_zk_server_would_not_get_are_errors() {
     let member = Member::start(Tree::new(0));
     member.doctor(&[]).exits(4).expect("flags", "not_checked", "--pid");

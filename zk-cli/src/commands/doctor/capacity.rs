@@ -46,14 +46,20 @@ pub fn check(survey: &Survey, min_free_percent: u8, report: &mut Report) {
 }
 
 pub async fn check_job_queues(survey: &Survey, roots: &[String], report: &mut Report) {
-    let (Ok(zk), true) = (&survey.session, report.wants(CHECK)) else { return };
+    if !report.wants(CHECK) {
+        return;
+    }
     let metrics = survey.members.iter().filter_map(|member| member.metrics.as_ref().ok());
     let tree_limits = metrics.filter_map(|metrics| metrics.get("tree_budget_limit_bytes").copied());
     let tree_bytes = tree_limits.filter(|limit| *limit > 0).min().unwrap_or(ASSUMED_TREE_BYTES);
     for root in roots {
-        let queue = JobQueue::raw(zk, root);
-        let read = Box::pin(async { tokio::try_join!(queue.settings(), queue.stats()) });
-        let (settings, stats) = match while_connected(zk, read).await {
+        let read = async {
+            let zk = survey.session.as_ref().map_err(Clone::clone)?;
+            let queue = JobQueue::raw(zk, root);
+            let read = async { tokio::try_join!(queue.settings(), queue.stats(), queue.master()) };
+            while_connected(zk, Box::pin(read)).await
+        };
+        let (settings, stats, master) = match read.await {
             Ok(read) => read,
             Err(error) => {
                 report.not_checked(
@@ -84,6 +90,13 @@ pub async fn check_job_queues(survey: &Survey, roots: &[String], report: &mut Re
                 HumanBytes(bytes)
             );
             report.warning(CHECK, message, step);
+        }
+        if master.is_none() && stats.pending > 0 {
+            report.advice(
+                CHECK,
+                format!("the job queue {root} has pending jobs, but no master"),
+                "start a worker. If one runs, see its log: a quota or a full server can keep it from registering",
+            );
         }
     }
 }
