@@ -195,7 +195,7 @@ fn a_write_that_was_lost_with_the_last_leader_hides_no_pending_write() {
     fixture.send(2, session, 3, &Request::Create(create("/b", 0)));
     fixture.flush();
     fixture.replica.commit(first, &mut fixture.shell);
-    assert_eq!(fixture.shell.letters, ["reply 2 2 0"]);
+    assert_eq!(std::mem::take(&mut fixture.shell.letters), ["reply 2 2 0"]);
     reattach(&mut fixture, 3, session);
     fixture.send(3, session, 4, &Request::Exists { path: "/b".into(), watch: false });
     assert_eq!(fixture.shell.letters, ["close 2"]);
