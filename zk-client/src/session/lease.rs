@@ -97,7 +97,7 @@ impl Lease {
     }
 
     /// Records a handshake sent at `sent`. Creating a session is a committed transaction, so it needs no
-    /// further proof.
+    /// further proof. A local session commits that transaction later, but before it can hold anything.
     pub(crate) fn attached(&mut self, timeout: Duration, sent: Instant, is_new: bool) {
         self.candidates.clear();
         let sent = match self.resumed {

@@ -26,10 +26,11 @@ impl Replica {
         self.options.local_sessions || self.role == Role::ReadOnly
     }
 
-    /// Installs the session tracker for a new role. Local sessions carry over, each with a full timeout.
+    /// Installs the session tracker for a new role. Open local sessions carry over, each with a full timeout.
     pub(super) fn take_over_sessions(&mut self, mut sessions: SessionTracker, now: Now) {
         if self.options.local_sessions {
-            for (session, timeout_ms) in self.sessions.local_sessions() {
+            let open = self.sessions.local_sessions().filter(|(id, _)| !self.sessions.is_closing(*id));
+            for (session, timeout_ms) in open {
                 sessions.add_local(session, timeout_ms, NO_OWNER, now.mono_ms);
             }
         }

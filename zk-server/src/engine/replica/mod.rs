@@ -462,6 +462,7 @@ impl Replica {
         let shared = self.shared.clone();
         let tree = shared.tree.read();
         let until = self.expiry.tick(now.mono_ms, self.options.tick_ms, self.role == Role::Leading);
+        self.touch_waiting_handshakes(now);
         for session in self.sessions.expire_until(until) {
             tracing::info!(%session, "session expired");
             self.expire(&tree, now, session);

@@ -24,6 +24,7 @@ use zk_proto::jute::Writer;
 use zk_proto::{SessionId, Zxid};
 
 use super::Replica;
+use super::messages::Now;
 use super::role::Role;
 use super::waiting::PendingRequest;
 use crate::engine::session::SessionTracker;
@@ -88,7 +89,8 @@ impl Replica {
     /// Records a session's write. Forgets those that are applied whenever the entries have doubled.
     pub(super) fn note_write(&mut self, applied: Zxid, session: SessionId, zxid: Zxid) {
         let LastWrites { zxids, pruned, forgotten, .. } = &mut self.last_writes;
-        if zxids.len() >= 2 * *pruned + 64 {
+        // What is applied without a role may be truncated again.
+        if self.role != Role::Idle && zxids.len() >= 2 * *pruned + 64 {
             zxids.retain(|session, zxid| *zxid > applied && self.sessions.is_tracked(*session));
             (*pruned, *forgotten) = (zxids.len(), applied.max(*forgotten));
         }
@@ -138,6 +140,25 @@ impl Replica {
         self.send_sync(conn, ticket, session, 0, &path);
         if last_write.is_some_and(|zxid| zxid <= tree.last_zxid()) {
             self.confirm_barrier(conn, session, ticket);
+        }
+    }
+
+    /// The session that this connection resumes, while its handshake waits for the barrier.
+    pub(super) fn waiting_handshake(&mut self, conn: ConnId) -> Option<SessionId> {
+        match self.waiting.find(conn, |what| matches!(what, PendingRequest::Resume { .. }))? {
+            PendingRequest::Resume { session, .. } if self.conn(conn).session != Some(session) => {
+                Some(session)
+            }
+            _ => None,
+        }
+    }
+
+    /// Keeps the sessions whose handshake waits from expiring, because their clients cannot ping.
+    pub(super) fn touch_waiting_handshakes(&mut self, now: Now) {
+        for (conn, _) in self.exchange.syncing.clone() {
+            if let Some(session) = self.waiting_handshake(conn) {
+                self.sessions.touch(session, now.mono_ms);
+            }
         }
     }
 

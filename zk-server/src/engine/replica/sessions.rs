@@ -78,6 +78,9 @@ impl Replica {
     pub(super) fn close_owner(&mut self, session: SessionId, but: Option<ConnId>) {
         let owner = self.sessions.owner(session).and_then(own_connection);
         if let Some(old) = owner.filter(|old| Some(*old) != but) {
+            // A connection has no session until its handshake is answered.
+            let session =
+                if self.waiting_handshake(old) == Some(session) { SessionId::NONE } else { session };
             self.send(old, OutboundMessage::Close { conn: old, session });
         }
     }

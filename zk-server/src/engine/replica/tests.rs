@@ -30,6 +30,7 @@ struct FakeShell {
     letters: Vec<String>,
     replies: Vec<(ConnId, i32, i64, i32, Vec<u8>)>,
     sessions: Vec<(ConnId, SessionId)>,
+    closed: Vec<(ConnId, SessionId)>,
     pins: Vec<Arc<SnapshotPin>>,
     /// A snapshot is being written.
     writes_snapshot: bool,
@@ -65,7 +66,10 @@ impl Shell for FakeShell {
                 OutboundMessage::SessionRefused { conn } => {
                     self.letters.push(format!("refused {}", slot_of(conn)))
                 }
-                OutboundMessage::Close { conn, .. } => self.letters.push(format!("close {}", slot_of(conn))),
+                OutboundMessage::Close { conn, session } => {
+                    self.letters.push(format!("close {}", slot_of(conn)));
+                    self.closed.push((conn, session));
+                }
                 OutboundMessage::Released { conn } => {
                     self.letters.push(format!("released {}", slot_of(conn)))
                 }

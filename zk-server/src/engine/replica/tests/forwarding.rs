@@ -54,9 +54,9 @@ fn reattach(fixture: &mut Fixture, session: SessionId) {
     fixture.replica.revalidated(session, true, fixture.now, &mut fixture.shell);
 }
 
-/// The follower loses its leader, applies its log for the election, and is truncated by the same leader.
-#[test]
-fn a_local_session_waits_for_a_write_that_was_applied_and_then_truncated() {
+/// A follower with local sessions, of which `writers` have a pending write. It has lost its leader, applied its log for the
+/// election, and been truncated by the same leader. Returns an idle session and the writers.
+fn truncated(writers: u32) -> (Fixture, SessionId, Vec<SessionId>) {
     let mut fixture = Fixture::with_options(Tree::new(1), |options| options.local_sessions = true);
     let follow = |fixture: &mut Fixture| {
         fixture.replica.begin_learning(true);
@@ -67,19 +67,39 @@ fn a_local_session_waits_for_a_write_that_was_applied_and_then_truncated() {
     };
     fixture.replica.idle(&mut fixture.shell);
     follow(&mut fixture);
-    let session = fixture.open(1);
-    fixture.send(1, session, 1, &Request::Create(create("/a", 0)));
-    propose(&mut fixture, session, 1, &created("/a"));
+    let idle = fixture.open(1);
+    let write = |index: u32| {
+        let (session, path) = (fixture.open(3 + index), format!("/{index}"));
+        fixture.send(3 + index, session, 1, &Request::Create(create(&path, 0)));
+        propose(&mut fixture, session, 1, &created(&path));
+        session
+    };
+    let writers = (0..writers).map(write).collect();
     fixture.replica.idle(&mut fixture.shell);
     fixture.replica.apply_log(&mut fixture.shell);
     follow(&mut fixture);
-    let write = propose(&mut fixture, session, 1, &created("/a"));
+    fixture.shell.sessions.clear();
+    (fixture, idle, writers)
+}
+
+#[test]
+fn an_idle_local_session_does_not_wait_for_the_truncated_writes_of_others() {
+    let (mut fixture, idle, _) = truncated(70);
+    reattach(&mut fixture, idle);
+    assert_eq!(fixture.shell.sessions, [(conn_id(0, 2), idle)]);
+}
+
+#[test]
+fn a_local_session_waits_for_a_write_that_was_applied_and_then_truncated() {
+    let (mut fixture, _, writers) = truncated(1);
+    let session = writers[0];
+    let write = propose(&mut fixture, session, 1, &created("/0"));
     reattach(&mut fixture, session);
-    assert_eq!(fixture.shell.sessions.len(), 1, "the handshake waits");
+    assert_eq!(fixture.shell.sessions, [], "the handshake waits");
     commit(&mut fixture, write);
     fixture.replica.sync_done(&mut fixture.shell);
     assert_eq!(fixture.shell.sessions.last(), Some(&(conn_id(0, 2), session)));
-    fixture.send(2, session, 2, &Request::Exists { path: "/a".into(), watch: false });
+    fixture.send(2, session, 2, &Request::Exists { path: "/0".into(), watch: false });
     assert_eq!(fixture.shell.letters, ["reply 2 2 0"]);
 }
 

@@ -180,6 +180,45 @@ fn a_resumed_local_session_waits_for_the_leader_only_if_it_has_written() {
     assert_eq!(take_forwarded(&mut fixture), [], "the write is known to be lost");
 }
 
+/// A local session with a pending write, whose handshake on slot 2 waits.
+fn waiting_handshake() -> (Fixture, SessionId) {
+    let mut fixture = learning(true);
+    let session = fixture.open(1);
+    fixture.send(1, session, 1, &Request::Create(create("/a", 0)));
+    reattach(&mut fixture, 2, session);
+    (fixture, session)
+}
+
+#[test]
+fn a_waiting_handshake_is_closed_by_the_next_one() {
+    let (mut fixture, session) = waiting_handshake();
+    reattach(&mut fixture, 3, session);
+    assert_eq!(fixture.shell.closed, [(conn_id(0, 1), session), (conn_id(0, 2), SessionId::NONE)]);
+}
+
+#[test]
+fn a_local_session_does_not_expire_while_its_handshake_waits() {
+    let (mut fixture, session) = waiting_handshake();
+    pass_time(&mut fixture, 0, 60_000);
+    fixture.replica.sync_done(&mut fixture.shell);
+    assert_eq!(fixture.shell.sessions.last(), Some(&(conn_id(0, 2), session)));
+    assert_eq!(fixture.shell.letters, ["close 1"]);
+    pass_time(&mut fixture, 60_000, 120_000);
+    assert!(!fixture.replica.sessions().is_tracked(session));
+}
+
+#[test]
+fn an_election_does_not_revive_an_expired_local_session() {
+    let mut fixture = learning(true);
+    let session = fixture.open(1);
+    fixture.send(1, session, 1, &Request::Create(create("/a", 0)));
+    pass_time(&mut fixture, 0, 60_000);
+    assert!(fixture.replica.sessions().is_closing(session), "it ends after its pending write");
+    fixture.replica.idle(&mut fixture.shell);
+    fixture.replica.lead(Epoch(2), fixture.now);
+    assert!(!fixture.replica.sessions().is_tracked(session));
+}
+
 #[test]
 fn a_write_that_was_lost_with_the_last_leader_hides_no_pending_write() {
     let mut fixture = learning(true);
