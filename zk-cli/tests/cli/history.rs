@@ -67,6 +67,9 @@ fn a_deleted_subtree_is_found_and_restored() {
     );
 
     let deletion = changes[6]["zxid"].as_str().unwrap();
+    let (_, _, stderr) =
+        server.pipe(&["history", "/app", "--data-dir", dir.join("data").to_str().unwrap()], "");
+    assert!(stderr.contains(&format!("To undo all of them, use --before {deletion}.")), "{stderr}");
     let export = zk(dir, &format!("export /app --before {deletion} --data-dir data"), 0);
     assert_eq!(export, original);
     assert_eq!(server.pipe(&["import", "/app"], &export).0, 0);

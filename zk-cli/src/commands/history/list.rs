@@ -13,6 +13,7 @@ use zk_server::backup::{Position, Range, operations};
 use zk_server::tree::Tree;
 use zk_server::txn::{Txn, TxnHeader, kind};
 
+use super::deletions::Deletions;
 use super::point::Moment;
 use super::{CATCH_UP_TIMEOUT, scan, warn_if_unconfirmed};
 use crate::connect::Common;
@@ -72,6 +73,7 @@ pub fn run(args: &HistoryArgs) -> Result<ExitCode> {
 
     let bar = progress::items("Replaying transactions", None);
     let (mut verified, mut newest) = (Ok(()), Vec::new());
+    let mut deletions = Deletions::default();
     let printed = write_stdout(|stdout| {
         let is_terminal = stdout.is_terminal();
         let mut out = BufWriter::new(stdout);
@@ -80,6 +82,7 @@ pub fn run(args: &HistoryArgs) -> Result<ExitCode> {
             let mut last_listed = None;
             let replayed = timeline.transactions(range, |header, txn, tree| {
                 bar.inc(1);
+                deletions.visit(header, txn);
                 if args.includes(Position::new(header.zxid, Some(header.time_ms))) {
                     written = for_each_change(header, txn, tree, |change| {
                         if !is_selected(change.path) {
@@ -88,6 +91,7 @@ pub fn run(args: &HistoryArgs) -> Result<ExitCode> {
                         if last_listed.replace(header.zxid).is_none() && is_terminal {
                             bar.finish_and_clear();
                         }
+                        deletions.listed(header);
                         let path = Some(&change.path[chroot.len()..]).filter(|path| !path.is_empty());
                         let change = Change { path: path.unwrap_or("/"), ..change };
                         writeln!(out, "{}", change.render(header, args.common.json))
@@ -108,6 +112,7 @@ pub fn run(args: &HistoryArgs) -> Result<ExitCode> {
     if newest.is_empty() {
         note(&format!("No changes of {root}{} found.", if args.recursive { " or below it" } else { "" }));
     }
+    deletions.summary().inspect(|summary| note(summary));
     newest.into_iter().for_each(|(range, zxid)| warn_if_unconfirmed(range, zxid));
     verified.map_err(|error| corrupt(format!("the list may be incomplete: {error}")))?;
     args.ensure_covered(timeline.ranges())?;

@@ -1,5 +1,6 @@
 //! `zk history`, and the past trees of `zk export --at` and `zk backup --at`.
 
+mod deletions;
 mod list;
 pub mod point;
 
