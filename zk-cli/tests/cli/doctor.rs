@@ -318,18 +318,9 @@ fn safe_bootstrap_is_recommended_and_a_tree_near_its_limit_is_reported() {
     assert_eq!(diagnosis.text("settings", "advice"), "");
 }
 
-fn with_tree_limit(bytes: usize) -> Fixture {
-    let config = zk_server::config::ServerConfig::builder()
-        .data_dir("unused")
-        .client_port(0)
-        .listen_address("127.0.0.1");
-    let config = config.set("maxTreeBytes", bytes).build().unwrap();
-    Fixture { server: zk_server::Server::builder().memory().server_config(config).start().unwrap() }
-}
-
 #[test]
 fn a_job_queue_that_can_fill_the_tree_is_reported_until_it_has_a_limit() {
-    let zk = with_tree_limit(4 << 20);
+    let zk = Fixture::with_tree_limit(4 << 20);
     for id in ["a", "b"] {
         assert_eq!(zk.pipe(&["job", "submit", "-", "--id", id], &"x".repeat(600_000)).0, 0);
     }
@@ -343,20 +334,22 @@ fn a_job_queue_that_can_fill_the_tree_is_reported_until_it_has_a_limit() {
 }
 
 #[test]
-fn a_job_queue_with_pending_jobs_and_no_master_gets_advice() {
+fn a_job_queue_with_pending_jobs_and_no_master_or_worker_gets_advice() {
     let zk = Fixture::new();
     let diagnose = || Diagnosis::run(&["--connect", &zk.server.connect_string()]);
-    for path in ["/jobs/assign", "/jobs/inbox"] {
-        zk.run(&["create", "--parents", path]);
-    }
+    zk.run(&["job", "submit", "x", "--id", "a"]);
+    zk.run(&["job", "cancel", "a"]);
     assert_eq!(diagnose().text("capacity", "advice"), "");
     zk.run(&["job", "submit", "y"]);
-    diagnose().expect("capacity", "advice", "the job queue /jobs has pending jobs, but no master");
+    diagnose().expect("capacity", "advice", "the job queue /jobs has unfinished jobs, but no master");
+    let _master = zk.start(&["job", "master"]);
+    wait_until("there is a master", || zk.json(&["job", "stats"])["master"].is_string());
+    diagnose().expect("capacity", "advice", "the job queue /jobs has unfinished jobs, but no worker");
 }
 
 #[test]
 fn a_stalled_job_queue_is_reported_although_no_job_has_finished() {
-    let zk = with_tree_limit(1 << 20);
+    let zk = Fixture::with_tree_limit(1 << 20);
     let _worker = zk.start(&["job", "work", "--", "head", "-c", "500000", "/dev/zero"]);
     assert_eq!(zk.pipe(&["job", "submit", "-"], &"x".repeat(700_000)).0, 0);
     wait_until("the queue stalls", || zk.run(&["job", "stats"]).contains("stalled"));

@@ -245,7 +245,8 @@ fn an_import_does_not_overwrite_a_job_that_was_submitted_again_behind_its_succes
         zk.run(&["job", "cancel", "b"]);
         assert_eq!(zk.pipe(&["import", "/jobs", "--overwrite"], &export).0, 0);
         zk.run(&["job", "delete", "a"]);
-        zk.run(&["job", "submit", "other", "--id", "a", "--key", "k"]);
+        zk.run(&["job", "submit", "first", "--id", "a", "--key", "k"]);
+        zk.run(&["job", "cancel", "a"]);
         let (code, _, stderr) = zk.pipe(&["import", "/jobs", "--overwrite"], &export);
         assert!(code == 1 && stderr.contains(problem), "{stderr}");
     }
@@ -275,6 +276,63 @@ fn an_import_fails_if_it_cannot_notify_the_master_afterwards() {
     for (options, expected) in [(&[][..], 77), (&["--force"], 0)] {
         zk.run(&["job", "delete", "a"]);
         let (code, _, stderr) = zk.pipe(&[&["import", "/jobs", "--overwrite"], options].concat(), &export);
-        assert!(code == expected && stderr.contains("may overlook imported jobs"), "{code}: {stderr}");
+        assert!(code == expected && stderr.contains("may overlook the import"), "{code}: {stderr}");
     }
+}
+
+#[test]
+fn an_import_does_not_overwrite_another_job_behind_a_successor_that_the_file_lacks() {
+    for (rule, problem) in [(["--key", "k"], "after any later job"), (["--after", "a"], "would not accept")] {
+        for root in ["/jobs", "/jobs/tasks/a"] {
+            let zk = Fixture::new();
+            let key = if rule[0] == "--key" { &rule[..] } else { &[] };
+            zk.run(&[&["job", "submit", "first", "--id", "a"], key].concat());
+            let export = zk.run(&["export", root]);
+            zk.run(&[&["job", "submit", "second", "--id", "b"], &rule[..]].concat());
+            zk.run(&["job", "delete", "a"]);
+            zk.run(&[&["job", "submit", "other", "--id", "a"], key].concat());
+            let (code, _, stderr) = zk.pipe(&["import", root, "--overwrite"], &export);
+            assert!(code == 1 && stderr.contains(problem), "{root}: {stderr}");
+        }
+    }
+}
+
+#[test]
+fn a_running_master_applies_an_imported_limit() {
+    let zk = Fixture::new();
+    zk.run(&["job", "limit", "--retained-jobs", "1000"]);
+    let _worker = upper_case_worker(&zk, &[]);
+    for id in ["a", "b", "c"] {
+        zk.run(&["job", "submit", "x", "--id", id, "--wait"]);
+    }
+    let limit = r#"{"path":"/","data":"{\"jobs\":1}"}"#;
+    let export = format!("{{\"format\":\"zk-export\",\"version\":1}}\n{limit}\n{{\"nodes\":1}}\n");
+    assert_eq!(zk.pipe(&["import", "/jobs/job-settings/retention", "--overwrite"], &export).0, 0);
+    wait_until("the excess is deleted", || zk.json(&["job", "stats"])["jobs"]["succeeded"] == 1);
+}
+
+#[test]
+fn an_import_of_the_catalog_makes_the_master_rebuild_it() {
+    let zk = Fixture::new();
+    zk.run(&["job", "submit", "x"]);
+    for node in ["epoch", "finished/page"] {
+        zk.run(&["create", "--parents", &format!("/jobs/master-ext/{node}")]);
+    }
+    let export = zk.run(&["export", "/jobs"]);
+    zk.run(&["set", "/jobs/master-ext/finished/page", "newer"]);
+    let epoch = || zk.json(&["stat", "/jobs/master-ext/epoch"]);
+    let before = epoch();
+    assert_eq!(zk.pipe(&["import", "/jobs", "--overwrite"], &export).0, 0);
+    assert_ne!(epoch(), before);
+}
+
+#[test]
+fn lines_that_are_accepted_after_a_refused_one_are_named() {
+    let zk = Fixture::with_tree_limit(1 << 20);
+    let large = "x".repeat(600_000);
+    assert_eq!(zk.pipe(&["job", "submit", "-"], &large).0, 0);
+    let lines = format!("small\n{large}\nsmall\n");
+    let (code, stdout, stderr) = zk.pipe(&["job", "submit", "--lines", "--id", "n"], &lines);
+    assert!(code != 0 && stdout == "n-1\nn-3\n", "{code}: {stdout}{stderr}");
+    assert!(stderr.contains("from job \"n-2\" on") && stderr.contains("except for [\"n-3\"]"), "{stderr}");
 }

@@ -39,6 +39,12 @@ impl Fixture {
         Fixture { server: Server::builder().memory().start().expect("a server") }
     }
 
+    pub fn with_tree_limit(bytes: usize) -> Self {
+        let config = zk_server::config::ServerConfig::builder().data_dir("unused").client_port(0);
+        let config = config.listen_address("127.0.0.1").set("maxTreeBytes", bytes).build().unwrap();
+        Fixture { server: Server::builder().memory().server_config(config).start().unwrap() }
+    }
+
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = zk_command();
         let (own, child) = args.split_at(args.iter().position(|arg| *arg == "--").unwrap_or(args.len()));

@@ -56,10 +56,11 @@ pub async fn check_job_queues(survey: &Survey, roots: &[String], report: &mut Re
         let read = async {
             let zk = survey.session.as_ref().map_err(Clone::clone)?;
             let queue = JobQueue::raw(zk, root);
-            let read = async { tokio::try_join!(queue.settings(), queue.stats(), queue.master()) };
+            let read =
+                async { tokio::try_join!(queue.settings(), queue.stats(), queue.master(), queue.workers()) };
             while_connected(zk, Box::pin(read)).await
         };
-        let (settings, stats, master) = match read.await {
+        let (settings, stats, master, workers) = match read.await {
             Ok(read) => read,
             Err(error) => {
                 report.not_checked(
@@ -91,10 +92,11 @@ pub async fn check_job_queues(survey: &Survey, roots: &[String], report: &mut Re
             );
             report.warning(CHECK, message, step);
         }
-        if master.is_none() && stats.pending > 0 {
+        if (master.is_none() || workers.is_empty()) && stats.pending + stats.running > 0 {
+            let missing = if master.is_none() { "master" } else { "worker" };
             report.advice(
                 CHECK,
-                format!("the job queue {root} has pending jobs, but no master"),
+                format!("the job queue {root} has unfinished jobs, but no {missing}"),
                 "start a worker. If one runs, see its log: a quota or a full server can keep it from registering",
             );
         }

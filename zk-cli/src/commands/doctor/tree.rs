@@ -1,6 +1,6 @@
 //! Finds the nodes that are close to a limit, in a member's files or through a session.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use zk_client::Client;
 use zk_proto::path::split;
@@ -65,10 +65,10 @@ pub struct TreeSummary {
     sequences: Ranking,
     listings: Ranking,
     pub data_sizes: Ranking,
-    /// The roots of the job queues, which have both `assign` and `inbox`. A walk meets these before any job.
+    /// The roots of the job queues, which have `inbox`, and `tasks` or `assign`. A walk meets these before any job.
     pub job_queues: Vec<String>,
-    /// The nodes under which one of these was seen.
-    possible_queues: HashSet<String>,
+    /// For each node, whether `tasks` or `assign`, and whether `inbox`, was seen below it.
+    possible_queues: HashMap<String, [bool; 2]>,
     /// Known only from files.
     pub has_ttl_nodes: bool,
     pub has_quotas: bool,
@@ -142,9 +142,10 @@ impl TreeSummary {
     }
 
     fn note_job_queue(&mut self, path: &str) {
-        if let Some((root, "assign" | "inbox")) = split(path)
-            && !self.possible_queues.insert(root.to_owned())
-        {
+        // Submitters create `tasks`, and masters and workers `assign`.
+        let Some((root, name @ ("inbox" | "tasks" | "assign"))) = split(path) else { return };
+        let seen = self.possible_queues.entry(root.to_owned()).or_default();
+        if !std::mem::replace(&mut seen[usize::from(name == "inbox")], true) && *seen == [true; 2] {
             self.job_queues.push(root.to_owned());
         }
     }

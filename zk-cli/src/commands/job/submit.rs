@@ -1,6 +1,7 @@
 //! `zk job submit` and `zk job wait`: reads payloads, submits them and prints IDs or results.
 
 use std::io::{self, IsTerminal, Write};
+use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -254,31 +255,36 @@ async fn submit_all(
     let submit = async |(id, payload): (String, Bytes)| {
         let submission = args.submit(queue, &id, &payload, options);
         let submission = match deadline {
-            None => submission.await,
-            Some(deadline) => {
-                let unknown = |_| {
-                    Error::new(Exit::Timeout, format!("timed out: job {id:?} may not have been submitted"))
-                };
-                timeout_at(deadline.for_request(), submission).await.map_err(unknown)?
-            }
+            None => Ok(submission.await),
+            Some(deadline) => timeout_at(deadline.for_request(), submission).await,
         };
-        Ok::<_, Error>((submission, id))
+        let unknown =
+            |_| Error::new(Exit::Timeout, format!("timed out: job {id:?} may not have been submitted"));
+        (submission.map_err(unknown), id)
     };
     // A submission that is repeated after a connection loss must not fall behind later ones of its key.
     let in_flight = if args.key.is_some() { 1 } else { SUBMISSIONS_IN_FLIGHT };
+    // After an error no submission starts, but those in flight are awaited, because they may succeed.
+    let failure = OnceLock::new();
+    let jobs = jobs.take_while(|_| failure.get().is_none());
     let mut submitted = futures::stream::iter(jobs).map(submit).buffered(in_flight);
-    let (mut waits, mut conflicts) = (Vec::new(), 0);
-    while let Some(submitted) = submitted.next().await {
-        let (submission, id) = match submitted {
-            Ok((Ok(submission), id)) => (submission, id),
-            Ok((Err(error @ JobError::Conflict(_)), _)) if args.lines => {
-                note(&format!("zk: {error}"));
-                conflicts += 1;
+    let (mut waits, mut conflicts, mut after_failure) = (Vec::new(), 0, Vec::new());
+    while let Some((submission, id)) = submitted.next().await {
+        if let Ok(Err(error @ JobError::Conflict(_))) = &submission
+            && args.lines
+        {
+            note(&format!("zk: {error}"));
+            conflicts += 1;
+            continue;
+        }
+        let submission = match submission.and_then(|submission| submission.map_err(job_error)) {
+            Ok(submission) => submission,
+            Err(error) => {
+                failure.get_or_init(|| (error, id));
                 continue;
             }
-            Ok((Err(error), _)) => return Err(incomplete(args, job_error(error))),
-            Err(error) => return Err(incomplete(args, error)),
         };
+        after_failure.extend(failure.get().map(|_| id.clone()));
         let existing = if let Submission::Existing(state) = submission { Some(state) } else { None };
         if let Some(state) = existing.filter(|state| state.is_finished()) {
             let (verb, remedy) = match state {
@@ -301,6 +307,9 @@ async fn submit_all(
             }
         }
     }
+    if let Some((error, id)) = failure.get() {
+        return Err(if args.lines { incomplete(error, id, &after_failure) } else { error.clone() });
+    }
     if conflicts > 0 && !args.wait {
         return Err(format!("{conflicts} of the lines were not submitted; the others were").into());
     }
@@ -312,12 +321,11 @@ async fn submit_all(
     }
 }
 
-/// Says what an error in the middle of `--lines` leaves behind.
-fn incomplete(args: &SubmitArgs, error: Error) -> Error {
-    if !args.lines {
-        return error;
-    }
-    Error::new(error.exit, format!("{error}\nonly some lines may have been submitted; see `zk job list`"))
+/// Says what `--lines` leaves behind if the submission of job `id` fails, and those of `later` succeed.
+fn incomplete(error: &Error, id: &str, later: &[String]) -> Error {
+    let except = if later.is_empty() { String::new() } else { format!(", except for {later:?}") };
+    let rest = format!("the lines from job {id:?} on were refused, not sent or not confirmed{except}");
+    Error::new(error.exit, format!("{error}\n{rest}"))
 }
 
 /// Says why no job will start, if so. Never returns.

@@ -34,7 +34,7 @@ pub struct ImportArgs {
     #[arg(long)]
     overwrite: bool,
     /// Replace the ACL of an existing node even if the new one locks you out, and add jobs to a queue even if that breaks the
-    /// order of their keys or their dependencies.
+    /// order of their keys or their dependencies, or if ACLs forbid notifying its master.
     #[arg(long)]
     force: bool,
     /// Create only the nodes that are missing, and leave existing ones as they are.
@@ -122,7 +122,7 @@ pub async fn import(zk: &Client, args: &ImportArgs, mut file: File, mut plan: Pl
     if result.is_ok() {
         import.advance_sequence_counters().await;
     }
-    const OVERLOOKED: &str = "the master may overlook imported jobs until you run `zk set` on that node";
+    const OVERLOOKED: &str = "the master may overlook the import until you run `zk set` on that node";
     match queues.invalidate_catalogs(zk, args.force).await {
         Ok(refusals) => {
             refusals.into_iter().for_each(|error| note(&format!("Warning: {}.", error.with_note(OVERLOOKED))))

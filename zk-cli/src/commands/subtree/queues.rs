@@ -19,6 +19,10 @@ use crate::source::below_root;
 
 const REMEDY: &str = "delete the queue and import it whole, or pass --force";
 
+/// The persistent children of a queue's root.
+const QUEUE_NODES: [&str; 7] =
+    ["assign", "inbox", "job-schedules", "job-settings", "master-ext", "plain-tasks", "tasks"];
+
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Job {
@@ -39,7 +43,7 @@ struct Rules {
 struct Queue {
     /// Its jobs that the file has not named yet.
     later_jobs: u32,
-    /// The jobs that the import would create.
+    /// The jobs that the import would create, or write over another job with the same ID.
     missing: HashSet<String>,
     /// The IDs of the file that name other jobs by now, and stay with those.
     reused: HashSet<String>,
@@ -80,15 +84,13 @@ pub async fn check_order(
         let rules = job.rules.filter(|_| job.state.as_deref() != Some("succeeded")).unwrap_or_default();
         let existing = |path: &str| plan.0.get(path).and_then(|entry| entry.existing);
         let mut dependencies = dependencies(id, &rules.after, rules.after_shards);
-        if let Some(node) = existing(&record.path) {
-            queue.later_jobs = queue.later_jobs.saturating_sub(1);
-            if !overwrites {
-                if existing(&join(&record.path, "payload")).is_some_and(|node| !node.same_data) {
-                    queue.reused.insert(id.to_owned());
-                }
-                continue;
-            }
-            // A job that was submitted again keeps its new position when it is overwritten.
+        let node = existing(&record.path);
+        let is_reused = existing(&join(&record.path, "payload")).is_some_and(|node| !node.same_data);
+        queue.later_jobs = queue.later_jobs.saturating_sub(node.is_some().into());
+        if node.is_some() && !overwrites {
+            queue.reused.extend(is_reused.then(|| id.to_owned()));
+        } else if let Some(node) = node.filter(|_| !is_reused) {
+            // The job keeps its position, which is a new one if it was submitted again.
             let is_newer = |other: &String| {
                 let other = split(&record.path).and_then(|(dir, _)| existing(&join(dir, other))?.czxid);
                 other.zip(node.czxid).is_some_and(|(other, own)| other > own)
@@ -166,19 +168,22 @@ async fn written_queues(
     Ok(queues)
 }
 
-/// The existing queues whose jobs an import writes. Their masters keep a catalog of the jobs, which the import bypasses.
+/// The existing queues into which an import writes. Their masters keep the settings and a catalog of the jobs, and the import
+/// bypasses the notifications that keep those up to date.
 pub struct ChangedQueues {
     epochs: Vec<String>,
 }
 
 impl ChangedQueues {
     pub async fn find(zk: &Client, root: &str, plan: &Plan, overwrites: bool) -> Result<Self> {
-        let queues = written_paths(root, plan, overwrites).filter_map(|path| {
-            let (queue, dir) = split(split(&path)?.0)?;
-            matches!(dir, "tasks" | "plain-tasks").then(|| queue.to_owned())
-        });
+        let mut queues = HashSet::new();
+        for path in written_paths(root, plan, overwrites) {
+            let ancestors = std::iter::successors(split(&path), |(parent, _)| split(parent));
+            let roots = ancestors.filter(|(_, name)| QUEUE_NODES.contains(name));
+            queues.extend(roots.map(|(queue, _)| queue.to_owned()));
+        }
         let mut epochs = Vec::new();
-        for queue in queues.collect::<HashSet<_>>() {
+        for queue in queues {
             let [inbox, epoch] = ["inbox", "master-ext/epoch"].map(|node| join(&queue, node));
             if is_present(zk, &inbox).await? && is_present(zk, &epoch).await? {
                 epochs.push(epoch);
