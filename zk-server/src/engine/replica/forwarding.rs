@@ -12,7 +12,7 @@ use zk_proto::{
 use super::confirmation::{ConfirmationRequest, Purpose};
 use super::messages::{Now, OutboundMessage, Shell, thread_of};
 use super::moves::own_connection;
-use super::pipeline::Origin;
+use super::pipeline::{DeferredKind, Origin};
 use super::replies::{encode_reply, stamp};
 use super::role::{Role, Upstream};
 use super::waiting::{Done, ForwardedWrite, PendingRequest};
@@ -196,7 +196,11 @@ impl Replica {
         // Its entry in `revalidating` stays, so that the reply is not taken for that of a later handshake.
         self.conn(conn).revalidation = 0;
         self.exchange.connecting.retain(|_, connecting| *connecting != conn);
-        self.waiting.forget(conn);
+        for deferred in self.waiting.forget(conn) {
+            if let DeferredKind::EndSession { session, .. } = deferred.what {
+                self.sessions.remove(session);
+            }
+        }
     }
 
     /// Handles the leader's reply to [`Upstream::Revalidate`].

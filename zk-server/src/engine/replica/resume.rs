@@ -153,7 +153,7 @@ impl Replica {
         }
     }
 
-    /// Keeps the sessions whose handshake waits from expiring, because their clients cannot ping.
+    /// Keeps the local sessions whose handshake waits from expiring, because their clients cannot ping.
     pub(super) fn touch_waiting_handshakes(&mut self, now: Now) {
         for (conn, _) in self.exchange.syncing.clone() {
             if let Some(session) = self.waiting_handshake(conn) {

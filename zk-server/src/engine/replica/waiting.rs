@@ -146,9 +146,9 @@ impl WaitingRequests {
         then
     }
 
-    /// Drops the connection's queue.
-    pub fn forget(&mut self, conn: ConnId) {
-        self.conns.remove(&conn);
+    /// Drops the connection's queue and returns its deferred actions.
+    pub fn forget(&mut self, conn: ConnId) -> Vec<Deferred> {
+        self.conns.remove(&conn).into_iter().flatten().flat_map(|waiting| waiting.then).collect()
     }
 
     /// Drops all queues and returns their deferred actions.

@@ -208,6 +208,17 @@ fn a_local_session_does_not_expire_while_its_handshake_waits() {
 }
 
 #[test]
+fn a_local_session_ends_although_its_connection_closes_before_the_reply() {
+    let mut fixture = learning(true);
+    let session = fixture.open(1);
+    fixture.send(1, session, 1, &Request::Create(create("/a", 0)));
+    fixture.send(1, session, 2, &Request::CloseSession);
+    let item = Item { conn: conn_id(0, 1), kind: ItemKind::Closed };
+    fixture.step(Input::Submit(Submission { bytes: vec![], items: vec![item] }));
+    assert!(!fixture.replica.sessions().is_tracked(session));
+}
+
+#[test]
 fn an_election_does_not_revive_an_expired_local_session() {
     let mut fixture = learning(true);
     let session = fixture.open(1);
