@@ -32,6 +32,21 @@ fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[test]
+fn the_deletion_of_many_jobs_is_undone_from_the_history_of_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let server = start(&dir.join("data"));
+    assert_eq!(server.pipe(&["job", "submit", "--lines", "--id", "n"], &"x\n".repeat(450)).0, 0);
+    let original = server.run(&["export", "/jobs/tasks"]);
+    let deleted = server.run(&["job", "delete", "--state", "pending"]);
+    let (job, data) = (format!("/jobs/tasks/{}", deleted.lines().next().unwrap()), dir.join("data"));
+    let (_, _, stderr) = server.pipe(&["history", &job, "--data-dir", data.to_str().unwrap()], "");
+    let (_, start) = stderr.split_once("use --before ").expect(&stderr);
+    let start = start.split('.').next().unwrap();
+    assert!(zk(dir, &format!("export /jobs/tasks --before {start} --data-dir data"), 0) == original);
+}
+
+#[test]
 fn a_deleted_subtree_is_found_and_restored() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();

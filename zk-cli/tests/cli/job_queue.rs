@@ -336,3 +336,28 @@ fn lines_that_are_accepted_after_a_refused_one_are_named() {
     assert!(code != 0 && stdout == "n-1\nn-3\n", "{code}: {stdout}{stderr}");
     assert!(stderr.contains("from job \"n-2\" on") && stderr.contains("except for [\"n-3\"]"), "{stderr}");
 }
+
+#[test]
+fn an_import_does_not_overwrite_another_job_ahead_of_its_predecessor() {
+    for (rule, problem) in [(["--key", "k"], "would run before"), (["--after", "a"], "would not accept")] {
+        let zk = Fixture::new();
+        let submit_first = || zk.run(&["job", "submit", "first", "--id", "a", "--key", "k"]);
+        submit_first();
+        zk.run(&[&["job", "submit", "second", "--id", "b"], &rule[..]].concat());
+        let export = zk.run(&["export", "/jobs"]);
+        zk.run(&["job", "delete", "b", "a"]);
+        zk.run(&["job", "submit", "other", "--id", "b"]);
+        submit_first();
+        let (code, _, stderr) = zk.pipe(&["import", "/jobs", "--overwrite"], &export);
+        assert!(code == 1 && stderr.contains(problem), "{stderr}");
+    }
+}
+
+#[test]
+fn an_import_does_not_take_a_nonce_for_a_sequence_number() {
+    let zk = Fixture::new();
+    zk.run(&["job", "submit", "x", "--id", "a"]);
+    zk.run(&["create", "/jobs/inbox/a@3d2001952556"]);
+    let (code, _, stderr) = zk.pipe(&["import", "/copy"], &zk.run(&["export", "/jobs"]));
+    assert!(code == 0 && !stderr.contains("sequence counter"), "{stderr}");
+}

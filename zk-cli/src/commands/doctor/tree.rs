@@ -12,6 +12,9 @@ use crate::error::Result;
 use crate::nodes::walk::{Walk, listing_bytes};
 use crate::progress;
 
+/// The nodes that reveal a job queue. Submitters create `tasks`, and masters and workers `assign`.
+const QUEUE_NODES: [&str; 3] = ["inbox", "tasks", "assign"];
+
 /// The default `jute.maxbuffer` of Java clients, which drop the connection on a larger reply.
 const CLIENT_REPLY_BYTES_MAX: u64 = 0xf_ffff;
 const LISTING_WARNING_PERCENT: u64 = 80;
@@ -83,7 +86,7 @@ impl TreeSummary {
             let listing = listing_bytes(tree.children(node).map(|child| tree.name(child)));
             let data = tree.data(node).map_or(0, <[u8]>::len) as u64;
             summary.add(stat.cversion as u32, listing, data, || tree.path(node));
-            if matches!(tree.name(node), "assign" | "inbox") {
+            if QUEUE_NODES.contains(&tree.name(node)) {
                 summary.note_job_queue(&tree.path(node));
             }
             summary.has_ttl_nodes |= matches!(classify(stat.ephemeral_owner), Owner::Ttl(_));
@@ -142,8 +145,7 @@ impl TreeSummary {
     }
 
     fn note_job_queue(&mut self, path: &str) {
-        // Submitters create `tasks`, and masters and workers `assign`.
-        let Some((root, name @ ("inbox" | "tasks" | "assign"))) = split(path) else { return };
+        let Some((root, name)) = split(path).filter(|(_, name)| QUEUE_NODES.contains(name)) else { return };
         let seen = self.possible_queues.entry(root.to_owned()).or_default();
         if !std::mem::replace(&mut seen[usize::from(name == "inbox")], true) && *seen == [true; 2] {
             self.job_queues.push(root.to_owned());

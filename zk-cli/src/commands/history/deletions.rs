@@ -1,5 +1,5 @@
-//! Finds the start of a recursive deletion. It takes a transaction for each node, so the state just before the deletion of a
-//! node already lacks that node's children.
+//! Finds the start of a recursive deletion, or of the deletion of many jobs. These take many transactions, so the state just
+//! before the deletion of one node already lacks others.
 
 use std::collections::HashMap;
 
@@ -10,54 +10,94 @@ use zk_server::txn::{Txn, TxnHeader, kind};
 use super::describe;
 use crate::output::escape;
 
-/// The first of a session's consecutive deletions.
+/// A session that pauses for longer between two deletions starts another series.
+const MAX_PAUSE_MS: i64 = 60_000;
+
+/// Consecutive deletions by one session.
 #[derive(Clone)]
-struct Start {
-    zxid: Zxid,
-    time_ms: i64,
-    path: String,
+struct Series {
+    first_zxid: Zxid,
+    first_time_ms: i64,
+    first_path: String,
+    last_time_ms: i64,
 }
 
 #[derive(Default)]
 pub(super) struct Deletions {
     /// The sessions whose latest change was a deletion.
-    series: HashMap<i64, Start>,
-    /// The last listed deletion that continued a series, with its session.
-    listed: Option<(Zxid, SessionId, Start)>,
+    series: HashMap<i64, Series>,
+    /// The last listed deletion and its session, if it continued a series.
+    listed: Option<(Zxid, SessionId, Series)>,
 }
 
 impl Deletions {
     pub(super) fn visit(&mut self, header: &TxnHeader, txn: &Txn<'_>) {
-        let mut first = None;
+        let (mut deleted, mut created, mut updates) = (Vec::new(), 0, false);
         for operation in operations(txn) {
             match operation {
-                Txn::Delete { kind: kind::DELETE, path } => first = first.or(Some(path)),
-                // A failed request or a reconnect changes nothing.
-                Txn::Error(_) | Txn::CreateSession { .. } => return,
-                _ => return drop(self.series.remove(&header.client_id)),
+                Txn::Delete { kind: kind::DELETE, path } => deleted.push(path),
+                Txn::Create { .. } => created += 1,
+                Txn::SetData { .. } | Txn::SetAcl { .. } | Txn::CloseSession { .. } => updates = true,
+                _ => {}
             }
         }
-        if let Some(path) = first {
-            let start = || Start { zxid: header.zxid, time_ms: header.time_ms, path: path.to_string() };
-            self.series.entry(header.client_id).or_insert_with(start);
+        // The deletion of a job also creates a node, which notifies the master.
+        if updates || created >= deleted.len().max(1) {
+            self.series.remove(&header.client_id);
+            return;
         }
+        let (Some(path), now_ms) = (deleted.first(), header.time_ms) else { return };
+        let earlier = self.series.remove(&header.client_id);
+        let series = match earlier.filter(|series| now_ms.saturating_sub(series.last_time_ms) <= MAX_PAUSE_MS)
+        {
+            Some(series) => Series { last_time_ms: now_ms, ..series },
+            None => Series {
+                first_zxid: header.zxid,
+                first_time_ms: now_ms,
+                first_path: path.to_string(),
+                last_time_ms: now_ms,
+            },
+        };
+        self.series.insert(header.client_id, series);
     }
 
-    /// Records that a change of the transaction that was visited last is listed.
+    /// Records that a deletion in the transaction that was visited last is listed.
     pub(super) fn listed(&mut self, header: &TxnHeader) {
-        if let Some(start) = self.series.get(&header.client_id).filter(|start| start.zxid != header.zxid) {
-            self.listed = Some((header.zxid, SessionId(header.client_id), start.clone()));
-        }
+        let series = self.series.get(&header.client_id).filter(|series| series.first_zxid != header.zxid);
+        self.listed = series.map(|series| (header.zxid, SessionId(header.client_id), series.clone()));
     }
 
-    pub(super) fn summary(&self) -> Option<String> {
-        let (zxid, session, start) = self.listed.as_ref()?;
+    pub(super) fn summary(&self, chroot: &str) -> Option<String> {
+        let (zxid, session, Series { first_zxid, first_time_ms, first_path, .. }) = self.listed.as_ref()?;
+        let path = first_path.strip_prefix(chroot).filter(|path| path.starts_with('/')).unwrap_or(first_path);
         Some(format!(
             "The deletion at {zxid} is one of a series by session {session}, which began with {} at {}. To undo all of them, \
-             use --before {}.",
-            escape(&start.path),
-            describe(start.zxid, Some(start.time_ms)),
-            start.zxid
+             use --before {first_zxid}.",
+            escape(path),
+            describe(*first_zxid, Some(*first_time_ms)),
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lists deletions, given as session and time. Returns the first zxid of the series that the summary names.
+    fn start(deletions: &[(i64, i64)]) -> Option<String> {
+        let mut seen = Deletions::default();
+        for (zxid, &(client_id, time_ms)) in (1..).zip(deletions) {
+            let header = TxnHeader { client_id, cxid: 0, zxid: Zxid(zxid), time_ms, kind: kind::DELETE };
+            seen.visit(&header, &Txn::Delete { kind: kind::DELETE, path: "/a".into() });
+            seen.listed(&header);
+        }
+        Some(seen.summary("")?.rsplit(' ').next()?.to_owned())
+    }
+
+    #[test]
+    fn only_the_series_of_the_last_deletion_is_named() {
+        assert_eq!(start(&[(1, 0), (2, 0), (1, 50_000), (1, 100_000)]).as_deref(), Some("0x1."));
+        assert_eq!(start(&[(1, 0), (1, 61_000), (1, 61_001)]).as_deref(), Some("0x2."));
+        assert_eq!(start(&[(1, 0), (1, 1), (2, 2)]), None);
     }
 }

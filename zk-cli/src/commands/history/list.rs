@@ -91,7 +91,9 @@ pub fn run(args: &HistoryArgs) -> Result<ExitCode> {
                         if last_listed.replace(header.zxid).is_none() && is_terminal {
                             bar.finish_and_clear();
                         }
-                        deletions.listed(header);
+                        if change.operation == "delete" {
+                            deletions.listed(header);
+                        }
                         let path = Some(&change.path[chroot.len()..]).filter(|path| !path.is_empty());
                         let change = Change { path: path.unwrap_or("/"), ..change };
                         writeln!(out, "{}", change.render(header, args.common.json))
@@ -112,7 +114,7 @@ pub fn run(args: &HistoryArgs) -> Result<ExitCode> {
     if newest.is_empty() {
         note(&format!("No changes of {root}{} found.", if args.recursive { " or below it" } else { "" }));
     }
-    deletions.summary().inspect(|summary| note(summary));
+    deletions.summary(&chroot).inspect(|summary| note(summary));
     newest.into_iter().for_each(|(range, zxid)| warn_if_unconfirmed(range, zxid));
     verified.map_err(|error| corrupt(format!("the list may be incomplete: {error}")))?;
     args.ensure_covered(timeline.ranges())?;

@@ -284,7 +284,6 @@ async fn submit_all(
                 continue;
             }
         };
-        after_failure.extend(failure.get().map(|_| id.clone()));
         let existing = if let Submission::Existing(state) = submission { Some(state) } else { None };
         if let Some(state) = existing.filter(|state| state.is_finished()) {
             let (verb, remedy) = match state {
@@ -297,15 +296,20 @@ async fn submit_all(
         } else if let Some(state) = existing {
             note(&format!("zk: job {id:?} is already {state}, and keeps its options"));
         }
-        for id in args.outputs(id) {
-            if args.wait {
-                waits.push(collect_result(queue, id, deadline));
+        for output in args.outputs(id.clone()) {
+            let printed = if args.wait {
+                waits.push(collect_result(queue, output, deadline));
+                Ok(())
             } else if let Some(state) = existing.filter(|_| args.queue.common.json) {
-                print_json(&json!({ "id": id, "existing": state }))?;
+                print_json(&json!({ "id": output, "existing": state })).map_err(Error::from)
             } else {
-                args.queue.print_id(&id)?;
+                args.queue.print_id(&output)
+            };
+            if let Err(error) = printed {
+                failure.get_or_init(|| (error, id.clone()));
             }
         }
+        after_failure.extend(failure.get().map(|_| id));
     }
     if let Some((error, id)) = failure.get() {
         return Err(if args.lines { incomplete(error, id, &after_failure) } else { error.clone() });
@@ -321,7 +325,7 @@ async fn submit_all(
     }
 }
 
-/// Says what `--lines` leaves behind if the submission of job `id` fails, and those of `later` succeed.
+/// Says what `--lines` leaves behind after an error at job `id`. `later` are the jobs submitted from there on.
 fn incomplete(error: &Error, id: &str, later: &[String]) -> Error {
     let except = if later.is_empty() { String::new() } else { format!(", except for {later:?}") };
     let rest = format!("the lines from job {id:?} on were refused, not sent or not confirmed{except}");

@@ -235,6 +235,7 @@ impl Import<'_> {
     async fn advance_sequence_counters(&self) {
         let parents = self.plan.0.iter().filter(|(_, entry)| gains_children(**entry));
         let counters = parents
+            .filter(|(path, _)| !queues::holds_notifications(self.plan, path))
             .filter_map(|(path, entry)| Some((below_root(&self.args.path, path), entry.last_sequence?)));
         let advancer = Advancer::new(self.zk);
         let mut advances = self.zk.pipeline(

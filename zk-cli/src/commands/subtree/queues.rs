@@ -84,12 +84,13 @@ pub async fn check_order(
         let rules = job.rules.filter(|_| job.state.as_deref() != Some("succeeded")).unwrap_or_default();
         let existing = |path: &str| plan.0.get(path).and_then(|entry| entry.existing);
         let mut dependencies = dependencies(id, &rules.after, rules.after_shards);
-        let node = existing(&record.path);
         let is_reused = existing(&join(&record.path, "payload")).is_some_and(|node| !node.same_data);
-        queue.later_jobs = queue.later_jobs.saturating_sub(node.is_some().into());
-        if node.is_some() && !overwrites {
-            queue.reused.extend(is_reused.then(|| id.to_owned()));
-        } else if let Some(node) = node.filter(|_| !is_reused) {
+        if let Some(node) = existing(&record.path) {
+            queue.later_jobs = queue.later_jobs.saturating_sub(1);
+            if !overwrites {
+                queue.reused.extend(is_reused.then(|| id.to_owned()));
+                continue;
+            }
             // The job keeps its position, which is a new one if it was submitted again.
             let is_newer = |other: &String| {
                 let other = split(&record.path).and_then(|(dir, _)| existing(&join(dir, other))?.czxid);
@@ -98,7 +99,7 @@ pub async fn check_order(
             if let Some(newer) = dependencies.find(|other| queue.missing.contains(other) || is_newer(other)) {
                 return Err(newer_dependency(&path, &newer));
             }
-            if let Some((key, czxid)) = rules.key.zip(node.czxid)
+            if let Some((key, czxid)) = rules.key.clone().zip(node.czxid)
                 && let Some((earlier, earlier_czxid)) = queue.last_of_key.insert(key, (id.to_owned(), czxid))
                 && earlier_czxid > czxid
             {
@@ -106,7 +107,12 @@ pub async fn check_order(
                     format!("job {path} would run before {earlier:?}, which precedes it in the file");
                 return Err(format!("{problem} and has the same key; {REMEDY}").into());
             }
-        } else if let Some(reused) = dependencies.find(|other| queue.reused.contains(other)) {
+            if !is_reused {
+                continue;
+            }
+        }
+        // The job is missing or has been replaced, so it may be behind jobs that the file does not have.
+        if let Some(reused) = dependencies.find(|other| queue.reused.contains(other)) {
             return Err(format!(
                 "job {path} depends on {reused:?}, which names another job by now; {REMEDY}"
             )
@@ -132,6 +138,17 @@ pub async fn check_order(
         }
     }
     Ok(())
+}
+
+/// Whether the children of this node of the file are a queue's notifications. Their nonces can look like sequence numbers.
+pub fn holds_notifications(plan: &Plan, path: &str) -> bool {
+    ancestors(path)
+        .any(|(root, name)| matches!(name, "inbox" | "assign") && plan.0.contains_key(&join(root, "tasks")))
+}
+
+/// The parent and the name of a node, and of each of its ancestors.
+fn ancestors(path: &str) -> impl Iterator<Item = (&str, &str)> {
+    std::iter::successors(split(path), |(parent, _)| split(parent))
 }
 
 /// The paths of the nodes whose data the import would write.
@@ -178,8 +195,7 @@ impl ChangedQueues {
     pub async fn find(zk: &Client, root: &str, plan: &Plan, overwrites: bool) -> Result<Self> {
         let mut queues = HashSet::new();
         for path in written_paths(root, plan, overwrites) {
-            let ancestors = std::iter::successors(split(&path), |(parent, _)| split(parent));
-            let roots = ancestors.filter(|(_, name)| QUEUE_NODES.contains(name));
+            let roots = ancestors(&path).filter(|(_, name)| QUEUE_NODES.contains(name));
             queues.extend(roots.map(|(queue, _)| queue.to_owned()));
         }
         let mut epochs = Vec::new();
