@@ -4,11 +4,11 @@ use std::collections::HashSet;
 
 use futures::StreamExt;
 use zk_client::Client;
-use zk_proto::path::{join, split};
+use zk_proto::path::join;
 
-/// The inbox that would show `path` to hold the jobs of a queue.
-pub fn inbox_beside(path: &str) -> Option<String> {
-    split(path).filter(|(_, name)| *name == "tasks").map(|(queue, _)| join(queue, "inbox"))
+/// Whether the node's children may be jobs. Only its name counts, because the rest of a queue can be missing after a deletion.
+pub fn may_hold_jobs(path: &str) -> bool {
+    path.ends_with("/tasks")
 }
 
 /// Sorts jobs into submission order, given the name and `czxid` of each. Within a transaction, shards go by their index, and
@@ -23,10 +23,9 @@ pub fn sort<T>(jobs: &mut [T], describe: impl Fn(&T) -> (String, i64)) {
     });
 }
 
-/// Sorts the children of `path` into submission order, if they are jobs. Returns whether they are.
+/// Sorts the children of `path` into submission order, if they may be jobs. Returns whether it has done so.
 pub async fn sort_children(zk: &Client, path: &str, names: &mut Vec<String>) -> zk_client::Result<bool> {
-    let Some(inbox) = inbox_beside(path) else { return Ok(false) };
-    if matches!(zk.exists(&inbox).await, Ok(None)) {
+    if !may_hold_jobs(path) {
         return Ok(false);
     }
     let mut jobs = Vec::with_capacity(names.len());

@@ -334,7 +334,10 @@ fn lines_that_are_accepted_after_a_refused_one_are_named() {
     let lines = format!("small\n{large}\nsmall\n");
     let (code, stdout, stderr) = zk.pipe(&["job", "submit", "--lines", "--id", "n"], &lines);
     assert!(code != 0 && stdout == "n-1\nn-3\n", "{code}: {stdout}{stderr}");
-    assert!(stderr.contains("from job \"n-2\" on") && stderr.contains("except for [\"n-3\"]"), "{stderr}");
+    assert!(
+        stderr.contains("from job \"n-2\" on") && stderr.contains("only [\"n-3\"] are known"),
+        "{stderr}"
+    );
 }
 
 #[test]
@@ -360,4 +363,20 @@ fn an_import_does_not_take_a_nonce_for_a_sequence_number() {
     zk.run(&["create", "/jobs/inbox/a@3d2001952556"]);
     let (code, _, stderr) = zk.pipe(&["import", "/copy"], &zk.run(&["export", "/jobs"]));
     assert!(code == 0 && !stderr.contains("sequence counter"), "{stderr}");
+}
+
+#[test]
+fn a_queue_that_has_lost_its_inbox_keeps_its_order() {
+    let zk = Fixture::new();
+    for arguments in ["b --key k", "a --key k", "c", "d --after c"] {
+        zk.run(&[vec!["job", "submit", "x", "--id"], arguments.split(' ').collect()].concat());
+    }
+    zk.run(&["delete", "--recursive", "/jobs/inbox"]);
+    let export = zk.run(&["export", "/jobs"]);
+    assert!(export.find("/tasks/b") < export.find("/tasks/a"), "{export}");
+    for (job, problem) in [("c", "would not accept"), ("b", "after any later job of its key")] {
+        zk.run(&["delete", "--recursive", &format!("/jobs/tasks/{job}")]);
+        let (code, _, stderr) = zk.pipe(&["import", "/jobs", "--skip-existing"], &export);
+        assert!(code == 1 && stderr.contains(problem), "{stderr}");
+    }
 }

@@ -81,7 +81,7 @@ impl fmt::Display for Waiting {
             Waiting::ConcurrencyLimit => f.write_str("the queue is at its concurrency limit"),
             Waiting::RateLimit => f.write_str("the queue is at its rate limit"),
             Waiting::OutOfSpace => f.write_str(
-                "the server is out of space; retain fewer finished jobs (`zk job limit`), or raise its limit or the quota",
+                "the server is out of space; retain fewer finished jobs (`zk job limit`), delete jobs, or raise its limit or the quota",
             ),
             Waiting::BulkAction => f.write_str("a client is changing many jobs, and the master waits for it"),
             Waiting::Stopping => f.write_str("its cancelled attempt is still stopping"),

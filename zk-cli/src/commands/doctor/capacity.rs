@@ -83,7 +83,7 @@ pub async fn check_job_queues(survey: &Survey, roots: &[String], report: &mut Re
             report.warning(
                 CHECK,
                 format!("the job queue {root} is stalled, because the server is out of space"),
-                step,
+                format!("{step}, or delete jobs with `zk job delete`"),
             );
         } else if !is_limited && bytes >= tree_bytes / 100 * JOBS_WARNING_PERCENT {
             let message = format!(

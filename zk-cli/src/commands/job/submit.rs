@@ -327,8 +327,8 @@ async fn submit_all(
 
 /// Says what `--lines` leaves behind after an error at job `id`. `later` are the jobs submitted from there on.
 fn incomplete(error: &Error, id: &str, later: &[String]) -> Error {
-    let except = if later.is_empty() { String::new() } else { format!(", except for {later:?}") };
-    let rest = format!("the lines from job {id:?} on were refused, not sent or not confirmed{except}");
+    let known = if later.is_empty() { "none are".into() } else { format!("only {later:?} are") };
+    let rest = format!("of the lines from job {id:?} on, {known} known to be submitted");
     Error::new(error.exit, format!("{error}\n{rest}"))
 }
 

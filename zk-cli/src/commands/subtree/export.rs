@@ -106,9 +106,7 @@ fn export_past(tree: &Tree, root: NodeIdx, no_acl: bool, out: impl Write) -> Res
         let first_child = pending.len();
         pending.extend(tree.children(node).filter(|&child| Some(child) != system_root));
         let children = &mut pending[first_child..];
-        if children.len() > 1
-            && job_order::inbox_beside(&tree.path(node)).is_some_and(|inbox| tree.find(&inbox).is_some())
-        {
+        if children.len() > 1 && job_order::may_hold_jobs(&tree.path(node)) {
             job_order::sort(children, |&child| (tree.name(child).to_owned(), tree.stat(child).czxid));
         } else {
             children.sort_by_key(|&child| tree.name(child));

@@ -13,7 +13,7 @@ use zk_recipes::jobs::{JobQueue, JobState, JobStatus, MAX_SHARDS, shard_id};
 use super::archive::Reader;
 use super::plan::Plan;
 use crate::error::{Context, Error, Result};
-use crate::nodes::job_order::inbox_beside;
+use crate::nodes::job_order::may_hold_jobs;
 use crate::nodes::walk::is_present;
 use crate::source::below_root;
 
@@ -81,6 +81,7 @@ pub async fn check_order(
             continue;
         };
         let job: Job = serde_json::from_slice(&record.data.unwrap_or_default()).unwrap_or_default();
+        let is_job = job.state.is_some() || plan.0.contains_key(&join(&record.path, "payload"));
         let rules = job.rules.filter(|_| job.state.as_deref() != Some("succeeded")).unwrap_or_default();
         let existing = |path: &str| plan.0.get(path).and_then(|entry| entry.existing);
         let mut dependencies = dependencies(id, &rules.after, rules.after_shards);
@@ -121,7 +122,7 @@ pub async fn check_order(
             return Err(
                 format!("job {path} would run after any later job of its key {key:?}; {REMEDY}").into()
             );
-        } else {
+        } else if is_job {
             queue.missing.insert(id.to_owned());
         }
     }
@@ -170,13 +171,12 @@ async fn written_queues(
     let dirs = written_paths(root, plan, overwrites).filter_map(|path| {
         [Some(&*path), path.strip_suffix("/payload")].into_iter().find_map(|job| {
             let (dir, _) = split(job?)?;
-            Some((inbox_beside(dir)?, dir.to_owned()))
+            may_hold_jobs(dir).then(|| dir.to_owned())
         })
     });
     let mut queues = HashMap::new();
-    for (inbox, dir) in dirs.collect::<HashSet<_>>() {
-        if is_present(zk, &inbox).await?
-            && let Some(stat) = zk.exists(&dir).await.context("cannot check the order of the jobs")?
+    for dir in dirs.collect::<HashSet<_>>() {
+        if let Some(stat) = zk.exists(&dir).await.context("cannot check the order of the jobs")?
             && stat.num_children > 0
         {
             queues.insert(dir, Queue { later_jobs: stat.num_children.unsigned_abs(), ..Queue::default() });
@@ -193,15 +193,17 @@ pub struct ChangedQueues {
 
 impl ChangedQueues {
     pub async fn find(zk: &Client, root: &str, plan: &Plan, overwrites: bool) -> Result<Self> {
-        let mut queues = HashSet::new();
+        // An election alone has an epoch too, but no inbox.
+        let mut gets_inbox = HashMap::<String, bool>::new();
         for path in written_paths(root, plan, overwrites) {
-            let roots = ancestors(&path).filter(|(_, name)| QUEUE_NODES.contains(name));
-            queues.extend(roots.map(|(queue, _)| queue.to_owned()));
+            for (queue, name) in ancestors(&path).filter(|(_, name)| QUEUE_NODES.contains(name)) {
+                *gets_inbox.entry(queue.to_owned()).or_default() |= name == "inbox";
+            }
         }
         let mut epochs = Vec::new();
-        for queue in queues {
+        for (queue, gets_inbox) in gets_inbox {
             let [inbox, epoch] = ["inbox", "master-ext/epoch"].map(|node| join(&queue, node));
-            if is_present(zk, &inbox).await? && is_present(zk, &epoch).await? {
+            if (gets_inbox || is_present(zk, &inbox).await?) && is_present(zk, &epoch).await? {
                 epochs.push(epoch);
             }
         }
