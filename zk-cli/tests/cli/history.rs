@@ -38,6 +38,8 @@ fn the_deletion_of_many_jobs_is_undone_from_the_history_of_one() {
     let server = start(&dir.join("data"));
     assert_eq!(server.pipe(&["job", "submit", "--lines", "--id", "n"], &"x\n".repeat(450)).0, 0);
     let original = server.run(&["export", "/jobs/tasks"]);
+    // The quota refuses the bulk action's hold until the first batch is deleted.
+    server.script("setquota -N 1353 /jobs");
     let deleted = server.run(&["job", "delete", "--state", "pending"]);
     let (job, data) = (format!("/jobs/tasks/{}", deleted.lines().next().unwrap()), dir.join("data"));
     let (_, _, stderr) = server.pipe(&["history", &job, "--data-dir", data.to_str().unwrap()], "");

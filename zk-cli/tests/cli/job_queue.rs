@@ -380,3 +380,18 @@ fn a_queue_that_has_lost_its_inbox_keeps_its_order() {
         assert!(code == 1 && stderr.contains(problem), "{stderr}");
     }
 }
+
+#[test]
+fn an_import_notifies_a_master_that_has_appeared_meanwhile() {
+    let zk = Fixture::new();
+    zk.run(&["job", "submit", "x"]);
+    zk.run(&["create", "--parents", "/jobs/master-ext/epoch"]);
+    let writes = |root: &str| {
+        assert_eq!(zk.pipe(&["import", root], &zk.run(&["export", "/jobs"])).0, 0);
+        zk.json(&["stat", &format!("{root}/master-ext/epoch")])["stat"]["dataVersion"].clone()
+    };
+    assert_eq!(writes("/idle"), 0);
+    // The import itself creates this node, at the time at which a starting master would.
+    zk.run(&["create", "/jobs/master"]);
+    assert_eq!(writes("/started"), 1);
+}

@@ -107,7 +107,7 @@ pub async fn import(zk: &Client, args: &ImportArgs, mut file: File, mut plan: Pl
             .context("nothing was imported")?;
     }
     // Before the writes for an import that is interrupted, and after them for a master that is running.
-    let queues =
+    let mut queues =
         ChangedQueues::find(zk, &args.path, &plan, args.overwrite).await.context("nothing was imported")?;
     queues.invalidate_catalogs(zk, args.force).await.context("nothing was imported")?;
     if let Some((parent, _)) = split(&args.path).filter(|_| !exists)
@@ -122,6 +122,7 @@ pub async fn import(zk: &Client, args: &ImportArgs, mut file: File, mut plan: Pl
     if result.is_ok() {
         import.advance_sequence_counters().await;
     }
+    result = result.and(queues.add_started(zk).await);
     const OVERLOOKED: &str = "the master may overlook the import until you run `zk set` on that node";
     match queues.invalidate_catalogs(zk, args.force).await {
         Ok(refusals) => {

@@ -82,7 +82,8 @@ pub async fn check_order(
         };
         let job: Job = serde_json::from_slice(&record.data.unwrap_or_default()).unwrap_or_default();
         let is_job = job.state.is_some() || plan.0.contains_key(&join(&record.path, "payload"));
-        let rules = job.rules.filter(|_| job.state.as_deref() != Some("succeeded")).unwrap_or_default();
+        let rules =
+            job.rules.filter(|_| is_job && job.state.as_deref() != Some("succeeded")).unwrap_or_default();
         let existing = |path: &str| plan.0.get(path).and_then(|entry| entry.existing);
         let mut dependencies = dependencies(id, &rules.after, rules.after_shards);
         let is_reused = existing(&join(&record.path, "payload")).is_some_and(|node| !node.same_data);
@@ -176,7 +177,8 @@ async fn written_queues(
     });
     let mut queues = HashMap::new();
     for dir in dirs.collect::<HashSet<_>>() {
-        if let Some(stat) = zk.exists(&dir).await.context("cannot check the order of the jobs")?
+        if let Some(stat) =
+            zk.exists(&dir).await.context("cannot check the order of the jobs (--force skips that)")?
             && stat.num_children > 0
         {
             queues.insert(dir, Queue { later_jobs: stat.num_children.unsigned_abs(), ..Queue::default() });
@@ -189,6 +191,8 @@ async fn written_queues(
 /// bypasses the notifications that keep those up to date.
 pub struct ChangedQueues {
     epochs: Vec<String>,
+    /// The roots that were not those of a queue with an epoch before the import.
+    others: Vec<String>,
 }
 
 impl ChangedQueues {
@@ -200,14 +204,31 @@ impl ChangedQueues {
                 *gets_inbox.entry(queue.to_owned()).or_default() |= name == "inbox";
             }
         }
-        let mut epochs = Vec::new();
+        let (mut epochs, mut others) = (Vec::new(), Vec::new());
         for (queue, gets_inbox) in gets_inbox {
             let [inbox, epoch] = ["inbox", "master-ext/epoch"].map(|node| join(&queue, node));
             if (gets_inbox || is_present(zk, &inbox).await?) && is_present(zk, &epoch).await? {
                 epochs.push(epoch);
+            } else {
+                others.push(queue);
             }
         }
-        Ok(ChangedQueues { epochs })
+        Ok(ChangedQueues { epochs, others })
+    }
+
+    /// Adds the queues that have got a master during the import.
+    pub async fn add_started(&mut self, zk: &Client) -> Result<()> {
+        for queue in &self.others {
+            let [master, inbox, epoch] =
+                ["master", "inbox", "master-ext/epoch"].map(|node| join(queue, node));
+            if is_present(zk, &master).await?
+                && is_present(zk, &inbox).await?
+                && is_present(zk, &epoch).await?
+            {
+                self.epochs.push(epoch);
+            }
+        }
+        Ok(())
     }
 
     /// Ends the term of each queue's master, as the election of an earlier release does. The next master reads all jobs again.
