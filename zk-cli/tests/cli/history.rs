@@ -31,15 +31,21 @@ fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     files.map(|file| (file.file_name().into_string().unwrap(), fs::read(file.path()).unwrap())).collect()
 }
 
+/// The jobs take 1,353 nodes. A quota at or below that changes the transactions of a bulk action.
 #[test]
 fn the_deletion_of_many_jobs_is_undone_from_the_history_of_one() {
+    for quota in [10_000, 1353, 10] {
+        undo_bulk_deletion(quota);
+    }
+}
+
+fn undo_bulk_deletion(quota: u32) {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let server = start(&dir.join("data"));
     assert_eq!(server.pipe(&["job", "submit", "--lines", "--id", "n"], &"x\n".repeat(450)).0, 0);
     let original = server.run(&["export", "/jobs/tasks"]);
-    // The quota refuses the bulk action's hold until the first batch is deleted.
-    server.script("setquota -N 1353 /jobs");
+    server.script(&format!("setquota -N {quota} /jobs"));
     let deleted = server.run(&["job", "delete", "--state", "pending"]);
     let (job, data) = (format!("/jobs/tasks/{}", deleted.lines().next().unwrap()), dir.join("data"));
     let (_, _, stderr) = server.pipe(&["history", &job, "--data-dir", data.to_str().unwrap()], "");

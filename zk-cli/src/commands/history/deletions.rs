@@ -30,23 +30,26 @@ pub(super) struct Deletions {
     listed: Option<(Zxid, SessionId, Series)>,
 }
 
+fn is_queue_setting(path: &str) -> bool {
+    path.split('/').any(|name| name == "job-settings")
+}
+
 impl Deletions {
     pub(super) fn visit(&mut self, header: &TxnHeader, txn: &Txn<'_>) {
-        let (mut deleted, mut created, mut updates) = (Vec::new(), 0, false);
+        let (mut deleted, mut other_writes) = (Vec::new(), 0);
         for operation in operations(txn) {
             match operation {
                 Txn::Delete { kind: kind::DELETE, path } => deleted.push(path),
                 // A bulk action on a full queue pauses the master only after its first batch.
-                Txn::Create { path, .. } | Txn::SetData { path, .. } if path.contains("/job-settings") => {
-                    return;
+                Txn::Create { path, .. } | Txn::SetData { path, .. } if is_queue_setting(path) => return,
+                Txn::Create { .. } | Txn::SetData { .. } | Txn::SetAcl { .. } | Txn::CloseSession { .. } => {
+                    other_writes += 1;
                 }
-                Txn::Create { .. } => created += 1,
-                Txn::SetData { .. } | Txn::SetAcl { .. } | Txn::CloseSession { .. } => updates = true,
                 _ => {}
             }
         }
-        // The deletion of a job also creates a node, which notifies the master.
-        if updates || created >= deleted.len().max(1) {
+        // The deletion of a job takes one other write, which notifies the master.
+        if other_writes > deleted.len() {
             self.series.remove(&header.client_id);
             return;
         }
