@@ -20,6 +20,8 @@ struct Series {
     first_time_ms: i64,
     first_path: String,
     last_time_ms: i64,
+    /// It starts so soon after missing transactions that they may be part of it.
+    may_be_older: bool,
 }
 
 #[derive(Default)]
@@ -28,13 +30,20 @@ pub(super) struct Deletions {
     series: HashMap<i64, Series>,
     /// The last listed deletion and its session, if it continued a series.
     listed: Option<(Zxid, SessionId, Series)>,
+    /// The time up to which transactions are missing.
+    missing_until_ms: Option<i64>,
 }
 
 fn is_queue_setting(path: &str) -> bool {
-    path.split('/').any(|name| name == "job-settings")
+    path.rsplit('/').take(2).any(|name| name == "job-settings")
 }
 
 impl Deletions {
+    /// Records that the files lack the transactions before this time.
+    pub(super) fn missing_until(&mut self, time_ms: Option<i64>) {
+        self.missing_until_ms = time_ms;
+    }
+
     pub(super) fn visit(&mut self, header: &TxnHeader, txn: &Txn<'_>) {
         let (mut deleted, mut other_writes) = (Vec::new(), 0);
         for operation in operations(txn) {
@@ -55,14 +64,15 @@ impl Deletions {
         }
         let (Some(path), now_ms) = (deleted.first(), header.time_ms) else { return };
         let earlier = self.series.remove(&header.client_id);
-        let series = match earlier.filter(|series| now_ms.saturating_sub(series.last_time_ms) <= MAX_PAUSE_MS)
-        {
+        let is_recent = |time_ms: i64| now_ms.saturating_sub(time_ms) <= MAX_PAUSE_MS;
+        let series = match earlier.filter(|series| is_recent(series.last_time_ms)) {
             Some(series) => Series { last_time_ms: now_ms, ..series },
             None => Series {
                 first_zxid: header.zxid,
                 first_time_ms: now_ms,
                 first_path: path.to_string(),
                 last_time_ms: now_ms,
+                may_be_older: self.missing_until_ms.is_some_and(is_recent),
             },
         };
         self.series.insert(header.client_id, series);
@@ -75,11 +85,14 @@ impl Deletions {
     }
 
     pub(super) fn summary(&self, chroot: &str) -> Option<String> {
-        let (zxid, session, Series { first_zxid, first_time_ms, first_path, .. }) = self.listed.as_ref()?;
+        let (zxid, session, Series { first_zxid, first_time_ms, first_path, may_be_older, .. }) =
+            self.listed.as_ref()?;
         let path = first_path.strip_prefix(chroot).filter(|path| path.starts_with('/')).unwrap_or(first_path);
+        let doubt =
+            if *may_be_older { " It may have begun earlier, before the start of the files." } else { "" };
         Some(format!(
-            "The deletion at {zxid} is one of a series by session {session}, which began with {} at {}. To undo all of them, \
-             use --before {first_zxid}.",
+            "The deletion at {zxid} is one of a series by session {session}, which began with {} at {}.{doubt} To undo all of \
+             them, use --before {first_zxid}.",
             escape(path),
             describe(*first_zxid, Some(*first_time_ms)),
         ))
@@ -90,14 +103,19 @@ impl Deletions {
 mod tests {
     use super::*;
 
-    /// Lists deletions, given as session and time. Returns the first zxid of the series that the summary names.
-    fn start(deletions: &[(i64, i64)]) -> Option<String> {
-        let mut seen = Deletions::default();
+    /// Lists deletions, given as session and time.
+    fn list(seen: &mut Deletions, deletions: &[(i64, i64)]) {
         for (zxid, &(client_id, time_ms)) in (1..).zip(deletions) {
             let header = TxnHeader { client_id, cxid: 0, zxid: Zxid(zxid), time_ms, kind: kind::DELETE };
             seen.visit(&header, &Txn::Delete { kind: kind::DELETE, path: "/a".into() });
             seen.listed(&header);
         }
+    }
+
+    /// The first zxid of the series that the summary names.
+    fn start(deletions: &[(i64, i64)]) -> Option<String> {
+        let mut seen = Deletions::default();
+        list(&mut seen, deletions);
         Some(seen.summary("")?.rsplit(' ').next()?.to_owned())
     }
 
@@ -106,5 +124,15 @@ mod tests {
         assert_eq!(start(&[(1, 0), (2, 0), (1, 50_000), (1, 100_000)]).as_deref(), Some("0x1."));
         assert_eq!(start(&[(1, 0), (1, 61_000), (1, 61_001)]).as_deref(), Some("0x2."));
         assert_eq!(start(&[(1, 0), (1, 1), (2, 2)]), None);
+    }
+
+    #[test]
+    fn a_series_at_the_start_of_the_files_may_have_begun_earlier() {
+        for (missing_until_ms, is_doubtful) in [(None, false), (Some(0), false), (Some(99_000), true)] {
+            let mut seen = Deletions::default();
+            seen.missing_until(missing_until_ms);
+            list(&mut seen, &[(1, 100_000), (1, 100_001)]);
+            assert_eq!(seen.summary("").unwrap().contains("may have begun earlier"), is_doubtful);
+        }
     }
 }

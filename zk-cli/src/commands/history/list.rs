@@ -80,6 +80,7 @@ pub fn run(args: &HistoryArgs) -> Result<ExitCode> {
         let mut written = Ok(());
         for range in timeline.ranges() {
             let mut last_listed = None;
+            deletions.missing_until(range.first_time_ms.filter(|_| range.first.zxid > Zxid::ZERO));
             let replayed = timeline.transactions(range, |header, txn, tree| {
                 bar.inc(1);
                 deletions.visit(header, txn);
