@@ -28,7 +28,7 @@ struct Series {
 pub(super) struct Deletions {
     /// The sessions whose latest change was a deletion.
     series: HashMap<i64, Series>,
-    /// The last listed deletion and its session, if it continued a series.
+    /// The last listed deletion and its session, if it continued a series or may have.
     listed: Option<(Zxid, SessionId, Series)>,
     /// The time up to which transactions are missing.
     missing_until_ms: Option<i64>,
@@ -80,7 +80,10 @@ impl Deletions {
 
     /// Records that a deletion in the transaction that was visited last is listed.
     pub(super) fn listed(&mut self, header: &TxnHeader) {
-        let series = self.series.get(&header.client_id).filter(|series| series.first_zxid != header.zxid);
+        let series = self
+            .series
+            .get(&header.client_id)
+            .filter(|series| series.first_zxid != header.zxid || series.may_be_older);
         self.listed = series.map(|series| (header.zxid, SessionId(header.client_id), series.clone()));
     }
 
@@ -88,14 +91,17 @@ impl Deletions {
         let (zxid, session, Series { first_zxid, first_time_ms, first_path, may_be_older, .. }) =
             self.listed.as_ref()?;
         let path = first_path.strip_prefix(chroot).filter(|path| path.starts_with('/')).unwrap_or(first_path);
-        let doubt =
-            if *may_be_older { " It may have begun earlier, before the start of the files." } else { "" };
-        Some(format!(
-            "The deletion at {zxid} is one of a series by session {session}, which began with {} at {}.{doubt} To undo all of \
-             them, use --before {first_zxid}.",
-            escape(path),
-            describe(*first_zxid, Some(*first_time_ms)),
-        ))
+        let first = format!("{} at {}", escape(path), describe(*first_zxid, Some(*first_time_ms)));
+        Some(match may_be_older {
+            false => format!(
+                "The deletion at {zxid} is one of a series by session {session}, which began with {first}. To undo all of them, \
+                 use --before {first_zxid}."
+            ),
+            true => format!(
+                "The deletion at {zxid} may be one of a series by session {session} that began before the files do. They show it \
+                 from {first}, so the state before {first_zxid} may lack nodes."
+            ),
+        })
     }
 }
 
@@ -131,8 +137,8 @@ mod tests {
         for (missing_until_ms, is_doubtful) in [(None, false), (Some(0), false), (Some(99_000), true)] {
             let mut seen = Deletions::default();
             seen.missing_until(missing_until_ms);
-            list(&mut seen, &[(1, 100_000), (1, 100_001)]);
-            assert_eq!(seen.summary("").unwrap().contains("may have begun earlier"), is_doubtful);
+            list(&mut seen, &[(1, 100_000)]);
+            assert_eq!(seen.summary("").is_some_and(|text| text.contains("may lack nodes")), is_doubtful);
         }
     }
 }
