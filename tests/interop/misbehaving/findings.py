@@ -1,0 +1,22 @@
+"""The violations of the guarantee that a trial has seen."""
+
+import threading
+
+from servers import say
+
+
+class Findings:
+    """Keeps and prints the first finding of each kind."""
+
+    def __init__(self) -> None:
+        self.kinds: list[str] = []
+        self.lock = threading.Lock()
+
+    def add(self, kind: str, detail: str) -> None:
+        with self.lock:
+            if kind not in self.kinds:
+                self.kinds.append(kind)
+                say(f"FOUND {kind}: {detail}")
+
+    def has(self, kind: str) -> bool:
+        return kind in self.kinds

@@ -1,0 +1,183 @@
+"""Runs the plan of one seed on a new ensemble, and exits with status 1 if it finds anything. Usage: trial.py SEED"""
+
+import contextlib
+import os
+import resource
+import sys
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+
+import plan
+import wire
+import workloads
+from bystanders import PATIENCE, Bystanders, zk
+from connection import EXPIRED, Pool
+from findings import Findings
+from hosts import Host, Hosts
+from operations import Operation, create
+from servers import Failed, run, say
+from workloads import NOT_REFUSALS, Context, Nodes
+
+# The time for a member to serve again once its disk and links are healthy, in seconds.
+RECOVERY = 90
+# No workload takes this long, even against members that do not answer.
+ROUND_LIMIT = 600
+
+
+class MemberDown(Exception):
+    """Ends a trial early, because whatever follows may be a consequence."""
+
+
+class Trial:
+    def __init__(self, seed: int) -> None:
+        self.seed, self.plan, self.findings = seed, plan.draw(seed), Findings()
+        self.hosts, self.threads, self.existing = Hosts(self.plan), ThreadPoolExecutor(4), Nodes()
+        self.pools: list[Pool] = []
+
+    def wait(self, seconds: float, condition: Callable[[], object], exit_means: str = "member-died") -> bool:
+        """Watches the members until the condition holds. Returns False if the time runs out."""
+        deadline = time.monotonic() + seconds
+        while True:
+            for host in (host for host in self.hosts.servers if host.process):
+                if not host.alive():
+                    self.findings.add(exit_means, f"server {host.sid}: {host.last_words()}")
+                    raise MemberDown
+                host.sample_memory()
+            # `Server.mode` fails for a member that has just exited, which the next pass reports.
+            with contextlib.suppress(Failed):
+                if condition():
+                    return True
+            if time.monotonic() > deadline:
+                return False
+            time.sleep(0.1)
+
+    def await_serving(self, exit_means: str = "member-died") -> Host:
+        """Returns the leader, once all members serve."""
+        modes: dict[Host, str | None] = {}
+
+        def all_serve() -> bool:
+            modes.update((host, host.mode()) for host in self.hosts.servers)
+            return sorted(map(str, modes.values())) == ["follower", "follower", "leader"]
+
+        if not self.wait(RECOVERY, all_serve, exit_means):
+            away = next((host for host, mode in modes.items() if not mode), self.hosts[1])
+            self.findings.add("member-away", f"server {away.sid} does not serve after {RECOVERY} s: {away.log()[-600:]}")
+            raise MemberDown
+        return next(host for host, mode in modes.items() if mode == "leader")
+
+    def call(self, requests: list[Operation]) -> list[int]:
+        return workloads.insist(Pool(self.hosts.servers, 0).client(), requests)
+
+    def narrow_link(self, host: Host, mbits: int) -> None:
+        """Limits what reaches the member, so the other two still have a fast link."""
+        for other in self.hosts.others(host):
+            self.hosts.shape(other, host, mbits=mbits)
+
+    @contextlib.contextmanager
+    def during(self, event: plan.Event, host: Host) -> Iterator[None]:
+        with contextlib.ExitStack() as undo:
+            undo.callback(self.hosts.repair)
+            if event.kind == "restart":
+                process, host.process = host.process, None
+                process.terminate()
+                if not self.wait(RECOVERY, lambda: process.poll() is not None):
+                    self.findings.add("no-shutdown", f"server {host.sid} still runs {RECOVERY} s after SIGTERM")
+                    process.kill()
+                    process.wait()
+                host.start()
+            elif event.kind in ("kill", "replace"):
+                host.kill()
+                if event.kind == "replace":
+                    host.wipe()
+                    self.narrow_link(host, event.mbits)
+                host.start()
+            elif event.kind == "snapshot":
+                # It may be refused, for example if it does not fit.
+                self.threads.submit(zk, "snapshot", "--connect", self.hosts.hosts(), env={**os.environ, "ZK_AUTH": "digest:super:test"})
+            elif event.kind == "slow-disk":
+                host.delay_syncs(event.sync_ms)
+            elif event.kind == "narrow-link":
+                self.narrow_link(host, event.mbits)
+            elif event.kind == "crowd-disk":
+                undo.callback(host.crowd("neighbour", event.free_mib).unlink)
+            yield
+
+    def start(self, workload: plan.Workload, seconds: float) -> Future[Nodes | None]:
+        number, end = len(self.pools), time.monotonic() + seconds
+        self.pools.append(pool := Pool(self.hosts.servers, self.seed + number))
+        context = Context(f"w{number}", pool, pool.member(self.seed // 4 + number), self.existing, self.findings,
+                          lambda: time.monotonic() > end)
+
+        def run_and_judge() -> Nodes | None:
+            nodes = workloads.run(workload, context)
+            say(f"  {type(workload).__name__} ended; requests by error code: {dict(pool.outcomes)}")
+            harmed = {error: count for error, count in pool.outcomes.items() if error not in NOT_REFUSALS - {EXPIRED}}
+            if self.plan.ordinary and harmed:
+                self.findings.add("ordinary-refused", f"of {pool.outcomes.total()} requests of {workload}: {harmed}")
+            return nodes
+
+        return self.threads.submit(run_and_judge)
+
+    def finish(self, running: list[Future[Nodes | None]]) -> list[Nodes | None]:
+        if not self.wait(ROUND_LIMIT, lambda: all(future.done() for future in running)):
+            raise Failed(f"a workload did not end within {ROUND_LIMIT} s")
+        return [future.result() for future in running]
+
+    def play(self, number: int, round_: plan.Round) -> None:
+        leader, end = self.await_serving(), time.monotonic() + round_.seconds
+        host = leader if round_.event.on_leader else self.hosts.others(leader)[number % 2]
+        say(f"round {number}: server {leader.sid} leads; {round_.event.kind} for server {host.sid}; "
+            f"free MiB: {[host.free_bytes() // plan.MIB for host in self.hosts.servers]}")
+        running = [self.start(workload, round_.seconds) for workload in round_.workloads]
+        with self.during(round_.event, host):
+            self.wait(round_.seconds, lambda: time.monotonic() > end)
+        self.finish(running)
+
+    def check_bystanders(self, bystanders: Bystanders) -> None:
+        since, limit = bystanders.attempts.copy(), 3 * PATIENCE
+        if not self.wait(limit, lambda: not bystanders.pending(since)):
+            for probe in bystanders.pending(since):
+                self.findings.add(probe, f"no result within {limit} s")
+
+    def run(self) -> None:
+        self.hosts.launch(self.hosts.servers)
+        bystanders = Bystanders(self.hosts, self.findings)
+        self.check_bystanders(bystanders)
+        count = 1 + sum(len(round_.workloads) for round_ in self.plan.rounds)
+        if any(errors := self.call([create(f"/w{number}") for number in range(count)])):
+            raise Failed(f"cannot create the roots of the workloads: {errors}")
+        with contextlib.suppress(MemberDown):
+            [self.existing] = self.finish([self.start(self.plan.fill, 0)])
+            for number, round_ in enumerate(self.plan.rounds, 1):
+                self.play(number, round_)
+            self.await_serving()
+            self.check_bystanders(bystanders)
+        bystanders.stop()
+        # Workloads that are still running would take the restart for a fault.
+        for pool in self.pools:
+            pool.abandoned = True
+        say("restarting all members")
+        self.hosts.kill()
+        for host in self.hosts.servers:
+            host.start()
+        with contextlib.suppress(MemberDown):
+            self.await_serving("restart-failed")
+            # Opening a session is a write.
+            read = self.threads.submit(self.call, [wire.get("/")])
+            if not self.wait(RECOVERY, read.done, "restart-failed") or any(read.result()):
+                self.findings.add("restart-failed", "the members serve, but a new session cannot read")
+
+
+def main() -> None:
+    _, open_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (open_files, open_files))
+    trial = Trial(int(sys.argv[1]))
+    say(plan.describe(trial.seed))
+    trial.run()
+    say(f"most memory in use, in MiB: {[host.peak_bytes // plan.MIB for host in trial.hosts.servers]}")
+    if trial.findings.kinds:
+        raise Failed(f"seed {trial.seed} found: {', '.join(trial.findings.kinds)}")
+
+
+run(main)

@@ -1,0 +1,285 @@
+"""Runs the workloads of plan.py."""
+
+import itertools
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+
+import operations as op
+import plan
+import wire
+from connection import DISCONNECTED, EXPIRED, SESSION_TIMEOUT, Client, Pool
+from findings import Findings
+from machines import Member
+from operations import Operation
+
+BATCH_BYTES, BATCH_NODES = 2 * plan.MIB, 500
+BUCKETS = 100
+# Bounds for a workload that the server does not stop.
+GROW_SECONDS, MAX_SESSIONS = 90, 5000
+# How long a client goes on after its first refusal.
+INSIST_SECONDS = 4
+# The time for the server to delete what `Churn` left. Members sweep every `hosts.SWEEP_SECONDS`.
+SWEEP_DEADLINE = 30
+# Apache's client splits the watches that it restores into requests of about this size.
+SET_WATCHES_BYTES = 128 * plan.KIB
+NOT_REFUSALS = {op.OK, op.NO_NODE, op.NODE_EXISTS, DISCONNECTED, EXPIRED}
+
+
+@dataclass
+class Nodes:
+    """The nodes that a `Grow` has created and not deleted, with the sizes of their data."""
+
+    directory: str = "/"
+    sizes: dict[str, int] = field(default_factory=dict)
+
+
+@dataclass
+class Context:
+    name: str
+    pool: Pool
+    # The member that a workload aims at, if it uses only one.
+    member: Member
+    existing: Nodes
+    findings: Findings
+    # Whether the round's time has passed.
+    is_over: Callable[[], bool]
+
+    @property
+    def root(self) -> str:
+        """Exists from the start of the trial, when there is still room."""
+        return f"/{self.name}"
+
+    def paths(self) -> Iterator[str]:
+        return itertools.cycle(list(self.existing.sizes) or ["/"])
+
+
+def is_refused(errors: list[int]) -> bool:
+    return not NOT_REFUSALS.issuperset(errors)
+
+
+def insist(client: Client, requests: list[Operation]) -> list[int]:
+    """Repeats the requests while the connection is lost, for at most a session timeout."""
+    deadline = time.monotonic() + SESSION_TIMEOUT
+    while {DISCONNECTED, EXPIRED} & set(errors := client.call(requests)) and time.monotonic() < deadline:
+        pass
+    return errors
+
+
+def pace(began: float, done: float, per_second: float) -> None:
+    time.sleep(max(0, began + done / per_second - time.monotonic()))
+
+
+class Grower:
+    def __init__(self, grow: plan.Grow, context: Context) -> None:
+        self.grow, self.context, self.client = grow, context, context.pool.client()
+        self.nodes = Nodes("/" if grow.layout == "top-level" else context.root)
+        self.numbers, self.stored = itertools.count(), 0
+        self.has_parent = grow.layout in ("nested", "container")
+        self.deadline = time.monotonic() + GROW_SECONDS
+
+    def path(self, number: int) -> str:
+        name, root = f"{number:0{self.grow.name_bytes}}", self.context.root
+        match self.grow.layout:
+            case "flat":
+                return f"{root}/{name}"
+            case "buckets":
+                return f"{root}/{number % BUCKETS}/{name}"
+            case "top-level":
+                return f"{root}-{name}"
+            case _:
+                return f"{root}/{name}/state"
+
+    def cost(self, size: int) -> int:
+        return size + self.grow.name_bytes + plan.NODE_OVERHEAD * (1 + self.has_parent) + 60 * self.grow.acl_entries
+
+    def creates(self, number: int, size: int) -> list[Operation]:
+        path, grow = self.path(number), self.grow
+        mode = {"persistent": op.PERSISTENT, "ttl": op.TTL}.get(grow.lifetime, op.EPHEMERAL)
+        node = op.create(path, size, mode, op.unique_acl(f"{self.context.name}-{number}", grow.acl_entries))
+        parent_mode = op.CONTAINER if grow.layout == "container" else op.PERSISTENT
+        return [op.create(path.rpartition("/")[0], mode=parent_mode), node] if self.has_parent else [node]
+
+    def create_batch(self, size: int) -> bool:
+        """Returns whether anything was refused. A batch counts as stored only if all of it succeeded."""
+        own_session = self.grow.lifetime == "session"
+        count = 1 if own_session else max(1, min(BATCH_NODES, BATCH_BYTES // self.cost(size)))
+        numbers = list(itertools.islice(self.numbers, count))
+        client = self.context.pool.client() if own_session else self.client
+        errors = client.call(op.grouped([create for number in numbers for create in self.creates(number, size)], self.grow.per_multi))
+        if not any(errors):
+            self.nodes.sizes.update((self.path(number), size) for number in numbers)
+            self.stored += count * self.cost(size)
+        # A missing parent was refused earlier.
+        return is_refused(errors) or op.NO_NODE in errors
+
+    def fill(self, size: int) -> None:
+        deadline = self.deadline
+        while self.stored < self.grow.total_bytes and time.monotonic() < deadline and len(self.context.pool.clients) < MAX_SESSIONS:
+            if self.create_batch(size):
+                deadline = min(deadline, time.monotonic() + INSIST_SECONDS)
+
+    def delete_some(self, survivors: int) -> None:
+        """Spares the survivors of earlier cycles."""
+        recent = itertools.islice(self.nodes.sizes, survivors, None)
+        paths = [path for index, path in enumerate(recent) if index % 10 < self.grow.deleted_tenths]
+        for start in range(0, len(paths), BATCH_NODES):
+            deletes = []
+            for path in paths[start:start + BATCH_NODES]:
+                self.stored -= self.cost(self.nodes.sizes.pop(path))
+                deletes += [wire.delete(path), *[wire.delete(path.rpartition("/")[0])] * (self.grow.layout == "nested")]
+            if DISCONNECTED in insist(self.client, op.grouped(deletes, self.grow.per_multi)):
+                return
+
+    def run(self) -> Nodes:
+        if self.grow.layout == "buckets":
+            insist(self.client, [op.create(f"{self.context.root}/{bucket}") for bucket in range(BUCKETS)])
+        size = self.grow.data_bytes
+        for _ in range(self.grow.cycles):
+            survivors = len(self.nodes.sizes)
+            self.fill(size)
+            self.delete_some(survivors)
+            size = min(max(size, 100) * self.grow.size_factor, 1_000_000)
+        return self.nodes
+
+
+def rewrite(spec: plan.Rewrite, context: Context) -> None:
+    client, sizes = context.pool.client(), context.existing.sizes
+    if spec.target == "own" or not sizes:
+        sizes = {context.root: spec.data_bytes}
+    nodes, began, written = enumerate(itertools.cycle(list(sizes.items()))), time.monotonic(), 0
+    batch_bytes = min(BATCH_BYTES, (spec.bytes_per_second or plan.UNBOUNDED) // 20)
+    while not context.is_over():
+        requests: list[Operation] = []
+        limit = written + batch_bytes
+        while written < limit and len(requests) < BATCH_NODES:
+            number, (path, size) = next(nodes)
+            if spec.operation == "data":
+                requests.append(op.set_data(path, size))
+            elif spec.operation == "acl":
+                requests.append(op.set_acl(path, op.unique_acl(f"{context.name}-{number}", spec.data_bytes // 100)))
+            else:
+                requests += [wire.delete(path), op.create(path, size)]
+            written += len(requests[-1][1])
+        # A multi cannot set an ACL.
+        client.call(op.grouped(requests, 1 if spec.operation == "acl" else spec.per_multi))
+        if spec.bytes_per_second:
+            pace(began, written, spec.bytes_per_second)
+
+
+def read(spec: plan.Read, context: Context) -> None:
+    paths, directory = context.paths(), context.existing.directory
+    request = {
+        "data": lambda: wire.get(next(paths)),
+        "children": lambda: wire.children(directory),
+        "multi": lambda: op.multi_read(itertools.islice(paths, 200)),
+        "acl": lambda: (op.GET_ACL, wire.text(next(paths))),
+        "count": lambda: (op.COUNT_DESCENDANTS, wire.text("/")),
+        "ephemerals": lambda: (op.GET_EPHEMERALS, wire.text("/")),
+    }[spec.operation]
+    clients = [context.pool.client(context.member) for _ in range(spec.sessions)]
+    for client in itertools.takewhile(lambda _: not context.is_over(), clients):
+        client.connect()
+    while not context.is_over():
+        requests = [request() for _ in range(spec.pipelined)]
+        for client in itertools.takewhile(lambda _: not context.is_over(), clients):
+            client.send(requests)
+        if not spec.reads_replies:
+            return
+        for client, _ in itertools.product(clients, requests):
+            if context.is_over():
+                return
+            context.pool.count(client.receive(requests[:1]))
+        time.sleep(0.05)
+
+
+def leak_watches(spec: plan.Watch, client: Client, paths: Iterator[str]) -> list[str]:
+    """Returns the paths that are watched."""
+    watched: list[str] = []
+    deadline = time.monotonic() + GROW_SECONDS / 2 / spec.sessions
+    # A watch on a missing node is set although the request fails.
+    accepted = {op.OK, op.NO_NODE} if spec.operation == "exists" else {op.OK}
+    for _ in range(0, spec.watches, BATCH_NODES):
+        batch = list(itertools.islice(paths, BATCH_NODES))
+        errors = client.call([op.watch(spec.operation, path) for path in batch])
+        watched += [path for path, error in zip(batch, errors) if error in accepted]
+        if not batch or is_refused(errors) or time.monotonic() > deadline:
+            break
+    return watched
+
+
+def restore_watches(spec: plan.Watch, client: Client, watched: list[str], lock: str, context: Context) -> None:
+    """Reconnects like a stock client that knows only one member. If it can never work again, it must lose its lock."""
+    step = SET_WATCHES_BYTES // max(map(len, watched), default=1)
+    requests = [op.set_watches(client.last_zxid, spec.operation, watched[at:at + step]) for at in range(0, len(watched), step)]
+    client.disconnect()
+    client.pings, began, attempts = False, time.monotonic(), 0
+    while time.monotonic() - began < 2 * SESSION_TIMEOUT:
+        client.member = context.member
+        error = client.connect()
+        if error == EXPIRED:
+            return
+        if not error:
+            attempts += 1
+            if DISCONNECTED not in client.call([*requests, wire.get(lock)]):
+                client.pings = True
+                return
+        time.sleep(1)
+    if attempts and insist(context.pool.client(), [wire.get(lock)]) == [op.OK]:
+        context.findings.add("stuck-session", f"a session with {len(watched)} watches was disconnected after each of "
+                             f"{attempts} reconnects, and keeps {lock} after twice its timeout")
+
+
+def watch(spec: plan.Watch, context: Context) -> None:
+    watchers = []
+    for index in range(spec.sessions):
+        client, lock = context.pool.client(), f"{context.root}-lock-{index}"
+        insist(client, [op.create(lock, mode=op.EPHEMERAL)])
+        missing = (f"{context.root}/{index}/{number:0{spec.name_bytes}}" for number in itertools.count())
+        paths = iter(list(context.existing.sizes)) if spec.operation in ("data", "children") else missing
+        watchers.append((client, leak_watches(spec, client, paths), lock))
+    for client, watched, lock in watchers if spec.moves else []:
+        if not context.findings.has("stuck-session"):
+            restore_watches(spec, client, watched, lock, context)
+
+
+def churn(spec: plan.Churn, context: Context) -> None:
+    client, began, done = context.pool.client(), time.monotonic(), 0
+    # A request that is refused or lost can leave a node that is not the server's to delete.
+    due: list[str] = []
+    while not context.is_over():
+        paths = [f"{context.root}/{done + offset}" for offset in range(spec.per_second // 10)]
+        if spec.leaves == "ttl":
+            requests = [op.create(path, mode=op.TTL, ttl_ms=1000) for path in paths]
+        else:
+            requests = [request for path in paths for request in (
+                op.create(path, mode=op.CONTAINER), op.create(f"{path}/lock", mode=op.EPHEMERAL), wire.delete(f"{path}/lock"))]
+        if not any(client.call(requests)):
+            due += paths
+        done += len(paths)
+        pace(began, done, spec.per_second)
+    deadline, sample = time.monotonic() + SWEEP_DEADLINE, due[::max(1, len(due) // 100)]
+    while left := insist(client, [wire.get(path) for path in sample]).count(op.OK):
+        if time.monotonic() > deadline:
+            context.findings.add("late-sweep", f"{100 * left // len(sample)}% of {len(due)} {spec.leaves} nodes remain "
+                                 f"{SWEEP_DEADLINE} s after the last one was due")
+            return
+        time.sleep(1)
+
+
+def connect(spec: plan.Connect, context: Context) -> None:
+    for _ in itertools.takewhile(lambda _: not context.is_over(), range(spec.sessions)):
+        client = context.pool.client(context.member)
+        if spec.then == "partial":
+            client.send_partial(spec.request_bytes)
+        elif spec.then == "identities":
+            client.send([op.log_in(f"{number:0200}") for number in range(min(250, spec.request_bytes // 250))])
+        else:
+            client.connect()
+
+
+def run(workload: plan.Workload, context: Context) -> Nodes | None:
+    if isinstance(workload, plan.Grow):
+        return Grower(workload, context).run()
+    runners = {plan.Rewrite: rewrite, plan.Read: read, plan.Watch: watch, plan.Churn: churn, plan.Connect: connect}
+    return runners[type(workload)](workload, context)
