@@ -10,8 +10,8 @@ import org.apache.curator.framework.state.SessionConnectionStateErrorPolicy;
 import org.apache.curator.retry.RetryForever;
 
 /**
- * A well-behaved Curator application. It leads one latch throughout, and keeps trying a lock, an election and a cache, each
- * time in a new session. Prints "PROBE ok" or "PROBE failed: CAUSE" after each attempt.
+ * A well-behaved Curator application. It leads one latch and watches one node throughout, and keeps trying a lock, an
+ * election and a cache, each time in a new session. Prints "PROBE ok" or "PROBE failed: CAUSE" after each attempt.
  *
  * <p>Usage: Bystander CONNECT_STRING PATIENCE_SECONDS
  */
@@ -105,6 +105,12 @@ public class Bystander {
         latch.start();
         latch.await();
         String node = latch.getOurPath();
+        client.create().forPath("/signal", new byte[1]);
+        TreeCache signal = new TreeCache(client, "/signal").start();
+        repeat("curator-watch", (writer, number) -> {
+            writer.setData().forPath("/signal", new byte[] {(byte) number});
+            await("the watch of a long-lived session fires", () -> signal.getCurrentData("/signal").getData()[0] == (byte) number);
+        });
         repeat("curator-lock", Bystander::lock);
         repeat("curator-election", Bystander::election);
         repeat("curator-cache", Bystander::cache);

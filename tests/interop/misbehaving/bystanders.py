@@ -15,7 +15,7 @@ from hosts import Hosts
 ZK = os.environ["ZK_INTEROP_CLI"]
 # How long an application waits for a lock, a leader, a cache or a job, in seconds.
 PATIENCE = 45
-PROBES = ("curator-latch", "curator-lock", "curator-election", "curator-cache", "zk-lock-holder", "zk-lock", "zk-job")
+PROBES = ("curator-latch", "curator-watch", "curator-lock", "curator-election", "curator-cache", "zk-lock-holder", "zk-lock", "zk-job")
 
 
 def zk(*arguments: str, **options: object) -> str | None:
@@ -28,6 +28,8 @@ def zk(*arguments: str, **options: object) -> str | None:
 
 
 class Bystanders:
+    PERMANENT_PATHS = ("/catalog/299", "/signal")
+
     def __init__(self, hosts: Hosts, findings: Findings) -> None:
         self.findings, self.directory, self.stopped = findings, Path(hosts.directory), False
         self.attempts: Counter[str] = Counter()

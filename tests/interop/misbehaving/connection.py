@@ -1,106 +1,177 @@
-"""Sessions for the workloads. Like a stock client, they ping, and reconnect to any member."""
+"""Sessions for the workloads. Like a stock client, they ping, reconnect to another member, and restore their watches.
+
+Unlike wire.Session, they never wait to send, so a server that stops reading one of them does not hold up the others.
+"""
 
 import contextlib
 import itertools
-import os
+import select
+import socket
+import struct
 import threading
 import time
-from collections import Counter
-from collections.abc import Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
 
 import operations
 import wire
+from hosts import WORKLOAD_ADDRESS
 from machines import Member
-from operations import Operation
+from operations import OK, Operation
 
 SESSION_TIMEOUT = 20
-PING_INTERVAL = 4
+READ_TIMEOUT = SESSION_TIMEOUT * 2 / 3
+PING_INTERVAL = 3
+# Keeps thousands of stalled connections from exhausting the kernel's memory for TCP, which the bystanders share.
+SOCKET_BUFFER_BYTES = 128 << 10
 # The outcomes of a request that has no reply.
-DISCONNECTED, EXPIRED = -4, -112
+DISCONNECTED, TIMED_OUT, EXPIRED = -4, -7, -112
+UNANSWERED = {DISCONNECTED, TIMED_OUT, EXPIRED}
 
 
 class Abandoned(Exception):
     """Ends a workload whose trial is over."""
 
 
+class Connection:
+    """Raises OSError when the server closes it or stays silent."""
+
+    def __init__(self, member: Member, timeout: float) -> None:
+        self.socket = socket.create_connection((member.host, member.port), timeout, source_address=(WORKLOAD_ADDRESS, 0))
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
+            self.socket.setsockopt(socket.SOL_SOCKET, option, SOCKET_BUFFER_BYTES)
+        self.socket.setblocking(False)
+        self.unsent: deque[memoryview] = deque()
+        self.received = bytearray()
+        # The opcodes of the requests that have no reply yet.
+        self.pending: deque[int] = deque()
+
+    def send(self, data: bytes) -> None:
+        self.unsent.append(memoryview(data))
+        self.flush()
+
+    def flush(self) -> None:
+        with contextlib.suppress(BlockingIOError):
+            while self.unsent:
+                self.unsent[0] = self.unsent[0][self.socket.send(self.unsent[0]):]
+                if not self.unsent[0]:
+                    self.unsent.popleft()
+
+    def poll(self, events: int, timeout: float) -> bool:
+        poll = select.poll()
+        poll.register(self.socket, events)
+        return bool(poll.poll(timeout * 1000))
+
+    def frame(self, timeout: float) -> bytes:
+        while len(self.received) < (end := 4 + int.from_bytes(self.received[:4], "big")):
+            if not self.poll(select.POLLIN | (select.POLLOUT if self.unsent else 0), timeout):
+                raise TimeoutError
+            self.flush()
+            with contextlib.suppress(BlockingIOError):
+                if not (chunk := self.socket.recv(1 << 18)):
+                    raise ConnectionResetError
+                self.received += chunk
+        frame = bytes(self.received[4:end])
+        del self.received[:end]
+        return frame
+
+
 class Client:
     def __init__(self, pool: "Pool", member: Member) -> None:
         self.pool, self.member = pool, member
-        self.session: wire.Session | None = None
-        self.credentials: tuple[int, bytes] | tuple[()] = ()
-        self.last_zxid = 0
-        # Held while a frame is written, so that no ping lands inside it.
-        self.sending = threading.Lock()
-        self.pings = True
+        self.connection: Connection | None = None
+        self.session_id, self.password, self.last_zxid = 0, bytes(16), 0
+        self.xids = itertools.count(1)
+        # Produces the requests that restore the watches, given the last zxid seen.
+        self.restore: Callable[[int], list[Operation]] = lambda _: []
+        # Whether the pool pings and reconnects for this client.
+        self.kept_alive = True
+        self.lock = threading.RLock()
 
     def connect(self) -> int:
-        """Tries once, and chooses the next member after a failure."""
-        try:
-            session = wire.Session(self.member.port, SESSION_TIMEOUT * 1000, *self.credentials, host=self.member.host,
-                                   socket_timeout=SESSION_TIMEOUT * 2 / 3)
-        except wire.Gone:
-            self.member = self.pool.member(self.member.sid)
-            time.sleep(0.1)
-            return DISCONNECTED
-        if session.timeout_ms <= 0:
-            session.socket.close()
-            self.credentials = ()
-            return EXPIRED
-        self.session, self.credentials = session, (session.id, session.password)
-        return operations.OK
-
-    def disconnect(self) -> None:
-        with self.sending:
-            if self.session:
-                self.session.socket.close()
-            self.session = None
-
-    def send(self, requests: Sequence[Operation]) -> int:
+        """Tries once. After an expiry, the next attempt opens a new session."""
         if self.pool.abandoned:
             raise Abandoned
-        if not self.session and (error := self.connect()):
-            return error
-        with self.sending:
-            self.session.send(requests)
-        return operations.OK
+        with self.lock:
+            if self.connection:
+                return OK
+            try:
+                timeout = SESSION_TIMEOUT / len(self.pool.members)
+                self.connection = Connection(self.member, timeout)
+                hello = struct.pack(">iqiqi", 0, self.last_zxid, SESSION_TIMEOUT * 1000, self.session_id, 16) + self.password + b"\0"
+                self.connection.send(operations.integer(len(hello)) + hello)
+                _, granted_ms, self.session_id, _, self.password = struct.unpack_from(">iiqi16s", self.connection.frame(timeout))
+            except OSError as failure:
+                time.sleep(0.1)
+                return self.fail(failure)
+            if granted_ms <= 0:
+                self.disconnect()
+                self.session_id, self.restore = 0, lambda _: []
+                self.pool.count([EXPIRED])
+                return EXPIRED
+            requests = self.restore(self.last_zxid)
+            return self.send(requests) or next((error for error in self.receive(len(requests)) if error in UNANSWERED), OK)
 
-    def receive(self, requests: Sequence[Operation]) -> list[int]:
-        """The outcome of each of the requests that were sent."""
-        errors: list[int] = []
-        try:
-            while self.session and len(errors) < len(requests):
-                xid, zxid, error, body = self.session.reply()
-                if xid > 0:
-                    self.last_zxid = max(self.last_zxid, zxid)
-                    is_multi = requests[len(errors)][0] == wire.MULTI
-                    errors.append(error or (operations.multi_error(body) if is_multi else operations.OK))
-        except wire.Gone:
-            self.disconnect()
-        return errors + [DISCONNECTED] * (len(requests) - len(errors))
+    def disconnect(self) -> None:
+        with self.lock:
+            if self.connection:
+                self.connection.socket.close()
+            self.connection = None
+
+    def fail(self, failure: OSError) -> int:
+        self.disconnect()
+        self.member = self.pool.member(self.member.sid)
+        return TIMED_OUT if isinstance(failure, TimeoutError) else DISCONNECTED
+
+    def send_bytes(self, data: bytes) -> int:
+        with self.lock:
+            try:
+                return self.connect() or self.connection.send(data) or OK
+            except OSError as failure:
+                return self.fail(failure)
+
+    def send(self, requests: Sequence[Operation]) -> int:
+        frames = b"".join(struct.pack(">iii", len(body) + 8, next(self.xids), kind) + body for kind, body in requests)
+        with self.lock:
+            if not (error := self.send_bytes(frames)):
+                self.connection.pending.extend(kind for kind, _ in requests)
+            return error
+
+    def receive(self, count: int) -> list[int]:
+        """The outcomes of the next requests."""
+        errors, missing = [], DISCONNECTED
+        with self.lock:
+            try:
+                while self.connection and self.connection.pending and len(errors) < count:
+                    reply = self.connection.frame(READ_TIMEOUT)
+                    xid, zxid, error = struct.unpack_from(">iqi", reply)
+                    if xid > 0:
+                        self.last_zxid = max(self.last_zxid, zxid)
+                        is_multi = self.connection.pending.popleft() == wire.MULTI
+                        errors.append(error or (operations.multi_error(reply[16:]) if is_multi else OK))
+            except OSError as failure:
+                missing = self.fail(failure)
+        return errors + [missing] * (count - len(errors))
 
     def call(self, requests: Sequence[Operation]) -> list[int]:
-        error = self.send(requests)
-        errors = [error] * len(requests) if error else self.receive(requests)
+        with self.lock:
+            error = self.send(requests)
+            errors = [error] * len(requests) if error else self.receive(len(requests))
         self.pool.count(errors)
         return errors
 
-    def send_partial(self, size: int) -> None:
-        """Sends a request without its last byte, and nothing after it."""
-        if self.session or not self.connect():
-            with self.sending, contextlib.suppress(OSError):
-                self.pings = False
-                self.session.socket.sendall(operations.integer(size) + bytes(size - 1))
-
     def ping(self) -> None:
-        if not self.sending.acquire(blocking=False):
-            return
-        try:
-            # Unlike the socket's own method, this does not wait for buffer space.
-            if self.session and self.pings:
-                with contextlib.suppress(OSError):
-                    os.write(self.session.socket.fileno(), operations.PING_FRAME)
-        finally:
-            self.sending.release()
+        if self.connection:
+            if self.connection.poll(select.POLLRDHUP, 0):
+                self.fail(ConnectionResetError())
+            else:
+                self.send_bytes(operations.PING_FRAME)
+
+    def resume(self) -> None:
+        for _ in self.pool.members:
+            if self.session_id:
+                self.connect()
 
 
 class Pool:
@@ -112,7 +183,9 @@ class Pool:
         self.outcomes: Counter[int] = Counter()
         self.counting = threading.Lock()
         self.abandoned = False
-        threading.Thread(target=self.keep_alive, daemon=True).start()
+        # Separate threads, because a reconnect can take long.
+        for action, interval in ((Client.ping, PING_INTERVAL), (Client.resume, 1)):
+            threading.Thread(target=self.tend_idle_clients, args=[action, interval], daemon=True).start()
 
     def member(self, index: int) -> Member:
         return self.members[index % len(self.members)]
@@ -126,8 +199,14 @@ class Pool:
         with self.counting:
             self.outcomes.update(errors)
 
-    def keep_alive(self) -> None:
-        while not self.abandoned:
-            time.sleep(PING_INTERVAL)
-            for client in list(self.clients):
-                client.ping()
+    def tend_idle_clients(self, action: Callable[[Client], None], interval: float) -> None:
+        with contextlib.suppress(Abandoned):
+            while not self.abandoned:
+                time.sleep(interval)
+                for client in list(self.clients):
+                    if client.lock.acquire(blocking=False):
+                        try:
+                            if client.kept_alive:
+                                action(client)
+                        finally:
+                            client.lock.release()

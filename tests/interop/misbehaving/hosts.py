@@ -6,12 +6,14 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from machines import Machines, Member
+from machines import Machines, Member, ip
 from plan import MEMORY, MIB, Plan
 
 # A memory cgroup for this run, or empty if `check` could not create one.
 CGROUP = os.environ["ZK_INTEROP_CGROUP"]
 SWEEP_SECONDS = 5
+# A second address on the private bridge of machines.py, so that a server can tell workloads from bystanders.
+WORKLOAD_ADDRESS = "10.1.0.253"
 
 
 class Host(Member):
@@ -67,13 +69,18 @@ class Host(Member):
         if found := re.search(r"^RssAnon:\s+(\d+) kB", Path(f"/proc/{self.process.pid}/status").read_text(), re.MULTILINE):
             self.peak_bytes = max(self.peak_bytes, int(found[1]) * 1024)
 
-    def last_words(self) -> str:
+    def logs(self) -> str:
+        return "".join(Path(path).read_text(errors="replace") for path in self.log_paths(self.kind))
+
+    def last_words(self, status: int) -> str:
         complaints = [line for line in self.log().splitlines() if not re.search(r" (INFO|WARN) |^\s|^stack backtrace|^note:", line)]
-        return (f"status {self.process.returncode}, at most {self.peak_bytes // MIB} MiB seen in use, "
+        return (f"status {status}, at most {self.peak_bytes // MIB} MiB seen in use, "
                 f"{self.free_bytes() // MIB} MiB of disk free. Last error: {complaints[-1][:400] if complaints else None}")
 
 
 class Hosts(Machines):
+    """The only ensemble of its process."""
+
     member_class = Host
 
     def __init__(self, plan: Plan) -> None:
@@ -81,7 +88,8 @@ class Hosts(Machines):
                          f"znode.container.checkIntervalMs={SWEEP_SECONDS * 1000}",
                          "DigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=",
                          *["autopurge.purgeInterval=0"] * (not plan.purging))
-        for host, volume_mib in zip(self.servers, plan.volume_mib):
-            host.equip(volume_mib)
+        ip(f"address add {WORKLOAD_ADDRESS}/24 dev hub1")
+        for host in self.servers:
+            host.equip(plan.volume_mib)
             if plan.free_mib:
                 host.crowd("tenant", plan.free_mib)

@@ -57,7 +57,7 @@ class Rewrite:
 class Read:
     """Many sessions on one member read the nodes of the trial's first workload at the same moment."""
 
-    operation: Literal["data", "children", "multi", "acl", "count", "ephemerals"]
+    operation: Literal["data", "children", "multi", "acl", "count"]
     sessions: int
     pipelined: int
     reads_replies: bool
@@ -120,7 +120,7 @@ class Round:
 class Plan:
     # An ordinary trial stays within the documented sizes, so none of its requests may be refused.
     ordinary: bool
-    volume_mib: tuple[int, ...]
+    volume_mib: int
     # If set, other files leave only this much of each volume.
     free_mib: int | None
     purging: bool
@@ -156,7 +156,7 @@ def draw_rewrite(rng: random.Random) -> Rewrite:
 
 def draw_read(rng: random.Random) -> Read:
     return Read(
-        operation=rng.choice(["children"] * 4 + ["data", "multi", "acl", "count", "ephemerals"]),
+        operation=rng.choice(["children"] * 4 + ["data", "multi", "acl", "count"]),
         sessions=rng.choice([5, 55, 55, 400]),
         pipelined=rng.choice([1, 8, 200]),
         reads_replies=rng.random() < 0.5,
@@ -212,7 +212,7 @@ def ordinary(rng: random.Random, tree_mib: int, volume_mib: int, free_mib: int |
         return Round((Rewrite("existing", 0, bytes_per_second=rewrite_rate), other), draw_event(rng, events), seconds=20)
 
     fill = Grow(total_bytes=tree_mib * MIB, data_bytes=rng.choice([1000, 10_000, 10_000]), layout="buckets")
-    return Plan(ordinary=True, volume_mib=(volume_mib,) * 3, free_mib=free_mib, purging=True, fill=fill,
+    return Plan(ordinary=True, volume_mib=volume_mib, free_mib=free_mib, purging=True, fill=fill,
                 rounds=(draw_round(), draw_round()))
 
 
@@ -224,15 +224,12 @@ def misbehaving(rng: random.Random, fill: Grow, main: Callable[[random.Random], 
         others = [draw_workload(rng)] if rng.random() < 0.5 else []
         return Round((main(rng), *others), draw_event(rng, events), seconds=rng.choice([10, 25]))
 
-    volume_mib = [rng.choice(volumes)] * 3
-    if rng.random() < 0.2:
-        volume_mib[rng.randrange(3)] = SMALLEST_VOLUME_MIB
-    return Plan(ordinary=False, volume_mib=tuple(volume_mib), free_mib=None, purging=rng.random() < 0.8, fill=fill,
+    return Plan(ordinary=False, volume_mib=rng.choice(volumes), free_mib=None, purging=rng.random() < 0.8, fill=fill,
                 rounds=tuple(draw_round() for _ in range(3)))
 
 
 def documented_volume(rng: random.Random) -> Plan:
-    tree_mib = rng.choice([16, 48, 96, 96])
+    tree_mib = rng.choice([16, 48, 96, 160])
     # Beside the snapshots, the documented size leaves the amount of logs to the operator.
     volume_mib = DOCUMENTED_SNAPSHOTS * tree_mib + 128
     return ordinary(rng, tree_mib, volume_mib, None, rng.choice([5 * MIB, 20 * MIB]), ["none", "none", "restart", "snapshot"])

@@ -12,12 +12,12 @@ import plan
 import wire
 import workloads
 from bystanders import PATIENCE, Bystanders, zk
-from connection import EXPIRED, Pool
+from connection import DISCONNECTED, TIMED_OUT, Pool
 from findings import Findings
 from hosts import Host, Hosts
-from operations import Operation, create
-from servers import Failed, run, say
-from workloads import NOT_REFUSALS, Context, Nodes
+from operations import NO_NODE, NODE_EXISTS, OK, Operation, create
+from servers import WRONG, Failed, run, say
+from workloads import Context, Nodes
 
 # The time for a member to serve again once its disk and links are healthy, in seconds.
 RECOVERY = 90
@@ -41,7 +41,7 @@ class Trial:
         while True:
             for host in (host for host in self.hosts.servers if host.process):
                 if not host.alive():
-                    self.findings.add(exit_means, f"server {host.sid}: {host.last_words()}")
+                    self.findings.add(exit_means, f"server {host.sid}: {host.last_words(host.process.returncode)}")
                     raise MemberDown
                 host.sample_memory()
             # `Server.mode` fails for a member that has just exited, which the next pass reports.
@@ -66,8 +66,8 @@ class Trial:
             raise MemberDown
         return next(host for host, mode in modes.items() if mode == "leader")
 
-    def call(self, requests: list[Operation]) -> list[int]:
-        return workloads.insist(Pool(self.hosts.servers, 0).client(), requests)
+    def call(self, host: Host, requests: list[Operation]) -> list[int]:
+        return workloads.insist(Pool([host], 0).client(), requests)
 
     def narrow_link(self, host: Host, mbits: int) -> None:
         """Limits what reaches the member, so the other two still have a fast link."""
@@ -85,6 +85,8 @@ class Trial:
                     self.findings.add("no-shutdown", f"server {host.sid} still runs {RECOVERY} s after SIGTERM")
                     process.kill()
                     process.wait()
+                elif process.returncode:
+                    self.findings.add("member-died", f"server {host.sid}, after SIGTERM: {host.last_words(process.returncode)}")
                 host.start()
             elif event.kind in ("kill", "replace"):
                 host.kill()
@@ -94,7 +96,7 @@ class Trial:
                 host.start()
             elif event.kind == "snapshot":
                 # It may be refused, for example if it does not fit.
-                self.threads.submit(zk, "snapshot", "--connect", self.hosts.hosts(), env={**os.environ, "ZK_AUTH": "digest:super:test"})
+                self.threads.submit(zk, "snapshot", "--connect", host.address(), env={**os.environ, "ZK_AUTH": "digest:super:test"})
             elif event.kind == "slow-disk":
                 host.delay_syncs(event.sync_ms)
             elif event.kind == "narrow-link":
@@ -103,16 +105,17 @@ class Trial:
                 undo.callback(host.crowd("neighbour", event.free_mib).unlink)
             yield
 
-    def start(self, workload: plan.Workload, seconds: float) -> Future[Nodes | None]:
+    def start(self, workload: plan.Workload, seconds: float, may_disconnect: bool) -> Future[Nodes | None]:
         number, end = len(self.pools), time.monotonic() + seconds
         self.pools.append(pool := Pool(self.hosts.servers, self.seed + number))
         context = Context(f"w{number}", pool, pool.member(self.seed // 4 + number), self.existing, self.findings,
-                          lambda: time.monotonic() > end)
+                          lambda: time.monotonic() > end, self.plan.ordinary)
+        expected = {OK, NO_NODE, NODE_EXISTS, *([DISCONNECTED, TIMED_OUT] if may_disconnect else [])}
 
         def run_and_judge() -> Nodes | None:
             nodes = workloads.run(workload, context)
             say(f"  {type(workload).__name__} ended; requests by error code: {dict(pool.outcomes)}")
-            harmed = {error: count for error, count in pool.outcomes.items() if error not in NOT_REFUSALS - {EXPIRED}}
+            harmed = {error: count for error, count in pool.outcomes.items() if error not in expected}
             if self.plan.ordinary and harmed:
                 self.findings.add("ordinary-refused", f"of {pool.outcomes.total()} requests of {workload}: {harmed}")
             return nodes
@@ -128,8 +131,10 @@ class Trial:
         leader, end = self.await_serving(), time.monotonic() + round_.seconds
         host = leader if round_.event.on_leader else self.hosts.others(leader)[number % 2]
         say(f"round {number}: server {leader.sid} leads; {round_.event.kind} for server {host.sid}; "
-            f"free MiB: {[host.free_bytes() // plan.MIB for host in self.hosts.servers]}")
-        running = [self.start(workload, round_.seconds) for workload in round_.workloads]
+            f"free MiB: {[host.free_bytes() // plan.MIB for host in self.hosts.servers]}; "
+            f"{sum(bool(client.connection) for pool in self.pools for client in pool.clients)} clients connected")
+        may_disconnect = round_.event.kind not in ("none", "snapshot")
+        running = [self.start(workload, round_.seconds, may_disconnect) for workload in round_.workloads]
         with self.during(round_.event, host):
             self.wait(round_.seconds, lambda: time.monotonic() > end)
         self.finish(running)
@@ -140,33 +145,41 @@ class Trial:
             for probe in bystanders.pending(since):
                 self.findings.add(probe, f"no result within {limit} s")
 
-    def run(self) -> None:
-        self.hosts.launch(self.hosts.servers)
-        bystanders = Bystanders(self.hosts, self.findings)
-        self.check_bystanders(bystanders)
-        count = 1 + sum(len(round_.workloads) for round_ in self.plan.rounds)
-        if any(errors := self.call([create(f"/w{number}") for number in range(count)])):
-            raise Failed(f"cannot create the roots of the workloads: {errors}")
-        with contextlib.suppress(MemberDown):
-            [self.existing] = self.finish([self.start(self.plan.fill, 0)])
-            for number, round_ in enumerate(self.plan.rounds, 1):
-                self.play(number, round_)
-            self.await_serving()
-            self.check_bystanders(bystanders)
-        bystanders.stop()
-        # Workloads that are still running would take the restart for a fault.
-        for pool in self.pools:
-            pool.abandoned = True
+    def check_restart(self, paths: list[str]) -> None:
         say("restarting all members")
         self.hosts.kill()
         for host in self.hosts.servers:
             host.start()
+        self.await_serving("restart-failed")
+        for host in self.hosts.servers:
+            # Opening the session is a write.
+            read = self.threads.submit(self.call, host, [wire.get(path) for path in paths])
+            self.wait(RECOVERY, read.done, "restart-failed")
+            if any(errors := read.result()):
+                self.findings.add("restart-failed", f"a new session on server {host.sid} reads {paths} with errors {errors}")
+
+    def run(self) -> None:
+        self.hosts.launch(self.hosts.servers)
+        bystanders = Bystanders(self.hosts, self.findings)
+        self.check_bystanders(bystanders)
+        roots = [f"/w{number}" for number in range(1 + sum(len(round_.workloads) for round_ in self.plan.rounds))]
+        if any(errors := self.call(self.hosts[1], [create(root) for root in roots])):
+            raise Failed(f"cannot create the roots of the workloads: {errors}")
         with contextlib.suppress(MemberDown):
-            self.await_serving("restart-failed")
-            # Opening a session is a write.
-            read = self.threads.submit(self.call, [wire.get("/")])
-            if not self.wait(RECOVERY, read.done, "restart-failed") or any(read.result()):
-                self.findings.add("restart-failed", "the members serve, but a new session cannot read")
+            [self.existing] = self.finish([self.start(self.plan.fill, 0, may_disconnect=False)])
+            for number, round_ in enumerate(self.plan.rounds, 1):
+                self.play(number, round_)
+            self.await_serving()
+            self.check_bystanders(bystanders)
+        # Clients that are still running would take the restart for a fault.
+        bystanders.stop()
+        for pool in self.pools:
+            pool.abandoned = True
+        with contextlib.suppress(MemberDown):
+            self.check_restart([roots[0], *bystanders.PERMANENT_PATHS])
+        for host in self.hosts.servers:
+            if line := next(filter(WRONG.search, host.logs().splitlines()), None):
+                self.findings.add("internal-error", f"server {host.sid}: {line}")
 
 
 def main() -> None:

@@ -8,22 +8,25 @@ from dataclasses import dataclass, field
 import operations as op
 import plan
 import wire
-from connection import DISCONNECTED, EXPIRED, SESSION_TIMEOUT, Client, Pool
+from connection import DISCONNECTED, EXPIRED, SESSION_TIMEOUT, UNANSWERED, Client, Pool
 from findings import Findings
 from machines import Member
 from operations import Operation
+from servers import say
 
 BATCH_BYTES, BATCH_NODES = 2 * plan.MIB, 500
 BUCKETS = 100
-# Bounds for a workload that the server does not stop.
-GROW_SECONDS, MAX_SESSIONS = 90, 5000
+# Bounds for one cycle of a workload that the server slows down or does not stop.
+GROW_SECONDS, MAX_SESSIONS = 60, 5000
 # How long a client goes on after its first refusal.
 INSIST_SECONDS = 4
 # The time for the server to delete what `Churn` left. Members sweep every `hosts.SWEEP_SECONDS`.
 SWEEP_DEADLINE = 30
+# Bytes per second. It is far below what any disk does, and detects a server that starves a client instead of refusing it.
+MIN_REWRITE_RATE = 50 * plan.KIB
 # Apache's client splits the watches that it restores into requests of about this size.
 SET_WATCHES_BYTES = 128 * plan.KIB
-NOT_REFUSALS = {op.OK, op.NO_NODE, op.NODE_EXISTS, DISCONNECTED, EXPIRED}
+NOT_REFUSALS = {op.OK, op.NO_NODE, op.NODE_EXISTS, *UNANSWERED}
 
 
 @dataclass
@@ -44,11 +47,16 @@ class Context:
     findings: Findings
     # Whether the round's time has passed.
     is_over: Callable[[], bool]
+    is_ordinary: bool
 
     @property
     def root(self) -> str:
         """Exists from the start of the trial, when there is still room."""
         return f"/{self.name}"
+
+    def require_progress(self, done_bytes: float, needed_bytes: float) -> None:
+        if self.is_ordinary and done_bytes < needed_bytes:
+            self.findings.add("ordinary-starved", f"{self.name} wrote {done_bytes:.0f} bytes, and needed {needed_bytes:.0f}")
 
     def paths(self) -> Iterator[str]:
         return itertools.cycle(list(self.existing.sizes) or ["/"])
@@ -61,7 +69,7 @@ def is_refused(errors: list[int]) -> bool:
 def insist(client: Client, requests: list[Operation]) -> list[int]:
     """Repeats the requests while the connection is lost, for at most a session timeout."""
     deadline = time.monotonic() + SESSION_TIMEOUT
-    while {DISCONNECTED, EXPIRED} & set(errors := client.call(requests)) and time.monotonic() < deadline:
+    while UNANSWERED & set(errors := client.call(requests)) and time.monotonic() < deadline:
         pass
     return errors
 
@@ -76,7 +84,6 @@ class Grower:
         self.nodes = Nodes("/" if grow.layout == "top-level" else context.root)
         self.numbers, self.stored = itertools.count(), 0
         self.has_parent = grow.layout in ("nested", "container")
-        self.deadline = time.monotonic() + GROW_SECONDS
 
     def path(self, number: int) -> str:
         name, root = f"{number:0{self.grow.name_bytes}}", self.context.root
@@ -114,7 +121,7 @@ class Grower:
         return is_refused(errors) or op.NO_NODE in errors
 
     def fill(self, size: int) -> None:
-        deadline = self.deadline
+        deadline = time.monotonic() + GROW_SECONDS
         while self.stored < self.grow.total_bytes and time.monotonic() < deadline and len(self.context.pool.clients) < MAX_SESSIONS:
             if self.create_batch(size):
                 deadline = min(deadline, time.monotonic() + INSIST_SECONDS)
@@ -128,7 +135,7 @@ class Grower:
             for path in paths[start:start + BATCH_NODES]:
                 self.stored -= self.cost(self.nodes.sizes.pop(path))
                 deletes += [wire.delete(path), *[wire.delete(path.rpartition("/")[0])] * (self.grow.layout == "nested")]
-            if DISCONNECTED in insist(self.client, op.grouped(deletes, self.grow.per_multi)):
+            if UNANSWERED & set(insist(self.client, op.grouped(deletes, self.grow.per_multi))):
                 return
 
     def run(self) -> Nodes:
@@ -138,6 +145,7 @@ class Grower:
         for _ in range(self.grow.cycles):
             survivors = len(self.nodes.sizes)
             self.fill(size)
+            self.context.require_progress(self.stored, self.grow.total_bytes)
             self.delete_some(survivors)
             size = min(max(size, 100) * self.grow.size_factor, 1_000_000)
         return self.nodes
@@ -165,6 +173,7 @@ def rewrite(spec: plan.Rewrite, context: Context) -> None:
         client.call(op.grouped(requests, 1 if spec.operation == "acl" else spec.per_multi))
         if spec.bytes_per_second:
             pace(began, written, spec.bytes_per_second)
+    context.require_progress(written, min(spec.bytes_per_second or 0, MIN_REWRITE_RATE) * (time.monotonic() - began))
 
 
 def read(spec: plan.Read, context: Context) -> None:
@@ -175,7 +184,6 @@ def read(spec: plan.Read, context: Context) -> None:
         "multi": lambda: op.multi_read(itertools.islice(paths, 200)),
         "acl": lambda: (op.GET_ACL, wire.text(next(paths))),
         "count": lambda: (op.COUNT_DESCENDANTS, wire.text("/")),
-        "ephemerals": lambda: (op.GET_EPHEMERALS, wire.text("/")),
     }[spec.operation]
     clients = [context.pool.client(context.member) for _ in range(spec.sessions)]
     for client in itertools.takewhile(lambda _: not context.is_over(), clients):
@@ -189,7 +197,7 @@ def read(spec: plan.Read, context: Context) -> None:
         for client, _ in itertools.product(clients, requests):
             if context.is_over():
                 return
-            context.pool.count(client.receive(requests[:1]))
+            context.pool.count(client.receive(1))
         time.sleep(0.05)
 
 
@@ -208,39 +216,37 @@ def leak_watches(spec: plan.Watch, client: Client, paths: Iterator[str]) -> list
     return watched
 
 
-def restore_watches(spec: plan.Watch, client: Client, watched: list[str], lock: str, context: Context) -> None:
-    """Reconnects like a stock client that knows only one member. If it can never work again, it must lose its lock."""
+def restoring(kind: str, watched: list[str]) -> Callable[[int], list[Operation]]:
     step = SET_WATCHES_BYTES // max(map(len, watched), default=1)
-    requests = [op.set_watches(client.last_zxid, spec.operation, watched[at:at + step]) for at in range(0, len(watched), step)]
-    client.disconnect()
-    client.pings, began, attempts = False, time.monotonic(), 0
-    while time.monotonic() - began < 2 * SESSION_TIMEOUT:
-        client.member = context.member
-        error = client.connect()
-        if error == EXPIRED:
-            return
-        if not error:
-            attempts += 1
-            if DISCONNECTED not in client.call([*requests, wire.get(lock)]):
-                client.pings = True
+    return lambda zxid: [op.set_watches(zxid, kind, watched[start:start + step]) for start in range(0, len(watched), step)]
+
+
+def move(client: Client, lock: str, context: Context) -> None:
+    """Reconnects like a stock client that knows only one member. If it can never work again, it must lose its lock."""
+    began, errors = time.monotonic(), []
+    with client.lock:
+        client.disconnect()
+        while time.monotonic() - began < 2 * SESSION_TIMEOUT:
+            client.member = context.member
+            errors.append(client.connect())
+            if errors[-1] in (op.OK, EXPIRED):
                 return
-        time.sleep(1)
-    if attempts and insist(context.pool.client(), [wire.get(lock)]) == [op.OK]:
-        context.findings.add("stuck-session", f"a session with {len(watched)} watches was disconnected after each of "
-                             f"{attempts} reconnects, and keeps {lock} after twice its timeout")
+            time.sleep(1)
+        if errors[-1] == DISCONNECTED and insist(context.pool.client(), [wire.get(lock)]) == [op.OK]:
+            context.findings.add("stuck-session", f"a session could not restore its watches in {len(errors)} reconnects, "
+                                 f"and keeps {lock} after twice its timeout")
 
 
 def watch(spec: plan.Watch, context: Context) -> None:
-    watchers = []
-    for index in range(spec.sessions):
-        client, lock = context.pool.client(), f"{context.root}-lock-{index}"
+    locks = {context.pool.client(): f"{context.root}/lock-{index}" for index in range(spec.sessions)}
+    for client, lock in locks.items():
         insist(client, [op.create(lock, mode=op.EPHEMERAL)])
-        missing = (f"{context.root}/{index}/{number:0{spec.name_bytes}}" for number in itertools.count())
+        missing = (f"{lock}-missing/{number:0{spec.name_bytes}}" for number in itertools.count())
         paths = iter(list(context.existing.sizes)) if spec.operation in ("data", "children") else missing
-        watchers.append((client, leak_watches(spec, client, paths), lock))
-    for client, watched, lock in watchers if spec.moves else []:
-        if not context.findings.has("stuck-session"):
-            restore_watches(spec, client, watched, lock, context)
+        client.restore = restoring(spec.operation, leak_watches(spec, client, paths))
+    for client, lock in locks.items():
+        if spec.moves and not context.findings.has("stuck-session"):
+            move(client, lock, context)
 
 
 def churn(spec: plan.Churn, context: Context) -> None:
@@ -259,7 +265,8 @@ def churn(spec: plan.Churn, context: Context) -> None:
         done += len(paths)
         pace(began, done, spec.per_second)
     deadline, sample = time.monotonic() + SWEEP_DEADLINE, due[::max(1, len(due) // 100)]
-    while left := insist(client, [wire.get(path) for path in sample]).count(op.OK):
+    say(f"  {len(due)} nodes were left for the sweep")
+    while left := len(sample) - insist(client, [wire.get(path) for path in sample]).count(op.NO_NODE):
         if time.monotonic() > deadline:
             context.findings.add("late-sweep", f"{100 * left // len(sample)}% of {len(due)} {spec.leaves} nodes remain "
                                  f"{SWEEP_DEADLINE} s after the last one was due")
@@ -268,10 +275,13 @@ def churn(spec: plan.Churn, context: Context) -> None:
 
 
 def connect(spec: plan.Connect, context: Context) -> None:
+    partial = op.integer(spec.request_bytes) + bytes(spec.request_bytes - 1)
     for _ in itertools.takewhile(lambda _: not context.is_over(), range(spec.sessions)):
         client = context.pool.client(context.member)
         if spec.then == "partial":
-            client.send_partial(spec.request_bytes)
+            # A ping would complete the request.
+            client.kept_alive = False
+            client.send_bytes(partial)
         elif spec.then == "identities":
             client.send([op.log_in(f"{number:0200}") for number in range(min(250, spec.request_bytes // 250))])
         else:
