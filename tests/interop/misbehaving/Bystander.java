@@ -85,7 +85,12 @@ public class Bystander {
             for (int number = 0; ; number++) {
                 try (CuratorFramework client = connect()) {
                     Thread.sleep(1000);
+                    long began = System.nanoTime();
                     probe.attempt(client, number);
+                    long seconds = TimeUnit.NANOSECONDS.toSeconds(System.nanoTime() - began);
+                    if (seconds > patienceSeconds) {
+                        throw new TimeoutException("took " + seconds + " s");
+                    }
                     System.out.println(name + " ok");
                 } catch (Exception failure) {
                     System.out.println(name + " failed: " + failure);

@@ -15,7 +15,6 @@ from collections.abc import Callable, Sequence
 
 import operations
 import wire
-from hosts import WORKLOAD_ADDRESS
 from machines import Member
 from operations import OK, Operation
 
@@ -36,8 +35,8 @@ class Abandoned(Exception):
 class Connection:
     """Raises OSError when the server closes it or stays silent."""
 
-    def __init__(self, member: Member, timeout: float) -> None:
-        self.socket = socket.create_connection((member.host, member.port), timeout, source_address=(WORKLOAD_ADDRESS, 0))
+    def __init__(self, member: Member, source: str, timeout: float) -> None:
+        self.socket = socket.create_connection((member.host, member.port), timeout, source_address=(source, 0))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
             self.socket.setsockopt(socket.SOL_SOCKET, option, SOCKET_BUFFER_BYTES)
@@ -82,7 +81,7 @@ class Client:
         self.pool, self.member = pool, member
         self.connection: Connection | None = None
         self.session_id, self.password, self.last_zxid = 0, bytes(16), 0
-        self.xids = itertools.count(1)
+        self.xids, self.granted_handshakes = itertools.count(1), 0
         # Produces the requests that restore the watches, given the last zxid seen.
         self.restore: Callable[[int], list[Operation]] = lambda _: []
         # Whether the pool pings and reconnects for this client.
@@ -98,7 +97,7 @@ class Client:
                 return OK
             try:
                 timeout = SESSION_TIMEOUT / len(self.pool.members)
-                self.connection = Connection(self.member, timeout)
+                self.connection = Connection(self.member, self.pool.source, timeout)
                 hello = struct.pack(">iqiqi", 0, self.last_zxid, SESSION_TIMEOUT * 1000, self.session_id, 16) + self.password + b"\0"
                 self.connection.send(operations.integer(len(hello)) + hello)
                 _, granted_ms, self.session_id, _, self.password = struct.unpack_from(">iiqi16s", self.connection.frame(timeout))
@@ -110,8 +109,17 @@ class Client:
                 self.session_id, self.restore = 0, lambda _: []
                 self.pool.count([EXPIRED])
                 return EXPIRED
-            requests = self.restore(self.last_zxid)
-            return self.send(requests) or next((error for error in self.receive(len(requests)) if error in UNANSWERED), OK)
+            self.granted_handshakes += 1
+            return self.restore_watches()
+
+    def restore_watches(self) -> int:
+        """Returns OK if the connection survives, even if the server refuses the watches."""
+        requests = self.restore(self.last_zxid)
+        if error := self.send(requests):
+            return error
+        errors = self.receive(len(requests))
+        self.pool.count([error for error in errors if error not in UNANSWERED])
+        return next((error for error in errors if error in UNANSWERED), OK)
 
     def disconnect(self) -> None:
         with self.lock:
@@ -162,23 +170,24 @@ class Client:
         return errors
 
     def ping(self) -> None:
+        """Also sends what did not fit into the socket earlier."""
         if self.connection:
             if self.connection.poll(select.POLLRDHUP, 0):
                 self.fail(ConnectionResetError())
             else:
-                self.send_bytes(operations.PING_FRAME)
+                self.send_bytes(operations.PING_FRAME if self.kept_alive else b"")
 
     def resume(self) -> None:
         for _ in self.pool.members:
-            if self.session_id:
+            if self.session_id and self.kept_alive:
                 self.connect()
 
 
 class Pool:
     """The clients of one workload, and the outcomes of their requests. They stay until the trial ends."""
 
-    def __init__(self, members: Sequence[Member], first: int) -> None:
-        self.members, self.turns = members, itertools.count(first)
+    def __init__(self, members: Sequence[Member], source: str, first: int = 0) -> None:
+        self.members, self.source, self.turns = members, source, itertools.count(first)
         self.clients: list[Client] = []
         self.outcomes: Counter[int] = Counter()
         self.counting = threading.Lock()
@@ -206,7 +215,6 @@ class Pool:
                 for client in list(self.clients):
                     if client.lock.acquire(blocking=False):
                         try:
-                            if client.kept_alive:
-                                action(client)
+                            action(client)
                         finally:
                             client.lock.release()

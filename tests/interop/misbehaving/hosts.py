@@ -12,8 +12,8 @@ from plan import MEMORY, MIB, Plan
 # A memory cgroup for this run, or empty if `check` could not create one.
 CGROUP = os.environ["ZK_INTEROP_CGROUP"]
 SWEEP_SECONDS = 5
-# A second address on the private bridge of machines.py, so that a server can tell workloads from bystanders.
-WORKLOAD_ADDRESS = "10.1.0.253"
+# Two addresses on the private bridge of machines.py, so that a server can tell workloads from bystanders.
+BYSTANDER_ADDRESS, WORKLOAD_ADDRESS = "10.1.0.254", "10.1.0.253"
 
 
 class Host(Member):

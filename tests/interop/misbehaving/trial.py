@@ -14,7 +14,7 @@ import workloads
 from bystanders import PATIENCE, Bystanders, zk
 from connection import DISCONNECTED, TIMED_OUT, Pool
 from findings import Findings
-from hosts import Host, Hosts
+from hosts import BYSTANDER_ADDRESS, WORKLOAD_ADDRESS, Host, Hosts
 from operations import NO_NODE, NODE_EXISTS, OK, Operation, create
 from servers import WRONG, Failed, run, say
 from workloads import Context, Nodes
@@ -22,7 +22,7 @@ from workloads import Context, Nodes
 # The time for a member to serve again once its disk and links are healthy, in seconds.
 RECOVERY = 90
 # No workload takes this long, even against members that do not answer.
-ROUND_LIMIT = 600
+ROUND_LIMIT = 900
 
 
 class MemberDown(Exception):
@@ -33,7 +33,9 @@ class Trial:
     def __init__(self, seed: int) -> None:
         self.seed, self.plan, self.findings = seed, plan.draw(seed), Findings()
         self.hosts, self.threads, self.existing = Hosts(self.plan), ThreadPoolExecutor(4), Nodes()
-        self.pools: list[Pool] = []
+        self.observers = Pool(self.hosts.servers, BYSTANDER_ADDRESS)
+        # The clients of each workload, and the outcomes that an ordinary one may see.
+        self.pools: dict[Pool, set[int]] = {}
 
     def wait(self, seconds: float, condition: Callable[[], object], exit_means: str = "member-died") -> bool:
         """Watches the members until the condition holds. Returns False if the time runs out."""
@@ -67,7 +69,7 @@ class Trial:
         return next(host for host, mode in modes.items() if mode == "leader")
 
     def call(self, host: Host, requests: list[Operation]) -> list[int]:
-        return workloads.insist(Pool([host], 0).client(), requests)
+        return workloads.insist(Pool([host], BYSTANDER_ADDRESS).client(), requests, RECOVERY)
 
     def narrow_link(self, host: Host, mbits: int) -> None:
         """Limits what reaches the member, so the other two still have a fast link."""
@@ -87,6 +89,7 @@ class Trial:
                     process.wait()
                 elif process.returncode:
                     self.findings.add("member-died", f"server {host.sid}, after SIGTERM: {host.last_words(process.returncode)}")
+                    raise MemberDown
                 host.start()
             elif event.kind in ("kill", "replace"):
                 host.kill()
@@ -107,20 +110,23 @@ class Trial:
 
     def start(self, workload: plan.Workload, seconds: float, may_disconnect: bool) -> Future[Nodes | None]:
         number, end = len(self.pools), time.monotonic() + seconds
-        self.pools.append(pool := Pool(self.hosts.servers, self.seed + number))
-        context = Context(f"w{number}", pool, pool.member(self.seed // 4 + number), self.existing, self.findings,
-                          lambda: time.monotonic() > end, self.plan.ordinary)
-        expected = {OK, NO_NODE, NODE_EXISTS, *([DISCONNECTED, TIMED_OUT] if may_disconnect else [])}
+        pool = Pool(self.hosts.servers, WORKLOAD_ADDRESS, self.seed + number)
+        self.pools[pool] = {OK, NO_NODE, NODE_EXISTS, *([DISCONNECTED, TIMED_OUT] if may_disconnect else [])}
+        context = Context(f"w{number}", pool, self.observers.client(), pool.member(self.seed // 4 + number), self.existing,
+                          self.findings, lambda: time.monotonic() > end, self.plan.ordinary)
 
-        def run_and_judge() -> Nodes | None:
+        def run_and_report() -> Nodes | None:
             nodes = workloads.run(workload, context)
-            say(f"  {type(workload).__name__} ended; requests by error code: {dict(pool.outcomes)}")
-            harmed = {error: count for error, count in pool.outcomes.items() if error not in expected}
-            if self.plan.ordinary and harmed:
-                self.findings.add("ordinary-refused", f"of {pool.outcomes.total()} requests of {workload}: {harmed}")
+            say(f"  {context.name}, {type(workload).__name__}, ended; requests by error code: {dict(pool.outcomes)}")
             return nodes
 
-        return self.threads.submit(run_and_judge)
+        return self.threads.submit(run_and_report)
+
+    def judge_ordinary_clients(self) -> None:
+        for number, (pool, expected) in enumerate(self.pools.items()):
+            with pool.counting:
+                if unexpected := {error: count for error, count in pool.outcomes.items() if error not in expected}:
+                    self.findings.add("ordinary-refused", f"of {pool.outcomes.total()} requests of w{number}: {unexpected}")
 
     def finish(self, running: list[Future[Nodes | None]]) -> list[Nodes | None]:
         if not self.wait(ROUND_LIMIT, lambda: all(future.done() for future in running)):
@@ -154,7 +160,7 @@ class Trial:
         for host in self.hosts.servers:
             # Opening the session is a write.
             read = self.threads.submit(self.call, host, [wire.get(path) for path in paths])
-            self.wait(RECOVERY, read.done, "restart-failed")
+            self.wait(ROUND_LIMIT, read.done, "restart-failed")
             if any(errors := read.result()):
                 self.findings.add("restart-failed", f"a new session on server {host.sid} reads {paths} with errors {errors}")
 
@@ -171,9 +177,11 @@ class Trial:
                 self.play(number, round_)
             self.await_serving()
             self.check_bystanders(bystanders)
+        if self.plan.ordinary:
+            self.judge_ordinary_clients()
         # Clients that are still running would take the restart for a fault.
         bystanders.stop()
-        for pool in self.pools:
+        for pool in (self.observers, *self.pools):
             pool.abandoned = True
         with contextlib.suppress(MemberDown):
             self.check_restart([roots[0], *bystanders.PERMANENT_PATHS])

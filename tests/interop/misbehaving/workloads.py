@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 import operations as op
 import plan
 import wire
-from connection import DISCONNECTED, EXPIRED, SESSION_TIMEOUT, UNANSWERED, Client, Pool
+from connection import EXPIRED, SESSION_TIMEOUT, UNANSWERED, Client, Pool
 from findings import Findings
 from machines import Member
 from operations import Operation
@@ -41,6 +41,8 @@ class Nodes:
 class Context:
     name: str
     pool: Pool
+    # Checks the workload's effects, from the address of the bystanders.
+    observer: Client
     # The member that a workload aims at, if it uses only one.
     member: Member
     existing: Nodes
@@ -66,9 +68,9 @@ def is_refused(errors: list[int]) -> bool:
     return not NOT_REFUSALS.issuperset(errors)
 
 
-def insist(client: Client, requests: list[Operation]) -> list[int]:
-    """Repeats the requests while the connection is lost, for at most a session timeout."""
-    deadline = time.monotonic() + SESSION_TIMEOUT
+def insist(client: Client, requests: list[Operation], seconds: float = SESSION_TIMEOUT) -> list[int]:
+    """Repeats the requests while the connection is lost."""
+    deadline = time.monotonic() + seconds
     while UNANSWERED & set(errors := client.call(requests)) and time.monotonic() < deadline:
         pass
     return errors
@@ -130,13 +132,13 @@ class Grower:
         """Spares the survivors of earlier cycles."""
         recent = itertools.islice(self.nodes.sizes, survivors, None)
         paths = [path for index, path in enumerate(recent) if index % 10 < self.grow.deleted_tenths]
-        for start in range(0, len(paths), BATCH_NODES):
+        deadline = time.monotonic() + GROW_SECONDS / 2
+        for start in itertools.takewhile(lambda _: time.monotonic() < deadline, range(0, len(paths), BATCH_NODES)):
             deletes = []
             for path in paths[start:start + BATCH_NODES]:
                 self.stored -= self.cost(self.nodes.sizes.pop(path))
                 deletes += [wire.delete(path), *[wire.delete(path.rpartition("/")[0])] * (self.grow.layout == "nested")]
-            if UNANSWERED & set(insist(self.client, op.grouped(deletes, self.grow.per_multi))):
-                return
+            insist(self.client, op.grouped(deletes, self.grow.per_multi))
 
     def run(self) -> Nodes:
         if self.grow.layout == "buckets":
@@ -155,7 +157,7 @@ def rewrite(spec: plan.Rewrite, context: Context) -> None:
     client, sizes = context.pool.client(), context.existing.sizes
     if spec.target == "own" or not sizes:
         sizes = {context.root: spec.data_bytes}
-    nodes, began, written = enumerate(itertools.cycle(list(sizes.items()))), time.monotonic(), 0
+    nodes, began, written, accepted = enumerate(itertools.cycle(list(sizes.items()))), time.monotonic(), 0, 0
     batch_bytes = min(BATCH_BYTES, (spec.bytes_per_second or plan.UNBOUNDED) // 20)
     while not context.is_over():
         requests: list[Operation] = []
@@ -170,10 +172,11 @@ def rewrite(spec: plan.Rewrite, context: Context) -> None:
                 requests += [wire.delete(path), op.create(path, size)]
             written += len(requests[-1][1])
         # A multi cannot set an ACL.
-        client.call(op.grouped(requests, 1 if spec.operation == "acl" else spec.per_multi))
+        requests = op.grouped(requests, 1 if spec.operation == "acl" else spec.per_multi)
+        accepted += sum(len(body) for (_, body), error in zip(requests, client.call(requests)) if not error)
         if spec.bytes_per_second:
             pace(began, written, spec.bytes_per_second)
-    context.require_progress(written, min(spec.bytes_per_second or 0, MIN_REWRITE_RATE) * (time.monotonic() - began))
+    context.require_progress(accepted, min(spec.bytes_per_second or 0, MIN_REWRITE_RATE) * (time.monotonic() - began))
 
 
 def read(spec: plan.Read, context: Context) -> None:
@@ -222,19 +225,27 @@ def restoring(kind: str, watched: list[str]) -> Callable[[int], list[Operation]]
 
 
 def move(client: Client, lock: str, context: Context) -> None:
-    """Reconnects like a stock client that knows only one member. If it can never work again, it must lose its lock."""
-    began, errors = time.monotonic(), []
+    """Keeps reconnecting to one member for as long as that accepts the session. If it can never work, it must lose its lock."""
+    # When each of the latest handshakes in a row was granted.
+    granted: list[float] = []
+    deadline = time.monotonic() + 3 * SESSION_TIMEOUT
     with client.lock:
         client.disconnect()
-        while time.monotonic() - began < 2 * SESSION_TIMEOUT:
-            client.member = context.member
-            errors.append(client.connect())
-            if errors[-1] in (op.OK, EXPIRED):
+        client.member = context.member
+        while time.monotonic() < deadline:
+            member, handshakes = client.member, client.granted_handshakes
+            if client.connect() in (op.OK, EXPIRED):
                 return
+            if client.granted_handshakes == handshakes:
+                granted.clear()
+                continue
+            granted.append(time.monotonic())
+            if granted[-1] - granted[0] > 2 * SESSION_TIMEOUT and insist(context.observer, [wire.get(lock)]) == [op.OK]:
+                context.findings.add("stuck-session", f"a session could not restore its watches in {len(granted)} reconnects, "
+                                     f"and keeps {lock} after twice its timeout")
+                return
+            client.member = member
             time.sleep(1)
-        if errors[-1] == DISCONNECTED and insist(context.pool.client(), [wire.get(lock)]) == [op.OK]:
-            context.findings.add("stuck-session", f"a session could not restore its watches in {len(errors)} reconnects, "
-                                 f"and keeps {lock} after twice its timeout")
 
 
 def watch(spec: plan.Watch, context: Context) -> None:
@@ -242,7 +253,7 @@ def watch(spec: plan.Watch, context: Context) -> None:
     for client, lock in locks.items():
         insist(client, [op.create(lock, mode=op.EPHEMERAL)])
         missing = (f"{lock}-missing/{number:0{spec.name_bytes}}" for number in itertools.count())
-        paths = iter(list(context.existing.sizes)) if spec.operation in ("data", "children") else missing
+        paths = iter(list(context.existing.sizes) or [lock]) if spec.operation in ("data", "children") else missing
         client.restore = restoring(spec.operation, leak_watches(spec, client, paths))
     for client, lock in locks.items():
         if spec.moves and not context.findings.has("stuck-session"):
@@ -266,7 +277,7 @@ def churn(spec: plan.Churn, context: Context) -> None:
         pace(began, done, spec.per_second)
     deadline, sample = time.monotonic() + SWEEP_DEADLINE, due[::max(1, len(due) // 100)]
     say(f"  {len(due)} nodes were left for the sweep")
-    while left := len(sample) - insist(client, [wire.get(path) for path in sample]).count(op.NO_NODE):
+    while left := len(sample) - insist(context.observer, [wire.get(path) for path in sample]).count(op.NO_NODE):
         if time.monotonic() > deadline:
             context.findings.add("late-sweep", f"{100 * left // len(sample)}% of {len(due)} {spec.leaves} nodes remain "
                                  f"{SWEEP_DEADLINE} s after the last one was due")
