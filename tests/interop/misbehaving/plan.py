@@ -12,7 +12,7 @@ from typing import Literal, get_args
 
 KIB, MIB = 1 << 10, 1 << 20
 MEMORY = 512 * MIB
-# More than any member can hold, so the workload continues until it has been refused for a while.
+# More than any member can hold, so the workload is refused. Unless it deletes nodes, it keeps trying until the trial ends.
 UNBOUNDED = 4 * MEMORY
 # What a node is taken to cost besides its name, data and ACL.
 NODE_OVERHEAD = 128

@@ -1,6 +1,8 @@
 """Runs the workloads of plan.py."""
 
+import contextlib
 import itertools
+import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -8,7 +10,7 @@ from dataclasses import dataclass, field
 import operations as op
 import plan
 import wire
-from connection import EXPIRED, SESSION_TIMEOUT, UNANSWERED, Client, Pool
+from connection import EXPIRED, SESSION_TIMEOUT, UNANSWERED, Abandoned, Client, Pool
 from findings import Findings
 from machines import Member
 from operations import Operation
@@ -18,8 +20,8 @@ BATCH_BYTES, BATCH_NODES = 2 * plan.MIB, 500
 BUCKETS = 100
 # Bounds for one cycle of a workload that the server slows down or does not stop.
 GROW_SECONDS, MAX_SESSIONS = 60, 5000
-# How long a client goes on after its first refusal.
-INSIST_SECONDS = 4
+# How long a client goes on at full speed while everything is refused, and the time between a leak's later attempts.
+INSIST_SECONDS, LEAK_INTERVAL = 4, 0.02
 # The time for the server to delete what `Churn` left. Members sweep every `hosts.SWEEP_SECONDS`.
 SWEEP_DEADLINE = 30
 # Bytes per second. It is far below what any disk does, and detects a server that starves a client instead of refusing it.
@@ -109,24 +111,35 @@ class Grower:
         parent_mode = op.CONTAINER if grow.layout == "container" else op.PERSISTENT
         return [op.create(path.rpartition("/")[0], mode=parent_mode), node] if self.has_parent else [node]
 
+    def create(self, numbers: list[int], size: int) -> list[int]:
+        client = self.context.pool.client() if self.grow.lifetime == "session" else self.client
+        return client.call(op.grouped([create for number in numbers for create in self.creates(number, size)], self.grow.per_multi))
+
+    def keep_leaking(self) -> None:
+        """Takes whatever space becomes free, as a leak does that nobody has stopped."""
+        with contextlib.suppress(Abandoned):
+            while len(self.context.pool.clients) < MAX_SESSIONS:
+                self.create([next(self.numbers)], self.grow.data_bytes)
+                time.sleep(LEAK_INTERVAL)
+
     def create_batch(self, size: int) -> bool:
-        """Returns whether anything was refused. A batch counts as stored only if all of it succeeded."""
-        own_session = self.grow.lifetime == "session"
-        count = 1 if own_session else max(1, min(BATCH_NODES, BATCH_BYTES // self.cost(size)))
+        """Returns whether all of it was refused. A batch counts as stored only if all of it succeeded."""
+        count = 1 if self.grow.lifetime == "session" else max(1, min(BATCH_NODES, BATCH_BYTES // self.cost(size)))
         numbers = list(itertools.islice(self.numbers, count))
-        client = self.context.pool.client() if own_session else self.client
-        errors = client.call(op.grouped([create for number in numbers for create in self.creates(number, size)], self.grow.per_multi))
+        errors = self.create(numbers, size)
         if not any(errors):
             self.nodes.sizes.update((self.path(number), size) for number in numbers)
             self.stored += count * self.cost(size)
         # A missing parent was refused earlier.
-        return is_refused(errors) or op.NO_NODE in errors
+        return op.OK not in errors and (is_refused(errors) or op.NO_NODE in errors)
 
     def fill(self, size: int) -> None:
-        deadline = time.monotonic() + GROW_SECONDS
-        while self.stored < self.grow.total_bytes and time.monotonic() < deadline and len(self.context.pool.clients) < MAX_SESSIONS:
-            if self.create_batch(size):
-                deadline = min(deadline, time.monotonic() + INSIST_SECONDS)
+        began = progressed = time.monotonic()
+        while self.stored < self.grow.total_bytes and len(self.context.pool.clients) < MAX_SESSIONS:
+            if not self.create_batch(size):
+                progressed = time.monotonic()
+            if time.monotonic() > min(began + GROW_SECONDS, progressed + INSIST_SECONDS):
+                return
 
     def delete_some(self, survivors: int) -> None:
         """Spares the survivors of earlier cycles."""
@@ -150,6 +163,8 @@ class Grower:
             self.context.require_progress(self.stored, self.grow.total_bytes)
             self.delete_some(survivors)
             size = min(max(size, 100) * self.grow.size_factor, 1_000_000)
+        if self.grow.total_bytes == plan.UNBOUNDED and not self.grow.deleted_tenths:
+            threading.Thread(target=self.keep_leaking, daemon=True).start()
         return self.nodes
 
 
