@@ -81,6 +81,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses more than 80% of its memory limit for {{ $labels.key }}."
+      - alert: ZooKeeperMemoryShort
+        expr: budget_short{job=~"zookeeper.*"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has nearly used up its memory."
+      - alert: ZooKeeperSweepBacklog
+        expr: sweep_backlog{job=~"zookeeper.*"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Empty containers or expired TTL nodes pile up on {{ $labels.instance }}."
       - alert: ZooKeeperSequenceNumbersLow
         expr: max by (job, key) (sequence_number{job=~"zookeeper.*"}) >= 2^30
         labels: {severity: warning}

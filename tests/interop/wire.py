@@ -4,7 +4,7 @@ import socket
 import struct
 
 CREATE, DELETE, EXISTS, GET, SET, CHILDREN, MULTI = 1, 2, 3, 4, 5, 12, 14
-SYNC, CLOSE = 9, -11
+SYNC, CLOSE, RECONFIG, AUTH = 9, -11, 16, 100
 
 
 def text(value):
@@ -37,6 +37,14 @@ def children(path):
 
 def sync(path):
     return SYNC, text(path)
+
+
+def digest_auth(credentials):
+    return AUTH, struct.pack(">i", 0) + text("digest") + text(credentials)
+
+
+def remove_member(sid):
+    return RECONFIG, struct.pack(">i", -1) + text(str(sid)) + struct.pack(">iq", -1, -1)
 
 
 def multi(*ops):

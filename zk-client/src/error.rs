@@ -193,6 +193,14 @@ pub enum Error {
     HistoryReset(HistoryReset),
 }
 
+/// The code that callers see. `zk-server` refuses growth with SYSTEM_ERROR, because older clients fail on QUOTA_EXCEEDED.
+pub(crate) fn of_reply(op: zk_proto::OpCode, code: zk_proto::ErrorCode) -> zk_proto::ErrorCode {
+    use zk_proto::ErrorCode;
+    use zk_proto::OpCode::{Create, Create2, CreateContainer, CreateTtl, Multi, SetAcl, SetData};
+    let may_grow = matches!(op, Create | Create2 | CreateContainer | CreateTtl | SetData | SetAcl | Multi);
+    if may_grow && code == ErrorCode::SYSTEM_ERROR { ErrorCode::QUOTA_EXCEEDED } else { code }
+}
+
 /// Explains a code whose name does not point to its cause.
 fn likely_cause(op: &str, code: ServerCode) -> &'static str {
     match code {

@@ -227,9 +227,12 @@ async fn a_single_node_lock_is_acquired_at_the_limit_of_the_tree() {
     SingleNodeLock::new(&zk, "/app/master").acquire("").await.unwrap().release().await.unwrap();
 }
 
-fn server_with(setting: &str) -> Server {
+/// `settings` are separated by spaces.
+fn server_with(settings: &str) -> Server {
     let mut overrides = Overrides::default();
-    overrides.define(&format!("zookeeper.{setting}"), PropertySource::CommandLine);
+    for setting in settings.split(' ') {
+        overrides.define(&format!("zookeeper.{setting}"), PropertySource::CommandLine);
+    }
     let (config, _) = ServerConfig::dev(Path::new("memory"), 0, &overrides, true).unwrap();
     let builder = Server::builder().server_config(config).memory().client_port(0);
     builder.session_timeouts(SESSION_TIMEOUT, SESSION_TIMEOUT).start().unwrap()
@@ -257,7 +260,7 @@ async fn connect_at_watch_limit(server: &Server) -> (Client, Vec<zk_client::OneS
 
 #[tokio::test]
 async fn at_the_watch_limit_a_deleted_leader_steps_down_and_a_waiter_takes_over() {
-    let server = server_with("maxWatchBytesPerSession=65536");
+    let server = server_with("maxWatchBytesPerSession=65536 refuseWithQuotaExceeded=true");
     let ((a, _watches), (b, _more)) =
         (connect_at_watch_limit(&server).await, connect_at_watch_limit(&server).await);
     let first = LeaderLatch::start(&a, "/latch", "a").await.unwrap();

@@ -14,7 +14,7 @@ ZK = os.environ["ZK_INTEROP_CLI"]
 MIB = 1 << 20
 MEMORY = 384 * MIB
 TIMEOUT = 180
-QUOTA_EXCEEDED = -125
+REFUSED = -1
 
 
 def require(holds, what):

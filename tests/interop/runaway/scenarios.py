@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import wire
 from deployment import (
     MIB,
-    QUOTA_EXCEEDED,
+    REFUSED,
     TIMEOUT,
     Bystanders,
     deployment,
@@ -30,7 +30,7 @@ PURGING_OFF = "autopurge.purgeInterval=0"
 def rewrite(client, count=50):
     """Pipelines rewrites of a 200 KB node, and returns how many were accepted."""
     errors = [error for error, _ in client.call([REWRITE] * count)]
-    if set(errors) - {0, QUOTA_EXCEEDED}:
+    if set(errors) - {0, REFUSED}:
         raise Failed(f"unexpected errors: {set(errors)}")
     return errors.count(0)
 
@@ -145,9 +145,9 @@ def full_at_start():
 def leak(client, operations, count):
     """Pipelines the next operations, and returns whether any was refused."""
     errors = {error for error, _ in client.call(itertools.islice(operations, count))}
-    if errors - {0, NO_NODE, QUOTA_EXCEEDED}:
+    if errors - {0, NO_NODE, REFUSED}:
         raise Failed(f"unexpected errors: {errors}")
-    return QUOTA_EXCEEDED in errors
+    return REFUSED in errors
 
 
 def usage(server, budget):
@@ -182,19 +182,21 @@ def node_leak():
 
 
 def watch_leak():
-    """A client leaks watches on each server in turn. It alone is refused."""
+    """A client leaks watches on each server in turn. It alone is disconnected."""
     with deployment("watch-leak") as ensemble, Bystanders(ensemble) as others:
         watches = ((wire.EXISTS, wire.text(f"/missing-{number:0400}") + b"\1") for number in itertools.count())
         for server in ensemble.servers:
             client = session(server)
-            until(TIMEOUT, "watches are refused", lambda client=client: leak(client, watches, 5000))
-            leak(client, watches, 10_000)
-            require(not leak(session(server), watches, 100), f"another session on {server} can set watches")
+            until(TIMEOUT, "the watches are at 85% of the session's limit",
+                  lambda client=client, server=server: leak(client, watches, 500) or usage(server, "session_watches") > 0.85)
             doctor_warns(ensemble, f"server {server.sid} uses .*% of maxWatchBytesPerSession")
-            others.carry_on()
-            closed = zk("session", "close", f"{client.id:#x}", "--connect", ensemble.hosts())
-            require(not closed.returncode, f"zk session close {closed.stderr}")
+            with contextlib.suppress(wire.Gone):
+                leak(client, watches, 100_000)
+                raise Failed(f"{server} did not disconnect the client")
             until(TIMEOUT, "the watches are gone", lambda server=server: usage(server, "watches") < 0.1)
+            require(f"{client.id:#x}" in server.log(), "the log names the session")
+            require(not leak(session(server), watches, 100), f"another session on {server} can set watches")
+            others.carry_on()
 
 
 SCENARIOS = {scenario.__name__.replace("_", "-"): scenario for scenario in (

@@ -59,7 +59,6 @@ impl Simulation {
     pub(super) fn lose_volume_if_tolerable(&mut self, node: NodeId) {
         if self.nodes[node].process.is_some()
             && !self.nodes[node].disk_full
-            && !self.administrator.is_busy()
             && self.has_quorum_without_node(node)
         {
             self.crash_and_restart_soon(node, Crash::PowerLoss);

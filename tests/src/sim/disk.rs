@@ -227,6 +227,7 @@ impl Simulation {
     /// Reports the result of an operation to the server once `syncs` more syncs have passed, and starts the next.
     fn complete_after(&mut self, node: NodeId, done: Completion, syncs: u64) -> Result<(), Violation> {
         let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
+        process.member.count_disk_operation();
         if let Some(syncs) = syncs.checked_sub(1) {
             process.turn = Some(DiskTurn::Finishing { done, syncs });
             let delay = self.draw_sync_time(node, 0);
@@ -279,7 +280,6 @@ impl Simulation {
             Err(_) if self.nodes[node].disk_full => {}
             Err(reason) => self.checker.defer_violation(format!("failed to start a snapshot: {reason}")),
         }
-        self.enqueue(node, DiskItem::Roll);
         self.schedule_snapshot(node);
     }
 

@@ -29,6 +29,7 @@ enum Effect {
     Pause(PeerConn, bool),
     Serve(Serving),
     Hold,
+    Roll,
     Snapshot(Arc<SnapshotPin>),
     OutboundBatch(OutboundBatch),
 }
@@ -48,6 +49,10 @@ impl Shell for EffectCollector {
 
     fn deliver(&mut self, _: IoThread, outbound: &mut OutboundBatch) {
         self.effects.push(Effect::OutboundBatch(std::mem::take(outbound)));
+    }
+
+    fn roll_log(&mut self) {
+        self.effects.push(Effect::Roll);
     }
 
     fn snapshot(&mut self, pin: Arc<SnapshotPin>) {
@@ -205,6 +210,7 @@ impl Simulation {
                 }
             }
             Effect::Hold => self.hold_clients(node),
+            Effect::Roll => self.enqueue(node, DiskItem::Roll),
             Effect::Snapshot(pin) => self.begin_snapshot(node, pin),
             Effect::OutboundBatch(outbound) => self.outbound(node, outbound)?,
         }

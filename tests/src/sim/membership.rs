@@ -132,23 +132,14 @@ pub(super) struct Administrator {
     pending: Option<(usize, Change)>,
 }
 
-impl Administrator {
-    pub(super) fn is_busy(&self) -> bool {
-        self.pending.is_some()
-    }
-}
-
 /// Superuser credentials, which pass every ACL check.
 pub(super) fn administrator_auth() -> Arc<ConnAuth> {
     Arc::new(ConnAuth::from_peer(&[Identity::superuser()]))
 }
 
 impl Simulation {
-    /// Requests a random membership change, unless its quorum might need a server that waits for data and cannot vote.
+    /// Requests a random membership change.
     pub(super) fn change_membership(&mut self) {
-        if self.nodes.iter().any(|node| self.awaits_data(node)) {
-            return;
-        }
         let (version, config) = self.checker.active_config();
         let mut change = self.random_change(config);
         if self.rng.u8(0..4) == 0 && version > Zxid::ZERO {

@@ -295,10 +295,13 @@ fn the_next_leader_finishes_a_reconfiguration() {
         let mut connection = sim.connect_to(3)?;
         sim.wait_ms(500)?;
         let before = sim.durable_zxid(2);
-        sim.set_blocked(2, 3, PeerPort::Quorum, true);
         sim.set_blocked(1, 3, PeerPort::Quorum, true);
         sim.set_blocked(3, 1, PeerPort::Quorum, true);
+        // Server 2 answers the roll call, but its ACK is lost.
+        sim.stall_disk_for_ms(2, 700);
         sim.send_request(&mut connection, &leave(&[4]));
+        sim.wait_until("3 has proposed the reconfiguration", |sim| sim.durable_zxid(3) > before)?;
+        sim.set_blocked(2, 3, PeerPort::Quorum, true);
         sim.wait_until("2 has logged the reconfiguration", |sim| sim.durable_zxid(2) > before)?;
         sim.kill(&[3]);
         sim.wait_until("2 leads", |sim| sim.is_leader(2))?;

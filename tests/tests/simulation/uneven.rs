@@ -369,6 +369,23 @@ fn terminating_the_leader_beside_a_slow_follower_takes_one_election_and_closes_n
     }
 }
 
+/// The installation of a snapshot takes more syncs than fit into `initLimit`.
+#[test]
+fn a_follower_whose_disk_makes_progress_is_given_time_to_synchronize() {
+    with_servers(ensemble(3, 0), |sim| {
+        sim.kill(&[1]);
+        let mut writer = Writer::connect(sim, 2)?;
+        writer.write_for(sim, 8000)?;
+        sim.set_sync_time_ms(1, 2500);
+        sim.power_on(&[1])?;
+        while !sim.is_serving(1) {
+            assert!(sim.now() < 90 * SECOND, "it does not rejoin\n{}", sim.describe());
+            writer.write_for(sim, 100)?;
+        }
+        Ok(())
+    });
+}
+
 /// The client gives up on its server after two thirds of the session timeout without a reply. Until then, it
 /// believes that it holds its locks.
 #[test]

@@ -225,7 +225,7 @@ fn decode_results(reply: &Reply<'_>) -> Result<Vec<MultiResult>> {
         return Err(Error::Protocol(why));
     }
     let codes = wire.iter().map(|result| match result {
-        Wire::Error(code) => code.ok(),
+        Wire::Error(code) => crate::error::of_reply(OpCode::Multi, *code).ok(),
         _ => Ok(()),
     });
     if wire.iter().any(|result| matches!(result, Wire::Error(_))) {

@@ -92,6 +92,7 @@ impl Session {
     }
 
     fn on_reply(&mut self, entry: Entry, code: ErrorCode, zxid: Zxid, body: Bytes, now: Instant) {
+        let code = crate::error::of_reply(entry.op, code);
         if let Some(registration) = entry.registration {
             let answer = match code {
                 ErrorCode::OK => Answer::Ok,

@@ -61,6 +61,12 @@ pub struct ServerConfig {
     pub(crate) max_watch_bytes: Option<u64>,
     /// `maxWatchBytesPerSession`, likewise.
     pub(crate) max_session_watch_bytes: Option<u64>,
+    /// `refuseWithQuotaExceeded`: the limits on memory and disk space fail requests with QUOTA_EXCEEDED.
+    pub(crate) refuse_with_quota_exceeded: bool,
+    /// `diskMarginBytes`. `None`: derived from the size of the volume.
+    pub(crate) disk_margin_bytes: Option<u64>,
+    /// Whether `znode.container.maxPerMinute` was set. Otherwise there is no limit.
+    pub(crate) has_sweep_rate: bool,
     /// `activity.enabled`: keep the summaries that `zk top` shows.
     pub(crate) activity_enabled: bool,
     /// `activity.slowRequestMs`.
@@ -124,7 +130,8 @@ impl From<Config> for ServerConfig {
     fn from(core: Config) -> Self {
         let defaults = assemble(&mut Settings::default(), "", None);
         let autopurge_explicit = core.autopurge.purge_interval_ms != defaults.autopurge.purge_interval_ms;
-        ServerConfig { core, autopurge_explicit, ..defaults }
+        let has_sweep_rate = core.containers.max_per_minute != defaults.containers.max_per_minute;
+        ServerConfig { core, autopurge_explicit, has_sweep_rate, ..defaults }
     }
 }
 
@@ -163,6 +170,9 @@ pub(super) fn assemble(s: &mut Settings, file: &str, reader: Option<Reader<'_>>)
         max_tree_bytes: byte_limit(s, "maxTreeBytes", 1 << 20),
         max_watch_bytes: byte_limit(s, "maxWatchBytes", 1 << 16),
         max_session_watch_bytes: byte_limit(s, "maxWatchBytesPerSession", 1 << 16),
+        refuse_with_quota_exceeded: s.bool("refuseWithQuotaExceeded"),
+        disk_margin_bytes: byte_limit(s, "diskMarginBytes", 1 << 20),
+        has_sweep_rate: s.mentions("znode.container.maxPerMinute"),
         client_port_unification,
         client_tls: client_tls(s, file, accepts_tls),
         ssl_quorum: s.bool("sslQuorum"),
@@ -287,6 +297,8 @@ pub(super) fn restrict_to_core(config: &ServerConfig, s: &mut Settings) {
         "maxTreeBytes",
         "maxWatchBytes",
         "maxWatchBytesPerSession",
+        "refuseWithQuotaExceeded",
+        "diskMarginBytes",
         "admin.rateLimiterIntervalInMS",
         "admin.snapshot.enabled",
         "admin.restore.enabled",

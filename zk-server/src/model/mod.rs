@@ -2,6 +2,7 @@
 
 pub(crate) mod activity;
 pub mod audit;
+pub(crate) mod budget;
 pub(crate) mod connection;
 pub(crate) mod disk_error;
 pub(crate) mod format;

@@ -110,6 +110,14 @@ pub(crate) fn process_usage() -> ProcessUsage {
     }
 }
 
+/// The process's resident memory, without the pages of files, which the kernel can drop.
+pub(crate) fn memory_in_use() -> Option<u64> {
+    let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
+    let mut pages = statm.split(' ').skip(1).map(str::parse::<u64>);
+    let (resident, of_files) = (pages.next()?.ok()?, pages.next()?.ok()?);
+    Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
+}
+
 pub(crate) fn host_info() -> HostInfo {
     let uname = rustix::system::uname();
     let memory = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
@@ -131,6 +139,18 @@ pub(crate) fn memory_limit() -> Option<u64> {
     let usable = |limit: u64| limit - (160 << 20).min(limit / 4 * 3);
     let limits = [Resource::As, Resource::Data].map(|resource| getrlimit(resource).current.map(usable));
     [machine, cgroup_memory_limit(read)].into_iter().chain(limits).flatten().min()
+}
+
+/// Restarts the program with one arena of the C library's allocator if its address space is limited. Each thread would
+/// otherwise reserve 64 MiB of it. Returns only if that is not needed, or fails.
+pub(crate) fn exec_with_one_malloc_arena() -> std::io::Result<()> {
+    use rustix::process::{Resource, getrlimit};
+    const VARIABLE: &str = "MALLOC_ARENA_MAX";
+    if getrlimit(Resource::As).current.is_none() || std::env::var_os(VARIABLE).is_some() {
+        return Ok(());
+    }
+    let mut command = std::process::Command::new(std::env::current_exe()?);
+    Err(super::exec(command.args(std::env::args_os().skip(1)).env(VARIABLE, "1")))
 }
 
 /// The lowest limit of this process's cgroup and its ancestors, in either version of the hierarchy. In a container,

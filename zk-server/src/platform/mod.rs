@@ -84,7 +84,7 @@ pub(crate) fn user_name() -> String {
     names.find(|name| !name.is_empty()).unwrap_or_else(fallback_user_name)
 }
 
-/// Replaces this process by `command`. Returns only on failure. Only Kerberos needs it, which is limited to Unix.
+/// Replaces this process by `command`. Returns only on failure. It is needed only on Unix.
 pub(crate) fn exec(command: &mut std::process::Command) -> std::io::Error {
     #[cfg(unix)]
     {

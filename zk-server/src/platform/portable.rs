@@ -134,6 +134,17 @@ pub(crate) fn memory_limit() -> Option<u64> {
     Some(host_info().total_memory_bytes).filter(|bytes| *bytes > 0)
 }
 
+/// Only the C library of Linux needs it.
+#[cfg_attr(test, allow(dead_code))]
+pub(crate) fn exec_with_one_malloc_arena() -> std::io::Result<()> {
+    Ok(())
+}
+
+/// Unknown, because it is asked for too often to query the system.
+pub(crate) fn memory_in_use() -> Option<u64> {
+    None
+}
+
 pub(crate) fn host_info() -> HostInfo {
     let mut system = System::new();
     system.refresh_memory();

@@ -53,6 +53,9 @@ macro_rules! checks {
                 assert!(usage.virtual_bytes.unwrap() > 1 << 20);
                 assert!((1..=host.total_memory_bytes).contains(&host.free_memory_bytes));
                 assert!((1 << 20..=host.total_memory_bytes).contains(&$os::memory_limit().unwrap()));
+                assert!(
+                    $os::memory_in_use().is_none_or(|bytes| (1..host.total_memory_bytes).contains(&bytes))
+                );
                 assert!($os::open_file_count().unwrap() >= 3);
                 assert_eq!(host.host_name, platform::host_info().host_name);
             }

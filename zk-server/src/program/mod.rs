@@ -173,6 +173,9 @@ impl StopEvents {
     ) -> Result<ExitCode, StartError> {
         let (config, warnings) = loaded?;
         exec_with_kerberos_environment(&config)?;
+        if let Err(error) = platform::exec_with_one_malloc_arena() {
+            tracing::warn!(%error, "cannot restart with MALLOC_ARENA_MAX=1, which a limit on the address space needs");
+        }
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let mut builder = Server::builder().server_config(config);
         if dev == Some(&DevStorage::Memory) {

@@ -9,9 +9,10 @@ use parking_lot::{Condvar, Mutex};
 use zk_proto::Zxid;
 
 use super::core::Core;
-use super::space::{MEASURE_INTERVAL, Pressure, SpaceMonitor, Volume};
+use super::retention::{Retention, needs_last_snapshot};
+use super::space::{MEASURE_INTERVAL, Pressure, SpaceMonitor};
 use crate::config::ServerConfig;
-use crate::disk::storage::{DataDirs, Inventory, PurgeError, Purger};
+use crate::disk::storage::DataDirs;
 
 /// Recovery needs at most this many logs for long. Cleanup scripts commonly retain three.
 pub(crate) const LOG_CHAIN_MAX: usize = 2;
@@ -19,15 +20,14 @@ pub(crate) const LOG_CHAIN_MAX: usize = 2;
 /// The wait after a failed snapshot or purge.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// A smaller gain may be only the padding of the newest log.
-const GAIN_MIN: u64 = 512 << 10;
-
 /// What other threads share with the housekeeping thread.
 pub(crate) struct Housekeeping {
     pub(crate) space: Arc<SpaceMonitor>,
     /// Purges that deleted files ahead of their schedule.
     pub(crate) early_purges: AtomicU64,
-    stopping: Arc<AtomicBool>,
+    /// `None` if purging is off.
+    retention: Mutex<Option<Retention>>,
+    pub(crate) stopping: Arc<AtomicBool>,
     inbox: Mutex<Inbox>,
     arrived: Condvar,
 }
@@ -55,9 +55,33 @@ pub(crate) enum SnapshotFailure {
 
 impl Housekeeping {
     /// The thread exits once `stopping` is set.
-    pub(crate) fn new(space: Arc<SpaceMonitor>, stopping: Arc<AtomicBool>) -> Self {
+    pub(crate) fn new(
+        space: Arc<SpaceMonitor>,
+        retention: Option<Retention>,
+        stopping: Arc<AtomicBool>,
+    ) -> Self {
         let (early_purges, inbox, arrived) = Default::default();
-        Housekeeping { space, early_purges, stopping, inbox, arrived }
+        Housekeeping { space, early_purges, retention: Mutex::new(retention), stopping, inbox, arrived }
+    }
+
+    pub(crate) fn purge_if_due(&self) {
+        self.retention.lock().iter_mut().for_each(Retention::purge_if_due);
+    }
+
+    /// Purges ahead of the schedule if space is short. Returns `false` if that fails.
+    pub(crate) fn make_room(&self) -> bool {
+        match self.retention.lock().as_mut().map_or(Ok(0), Retention::make_room) {
+            Ok(0) => {}
+            Ok(files) => {
+                tracing::warn!(files, "purged early because the disk is almost full");
+                self.early_purges.fetch_add(1, Relaxed);
+            }
+            Err(error) => {
+                tracing::error!(%error, "purge failed");
+                return false;
+            }
+        }
+        true
     }
 
     /// Reports a sync of the log.
@@ -95,8 +119,6 @@ impl Housekeeping {
 pub(crate) struct Housekeeper {
     shared: Arc<Housekeeping>,
     dirs: DataDirs,
-    /// `None` if purging is off.
-    purging: Option<Purging>,
     /// Logs of this size were rolled on purpose, by `txnLogSizeLimitInKb`.
     full_log_bytes: u64,
     /// Set while the chain of logs may be too long, to the number of logs that are about to be created.
@@ -104,55 +126,11 @@ pub(crate) struct Housekeeper {
     failed_at: Option<Instant>,
 }
 
-struct Purging {
-    purger: Purger,
-    retain: usize,
-    interval: Duration,
-    /// The start of the current interval; `None` if a purge is due at startup.
-    since: Option<Instant>,
-    /// The newest files and the pressure at the last early purge. Until they change, another would find nothing.
-    tried: Option<([Option<Zxid>; 2], Pressure)>,
-}
-
 impl Housekeeper {
-    /// A configured purge first runs at startup, as in Apache. One that is on only by default waits for an interval,
-    /// because an operator who comes from Apache does not expect it. `on_disk` is unset for a simulated file system.
-    pub(crate) fn new(
-        config: &ServerConfig,
-        dirs: &DataDirs,
-        shared: Arc<Housekeeping>,
-        on_disk: bool,
-    ) -> Self {
-        let retain = config.autopurge.snap_retain_count as usize;
-        let purging = config.autopurge.purge_interval_ms.map(|interval_ms| {
-            let mut purger = Purger::new(dirs.clone(), retain);
-            if on_disk {
-                let shared = shared.clone();
-                purger.delete_gradually(move || shared.space.is_low() || shared.stopping.load(Relaxed));
-            }
-            if on_disk && !config.autopurge_explicit {
-                tracing::warn!(
-                    // A target of its own, which `zk-server dev` turns off.
-                    target: "zk_server::autopurge",
-                    "autopurge.purgeInterval is not set: unlike Apache, this server purges by default. In {} minutes, \
-                     or sooner if the disk is almost full, it deletes all but the newest {retain} snapshots and their \
-                     logs; set the key to 0 to keep them",
-                    interval_ms / 60_000
-                );
-            }
-            let since = (!config.autopurge_explicit).then(Instant::now);
-            Purging { purger, retain, interval: Duration::from_millis(interval_ms), since, tried: None }
-        });
+    pub(crate) fn new(config: &ServerConfig, dirs: &DataDirs, shared: Arc<Housekeeping>) -> Self {
         let full_log_bytes = config.txn_log_size_limit_kib.map_or(u64::MAX, |kib| kib.saturating_mul(1024));
         // Every start begins a new log.
-        Housekeeper {
-            shared,
-            dirs: dirs.clone(),
-            purging,
-            full_log_bytes,
-            check_chain: Some(1),
-            failed_at: None,
-        }
+        Housekeeper { shared, dirs: dirs.clone(), full_log_bytes, check_chain: Some(1), failed_at: None }
     }
 
     /// Runs until the server stops.
@@ -170,12 +148,16 @@ impl Housekeeper {
                 let outcome = self.snapshot(core, true);
                 shared.inbox.lock().served = Some((ticket, outcome));
             }
-            self.purge_if_due();
+            shared.purge_if_due();
             let is_short = shared.space.pressure() >= Pressure::Short;
             if self.failed_at.is_none_or(|at| at.elapsed() >= RETRY_DELAY) {
-                if is_short && self.purge_early() && self.snapshot_frees_space(core) {
-                    // The next round purges what it has made obsolete.
-                    if self.snapshot(core, true).is_ok() {
+                // A purge during a snapshot would take the snapshot's space for used.
+                if is_short && !core.is_writing_snapshot() {
+                    // It may have come from a leader.
+                    shared.space.note_newest_snapshot();
+                    if !shared.make_room() {
+                        self.failed_at = Some(Instant::now());
+                    } else if self.needs_snapshot(core) && self.snapshot(core, true).is_ok() {
                         continue;
                     }
                 }
@@ -192,10 +174,15 @@ impl Housekeeper {
             return Err(SnapshotFailure::NoRoom);
         }
         let (zxid, written) = core.snapshot_now(roll).ok_or(SnapshotFailure::NotInSync)?;
-        written.recv().map(|()| zxid).map_err(|_| {
-            self.failed_at = Some(Instant::now());
-            SnapshotFailure::Failed
-        })
+        match written.recv() {
+            Ok(true) => Ok(zxid),
+            // It was cancelled, and nothing speaks against another at once.
+            Err(_) => Err(SnapshotFailure::Failed),
+            Ok(false) => {
+                self.failed_at = Some(Instant::now());
+                Err(SnapshotFailure::Failed)
+            }
+        }
     }
 
     /// Restarts and truncations begin new logs, but a quiet server may not reach `snapCount` for months.
@@ -209,85 +196,13 @@ impl Housekeeper {
         }
     }
 
-    pub(crate) fn purge_if_due(&mut self) {
-        let Some(purging) = &mut self.purging else { return };
-        purging.purger.track_open_files();
-        if purging.since.is_none_or(|since| since.elapsed() >= purging.interval) {
-            if let Err(error) = purging.purger.purge() {
-                tracing::error!(%error, "purge failed");
-            }
-            purging.since = Some(Instant::now());
-        }
-    }
-
-    /// Purges ahead of the schedule. Returns `false` if purging is off or fails.
-    pub(crate) fn purge_early(&mut self) -> bool {
-        let Some(purging) = &mut self.purging else { return false };
-        let purged = purging.purge_early(&self.dirs, &self.shared);
-        if let Err(error) = &purged {
-            tracing::error!(%error, "purge failed");
-            self.failed_at = Some(Instant::now());
-        }
-        purged.is_ok()
-    }
-
-    /// Whether newer snapshots would need much less space than the retained ones and their logs.
-    fn snapshot_frees_space(&self, core: &Core) -> bool {
-        let (Some(purging), Ok(files)) = (&self.purging, self.dirs.inventory()) else { return false };
-        let frees_space = |volume: &Volume| {
-            let retain = if volume.pressure == Pressure::Critical { 1 } else { purging.retain };
-            volume.pressure >= Pressure::Short
-                && surplus(&files, volume, retain) >= GAIN_MIN.max(volume.space.free / 4)
+    /// Whether a snapshot would let a purge free enough space.
+    fn needs_snapshot(&self, core: &Core) -> bool {
+        let Ok(files) = self.dirs.inventory() else { return false };
+        let is_needed = match &*self.shared.retention.lock() {
+            Some(retention) => retention.needs_snapshot(&files),
+            None => needs_last_snapshot(&self.shared.space, &files),
         };
-        self.shared.space.measure().iter().any(frees_space)
-            && files.newest()[0] < Some(core.with(|replica| replica.last_zxid()))
-    }
-}
-
-impl Purging {
-    fn purge_early(&mut self, dirs: &DataDirs, shared: &Housekeeping) -> Result<(), PurgeError> {
-        let attempt = (dirs.inventory()?.newest(), shared.space.pressure());
-        if self.tried == Some(attempt) {
-            return Ok(());
-        }
-        let mut deleted = self.purger.purge()?.len();
-        // Fewer snapshots than configured are better than a server that cannot write its log or another snapshot.
-        let mut threshold = Pressure::Critical;
-        for retain in (1..self.retain.min(dirs.inventory()?.snapshots.len() + 1)).rev() {
-            let files = dirs.inventory()?;
-            let helps = |volume: &Volume| {
-                volume.pressure >= threshold && surplus(&files, volume, 1) > volume.space.free / 2
-            };
-            if !shared.space.measure().iter().any(helps) {
-                break;
-            }
-            threshold = Pressure::Low;
-            deleted += purge_below_count(&mut self.purger, retain)?;
-        }
-        if deleted > 0 {
-            tracing::warn!(files = deleted, "purged early because the disk is almost full");
-            shared.early_purges.fetch_add(1, Relaxed);
-        }
-        self.tried = Some(attempt);
-        Ok(())
-    }
-}
-
-/// Purges down to `retain` snapshots, which is fewer than configured. Returns the number of deleted files.
-pub(crate) fn purge_below_count(purger: &mut Purger, retain: usize) -> Result<usize, PurgeError> {
-    let deleted = purger.purge_to(retain)?.len();
-    if deleted > 0 {
-        tracing::warn!(retain, "the disk is full; retaining fewer snapshots than autopurge.snapRetainCount");
-    }
-    Ok(deleted)
-}
-
-/// The bytes that the files on a volume take beyond `retain` snapshots of the current tree.
-fn surplus(files: &Inventory, volume: &Volume, retain: usize) -> u64 {
-    let bytes = |files: &[(Zxid, u64)]| files.iter().map(|(_, bytes)| bytes).sum::<u64>();
-    let logs = if volume.has_logs { bytes(&files.logs) } else { 0 };
-    match volume.snapshot_bytes {
-        Some(each) => (logs + bytes(&files.snapshots)).saturating_sub(each.saturating_mul(retain as u64)),
-        None => logs,
+        is_needed && files.newest()[0] < Some(core.with(|replica| replica.last_zxid()))
     }
 }

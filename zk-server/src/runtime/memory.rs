@@ -1,36 +1,117 @@
-//! Divides the process's memory among the things that clients can make grow.
+//! Divides the process's memory: fixed limits for the data, and whatever the data leaves for the buffers.
+
+use std::sync::Arc;
 
 use crate::config::ServerConfig;
+use crate::engine::replica::Shared;
 use crate::engine::watch::WatchLimits;
+use crate::model::budget::Budget;
+use crate::platform;
 
-/// Memory that is left for buffers, the log's backlog and the program itself, but at most half of all memory.
+/// Memory that the data leaves for buffers and the program itself, but at most half of all memory.
 const WORKING_BYTES: u64 = 192 << 20;
 
-/// The limits in force. `None` means no limit.
+/// The time between two measurements of the process.
+const MEASURE_INTERVAL_MS: u64 = 20;
+
+/// The memory of an idle client connection, without and with TLS.
+const CONNECTION_BYTES: u64 = 2 << 10;
+const TLS_CONNECTION_BYTES: u64 = 16 << 10;
+
+/// The limits that do not change while the server runs. `None` means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct MemoryBudget {
+pub(crate) struct MemoryLimits {
+    /// What the process may use.
+    pub(crate) total: Option<u64>,
     pub(crate) tree: Option<u64>,
     pub(crate) watches: WatchLimits,
     /// Unsent bytes per learner.
     pub(crate) backlog: usize,
-    /// Bytes of recent transactions, and of those that wait for the log.
-    pub(crate) buffer: usize,
+    /// Bytes of recent transactions, which include those that wait for the log.
+    pub(crate) history: usize,
 }
 
-impl MemoryBudget {
+impl MemoryLimits {
     /// `memory` is `None` if the system does not report it.
     pub(crate) fn new(config: &ServerConfig, memory: Option<u64>) -> Self {
-        let share = |percent: u64| memory.map(|all| (all - WORKING_BYTES.min(all / 2)) / 100 * percent);
+        let share = |percent: u64| memory.map(|all| (all - working_bytes(all)) / 100 * percent);
         let limit =
             |setting: Option<u64>, default: Option<u64>| setting.or(default).filter(|bytes| *bytes > 0);
         let server = limit(config.max_watch_bytes, share(15));
         let session = limit(config.max_session_watch_bytes, server.map(|bytes| bytes / 2));
-        MemoryBudget {
-            tree: limit(config.max_tree_bytes, share(70)),
-            watches: WatchLimits { server, session },
+        let tree = limit(config.max_tree_bytes, share(70));
+        MemoryLimits {
+            // An operator who removes the tree's limit wants no refusals.
+            total: memory.filter(|_| tree.is_some()),
+            tree,
+            watches: WatchLimits { server, session, refuses: config.refuse_with_quota_exceeded },
             backlog: (memory.unwrap_or(u64::MAX) / 8).clamp(16 << 20, 256 << 20) as usize,
-            buffer: (memory.unwrap_or(u64::MAX) / 16).clamp(8 << 20, 64 << 20) as usize,
+            history: (memory.unwrap_or(u64::MAX) / 16).clamp(8 << 20, 64 << 20) as usize,
         }
+    }
+
+    /// The client connections that fit into an eighth of the memory.
+    pub(crate) fn connections(&self, has_tls: bool) -> u32 {
+        let each = if has_tls { TLS_CONNECTION_BYTES } else { CONNECTION_BYTES };
+        self.total.map_or(u32::MAX, |total| u32::try_from(total / 8 / each).unwrap_or(u32::MAX))
+    }
+
+    /// Warns if a tree that was just loaded leaves little room.
+    pub(crate) fn check_tree(&self, tree_bytes: u64) {
+        if let Some(limit_bytes) = self.tree.filter(|limit| tree_bytes > limit / 5 * 4) {
+            tracing::warn!(
+                tree_bytes,
+                limit_bytes,
+                "the tree takes {}% of maxTreeBytes, at which growth is refused; delete nodes or give the server more \
+                 memory, see docs/reference/limits.md#memory",
+                tree_bytes.saturating_mul(100) / limit_bytes
+            );
+        }
+    }
+}
+
+fn working_bytes(total: u64) -> u64 {
+    WORKING_BYTES.min(total / 2)
+}
+
+/// Keeps the [`Budget`] up to date with the memory that the process really uses.
+pub(crate) struct MemoryMonitor {
+    shared: Arc<Shared>,
+    limits: MemoryLimits,
+    next_ms: u64,
+}
+
+impl MemoryMonitor {
+    pub(crate) fn new(shared: Arc<Shared>, limits: MemoryLimits) -> Self {
+        MemoryMonitor { shared, limits, next_ms: 0 }
+    }
+
+    pub(crate) fn measure_if_due(&mut self, now_ms: u64) {
+        if let Some(total) = self.limits.total.filter(|_| now_ms >= self.next_ms) {
+            self.next_ms = now_ms + MEASURE_INTERVAL_MS;
+            let used = platform::memory_in_use().unwrap_or(0);
+            divide(&self.shared.budget, total, self.limits.history as u64, used);
+        }
+    }
+}
+
+/// Updates the budget of a process that has `total` bytes and uses `used`.
+fn divide(budget: &Budget, total: u64, history: u64, used: u64) {
+    // For the program, and for what is allocated between two measurements.
+    let headroom = (working_bytes(total) / 4).max(total / 64);
+    // Buffers are copied as they grow, so they get only three quarters of what the data leaves. The second bound reaches
+    // the same share from the measurement, if the data takes more than was estimated.
+    let estimated = total.saturating_sub(headroom + history + budget.data_bytes.get()) / 4 * 3;
+    let measured = total.saturating_sub(headroom + used).saturating_mul(3);
+    budget.buffer_bytes.set(estimated.min(measured).max(headroom / 3 * 2));
+    // Each condition ends well below where it begins.
+    let exceeds = |mark: u64, does: bool| used > mark - if does { headroom / 4 } else { 0 };
+    let is_short = exceeds(total - 2 * headroom, budget.memory_is_short.get());
+    budget.memory_is_exhausted.set(exceeds(total - headroom / 2, budget.memory_is_exhausted.get()));
+    match (budget.memory_is_short.set(is_short), is_short) {
+        (true, true) => tracing::warn!(used_bytes = used, total_bytes = total, "memory is short"),
+        (true, false) => tracing::info!("memory is no longer short"),
+        (false, _) => {}
     }
 }
 
@@ -38,24 +119,42 @@ impl MemoryBudget {
 mod tests {
     use super::*;
 
-    fn budget(memory_mib: Option<u64>, settings: &[(&str, &str)]) -> [Option<u64>; 3] {
+    const MIB: u64 = 1 << 20;
+
+    fn limits(memory_mib: Option<u64>, settings: &[(&str, &str)]) -> [Option<u64>; 3] {
         let builder = ServerConfig::builder().data_dir("data").client_port(0);
         let builder = settings.iter().fold(builder, |builder, (key, value)| builder.set(key, value));
-        let budget = MemoryBudget::new(&builder.build().unwrap(), memory_mib.map(|mib| mib << 20));
-        [budget.tree, budget.watches.server, budget.watches.session].map(|bytes| Some(bytes? >> 20))
+        let limits = MemoryLimits::new(&builder.build().unwrap(), memory_mib.map(|mib| mib * MIB));
+        [limits.tree, limits.watches.server, limits.watches.session].map(|bytes| Some(bytes? / MIB))
     }
 
     #[test]
     fn defaults_follow_the_memory_limit() {
-        assert_eq!(budget(Some(256), &[]), [Some(89), Some(19), Some(9)]);
-        assert_eq!(budget(Some(1024), &[]), [Some(582), Some(124), Some(62)]);
-        assert_eq!(budget(None, &[]), [None; 3]);
+        assert_eq!(limits(Some(256), &[]), [Some(89), Some(19), Some(9)]);
+        assert_eq!(limits(Some(1024), &[]), [Some(582), Some(124), Some(62)]);
+        assert_eq!(limits(None, &[]), [None; 3]);
     }
 
     #[test]
     fn settings_override_the_defaults_and_zero_removes_a_limit() {
         let settings = [("maxTreeBytes", "0"), ("maxWatchBytes", "8388608")];
-        assert_eq!(budget(Some(1024), &settings), [None, Some(8), Some(4)]);
-        assert_eq!(budget(Some(1024), &[("maxWatchBytes", "0")]), [Some(582), None, None]);
+        assert_eq!(limits(Some(1024), &settings), [None, Some(8), Some(4)]);
+        assert_eq!(limits(Some(1024), &[("maxWatchBytes", "0")]), [Some(582), None, None]);
+    }
+
+    #[test]
+    fn buffers_get_what_the_data_and_the_measurement_leave() {
+        let budget = Budget::default();
+        let step = |data_mib: u64, used_mib: u64| {
+            budget.data_bytes.set(data_mib * MIB);
+            divide(&budget, 512 * MIB, 32 * MIB, used_mib * MIB);
+            (budget.buffer_bytes.get() / MIB, budget.memory_is_short.get(), budget.memory_is_exhausted.get())
+        };
+        assert_eq!(step(0, 10), (324, false, false));
+        assert_eq!(step(272, 280), (120, false, false));
+        assert_eq!(step(48, 440), (72, true, false), "the estimate is wrong");
+        assert_eq!(step(48, 490), (32, true, true));
+        assert_eq!(step(48, 410), (162, true, false));
+        assert_eq!(step(48, 400), (192, false, false));
     }
 }

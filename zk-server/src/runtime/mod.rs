@@ -5,6 +5,7 @@ pub(crate) mod descriptors;
 pub(crate) mod housekeeping;
 pub(crate) mod memory;
 pub(crate) mod options;
+pub(crate) mod retention;
 pub(crate) mod snapshots;
 pub(crate) mod space;
 pub(crate) mod state;

@@ -16,6 +16,7 @@ use crate::engine::session::{Passwords, SessionIdGenerator, TimeoutLimits};
 use crate::engine::zab::election::{Algorithm, ConnOptions, ElectionOptions};
 use crate::engine::zab::leader::LeaderOptions;
 use crate::engine::zab::learner;
+use crate::model::budget::UNLIMITED;
 use crate::net::peer::{PeerOptions, PeerSasl, PeerTls};
 use crate::net::tls::Credentials;
 use crate::net::tree_stream::StreamOptions;
@@ -162,7 +163,10 @@ pub(crate) fn replica(
         snap_count: u64::from(config.snap_count),
         snap_size_bytes: config.snap_size_limit_kib.map_or(u64::MAX, |kib| kib.saturating_mul(1024)),
         container_check_ms: u64::from(config.containers.check_interval_ms),
-        container_max_per_minute: u64::from(config.containers.max_per_minute),
+        container_max_per_minute: match config.has_sweep_rate {
+            true => u64::from(config.containers.max_per_minute),
+            false => UNLIMITED,
+        },
         container_max_never_used_ms: config
             .containers
             .max_never_used_interval_ms

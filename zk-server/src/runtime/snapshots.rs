@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use super::space::{SpaceMonitor, encoded_size};
+use super::space::SpaceMonitor;
 use crate::disk::storage::{DataDirs, SnapshotOptions};
 use crate::disk::tree_file::{Written, write_snapshot};
 use crate::engine::replica::Shared;
@@ -30,8 +30,8 @@ pub(crate) struct SnapshotQueue {
 pub(crate) struct Request {
     pin: Arc<SnapshotPin>,
     history: u64,
-    /// Receives a message once the snapshot exists; dropped on failure.
-    notify: Option<Sender<()>>,
+    /// Receives whether the snapshot exists; dropped if it is cancelled.
+    notify: Option<Sender<bool>>,
     _busy: Busy,
 }
 
@@ -79,12 +79,12 @@ impl SnapshotQueue {
     }
 
     /// Like [`SnapshotQueue::request`], and returns a channel that signals completion.
-    pub(crate) fn request_and_notify(&self, pin: Arc<SnapshotPin>) -> Option<Receiver<()>> {
+    pub(crate) fn request_and_notify(&self, pin: Arc<SnapshotPin>) -> Option<Receiver<bool>> {
         let (notify, written) = channel();
         self.send(pin, Some(notify)).then_some(written)
     }
 
-    fn send(&self, pin: Arc<SnapshotPin>, notify: Option<Sender<()>>) -> bool {
+    fn send(&self, pin: Arc<SnapshotPin>, notify: Option<Sender<bool>>) -> bool {
         let Some(queue) = self.to.as_ref().filter(|_| self.is_ready()) else { return false };
         self.busy.store(true, Ordering::Relaxed);
         let history = self.gate.history.load(Ordering::Relaxed);
@@ -119,6 +119,8 @@ pub(crate) struct Snapshots {
     /// Whether snapshots carry the tree's digest.
     pub(crate) digest: bool,
     pub(crate) space: Arc<SpaceMonitor>,
+    /// Purges if space is short.
+    pub(crate) make_room: Box<dyn Fn() + Send>,
     pub(crate) recorder: Recorder,
     pub(crate) stopping: Arc<AtomicBool>,
     pub(crate) gate: Arc<SnapshotGate>,
@@ -127,42 +129,56 @@ pub(crate) struct Snapshots {
 impl Snapshots {
     /// Runs until every [`SnapshotQueue`] is closed or dropped.
     pub(crate) fn run(self, requests: &Receiver<Request>) {
-        requests.iter().for_each(|request| self.write(&request));
+        for Request { pin, history, notify, _busy: busy } in requests {
+            let space = self.space.begin_snapshot().or_else(|| {
+                (self.make_room)();
+                self.space.begin_snapshot()
+            });
+            let exists = match space {
+                Some(_) => self.write(&pin, history),
+                None => {
+                    tracing::error!(zxid = %pin.zxid, "snapshot skipped: the disk has no room for it");
+                    Some(false)
+                }
+            };
+            drop(pin);
+            match exists {
+                // What it has made obsolete refills the reserve.
+                Some(true) => (self.make_room)(),
+                Some(false) => self.recorder.count(Counter::SnapshotErrorCount),
+                None => {}
+            }
+            drop((space, busy));
+            if let Some((notify, exists)) = notify.zip(exists) {
+                // The requester may have gone.
+                let _ = notify.send(exists);
+            }
+        }
     }
 
-    fn write(&self, Request { pin, history, notify, .. }: &Request) {
+    /// Returns whether the snapshot exists now, or `None` if it was cancelled.
+    fn write(&self, pin: &SnapshotPin, history: u64) -> Option<bool> {
         let begun = Instant::now();
         let _writing = self.gate.writing.lock();
-        if self.gate.history.load(Ordering::Relaxed) != *history {
-            return;
+        if self.gate.history.load(Ordering::Relaxed) != history {
+            return None;
         }
-        // Filling the disk would abort the server at its next write to the log.
-        if !self.space.has_room_for_snapshot() {
-            tracing::error!(zxid = %pin.zxid, "snapshot skipped: the disk has no room for it");
-            self.recorder.count(Counter::SnapshotErrorCount);
-            return;
-        }
-        let tree_bytes = encoded_size(&self.shared.tree.read());
         let cancelled = || self.stopping.load(Ordering::Relaxed) || self.gate.cancel.load(Ordering::Relaxed);
         match write_snapshot(&self.shared, &self.dirs, &self.options, self.digest, pin, &cancelled) {
             Ok(Written::New) => {
                 let took = begun.elapsed();
                 tracing::info!(zxid = %pin.zxid, ms = took.as_millis() as u64, "snapshot written");
                 self.recorder.summary(Summary::SnapshotTime, took.as_micros() as u64);
-                self.space.calibrate(tree_bytes);
+                self.space.calibrate(pin.encoded_size());
+                Some(true)
             }
-            Ok(Written::AlreadyExists) => {}
-            Ok(Written::Cancelled) => return,
+            Ok(Written::AlreadyExists) => Some(true),
+            Ok(Written::Cancelled) => None,
             Err(error) => {
                 // No data is lost: the log has every transaction, and the next snapshot may succeed.
                 tracing::error!(zxid = %pin.zxid, %error, "snapshot failed");
-                self.recorder.count(Counter::SnapshotErrorCount);
-                return;
+                Some(false)
             }
-        }
-        if let Some(notify) = notify {
-            // The requester may have gone.
-            let _ = notify.send(());
         }
     }
 }

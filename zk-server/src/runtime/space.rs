@@ -1,6 +1,7 @@
-//! Measures the free space of the data directories, and decides when the server must stop growing.
+//! Measures the free space of the data directories, and decides how fast the server may write and when it must stop growing.
 //!
-//! The thresholds follow what the server needs, not the size of the volume, which it may share with others.
+//! A snapshot makes all earlier files obsolete, so a server can always free space as long as one fits. Its reserve is
+//! therefore one snapshot, plus a margin for what it logs meanwhile.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,28 +12,30 @@ use parking_lot::Mutex;
 
 use crate::disk::storage::{DataDirs, DiskSpace};
 use crate::engine::replica::Shared;
-use crate::engine::tree::Tree;
+use crate::model::budget::UNLIMITED;
 
 /// The longest time between two measurements.
 pub(crate) const MEASURE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The log space set aside for deletes, sessions and locks. At most an eighth of the volume.
-const MARGIN_MAX: u64 = 128 << 20;
+/// The default margin, but at most an eighth of the volume.
+const MARGIN_MAX: u64 = 32 << 20;
 
 /// The log is measured again after this many bytes, however soon.
 const MEASURE_BYTES: u64 = 1 << 20;
 
-/// The time constants of the current write rate and of its peak, in seconds.
+/// The time constant of the current write rate, in seconds.
 const RATE_SECONDS: f64 = 2.0;
-const PEAK_SECONDS: f64 = 60.0;
 
 /// How long it takes to free space: a fixed time, and the speed at which a snapshot is written and verified.
-const RECLAIM_SECONDS: f64 = 4.0;
-const SNAPSHOT_BYTES_PER_SECOND: f64 = (32 << 20) as f64;
+const RECLAIM_SECONDS: u64 = 4;
+const SNAPSHOT_BYTES_PER_SECOND: u64 = 32 << 20;
 
-/// The bytes of a snapshot per node and per session, besides paths and data.
-const NODE_BYTES: u64 = 76;
-const SESSION_BYTES: u64 = 12;
+/// The least bytes per second to which writers are slowed down above the reserve. A volume that cannot sustain that is low.
+const RATE_MIN_ABOVE_RESERVE: u64 = 1 << 20;
+
+/// The same in the reserve, and how long its rest must last if the server cannot free space.
+const RATE_MIN: u64 = 8 << 10;
+const LAST_SECONDS: u64 = 1000;
 
 /// How scarce the space on a volume is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,9 +43,11 @@ pub(crate) enum Pressure {
     None,
     /// Space must be freed now, to stay above [`Pressure::Low`].
     Short,
+    /// Less than a margin is left above the reserve, so fewer snapshots are retained.
+    Scarce,
     /// Growth is refused.
     Low,
-    /// A snapshot would leave too little for the log.
+    /// Half of the margin is used up.
     Critical,
 }
 
@@ -56,56 +61,95 @@ pub(crate) struct Volume {
     /// Growth is refused below this much free space.
     pub(crate) reserve: u64,
     pub(crate) pressure: Pressure,
+    /// The free space, including what a snapshot in progress has taken from the reserve.
+    available: u64,
+}
+
+impl Volume {
+    /// What the log may take before no snapshot fits.
+    pub(crate) fn beyond_snapshot(&self) -> u64 {
+        self.available.saturating_sub(self.snapshot_bytes.unwrap_or(0))
+    }
+}
+
+/// The settings of a [`SpaceMonitor`].
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SpaceOptions {
+    /// `diskMarginBytes`.
+    pub(crate) margin: Option<u64>,
+    pub(crate) purges: bool,
+    /// What the operator can do about a low disk.
+    pub(crate) remedy: String,
 }
 
 /// Tracks the free space and the write rate.
 pub(crate) struct SpaceMonitor {
     dirs: DataDirs,
     shared: Arc<Shared>,
-    is_member: bool,
-    /// What the operator can do about a low disk.
-    remedy: String,
+    options: SpaceOptions,
     /// Bytes queued for the log since the start, and the value at which they would reach the reserve.
     appended: AtomicU64,
     limit: AtomicU64,
     state: Mutex<State>,
 }
 
+#[derive(Debug)]
 struct State {
     /// Bytes written to the log since the start, now and at the last measurement.
     written: u64,
     measured: (Instant, u64),
-    /// About the bytes written in the last [`RATE_SECONDS`], and the slowly decaying peak of that.
+    /// About the bytes written in the last [`RATE_SECONDS`].
     recent: f64,
-    peak: f64,
-    /// The [`encoded_size`] of the tree.
+    /// The encoded size of the tree.
     tree_bytes: u64,
-    /// The size of a snapshot file and the [`encoded_size`] of its tree, which differ by compression and ACLs.
-    sample: (u64, u64),
+    sample: Sample,
+    /// The size of the newest snapshot.
+    stored_bytes: u64,
+    /// While a snapshot is in progress: the free space of its volume, and `written`, when it began.
+    snapshot_began: Option<(u64, u64)>,
     is_low: bool,
 }
 
-/// The approximate size of an uncompressed snapshot.
-pub(crate) fn encoded_size(tree: &Tree) -> u64 {
-    tree.approximate_data_size()
-        + tree.len() as u64 * NODE_BYTES
-        + tree.session_count() as u64 * SESSION_BYTES
+/// What the newest snapshot says about the effect of compression.
+#[derive(Debug, Clone, Copy, Default)]
+struct Sample {
+    /// Its file and the later logs.
+    file_bytes: u64,
+    /// The encoded size of its tree.
+    tree_bytes: u64,
+    /// [`State::written`] at that time.
+    written: u64,
+}
+
+/// While it exists, the space that a snapshot takes counts as free, because it comes from the reserve.
+pub(crate) struct SnapshotInProgress<'a>(&'a SpaceMonitor);
+
+impl Drop for SnapshotInProgress<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().snapshot_began = None;
+        self.0.measure();
+    }
 }
 
 impl SpaceMonitor {
-    pub(crate) fn new(dirs: DataDirs, shared: Arc<Shared>, is_member: bool, remedy: String) -> Self {
-        let tree_bytes = encoded_size(&shared.tree.read());
-        let state = State {
-            written: 0,
-            measured: (Instant::now(), 0),
-            recent: 0.0,
-            peak: 0.0,
-            tree_bytes,
-            sample: (0, 0),
-            is_low: false,
+    pub(crate) fn new(dirs: DataDirs, shared: Arc<Shared>, options: SpaceOptions) -> Self {
+        let state = Mutex::new(State::new(shared.tree.read().encoded_size()));
+        let monitor = SpaceMonitor {
+            dirs,
+            shared,
+            options,
+            appended: AtomicU64::new(0),
+            limit: AtomicU64::new(u64::MAX),
+            state,
         };
-        let (appended, limit) = (AtomicU64::new(0), AtomicU64::new(u64::MAX));
-        SpaceMonitor { dirs, shared, is_member, remedy, appended, limit, state: Mutex::new(state) }
+        monitor.note_newest_snapshot();
+        monitor
+    }
+
+    pub(crate) fn note_newest_snapshot(&self) {
+        if let Some((_, bytes)) = self.dirs.inventory().ok().and_then(|mut files| files.snapshots.pop()) {
+            self.state.lock().stored_bytes = bytes;
+        }
     }
 
     /// Whether growth must be refused. Records count as soon as they are queued, so no write rate outruns this.
@@ -128,19 +172,30 @@ impl SpaceMonitor {
         is_due && self.pressure() >= Pressure::Short
     }
 
-    /// Corrects the estimate of a snapshot's size by the newest one, whose tree had this [`encoded_size`].
+    /// Corrects the estimate of a snapshot's size by the newest one, whose tree had this encoded size.
     pub(crate) fn calibrate(&self, tree_bytes: u64) {
-        let files = self.dirs.inventory().ok();
-        if let Some(&(_, file_bytes)) = files.as_ref().and_then(|files| files.snapshots.last()) {
-            self.state.lock().sample = (file_bytes, tree_bytes);
-        }
+        self.note_newest_snapshot();
+        let Ok(files) = self.dirs.inventory() else { return };
+        let file_bytes =
+            files.snapshots.last().into_iter().chain(files.needed_logs()).map(|(_, bytes)| bytes).sum();
+        let mut state = self.state.lock();
+        state.sample = Sample { file_bytes, tree_bytes, written: state.written };
     }
 
     /// Whether a snapshot fits without taking the last bytes from the log.
     pub(crate) fn has_room_for_snapshot(&self) -> bool {
-        self.measure().iter().all(|volume| {
-            let spare = |bytes: u64| bytes.min(margin(volume.space, volume.has_logs) / 4);
-            volume.snapshot_bytes.is_none_or(|bytes| volume.space.free >= bytes + spare(bytes))
+        self.measure().iter().all(fits_snapshot)
+    }
+
+    /// Returns `None` if the snapshot does not fit.
+    pub(crate) fn begin_snapshot(&self) -> Option<SnapshotInProgress<'_>> {
+        let volumes = self.measure();
+        let free =
+            volumes.iter().find(|volume| volume.snapshot_bytes.is_some()).map(|volume| volume.space.free);
+        volumes.iter().all(fits_snapshot).then(|| {
+            let mut state = self.state.lock();
+            state.snapshot_began = free.map(|free| (free, state.written));
+            SnapshotInProgress(self)
         })
     }
 
@@ -149,20 +204,30 @@ impl SpaceMonitor {
         self.measure().iter().map(|volume| volume.pressure).max().unwrap_or(Pressure::None)
     }
 
-    /// Measures the volumes that report their space, and updates [`SpaceMonitor::is_low`].
+    /// Like [`SpaceMonitor::measure`], but what a snapshot in progress has taken counts as used.
+    pub(crate) fn measure_as_is(&self) -> Vec<Volume> {
+        let (volumes, state) = (self.measure(), State { snapshot_began: None, ..*self.state.lock() });
+        let as_is = |of: Volume| {
+            state.assess(of.space, of.has_logs, of.snapshot_bytes.is_some(), self.options.margin)
+        };
+        volumes.into_iter().map(as_is).collect()
+    }
+
+    /// Measures the volumes that report their space, and updates [`SpaceMonitor::is_low`] and the budget.
     pub(crate) fn measure(&self) -> Vec<Volume> {
         let mut state = self.state.lock();
         // The log thread must not wait for the tree.
         if let Some(tree) = self.shared.tree.try_read() {
-            state.tree_bytes = encoded_size(&tree);
+            state.tree_bytes = tree.encoded_size();
         }
         state.update_rate(Instant::now());
         let space = |dir: &Path| self.dirs.fs().space(dir);
         let data = space(self.dirs.data());
         let log = if self.dirs.log() == self.dirs.data() { data } else { space(self.dirs.log()) };
         let is_shared = data.zip(log).is_some_and(|(data, log)| data.volume == log.volume);
-        let data = data.filter(|_| !is_shared).map(|space| state.assess(space, false, true, self.is_member));
-        let log = log.map(|space| state.assess(space, true, is_shared, self.is_member));
+        let data =
+            data.filter(|_| !is_shared).map(|space| state.assess(space, false, true, self.options.margin));
+        let log = log.map(|space| state.assess(space, true, is_shared, self.options.margin));
         let volumes: Vec<Volume> = data.into_iter().chain(log).collect();
 
         let low = volumes.iter().find(|volume| volume.pressure >= Pressure::Low);
@@ -172,55 +237,106 @@ impl SpaceMonitor {
                 free_bytes = volume.space.free,
                 reserve_bytes = volume.reserve,
                 "disk space is low: only the reserve is left. {}",
-                self.remedy
+                self.options.remedy
             ),
             None if state.is_low => tracing::info!("disk space is no longer low"),
             _ => {}
         }
         state.is_low = low.is_some();
-        let limit = |log: Volume| state.written.saturating_add(log.space.free - log.reserve);
+        let limit = |log: Volume| state.written.saturating_add(log.available - log.reserve);
         self.limit.store(if state.is_low { 0 } else { log.map_or(u64::MAX, limit) }, Relaxed);
+
+        let is_writing = state.snapshot_began.is_some();
+        let can_free = self.options.purges && (is_writing || volumes.iter().all(fits_snapshot));
+        let budget = &self.shared.budget;
+        budget.disk_rate.set(log.map_or(UNLIMITED, |log| state.write_rate(log, can_free)));
+        let is_critical = log.is_some_and(|log| log.pressure == Pressure::Critical);
+        budget.disk_is_exhausted.set(is_critical && is_writing && can_free);
         volumes
     }
 }
 
-fn margin(space: DiskSpace, has_logs: bool) -> u64 {
-    let for_log = MARGIN_MAX.min(space.total / 8);
-    if has_logs { for_log } else { for_log / 8 }
+fn fits_snapshot(volume: &Volume) -> bool {
+    volume
+        .snapshot_bytes
+        .is_none_or(|bytes| volume.available >= bytes + bytes.min(volume.reserve - bytes) / 4)
 }
 
 impl State {
-    fn update_rate(&mut self, now: Instant) {
-        let (at, written) = std::mem::replace(&mut self.measured, (now, self.written));
-        let decay = |seconds: f64| (-(now - at).as_secs_f64() / seconds).exp();
-        self.recent = self.recent * decay(RATE_SECONDS) + (self.written - written) as f64;
-        self.peak = self.recent.max(self.peak * decay(PEAK_SECONDS));
-    }
-
-    /// Growth since the sample counts in full, because it may not compress.
-    fn snapshot_bytes(&self) -> u64 {
-        let (file, tree) = self.sample;
-        match self.tree_bytes.checked_sub(tree) {
-            Some(growth) => file + growth,
-            None => (file as f64 * self.tree_bytes as f64 / tree as f64) as u64,
+    fn new(tree_bytes: u64) -> Self {
+        let measured = (Instant::now(), 0);
+        State {
+            written: 0,
+            measured,
+            recent: 0.0,
+            tree_bytes,
+            sample: Sample::default(),
+            stored_bytes: 0,
+            snapshot_began: None,
+            is_low: false,
         }
     }
 
-    fn assess(&self, space: DiskSpace, has_logs: bool, has_snapshots: bool, is_member: bool) -> Volume {
+    fn update_rate(&mut self, now: Instant) {
+        let (at, written) = std::mem::replace(&mut self.measured, (now, self.written));
+        let decay = (-(now - at).as_secs_f64() / RATE_SECONDS).exp();
+        self.recent = self.recent * decay + (self.written - written) as f64;
+    }
+
+    /// What was written since the sample counts in full, because it may not compress.
+    fn snapshot_bytes(&self) -> u64 {
+        let Sample { file_bytes, tree_bytes, written } = self.sample;
+        let changed = self.tree_bytes.saturating_sub(tree_bytes).max(self.written - written);
+        self.tree_bytes.min(file_bytes + changed)
+    }
+
+    fn reclaim_seconds(&self) -> u64 {
+        RECLAIM_SECONDS + self.snapshot_bytes() / SNAPSHOT_BYTES_PER_SECOND
+    }
+
+    fn assess(&self, space: DiskSpace, has_logs: bool, has_snapshots: bool, margin: Option<u64>) -> Volume {
         let snapshot_bytes = has_snapshots.then(|| self.snapshot_bytes());
-        let (snapshot, margin) = (snapshot_bytes.unwrap_or(0), margin(space, has_logs));
-        let log_growth = |bytes: f64| if has_logs { (bytes as u64).min(space.total / 4) } else { 0 };
-        // A follower must log whatever its leader proposes until the leader has learned of the shortage.
-        let reserve = snapshot + margin + if is_member { log_growth(self.peak) } else { 0 };
-        let reclaim_seconds = RECLAIM_SECONDS + self.snapshot_bytes() as f64 / SNAPSHOT_BYTES_PER_SECOND;
-        let while_reclaiming = snapshot + log_growth(self.recent / RATE_SECONDS * reclaim_seconds);
-        let pressure = match space.free {
-            free if free < snapshot + margin / 2 => Pressure::Critical,
-            free if free <= reserve + if self.is_low { margin / 2 } else { 0 } => Pressure::Low,
-            free if free < reserve + margin + while_reclaiming => Pressure::Short,
-            _ => Pressure::None,
+        let snapshot = snapshot_bytes.unwrap_or(0);
+        let margin = margin.unwrap_or(MARGIN_MAX.min(space.total / 8));
+        let available = match self.snapshot_began.filter(|_| has_snapshots) {
+            Some((free, written)) => {
+                let logged = if has_logs { self.written - written } else { 0 };
+                free.saturating_sub(logged).clamp(space.free, space.free + snapshot)
+            }
+            None => space.free,
         };
-        Volume { space, has_logs, snapshot_bytes, reserve, pressure }
+        // The snapshot after the next must fit too, and without logs, a purge frees only the stored one.
+        let unstored = if has_logs { 0 } else { snapshot.saturating_sub(self.stored_bytes) };
+        let reserve = (snapshot + unstored).saturating_add(margin);
+        let logged_meanwhile =
+            if has_logs { (self.recent / RATE_SECONDS) as u64 * self.reclaim_seconds() } else { 0 };
+        let pressure = match available.checked_sub(reserve) {
+            _ if available < snapshot + margin / 2 => Pressure::Critical,
+            None => Pressure::Low,
+            Some(spare) if self.is_low && spare < margin / 2 => Pressure::Low,
+            Some(spare) if spare < margin => Pressure::Scarce,
+            Some(spare) if spare - margin < snapshot + logged_meanwhile => Pressure::Short,
+            Some(_) => Pressure::None,
+        };
+        Volume { space, has_logs, snapshot_bytes, reserve, pressure, available }
+    }
+
+    /// The bytes per second at which the space on the log's volume lasts until more is free.
+    fn write_rate(&self, log: Volume, can_free: bool) -> u64 {
+        let rate = match log.pressure {
+            Pressure::None => return UNLIMITED,
+            Pressure::Short | Pressure::Scarce if !can_free => return UNLIMITED,
+            Pressure::Short | Pressure::Scarce => {
+                ((log.available - log.reserve) / self.reclaim_seconds()).max(RATE_MIN_ABOVE_RESERVE)
+            }
+            Pressure::Low | Pressure::Critical if can_free => {
+                log.beyond_snapshot() / 4 / self.reclaim_seconds()
+            }
+            Pressure::Low | Pressure::Critical => {
+                log.space.free.min(log.reserve - log.snapshot_bytes.unwrap_or(0)) / LAST_SECONDS
+            }
+        };
+        rate.max(RATE_MIN)
     }
 }
 
@@ -230,40 +346,76 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn idle(tree_mib: u64) -> State {
-        let (measured, tree_bytes) = ((Instant::now(), 0), tree_mib * MIB);
-        State { written: 0, measured, recent: 0.0, peak: 0.0, tree_bytes, sample: (0, 0), is_low: false }
-    }
-
-    fn pressure(state: &State, free_mib: u64, is_member: bool) -> Pressure {
-        let space = DiskSpace { free: free_mib * MIB, total: 1 << 40, volume: 0 };
-        state.assess(space, true, true, is_member).pressure
+    fn volume(state: &State, free_mib: u64) -> Volume {
+        state.assess(DiskSpace { free: free_mib * MIB, total: 1 << 40, volume: 0 }, true, true, None)
     }
 
     #[test]
     fn the_thresholds_leave_room_for_a_snapshot_however_large_the_volume_is() {
-        let levels = [2300, 2200, 1100, 1050].map(|free| pressure(&idle(1000), free, false));
-        assert_eq!(levels, [Pressure::None, Pressure::Short, Pressure::Low, Pressure::Critical]);
-        assert_eq!(pressure(&idle(1), 300, true), Pressure::None);
+        use Pressure::*;
+        let levels =
+            [2100, 2000, 1050, 1030, 1010].map(|free| volume(&State::new(1000 * MIB), free).pressure);
+        assert_eq!(levels, [None, Short, Scarce, Low, Critical]);
+        assert_eq!(volume(&State::new(4 * MIB), 100).pressure, None);
+    }
+
+    #[test]
+    fn a_volume_without_logs_keeps_room_for_the_snapshot_after_the_next() {
+        let pressure = |stored_mib| {
+            let state = State { stored_bytes: stored_mib * MIB, ..State::new(100 * MIB) };
+            state.assess(DiskSpace { free: 150 * MIB, total: 1 << 40, volume: 0 }, false, true, None).pressure
+        };
+        assert_eq!([pressure(100), pressure(10)], [Pressure::Short, Pressure::Low]);
+    }
+
+    #[test]
+    fn rewritten_data_is_not_expected_to_compress() {
+        let sample = Sample { file_bytes: MIB, tree_bytes: 100 * MIB, written: 0 };
+        let estimate = |written| State { sample, written, ..State::new(100 * MIB) }.snapshot_bytes() / MIB;
+        assert_eq!([0, 30 * MIB, 500 * MIB].map(estimate), [1, 31, 100]);
     }
 
     #[test]
     fn growth_resumes_only_well_above_the_reserve() {
-        let low = State { is_low: true, ..idle(0) };
-        assert_eq!([150, 200].map(|free| pressure(&low, free, false)), [Pressure::Low, Pressure::Short]);
-        assert_eq!(pressure(&idle(0), 150, false), Pressure::Short);
+        let low = State { is_low: true, ..State::new(0) };
+        assert_eq!([40, 50].map(|free| volume(&low, free).pressure), [Pressure::Low, Pressure::Scarce]);
+        assert_eq!(volume(&State::new(0), 40).pressure, Pressure::Scarce);
     }
 
     #[test]
-    fn a_high_write_rate_raises_the_thresholds_until_it_has_decayed() {
-        let mut state = idle(0);
+    fn a_snapshot_in_progress_takes_its_space_from_the_reserve() {
+        let mut state = State { snapshot_began: Some((200 * MIB, 0)), ..State::new(100 * MIB) };
+        assert_eq!(volume(&state, 100).pressure, Pressure::Short);
+        assert_eq!(volume(&state, 20).pressure, Pressure::Low, "something else has taken the rest");
+        state.written = 75 * MIB;
+        assert_eq!(volume(&state, 100).pressure, Pressure::Low);
+    }
+
+    #[test]
+    fn a_high_write_rate_starts_freeing_space_earlier_until_it_has_decayed() {
+        let mut state = State::new(0);
         let mut pass = |seconds: u64, mib: u64| {
             state.written += mib * MIB;
             state.update_rate(state.measured.0 + Duration::from_secs(seconds));
-            [false, true].map(|is_member| pressure(&state, 400, is_member))
+            volume(&state, 400).pressure
         };
-        assert_eq!(pass(1, 1), [Pressure::None; 2]);
-        assert_eq!(pass(1, 400), [Pressure::Short, Pressure::Low]);
-        assert_eq!(pass(600, 0), [Pressure::None; 2]);
+        assert_eq!(
+            [pass(1, 1), pass(1, 400), pass(600, 0)],
+            [Pressure::None, Pressure::Short, Pressure::None]
+        );
+    }
+
+    #[test]
+    fn writers_are_slowed_down_so_that_the_space_lasts() {
+        let state = State::new(128 * MIB);
+        let kib_per_second = |free_mib, can_free| match state.write_rate(volume(&state, free_mib), can_free) {
+            UNLIMITED => None,
+            rate => Some(rate >> 10),
+        };
+        assert_eq!(
+            [400, 240, 161, 144].map(|free| kib_per_second(free, true)),
+            [None, Some(10240), Some(1024), Some(512)]
+        );
+        assert_eq!([240, 144, 0].map(|free| kib_per_second(free, false)), [None, Some(32), Some(8)]);
     }
 }

@@ -1,6 +1,7 @@
 //! Opens the data directories and recovers the tree from them.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use zk_proto::Zxid;
 
@@ -9,7 +10,7 @@ use crate::config::ServerConfig;
 use crate::disk::storage::member::MemberStore;
 use crate::disk::storage::sim::SimDisk;
 use crate::disk::storage::{
-    Base, DataDirs, DirLock, DurableZxid, Fs, RealFs, Recovered, RecoveryError, RecoveryOptions,
+    Base, DataDirs, DirLock, DurableZxid, Fs, Patience, RealFs, Recovered, RecoveryError, RecoveryOptions,
     RecoveryWarning, SnapshotError, SnapshotSink, recover,
 };
 use crate::disk::tree_file::write_tree;
@@ -34,6 +35,9 @@ pub(super) enum Storage {
 /// The directories, and what recovery found in them.
 pub(super) struct Disk {
     pub dirs: DataDirs,
+    /// The same for the log's thread, which waits for space. It gives up until the threads start, and when they stop.
+    pub log_dirs: DataDirs,
+    pub patience: Patience,
     /// `None` for a disk that is in memory.
     pub lock: Option<DirLock>,
     pub base: Base,
@@ -71,6 +75,8 @@ pub(super) fn open_directories(
 
 pub(super) fn load(config: &ServerConfig, dirs: DataDirs, seed: u64) -> Result<(Tree, Disk), StartError> {
     let member = config.is_distributed();
+    let patience = Patience { gives_up: Arc::new(AtomicBool::new(true)), operations: Arc::default() };
+    let log_dirs = dirs.waiting_for_space(patience.clone());
     if member && !is_only_voter(config) {
         if config.cut_damaged_log {
             tracing::warn!(
@@ -79,11 +85,11 @@ pub(super) fn load(config: &ServerConfig, dirs: DataDirs, seed: u64) -> Result<(
             );
         }
         let Opened { recovered, base, replayed, store, damaged } =
-            StorageWorker::open(&dirs, &options::recovery(config), seed)?;
+            StorageWorker::open(&log_dirs, &options::recovery(config), seed)?;
         let (store, recent, verified) = (Some(store), recovered.recent, !damaged);
         return Ok((
             recovered.tree,
-            Disk { dirs, lock: None, base, replayed, store, recent, damaged, verified },
+            Disk { dirs, log_dirs, patience, lock: None, base, replayed, store, recent, damaged, verified },
         ));
     }
     // No leader can repair this server, so damage is an error.
@@ -99,10 +105,24 @@ pub(super) fn load(config: &ServerConfig, dirs: DataDirs, seed: u64) -> Result<(
     if !verified {
         check_digest_mismatch(config, &dirs, tree.last_zxid())?;
     }
-    let store = member.then(|| MemberStore::open(&dirs, base, tree.last_zxid()));
+    let store = member.then(|| MemberStore::open(&log_dirs, base, tree.last_zxid()));
     let store = store.transpose().map_err(DiskError::from)?;
     let recent = if member { recent } else { Vec::new() };
-    Ok((tree, Disk { dirs, lock: None, base, replayed, store, recent, damaged: false, verified }))
+    Ok((
+        tree,
+        Disk {
+            dirs,
+            log_dirs,
+            patience,
+            lock: None,
+            base,
+            replayed,
+            store,
+            recent,
+            damaged: false,
+            verified,
+        },
+    ))
 }
 
 fn is_only_voter(config: &ServerConfig) -> bool {

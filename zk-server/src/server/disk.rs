@@ -1,7 +1,7 @@
 //! Starts the log, snapshot and housekeeping threads, and connects them to the server's metrics.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::Receiver;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use super::{StartError, full_disk};
 use crate::config::ServerConfig;
 use crate::disk::storage::{
     Base, Compression, DataDirs, FlushStats, GroupCommit, LogThread, SnapshotOptions, TxnLog, abort_process,
+    is_full,
 };
 use crate::disk::tree_file::write_snapshot;
 use crate::engine::replica::Shared;
@@ -21,8 +22,9 @@ use crate::model::metrics::{Counter, Latency, Recorder, Summary};
 use crate::runtime::core::Log;
 use crate::runtime::housekeeping::{Housekeeper, Housekeeping};
 use crate::runtime::options;
+use crate::runtime::retention::Retention;
 use crate::runtime::snapshots::{Request, SnapshotGate, SnapshotQueue, Snapshots};
-use crate::runtime::space::{Pressure, SpaceMonitor, encoded_size};
+use crate::runtime::space::{Pressure, SpaceMonitor, SpaceOptions};
 use crate::runtime::state::State;
 
 /// Apache's default `maxBatchSize`. It applies only with a `flushDelay`; otherwise the byte limit suffices.
@@ -39,16 +41,19 @@ pub(super) struct DiskThreads {
 }
 
 impl DiskThreads {
-    pub fn new(config: &ServerConfig, dirs: &DataDirs, shared: &Arc<Shared>) -> (SnapshotQueue, Self) {
-        let (stopping, gate) = (Arc::<AtomicBool>::default(), Arc::<SnapshotGate>::default());
+    pub fn new(config: &ServerConfig, disk: &Disk, shared: &Arc<Shared>) -> (SnapshotQueue, Self) {
+        let (stopping, gate) = (disk.patience.gives_up.clone(), Arc::<SnapshotGate>::default());
+        stopping.store(false, Relaxed);
         let (queue, requests) = SnapshotQueue::new(stopping.clone(), gate.clone());
-        let space = SpaceMonitor::new(
-            dirs.clone(),
-            shared.clone(),
-            config.is_distributed(),
-            full_disk::remedy(config),
-        );
-        let housekeeping = Arc::new(Housekeeping::new(Arc::new(space), stopping.clone()));
+        let options = SpaceOptions {
+            margin: config.disk_margin_bytes,
+            purges: config.autopurge.purge_interval_ms.is_some(),
+            remedy: full_disk::remedy(config),
+        };
+        let space = Arc::new(SpaceMonitor::new(disk.dirs.clone(), shared.clone(), options));
+        let on_disk = disk.lock.is_some().then(|| stopping.clone());
+        let retention = Retention::new(config, &disk.dirs, space.clone(), on_disk);
+        let housekeeping = Arc::new(Housekeeping::new(space, retention, stopping.clone()));
         (queue, DiskThreads { housekeeping, gate, stopping, requests, first_pin: shared.tree.write().pin() })
     }
 
@@ -60,17 +65,16 @@ impl DiskThreads {
         last_zxid: Zxid,
     ) -> Result<Vec<JoinHandle<()>>, StartError> {
         let DiskThreads { housekeeping, gate, stopping, requests, first_pin } = self;
-        let Disk { dirs, base, replayed, .. } = disk;
+        let Disk { dirs, log_dirs, base, replayed, .. } = disk;
         let (config, shared) = (&state.config, &state.net.shared);
         let snapshot_options = options::snapshots(config);
         let space = housekeeping.space.clone();
         if snapshot_options.compression != Compression::None {
-            let tree_bytes = encoded_size(&shared.tree.read());
-            space.calibrate(tree_bytes);
+            space.calibrate(first_pin.encoded_size());
         }
-        let mut housekeeper = Housekeeper::new(config, dirs, housekeeping.clone(), disk.lock.is_some());
+        let housekeeper = Housekeeper::new(config, dirs, housekeeping.clone());
         if space.pressure() >= Pressure::Low {
-            housekeeper.purge_early();
+            housekeeping.make_room();
         }
         state.core.set_space(space.clone());
         if *base == Base::New {
@@ -84,12 +88,20 @@ impl DiskThreads {
         }
 
         let log = match disk.verified {
-            true => TxnLog::in_dirs(dirs, options::log(config), last_zxid),
-            false => TxnLog::new(dirs.fs().clone(), dirs.log(), options::log(config), last_zxid),
+            true => TxnLog::in_dirs(log_dirs, options::log(config), last_zxid),
+            false => TxnLog::new(log_dirs.fs().clone(), dirs.log(), options::log(config), last_zxid),
         };
         let core = Arc::downgrade(&state.core);
         let recorder = state.metrics.recorder();
         record_recovery(&recorder, dirs, *replayed);
+        let (purging, is_stopping) = (housekeeping.clone(), stopping.clone());
+        let on_fatal = move |error: crate::disk::storage::IoError| match is_stopping.load(Relaxed)
+            && is_full(&error.source)
+        {
+            // The rest was never acknowledged by this server.
+            true => tracing::error!(%error, "stopping without the end of the log, because the disk is full"),
+            false => abort_process(error),
+        };
         let on_flush = move |zxid, stats: FlushStats| {
             record_flush(&recorder, stats);
             if let Some(core) = core.upgrade() {
@@ -97,12 +109,7 @@ impl DiskThreads {
             }
             housekeeping.logged(stats.bytes, stats.is_new_file);
         };
-        state.core.set_log(Log::Disk(LogThread::spawn_with(
-            log,
-            group_commit(config),
-            on_flush,
-            abort_process,
-        )?));
+        state.core.set_log(Log::Disk(LogThread::spawn_with(log, group_commit(config), on_flush, on_fatal)?));
 
         let snapshots = Snapshots {
             shared: shared.clone(),
@@ -110,6 +117,7 @@ impl DiskThreads {
             options: snapshot_options,
             digest: config.digest_enabled,
             space,
+            make_room: Box::new(move || _ = purging.make_room()),
             recorder: state.metrics.recorder(),
             stopping,
             gate,

@@ -1,14 +1,13 @@
 //! Gets a server started on a full disk, or says how to.
 
-use std::error::Error;
-use std::io::{self, ErrorKind, IoSlice};
+use std::io::IoSlice;
 
 use super::StartError;
 use crate::config::ServerConfig;
-use crate::disk::storage::{At, DataDirs, Purger};
-use crate::runtime::housekeeping::purge_below_count;
+use crate::disk::storage::{At, DataDirs, Purger, is_full};
+use crate::runtime::retention::purge_below_count;
 
-/// A server must be able to log this much, or it would abort at once.
+/// A server must be able to log this much, or it would stall at once.
 const START_BYTES: usize = 512 << 10;
 
 /// What the operator can do about a lack of space.
@@ -75,10 +74,4 @@ fn probe(dirs: &DataDirs) -> Result<(), StartError> {
         }
     }
     Ok(())
-}
-
-fn is_full(error: &StartError) -> bool {
-    std::iter::successors(error.source(), |&error| error.source())
-        .filter_map(|error| error.downcast_ref::<io::Error>())
-        .any(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
 }

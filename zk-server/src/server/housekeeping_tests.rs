@@ -2,8 +2,9 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-use zk_proto::{ErrorCode, Zxid};
+use zk_proto::{ErrorCode, MultiOp, Request, Zxid};
 use zk_test_support::wait_until;
 use zk_test_support::wire::{Session, Wire, set};
 
@@ -11,9 +12,12 @@ use super::data::Storage;
 use super::start::start;
 use super::{Server, StartError};
 use crate::config::ServerConfig;
-use crate::disk::storage::sim::SimDisk;
+use crate::disk::storage::member::{discard_history, make_room_for_snapshot};
+use crate::disk::storage::sim::{Fault, SimDisk};
 use crate::disk::storage::{DataDirs, Fs, Inventory, Purger};
-use crate::runtime::housekeeping::{Housekeeper, Housekeeping, LOG_CHAIN_MAX, SnapshotFailure};
+use crate::disk::worker::StorageWorker;
+use crate::runtime::housekeeping::{Housekeeping, LOG_CHAIN_MAX, SnapshotFailure};
+use crate::runtime::retention::Retention;
 use crate::runtime::space::SpaceMonitor;
 
 const MIB: u64 = 1 << 20;
@@ -60,7 +64,7 @@ fn take_snapshot(server: &Server) -> Result<Zxid, SnapshotFailure> {
 /// Rewrites `/large`. Returns `false` if that is refused.
 fn rewrite(session: &mut Session) -> bool {
     let error = session.set("/large", VALUE, -1).err;
-    assert!([ErrorCode::OK, ErrorCode::QUOTA_EXCEEDED].contains(&error), "{error:?}");
+    assert!([ErrorCode::OK, ErrorCode::SYSTEM_ERROR].contains(&error), "{error:?}");
     error == ErrorCode::OK
 }
 
@@ -96,9 +100,7 @@ fn a_client_that_rewrites_a_large_node_cannot_fill_the_disk() {
     let server = start_on(&disk, &[]).unwrap();
     let mut session = Session::open(server.local_addr());
     session.create("/large", b"", 0).ok();
-    for _ in 0..200 {
-        wait_until("the write is accepted", || rewrite(&mut session));
-    }
+    (0..200).for_each(|_| assert!(rewrite(&mut session), "the writer is slowed down, not refused"));
     assert!(metric(&server, "early_purges") > 0);
     server.kill();
     assert!(files(&disk).snapshots.len() >= 5, "snapRetainCount is kept while there is room for it");
@@ -129,6 +131,62 @@ fn with_purging_off_nothing_is_deleted_and_growth_stops_until_there_is_space() {
 
     disk.set_capacity(16 * MIB);
     wait_until("writes resume", || rewrite(&mut session));
+}
+
+#[test]
+fn writes_wait_on_a_disk_that_another_program_has_filled() {
+    let disk = with_history(1);
+    let server = start_on(&disk, PURGING_OFF).unwrap();
+    let mut session = Session::open(server.local_addr());
+    leave_free(&disk, 0);
+    // More than the padding of the log, and nothing that is refused.
+    let missing = format!("/{:01000}/node", 0);
+    let deletes = vec![MultiOp::Delete { path: missing.into(), version: -1 }; 500];
+    let sent = (0..100).take_while(|_| {
+        session.send(&Request::Multi(deletes.clone()));
+        let is_answered = !session.wire.is_silent_for(Duration::from_millis(1500));
+        is_answered && session.try_reply().is_some()
+    });
+    assert!(sent.count() < 100);
+    leave_free(&disk, 8 * MIB);
+    session.reply();
+    wait_until("writes resume", || rewrite(&mut session));
+}
+
+#[test]
+fn a_server_without_purging_takes_a_last_snapshot_so_that_a_purge_frees_its_logs() {
+    let disk = volume(8 * MIB);
+    let server = start_on(&disk, PURGING_OFF).unwrap();
+    let mut session = Session::open(server.local_addr());
+    session.create("/large", b"", 0).ok();
+    while rewrite(&mut session) {}
+    leave_free(&disk, VALUE.len() as u64 + MIB / 4);
+    wait_until("a snapshot is taken", || files(&disk).snapshots.len() == 2);
+    session.create("/later", b"", 0).ok();
+    server.kill();
+    Purger::new(dirs(&disk), 3).purge_to(1).unwrap();
+    assert!(disk.space(Path::new("/")).unwrap().free > 5 * MIB);
+}
+
+#[test]
+fn a_periodic_snapshot_makes_all_earlier_logs_obsolete() {
+    let disk = volume(1 << 40);
+    let server = start_on(&disk, &[("snapCount", "100")]).unwrap();
+    let mut session = Session::open(server.local_addr());
+    session.create("/node", b"", 0).ok();
+    for _ in 0..20 {
+        session.wire.pipeline(&vec![set("/node", b""); 70]);
+        (0..70).for_each(|_| _ = session.wire.reply());
+    }
+    wait_until("there are snapshots", || files(&disk).snapshots.len() > 1);
+    session.set("/node", b"", -1).ok();
+    server.kill();
+    let Inventory { snapshots, logs } = files(&disk);
+    for (before, snapshot) in snapshots.iter().zip(&snapshots[1..]) {
+        let begins_between =
+            |(first, _): &(Zxid, u64)| (before.0.0 + 2..=snapshot.0.0 + 1).contains(&first.0);
+        assert!(logs.iter().any(begins_between), "{snapshots:?} {logs:?}");
+    }
 }
 
 #[test]
@@ -184,9 +242,9 @@ fn a_configured_purge_runs_at_startup_and_the_default_one_waits_for_an_interval(
     for (settings, remaining) in [(&[("autopurge.purgeInterval", "1")][..], 5), (&[], 8), (PURGING_OFF, 8)] {
         let disk = with_history(8);
         let tree = Arc::new(crate::engine::replica::Shared::new(crate::engine::tree::Tree::new(0)));
-        let space = Arc::new(SpaceMonitor::new(dirs(&disk), tree.clone(), false, String::new()));
-        let shared = Arc::new(Housekeeping::new(space, Arc::default()));
-        let mut housekeeper = Housekeeper::new(&config(settings), &dirs(&disk), shared, false);
+        let space = Arc::new(SpaceMonitor::new(dirs(&disk), tree.clone(), Default::default()));
+        let retention = Retention::new(&config(settings), &dirs(&disk), space.clone(), None);
+        let housekeeper = Housekeeping::new(space, retention, Arc::default());
         housekeeper.purge_if_due();
         assert_eq!(files(&disk).snapshots.len(), remaining);
 
@@ -232,4 +290,44 @@ fn a_quiet_ensemble_survives_a_script_that_keeps_three_logs() {
     (0..3).for_each(|index| ensemble.restart(index).unwrap());
     serve(&ensemble);
     assert_eq!(Session::open(ensemble.server(2).unwrap().local_addr()).children("/", false).len(), 5);
+}
+
+#[test]
+fn a_leaders_snapshot_displaces_as_little_as_it_must() {
+    for (needed, snapshots, logs) in [(0, 3, 3), (MIB, 1, 1), (3 * MIB, 1, 0), (9 * MIB, 1, 1)] {
+        let disk = with_history(3);
+        leave_free(&disk, MIB);
+        make_room_for_snapshot(&dirs(&disk), Zxid(1000), needed).unwrap();
+        assert_eq!((files(&disk).snapshots.len(), files(&disk).logs.len()), (snapshots, logs), "{needed}");
+    }
+}
+
+#[test]
+fn a_member_that_crashes_while_it_discards_its_history_has_all_of_it_or_does_not_vote() {
+    let last_zxid = |disk: &SimDisk| {
+        let opened = StorageWorker::open(&dirs(disk), &Default::default(), 0).unwrap();
+        (!opened.damaged).then(|| opened.recovered.tree.last_zxid())
+    };
+    for (snapshots, zxid) in [(1, 1), (1, 1000), (3, 5), (3, 1000)] {
+        let disk = with_history(snapshots);
+        let whole = last_zxid(&disk);
+        // These would reveal the loss too, but need not exist.
+        [".zk-durable", ".zk-synced"]
+            .iter()
+            .for_each(|name| drop(disk.remove(&dirs(&disk).data().join(name))));
+        for operation in 0.. {
+            let copy = disk.after_kill();
+            let dirs = dirs(&copy);
+            copy.inject(copy.operations() + operation, Fault::PowerLoss);
+            let is_done = discard_history(&dirs, Zxid(zxid)).is_ok();
+            let found = last_zxid(&copy.restart(&mut fastrand::Rng::with_seed(operation)));
+            assert!(
+                found.is_none() || found == whole && !is_done,
+                "{snapshots}, {zxid}, {operation}: {found:?}"
+            );
+            if is_done {
+                break;
+            }
+        }
+    }
 }

@@ -17,7 +17,7 @@ use crate::engine::zab::history::EpochGap;
 use crate::net::peer::{PeerNet, PeerOptions};
 use crate::runtime::core::peers::{self, PeerParts};
 use crate::runtime::descriptors::ConnectionBudget;
-use crate::runtime::memory::MemoryBudget;
+use crate::runtime::memory::MemoryLimits;
 use crate::runtime::options;
 use crate::runtime::snapshots::SnapshotGate;
 use crate::runtime::state::State;
@@ -53,7 +53,7 @@ impl MemberSetup {
         config: &ServerConfig,
         replica: Replica,
         disk: &mut Disk,
-        memory: MemoryBudget,
+        memory: MemoryLimits,
         seed: u64,
     ) -> Result<Member, DiskError> {
         let store = disk.store.as_ref().expect("recovery opens the store of a member");
@@ -92,7 +92,7 @@ impl MemberSetup {
         )
         .with_held_connections(config.hold_connections)
         .with_leader_timeout(config.leader_timeout_ms)
-        .with_buffer_limit(memory.buffer)
+        .with_buffer_limit(memory.history)
         .with_safe_bootstrap(config.safe_bootstrap)
         .with_gaps(gaps))
     }
@@ -108,7 +108,7 @@ impl MemberSetup {
     ) -> Result<PeerNet, StartError> {
         let (config, shared) = (&state.config, &state.net.shared);
         let mut worker = StorageWorker::new(
-            disk.dirs.clone(),
+            disk.log_dirs.clone(),
             disk.store.take().expect("recovery opens the store of a member"),
             options::recovery(config),
             options::log(config),
@@ -116,7 +116,8 @@ impl MemberSetup {
             config.digest_enabled,
             seed,
             disk.damaged,
-        );
+        )
+        .with_purging(config.autopurge.purge_interval_ms.is_some());
         if let Some(files) = self.files {
             worker = worker.with_configs(files);
         }

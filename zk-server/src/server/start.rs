@@ -32,7 +32,7 @@ use crate::ops::{commands, four_letter, web};
 use crate::platform::{self, supervisor::Supervisor};
 use crate::runtime::core::{self, Core, Node};
 use crate::runtime::descriptors::ConnectionBudget;
-use crate::runtime::memory::MemoryBudget;
+use crate::runtime::memory::{MemoryLimits, MemoryMonitor};
 use crate::runtime::options;
 use crate::runtime::snapshots::SnapshotQueue;
 use crate::runtime::state::{State, ToCore};
@@ -104,9 +104,13 @@ fn start_threads(
     parts.metrics.recorder().summary(Summary::DbInitTime, started.elapsed().as_micros() as u64);
 
     let (last_zxid, nodes) = (tree.last_zxid(), tree.len());
-    let shared = Arc::new(Shared::new(tree));
+    parts.memory.check_tree(tree.size());
+    let mut shared = Shared::new(tree);
+    shared.budget.disk_operations =
+        disk.as_ref().map(|disk| disk.patience.operations.clone()).unwrap_or_default();
+    let shared = Arc::new(shared);
     let (snapshots, disk_threads) =
-        disk.as_ref().map(|disk| DiskThreads::new(&config, &disk.dirs, &shared)).unzip();
+        disk.as_ref().map(|disk| DiskThreads::new(&config, disk, &shared)).unzip();
     let (pollers, inboxes): (Vec<_>, Vec<_>) =
         (0..parts.io_threads).map(|_| poller()).collect::<io::Result<Vec<_>>>()?.into_iter().unzip();
     let providers = options::providers(&config);
@@ -121,6 +125,7 @@ fn start_threads(
     let (words, word_requests) = sync_channel(WORDS_WAITING_MAX);
     let inboxes: Arc<[Inbox]> = inboxes.into();
     let core = parts.core(node, &inboxes, snapshots.unwrap_or_else(SnapshotQueue::none), on_failure);
+    core.set_memory(MemoryMonitor::new(shared.clone(), parts.memory));
     let busy_reply = commands::encode(Err(commands::Refusal::busy()));
     let upstream =
         Arc::new(ToCore { core: core.clone(), inboxes, words: Mutex::new(Some(words)), busy_reply });
@@ -195,7 +200,7 @@ struct Startup {
     started: Instant,
     seed: u64,
     io_threads: usize,
-    memory: MemoryBudget,
+    memory: MemoryLimits,
     connections: ConnectionBudget,
     metrics: Metrics,
     supervisor: Supervisor,
@@ -209,7 +214,7 @@ impl Startup {
             started,
             seed: RandomState::new().hash_one(()),
             io_threads,
-            memory: MemoryBudget::new(config, platform::memory_limit()),
+            memory: MemoryLimits::new(config, platform::memory_limit()),
             connections: ConnectionBudget::new(
                 platform::open_file_limit(),
                 io_threads,
@@ -233,6 +238,7 @@ impl Startup {
         let mut replica = Replica::new(shared.clone(), options, now);
         replica.set_x509_acls(config.x509_in_acls);
         replica.set_tree_limit(self.memory.tree);
+        replica.set_reports_quota(config.refuse_with_quota_exceeded);
         if let Some(Disk { base, replayed, damaged: false, .. }) = disk {
             // Logs without a snapshot are trusted only once, so force a snapshot.
             replica.replayed(if *base == Base::LogsOnly { u64::from(u32::MAX) } else { *replayed });
@@ -267,7 +273,8 @@ impl Startup {
         (address, secure_address): Addresses,
     ) -> Net {
         let mut options = options::net(config);
-        options.max_connections = Some(self.connections.clients.min(config.max_cnxns.unwrap_or(u32::MAX)));
+        let fitting = self.connections.clients.min(self.memory.connections(security.client_tls.is_some()));
+        options.max_connections = Some(fitting.min(config.max_cnxns.unwrap_or(u32::MAX)));
         Net {
             options,
             shared,
@@ -280,6 +287,9 @@ impl Startup {
             secure_address: Mutex::new(secure_address),
             tls: security.client_tls,
             clients: Default::default(),
+            buffers: Default::default(),
+            admission: Default::default(),
+            paused: Default::default(),
             handshakes: Default::default(),
             serving: ServingState::new(if config.is_distributed() { Serving::Closed } else { Serving::All }),
             connections: (0..self.io_threads).map(|_| AtomicUsize::new(0)).collect(),

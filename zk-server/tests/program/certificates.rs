@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
@@ -13,11 +13,14 @@ use rcgen::{
 };
 use rustls::{ClientConnection, StreamOwned};
 use tempfile::TempDir;
+use zk_proto::OpCode;
+use zk_proto::jute::Writer;
 use zk_security::tls::ClientCredentials;
 use zk_security::tls_config::{StoreConfig, TlsConfig};
 use zk_server::config::{HostPort, Overrides, ServerConfig};
 use zk_server::diagnostics::{ProbeError, probe_election_port};
-use zk_server::{ReservedPort, Server};
+use zk_server::{Ensemble, ReservedPort, Server};
+use zk_test_support::wire::{Wire, encode};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const WOULD_START: &str = "the server would start\n";
@@ -47,6 +50,10 @@ impl Setup {
         let mut params = CertificateParams::new([host.to_owned()]).unwrap();
         params.extended_key_usages = usages.to_vec();
         params.not_after = date_time_ymd(2100, 1, 1);
+        self.sign(file, &params)
+    }
+
+    fn sign(&self, file: &str, params: &CertificateParams) -> PathBuf {
         let (key, path) = (KeyPair::generate().unwrap(), self.dir.path().join(file));
         std::fs::write(&path, key.serialize_pem() + &params.signed_by(&key, &self.authority).unwrap().pem())
             .unwrap();
@@ -260,4 +267,37 @@ fn a_probe_of_the_election_port_detects_different_tls_settings() {
         assert!(matches!(&result, Err(ProbeError::Mismatch(why)) if why.contains(expected)), "{result:?}");
     }
     server.shutdown_blocking();
+}
+
+#[test]
+fn a_leader_whose_connections_have_outlived_the_certificates_refuses_a_transfer() {
+    let (setup, expiry) = (Setup::new(), SystemTime::now() + Duration::from_secs(15));
+    let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params.not_after = date_time_ymd(1970, 1, 1) + expiry.duration_since(UNIX_EPOCH).unwrap();
+    setup.sign("own.pem", &params);
+    let path = |file: &str| setup.dir.path().join(file).display().to_string().replace('\\', "/");
+    let builder = Ensemble::builder().voters(3).io_threads(1).setting("sslQuorum", "true");
+    let ensemble = builder
+        .setting("ssl.quorum.keyStore.location", &path("own.pem"))
+        .setting("ssl.quorum.trustStore.location", &path("ca.pem"))
+        .setting("DigestAuthenticationProvider.superDigest", "super:D/InIHSb7yEEbrWz8b9l71RjZJU=")
+        .start()
+        .unwrap();
+    let transfer = |arguments: &str| {
+        let leader = ensemble.leader().unwrap();
+        let mut wire = Wire::open(ensemble.server(leader).unwrap().connect_string(), 30_000);
+        wire.add_auth("digest", b"super:test");
+        let mut body = Vec::new();
+        body.put_str("leader.transfer");
+        body.put_str(arguments);
+        wire.send_raw(&encode(1, OpCode::Admin, &body));
+        (String::from_utf8_lossy(&wire.reply().body).into_owned(), leader)
+    };
+    std::thread::sleep(expiry.duration_since(SystemTime::now()).unwrap() + Duration::from_secs(2));
+    let follower = (ensemble.leader().unwrap() + 1) % 3 + 1;
+    for arguments in ["{}".to_owned(), format!(r#"{{"to":{follower}}}"#)] {
+        let (reply, leader) = transfer(&arguments);
+        assert!(reply.contains("a new connection to it fails") && reply.contains("expired"), "{reply}");
+        assert!(ensemble.all_serve() && ensemble.leader() == Some(leader));
+    }
 }

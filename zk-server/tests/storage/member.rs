@@ -311,7 +311,8 @@ fn installing_a_snapshot_retires_the_old_files_until_the_next_purge() {
     let base = Zxid::new(2, 3);
     leader.next_at(base, b"");
     assert!(install(&mut member, leader.last()));
-    assert_eq!((member.store.base(), member.store.committed()), (base, base));
+    // A leader that is not established may have sent transactions that are never committed.
+    assert_eq!((member.store.base(), member.store.committed()), (base, Zxid::ZERO));
     assert_eq!(member.store.epochs().current, Epoch(2));
     assert!(disk.list(&path("retired")).unwrap().len() >= 8);
     let error = member.store.read_chain(Zxid::new(1, 19), base, usize::MAX).unwrap_err();
@@ -393,7 +394,7 @@ fn the_committed_watermark_is_only_a_hint() {
     }
     log.close().unwrap();
     let store = Member::start(other.dirs).unwrap().store;
-    assert_eq!((store.base(), store.committed()), (Zxid::new(1, 5), Zxid::new(1, 5)));
+    assert_eq!((store.base(), store.committed()), (Zxid::new(1, 5), Zxid::ZERO));
     // A watermark beyond the end of the log belongs to another history, and is ignored.
     member.store.note_committed(Zxid::new(1, 21)).unwrap();
     assert_eq!(mark(&disk), Zxid::ZERO);

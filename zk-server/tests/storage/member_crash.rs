@@ -309,7 +309,7 @@ fn check_installation(leader: &History, open: fn(&SimDisk) -> DataDirs) {
                 }
                 all.retain(|name| !name.starts_with(".zk-") && !name.ends_with("Epoch"));
                 assert_eq!(all, [format!("snapshot.{:x}", new.0)], "{context}");
-                assert_eq!((member.store.base(), member.store.committed()), (new, new), "{context}");
+                assert_eq!((member.store.base(), member.store.committed()), (new, Zxid::ZERO), "{context}");
             }
         }
     });

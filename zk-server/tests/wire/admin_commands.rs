@@ -141,3 +141,26 @@ fn a_local_session_is_closed_by_its_own_server() {
         victim.assert_closed();
     }
 }
+
+/// Each member has a loopback address of its own, which only Linux provides.
+#[cfg(target_os = "linux")]
+#[test]
+fn closing_a_session_that_has_moved_disconnects_no_other_client_of_an_observer() {
+    let builder = Ensemble::builder().voters(3).observers(1).observer_masters().io_threads(1);
+    let ensemble = builder.setting(SUPER_DIGEST.0, SUPER_DIGEST.1).start().unwrap();
+    let observer = ensemble.server(3).unwrap();
+    let (mut admin, mut bystander) = (administrator(observer), open_session(observer));
+    for (voter, returns) in (0..3).flat_map(|voter| [(voter, false), (voter, true)]) {
+        let mut victim = open_session(observer);
+        victim.ok(&create("/lock", b"", 1));
+        victim = victim.reattach(ensemble.server(voter).unwrap().connect_string()).unwrap();
+        if returns {
+            victim = victim.reattach(observer.connect_string()).unwrap();
+        }
+        assert_eq!(call(&mut admin, "session.close", session_of(&victim))["result"]["ephemeral_count"], 1);
+        victim.assert_closed();
+        bystander.ok(&create("/alive-", b"", 3));
+    }
+    let metrics = Wire::four_letter_word(observer.connect_string(), "mntr");
+    assert!(metrics.contains("zk_looking_count\t1\n"), "the observer has kept its master: {metrics}");
+}

@@ -203,12 +203,13 @@ fn every_command_has_the_same_response_shape_as_in_apache() {
     environment.retain(|name| !name.starts_with("java."));
     assert_eq!(names(&http_get(address, "/commands/envi").json()), environment);
     let monitor = http_get(address, "/commands/mntr").json();
-    let (budgets, shared): (Vec<_>, Vec<_>) =
-        names(&monitor).into_iter().partition(|name| name.contains("_budget_"));
+    let (budgets, shared): (Vec<_>, Vec<_>) = names(&monitor)
+        .into_iter()
+        .partition(|name| name.contains("_budget_") || name.ends_with("_sweep_backlog"));
     let (disk, shared): (Vec<_>, Vec<_>) =
         shared.into_iter().partition(|name| name.contains("_disk_") || name == "early_purges");
     assert_eq!(disk.len(), if cfg!(windows) { 1 } else { 9 });
-    assert_eq!((budgets.len(), shared), (9, names(&apache_response("standalone", "monitor"))));
+    assert_eq!((budgets.len(), shared), (15, names(&apache_response("standalone", "monitor"))));
     assert!(monitor["znode_count"].is_u64() && monitor["avg_latency"].is_f64());
 
     let index = http_get(address, "/commands/");

@@ -30,19 +30,29 @@ fn connections_per_address_are_limited() {
     wait_until("a connection is admitted", || four_letter_word(&server, "ruok") == "imok");
 }
 
-fn server_with(key: &str, value: u64) -> Server {
+fn server_with(settings: &[(&str, &str)]) -> Server {
     let config = ServerConfig::builder().data_dir("unused").client_port(0).listen_address("127.0.0.1");
-    let config = config.set("4lw.commands.whitelist", "*").set(key, value).build().unwrap();
-    Server::builder().memory().server_config(config).start().unwrap()
+    let config =
+        config.set("4lw.commands.whitelist", "*").set("tickTime", 50).set("maxSessionTimeout", 60_000);
+    let config = settings.iter().fold(config, |config, (key, value)| config.set(key, value)).build().unwrap();
+    Server::builder().memory().server_config(config).io_threads(2).start().unwrap()
+}
+
+/// A missing node, a watch on which takes 1 KiB.
+fn missing(number: usize) -> String {
+    format!("/{number:0>895}")
+}
+
+/// Sets watches until one fails or there are `count`. Returns their number.
+fn leak_watches(session: &mut Session, count: usize) -> usize {
+    (0..count).take_while(|number| session.exists(&missing(*number), true).err == ErrorCode::NO_NODE).count()
 }
 
 #[test]
-fn a_watch_leak_stops_only_its_own_session() {
-    let server = server_with("maxWatchBytesPerSession", 1 << 16);
+fn with_quota_exceeded_a_watch_leak_is_refused() {
+    let server = server_with(&[("maxWatchBytesPerSession", "65536"), ("refuseWithQuotaExceeded", "true")]);
     let (mut leaker, mut other) = (Session::open(server.local_addr()), Session::open(server.local_addr()));
-    let path = |n: usize| format!("/{n:0>895}");
-    let admitted = (0..).take_while(|n| leaker.exists(&path(*n), true).err == ErrorCode::NO_NODE).count();
-    assert_eq!(admitted, 64);
+    assert_eq!(leak_watches(&mut leaker, 100), 64);
     assert_eq!(leaker.get("/", true).err, ErrorCode::QUOTA_EXCEEDED);
     assert_eq!(leaker.call(&add_watch("/")).err, ErrorCode::QUOTA_EXCEEDED);
     assert_eq!(leaker.get("/", false).err, ErrorCode::OK);
@@ -51,16 +61,27 @@ fn a_watch_leak_stops_only_its_own_session() {
     assert!(metrics.contains("zk_watches_budget_refusals\t3\n"), "{metrics}");
     assert!(metrics.contains("zk_session_watches_budget_used_bytes\t65536\n"), "{metrics}");
 
-    other.create(&path(0), b"", 0);
+    other.create(&missing(0), b"", 0);
     assert_eq!(leaker.get("/", true).err, ErrorCode::OK, "the event has made room");
     assert_eq!(leaker.take_events().len(), 1);
 }
 
+#[test]
+fn the_session_with_the_most_watches_gives_way_to_the_others() {
+    let server = server_with(&[("maxWatchBytes", "65536"), ("maxWatchBytesPerSession", "0")]);
+    let (mut leaker, mut other) = (Session::open(server.local_addr()), Session::open(server.local_addr()));
+    assert_eq!([leak_watches(&mut leaker, 60), leak_watches(&mut other, 30)], [60, 30]);
+    leaker.wire.assert_closed();
+    other.create(&missing(29), b"", 0).ok();
+    assert_eq!(other.take_events().len(), 1);
+}
+
 /// Clients ignore the reply to setWatches, so they would never learn that some watches are missing.
 #[test]
-fn a_connection_whose_watches_cannot_be_restored_is_closed() {
-    let server = server_with("maxWatchBytes", 1 << 16);
-    let mut wire = open_session(&server);
+fn a_session_whose_watches_cannot_be_restored_expires_although_it_keeps_reconnecting() {
+    let server = server_with(&[("maxWatchBytes", "65536")]);
+    let mut leaker = Session::open_with_timeout(server.local_addr(), 3000);
+    leaker.create("/lock", b"", 1).ok();
     let exist = Some((0..1000).map(|n| format!("/{n}").into()).collect());
     let none = || Some(Vec::new());
     let watches = SetWatches {
@@ -71,24 +92,33 @@ fn a_connection_whose_watches_cannot_be_restored_is_closed() {
         persistent: None,
         persistent_recursive: None,
     };
-    wire.send_raw(&encode(1, OpCode::SetWatches, &body(&Request::SetWatches(watches))));
-    assert_eq!(wire.reply().err, ErrorCode::QUOTA_EXCEEDED);
-    wire.assert_closed();
+    let started = std::time::Instant::now();
+    assert_eq!(leaker.call(&Request::SetWatches(watches)).err, ErrorCode::CONNECTION_LOSS);
+    leaker.wire.assert_closed();
+    let mut resume = new_session(3000);
+    (resume.session_id, resume.passwd) = (leaker.id, Some(&leaker.passwd[..]));
+    wait_until("the client learns that its session has expired", || {
+        let mut wire = connect(&server);
+        wire.send_raw(&encode_connect(&resume));
+        let timeout = wire.recv().map(|response| response[4..8].to_vec());
+        assert!(timeout.as_ref().is_none_or(|timeout| *timeout == [0; 4]), "the session was resumed");
+        timeout.is_some()
+    });
+    assert!(started.elapsed().as_millis() >= 3000, "the client relies on the timeout");
+    assert_eq!(Session::open(server.local_addr()).exists("/lock", false).err, ErrorCode::NO_NODE);
 }
 
 #[test]
-fn a_client_whose_writes_are_refused_is_slowed_down_but_served() {
-    let server = server_with("maxTreeBytes", 1 << 20);
-    let mut session = Session::open(server.local_addr());
-    assert_eq!(session.create("/full", &[0; 1_000_000], 0).err, ErrorCode::OK);
-    let started = std::time::Instant::now();
-    for _ in 0..200 {
-        assert_eq!(session.create("/more", &[0; 70_000], 0).err, ErrorCode::QUOTA_EXCEEDED);
+fn growth_is_refused_with_an_error_that_every_client_knows() {
+    for (setting, error) in [("false", ErrorCode::SYSTEM_ERROR), ("true", ErrorCode::QUOTA_EXCEEDED)] {
+        let server = server_with(&[("maxTreeBytes", "1048576"), ("refuseWithQuotaExceeded", setting)]);
+        let mut session = Session::open(server.local_addr());
+        assert_eq!(session.create("/full", &[0; 1_000_000], 0).err, ErrorCode::OK);
+        assert_eq!(session.create("/more", &[0; 300_000], 0).err, error);
+        assert!(four_letter_word(&server, "mntr").contains("zk_tree_budget_refusals\t1\n"));
+        assert_eq!(session.delete("/full", -1).err, ErrorCode::OK);
+        assert_eq!(session.create("/more", &[0; 300_000], 0).err, ErrorCode::OK);
     }
-    assert!(started.elapsed().as_millis() >= 100);
-    assert!(four_letter_word(&server, "mntr").contains("zk_tree_budget_refusals\t200\n"));
-    assert_eq!(session.delete("/full", -1).err, ErrorCode::OK);
-    assert_eq!(session.create("/more", &[0; 70_000], 0).err, ErrorCode::OK);
 }
 
 #[test]
@@ -241,4 +271,22 @@ fn pings_queued_after_a_stalled_write_do_not_stop_the_connection() {
     other.ok(&create("/b", b"", 0));
     assert_eq!(wire.reply().xid, 1);
     (0..200).for_each(|_| assert_eq!(wire.reply().xid, xid::PING));
+}
+
+#[test]
+fn a_sweep_that_is_behind_its_configured_rate_reports_the_backlog() {
+    let server =
+        server_with(&[("znode.container.maxPerMinute", "1"), ("znode.container.checkIntervalMs", "100")]);
+    let node = |path, flags| match zk_test_support::wire::create(path, b"", flags) {
+        Request::Create(create) => zk_proto::MultiOp::Create(create),
+        other => panic!("{other:?}"),
+    };
+    let empty = |(container, child): (&'static str, &'static str)| {
+        [node(container, 4), node(child, 0), zk_proto::MultiOp::Delete { path: child.into(), version: -1 }]
+    };
+    let operations = [("/a", "/a/1"), ("/b", "/b/1"), ("/c", "/c/1")].into_iter().flat_map(empty);
+    Session::open(server.local_addr()).call(&Request::Multi(operations.collect())).ok();
+    wait_until("two are left", || {
+        four_letter_word(&server, "mntr").contains("zk_containers_sweep_backlog\t2\n")
+    });
 }

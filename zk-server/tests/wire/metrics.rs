@@ -18,8 +18,10 @@ use crate::{connect, four_letter_word, open_session};
 const DOCUMENT: &str = include_str!("../../../docs/reference/metrics.md");
 
 /// Metrics that a client cannot move on demand. Each comment names the tests that do.
-const TESTED_ELSEWHERE: [&str; 9] = [
+const TESTED_ELSEWHERE: [&str; 12] = [
+    "budget_bytes_per_second",            // src/server/budget_tests.rs
     "budget_refusals",                    // limits.rs
+    "budget_short",                       // src/server/budget_tests.rs
     "held_connections",                   // tests/tests/system/leader_changes.rs in the workspace
     "held_writes",                        // the same
     "min_latency",                        // src/admin/mntr/tests.rs; rounds to 0 on a fast machine
@@ -27,6 +29,7 @@ const TESTED_ELSEWHERE: [&str; 9] = [
     "sequence_number",                    // zk-cli/tests/cli/renumber.rs
     "stale_requests",                     // src/net/client/tests/flow_control.rs
     "stale_requests_dropped",             // src/net/client/tests/flow_control.rs
+    "sweep_backlog",                      // limits.rs
     "unrecoverable_error_count",          // src/program.rs
 ];
 

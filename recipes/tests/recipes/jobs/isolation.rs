@@ -297,7 +297,8 @@ async fn hidden_password_hashes_are_never_copied() {
 async fn a_master_that_cannot_watch_the_settings_assigns_nothing() {
     const BUDGET: usize = 1 << 16;
     let config = ServerConfig::builder().data_dir("unused").client_port(0).listen_address("127.0.0.1");
-    let config = config.set("maxWatchBytesPerSession", BUDGET).build().unwrap();
+    let config =
+        config.set("maxWatchBytesPerSession", BUDGET).set("refuseWithQuotaExceeded", true).build().unwrap();
     let server = Server::builder().memory().server_config(config).start().unwrap();
     let connect = async || Client::connect(&server.connect_string()).await.unwrap();
     let (zk, leaker) = (connect().await, connect().await);

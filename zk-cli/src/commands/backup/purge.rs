@@ -64,10 +64,13 @@ pub(super) fn run(args: &PurgeArgs) -> Result<()> {
     }
     paths.iter().try_for_each(|path| print_line(&escape(path)))?;
     note(&match (paths.len(), args.dry_run) {
-        (0, _) => format!(
-            "Nothing is older than the newest {retain} snapshots. To free space, run `zk snapshot`, and then purge with \
-             --retain 1."
+        (0, _) if retain.get() > 1 => format!(
+            "Nothing is older than the newest {retain} snapshots. To free space, purge with --retain 1. If the server \
+             runs, `zk snapshot` makes more files obsolete first."
         ),
+        (0, _) => "Nothing is older than the newest snapshot. If the server runs, run `zk snapshot` and purge again; \
+                   otherwise see docs/operating/recovery.md#a-full-disk."
+            .into(),
         (count, true) => format!("Would delete {count} files ({}).", HumanBytes(bytes)),
         (count, false) => format!("Deleted {count} files ({}).", HumanBytes(bytes)),
     });

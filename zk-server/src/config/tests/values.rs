@@ -108,7 +108,7 @@ fn explicit_defaults_equal_implicit_defaults() {
     config.admin.address = None;
     let plain = minimal("").config();
     config.written = plain.written.clone();
-    assert!(std::mem::take(&mut config.autopurge_explicit));
+    assert!(std::mem::take(&mut config.autopurge_explicit) && std::mem::take(&mut config.has_sweep_rate));
     assert_eq!(config, plain);
 }
 

@@ -65,7 +65,7 @@ impl BlockWriter {
         // The first block holds the partial block that the next append rewrites.
         let zeros = &mut self.buffer[BLOCK..BLOCK + len];
         zeros.fill(0);
-        file.write_at(&[IoSlice::new(zeros)], offset)
+        file.write_if_room(&[IoSlice::new(zeros)], offset)
     }
 
     fn reserve(&mut self, bytes: usize) {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::fs::{At, Fs};
+use super::waiting_fs::{Patience, WaitingFs};
 use super::{IoError, LogName, SnapshotName, VERSION_DIR};
 
 /// The snapshot and log directories, which may be the same.
@@ -77,6 +78,11 @@ impl DataDirs {
         let dirs = DataDirs { fs, data, log, deleting: Arc::default(), recovery_times: Arc::default() };
         dirs.check_split()?;
         Ok(dirs)
+    }
+
+    /// The same directories, with writes that wait for space on a full disk.
+    pub(crate) fn waiting_for_space(&self, patience: Patience) -> Self {
+        DataDirs { fs: Arc::new(WaitingFs::new(self.fs.clone(), patience)), ..self.clone() }
     }
 
     /// The `version-2` directory of the snapshots.

@@ -198,9 +198,9 @@ pub(super) fn copy_if_room(
     range: Range<u64>,
     to: &Path,
 ) -> Result<bool, IoError> {
-    match copy_range(fs, file, from, range, to) {
+    match copy_with(fs, file, from, range, to, <dyn DiskFile>::write_if_room) {
         Ok(()) => Ok(true),
-        Err(e) if matches!(e.source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+        Err(e) if super::is_full(&e.source) => {
             tracing::warn!("no space to save the truncated bytes: {e}");
             let _ = fs.remove(to);
             Ok(false)
@@ -216,6 +216,17 @@ pub(super) fn copy_range(
     range: Range<u64>,
     to: &Path,
 ) -> Result<(), IoError> {
+    copy_with(fs, file, from, range, to, <dyn DiskFile>::write_at)
+}
+
+fn copy_with(
+    fs: &dyn Fs,
+    file: &dyn DiskFile,
+    from: &Path,
+    range: Range<u64>,
+    to: &Path,
+    write: fn(&(dyn DiskFile + 'static), &[IoSlice<'_>], u64) -> std::io::Result<()>,
+) -> Result<(), IoError> {
     let copy = fs.create(to).at("create", to)?;
     let mut buf = vec![0; usize::try_from(range.end - range.start).unwrap_or(COPY_BUFFER).min(COPY_BUFFER)];
     let mut at = range.start;
@@ -225,7 +236,7 @@ pub(super) fn copy_range(
         if n == 0 {
             break;
         }
-        copy.write_at(&[IoSlice::new(&buf[..n])], at - range.start).at("write", to)?;
+        write(&*copy, &[IoSlice::new(&buf[..n])], at - range.start).at("write", to)?;
         at += n as u64;
     }
     copy.sync().at("sync", to)?;

@@ -89,6 +89,10 @@ pub trait DiskFile: fmt::Debug + Send {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Writes `parts` consecutively. A short write is an error.
     fn write_at(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<()>;
+    /// Like [`DiskFile::write_at`], for optional data: it never waits for space.
+    fn write_if_room(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
+        self.write_at(parts, offset)
+    }
     /// Truncates the file, or extends it with a hole.
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Size in bytes.

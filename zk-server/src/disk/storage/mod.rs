@@ -31,6 +31,7 @@ mod recovery;
 mod restored;
 pub mod sim;
 pub(crate) mod snapshot;
+mod waiting_fs;
 
 pub use crate::model::disk_error::IoError;
 pub use crate::model::format::{
@@ -54,6 +55,7 @@ pub(crate) use restored::RestoreMarker;
 pub use snapshot::{
     SnapshotError, SnapshotInfo, SnapshotOptions, SnapshotWriter, read_snapshot, verify_snapshot,
 };
+pub(crate) use waiting_fs::{Patience, is_full};
 
 /// The directory inside dataDir and dataLogDir that holds snapshots and logs.
 pub const VERSION_DIR: &str = "version-2";

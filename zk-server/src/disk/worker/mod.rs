@@ -8,7 +8,9 @@ use zk_proto::Zxid;
 
 use self::lineage::Lineage;
 use super::config_files::ConfigFiles;
-use crate::disk::storage::member::{CannotTruncate, EpochError, MemberStore, TruncateError, set_aside};
+use crate::disk::storage::member::{
+    CannotTruncate, EpochError, MemberStore, TruncateError, make_room_for_snapshot, set_aside,
+};
 use crate::disk::storage::{
     Base, DataDirs, IoError, LogOptions, RecoveryError, RecoveryOptions, SnapshotError, TxnLog, recover,
 };
@@ -57,6 +59,8 @@ pub struct StorageWorker {
     lineage: Lineage,
     /// The current history has already been set aside.
     saved: bool,
+    /// Whether files may be deleted to make room.
+    purges: bool,
 }
 
 /// The state recovered from a member's disk.
@@ -158,12 +162,18 @@ impl StorageWorker {
             configs: None,
             lineage,
             saved: false,
+            purges: false,
         }
     }
 
     /// Also persists the ensemble's configuration in these files.
     pub fn with_configs(self, configs: ConfigFiles) -> Self {
         StorageWorker { configs: Some(configs), ..self }
+    }
+
+    /// Allows deleting files if a leader's snapshot does not fit.
+    pub(crate) fn with_purging(self, purges: bool) -> Self {
+        StorageWorker { purges, ..self }
     }
 
     /// A failure is not fatal: the log also holds the configuration.
@@ -204,6 +214,9 @@ impl StorageWorker {
                 let unrelated = self.lineage.is_lost_by_installing(&self.shared.tree.read());
                 if unrelated || pin.is_incomplete() || last < self.store.committed() {
                     self.save_history(replaced)?;
+                }
+                if self.purges {
+                    make_room_for_snapshot(&self.dirs, last, pin.encoded_size())?;
                 }
                 self.write_install(&pin)?;
                 self.store.install(last, epoch)?;

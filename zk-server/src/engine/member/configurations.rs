@@ -35,7 +35,8 @@ impl Configurations {
         self.confirmed = false;
     }
 
-    fn all(&self) -> impl Iterator<Item = &Arc<Ensemble>> {
+    /// The committed configuration, then the proposed one.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<Ensemble>> {
         std::iter::once(&self.committed).chain(&self.last_seen)
     }
 

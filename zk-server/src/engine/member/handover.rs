@@ -1,15 +1,16 @@
 //! Planned handover: executes the steps of [`Leader::advance_handover`](crate::engine::zab::leader::Leader).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use zk_proto::{ErrorCode, Zxid};
 
 use super::succession::Succession;
-use super::{Input, Member, MemberShell, Next, Now, Phase, Serving};
+use super::{Input, Member, MemberShell, Next, Now, PeerPort, Phase, Serving};
 use crate::engine::txn::{self, Txn, TxnHeader, kind};
 use crate::engine::zab::election::Vote;
 use crate::engine::zab::leader::{HandoverRefusal, HandoverStep};
 use crate::engine::zab::{PeerState, Proposal, ServerId};
+use crate::model::membership::HostPort;
 
 /// The least time between two handovers because of a slow log. It prevents flapping if the role itself makes a log slow.
 const SLOW_HANDOVER_INTERVAL_MS: u64 = 600_000;
@@ -19,6 +20,8 @@ const SLOW_HANDOVER_INTERVAL_MS: u64 = 600_000;
 pub(super) struct Handover {
     /// When this server last started or took part in a handover because of a slow log.
     pub last_slow_ms: Option<u64>,
+    /// When this server, as a leader whose disk alone is low, hands over.
+    pub for_disk_ms: Option<u64>,
     /// The leader that a reconfiguration designated to replace this server.
     pub designated: Option<ServerId>,
     pub succession: Option<Succession>,
@@ -36,6 +39,19 @@ impl Member {
             Phase::Leading(leader) => leader.start_handover(now.mono_ms, successor),
             _ => Err(HandoverRefusal::NotLeading),
         }
+    }
+
+    /// The election ports of this leader's synchronized voters.
+    pub(crate) fn election_ports_of_followers(&self) -> BTreeMap<ServerId, Vec<HostPort>> {
+        let Phase::Leading(leader) = &self.phase else { return BTreeMap::new() };
+        let voters = leader.status().learners.into_iter().filter(|learner| learner.voter && learner.synced);
+        voters.map(|learner| (learner.sid, self.configs.addresses(learner.sid, PeerPort::Election))).collect()
+    }
+
+    /// Whether this server and the selected voters form a quorum.
+    pub(crate) fn forms_quorum_with(&self, selected: impl Fn(&ServerId) -> bool) -> bool {
+        let config = self.configs.committed();
+        config.is_quorum(&config.voters().filter(selected).chain([self.options.me]).collect())
     }
 
     /// Whether this server has started a handover and still leads.
@@ -63,13 +79,17 @@ impl Member {
     }
 
     /// Starts a handover if the epoch's zxids run out, or if this leader's log stays slow.
-    pub(super) fn hand_over_if_needed(&mut self, Now { mono_ms: now_ms, .. }: Now) {
+    pub(super) fn hand_over_if_needed(&mut self, Now { mono_ms: now_ms, .. }: Now, shell: &dyn MemberShell) {
         let Phase::Leading(leader) = &mut self.phase else { return };
         let has_waited =
             self.handover.last_slow_ms.is_none_or(|last_ms| now_ms >= last_ms + SLOW_HANDOVER_INTERVAL_MS);
         if leader.needs_new_epoch() && leader.start_handover(now_ms, None).is_ok() {
             tracing::info!("starting a handover because the epoch's zxids are nearly exhausted");
-        } else if leader.take_slow_verdict() && has_waited && leader.start_slow_log_handover(now_ms) {
+        } else if leader.take_slow_verdict()
+            && has_waited
+            && shell.can_connect()
+            && leader.start_slow_log_handover(now_ms)
+        {
             self.handover.last_slow_ms = Some(now_ms);
             let log_latency_ms = self.log_timer.latency_ms(now_ms);
             tracing::warn!(

@@ -72,6 +72,7 @@ impl Member {
             leader.packet(now.mono_ms, conn, packet, &self.history, &mut out);
             self.run_leader(now, out, shell);
         }
+        self.replica.continue_sweep(now);
         // Requests from one socket read are logged and proposed as one batch.
         self.replica.flush(shell);
     }
@@ -95,7 +96,7 @@ impl Member {
             (Some(LearnerExtension::Heartbeat(sessions)), _) => {
                 sessions.into_iter().for_each(|session| self.replica.touch(session, now));
             }
-            (None | Some(LearnerExtension::Shortage(_)), _) => {}
+            (None | Some(LearnerExtension::Shortage(..) | LearnerExtension::Progress), _) => {}
         }
     }
 
@@ -131,6 +132,7 @@ impl Member {
             leader.sync_local(self.next_ticket);
         }
         leader.set_log_full(self.replica.is_log_full());
+        leader.limit_backlogs(self.replica.budget().for_learners(), &mut out);
         leader.flush(now.mono_ms, &self.history, &mut out);
         let confirmed = leader.take_confirmed();
         leader.take_started_transfers().for_each(|started| self.metrics.transfer_started(started));
@@ -267,7 +269,7 @@ impl Member {
 }
 
 /// The operation of a forwarded request.
-fn op_of(request: &QuorumPacket) -> Option<OpCode> {
+pub(super) fn op_of(request: &QuorumPacket) -> Option<OpCode> {
     const OP: usize = 12;
     let bytes = request.data.as_ref()?.get(OP..)?.first_chunk()?;
     OpCode::from_i32(i32::from_be_bytes(*bytes))

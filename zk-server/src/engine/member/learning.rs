@@ -68,6 +68,7 @@ impl Member {
 
     fn leader_extension(&mut self, now: Now, extension: LeaderExtension, shell: &mut dyn MemberShell) {
         match extension {
+            LeaderExtension::WriteRate(rate) => self.leader_write_rate = rate,
             LeaderExtension::Confirmed(refused) => self.leader_confirmed(refused, shell),
             LeaderExtension::Moved { session, record, last_write } => {
                 self.revalidated(
@@ -123,12 +124,13 @@ impl Member {
         self.resume_clients(now, epoch, shell);
     }
 
-    /// Pauses reading from the leader while too many packets or applied transactions wait for the disk.
+    /// Pauses reading from the leader while too many packets or applied transactions wait for the disk, or there is no
+    /// room for more.
     pub(super) fn apply_backpressure(&self, shell: &mut dyn MemberShell) {
         if let Phase::Learning(learner) = &self.phase
             && let Some(conn) = learner.conn()
         {
-            shell.pause(conn, !learner.wants_input() || self.replica.is_log_full());
+            shell.pause(conn, !learner.wants_input() || self.replica.is_log_full() || self.is_exhausted);
         }
     }
 

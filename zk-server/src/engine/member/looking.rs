@@ -50,6 +50,7 @@ impl Member {
         tracing::info!(myid = %self.options.me, epoch = %self.epochs.current, last_zxid = %self.replica.last_zxid(), "LOOKING: starting leader election");
         self.update_election_connections(now, shell);
         self.end_bootstrap_wait();
+        self.voting.warnings.heard(self.options.me, !self.data.damaged);
         self.voting.election.set_empty(self.data.empty_voters.is_some());
         let start = election::Start {
             // In Apache's protocol, zxid -1 marks a vote that must not count.
@@ -195,6 +196,9 @@ impl Member {
                     self.stop_for_election(now, shell);
                 }
                 ConnOutput::Deliver { from, notification } => {
+                    if self.configs.all().any(|config| config.is_voter(from)) {
+                        self.voting.warnings.heard(from, notification.zxid != -1);
+                    }
                     self.note_empty_voter(now, from, &notification, shell);
                     let is_voter = self.configs.committed().is_voter(from);
                     if is_voter && notification.state == PeerState::Leading {

@@ -17,6 +17,8 @@
 //! | `succession` | connecting to that voter in advance |
 //! | `confirmations` | proofs of session leases |
 //! | `handover` | passing leadership to another voter |
+//! | `roll_call` | which followers a reconfiguration may rely on |
+//! | `room` | shortages of memory and disk space |
 //! | `configurations` | the committed and proposed membership |
 //! | `progress` | commit and durability watermarks |
 //! | `links` | open quorum connections and their snapshot transfers |
@@ -47,6 +49,8 @@ mod observer_master;
 mod options;
 mod pauses;
 mod progress;
+mod roll_call;
+mod room;
 mod shell;
 mod status;
 mod succession;
@@ -63,6 +67,7 @@ use self::connector::Connector;
 pub use self::counts::MemberCounts;
 pub use self::input::Input;
 use self::links::QuorumLinks;
+use self::looking::Voting;
 use self::metrics::MemberMetrics;
 pub use self::options::MemberOptions;
 use self::progress::Progress;
@@ -78,6 +83,7 @@ use crate::engine::zab::leader::{Leader, ObserverMaster};
 use crate::engine::zab::learner::{Learner, RetryState};
 use crate::engine::zab::wire::LeaderNotice;
 use crate::engine::zab::{Epoch, Epochs, PeerConn, PeerState, ServerId};
+use crate::model::budget::UNLIMITED;
 use crate::model::metrics::Recorder;
 
 /// A longer gap between two ticks is a stall of this process. `leaderTimeout` is then suspended for as long again, so
@@ -127,11 +133,12 @@ pub struct Member {
     /// server leads must be higher.
     promised: Epoch,
     configs: Configurations,
-    voting: looking::Voting,
+    voting: Voting,
     phase: Phase,
     clients: clients::Clients,
     data: lost_commits::DataState,
     handover: handover::Handover,
+    roll_call: roll_call::RollCall,
     /// What this server announces as leader.
     notice: LeaderNotice,
     pauses: pauses::Pauses,
@@ -150,6 +157,10 @@ pub struct Member {
     links: QuorumLinks,
     next_ticket: u64,
     next_replica_tick_ms: u64,
+    /// The bytes per second that the current leader allows this server's clients to write.
+    leader_write_rate: u64,
+    /// This server lacks the memory or disk space to take more from a leader.
+    is_exhausted: bool,
     metrics: MemberMetrics,
 }
 
@@ -173,11 +184,12 @@ impl Member {
             epochs,
             promised: Epoch::default(),
             configs: Configurations::new(ensemble, last_seen),
-            voting: looking::Voting::new(&options),
+            voting: Voting::new(&options),
             phase: Phase::New,
             clients: clients::Clients { serving: Serving::No, may_hold: false, are_held: false },
             data: lost_commits::DataState { damaged, ..Default::default() },
             handover: Default::default(),
+            roll_call: Default::default(),
             notice: LeaderNotice::default(),
             pauses: Default::default(),
             ticked_ms: 0,
@@ -191,6 +203,8 @@ impl Member {
             links: QuorumLinks::default(),
             next_ticket: 0,
             next_replica_tick_ms: 0,
+            leader_write_rate: UNLIMITED,
+            is_exhausted: false,
             metrics: MemberMetrics::default(),
             replica,
             options,
@@ -230,7 +244,12 @@ impl Member {
     pub fn step(&mut self, now: Now, input: Input, shell: &mut dyn MemberShell) {
         let mut next = self.defer_for_succession(now, input, shell);
         while let Some(input) = next {
-            self.process(now, input, shell);
+            if let Some(input) = self.defer_for_roll_call(now, input) {
+                self.process(now, input, shell);
+            } else {
+                self.drain_upstream(now, shell);
+            }
+            self.finish_roll_call(now, shell);
             next = self.handover.released.pop_front();
         }
         shell.flush();
@@ -357,7 +376,7 @@ impl Member {
         let stalled = now.mono_ms > ticked_ms + STALL_MS;
         self.pauses.observe(now.mono_ms, (stalled && ticked_ms > 0).then(|| now.mono_ms - ticked_ms));
         self.expire_held(now, shell);
-        let shortage = self.replica.check_space(shell);
+        self.check_room(now, shell);
         self.drive_connections(now, shell, |table, out| table.tick(now.mono_ms, out));
         self.drive_election(now, shell, |election, out| election.tick(now.mono_ms, out));
         self.reconsider_failed_leaders(now, shell);
@@ -365,7 +384,6 @@ impl Member {
         match &mut self.phase {
             Phase::Leading(leader) => {
                 let mut out = Vec::new();
-                self.replica.set_shortage_of_followers(leader.shortage_of_followers());
                 leader.snapshot_size(self.replica.snapshot_size());
                 for conn in self.links.conns() {
                     leader.backlog(now.mono_ms, conn, shell.backlog(conn), &mut out);
@@ -380,7 +398,7 @@ impl Member {
                 );
                 leader.tick(now.mono_ms, &mut out);
                 self.run_leader(now, out, shell);
-                self.hand_over_if_needed(now);
+                self.hand_over_if_needed(now, shell);
             }
             Phase::Learning(learner) => {
                 let mut out = Vec::new();
@@ -393,7 +411,7 @@ impl Member {
                 {
                     learner.give_up(&mut out);
                 }
-                learner.report_shortage(shortage, &mut out);
+                learner.disk_progress(self.replica.budget().disk_operations.get());
                 learner.tick(now.mono_ms, &mut out);
                 self.run_learner(now, out, shell);
                 self.master_tick(now, shell);
@@ -402,13 +420,8 @@ impl Member {
                 let waited_ms = now.mono_ms.saturating_sub(*since_ms);
                 if self.voting.warnings.is_no_quorum_due(now.mono_ms, waited_ms) {
                     let awaited = self.awaited_voters().map(Iterator::collect);
-                    warnings::no_quorum(
-                        waited_ms,
-                        self.options.me,
-                        self.configs.committed(),
-                        &self.voting.connections,
-                        awaited,
-                    );
+                    let Voting { connections, warnings, .. } = &self.voting;
+                    warnings.no_quorum(waited_ms, self.options.me, &self.configs, connections, awaited);
                 }
                 let waited = self.options.read_only_after_ms.is_some_and(|after_ms| waited_ms >= after_ms);
                 // A damaged member has an empty tree, which clients must not see.

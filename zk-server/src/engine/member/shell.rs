@@ -119,6 +119,10 @@ pub enum DiskDone {
 
 /// Performs a member's side effects. Methods are called during a step and must not call back into the member.
 pub trait MemberShell: Shell {
+    /// Whether the other members would accept a new connection, as far as this server knows. Otherwise it avoids a handover.
+    fn can_connect(&self) -> bool {
+        true
+    }
     /// Queues a disk operation, whose completion arrives as `Input::Disk`.
     fn disk(&mut self, op: DiskOp);
     /// Connects to the first reachable address and reports the result with `Input::Dialed`.

@@ -6,6 +6,7 @@ use crate::engine::zab::ack_timer::STALL_MS;
 use crate::engine::zab::leader::{Elected, Leader};
 use crate::engine::zab::learner::{self, Learner, RetryState};
 use crate::engine::zab::{PeerState, ServerId};
+use crate::model::budget::UNLIMITED;
 
 impl Member {
     /// Enters the role that an election, a handover or a reconfiguration assigned.
@@ -104,6 +105,7 @@ impl Member {
             shell.close(conn, "this server is changing its role");
         }
         self.confirmations = Default::default();
+        (self.leader_write_rate, self.handover.for_disk_ms) = (UNLIMITED, None);
         self.metrics.unavailable(now);
         self.retry_state = retry_state;
         self.suspend_clients(now, rebuild, shell);

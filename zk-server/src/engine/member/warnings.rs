@@ -1,10 +1,10 @@
 //! Rate-limited warnings that explain why an election does not finish.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::configurations::Configurations;
 use crate::engine::zab::ServerId;
 use crate::engine::zab::election::ConnTable;
-use crate::engine::zab::ensemble::Ensemble;
 use crate::model::membership::HostPort;
 
 /// An election that takes longer than this is reported.
@@ -17,6 +17,8 @@ const INTERVAL_MS: u64 = 30_000;
 pub(super) struct ElectionWarnings {
     next_no_quorum_ms: u64,
     next_dial_failure_ms: BTreeMap<ServerId, u64>,
+    /// The voters whose last notification said that they have lost their data.
+    without_data: BTreeSet<ServerId>,
 }
 
 impl ElectionWarnings {
@@ -40,25 +42,45 @@ impl ElectionWarnings {
         self.next_dial_failure_ms.insert(server, now_ms.saturating_add(INTERVAL_MS));
         tracing::warn!(%server, address = %list(addresses.iter()), %error, "cannot connect to election port");
     }
-}
 
-/// Reports a slow election. An empty member names the voters that it has not found to be empty too.
-pub(super) fn no_quorum(
-    waited_ms: u64,
-    me: ServerId,
-    ensemble: &Ensemble,
-    connections: &ConnTable,
-    awaited: Option<Vec<ServerId>>,
-) {
-    let disconnected = |voter: &ServerId| *voter != me && connections.connected().all(|id| id != *voter);
-    let not_connected = list(ensemble.voters().filter(disconnected));
-    tracing::warn!(waited_ms, voters = %list(ensemble.voters()), %not_connected, "no leader elected yet; waiting for a quorum");
-    if let Some(awaited) = awaited {
-        tracing::warn!(
-            may_have_data = %list(awaited.iter()),
-            "this server has no data and does not vote (safeBootstrap). It waits for a leader, or for all other voters to \
-             start without data; see docs/operating/recovery.md#a-lost-volume"
-        );
+    /// Records whether a voter can take part in an election.
+    pub(super) fn heard(&mut self, voter: ServerId, has_data: bool) {
+        match has_data {
+            true => self.without_data.remove(&voter),
+            false => self.without_data.insert(voter),
+        };
+    }
+
+    /// Reports a slow election, for each configuration that needs a quorum. An empty member names the voters that it has not
+    /// found to be empty too.
+    pub(super) fn no_quorum(
+        &self,
+        waited_ms: u64,
+        me: ServerId,
+        configs: &Configurations,
+        connections: &ConnTable,
+        awaited: Option<Vec<ServerId>>,
+    ) {
+        let is_connected = |voter: &ServerId| *voter == me || connections.connected().any(|id| id == *voter);
+        for (ensemble, state) in configs.all().zip(["committed", "proposed"]) {
+            let lacks_data = |voter: &ServerId| is_connected(voter) && self.without_data.contains(voter);
+            tracing::warn!(
+                waited_ms,
+                voters = %list(ensemble.voters()),
+                not_connected = %list(ensemble.voters().filter(|voter| !is_connected(voter))),
+                without_data = %list(ensemble.voters().filter(lacks_data)),
+                configuration = %format_args!("{:x}", ensemble.version),
+                %state,
+                "no leader elected yet; waiting for a quorum"
+            );
+        }
+        if let Some(awaited) = awaited {
+            tracing::warn!(
+                may_have_data = %list(awaited.iter()),
+                "this server has no data and does not vote (safeBootstrap). It waits for a leader, or for all other voters to \
+                 start without data; see docs/operating/recovery.md#a-lost-volume"
+            );
+        }
     }
 }
 

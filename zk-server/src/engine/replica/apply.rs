@@ -5,6 +5,7 @@ use zk_proto::{ErrorCode, SessionId, Zxid};
 use super::messages::Shell;
 use super::pipeline::{self, Origin};
 use super::role::Role;
+use super::snapshot_due::SnapshotStage;
 use super::waiting::PendingRequest;
 use super::watching::WatchCollector;
 use super::{Replica, moves};
@@ -28,6 +29,7 @@ impl Replica {
                     break;
                 }
                 self.apply_next(&mut tree);
+                tree.limit_old_values(shared.budget.for_old_values());
                 if std::mem::take(&mut self.served_expensive_read) {
                     // Let readers take the lock.
                     break;
@@ -35,23 +37,48 @@ impl Replica {
             }
             shared.set_last_zxid(tree.last_zxid());
             applied = Some(tree.last_zxid());
-            if self.snapshot_due.is_reached()
-                && self.snapshot_due.pinned.is_none()
-                && self.may_snapshot()
-                && shell.takes_snapshot()
-            {
-                self.snapshot_due.begin();
-                self.snapshot_due.pinned = Some(tree.pin());
-            }
+            self.advance_snapshot(&mut tree, shell);
             self.deliver(shell);
         }
         if let Some(zxid) = applied {
             self.prepare.applied(zxid);
+            self.publish_usage();
         }
-        let durable = self.pipeline.durable();
-        if let Some(pin) = self.snapshot_due.pinned.take_if(|pin| pin.zxid <= durable) {
-            shell.snapshot(pin);
+        if let SnapshotStage::Pinned(pin) = &self.snapshot_due.stage
+            && self.has_logged(pin.zxid)
+        {
+            shell.snapshot(pin.clone());
+            self.snapshot_due.stage = SnapshotStage::Counting;
         }
+    }
+
+    fn advance_snapshot(&mut self, tree: &mut Tree, shell: &mut dyn Shell) {
+        if !self.may_snapshot() {
+            return;
+        }
+        if matches!(self.snapshot_due.stage, SnapshotStage::Counting)
+            && self.snapshot_due.is_reached()
+            && shell.takes_snapshot()
+        {
+            self.snapshot_due.begin();
+            shell.roll_log();
+            self.snapshot_due.stage = SnapshotStage::Rolled(self.pipeline.next_position());
+        }
+        if let SnapshotStage::Rolled(position) = self.snapshot_due.stage
+            && self.has_applied(position)
+        {
+            self.snapshot_due.stage = SnapshotStage::Pinned(tree.pin());
+        }
+    }
+
+    /// The position in the pipeline of the next transaction that is appended.
+    pub(crate) fn next_position(&self) -> u64 {
+        self.pipeline.next_position()
+    }
+
+    /// Whether all transactions before this position have left the pipeline.
+    pub(crate) fn has_applied(&self, position: u64) -> bool {
+        self.pipeline.next_position() - self.pipeline.outstanding() >= position
     }
 
     /// Whether the log is durable up to `zxid`. A snapshot must not be written before that.
@@ -100,9 +127,15 @@ impl Replica {
         let wanted = answered.then_some(&mut body);
         let code = {
             let mut watches = self.shared.watches.lock();
+            let (budget, refusals) = (&self.shared.budget, watches.refusals());
+            let room = budget.for_events().saturating_sub(self.recipient_bytes);
             let mut collector =
-                WatchCollector::new(&mut watches, &mut self.outbound, &self.shared.namespaces, zxid);
-            tree.apply(&header, &txn, digest, &mut collector, wanted)
+                WatchCollector::new(&mut watches, &mut self.outbound, &self.shared.namespaces, zxid)
+                    .with_room(room);
+            let code = tree.apply(&header, &txn, digest, &mut collector, wanted);
+            self.recipient_bytes += room - collector.room();
+            self.shared.evictions.change(refusals, watches.refusals());
+            code
         };
         for path in gone {
             let user = self.options.audit_user.as_deref().unwrap_or_default();

@@ -11,7 +11,7 @@ use super::pipeline::{Deferred, DeferredKind, Origin};
 use super::prepare::WriteRequest;
 pub use super::role::{Role, Upstream};
 use super::sessions::all_sessions;
-use super::sweep::Sweep;
+use super::snapshot_due::SnapshotStage;
 use super::watching::WatchCollector;
 use super::{Move, MoveRecord, NewTimeout, Replica};
 use crate::engine::auth::ConnAuth;
@@ -81,7 +81,7 @@ impl Replica {
         self.pause.frozen = false;
         self.pipeline.discard_open();
         self.exchange = Default::default();
-        self.snapshot_due.pinned = None;
+        self.snapshot_due.stage = SnapshotStage::Counting;
         self.keeps_log = true;
         self.upstream.clear();
         self.sweep.clear();
@@ -185,9 +185,7 @@ impl Replica {
 
     /// Estimated size of a snapshot in bytes.
     pub fn snapshot_size(&self) -> u64 {
-        const NODE_BYTES: u64 = 80;
-        let tree = self.shared.tree.read();
-        tree.approximate_data_size() + NODE_BYTES * tree.len() as u64
+        self.shared.tree.read().encoded_size()
     }
 
     /// The tree, read-locked.
@@ -216,7 +214,7 @@ impl Replica {
         self.take_over_sessions(all_sessions(&tree, self.options.tick_ms, now), now);
         self.pipeline.reset(tree.last_zxid());
         self.pipeline.await_commits(epoch.start());
-        self.sweep = Sweep::default();
+        self.sweep.restart();
         self.shared.set_last_zxid(epoch.start().max(tree.last_zxid()));
     }
 

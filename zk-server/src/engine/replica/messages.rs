@@ -167,7 +167,7 @@ pub enum OutboundMessage {
     },
     /// A watch event for connections of this thread. Connections without READ permission under `acl` are skipped.
     Event {
-        /// The frame, shared by all watchers.
+        /// The frame, shared by all watchers. If it is empty, they have lost an event and must be closed.
         frame: Bytes,
         /// The recipients.
         conns: Vec<ConnId>,
@@ -220,6 +220,15 @@ impl OutboundBatch {
         self.letters.is_empty()
     }
 
+    /// The charge for the recipients of its events.
+    pub(crate) fn recipient_bytes(&self) -> u64 {
+        let of_letter = |letter: &OutboundMessage| match letter {
+            OutboundMessage::Event { conns, .. } => recipient_bytes(conns),
+            _ => 0,
+        };
+        self.letters.iter().map(of_letter).sum()
+    }
+
     /// Moves the messages of `other` to the end of this batch.
     pub fn append(&mut self, other: &mut OutboundBatch) {
         if self.is_empty() {
@@ -237,6 +246,11 @@ impl OutboundBatch {
     }
 }
 
+/// The charge for an event's recipients. A short list takes no more than the write that caused the event.
+pub(super) fn recipient_bytes(conns: &[ConnId]) -> u64 {
+    if conns.len() > 16 { size_of_val(conns) as u64 } else { 0 }
+}
+
 /// The replica's side effects. Implementations must not call back into the replica.
 pub trait Shell {
     /// Appends framed records to the log. [`Input::Durable`] reports when they are synced.
@@ -252,6 +266,8 @@ pub trait Shell {
     fn disk_is_low(&self) -> bool {
         false
     }
-    /// Rolls the log before the next record and writes the pinned snapshot.
+    /// Starts a new log file with the next record. The following snapshot includes all earlier records.
+    fn roll_log(&mut self) {}
+    /// Writes the pinned snapshot.
     fn snapshot(&mut self, pin: Arc<crate::engine::tree::SnapshotPin>);
 }

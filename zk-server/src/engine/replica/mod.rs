@@ -45,7 +45,7 @@ pub(crate) use self::moves::{Move, MoveRecord};
 pub use self::pipeline::Records;
 use self::pipeline::{Deferred, DeferredKind, Origin, Pipeline};
 use self::prepare::{Prepare, PrepareOptions, WriteRequest};
-use self::read::{ReadEnv, ReadRequest, try_answer};
+use self::read::{Answer, ReadEnv, ReadRequest, ReplyRoom, try_answer};
 use self::replies::stamp_canned;
 pub use self::role::{Role, Upstream};
 use self::sessions::all_sessions;
@@ -73,7 +73,7 @@ pub struct ReplicaOptions {
     pub snap_size_bytes: u64,
     /// Interval of the search for empty containers and expired TTL nodes, ms.
     pub container_check_ms: u64,
-    /// Maximum number of those nodes deleted per minute.
+    /// Maximum number of those nodes deleted per minute; `u64::MAX` for no limit.
     pub container_max_per_minute: u64,
     /// Containers that never had a child are deleted after this many ms; 0: never.
     pub container_max_never_used_ms: i64,
@@ -148,6 +148,8 @@ pub struct Replica {
     outbound: Vec<OutboundBatch>,
     /// Bytes of applied transactions that may wait for the log.
     log_lag_bytes_max: usize,
+    /// The charge for the recipients of the events in `outbound`.
+    recipient_bytes: u64,
     snapshot_due: SnapshotDue,
     sweep: Sweep,
     stats: stats::ReplicaStats,
@@ -187,6 +189,7 @@ impl Replica {
             outbound: (0..threads).map(|_| OutboundBatch::default()).collect(),
             snapshot_due: SnapshotDue::new(options.snap_count, options.snap_size_bytes, options.seed),
             log_lag_bytes_max: ensemble::LOG_LAG_BYTES_MAX,
+            recipient_bytes: 0,
             sweep: Sweep::default(),
             stats: Default::default(),
             served_expensive_read: false,
@@ -217,7 +220,7 @@ impl Replica {
 
     /// Processes one input. Blocks only on the short-held locks of [`Shared`].
     pub fn step(&mut self, now: Now, input: Input, shell: &mut dyn Shell) {
-        self.prepare.limit.disk_is_low = shell.disk_is_low();
+        self.observe_room(shell);
         match input {
             Input::Submit(submission) if self.is_postponing() || self.has_backlog() => {
                 self.postpone(submission)
@@ -243,6 +246,7 @@ impl Replica {
             Input::Expire(session) => self.expire_on_request(now, session),
         }
         self.submit_backlog(now);
+        self.continue_sweep(now);
         self.append(shell);
         self.deliver(shell);
     }
@@ -403,6 +407,7 @@ impl Replica {
             self.end_locally(tree, conn, session, close_xid);
             return;
         }
+        let waiting: usize = self.outbound.iter().map(|outbound| outbound.bytes.len()).sum();
         let Some(outbound) = self.outbound.get_mut(thread_of(conn)) else { return };
         let start = outbound.bytes.len();
         let close = match what {
@@ -425,7 +430,19 @@ impl Replica {
                 };
                 let request = ReadRequest { conn, session, xid, op, body: &body, auth: &auth };
                 self.served_expensive_read |= may_be_long(op);
-                try_answer(env, &request, &mut outbound.bytes).is_err()
+                // The I/O thread has reserved room for the reply, but other clients may have enlarged it since.
+                let budget = &self.shared.budget;
+                let free =
+                    budget.for_clients().saturating_sub(budget.undelivered_bytes.get() + waiting as u64);
+                let room = ReplyRoom { free, max: budget.reply_max(), evictions: &self.shared.evictions };
+                match try_answer(env, &request, room, &mut outbound.bytes) {
+                    Answer::Given => false,
+                    Answer::GivenBeforeClosing => true,
+                    Answer::NeedsRoom(_) => {
+                        read::connection_lost(tree, xid, &mut outbound.bytes);
+                        true
+                    }
+                }
             }
         };
         let frame = start..outbound.bytes.len();
@@ -456,6 +473,7 @@ impl Replica {
     }
 
     fn tick(&mut self, now: Now) {
+        self.publish_usage();
         if self.role == Role::Idle || self.pause.frozen {
             return;
         }
@@ -469,7 +487,7 @@ impl Replica {
         }
         if self.decides() {
             self.closed.forget(now.mono_ms, local::CLOSED_KEPT_TICKS * self.options.tick_ms);
-            self.sweep(&tree, now);
+            self.scan_if_due(&tree, now);
         }
     }
 

@@ -7,6 +7,7 @@ mod changes;
 mod growth;
 mod operations;
 mod reconfig;
+mod reserve;
 mod sequence;
 mod space;
 mod usage;
@@ -91,6 +92,8 @@ pub struct Prepare {
     reconfigured: Vec<Arc<Ensemble>>,
     /// Bytes added to the current request by expanding its `auth` ACL entries.
     acl_growth: usize,
+    /// The data that the operations of the current request write to the log.
+    data_len: usize,
     quota_warnings: growth::WarningLimiter,
     ephemeral_warnings: growth::WarningLimiter,
     size_warnings: growth::WarningLimiter,
@@ -121,6 +124,7 @@ impl Prepare {
             last_reconfig: 0,
             reconfigured: Vec::new(),
             acl_growth: 0,
+            data_len: 0,
             quota_warnings: Default::default(),
             ephemeral_warnings: Default::default(),
             size_warnings: Default::default(),
@@ -132,7 +136,7 @@ impl Prepare {
     pub(super) fn restart(&mut self, tree: &Tree) {
         let old = std::mem::replace(self, Prepare::new(self.options.clone(), tree));
         self.x509_acls = old.x509_acls;
-        (self.limit.max_bytes, self.limit.disk_is_low) = (old.limit.max_bytes, old.limit.disk_is_low);
+        self.limit = old.limit.restarted();
     }
 
     /// The last zxid assigned.
@@ -159,7 +163,7 @@ impl Prepare {
     /// Prepares a client's write and appends the transaction's payload to `out`.
     pub fn request(&mut self, tree: &Tree, now: Now, req: &WriteRequest<'_>, out: &mut Vec<u8>) -> Zxid {
         let zxid = self.next();
-        self.acl_growth = 0;
+        (self.acl_growth, self.data_len) = (0, 0);
         let scope = Scope { tree, zxid: zxid.0, time: now.wall_ms, in_multi: false };
         let config;
         let prepared = match Request::decode(req.op, &mut Reader::new(req.body)) {
@@ -330,6 +334,7 @@ impl Prepare {
                     req.session_check.and_then(|()| self.set_data(&scope, req, path, data, version))
                 }
                 MultiOp::Check { path, version } => {
+                    self.data_len += path.len();
                     req.session_check.and_then(|()| self.check(&scope, req.auth, path, version))
                 }
                 MultiOp::GetData { .. } | MultiOp::GetChildren { .. } => Err(ErrorCode::UNIMPLEMENTED),
@@ -337,7 +342,7 @@ impl Prepare {
             if let Err(ErrorCode::MARSHALLING_ERROR) = prepared {
                 // A marshalling error fails the whole request, not a single operation.
                 self.changes.end(mark, true);
-                self.usage.roll_back(scope.zxid);
+                self.roll_back_space(&scope);
                 return Err(ErrorCode::MARSHALLING_ERROR);
             }
             first_excess = first_excess.or(self.excess.is_some().then_some(txns.len()));
@@ -360,11 +365,22 @@ impl Prepare {
             txn.encode(&mut encoded);
             !self.fits_record(&scope, encoded.len())
         };
-        self.changes.end(mark, failed || too_long);
-        if failed || too_long {
-            self.usage.roll_back(scope.zxid);
+        // A failed multi is logged too, and frees nothing.
+        let fills_disk = match failed {
+            true => self.limit.refuses_record(req.body.len(), 0),
+            false => self.limit.refuses_record(self.data_len, self.usage.growth() - growth_before),
+        };
+        self.changes.end(mark, failed || too_long || fills_disk);
+        if failed || too_long || fills_disk {
+            self.roll_back_space(&scope);
         }
-        if too_long { Err(ErrorCode::MARSHALLING_ERROR) } else { Ok(txn) }
+        if too_long {
+            Err(ErrorCode::MARSHALLING_ERROR)
+        } else if fills_disk {
+            Err(self.refuse_growth(&scope, req.session, "", Shortage::Disk))
+        } else {
+            Ok(txn)
+        }
     }
 
     /// Deletes what the session owns: applied ephemerals, less pending deletes, plus pending creates.

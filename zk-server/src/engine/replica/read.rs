@@ -12,7 +12,8 @@ use zk_proto::{
 
 use crate::engine::auth::{self, ConnAuth, Providers};
 use crate::engine::tree::{NodeIdx, Tree};
-use crate::engine::watch::{ConnId, Target, WatchMode, WatchRefusal, WatchTable};
+use crate::engine::watch::{Admission, ConnId, Target, WatchMode, WatchTable};
+use crate::model::budget::{Gauge, SMALL_MESSAGE_BYTES, UNLIMITED};
 use crate::model::metrics::Namespaces;
 
 /// A request that changes nothing but watches.
@@ -47,13 +48,48 @@ pub struct ReadEnv<'a> {
 
 /// Size limit of a multiRead reply. A small request can name a large node thousands of times, and the reply is
 /// built in memory. Clients accept less than this by default.
-const MULTI_READ_MAX_BYTES: usize = 16 << 20;
+const MULTI_READ_MAX_BYTES: u64 = 16 << 20;
 
 /// Why a read failed.
 enum Failure {
     Code(ErrorCode),
     /// A failed multiRead whose reply has a body all the same.
     WithBody(ErrorCode),
+    /// The reply would take this many bytes, which are not free now.
+    NeedsRoom(u64),
+}
+
+/// The memory that a read may take.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReplyRoom<'a> {
+    /// For its reply now, and at any time.
+    pub(crate) free: u64,
+    pub(crate) max: u64,
+    /// Incremented when its watch evicts a connection.
+    pub(crate) evictions: &'a Gauge,
+}
+
+impl ReplyRoom<'_> {
+    #[inline]
+    fn check(&self, bytes: u64) -> Result<(), Failure> {
+        match bytes {
+            _ if bytes <= SMALL_MESSAGE_BYTES as u64 => Ok(()),
+            _ if bytes > self.max => Err(ErrorCode::MARSHALLING_ERROR.into()),
+            _ if bytes > self.free => Err(Failure::NeedsRoom(bytes)),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The outcome of [`try_answer`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub(crate) enum Answer {
+    Given,
+    /// The reply is an error, and the connection must be closed, because it has too many watches.
+    GivenBeforeClosing,
+    /// Nothing has happened. The reply would take this many bytes.
+    NeedsRoom(u64),
 }
 
 impl From<ErrorCode> for Failure {
@@ -70,22 +106,26 @@ impl From<DecodeError> for Failure {
 
 /// Appends the reply frame to `out`. For setWatches, the events that the client missed come first.
 pub fn answer(env: ReadEnv<'_>, req: &ReadRequest<'_>, out: &mut Vec<u8>) {
-    let _ = try_answer(env, req, out);
+    let room = ReplyRoom { free: UNLIMITED, max: UNLIMITED, evictions: &Gauge::default() };
+    let _ = try_answer(env, req, room, out);
 }
 
-/// The watches of a setWatches request exceed a limit. Clients ignore that request's error and would miss events, so
-/// the connection must be closed.
-#[derive(Debug)]
-pub(crate) struct WatchesNotRestored;
+/// Appends the reply to a request that is dropped with its connection.
+pub(super) fn connection_lost(tree: &Tree, xid: i32, out: &mut Vec<u8>) {
+    frame(out, |out| {
+        ReplyHeader { xid, zxid: tree.last_zxid(), err: ErrorCode::CONNECTION_LOSS }.encode(out)
+    });
+}
 
-/// Like [`answer`]. The reply is appended in either case.
+/// Like [`answer`], within a limit on memory.
 pub(crate) fn try_answer(
     env: ReadEnv<'_>,
     req: &ReadRequest<'_>,
+    room: ReplyRoom<'_>,
     out: &mut Vec<u8>,
-) -> Result<(), WatchesNotRestored> {
-    let due = if restores_watches(req.op) { set_watches(env, req, out) } else { Ok(()) };
-    let is_refused = matches!(due, Err(Failure::Code(ErrorCode::QUOTA_EXCEEDED)));
+) -> Answer {
+    let due = if restores_watches(req.op) { set_watches(env, req, room, out) } else { Ok(()) };
+    let mut needed = None;
     let at = out.len();
     let mut header = ReplyHeader {
         xid: if req.op == OpCode::Ping { xid::PING } else { req.xid },
@@ -94,13 +134,14 @@ pub(crate) fn try_answer(
     };
     frame(out, |out| {
         header.encode(out);
-        let code = match due.and_then(|()| body(env, req, out)) {
+        let code = match due.and_then(|()| body(env, req, room, out)) {
             Ok(()) if i32::try_from(out.len() - at).is_ok() => return,
             Ok(()) => {
                 // The size overflows the frame's length prefix.
                 out.truncate(at + 4 + ReplyHeader::WIRE_LEN);
                 ErrorCode::MARSHALLING_ERROR
             }
+            Err(Failure::NeedsRoom(bytes)) => return needed = Some(bytes),
             Err(Failure::WithBody(code)) => code,
             Err(Failure::Code(code)) => {
                 out.truncate(at + 4 + ReplyHeader::WIRE_LEN);
@@ -111,15 +152,27 @@ pub(crate) fn try_answer(
         let err_at = at + 4 + ReplyHeader::WIRE_LEN - 4;
         out[err_at..err_at + 4].copy_from_slice(&header.err.0.to_be_bytes());
     });
-    if is_refused { Err(WatchesNotRestored) } else { Ok(()) }
+    match needed {
+        Some(bytes) => {
+            out.truncate(at);
+            Answer::NeedsRoom(bytes)
+        }
+        None if header.err == ErrorCode::CONNECTION_LOSS => Answer::GivenBeforeClosing,
+        None => Answer::Given,
+    }
 }
 
 fn restores_watches(op: OpCode) -> bool {
     matches!(op, OpCode::SetWatches | OpCode::SetWatches2)
 }
 
-fn body(env: ReadEnv<'_>, req: &ReadRequest<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let ReadEnv { tree, .. } = env;
+fn body(
+    env: ReadEnv<'_>,
+    req: &ReadRequest<'_>,
+    room: ReplyRoom<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    let (tree, start) = (env.tree, out.len());
     // `set_watches` has already handled these, and their replies have no body.
     if restores_watches(req.op) {
         return Ok(());
@@ -147,25 +200,27 @@ fn body(env: ReadEnv<'_>, req: &ReadRequest<'_>, out: &mut Vec<u8>) -> Result<()
                 permit(env, req, idx, Perms::READ)?;
             }
             if watch {
-                arm(env, req, &path, found, WatchMode::Data)?;
+                arm(env, req, room, &path, found, WatchMode::Data)?;
             }
             tree.stat(found.ok_or(ErrorCode::NO_NODE)?).encode(out);
             env.namespaces.read(&path, 0);
         }
         Request::GetData { path, watch } => {
             let idx = readable(env, req, &path)?;
-            if watch {
-                arm(env, req, &path, Some(idx), WatchMode::Data)?;
-            }
             let data = tree.data(idx);
+            room.check(data.map_or(0, <[u8]>::len) as u64)?;
+            if watch {
+                arm(env, req, room, &path, Some(idx), WatchMode::Data)?;
+            }
             out.put_buffer(data);
             tree.stat(idx).encode(out);
             env.namespaces.read(&path, data.map_or(0, <[u8]>::len));
         }
         Request::GetChildren { path, watch } | Request::GetChildren2 { path, watch } => {
             let idx = readable(env, req, &path)?;
+            room.check(tree.listing_bytes(idx))?;
             if watch {
-                arm(env, req, &path, Some(idx), WatchMode::Child)?;
+                arm(env, req, room, &path, Some(idx), WatchMode::Child)?;
             }
             let at = out.len();
             tree.put_children(idx, out);
@@ -182,6 +237,7 @@ fn body(env: ReadEnv<'_>, req: &ReadRequest<'_>, out: &mut Vec<u8>) -> Result<()
             let acl = tree.acl(idx);
             let shown = auth::redact_for_get_acl(acl, req.auth, env.providers);
             Acl::encode_list(Some(&shown), out);
+            room.check((out.len() - start) as u64)?;
             tree.stat(idx).encode(out);
         }
         Request::GetAllChildrenNumber { path } => {
@@ -200,6 +256,7 @@ fn body(env: ReadEnv<'_>, req: &ReadRequest<'_>, out: &mut Vec<u8>) -> Result<()
                 .collect();
             out.put_len(paths.len());
             paths.iter().for_each(|path| out.put_str(path));
+            room.check((out.len() - start) as u64)?;
         }
         Request::Sync { path } => out.put_opt_str(path.as_deref()),
         Request::WhoAmI => {
@@ -212,7 +269,7 @@ fn body(env: ReadEnv<'_>, req: &ReadRequest<'_>, out: &mut Vec<u8>) -> Result<()
         }
         Request::AddWatch { path, mode } => {
             let path = path.unwrap_or_default();
-            arm(env, req, &path, tree.find(&path), mode.into())?;
+            arm(env, req, room, &path, tree.find(&path), mode.into())?;
             out.put_int(0);
         }
         Request::CheckWatches { path, kind } => {
@@ -226,18 +283,27 @@ fn body(env: ReadEnv<'_>, req: &ReadRequest<'_>, out: &mut Vec<u8>) -> Result<()
             }
         }
         Request::MultiRead(ops) => {
-            let at = out.len();
-            for op in &ops {
-                multi_read(env, req, op).encode(out);
-                if out.len() - at > MULTI_READ_MAX_BYTES {
-                    return Err(ErrorCode::MARSHALLING_ERROR.into());
-                }
-            }
+            let bytes = ops.iter().map(|op| multi_read_bytes(env, req, op)).sum();
+            ReplyRoom { max: room.max.min(MULTI_READ_MAX_BYTES), ..room }.check(bytes)?;
+            ops.iter().for_each(|op| multi_read(env, req, op).encode(out));
             MultiResult::encode_end(out);
         }
         _ => return Err(ErrorCode::UNIMPLEMENTED.into()),
     }
     Ok(())
+}
+
+/// The size of one result of a multiRead.
+fn multi_read_bytes(env: ReadEnv<'_>, req: &ReadRequest<'_>, op: &MultiOp<'_>) -> u64 {
+    const HEADER_BYTES: u64 = 9;
+    const STAT_BYTES: u64 = 68;
+    let data_bytes = |idx| 4 + env.tree.data(idx).map_or(0, <[u8]>::len) as u64 + STAT_BYTES;
+    let bytes = match op {
+        MultiOp::GetData { path, .. } => readable(env, req, path).map(data_bytes),
+        MultiOp::GetChildren { path, .. } => readable(env, req, path).map(|idx| env.tree.listing_bytes(idx)),
+        _ => Err(ErrorCode::UNIMPLEMENTED),
+    };
+    HEADER_BYTES + bytes.unwrap_or(4)
 }
 
 fn multi_read<'t>(env: ReadEnv<'t>, req: &ReadRequest<'_>, op: &MultiOp<'_>) -> MultiResult<'t> {
@@ -271,25 +337,21 @@ fn permit(env: ReadEnv<'_>, req: &ReadRequest<'_>, idx: NodeIdx, perms: Perms) -
 fn arm(
     env: ReadEnv<'_>,
     req: &ReadRequest<'_>,
+    room: ReplyRoom<'_>,
     path: &str,
     found: Option<NodeIdx>,
     mode: WatchMode,
 ) -> Result<(), ErrorCode> {
     let (target, mut watches) = (target(path, found), env.watches.lock());
-    let Err(refusal) = watches.admit(target, req.conn, restores_watches(req.op)) else {
-        watches.add(target, req.conn, mode);
-        return Ok(());
-    };
-    if let WatchRefusal { setting, limit_bytes, session_bytes, is_first: true } = refusal {
-        tracing::warn!(
-            session = %req.session,
-            session_bytes,
-            limit_bytes,
-            path = %format_args!("{:.200}", path.escape_debug().to_string()),
-            "refusing this session's new watches: {setting} is reached; `zk top --sort watches` shows who has the most"
-        );
+    let admission = watches.admit(target, req.conn, restores_watches(req.op));
+    match admission {
+        Admission::Admitted => {}
+        Admission::OtherEvicted => room.evictions.change(0, 1),
+        Admission::Evicted => return Err(ErrorCode::CONNECTION_LOSS),
+        Admission::Refused => return Err(ErrorCode::QUOTA_EXCEEDED),
     }
-    Err(ErrorCode::QUOTA_EXCEEDED)
+    watches.add(target, req.conn, mode);
+    Ok(())
 }
 
 /// Reads treat the empty path as the root, but a watch on it is stored under the empty path and never fires.
@@ -301,7 +363,12 @@ fn target(path: &str, found: Option<NodeIdx>) -> Target<'_> {
 }
 
 /// Restores the watches of a client's previous connection, and appends the events that it missed.
-fn set_watches(env: ReadEnv<'_>, req: &ReadRequest<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+fn set_watches(
+    env: ReadEnv<'_>,
+    req: &ReadRequest<'_>,
+    room: ReplyRoom<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
     // Decoded list by list: a null list is an error only after the lists before it have taken effect.
     let watches = match Request::decode(req.op, &mut Reader::new(req.body))? {
         Request::SetWatches(watches) | Request::SetWatches2(watches) => watches,
@@ -322,13 +389,13 @@ fn set_watches(env: ReadEnv<'_>, req: &ReadRequest<'_>, out: &mut Vec<u8>) -> Re
             Some(idx) if tree.node_stat(idx).mzxid > relative_zxid => {
                 event(EventType::NodeDataChanged, &path)
             }
-            found => arm(env, req, &path, found, WatchMode::Data)?,
+            found => arm(env, req, room, &path, found, WatchMode::Data)?,
         }
     }
     for path in required(exist)? {
         match tree.find(&path) {
             Some(_) => event(EventType::NodeCreated, &path),
-            None => arm(env, req, &path, None, WatchMode::Data)?,
+            None => arm(env, req, room, &path, None, WatchMode::Data)?,
         }
     }
     for path in required(child)? {
@@ -340,15 +407,15 @@ fn set_watches(env: ReadEnv<'_>, req: &ReadRequest<'_>, out: &mut Vec<u8>) -> Re
             {
                 event(EventType::NodeChildrenChanged, &path);
             }
-            found => arm(env, req, &path, found, WatchMode::Child)?,
+            found => arm(env, req, room, &path, found, WatchMode::Child)?,
         }
     }
     if req.op == OpCode::SetWatches2 {
         for path in required(persistent)? {
-            arm(env, req, &path, tree.find(&path), WatchMode::Persistent)?;
+            arm(env, req, room, &path, tree.find(&path), WatchMode::Persistent)?;
         }
         for path in required(persistent_recursive)? {
-            arm(env, req, &path, tree.find(&path), WatchMode::Recursive)?;
+            arm(env, req, room, &path, tree.find(&path), WatchMode::Recursive)?;
         }
     }
     Ok(())

@@ -42,6 +42,7 @@ impl Replica {
                 outbound.letters.clear();
             }
         }
+        self.recipient_bytes = 0;
     }
 }
 

@@ -14,8 +14,18 @@ pub(super) struct SnapshotDue {
     txns_max: u64,
     bytes_max: u64,
     random: u64,
-    /// A snapshot that waits for the log to catch up with it.
-    pub pinned: Option<Arc<SnapshotPin>>,
+    pub stage: SnapshotStage,
+}
+
+/// The log is rolled before the tree is pinned, so that the snapshot makes all earlier logs obsolete.
+#[derive(Debug, Default)]
+pub(super) enum SnapshotStage {
+    #[default]
+    Counting,
+    /// Waits for the tree to reach this position of the pipeline, where the new log begins.
+    Rolled(u64),
+    /// Waits for the log to catch up with the pin.
+    Pinned(Arc<SnapshotPin>),
 }
 
 impl SnapshotDue {

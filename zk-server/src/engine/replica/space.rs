@@ -1,9 +1,12 @@
-//! The replica's limits on memory and disk space. [`Prepare`](super::prepare::Prepare) enforces them.
+//! The replica's limits on memory and disk space, and its part in the [`Budget`].
 
-use super::Replica;
+use std::sync::Arc;
+
 use super::messages::Shell;
+use super::{Replica, Role, Shared};
 use crate::engine::tree::Tree;
 use crate::engine::zab::wire::Shortage;
+use crate::model::budget::{Budget, SESSION_BYTES, WriteRates, rate_for_buffer};
 
 impl Replica {
     /// Sets the size of the tree at which growth is refused (`maxTreeBytes`).
@@ -19,15 +22,62 @@ impl Replica {
         self.prepare.limit.max_bytes
     }
 
-    /// Takes note of the state of the disk, and returns what this server lacks.
-    pub(crate) fn check_space(&mut self, shell: &dyn Shell) -> Option<Shortage> {
+    /// Sets whether writes beyond a limit fail with QUOTA_EXCEEDED (`refuseWithQuotaExceeded`).
+    pub(crate) fn set_reports_quota(&mut self, enabled: bool) {
+        self.prepare.limit.reports_quota = enabled;
+    }
+
+    /// Takes note of the state of the disk and the memory.
+    pub(super) fn observe_room(&mut self, shell: &dyn Shell) {
         self.prepare.limit.disk_is_low = shell.disk_is_low();
+        self.prepare.limit.memory_is_short = self.shared.budget.memory_is_short.get();
+    }
+
+    /// What this server lacks now.
+    pub(crate) fn check_space(&mut self, shell: &dyn Shell) -> Option<Shortage> {
+        self.observe_room(shell);
         self.prepare.limit.shortage(self.shared.tree.read().size())
     }
 
-    /// Refuses growth on behalf of the followers.
-    pub(crate) fn set_shortage_of_followers(&mut self, shortage: Option<Shortage>) {
-        self.prepare.limit.followers = shortage;
+    /// Refuses growth on behalf of the followers, or not on behalf of this server's disk if it `is_dispensable`.
+    pub(crate) fn set_room_of_followers(&mut self, shortage: Option<Shortage>, is_dispensable: bool) {
+        (self.prepare.limit.followers, self.prepare.limit.is_dispensable) = (shortage, is_dispensable);
+    }
+
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
+    pub(crate) fn budget(&self) -> &Budget {
+        &self.shared.budget
+    }
+
+    /// How fast this server can take writes for now.
+    pub(crate) fn write_rates(&self) -> WriteRates {
+        let budget = &self.shared.budget;
+        let limit = budget.for_old_values();
+        let old_values = self.shared.tree.read().old_values();
+        WriteRates { disk: budget.disk_rate.get(), memory: rate_for_buffer(old_values, limit) }
+    }
+
+    /// Whether this server is about to run out of memory or disk space, and its snapshot or log will free some.
+    pub(crate) fn needs_time(&self) -> bool {
+        let budget = &self.shared.budget;
+        let has_buffers = || self.log_lag_bytes() > 0 || self.shared.tree.read().old_values() > 0;
+        budget.disk_is_exhausted.get() || budget.memory_is_exhausted.get() && has_buffers()
+    }
+
+    /// Updates the budget after the tree, the sessions or the watches may have changed.
+    pub(super) fn publish_usage(&self) {
+        let (budget, tree) = (&self.shared.budget, self.shared.tree.read());
+        let sessions = tree.session_count().max(self.sessions.len()) as u64;
+        budget.sessions.set(sessions);
+        let watches = self.shared.watches.lock().bytes();
+        budget.data_bytes.set(tree.memory_bytes() + watches + sessions * SESSION_BYTES);
+        drop(tree);
+        if self.role == Role::Standalone {
+            budget.write_rate.set(self.write_rates().lowest());
+        }
     }
 
     /// Empties a tree that is about to be replaced, if memory may not hold both. Returns whether it did.

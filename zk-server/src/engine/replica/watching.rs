@@ -4,9 +4,10 @@ use bytes::Bytes;
 use zk_proto::jute::frame;
 use zk_proto::{ErrorCode, EventType, ReplyHeader, WatcherEvent, Zxid, path, xid};
 
-use super::messages::{OutboundBatch, OutboundMessage, thread_of};
+use super::messages::{OutboundBatch, OutboundMessage, recipient_bytes, thread_of};
 use crate::engine::tree::{NodeIdx, Observer, Tree};
 use crate::engine::watch::{ConnId, Fired, Subject, WatchTable};
+use crate::model::budget::UNLIMITED;
 use crate::model::metrics::Namespaces;
 
 /// Collects the events of one transaction. Each is encoded once and queued for every I/O thread with watchers.
@@ -16,6 +17,8 @@ pub struct WatchCollector<'a> {
     namespaces: &'a Namespaces,
     zxid: Zxid,
     fired: Vec<Fired>,
+    /// The memory that is left for long lists of recipients.
+    room: u64,
 }
 
 impl<'a> WatchCollector<'a> {
@@ -25,7 +28,16 @@ impl<'a> WatchCollector<'a> {
         namespaces: &'a Namespaces,
         zxid: Zxid,
     ) -> Self {
-        WatchCollector { watches, outbound, namespaces, zxid, fired: Vec::new() }
+        WatchCollector { watches, outbound, namespaces, zxid, fired: Vec::new(), room: UNLIMITED }
+    }
+
+    /// Limits the memory of long lists of recipients. Beyond it, they are disconnected instead of notified.
+    pub(super) fn with_room(self, room: u64) -> Self {
+        WatchCollector { room, ..self }
+    }
+
+    pub(super) fn room(&self) -> u64 {
+        self.room
     }
 
     fn send(&mut self, tree: &Tree, idx: NodeIdx, node_path: &str) {
@@ -44,9 +56,14 @@ impl<'a> WatchCollector<'a> {
                 let thread = thread_of(first);
                 let n = rest.iter().take_while(|conn| thread_of(**conn) == thread).count();
                 let (own, others): (&[ConnId], _) = rest.split_at(n);
+                let room = self.room.checked_sub(recipient_bytes(own));
+                self.room = room.unwrap_or(0);
+                if room.is_none() {
+                    own.iter().for_each(|conn| self.watches.connection_closed(*conn));
+                }
                 if let Some(outbound) = self.outbound.get_mut(thread) {
                     outbound.letters.push(OutboundMessage::Event {
-                        frame: event.clone(),
+                        frame: room.map(|_| event.clone()).unwrap_or_default(),
                         conns: own.to_vec(),
                         acl: acl.clone(),
                     });

@@ -19,6 +19,10 @@ pub struct AclTable {
     by_list: BTreeMap<Vec<u8>, u32>,
     free: Vec<u32>,
     bytes: u64,
+    /// The size of the lists in a snapshot.
+    encoded_bytes: u64,
+    /// The [`size`] of all lists that were ever dropped.
+    dropped_bytes: u64,
 }
 
 impl Default for AclTable {
@@ -29,6 +33,8 @@ impl Default for AclTable {
             by_list: BTreeMap::new(),
             free: Vec::new(),
             bytes: 0,
+            encoded_bytes: 0,
+            dropped_bytes: 0,
         }
     }
 }
@@ -57,6 +63,7 @@ impl AclTable {
                 self.lists.len() as u32 - 1
             }
         };
+        self.encoded_bytes += 8 + key.len() as u64;
         self.by_list.insert(key, slot);
         self.bytes += size(acl);
         slot
@@ -70,6 +77,14 @@ impl AclTable {
     /// The sum of the lists' [`size`].
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub(super) fn encoded_bytes(&self) -> u64 {
+        self.encoded_bytes
+    }
+
+    pub(super) fn dropped_bytes(&self) -> u64 {
+        self.dropped_bytes
     }
 
     /// Adds a reference to the slot.
@@ -87,8 +102,11 @@ impl AclTable {
         let Some(Some((list, count))) = self.lists.get_mut(slot as usize) else { return };
         *count -= 1;
         if *count == 0 {
-            self.by_list.remove(&key(list));
+            let key = key(list);
+            self.by_list.remove(&key);
+            self.encoded_bytes -= 8 + key.len() as u64;
             self.bytes -= size(list);
+            self.dropped_bytes += size(list);
             self.lists[slot as usize] = None;
             self.free.push(slot);
         }

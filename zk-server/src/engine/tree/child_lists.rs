@@ -52,6 +52,10 @@ impl Cache {
 }
 
 impl ChildLists {
+    pub fn bytes(&self) -> usize {
+        self.cached.lock().bytes
+    }
+
     /// Records that `child` was added to or removed from `parent`.
     pub fn changed(&mut self, parent: NodeIdx, child: NodeIdx) {
         let cached = self.cached.get_mut();
@@ -74,14 +78,18 @@ impl ChildLists {
 impl Tree {
     /// Appends the names of a node's children as a jute vector.
     pub fn put_children(&self, idx: NodeIdx, out: &mut Vec<u8>) {
+        let bytes = self.listing_bytes(idx) as usize;
+        // With room for the stat that may follow.
+        out.reserve(bytes + 128);
         out.put_len(self.num_children(idx) as usize);
-        if self.num_children(idx) < CHILDREN_MIN {
+        if self.num_children(idx) < CHILDREN_MIN || bytes > self.cache_capacity() {
             return self.children(idx).for_each(|child| out.put_str(self.name(child)));
         }
-        let list = self.child_list(idx);
-        // With room for the stat that may follow.
-        out.reserve(list.bytes() + 128);
-        list.parts.values().for_each(|part| out.extend_from_slice(part));
+        self.child_list(idx).parts.values().for_each(|part| out.extend_from_slice(part));
+    }
+
+    fn cache_capacity(&self) -> usize {
+        BYTES_MAX + (self.size() / 16) as usize
     }
 
     fn child_list(&self, idx: NodeIdx) -> Arc<List> {
@@ -96,16 +104,13 @@ impl Tree {
             None => self.encode(self.children(idx)),
         };
         let (bytes, list) = (list.bytes(), Arc::new(list));
-        let capacity = BYTES_MAX + (self.size() / 16) as usize;
-        if bytes <= capacity {
-            let mut cached = self.child_lists.cached.lock();
-            if cached.bytes + bytes > capacity {
-                *cached = Cache::default();
-            }
-            cached.take(idx);
-            cached.bytes += bytes;
-            cached.lists.insert(idx, list.clone());
+        let mut cached = self.child_lists.cached.lock();
+        if cached.bytes + bytes > self.cache_capacity() {
+            *cached = Cache::default();
         }
+        cached.take(idx);
+        cached.bytes += bytes;
+        cached.lists.insert(idx, list.clone());
         list
     }
 

@@ -85,8 +85,12 @@ impl ChildIndex {
         let hash = hash(&self.hasher, slab.parent(idx), slab.name(idx));
         let is_node = |entry: &Entry| entry.idx() == idx;
         let shard = self.shard(hash);
-        if let Ok(entry) = self.shards[shard].find_entry(spread(tag(hash)), is_node) {
+        let shard = &mut self.shards[shard];
+        if let Ok(entry) = shard.find_entry(spread(tag(hash)), is_node) {
             entry.remove();
+        }
+        if shard.capacity() > 8 * shard.len() + 64 {
+            shard.shrink_to(2 * shard.len(), |entry| spread(entry.tag));
         }
     }
 
@@ -118,14 +122,13 @@ fn spread(tag: u16) -> u64 {
 mod tests {
     use super::super::{NodeStat, ROOT, acl};
     use super::*;
-    use crate::model::format::Content;
 
     #[test]
     fn nodes_can_be_found_and_removed_after_the_split() {
         let (mut slab, mut index) = (Slab::default(), ChildIndex::new(1));
         let names: Vec<_> = (0..SPLIT_AT + 10).map(|n| n.to_string().into_bytes()).collect();
         for name in &names {
-            let idx = slab.insert(ROOT, Content::new(name, None), &NodeStat::default(), acl::OPEN, 0);
+            let idx = slab.insert(ROOT, (name, None), &NodeStat::default(), acl::OPEN, 0);
             index.insert(&slab, idx);
         }
         assert_eq!(index.shards.len(), SHARDS);

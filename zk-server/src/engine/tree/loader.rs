@@ -101,7 +101,7 @@ impl SnapshotSink for TreeLoader {
                 return Err(LoadError::Invalid("duplicate root node".into()));
             }
             let acl = self.acl_slot(acl_id);
-            self.tree.add_packed("/", None, content, stat, acl, sums);
+            self.tree.add_packed("/", None, (content.name(), content.data()), stat, acl, sums);
             return Ok(());
         }
         let Some((parent_path, name)) = zk_proto::path::split(path).filter(|_| path.starts_with('/')) else {
@@ -115,7 +115,7 @@ impl SnapshotSink for TreeLoader {
             return Err(LoadError::Invalid(format!("duplicate node {path:?}").into()));
         }
         let acl = self.acl_slot(acl_id);
-        self.tree.add_packed(path, Some(parent), content, stat, acl, sums);
+        self.tree.add_packed(path, Some(parent), (content.name(), content.data()), stat, acl, sums);
         Ok(())
     }
 }

@@ -5,6 +5,7 @@
 
 pub mod acl;
 mod apply;
+mod arena;
 mod child_lists;
 pub mod digest;
 mod index;
@@ -27,14 +28,14 @@ pub use loader::TreeLoader;
 pub use node::{NodeIdx, NodeStat, ROOT};
 pub use quota::{Limits, NamespaceQuota, QuotaCheck, QuotaNode, is_poison};
 pub(crate) use quota::{is_poison_data, is_poison_update, limited_by};
-pub(crate) use size::{Subtree, node_size};
+pub(crate) use size::node_size;
 pub use snapshot::SnapshotPin;
 
 use index::ChildIndex;
 use node::Slab;
 use owner::Owner;
 
-use crate::model::format::{Content, NodeSums};
+use crate::model::format::NodeSums;
 
 /// The znodes of a server, with what is derived from them.
 #[derive(Debug)]
@@ -202,7 +203,7 @@ impl Tree {
         self.last_zxid = zxid;
     }
 
-    /// Whether `pin` belongs to this tree rather than to one that it replaced.
+    /// Whether `pin` belongs to this tree rather than to one that it replaced, and has not been abandoned.
     pub fn has_pin(&self, pin: &SnapshotPin) -> bool {
         self.pins.iter().any(|known| std::ptr::eq(known.as_ptr(), pin))
     }
@@ -303,6 +304,11 @@ impl Tree {
     /// The size of the nodes below `idx`, which includes their names.
     pub(crate) fn bytes_below(&self, idx: NodeIdx) -> u64 {
         self.slab.bytes_below(idx)
+    }
+
+    /// The size of the encoded list of a node's children.
+    pub(crate) fn listing_bytes(&self, idx: NodeIdx) -> u64 {
+        4 + 4 * u64::from(self.num_children(idx)) + self.slab.names_bytes(idx)
     }
 
     /// Number of nodes below `idx`.
@@ -409,11 +415,24 @@ impl Tree {
     /// Container nodes that have been used and are empty (or were never used for `never_used_ms`, if that is
     /// not 0), and TTL nodes that are empty and past their time, at wall clock `now_ms`.
     pub fn reapable(&self, now_ms: i64, never_used_ms: i64) -> Vec<String> {
-        let candidates = self.containers.iter().chain(&self.ttls);
-        let due = |idx: NodeIdx| {
+        self.reapable_nodes(now_ms, never_used_ms).map(|idx| self.path(idx)).collect()
+    }
+
+    /// Like [`Tree::reapable`], without resolving the paths.
+    pub(crate) fn reapable_nodes(&self, now_ms: i64, never_used_ms: i64) -> impl Iterator<Item = NodeIdx> {
+        self.containers.iter().chain(&self.ttls).copied().filter(move |&idx| {
             is_reapable(&self.slab.stat(idx), self.slab.num_children(idx), now_ms, never_used_ms)
-        };
-        candidates.filter(|&&idx| due(idx)).map(|&idx| self.path(idx)).collect()
+        })
+    }
+
+    /// Number of containers and TTL nodes.
+    pub(crate) fn transient_count(&self) -> usize {
+        self.containers.len() + self.ttls.len()
+    }
+
+    /// Whether a slot holds a node. It may be another than when the index was obtained.
+    pub(crate) fn has_node(&self, idx: NodeIdx) -> bool {
+        self.slab.is_live(idx)
     }
 
     /// Whether any part of the tree has a quota.
@@ -443,7 +462,8 @@ impl Tree {
         stat: &NodeStat,
         acl: u32,
     ) -> NodeIdx {
-        self.add_packed(path, parent, Content::of(path, data), stat, acl, digest::sums(path, data, stat))
+        let name = path.rsplit('/').next().unwrap_or_default().as_bytes();
+        self.add_packed(path, parent, (name, data), stat, acl, digest::sums(path, data, stat))
     }
 
     /// Like [`Tree::add`], with checksums precomputed by [`digest::sums`].
@@ -451,12 +471,12 @@ impl Tree {
         &mut self,
         path: &str,
         parent: Option<NodeIdx>,
-        content: Content,
+        content: (&[u8], Option<&[u8]>),
         stat: &NodeStat,
         acl: u32,
         sums: NodeSums,
     ) -> NodeIdx {
-        let data_len = content.data().map_or(0, <[u8]>::len);
+        let data_len = content.1.map_or(0, <[u8]>::len);
         let idx = self.slab.insert(parent.unwrap_or(ROOT), content, stat, acl, sums.prefix);
         if let Some(parent) = parent {
             self.child_lists.changed(parent, idx);

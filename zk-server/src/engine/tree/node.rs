@@ -1,8 +1,9 @@
-//! Packed nodes: 56 bytes each, plus the name and data in one allocation, plus 56 bytes for nodes that have
-//! been changed, own children, an ACL or an owner, plus 24 bytes for nodes that have children.
+//! Packed nodes: 48 bytes each, plus a record with the name and data, plus 64 bytes for nodes that have
+//! been changed, own children, an ACL or an owner, plus 32 bytes for nodes that have children.
 //!
 //! Slots live in fixed-size chunks, so growth never moves a node. A node's slot always comes after its parent's, so
-//! a walk in slot order visits parents first, as snapshots require.
+//! a walk in slot order visits parents first, as snapshots require. Everything but the slots is kept dense, and an
+//! empty chunk is freed, so the memory follows the tree's size.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +19,9 @@ pub const NIL: u32 = u32::MAX;
 const CHUNK_BITS: u32 = 12;
 pub const CHUNK: usize = 1 << CHUNK_BITS;
 
+use super::arena::{Arena, Place};
+use crate::model::format::NULL_DATA;
 pub use crate::model::format::NodeStat;
-use crate::model::format::{Content, NULL_DATA};
 
 impl NodeStat {
     /// A node created by `zxid` at `time`.
@@ -72,9 +74,10 @@ struct Extra {
     /// Index of its [`Totals`], while it has children.
     totals: u32,
     acl: u32,
+    node: NodeIdx,
 }
 
-/// The charge for a node besides its name and data: its slot, its [`Extra`], its index entries and allocator overhead.
+/// The charge for a node besides its name and data: its slot, its [`Extra`], its index entries and its record's header.
 pub const NODE_BYTES: u64 = 128;
 
 /// Sums over the nodes below one node.
@@ -84,12 +87,14 @@ struct Totals {
     children: u32,
     descendants: u32,
     bytes: u64,
+    /// The length of the children's names.
+    names: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone, Default)]
 struct Node {
     /// Name, then data.
-    blob: Box<[u8]>,
+    content: Place,
     czxid: i64,
     ctime: i64,
     parent: NodeIdx,
@@ -106,10 +111,15 @@ const FREE: u32 = u32::MAX;
 /// The slots.
 #[derive(Debug, Default)]
 pub struct Slab {
+    /// A chunk without nodes may be empty, unless it is the last.
     chunks: Vec<Vec<Node>>,
+    /// The number of nodes in each chunk.
+    occupied: Vec<u32>,
+    /// The chunk that lost its last node most recently. It is kept, because one node may come and go.
+    emptied: Option<usize>,
     free: BTreeSet<NodeIdx>,
+    contents: Arena,
     extras: Vec<Vec<Extra>>,
-    free_extras: Vec<u32>,
     totals: Vec<Totals>,
     live: usize,
 }
@@ -130,7 +140,8 @@ impl Slab {
 
     /// Whether the slot holds a node.
     pub fn is_live(&self, idx: NodeIdx) -> bool {
-        idx < self.slots() && self.node(idx).name_len != FREE
+        let node = self.chunks.get(chunk_of(idx) as usize).and_then(|chunk| chunk.get(idx as usize % CHUNK));
+        node.is_some_and(|node| node.name_len != FREE)
     }
 
     fn node(&self, idx: NodeIdx) -> &Node {
@@ -166,14 +177,9 @@ impl Slab {
                 first_child: NIL,
                 totals: NIL,
                 acl: super::acl::OPEN,
+                node: idx,
             };
-            let e = match self.free_extras.pop() {
-                Some(e) => {
-                    self.extras[(e >> CHUNK_BITS) as usize][e as usize & (CHUNK - 1)] = extra;
-                    e
-                }
-                None => push_chunked(&mut self.extras, extra),
-            };
+            let e = push_chunked(&mut self.extras, extra);
             self.node_mut(idx).extra = e;
             e
         };
@@ -184,14 +190,14 @@ impl Slab {
     pub fn insert(
         &mut self,
         parent: NodeIdx,
-        content: Content,
+        (name, data): (&[u8], Option<&[u8]>),
         stat: &NodeStat,
         acl: u32,
         prefix_crc: u32,
     ) -> NodeIdx {
-        let (blob, name_len) = content.into_parts();
-        let node = Node {
-            blob,
+        let idx = self.take_slot(parent);
+        *self.node_mut(idx) = Node {
+            content: self.contents.insert(idx, [name, data.unwrap_or_default()]),
             czxid: stat.czxid,
             ctime: stat.ctime,
             parent,
@@ -199,16 +205,7 @@ impl Slab {
             extra: NIL,
             next: NIL,
             prev: NIL,
-            name_len,
-        };
-        let reusable = self.free.range(parent.saturating_add(1)..).next().copied();
-        let idx = match reusable {
-            Some(idx) => {
-                self.free.remove(&idx);
-                *self.node_mut(idx) = node;
-                idx
-            }
-            None => push_chunked(&mut self.chunks, node),
+            name_len: name.len() as u32 | if data.is_none() { NULL_DATA } else { 0 },
         };
         self.live += 1;
         if *stat != NodeStat::created(stat.czxid, stat.ctime, 0) || acl != super::acl::OPEN {
@@ -218,30 +215,75 @@ impl Slab {
         idx
     }
 
+    /// The lowest free slot after `parent`'s.
+    fn take_slot(&mut self, parent: NodeIdx) -> NodeIdx {
+        let free = Node { name_len: FREE, ..Node::default() };
+        let idx = match self.free.range(parent.saturating_add(1)..).next().copied() {
+            Some(idx) => {
+                self.free.remove(&idx);
+                let chunk = &mut self.chunks[chunk_of(idx) as usize];
+                if chunk.is_empty() {
+                    *chunk = vec![free; CHUNK];
+                }
+                idx
+            }
+            None => push_chunked(&mut self.chunks, free),
+        };
+        self.occupied.resize(self.chunks.len(), 0);
+        self.occupied[chunk_of(idx) as usize] += 1;
+        idx
+    }
+
     /// Frees a slot. The node must be unlinked and childless.
     pub fn remove(&mut self, idx: NodeIdx) {
         let node = self.node_mut(idx);
         debug_assert_ne!(node.name_len, FREE);
         node.name_len = FREE;
-        node.blob = Box::default();
-        let extra = std::mem::replace(&mut node.extra, NIL);
+        let (content, extra) = (node.content, std::mem::replace(&mut node.extra, NIL));
+        self.remove_content(content);
         if extra != NIL {
-            self.free_extras.push(extra);
+            self.remove_extra(extra);
         }
         self.free.insert(idx);
         self.live -= 1;
+        let chunk = chunk_of(idx) as usize;
+        self.occupied[chunk] -= 1;
+        if self.occupied[chunk] == 0
+            && let Some(earlier) = self.emptied.replace(chunk)
+            && earlier != chunk
+            && self.occupied[earlier] == 0
+            && earlier + 1 < self.chunks.len()
+        {
+            self.chunks[earlier] = Vec::new();
+        }
+    }
+
+    fn remove_content(&mut self, content: Place) {
+        let Slab { contents, chunks, .. } = self;
+        contents.remove(content, |idx, to| chunks[chunk_of(idx) as usize][idx as usize % CHUNK].content = to);
+    }
+
+    /// Replaces an `Extra` with the last one.
+    fn remove_extra(&mut self, e: u32) {
+        // An empty last chunk is kept until the one before it shrinks, because one node may come and go.
+        self.extras.pop_if(|chunk| chunk.is_empty());
+        let Some(last) = self.extras.last_mut().and_then(Vec::pop) else { return };
+        if let Some(extra) = self.extras[chunk_of(e) as usize].get_mut(e as usize % CHUNK) {
+            *extra = last;
+            self.node_mut(last.node).extra = e;
+        }
     }
 
     /// The name, without slash. Empty for the root.
     pub fn name(&self, idx: NodeIdx) -> &[u8] {
         let node = self.node(idx);
-        &node.blob[..(node.name_len & !NULL_DATA) as usize]
+        &self.contents.get(node.content)[..(node.name_len & !NULL_DATA) as usize]
     }
 
     /// The data; `None` is null.
     pub fn data(&self, idx: NodeIdx) -> Option<&[u8]> {
         let node = self.node(idx);
-        (node.name_len & NULL_DATA == 0).then(|| &node.blob[node.name_len as usize..])
+        (node.name_len & NULL_DATA == 0).then(|| &self.contents.get(node.content)[node.name_len as usize..])
     }
 
     /// The parent; the root is its own.
@@ -269,6 +311,11 @@ impl Slab {
         self.totals(idx).map_or(0, |totals| totals.bytes)
     }
 
+    /// The length of the names of a node's children.
+    pub fn names_bytes(&self, idx: NodeIdx) -> u64 {
+        self.totals(idx).map_or(0, |totals| totals.names)
+    }
+
     /// The nodes that have children, with [`Slab::bytes_below`].
     pub fn parents(&self) -> impl Iterator<Item = (NodeIdx, u64)> + '_ {
         self.totals.iter().map(|totals| (totals.node, totals.bytes))
@@ -279,7 +326,7 @@ impl Slab {
     }
 
     fn size(&self, idx: NodeIdx) -> i64 {
-        NODE_BYTES as i64 + self.node(idx).blob.len() as i64
+        NODE_BYTES as i64 + self.contents.get(self.node(idx).content).len() as i64
     }
 
     /// Adds to the totals of a node's ancestors.
@@ -341,20 +388,17 @@ impl Slab {
     pub fn set_data(&mut self, idx: NodeIdx, data: Option<&[u8]>, prefix_crc: u32) {
         let node = self.node_mut(idx);
         node.prefix_crc = prefix_crc;
-        let name = (node.name_len & !NULL_DATA) as usize;
-        let new_len = name + data.map_or(0, <[u8]>::len);
-        let growth = new_len as i64 - node.blob.len() as i64;
-        if growth == 0 {
-            if let Some(data) = data {
-                node.blob[name..].copy_from_slice(data);
-            }
-        } else {
-            node.blob = Content::new(&node.blob[..name], data).into_parts().0;
-        }
+        let (name, old) = ((node.name_len & !NULL_DATA) as usize, node.content);
         node.name_len = name as u32 | if data.is_none() { NULL_DATA } else { 0 };
-        if growth != 0 {
-            self.count(idx, 0, growth);
+        let (data, content) = (data.unwrap_or_default(), self.contents.get_mut(old));
+        let growth = (name + data.len()) as i64 - content.len() as i64;
+        if growth == 0 {
+            return content[name..].copy_from_slice(data);
         }
+        let name = content[..name].to_vec();
+        self.node_mut(idx).content = self.contents.insert(idx, [&name, data]);
+        self.remove_content(old);
+        self.count(idx, 0, growth);
     }
 
     /// Replaces the ACL's slot, returns the old one.
@@ -374,9 +418,10 @@ impl Slab {
         let totals = extra.totals.min(unused);
         extra.totals = totals;
         if totals == unused {
-            self.totals.push(Totals { node: parent, children: 0, descendants: 0, bytes: 0 });
+            self.totals.push(Totals { node: parent, children: 0, descendants: 0, bytes: 0, names: 0 });
         }
         self.totals[totals as usize].children += 1;
+        self.totals[totals as usize].names += u64::from(self.node(idx).name_len & !NULL_DATA);
         self.count(idx, 1, self.size(idx));
         self.node_mut(idx).next = next;
         if next != NIL {
@@ -403,12 +448,16 @@ impl Slab {
         }
         let at = extra.totals;
         self.totals[at as usize].children -= 1;
+        self.totals[at as usize].names -= u64::from(self.node(idx).name_len & !NULL_DATA);
         if prev == NIL && next == NIL {
             self.totals.swap_remove(at as usize);
             if let Some(moved) = self.totals.get(at as usize) {
                 self.extra_mut(moved.node).totals = at;
             }
             self.extra_mut(parent).totals = NIL;
+            if self.totals.capacity() > 4 * self.totals.len() + CHUNK {
+                self.totals.shrink_to(2 * self.totals.len());
+            }
         }
     }
 
@@ -452,9 +501,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_and_extra_are_56_bytes_each() {
-        assert_eq!(std::mem::size_of::<Node>(), 56);
-        assert_eq!(std::mem::size_of::<Extra>(), 56);
+    fn a_node_takes_48_bytes_and_its_extra_64() {
+        assert_eq!([size_of::<Node>(), size_of::<Extra>()], [48, 64]);
+    }
+
+    #[test]
+    fn deleted_nodes_return_their_memory() {
+        let mut slab = Slab::default();
+        let add = |slab: &mut Slab, n: usize| {
+            let stat = NodeStat::created(1, 1, n as i64 + 1);
+            slab.insert(ROOT, (n.to_string().as_bytes(), Some(&[7; 100])), &stat, super::super::acl::OPEN, 0)
+        };
+        let is_kept = |n: &usize| n.is_multiple_of(5 * CHUNK);
+        for round in 0..2 {
+            let added = (0..10 * CHUNK).filter(|n| round == 0 || !is_kept(n));
+            added.for_each(|n| assert_eq!(add(&mut slab, n) as usize, n));
+            (0..10 * CHUNK).filter(|n| !is_kept(n)).for_each(|n| slab.remove(n as NodeIdx));
+            assert_eq!(slab.chunks.iter().filter(|chunk| chunk.capacity() > 0).count(), 3);
+            assert_eq!(slab.extras.len(), 1);
+            assert!(slab.contents.used() < 1 << 20);
+            let live = (0..slab.slots()).filter(|idx| slab.is_live(*idx));
+            let live: Vec<_> = live.map(|idx| (slab.name(idx), slab.stat(idx).ephemeral_owner)).collect();
+            assert_eq!(live, [(&b"0"[..], 1), (b"20480", 20481)]);
+        }
     }
 
     #[test]
@@ -462,7 +531,7 @@ mod tests {
         let mut slab = Slab::default();
         let stat = NodeStat::created(1, 1, 0);
         let add = |slab: &mut Slab, parent| {
-            let idx = slab.insert(parent, Content::new(b"n", None), &stat, super::super::acl::OPEN, 0);
+            let idx = slab.insert(parent, (b"n", None), &stat, super::super::acl::OPEN, 0);
             if idx != parent {
                 slab.link(idx);
             }

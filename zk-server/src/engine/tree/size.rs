@@ -13,18 +13,12 @@ pub(crate) struct Subtree {
     pub(crate) path: String,
     /// The size of the descendants, without those in other listed subtrees.
     pub(crate) bytes: u64,
-    /// Most descendants are children, so the size says nothing about the deeper ones.
-    is_flat: bool,
+    pub(crate) node: NodeIdx,
 }
 
-impl Subtree {
-    /// Whether a node at `path` is among those that make this subtree large.
-    pub(crate) fn includes(&self, path: &str) -> bool {
-        let below =
-            path.strip_prefix(self.path.trim_end_matches('/')).and_then(|rest| rest.strip_prefix('/'));
-        below.is_some_and(|below| !(self.is_flat && below.contains('/')))
-    }
-}
+/// The bytes of a snapshot per node and per session, besides paths and data.
+const ENCODED_NODE_BYTES: u64 = 76;
+const ENCODED_SESSION_BYTES: u64 = 12;
 
 /// What a node adds to [`Tree::size`], apart from its ACL.
 pub(crate) fn node_size(path: &str, data_len: usize) -> i64 {
@@ -38,14 +32,28 @@ impl Tree {
         self.slab.bytes_below(ROOT) + self.acls.bytes()
     }
 
+    /// The most memory that the tree and its cache take. Nodes and their freed records may take an eighth more than their size.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.size() + self.size() / 8 + self.child_lists.bytes() as u64
+    }
+
+    /// The approximate size of an uncompressed snapshot.
+    pub(crate) fn encoded_size(&self) -> u64 {
+        self.approximate_data_size()
+            + self.len() as u64 * ENCODED_NODE_BYTES
+            + self.session_count() as u64 * ENCODED_SESSION_BYTES
+            + self.acls.encoded_bytes()
+    }
+
     /// What giving a node this ACL adds to the size: nothing if another node has it.
     pub(crate) fn acl_growth(&self, list: &[Acl<'_>]) -> i64 {
         if self.acls.contains(list) { 0 } else { acl::size(list) as i64 }
     }
 
-    /// The deepest subtrees of at least `min_bytes`, largest first. An ancestor of one is listed only if the rest of it is
-    /// as large. Takes time linear in the number of nodes that have children.
-    pub(crate) fn large_subtrees(&self, min_bytes: u64) -> Vec<Subtree> {
+    /// The deepest subtrees that take at least one in `parts` of all nodes' size, largest first. An ancestor of one is
+    /// listed only if the rest of it is as large. Takes time linear in the number of nodes that have children.
+    pub(crate) fn largest_subtrees(&self, parts: u64) -> Vec<Subtree> {
+        let min_bytes = self.slab.bytes_below(ROOT) / parts;
         let mut rest: BTreeMap<NodeIdx, u64> =
             self.slab.parents().filter(|(_, bytes)| *bytes >= min_bytes).collect();
         let mut found = Vec::new();
@@ -53,8 +61,7 @@ impl Tree {
         while let Some((idx, bytes)) = rest.pop_last() {
             let mut listed = self.slab.bytes_below(idx) - bytes;
             if bytes >= min_bytes {
-                let is_flat = u64::from(self.num_children(idx)) * 4 > self.count_descendants(idx) * 3;
-                found.push(Subtree { path: self.path(idx), bytes, is_flat });
+                found.push(Subtree { path: self.path(idx), bytes, node: idx });
                 listed += bytes;
             }
             if let Some(parent) = rest.get_mut(&self.parent(idx)) {
@@ -104,6 +111,9 @@ mod tests {
                 bytes += node_size(tree.name(child), tree.data(child).unwrap().len()) as u64 + below.1;
             }
             assert_eq!(tree.num_children(idx) as usize, tree.children(idx).count());
+            let mut listing = Vec::new();
+            tree.put_children(idx, &mut listing);
+            assert_eq!(tree.listing_bytes(idx), listing.len() as u64);
             assert_eq!((tree.count_descendants(idx), tree.slab.bytes_below(idx)), (count, bytes));
             (count, bytes)
         }
@@ -120,7 +130,7 @@ mod tests {
             add(&mut tree, &format!("/wide/{n}"), 0);
             add(&mut tree, &format!("/wide/{n}/value"), 1000);
         }
-        let paths: Vec<_> = tree.large_subtrees(10_000).into_iter().map(|subtree| subtree.path).collect();
+        let paths: Vec<_> = tree.largest_subtrees(30).into_iter().map(|subtree| subtree.path).collect();
         assert_eq!(paths, ["/app/leak", "/wide"]);
     }
 }

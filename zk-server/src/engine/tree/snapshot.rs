@@ -2,7 +2,7 @@
 //!
 //! A pin fixes the zxid. A background thread walks the slots in order, a few at a time under the tree's read lock.
 //! Before a write changes a node that the walk has not reached, it saves the old state in the pin. Children's slots
-//! come after their parents', so the walk visits parents first.
+//! come after their parents', so the walk visits parents first. A pin whose old values take too much memory is abandoned.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -32,6 +32,9 @@ pub struct SnapshotPin {
     /// The ACL table: ids and lists.
     pub acls: Vec<(i64, AclList)>,
     slots: u32,
+    encoded_size: u64,
+    /// The ACL table's size and its `dropped_bytes` when the tree was pinned.
+    acl_bytes: (u64, u64),
     walk: Mutex<Walk>,
     is_incomplete: AtomicBool,
 }
@@ -40,6 +43,7 @@ pub struct SnapshotPin {
 struct Walk {
     cursor: NodeIdx,
     saved: BTreeMap<NodeIdx, SavedNode>,
+    saved_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -50,6 +54,14 @@ struct SavedNode {
     stat: NodeStat,
 }
 
+impl SavedNode {
+    /// Includes its entry in a half-empty map.
+    fn bytes(&self) -> u64 {
+        (2 * size_of::<SavedNode>() + self.path.len() + self.data.as_ref().map_or(0, |data| data.len()))
+            as u64
+    }
+}
+
 impl SnapshotPin {
     pub(super) fn new(tree: &Tree) -> Self {
         SnapshotPin {
@@ -58,9 +70,16 @@ impl SnapshotPin {
             sessions: tree.sessions().collect(),
             acls: tree.acls.iter().map(|(slot, list)| (i64::from(slot), list.clone())).collect(),
             slots: tree.slab.slots(),
+            encoded_size: tree.encoded_size(),
+            acl_bytes: (tree.acls.bytes(), tree.acls.dropped_bytes()),
             walk: Mutex::default(),
             is_incomplete: AtomicBool::new(false),
         }
+    }
+
+    /// See [`Tree::encoded_size`].
+    pub(crate) fn encoded_size(&self) -> u64 {
+        self.encoded_size
     }
 
     /// Records that this tree came from a leader and may lack transactions that the local history has committed.
@@ -95,6 +114,7 @@ impl SnapshotPin {
                 break;
             }
             if let Some(saved) = walk.saved.remove(&idx) {
+                walk.saved_bytes -= saved.bytes();
                 emit(&saved.path, saved.data.as_deref(), acl_id(saved.acl), &saved.stat)?;
                 continue;
             }
@@ -123,6 +143,30 @@ impl SnapshotPin {
 }
 
 impl Tree {
+    /// The memory of the old values that the pins keep.
+    pub(crate) fn old_values(&self) -> u64 {
+        self.pins.iter().filter_map(std::sync::Weak::upgrade).map(|pin| self.old_values_of(&pin)).sum()
+    }
+
+    /// Abandons the largest pins until the old values fit in `limit` bytes. The reader of a pin must therefore check
+    /// [`Tree::has_pin`] before each step.
+    pub(crate) fn limit_old_values(&mut self, limit: u64) {
+        while self.old_values() > limit {
+            let pins = self.pins.iter().enumerate().filter_map(|(at, pin)| Some((at, pin.upgrade()?)));
+            if let Some((at, pin)) = pins.max_by_key(|(_, pin)| self.old_values_of(pin)) {
+                tracing::warn!(zxid = %pin.zxid, limit_bytes = limit, "abandoning a snapshot: the nodes that have changed meanwhile take too much memory");
+                *pin.walk.lock() = Walk::default();
+                self.pins.remove(at);
+            }
+        }
+    }
+
+    /// A pin has one of the table's two copies of each ACL.
+    fn old_values_of(&self, pin: &SnapshotPin) -> u64 {
+        let (pinned, dropped) = pin.acl_bytes;
+        pin.walk.lock().saved_bytes + pinned.min(self.acls.dropped_bytes() - dropped) / 2
+    }
+
     /// To be called before a node is changed or deleted.
     pub(super) fn save_for_snapshots(&mut self, idx: NodeIdx) {
         if self.pins.is_empty() {
@@ -143,6 +187,7 @@ impl Tree {
                     acl: self.slab.acl(idx),
                     stat: self.slab.stat(idx),
                 };
+                walk.saved_bytes += saved.bytes();
                 walk.saved.insert(idx, saved);
             }
         }
@@ -156,6 +201,25 @@ fn acl_id(slot: u32) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_pin_with_the_most_old_values_is_abandoned() {
+        let mut tree = Tree::new(1);
+        let add =
+            |n| tree.add(&format!("/{n}"), Some(ROOT), Some(&[0; 100_000]), &NodeStat::default(), acl::OPEN);
+        let nodes: Vec<_> = (0..10).map(add).collect();
+        let older = tree.pin();
+        nodes[..4].iter().for_each(|node| tree.save_for_snapshots(*node));
+        let newer = tree.pin();
+        nodes[4..].iter().for_each(|node| tree.save_for_snapshots(*node));
+        for (limit, remaining) in [(2_000_000, 16), (1_500_000, 6)] {
+            tree.limit_old_values(limit);
+            assert_eq!(tree.old_values() / 100_000, remaining);
+        }
+        assert_eq!([tree.has_pin(&older), tree.has_pin(&newer)], [false, true]);
+        while newer.next_nodes(&tree, 128, |_, _, _, _| Ok::<(), ()>(())).unwrap() {}
+        assert_eq!(tree.old_values(), 0);
+    }
 
     #[test]
     fn a_step_over_large_nodes_stays_small() {

@@ -31,7 +31,7 @@ mod trigger_stats;
 
 pub use report::WatchSummary;
 pub use table::WatchTable;
-pub(crate) use table::budget::{WatchLimits, WatchRefusal};
+pub(crate) use table::budget::{Admission, WatchLimits};
 pub use trigger_stats::WatchTriggerStats;
 use zk_proto::{AddWatchMode, EventType};
 

@@ -140,7 +140,7 @@ impl History {
 
     /// Restarts the window after `base`, when a snapshot has replaced the state.
     pub fn reset(&mut self, base: Zxid) {
-        *self = History::new(base, self.keep);
+        *self = History { bytes_max: self.bytes_max, ..History::new(base, self.keep) };
     }
 
     /// The zxid before the first transaction of the window.

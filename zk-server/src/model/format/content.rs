@@ -1,4 +1,4 @@
-//! The name and data of a node in one allocation, as the tree stores them.
+//! The name and data of a node in one allocation.
 
 /// Flag in the name length: the data is null.
 pub(crate) const NULL_DATA: u32 = 1 << 31;
@@ -31,8 +31,7 @@ impl Content {
         (self.name_len & NULL_DATA == 0).then(|| &self.bytes[self.name_len as usize..])
     }
 
-    /// The concatenated name and data, and the name length including the [`NULL_DATA`] flag.
-    pub(crate) fn into_parts(self) -> (Box<[u8]>, u32) {
-        (self.bytes, self.name_len)
+    pub(crate) fn name(&self) -> &[u8] {
+        &self.bytes[..(self.name_len & !NULL_DATA) as usize]
     }
 }

@@ -100,6 +100,11 @@ impl InlineReplies {
         &mut self.bytes
     }
 
+    /// Takes back [`InlineReplies::begin_reply`], after which nothing was appended.
+    pub(super) fn cancel_reply(&mut self) {
+        self.count -= 1;
+    }
+
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes
     }

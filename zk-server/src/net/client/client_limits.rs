@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -16,7 +16,15 @@ pub(crate) struct ClientHost {
     pub(super) ip: IpAddr,
     /// Identities of a connection that has not authenticated.
     pub(super) auth: Arc<ConnAuth>,
+    /// The memory that its connections are charged for.
+    pub(super) charged: AtomicU64,
     connections: AtomicU32,
+}
+
+impl ClientHost {
+    pub(super) fn connections(&self) -> u32 {
+        self.connections.load(Ordering::Relaxed)
+    }
 }
 
 /// Connection counts by IP address.
@@ -44,7 +52,7 @@ impl ClientLimits {
         let ip = address.ip().to_canonical();
         let host = by_ip.entry(ip).or_insert_with(|| {
             let auth = Arc::new(ConnAuth::new(address));
-            Arc::new(ClientHost { ip, auth, connections: AtomicU32::new(0) })
+            Arc::new(ClientHost { ip, auth, charged: AtomicU64::new(0), connections: AtomicU32::new(0) })
         });
         if let Some(max) = reached(&host.connections, max_per_address) {
             return Err(Fault::TooManyFromAddress { max });

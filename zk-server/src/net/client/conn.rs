@@ -7,6 +7,7 @@ use std::sync::Arc;
 use zk_proto::{OpCode, Reader, RequestHeader, SessionId, Zxid};
 
 use super::ServingGeneration;
+use super::buffers::Charge;
 use super::client_limits::ClientHost;
 use super::limits::{
     OUTPUT_PAUSE_BYTES, PENDING_COST_MAX, UPKEEP_PENDING_MAX, UPKEEP_PING_BYTES, WRITE_TURN_BYTES,
@@ -34,7 +35,34 @@ pub(super) enum Phase {
     Lingering,
 }
 
-/// A client connection. About 250 bytes.
+/// What a connection's next frame waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wait {
+    /// This many bytes, for itself or its reply.
+    Memory(u64),
+    /// Room among the unanswered writes, for one of this size.
+    Write(u64),
+    /// Room among the replies that follow those writes, for one of this size.
+    Reply(u64),
+}
+
+/// A connection's part in the budget. An idle one has none.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Strain {
+    /// What [`ClientBuffers`](super::buffers::ClientBuffers) counts for it.
+    pub(super) charge: Charge,
+    /// When its buffers last gained or lost data (monotonic ms).
+    pub(super) moved_ms: u64,
+    pub(super) wait: Option<Wait>,
+    /// When it has waited so long for its next frame that the session is in danger (monotonic ms).
+    pub(super) overdue_ms: Option<u64>,
+    /// It is not read for a moment, because writes are being slowed down.
+    pub(super) is_paused: bool,
+    /// Until when its writes have used up their share of the allowed rate, in µs since the server started.
+    pub(super) paced_until_us: u64,
+}
+
+/// A client connection. About 350 bytes.
 #[derive(Debug)]
 pub(super) struct Conn {
     pub(super) transport: Transport,
@@ -63,8 +91,14 @@ pub(super) struct Conn {
     pub(super) linger: bool,
     /// Arrived on `secureClientPort`.
     pub(super) secure: bool,
-    /// Is not read for a moment, because its writes were refused for lack of space.
-    pub(super) is_paused: bool,
+    /// Present while it has a charge, waits or is slowed down.
+    strain: Option<Box<Strain>>,
+    /// The memory of the identities that it has added.
+    pub(super) identity_bytes: u32,
+    /// The bytes of its pending writes, and of the replies that the reads after them are expected to have. Reset once all
+    /// are answered.
+    pub(super) pending_write_bytes: u32,
+    pub(super) pending_reply_bytes: u32,
     /// Counts against the limit on TLS handshakes in progress.
     pub(super) handshake_counted: bool,
     port: u16,
@@ -187,7 +221,10 @@ impl Conn {
             pending_replies: 0,
             pending_cost: 0,
             largest_write: 0,
-            is_paused: false,
+            strain: None,
+            identity_bytes: 0,
+            pending_write_bytes: 0,
+            pending_reply_bytes: 0,
             handshake_counted: false,
             backlog_since_us: None,
             session: SessionId::NONE,
@@ -237,12 +274,58 @@ impl Conn {
                 has_room
                     && self.unsent() < OUTPUT_PAUSE_BYTES
                     && self.admin_ticket.is_none()
-                    && !self.is_paused
+                    && self.strain.as_ref().is_none_or(|strain| !strain.is_paused && strain.wait.is_none())
             }
             // Input is read and discarded.
             Phase::Closing | Phase::Lingering | Phase::FourLetter { .. } => true,
             Phase::Connecting { .. } => false,
         }
+    }
+
+    #[inline]
+    pub(super) fn strain(&self) -> Strain {
+        self.strain.as_deref().copied().unwrap_or_default()
+    }
+
+    pub(super) fn strain_mut(&mut self) -> &mut Strain {
+        self.strain.get_or_insert_default()
+    }
+
+    /// Frees the [`Strain`] if nothing is left of it.
+    #[inline]
+    pub(super) fn relax(&mut self, now_us: u64) {
+        self.strain.take_if(|strain| {
+            (strain.charge, strain.wait, strain.overdue_ms) == Default::default()
+                && !strain.is_paused
+                && strain.paced_until_us <= now_us
+        });
+    }
+
+    /// Records that its buffers have gained or lost data.
+    pub(super) fn moved(&mut self, now_ms: u64) {
+        self.strain.iter_mut().for_each(|strain| strain.moved_ms = now_ms);
+    }
+
+    /// Records that its next frame has got what it waited for.
+    #[inline]
+    pub(super) fn proceeded(&mut self) {
+        self.strain.iter_mut().for_each(|strain| strain.overdue_ms = None);
+    }
+
+    /// The memory that it takes now.
+    #[inline]
+    pub(super) fn usage(&self) -> Charge {
+        Charge {
+            own: (self.input.capacity() + self.output.len()) as u64 + u64::from(self.identity_bytes),
+            writes: self.pending_write_bytes.into(),
+            replies: self.pending_reply_bytes.into(),
+        }
+    }
+
+    pub(super) fn set_auth(&mut self, auth: ConnAuth) {
+        let bytes = auth.identities().map(|identity| size_of_val(&*identity) + identity.id.len());
+        self.identity_bytes = bytes.sum::<usize>() as u32;
+        self.auth = Arc::new(auth);
     }
 
     pub(super) fn discards_input(&self) -> bool {
@@ -263,6 +346,8 @@ impl Conn {
     pub(super) fn push(&mut self, bytes: &[u8]) {
         if self.sent > OUTPUT_PAUSE_BYTES && !bytes.is_empty() {
             self.output.drain(..self.sent);
+            // Only the length is charged.
+            self.output.shrink_to(2 * (self.output.len() + bytes.len()));
             self.sent = 0;
         }
         self.output.extend_from_slice(bytes);

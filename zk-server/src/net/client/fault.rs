@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};
 use std::net::SocketAddr;
 
-use zk_proto::Zxid;
+use zk_proto::{SessionId, Zxid};
 
 use super::limits::EVENTS_MAX_BYTES;
 use crate::model::metrics::Counter;
@@ -15,7 +15,7 @@ use crate::net::LogRateLimiter;
 pub(super) enum Fault {
     #[error("too many connections from this address; maxClientCnxns is {max}")]
     TooManyFromAddress { max: u32 },
-    #[error("too many connections; maxCnxns and the open file limit allow {max}")]
+    #[error("too many connections; maxCnxns, the memory and the open file limit allow {max}")]
     TooManyConnections { max: u32 },
     #[error("too many TLS handshakes in progress; netty.server.outstandingHandshake.limit is {max}")]
     TooManyHandshakes { max: usize },
@@ -45,15 +45,33 @@ pub(super) enum Fault {
     LargeRequests,
     #[error("more than {} MiB of watch events are unread", EVENTS_MAX_BYTES >> 20)]
     UnreadEvents,
+    #[error(
+        "it watches nodes whose events, for all watchers, do not fit into memory; see docs/reference/limits.md#memory"
+    )]
+    TooManyEvents,
+    #[error("memory is short, and its buffers take {bytes} bytes; see docs/reference/limits.md#memory")]
+    Memory { bytes: u64 },
+    #[error("a request of {bytes} bytes does not fit into the server's memory")]
+    RequestTooLarge { bytes: u64 },
+    #[error(
+        "{setting} is reached, and the watches of session {session} take {bytes} bytes. It expires unless another server \
+         has room; see docs/reference/limits.md#memory"
+    )]
+    Watches { session: SessionId, setting: &'static str, bytes: u64 },
+    #[error("session {0} had too many watches for this server")]
+    Barred(SessionId),
+    #[error("this address opens too many sessions while memory or disk space is short")]
+    TooManySessions,
 }
 
 impl Fault {
     /// The Apache metric that counts this fault, if there is one.
     pub(super) fn counter(self) -> Option<Counter> {
         Some(match self {
-            Fault::TooManyFromAddress { .. } | Fault::TooManyConnections { .. } | Fault::Throttled => {
-                Counter::ConnectionRejected
-            }
+            Fault::TooManyFromAddress { .. }
+            | Fault::TooManyConnections { .. }
+            | Fault::Throttled
+            | Fault::TooManySessions => Counter::ConnectionRejected,
             Fault::TooManyHandshakes { .. } => Counter::TlsHandshakeExceeded,
             Fault::HandshakeTimeout { .. } => Counter::UnsuccessfulHandshake,
             Fault::ConnectTimeout { .. } => Counter::SessionlessConnectionsExpired,

@@ -73,11 +73,8 @@ pub(super) const DEFERRED_PING_COST: u32 = 1 << 10;
 pub(super) const UPKEEP_PENDING_MAX: u32 = 256;
 pub(super) const UPKEEP_PING_BYTES: usize = 64;
 
-/// A connection is not read for this long after each QUOTA_EXCEEDED. Even a refused write takes space in the log.
-pub(super) const REFUSAL_PAUSE_MS: u64 = 1;
-
-/// The longest such pause, which is well below any session timeout.
-pub(super) const REFUSAL_PAUSE_MAX_MS: u64 = 100;
+/// How often waiting connections look for room that another thread has freed.
+pub(super) const WAITING_POLL_MS: u64 = 5;
 
 /// How long one connection may hold the tree's read lock before yielding.
 pub(super) const TREE_LOCK_MAX_US: u64 = 1_000;

@@ -14,8 +14,10 @@
 //! An idle connection owns no buffer. Incomplete frames and unsent output are buffered within the bounds in [`limits`].
 
 mod accept;
+mod admission;
 mod audit;
 mod batch;
+mod buffers;
 mod client_limits;
 mod command;
 mod conn;
@@ -46,6 +48,7 @@ use crate::engine::auth::Providers;
 use crate::engine::replica::Shared;
 use crate::engine::replica::messages::Input;
 use crate::engine::session::TimeoutLimits;
+use crate::model::budget::Gauge;
 use crate::net::security::Authenticator;
 use crate::net::tls::Credentials;
 pub(crate) use client_limits::ClientLimits;
@@ -85,6 +88,10 @@ pub(crate) struct Net {
     /// The key and trust stores for client connections.
     pub(crate) tls: Option<Arc<Credentials>>,
     pub(crate) clients: ClientLimits,
+    pub(crate) buffers: buffers::ClientBuffers,
+    pub(crate) admission: Mutex<admission::Admission>,
+    /// The connections that are paused after a write, on all threads.
+    pub(crate) paused: Gauge,
     /// Changed by [`Net::serve`].
     pub(crate) serving: ServingState,
     /// Connections of each thread.

@@ -23,10 +23,15 @@ pub fn tree_source(
     pin: Arc<SnapshotPin>,
 ) -> impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send + 'static {
     move |out| {
-        let mut encoder = SnapStreamEncoder::new(pin);
+        let mut encoder = SnapStreamEncoder::new(pin.clone());
         let mut piece = Vec::new();
         loop {
-            let more = encoder.next(&shared.tree.read(), &mut piece);
+            let tree = shared.tree.read();
+            if !tree.has_pin(&pin) {
+                return Err(io::Error::other("it was abandoned"));
+            }
+            let more = encoder.next(&tree, &mut piece);
+            drop(tree);
             out.write_all(&piece)?;
             piece.clear();
             if !more {

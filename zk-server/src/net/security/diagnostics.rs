@@ -3,15 +3,15 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
+use std::sync::Arc;
 use std::time::Duration;
 
-use zk_security::tls::rustls::ClientConnection;
 use zk_security::tls::rustls::pki_types::ServerName;
+use zk_security::tls::rustls::{ClientConfig, ClientConnection};
 use zk_security::tls::{ClientCredentials, check_java_trust_store};
-use zk_security::tls_config::TlsConfig;
 
 use crate::config::{HostPort, ServerConfig};
-use crate::net::tls::describe;
+use crate::net::tls::{Credentials, describe};
 
 /// The header of an oversized handshake record. A TLS port replies with an alert. It is shorter than the first election
 /// message, so a plaintext port never parses it.
@@ -53,7 +53,12 @@ pub fn probe_election_port(
     timeout: Duration,
 ) -> Result<(), ProbeError> {
     if let Some(tls) = config.quorum_tls.as_ref().filter(|_| config.ssl_quorum) {
-        return handshake(tls, &port.host, connect(port, timeout)?);
+        let socket = connect(port, timeout)?;
+        return handshake(
+            ClientCredentials::load(tls).map_err(io::Error::other)?.current(),
+            &port.host,
+            socket,
+        );
     }
     let mut socket = connect(port, timeout)?;
     socket.write_all(&TLS_PROBE)?;
@@ -74,10 +79,19 @@ pub fn probe_election_port(
     }
 }
 
-fn handshake(config: &TlsConfig, host: &str, mut socket: TcpStream) -> Result<(), ProbeError> {
-    let credentials = ClientCredentials::load(config).map_err(io::Error::other)?;
+/// Tests whether a running server, with these credentials, could open a new connection to another member.
+pub(crate) fn probe_member(
+    credentials: &Credentials,
+    port: &HostPort,
+    timeout: Duration,
+) -> Result<(), String> {
+    let probe = || handshake(credentials.client(), &port.host, connect(port, timeout)?);
+    probe().map_err(|(ProbeError::Mismatch(reason) | ProbeError::Inconclusive(reason))| reason)
+}
+
+fn handshake(config: Arc<ClientConfig>, host: &str, mut socket: TcpStream) -> Result<(), ProbeError> {
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    let mut tls = ClientConnection::new(credentials.current(), name).map_err(io::Error::other)?;
+    let mut tls = ClientConnection::new(config, name).map_err(io::Error::other)?;
     let failed = |reason: &str| ProbeError::Mismatch(format!("the TLS handshake failed: {reason}"));
     loop {
         // After a write error, the next read returns the peer's alert or the end of the stream.

@@ -8,11 +8,23 @@ mod kerberos;
 use std::sync::Arc;
 
 pub(crate) use authenticator::{Authenticator, SaslOutcome};
+#[cfg(feature = "tls")]
+pub(crate) use diagnostics::probe_member;
 pub use kerberos::exec_with_kerberos_environment;
 use zk_security::tls_config::TlsConfig;
 
 use crate::config::ServerConfig;
 use crate::net::tls::Credentials;
+
+/// Without TLS, there are no credentials.
+#[cfg(not(feature = "tls"))]
+pub(crate) fn probe_member(
+    _: &Credentials,
+    _: &crate::config::HostPort,
+    _: std::time::Duration,
+) -> Result<(), String> {
+    Ok(())
+}
 
 /// A key store, trust store or keytab is unusable. The message names the file and the key, and contains no secret.
 #[derive(Debug, thiserror::Error)]

@@ -1,6 +1,7 @@
 //! Runs a leadership handover to its end, for a shutdown or on an administrator's request.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde::Deserialize;
@@ -10,7 +11,9 @@ use super::{Refusal, arguments};
 use crate::engine::member::{Member, Serving};
 use crate::engine::zab::ServerId;
 use crate::engine::zab::leader::HandoverRefusal;
+use crate::model::membership::HostPort;
 use crate::net::AdminRequest;
+use crate::net::security::probe_member;
 use crate::runtime::state::State;
 
 /// The limit for a whole handover: the probe, the drain and the election.
@@ -18,6 +21,9 @@ const HANDOVER_MAX: Duration = Duration::from_secs(4);
 
 /// How long a stopping server waits for election connections to a quorum.
 const CONNECT_MAX: Duration = Duration::from_millis(500);
+
+/// The limit for each step of a trial connection to another member.
+const PROBE_MAX: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -28,6 +34,10 @@ enum TransferError {
     Standalone,
     #[error(transparent)]
     Refused(#[from] HandoverRefusal),
+    #[error(
+        "server {0} would be needed, but a new connection to it fails: {1}. This server remains the leader"
+    )]
+    Unreachable(ServerId, String),
     #[error("no successor responded and caught up within a second; this server remains the leader")]
     NoResponse,
     #[error("this server stepped down, but has not joined a new leader within {:.1} s", .0.as_secs_f64())]
@@ -64,6 +74,34 @@ fn transfer(
     Err(TransferError::NoLeader(since.elapsed()))
 }
 
+/// Fails unless new connections to `successor` and to a quorum work, and returns a successor for which they do. The
+/// members' established connections outlive their certificates, but a change of leader needs new ones.
+fn reachable_successor(
+    state: &State,
+    successor: Option<ServerId>,
+) -> Result<Option<ServerId>, TransferError> {
+    let Some(tls) = state.peer_tls.as_ref().filter(|_| state.config.ssl_quorum) else { return Ok(successor) };
+    let followers = state.core.with_member(Member::election_ports_of_followers).unwrap_or_default();
+    let probe = |ports: &[HostPort]| {
+        let mut results = ports.iter().map(|port| probe_member(tls, port, PROBE_MAX));
+        let first = results.next().unwrap_or_else(|| Err("it has no address".into()));
+        first.or_else(|error| results.find(Result::is_ok).unwrap_or(Err(error)))
+    };
+    let failures: BTreeMap<ServerId, String> =
+        followers.iter().filter_map(|(server, ports)| Some((*server, probe(ports).err()?))).collect();
+    let Some((&failed, reason)) =
+        successor.and_then(|to| failures.get_key_value(&to)).or(failures.first_key_value())
+    else {
+        return Ok(successor);
+    };
+    let works = |server: &ServerId| followers.contains_key(server) && !failures.contains_key(server);
+    let has_quorum = state.core.with_member(|member| member.forms_quorum_with(works)) == Some(true);
+    match successor.or(followers.keys().copied().find(works)) {
+        Some(successor) if has_quorum && successor != failed => Ok(Some(successor)),
+        _ => Err(TransferError::Unreachable(failed, reason.clone())),
+    }
+}
+
 #[derive(Deserialize)]
 struct TransferArguments {
     to: Option<i64>,
@@ -74,8 +112,11 @@ pub(super) fn transfer_command(state: &State, request: &AdminRequest) -> Result<
     let successor = arguments::<TransferArguments>(request)?.to.map(ServerId);
     if successor.is_none() || successor != state.config.server_id {
         tracing::info!(administrator = %request.remote, "transferring leadership on request");
-        let started = Instant::now();
-        transfer(state, successor, || started.elapsed() < HANDOVER_MAX).map_err(|error| match error {
+        let transferred = reachable_successor(state, successor).and_then(|successor| {
+            let started = Instant::now();
+            transfer(state, successor, || started.elapsed() < HANDOVER_MAX)
+        });
+        transferred.map_err(|error| match error {
             TransferError::NoLeader(_) => Refusal::Unavailable(error.to_string()),
             _ => Refusal::Failed(error.to_string()),
         })?;

@@ -12,6 +12,7 @@ use crate::engine::tree::Tree;
 use crate::engine::watch::{WatchTable, WatchTriggerStats};
 use crate::engine::zab::PeerState;
 use crate::engine::zab::leader::{LeaderStatus, LearnerStatus};
+use crate::model::budget::UNLIMITED;
 use crate::model::metrics::{Counter, LatencyValue, NamespaceSizes, Snapshot, Summary, SummaryValue};
 use crate::ops::admin::mntr::{
     BUDGET_REFUSALS, Gauges, HELD_CONNECTIONS, HELD_WRITES, Keyed, KeyedValue, LeaderGauges, MntrReport,
@@ -110,14 +111,23 @@ fn sizes_by_namespace(state: &State) -> impl Iterator<Item = Keyed<'static>> {
     read.into_iter().chain(set("write_per_namespace", |of| of.written))
 }
 
-/// Usage, limits and refusals of the tree's and the watches' memory. A limit of 0 means none.
+/// Usage, limits and refusals of each part of the memory. A limit of 0 means none.
 fn budget_metrics(state: &State) -> impl Iterator<Item = Keyed<'static>> {
     const USED: &str = "budget_used_bytes";
     const LIMIT: &str = "budget_limit_bytes";
     let tree_bytes = state.net.shared.tree.read().size();
     let (tree_limit, refusals) = state.core.with(|replica| (replica.tree_limit(), replica.stats().refusals));
     let watches = state.net.shared.watches.lock().usage();
+    let (budget, buffers) = (&state.net.shared.budget, &state.net.buffers);
+    let limited = |limit: u64| if budget.buffer_bytes.get() == UNLIMITED { 0 } else { limit };
+    let write_rate = Some(budget.write_rate.get()).filter(|rate| *rate != UNLIMITED);
     [
+        ("buffers", USED, buffers.total()),
+        ("buffers", LIMIT, limited(budget.for_clients())),
+        ("buffers", BUDGET_REFUSALS, buffers.shed.load(Relaxed)),
+        ("memory", "budget_short", budget.memory_is_short.get().into()),
+        ("writes", "budget_bytes_per_second", write_rate.unwrap_or(0)),
+        ("containers", "sweep_backlog", state.core.with(Replica::sweep_backlog) as u64),
         ("tree", USED, tree_bytes),
         ("tree", LIMIT, tree_limit.unwrap_or(0)),
         ("tree", BUDGET_REFUSALS, refusals.memory),

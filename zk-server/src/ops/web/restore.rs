@@ -18,7 +18,8 @@ use zk_proto::Zxid;
 use super::{JSON, Rejection};
 use crate::disk::backup::start_new_history;
 use crate::disk::storage::{
-    At, Compression, DataDirs, Fs, IoError, Replay, SnapshotName, SnapshotOptions, TxnLog, read_snapshot,
+    At, Compression, DataDirs, Fs, IoError, Patience, Replay, SnapshotName, SnapshotOptions, TxnLog,
+    read_snapshot,
 };
 use crate::disk::tree_file::write_snapshot;
 use crate::engine::replica::Shared;
@@ -29,6 +30,7 @@ use crate::net::Serving;
 use crate::ops::admin::commands::envelope;
 use crate::ops::http::{Request, Response, Upload};
 use crate::ops::reports;
+use crate::runtime::housekeeping::Housekeeping;
 use crate::runtime::options;
 use crate::runtime::state::State;
 
@@ -127,6 +129,10 @@ fn install(state: &Arc<State>, dirs: &DataDirs, mut tree: Tree) -> Result<Zxid, 
         let last = result.as_ref().map_or(previous, Tree::last_zxid);
         // The receiver is gone only if the handler panicked.
         let _ = sender.send(result);
+        let patience =
+            |of: &Arc<Housekeeping>| Patience { gives_up: of.stopping.clone(), operations: Arc::default() };
+        let dirs =
+            server.housekeeping.as_ref().map_or(dirs.clone(), |of| dirs.waiting_for_space(patience(of)));
         Ok(TxnLog::in_dirs(&dirs, options::log(&server.config), last))
     };
     state.core.with_log(|log| {

@@ -23,7 +23,9 @@ pub(super) fn snapshot(state: &State, dirs: &DataDirs, request: &Request) -> Res
     }
     let reason = "the server is not in sync; retry later";
     let (zxid, written) = state.core.snapshot_now(true).ok_or_else(|| Rejection::unavailable(reason))?;
-    written.recv().map_err(|_| Rejection::internal("failed to write the snapshot; see the server log"))?;
+    if written.recv() != Ok(true) {
+        return Err(Rejection::internal("failed to write the snapshot; see the server log"));
+    }
     let (name, file, size) = open(dirs, zxid)
         .map_err(|error| Rejection::internal(format!("cannot open snapshot {zxid}: {error}")))?;
     tracing::info!(remote = %request.remote, %zxid, "snapshot taken for an AdminServer request");

@@ -19,13 +19,14 @@ use parking_lot::Mutex;
 use zk_proto::Zxid;
 
 use super::core::peers::Peers;
+use super::memory::MemoryMonitor;
 use super::snapshots::SnapshotQueue;
 use super::space::SpaceMonitor;
 use crate::config::{HostPort, ServerSpec};
 use crate::disk::storage::{FlushHandle, LogThread};
 use crate::engine::member::{self, Dial, DiskOp, Member, MemberShell, Serving};
-use crate::engine::replica::Replica;
 use crate::engine::replica::messages::{Input, IoThread, Now, OutboundBatch, Shell, thread_of};
+use crate::engine::replica::{Replica, Shared};
 use crate::engine::tree::SnapshotPin;
 use crate::engine::zab::PeerConn;
 use crate::model::metrics::{Latency, Recorder, Summary};
@@ -56,6 +57,7 @@ struct Running {
     node: Node,
     shell: ServerShell,
     inputs: Vec<Event>,
+    memory: Option<MemoryMonitor>,
     recorder: Recorder,
 }
 
@@ -126,6 +128,7 @@ pub(crate) enum Log {
 
 /// Carries out the replica's outputs: log writes, replies, snapshots and peer traffic.
 struct ServerShell {
+    shared: Arc<Shared>,
     log: Log,
     inboxes: Arc<[Inbox]>,
     snapshots: SnapshotQueue,
@@ -159,6 +162,7 @@ impl Core {
         recorder: Recorder,
     ) -> Self {
         let shell = ServerShell {
+            shared: node.replica().shared().clone(),
             log: Log::Memory,
             inboxes: inboxes.clone(),
             snapshots,
@@ -180,6 +184,7 @@ impl Core {
                 node,
                 shell,
                 inputs: Vec::new(),
+                memory: None,
                 recorder,
             }),
             started,
@@ -195,6 +200,11 @@ impl Core {
     /// Sets the monitor of the log's disk, before the first transaction.
     pub(crate) fn set_space(&self, space: Arc<SpaceMonitor>) {
         self.running.lock().shell.space = Some(space);
+    }
+
+    /// Sets the monitor of the process's memory, before [`Core::begin`].
+    pub(crate) fn set_memory(&self, memory: MemoryMonitor) {
+        self.running.lock().memory = Some(memory);
     }
 
     /// Sets the peer connections, before [`Core::begin`].
@@ -230,23 +240,37 @@ impl Core {
         result
     }
 
+    pub(crate) fn is_writing_snapshot(&self) -> bool {
+        let result = self.running.lock().shell.snapshots.is_busy();
+        self.work();
+        result
+    }
+
     /// Waits for any snapshot in progress, then starts one. Returns its zxid and a channel that signals completion, or
     /// `None` if the server is stopping, the tree may contain uncommitted transactions, or the log is stalled. Without a
     /// `roll` of the log, its current file cannot be purged.
-    pub(crate) fn snapshot_now(&self, roll: bool) -> Option<(Zxid, Receiver<()>)> {
+    pub(crate) fn snapshot_now(&self, roll: bool) -> Option<(Zxid, Receiver<bool>)> {
         let mut running = self.running.lock();
         // Under write load, periodic snapshots can follow each other without a pause.
         running.shell.snapshots.waiting += 1;
-        let mut pinned: Option<(Arc<SnapshotPin>, Instant)> = None;
+        let (mut rolled, mut pinned) = (None, None);
         let requested = loop {
-            let (replica, snapshots) = (running.node.replica(), &running.shell.snapshots);
-            if !snapshots.is_busy() {
+            if !running.shell.snapshots.is_busy() {
                 if !running.could_snapshot() {
                     break None;
                 }
-                let (pin, since) = pinned.get_or_insert_with(|| (replica.pin(), Instant::now()));
-                if replica.has_logged(pin.zxid) {
-                    break snapshots.request_and_notify(pin.clone()).map(|written| (pin.zxid, written));
+                let (replica, shell) = (running.node.replica(), &running.shell);
+                let (position, since) = *rolled.get_or_insert_with(|| match &shell.log {
+                    Log::Disk(log) if roll => {
+                        log.roll();
+                        log.starter().wake();
+                        (replica.next_position(), Instant::now())
+                    }
+                    _ => (0, Instant::now()),
+                });
+                let pin = replica.has_applied(position).then(|| pinned.get_or_insert_with(|| replica.pin()));
+                if let Some(pin) = pin.filter(|pin| replica.has_logged(pin.zxid)) {
+                    break shell.snapshots.request_and_notify(pin.clone()).map(|written| (pin.zxid, written));
                 } else if since.elapsed() > SNAPSHOT_LOG_WAIT_MAX {
                     break None;
                 }
@@ -257,13 +281,6 @@ impl Core {
             running = self.running.lock();
         };
         running.shell.snapshots.waiting -= 1;
-        if let Log::Disk(log) = &running.shell.log
-            && roll
-            && requested.is_some()
-        {
-            log.roll();
-            log.starter().wake();
-        }
         drop(running);
         self.work();
         requested
@@ -415,9 +432,10 @@ impl Running {
     }
 
     fn work(&mut self, core: &Core) {
-        let Running { node, shell, inputs, recorder, .. } = self;
+        let Running { node, shell, inputs, memory, recorder, .. } = self;
         std::mem::swap(inputs, &mut *core.queue.lock());
         let now = core.now();
+        memory.iter_mut().for_each(|memory| memory.measure_if_due(now.mono_ms));
         recorder.summary(Summary::PrepProcessorQueueSize, inputs.len() as u64);
         for event in inputs.drain(..) {
             node.timed_step(now, event, shell, recorder);
@@ -477,6 +495,8 @@ impl Shell for ServerShell {
 
     fn deliver(&mut self, thread: IoThread, outbound: &mut OutboundBatch) {
         let Some(inbox) = self.inboxes.get(thread) else { return };
+        self.shared.budget.undelivered_bytes.change(0, outbound.bytes.len() as u64);
+        self.shared.budget.recipient_bytes.change(0, outbound.recipient_bytes());
         inbox.deliver(outbound);
         if !self.to_wake.contains(&thread) {
             self.to_wake.push(thread);
@@ -491,14 +511,22 @@ impl Shell for ServerShell {
         matches!(self.log, Log::Disk(_)) && self.snapshots.is_ready() && self.snapshots.waiting == 0
     }
 
+    fn roll_log(&mut self) {
+        self.log_work.push(LogWork::Roll);
+    }
+
     fn snapshot(&mut self, pin: Arc<SnapshotPin>) {
-        if matches!(self.log, Log::Disk(_)) && self.snapshots.request(pin) {
-            self.log_work.push(LogWork::Roll);
+        if matches!(self.log, Log::Disk(_)) {
+            self.snapshots.request(pin);
         }
     }
 }
 
 impl MemberShell for ServerShell {
+    fn can_connect(&self) -> bool {
+        self.peers.as_ref().is_some_and(|peers| !peers.has_expired_certificate())
+    }
+
     fn disk(&mut self, op: DiskOp) {
         self.log_work.push(LogWork::Disk(op));
     }

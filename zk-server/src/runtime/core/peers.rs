@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 
@@ -18,6 +18,7 @@ use crate::engine::zab::PeerConn;
 use crate::net::peer::{
     LearnerPort, PeerEvent, PeerHandle, PeerNet, PeerOptions, PeerPorts, PortOptions, tree_source,
 };
+use crate::net::tls::Credentials;
 use crate::net::{ClientPort, Command, Net, Serving as ClientServing};
 use crate::runtime::snapshots::SnapshotGate;
 
@@ -33,6 +34,8 @@ pub(crate) struct Peers {
     disk: Arc<Mutex<StorageWorker>>,
     gate: Arc<SnapshotGate>,
     ports: PeerPorts,
+    /// Present if this server connects with TLS.
+    credentials: Option<Arc<Credentials>>,
     /// `observerMasterPort`.
     observer_master: Option<u16>,
     client_backlog: u32,
@@ -73,6 +76,7 @@ pub(crate) fn start(parts: PeerParts<'_>) -> io::Result<(PeerNet, Peers)> {
             }
         }
     };
+    let credentials = options.tls.as_ref().filter(|tls| tls.dial).map(|tls| tls.credentials.clone());
     let peer_net = PeerNet::start(options, events)?;
     let handle = peer_net.handle();
     handle.set_own_addresses(&this.addresses);
@@ -90,6 +94,7 @@ pub(crate) fn start(parts: PeerParts<'_>) -> io::Result<(PeerNet, Peers)> {
         disk,
         gate,
         ports,
+        credentials,
         observer_master: config.observer_master_port,
         client_backlog,
         dials,
@@ -126,6 +131,13 @@ fn input(event: PeerEvent, dials: &Dials) -> Option<member::Input> {
 impl Peers {
     pub(crate) fn handle(&self) -> &PeerHandle {
         &self.handle
+    }
+
+    pub(crate) fn has_expired_certificate(&self) -> bool {
+        let expiry = self.credentials.as_ref().and_then(|credentials| credentials.expiry());
+        expiry
+            .zip(SystemTime::now().duration_since(UNIX_EPOCH).ok())
+            .is_some_and(|(expiry, now)| expiry.as_secs() < now.as_secs())
     }
 
     pub(crate) fn dial(&mut self, dial: Dial, addresses: Vec<HostPort>, name: Option<String>) {

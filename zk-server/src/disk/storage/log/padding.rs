@@ -5,7 +5,7 @@
 //! while batches are small, and in short steps as part of a commit: no background I/O competes with its syncs, and
 //! a roll discards at most one step.
 
-use std::io::{self, ErrorKind};
+use std::io;
 
 use crate::disk::storage::aligned::BUFFER_MAX;
 use crate::disk::storage::blocks::{BlockWriter, round_up};
@@ -47,7 +47,7 @@ impl Padding {
         match writer.write_zeros_ahead(file, self.step) {
             Ok(()) => Ok(from + self.step as u64),
             // Padding is optional: records may still fit into the remaining space.
-            Err(e) if matches!(e.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => Ok(from),
+            Err(e) if crate::disk::storage::is_full(&e) => Ok(from),
             Err(e) => Err(e),
         }
     }

@@ -216,8 +216,7 @@ pub fn abort_process(error: IoError) {
     // Report from another thread, so that a blocked or broken stderr cannot prevent the abort.
     let (reported, wait) = std::sync::mpsc::channel();
     let _ = std::thread::Builder::new().spawn(move || {
-        let is_full =
-            matches!(error.source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+        let is_full = crate::disk::storage::is_full(&error.source);
         let remedy = if is_full { ". The next start frees space, or says how to" } else { "" };
         crate::platform::logging::fatal(&format!("transaction log failed; aborting: {error}{remedy}"));
         let _ = reported.send(());

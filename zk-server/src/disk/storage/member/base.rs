@@ -77,11 +77,11 @@ pub(crate) struct CommitWatermark {
 }
 
 impl CommitWatermark {
-    /// Reads the watermark, at least `base`. A value above `last` belongs to a different log and is ignored.
+    /// Reads the watermark, which is `base` if there is none. A value above `last` belongs to a different log and is ignored.
     pub(crate) fn open(dirs: &DataDirs, base: Zxid, last: Zxid) -> Result<Self, IoError> {
         let content = read_small(&*dirs.fs, &dirs.data().join(COMMITTED_FILE))?;
         let found = content.as_deref().and_then(Self::parse).filter(|&zxid| zxid <= last);
-        Ok(CommitWatermark { zxid: found.unwrap_or(base).max(base), file: None })
+        Ok(CommitWatermark { zxid: found.unwrap_or(base), file: None })
     }
 
     fn parse(content: &[u8]) -> Option<Zxid> {

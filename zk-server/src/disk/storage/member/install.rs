@@ -79,7 +79,7 @@ pub(super) fn finish_installation(dirs: &DataDirs) -> Result<(), IoError> {
     Ok(())
 }
 
-fn installed_name(zxid: Zxid) -> DataFile {
+pub(super) fn installed_name(zxid: Zxid) -> DataFile {
     DataFile::Snapshot(SnapshotName { zxid, compression: Compression::None })
 }
 
@@ -130,7 +130,9 @@ fn execute(dirs: &DataDirs, base: BaseFile) -> Result<CommitWatermark, IoError> 
         sync_retired(dirs)?;
     }
 
-    let mark = CommitWatermark::reset(dirs, zxid)?;
+    // The snapshot of a leader that is not established yet may contain transactions that are never committed.
+    let known = CommitWatermark::open(dirs, Zxid::ZERO, zxid)?.zxid();
+    let mark = CommitWatermark::reset(dirs, known)?;
     if epoch_is_new {
         publish_current(dirs)?;
     }

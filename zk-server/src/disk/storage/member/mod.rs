@@ -14,6 +14,7 @@
 
 mod base;
 mod chain;
+mod discard;
 mod epochs;
 mod install;
 mod set_aside;
@@ -27,6 +28,9 @@ use crate::model::format::{Epoch, Epochs, Proposal};
 use base::BaseFile;
 pub(crate) use base::CommitWatermark;
 pub(crate) use chain::walk;
+#[cfg(test)]
+pub(crate) use discard::discard_history;
+pub(crate) use discard::make_room_for_snapshot;
 pub use epochs::EpochError;
 use epochs::EpochFiles;
 pub(crate) use epochs::check_epochs;
@@ -157,7 +161,8 @@ impl MemberStore {
     ///
     /// Reads one snapshot and the subsequent logs once.
     pub fn truncate(&mut self, target: Zxid) -> Result<(), TruncateError> {
-        let committed = self.committed();
+        // What precedes the base is as final as a committed transaction, because no log has it.
+        let committed = self.committed().max(self.base);
         if target < committed {
             return Err(CannotTruncate::BelowCommitted { target, committed }.into());
         }
@@ -177,8 +182,8 @@ impl MemberStore {
         SnapshotWriter::create_unnamed(self.dirs.fs.clone(), path, zxid, sessions, acls)
     }
 
-    /// Replaces the whole history with the finished snapshot from [`MemberStore::install_writer`], makes
-    /// `epoch` current and marks `zxid` as committed. Afterwards, reopen the log at `zxid`.
+    /// Replaces the whole history with the finished snapshot from [`MemberStore::install_writer`], and makes
+    /// `epoch` current. Afterwards, reopen the log at `zxid`.
     ///
     /// Panics when the epoch was not accepted, or a later one is current.
     pub fn install(&mut self, zxid: Zxid, epoch: Epoch) -> Result<(), IoError> {

@@ -1,41 +1,22 @@
-//! Decides which writes may grow the tree while memory or disk space is short.
-//!
-//! Writes that do not grow it always pass. Small ones may use a reserve, which is divided so that a leak cannot exhaust it:
-//!
-//! | part of the reserve | open to |
-//! |---|---|
-//! | first half | writes outside the largest subtrees |
-//! | third quarter | containers, new ACLs and the next row |
-//! | last quarter | ephemeral nodes of sessions that have few |
+//! Decides which writes may grow the tree while memory or disk space is short. The others always pass.
 
 use zk_proto::SessionId;
 
-use crate::engine::tree::{Subtree, Tree};
+use super::reserve::{GrowthKind, Reserve};
+use crate::engine::tree::Tree;
 use crate::engine::zab::wire::Shortage;
 
-/// The reserve is a tenth of the tree's size, but at least this.
+/// The reserve above `maxTreeBytes` is a tenth of that limit, but at least this.
 const RESERVE_MIN_BYTES: u64 = 512 << 10;
 
-/// The reserve while the disk is short. A quarter exceeds a large node, which would otherwise exclude all its siblings.
-const DISK_RESERVE_BYTES: u64 = 5 << 20;
+/// The reserve of any other shortage. Half of it counts as used.
+const OTHER_RESERVE_BYTES: u64 = 8 << 20;
+
+/// The paths and data that one request may log while the disk is short, unless it frees as much.
+const DISK_DATA_MAX: usize = 4 << 10;
 
 /// Number of subtrees that a warning names.
 const NAMED_MAX: usize = 3;
-
-impl Shortage {
-    /// The largest write that may use the reserve.
-    fn small_bytes(self) -> u64 {
-        match self {
-            Shortage::Memory => 64 << 10,
-            Shortage::Disk => 4 << 10,
-        }
-    }
-
-    /// Whether this much data is refused even if it replaces as much, because it fills the log.
-    pub(super) fn refuses_data(self, len: usize) -> bool {
-        self == Shortage::Disk && len as u64 > self.small_bytes()
-    }
-}
 
 /// One operation's demand for space.
 #[derive(Debug, Clone, Copy)]
@@ -48,87 +29,99 @@ pub(super) struct Growth<'a> {
     pub(super) kind: GrowthKind,
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(super) enum GrowthKind {
-    Persistent,
-    /// A container or its only child, which locks need as a parent and for their state, or an ACL, which an operator may need before deleting.
-    Auxiliary,
-    /// An ephemeral node, and an estimate of how many its session has.
-    Ephemeral {
-        owned: u64,
-    },
-}
-
 /// The limit on the tree's size, and the other reasons to refuse growth.
 #[derive(Debug, Default)]
 pub(crate) struct GrowthLimit {
     /// `maxTreeBytes`.
     pub(crate) max_bytes: Option<u64>,
+    /// `refuseWithQuotaExceeded`.
+    pub(crate) reports_quota: bool,
     pub(crate) disk_is_low: bool,
+    pub(crate) memory_is_short: bool,
     /// What the followers lack, if those that lack nothing form no quorum.
     pub(crate) followers: Option<Shortage>,
+    /// The followers that have room form a quorum without this server, whose own disk then refuses nothing.
+    pub(crate) is_dispensable: bool,
+    /// Present during a shortage.
     reserve: Option<Reserve>,
     warnings: WarningLimiter,
 }
 
-/// The state of the reserve during a shortage.
-#[derive(Debug)]
-struct Reserve {
-    cause: Shortage,
-    /// The size at which it begins: the limit, or the size of a tree that was already larger.
-    start: u64,
-    largest: Vec<Subtree>,
-    /// The applied size when `largest` was determined.
-    surveyed_at: Option<u64>,
-}
-
 impl GrowthLimit {
+    /// The same limits, for a new tree or role.
+    pub(super) fn restarted(self) -> Self {
+        GrowthLimit { followers: None, is_dispensable: false, reserve: None, ..self }
+    }
+
     /// What this server lacks for a tree of this size.
     pub(crate) fn shortage(&self, size: u64) -> Option<Shortage> {
-        let is_full = self.max_bytes.is_some_and(|max| size > max);
-        self.disk_is_low.then_some(Shortage::Disk).or(is_full.then_some(Shortage::Memory))
+        let lacks_memory = self.memory_is_short || self.exceeded_limit(size).is_some();
+        self.disk_is_low.then_some(Shortage::Disk).or(lacks_memory.then_some(Shortage::Memory))
+    }
+
+    fn exceeded_limit(&self, size: u64) -> Option<u64> {
+        self.max_bytes.filter(|max| size > *max)
+    }
+
+    /// Why a tree must not grow to this size.
+    fn cause(&self, size: u64) -> Option<Shortage> {
+        let lacks_memory = self.memory_is_short || self.exceeded_limit(size).is_some();
+        let own = (self.disk_is_low && !self.is_dispensable).then_some(Shortage::Disk);
+        own.max(lacks_memory.then_some(Shortage::Memory)).max(self.followers)
+    }
+
+    /// Whether a request that logs `len` bytes, and changes the tree's size by `growth`, would fill a disk that is short.
+    pub(super) fn refuses_record(&self, len: usize, growth: i64) -> bool {
+        len > DISK_DATA_MAX && len as i64 > -growth && self.cause(0) == Some(Shortage::Disk)
     }
 
     /// Checks an operation that follows prepared transactions which add `pending` bytes.
     pub(super) fn check(&mut self, tree: &Tree, pending: i64, growth: Growth<'_>) -> Result<(), Shortage> {
-        let size = tree.size().saturating_add_signed(pending);
-        let Some(cause) = self.shortage(size.saturating_add_signed(growth.bytes.max(0))).or(self.followers)
-        else {
+        let (size, bytes) = (tree.size().saturating_add_signed(pending), growth.bytes.max(0) as u64);
+        let Some(cause) = self.cause(size + bytes) else {
             self.reserve = None;
             return Ok(());
         };
-        let fills_disk = cause.refuses_data(growth.data_len);
-        if growth.bytes < 0 || growth.bytes == 0 && !fills_disk {
+        if bytes == 0 {
             return Ok(());
         }
-        self.reserve.take_if(|reserve| reserve.cause != cause);
-        let reserve = self.reserve.get_or_insert(Reserve {
-            cause,
-            start: size,
-            largest: Vec::new(),
-            surveyed_at: None,
+        let limit = self.exceeded_limit(size + bytes);
+        let reserve = self.reserve.get_or_insert_with(|| match limit {
+            Some(limit) => Reserve::new(tree, size, limit, RESERVE_MIN_BYTES.max(limit / 10)),
+            None => Reserve::new(tree, size, 0, OTHER_RESERVE_BYTES),
         });
-        let floor =
-            self.max_bytes.filter(|max| cause == Shortage::Memory && size + growth.bytes as u64 > *max);
-        reserve.start = reserve.start.min(size).max(floor.unwrap_or(0));
-        reserve.survey(tree);
-        if !fills_disk && reserve.admits(tree, size, growth) { Ok(()) } else { Err(cause) }
+        if reserve.admits(tree, size, growth.path, growth.kind, bytes) { Ok(()) } else { Err(cause) }
+    }
+
+    /// Counts an operation of the transaction `zxid` against the reserve, if that is in use.
+    pub(super) fn count(&mut self, tree: &Tree, zxid: i64, growth: Growth<'_>) {
+        if let Some(reserve) = self.reserve.as_mut().filter(|_| growth.bytes != 0) {
+            reserve.count(tree, zxid, growth.path, growth.kind, growth.bytes);
+        }
+    }
+
+    /// Undoes the counts of the last transaction, which has failed.
+    pub(super) fn roll_back(&mut self, zxid: i64) {
+        self.reserve.iter_mut().for_each(|reserve| reserve.roll_back(zxid));
     }
 
     /// Logs a refusal, unless one was logged recently.
-    pub(super) fn warn(&mut self, tree: &Tree, now_ms: i64, session: i64, path: &str) {
-        let Some(reserve) = self.reserve.as_ref().filter(|_| self.warnings.is_due(now_ms)) else { return };
+    pub(super) fn warn(&mut self, tree: &Tree, now_ms: i64, session: i64, path: &str, cause: Shortage) {
+        if !self.warnings.is_due(now_ms) {
+            return;
+        }
         let shorten = |path: &str| format!("{:.200}", path.escape_debug().to_string());
-        let largest = reserve.largest.iter().take(NAMED_MAX);
+        let largest = tree.largest_subtrees(40).into_iter().take(NAMED_MAX);
         let largest: Vec<_> =
             largest.map(|subtree| format!("{} ({} bytes)", shorten(&subtree.path), subtree.bytes)).collect();
-        let why = match (reserve.cause, self.followers) {
-            (Shortage::Disk, _) if self.disk_is_low => "this server's disk is nearly full",
-            (Shortage::Disk, _) => "the disks of too many followers are nearly full",
-            (Shortage::Memory, Some(_)) if self.shortage(tree.size()).is_none() => {
-                "the tree has reached the maxTreeBytes of too many followers"
+        let why = match cause {
+            Shortage::Disk if self.disk_is_low => "this server's disk is nearly full",
+            Shortage::Disk => "the disks of too many followers are nearly full",
+            Shortage::Memory if self.memory_is_short => "this server's memory is nearly used up",
+            Shortage::Memory if self.followers.is_some() && self.exceeded_limit(tree.size()).is_none() => {
+                "too many followers have reached their maxTreeBytes, or are short of memory"
             }
-            (Shortage::Memory, _) => "the tree has reached maxTreeBytes",
+            Shortage::Memory => "the tree has reached maxTreeBytes",
         };
         tracing::warn!(
             session = %SessionId(session),
@@ -136,39 +129,8 @@ impl GrowthLimit {
             tree_bytes = tree.size(),
             limit_bytes = self.max_bytes,
             largest_subtrees = %largest.join(", "),
-            "refusing growth: {why}. Deletes still work; see docs/operating/incidents.md#requests-fail-with-quota_exceeded"
+            "refusing growth: {why}. Deletes still work; see docs/operating/incidents.md#writes-are-refused"
         );
-    }
-}
-
-impl Reserve {
-    fn bytes(&self) -> u64 {
-        match self.cause {
-            Shortage::Memory => RESERVE_MIN_BYTES.max(self.start / 10),
-            Shortage::Disk => DISK_RESERVE_BYTES,
-        }
-    }
-
-    /// Finds the largest subtrees again if the tree's size has changed noticeably.
-    fn survey(&mut self, tree: &Tree) {
-        let (size, large) = (tree.size(), (self.bytes() / 4).max(tree.size() / 40));
-        if self.surveyed_at.is_none_or(|at| at.abs_diff(size) > large / 8) {
-            (self.largest, self.surveyed_at) = (tree.large_subtrees(large), Some(size));
-        }
-    }
-
-    fn admits(&self, tree: &Tree, size: u64, growth: Growth<'_>) -> bool {
-        let (bytes, quarter) = (growth.bytes as u64, self.bytes() / 4);
-        // While most of the tree is still pending, the survey cannot show where it lies.
-        let is_elsewhere = size < 2 * tree.size() + quarter
-            && !self.largest.iter().any(|subtree| subtree.includes(growth.path));
-        let quarters = match growth.kind {
-            GrowthKind::Ephemeral { owned } if (owned + 1) * bytes <= quarter / 4 => 4,
-            GrowthKind::Auxiliary => 3,
-            _ if is_elsewhere => 2,
-            _ => return false,
-        };
-        bytes <= self.cause.small_bytes() && size + bytes <= self.start + quarters * quarter
     }
 }
 

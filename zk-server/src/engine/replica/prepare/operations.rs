@@ -7,7 +7,8 @@ use zk_proto::{
 };
 
 use super::changes::{Location, Pending};
-use super::growth::{Growth, GrowthKind};
+use super::growth::Growth;
+use super::reserve::GrowthKind;
 use super::{Prepare, Scope, WriteRequest};
 use crate::engine::auth::{self, ConnAuth};
 use crate::engine::tree::acl::is_open;
@@ -58,30 +59,8 @@ impl Prepare {
         self.permit_quota(scope, &path, req.auth)?;
         let data_len = data.map_or(0, <[u8]>::len);
         let quota = self.check_quota(scope, &path, 1, data_len as i64)?;
-        let growth_kind = match node {
-            NodeKind::Ephemeral => {
-                let path_bytes = self.check_ephemeral_bytes(scope, req.session, &path)?;
-                GrowthKind::Ephemeral { owned: (path_bytes / (4 + path.len())) as u64 }
-            }
-            NodeKind::Container => GrowthKind::Auxiliary,
-            _ if parent.num_children == 0 && parent.stat.ephemeral_owner == owner::CONTAINER => {
-                GrowthKind::Auxiliary
-            }
-            NodeKind::Persistent | NodeKind::Ttl(_) => GrowthKind::Persistent,
-        };
-        let bytes = node_size(&path, data_len) + scope.tree.acl_growth(&acl);
-        self.reserve_space(
-            scope,
-            req.session,
-            Growth { path: &path, bytes, data_len, kind: growth_kind },
-            quota,
-        )?;
-
-        let parent_cversion = parent.stat.cversion.wrapping_add(1);
-        parent.num_children += 1;
-        if parent_cversion > parent.stat.cversion {
-            parent.stat.cversion = parent_cversion;
-            parent.stat.pzxid = scope.zxid;
+        if node == NodeKind::Ephemeral {
+            self.check_ephemeral_bytes(scope, req.session, &path)?;
         }
         let owner = match node {
             NodeKind::Persistent => 0,
@@ -89,6 +68,16 @@ impl Prepare {
             NodeKind::Container => owner::CONTAINER,
             NodeKind::Ttl(ms) => owner::ttl(ms),
         };
+        let bytes = node_size(&path, data_len) + scope.tree.acl_growth(&acl);
+        let growth = Growth { path: &path, bytes, data_len, kind: GrowthKind::of_node(owner) };
+        self.reserve_space(scope, req.session, growth, quota)?;
+
+        let parent_cversion = parent.stat.cversion.wrapping_add(1);
+        parent.num_children += 1;
+        if parent_cversion > parent.stat.cversion {
+            parent.stat.cversion = parent_cversion;
+            parent.stat.pzxid = scope.zxid;
+        }
         self.changes.put(scope.tree, scope.zxid, parent_path, parent_place, parent);
         let stat = NodeStat::created(scope.zxid, scope.time, owner);
         self.changes.put(scope.tree, scope.zxid, &path, place, Pending::created(&path, data, stat, &acl));
@@ -185,9 +174,11 @@ impl Prepare {
         (parent_path, parent_place, mut parent): (&str, Location, Pending),
         (path, place): (&str, Location),
     ) {
-        let data_len = self.changes.node(scope.tree, place).map_or(0, |node| node.data_len);
+        let node = self.changes.node(scope.tree, place);
+        let (data_len, owner) = node.map_or((0, 0), |node| (node.data_len, node.stat.ephemeral_owner));
         let quota = self.quota_change(scope, path, -1, -i64::from(data_len));
-        self.usage.add(scope.zxid, -node_size(path, data_len as usize), quota);
+        let bytes = -node_size(path, data_len as usize);
+        self.count_space(scope, Growth { path, bytes, data_len: 0, kind: GrowthKind::of_node(owner) }, quota);
         parent.num_children -= 1;
         parent.stat.pzxid = parent.stat.pzxid.max(scope.zxid);
         self.changes.put(scope.tree, scope.zxid, parent_path, parent_place, parent);
@@ -213,7 +204,7 @@ impl Prepare {
         let bytes = data_len as i64 - i64::from(node.data_len);
         let quota = self.check_quota(scope, &path, 0, bytes)?;
         check_version(version, node.stat.version)?;
-        let growth = Growth { path: &path, bytes, data_len, kind: GrowthKind::Persistent };
+        let growth = Growth { path: &path, bytes, data_len, kind: GrowthKind::Update };
         self.reserve_space(scope, req.session, growth, quota)?;
         node.data_len = data_len as u32;
         node.stat.version = next_version(node.stat.version);
@@ -243,7 +234,7 @@ impl Prepare {
         self.permit_quota(scope, &path, req.auth)?;
         check_version(version, node.stat.aversion)?;
         let (bytes, data_len) = (scope.tree.acl_growth(&acl), acl_bytes(&acl));
-        let growth = Growth { path: &path, bytes, data_len, kind: GrowthKind::Auxiliary };
+        let growth = Growth { path: &path, bytes, data_len, kind: GrowthKind::Update };
         self.reserve_space(scope, req.session, growth, None)?;
         node.stat.aversion = next_version(node.stat.aversion);
         node.set_acl(&acl);
@@ -305,18 +296,17 @@ impl Prepare {
         }
     }
 
-    /// A session's ephemeral paths must fit in the closeSession record that lists them (ZOOKEEPER-4306). Returns the
-    /// bytes that they take so far.
+    /// A session's ephemeral paths must fit in the closeSession record that lists them (ZOOKEEPER-4306).
     fn check_ephemeral_bytes(
         &mut self,
         scope: &Scope<'_>,
         session: i64,
         path: &str,
-    ) -> Result<usize, ErrorCode> {
+    ) -> Result<(), ErrorCode> {
         let limit_bytes = self.record_capacity();
         let owned = scope.tree.ephemeral_bytes(session) + self.changes.ephemeral_bytes(session);
         if !self.options.close_session_paths || owned + path.len() <= limit_bytes {
-            return Ok(owned);
+            return Ok(());
         }
         if self.ephemeral_warnings.is_due(scope.time) {
             tracing::warn!(
@@ -327,7 +317,7 @@ impl Prepare {
                  transaction; raise jute.maxbuffer or set closeSessionTxn.enabled=false"
             );
         }
-        Err(ErrorCode::QUOTA_EXCEEDED)
+        Err(self.refusal())
     }
 
     /// `/zookeeper/quota` is world-writable, but enforced limits and usage counters can block other clients.

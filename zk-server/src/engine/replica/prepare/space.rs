@@ -57,16 +57,32 @@ impl Prepare {
         growth: Growth<'_>,
         quota: Option<QuotaChange>,
     ) -> Result<(), ErrorCode> {
+        self.data_len += growth.path.len() + growth.data_len;
+        if !scope.in_multi && self.limit.refuses_record(self.data_len, growth.bytes) {
+            return Err(self.refuse_growth(scope, session, growth.path, Shortage::Disk));
+        }
         match self.limit.check(scope.tree, self.usage.growth(), growth) {
             Ok(()) => {}
-            // Later operations may free as much. Large data must not reach a full disk, even in a failed multi.
-            Err(cause) if scope.in_multi && !cause.refuses_data(growth.data_len) => {
-                self.excess.get_or_insert_with(|| (cause, growth.path.to_owned()));
+            // Later operations may free as much.
+            Err(cause) if scope.in_multi => {
+                _ = self.excess.get_or_insert_with(|| (cause, growth.path.to_owned()))
             }
             Err(cause) => return Err(self.refuse_growth(scope, session, growth.path, cause)),
         }
-        self.usage.add(scope.zxid, growth.bytes, quota);
+        self.count_space(scope, growth, quota);
         Ok(())
+    }
+
+    /// Counts the space that a prepared operation takes or frees.
+    pub(super) fn count_space(&mut self, scope: &Scope<'_>, growth: Growth<'_>, quota: Option<QuotaChange>) {
+        self.usage.add(scope.zxid, growth.bytes, quota);
+        self.limit.count(scope.tree, scope.zxid, growth);
+    }
+
+    /// Undoes the counts of a multi that has failed.
+    pub(super) fn roll_back_space(&mut self, scope: &Scope<'_>) {
+        self.usage.roll_back(scope.zxid);
+        self.limit.roll_back(scope.zxid);
     }
 
     pub(super) fn refuse_growth(
@@ -77,7 +93,12 @@ impl Prepare {
         cause: Shortage,
     ) -> ErrorCode {
         self.refused_for = Some(cause);
-        self.limit.warn(scope.tree, scope.time, session, path);
-        ErrorCode::QUOTA_EXCEEDED
+        self.limit.warn(scope.tree, scope.time, session, path, cause);
+        self.refusal()
+    }
+
+    /// The error for a write that exceeds a limit of the server. Older clients fail on a code that they do not know.
+    pub(super) fn refusal(&self) -> ErrorCode {
+        if self.limit.reports_quota { ErrorCode::QUOTA_EXCEEDED } else { ErrorCode::SYSTEM_ERROR }
     }
 }

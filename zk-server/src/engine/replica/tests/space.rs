@@ -3,8 +3,10 @@
 use super::*;
 
 const LIMIT: u64 = 4 << 20;
+const RESERVE: u64 = 512 << 10;
 const EPHEMERAL: i32 = 1;
-const REFUSED: ErrorCode = ErrorCode::QUOTA_EXCEEDED;
+const CONTAINER: i32 = 4;
+const REFUSED: ErrorCode = ErrorCode::SYSTEM_ERROR;
 
 /// A server with two sessions, 0 and 1.
 struct Server {
@@ -61,7 +63,7 @@ impl Server {
         let requests: Vec<_> =
             paths.iter().map(|path| Request::Create(node(path, &[0; 1000], flags))).collect();
         let errors = self.pipeline(0, &requests);
-        assert_eq!(errors.last(), Some(&REFUSED));
+        assert!(matches!(errors.last(), Some(&(REFUSED | ErrorCode::QUOTA_EXCEEDED))));
         errors.iter().filter(|code| **code == ErrorCode::OK).count()
     }
 
@@ -71,7 +73,7 @@ impl Server {
 
     fn assert_locks_work(&mut self, parent: &str) {
         let (lock, contender) = (format!("{parent}/lock"), format!("{parent}/lock/contender"));
-        let container = CreateRequest { op: OpCode::CreateContainer, ..node(&lock, b"", 4) };
+        let container = CreateRequest { op: OpCode::CreateContainer, ..node(&lock, b"", CONTAINER) };
         assert_eq!(self.call(Request::Create(container)), ErrorCode::OK);
         for _ in 0..3000 {
             assert_eq!(self.create(&contender, 100, EPHEMERAL), ErrorCode::OK);
@@ -90,30 +92,141 @@ fn a_hard_quota_counts_pipelined_writes() {
     assert_eq!(server.call(Request::Multi(failing.into())), ErrorCode::NO_NODE);
     assert_eq!(server.leak("/q/", 0), 99);
     let swap = [delete("/q/0"), Request::Create(create("/q/a", 0)), Request::Create(create("/q/b", 0))];
-    assert_eq!(server.pipeline(0, &swap), [ErrorCode::OK, ErrorCode::OK, REFUSED]);
+    assert_eq!(server.pipeline(0, &swap), [ErrorCode::OK, ErrorCode::OK, ErrorCode::QUOTA_EXCEEDED]);
 }
 
 #[test]
-fn a_leak_stops_at_the_limit_and_leaves_the_reserve_to_others() {
-    for (prefix, flags) in [("/app/leak/", 0), ("/app/leak/", EPHEMERAL), ("/", 0)] {
+fn a_leak_takes_at_most_a_quarter_of_the_reserve() {
+    for (prefix, flags, locks) in
+        [("/app/leak/", 0, "/app/leak"), ("/app/leak/", EPHEMERAL, "/app"), ("/", 0, "")]
+    {
         let mut server = Server::new(Some(LIMIT), &["/app", "/app/leak", "/app/jobs"]);
         server.leak(prefix, flags);
-        server.leak(&format!("{prefix}again"), flags);
-        assert!((LIMIT - 2000..=LIMIT).contains(&server.size()), "{prefix}: {}", server.size());
-        server.assert_locks_work("/app/leak");
+        assert_eq!(server.leak(&format!("{prefix}again"), flags), 0);
+        assert!((LIMIT..=LIMIT + RESERVE / 4).contains(&server.size()), "{prefix}: {}", server.size());
+        server.assert_locks_work(locks);
         assert_eq!(server.create("/app/jobs/small", 2000, 0), ErrorCode::OK);
         assert_eq!(server.create("/app/jobs/large", 100_000, 0), REFUSED);
     }
 }
 
 #[test]
+fn a_leak_cannot_evade_its_share_through_new_or_many_directories() {
+    let buckets: Vec<String> = (0..300).map(|n| format!("/leak/{n}")).collect();
+    for (shape, parent_flags) in [("/leak/new-N/state", CONTAINER), ("/N/state", 0), ("/leak/B/N", 0)] {
+        let parents: Vec<&str> =
+            ["/leak", "/jobs"].into_iter().chain(buckets.iter().map(String::as_str)).collect();
+        let mut server = Server::new(Some(LIMIT), &parents);
+        for n in 0..6000 {
+            let path = shape.replace('N', &n.to_string()).replace('B', &(n % 300).to_string());
+            if let Some(parent) = path.strip_suffix("/state") {
+                let op = if parent_flags == CONTAINER { OpCode::CreateContainer } else { OpCode::Create };
+                server.call(Request::Create(CreateRequest { op, ..node(parent, b"", parent_flags) }));
+            }
+            server.create(&path, 1000, 0);
+        }
+        // The directory that crosses the limit has a count of its own.
+        assert!((LIMIT..=LIMIT + RESERVE / 4 + 2000).contains(&server.size()), "{shape}: {}", server.size());
+        server.assert_locks_work("");
+        assert_eq!(server.create("/jobs/small", 2000, 0), ErrorCode::OK);
+    }
+}
+
+#[test]
+fn nodes_that_grow_and_are_deleted_use_up_no_reserve() {
+    let mut server = Server::new(Some(LIMIT), &["/a", "/b", "/jobs"]);
+    assert!(server.leak("/a/", 0) > server.leak("/b/", 0));
+    for _ in 0..1000 {
+        let errors = [server.create("/jobs/1", 0, 0), server.call(set("/jobs/1", &[0; 1000]))];
+        assert_eq!((errors, server.call(delete("/jobs/1"))), ([ErrorCode::OK; 2], ErrorCode::OK));
+    }
+}
+
+#[test]
 fn further_leaks_do_not_exhaust_the_reserve() {
-    let mut server = Server::new(Some(LIMIT), &["/a", "/b", "/c"]);
-    server.leak("/a/", 0);
-    server.leak("/b/", 0);
-    server.leak("/c/", EPHEMERAL);
-    assert!(server.size() < LIMIT + (384 << 10));
-    server.assert_locks_work("/a");
+    let leaks: Vec<String> = (0..8).map(|n| format!("/{n}")).collect();
+    let mut server = Server::new(Some(LIMIT), &leaks.iter().map(String::as_str).collect::<Vec<_>>());
+    leaks.iter().for_each(|leak| _ = server.leak(&format!("{leak}/"), 0));
+    assert!(server.size() < LIMIT + RESERVE * 3 / 4);
+    server.assert_locks_work("/7");
+}
+
+#[test]
+fn a_leak_gains_little_from_changes_of_leader() {
+    let mut server = Server::new(Some(LIMIT), &["/leak"]);
+    for term in 0..12 {
+        server.leak(&format!("/leak/{term}-"), 0);
+        server.fixture.replica.prepare.restart(&server.fixture.shared.tree.read());
+    }
+    assert!(server.size() <= LIMIT + RESERVE / 4);
+    server.assert_locks_work("/leak");
+}
+
+#[test]
+fn a_failed_multi_returns_its_share_of_the_reserve() {
+    let mut server = Server::new(Some(LIMIT), &["/leak", "/jobs"]);
+    server.leak("/leak/", 0);
+    let failing =
+        [MultiOp::Create(node("/jobs/a", &[0; 10_000], 0)), MultiOp::Create(create("/missing/a", 0))];
+    (0..100).for_each(|_| assert_eq!(server.call(Request::Multi(failing.to_vec())), ErrorCode::NO_NODE));
+    assert_eq!(server.create("/jobs/a", 30_000, 0), ErrorCode::OK);
+}
+
+#[test]
+fn growth_stops_while_the_process_is_short_of_memory() {
+    let mut server = Server::new(None, &["/leak"]);
+    server.create("/leak/first", 1_000_000, 0);
+    server.fixture.shared.budget.memory_is_short.set(true);
+    server.fixture.replica.set_reports_quota(true);
+    assert!(server.leak("/leak/", 0) < 1000);
+    assert_eq!(server.create("/leak/more", 10_000, 0), ErrorCode::QUOTA_EXCEEDED);
+    server.assert_locks_work("/leak");
+    server.fixture.shared.budget.memory_is_short.set(false);
+    assert_eq!(server.create("/leak/more", 1_000_000, 0), ErrorCode::OK);
+}
+
+#[test]
+fn replies_that_have_grown_since_their_request_are_limited() {
+    let mut server = Server::new(None, &["/config"]);
+    server.fixture.shared.budget.buffer_bytes.set(4 << 20);
+    let mut requests = vec![set("/config", &[0; 1_000_000])];
+    requests.extend((0..4).map(|_| Request::GetData { path: "/config".into(), watch: false }));
+    let errors = server.pipeline(0, &requests);
+    assert_eq!(errors[2..], [ErrorCode::OK, ErrorCode::CONNECTION_LOSS, ErrorCode::CONNECTION_LOSS]);
+}
+
+#[test]
+fn a_snapshot_is_abandoned_before_its_old_values_exceed_their_share() {
+    let mut server = Server::new(None, &[]);
+    let paths: Vec<String> = (0..10).map(|n| format!("/{n}")).collect();
+    paths.iter().for_each(|path| _ = server.create(path, 100_000, 0));
+    let shared = server.fixture.shared.clone();
+    shared.budget.buffer_bytes.set(4 * 750_000);
+    let pin = server.fixture.replica.pin();
+    let mut rewrite = |path: &String| {
+        server.call(set(path, b""));
+        (shared.budget.write_rate.get() < u64::MAX, shared.tree.read().has_pin(&pin))
+    };
+    let mut states: Vec<_> = paths.iter().map(&mut rewrite).collect();
+    states.dedup();
+    assert_eq!(states, [(false, true), (true, true), (false, false)], "writes are slowed down first");
+}
+
+#[test]
+fn without_a_configured_rate_the_sweep_keeps_up_and_does_not_wait_for_its_interval() {
+    let mut fixture = Fixture::with_options(Tree::new(1), |options| {
+        (options.container_max_per_minute, options.container_check_ms) = (u64::MAX, 60_000);
+    });
+    let mut server = Server { sessions: [fixture.open(0), fixture.open(1)], fixture };
+    let paths: Vec<String> = (0..12_000).map(|n| format!("/{n}")).collect();
+    let expiring =
+        |path| Request::Create(CreateRequest { op: OpCode::CreateTtl, ttl_ms: 1, ..create(path, 5) });
+    server.pipeline(0, &paths.iter().map(|path| expiring(path)).collect::<Vec<_>>());
+    server.fixture.now.wall_ms += 10;
+    server.fixture.step(Input::Tick);
+    assert_eq!(server.fixture.replica.sweep_backlog(), 12_000 - 4096);
+    (0..3).for_each(|_| server.fixture.flush());
+    assert_eq!(server.fixture.shared.tree.read().transient_count(), 0);
 }
 
 #[test]
@@ -124,7 +237,7 @@ fn a_tree_far_above_the_limit_serves_locks_and_can_be_cleaned_up() {
     server.fixture.open(2);
     server.assert_locks_work("/leak");
     assert_eq!(server.call(set("/leak/0", &[1; 1000])), ErrorCode::OK);
-    assert_eq!(server.call(set("/leak/0", &[1; 1001])), REFUSED);
+    assert_eq!(server.call(set("/leak/0", &[1; 200_000])), REFUSED);
     assert_eq!(server.call(set("/leak/0", b"")), ErrorCode::OK);
     let acl = Some(vec![Acl::new(zk_proto::Perms::ALL, "ip", "10.0.0.1")]);
     assert_eq!(server.call(Request::SetAcl { path: "/leak/0".into(), acl, version: -1 }), ErrorCode::OK);
@@ -148,7 +261,7 @@ fn large_acls_count_toward_the_limit() {
         let acl = Some(vec![Acl::new(zk_proto::Perms::ALL, "digest", &id)]);
         server.call(Request::Create(CreateRequest { acl, ..create(&path, 0) })) == REFUSED
     });
-    assert_eq!(refused, Some(10));
+    assert_eq!(refused, Some(11));
 }
 
 #[test]
@@ -161,10 +274,19 @@ fn a_low_disk_refuses_growth_and_large_rewrites_without_logging_their_data() {
     assert_eq!(server.call(set("/app/large", &large)), REFUSED);
     let rewrite = MultiOp::SetData { path: "/app/large".into(), data: Some(&large), version: -1 };
     assert_eq!(server.call(Request::Multi(vec![rewrite])), REFUSED);
+    let part = MultiOp::SetData { path: "/app".into(), data: Some(&large[..3000]), version: -1 };
+    assert_eq!(server.call(Request::Multi(vec![part; 2])), REFUSED);
+    assert_eq!(server.call(set("/app/large", &large[1..])), REFUSED, "it frees less than it logs");
+    assert_eq!(server.create(&format!("/{:05000}", 0), 0, 0), REFUSED);
+    let check = |path: &'static str| MultiOp::Check { path: path.into(), version: -1 };
+    for path in ["/app", "/missing"] {
+        assert_eq!(server.call(Request::Multi(vec![check(path); 2000])), REFUSED);
+    }
     assert!(server.fixture.shell.log.iter().all(|records| records.len() < 200));
-    assert_eq!(server.create("/app/small", 1000, 0), ErrorCode::OK);
+    assert_eq!(server.create("/small", 1000, 0), ErrorCode::OK);
     assert!(server.leak("/leak", 0) < 2500);
     server.assert_locks_work("/app");
+    assert_eq!(server.call(set("/app/large", &large[..50_000])), ErrorCode::OK);
     assert_eq!(server.call(delete("/app/large")), ErrorCode::OK);
     server.fixture.shell.disk_is_low = false;
     assert_eq!(server.create("/app/large", large.len(), 0), ErrorCode::OK);

@@ -1,6 +1,9 @@
 //! Limits the memory of watches, per connection and in total.
+//!
+//! Clients ignore the errors of some requests that set watches, and would then miss events. So no watch is refused:
+//! the connection with the most is evicted instead.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::WatchTable;
 use crate::engine::watch::{ConnId, Target};
@@ -16,6 +19,8 @@ const PATH_BYTES: u64 = 96;
 pub(crate) struct WatchLimits {
     pub(crate) server: Option<u64>,
     pub(crate) session: Option<u64>,
+    /// `refuseWithQuotaExceeded`: a connection at its own limit is refused new watches, and stays.
+    pub(crate) refuses: bool,
 }
 
 /// The state of the limits, for metrics.
@@ -28,16 +33,15 @@ pub(crate) struct WatchUsage {
     pub(crate) refusals: u64,
 }
 
-/// Why a watch was refused.
+/// What follows from a request for a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct WatchRefusal {
-    /// The setting that was reached.
-    pub(crate) setting: &'static str,
-    pub(crate) limit_bytes: u64,
-    /// The bytes of the connection's watches.
-    pub(crate) session_bytes: u64,
-    /// Whether the connection has not been refused before.
-    pub(crate) is_first: bool,
+pub(crate) enum Admission {
+    Admitted,
+    /// It is admitted, and another connection must be closed.
+    OtherEvicted,
+    /// The requesting connection must be closed.
+    Evicted,
+    Refused,
 }
 
 #[derive(Debug, Default)]
@@ -46,7 +50,8 @@ pub(super) struct Budget {
     bytes: u64,
     /// What watches on missing nodes add to a connection's [`WATCH_BYTES`]. Most connections have none.
     path_bytes: BTreeMap<ConnId, u64>,
-    refused: BTreeSet<ConnId>,
+    /// The connections that must be closed, and the setting that they have reached.
+    evicted: BTreeMap<ConnId, &'static str>,
     refusals: u64,
 }
 
@@ -71,7 +76,7 @@ impl Budget {
     pub(super) fn forget(&mut self, conn: ConnId, bytes: u64) {
         self.bytes -= bytes;
         self.path_bytes.remove(&conn);
-        self.refused.remove(&conn);
+        self.evicted.remove(&conn);
     }
 }
 
@@ -89,40 +94,71 @@ impl WatchTable {
         self
     }
 
-    /// Sets `maxWatchBytesPerSession`, for the simulator.
+    /// Sets `maxWatchBytesPerSession` with `refuseWithQuotaExceeded`, for the simulator.
     #[doc(hidden)]
     pub fn set_session_limit(&mut self, bytes: Option<u64>) {
-        self.budget.limits.session = bytes;
+        (self.budget.limits.session, self.budget.limits.refuses) = (bytes, true);
     }
 
-    /// Checks that a connection may watch a target. In the last eighth of the server's limit, it may hold only an
-    /// eighth as much as is still free, so that many leaks leave room for the others. Watches that are `restored` from an earlier connection were admitted
-    /// once, and may exceed the limits by a quarter.
-    pub(crate) fn admit(
-        &mut self,
-        target: Target<'_>,
-        conn: ConnId,
-        restored: bool,
-    ) -> Result<(), WatchRefusal> {
-        let (budget, cost) = (&self.budget, cost(target));
-        let session_bytes = self.bytes_of(conn);
-        let allowed = |limit: u64| if restored { limit + limit / 4 } else { limit };
-        let session = budget.limits.session.filter(|limit| session_bytes + cost > allowed(*limit));
-        let server = budget.limits.server.filter(|limit| {
-            let free = allowed(*limit).saturating_sub(budget.bytes + cost);
-            free == 0 || !restored && free < limit / 8 && session_bytes + cost > free / 8
-        });
-        let (setting, limit_bytes) = match (session, server) {
-            (Some(limit), _) => ("maxWatchBytesPerSession", limit),
-            (None, Some(limit)) => ("maxWatchBytes", limit),
-            (None, None) => return Ok(()),
-        };
-        if self.target_id(target).is_some_and(|target| self.flags(target, conn) != 0) {
-            return Ok(());
+    /// Makes room for a watch. Watches that are `restored` from an earlier connection were admitted once, and may exceed
+    /// the limits by a quarter.
+    pub(crate) fn admit(&mut self, target: Target<'_>, conn: ConnId, restored: bool) -> Admission {
+        self.make_room(conn, Some(target), restored)
+    }
+
+    /// Evicts a connection if the watches of `conn` have grown beyond the limits, because their node was deleted.
+    pub(super) fn check_limits(&mut self, conn: ConnId) {
+        self.make_room(conn, None, true);
+    }
+
+    fn make_room(&mut self, conn: ConnId, new: Option<Target<'_>>, restored: bool) -> Admission {
+        let (Budget { limits, bytes, evicted, .. }, added) = (&self.budget, new.map_or(0, cost));
+        if evicted.contains_key(&conn) {
+            return Admission::Evicted;
         }
+        let exceeds = |limit: Option<u64>, bytes: u64| {
+            limit.is_some_and(|limit| bytes + added > limit + if restored { limit / 4 } else { 0 })
+        };
+        let exceeds_own = exceeds(limits.session, self.bytes_of(conn));
+        let leaving = || evicted.keys().map(|conn| self.bytes_of(*conn)).sum::<u64>();
+        let exceeds_all = exceeds(limits.server, *bytes) && exceeds(limits.server, bytes - leaving());
+        let is_set =
+            || new.and_then(|new| self.target_id(new)).is_some_and(|target| self.flags(target, conn) != 0);
+        if !exceeds_own && !exceeds_all || is_set() {
+            return Admission::Admitted;
+        }
+        let others = self.conns.keys().filter(|other| **other != conn && !evicted.contains_key(other));
+        let larger =
+            (!exceeds_own).then(|| others.map(|other| (self.bytes_of(*other), *other)).max()).flatten();
+        let (victim, admission) = match larger.filter(|(bytes, _)| *bytes > self.bytes_of(conn) + added) {
+            Some((_, other)) => (Some(other), Admission::OtherEvicted),
+            None if exceeds_own && limits.refuses && !restored => (None, Admission::Refused),
+            None => (Some(conn), Admission::Evicted),
+        };
+        let setting = if exceeds_own { "maxWatchBytesPerSession" } else { "maxWatchBytes" };
+        self.budget.evicted.extend(victim.map(|victim| (victim, setting)));
         self.budget.refusals += 1;
-        let is_first = self.budget.refused.insert(conn);
-        Err(WatchRefusal { setting, limit_bytes, session_bytes, is_first })
+        admission
+    }
+
+    /// Counts the refusals and evictions.
+    pub(crate) fn refusals(&self) -> u64 {
+        self.budget.refusals
+    }
+
+    /// The connections that must be closed.
+    pub(crate) fn evicted(&self) -> impl Iterator<Item = ConnId> {
+        self.budget.evicted.keys().copied()
+    }
+
+    /// The setting for which a connection was evicted, and the charge for its watches.
+    pub(crate) fn eviction(&self, conn: ConnId) -> Option<(&'static str, u64)> {
+        self.budget.evicted.get(&conn).map(|setting| (*setting, self.bytes_of(conn)))
+    }
+
+    /// The charge for all watches.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.budget.bytes
     }
 
     /// The charge for all watches of a connection.
@@ -145,29 +181,59 @@ mod tests {
     use super::*;
     use crate::engine::watch::WatchMode;
 
-    /// Adds watches until one is refused, and returns their number and the setting.
-    fn fill(table: &mut WatchTable, conn: u32) -> (u32, &'static str) {
-        for node in 0.. {
-            match table.admit(Target::Node(node), ConnId(conn), false) {
-                Ok(()) => table.add(Target::Node(node), ConnId(conn), WatchMode::Data),
-                Err(refusal) => return (node, refusal.setting),
+    /// Adds up to `count` watches while they are simply admitted. Returns their number, and the last answer.
+    fn add(table: &mut WatchTable, conn: u32, count: u32, restored: bool) -> (u32, Admission) {
+        for node in 0..count {
+            match table.admit(Target::Node(node), ConnId(conn), restored) {
+                Admission::Admitted => table.add(Target::Node(node), ConnId(conn), WatchMode::Data),
+                other => return (node, other),
             };
         }
-        unreachable!()
+        (count, Admission::Admitted)
+    }
+
+    fn table(refuses: bool) -> WatchTable {
+        let limits =
+            WatchLimits { server: Some(800 * WATCH_BYTES), session: Some(400 * WATCH_BYTES), refuses };
+        WatchTable::new().with_limits(limits)
     }
 
     #[test]
-    fn heavy_connections_are_refused_before_the_others() {
-        let limits = WatchLimits { server: Some(800 * WATCH_BYTES), session: Some(400 * WATCH_BYTES) };
-        let mut table = WatchTable::new().with_limits(limits);
-        assert_eq!(fill(&mut table, 1), (400, "maxWatchBytesPerSession"));
-        assert_eq!(fill(&mut table, 2), (300, "maxWatchBytes"));
-        assert_eq!(table.admit(Target::Node(7), ConnId(2), false), Ok(()), "an existing watch costs nothing");
-        assert_eq!(table.admit(Target::Node(999), ConnId(1), true), Ok(()), "a restored watch");
-        assert_eq!(fill(&mut table, 3), (11, "maxWatchBytes"));
-        assert!((4..20).all(|conn| fill(&mut table, conn).0 > 0), "further leaks leave room");
+    fn the_connection_with_the_most_watches_makes_room() {
+        let mut table = table(false);
+        assert_eq!(add(&mut table, 1, 400, false), (400, Admission::Admitted));
+        assert_eq!(add(&mut table, 2, 390, false), (390, Admission::Admitted));
+        assert_eq!(add(&mut table, 1, 400, false).1, Admission::Admitted, "an existing watch costs nothing");
+        assert_eq!(add(&mut table, 3, 300, false), (10, Admission::OtherEvicted));
+        assert_eq!(add(&mut table, 3, 300, false), (300, Admission::Admitted), "one eviction is enough");
+        assert_eq!(table.evicted().collect::<Vec<_>>(), [ConnId(1)]);
+        assert_eq!(add(&mut table, 1, 1, false), (0, Admission::Evicted));
         table.connection_closed(ConnId(1));
-        assert!(fill(&mut table, 20).0 > 300);
+        assert_eq!(add(&mut table, 1, 110, false), (110, Admission::Admitted));
+        assert_eq!(add(&mut table, 2, 400, false), (390, Admission::Evicted));
+        assert_eq!(table.eviction(ConnId(2)), Some(("maxWatchBytes", 390 * WATCH_BYTES)));
+    }
+
+    #[test]
+    fn a_connection_at_its_own_limit_is_evicted_unless_it_may_be_refused() {
+        for (refuses, restored, expected) in [
+            (false, false, (400, Admission::Evicted)),
+            (true, false, (400, Admission::Refused)),
+            (true, true, (500, Admission::Evicted)),
+        ] {
+            assert_eq!(add(&mut table(refuses), 1, 1000, restored), expected);
+        }
+    }
+
+    #[test]
+    fn persistent_watches_that_outgrow_the_limit_when_their_nodes_are_deleted_are_evicted() {
+        let mut table = table(false);
+        (1..=100).for_each(|node| _ = table.add(Target::Node(node), ConnId(1), WatchMode::Persistent));
+        let kept = (1..=100).take_while(|node| {
+            table.deleted(*node, &format!("/{node:0999}"), [0], &mut Vec::new());
+            table.evicted().next().is_none()
+        });
+        assert_eq!(kept.count(), 11);
     }
 
     #[test]

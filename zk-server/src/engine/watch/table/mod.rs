@@ -282,6 +282,9 @@ impl WatchTable {
             (TargetId::Node(node), Target::Node(node)),
             (TargetId::Path(id), Target::Path(path)),
         );
+        let mut conns = Vec::new();
+        watchers.for_each(&self.watcher_lists, |entry| conns.push(entry.conn()));
+        conns.into_iter().for_each(|conn| self.check_limits(conn));
     }
 
     fn relink(&mut self, watchers: Watchers, from: (TargetId, Target<'_>), to: (TargetId, Target<'_>)) {

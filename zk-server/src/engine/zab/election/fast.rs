@@ -75,14 +75,23 @@ impl FastElection {
             m.round = vote.round;
             return m.decide(vote.vote, out);
         }
-        if m.is_newcomer()
-            && self.interval_ms >= NEWCOMER_ROUND_INTERVALS * m.options.notification_interval_min_ms
+        let round_ms = NEWCOMER_ROUND_INTERVALS * m.options.notification_interval_min_ms;
+        if self.interval_ms >= round_ms
+            && (m.is_newcomer() || self.backs_lost_newcomer(m, now_ms, 2 * round_ms))
         {
             return self.begin(m, now_ms, out);
         }
         m.broadcast_vote(m.round, out);
         self.interval_ms = (self.interval_ms * 2).min(m.options.notification_interval_max_ms);
         self.resend_at_ms = now_ms + self.interval_ms;
+    }
+
+    /// Whether this server votes for a newcomer that has sent no vote for `silence_ms`, and so will not start the next round.
+    fn backs_lost_newcomer(&self, m: &Member, now_ms: u64, silence_ms: u64) -> bool {
+        let candidate = m.vote.candidate();
+        m.electorate.is_voter(candidate)
+            && !m.electorate.committed().is_voter(candidate)
+            && self.received.get(&candidate).is_none_or(|report| now_ms >= report.at_ms + silence_ms)
     }
 
     /// Records a failed dial.

@@ -46,7 +46,14 @@ impl Leader {
             None
         };
         if let Some(reason) = refusal {
-            return self.close(conn, reason, out);
+            let is_outdated =
+                matches!(reason, CloseReason::ConfigAhead { .. }) && self.options.reconfig_enabled;
+            self.close(conn, reason, out);
+            // The next election adopts the member's configuration.
+            if is_outdated && member && self.phase == Phase::Discovery {
+                self.step_down(StepDownReason::NotMostRecent, out);
+            }
+            return;
         }
         // Discard its ACKs with the old connection, because it may now be told to truncate.
         if let Some(older) = self.by_server.get(&sid).copied() {

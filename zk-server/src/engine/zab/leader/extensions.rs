@@ -5,7 +5,7 @@ use zk_proto::{SessionId, Zxid};
 use super::link::{Link, Step};
 use super::{CloseReason, Leader, Output, PeerConn, Phase};
 use crate::engine::zab::history::History;
-use crate::engine::zab::wire::{LeaderExtension, LearnerExtension, QuorumPacket, Shortage};
+use crate::engine::zab::wire::{LeaderExtension, LearnerExtension, QuorumPacket};
 
 impl Leader {
     /// Takes an extension packet. Returns it if the caller must act on it, and any other packet as the error.
@@ -23,8 +23,12 @@ impl Leader {
         let is_served =
             self.phase == Phase::Broadcast && self.links.get(&conn).is_some_and(|link| link.up_to_date);
         match decoded {
-            Ok(LearnerExtension::Shortage(shortage)) => {
-                self.links.entry(conn).and_modify(|link| link.shortage = shortage);
+            Ok(LearnerExtension::Shortage(shortage, rates)) => {
+                self.links.entry(conn).and_modify(|link| (link.shortage, link.rates) = (shortage, rates));
+                Ok(None)
+            }
+            Ok(LearnerExtension::Progress) => {
+                self.extend_synchronization(now_ms, conn);
                 Ok(None)
             }
             Ok(extension) => Ok(is_served.then_some(extension)),
@@ -40,14 +44,13 @@ impl Leader {
         self.gaps = history.gaps();
     }
 
-    /// What the followers lack, if those that lack nothing form no quorum with this server.
-    pub(crate) fn shortage_of_followers(&self) -> Option<Shortage> {
-        let shortage =
-            self.links.values().filter(|link| link.follower).filter_map(|link| link.shortage).max()?;
-        let has_room = |link: &Link| link.follower && link.step == Step::Synced && link.shortage.is_none();
-        let link = |server| self.links.get(self.by_server.get(&server)?);
-        (!self.electorates.quorum(|server| server == self.me || link(server).is_some_and(has_room)))
-            .then_some(shortage)
+    /// Gives a learner that makes progress another `initLimit`, and also this server if it is waiting for its quorum.
+    fn extend_synchronization(&mut self, now_ms: u64, conn: PeerConn) {
+        let Some(link) = self.links.get_mut(&conn).filter(|link| link.step == Step::Syncing) else { return };
+        link.heard_ms = now_ms;
+        if self.phase == Phase::Synchronization && link.follower {
+            self.enter(Phase::Synchronization, now_ms);
+        }
     }
 
     /// Records a sign of life. It does not extend the time limit of a synchronization.

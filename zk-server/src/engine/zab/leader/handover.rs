@@ -133,7 +133,7 @@ impl Leader {
         ensemble.is_voter(server) && ensemble.weight(server) > 0
     }
 
-    fn successors(&self, wanted: Option<ServerId>) -> impl Iterator<Item = (ServerId, &Link)> {
+    pub(super) fn successors(&self, wanted: Option<ServerId>) -> impl Iterator<Item = (ServerId, &Link)> {
         let synced = self.links.values().filter(|link| link.follower && link.up_to_date);
         let synced = synced.filter_map(|link| Some((link.sid?, link)));
         synced.filter(move |(server, _)| {
@@ -180,7 +180,7 @@ impl Leader {
                         && (!is_much_slower(link.acks.latency_ms(now_ms), fastest_ms) || waited_ms >= STAGE_MAX_MS / 2)
                 };
                 let ready = self.successors(wanted).filter(|(_, link)| is_ready(link));
-                let (successor, _) = ready.max_by_key(|(_, link)| link.acked)?;
+                let (successor, _) = ready.max_by_key(|(_, link)| (link.shortage.is_none(), link.acked))?;
                 let (stage, step) = if self.may_appoint() {
                     self.send_to_all(&LeaderExtension::Prepare(successor));
                     (Stage::Announced { successor }, HandoverStep::Announced)

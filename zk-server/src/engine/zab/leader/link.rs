@@ -7,6 +7,7 @@ use zk_proto::Zxid;
 use super::{Epoch, Proposal, ServerId, ToLeader};
 use crate::engine::zab::ack_timer::AckTimer;
 use crate::engine::zab::wire::Shortage;
+use crate::model::budget::{UNLIMITED, WriteRates};
 
 /// Maximum number of unidentified connections. Further ones are closed immediately.
 pub(super) const UNIDENTIFIED_MAX: usize = 256;
@@ -84,6 +85,12 @@ pub(super) struct Link {
     pub(super) last_zxid_seen: Option<Zxid>,
     /// What the learner has reported that it lacks.
     pub(super) shortage: Option<Shortage>,
+    /// How fast it can take writes, if it has reported that.
+    pub(super) rates: Option<WriteRates>,
+    /// The rate that its clients were last allowed.
+    pub(super) write_rate: u64,
+    /// The bytes that its connection had not sent when that was last reported.
+    pub(super) unsent: usize,
     /// Its accepted epoch when it connected.
     pub(super) accepted: Epoch,
     /// End of its log, from its ACKEPOCH.
@@ -134,6 +141,9 @@ impl Link {
             extended: false,
             last_zxid_seen: None,
             shortage: None,
+            rates: None,
+            write_rate: UNLIMITED,
+            unsent: 0,
             accepted: Epoch::default(),
             last: Zxid::ZERO,
             current: None,
@@ -170,9 +180,13 @@ impl Link {
         to.extend_from_slice(packets);
     }
 
+    pub(super) fn is_synced_follower(&self) -> bool {
+        self.follower && self.step == Step::Synced
+    }
+
     /// The last zxid known to be durable on this follower.
     pub(super) fn counted_ack(&self) -> Option<Zxid> {
-        (self.step == Step::Synced && self.follower).then_some(self.acked)
+        self.is_synced_follower().then_some(self.acked)
     }
 
     pub(super) fn ping_answered(&mut self, zxid: Zxid) {

@@ -13,6 +13,7 @@
 //! | `handover` | passing leadership to a chosen voter |
 //! | `liveness` | PING, timeouts, loss of the quorum |
 //! | `local_log` | limits for a leader whose own log is slow |
+//! | `room` | shortages of the followers, the rate of writes, and the memory of backlogs |
 //! | `extensions` | packets that Apache's protocol lacks |
 //! | `observer_master` | the same protocol between a follower and its observers |
 //!
@@ -38,6 +39,7 @@ mod local_log;
 mod message;
 mod observer_master;
 mod reconfig;
+mod room;
 mod sync;
 
 #[cfg(test)]
@@ -149,7 +151,11 @@ pub struct Leader {
     log: local_log::LocalLog,
     /// Size of a snapshot of the tree.
     snapshot_bytes: u64,
+    /// The memory for the backlogs of all learners.
+    backlog_limit: u64,
     barrier: Barrier,
+    /// The round of PINGs that preceded the latest reconfig request.
+    roll_call: u64,
     /// Sent with every PING.
     notice: LeaderNotice,
     /// The notice's previous timeout and when it was lengthened, in ms, until a quorum is known to use the new one.
@@ -203,7 +209,9 @@ impl Leader {
             durable: last,
             log: Default::default(),
             snapshot_bytes: 0,
+            backlog_limit: u64::MAX,
             barrier: Barrier::default(),
+            roll_call: 0,
             notice: LeaderNotice::default(),
             shorter_timeout: None,
             gaps: Vec::new(),
@@ -319,8 +327,9 @@ impl Leader {
     /// least once per tick. Ignored during a snapshot transfer.
     pub fn backlog(&mut self, _now_ms: u64, conn: PeerConn, bytes: usize, out: &mut Vec<Output>) {
         let Some(link) = self.links.get_mut(&conn).filter(|link| !link.streaming) else { return };
+        link.unsent = bytes;
         let normal = self.options.backlog_bytes_max;
-        link.caught_up |= link.up_to_date && bytes <= normal;
+        link.caught_up |= link.up_to_date && bytes as u64 <= (normal as u64).min(self.backlog_limit / 4);
         // Packets held during the snapshot are released in one burst.
         let limit = if link.caught_up { normal } else { normal.saturating_mul(link::STREAMING_BACKLOG) };
         if bytes > limit {

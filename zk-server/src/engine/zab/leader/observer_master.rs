@@ -266,6 +266,16 @@ impl ObserverMaster {
         self.inner.backlog(now_ms, conn, bytes, out);
     }
 
+    /// Passes the leader's write rate on to the observers.
+    pub(crate) fn announce_write_rate(&mut self, rate: u64) {
+        self.inner.announce_write_rate(rate);
+    }
+
+    /// See [`Leader::limit_backlogs`].
+    pub(crate) fn limit_backlogs(&mut self, limit: u64, out: &mut Vec<Output>) {
+        self.inner.limit_backlogs(limit, out);
+    }
+
     /// Sets the approximate snapshot size.
     pub fn snapshot_size(&mut self, bytes: u64) {
         self.inner.snapshot_size(bytes);

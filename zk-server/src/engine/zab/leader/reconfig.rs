@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use zk_proto::Zxid;
 
-use super::link::Step;
 use super::{Ensemble, Leader, Output, Phase, Proposal, ReconfigRefusal, ServerId};
 
 /// The leader state needed to validate a reconfiguration.
@@ -15,7 +14,7 @@ pub struct ReconfigView {
     pub current: Arc<Ensemble>,
     /// Another reconfiguration is proposed and not committed.
     pub in_progress: bool,
-    /// The leader and its synchronized followers.
+    /// The leader and its synchronized followers, without those that have missed the last roll call.
     pub synced: BTreeSet<ServerId>,
     /// Minimum number of voters in the new configuration.
     pub voters_min: usize,
@@ -41,7 +40,8 @@ impl Leader {
     /// Returns the state needed to prepare a reconfiguration.
     pub fn reconfig_view(&self) -> ReconfigView {
         let synced = |sid: &ServerId| {
-            self.link_of(*sid).is_some_and(|link| link.follower && link.step == Step::Synced)
+            self.link_of(*sid)
+                .is_some_and(|link| link.is_synced_follower() && link.confirmed >= self.roll_call)
         };
         let followers = self.by_server.keys().copied().filter(synced);
         ReconfigView {
@@ -51,6 +51,16 @@ impl Leader {
             voters_min: if self.options.standalone_enabled { 2 } else { 1 },
             multi_address: self.options.multi_address,
         }
+    }
+
+    /// Sends the PINGs that a follower must answer to count for the next reconfiguration. Returns their round.
+    pub(crate) fn start_roll_call(&mut self) -> u64 {
+        self.roll_call = self.start_round();
+        self.roll_call
+    }
+
+    pub(crate) fn have_all_answered(&self, round: u64) -> bool {
+        self.links.values().all(|link| !link.is_synced_follower() || link.confirmed >= round)
     }
 
     /// Runs [`ReconfigView::check`] on the current state.

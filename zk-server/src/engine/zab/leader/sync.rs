@@ -58,6 +58,8 @@ struct View<'a> {
     /// A DIFF cannot be read, because the local log is stalled.
     is_log_stalled: bool,
     snapshot_bytes: u64,
+    /// The most log that is read for one DIFF.
+    read_bytes_max: u64,
     /// On an observer master: the real leader's epoch.
     relayed: Option<Epoch>,
     /// A snapshot would close the learner's held connections, so even a DIFF that is larger is better.
@@ -111,14 +113,13 @@ impl View<'_> {
 
     /// How much log may be sent instead of a snapshot.
     fn log_bytes_max(&self) -> Option<u64> {
-        let limit = self.options.backlog_bytes_max as u64;
         let factor = self.options.snapshot_size_factor.filter(|factor| *factor >= 0.0)?;
         let share = if factor == 0.0 || self.avoid_snapshot {
             u64::MAX
         } else {
             (self.snapshot_bytes as f64 * factor) as u64
         };
-        Some(share.min(limit)).filter(|bytes| *bytes > 0)
+        Some(share.min(self.read_bytes_max)).filter(|bytes| *bytes > 0)
     }
 }
 
@@ -142,6 +143,7 @@ impl Leader {
             committed: self.committed,
             is_log_stalled: self.is_log_stalled(now_ms),
             snapshot_bytes: self.snapshot_bytes,
+            read_bytes_max: self.read_bytes_max(),
             relayed: self.relays.then_some(self.epoch),
         };
         let transfer = view.choose(link.last, link.current);
@@ -179,6 +181,11 @@ impl Leader {
             }
             Transfer::Later => {}
         }
+    }
+
+    /// The records of a DIFF are in memory twice, until they are encoded.
+    fn read_bytes_max(&self) -> u64 {
+        (self.options.backlog_bytes_max as u64).min(self.backlog_limit / 2)
     }
 
     /// Applies the concurrency limit. Only observers are refused; followers count, but the quorum needs them.
@@ -275,7 +282,7 @@ impl Leader {
         }
         if proven && link.reading.attempts < READ_ATTEMPTS {
             // The window advanced during the read. The remaining range is shorter.
-            let (to, bytes_max) = (committed.min(self.durable), self.options.backlog_bytes_max as u64);
+            let (to, bytes_max) = (committed.min(self.durable), self.read_bytes_max());
             out.push(Output::ReadChain { conn, from: last, to, bytes_max });
             return;
         }

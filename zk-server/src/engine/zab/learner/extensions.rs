@@ -9,6 +9,7 @@ use crate::engine::zab::wire::{
     offered_gaps, offers_extensions,
 };
 use crate::engine::zab::{PeerConn, PeerState, ServerId};
+use crate::model::budget::WriteRates;
 
 /// Interval of the heartbeats during synchronization, when the leader's timeout may not be known yet.
 const SYNC_HEARTBEAT_MS: u64 = 100;
@@ -99,11 +100,22 @@ impl Learner {
         &self.leader_gaps
     }
 
-    /// Tells the leader what this server lacks, if that has changed.
-    pub(crate) fn report_shortage(&mut self, shortage: Option<Shortage>, out: &mut Vec<Output>) {
-        if self.is_established() && std::mem::replace(&mut self.reported_shortage, shortage) != shortage {
-            self.send_extension(&LearnerExtension::Shortage(shortage), out);
+    /// Tells the leader what this server lacks and how fast it can take writes, if that has changed.
+    pub(crate) fn report_room(
+        &mut self,
+        shortage: Option<Shortage>,
+        rates: WriteRates,
+        out: &mut Vec<Output>,
+    ) {
+        let room = (shortage, rates);
+        if self.is_established() && self.reported_room.replace(room) != Some(room) {
+            self.send_extension(&LearnerExtension::Shortage(shortage, Some(rates)), out);
         }
+    }
+
+    /// Takes note of the number of operations that the disk has completed.
+    pub(crate) fn disk_progress(&mut self, operations: u64) {
+        self.has_progressed |= std::mem::replace(&mut self.disk_operations, operations) != operations;
     }
 
     /// Tells the leader that this server is alive when PINGs cannot: during synchronization, which may wait for a slow
@@ -119,7 +131,12 @@ impl Learner {
             _ => now_ms >= self.reported_ms + SYNC_HEARTBEAT_MS,
         };
         if is_due && self.is_extended {
+            let has_received =
+                matches!(self.phase, Phase::Receiving | Phase::Syncing) && self.heard_ms > self.reported_ms;
             self.reported_ms = now_ms;
+            if (std::mem::take(&mut self.has_progressed) || has_received) && self.phase != Phase::Broadcast {
+                return self.send_extension(&LearnerExtension::Progress, out);
+            }
             let touched = std::mem::take(&mut self.touched).into_keys().collect();
             self.send_extension(&LearnerExtension::Heartbeat(touched), out);
         }

@@ -244,7 +244,10 @@ pub struct Learner {
     leader_gaps: Vec<EpochGap>,
     /// The beginning of the epoch in which the local log ends.
     last_gap: Option<EpochGap>,
-    reported_shortage: Option<Shortage>,
+    /// The disk's count of completed operations, and whether it has changed since the last heartbeat.
+    disk_operations: u64,
+    has_progressed: bool,
+    reported_room: Option<(Option<Shortage>, crate::model::budget::WriteRates)>,
 }
 
 impl Learner {
@@ -286,7 +289,9 @@ impl Learner {
             diverged_alarmed: false,
             leader_gaps: Vec::new(),
             last_gap: None,
-            reported_shortage: None,
+            disk_operations: 0,
+            has_progressed: false,
+            reported_room: None,
             options,
         };
         learner.tick(now_ms, out);

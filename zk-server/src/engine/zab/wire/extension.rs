@@ -9,6 +9,7 @@ use super::packet::{kind, put_data};
 use super::{QuorumPacket, WireError};
 use crate::engine::zab::ServerId;
 use crate::engine::zab::history::EpochGap;
+use crate::model::budget::WriteRates;
 
 /// Later versions may append fields.
 const OFFER: &[u8; 4] = b"ZKRS";
@@ -20,6 +21,7 @@ const MOVED: i32 = 0x5a4b_0004;
 const PREPARE: i32 = 0x5a4b_0005;
 const SUCCESSOR: i32 = 0x5a4b_0006;
 const SHORTAGE: i32 = 0x5a4b_0007;
+const WRITE_RATE: i32 = 0x5a4b_0008;
 
 /// Whether a handshake packet offers the extensions.
 pub(crate) fn offers_extensions(packet: &QuorumPacket) -> bool {
@@ -88,10 +90,12 @@ pub(crate) enum Shortage {
 pub(crate) enum LearnerExtension {
     /// The learner is alive, but has had no PING to reply to. Lists its active sessions.
     Heartbeat(Vec<SessionId>),
+    /// A synchronizing learner has received more, or its disk has completed more. Release 0.1.2 takes this for a heartbeat.
+    Progress,
     /// Asks the leader to restart the timeouts of these sessions, and then to confirm its leadership with a quorum.
     Confirm(Vec<SessionId>),
-    /// What the learner lacks from now on.
-    Shortage(Option<Shortage>),
+    /// What the learner lacks from now on. Since 0.1.3, the rates of writes that it can take follow.
+    Shortage(Option<Shortage>, Option<WriteRates>),
 }
 
 /// An extension packet from a leader.
@@ -111,19 +115,25 @@ pub(crate) enum LeaderExtension {
         /// The reason is that the leader's log is slow.
         for_slow_log: bool,
     },
+    /// The bytes per second that the learner's clients may write from now on. Sent only to one that has reported its rates.
+    WriteRate(u64),
 }
 
 impl LearnerExtension {
     /// `None` for any other packet.
     pub(crate) fn of(packet: &QuorumPacket) -> Option<Result<Self, WireError>> {
         match packet.kind {
+            HEARTBEAT if packet.zxid == 0 => Some(Ok(Self::Progress)),
             HEARTBEAT => Some(packet.read(sessions).map(Self::Heartbeat)),
             CONFIRM => Some(packet.read(sessions).map(Self::Confirm)),
             SHORTAGE => Some(packet.read(|r| {
                 let code = r.i32()?;
-                Ok(Self::Shortage(
-                    [Shortage::Memory, Shortage::Disk].into_iter().find(|of| *of as i32 == code),
-                ))
+                let shortage = [Shortage::Memory, Shortage::Disk].into_iter().find(|of| *of as i32 == code);
+                let rates = match r.remaining() {
+                    0 => None,
+                    _ => Some(WriteRates { disk: r.i64()? as u64, memory: r.i64()? as u64 }),
+                };
+                Ok(Self::Shortage(shortage, rates))
             })),
             _ => None,
         }
@@ -132,9 +142,12 @@ impl LearnerExtension {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Heartbeat(sessions) => put_sessions(out, HEARTBEAT, sessions),
+            Self::Progress => put_data(out, HEARTBEAT, 0, &[], &[]),
             Self::Confirm(sessions) => put_sessions(out, CONFIRM, sessions),
-            Self::Shortage(of) => {
-                put_data(out, SHORTAGE, -1, &of.map_or(0, |of| of as i32).to_be_bytes(), &[])
+            Self::Shortage(of, rates) => {
+                let rates = rates.map(|rates| [rates.disk.to_be_bytes(), rates.memory.to_be_bytes()]);
+                let code = of.map_or(0, |of| of as i32).to_be_bytes();
+                put_data(out, SHORTAGE, -1, &code, rates.as_slice().as_flattened().as_flattened())
             }
         }
     }
@@ -151,6 +164,7 @@ impl LeaderExtension {
                 let last_write = (r.remaining() > 0).then(|| r.i64().map(Zxid)).transpose()?;
                 Ok(Self::Moved { session, record, last_write })
             })),
+            WRITE_RATE => Some(packet.read(|r| Ok(Self::WriteRate(r.i64()? as u64)))),
             PREPARE => Some(packet.read(|r| Ok(Self::Prepare(ServerId(r.i64()?))))),
             SUCCESSOR => Some(
                 packet.read(|r| Ok(Self::Successor { server: ServerId(r.i64()?), for_slow_log: r.bool()? })),
@@ -166,6 +180,7 @@ impl LeaderExtension {
                 let last_write = last_write.map(|zxid| zxid.0.to_be_bytes());
                 put_data(out, MOVED, record.0, &session.0.to_be_bytes(), last_write.as_slice().as_flattened())
             }
+            Self::WriteRate(rate) => put_data(out, WRITE_RATE, -1, &rate.to_be_bytes(), &[]),
             Self::Prepare(server) => put_data(out, PREPARE, -1, &server.0.to_be_bytes(), &[]),
             Self::Successor { server, for_slow_log } => {
                 put_data(out, SUCCESSOR, -1, &server.0.to_be_bytes(), &[u8::from(*for_slow_log)])
@@ -221,7 +236,9 @@ mod tests {
     #[test]
     fn extension_packets_survive_encoding_and_truncated_ones_are_errors() {
         let sessions = vec![SessionId(1), SessionId(-5)];
-        let shortages = [None, Some(Shortage::Memory), Some(Shortage::Disk)].map(LearnerExtension::Shortage);
+        let rates = Some(WriteRates { disk: 7, ..WriteRates::default() });
+        let shortages = [(None, rates), (Some(Shortage::Memory), None), (Some(Shortage::Disk), rates)]
+            .map(|(shortage, rates)| LearnerExtension::Shortage(shortage, rates));
         let others = [LearnerExtension::Heartbeat(Vec::new()), LearnerExtension::Confirm(sessions.clone())];
         for sent in others.into_iter().chain(shortages) {
             assert_eq!(LearnerExtension::of(&packet(|out| sent.encode(out))), Some(Ok(sent)));

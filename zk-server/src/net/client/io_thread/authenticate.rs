@@ -1,7 +1,6 @@
 //! Client authentication: auth packets, SASL exchanges and TLS client certificates.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use zk_proto::jute::Writer;
@@ -35,7 +34,7 @@ impl IoThread<'_> {
         let (code, close) = match outcome {
             AuthOutcome::Ok(auth) => {
                 if auth != *conn.auth {
-                    conn.auth = Arc::new(auth);
+                    conn.set_auth(auth);
                 }
                 conn.admitted = self.net.providers.admits(&conn.auth);
                 (ErrorCode::OK, false)
@@ -72,7 +71,7 @@ impl IoThread<'_> {
             }
             SaslOutcome::Authenticated(auth, token) => {
                 conn.admitted = self.net.providers.admits(&auth);
-                conn.auth = Arc::new(auth);
+                conn.set_auth(auth);
                 (ErrorCode::OK, token)
             }
             SaslOutcome::Failed { code, reason } => {
@@ -108,7 +107,7 @@ impl IoThread<'_> {
             Err(error) => return self.refuse_tls(slot, &error),
         };
         conn.admitted = self.net.providers.admits(&auth);
-        conn.auth = Arc::new(auth);
+        conn.set_auth(auth);
     }
 
     /// Logs and closes a connection after a TLS handshake failure or protocol violation.

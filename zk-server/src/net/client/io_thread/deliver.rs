@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::RwLockReadGuard;
 use zk_proto::jute::frame;
-use zk_proto::{Acl, ConnectResponse, ErrorCode, SessionId};
+use zk_proto::{Acl, ConnectResponse, SessionId};
 
 use super::fan_out::{FanOut, may_see};
 use crate::engine::replica::messages::{OutboundMessage, slot_of};
@@ -71,7 +71,7 @@ impl<'a> IoThread<'a> {
     fn deliver_outbound(&mut self) {
         let mut outbound = std::mem::take(&mut self.spare_outbound);
         self.net.inboxes[self.index].take_outbound(&mut outbound);
-        let mut answered = 0;
+        let (mut answered, recipient_bytes) = (0, outbound.recipient_bytes());
         for message in outbound.letters.drain(..) {
             match message {
                 OutboundMessage::Reply { conn, frame, close } => {
@@ -81,6 +81,10 @@ impl<'a> IoThread<'a> {
                         audit.answered(slot_of(conn), frame);
                     }
                     self.deliver_reply(slot_of(conn), frame, close);
+                }
+                OutboundMessage::Event { frame, conns, .. } if frame.is_empty() => {
+                    self.net.buffers.shed.fetch_add(conns.len() as u64, Ordering::Relaxed);
+                    conns.into_iter().for_each(|conn| self.reject(slot_of(conn), Fault::TooManyEvents));
                 }
                 OutboundMessage::Event { frame, conns, acl } => {
                     self.deliver_event(FanOut::new(frame, conns, acl))
@@ -104,10 +108,13 @@ impl<'a> IoThread<'a> {
                     if let Some(audit) = &mut self.audit {
                         audit.released(slot_of(conn));
                     }
+                    self.discharge_released(slot_of(conn));
                     answered += i64::from(self.slots.release(slot_of(conn)));
                 }
             }
         }
+        self.net.shared.budget.undelivered_bytes.change(outbound.bytes.len() as u64, 0);
+        self.net.shared.budget.recipient_bytes.change(recipient_bytes, 0);
         outbound.bytes.clear();
         if outbound.bytes.capacity() > OUTBOUND_RETAINED_BYTES {
             outbound.bytes = Vec::new();
@@ -128,6 +135,7 @@ impl<'a> IoThread<'a> {
         if conn.pending_replies == 0 {
             conn.pending_cost = 0;
             conn.largest_write = 0;
+            (conn.pending_write_bytes, conn.pending_reply_bytes) = (0, 0);
         }
         if frame.is_empty() {
             // The barrier of a resumed session is passed.
@@ -152,16 +160,18 @@ impl<'a> IoThread<'a> {
                 activity.replied(self.clock.ms, conn.client(), frame, us);
             }
         }
+        // The error code ends the header.
+        if conn.pending_replies == 0 && frame.get(16..20) != Some(&[0; 4]) {
+            self.pace_as_failed(slot);
+        }
         self.recorder.packet_sent();
         self.recorder.response_size(frame.len() as u64);
         self.recorder.add(Counter::ResponseBytes, frame.len() as u64);
         self.replied(slot);
-        if frame.get(16..20) == Some(&ErrorCode::QUOTA_EXCEEDED.0.to_be_bytes()) {
-            self.pause_after_refusal(slot);
-        }
         if close {
             self.finish(slot, false);
         }
+        self.settle(slot);
     }
 
     /// Schedules a connection for flushing.
@@ -210,6 +220,7 @@ impl<'a> IoThread<'a> {
         if let Some(activity) = &mut self.activity {
             activity.notified(self.clock.ms, conn.client(), frame);
         }
+        self.settle(slot);
     }
 
     fn session_ready(&mut self, slot: u32, session: SessionId, timeout_ms: i32, passwd: &[u8; 16]) {

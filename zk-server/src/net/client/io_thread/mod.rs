@@ -4,12 +4,15 @@ mod admin;
 mod authenticate;
 mod deliver;
 mod fan_out;
+mod memory;
+mod pacing;
 mod requests;
 mod serve;
 mod timers;
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -20,6 +23,7 @@ use zk_proto::SessionId;
 use super::accept::{Accepted, Acceptor};
 use super::audit::Audit;
 use super::batch::{InlineReplies, RequestBatch};
+use super::buffers::Charge;
 use super::client_limits::ClientHost;
 use super::conn::{Conn, Phase};
 use super::fault::{Fault, FaultLog};
@@ -63,6 +67,15 @@ pub(crate) struct IoThread<'a> {
     pub(super) queue: VecDeque<u32>,
     /// Connections to flush because the replica produced output for them.
     pub(super) replied: Vec<u32>,
+    /// Connections that wait for room, the longest waiting first.
+    waiting: VecDeque<u32>,
+    /// The charges for the pending writes of closed connections.
+    unreleased: HashMap<u32, (Arc<ClientHost>, Charge)>,
+    /// The earliest time for the next search for connections to close.
+    next_shedding_ms: u64,
+    /// The number of evictions from the watch table when this thread last looked.
+    evictions_seen: u64,
+    pauses: pacing::Pauses,
     pub(super) heartbeats: Heartbeats,
     pub(super) clock: Clock,
     timers: Timers,
@@ -111,6 +124,11 @@ impl<'a> IoThread<'a> {
             fan_outs: VecDeque::new(),
             queue: VecDeque::new(),
             replied: Vec::new(),
+            waiting: VecDeque::new(),
+            unreleased: HashMap::new(),
+            next_shedding_ms: 0,
+            evictions_seen: 0,
+            pauses: Default::default(),
             heartbeats: Heartbeats::default(),
             clock: Clock::new(net.started),
             timers: Timers::default(),
@@ -143,6 +161,7 @@ impl<'a> IoThread<'a> {
         self.handshakes.begin_round();
         // Replies from the replica have waited longest, so they go first.
         self.take_outbound();
+        self.resume_waiting();
         for event in events {
             match event.token() {
                 WAKER => {}
@@ -156,6 +175,8 @@ impl<'a> IoThread<'a> {
         for _ in 0..self.queue.len() {
             self.serve_queued();
         }
+        self.close_evicted();
+        self.shed_excess();
         self.submit();
         self.take_outbound();
         self.fan_out_some();
@@ -252,6 +273,9 @@ impl<'a> IoThread<'a> {
         if event.is_writable() && conn.has_pending_output() {
             let unsent = conn.unsent();
             let sent = conn.flush();
+            if conn.unsent() < unsent {
+                conn.moved(self.clock.ms);
+            }
             if conn.phase == Phase::Open && conn.unsent() < unsent {
                 // Reading a long reply counts as a heartbeat, because flow control may be holding back the pings.
                 self.record_heartbeat(slot);
@@ -267,6 +291,7 @@ impl<'a> IoThread<'a> {
 
     /// Closes a connection once its output is written. With `linger`, waits for the client to close first.
     pub(super) fn finish(&mut self, slot: u32, linger: bool) {
+        self.bar_if_evicted(slot);
         if let Some(conn) = self.slots.get(slot) {
             conn.phase = Phase::Closing;
             conn.finish = true;
@@ -279,11 +304,13 @@ impl<'a> IoThread<'a> {
 
     /// Closes a connection immediately. Its watches are removed; its session stays open.
     pub(super) fn close(&mut self, slot: u32, reason: impl std::fmt::Display) {
+        self.bar_if_evicted(slot);
         let id = self.id(slot);
         let Some(conn) = self.slots.get(slot) else { return };
         let pending_replies = conn.in_replica.then_some(conn.pending_replies);
         let Some(mut conn) = self.slots.close(slot, pending_replies) else { return };
         self.handshakes.release(&mut conn);
+        self.discharge(slot, &conn);
         tracing::debug!(remote = %conn.remote(), session = %conn.session, %reason, "connection closed");
         if conn.session != SessionId::NONE {
             self.net.shared.watches.lock().connection_closed(id);

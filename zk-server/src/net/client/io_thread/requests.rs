@@ -20,14 +20,15 @@ use zk_proto::{ConnectRequest, ErrorCode, OpCode, Reader, Request, RequestHeader
 use super::deliver::TreeGuard;
 use crate::config::FourLetterWord;
 use crate::engine::replica::messages::ItemKind;
-use crate::engine::replica::read::{ReadEnv, ReadRequest, try_answer};
+use crate::engine::replica::read::{Answer, ReadEnv, ReadRequest, ReplyRoom, try_answer};
 use crate::engine::tree::{NodeIdx, Tree};
 use crate::engine::watch::ConnId;
+use crate::model::budget::SMALL_MESSAGE_BYTES;
 use crate::model::metrics::{Counter, Summary};
 use crate::model::reads::may_be_long;
 use crate::net::client::audit::Write;
 use crate::net::client::batch::reply;
-use crate::net::client::conn::Phase;
+use crate::net::client::conn::{Phase, Wait};
 use crate::net::client::fault::Fault;
 use crate::net::client::limits::{DEFERRED_PING_COST, DEFERRED_READ_COST, PENDING_COST_MAX};
 use crate::net::client::pending::PendingRequest;
@@ -66,11 +67,10 @@ impl Route {
 }
 
 impl<'a> IoThread<'a> {
-    /// Handles one complete frame. Locks the tree if the request reads it.
+    /// Handles one complete frame, unless it makes the connection wait. Locks the tree if the request reads it.
     pub(super) fn on_frame(&mut self, slot: u32, frame: &[u8], tree: &mut Option<TreeGuard<'a>>) {
         let Some(conn) = self.slots.get(slot) else { return };
         conn.counters.received += 1;
-        self.recorder.packet_received();
         if conn.phase == Phase::New {
             if let Some(activity) = &mut self.activity {
                 activity.connecting(self.clock.ms, conn.client());
@@ -168,6 +168,19 @@ impl<'a> IoThread<'a> {
         let timeout_in = |tree: &Tree| tree.session_timeout_ms(request.session_id.0);
         let current_ms =
             renew.then(|| locked.map_or_else(|| timeout_in(&self.net.shared.tree.read()), timeout_in));
+        // The client of a barred session must still learn that it has expired.
+        if current_ms.flatten().is_some()
+            && self.net.admission.lock().is_barred(request.session_id, self.clock.ms)
+        {
+            return self.reject(slot, Fault::Barred(request.session_id));
+        }
+        if !renew
+            && self.net.shared.budget.rations_sessions()
+            && let Some(conn) = self.slots.get(slot)
+            && !self.net.admission.lock().takes_ration(conn.host.ip, self.clock.ms)
+        {
+            return self.reject(slot, Fault::TooManySessions);
+        }
         let timeout_ms = self.net.timeouts.renegotiate(request.timeout_ms, current_ms.flatten());
         let Some(conn) = self.slots.get(slot) else { return };
         conn.phase = Phase::Connecting { read_only_field: request.read_only.is_some() };
@@ -191,14 +204,7 @@ impl<'a> IoThread<'a> {
         // Only the replica (in an ensemble, the leader's) knows which writes a sync must wait for.
         let confirms = op == OpCode::Ping && zk_proto::confirmation::decode_request(body).is_some();
         if op == OpCode::Sync || confirms || !self.lock_for_reply(slot, tree) {
-            let Some(conn) = self.slots.get(slot) else { return };
-            let (session, auth) = (conn.session, conn.auth.clone());
-            let pending = (conn.largest_write, conn.pending_cost);
-            let cost = self.deferred_read_cost(op, body, pending, tree.as_deref());
-            let body = self.batch.copy(body);
-            let kind = ItemKind::Read { session, xid, op, body, auth };
-            self.submit_item(slot, kind, cost, 0);
-            return;
+            return self.defer_read(slot, xid, op, body, tree.as_deref());
         }
         let Some(tree) = tree.as_ref() else { return };
         let id = self.id(slot);
@@ -211,7 +217,14 @@ impl<'a> IoThread<'a> {
         };
         let request = ReadRequest { conn: id, session: conn.session, xid, op, body, auth: &conn.auth };
         let start = self.replies.bytes().len();
-        let answered = try_answer(env, &request, self.replies.begin_reply());
+        let (budget, evictions) = (&self.net.shared.budget, &self.net.shared.evictions);
+        let free = self.net.buffers.room_for(conn, budget, self.clock.ms);
+        let room = ReplyRoom { free, max: budget.reply_max(), evictions };
+        let answer = try_answer(env, &request, room, self.replies.begin_reply());
+        if let Answer::NeedsRoom(bytes) = answer {
+            self.replies.cancel_reply();
+            return self.wait_for(slot, Wait::Memory(bytes));
+        }
         conn.counters.last_zxid = tree.last_zxid().0;
         let bytes = (self.replies.bytes().len() - start) as u64;
         if let Some(activity) = &mut self.activity {
@@ -219,9 +232,39 @@ impl<'a> IoThread<'a> {
         }
         self.recorder.response_size(bytes);
         self.recorder.add(Counter::ResponseBytes, bytes);
-        if answered.is_err() {
+        if answer == Answer::GivenBeforeClosing {
             self.finish(slot, true);
         }
+    }
+
+    /// Submits a read that must follow the connection's pending requests. The replica produces the reply whether or not the
+    /// client is reading, so its memory is reserved now.
+    fn defer_read(&mut self, slot: u32, xid: i32, op: OpCode, body: &[u8], locked: Option<&Tree>) {
+        let Some(conn) = self.slots.get(slot) else { return };
+        let pending = (conn.largest_write, conn.pending_write_bytes);
+        let (expected, bytes_below) = self.expected_reply_bytes(op, body, pending, locked);
+        // A larger reply is an error.
+        let reserved = if u64::from(expected) > self.net.shared.budget.reply_max() { 0 } else { expected };
+        let reserved = reserved.saturating_add(body.len() as u32);
+        if self.waits_for(slot, Wait::Reply(reserved.into())) {
+            return;
+        }
+        let Some(conn) = self.slots.get(slot) else { return };
+        conn.pending_reply_bytes = conn.pending_reply_bytes.saturating_add(reserved);
+        let cost = match op {
+            OpCode::Ping => DEFERRED_PING_COST.saturating_add(body.len() as u32),
+            OpCode::GetData => reserved.max(DEFERRED_READ_COST),
+            // Other clients can enlarge a listing without bounds, so only a few are queued.
+            OpCode::GetChildren | OpCode::GetChildren2 => {
+                conn.pending_cost.saturating_add(bytes_below).max(DEFERRED_READ_COST)
+            }
+            // There is no cheap estimate for these, so nothing is queued after them.
+            _ if may_be_long(op) || matches!(op, OpCode::GetAcl | OpCode::WhoAmI) => PENDING_COST_MAX,
+            _ => reserved.max(DEFERRED_READ_COST),
+        };
+        let (session, auth, body) = (conn.session, conn.auth.clone(), self.batch.copy(body));
+        self.submit_item(slot, ItemKind::Read { session, xid, op, body, auth }, cost, 0);
+        self.settle(slot);
     }
 
     /// Locks the tree for a reply from this thread, after queuing every earlier event for the connection. Returns
@@ -256,6 +299,9 @@ impl<'a> IoThread<'a> {
             self.refuse(slot, xid, ErrorCode::MARSHALLING_ERROR, tree);
             return;
         }
+        if self.waits_for(slot, Wait::Write(body.len() as u64)) {
+            return;
+        }
         let Some(large_bytes) = self.reserve_large_request(body.len() as u32) else {
             return self.reject(slot, Fault::LargeRequests);
         };
@@ -267,7 +313,12 @@ impl<'a> IoThread<'a> {
         let body = self.batch.copy(body);
         let cost = body.len() as u32;
         conn.largest_write = conn.largest_write.max(cost);
+        conn.pending_write_bytes = conn.pending_write_bytes.saturating_add(cost);
         self.submit_item(slot, ItemKind::Write { session, xid, op, body, auth }, cost, large_bytes);
+        self.pace(slot, cost as usize);
+        if cost as usize > SMALL_MESSAGE_BYTES {
+            self.settle(slot);
+        }
     }
 
     /// Charges a request against `largeRequestMaxBytes`. Returns the charge (0 for a small request), or `None` if it
@@ -279,37 +330,34 @@ impl<'a> IoThread<'a> {
         self.net.large_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok().map(|_| bytes)
     }
 
-    /// Estimates the memory that a deferred read and its reply will occupy. The replica produces the reply whether or
-    /// not the client is reading, so back-pressure has to be applied before the read is submitted.
-    fn deferred_read_cost(
+    /// The size of a read's reply after the connection's pending writes, or 0 if it is small or there is no cheap estimate.
+    /// For a listing, also the size of the subtree.
+    fn expected_reply_bytes(
         &self,
         op: OpCode,
         body: &[u8],
-        (largest_write, pending_cost): (u32, u32),
+        (largest_write, write_bytes): (u32, u32),
         locked: Option<&Tree>,
-    ) -> u32 {
+    ) -> (u32, u32) {
+        if !matches!(op, OpCode::GetData | OpCode::GetChildren | OpCode::GetChildren2) {
+            return (0, 0);
+        }
         let measure = |path: &str, size: fn(&Tree, NodeIdx) -> u64| {
             let size = |tree: &Tree| tree.find(path).map_or(0, |node| size(tree, node));
             u32::try_from(locked.map_or_else(|| size(&self.net.shared.tree.read()), size)).unwrap_or(u32::MAX)
         };
-        let reply_bytes = match op {
-            OpCode::Ping => return DEFERRED_PING_COST.saturating_add(body.len() as u32),
-            OpCode::GetData | OpCode::GetChildren | OpCode::GetChildren2 => {
-                match Request::decode(op, &mut Reader::new(body)) {
-                    Ok(Request::GetData { path, .. }) => largest_write
-                        .max(measure(&path, |tree, node| tree.data(node).map_or(0, <[u8]>::len) as u64)),
-                    // Any of the pending writes may add children.
-                    Ok(Request::GetChildren { path, .. } | Request::GetChildren2 { path, .. }) => {
-                        pending_cost.saturating_add(measure(&path, Tree::bytes_below))
-                    }
-                    _ => 0,
-                }
-            }
-            // There is no cheap estimate for these, so nothing is queued after them.
-            _ if may_be_long(op) || matches!(op, OpCode::GetAcl | OpCode::WhoAmI) => PENDING_COST_MAX,
-            _ => 0,
-        };
-        reply_bytes.saturating_add(body.len() as u32).max(DEFERRED_READ_COST)
+        match Request::decode(op, &mut Reader::new(body)) {
+            Ok(Request::GetData { path, .. }) => (
+                largest_write.max(measure(&path, |tree, node| tree.data(node).map_or(0, <[u8]>::len) as u64)),
+                0,
+            ),
+            // Any of the pending writes may add children.
+            Ok(Request::GetChildren { path, .. } | Request::GetChildren2 { path, .. }) => (
+                write_bytes.saturating_add(measure(&path, Tree::listing_bytes)),
+                measure(&path, Tree::bytes_below),
+            ),
+            _ => (0, 0),
+        }
     }
 
     /// Replies with an error, in request order. The connection stays open.

@@ -5,9 +5,10 @@ use std::sync::atomic::Ordering;
 
 use mio::Token;
 
+use crate::model::budget::SMALL_MESSAGE_BYTES;
 use crate::model::metrics::{Counter, Latency};
 use crate::model::reads::may_be_long;
-use crate::net::client::conn::{Phase, Sent};
+use crate::net::client::conn::{Conn, Phase, Sent, Wait};
 use crate::net::client::fault::Fault;
 use crate::net::client::frame::{Frame, first_frame};
 use crate::net::client::limits::{CLOCK_CHECK_FRAMES, INLINE_REPLY_BYTES, TREE_LOCK_MAX_US};
@@ -40,6 +41,7 @@ impl IoThread<'_> {
             self.serve_socket(slot);
         }
         self.send_inline_replies(slot);
+        self.settle(slot);
         let accepts_requests = self.accepts_requests(slot);
         if let Some(conn) = self.slots.get(slot)
             && accepts_requests
@@ -54,12 +56,22 @@ impl IoThread<'_> {
         let overloaded = self.is_overloaded();
         let stopping = self.stop_at_ms.is_some();
         self.slots.get(slot).is_some_and(|conn| !stopping && conn.accepts_requests(overloaded))
+            && !self.must_drain(slot)
     }
 
-    /// Whether the limit on outstanding requests is exceeded.
+    /// Whether a connection must take its output before it gets more, because memory is tight.
+    #[inline]
+    fn must_drain(&mut self, slot: u32) -> bool {
+        let (buffers, budget) = (&self.net.buffers, &self.net.shared.budget);
+        let is_behind = |conn: &&mut Conn| conn.unsent() > SMALL_MESSAGE_BYTES && conn.phase == Phase::Open;
+        self.slots.get(slot).filter(is_behind).is_some_and(|conn| buffers.is_tight(&conn.host, budget))
+    }
+
+    /// Whether a limit on the outstanding requests is exceeded.
     pub(super) fn is_overloaded(&self) -> bool {
         self.net.outstanding.load(Ordering::Relaxed) + self.batch.pending_replies()
             > self.net.options.outstanding_max
+            || self.net.buffers.has_too_many_writes(&self.net.shared.budget)
     }
 
     fn serve_backlog(&mut self, slot: u32) {
@@ -77,15 +89,40 @@ impl IoThread<'_> {
             && let Some(conn) = self.slots.get(slot)
         {
             input.drain(..used);
+            if input.capacity() > 2 * input.len() {
+                input.shrink_to_fit();
+            }
             conn.input = input;
         }
     }
 
-    fn serve_socket(&mut self, slot: u32) {
-        let Some(conn) = self.slots.get(slot).filter(|conn| conn.readable && !conn.has_backlog) else {
-            return;
+    /// Reserves the memory for a large frame before the rest of it is read. Returns how much may be read now.
+    fn readable_bytes(&mut self, slot: u32) -> Option<usize> {
+        let (buffers, budget) = (&self.net.buffers, &self.net.shared.budget);
+        let conn = self.slots.get(slot).filter(|conn| conn.readable && !conn.has_backlog)?;
+        let missing = match first_frame(&conn.input, self.net.options.frame_max) {
+            Frame::Incomplete(missing) => missing,
+            Frame::Whole(_) | Frame::Invalid(_) => 0,
         };
-        let received = match self.handshakes.read(conn, &mut self.receive) {
+        let bytes = conn.input.len() + missing;
+        if bytes > SMALL_MESSAGE_BYTES.max(conn.input.capacity()) {
+            if bytes as u64 > budget.reply_max() {
+                self.reject(slot, Fault::RequestTooLarge { bytes: bytes as u64 });
+                return None;
+            } else if bytes as u64 > buffers.room_for(conn, budget, self.clock.ms) {
+                self.wait_for(slot, Wait::Memory(bytes as u64));
+                return None;
+            }
+            conn.input.reserve_exact(missing);
+        }
+        let is_tight = buffers.is_tight(&conn.host, budget);
+        Some(self.receive.len().min(if is_tight { missing.max(SMALL_MESSAGE_BYTES) } else { usize::MAX }))
+    }
+
+    fn serve_socket(&mut self, slot: u32) {
+        let Some(readable) = self.readable_bytes(slot) else { return };
+        let Some(conn) = self.slots.get(slot) else { return };
+        let received = match self.handshakes.read(conn, &mut self.receive[..readable]) {
             Ok(Some(received)) => received,
             // `readable` is still set, so the connection is queued for the next round.
             Ok(None) => return,
@@ -106,6 +143,9 @@ impl IoThread<'_> {
             Ok(Received::Bytes { len, more }) => {
                 // The poller may already have reported an EOF that follows these bytes.
                 conn.readable = more || conn.read_closed;
+                if !conn.input.is_empty() {
+                    conn.moved(self.clock.ms);
+                }
                 self.recorder.add(Counter::BytesReceivedCount, len as u64);
                 if conn.phase == Phase::New {
                     self.identify(slot);
@@ -136,6 +176,7 @@ impl IoThread<'_> {
                     if let Some(conn) = self.slots.get(slot)
                         && used < input.len()
                     {
+                        input.reserve_exact(bytes.len());
                         input.extend_from_slice(bytes);
                         conn.input = input;
                         return;
@@ -156,7 +197,7 @@ impl IoThread<'_> {
         let mut used = 0;
         let (mut frames, mut since_us) = (0_u32, None);
         loop {
-            let overloaded = self.is_overloaded();
+            let (overloaded, must_drain) = (self.is_overloaded(), self.must_drain(slot));
             let rest = &bytes[used..];
             let Some(conn) = self.slots.get(slot).filter(|conn| !conn.discards_input()) else {
                 return bytes.len();
@@ -180,7 +221,7 @@ impl IoThread<'_> {
                     self.reject(slot, Fault::FrameLength { length, max: self.net.options.frame_max });
                     return bytes.len();
                 }
-                Frame::Whole(frame) if !conn.accepts(frame, overloaded) => {
+                Frame::Whole(frame) if must_drain || !conn.accepts(frame, overloaded) => {
                     conn.has_backlog = true;
                     conn.backlog_since_us.get_or_insert(self.clock.us);
                     if overloaded {
@@ -189,9 +230,18 @@ impl IoThread<'_> {
                     return used;
                 }
                 Frame::Whole(frame) => {
-                    used += 4 + frame.len();
                     self.record_heartbeat(slot);
                     self.on_frame(slot, frame, &mut tree);
+                    match self.slots.get(slot) {
+                        Some(conn) if conn.strain().wait.is_some() => {
+                            conn.counters.received -= 1;
+                            conn.has_backlog = true;
+                            return used;
+                        }
+                        conn => conn.into_iter().for_each(Conn::proceeded),
+                    }
+                    self.recorder.packet_received();
+                    used += 4 + frame.len();
                     frames += 1;
                 }
             }
@@ -265,6 +315,7 @@ impl IoThread<'_> {
 
     /// Updates the connection's phase and poll interest after a write.
     pub(super) fn after_sending(&mut self, slot: u32, sent: Sent) {
+        self.settle(slot);
         let Some(conn) = self.slots.get(slot) else { return };
         match sent {
             Sent::All if !conn.finish => {}
@@ -279,7 +330,10 @@ impl IoThread<'_> {
                 }
             }
             Sent::All => self.close(slot, "final reply sent"),
-            Sent::Part => self.enqueue(slot),
+            Sent::Part => {
+                conn.moved(self.clock.ms);
+                self.enqueue(slot);
+            }
             Sent::Blocked if conn.write_interest => {}
             Sent::Blocked => {
                 conn.write_interest = true;

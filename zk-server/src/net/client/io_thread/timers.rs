@@ -1,13 +1,12 @@
 //! The periodic work of an I/O thread: heartbeat reports, replica ticks and idle timeouts.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::engine::replica::messages::Input;
 use crate::net::client::IoThread;
 use crate::net::client::conn::{Conn, Phase};
 use crate::net::client::fault::Fault;
-use crate::net::client::limits::{LINGER_MS, REFUSAL_PAUSE_MAX_MS, REFUSAL_PAUSE_MS};
+use crate::net::client::limits::{LINGER_MS, WAITING_POLL_MS};
 
 /// How many times each connection is checked per sessionless timeout.
 const SWEEPS_PER_TIMEOUT: u64 = 4;
@@ -19,8 +18,6 @@ pub(super) struct Timers {
     tick_ms: u64,
     /// The next slot to check for an idle timeout.
     sweep_at: u32,
-    /// When each paused connection is read again.
-    paused: BTreeMap<u32, u64>,
 }
 
 /// Monotonic time since the server started, sampled once per round of the event loop.
@@ -50,29 +47,14 @@ impl Clock {
 impl IoThread<'_> {
     /// How long the thread may sleep.
     pub(super) fn until_next_timer(&self) -> Duration {
-        let mut due_ms = self.timers.paused.values().copied().fold(self.timers.report_ms, u64::min);
+        let mut due_ms = self.timers.report_ms.min(self.pauses.next_end_ms().unwrap_or(u64::MAX));
+        if !self.waiting.is_empty() {
+            due_ms = due_ms.min(self.clock.ms + WAITING_POLL_MS);
+        }
         if self.acceptor.is_some() {
             due_ms = due_ms.min(self.timers.tick_ms);
         }
         Duration::from_millis(due_ms.saturating_sub(self.clock.ms)).max(Duration::from_millis(1))
-    }
-
-    /// Slows down a client whose write was refused for lack of space.
-    pub(super) fn pause_after_refusal(&mut self, slot: u32) {
-        let Some(conn) = self.slots.get(slot) else { return };
-        conn.is_paused = true;
-        let until_ms = self.timers.paused.entry(slot).or_insert(self.clock.ms);
-        *until_ms = (*until_ms + REFUSAL_PAUSE_MS).min(self.clock.ms + REFUSAL_PAUSE_MAX_MS);
-    }
-
-    fn end_pauses(&mut self) {
-        let due = self.timers.paused.iter().filter(|(_, until_ms)| **until_ms <= self.clock.ms);
-        for slot in due.map(|(slot, _)| *slot).collect::<Vec<_>>() {
-            self.timers.paused.remove(&slot);
-            if self.slots.get(slot).is_some_and(|conn| std::mem::take(&mut conn.is_paused)) {
-                self.enqueue(slot);
-            }
-        }
     }
 
     /// Runs the timers that are due.
@@ -83,6 +65,7 @@ impl IoThread<'_> {
             self.timers.report_ms = self.clock.ms + report_every_ms;
             self.net.upstream.submit(self.heartbeats.take_report(self.index, &mut self.slots));
             self.sweep(report_every_ms);
+            self.shed_stalled();
         }
         // Only one thread needs to tick the replica.
         if self.acceptor.is_some() && self.clock.ms >= self.timers.tick_ms {

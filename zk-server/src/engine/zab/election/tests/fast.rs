@@ -311,3 +311,22 @@ fn server_with_a_lost_history_is_not_elected_by_its_former_followers() {
         assert!(!reaction.contains("decided"), "{reaction}");
     }
 }
+
+/// A voter that lacks the pending configuration cannot vote for the newcomer.
+#[test]
+fn the_vote_for_a_newcomer_that_has_died_is_withdrawn() {
+    let mut fixture = Fixture::new(2, ensemble(2, 0));
+    let pending = (1..=3).map(|id| format!("server.{id}=127.0.0.{id}:2888:3888\n")).collect::<String>();
+    let last_seen = Some(parsed(&format!("{pending}version=100000005")));
+    fixture.election.start(
+        fixture.now_ms,
+        Start { last_seen, ..start(&fixture.ensemble, 1, 5) },
+        &mut Vec::new(),
+    );
+    let is_withdrawn = |sent: String| sent.contains("to 1: looking 2 ");
+    for _ in 0..20 {
+        fixture.receive(3, looking(1, 3, 1, 5));
+        assert!(!is_withdrawn(fixture.advance(3000)), "the newcomer is alive");
+    }
+    assert!(is_withdrawn(fixture.advance(120_000)));
+}

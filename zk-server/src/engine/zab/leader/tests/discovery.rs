@@ -227,3 +227,14 @@ fn pending_reconfig_requires_quorums_of_both_configurations() {
     let activate = Output::Activate { zxid: z(1, 0), ensemble: five, designated: ServerId(3) };
     assert_eq!(rig.outputs(), [activate, Output::Active { epoch: Epoch(1) }]);
 }
+
+#[test]
+fn a_leader_without_a_quorum_yields_to_a_voter_that_has_a_newer_configuration() {
+    let options = LeaderOptions { reconfig_enabled: true, ..LeaderOptions::default() };
+    let mut rig = Rig::with(1, &[], ensemble(3, 0), options);
+    for (server, outcome) in [(77, None), (1, Some(StepDownReason::NotMostRecent))] {
+        rig.connect(conn(server));
+        rig.deliver(server, ToLeader::FollowerInfo(LearnerInfo::new(Epoch(1), ServerId(server), 7)));
+        assert_eq!(rig.ended(), outcome);
+    }
+}

@@ -7,6 +7,7 @@ mod observer_master;
 mod random;
 mod reconfig;
 mod replay;
+mod room;
 mod sync;
 
 use std::collections::BTreeMap;

@@ -1,0 +1,77 @@
+//! Holds a reconfiguration until the followers have shown that they are alive.
+//!
+//! Once a configuration is proposed, every election needs a quorum of it. A follower that has died silently counts as
+//! synchronized for up to `syncLimit`, and a configuration that relies on it would stop the ensemble. So the leader first
+//! sends a round of PINGs, and counts only those that answer.
+//!
+//! The request waits here with all that follow it from the same server, as if they were still on their way.
+
+use zk_proto::OpCode;
+
+use super::leading::op_of;
+use super::{Input, Member, MemberShell, Now, PeerConn, Phase, ReplicaInput};
+use crate::engine::zab::wire::{QuorumPacket, kind};
+
+/// How long the leader waits for a follower that does not answer.
+const WAIT_MAX_MS: u64 = 500;
+
+#[derive(Debug, Default)]
+pub(super) struct RollCall {
+    /// The round of PINGs that the waiting inputs need, and when they go on without it.
+    pending: Option<(u64, u64)>,
+    inputs: Vec<Input>,
+    /// The origins of those inputs; `None` is this server.
+    origins: Vec<Option<PeerConn>>,
+}
+
+impl Member {
+    /// Keeps the part of an input that must wait for a roll call, and returns the rest.
+    pub(super) fn defer_for_roll_call(&mut self, now: Now, input: Input) -> Option<Input> {
+        let (Phase::Leading(leader), call) = (&mut self.phase, &mut self.roll_call) else {
+            return Some(input);
+        };
+        if !self.options.leader.reconfig_enabled || !leader.is_active() {
+            return Some(input);
+        }
+        let is_reconfig =
+            |packet: &QuorumPacket| packet.kind == kind::REQUEST && op_of(packet) == Some(OpCode::Reconfig);
+        let (origin, asks) = match &input {
+            Input::Replica(ReplicaInput::Submit(submission)) => (None, submission.asks_for(OpCode::Reconfig)),
+            Input::Packets { conn, packets } => (Some(*conn), packets.iter().any(is_reconfig)),
+            _ => return Some(input),
+        };
+        if !call.origins.contains(&origin) {
+            if !asks {
+                return Some(input);
+            }
+            call.origins.push(origin);
+        }
+        if asks {
+            let deadline_ms = call.pending.map_or(now.mono_ms + WAIT_MAX_MS, |(_, deadline_ms)| deadline_ms);
+            call.pending = Some((leader.start_roll_call(), deadline_ms));
+        }
+        let Input::Packets { conn, packets } = input else {
+            call.inputs.push(input);
+            return None;
+        };
+        let (packets, later) =
+            packets.into_iter().partition(|packet| matches!(packet.kind, kind::ACK | kind::PING));
+        call.inputs.push(Input::Packets { conn, packets: later });
+        Some(Input::Packets { conn, packets })
+    }
+
+    /// Processes the waiting inputs once all followers have answered, the time is up, or this server no longer leads.
+    pub(super) fn finish_roll_call(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        let Some((round, deadline_ms)) = self.roll_call.pending else { return };
+        let leads = match &self.phase {
+            Phase::Leading(leader) if now.mono_ms < deadline_ms && !leader.have_all_answered(round) => return,
+            phase => matches!(phase, Phase::Leading(_)),
+        };
+        for input in std::mem::take(&mut self.roll_call).inputs {
+            // The connections of the former role are closed.
+            if leads || !matches!(input, Input::Packets { .. }) {
+                self.process(now, input, shell);
+            }
+        }
+    }
+}

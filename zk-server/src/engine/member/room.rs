@@ -1,0 +1,59 @@
+//! What a member does when it, or its ensemble, is short of memory or disk space.
+//!
+//! The leader slows down all clients' writes while that helps, and refuses growth if no quorum has room. A member that
+//! alone is short gets out of the way: a leader hands over, and a learner stops reading from its leader.
+
+use super::{Member, MemberShell, Now, Phase};
+
+/// How long a leader's disk must be low before it hands over, and the time between two attempts.
+const HANDOVER_DELAY_MS: u64 = 1000;
+
+impl Member {
+    /// Counts a completed sync, as the log's thread does, for the simulator.
+    #[doc(hidden)]
+    pub fn count_disk_operation(&self) {
+        self.replica.budget().disk_operations.change(0, 1);
+    }
+
+    /// Runs at each tick.
+    pub(super) fn check_room(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        let (shortage, rates) = (self.replica.check_space(shell), self.replica.write_rates());
+        let backlog_limit = self.replica.budget().for_learners();
+        match &mut self.phase {
+            Phase::Leading(leader) => {
+                let successor = (shell.disk_is_low() && shell.can_connect())
+                    .then(|| leader.successor_with_room())
+                    .flatten();
+                self.replica.set_room_of_followers(leader.shortage_of_followers(), successor.is_some());
+                let rate = leader.write_rate(rates, backlog_limit);
+                leader.announce_write_rate(rate);
+                self.replica.budget().write_rate.set(rate);
+                let due_ms = &mut self.handover.for_disk_ms;
+                *due_ms = successor.and(due_ms.or(Some(now.mono_ms + HANDOVER_DELAY_MS)));
+                if due_ms.take_if(|due_ms| now.mono_ms >= *due_ms).is_some()
+                    && leader.start_handover(now.mono_ms, successor).is_ok()
+                {
+                    tracing::warn!("starting a handover because this server's disk is nearly full");
+                }
+            }
+            Phase::Learning(learner) => {
+                let mut out = Vec::new();
+                learner.report_room(shortage, rates, &mut out);
+                // A leader without the extensions cannot be told, so this server slows down at least its own clients.
+                let rate = self.leader_write_rate.min(rates.memory);
+                self.replica.budget().write_rate.set(rate);
+                self.run_learner(now, out, shell);
+            }
+            Phase::New | Phase::Looking(_) | Phase::Stopping(_) => {}
+        }
+        let is_exhausted = self.replica.needs_time();
+        if std::mem::replace(&mut self.is_exhausted, is_exhausted) != is_exhausted {
+            if is_exhausted && matches!(self.phase, Phase::Learning(_)) {
+                tracing::warn!(
+                    "taking nothing from the leader until this server has freed memory or disk space"
+                );
+            }
+            self.apply_backpressure(shell);
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! The room of the ensemble: what the followers lack, how fast clients may write, and the memory of the learners' backlogs.
+
+use super::link::{Link, Step};
+use super::{CloseReason, Leader, Output, ServerId};
+use crate::engine::zab::wire::{LeaderExtension, Shortage};
+use crate::model::budget::{UNLIMITED, WriteRates, rate_for_buffer};
+
+impl Link {
+    fn has_room(&self) -> bool {
+        self.is_synced_follower() && self.shortage.is_none()
+    }
+
+    /// The bytes that wait for this learner.
+    fn backlog(&self) -> u64 {
+        (self.held.len() + self.outbox.len() + self.unsent) as u64
+    }
+}
+
+impl Leader {
+    /// What the followers lack, if those that lack nothing form no quorum with this server.
+    pub(crate) fn shortage_of_followers(&self) -> Option<Shortage> {
+        let shortage =
+            self.links.values().filter(|link| link.follower).filter_map(|link| link.shortage).max()?;
+        let has_room = |server| server == self.me || self.link_of(server).is_some_and(Link::has_room);
+        (!self.electorates.quorum(has_room)).then_some(shortage)
+    }
+
+    /// A follower that could lead, if the followers that have room form a quorum without this server.
+    pub(crate) fn successor_with_room(&self) -> Option<ServerId> {
+        // Apache reports no shortage, and as the leader would refuse nothing.
+        let is_known_to_have_room = |link: &Link| link.extended && link.has_room();
+        let has_room = |server| self.link_of(server).is_some_and(is_known_to_have_room);
+        let successors = self.successors(None).filter(|(_, link)| is_known_to_have_room(link));
+        let (successor, _) = successors.max_by_key(|(_, link)| link.acked)?;
+        self.electorates.quorum(has_room).then_some(successor)
+    }
+
+    /// The bytes per second that each member's clients may write, given this server's `own` rates and the memory for
+    /// all backlogs.
+    ///
+    /// A follower's disk counts only if the quorum needs it, because it may stay short. A snapshot or a synchronization
+    /// ends, and might never succeed at the full rate, so every follower's counts.
+    pub(crate) fn write_rate(&self, own: WriteRates, backlog_limit: u64) -> u64 {
+        let followers = || self.links.values().filter(|link| link.follower);
+        let disk = self.electorates.reached(|server| match server == self.me {
+            true => Some(UNLIMITED),
+            false => Some(self.link_of(server)?.rates.unwrap_or_default().disk),
+        });
+        let snapshots = followers().filter_map(|link| link.rates).map(|rates| rates.memory);
+        let synchronizing = followers().filter(|link| !link.caught_up).map(Link::backlog).sum();
+        let rates = [own.lowest(), disk.unwrap_or(UNLIMITED), rate_for_buffer(synchronizing, backlog_limit)];
+        snapshots.chain(rates).min().unwrap_or(UNLIMITED)
+    }
+
+    /// Tells the learners how fast their clients may write, if that has changed.
+    pub(crate) fn announce_write_rate(&mut self, rate: u64) {
+        for link in self.links.values_mut().filter(|link| link.up_to_date && link.rates.is_some()) {
+            if std::mem::replace(&mut link.write_rate, rate) != rate {
+                LeaderExtension::WriteRate(rate).encode(&mut link.outbox);
+            }
+        }
+    }
+
+    /// Disconnects the learners with the largest backlogs until all fit in `limit` bytes, but none that the quorum needs.
+    /// Writes wait for those, which bounds their backlog.
+    pub(crate) fn limit_backlogs(&mut self, limit: u64, out: &mut Vec<Output>) {
+        self.backlog_limit = limit;
+        while self.links.values().map(Link::backlog).sum::<u64>() > limit {
+            let is_needed = |link: &Link| {
+                let counts = |server| self.link_of(server).is_some_and(|link| link.step == Step::Synced);
+                !self.relays
+                    && link.step == Step::Synced
+                    && !self
+                        .electorates
+                        .quorum(|server| server == self.me || Some(server) != link.sid && counts(server))
+            };
+            let share = limit / self.links.len() as u64;
+            let spare = self.links.iter().filter(|(_, link)| link.backlog() > share && !is_needed(link));
+            let Some((bytes, conn)) = spare.map(|(conn, link)| (link.backlog(), *conn)).max() else { return };
+            self.close(conn, CloseReason::Backlog(bytes as usize), out);
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Accounts for the memory of client connections, by address and in total.
+//!
+//! An address may take only as much as stays free after that. One that fills its buffers therefore leaves half of the
+//! memory to the others.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use super::client_limits::ClientHost;
+use super::conn::{Conn, Wait};
+use crate::model::budget::{Budget, Gauge, SMALL_MESSAGE_BYTES};
+
+/// Charges are rounded up to this, so that most requests change no shared counter.
+const UNIT_BYTES: u64 = 4 << 10;
+
+/// A write or reply up to this size may exceed the limit on the pending ones, so that its connection's pings are read.
+const MODEST_BYTES: u64 = 64 << 10;
+
+/// What one connection is charged.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Charge {
+    /// For its buffers and identities, which closing it frees.
+    pub(super) own: u64,
+    /// For its writes that the replica has not answered.
+    pub(super) writes: u64,
+    /// For the expected replies to the reads that follow them.
+    pub(super) replies: u64,
+}
+
+impl Charge {
+    /// Small amounts are a part of each connection's fixed cost.
+    #[inline]
+    pub(super) fn rounded(self) -> Self {
+        let round = |bytes: u64| {
+            if bytes <= SMALL_MESSAGE_BYTES as u64 { 0 } else { bytes.next_multiple_of(UNIT_BYTES) }
+        };
+        Charge { own: round(self.own), writes: round(self.writes), replies: round(self.replies) }
+    }
+
+    pub(super) fn total(self) -> u64 {
+        self.own + self.writes + self.replies
+    }
+}
+
+/// The charges of all connections of a server.
+#[derive(Debug, Default)]
+pub(crate) struct ClientBuffers {
+    total: Gauge,
+    writes: Gauge,
+    replies: Gauge,
+    /// The addresses that have a charge.
+    hosts: AtomicU64,
+    /// The connections that wait for memory.
+    pub(super) waiting: Gauge,
+    /// The connections that were closed to free memory.
+    pub(crate) shed: AtomicU64,
+}
+
+impl ClientBuffers {
+    pub(crate) fn total(&self) -> u64 {
+        self.total.get()
+    }
+
+    /// Replaces the charge of a connection from `host`.
+    pub(super) fn change(&self, host: &ClientHost, old: Charge, new: Charge) {
+        self.total.change(old.total(), new.total());
+        self.writes.change(old.writes, new.writes);
+        self.replies.change(old.replies, new.replies);
+        let difference = new.total().wrapping_sub(old.total());
+        let before = host.charged.fetch_add(difference, Relaxed);
+        match (before > 0, before.wrapping_add(difference) > 0) {
+            (false, true) => _ = self.hosts.fetch_add(1, Relaxed),
+            (true, false) => _ = self.hosts.fetch_sub(1, Relaxed),
+            _ => {}
+        }
+    }
+
+    /// The bytes that the connections from `host` may take now.
+    #[inline]
+    fn room(&self, host: &ClientHost, budget: &Budget) -> u64 {
+        budget.for_clients().saturating_sub(self.total.get()).saturating_sub(host.charged.load(Relaxed))
+    }
+
+    /// The bytes that this connection may take now. One that has waited too long may exceed the limit, which makes the
+    /// largest ones give way.
+    #[inline]
+    pub(super) fn room_for(&self, conn: &Conn, budget: &Budget, now_ms: u64) -> u64 {
+        let is_overdue = conn.strain().overdue_ms.is_some_and(|overdue_ms| now_ms >= overdue_ms);
+        match is_overdue && self.total.get() <= budget.for_clients() {
+            true => budget.reply_max(),
+            false => self.room(&conn.host, budget),
+        }
+    }
+
+    /// Whether the connection's next frame, which needs this, must wait.
+    pub(super) fn must_wait(&self, conn: &Conn, need: Wait, budget: &Budget, now_ms: u64) -> bool {
+        // An address that holds little does not queue behind those that have filled the memory.
+        let exceeds = |pending: &Gauge, limit: u64, bytes: u64| {
+            pending.get() > limit * if bytes <= MODEST_BYTES { 3 } else { 1 }
+                && conn.host.charged.load(Relaxed) > limit / 32
+        };
+        // One that can no longer fit at all is served to be refused.
+        let lacks_room = |bytes| bytes > self.room_for(conn, budget, now_ms) && bytes <= budget.reply_max();
+        match need {
+            Wait::Memory(bytes) => lacks_room(bytes),
+            Wait::Write(bytes) => {
+                budget.disk_is_exhausted.get() || exceeds(&self.writes, budget.for_pending_writes(), bytes)
+            }
+            Wait::Reply(bytes) => {
+                lacks_room(bytes) || exceeds(&self.replies, budget.for_pending_replies(), bytes)
+            }
+        }
+    }
+
+    /// Whether the connections from `host` must take no more than they need to go on.
+    #[inline]
+    pub(super) fn is_tight(&self, host: &ClientHost, budget: &Budget) -> bool {
+        self.room(host, budget) < budget.for_clients() / 4
+    }
+
+    /// Whether further writes must wait for the unanswered ones.
+    #[inline]
+    pub(super) fn has_too_many_writes(&self, budget: &Budget) -> bool {
+        self.writes.get() > budget.for_pending_writes()
+    }
+
+    /// Whether the address takes at least as much as the average one, and the connection as much as that address's.
+    pub(super) fn is_above_average(&self, host: &ClientHost, charge: Charge) -> bool {
+        let of_host = host.charged.load(Relaxed);
+        of_host.saturating_mul(self.hosts.load(Relaxed)) >= self.total.get()
+            && charge.total().saturating_mul(host.connections().into()) >= of_host
+    }
+}

@@ -1,0 +1,182 @@
+//! Keeps the connections' buffers within their part of the budget.
+//!
+//! A large request or reply waits until there is room for it. If that is not enough, because a client does not read its
+//! replies or stops inside a request, the connections that hold the most are closed. Their sessions stay.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use zk_proto::SessionId;
+
+use crate::engine::replica::messages::slot_of;
+use crate::model::budget::SMALL_MESSAGE_BYTES;
+use crate::net::client::IoThread;
+use crate::net::client::buffers::Charge;
+use crate::net::client::conn::{Conn, Strain, Wait};
+use crate::net::client::fault::Fault;
+
+/// A connection whose buffers have not moved for this long gives way to those that wait.
+const STALLED_MS: u64 = 3000;
+
+impl IoThread<'_> {
+    /// Updates a connection's charge after its buffers or pending requests have changed. It may close any connection.
+    #[inline]
+    pub(super) fn settle(&mut self, slot: u32) {
+        let Some(conn) = self.slots.get(slot) else { return };
+        let charge = conn.usage().rounded();
+        let old = conn.strain().charge;
+        if charge != old {
+            conn.strain_mut().charge = charge;
+        }
+        conn.relax(self.clock.us);
+        if charge == old {
+            return;
+        }
+        if old.own == 0 {
+            conn.moved(self.clock.ms);
+        }
+        self.net.buffers.change(&conn.host, old, charge);
+        if charge.own > old.own {
+            self.shed_excess();
+        }
+    }
+
+    /// Removes the charge of a closed connection. That for its writes stays until the replica releases the slot.
+    pub(super) fn discharge(&mut self, slot: u32, conn: &Conn) {
+        let Strain { charge, wait, .. } = conn.strain();
+        let remaining = Charge { writes: charge.writes, ..Charge::default() };
+        self.net.buffers.change(&conn.host, charge, remaining);
+        if remaining.writes > 0 {
+            self.unreleased.insert(slot, (conn.host.clone(), remaining));
+        }
+        if wait.is_some() {
+            self.waiting.retain(|waiting| *waiting != slot);
+            self.count_waiting(wait, None);
+        }
+    }
+
+    pub(super) fn discharge_released(&mut self, slot: u32) {
+        if let Some((host, charge)) = self.unreleased.remove(&slot) {
+            self.net.buffers.change(&host, charge, Charge::default());
+        }
+    }
+
+    /// Stops serving a connection until there is room. Its next frame is then processed again.
+    pub(super) fn wait_for(&mut self, slot: u32, wait: Wait) {
+        if let Some(conn) = self.slots.get(slot).filter(|conn| conn.strain().wait.is_none()) {
+            // A client gives up on its server after two thirds of the timeout.
+            let overdue_ms = self.clock.ms + u64::from(conn.timeout_ms.unsigned_abs()) / 4;
+            let strain = conn.strain_mut();
+            (strain.wait, strain.overdue_ms) = (Some(wait), strain.overdue_ms.or(Some(overdue_ms)));
+            self.waiting.push_back(slot);
+            self.count_waiting(None, Some(wait));
+        }
+    }
+
+    /// Like [`IoThread::wait_for`], if the need is large and there is no room for it. Returns whether the connection waits.
+    #[inline]
+    pub(super) fn waits_for(&mut self, slot: u32, need: Wait) -> bool {
+        let (Wait::Memory(bytes) | Wait::Write(bytes) | Wait::Reply(bytes)) = need;
+        let (buffers, budget) = (&self.net.buffers, &self.net.shared.budget);
+        let must_wait = bytes > SMALL_MESSAGE_BYTES as u64
+            && self.slots.get(slot).is_some_and(|conn| buffers.must_wait(conn, need, budget, self.clock.ms));
+        if must_wait {
+            self.wait_for(slot, need);
+        }
+        must_wait
+    }
+
+    fn count_waiting(&self, old: Option<Wait>, new: Option<Wait>) {
+        let count = |wait| u64::from(matches!(wait, Some(Wait::Memory(_) | Wait::Reply(_))));
+        self.net.buffers.waiting.change(count(old), count(new));
+    }
+
+    /// Serves the waiting connections for which there is room now, the longest waiting first.
+    pub(super) fn resume_waiting(&mut self) {
+        let (buffers, budget) = (&self.net.buffers, &self.net.shared.budget);
+        for _ in 0..self.waiting.len() {
+            let Some(slot) = self.waiting.pop_front() else { return };
+            let Some(conn) = self.slots.get(slot) else { continue };
+            if conn.strain().wait.is_none_or(|need| !buffers.must_wait(conn, need, budget, self.clock.ms)) {
+                let wait = conn.strain_mut().wait.take();
+                self.count_waiting(wait, None);
+                self.serve(slot);
+            } else if conn.read_closed {
+                self.close(slot, "closed by the client");
+            } else {
+                // Its pings are not read meanwhile.
+                self.record_heartbeat(slot);
+                self.waiting.push_back(slot);
+            }
+        }
+    }
+
+    /// Closes connections while all together take more than their limit.
+    pub(super) fn shed_excess(&mut self) {
+        let (buffers, limit) = (&self.net.buffers, self.net.shared.budget.for_clients());
+        // If the largest are on another thread, looking again at once would find none either.
+        if buffers.total() > limit && self.clock.ms >= self.next_shedding_ms {
+            self.shed(|_| buffers.total() > limit / 8 * 7);
+            if buffers.total() > limit {
+                self.next_shedding_ms = self.clock.ms + 1;
+            }
+        }
+    }
+
+    /// Closes the connections that hold memory without using it, if others wait for it.
+    pub(super) fn shed_stalled(&mut self) {
+        let now_ms = self.clock.ms;
+        if self.net.buffers.waiting.get() > 0 {
+            self.shed(|conn| now_ms >= conn.strain().moved_ms + STALLED_MS);
+        }
+    }
+
+    /// Visits the connections that take more than their share, largest first, and closes those that are `selected`.
+    fn shed(&mut self, selected: impl Fn(&Conn) -> bool) {
+        let buffers = &self.net.buffers;
+        let is_large = |conn: &Conn| {
+            conn.strain().charge.own > 0 && buffers.is_above_average(&conn.host, conn.strain().charge)
+        };
+        let large = self.slots.iter().filter(|(_, conn)| is_large(conn));
+        let mut large: Vec<_> = large
+            .map(|(slot, conn)| (conn.host.charged.load(Relaxed), conn.strain().charge.own, slot))
+            .collect();
+        large.sort_unstable();
+        while let Some((_, bytes, slot)) = large.pop() {
+            if self.slots.get(slot).is_some_and(|conn| selected(conn)) {
+                buffers.shed.fetch_add(1, Relaxed);
+                self.reject(slot, Fault::Memory { bytes });
+            }
+        }
+    }
+
+    /// Closes this thread's connections that the watch table has evicted for the sake of others.
+    pub(super) fn close_evicted(&mut self) {
+        let evictions = self.net.shared.evictions.get();
+        if std::mem::replace(&mut self.evictions_seen, evictions) == evictions {
+            return;
+        }
+        let evicted: Vec<_> = self.net.shared.watches.lock().evicted().collect();
+        for conn in evicted {
+            match self.slot_of_own(conn) {
+                Some(_) => self.close(slot_of(conn), "too many watches"),
+                None => self.net.inboxes.iter().for_each(|inbox| inbox.wake()),
+            }
+        }
+    }
+
+    /// Bars the session of a closing connection that has too many watches, because it would restore them.
+    pub(super) fn bar_if_evicted(&mut self, slot: u32) {
+        let id = self.id(slot);
+        let Some(conn) = self.slots.get(slot).filter(|conn| conn.session != SessionId::NONE) else { return };
+        let mut watches = self.net.shared.watches.lock();
+        let Some((setting, bytes)) = watches.eviction(id) else { return };
+        watches.connection_closed(id);
+        drop(watches);
+        self.net.admission.lock().bar(conn.session, conn.timeout_ms.unsigned_abs().into(), self.clock.ms);
+        self.faults.log(
+            Fault::Watches { session: conn.session, setting, bytes },
+            conn.remote(),
+            self.clock.ms,
+        );
+    }
+}

@@ -1,0 +1,211 @@
+//! Whole servers whose budget the test sets.
+
+use std::io::Write;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+use zk_proto::{AddWatchMode, ErrorCode, MultiOp, OpCode, Request, xid};
+use zk_test_support::wait_until;
+use zk_test_support::wire::{Session, Wire, auth, body, encode, encode_connect, get, new_session, set};
+
+use super::Server;
+use crate::config::ServerConfig;
+use crate::model::budget::Budget;
+
+const MIB: u64 = 1 << 20;
+const VALUE: &[u8] = &[7; 1_000_000];
+
+/// A server with this much memory for its clients, and a session that has created `/large` and `/small`.
+fn server(client_bytes: u64) -> (Server, Session) {
+    // Without a limit on the tree, the server does not measure its memory.
+    let config = ServerConfig::builder().data_dir("unused").client_port(0).listen_address("127.0.0.1");
+    let config = config
+        .set("maxTreeBytes", 0)
+        .set("maxClientCnxns", 0)
+        .set("4lw.commands.whitelist", "mntr")
+        .build()
+        .unwrap();
+    let server = Server::builder().memory().server_config(config).io_threads(2).start().unwrap();
+    let mut session = Session::open(server.local_addr());
+    session.create("/large", VALUE, 0).ok();
+    session.create("/small", b"", 0).ok();
+    budget(&server).buffer_bytes.set(2 * client_bytes);
+    (server, session)
+}
+
+fn budget(server: &Server) -> &Budget {
+    &server.state.net.shared.budget
+}
+
+fn sessions(server: &Server, count: usize) -> Vec<Session> {
+    (0..count).map(|_| Session::open(server.local_addr())).collect()
+}
+
+/// Waits for the condition, and checks meanwhile that the buffers stay within the limit, give or take one message a thread.
+fn within_limit_until(server: &Server, what: &str, mut condition: impl FnMut() -> bool) {
+    wait_until(what, || {
+        let used = server.state.net.buffers.total();
+        assert!(used <= budget(server).for_clients() + 2 * MIB, "the buffers take {used} bytes");
+        condition()
+    });
+}
+
+fn metrics(server: &Server) -> String {
+    Wire::four_letter_word(server.local_addr(), "mntr")
+}
+
+fn shed(server: &Server) -> u64 {
+    server.state.net.buffers.shed.load(Relaxed)
+}
+
+#[test]
+fn many_large_requests_and_replies_take_turns() {
+    let (server, _) = server(8 * MIB);
+    std::thread::scope(|scope| {
+        let client = |mut session: Session| {
+            scope.spawn(move || {
+                session.send(&set("/large", VALUE));
+                assert_eq!((0..3).map(|_| session.send(&get("/large", false))).count(), 3);
+                session.reply().ok();
+                (0..3).for_each(|_| assert!(session.reply().data() == VALUE));
+            })
+        };
+        let clients: Vec<_> = sessions(&server, 30).into_iter().map(client).collect();
+        within_limit_until(&server, "all are served", || clients.iter().all(|client| client.is_finished()));
+    });
+    assert_eq!(shed(&server), 0);
+    wait_until("nothing is charged", || server.state.net.buffers.total() == 0);
+}
+
+#[test]
+fn clients_that_read_no_replies_are_disconnected_and_keep_their_sessions() {
+    let (server, mut bystander) = server(8 * MIB);
+    let mut readers = sessions(&server, 30);
+    for reader in &mut readers {
+        (0..50).for_each(|_| _ = reader.send(&get("/large", false)));
+    }
+    within_limit_until(&server, "the first readers are disconnected", || {
+        bystander.set("/small", b"lock", -1).ok();
+        shed(&server) > 0
+    });
+    readers.iter().for_each(|reader| drop(reader.reattach()));
+    assert!(bystander.get("/large", false).data() == VALUE);
+}
+
+#[test]
+fn clients_that_stop_inside_a_request_are_disconnected() {
+    let (server, mut bystander) = server(8 * MIB);
+    let partial = [&(VALUE.len() as u32).to_be_bytes(), &VALUE[..100_000]].concat();
+    let mut writers = sessions(&server, 6);
+    writers.iter_mut().for_each(|writer| writer.wire.send_raw(&partial));
+    within_limit_until(&server, "some wait for memory", || server.state.net.buffers.total() > 3 * MIB);
+    bystander.set("/small", b"lock", -1).ok();
+    within_limit_until(&server, "the first are disconnected", || shed(&server) > 0);
+    bystander.set("/large", VALUE, -1).ok();
+}
+
+#[test]
+fn identities_count_as_buffers() {
+    let (server, mut bystander) = server(MIB / 4);
+    let mut clients = sessions(&server, 8);
+    for (client, index) in (0..8).flat_map(|client| (0..5).map(move |index| (client, index))) {
+        let token = format!("{index:010000}:password");
+        let request = encode(xid::AUTH, OpCode::Auth, &body(&auth("digest", token.as_bytes())));
+        // The server may have closed the connection.
+        let _ = clients[client].wire.socket.write_all(&request);
+    }
+    wait_until("the largest are disconnected", || shed(&server) > 0);
+    bystander.get("/small", false).ok();
+}
+
+#[test]
+fn a_reply_that_can_never_fit_is_an_error() {
+    let (server, mut session) = server(8 * MIB);
+    budget(&server).buffer_bytes.set(2 * MIB);
+    assert_eq!(session.get("/large", true).err, ErrorCode::MARSHALLING_ERROR);
+    session.send(&set("/small", b""));
+    session.send(&get("/large", true));
+    assert_eq!([session.reply().err, session.reply().err], [ErrorCode::OK, ErrorCode::MARSHALLING_ERROR]);
+    assert_eq!(server.state.net.shared.watches.lock().bytes(), 0);
+}
+
+#[test]
+fn writers_are_slowed_down_in_proportion_to_their_size() {
+    let (server, mut session) = server(64 * MIB);
+    server.state.net.shared.budget.disk_rate.set(2 * MIB);
+    session.set("/small", b"", -1).ok();
+    let started = Instant::now();
+    (0..6).for_each(|_| _ = session.set("/large", &VALUE[..200_000], -1).ok());
+    assert!(started.elapsed().as_millis() >= 5 * 90, "{:?}", started.elapsed());
+    assert!(metrics(&server).contains("zk_writes_budget_bytes_per_second\t2097152\n"));
+}
+
+#[test]
+fn an_address_gets_a_ration_of_sessions_while_they_take_much_memory() {
+    let (server, bystander) = server(8 * MIB);
+    budget(&server).buffer_bytes.set(1000);
+    let opens = |_: &usize| {
+        let mut wire = Wire::connect(server.local_addr());
+        wire.send_raw(&encode_connect(&new_session(30_000)));
+        wire.recv().is_some()
+    };
+    assert!((100..2000).contains(&(0..2000).take_while(opens).count()));
+    bystander.reattach();
+}
+
+#[test]
+fn growth_is_refused_while_the_process_is_short_of_memory() {
+    let (server, mut session) = server(8 * MIB);
+    budget(&server).memory_is_short.set(true);
+    assert!((0..3).any(|_| session.create("/more-", VALUE, 2).err == ErrorCode::SYSTEM_ERROR));
+    session.create("/lock", b"", 1).ok();
+    assert!(metrics(&server).contains("zk_memory_budget_short\t1\n"));
+}
+
+#[test]
+fn watchers_whose_events_do_not_fit_are_disconnected_instead_of_missing_some() {
+    let (server, mut writer) = server(MIB);
+    let mut watchers = sessions(&server, 80);
+    watchers.iter_mut().for_each(|watcher| _ = watcher.add_watch("/small", AddWatchMode::Persistent).ok());
+    // Replies do not take their room.
+    budget(&server).undelivered_bytes.change(0, MIB);
+    writer.set("/small", b"", -1).ok();
+    watchers.iter_mut().for_each(|watcher| _ = watcher.wire.reply().event());
+    let update = MultiOp::SetData { path: "/small".into(), data: None, version: -1 };
+    writer.call(&Request::Multi(vec![update; 5000])).ok();
+    assert!(server.state.net.shared.watches.lock().is_empty());
+    for watcher in &mut watchers {
+        let _ = watcher.wire.socket.write_all(&encode(1, OpCode::GetData, &body(&get("/small", false))));
+        let mut frames = std::iter::from_fn(|| watcher.wire.recv_allowing_truncation());
+        assert!(frames.all(|frame| frame.starts_with(&xid::EVENT.to_be_bytes())), "it has seen later data");
+    }
+    wait_until("nothing is charged", || budget(&server).recipient_bytes.get() == 0);
+}
+
+#[test]
+fn a_client_does_not_wait_for_memory_until_its_session_expires() {
+    let (server, _) = server(8 * MIB);
+    let partial = [&(VALUE.len() as u32).to_be_bytes(), &VALUE[..100_000]].concat();
+    let mut writers = sessions(&server, 4);
+    writers.iter_mut().for_each(|writer| writer.wire.send_raw(&partial));
+    wait_until("their address has its share", || server.state.net.buffers.total() > 3 * MIB + MIB / 2);
+    let mut holder = Session::open_with_timeout(server.local_addr(), 8000);
+    holder.send(&get("/large", false));
+    // They are slow, but never stall.
+    while holder.wire.is_silent_for(std::time::Duration::from_millis(100)) {
+        writers.iter_mut().for_each(|writer| _ = writer.wire.socket.write_all(&[0]));
+    }
+    assert!(holder.reply().data() == VALUE);
+}
+
+#[test]
+fn a_session_is_kept_alive_while_its_write_waits() {
+    let (server, _) = server(8 * MIB);
+    let mut holder = Session::open_with_timeout(server.local_addr(), 1);
+    budget(&server).disk_is_exhausted.set(true);
+    holder.send(&set("/small", &VALUE[..3000]));
+    let timeout = std::time::Duration::from_millis(holder.wire.timeout_ms.unsigned_abs().into());
+    assert!(holder.wire.is_silent_for(2 * timeout));
+    budget(&server).disk_is_exhausted.set(false);
+    holder.reply().ok();
+}
