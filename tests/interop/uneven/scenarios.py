@@ -6,6 +6,7 @@ import functools
 import itertools
 import math
 import os
+import shutil
 import signal
 import statistics
 import subprocess
@@ -19,6 +20,7 @@ from writers import STEADY, measure, writing
 
 APACHE = "3.9.5"
 THREE = ["ours"] * 3
+NEW_CONFIG_NO_QUORUM = -13
 LEADER_TIMEOUT = "leaderTimeout=1000"
 SUPER_USER = "DigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU="
 ZK = os.environ["ZK_INTEROP_CLI"]
@@ -411,6 +413,41 @@ def distant_handover():
     expect_below("median after SIGTERM, beside SIGKILL", *map(statistics.median, gaps.values()))
 
 
+def slow_rejoin():
+    """With syncs of 700 ms and initLimit=5, a follower rejoins a busy ensemble, with its files or without."""
+    with serving(THREE, "initLimit=5") as ensemble, writing([ensemble[3]], rate=100):
+        ensemble.delay_syncs(700)
+        follower = ensemble[1]
+        for keeps_files in True, False:
+            follower.kill()
+            if not keeps_files:
+                shutil.rmtree(Path(follower.directory, "data/version-2"))
+            # The leader's history no longer reaches back to the follower's last transaction.
+            time.sleep(8)
+            begin = time.monotonic()
+            follower.start()
+            until(60, f"{follower} serves", follower.mode)
+            expect_below(f"time to rejoin {'with' if keeps_files else 'without'} files", time.monotonic() - begin, 40)
+        expect("timed out" not in ensemble[3].log(), "the leader has waited for each synchronization")
+
+
+def reconfig_after_silent_death():
+    """A change of members that needs a voter which has just died is refused, so its lost volume stops no election."""
+    lines = ["reconfigEnabled=true", "standaloneEnabled=false", "safeBootstrap=true", "leaderTimeout=0", SUPER_USER]
+    with Machines(THREE, *lines) as ensemble:
+        ensemble.launch(ensemble.servers)
+        leader, dead, removed = ensemble.roles()
+        admin = leader.session()
+        admin.call([wire.digest_auth("super:test")])
+        ensemble.shape_links_of(dead, drop="all")
+        dead.kill()
+        shutil.rmtree(Path(dead.directory, "data/version-2"))
+        [(error, _)] = admin.call([wire.remove_member(removed.sid)])
+        expect(error == NEW_CONFIG_NO_QUORUM, f"error of the reconfig: {error}")
+        ensemble.repair()
+        ensemble.launch([dead])
+
+
 SCENARIOS = {
     "pipelined-read": [pipelined_read],
     "slow-follower": [slow_follower],
@@ -441,6 +478,8 @@ SCENARIOS = {
     "deaf-leader": [deaf_leader],
     "distant-observer": [distant_observer],
     "distant-handover": [distant_handover],
+    "slow-rejoin": [slow_rejoin],
+    "reconfig-after-silent-death": [reconfig_after_silent_death],
 }
 
 
