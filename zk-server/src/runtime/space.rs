@@ -363,7 +363,7 @@ mod tests {
     fn a_volume_without_logs_keeps_room_for_the_snapshot_after_the_next() {
         let pressure = |stored_mib| {
             let state = State { stored_bytes: stored_mib * MIB, ..State::new(100 * MIB) };
-            state.assess(DiskSpace { free: 150 * MIB, total: 1 << 40, volume: 0 }, false, true, None).pressure
+            state.assess(DiskSpace { free: 180 * MIB, total: 1 << 40, volume: 0 }, false, true, None).pressure
         };
         assert_eq!([pressure(100), pressure(10)], [Pressure::Short, Pressure::Low]);
     }

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use zk_proto::{AddWatchMode, ErrorCode, MultiOp, OpCode, Request, xid};
 use zk_test_support::wait_until;
@@ -192,20 +192,40 @@ fn a_client_does_not_wait_for_memory_until_its_session_expires() {
     let mut holder = Session::open_with_timeout(server.local_addr(), 8000);
     holder.send(&get("/large", false));
     // They are slow, but never stall.
-    while holder.wire.is_silent_for(std::time::Duration::from_millis(100)) {
+    while holder.wire.is_silent_for(Duration::from_millis(100)) {
         writers.iter_mut().for_each(|writer| _ = writer.wire.socket.write_all(&[0]));
     }
     assert!(holder.reply().data() == VALUE);
 }
 
 #[test]
-fn a_session_is_kept_alive_while_its_write_waits() {
+fn a_session_is_kept_alive_while_its_write_waits_unless_its_client_falls_silent() {
     let (server, _) = server(8 * MIB);
-    let mut holder = Session::open_with_timeout(server.local_addr(), 1);
+    let [mut holder, mut frozen] = [(); 2].map(|()| Session::open_with_timeout(server.local_addr(), 1));
     budget(&server).disk_is_exhausted.set(true);
     holder.send(&set("/small", &VALUE[..3000]));
-    let timeout = std::time::Duration::from_millis(holder.wire.timeout_ms.unsigned_abs().into());
-    assert!(holder.wire.is_silent_for(2 * timeout));
+    frozen.send(&set("/small", &VALUE[..3000]));
+    // These begin to wait for memory, which the waiting writes must not be closed for.
+    let partial = [&(VALUE.len() as u32).to_be_bytes(), &VALUE[..100_000]].concat();
+    let mut writers = sessions(&server, 6);
+    writers.iter_mut().for_each(|writer| writer.wire.send_raw(&partial));
+    let timeout = Duration::from_millis(holder.wire.timeout_ms.unsigned_abs().into());
+    for _ in 0..20 {
+        holder.send(&get("/small", false));
+        assert!(holder.wire.is_silent_for(timeout / 10));
+    }
+    frozen.wire.assert_closed();
     budget(&server).disk_is_exhausted.set(false);
     holder.reply().ok();
+}
+
+#[test]
+fn writes_that_are_slowed_down_do_not_keep_the_session_of_a_silent_client() {
+    let (server, mut bystander) = server(8 * MIB);
+    let mut frozen = Session::open_with_timeout(server.local_addr(), 1);
+    frozen.create("/lock", b"", 1).ok();
+    budget(&server).disk_rate.set(100);
+    bystander.set("/small", b"", -1).ok();
+    frozen.wire.pipeline(&vec![set("/small", b""); 1000]);
+    wait_until("the session expires", || bystander.exists("/lock", false).err == ErrorCode::NO_NODE);
 }

@@ -110,7 +110,10 @@ impl Arena {
         };
         self.head.filter(has_room).unwrap_or_else(|| {
             let head = self.allocate((self.live / 8).max(8 * size).clamp(SEGMENT_MIN, SEGMENT_MAX));
-            *self.head.insert(head)
+            if let Some(old) = self.head.replace(head).filter(|old| self.segments[*old as usize].live == 0) {
+                self.release(old);
+            }
+            head
         })
     }
 
@@ -231,6 +234,16 @@ mod tests {
             let added: Vec<u32> = owners.by_ref().take((40 << 20) / len).collect();
             added.iter().for_each(|owner| checked.insert(*owner, len));
             added.iter().filter(|owner| *owner % 10 != 0).for_each(|owner| checked.remove(*owner));
+        }
+        checked.empty();
+    }
+
+    #[test]
+    fn an_empty_head_is_freed_when_a_record_does_not_fit_into_it() {
+        let mut checked = Checked::default();
+        for len in [100, 60_000, 500_000] {
+            checked.insert(0, len);
+            checked.remove(0);
         }
         checked.empty();
     }

@@ -84,8 +84,7 @@ impl ClientBuffers {
     /// largest ones give way.
     #[inline]
     pub(super) fn room_for(&self, conn: &Conn, budget: &Budget, now_ms: u64) -> u64 {
-        let is_overdue = conn.strain().overdue_ms.is_some_and(|overdue_ms| now_ms >= overdue_ms);
-        match is_overdue && self.total.get() <= budget.for_clients() {
+        match is_overdue(conn, now_ms) && self.total.get() <= budget.for_clients() {
             true => budget.reply_max(),
             false => self.room(&conn.host, budget),
         }
@@ -95,7 +94,7 @@ impl ClientBuffers {
     pub(super) fn must_wait(&self, conn: &Conn, need: Wait, budget: &Budget, now_ms: u64) -> bool {
         // An address that holds little does not queue behind those that have filled the memory.
         let exceeds = |pending: &Gauge, limit: u64, bytes: u64| {
-            pending.get() > limit * if bytes <= MODEST_BYTES { 3 } else { 1 }
+            pending.get() > limit * if bytes <= MODEST_BYTES || is_overdue(conn, now_ms) { 3 } else { 1 }
                 && conn.host.charged.load(Relaxed) > limit / 32
         };
         // One that can no longer fit at all is served to be refused.
@@ -129,4 +128,9 @@ impl ClientBuffers {
         of_host.saturating_mul(self.hosts.load(Relaxed)) >= self.total.get()
             && charge.total().saturating_mul(host.connections().into()) >= of_host
     }
+}
+
+#[inline]
+fn is_overdue(conn: &Conn, now_ms: u64) -> bool {
+    conn.strain().overdue_ms.is_some_and(|overdue_ms| now_ms >= overdue_ms)
 }

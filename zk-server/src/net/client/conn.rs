@@ -56,6 +56,8 @@ pub(super) struct Strain {
     pub(super) wait: Option<Wait>,
     /// When it has waited so long for its next frame that the session is in danger (monotonic ms).
     pub(super) overdue_ms: Option<u64>,
+    /// Since when it has been held back and nothing has arrived from its client (monotonic ms).
+    pub(super) silent_since_ms: Option<u64>,
     /// It is not read for a moment, because writes are being slowed down.
     pub(super) is_paused: bool,
     /// Until when its writes have used up their share of the allowed rate, in µs since the server started.
@@ -304,6 +306,25 @@ impl Conn {
     /// Records that its buffers have gained or lost data.
     pub(super) fn moved(&mut self, now_ms: u64) {
         self.strain.iter_mut().for_each(|strain| strain.moved_ms = now_ms);
+    }
+
+    /// Records that its socket has received data.
+    #[inline]
+    pub(super) fn heard(&mut self) {
+        self.strain.iter_mut().for_each(|strain| strain.silent_since_ms = None);
+    }
+
+    /// Whether the client may be dead, so that its requests that were held back must not keep the session alive.
+    pub(super) fn has_fallen_silent(&self, now_ms: u64) -> bool {
+        let timeout_ms = u64::from(self.timeout_ms.unsigned_abs());
+        self.phase == Phase::Open
+            && self.strain().silent_since_ms.is_some_and(|since_ms| now_ms > since_ms + timeout_ms)
+    }
+
+    /// Whether it is up to the client that its buffers move.
+    pub(super) fn awaits_client(&self) -> bool {
+        let Strain { wait, is_paused, .. } = self.strain();
+        self.unsent() > 0 || !self.has_backlog && wait.is_none() && !is_paused
     }
 
     /// Records that its next frame has got what it waited for.

@@ -49,6 +49,10 @@ pub(super) enum Fault {
         "it watches nodes whose events, for all watchers, do not fit into memory; see docs/reference/limits.md#memory"
     )]
     TooManyEvents,
+    #[error(
+        "its requests are held back, and it has sent nothing for a session timeout; see docs/reference/limits.md#memory"
+    )]
+    Silent,
     #[error("memory is short, and its buffers take {bytes} bytes; see docs/reference/limits.md#memory")]
     Memory { bytes: u64 },
     #[error("a request of {bytes} bytes does not fit into the server's memory")]

@@ -67,6 +67,7 @@ impl IoThread<'_> {
             let overdue_ms = self.clock.ms + u64::from(conn.timeout_ms.unsigned_abs()) / 4;
             let strain = conn.strain_mut();
             (strain.wait, strain.overdue_ms) = (Some(wait), strain.overdue_ms.or(Some(overdue_ms)));
+            strain.silent_since_ms.get_or_insert(self.clock.ms);
             self.waiting.push_back(slot);
             self.count_waiting(None, Some(wait));
         }
@@ -98,10 +99,13 @@ impl IoThread<'_> {
             let Some(conn) = self.slots.get(slot) else { continue };
             if conn.strain().wait.is_none_or(|need| !buffers.must_wait(conn, need, budget, self.clock.ms)) {
                 let wait = conn.strain_mut().wait.take();
+                conn.moved(self.clock.ms);
                 self.count_waiting(wait, None);
                 self.serve(slot);
             } else if conn.read_closed {
                 self.close(slot, "closed by the client");
+            } else if conn.has_fallen_silent(self.clock.ms) {
+                self.reject(slot, Fault::Silent);
             } else {
                 // Its pings are not read meanwhile.
                 self.record_heartbeat(slot);
@@ -126,7 +130,7 @@ impl IoThread<'_> {
     pub(super) fn shed_stalled(&mut self) {
         let now_ms = self.clock.ms;
         if self.net.buffers.waiting.get() > 0 {
-            self.shed(|conn| now_ms >= conn.strain().moved_ms + STALLED_MS);
+            self.shed(|conn| conn.awaits_client() && now_ms >= conn.strain().moved_ms + STALLED_MS);
         }
     }
 

@@ -267,6 +267,7 @@ impl<'a> IoThread<'a> {
     fn on_event(&mut self, slot: u32, event: &Event) {
         let Some(conn) = self.slots.get(slot) else { return };
         if event.is_readable() || event.is_read_closed() || event.is_error() {
+            conn.heard();
             conn.readable = true;
             conn.read_closed |= event.is_read_closed() || event.is_error();
         }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::model::budget::{SMALL_MESSAGE_BYTES, UNLIMITED};
 use crate::net::client::IoThread;
+use crate::net::client::fault::Fault;
 
 /// What a write adds to the log besides its body.
 const RECORD_BYTES: u64 = 64;
@@ -31,6 +32,9 @@ impl IoThread<'_> {
         let Some(conn) = self.slots.get(slot).filter(|_| rate != UNLIMITED) else { return };
         let writers = self.net.paused.get() + 1;
         let cost_us = ((bytes as u64 + RECORD_BYTES) * 1_000_000 / rate.max(1)).saturating_mul(writers);
+        if conn.has_fallen_silent(self.clock.ms) {
+            return self.reject(slot, Fault::Silent);
+        }
         let longest_ms = if bytes > SMALL_MESSAGE_BYTES { u64::MAX } else { SMALL_PAUSE_MAX_MS };
         let longest_us = 1000 * longest_ms.min(u64::from(conn.timeout_ms.unsigned_abs()) / 4);
         let conn = conn.strain_mut();
@@ -40,6 +44,7 @@ impl IoThread<'_> {
         // Shorter pauses add up until the timers can resolve them.
         if owed_us >= 2000 {
             conn.is_paused = true;
+            conn.silent_since_ms.get_or_insert(self.clock.ms);
             if self.pauses.0.insert(slot, conn.paced_until_us / 1000).is_none() {
                 self.net.paused.change(0, 1);
             }
