@@ -18,6 +18,7 @@
 pub(crate) mod aligned;
 mod blocks;
 mod dirs;
+pub(crate) mod displace;
 mod epoch_file;
 mod file_name;
 pub(crate) mod files;

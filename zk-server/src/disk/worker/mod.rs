@@ -8,9 +8,8 @@ use zk_proto::Zxid;
 
 use self::lineage::Lineage;
 use super::config_files::ConfigFiles;
-use crate::disk::storage::member::{
-    CannotTruncate, EpochError, MemberStore, TruncateError, make_room_for_snapshot, set_aside,
-};
+use crate::disk::storage::displace::make_room_for_snapshot;
+use crate::disk::storage::member::{CannotTruncate, EpochError, MemberStore, TruncateError, set_aside};
 use crate::disk::storage::{
     Base, DataDirs, IoError, LogOptions, RecoveryError, RecoveryOptions, SnapshotError, TxnLog, recover,
 };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use zk_proto::{OpCode, Reader, RequestHeader, SessionId, Zxid};
 
 use super::ServingGeneration;
-use super::buffers::Charge;
+use super::charge::Charge;
 use super::client_limits::ClientHost;
 use super::limits::{
     OUTPUT_PAUSE_BYTES, PENDING_COST_MAX, UPKEEP_PENDING_MAX, UPKEEP_PING_BYTES, WRITE_TURN_BYTES,

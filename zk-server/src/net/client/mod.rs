@@ -18,6 +18,7 @@ mod admission;
 mod audit;
 mod batch;
 mod buffers;
+mod charge;
 mod client_limits;
 mod command;
 mod conn;

@@ -28,9 +28,7 @@ use crate::model::format::{Epoch, Epochs, Proposal};
 use base::BaseFile;
 pub(crate) use base::CommitWatermark;
 pub(crate) use chain::walk;
-#[cfg(test)]
 pub(crate) use discard::discard_history;
-pub(crate) use discard::make_room_for_snapshot;
 pub use epochs::EpochError;
 use epochs::EpochFiles;
 pub(crate) use epochs::check_epochs;

@@ -10,7 +10,7 @@ use zk_proto::SessionId;
 use crate::engine::replica::messages::slot_of;
 use crate::model::budget::SMALL_MESSAGE_BYTES;
 use crate::net::client::IoThread;
-use crate::net::client::buffers::Charge;
+use crate::net::client::charge::Charge;
 use crate::net::client::conn::{Conn, Strain, Wait};
 use crate::net::client::fault::Fault;
 

@@ -23,7 +23,7 @@ use zk_proto::SessionId;
 use super::accept::{Accepted, Acceptor};
 use super::audit::Audit;
 use super::batch::{InlineReplies, RequestBatch};
-use super::buffers::Charge;
+use super::charge::Charge;
 use super::client_limits::ClientHost;
 use super::conn::{Conn, Phase};
 use super::fault::{Fault, FaultLog};
