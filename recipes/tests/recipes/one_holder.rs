@@ -280,6 +280,25 @@ async fn at_the_watch_limit_a_deleted_leader_steps_down_and_a_waiter_takes_over(
 }
 
 #[tokio::test]
+async fn a_leader_that_leaks_watches_steps_down_before_a_waiter_takes_over() {
+    let builder = ServerConfig::builder().data_dir("unused").client_port(0).listen_address("127.0.0.1");
+    let config = builder.set("maxWatchBytesPerSession", 65536).set("tickTime", 100).build().unwrap();
+    let server = Server::builder().server_config(config).memory().start().unwrap();
+    let leaker = connect_to(&server.connect_string()).await;
+    let first = LeaderLatch::start(&leaker, "/latch", "a").await.unwrap();
+    soon(first.await_leadership()).await.unwrap();
+    let mut watches = Vec::new();
+    while let Ok((_, watch)) = leaker.exists(&format!("/missing-{}", watches.len())).watched().await {
+        watches.push(watch);
+        assert!(watches.len() < 1000, "the leak is not stopped");
+    }
+    let other = connect_to(&server.connect_string()).await;
+    let second = LeaderLatch::start(&other, "/latch", "b").await.unwrap();
+    within(PROMPTLY, second.await_leadership()).await.unwrap();
+    assert!(!first.is_leader());
+}
+
+#[tokio::test]
 async fn the_result_of_work_needs_no_server() {
     let zk = connect().await;
     let lock = DistributedLock::new(&zk, &fresh_path("cut-off"));

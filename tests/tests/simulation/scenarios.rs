@@ -49,6 +49,33 @@ fn log_on_leader_only_then_kill_all(
     Ok(())
 }
 
+/// The simulator fails a run in which a server reports possible data loss.
+#[test]
+fn the_snapshot_of_a_leader_that_is_never_established_is_replaced_without_an_alarm() {
+    run_scenario(crate::uneven::ensemble(5, 0), |sim| {
+        sim.start_servers(&[3, 4, 5])?;
+        sim.start_servers(&[1, 2])?;
+        sim.create_via(5, "/kept")?;
+        sim.wait_until_converged()?;
+        log_on_leader_only_then_kill_all(sim, 5, &[1, 2, 3, 4], &create("/uncommitted"))?;
+        // Servers 2 and 3 accept the epoch, and then hear no more. Only server 1 is synchronized.
+        sim.corrupt_history(1);
+        sim.power_on(&[1, 2, 3, 5])?;
+        [2, 3].into_iter().for_each(|server| sim.set_sync_time_ms(server, 500));
+        sim.wait_ms(700)?;
+        [2, 3].into_iter().for_each(|server| sim.set_blocked(5, server, PeerPort::Quorum, true));
+        sim.wait_until("1 has the snapshot", |sim| sim.durable_zxid(1) == sim.durable_zxid(5))?;
+        sim.wait_ms(200)?;
+        assert_nodes(sim, &[1], &["/uncommitted"], &[]);
+        sim.kill(&[1, 2, 3, 5]);
+        [2, 3].into_iter().for_each(|server| sim.set_sync_time_ms(server, 1));
+        sim.start_servers(&[2, 3, 4])?;
+        sim.start_servers(&[1])?;
+        assert_nodes(sim, &[1, 2, 3, 4], &["/kept"], &["/uncommitted"]);
+        Ok(())
+    });
+}
+
 /// ZOOKEEPER-4925: a follower that caught up by DIFF becomes leader, and sends a DIFF to a learner that is
 /// further behind.
 #[test]

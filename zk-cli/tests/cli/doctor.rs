@@ -276,6 +276,9 @@ fn members_near_a_limit_on_memory_or_disk_space_are_reported() {
         with(&[(&used, 79), (&limit, 0)], &[]).exits(0);
         with(&[(&used, 80), (&limit, 100)], &[]).exits(3).expect("capacity", "warning", setting);
     }
+    with(&[("memory_budget_short", 0), ("containers_sweep_backlog", 0)], &[]).expect("capacity", "ok", "");
+    with(&[("memory_budget_short", 1)], &[]).exits(3).expect("capacity", "warning", "used up its memory");
+    with(&[("containers_sweep_backlog", 7)], &[]).exits(0).expect("capacity", "advice", "7 empty containers");
     let disk = |free, reserve, low, args: &[&str]| {
         let sizes = [
             ("log_disk_free_bytes", free),

@@ -77,6 +77,8 @@ pub(crate) struct Budget {
     pub(crate) recipient_bytes: Gauge,
     /// The bytes per second that the disk can log until it has freed space.
     pub(crate) disk_rate: Gauge,
+    /// The bytes that may wait for the log, so that a snapshot still fits once they are written.
+    pub(crate) log_room: Gauge,
     /// Counts what the log's thread has read, written and synced, so that a slow disk can be told from a hung one.
     pub(crate) disk_operations: Arc<Gauge>,
     /// The bytes per second that this server's clients may write together.
@@ -98,6 +100,7 @@ impl Default for Budget {
             undelivered_bytes: Gauge::default(),
             recipient_bytes: Gauge::default(),
             disk_rate: Gauge::new(UNLIMITED),
+            log_room: Gauge::new(UNLIMITED),
             disk_operations: Arc::default(),
             write_rate: Gauge::new(UNLIMITED),
             memory_is_short: Flag::default(),

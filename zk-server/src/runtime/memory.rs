@@ -51,9 +51,9 @@ impl MemoryLimits {
     }
 
     /// The client connections that fit into an eighth of the memory.
-    pub(crate) fn connections(&self, has_tls: bool) -> u32 {
+    pub(crate) fn connections(&self, has_tls: bool) -> Option<u32> {
         let each = if has_tls { TLS_CONNECTION_BYTES } else { CONNECTION_BYTES };
-        self.total.map_or(u32::MAX, |total| u32::try_from(total / 8 / each).unwrap_or(u32::MAX))
+        u32::try_from(self.total? / 8 / each).ok()
     }
 
     /// Warns if a tree that was just loaded leaves little room.

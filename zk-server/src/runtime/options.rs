@@ -101,6 +101,7 @@ pub(crate) fn net(config: &ServerConfig) -> NetOptions {
         frame_max: (config.jute_max_buffer_bytes as usize).min(FRAME_MAX),
         max_per_address: config.max_client_cnxns,
         max_connections: config.max_cnxns,
+        max_connections_if_short: None,
         sessionless_ms: u64::from(config.sessionless_cnxn_timeout_ms),
         outstanding_max: i64::from(outstanding_max),
         drop_stale: config.request_throttle.max_requests.is_some()

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::disk::storage::displace::{SPARE_BYTES, displaceable_bytes};
 use crate::disk::storage::{DataDirs, DiskSpace};
 use crate::engine::replica::Shared;
 use crate::model::budget::UNLIMITED;
@@ -87,9 +88,10 @@ pub(crate) struct SpaceMonitor {
     dirs: DataDirs,
     shared: Arc<Shared>,
     options: SpaceOptions,
-    /// Bytes queued for the log since the start, and the value at which they would reach the reserve.
+    /// Bytes queued for the log since the start, and the values at which they would reach the reserve and fill the volume.
     appended: AtomicU64,
     limit: AtomicU64,
+    end: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -140,6 +142,7 @@ impl SpaceMonitor {
             options,
             appended: AtomicU64::new(0),
             limit: AtomicU64::new(u64::MAX),
+            end: AtomicU64::new(u64::MAX),
             state,
         };
         monitor.note_newest_snapshot();
@@ -155,6 +158,20 @@ impl SpaceMonitor {
     /// Whether growth must be refused. Records count as soon as they are queued, so no write rate outruns this.
     pub(crate) fn is_low(&self) -> bool {
         self.appended.load(Relaxed) >= self.limit.load(Relaxed)
+    }
+
+    /// Whether a learner may queue this many more bytes for the log.
+    pub(crate) fn fits_log(&self, bytes: u64) -> bool {
+        let free = self.end.load(Relaxed).saturating_sub(self.appended.load(Relaxed));
+        bytes == 0 || may_take(bytes, free, 0)
+    }
+
+    /// Whether a learner may install a snapshot of this size.
+    pub(crate) fn fits_leaders_snapshot(&self, bytes: u64) -> bool {
+        let Some(space) = self.dirs.fs().space(self.dirs.data()) else { return true };
+        let displaceable = if self.options.purges { displaceable_bytes(&self.dirs) } else { Ok(0) };
+        // The installation reports a disk that cannot be read.
+        displaceable.map_or(true, |displaceable| may_take(bytes, space.free, displaceable))
     }
 
     /// Counts records that were queued for the log.
@@ -245,15 +262,25 @@ impl SpaceMonitor {
         state.is_low = low.is_some();
         let limit = |log: Volume| state.written.saturating_add(log.available - log.reserve);
         self.limit.store(if state.is_low { 0 } else { log.map_or(u64::MAX, limit) }, Relaxed);
+        self.end.store(log.map_or(u64::MAX, |log| state.written.saturating_add(log.space.free)), Relaxed);
 
         let is_writing = state.snapshot_began.is_some();
         let can_free = self.options.purges && (is_writing || volumes.iter().all(fits_snapshot));
         let budget = &self.shared.budget;
         budget.disk_rate.set(log.map_or(UNLIMITED, |log| state.write_rate(log, can_free)));
+        budget.log_room.set(log.map_or(UNLIMITED, |log| (log.beyond_snapshot() / 4).max(SPARE_BYTES)));
         let is_critical = log.is_some_and(|log| log.pressure == Pressure::Critical);
         budget.disk_is_exhausted.set(is_critical && is_writing && can_free);
         volumes
     }
+}
+
+/// Whether a learner may write `bytes` to a volume. It must leave enough for a restart and the epoch files.
+///
+/// It never takes the last [`SPARE_BYTES`] itself. If those are gone too, another program has filled the volume, or the
+/// volume hides space from this user, so the learner tries to write, and waits if it must.
+fn may_take(bytes: u64, free: u64, displaceable: u64) -> bool {
+    free < SPARE_BYTES || bytes + 2 * SPARE_BYTES <= free.saturating_add(displaceable)
 }
 
 fn fits_snapshot(volume: &Volume) -> bool {

@@ -183,6 +183,30 @@ fn watchers_whose_events_do_not_fit_are_disconnected_instead_of_missing_some() {
 }
 
 #[test]
+fn watchers_that_read_get_a_burst_of_events_that_exceeds_their_buffers() {
+    let (server, mut owner) = server(MIB);
+    (0..500).for_each(|number| _ = owner.create(&format!("/small/{number:060}"), b"", 1).ok());
+    let mut watchers = sessions(&server, 30);
+    for watcher in &mut watchers {
+        watcher.add_watch("/small", AddWatchMode::PersistentRecursive).ok();
+    }
+    owner.send(&Request::CloseSession);
+    for watcher in &mut watchers {
+        (0..500).for_each(|_| assert_eq!(watcher.wire.reply().xid, xid::EVENT));
+    }
+}
+
+#[test]
+fn memory_limits_the_connections_only_while_it_is_short() {
+    let (server, _) = server(8 * MIB);
+    let mut options = server.state.net.options.clone();
+    (options.max_connections, options.max_connections_if_short) = (Some(9000), Some(4000));
+    assert_eq!(options.connection_limit(budget(&server)), Some(9000));
+    budget(&server).memory_is_short.set(true);
+    assert_eq!(options.connection_limit(budget(&server)), Some(4000));
+}
+
+#[test]
 fn a_client_does_not_wait_for_memory_until_its_session_expires() {
     let (server, _) = server(8 * MIB);
     let partial = [&(VALUE.len() as u32).to_be_bytes(), &VALUE[..100_000]].concat();

@@ -288,6 +288,12 @@ impl Ensemble {
         Ok(())
     }
 
+    /// Replaces a server's storage from its next start on.
+    #[cfg(test)]
+    pub(super) fn use_volume(&mut self, index: usize, volume: &SimDisk) {
+        self.members[index].storage = Storage::Fs(Arc::new(volume.clone()));
+    }
+
     /// Blocks until `wanted` returns `true`. Returns `false` on timeout.
     pub fn wait(&self, timeout: Duration, wanted: impl Fn(&Ensemble) -> bool) -> bool {
         let started = Instant::now();

@@ -273,8 +273,8 @@ impl Startup {
         (address, secure_address): Addresses,
     ) -> Net {
         let mut options = options::net(config);
-        let fitting = self.connections.clients.min(self.memory.connections(security.client_tls.is_some()));
-        options.max_connections = Some(fitting.min(config.max_cnxns.unwrap_or(u32::MAX)));
+        options.max_connections = Some(self.connections.clients.min(config.max_cnxns.unwrap_or(u32::MAX)));
+        options.max_connections_if_short = self.memory.connections(security.client_tls.is_some());
         Net {
             options,
             shared,

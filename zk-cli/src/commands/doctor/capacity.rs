@@ -40,6 +40,7 @@ pub fn check(survey: &Survey, min_free_percent: u8, report: &mut Report) {
     let measured = replies(members, CHECK, "mntr", |member| member.metrics.as_ref(), report);
     for (member, metrics) in &measured {
         memory(member, metrics, report);
+        conditions(member, metrics, report);
         disks(member, metrics, min_free_percent, report);
     }
     report.otherwise_ok(CHECK, "no zk-server member is near a limit on memory or disk space");
@@ -114,6 +115,18 @@ fn memory(member: &Member, metrics: &Metrics, report: &mut Report) {
                 format!("{member} uses {percent}% of {setting} ({}) for {subject}", HumanBytes(limit));
             report.warning(CHECK, message, format!("{step}, or give the servers more memory"));
         }
+    }
+}
+
+fn conditions(member: &Member, metrics: &Metrics, report: &mut Report) {
+    if let Some(1..) = metrics.get("memory_budget_short") {
+        let step = "find the largest subtrees with `zk du /`, or give the server more memory";
+        report.warning(CHECK, format!("{member} has nearly used up its memory"), step);
+    }
+    if let Some(backlog @ 1..) = metrics.get("containers_sweep_backlog") {
+        let message =
+            format!("{backlog} empty containers or expired TTL nodes wait to be deleted on {member}");
+        report.advice(CHECK, message, "if that lasts, raise or remove znode.container.maxPerMinute");
     }
 }
 

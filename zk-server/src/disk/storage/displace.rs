@@ -2,20 +2,23 @@
 //!
 //! A member that is not in sync cannot take a snapshot of its own, so nothing else would ever free that space.
 
+use std::path::Path;
+
 use zk_proto::Zxid;
 
-use super::files::FileList;
+use super::files::{FileList, RETIRED_DIR};
+use super::fs::At;
 use super::member::discard_history;
 use super::{DataDirs, IoError, Purger};
 
 /// For the small files of an installation, and the first records after it.
-const SPARE_BYTES: u64 = 1 << 20;
+pub(crate) const SPARE_BYTES: u64 = 1 << 20;
 
 /// Frees `bytes` for the snapshot at `zxid`: by a purge if that is enough, and otherwise by deleting the history. That stays
 /// if the snapshot would not fit even then.
 pub(crate) fn make_room_for_snapshot(dirs: &DataDirs, zxid: Zxid, bytes: u64) -> Result<(), IoError> {
-    let space = || dirs.fs.space(dirs.data());
-    let missing = || space().map_or(0, |space| (bytes + SPARE_BYTES).saturating_sub(space.free));
+    let missing =
+        || dirs.fs.space(dirs.data()).map_or(0, |space| (bytes + SPARE_BYTES).saturating_sub(space.free));
     if missing() > 0
         && let Err(error) = Purger::new(dirs.clone(), 1).purge_to(1)
     {
@@ -26,13 +29,27 @@ pub(crate) fn make_room_for_snapshot(dirs: &DataDirs, zxid: Zxid, bytes: u64) ->
     if missing == 0 || zxid == Zxid::ZERO {
         return Ok(());
     }
-    let has_logs = space().map(|space| space.volume) == dirs.fs.space(dirs.log()).map(|space| space.volume);
-    let files = FileList::scan(dirs)?.0.into_iter().filter(|(file, _)| has_logs || !file.is_log());
-    if files.map(|(_, bytes)| bytes).sum::<u64>() >= missing {
+    if displaceable_bytes(dirs)? >= missing {
         tracing::warn!(
             "deleting this server's history, because the leader's snapshot does not fit beside it"
         );
         discard_history(dirs, zxid)?;
     }
     Ok(())
+}
+
+/// The most that [`make_room_for_snapshot`] can free.
+pub(crate) fn displaceable_bytes(dirs: &DataDirs) -> Result<u64, IoError> {
+    let fs = &*dirs.fs;
+    let volume = |dir: &Path| fs.space(dir).map(|space| space.volume);
+    let is_on_volume = |dir: &Path| volume(dir) == volume(dirs.data());
+    let has_logs = is_on_volume(dirs.log());
+    let files = FileList::scan(dirs)?.0.into_iter().filter(|(file, _)| has_logs || !file.is_log());
+    let mut bytes = files.map(|(_, bytes)| bytes).sum();
+    for retired in dirs.distinct().filter(|dir| is_on_volume(dir)).map(|dir| dir.join(RETIRED_DIR)) {
+        if fs.exists(&retired).at("access", &retired)? {
+            bytes += fs.list(&retired).at("list", &retired)?.iter().map(|file| file.len).sum::<u64>();
+        }
+    }
+    Ok(bytes)
 }

@@ -26,6 +26,9 @@ const SECTOR: usize = 512;
 #[derive(Clone, Default)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
+    /// Syncs of files wait while a test holds this.
+    #[cfg(test)]
+    pub(crate) stall: Arc<Mutex<()>>,
 }
 
 /// A fault injected at a chosen operation. Only mutating operations count: create, rename, remove, write, set
@@ -255,7 +258,9 @@ impl SimDisk {
     }
 
     fn with(state: State) -> Self {
-        SimDisk { state: Arc::new(Mutex::new(state)) }
+        let disk = SimDisk::default();
+        *disk.state.lock() = state;
+        disk
     }
 
     fn file(&self, file: usize) -> Box<dyn DiskFile> {
@@ -525,6 +530,8 @@ impl DiskFile for SimFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        #[cfg(test)]
+        drop(self.disk.stall.lock());
         let mut state = self.disk.state.lock();
         let result = state.operate(false);
         let off = state.off;

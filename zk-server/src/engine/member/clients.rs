@@ -58,7 +58,7 @@ impl Member {
         if self.clients.may_hold && self.clients.serving == Serving::Yes {
             if rebuild {
                 self.replica.count_not_held(HoldOutcome::HistoryReplaced);
-            } else if self.is_log_stuck(now) {
+            } else if self.is_log_stuck(now) || self.aside.is_waiting() {
                 self.replica.count_not_held(HoldOutcome::NotServing);
             } else if records_moves {
                 (self.clients.serving, self.clients.are_held) = (Serving::No, true);

@@ -41,6 +41,10 @@ impl Member {
             learner.touched(touched);
         }
         let mut out = Vec::with_capacity(packets.len());
+        if self.would_fill_log(conn, &packets, shell) {
+            self.step_aside(now, Reason::NoDiskSpace, &mut out);
+            return self.run_learner(now, out, shell);
+        }
         for packet in packets {
             let Phase::Learning(learner) = &mut self.phase else { break };
             if let Some(extension) = learner.extension(now.mono_ms, conn, &packet, &mut out) {
@@ -64,6 +68,17 @@ impl Member {
         }
         self.run_learner(now, out, shell);
         self.apply_backpressure(shell);
+    }
+
+    /// Whether these are an established leader's packets, and their transactions do not fit on the disk.
+    fn would_fill_log(&self, conn: PeerConn, packets: &[QuorumPacket], shell: &dyn MemberShell) -> bool {
+        let Phase::Learning(learner) = &self.phase else { return false };
+        let txns = packets.iter().filter(|packet| matches!(packet.kind, kind::PROPOSAL | kind::INFORM));
+        let bytes: usize = txns.filter_map(|packet| packet.data.as_ref()).map(|data| data.len()).sum();
+        learner.is_established()
+            && learner.conn() == Some(conn)
+            && self.replica.keeps_log()
+            && !shell.fits_log(bytes as u64)
     }
 
     fn leader_extension(&mut self, now: Now, extension: LeaderExtension, shell: &mut dyn MemberShell) {
@@ -134,13 +149,25 @@ impl Member {
         }
     }
 
-    pub(super) fn snapshot_received(&mut self, now: Now, conn: PeerConn, tree: Box<Tree>) {
-        if let Phase::Learning(learner) = &mut self.phase
-            && self.links.contains(conn)
-        {
-            self.links.hold_received_tree(tree);
-            learner.snapshot_received(now.mono_ms);
+    pub(super) fn snapshot_received(
+        &mut self,
+        now: Now,
+        conn: PeerConn,
+        tree: Box<Tree>,
+        shell: &mut dyn MemberShell,
+    ) {
+        let Phase::Learning(learner) = &mut self.phase else { return };
+        if !self.links.contains(conn) {
+            return;
         }
+        if shell.fits_snapshot(tree.encoded_size()) {
+            self.links.hold_received_tree(tree);
+            return learner.snapshot_received(now.mono_ms);
+        }
+        drop(tree);
+        let mut out = Vec::new();
+        self.step_aside(now, Reason::NoDiskSpace, &mut out);
+        self.run_learner(now, out, shell);
     }
 
     /// Forwards the requests of local clients to the leader.
@@ -227,8 +254,14 @@ impl Member {
                 }
                 Output::StageCommit { txns, check_digests } => {
                     let staged = self.stage(&txns, check_digests, shell);
+                    // Digests are not checked after a snapshot.
+                    let fits = match check_digests {
+                        true => shell.fits_log(txns.iter().map(|txn| txn.payload.len() as u64).sum()),
+                        false => shell.fits_snapshot(self.replica.snapshot_size()),
+                    };
                     let Phase::Learning(learner) = &mut self.phase else { return };
                     match staged {
+                        Ok(_) if !fits => self.step_aside(now, Reason::NoDiskSpace, &mut more),
                         Ok(first_mismatch) => {
                             learner.staged(now.mono_ms, first_mismatch.map_or(Ok(()), Err), &mut more)
                         }

@@ -123,7 +123,8 @@ impl Member {
                         self.voting.candidates.await_answer(dial_ms, leader, self.notice.timeout_ms);
                     }
                     self.retry_state = self.retry_state.after_election();
-                    self.retry_state.ask_snapshot |= self.data.damaged;
+                    self.retry_state.ask_snapshot |= self.data.damaged || self.aside.wants_snapshot;
+                    self.aside.end_wait();
                     self.enter_role(now, state, leader, shell);
                 }
                 election::Output::Gossip(ensemble) => self.activate_config(now, ensemble, shell),
@@ -209,7 +210,8 @@ impl Member {
                         self.voting.election.repeat_vote(from, &mut out);
                     }
                     if matches!(self.phase, Phase::Looking(_))
-                        && self.is_passed_over(now, ServerId(notification.leader))
+                        && (self.aside.ignores(notification.state)
+                            || self.is_passed_over(now, ServerId(notification.leader)))
                     {
                         self.run_election(now, out, shell);
                         continue;

@@ -19,6 +19,7 @@
 //! | `handover` | passing leadership to another voter |
 //! | `roll_call` | which followers a reconfiguration may rely on |
 //! | `room` | shortages of memory and disk space |
+//! | `aside` | leaving an ensemble whose data does not fit |
 //! | `configurations` | the committed and proposed membership |
 //! | `progress` | commit and durability watermarks |
 //! | `links` | open quorum connections and their snapshot transfers |
@@ -30,6 +31,7 @@
 //! before it starts an election. The tree then equals what crash recovery would produce, which is the state
 //! that votes and acknowledgements must describe. A tree that may differ from the disk is rebuilt from it.
 
+mod aside;
 mod bootstrap;
 mod candidates;
 mod clients;
@@ -161,6 +163,7 @@ pub struct Member {
     leader_write_rate: u64,
     /// This server lacks the memory or disk space to take more from a leader.
     is_exhausted: bool,
+    aside: aside::Aside,
     metrics: MemberMetrics,
 }
 
@@ -205,6 +208,7 @@ impl Member {
             next_replica_tick_ms: 0,
             leader_write_rate: UNLIMITED,
             is_exhausted: false,
+            aside: Default::default(),
             metrics: MemberMetrics::default(),
             replica,
             options,
@@ -291,7 +295,7 @@ impl Member {
                 Phase::Leading(leader) => leader.heard(now.mono_ms, conn),
                 Phase::New | Phase::Looking(_) | Phase::Stopping(_) => {}
             },
-            Input::SnapshotReceived { conn, tree } => self.snapshot_received(now, conn, tree),
+            Input::SnapshotReceived { conn, tree } => self.snapshot_received(now, conn, tree, shell),
             Input::SnapshotSent { conn } => {
                 if let Phase::Leading(leader) = &mut self.phase {
                     leader.snapshot_sent(now.mono_ms, conn);
@@ -377,6 +381,7 @@ impl Member {
         self.pauses.observe(now.mono_ms, (stalled && ticked_ms > 0).then(|| now.mono_ms - ticked_ms));
         self.expire_held(now, shell);
         self.check_room(now, shell);
+        self.check_aside(now, shell);
         self.drive_connections(now, shell, |table, out| table.tick(now.mono_ms, out));
         self.drive_election(now, shell, |election, out| election.tick(now.mono_ms, out));
         self.reconsider_failed_leaders(now, shell);
@@ -418,7 +423,7 @@ impl Member {
             }
             Phase::Looking(since_ms) => {
                 let waited_ms = now.mono_ms.saturating_sub(*since_ms);
-                if self.voting.warnings.is_no_quorum_due(now.mono_ms, waited_ms) {
+                if !self.aside.is_waiting() && self.voting.warnings.is_no_quorum_due(now.mono_ms, waited_ms) {
                     let awaited = self.awaited_voters().map(Iterator::collect);
                     let Voting { connections, warnings, .. } = &self.voting;
                     warnings.no_quorum(waited_ms, self.options.me, &self.configs, connections, awaited);

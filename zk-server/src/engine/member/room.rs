@@ -17,6 +17,7 @@ impl Member {
 
     /// Runs at each tick.
     pub(super) fn check_room(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        let was_log_full = self.replica.is_log_full();
         let (shortage, rates) = (self.replica.check_space(shell), self.replica.write_rates());
         let backlog_limit = self.replica.budget().for_learners();
         match &mut self.phase {
@@ -47,12 +48,11 @@ impl Member {
             Phase::New | Phase::Looking(_) | Phase::Stopping(_) => {}
         }
         let is_exhausted = self.replica.needs_time();
-        if std::mem::replace(&mut self.is_exhausted, is_exhausted) != is_exhausted {
-            if is_exhausted && matches!(self.phase, Phase::Learning(_)) {
-                tracing::warn!(
-                    "taking nothing from the leader until this server has freed memory or disk space"
-                );
-            }
+        let was_exhausted = std::mem::replace(&mut self.is_exhausted, is_exhausted);
+        if is_exhausted && !was_exhausted && matches!(self.phase, Phase::Learning(_)) {
+            tracing::warn!("taking nothing from the leader until this server has freed memory or disk space");
+        }
+        if (was_exhausted, was_log_full) != (is_exhausted, self.replica.is_log_full()) {
             self.apply_backpressure(shell);
         }
     }

@@ -123,6 +123,16 @@ pub trait MemberShell: Shell {
     fn can_connect(&self) -> bool {
         true
     }
+    /// Whether the log may take this many more bytes. Called often, so it must be cheap.
+    fn fits_log(&self, bytes: u64) -> bool {
+        let _ = bytes;
+        true
+    }
+    /// Whether a leader's snapshot of this size could be installed.
+    fn fits_snapshot(&self, bytes: u64) -> bool {
+        let _ = bytes;
+        true
+    }
     /// Queues a disk operation, whose completion arrives as `Input::Disk`.
     fn disk(&mut self, op: DiskOp);
     /// Connects to the first reachable address and reports the result with `Input::Dialed`.

@@ -320,7 +320,7 @@ impl Replica {
 
     /// Whether further commits must wait for the log.
     pub(crate) fn is_log_full(&self) -> bool {
-        self.log_lag_bytes() >= self.log_lag_bytes_max
+        self.log_lag_bytes() as u64 >= self.log_room.min(self.log_lag_bytes_max as u64)
     }
 
     /// Number of transactions after which the tree digest differed from the leader's.

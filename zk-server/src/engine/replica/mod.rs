@@ -148,6 +148,8 @@ pub struct Replica {
     outbound: Vec<OutboundBatch>,
     /// Bytes of applied transactions that may wait for the log.
     log_lag_bytes_max: usize,
+    /// The same, as far as the disk has room for them. It changes only at a member's tick.
+    log_room: u64,
     /// The charge for the recipients of the events in `outbound`.
     recipient_bytes: u64,
     snapshot_due: SnapshotDue,
@@ -189,6 +191,7 @@ impl Replica {
             outbound: (0..threads).map(|_| OutboundBatch::default()).collect(),
             snapshot_due: SnapshotDue::new(options.snap_count, options.snap_size_bytes, options.seed),
             log_lag_bytes_max: ensemble::LOG_LAG_BYTES_MAX,
+            log_room: u64::MAX,
             recipient_bytes: 0,
             sweep: Sweep::default(),
             stats: Default::default(),

@@ -36,6 +36,7 @@ impl Replica {
     /// What this server lacks now.
     pub(crate) fn check_space(&mut self, shell: &dyn Shell) -> Option<Shortage> {
         self.observe_room(shell);
+        self.log_room = self.shared.budget.log_room.get();
         self.prepare.limit.shortage(self.shared.tree.read().size())
     }
 

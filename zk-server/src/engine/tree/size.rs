@@ -45,6 +45,11 @@ impl Tree {
             + self.acls.encoded_bytes()
     }
 
+    /// The part of the size that the distinct ACLs take.
+    pub(crate) fn acl_bytes(&self) -> u64 {
+        self.acls.bytes()
+    }
+
     /// What giving a node this ACL adds to the size: nothing if another node has it.
     pub(crate) fn acl_growth(&self, list: &[Acl<'_>]) -> i64 {
         if self.acls.contains(list) { 0 } else { acl::size(list) as i64 }

@@ -72,7 +72,8 @@ impl Acceptor {
                     // The client has already reset the connection.
                     continue;
                 }
-                match net.clients.acquire(remote, net.options.max_per_address, net.options.max_connections) {
+                let max_total = net.options.connection_limit(&net.shared.budget);
+                match net.clients.acquire(remote, net.options.max_per_address, max_total) {
                     Ok(host) => accepted.push((
                         self.assign_thread(net),
                         Accepted { socket, secure, host, port: remote.port() },

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::charge::Charge;
 use super::client_limits::ClientHost;
-use super::conn::{Conn, Wait};
+use super::conn::Conn;
+use super::strain::Wait;
 use crate::model::budget::{Budget, Gauge};
 
 /// A write or reply up to this size may exceed the limit on the pending ones, so that its connection's pings are read.

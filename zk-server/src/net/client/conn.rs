@@ -13,6 +13,7 @@ use super::limits::{
     OUTPUT_PAUSE_BYTES, PENDING_COST_MAX, UPKEEP_PENDING_MAX, UPKEEP_PING_BYTES, WRITE_TURN_BYTES,
 };
 use super::pending::PendingRequests;
+use super::strain::Strain;
 use super::transport::Transport;
 use crate::engine::auth::ConnAuth;
 use crate::model::activity::Client;
@@ -33,35 +34,6 @@ pub(super) enum Phase {
     Closing,
     /// The write side is shut down; waiting for the client to close.
     Lingering,
-}
-
-/// What a connection's next frame waits for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wait {
-    /// This many bytes, for itself or its reply.
-    Memory(u64),
-    /// Room among the unanswered writes, for one of this size.
-    Write(u64),
-    /// Room among the replies that follow those writes, for one of this size.
-    Reply(u64),
-}
-
-/// A connection's part in the budget. An idle one has none.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Strain {
-    /// What [`ClientBuffers`](super::buffers::ClientBuffers) counts for it.
-    pub(super) charge: Charge,
-    /// When its buffers last gained or lost data (monotonic ms).
-    pub(super) moved_ms: u64,
-    pub(super) wait: Option<Wait>,
-    /// When it has waited so long for its next frame that the session is in danger (monotonic ms).
-    pub(super) overdue_ms: Option<u64>,
-    /// Since when it has been held back and nothing has arrived from its client (monotonic ms).
-    pub(super) silent_since_ms: Option<u64>,
-    /// It is not read for a moment, because writes are being slowed down.
-    pub(super) is_paused: bool,
-    /// Until when its writes have used up their share of the allowed rate, in µs since the server started.
-    pub(super) paced_until_us: u64,
 }
 
 /// A client connection. About 350 bytes.
@@ -296,11 +268,7 @@ impl Conn {
     /// Frees the [`Strain`] if nothing is left of it.
     #[inline]
     pub(super) fn relax(&mut self, now_us: u64) {
-        self.strain.take_if(|strain| {
-            (strain.charge, strain.wait, strain.overdue_ms) == Default::default()
-                && !strain.is_paused
-                && strain.paced_until_us <= now_us
-        });
+        self.strain.take_if(|strain| strain.is_over(now_us));
     }
 
     /// Records that its buffers have gained or lost data.

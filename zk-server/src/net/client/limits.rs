@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::config::FourLetterWhitelist;
+use crate::model::budget::Budget;
 use crate::net::Resolver;
 
 /// Settings of the I/O threads.
@@ -14,6 +15,8 @@ pub(crate) struct NetOptions {
     pub(crate) max_per_address: Option<u32>,
     /// Connections in total.
     pub(crate) max_connections: Option<u32>,
+    /// A further limit while the process is short of memory.
+    pub(crate) max_connections_if_short: Option<u32>,
     /// A connection that has no session after this long is closed.
     pub(crate) sessionless_ms: u64,
     /// Above this many outstanding requests, connections with pending replies are not read.
@@ -41,6 +44,14 @@ pub(crate) struct NetOptions {
     /// Maximum number of TLS handshakes in progress.
     pub(crate) handshakes_max: usize,
     pub(crate) resolver: Resolver,
+}
+
+impl NetOptions {
+    /// The most connections that the server accepts now.
+    pub(crate) fn connection_limit(&self, budget: &Budget) -> Option<u32> {
+        let if_short = self.max_connections_if_short.filter(|_| budget.memory_is_short.get());
+        self.max_connections.into_iter().chain(if_short).min()
+    }
 }
 
 /// Bytes read from a socket at a time, into a buffer that all connections of a thread share.

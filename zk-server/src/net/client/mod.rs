@@ -33,6 +33,7 @@ mod pending;
 mod ports;
 mod serving;
 mod slots;
+mod strain;
 #[cfg(test)]
 mod tests;
 mod throttle;

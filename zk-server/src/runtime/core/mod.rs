@@ -527,6 +527,14 @@ impl MemberShell for ServerShell {
         self.peers.as_ref().is_some_and(|peers| !peers.has_expired_certificate())
     }
 
+    fn fits_log(&self, bytes: u64) -> bool {
+        self.space.as_ref().is_none_or(|space| space.fits_log(bytes))
+    }
+
+    fn fits_snapshot(&self, bytes: u64) -> bool {
+        self.space.as_ref().is_none_or(|space| space.fits_leaders_snapshot(bytes))
+    }
+
     fn disk(&mut self, op: DiskOp) {
         self.log_work.push(LogWork::Disk(op));
     }

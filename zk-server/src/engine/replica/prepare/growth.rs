@@ -2,7 +2,7 @@
 
 use zk_proto::SessionId;
 
-use super::reserve::{GrowthKind, Reserve};
+use super::reserve::{Growth, Reserve};
 use crate::engine::tree::Tree;
 use crate::engine::zab::wire::Shortage;
 
@@ -17,17 +17,6 @@ const DISK_DATA_MAX: usize = 4 << 10;
 
 /// Number of subtrees that a warning names.
 const NAMED_MAX: usize = 3;
-
-/// One operation's demand for space.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Growth<'a> {
-    pub(super) path: &'a str,
-    /// The change of the tree's size.
-    pub(super) bytes: i64,
-    /// The length of the data that it writes to the log.
-    pub(super) data_len: usize,
-    pub(super) kind: GrowthKind,
-}
 
 /// The limit on the tree's size, and the other reasons to refuse growth.
 #[derive(Debug, Default)]
@@ -90,13 +79,13 @@ impl GrowthLimit {
             Some(limit) => Reserve::new(tree, size, limit, RESERVE_MIN_BYTES.max(limit / 10)),
             None => Reserve::new(tree, size, 0, OTHER_RESERVE_BYTES),
         });
-        if reserve.admits(tree, size, growth.path, growth.kind, bytes) { Ok(()) } else { Err(cause) }
+        if reserve.admits(tree, size, growth) { Ok(()) } else { Err(cause) }
     }
 
     /// Counts an operation of the transaction `zxid` against the reserve, if that is in use.
     pub(super) fn count(&mut self, tree: &Tree, zxid: i64, growth: Growth<'_>) {
         if let Some(reserve) = self.reserve.as_mut().filter(|_| growth.bytes != 0) {
-            reserve.count(tree, zxid, growth.path, growth.kind, growth.bytes);
+            reserve.count(tree, zxid, growth);
         }
     }
 

@@ -7,8 +7,7 @@ use zk_proto::{
 };
 
 use super::changes::{Location, Pending};
-use super::growth::Growth;
-use super::reserve::GrowthKind;
+use super::reserve::{Growth, GrowthKind};
 use super::{Prepare, Scope, WriteRequest};
 use crate::engine::auth::{self, ConnAuth};
 use crate::engine::tree::acl::is_open;
@@ -68,8 +67,16 @@ impl Prepare {
             NodeKind::Container => owner::CONTAINER,
             NodeKind::Ttl(ms) => owner::ttl(ms),
         };
-        let bytes = node_size(&path, data_len) + scope.tree.acl_growth(&acl);
-        let growth = Growth { path: &path, bytes, data_len, kind: GrowthKind::of_node(owner) };
+        let acl_bytes = scope.tree.acl_growth(&acl);
+        let bytes = node_size(&path, data_len) + acl_bytes;
+        let growth = Growth {
+            path: &path,
+            bytes,
+            acl_bytes,
+            data_len,
+            kind: GrowthKind::of_node(owner),
+            is_update: false,
+        };
         self.reserve_space(scope, req.session, growth, quota)?;
 
         let parent_cversion = parent.stat.cversion.wrapping_add(1);
@@ -177,8 +184,12 @@ impl Prepare {
         let node = self.changes.node(scope.tree, place);
         let (data_len, owner) = node.map_or((0, 0), |node| (node.data_len, node.stat.ephemeral_owner));
         let quota = self.quota_change(scope, path, -1, -i64::from(data_len));
-        let bytes = -node_size(path, data_len as usize);
-        self.count_space(scope, Growth { path, bytes, data_len: 0, kind: GrowthKind::of_node(owner) }, quota);
+        let (bytes, kind) = (-node_size(path, data_len as usize), GrowthKind::of_node(owner));
+        self.count_space(
+            scope,
+            Growth { path, bytes, acl_bytes: 0, data_len: 0, kind, is_update: false },
+            quota,
+        );
         parent.num_children -= 1;
         parent.stat.pzxid = parent.stat.pzxid.max(scope.zxid);
         self.changes.put(scope.tree, scope.zxid, parent_path, parent_place, parent);
@@ -204,7 +215,8 @@ impl Prepare {
         let bytes = data_len as i64 - i64::from(node.data_len);
         let quota = self.check_quota(scope, &path, 0, bytes)?;
         check_version(version, node.stat.version)?;
-        let growth = Growth { path: &path, bytes, data_len, kind: GrowthKind::Update };
+        let kind = GrowthKind::of_node(node.stat.ephemeral_owner);
+        let growth = Growth { path: &path, bytes, acl_bytes: 0, data_len, kind, is_update: true };
         self.reserve_space(scope, req.session, growth, quota)?;
         node.data_len = data_len as u32;
         node.stat.version = next_version(node.stat.version);
@@ -234,7 +246,8 @@ impl Prepare {
         self.permit_quota(scope, &path, req.auth)?;
         check_version(version, node.stat.aversion)?;
         let (bytes, data_len) = (scope.tree.acl_growth(&acl), acl_bytes(&acl));
-        let growth = Growth { path: &path, bytes, data_len, kind: GrowthKind::Update };
+        let kind = GrowthKind::of_node(node.stat.ephemeral_owner);
+        let growth = Growth { path: &path, bytes, acl_bytes: bytes, data_len, kind, is_update: true };
         self.reserve_space(scope, req.session, growth, None)?;
         node.stat.aversion = next_version(node.stat.aversion);
         node.set_acl(&acl);

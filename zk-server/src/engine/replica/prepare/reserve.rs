@@ -5,7 +5,7 @@
 //! what was left, or less, and a write that differs from it in any count still has room.
 //!
 //! Directories that were created during the shortage count as a part of their parent, or a leak would evade its counts
-//! by creating new ones.
+//! by creating new ones. ACLs are shared between directories, so they have one count, which is read from the tree.
 
 use std::collections::BTreeMap;
 
@@ -19,14 +19,12 @@ const WEIGHT: u64 = 3;
 /// Beyond this many counts, the smaller half is forgotten.
 const COUNTS_MAX: usize = 1 << 15;
 
-/// What takes the room. Locks need containers and ephemeral nodes, and an operator may have to change an ACL.
+/// The kind of a node. Locks need containers and ephemeral nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum GrowthKind {
     Persistent,
     Container,
     Ephemeral,
-    /// The data or ACL of an existing node.
-    Update,
 }
 
 impl GrowthKind {
@@ -40,8 +38,31 @@ impl GrowthKind {
     }
 }
 
-/// A directory, and one kind of growth in it or all growth below it.
-type Account = (NodeIdx, Option<GrowthKind>);
+/// One operation's demand for space.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Growth<'a> {
+    pub(super) path: &'a str,
+    /// The change of the tree's size, and the part of it that is a new ACL.
+    pub(super) bytes: i64,
+    pub(super) acl_bytes: i64,
+    /// The length of the data that it writes to the log.
+    pub(super) data_len: usize,
+    pub(super) kind: GrowthKind,
+    /// It changes the data or ACL of an existing node.
+    pub(super) is_update: bool,
+}
+
+/// One kind of growth in a directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Class {
+    kind: GrowthKind,
+    is_update: bool,
+    /// An ephemeral node below a new subdirectory, as a contender is once its lock's container has been swept.
+    is_nested: bool,
+}
+
+/// A directory, and one class of growth in it or all growth below it.
+type Account = (NodeIdx, Option<Class>);
 
 #[derive(Debug)]
 pub(super) struct Reserve {
@@ -50,6 +71,8 @@ pub(super) struct Reserve {
     bytes: u64,
     /// The last transaction before the shortage.
     since: Zxid,
+    /// The size of the tree's ACLs at that time.
+    acl_bytes: u64,
     counts: BTreeMap<Account, u64>,
     /// The earlier values of the counts that one transaction has changed.
     undo: (i64, Vec<(Account, u64)>),
@@ -66,30 +89,42 @@ impl Reserve {
         if let Some(largest) = (blamed > 0).then(|| tree.largest_subtrees(8).into_iter().next()).flatten() {
             let newest = tree.children(largest.node).next();
             let kind = newest.map(|child| GrowthKind::of_node(tree.node_stat(child).ephemeral_owner));
-            counts.extend([((largest.node, None), blamed), ((largest.node, kind), blamed)]);
+            let class = kind.map(|kind| Class { kind, is_update: false, is_nested: false });
+            counts.extend([((largest.node, None), blamed), ((largest.node, class), blamed)]);
         }
-        Reserve { start, bytes, since: tree.last_zxid(), counts, undo: Default::default() }
+        Reserve {
+            start,
+            bytes,
+            since: tree.last_zxid(),
+            acl_bytes: tree.acl_bytes(),
+            counts,
+            undo: Default::default(),
+        }
     }
 
-    /// Whether a tree of this `size` may grow by `bytes` at `path`.
-    pub(super) fn admits(&self, tree: &Tree, size: u64, path: &str, kind: GrowthKind, bytes: u64) -> bool {
+    /// Whether a tree of this `size` may grow.
+    pub(super) fn admits(&self, tree: &Tree, size: u64, growth: Growth<'_>) -> bool {
+        let (bytes, acl_bytes) = (growth.bytes.max(0) as u64, growth.acl_bytes as u64);
         let used = (size + bytes).saturating_sub(self.start);
+        let counts =
+            self.accounts(tree, growth).into_iter().map(|account| self.counts.get(&account).copied());
+        let of_acls = (acl_bytes > 0).then(|| tree.acl_bytes().saturating_sub(self.acl_bytes) + acl_bytes);
+        let counts = counts.map(|count| count.unwrap_or(0) + bytes - acl_bytes).chain(of_acls);
         // Deletions elsewhere may have made up for a part of a count.
-        let count = |account| (self.counts.get(&account).copied().unwrap_or(0) + bytes).min(used);
-        used + WEIGHT * self.accounts(tree, path, kind).into_iter().map(count).sum::<u64>() <= self.bytes
+        used + WEIGHT * counts.map(|count| count.min(used)).sum::<u64>() <= self.bytes
     }
 
-    /// Counts the growth or shrinkage that a transaction causes at `path`.
-    pub(super) fn count(&mut self, tree: &Tree, zxid: i64, path: &str, kind: GrowthKind, bytes: i64) {
+    /// Counts the growth or shrinkage that a transaction causes.
+    pub(super) fn count(&mut self, tree: &Tree, zxid: i64, growth: Growth<'_>) {
         if self.undo.0 != zxid {
             self.undo = (zxid, Vec::new());
             self.forget_small_counts();
         }
-        for account @ (dir, of_kind) in self.accounts(tree, path, kind) {
-            let rest = self.add(account, bytes);
-            // A deleted node may have grown by updates.
-            if of_kind.is_some() && rest < 0 {
-                self.add((dir, Some(GrowthKind::Update)), rest);
+        for account @ (dir, class) in self.accounts(tree, growth) {
+            let rest = self.add(account, growth.bytes - growth.acl_bytes);
+            // The node has gained its bytes by its creation or by updates.
+            if let Some(class) = class.filter(|_| rest < 0) {
+                self.add((dir, Some(Class { is_update: !class.is_update, ..class })), rest);
             }
         }
     }
@@ -116,12 +151,18 @@ impl Reserve {
         };
     }
 
-    fn accounts(&self, tree: &Tree, path: &str, kind: GrowthKind) -> Vec<Account> {
-        let mut names = paths::split(path).map_or("", |(parent, _)| parent).split('/').skip(1);
-        let is_old = |dir: &NodeIdx| tree.node_stat(*dir).czxid <= self.since.0;
-        let dirs = std::iter::successors(Some(ROOT), |dir| tree.child(*dir, names.next()?).filter(is_old));
+    fn accounts(&self, tree: &Tree, growth: Growth<'_>) -> Vec<Account> {
+        let parent = paths::split(growth.path).map_or("/", |(parent, _)| parent);
+        let names = || parent.split('/').filter(|name| !name.is_empty());
+        let (mut rest, is_old) = (names(), |dir: &NodeIdx| tree.node_stat(*dir).czxid <= self.since.0);
+        let dirs = std::iter::successors(Some(ROOT), |dir| tree.child(*dir, rest.next()?).filter(is_old));
         let mut accounts: Vec<Account> = dirs.skip(1).map(|dir| (dir, None)).collect();
-        accounts.push((accounts.last().map_or(ROOT, |(dir, _)| *dir), Some(kind)));
+        let class = Class {
+            kind: growth.kind,
+            is_update: growth.is_update,
+            is_nested: growth.kind == GrowthKind::Ephemeral && accounts.len() < names().count(),
+        };
+        accounts.push((accounts.last().map_or(ROOT, |(dir, _)| *dir), Some(class)));
         accounts
     }
 

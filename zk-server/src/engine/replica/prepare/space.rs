@@ -2,7 +2,7 @@
 
 use zk_proto::ErrorCode;
 
-use super::growth::Growth;
+use super::reserve::Growth;
 use super::usage::QuotaChange;
 use super::{Prepare, Scope};
 use crate::engine::tree::QuotaCheck;

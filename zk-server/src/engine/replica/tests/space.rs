@@ -98,7 +98,7 @@ fn a_hard_quota_counts_pipelined_writes() {
 #[test]
 fn a_leak_takes_at_most_a_quarter_of_the_reserve() {
     for (prefix, flags, locks) in
-        [("/app/leak/", 0, "/app/leak"), ("/app/leak/", EPHEMERAL, "/app"), ("/", 0, "")]
+        [("/app/leak/", 0, "/app/leak"), ("/app/leak/", EPHEMERAL, "/app/leak"), ("/", 0, "")]
     {
         let mut server = Server::new(Some(LIMIT), &["/app", "/app/leak", "/app/jobs"]);
         server.leak(prefix, flags);
@@ -133,13 +133,33 @@ fn a_leak_cannot_evade_its_share_through_new_or_many_directories() {
 }
 
 #[test]
-fn nodes_that_grow_and_are_deleted_use_up_no_reserve() {
+fn nodes_that_change_and_are_deleted_use_up_no_reserve() {
     let mut server = Server::new(Some(LIMIT), &["/a", "/b", "/jobs"]);
     assert!(server.leak("/a/", 0) > server.leak("/b/", 0));
-    for _ in 0..1000 {
-        let errors = [server.create("/jobs/1", 0, 0), server.call(set("/jobs/1", &[0; 1000]))];
-        assert_eq!((errors, server.call(delete("/jobs/1"))), ([ErrorCode::OK; 2], ErrorCode::OK));
+    for (first, then, flags) in [(0, 1000, 0), (1000, 0, 0), (1000, 0, EPHEMERAL)] {
+        for _ in 0..1000 {
+            let errors =
+                [server.create("/jobs/1", first, flags), server.call(set("/jobs/1", &vec![0; then]))];
+            assert_eq!((errors, server.call(delete("/jobs/1"))), ([ErrorCode::OK; 2], ErrorCode::OK));
+        }
     }
+}
+
+#[test]
+fn acls_use_up_the_reserve_only_while_they_exist() {
+    let with_acl = |server: &mut Server, path: &str, user: &str| {
+        let acl = vec![Acl::open(), Acl::new(zk_proto::Perms::READ, "digest", format!("{user}:hash"))];
+        server.call(Request::Create(CreateRequest { acl: Some(acl), ..create(path, EPHEMERAL) }))
+    };
+    let mut server = Server::new(Some(LIMIT), &["/leak", "/acls", "/locks"]);
+    server.leak("/leak/", 0);
+    for _ in 0..3000 {
+        let errors = [with_acl(&mut server, "/locks/1", "holder"), server.call(delete("/locks/1"))];
+        assert_eq!(errors, [ErrorCode::OK; 2]);
+    }
+    (0..1000).for_each(|n| _ = with_acl(&mut server, &format!("/acls/{n}"), &format!("{n:01000}")));
+    assert!(server.size() < LIMIT + RESERVE / 2, "{}", server.size());
+    assert_eq!(with_acl(&mut server, "/locks/1", "holder"), ErrorCode::OK);
 }
 
 #[test]

@@ -1,11 +1,12 @@
 //! Limits the memory of watches, per connection and in total.
 //!
 //! Clients ignore the errors of some requests that set watches, and would then miss events. So no watch is refused:
-//! the connection with the most is evicted instead.
+//! the connection with the most is evicted instead, of those that [leak](super::leaks) if they are the cause.
 
 use std::collections::BTreeMap;
 
 use super::WatchTable;
+use super::leaks::Leaks;
 use crate::engine::watch::{ConnId, Target};
 
 /// The charge for one connection's watches on a node, including room for the hash tables to grow.
@@ -53,6 +54,7 @@ pub(super) struct Budget {
     /// The connections that must be closed, and the setting that they have reached.
     evicted: BTreeMap<ConnId, &'static str>,
     refusals: u64,
+    leaks: Leaks,
 }
 
 impl Budget {
@@ -77,6 +79,7 @@ impl Budget {
         self.bytes -= bytes;
         self.path_bytes.remove(&conn);
         self.evicted.remove(&conn);
+        self.leaks.forget(conn, bytes);
     }
 }
 
@@ -103,6 +106,15 @@ impl WatchTable {
     /// Makes room for a watch. Watches that are `restored` from an earlier connection were admitted once, and may exceed
     /// the limits by a quarter.
     pub(crate) fn admit(&mut self, target: Target<'_>, conn: ConnId, restored: bool) -> Admission {
+        if self
+            .budget
+            .limits
+            .server
+            .is_some_and(|limit| self.budget.leaks.is_census_due(self.budget.bytes, limit))
+        {
+            let sizes: Vec<_> = self.conns.keys().map(|conn| (*conn, self.bytes_of(*conn))).collect();
+            self.budget.leaks.take_census(&sizes);
+        }
         self.make_room(conn, Some(target), restored)
     }
 
@@ -127,18 +139,28 @@ impl WatchTable {
         if !exceeds_own && !exceeds_all || is_set() {
             return Admission::Admitted;
         }
-        let others = self.conns.keys().filter(|other| **other != conn && !evicted.contains_key(other));
-        let larger =
-            (!exceeds_own).then(|| others.map(|other| (self.bytes_of(*other), *other)).max()).flatten();
-        let (victim, admission) = match larger.filter(|(bytes, _)| *bytes > self.bytes_of(conn) + added) {
-            Some((_, other)) => (Some(other), Admission::OtherEvicted),
-            None if exceeds_own && limits.refuses && !restored => (None, Admission::Refused),
-            None => (Some(conn), Admission::Evicted),
-        };
+        let (victim, admission) =
+            match (!exceeds_own).then(|| self.victim(conn, added)).filter(|victim| *victim != conn) {
+                Some(other) => (Some(other), Admission::OtherEvicted),
+                None if exceeds_own && limits.refuses && !restored => (None, Admission::Refused),
+                None => (Some(conn), Admission::Evicted),
+            };
         let setting = if exceeds_own { "maxWatchBytesPerSession" } else { "maxWatchBytes" };
         self.budget.evicted.extend(victim.map(|victim| (victim, setting)));
         self.budget.refusals += 1;
         admission
+    }
+
+    /// The connection that gives way when `conn` adds this many bytes to a full table.
+    fn victim(&self, conn: ConnId, added: u64) -> ConnId {
+        let Budget { limits, evicted, leaks, .. } = &self.budget;
+        let others = self.conns.keys().filter(|other| **other != conn && !evicted.contains_key(other));
+        let sizes =
+            others.map(|other| (self.bytes_of(*other), *other)).chain([(self.bytes_of(conn) + added, conn)]);
+        let leaked: u64 = sizes.clone().filter(|(_, of)| leaks.contains(*of)).map(|(bytes, _)| bytes).sum();
+        let are_to_blame = leaked > limits.server.unwrap_or(0) / 4;
+        let rank = |&(bytes, of): &(u64, ConnId)| (are_to_blame && leaks.contains(of), bytes, of == conn, of);
+        sizes.max_by_key(rank).map_or(conn, |(_, victim)| victim)
     }
 
     /// Counts the refusals and evictions.
@@ -212,6 +234,30 @@ mod tests {
         assert_eq!(add(&mut table, 1, 110, false), (110, Admission::Admitted));
         assert_eq!(add(&mut table, 2, 400, false), (390, Admission::Evicted));
         assert_eq!(table.eviction(ConnId(2)), Some(("maxWatchBytes", 390 * WATCH_BYTES)));
+    }
+
+    #[test]
+    fn many_small_leaks_make_room_before_a_larger_steady_connection() {
+        let limits = WatchLimits { server: Some(16_000 * WATCH_BYTES), ..WatchLimits::default() };
+        let mut table = WatchTable::new().with_limits(limits);
+        add(&mut table, 100, 2000, false);
+        let (mut leaked, mut evictions) = ([0; 50], 0);
+        for round in 0..150 {
+            if round == 100 {
+                // One that arrives while the table is full.
+                while add(&mut table, 101, 2000, false).1 == Admission::OtherEvicted {}
+            }
+            for conn in 0..50 {
+                leaked[conn] += 10;
+                add(&mut table, conn as u32, leaked[conn], false);
+                for victim in table.evicted().collect::<Vec<_>>() {
+                    assert!(victim.0 < 50, "{victim:?} in round {round}");
+                    table.connection_closed(victim);
+                    (leaked[victim.0 as usize], evictions) = (0, evictions + 1);
+                }
+            }
+        }
+        assert!(evictions > 50 && table.bytes_of(ConnId(101)) == 2000 * WATCH_BYTES);
     }
 
     #[test]

@@ -374,6 +374,11 @@ impl Learner {
         self.end(Reason::CannotConnect, out);
     }
 
+    /// Ends the attempt for a reason that only the member knows.
+    pub(crate) fn leave(&mut self, reason: Reason, out: &mut Vec<Output>) {
+        self.end(reason, out);
+    }
+
     /// When data last arrived from the leader, in ms.
     pub(crate) fn heard_ms(&self) -> u64 {
         self.heard_ms

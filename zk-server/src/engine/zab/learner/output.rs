@@ -246,6 +246,12 @@ pub enum Reason {
     /// A reconfiguration has changed this server's role or the leader.
     #[error("reconfiguration {0:#x} changed the leader or this server's role")]
     Reconfigured(i64),
+    /// The leader's data does not fit on this server's disk.
+    #[error("this server lacks the disk space for the leader's data")]
+    NoDiskSpace,
+    /// The leader's data does not fit in this server's memory.
+    #[error("this server lacks the memory for the leader's data")]
+    NoMemory,
     /// The leader has named its successor.
     #[error("the leader handed over to server {0}")]
     HandedOver(ServerId),

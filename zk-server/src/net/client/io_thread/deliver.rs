@@ -11,6 +11,7 @@ use super::fan_out::{FanOut, may_see};
 use crate::engine::replica::messages::{OutboundMessage, slot_of};
 use crate::engine::tree::Tree;
 use crate::engine::watch::ConnId;
+use crate::model::budget::SMALL_MESSAGE_BYTES;
 use crate::model::metrics::{Counter, Latency};
 use crate::net::client::conn::Phase;
 use crate::net::client::fault::Fault;
@@ -219,6 +220,14 @@ impl<'a> IoThread<'a> {
         self.recorder.add(Counter::WatchBytes, frame.len() as u64);
         if let Some(activity) = &mut self.activity {
             activity.notified(self.clock.ms, conn.client(), frame);
+        }
+        // A burst must not count against a watcher that would read it.
+        if conn.unsent() > SMALL_MESSAGE_BYTES
+            && !conn.write_interest
+            && self.net.buffers.is_tight(&conn.host, &self.net.shared.budget)
+        {
+            let sent = conn.flush();
+            return self.after_sending(slot, sent);
         }
         self.settle(slot);
     }

@@ -11,8 +11,9 @@ use crate::engine::replica::messages::slot_of;
 use crate::model::budget::SMALL_MESSAGE_BYTES;
 use crate::net::client::IoThread;
 use crate::net::client::charge::Charge;
-use crate::net::client::conn::{Conn, Strain, Wait};
+use crate::net::client::conn::Conn;
 use crate::net::client::fault::Fault;
+use crate::net::client::strain::{Strain, Wait};
 
 /// A connection whose buffers have not moved for this long gives way to those that wait.
 const STALLED_MS: u64 = 3000;

@@ -28,10 +28,11 @@ use crate::model::metrics::{Counter, Summary};
 use crate::model::reads::may_be_long;
 use crate::net::client::audit::Write;
 use crate::net::client::batch::reply;
-use crate::net::client::conn::{Phase, Wait};
+use crate::net::client::conn::Phase;
 use crate::net::client::fault::Fault;
 use crate::net::client::limits::{DEFERRED_PING_COST, DEFERRED_READ_COST, PENDING_COST_MAX};
 use crate::net::client::pending::PendingRequest;
+use crate::net::client::strain::Wait;
 use crate::net::client::{FourLetterRequest, IoThread, Serving};
 
 /// Placeholder in a deferred error reply. The replica replaces it with its last zxid when it sends the reply.

@@ -8,10 +8,11 @@ use mio::Token;
 use crate::model::budget::SMALL_MESSAGE_BYTES;
 use crate::model::metrics::{Counter, Latency};
 use crate::model::reads::may_be_long;
-use crate::net::client::conn::{Conn, Phase, Sent, Wait};
+use crate::net::client::conn::{Conn, Phase, Sent};
 use crate::net::client::fault::Fault;
 use crate::net::client::frame::{Frame, first_frame};
 use crate::net::client::limits::{CLOCK_CHECK_FRAMES, INLINE_REPLY_BYTES, TREE_LOCK_MAX_US};
+use crate::net::client::strain::Wait;
 use crate::net::client::{IoThread, Serving};
 use crate::net::secure::Received;
 

@@ -1,0 +1,75 @@
+//! Keeps a learner that cannot hold the ensemble's data away from the leader, before it is killed or its disk is full.
+//!
+//! It stays in an election for `initLimit`, and ignores the established leader meanwhile. Then it asks for a snapshot,
+//! because the tree may have shrunk, and because a snapshot can replace a history that takes the space.
+
+use super::{Member, MemberShell, Now, Phase};
+use crate::engine::zab::PeerState;
+use crate::engine::zab::learner::{Output, Reason};
+
+#[derive(Debug, Default)]
+pub(super) struct Aside {
+    /// The end of the wait, in ms.
+    until_ms: Option<u64>,
+    /// This server has stepped aside, and has not synchronized since.
+    pub(super) wants_snapshot: bool,
+    /// This server has acted on the current exhaustion of its memory, or has lived with it from the start.
+    knows_memory_is_exhausted: bool,
+}
+
+impl Aside {
+    pub(super) fn is_waiting(&self) -> bool {
+        self.until_ms.is_some()
+    }
+
+    /// Whether to ignore a vote. Those of an election count, because it may need this server.
+    pub(super) fn ignores(&self, sender: PeerState) -> bool {
+        self.is_waiting() && sender != PeerState::Looking
+    }
+
+    pub(super) fn end_wait(&mut self) {
+        self.until_ms = None;
+    }
+}
+
+impl Member {
+    /// Ends the learner's attempt for this reason, and begins the wait.
+    pub(super) fn step_aside(&mut self, now: Now, reason: Reason, out: &mut Vec<Output>) {
+        let Phase::Learning(learner) = &mut self.phase else { return };
+        let wait_ms = self.options.learner.tick_ms.saturating_mul(self.options.learner.init_limit);
+        tracing::error!(
+            %reason,
+            retry_in_ms = wait_ms,
+            "leaving the ensemble until its data fits; see docs/operating/recovery.md#a-member-that-is-too-small"
+        );
+        (self.aside.until_ms, self.aside.wants_snapshot) = (Some(now.mono_ms.saturating_add(wait_ms)), true);
+        learner.leave(reason, out);
+    }
+
+    /// Runs at each tick.
+    pub(super) fn check_aside(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        if self.has_outgrown_memory() {
+            let mut out = Vec::new();
+            self.step_aside(now, Reason::NoMemory, &mut out);
+            self.run_learner(now, out, shell);
+        }
+        if self.aside.until_ms.take_if(|until_ms| now.mono_ms >= *until_ms).is_some()
+            && matches!(self.phase, Phase::Looking(_))
+        {
+            self.start_election(now, shell);
+        }
+    }
+
+    /// Whether the leader's data has just exhausted the memory, and waiting would free none.
+    fn has_outgrown_memory(&mut self) -> bool {
+        let is_exhausted = self.replica.budget().memory_is_exhausted.get();
+        if is_exhausted && self.replica.needs_time() {
+            return false;
+        }
+        let was_exhausted = std::mem::replace(&mut self.aside.knows_memory_is_exhausted, is_exhausted);
+        let Phase::Learning(learner) = &self.phase else { return false };
+        let is_too_large =
+            || self.replica.tree_limit().is_some_and(|limit| self.replica.tree().size() > limit);
+        is_exhausted && !was_exhausted && (!learner.is_established() || is_too_large())
+    }
+}

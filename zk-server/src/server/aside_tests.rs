@@ -1,0 +1,115 @@
+//! Ensembles in which one follower has less room than the others.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use zk_proto::ErrorCode;
+use zk_test_support::wait_until;
+use zk_test_support::wire::Session;
+
+use super::{Ensemble, Server};
+use crate::disk::storage::Fs;
+use crate::disk::storage::sim::SimDisk;
+use crate::engine::member::Serving;
+use crate::runtime::memory::{MemoryLimits, MemoryMonitor};
+
+const MIB: u64 = 1 << 20;
+const VALUE: &[u8] = &[7; 200_000];
+
+/// An ensemble, the index of a follower that has this volume, and a session on the leader.
+fn with_follower_on(volume: &SimDisk, tree_limit: u64) -> (Ensemble, usize, Session) {
+    let builder = Ensemble::builder().tick_time(Duration::from_millis(100)).setting("syncLimit", "100");
+    let builder = builder.setting("minSessionTimeout", "600000").setting("maxSessionTimeout", "600000");
+    let mut ensemble = builder.setting("maxTreeBytes", &tree_limit.to_string()).start().unwrap();
+    let leader = ensemble.leader().unwrap();
+    let follower = (leader + 1) % 3;
+    ensemble.kill(follower);
+    ensemble.use_volume(follower, volume);
+    ensemble.restart(follower).unwrap();
+    wait_until("all serve", || ensemble.all_serve());
+    let session = Session::open(ensemble.server(leader).unwrap().local_addr());
+    (ensemble, follower, session)
+}
+
+fn volume(bytes: u64) -> SimDisk {
+    let disk = SimDisk::new();
+    disk.set_capacity(bytes);
+    disk
+}
+
+fn serves(server: &Server) -> bool {
+    server.member_status().is_some_and(|status| status.serving == Serving::Yes)
+}
+
+fn free(volume: &SimDisk) -> u64 {
+    volume.space(Path::new("/")).unwrap().free
+}
+
+#[test]
+fn a_follower_whose_volume_is_too_small_stays_away_until_the_tree_fits() {
+    let volume = volume(12 * MIB);
+    let (mut ensemble, small, mut session) = with_follower_on(&volume, 0);
+    (0..80).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
+    wait_until("it steps aside", || !serves(ensemble.server(small).unwrap()));
+    ensemble.kill(small);
+    ensemble.restart(small).expect("it has left room for a start");
+    let searches = || ensemble.server(small).unwrap().member_status().unwrap().counts.searches;
+    let started = Instant::now();
+    wait_until("it has tried again", || searches() >= 5);
+    assert!(started.elapsed() >= Duration::from_secs(2), "it waits for initLimit between two attempts");
+    assert!(free(&volume) >= MIB && !serves(ensemble.server(small).unwrap()));
+
+    // What remains fits only in place of the follower's history.
+    (20..80).for_each(|number| _ = session.delete(&format!("/{number}"), -1).ok());
+    wait_until("it is back", || ensemble.all_serve());
+    let mut local = Session::open(ensemble.server(small).unwrap().local_addr());
+    assert_eq!(local.children("/", false).len(), 21);
+}
+
+#[test]
+fn a_follower_takes_a_snapshot_in_place_of_a_diff_that_does_not_fit() {
+    let volume = volume(8 * MIB);
+    let (mut ensemble, small, mut session) = with_follower_on(&volume, 0);
+    session.create("/large", b"", 0).ok();
+    Session::open(ensemble.server(small).unwrap().local_addr()).get("/large", false).ok();
+    ensemble.kill(small);
+    (0..45).for_each(|_| _ = session.set("/large", VALUE, -1).ok());
+    ensemble.restart(small).unwrap();
+    wait_until("it is back", || ensemble.all_serve());
+    assert!(free(&volume) > 4 * MIB);
+}
+
+#[test]
+fn a_follower_whose_disk_stalls_queues_no_more_than_fits() {
+    let volume = volume(24 * MIB);
+    let (ensemble, small, mut session) = with_follower_on(&volume, 0);
+    let mut local = Session::open(ensemble.server(small).unwrap().local_addr());
+    session.create("/large", b"", 0).ok();
+    let stall = volume.stall.lock();
+    (0..130).for_each(|_| _ = session.set("/large", VALUE, -1).ok());
+    drop(stall);
+    wait_until("it has caught up", || local.get("/large", false).stat().version == 130);
+}
+
+#[test]
+fn a_follower_whose_memory_the_tree_exhausts_leaves_once_and_returns() {
+    let (ensemble, small, mut session) = with_follower_on(&volume(1 << 40), MIB);
+    let server = ensemble.server(small).unwrap();
+    let (state, config) = (&server.state, &server.state.config);
+    // Without a total, nothing is measured.
+    state.core.set_memory(MemoryMonitor::new(state.net.shared.clone(), MemoryLimits::new(config, None)));
+    let is_exhausted = &state.net.shared.budget.memory_is_exhausted;
+    let mut local = Session::open(server.local_addr());
+    is_exhausted.set(true);
+    assert!(local.wire.is_silent_for(Duration::from_millis(300)), "the tree is not the cause");
+    is_exhausted.set(false);
+
+    let is_full =
+        |number: &usize| session.create(&format!("/{number}"), &VALUE[..20_000], 0).err != ErrorCode::OK;
+    (0..).find(is_full);
+    wait_until("it has the tree", || state.net.shared.tree.read().size() > MIB);
+    assert!(local.wire.is_silent_for(Duration::from_millis(300)));
+    is_exhausted.set(true);
+    assert!(local.try_reply().is_none(), "its clients must move");
+    wait_until("it is back", || ensemble.all_serve());
+}
