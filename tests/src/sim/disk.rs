@@ -8,7 +8,6 @@
 //! As on the log thread, a group commit takes the records that are queued when it begins, up to the next other
 //! operation, and the newest commit watermark overtakes the queue.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,7 +16,7 @@ use zk_server::member::{DiskDone, DiskOp, Input};
 use zk_server::replica::Shared;
 use zk_server::replica::messages::Input as ReplicaInput;
 use zk_server::storage::sim::Fault;
-use zk_server::storage::{Compression, DataDirs, Fs, SnapshotOptions, SnapshotWriter};
+use zk_server::storage::{Compression, DataDirs, SnapshotOptions, SnapshotWriter};
 use zk_server::tree::SnapshotPin;
 
 use super::node::{Crash, Process};
@@ -256,9 +255,9 @@ impl Simulation {
     /// Apache quirk or an accident has really made the histories differ.
     fn check_nothing_is_set_aside(&self, node: NodeId) -> Result<(), Violation> {
         let may_differ = self.nodes.iter().any(|node| node.quirk.is_some()) || self.counts.accidents > 0;
-        let mut files = self.nodes[node].disk.list(Path::new("/data")).unwrap_or_default().into_iter();
-        match files.find(|file| file.name.starts_with("set-aside") && !may_differ) {
-            Some(file) => Err(Violation(format!("node {} reports data loss in {}", node + 1, file.name))),
+        let mut dirs = self.nodes[node].disk.directories().into_iter();
+        match dirs.find(|dir| dir.to_string_lossy().contains("set-aside") && !may_differ) {
+            Some(dir) => Err(Violation(format!("node {} reports data loss in {}", node + 1, dir.display()))),
             None => Ok(()),
         }
     }

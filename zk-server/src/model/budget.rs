@@ -140,6 +140,12 @@ impl Budget {
         self.buffer_bytes.get() / 16
     }
 
+    /// For prepared transactions that are much larger than their requests.
+    #[inline]
+    pub(crate) fn for_expansion(&self) -> u64 {
+        self.buffer_bytes.get() / 16
+    }
+
     /// For what the learners have not received yet.
     pub(crate) fn for_learners(&self) -> u64 {
         self.buffer_bytes.get() / 4

@@ -132,7 +132,7 @@ pub(crate) fn purge_below_count(purger: &mut Purger, retain: usize) -> Result<us
 fn surplus(files: &Inventory, volume: &Volume, retain: usize) -> u64 {
     let bytes = |files: &[(Zxid, u64)]| files.iter().map(|(_, bytes)| bytes).sum::<u64>();
     let logs = if volume.has_logs { bytes(&files.logs) } else { 0 };
-    match volume.snapshot_bytes {
+    match volume.least_snapshot_bytes {
         Some(each) => (logs + bytes(&files.snapshots)).saturating_sub(each.saturating_mul(retain as u64)),
         None => logs,
     }

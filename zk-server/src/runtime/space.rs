@@ -59,6 +59,8 @@ pub(crate) struct Volume {
     pub(crate) has_logs: bool,
     /// The expected size of the next snapshot, if this volume holds the snapshots.
     pub(crate) snapshot_bytes: Option<u64>,
+    /// The same if the new data compresses very well. Only a snapshot can tell.
+    pub(crate) least_snapshot_bytes: Option<u64>,
     /// Growth is refused below this much free space.
     pub(crate) reserve: u64,
     pub(crate) pressure: Pressure,
@@ -79,6 +81,7 @@ pub(crate) struct SpaceOptions {
     /// `diskMarginBytes`.
     pub(crate) margin: Option<u64>,
     pub(crate) purges: bool,
+    pub(crate) compresses: bool,
     /// What the operator can do about a low disk.
     pub(crate) remedy: String,
 }
@@ -107,6 +110,7 @@ struct State {
     sample: Sample,
     /// The size of the newest snapshot.
     stored_bytes: u64,
+    compresses: bool,
     /// While a snapshot is in progress: the free space of its volume, and `written`, when it began.
     snapshot_began: Option<(u64, u64)>,
     is_low: bool,
@@ -135,7 +139,10 @@ impl Drop for SnapshotInProgress<'_> {
 
 impl SpaceMonitor {
     pub(crate) fn new(dirs: DataDirs, shared: Arc<Shared>, options: SpaceOptions) -> Self {
-        let state = Mutex::new(State::new(shared.tree.read().encoded_size()));
+        let state = Mutex::new(State {
+            compresses: options.compresses,
+            ..State::new(shared.tree.read().encoded_size())
+        });
         let monitor = SpaceMonitor {
             dirs,
             shared,
@@ -299,6 +306,7 @@ impl State {
             tree_bytes,
             sample: Sample::default(),
             stored_bytes: 0,
+            compresses: false,
             snapshot_began: None,
             is_low: false,
         }
@@ -345,7 +353,9 @@ impl State {
             Some(spare) if spare - margin < snapshot + logged_meanwhile => Pressure::Short,
             Some(_) => Pressure::None,
         };
-        Volume { space, has_logs, snapshot_bytes, reserve, pressure, available }
+        let least_snapshot_bytes =
+            snapshot_bytes.map(|bytes| if self.compresses { bytes.min(self.stored_bytes) } else { bytes });
+        Volume { space, has_logs, snapshot_bytes, least_snapshot_bytes, reserve, pressure, available }
     }
 
     /// The bytes per second at which the space on the log's volume lasts until more is free.

@@ -85,31 +85,30 @@ fn a_follower_whose_disk_stalls_queues_no_more_than_fits() {
     let (ensemble, small, mut session) = with_follower_on(&volume, 0);
     let mut local = Session::open(ensemble.server(small).unwrap().local_addr());
     session.create("/large", b"", 0).ok();
-    let stall = volume.stall.lock();
+    let _stall = volume.stall.lock();
     (0..130).for_each(|_| _ = session.set("/large", VALUE, -1).ok());
-    drop(stall);
-    wait_until("it has caught up", || local.get("/large", false).stat().version == 130);
+    let core = &ensemble.server(small).unwrap().state.core;
+    wait_until("it stops reading from the leader", || core.with(|replica| replica.is_log_full()));
+    assert!(local.wire.is_silent_for(Duration::from_millis(300)), "it has stepped aside");
+    assert!(core.with(|replica| replica.log_lag_bytes() as u64) < 16 * MIB);
 }
 
 #[test]
-fn a_follower_whose_memory_the_tree_exhausts_leaves_once_and_returns() {
-    let (ensemble, small, mut session) = with_follower_on(&volume(1 << 40), MIB);
+fn a_follower_whose_memory_the_tree_exhausts_leaves_and_returns() {
+    let (ensemble, small, mut session) = with_follower_on(&volume(1 << 40), 3 * MIB);
     let server = ensemble.server(small).unwrap();
-    let (state, config) = (&server.state, &server.state.config);
+    let (state, mut local) = (&server.state, Session::open(server.local_addr()));
     // Without a total, nothing is measured.
-    state.core.set_memory(MemoryMonitor::new(state.net.shared.clone(), MemoryLimits::new(config, None)));
-    let is_exhausted = &state.net.shared.budget.memory_is_exhausted;
-    let mut local = Session::open(server.local_addr());
-    is_exhausted.set(true);
-    assert!(local.wire.is_silent_for(Duration::from_millis(300)), "the tree is not the cause");
-    is_exhausted.set(false);
-
-    let is_full =
-        |number: &usize| session.create(&format!("/{number}"), &VALUE[..20_000], 0).err != ErrorCode::OK;
-    (0..).find(is_full);
-    wait_until("it has the tree", || state.net.shared.tree.read().size() > MIB);
+    state
+        .core
+        .set_memory(MemoryMonitor::new(state.net.shared.clone(), MemoryLimits::new(&state.config, None)));
+    let budget = &state.net.shared.budget;
+    budget.memory_is_exhausted.set(true);
     assert!(local.wire.is_silent_for(Duration::from_millis(300)));
-    is_exhausted.set(true);
+    (0..10).for_each(|_| _ = session.create("/node-", VALUE, 2).ok());
+    assert!(local.wire.is_silent_for(Duration::from_millis(300)), "the tree is not the cause");
+    while session.create("/node-", &VALUE[..20_000], 2).err == ErrorCode::OK {}
     assert!(local.try_reply().is_none(), "its clients must move");
     wait_until("it is back", || ensemble.all_serve());
+    assert!(!budget.memory_is_exhausted.get(), "it has freed its tree for the snapshot");
 }

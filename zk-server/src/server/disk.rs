@@ -48,6 +48,7 @@ impl DiskThreads {
         let options = SpaceOptions {
             margin: config.disk_margin_bytes,
             purges: config.autopurge.purge_interval_ms.is_some(),
+            compresses: options::snapshots(config).compression != Compression::None,
             remedy: full_disk::remedy(config),
         };
         let space = Arc::new(SpaceMonitor::new(disk.dirs.clone(), shared.clone(), options));

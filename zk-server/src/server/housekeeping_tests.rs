@@ -110,6 +110,16 @@ fn a_client_that_rewrites_a_large_node_cannot_fill_the_disk() {
 }
 
 #[test]
+fn a_tree_that_compresses_well_may_be_larger_than_half_of_the_volume() {
+    let disk = volume(24 * MIB);
+    let server = start_on(&disk, &[("snapshot.compression.method", "snappy")]).unwrap();
+    let mut session = Session::open(server.local_addr());
+    for number in 0..100 {
+        wait_until("there is room", || session.create(&format!("/{number}"), VALUE, 0).err == ErrorCode::OK);
+    }
+}
+
+#[test]
 fn with_purging_off_nothing_is_deleted_and_growth_stops_until_there_is_space() {
     let disk = volume(8 * MIB);
     let server = start_on(&disk, PURGING_OFF).unwrap();

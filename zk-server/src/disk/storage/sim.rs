@@ -231,6 +231,12 @@ impl SimDisk {
         self.state.lock().capacity = Some(bytes);
     }
 
+    /// The paths of all directories, which [`Fs::list`] omits.
+    #[doc(hidden)]
+    pub fn directories(&self) -> Vec<PathBuf> {
+        self.state.lock().dirs.iter().map(PathBuf::from).collect()
+    }
+
     /// Clears [`Fault::Full`].
     pub fn free_space(&self) {
         self.state.lock().full = false;

@@ -7,14 +7,17 @@ use super::{Member, MemberShell, Now, Phase};
 use crate::engine::zab::PeerState;
 use crate::engine::zab::learner::{Output, Reason};
 
+/// What a tree may grow by in exhausted memory. A server that starts that way can then still serve locks.
+const TOLERATED_BYTES: u64 = 1 << 20;
+
 #[derive(Debug, Default)]
 pub(super) struct Aside {
     /// The end of the wait, in ms.
     until_ms: Option<u64>,
     /// This server has stepped aside, and has not synchronized since.
     pub(super) wants_snapshot: bool,
-    /// This server has acted on the current exhaustion of its memory, or has lived with it from the start.
-    knows_memory_is_exhausted: bool,
+    /// While the memory is exhausted: the size of the tree when that began.
+    exhausted_at: Option<u64>,
 }
 
 impl Aside {
@@ -60,16 +63,18 @@ impl Member {
         }
     }
 
-    /// Whether the leader's data has just exhausted the memory, and waiting would free none.
+    /// Whether the memory is exhausted, waiting would free none, and the leader's data keeps taking more.
     fn has_outgrown_memory(&mut self) -> bool {
-        let is_exhausted = self.replica.budget().memory_is_exhausted.get();
-        if is_exhausted && self.replica.needs_time() {
+        if !self.replica.budget().memory_is_exhausted.get() {
+            self.aside.exhausted_at = None;
             return false;
         }
-        let was_exhausted = std::mem::replace(&mut self.aside.knows_memory_is_exhausted, is_exhausted);
+        let (size, is_new) = (self.replica.tree().size(), self.aside.exhausted_at.is_none());
+        let tolerated = *self.aside.exhausted_at.get_or_insert(size) + TOLERATED_BYTES;
         let Phase::Learning(learner) = &self.phase else { return false };
-        let is_too_large =
-            || self.replica.tree_limit().is_some_and(|limit| self.replica.tree().size() > limit);
-        is_exhausted && !was_exhausted && (!learner.is_established() || is_too_large())
+        let has_grown = size > tolerated && self.replica.tree_limit().is_some_and(|limit| size > limit);
+        learner.is_receiving_snapshot()
+            || is_new && !learner.is_established()
+            || has_grown && !self.replica.needs_time()
     }
 }

@@ -72,7 +72,7 @@ impl Member {
             leader.packet(now.mono_ms, conn, packet, &self.history, &mut out);
             self.run_leader(now, out, shell);
         }
-        self.replica.continue_sweep(now);
+        self.replica.continue_cleanup(now);
         // Requests from one socket read are logged and proposed as one batch.
         self.replica.flush(shell);
     }

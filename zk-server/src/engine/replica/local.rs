@@ -38,6 +38,7 @@ impl Replica {
         self.sessions = sessions;
         self.last_writes.retain_local(&self.sessions);
         self.closed = Default::default();
+        self.ended = Default::default();
         self.expiry.restart(now.mono_ms);
     }
 

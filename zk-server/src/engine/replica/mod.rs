@@ -30,6 +30,7 @@ mod sweep;
 mod waiting;
 mod watching;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use zk_proto::{ErrorCode, OpCode, SessionId, Zxid};
@@ -126,6 +127,8 @@ pub struct Replica {
     sessions: SessionTracker,
     /// On a leader: closed global sessions whose requests may still be in flight.
     closed: RecentlyClosed,
+    /// Sessions that have ended, and whose transaction waits for memory.
+    ended: VecDeque<SessionId>,
     pipeline: Pipeline,
     /// Requests whose outcome depends on other servers.
     waiting: WaitingRequests,
@@ -175,6 +178,7 @@ impl Replica {
             prepare,
             sessions,
             closed: RecentlyClosed::default(),
+            ended: VecDeque::new(),
             pipeline: Pipeline::new(last),
             waiting: WaitingRequests::default(),
             exchange: Default::default(),
@@ -249,9 +253,18 @@ impl Replica {
             Input::Expire(session) => self.expire_on_request(now, session),
         }
         self.submit_backlog(now);
-        self.continue_sweep(now);
+        self.continue_cleanup(now);
         self.append(shell);
         self.deliver(shell);
+    }
+
+    /// Prepares the server's own deletions that have waited for earlier ones to be applied.
+    pub(crate) fn continue_cleanup(&mut self, now: Now) {
+        if !self.ended.is_empty() {
+            let shared = self.shared.clone();
+            self.close_ended(&shared.tree.read(), now);
+        }
+        self.continue_sweep(now);
     }
 
     fn submit(&mut self, now: Now, submission: Submission) {
@@ -348,7 +361,16 @@ impl Replica {
 
     /// Prepares a client's write.
     fn push_write(&mut self, origin: Origin, tree: &Tree, now: Now, request: &WriteRequest<'_>) {
-        self.push(origin, |prepare, out| Some(prepare.request(tree, now, request, out)));
+        let WriteRequest { session, cxid, op, .. } = *request;
+        if op == OpCode::CloseSession && self.prepare.expansion.refuses_close(tree, session) {
+            // The reply cannot wait, because an Apache learner expects all replies in the order of its requests.
+            self.ended.push_back(SessionId(session));
+            self.push(origin, |prepare, out| {
+                Some(prepare.refuse(session, cxid, prepare.refusal(), now, out))
+            });
+        } else {
+            self.push(origin, |prepare, out| Some(prepare.request(tree, now, request, out)));
+        }
         self.note_write(tree.last_zxid(), SessionId(request.session), self.prepare.last_zxid());
     }
 

@@ -132,7 +132,18 @@ impl Replica {
             self.expire_locally(tree, session);
             return;
         }
-        self.push(Origin::Server, |prepare, out| Some(prepare.expire_session(tree, session.0, now, out)));
+        self.ended.push_back(session);
+        self.close_ended(tree, now);
+    }
+
+    /// Prepares the transactions of the sessions that have ended, as far as memory allows.
+    pub(super) fn close_ended(&mut self, tree: &Tree, now: Now) {
+        while self.decides()
+            && !self.prepare.expansion.is_full()
+            && let Some(session) = self.ended.pop_front()
+        {
+            self.push(Origin::Server, |prepare, out| Some(prepare.expire_session(tree, session.0, now, out)));
+        }
     }
 }
 

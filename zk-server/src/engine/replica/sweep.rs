@@ -79,7 +79,7 @@ impl Replica {
     }
 
     /// Prepares the next deletions, once the previous ones are applied.
-    pub(crate) fn continue_sweep(&mut self, now: Now) {
+    pub(super) fn continue_sweep(&mut self, now: Now) {
         if self.sweep.found.is_empty()
             || !self.has_applied(self.sweep.batch_end)
             || !self.decides()

@@ -284,6 +284,11 @@ impl Prepare {
         let sent = acl.as_deref().map_or(0, acl_bytes);
         let fixed = auth::fix_acl_with_x509(acl, req.auth, &self.options.providers, self.x509_acls)?;
         self.acl_growth += acl_bytes(&fixed).saturating_sub(sent);
+        if self.expansion.refuses_acls(req.body.len(), self.acl_growth) {
+            // A failed multi logs its earlier operations, which have not expanded that much.
+            self.acl_growth = 0;
+            return Err(self.refusal());
+        }
         let fits = self.acl_growth == 0 || self.fits_record(scope, req.body.len() + self.acl_growth);
         if fits { Ok(fixed) } else { Err(ErrorCode::MARSHALLING_ERROR) }
     }

@@ -98,7 +98,7 @@ impl Prepare {
     }
 
     /// The error for a write that exceeds a limit of the server. Older clients fail on a code that they do not know.
-    pub(super) fn refusal(&self) -> ErrorCode {
+    pub(crate) fn refusal(&self) -> ErrorCode {
         if self.limit.reports_quota { ErrorCode::QUOTA_EXCEEDED } else { ErrorCode::SYSTEM_ERROR }
     }
 }

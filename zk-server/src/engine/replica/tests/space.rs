@@ -103,6 +103,8 @@ fn a_leak_takes_at_most_a_quarter_of_the_reserve() {
         let mut server = Server::new(Some(LIMIT), &["/app", "/app/leak", "/app/jobs"]);
         server.leak(prefix, flags);
         assert_eq!(server.leak(&format!("{prefix}again"), flags), 0);
+        // Smaller nodes take the last bytes of the leak's share.
+        (0..20).for_each(|n| _ = server.create(&format!("{prefix}small{n}"), 0, flags));
         assert!((LIMIT..=LIMIT + RESERVE / 4).contains(&server.size()), "{prefix}: {}", server.size());
         server.assert_locks_work(locks);
         assert_eq!(server.create("/app/jobs/small", 2000, 0), ErrorCode::OK);
@@ -213,6 +215,71 @@ fn replies_that_have_grown_since_their_request_are_limited() {
     requests.extend((0..4).map(|_| Request::GetData { path: "/config".into(), watch: false }));
     let errors = server.pipeline(0, &requests);
     assert_eq!(errors[2..], [ErrorCode::OK, ErrorCode::CONNECTION_LOSS, ErrorCode::CONNECTION_LOSS]);
+}
+
+#[test]
+fn sessions_with_many_ephemeral_nodes_end_one_after_another() {
+    for is_requested in [false, true] {
+        let mut server = Server::new(None, &[]);
+        server.fixture.shared.budget.buffer_bytes.set(1 << 20);
+        let paths: Vec<String> = (0..3000).map(|n| format!("/{n}")).collect();
+        let fixture = &mut server.fixture;
+        let sessions = [2, 3, 4, 5].map(|slot| (slot, fixture.open(slot)));
+        for ((slot, session), paths) in sessions.into_iter().zip(paths.chunks(999)) {
+            paths
+                .iter()
+                .for_each(|path| fixture.send(slot, session, 1, &Request::Create(create(path, EPHEMERAL))));
+        }
+        fixture.flush();
+        fixture.shell.replies.clear();
+        for (slot, session) in sessions {
+            match is_requested {
+                true => fixture.send(slot, session, 2, &Request::CloseSession),
+                false => fixture.step(Input::Expire(session)),
+            }
+        }
+        let remaining = [(); 3].map(|()| {
+            fixture.flush();
+            fixture.shared.tree.read().ephemerals_count()
+        });
+        let errors: Vec<_> = fixture.shell.replies.iter().map(|reply| ErrorCode(reply.3)).collect();
+        match is_requested {
+            true => assert_eq!(
+                (remaining, &errors[..]),
+                ([1998, 999, 0], &[ErrorCode::OK, REFUSED, REFUSED, ErrorCode::OK][..])
+            ),
+            false => assert_eq!(remaining, [2001, 1002, 3]),
+        }
+        fixture.flush();
+        assert_eq!(fixture.shared.tree.read().session_count(), 2);
+    }
+}
+
+#[test]
+fn acls_that_expand_a_lot_are_refused_while_earlier_ones_are_pending() {
+    let mut server = Server::new(None, &[]);
+    server.fixture.shared.budget.buffer_bytes.set(1 << 20);
+    let auth = Arc::new(ConnAuth::from_peer(&[crate::engine::auth::Identity::new(
+        "digest",
+        format!("{:030000}:hash", 0),
+    )]));
+    let mut create_all = |paths: &[&str]| {
+        server.fixture.shell.replies.clear();
+        for path in paths {
+            let acl = Some(vec![Acl::new(zk_proto::Perms::ALL, "auth", "")]);
+            server.fixture.send_as(
+                0,
+                server.sessions[0],
+                1,
+                &Request::Create(CreateRequest { acl, ..create(path, 0) }),
+                auth.clone(),
+            );
+        }
+        server.fixture.flush();
+        server.fixture.shell.replies.iter().map(|reply| ErrorCode(reply.3)).collect::<Vec<_>>()
+    };
+    assert_eq!(create_all(&["/a", "/b"]), [ErrorCode::OK, REFUSED]);
+    assert_eq!(create_all(&["/b"]), [ErrorCode::OK]);
 }
 
 #[test]

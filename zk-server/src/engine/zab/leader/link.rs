@@ -9,6 +9,10 @@ use crate::engine::zab::ack_timer::AckTimer;
 use crate::engine::zab::wire::Shortage;
 use crate::model::budget::{UNLIMITED, WriteRates};
 
+/// A longer queue grows by an eighth at a time, because `ulimit` counts its capacity. It keeps room for small packets.
+const DOUBLING_MAX: usize = 1 << 20;
+const SPARE_BYTES: usize = 16 << 10;
+
 /// Maximum number of unidentified connections. Further ones are closed immediately.
 pub(super) const UNIDENTIFIED_MAX: usize = 256;
 /// Multiplier of the backlog limit while packets queue up during a snapshot transfer.
@@ -176,8 +180,20 @@ impl Link {
     pub(super) fn forward(&mut self, packets: &[u8]) {
         let to = if self.up_to_date { &mut self.outbox } else { &mut self.held };
         // Leave room for the COMMITs that often follow, because growing the buffer copies the proposals.
-        to.reserve(packets.len() + packets.len() / 4);
+        let needed = packets.len() + packets.len() / 4;
+        if to.len() < DOUBLING_MAX {
+            to.reserve(needed);
+        } else if to.capacity() - to.len() < needed + SPARE_BYTES {
+            to.reserve_exact(needed + to.len() / 8);
+        }
         to.extend_from_slice(packets);
+    }
+
+    /// Moves the packets that were held back to the end of the outbox, without a second copy of them.
+    pub(super) fn release_held(&mut self) {
+        let first = std::mem::replace(&mut self.outbox, std::mem::take(&mut self.held));
+        self.outbox.reserve_exact(first.len() + SPARE_BYTES);
+        self.outbox.splice(..0, first);
     }
 
     pub(super) fn is_synced_follower(&self) -> bool {

@@ -344,6 +344,10 @@ impl Learner {
         self.phase == Phase::Broadcast
     }
 
+    pub(crate) fn is_receiving_snapshot(&self) -> bool {
+        self.phase == Phase::Receiving
+    }
+
     /// A description of the current phase.
     pub fn phase(&self) -> &'static str {
         self.phase.name()

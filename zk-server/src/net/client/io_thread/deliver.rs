@@ -221,9 +221,9 @@ impl<'a> IoThread<'a> {
         if let Some(activity) = &mut self.activity {
             activity.notified(self.clock.ms, conn.client(), frame);
         }
-        // A burst must not count against a watcher that would read it.
-        if conn.unsent() > SMALL_MESSAGE_BYTES
-            && !conn.write_interest
+        // A burst must not count against a watcher that would read it, so it is sent in small parts.
+        if conn.unsent() % SMALL_MESSAGE_BYTES < frame.len()
+            && conn.unsent() > frame.len()
             && self.net.buffers.is_tight(&conn.host, &self.net.shared.budget)
         {
             let sent = conn.flush();
