@@ -55,11 +55,18 @@ impl Simulation {
         self.params.safe_bootstrap && node.model.current == Epoch(0)
     }
 
+    /// A node that loses its volume starts with the initial configuration. If all voters of that are empty, nothing tells
+    /// them from a new ensemble, although others may have become voters since.
+    fn is_last_initial_voter_with_data(&self, node: NodeId) -> bool {
+        (0..self.params.voters).filter(|voter| !self.awaits_data(&self.nodes[*voter])).eq([node])
+    }
+
     /// Restarts a node with an empty disk, if the ensemble can tolerate that.
     pub(super) fn lose_volume_if_tolerable(&mut self, node: NodeId) {
         if self.nodes[node].process.is_some()
             && !self.nodes[node].disk_full
             && self.has_quorum_without_node(node)
+            && !self.is_last_initial_voter_with_data(node)
         {
             self.crash_and_restart_soon(node, Crash::PowerLoss);
             self.lose_volume(node + 1);

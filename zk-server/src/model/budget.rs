@@ -64,8 +64,23 @@ impl Flag {
     }
 }
 
+/// The largest tree that a learner takes from a leader that has more memory.
+#[derive(Debug)]
+pub(crate) struct TreeCapacity {
+    pub(crate) bytes: Gauge,
+    /// Set before a connection is closed because its snapshot is larger.
+    pub(crate) was_exceeded: Flag,
+}
+
+impl Default for TreeCapacity {
+    fn default() -> Self {
+        TreeCapacity { bytes: Gauge::new(UNLIMITED), was_exceeded: Flag::default() }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Budget {
+    pub(crate) tree_capacity: Arc<TreeCapacity>,
     /// The memory of the tree, the watches and the sessions.
     pub(crate) data_bytes: Gauge,
     pub(crate) sessions: Gauge,
@@ -94,6 +109,7 @@ pub(crate) struct Budget {
 impl Default for Budget {
     fn default() -> Self {
         Budget {
+            tree_capacity: Arc::default(),
             data_bytes: Gauge::default(),
             sessions: Gauge::default(),
             buffer_bytes: Gauge::new(UNLIMITED),
@@ -140,10 +156,10 @@ impl Budget {
         self.buffer_bytes.get() / 16
     }
 
-    /// For prepared transactions that are much larger than their requests.
+    /// For the prepared transactions that close sessions.
     #[inline]
-    pub(crate) fn for_expansion(&self) -> u64 {
-        self.buffer_bytes.get() / 16
+    pub(crate) fn for_closes(&self) -> u64 {
+        self.buffer_bytes.get() / 4
     }
 
     /// For what the learners have not received yet.

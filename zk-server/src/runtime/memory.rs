@@ -56,6 +56,13 @@ impl MemoryLimits {
         u32::try_from(self.total? / 8 / each).ok()
     }
 
+    /// The largest tree that fits, without much else. It is above any that a server with the same limit builds.
+    pub(crate) fn tree_capacity(&self) -> Option<u64> {
+        let (total, limit) = self.total.zip(self.tree)?;
+        let fitting = total.saturating_sub(2 * headroom(total) + self.history as u64) / 9 * 8;
+        Some(fitting.max(limit.saturating_add(limit / 5)))
+    }
+
     /// Warns if a tree that was just loaded leaves little room.
     pub(crate) fn check_tree(&self, tree_bytes: u64) {
         if let Some(limit_bytes) = self.tree.filter(|limit| tree_bytes > limit / 5 * 4) {
@@ -72,6 +79,11 @@ impl MemoryLimits {
 
 fn working_bytes(total: u64) -> u64 {
     WORKING_BYTES.min(total / 2)
+}
+
+/// For the program, and for what is allocated between two measurements.
+fn headroom(total: u64) -> u64 {
+    (working_bytes(total) / 4).max(total / 64)
 }
 
 /// Keeps the [`Budget`] up to date with the memory that the process really uses.
@@ -97,8 +109,7 @@ impl MemoryMonitor {
 
 /// Updates the budget of a process that has `total` bytes and uses `used`.
 fn divide(budget: &Budget, total: u64, history: u64, used: u64) {
-    // For the program, and for what is allocated between two measurements.
-    let headroom = (working_bytes(total) / 4).max(total / 64);
+    let headroom = headroom(total);
     // Buffers are copied as they grow, so they get only three quarters of what the data leaves. The second bound reaches
     // the same share from the measurement, if the data takes more than was estimated.
     let estimated = total.saturating_sub(headroom + history + budget.data_bytes.get()) / 4 * 3;
@@ -133,6 +144,17 @@ mod tests {
         assert_eq!(limits(Some(256), &[]), [Some(89), Some(19), Some(9)]);
         assert_eq!(limits(Some(1024), &[]), [Some(582), Some(124), Some(62)]);
         assert_eq!(limits(None, &[]), [None; 3]);
+    }
+
+    #[test]
+    fn a_learner_holds_a_larger_tree_than_a_leader_of_its_size_builds() {
+        let capacity = |limit: &str| {
+            let config = ServerConfig::builder().data_dir("data").client_port(0).set("maxTreeBytes", limit);
+            MemoryLimits::new(&config.build().unwrap(), Some(512 * MIB))
+                .tree_capacity()
+                .map(|bytes| bytes / MIB)
+        };
+        assert_eq!(["1048576", "419430400", "0"].map(capacity), [Some(341), Some(480), None]);
     }
 
     #[test]

@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use zk_proto::ErrorCode;
 use zk_test_support::wait_until;
 use zk_test_support::wire::Session;
 
@@ -11,16 +10,15 @@ use super::{Ensemble, Server};
 use crate::disk::storage::Fs;
 use crate::disk::storage::sim::SimDisk;
 use crate::engine::member::Serving;
-use crate::runtime::memory::{MemoryLimits, MemoryMonitor};
 
 const MIB: u64 = 1 << 20;
 const VALUE: &[u8] = &[7; 200_000];
 
 /// An ensemble, the index of a follower that has this volume, and a session on the leader.
-fn with_follower_on(volume: &SimDisk, tree_limit: u64) -> (Ensemble, usize, Session) {
+fn with_follower_on(volume: &SimDisk) -> (Ensemble, usize, Session) {
     let builder = Ensemble::builder().tick_time(Duration::from_millis(100)).setting("syncLimit", "100");
     let builder = builder.setting("minSessionTimeout", "600000").setting("maxSessionTimeout", "600000");
-    let mut ensemble = builder.setting("maxTreeBytes", &tree_limit.to_string()).start().unwrap();
+    let mut ensemble = builder.setting("maxTreeBytes", "0").start().unwrap();
     let leader = ensemble.leader().unwrap();
     let follower = (leader + 1) % 3;
     ensemble.kill(follower);
@@ -45,18 +43,23 @@ fn free(volume: &SimDisk) -> u64 {
     volume.space(Path::new("/")).unwrap().free
 }
 
+/// Waits until a server that has stepped aside has tried at least twice more. Each attempt begins and ends with a search.
+fn await_attempts(server: &Server) {
+    let searches = || server.member_status().unwrap().counts.searches;
+    let (started, before) = (Instant::now(), searches());
+    wait_until("it has tried again", || searches() >= before + 5);
+    assert!(started.elapsed() >= Duration::from_secs(2), "it waits for initLimit between two attempts");
+}
+
 #[test]
 fn a_follower_whose_volume_is_too_small_stays_away_until_the_tree_fits() {
     let volume = volume(12 * MIB);
-    let (mut ensemble, small, mut session) = with_follower_on(&volume, 0);
+    let (mut ensemble, small, mut session) = with_follower_on(&volume);
     (0..80).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
     wait_until("it steps aside", || !serves(ensemble.server(small).unwrap()));
     ensemble.kill(small);
     ensemble.restart(small).expect("it has left room for a start");
-    let searches = || ensemble.server(small).unwrap().member_status().unwrap().counts.searches;
-    let started = Instant::now();
-    wait_until("it has tried again", || searches() >= 5);
-    assert!(started.elapsed() >= Duration::from_secs(2), "it waits for initLimit between two attempts");
+    await_attempts(ensemble.server(small).unwrap());
     assert!(free(&volume) >= MIB && !serves(ensemble.server(small).unwrap()));
 
     // What remains fits only in place of the follower's history.
@@ -69,7 +72,7 @@ fn a_follower_whose_volume_is_too_small_stays_away_until_the_tree_fits() {
 #[test]
 fn a_follower_takes_a_snapshot_in_place_of_a_diff_that_does_not_fit() {
     let volume = volume(8 * MIB);
-    let (mut ensemble, small, mut session) = with_follower_on(&volume, 0);
+    let (mut ensemble, small, mut session) = with_follower_on(&volume);
     session.create("/large", b"", 0).ok();
     Session::open(ensemble.server(small).unwrap().local_addr()).get("/large", false).ok();
     ensemble.kill(small);
@@ -82,7 +85,7 @@ fn a_follower_takes_a_snapshot_in_place_of_a_diff_that_does_not_fit() {
 #[test]
 fn a_follower_whose_disk_stalls_queues_no_more_than_fits() {
     let volume = volume(24 * MIB);
-    let (ensemble, small, mut session) = with_follower_on(&volume, 0);
+    let (ensemble, small, mut session) = with_follower_on(&volume);
     let mut local = Session::open(ensemble.server(small).unwrap().local_addr());
     session.create("/large", b"", 0).ok();
     let _stall = volume.stall.lock();
@@ -94,21 +97,15 @@ fn a_follower_whose_disk_stalls_queues_no_more_than_fits() {
 }
 
 #[test]
-fn a_follower_whose_memory_the_tree_exhausts_leaves_and_returns() {
-    let (ensemble, small, mut session) = with_follower_on(&volume(1 << 40), 3 * MIB);
+fn a_follower_whose_memory_is_too_small_stays_away_until_the_tree_fits() {
+    let (ensemble, small, mut session) = with_follower_on(&volume(1 << 40));
     let server = ensemble.server(small).unwrap();
-    let (state, mut local) = (&server.state, Session::open(server.local_addr()));
-    // Without a total, nothing is measured.
-    state
-        .core
-        .set_memory(MemoryMonitor::new(state.net.shared.clone(), MemoryLimits::new(&state.config, None)));
-    let budget = &state.net.shared.budget;
-    budget.memory_is_exhausted.set(true);
-    assert!(local.wire.is_silent_for(Duration::from_millis(300)));
-    (0..10).for_each(|_| _ = session.create("/node-", VALUE, 2).ok());
-    assert!(local.wire.is_silent_for(Duration::from_millis(300)), "the tree is not the cause");
-    while session.create("/node-", &VALUE[..20_000], 2).err == ErrorCode::OK {}
+    let (shared, mut local) = (&server.state.net.shared, Session::open(server.local_addr()));
+    shared.budget.tree_capacity.bytes.set(10 * MIB);
+    (0..60).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
     assert!(local.try_reply().is_none(), "its clients must move");
+    await_attempts(server);
+    assert!(!serves(server));
+    (20..60).for_each(|number| _ = session.delete(&format!("/{number}"), -1).ok());
     wait_until("it is back", || ensemble.all_serve());
-    assert!(!budget.memory_is_exhausted.get(), "it has freed its tree for the snapshot");
 }

@@ -20,7 +20,7 @@ pub(super) fn remedy(config: &ServerConfig) -> String {
         command += &format!(" --data-log-dir {}", config.data_log_dir.display());
     }
     format!(
-        "Purging is off: delete obsolete files with `{command}`, adding `--retain 1` if that frees too little, or \
+        "Purging is off: run `zk snapshot` if the server serves, and delete obsolete files with `{command}`, adding `--retain 1` if that frees too little, or \
          enlarge the volume; see docs/operating/recovery.md#a-full-disk"
     )
 }

@@ -238,6 +238,7 @@ impl Startup {
         let mut replica = Replica::new(shared.clone(), options, now);
         replica.set_x509_acls(config.x509_in_acls);
         replica.set_tree_limit(self.memory.tree);
+        shared.budget.tree_capacity.bytes.set(self.memory.tree_capacity().unwrap_or(u64::MAX));
         replica.set_reports_quota(config.refuse_with_quota_exceeded);
         if let Some(Disk { base, replayed, damaged: false, .. }) = disk {
             // Logs without a snapshot are trusted only once, so force a snapshot.

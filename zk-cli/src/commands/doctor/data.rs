@@ -244,7 +244,7 @@ impl LocalMember {
 
     pub fn check_disk(&self, survey: &Survey, min_free_percent: u8, report: &mut Report) {
         const CHECK: Check = Check::Disk;
-        const FREE: &str = "free space or enlarge the volume; a server stops when it cannot write its log";
+        const FREE: &str = "free space or enlarge the volume; a server whose disk is full can take no writes";
         let Some([data, log]) = self.directories() else {
             return report.not_checked(CHECK, "dataDir is unknown", "correct the configuration first");
         };

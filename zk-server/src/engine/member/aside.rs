@@ -7,8 +7,8 @@ use super::{Member, MemberShell, Now, Phase};
 use crate::engine::zab::PeerState;
 use crate::engine::zab::learner::{Output, Reason};
 
-/// What a tree may grow by in exhausted memory. A server that starts that way can then still serve locks.
-const TOLERATED_BYTES: u64 = 1 << 20;
+/// What a tree may grow by although it is above the capacity. Servers that start that way can then still serve locks.
+const TOLERATED_BYTES: u64 = 8 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Aside {
@@ -16,8 +16,8 @@ pub(super) struct Aside {
     until_ms: Option<u64>,
     /// This server has stepped aside, and has not synchronized since.
     pub(super) wants_snapshot: bool,
-    /// While the memory is exhausted: the size of the tree when that began.
-    exhausted_at: Option<u64>,
+    /// The size of the tree when the learner's attempt began.
+    pub(super) initial_tree_bytes: u64,
 }
 
 impl Aside {
@@ -49,7 +49,7 @@ impl Member {
         learner.leave(reason, out);
     }
 
-    /// Runs at each tick.
+    /// Runs at each tick, and when a snapshot has been too large.
     pub(super) fn check_aside(&mut self, now: Now, shell: &mut dyn MemberShell) {
         if self.has_outgrown_memory() {
             let mut out = Vec::new();
@@ -63,18 +63,12 @@ impl Member {
         }
     }
 
-    /// Whether the memory is exhausted, waiting would free none, and the leader's data keeps taking more.
-    fn has_outgrown_memory(&mut self) -> bool {
-        if !self.replica.budget().memory_is_exhausted.get() {
-            self.aside.exhausted_at = None;
-            return false;
-        }
-        let (size, is_new) = (self.replica.tree().size(), self.aside.exhausted_at.is_none());
-        let tolerated = *self.aside.exhausted_at.get_or_insert(size) + TOLERATED_BYTES;
+    /// Whether the leader's data exceeds this server's capacity.
+    fn has_outgrown_memory(&self) -> bool {
+        let capacity = &self.replica.budget().tree_capacity;
+        let was_exceeded = capacity.was_exceeded.set(false);
         let Phase::Learning(learner) = &self.phase else { return false };
-        let has_grown = size > tolerated && self.replica.tree_limit().is_some_and(|limit| size > limit);
-        learner.is_receiving_snapshot()
-            || is_new && !learner.is_established()
-            || has_grown && !self.replica.needs_time()
+        let max = capacity.bytes.get().max(self.aside.initial_tree_bytes + TOLERATED_BYTES);
+        was_exceeded || self.replica.tree().size() + learner.staged_bytes() > max
     }
 }

@@ -314,7 +314,12 @@ impl Member {
                     self.run_master(now, out, shell);
                 }
             }
-            Input::Closed { conn } => self.closed(now, conn, shell),
+            Input::Closed { conn } => {
+                if self.replica.budget().tree_capacity.was_exceeded.get() {
+                    self.check_aside(now, shell);
+                }
+                self.closed(now, conn, shell);
+            }
         }
         self.drain_upstream(now, shell);
         self.advance_handover(now, shell);

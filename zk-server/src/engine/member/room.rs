@@ -22,10 +22,10 @@ impl Member {
         let backlog_limit = self.replica.budget().for_learners();
         match &mut self.phase {
             Phase::Leading(leader) => {
-                let successor = (shell.disk_is_low() && shell.can_connect())
-                    .then(|| leader.successor_with_room())
-                    .flatten();
+                // Known in advance, because the disk can become low between two ticks.
+                let successor = leader.successor_with_room().filter(|_| shell.can_connect());
                 self.replica.set_room_of_followers(leader.shortage_of_followers(), successor.is_some());
+                let successor = successor.filter(|_| shell.disk_is_low());
                 let rate = leader.write_rate(rates, backlog_limit);
                 leader.announce_write_rate(rate);
                 self.replica.budget().write_rate.set(rate);

@@ -362,7 +362,7 @@ impl Replica {
     /// Prepares a client's write.
     fn push_write(&mut self, origin: Origin, tree: &Tree, now: Now, request: &WriteRequest<'_>) {
         let WriteRequest { session, cxid, op, .. } = *request;
-        if op == OpCode::CloseSession && self.prepare.expansion.refuses_close(tree, session) {
+        if op == OpCode::CloseSession && self.prepare.closes.refuses(tree, session) {
             // The reply cannot wait, because an Apache learner expects all replies in the order of its requests.
             self.ended.push_back(SessionId(session));
             self.push(origin, |prepare, out| {

@@ -4,7 +4,7 @@
 //! of checks decides the error. Every prepared request takes a zxid, also one that fails.
 
 mod changes;
-mod expansion;
+mod closing;
 mod growth;
 mod operations;
 mod reconfig;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use zk_proto::{ErrorCode, MultiOp, OpCode, Reader, Request, Zxid, path as paths};
 
 use self::changes::Changes;
-use self::expansion::Expansion;
+use self::closing::PendingCloses;
 use self::growth::GrowthLimit;
 use self::usage::PendingUsage;
 use super::messages::Now;
@@ -79,7 +79,7 @@ pub struct Prepare {
     pub(super) x509_acls: bool,
     changes: Changes,
     usage: PendingUsage,
-    pub(super) expansion: Expansion,
+    pub(super) closes: PendingCloses,
     pub(super) limit: GrowthLimit,
     /// The first operation of the current multi that exceeds the limit, unless the multi as a whole frees space.
     excess: Option<(Shortage, String)>,
@@ -118,7 +118,7 @@ impl Prepare {
             x509_acls: false,
             changes: Changes::new(tree.digest()),
             usage: PendingUsage::default(),
-            expansion: Expansion::default(),
+            closes: PendingCloses::default(),
             limit: GrowthLimit::default(),
             excess: None,
             refused_for: None,
@@ -139,7 +139,7 @@ impl Prepare {
     /// Starts again after the tree's last transaction, with the same settings.
     pub(super) fn restart(&mut self, tree: &Tree) {
         let old = std::mem::replace(self, Prepare::new(self.options.clone(), tree));
-        (self.x509_acls, self.expansion.limit) = (old.x509_acls, old.expansion.limit);
+        (self.x509_acls, self.closes.limit) = (old.x509_acls, old.closes.limit);
         self.limit = old.limit.restarted();
     }
 
@@ -162,7 +162,7 @@ impl Prepare {
     pub fn applied(&mut self, zxid: Zxid) {
         self.changes.applied(zxid.0);
         self.usage.applied(zxid.0);
-        self.expansion.applied(zxid.0);
+        self.closes.applied(zxid.0);
     }
 
     /// Prepares a client's write and appends the transaction's payload to `out`.
@@ -188,9 +188,6 @@ impl Prepare {
             Ok(request) => self.client_write(&scope, req, request),
             Err(_) => Err(ErrorCode::MARSHALLING_ERROR),
         };
-        if prepared.is_ok() {
-            self.expansion.add_acls(zxid.0, req.body.len(), self.acl_growth);
-        }
         self.finish(&scope, req.session, req.cxid, prepared, out);
         zxid
     }
@@ -401,7 +398,7 @@ impl Prepare {
             .collect();
         paths.extend(self.changes.pending_ephemerals(session));
         paths.sort_unstable();
-        self.expansion.add_close(scope.zxid, &paths);
+        self.closes.add(scope.zxid, &paths);
         for path in &paths {
             let Some((parent_path, _)) = paths::split(path) else { continue };
             let parent_place = self.changes.lookup(scope.tree, parent_path);

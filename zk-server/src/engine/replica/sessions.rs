@@ -139,7 +139,7 @@ impl Replica {
     /// Prepares the transactions of the sessions that have ended, as far as memory allows.
     pub(super) fn close_ended(&mut self, tree: &Tree, now: Now) {
         while self.decides()
-            && !self.prepare.expansion.is_full()
+            && !self.prepare.closes.is_full()
             && let Some(session) = self.ended.pop_front()
         {
             self.push(Origin::Server, |prepare, out| Some(prepare.expire_session(tree, session.0, now, out)));

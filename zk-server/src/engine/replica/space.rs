@@ -29,7 +29,7 @@ impl Replica {
 
     /// Takes note of the state of the disk and the memory.
     pub(super) fn observe_room(&mut self, shell: &dyn Shell) {
-        self.prepare.expansion.limit = self.shared.budget.for_expansion();
+        self.prepare.closes.limit = self.shared.budget.for_closes();
         self.prepare.limit.disk_is_low = shell.disk_is_low();
         self.prepare.limit.memory_is_short = self.shared.budget.memory_is_short.get();
     }
@@ -90,8 +90,6 @@ impl Replica {
             empty.set_last_zxid(self.last_zxid());
             let old = std::mem::replace(&mut *self.shared.tree.write(), empty);
             drop(old);
-            // The last measurement included it.
-            self.shared.budget.memory_is_exhausted.set(false);
         }
         is_large
     }

@@ -177,20 +177,9 @@ impl Fixture {
     }
 
     fn send(&mut self, slot: u32, session: SessionId, xid: i32, request: &Request<'_>) {
-        self.send_as(slot, session, xid, request, Arc::new(test_auth()));
-    }
-
-    fn send_as(
-        &mut self,
-        slot: u32,
-        session: SessionId,
-        xid: i32,
-        request: &Request<'_>,
-        auth: Arc<ConnAuth>,
-    ) {
         let mut bytes = Vec::new();
         request.encode(&mut bytes);
-        let (op, body) = (request.op(), 0..bytes.len() as u32);
+        let (op, body, auth) = (request.op(), 0..bytes.len() as u32, Arc::new(test_auth()));
         let read = matches!(request, Request::GetData { .. } | Request::Exists { .. } | Request::Sync { .. });
         let kind = if read {
             ItemKind::Read { session, xid, op, body, auth }

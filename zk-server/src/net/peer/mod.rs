@@ -42,6 +42,7 @@ use crate::engine::member::PeerPort;
 use crate::engine::tree::Tree;
 use crate::engine::zab::PeerConn;
 use crate::engine::zab::wire::QuorumPacket;
+use crate::model::budget::TreeCapacity;
 use crate::net::tls::Credentials;
 use crate::net::tree_stream::StreamOptions;
 use crate::platform::supervisor::Supervisor;
@@ -134,6 +135,7 @@ pub struct PeerOptions {
     pub backlog_bytes: usize,
     /// Size limits for input on quorum connections.
     pub stream: StreamOptions,
+    pub(crate) tree_capacity: Arc<TreeCapacity>,
     /// A connection fails if sent data stays unacknowledged for this long.
     pub silence_ms: u64,
     /// `leaderTimeout`. Also limits the silence of an election connection, and the time for one attempt to connect. TCP's
@@ -190,6 +192,7 @@ impl Default for PeerOptions {
             linger_ms: 1_000,
             backlog_bytes: 16 << 20,
             stream: StreamOptions::default(),
+            tree_capacity: Arc::default(),
             silence_ms: 15_000,
             retry_after: None,
             keep_alive: false,

@@ -65,6 +65,11 @@ impl Receiver {
             }
             Receiver::Leader(stream) => {
                 let items = stream.push(bytes)?;
+                let max = options.tree_capacity.bytes.get();
+                if stream.partial_tree_bytes() > max {
+                    options.tree_capacity.was_exceeded.set(true);
+                    return Err(WireError::TreeTooLarge { max });
+                }
                 let complete = !items.is_empty();
                 if !complete {
                     // Receiving a snapshot can take longer than the leader's timeout, so report progress.

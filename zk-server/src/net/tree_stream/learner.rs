@@ -80,6 +80,14 @@ impl LearnerStream {
         result.map(|()| items)
     }
 
+    /// The size of the tree under construction.
+    pub(crate) fn partial_tree_bytes(&self) -> u64 {
+        match &self.state {
+            State::Snapshot(_, decoder) => decoder.sink().tree().size(),
+            State::Packets | State::Failed => 0,
+        }
+    }
+
     fn push_into(&mut self, mut bytes: &[u8], items: &mut Vec<StreamItem>) -> Result<(), WireError> {
         loop {
             match &mut self.state {

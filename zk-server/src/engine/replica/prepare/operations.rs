@@ -284,11 +284,6 @@ impl Prepare {
         let sent = acl.as_deref().map_or(0, acl_bytes);
         let fixed = auth::fix_acl_with_x509(acl, req.auth, &self.options.providers, self.x509_acls)?;
         self.acl_growth += acl_bytes(&fixed).saturating_sub(sent);
-        if self.expansion.refuses_acls(req.body.len(), self.acl_growth) {
-            // A failed multi logs its earlier operations, which have not expanded that much.
-            self.acl_growth = 0;
-            return Err(self.refusal());
-        }
         let fits = self.acl_growth == 0 || self.fits_record(scope, req.body.len() + self.acl_growth);
         if fits { Ok(fixed) } else { Err(ErrorCode::MARSHALLING_ERROR) }
     }
@@ -321,9 +316,12 @@ impl Prepare {
         session: i64,
         path: &str,
     ) -> Result<(), ErrorCode> {
-        let limit_bytes = self.record_capacity();
+        // Without the list, the limit is the memory for deleting them all in one transaction.
+        let of_memory = self.limit.max_bytes.map_or(usize::MAX, |bytes| (bytes / 32) as usize);
+        let limit_bytes =
+            self.record_capacity().max(if self.options.close_session_paths { 0 } else { of_memory });
         let owned = scope.tree.ephemeral_bytes(session) + self.changes.ephemeral_bytes(session);
-        if !self.options.close_session_paths || owned + path.len() <= limit_bytes {
+        if owned + path.len() <= limit_bytes {
             return Ok(());
         }
         if self.ephemeral_warnings.is_due(scope.time) {
@@ -332,7 +330,7 @@ impl Prepare {
                 bytes = owned + path.len(),
                 limit_bytes,
                 "rejected an ephemeral node: the session's ephemeral paths would not fit in its closeSession \
-                 transaction; raise jute.maxbuffer or set closeSessionTxn.enabled=false"
+                 transaction; see docs/reference/limits.md#requests-and-data"
             );
         }
         Err(self.refusal())

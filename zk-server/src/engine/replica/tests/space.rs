@@ -256,30 +256,17 @@ fn sessions_with_many_ephemeral_nodes_end_one_after_another() {
 }
 
 #[test]
-fn acls_that_expand_a_lot_are_refused_while_earlier_ones_are_pending() {
-    let mut server = Server::new(None, &[]);
-    server.fixture.shared.budget.buffer_bytes.set(1 << 20);
-    let auth = Arc::new(ConnAuth::from_peer(&[crate::engine::auth::Identity::new(
-        "digest",
-        format!("{:030000}:hash", 0),
-    )]));
-    let mut create_all = |paths: &[&str]| {
-        server.fixture.shell.replies.clear();
-        for path in paths {
-            let acl = Some(vec![Acl::new(zk_proto::Perms::ALL, "auth", "")]);
-            server.fixture.send_as(
-                0,
-                server.sessions[0],
-                1,
-                &Request::Create(CreateRequest { acl, ..create(path, 0) }),
-                auth.clone(),
-            );
-        }
-        server.fixture.flush();
-        server.fixture.shell.replies.iter().map(|reply| ErrorCode(reply.3)).collect::<Vec<_>>()
-    };
-    assert_eq!(create_all(&["/a", "/b"]), [ErrorCode::OK, REFUSED]);
-    assert_eq!(create_all(&["/b"]), [ErrorCode::OK]);
+fn a_session_owns_no_more_than_can_be_deleted_at_once_although_its_nodes_are_not_listed() {
+    for (limit, expected) in [(Some(128 << 20), 41), (None, 60)] {
+        let mut fixture =
+            Fixture::with_options(Tree::new(1), |options| options.prepare.close_session_paths = false);
+        fixture.replica.set_tree_limit(limit);
+        let mut server = Server { sessions: [fixture.open(0), fixture.open(1)], fixture };
+        let parent = format!("/{}", "x".repeat(100_000));
+        server.create(&parent, 0, 0);
+        let is_created = |n: &usize| server.create(&format!("{parent}/{n}"), 0, EPHEMERAL) == ErrorCode::OK;
+        assert_eq!((0..60).take_while(is_created).count(), expected);
+    }
 }
 
 #[test]

@@ -227,6 +227,7 @@ pub struct Learner {
     in_flight: InFlight,
     /// Proposals before NEWLEADER, the same as in `in_flight`.
     staged: VecDeque<Proposal>,
+    staged_bytes: u64,
     /// How many of `in_flight` the acknowledgement of NEWLEADER covers.
     covered: usize,
     /// Packets buffered until a local operation completes.
@@ -279,6 +280,7 @@ impl Learner {
             transfer: Transfer::Diff { announced: start.last },
             in_flight: InFlight::new(start.last),
             staged: VecDeque::new(),
+            staged_bytes: 0,
             covered: 0,
             parked: VecDeque::new(),
             parked_bytes: 0,
@@ -344,8 +346,9 @@ impl Learner {
         self.phase == Phase::Broadcast
     }
 
-    pub(crate) fn is_receiving_snapshot(&self) -> bool {
-        self.phase == Phase::Receiving
+    /// The bytes of the transactions that a synchronization has received and not yet applied.
+    pub(crate) fn staged_bytes(&self) -> u64 {
+        if self.phase == Phase::Syncing { self.staged_bytes } else { 0 }
     }
 
     /// A description of the current phase.

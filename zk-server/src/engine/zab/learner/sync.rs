@@ -139,7 +139,10 @@ impl Learner {
         }
         match self.in_flight.propose(proposal.zxid, None) {
             Ok(Proposed::Known) => {}
-            Ok(Proposed::New) => self.staged.push_back(proposal),
+            Ok(Proposed::New) => {
+                self.staged_bytes += proposal.payload.len() as u64;
+                self.staged.push_back(proposal);
+            }
             Err(Gap { after, found }) => self.refuse(Reason::Gap { after, found }, out),
         }
     }

@@ -75,6 +75,12 @@ pub enum WireError {
     /// A notification has an unknown peer state.
     #[error("unknown peer state {0} in a notification")]
     NotificationState(i32),
+    /// The tree of a snapshot does not fit in this server's memory.
+    #[error("the leader's tree takes more than the {max} bytes that this server can hold")]
+    TreeTooLarge {
+        /// What fits.
+        max: u64,
+    },
     /// A length in a packet is negative or above the bound.
     #[error("packet of type {kind} declares {length} {what}; the maximum is {max}")]
     Length {

@@ -232,6 +232,10 @@ impl<S: SnapshotSink> SnapStreamDecoder<S> {
     pub fn into_sink(self) -> S {
         self.sink
     }
+
+    pub(crate) fn sink(&self) -> &S {
+        &self.sink
+    }
 }
 
 impl<S> fmt::Debug for SnapStreamDecoder<S> {

@@ -28,6 +28,7 @@ use crate::model::metrics::{Counter, Summary};
 use crate::model::reads::may_be_long;
 use crate::net::client::audit::Write;
 use crate::net::client::batch::reply;
+use crate::net::client::charge::write_bytes;
 use crate::net::client::conn::Phase;
 use crate::net::client::fault::Fault;
 use crate::net::client::limits::{DEFERRED_PING_COST, DEFERRED_READ_COST, PENDING_COST_MAX};
@@ -300,7 +301,8 @@ impl<'a> IoThread<'a> {
             self.refuse(slot, xid, ErrorCode::MARSHALLING_ERROR, tree);
             return;
         }
-        if self.waits_for(slot, Wait::Write(body.len() as u64)) {
+        let cost = write_bytes(op, body, self.slots.get(slot).map_or(0, |conn| conn.identity_bytes));
+        if self.waits_for(slot, Wait::Write(cost.into())) {
             return;
         }
         let Some(large_bytes) = self.reserve_large_request(body.len() as u32) else {
@@ -312,8 +314,7 @@ impl<'a> IoThread<'a> {
             conn.phase = Phase::Closing;
         }
         let body = self.batch.copy(body);
-        let cost = body.len() as u32;
-        conn.largest_write = conn.largest_write.max(cost);
+        conn.largest_write = conn.largest_write.max(body.len() as u32);
         conn.pending_write_bytes = conn.pending_write_bytes.saturating_add(cost);
         self.submit_item(slot, ItemKind::Write { session, xid, op, body, auth }, cost, large_bytes);
         self.pace(slot, cost as usize);
