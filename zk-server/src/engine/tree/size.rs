@@ -20,16 +20,21 @@ pub(crate) struct Subtree {
 const ENCODED_NODE_BYTES: u64 = 76;
 const ENCODED_SESSION_BYTES: u64 = 12;
 
-/// What a node adds to [`Tree::size`], apart from its ACL.
-pub(crate) fn node_size(path: &str, data_len: usize) -> i64 {
+/// What an ephemeral, container or TTL node takes in addition, for its owner and its entry in an index.
+const OWNED_BYTES: u64 = 64;
+
+/// What a node with this `ephemeral_owner` adds to [`Tree::size`], apart from its ACL.
+pub(crate) fn node_size(path: &str, data_len: usize, owner: i64) -> i64 {
     let name = path.rsplit('/').next().unwrap_or_default();
-    NODE_BYTES as i64 + (name.len() + data_len) as i64
+    (NODE_BYTES + if owner == 0 { 0 } else { OWNED_BYTES }) as i64 + (name.len() + data_len) as i64
 }
 
 impl Tree {
     /// An estimate of the memory of the nodes and their ACLs.
     pub(crate) fn size(&self) -> u64 {
-        self.slab.bytes_below(ROOT) + self.acls.bytes()
+        // A snapshot begins with its ACLs, before the root.
+        let nodes = if self.is_empty() { 0 } else { self.slab.bytes_below(ROOT) };
+        nodes + OWNED_BYTES * (self.ephemerals_count() + self.transient_count()) as u64 + self.acls.bytes()
     }
 
     /// The most memory that the tree and its cache take. Nodes and their freed records may take an eighth more than their size.
@@ -113,7 +118,7 @@ mod tests {
             for child in tree.children(idx) {
                 let below = check(tree, child);
                 count += 1 + below.0;
-                bytes += node_size(tree.name(child), tree.data(child).unwrap().len()) as u64 + below.1;
+                bytes += node_size(tree.name(child), tree.data(child).unwrap().len(), 0) as u64 + below.1;
             }
             assert_eq!(tree.num_children(idx) as usize, tree.children(idx).count());
             let mut listing = Vec::new();

@@ -68,7 +68,7 @@ impl Prepare {
             NodeKind::Ttl(ms) => owner::ttl(ms),
         };
         let acl_bytes = scope.tree.acl_growth(&acl);
-        let bytes = node_size(&path, data_len) + acl_bytes;
+        let bytes = node_size(&path, data_len, owner) + acl_bytes;
         let growth = Growth {
             path: &path,
             bytes,
@@ -184,7 +184,7 @@ impl Prepare {
         let node = self.changes.node(scope.tree, place);
         let (data_len, owner) = node.map_or((0, 0), |node| (node.data_len, node.stat.ephemeral_owner));
         let quota = self.quota_change(scope, path, -1, -i64::from(data_len));
-        let (bytes, kind) = (-node_size(path, data_len as usize), GrowthKind::of_node(owner));
+        let (bytes, kind) = (-node_size(path, data_len as usize, owner), GrowthKind::of_node(owner));
         self.count_space(
             scope,
             Growth { path, bytes, acl_bytes: 0, data_len: 0, kind, is_update: false },
@@ -317,7 +317,7 @@ impl Prepare {
         path: &str,
     ) -> Result<(), ErrorCode> {
         // Without the list, the limit is the memory for deleting them all in one transaction.
-        let of_memory = self.limit.max_bytes.map_or(usize::MAX, |bytes| (bytes / 32) as usize);
+        let of_memory = self.limit.max_bytes.map_or(usize::MAX, |bytes| (bytes / 128) as usize);
         let limit_bytes =
             self.record_capacity().max(if self.options.close_session_paths { 0 } else { of_memory });
         let owned = scope.tree.ephemeral_bytes(session) + self.changes.ephemeral_bytes(session);

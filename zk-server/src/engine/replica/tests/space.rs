@@ -257,7 +257,7 @@ fn sessions_with_many_ephemeral_nodes_end_one_after_another() {
 
 #[test]
 fn a_session_owns_no_more_than_can_be_deleted_at_once_although_its_nodes_are_not_listed() {
-    for (limit, expected) in [(Some(128 << 20), 41), (None, 60)] {
+    for (limit, expected) in [(Some(512 << 20), 41), (None, 60)] {
         let mut fixture =
             Fixture::with_options(Tree::new(1), |options| options.prepare.close_session_paths = false);
         fixture.replica.set_tree_limit(limit);
@@ -325,6 +325,17 @@ fn a_tree_far_above_the_limit_serves_locks_and_can_be_cleaned_up() {
         assert_eq!(server.call(delete(&format!("/leak/{n}"))), ErrorCode::OK);
     }
     assert_eq!(server.create("/leak/large", 500_000, 0), ErrorCode::OK);
+}
+
+#[test]
+fn an_ephemeral_node_counts_more_toward_the_limit_than_a_persistent_one() {
+    let [persistent, ephemeral] = [0, EPHEMERAL].map(|flags| {
+        let mut server = Server::new(Some(LIMIT), &[]);
+        let count = server.leak("/", flags);
+        assert!((LIMIT..=LIMIT + RESERVE / 4).contains(&server.size()), "{}", server.size());
+        count
+    });
+    assert_eq!(100 * ephemeral / persistent, 94);
 }
 
 #[test]
