@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use zk_proto::{MultiOp, Request};
 use zk_test_support::wait_until;
-use zk_test_support::wire::Session;
+use zk_test_support::wire::{Session, create};
 
 use super::{Ensemble, Server};
 use crate::disk::storage::Fs;
@@ -80,6 +81,25 @@ fn a_follower_takes_a_snapshot_in_place_of_a_diff_that_does_not_fit() {
     ensemble.restart(small).unwrap();
     wait_until("it is back", || ensemble.all_serve());
     assert!(free(&volume) > 4 * MIB);
+}
+
+#[test]
+fn a_follower_does_not_log_a_diff_that_takes_little_space_but_too_much_memory() {
+    let volume = volume(1 << 40);
+    let (mut ensemble, small, mut session) = with_follower_on(&volume);
+    let leader = ensemble.leader().unwrap();
+    Session::open(ensemble.server(small).unwrap().local_addr()).create("/first", b"", 0).ok();
+    ensemble.kill(small);
+    let Request::Create(node) = create("/", b"", 2) else { unreachable!() };
+    (0..8).for_each(|_| _ = session.call(&Request::Multi(vec![MultiOp::Create(node.clone()); 10_000])).ok());
+    // The leader answers only once the capacity is set.
+    let core = ensemble.server(leader).unwrap().state.core.clone();
+    core.with(|_| {
+        ensemble.restart(small).unwrap();
+        ensemble.server(small).unwrap().state.net.shared.budget.tree_capacity.bytes.set(8 * MIB);
+    });
+    await_attempts(ensemble.server(small).unwrap());
+    assert!((1 << 40) - free(&volume) < MIB);
 }
 
 #[test]

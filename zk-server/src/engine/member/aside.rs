@@ -36,16 +36,19 @@ impl Aside {
 }
 
 impl Member {
-    /// Ends the learner's attempt for this reason, and begins the wait.
+    /// Ends the learner's attempt for this reason, and begins the wait. If a first synchronization does not fit, there is
+    /// none, because a snapshot may take less than a DIFF.
     pub(super) fn step_aside(&mut self, now: Now, reason: Reason, out: &mut Vec<Output>) {
         let Phase::Learning(learner) = &mut self.phase else { return };
-        let wait_ms = self.options.learner.tick_ms.saturating_mul(self.options.learner.init_limit);
-        tracing::error!(
-            %reason,
-            retry_in_ms = wait_ms,
-            "leaving the ensemble until its data fits; see docs/operating/recovery.md#a-member-that-is-too-small"
-        );
-        (self.aside.until_ms, self.aside.wants_snapshot) = (Some(now.mono_ms.saturating_add(wait_ms)), true);
+        if std::mem::replace(&mut self.aside.wants_snapshot, true) || learner.is_established() {
+            let wait_ms = self.options.learner.tick_ms.saturating_mul(self.options.learner.init_limit);
+            tracing::error!(
+                %reason,
+                retry_in_ms = wait_ms,
+                "leaving the ensemble until its data fits; see docs/operating/recovery.md#a-member-that-is-too-small"
+            );
+            self.aside.until_ms = Some(now.mono_ms.saturating_add(wait_ms));
+        }
         learner.leave(reason, out);
     }
 
@@ -65,10 +68,15 @@ impl Member {
 
     /// Whether the leader's data exceeds this server's capacity.
     fn has_outgrown_memory(&self) -> bool {
-        let capacity = &self.replica.budget().tree_capacity;
-        let was_exceeded = capacity.was_exceeded.set(false);
+        let was_exceeded = self.replica.budget().tree_capacity.was_exceeded.set(false);
         let Phase::Learning(learner) = &self.phase else { return false };
-        let max = capacity.bytes.get().max(self.aside.initial_tree_bytes + TOLERATED_BYTES);
-        was_exceeded || self.replica.tree().size() + learner.staged_bytes() > max
+        was_exceeded || !self.has_memory_for(learner.staged_bytes())
+    }
+
+    /// Whether the tree fits together with this many bytes of the leader's transactions.
+    pub(super) fn has_memory_for(&self, staged_bytes: u64) -> bool {
+        let capacity = self.replica.budget().tree_capacity.bytes.get();
+        self.replica.tree().size() + staged_bytes
+            <= capacity.max(self.aside.initial_tree_bytes + TOLERATED_BYTES)
     }
 }

@@ -253,14 +253,18 @@ impl Member {
                     }
                 }
                 Output::StageCommit { txns, check_digests } => {
-                    let staged = self.stage(&txns, check_digests, shell);
                     // Digests are not checked after a snapshot.
+                    let diff_bytes =
+                        if check_digests { txns.iter().map(|txn| txn.payload.len() as u64).sum() } else { 0 };
+                    let staged = self.stage(&txns, check_digests, diff_bytes, shell);
+                    let has_memory = self.has_memory_for(diff_bytes);
                     let fits = match check_digests {
-                        true => shell.fits_log(txns.iter().map(|txn| txn.payload.len() as u64).sum()),
+                        true => shell.fits_log(diff_bytes),
                         false => shell.fits_snapshot(self.replica.snapshot_size()),
                     };
                     let Phase::Learning(learner) = &mut self.phase else { return };
                     match staged {
+                        Ok(_) if !has_memory => self.step_aside(now, Reason::NoMemory, &mut more),
                         Ok(_) if !fits => self.step_aside(now, Reason::NoDiskSpace, &mut more),
                         Ok(first_mismatch) => {
                             learner.staged(now.mono_ms, first_mismatch.map_or(Ok(()), Err), &mut more)
@@ -417,11 +421,13 @@ impl Member {
 
     /// Applies transactions received during synchronization, before they are durable. Returns the first zxid
     /// with a digest mismatch, but applies the rest, because the learner may tolerate it. Fails with the zxid
-    /// of an undecodable transaction and applies nothing after that.
+    /// of an undecodable transaction and applies nothing after that. Stops as soon as the memory no longer
+    /// holds the tree and `diff_bytes`, which the caller must check.
     fn stage(
         &mut self,
         txns: &[Proposal],
         check_digests: bool,
+        diff_bytes: u64,
         shell: &mut dyn MemberShell,
     ) -> Result<Option<Zxid>, Zxid> {
         debug_assert!(!is_serving(self.replica.role()));
@@ -430,6 +436,9 @@ impl Member {
         }
         let mut first_mismatch = None;
         for txn in txns {
+            if !self.has_memory_for(diff_bytes) {
+                break;
+            }
             self.replica.propose(txn).map_err(|error| {
                 tracing::error!(zxid = %txn.zxid, %error, "failed to decode a transaction from the leader");
                 txn.zxid
