@@ -11,6 +11,7 @@ use super::{Ensemble, Server};
 use crate::disk::storage::Fs;
 use crate::disk::storage::sim::SimDisk;
 use crate::engine::member::Serving;
+use crate::runtime::memory::{MemoryLimits, MemoryMonitor};
 
 const MIB: u64 = 1 << 20;
 const VALUE: &[u8] = &[7; 200_000];
@@ -128,4 +129,26 @@ fn a_follower_whose_memory_is_too_small_stays_away_until_the_tree_fits() {
     assert!(!serves(server));
     (20..60).for_each(|number| _ = session.delete(&format!("/{number}"), -1).ok());
     wait_until("it is back", || ensemble.all_serve());
+}
+
+#[test]
+fn a_follower_leaves_if_a_tree_above_its_limit_really_exhausts_its_memory() {
+    let (mut ensemble, small, mut session) = with_follower_on(&volume(1 << 40));
+    ensemble.kill(small);
+    ensemble.config_mut(small).max_tree_bytes = Some(10 * MIB);
+    ensemble.restart(small).unwrap();
+    wait_until("all serve", || ensemble.all_serve());
+    let server = ensemble.server(small).unwrap();
+    let (state, mut local) = (&server.state, Session::open(server.local_addr()));
+    let (shared, budget) = (&state.net.shared, &state.net.shared.budget);
+    // Without a total, nothing is measured.
+    state.core.set_memory(MemoryMonitor::new(shared.clone(), MemoryLimits::new(&state.config, None)));
+    for (nodes, is_exhausted) in [(50, true), (15, false)] {
+        budget.memory_is_exhausted.set(is_exhausted);
+        (0..nodes).for_each(|_| _ = session.create("/node-", VALUE, 2).ok());
+        local.call(&Request::Sync { path: Some("/".into()) }).ok();
+        assert!(local.wire.is_silent_for(Duration::from_millis(300)));
+    }
+    budget.memory_is_exhausted.set(true);
+    assert!(local.try_reply().is_none(), "its clients must move");
 }

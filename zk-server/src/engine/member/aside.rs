@@ -16,11 +16,17 @@ pub(super) struct Aside {
     until_ms: Option<u64>,
     /// This server has stepped aside, and has not synchronized since.
     pub(super) wants_snapshot: bool,
-    /// The size of the tree when the learner's attempt began.
-    pub(super) initial_tree_bytes: u64,
+    /// The size of the tree when the learner's attempt began, and the least with which any has begun.
+    initial_tree_bytes: u64,
+    least_tree_bytes: Option<u64>,
 }
 
 impl Aside {
+    pub(super) fn begin_attempt(&mut self, tree_bytes: u64) {
+        self.initial_tree_bytes = tree_bytes;
+        self.least_tree_bytes = Some(self.least_tree_bytes.map_or(tree_bytes, |least| least.min(tree_bytes)));
+    }
+
     pub(super) fn is_waiting(&self) -> bool {
         self.until_ms.is_some()
     }
@@ -70,7 +76,19 @@ impl Member {
     fn has_outgrown_memory(&self) -> bool {
         let was_exceeded = self.replica.budget().tree_capacity.was_exceeded.set(false);
         let Phase::Learning(learner) = &self.phase else { return false };
-        was_exceeded || !self.has_memory_for(learner.staged_bytes())
+        was_exceeded
+            || !self.has_memory_for(learner.staged_bytes())
+            || learner.is_established() && self.is_exhausted_by_tree()
+    }
+
+    /// The capacity is an estimate, which ignores watches and what deletions leave behind. This is its backstop, for a tree
+    /// that has grown beyond what this server would have allowed. It cannot judge a synchronization, because the allocator
+    /// returns the memory of a replaced tree only after a while.
+    fn is_exhausted_by_tree(&self) -> bool {
+        let grown = self.aside.least_tree_bytes.unwrap_or(0) + TOLERATED_BYTES;
+        let is_too_large =
+            |limit: u64| self.replica.tree().size() > grown.max(limit.saturating_add(limit / 10));
+        self.replica.budget().memory_is_exhausted.get() && self.replica.tree_limit().is_some_and(is_too_large)
     }
 
     /// Whether the tree fits together with this many bytes of the leader's transactions.
