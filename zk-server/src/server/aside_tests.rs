@@ -11,7 +11,6 @@ use super::{Ensemble, Server};
 use crate::disk::storage::Fs;
 use crate::disk::storage::sim::SimDisk;
 use crate::engine::member::Serving;
-use crate::runtime::memory::{MemoryLimits, MemoryMonitor};
 
 const MIB: u64 = 1 << 20;
 const VALUE: &[u8] = &[7; 200_000];
@@ -132,18 +131,12 @@ fn a_follower_whose_memory_is_too_small_stays_away_until_the_tree_fits() {
 }
 
 #[test]
-fn a_follower_leaves_if_a_tree_above_its_limit_really_exhausts_its_memory() {
-    let (mut ensemble, small, mut session) = with_follower_on(&volume(1 << 40));
-    ensemble.kill(small);
-    ensemble.config_mut(small).max_tree_bytes = Some(10 * MIB);
-    ensemble.restart(small).unwrap();
-    wait_until("all serve", || ensemble.all_serve());
+fn a_follower_leaves_if_the_tree_keeps_growing_until_its_memory_is_exhausted() {
+    let (ensemble, small, mut session) = with_follower_on(&volume(1 << 40));
     let server = ensemble.server(small).unwrap();
-    let (state, mut local) = (&server.state, Session::open(server.local_addr()));
-    let (shared, budget) = (&state.net.shared, &state.net.shared.budget);
-    // Without a total, nothing is measured.
-    state.core.set_memory(MemoryMonitor::new(shared.clone(), MemoryLimits::new(&state.config, None)));
-    for (nodes, is_exhausted) in [(50, true), (15, false)] {
+    let (budget, mut local) = (&server.state.net.shared.budget, Session::open(server.local_addr()));
+    budget.memory_is_short.set(true);
+    for (nodes, is_exhausted) in [(10, true), (50, false)] {
         budget.memory_is_exhausted.set(is_exhausted);
         (0..nodes).for_each(|_| _ = session.create("/node-", VALUE, 2).ok());
         local.call(&Request::Sync { path: Some("/".into()) }).ok();
@@ -151,4 +144,5 @@ fn a_follower_leaves_if_a_tree_above_its_limit_really_exhausts_its_memory() {
     }
     budget.memory_is_exhausted.set(true);
     assert!(local.try_reply().is_none(), "its clients must move");
+    wait_until("it is back", || ensemble.all_serve());
 }

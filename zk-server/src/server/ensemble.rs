@@ -294,12 +294,6 @@ impl Ensemble {
         self.members[index].storage = Storage::Fs(Arc::new(volume.clone()));
     }
 
-    /// The configuration of a server's next start.
-    #[cfg(test)]
-    pub(super) fn config_mut(&mut self, index: usize) -> &mut ServerConfig {
-        &mut self.members[index].config
-    }
-
     /// Blocks until `wanted` returns `true`. Returns `false` on timeout.
     pub fn wait(&self, timeout: Duration, wanted: impl Fn(&Ensemble) -> bool) -> bool {
         let started = Instant::now();

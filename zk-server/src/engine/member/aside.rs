@@ -7,7 +7,7 @@ use super::{Member, MemberShell, Now, Phase};
 use crate::engine::zab::PeerState;
 use crate::engine::zab::learner::{Output, Reason};
 
-/// What a tree may grow by although it is above the capacity. Servers that start that way can then still serve locks.
+/// What a tree may grow by although there is no room for it. A leader that refuses growth still allows less, for locks.
 const TOLERATED_BYTES: u64 = 8 << 20;
 
 #[derive(Debug, Default)]
@@ -16,17 +16,13 @@ pub(super) struct Aside {
     until_ms: Option<u64>,
     /// This server has stepped aside, and has not synchronized since.
     pub(super) wants_snapshot: bool,
-    /// The size of the tree when the learner's attempt began, and the least with which any has begun.
-    initial_tree_bytes: u64,
+    /// The size of the tree when the learner's attempt began.
+    pub(super) initial_tree_bytes: u64,
+    /// While an established learner is short of memory: the least size that the tree has had meanwhile.
     least_tree_bytes: Option<u64>,
 }
 
 impl Aside {
-    pub(super) fn begin_attempt(&mut self, tree_bytes: u64) {
-        self.initial_tree_bytes = tree_bytes;
-        self.least_tree_bytes = Some(self.least_tree_bytes.map_or(tree_bytes, |least| least.min(tree_bytes)));
-    }
-
     pub(super) fn is_waiting(&self) -> bool {
         self.until_ms.is_some()
     }
@@ -60,7 +56,7 @@ impl Member {
 
     /// Runs at each tick, and when a snapshot has been too large.
     pub(super) fn check_aside(&mut self, now: Now, shell: &mut dyn MemberShell) {
-        if self.has_outgrown_memory() {
+        if self.is_exhausted_by_growth() || self.has_outgrown_memory() {
             let mut out = Vec::new();
             self.step_aside(now, Reason::NoMemory, &mut out);
             self.run_learner(now, out, shell);
@@ -76,19 +72,23 @@ impl Member {
     fn has_outgrown_memory(&self) -> bool {
         let was_exceeded = self.replica.budget().tree_capacity.was_exceeded.set(false);
         let Phase::Learning(learner) = &self.phase else { return false };
-        was_exceeded
-            || !self.has_memory_for(learner.staged_bytes())
-            || learner.is_established() && self.is_exhausted_by_tree()
+        was_exceeded || !self.has_memory_for(learner.staged_bytes())
     }
 
-    /// The capacity is an estimate, which ignores watches and what deletions leave behind. This is its backstop, for a tree
-    /// that has grown beyond what this server would have allowed. It cannot judge a synchronization, because the allocator
+    /// Whether the tree has grown although this server was short of memory, and has now exhausted it. That is the backstop
+    /// for the capacity, which ignores watches and fragmentation. It cannot judge a synchronization, because the allocator
     /// returns the memory of a replaced tree only after a while.
-    fn is_exhausted_by_tree(&self) -> bool {
-        let grown = self.aside.least_tree_bytes.unwrap_or(0) + TOLERATED_BYTES;
-        let is_too_large =
-            |limit: u64| self.replica.tree().size() > grown.max(limit.saturating_add(limit / 10));
-        self.replica.budget().memory_is_exhausted.get() && self.replica.tree_limit().is_some_and(is_too_large)
+    fn is_exhausted_by_growth(&mut self) -> bool {
+        let budget = self.replica.budget();
+        let is_established = matches!(&self.phase, Phase::Learning(learner) if learner.is_established());
+        if !is_established || !budget.memory_is_short.get() {
+            self.aside.least_tree_bytes = None;
+            return false;
+        }
+        let size = self.replica.tree().size();
+        let least = self.aside.least_tree_bytes.map_or(size, |least| least.min(size));
+        self.aside.least_tree_bytes = Some(least);
+        budget.memory_is_exhausted.get() && size > least + TOLERATED_BYTES
     }
 
     /// Whether the tree fits together with this many bytes of the leader's transactions.

@@ -46,7 +46,7 @@ impl Member {
                 self.replica
                     .begin_learning(role != learner::Role::Observer || self.options.observer_keeps_log);
                 self.configs.await_confirmation();
-                self.aside.begin_attempt(self.replica.tree().size());
+                self.aside.initial_tree_bytes = self.replica.tree().size();
                 let mut out = Vec::new();
                 let start = learner::Start {
                     me: self.options.me,

@@ -84,7 +84,8 @@ impl Replica {
 
     /// Empties a tree that is about to be replaced, if memory may not hold both. Returns whether it did.
     pub(crate) fn release_large_tree(&mut self) -> bool {
-        let is_large = self.tree_limit().is_some_and(|limit| self.shared.tree.read().size() > limit / 4);
+        let is_large = self.shared.budget.memory_is_short.get()
+            || self.tree_limit().is_some_and(|limit| self.shared.tree.read().size() > limit / 4);
         if is_large {
             let mut empty = Tree::new(self.options.seed);
             empty.set_last_zxid(self.last_zxid());
