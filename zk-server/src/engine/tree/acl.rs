@@ -1,6 +1,8 @@
 //! The table of interned, reference-counted ACLs.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use zk_proto::Acl;
@@ -10,6 +12,9 @@ pub const OPEN: u32 = 0;
 
 /// An ACL shared between nodes.
 pub type AclList = Arc<[Acl<'static>]>;
+
+/// The lists are allocated anew once a quarter of their size, plus this much, has been dropped.
+const COMPACTION_BYTES: u64 = 4 << 20;
 
 /// Lists by slot. Slots have no meaning outside the process.
 #[derive(Debug)]
@@ -23,6 +28,8 @@ pub struct AclTable {
     encoded_bytes: u64,
     /// The [`size`] of all lists that were ever dropped.
     dropped_bytes: u64,
+    /// Its value at the last compaction.
+    compacted_at: u64,
 }
 
 impl Default for AclTable {
@@ -35,6 +42,7 @@ impl Default for AclTable {
             bytes: 0,
             encoded_bytes: 0,
             dropped_bytes: 0,
+            compacted_at: 0,
         }
     }
 }
@@ -109,6 +117,36 @@ impl AclTable {
             self.dropped_bytes += size(list);
             self.lists[slot as usize] = None;
             self.free.push(slot);
+            if self.dropped_bytes - self.compacted_at > COMPACTION_BYTES + self.bytes / 4 {
+                self.compact();
+            }
+        }
+    }
+
+    /// Frees all lists and allocates them again. The survivors of many deletions would otherwise keep the allocator's
+    /// pages resident, and no limit on the tree would bound the memory.
+    fn compact(&mut self) {
+        self.compacted_at = self.dropped_bytes;
+        self.by_list.clear();
+        let mut text = String::with_capacity(self.encoded_bytes as usize);
+        let mut save = |part: &Option<Cow<'_, str>>| {
+            let start = text.len();
+            text.push_str(part.as_deref()?);
+            Some(start..text.len())
+        };
+        let (mut lists, mut entries) = (Vec::new(), Vec::new());
+        for (slot, place) in self.lists.iter_mut().enumerate() {
+            let Some((list, count)) = place.take() else { continue };
+            entries.extend(list.iter().map(|acl| (acl.perms, save(&acl.scheme), save(&acl.id))));
+            lists.push((slot, count, list.len()));
+        }
+        let load = |range: Option<Range<usize>>| Some(Cow::Owned(text[range?].to_owned()));
+        let mut entries =
+            entries.into_iter().map(|(perms, scheme, id)| Acl { perms, scheme: load(scheme), id: load(id) });
+        for (slot, count, len) in lists {
+            let list: AclList = entries.by_ref().take(len).collect();
+            self.by_list.insert(key(&list), slot as u32);
+            self.lists[slot] = Some((list, count));
         }
     }
 
@@ -141,4 +179,29 @@ pub(super) fn size(acl: &[Acl<'_>]) -> u64 {
 /// Whether a list is exactly `world:anyone` with all permissions.
 pub fn is_open(acl: &[Acl<'_>]) -> bool {
     matches!(acl, [one] if one.perms == zk_proto::Perms::ALL && one.is_world())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_survivors_of_many_deletions_are_allocated_anew_and_keep_their_slots_and_counts() {
+        let list =
+            |number: usize| [Acl::new(zk_proto::Perms::READ, "digest", format!("{number:01000}:hash"))];
+        let mut table = AclTable::default();
+        let slots: Vec<u32> = (0..5000).map(|number| table.acquire(&list(number))).collect();
+        table.retain(slots[0]);
+        let before = table.get(slots[0]).clone();
+        slots[1..].iter().filter(|slot| *slot % 10 != 0).for_each(|slot| table.release(*slot));
+        assert!(!Arc::ptr_eq(&before, table.get(slots[0])));
+        for (number, slot) in slots.iter().enumerate().filter(|(_, slot)| *slot % 10 == 0) {
+            assert_eq!(table.get(*slot)[..], list(number));
+            assert_eq!(table.acquire(&list(number)), *slot);
+        }
+        for is_left in [true, true, false] {
+            table.release(slots[0]);
+            assert_eq!(table.contains(&list(0)), is_left);
+        }
+    }
 }
