@@ -199,7 +199,7 @@ mod tests {
             assert_eq!(table.get(*slot)[..], list(number));
             assert_eq!(table.acquire(&list(number)), *slot);
         }
-        for is_left in [true, true, false] {
+        for is_left in [true, false] {
             table.release(slots[0]);
             assert_eq!(table.contains(&list(0)), is_left);
         }

@@ -112,14 +112,17 @@ impl GrowthLimit {
             }
             Shortage::Memory => "the tree has reached maxTreeBytes",
         };
-        let section = if cause == Shortage::Disk { "the-disk-is-filling" } else { "writes-are-refused" };
+        let manual = match cause {
+            Shortage::Disk => "docs/operating/incidents.md#the-disk-is-filling",
+            Shortage::Memory => "docs/operating/incidents.md#writes-are-refused",
+        };
         tracing::warn!(
             session = %SessionId(session),
             path = %shorten(path),
             tree_bytes = tree.size(),
             limit_bytes = self.max_bytes,
             largest_subtrees = %largest.join(", "),
-            "refusing growth: {why}. Deletes still work; see docs/operating/incidents.md#{section}"
+            "refusing growth: {why}. Deletes still work; see {manual}"
         );
     }
 }
