@@ -110,6 +110,9 @@ impl IoThread<'_> {
             if bytes as u64 > budget.reply_max() {
                 self.reject(slot, Fault::RequestTooLarge { bytes: bytes as u64 });
                 return None;
+            } else if conn.input.len() < SMALL_MESSAGE_BYTES {
+                // A claimed length alone reserves nothing.
+                return Some(self.receive.len().min(SMALL_MESSAGE_BYTES));
             } else if bytes as u64 > buffers.room_for(conn, budget, self.clock.ms) {
                 self.wait_for(slot, Wait::Memory(bytes as u64));
                 return None;
