@@ -2,12 +2,11 @@
 
 pub(super) mod budget;
 mod leaks;
-
-use std::hash::BuildHasher;
+mod paths;
 
 use foldhash::fast::FixedState;
+use hashbrown::HashMap;
 use hashbrown::hash_map::Entry as MapEntry;
-use hashbrown::{HashMap, HashTable};
 use zk_proto::WatcherType;
 
 use super::entry::{
@@ -16,6 +15,7 @@ use super::entry::{
 };
 use super::slab::Slab;
 use super::table::budget::Budget;
+use super::table::paths::PathWatches;
 use super::trigger_stats::TriggerStatsByType;
 use super::{ConnId, Target, WatchMode};
 
@@ -37,45 +37,6 @@ pub struct WatchTable {
     budget: Budget,
 }
 
-/// Watches on paths without a node.
-#[derive(Debug, Default)]
-pub(super) struct PathWatches {
-    pub(super) slots: Slab<PathSlot>,
-    index: HashTable<u32>,
-    hash: FixedState,
-}
-
-#[derive(Debug)]
-pub(super) struct PathSlot {
-    pub(super) path: Box<str>,
-    pub(super) watchers: Watchers,
-}
-
-impl PathWatches {
-    fn find(&self, path: &str) -> Option<u32> {
-        if self.index.is_empty() {
-            return None;
-        }
-        let found = self.index.find(self.hash.hash_one(path), |&id| &*self.slots.get(id).path == path);
-        found.copied()
-    }
-
-    fn insert(&mut self, path: &str, watchers: Watchers) -> u32 {
-        let id = self.slots.insert(PathSlot { path: path.into(), watchers });
-        let PathWatches { slots, index, hash } = self;
-        index.insert_unique(hash.hash_one(path), id, |&id| hash.hash_one(&*slots.get(id).path));
-        id
-    }
-
-    fn remove(&mut self, id: u32) -> Watchers {
-        let slot = self.slots.remove(id);
-        if let Ok(entry) = self.index.find_entry(self.hash.hash_one(&*slot.path), |&other| other == id) {
-            entry.remove();
-        }
-        slot.watchers
-    }
-}
-
 impl Default for WatchTable {
     fn default() -> Self {
         WatchTable::with_hash_seed(0)
@@ -94,7 +55,7 @@ impl WatchTable {
         let hash = FixedState::with_seed(seed);
         WatchTable {
             nodes: HashMap::with_hasher(hash.clone()),
-            paths: PathWatches { hash: hash.clone(), ..PathWatches::default() },
+            paths: PathWatches::with_hasher(hash.clone()),
             conns: HashMap::with_hasher(hash),
             watcher_lists: Slab::default(),
             target_lists: Slab::default(),
@@ -188,9 +149,8 @@ impl WatchTable {
         if sparse(self.conns.len(), self.conns.capacity()) {
             self.conns.shrink_to(self.conns.len() * 2);
         }
-        let PathWatches { slots, index, hash } = &mut self.paths;
-        if sparse(index.len(), index.capacity()) {
-            index.shrink_to(index.len() * 2, |&id| hash.hash_one(&*slots.get(id).path));
+        if sparse(self.paths.len(), self.paths.capacity()) {
+            self.paths.shrink_to(self.paths.len() * 2);
         }
     }
 
