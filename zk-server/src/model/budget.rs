@@ -84,6 +84,8 @@ pub(crate) struct Budget {
     /// The memory of the tree, the watches and the sessions.
     pub(crate) data_bytes: Gauge,
     pub(crate) sessions: Gauge,
+    /// What the process can allocate before its memory is exhausted.
+    pub(crate) free_bytes: Gauge,
     /// The memory for all buffers.
     pub(crate) buffer_bytes: Gauge,
     /// Replies that the replica has produced and no I/O thread has taken yet.
@@ -112,6 +114,7 @@ impl Default for Budget {
             tree_capacity: Arc::default(),
             data_bytes: Gauge::default(),
             sessions: Gauge::default(),
+            free_bytes: Gauge::new(UNLIMITED),
             buffer_bytes: Gauge::new(UNLIMITED),
             undelivered_bytes: Gauge::default(),
             recipient_bytes: Gauge::default(),

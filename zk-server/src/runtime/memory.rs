@@ -115,6 +115,7 @@ fn divide(budget: &Budget, total: u64, history: u64, used: u64) {
     let estimated = total.saturating_sub(headroom + history + budget.data_bytes.get()) / 4 * 3;
     let measured = total.saturating_sub(headroom + used).saturating_mul(3);
     budget.buffer_bytes.set(estimated.min(measured).max(headroom / 3 * 2));
+    budget.free_bytes.set(total.saturating_sub(headroom / 2 + used));
     // Each condition ends well below where it begins.
     let exceeds = |mark: u64, does: bool| used > mark - if does { headroom / 4 } else { 0 };
     let is_short = exceeds(total - 2 * headroom, budget.memory_is_short.get());
@@ -175,6 +176,7 @@ mod tests {
         assert_eq!(step(0, 10), (324, false, false));
         assert_eq!(step(272, 280), (120, false, false));
         assert_eq!(step(48, 440), (72, true, false), "the estimate is wrong");
+        assert_eq!(budget.free_bytes.get(), 48 * MIB);
         assert_eq!(step(48, 490), (32, true, true));
         assert_eq!(step(48, 410), (162, true, false));
         assert_eq!(step(48, 400), (192, false, false));

@@ -131,18 +131,37 @@ fn a_follower_whose_memory_is_too_small_stays_away_until_the_tree_fits() {
 }
 
 #[test]
-fn a_follower_leaves_if_the_tree_keeps_growing_until_its_memory_is_exhausted() {
+fn a_follower_leaves_if_writes_go_on_while_its_memory_is_exhausted() {
     let (ensemble, small, mut session) = with_follower_on(&volume(1 << 40));
     let server = ensemble.server(small).unwrap();
     let (budget, mut local) = (&server.state.net.shared.budget, Session::open(server.local_addr()));
+    session.create("/large", b"", 0).ok();
     budget.memory_is_short.set(true);
-    for (nodes, is_exhausted) in [(10, true), (50, false)] {
+    for (writes, is_exhausted) in [(8, true), (50, false), (8, true)] {
         budget.memory_is_exhausted.set(is_exhausted);
-        (0..nodes).for_each(|_| _ = session.create("/node-", VALUE, 2).ok());
+        (0..writes).for_each(|_| _ = session.set("/large", VALUE, -1).ok());
         local.call(&Request::Sync { path: Some("/".into()) }).ok();
-        assert!(local.wire.is_silent_for(Duration::from_millis(300)));
     }
-    budget.memory_is_exhausted.set(true);
+    (0..3).for_each(|_| _ = session.set("/large", VALUE, -1).ok());
     assert!(local.try_reply().is_none(), "its clients must move");
     wait_until("it is back", || ensemble.all_serve());
+}
+
+#[test]
+fn a_follower_takes_a_snapshot_in_place_of_a_diff_that_its_free_memory_does_not_hold() {
+    let volume = volume(1 << 40);
+    let (mut ensemble, small, mut session) = with_follower_on(&volume);
+    let leader = ensemble.leader().unwrap();
+    session.create("/large", b"", 0).ok();
+    Session::open(ensemble.server(small).unwrap().local_addr()).get("/large", false).ok();
+    ensemble.kill(small);
+    (0..30).for_each(|_| _ = session.set("/large", VALUE, -1).ok());
+    // The leader answers only once the measurement is set.
+    let core = ensemble.server(leader).unwrap().state.core.clone();
+    core.with(|_| {
+        ensemble.restart(small).unwrap();
+        ensemble.server(small).unwrap().state.net.shared.budget.free_bytes.set(16 * MIB);
+    });
+    wait_until("it is back", || ensemble.all_serve());
+    assert!((1 << 40) - free(&volume) < 4 * MIB);
 }

@@ -3,12 +3,16 @@
 //! It stays in an election for `initLimit`, and ignores the established leader meanwhile. Then it asks for a snapshot,
 //! because the tree may have shrunk, and because a snapshot can replace a history that takes the space.
 
-use super::{Member, MemberShell, Now, Phase};
+use super::{Member, MemberShell, Now, PeerConn, Phase};
 use crate::engine::zab::PeerState;
 use crate::engine::zab::learner::{Output, Reason};
+use crate::engine::zab::wire::{QuorumPacket, kind};
 
 /// What a tree may grow by although there is no room for it. A leader that refuses growth still allows less, for locks.
 const TOLERATED_BYTES: u64 = 8 << 20;
+
+/// Transactions take up to this many times their size once they are applied.
+const EXPANSION: u64 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Aside {
@@ -18,8 +22,8 @@ pub(super) struct Aside {
     pub(super) wants_snapshot: bool,
     /// The size of the tree when the learner's attempt began.
     pub(super) initial_tree_bytes: u64,
-    /// While an established learner is short of memory: the least size that the tree has had meanwhile.
-    least_tree_bytes: Option<u64>,
+    /// The transactions that have arrived since the memory became exhausted.
+    excess_bytes: u64,
 }
 
 impl Aside {
@@ -56,7 +60,7 @@ impl Member {
 
     /// Runs at each tick, and when a snapshot has been too large.
     pub(super) fn check_aside(&mut self, now: Now, shell: &mut dyn MemberShell) {
-        if self.is_exhausted_by_growth() || self.has_outgrown_memory() {
+        if self.has_outgrown_memory() {
             let mut out = Vec::new();
             self.step_aside(now, Reason::NoMemory, &mut out);
             self.run_learner(now, out, shell);
@@ -75,26 +79,34 @@ impl Member {
         was_exceeded || !self.has_memory_for(learner.staged_bytes())
     }
 
-    /// Whether the tree has grown although this server was short of memory, and has now exhausted it. That is the backstop
-    /// for the capacity, which ignores watches and fragmentation. It cannot judge a synchronization, because the allocator
-    /// returns the memory of a replaced tree only after a while.
-    fn is_exhausted_by_growth(&mut self) -> bool {
-        let budget = self.replica.budget();
-        let is_established = matches!(&self.phase, Phase::Learning(learner) if learner.is_established());
-        if !is_established || !budget.memory_is_short.get() {
-            self.aside.least_tree_bytes = None;
-            return false;
+    /// What this server lacks for the transactions among an established leader's packets. The measured memory is the
+    /// backstop for the capacity, which ignores watches and fragmentation.
+    pub(super) fn lacks_room_for(
+        &mut self,
+        conn: PeerConn,
+        packets: &[QuorumPacket],
+        shell: &dyn MemberShell,
+    ) -> Option<Reason> {
+        let is_established = matches!(&self.phase,
+            Phase::Learning(learner) if learner.is_established() && learner.conn() == Some(conn));
+        let txns = packets.iter().filter(|packet| matches!(packet.kind, kind::PROPOSAL | kind::INFORM));
+        let bytes: u64 = txns.filter_map(|packet| packet.data.as_ref()).map(|data| data.len() as u64).sum();
+        let is_exhausted = is_established && self.replica.budget().memory_is_exhausted.get();
+        self.aside.excess_bytes = if is_exhausted { self.aside.excess_bytes + bytes } else { 0 };
+        if is_established && self.replica.keeps_log() && !shell.fits_log(bytes) {
+            return Some(Reason::NoDiskSpace);
         }
-        let size = self.replica.tree().size();
-        let least = self.aside.least_tree_bytes.map_or(size, |least| least.min(size));
-        self.aside.least_tree_bytes = Some(least);
-        budget.memory_is_exhausted.get() && size > least + TOLERATED_BYTES
+        (self.aside.excess_bytes * EXPANSION > TOLERATED_BYTES).then_some(Reason::NoMemory)
     }
 
-    /// Whether the tree fits together with this many bytes of the leader's transactions.
+    /// Whether the tree fits together with this many bytes of the leader's transactions. Those of a DIFF must also fit into
+    /// the memory that is really free. That cannot be measured beside a snapshot, because the allocator returns the
+    /// memory of the replaced tree only after a while.
     pub(super) fn has_memory_for(&self, staged_bytes: u64) -> bool {
-        let capacity = self.replica.budget().tree_capacity.bytes.get();
-        self.replica.tree().size() + staged_bytes
-            <= capacity.max(self.aside.initial_tree_bytes + TOLERATED_BYTES)
+        let budget = self.replica.budget();
+        let capacity = budget.tree_capacity.bytes.get().max(self.aside.initial_tree_bytes + TOLERATED_BYTES);
+        let keeps_tree = matches!(&self.phase, Phase::Learning(learner) if !learner.takes_snapshot());
+        self.replica.tree().size() + staged_bytes <= capacity
+            && !(keeps_tree && staged_bytes * EXPANSION > budget.free_bytes.get().max(TOLERATED_BYTES))
     }
 }

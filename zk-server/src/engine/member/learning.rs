@@ -41,8 +41,8 @@ impl Member {
             learner.touched(touched);
         }
         let mut out = Vec::with_capacity(packets.len());
-        if self.would_fill_log(conn, &packets, shell) {
-            self.step_aside(now, Reason::NoDiskSpace, &mut out);
+        if let Some(reason) = self.lacks_room_for(conn, &packets, shell) {
+            self.step_aside(now, reason, &mut out);
             return self.run_learner(now, out, shell);
         }
         for packet in packets {
@@ -68,17 +68,6 @@ impl Member {
         }
         self.run_learner(now, out, shell);
         self.apply_backpressure(shell);
-    }
-
-    /// Whether these are an established leader's packets, and their transactions do not fit on the disk.
-    fn would_fill_log(&self, conn: PeerConn, packets: &[QuorumPacket], shell: &dyn MemberShell) -> bool {
-        let Phase::Learning(learner) = &self.phase else { return false };
-        let txns = packets.iter().filter(|packet| matches!(packet.kind, kind::PROPOSAL | kind::INFORM));
-        let bytes: usize = txns.filter_map(|packet| packet.data.as_ref()).map(|data| data.len()).sum();
-        learner.is_established()
-            && learner.conn() == Some(conn)
-            && self.replica.keeps_log()
-            && !shell.fits_log(bytes as u64)
     }
 
     fn leader_extension(&mut self, now: Now, extension: LeaderExtension, shell: &mut dyn MemberShell) {

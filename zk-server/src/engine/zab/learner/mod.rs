@@ -351,6 +351,11 @@ impl Learner {
         if self.phase == Phase::Syncing { self.staged_bytes } else { 0 }
     }
 
+    /// Whether the leader has chosen to send a snapshot.
+    pub(crate) fn takes_snapshot(&self) -> bool {
+        matches!(self.transfer, Transfer::Snap { .. })
+    }
+
     /// A description of the current phase.
     pub fn phase(&self) -> &'static str {
         self.phase.name()
