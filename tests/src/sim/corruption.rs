@@ -13,7 +13,7 @@ use zk_server::zab::Epoch;
 
 use super::membership::EnsembleConfig;
 use super::node::{Crash, Node};
-use super::{NodeId, Simulation};
+use super::{MS, NodeId, Simulation};
 
 pub(super) const DIR: &str = "/data/version-2";
 
@@ -80,7 +80,30 @@ impl Simulation {
         let machine = &mut self.nodes[server - 1];
         (machine.disk, machine.older_disk, machine.accident) = (SimDisk::new(), SimDisk::new(), None);
         machine.corrupt_files.clear();
+        machine.is_lost_during_change = self.administrator.is_busy();
         machine.model.lose_volume();
+    }
+
+    /// Applies the remedy of recovery.md if a proposed configuration has no quorum without an empty member. No leader can
+    /// prevent that if the member answered its roll call first. A volume that was lost before the request gets no help.
+    pub(super) fn restart_needed_empty_member(&mut self) {
+        let is_empty: Vec<bool> = self.nodes.iter().map(|node| self.awaits_data(node)).collect();
+        let configs = self.possibly_active_configs();
+        let mut stuck = configs.iter().skip(1).filter(|config| !config.is_quorum(|node| !is_empty[node]));
+        let Some(config) = stuck.next() else { return };
+        let is_needed = |node: &NodeId| {
+            is_empty[*node] && config.is_voter(*node) && self.nodes[*node].is_lost_during_change
+        };
+        if let Some(node) = (0..self.nodes.len()).find(is_needed) {
+            self.restart_without_safe_bootstrap(node + 1);
+        }
+    }
+
+    /// Restarts a server once with `safeBootstrap=false`.
+    pub fn restart_without_safe_bootstrap(&mut self, server: usize) {
+        self.trace.log(|| format!("the operator restarts node {server} with safeBootstrap=false"));
+        self.nodes[server - 1].votes_if_empty = true;
+        self.crash_and_restart(server - 1, Crash::Kill, MS);
     }
 
     /// Flips a bit or zeroes a sector in one of a node's files, if the ensemble can tolerate that.

@@ -132,6 +132,12 @@ pub(super) struct Administrator {
     pending: Option<(usize, Change)>,
 }
 
+impl Administrator {
+    pub(super) fn is_busy(&self) -> bool {
+        self.pending.is_some()
+    }
+}
+
 /// Superuser credentials, which pass every ACL check.
 pub(super) fn administrator_auth() -> Arc<ConnAuth> {
     Arc::new(ConnAuth::from_peer(&[Identity::superuser()]))

@@ -464,7 +464,13 @@ impl Simulation {
         // Liveness: the workload continues without faults, and must make progress.
         let heal_start = self.now;
         let before = self.counts.writes;
-        self.run_until(heal_start + self.params.healing_us)?;
+        self.run_until(heal_start + self.params.healing_us / 2)?;
+        if !self.inconclusive {
+            if self.counts.writes == before {
+                self.restart_needed_empty_member();
+            }
+            self.run_until(heal_start + self.params.healing_us)?;
+        }
         if self.inconclusive {
             return Ok(());
         }

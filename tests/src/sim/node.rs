@@ -67,6 +67,10 @@ pub(super) struct Node {
     pub disk_stalled_until: Micros,
     /// Recovery found the history damaged, so the server must fetch a leader's.
     pub damaged: bool,
+    /// The volume was lost while a change of members was on its way, so the leader may have counted on it.
+    pub is_lost_during_change: bool,
+    /// The operator has set `safeBootstrap=false` for the next start.
+    pub votes_if_empty: bool,
     /// The last epoch that the server refused to join because it had accepted a newer one, and how often.
     pub refused_epoch: (Epoch, u32),
     /// The simulator's own record of the log and epochs that the disk should hold, to check recovery against.
@@ -131,6 +135,8 @@ impl Node {
             disk_factor: 1,
             disk_stalled_until: 0,
             damaged: false,
+            is_lost_during_change: false,
+            votes_if_empty: false,
             refused_epoch: (Epoch::default(), 0),
             model: StorageModel::default(),
             quirk: None,
@@ -304,10 +310,11 @@ impl Simulation {
         }
         let (ensemble, last_seen) = (Arc::new(ensemble), last_seen.map(Arc::new));
         let member_options = self.member_options(node);
+        let votes_if_empty = std::mem::take(&mut self.nodes[node].votes_if_empty);
         let member =
             Member::new(replica, recent, epochs, committed, ensemble, last_seen, damaged, member_options)
                 .with_held_connections(!self.params.nodes_without_hold.contains(&node))
-                .with_safe_bootstrap(self.params.safe_bootstrap)
+                .with_safe_bootstrap(self.params.safe_bootstrap && !votes_if_empty)
                 .with_leader_timeout(self.params.leader_timeout_ms);
         Ok(Process {
             member,

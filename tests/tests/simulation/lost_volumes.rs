@@ -1,6 +1,7 @@
 //! `safeBootstrap`: servers that start with an empty disk.
 
-use zk_tests::sim::script::scripted;
+use zk_server::member::PeerPort;
+use zk_tests::sim::script::{leave, scripted};
 use zk_tests::sim::{Params, Simulation, Tracing, Violation, run};
 
 use crate::scenarios::{assert_nodes, run_scenario};
@@ -71,6 +72,58 @@ fn an_empty_majority_does_not_start_a_new_ensemble() {
             assert_no_leader_is_elected(sim)
         });
     }
+}
+
+/// Runs a script after server 3 has become the leader of three, and has written `/data`.
+fn with_reconfig(script: impl Fn(&mut Simulation) -> Result<(), Violation>) {
+    run_scenario(Params { safe_bootstrap: true, reconfig_enabled: true, ..scripted(3, 0) }, |sim| {
+        sim.start_servers(&[1, 2, 3])?;
+        sim.create_via(3, "/data")?;
+        sim.wait_until_converged()?;
+        assert!(sim.is_leader(3));
+        script(sim)
+    });
+}
+
+#[test]
+fn no_change_of_members_counts_on_a_follower_that_has_died_silently() {
+    with_reconfig(|sim| {
+        let mut connection = sim.connect_to(3)?;
+        sim.set_blocked(2, 3, PeerPort::Quorum, true);
+        sim.kill(&[2]);
+        sim.lose_volume(2);
+        sim.send_request(&mut connection, &leave(&[1]));
+        sim.wait_ms(1000)?;
+        sim.set_blocked(2, 3, PeerPort::Quorum, false);
+        sim.start_servers(&[2])?;
+        assert_eq!(sim.role(3, 1).as_deref(), Some("participant"));
+        sim.create_via(2, "/after").map(drop)
+    });
+}
+
+#[test]
+fn a_change_of_members_that_needs_a_volume_lost_after_the_roll_call_ends_with_the_documented_remedy() {
+    with_reconfig(|sim| {
+        let mut connection = sim.connect_to(3)?;
+        sim.wait_ms(500)?;
+        let before = sim.durable_zxid(3);
+        // Server 2 answers the roll call, and dies while the leader waits for server 1.
+        sim.set_blocked(1, 3, PeerPort::Quorum, true);
+        sim.send_request(&mut connection, &leave(&[1]));
+        sim.wait_ms(200)?;
+        sim.set_blocked(2, 3, PeerPort::Quorum, true);
+        sim.kill(&[2]);
+        sim.lose_volume(2);
+        sim.wait_until("3 has proposed the change", |sim| sim.durable_zxid(3) > before)?;
+        sim.kill(&[3]);
+        [1, 2].into_iter().for_each(|server| sim.set_blocked(server, 3, PeerPort::Quorum, false));
+        sim.power_on(&[2, 3])?;
+        assert_no_leader_is_elected(sim)?;
+        sim.restart_without_safe_bootstrap(2);
+        sim.wait_until("both serve", |sim| sim.is_serving(2) && sim.is_serving(3))?;
+        assert_nodes(sim, &[2, 3], &["/data"], &[]);
+        sim.create_via(2, "/after").map(drop)
+    });
 }
 
 #[test]
