@@ -13,7 +13,7 @@ use zk_server::zab::Epoch;
 
 use super::membership::EnsembleConfig;
 use super::node::{Crash, Node};
-use super::{MS, NodeId, Simulation};
+use super::{MS, NodeId, Simulation, Violation};
 
 pub(super) const DIR: &str = "/data/version-2";
 
@@ -97,6 +97,19 @@ impl Simulation {
         if let Some(node) = (0..self.nodes.len()).find(is_needed) {
             self.restart_without_safe_bootstrap(node + 1);
         }
+    }
+
+    /// Starts a server once on an empty disk, as if its volume were not mounted, and attaches that again after a while.
+    pub fn run_without_volume(&mut self, server: usize, ms: u64) -> Result<(), Violation> {
+        let machine = &mut self.nodes[server - 1];
+        let volume = (machine.disk.clone(), machine.older_disk.clone(), machine.model.clone());
+        self.lose_volume(server);
+        self.power_on(&[server])?;
+        self.wait_ms(ms)?;
+        self.kill(&[server]);
+        let machine = &mut self.nodes[server - 1];
+        (machine.disk, machine.older_disk, machine.model) = volume;
+        Ok(())
     }
 
     /// Restarts a server once with `safeBootstrap=false`.

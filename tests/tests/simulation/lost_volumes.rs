@@ -74,6 +74,29 @@ fn an_empty_majority_does_not_start_a_new_ensemble() {
     }
 }
 
+#[test]
+fn voters_that_are_empty_one_after_another_are_no_new_ensemble() {
+    with_either_algorithm(3, |sim| {
+        sim.start_servers(&[1, 2, 3])?;
+        sim.create_via(1, "/early")?;
+        sim.wait_until_converged()?;
+        sim.kill(&[2]);
+        sim.create_via(3, "/late")?;
+        sim.kill(&[1, 3]);
+        sim.lose_volume(1);
+        sim.power_on(&[1])?;
+        sim.run_without_volume(2, 5000)?;
+        sim.power_on(&[2])?;
+        sim.wait_ms(5000)?;
+        sim.run_without_volume(3, 5000)?;
+        assert_no_leader_is_elected(sim)?;
+        sim.start_servers(&[3])?;
+        sim.wait_until_converged()?;
+        assert_nodes(sim, &[1, 2, 3], &["/early", "/late"], &[]);
+        Ok(())
+    });
+}
+
 /// Runs a script after server 3 has become the leader of three, and has written `/data`.
 fn with_reconfig(script: impl Fn(&mut Simulation) -> Result<(), Violation>) {
     run_scenario(Params { safe_bootstrap: true, reconfig_enabled: true, ..scripted(3, 0) }, |sim| {

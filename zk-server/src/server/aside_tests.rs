@@ -165,3 +165,27 @@ fn a_follower_takes_a_snapshot_in_place_of_a_diff_that_its_free_memory_does_not_
     wait_until("it is back", || ensemble.all_serve());
     assert!((1 << 40) - free(&volume) < 4 * MIB);
 }
+
+#[test]
+fn a_follower_whose_memory_is_exhausted_stays_for_deletes() {
+    let (ensemble, small, mut session) = with_follower_on(&volume(1 << 40));
+    let server = ensemble.server(small).unwrap();
+    let paths: Vec<String> = (0..60).map(|number| format!("/{number:050000}")).collect();
+    paths.iter().for_each(|path| _ = session.create(path, b"", 0).ok());
+    let mut local = Session::open(server.local_addr());
+    server.state.net.shared.budget.memory_is_exhausted.set(true);
+    paths.iter().for_each(|path| _ = local.delete(path, -1).ok());
+}
+
+#[test]
+fn a_follower_keeps_no_copy_of_top_level_nodes_that_clients_have_deleted() {
+    let volume = volume(8 * MIB);
+    let (mut ensemble, small, mut session) = with_follower_on(&volume);
+    Session::open(ensemble.server(small).unwrap().local_addr()).create("/large", b"", 0).ok();
+    ensemble.kill(small);
+    (0..45).for_each(|_| _ = session.set("/large", VALUE, -1).ok());
+    session.delete("/large", -1).ok();
+    ensemble.restart(small).unwrap();
+    wait_until("it is back", || ensemble.all_serve());
+    assert!(!volume.directories().iter().any(|dir| dir.to_string_lossy().contains("set-aside")));
+}

@@ -13,9 +13,9 @@ use super::start::start;
 use super::{Server, StartError};
 use crate::config::ServerConfig;
 use crate::disk::storage::displace::make_room_for_snapshot;
-use crate::disk::storage::member::discard_history;
+use crate::disk::storage::member::{Replacement, discard_history, set_aside};
 use crate::disk::storage::sim::{Fault, SimDisk};
-use crate::disk::storage::{DataDirs, Fs, Inventory, Purger};
+use crate::disk::storage::{DataDirs, Fs, Inventory, Patience, Purger, is_full};
 use crate::disk::worker::StorageWorker;
 use crate::runtime::housekeeping::{Housekeeping, LOG_CHAIN_MAX, SnapshotFailure};
 use crate::runtime::retention::Retention;
@@ -311,6 +311,40 @@ fn a_leaders_snapshot_displaces_as_little_as_it_must() {
         make_room_for_snapshot(&dirs(&disk), Zxid(1000), needed).unwrap();
         assert_eq!((files(&disk).snapshots.len(), files(&disk).logs.len()), (snapshots, logs), "{needed}");
     }
+}
+
+#[test]
+fn a_history_is_set_aside_only_once_the_copy_and_the_leaders_snapshot_fit() {
+    let free = |disk: &SimDisk| disk.space(Path::new("/")).unwrap().free;
+    let copy_bytes = {
+        let disk = with_history(3);
+        let before = free(&disk);
+        set_aside(&dirs(&disk), Zxid(1), Replacement { bytes: 0, purges: false }).unwrap();
+        before - free(&disk)
+    };
+    for (room, bytes, purges, fits) in [
+        (copy_bytes + MIB, 0, false, false),
+        (copy_bytes + MIB, 0, true, true),
+        (copy_bytes + 3 * MIB, 2 * MIB, false, false),
+        (copy_bytes + 3 * MIB, 20 * MIB, true, false),
+    ] {
+        let disk = with_history(3);
+        leave_free(&disk, room);
+        let result = set_aside(&dirs(&disk), Zxid(1), Replacement { bytes, purges });
+        assert_eq!(result.is_ok(), fits, "{room}, {bytes}, {purges}");
+        assert!(result.err().is_none_or(|error| is_full(&error) && free(&disk) >= room));
+    }
+
+    let disk = with_history(1);
+    leave_free(&disk, MIB);
+    let dirs =
+        dirs(&disk).waiting_for_space(Patience { gives_up: Arc::default(), operations: Arc::default() });
+    let copying =
+        std::thread::spawn(move || set_aside(&dirs, Zxid(1), Replacement { bytes: 0, purges: true }));
+    std::thread::sleep(Duration::from_millis(300));
+    assert!(!copying.is_finished() && free(&disk) >= MIB);
+    leave_free(&disk, 20 * MIB);
+    copying.join().unwrap().unwrap();
 }
 
 #[test]

@@ -18,6 +18,8 @@ pub struct DataDirs {
     pub(super) fs: Arc<dyn Fs>,
     data: PathBuf,
     log: PathBuf,
+    /// Present if operations wait for space on a full disk.
+    pub(super) patience: Option<Patience>,
     /// See [`DataDirs::lock_files`].
     deleting: Arc<Mutex<()>>,
     /// Timings of the latest recovery, for the startup metrics.
@@ -75,14 +77,22 @@ impl DataDirs {
 
     /// Uses directories that directly hold the files, whatever their names, without creating anything.
     pub(crate) fn existing(fs: Arc<dyn Fs>, data: PathBuf, log: PathBuf) -> Result<Self, DirError> {
-        let dirs = DataDirs { fs, data, log, deleting: Arc::default(), recovery_times: Arc::default() };
+        let dirs = DataDirs {
+            fs,
+            data,
+            log,
+            patience: None,
+            deleting: Arc::default(),
+            recovery_times: Arc::default(),
+        };
         dirs.check_split()?;
         Ok(dirs)
     }
 
     /// The same directories, with writes that wait for space on a full disk.
     pub(crate) fn waiting_for_space(&self, patience: Patience) -> Self {
-        DataDirs { fs: Arc::new(WaitingFs::new(self.fs.clone(), patience)), ..self.clone() }
+        let fs = Arc::new(WaitingFs::new(self.fs.clone(), patience.clone()));
+        DataDirs { fs, patience: Some(patience), ..self.clone() }
     }
 
     /// The `version-2` directory of the snapshots.

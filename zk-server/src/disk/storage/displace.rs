@@ -17,14 +17,8 @@ pub(crate) const SPARE_BYTES: u64 = 1 << 20;
 /// Frees `bytes` for the snapshot at `zxid`: by a purge if that is enough, and otherwise by deleting the history. That stays
 /// if the snapshot would not fit even then.
 pub(crate) fn make_room_for_snapshot(dirs: &DataDirs, zxid: Zxid, bytes: u64) -> Result<(), IoError> {
-    let missing =
-        || dirs.fs.space(dirs.data()).map_or(0, |space| (bytes + SPARE_BYTES).saturating_sub(space.free));
-    if missing() > 0
-        && let Err(error) = Purger::new(dirs.clone(), 1).purge_to(1)
-    {
-        tracing::error!(%error, "purge failed");
-    }
-    let missing = missing();
+    purge_for(dirs, bytes);
+    let missing = missing_bytes(dirs, bytes);
     // An empty `snapshot.0` is what an interrupted first start leaves.
     if missing == 0 || zxid == Zxid::ZERO {
         return Ok(());
@@ -36,6 +30,20 @@ pub(crate) fn make_room_for_snapshot(dirs: &DataDirs, zxid: Zxid, bytes: u64) ->
         discard_history(dirs, zxid)?;
     }
     Ok(())
+}
+
+/// What `dataDir` lacks for this many bytes and [`SPARE_BYTES`].
+pub(super) fn missing_bytes(dirs: &DataDirs, bytes: u64) -> u64 {
+    dirs.fs.space(dirs.data()).map_or(0, |space| (bytes + SPARE_BYTES).saturating_sub(space.free))
+}
+
+/// Purges down to one snapshot if `dataDir` lacks the space for `bytes`.
+pub(super) fn purge_for(dirs: &DataDirs, bytes: u64) {
+    if missing_bytes(dirs, bytes) > 0
+        && let Err(error) = Purger::new(dirs.clone(), 1).purge_to(1)
+    {
+        tracing::error!(%error, "purge failed");
+    }
 }
 
 /// The most that [`make_room_for_snapshot`] can free.

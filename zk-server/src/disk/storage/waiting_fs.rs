@@ -50,7 +50,7 @@ impl Patience {
         result.inspect(|_| self.operations.change(0, 1))
     }
 
-    fn retry<T>(&self, mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    pub(super) fn retry<T>(&self, mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         let mut has_waited = false;
         loop {
             match self.count(operation()) {

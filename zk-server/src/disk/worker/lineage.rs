@@ -1,7 +1,8 @@
 //! Detects that a leader's history is unrelated to the one that a member started with.
 //!
 //! This happens when empty servers form a quorum before the only server with data joins. Zxids cannot reveal it,
-//! because the new ensemble's are higher. A false alarm costs only disk space.
+//! because the new ensemble's are higher. Clients can delete all sampled nodes too, so a leader that proves the relation
+//! is believed.
 
 use zk_proto::Zxid;
 

@@ -9,7 +9,9 @@ use zk_proto::Zxid;
 use self::lineage::Lineage;
 use super::config_files::ConfigFiles;
 use crate::disk::storage::displace::make_room_for_snapshot;
-use crate::disk::storage::member::{CannotTruncate, EpochError, MemberStore, TruncateError, set_aside};
+use crate::disk::storage::member::{
+    CannotTruncate, EpochError, MemberStore, Replacement, TruncateError, set_aside,
+};
 use crate::disk::storage::{
     Base, DataDirs, IoError, LogOptions, RecoveryError, RecoveryOptions, SnapshotError, TxnLog, recover,
 };
@@ -210,9 +212,10 @@ impl StorageWorker {
                 let last = pin.zxid;
                 let replaced = log.last();
                 log.close()?;
-                let unrelated = self.lineage.is_lost_by_installing(&self.shared.tree.read());
+                let unrelated =
+                    !pin.is_related() && self.lineage.is_lost_by_installing(&self.shared.tree.read());
                 if unrelated || pin.is_incomplete() || last < self.store.committed() {
-                    self.save_history(replaced)?;
+                    self.save_history(replaced, pin.encoded_size())?;
                 }
                 if self.purges {
                     make_room_for_snapshot(&self.dirs, last, pin.encoded_size())?;
@@ -254,10 +257,11 @@ impl StorageWorker {
         Ok((log, Some(done)))
     }
 
-    /// Copies the history before the leader's replaces it. A failure is fatal, which leaves the history in place.
-    fn save_history(&mut self, last: Zxid) -> Result<(), IoError> {
+    /// Copies the history before the leader's, of this many bytes, replaces it. A failure is fatal, which leaves the
+    /// history in place.
+    fn save_history(&mut self, last: Zxid, bytes: u64) -> Result<(), IoError> {
         if !self.saved && !self.damaged {
-            let copy = set_aside(&self.dirs, last)?;
+            let copy = set_aside(&self.dirs, last, Replacement { bytes, purges: self.purges })?;
             self.saved = true;
             tracing::error!(
                 last_zxid = %last,
@@ -291,7 +295,7 @@ impl StorageWorker {
         let last = log.last();
         log.close()?;
         if self.lineage.is_lost_by_truncation(zxid) {
-            self.save_history(last)?;
+            self.save_history(last, 0)?;
         }
         match self.store.truncate(zxid) {
             Ok(()) => {

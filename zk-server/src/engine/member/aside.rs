@@ -22,8 +22,8 @@ pub(super) struct Aside {
     pub(super) wants_snapshot: bool,
     /// The size of the tree when the learner's attempt began.
     pub(super) initial_tree_bytes: u64,
-    /// The transactions that have arrived since the memory became exhausted.
-    excess_bytes: u64,
+    /// While the memory is exhausted: the tree's size at first, and the bytes of the transactions since.
+    excess: Option<(u64, u64)>,
 }
 
 impl Aside {
@@ -92,11 +92,19 @@ impl Member {
         let txns = packets.iter().filter(|packet| matches!(packet.kind, kind::PROPOSAL | kind::INFORM));
         let bytes: u64 = txns.filter_map(|packet| packet.data.as_ref()).map(|data| data.len() as u64).sum();
         let is_exhausted = is_established && self.replica.budget().memory_is_exhausted.get();
-        self.aside.excess_bytes = if is_exhausted { self.aside.excess_bytes + bytes } else { 0 };
         if is_established && self.replica.keeps_log() && !shell.fits_log(bytes) {
             return Some(Reason::NoDiskSpace);
         }
-        (self.aside.excess_bytes * EXPANSION > TOLERATED_BYTES).then_some(Reason::NoMemory)
+        if !is_exhausted {
+            self.aside.excess = None;
+            return None;
+        }
+        let size = self.replica.tree().size();
+        let (initial_size, received) = self.aside.excess.get_or_insert((size, 0));
+        *received += bytes;
+        // Deletes that end the shortage must get through.
+        let excess = received.saturating_sub(initial_size.saturating_sub(size));
+        (excess * EXPANSION > TOLERATED_BYTES).then_some(Reason::NoMemory)
     }
 
     /// Whether the tree fits together with this many bytes of the leader's transactions. Those of a DIFF must also fit into

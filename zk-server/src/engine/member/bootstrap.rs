@@ -39,9 +39,14 @@ impl Member {
         vote: &Notification,
         shell: &mut dyn MemberShell,
     ) {
-        let Some(empty) = self.data.empty_voters.as_mut().filter(|_| has_no_transactions(vote)) else {
+        let Some(empty) = &mut self.data.empty_voters else { return };
+        if !has_no_transactions(vote) {
+            // It may have its volume again. The first leader of a new ensemble and its followers report zxid 0.
+            if vote.zxid != 0 {
+                empty.remove(&from);
+            }
             return;
-        };
+        }
         empty.insert(from);
         if matches!(self.phase, Phase::Looking(_)) && self.end_bootstrap_wait() {
             self.start_election(now, shell);

@@ -269,6 +269,9 @@ impl Member {
                     // The staged transactions are already in the tree, so the snapshot includes them.
                     drop(self.replica.end_staging());
                     let (pin, gaps) = (self.replica.pin(), learner.leader_gaps().to_vec());
+                    if learner.shares_last_epoch() {
+                        pin.mark_as_related();
+                    }
                     let has_diverged = learner.has_diverged();
                     if self.loses_commits(&gaps, has_diverged) {
                         pin.mark_as_incomplete();

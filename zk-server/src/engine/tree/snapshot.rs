@@ -37,6 +37,7 @@ pub struct SnapshotPin {
     acl_bytes: (u64, u64),
     walk: Mutex<Walk>,
     is_incomplete: AtomicBool,
+    is_related: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -74,6 +75,7 @@ impl SnapshotPin {
             acl_bytes: (tree.acls.bytes(), tree.acls.dropped_bytes()),
             walk: Mutex::default(),
             is_incomplete: AtomicBool::new(false),
+            is_related: AtomicBool::new(false),
         }
     }
 
@@ -89,6 +91,15 @@ impl SnapshotPin {
 
     pub(crate) fn is_incomplete(&self) -> bool {
         self.is_incomplete.load(Ordering::Relaxed)
+    }
+
+    /// Records that this tree came from a leader whose history has the epoch in which the local one ends.
+    pub(crate) fn mark_as_related(&self) {
+        self.is_related.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_related(&self) -> bool {
+        self.is_related.load(Ordering::Relaxed)
     }
 
     /// Emits the nodes (path, data, ACL ID, stat) in the next `max` slots and returns whether more follow. The

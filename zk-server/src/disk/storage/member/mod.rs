@@ -32,7 +32,7 @@ pub(crate) use discard::discard_history;
 pub use epochs::EpochError;
 use epochs::EpochFiles;
 pub(crate) use epochs::check_epochs;
-pub(crate) use set_aside::set_aside;
+pub(crate) use set_aside::{Replacement, set_aside};
 pub use truncate::TruncateError;
 pub(super) use truncate::is_truncating;
 

@@ -1,11 +1,13 @@
 //! Saves a copy of a history that a leader is about to replace.
 
+use std::io;
 use std::path::PathBuf;
 
 use zk_proto::Zxid;
 
 use crate::disk::storage::dirs::create_durably;
-use crate::disk::storage::files::{DataFile, FileList, copy_range, replace};
+use crate::disk::storage::displace::{SPARE_BYTES, displaceable_bytes, missing_bytes, purge_for};
+use crate::disk::storage::files::{DataFile, FileList, copy_range, remove_if_exists, replace};
 use crate::disk::storage::fs::At;
 use crate::disk::storage::log::first_needed;
 use crate::disk::storage::{DataDirs, IoError, VERSION_DIR, verify_snapshot};
@@ -16,10 +18,18 @@ const README_TEXT: &str = "zk-server saved this data directory before a leader r
     It may hold acknowledged writes that the ensemble lacks, and is never deleted automatically.\n\
     To recover them: zk backup FILE --offline --data-dir THIS_DIRECTORY, then zk restore.\n";
 
+/// What must fit beside the copy.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Replacement {
+    /// The size of the leader's snapshot; 0 for a truncation.
+    pub(crate) bytes: u64,
+    /// Whether files may be deleted to make room.
+    pub(crate) purges: bool,
+}
+
 /// Durably copies the newest intact snapshot and the logs after it to a new data directory inside dataDir, which
 /// purge never touches. `last` is the last zxid of the closed log. Returns the directory.
-pub(crate) fn set_aside(dirs: &DataDirs, last: Zxid) -> Result<PathBuf, IoError> {
-    let _guard = dirs.lock_files();
+pub(crate) fn set_aside(dirs: &DataDirs, last: Zxid, replacement: Replacement) -> Result<PathBuf, IoError> {
     let fs = &*dirs.fs;
     let name = |number: u32| dirs.data().with_file_name(format!("set-aside-{:x}-{number}", last.0));
     let mut number = 1;
@@ -28,20 +38,63 @@ pub(crate) fn set_aside(dirs: &DataDirs, last: Zxid) -> Result<PathBuf, IoError>
     }
     let root = name(number);
     let target = root.join(VERSION_DIR);
-    create_durably(fs, &target)?;
+    if fs.exists(&target).at("access", &target)? {
+        for interrupted in fs.list(&target).at("list", &target)? {
+            remove_if_exists(fs, &target.join(interrupted.name))?;
+        }
+    }
+    await_room(dirs, replacement)?;
 
-    let files = FileList::scan(dirs)?;
-    let snapshot = files
-        .snapshots()
-        .find(|&name| verify_snapshot(fs, &DataFile::Snapshot(name).path(dirs), name.compression).is_ok());
-    let mut logs: Vec<_> = files.logs().collect();
-    logs.sort();
-    let first = first_needed(fs, dirs.log(), &logs, snapshot.map_or(Zxid::ZERO, |name| name.zxid))?;
-    for file in logs.drain(first..).map(DataFile::Log).chain(snapshot.map(DataFile::Snapshot)) {
+    let _guard = dirs.lock_files();
+    create_durably(fs, &target)?;
+    for (file, _) in needed_files(dirs)?.0 {
         let path = file.path(dirs);
         let source = fs.open(&path).at("open", &path)?;
         copy_range(fs, &*source, &path, 0..source.size().at("read", &path)?, &target.join(file.to_string()))?;
     }
     replace(fs, &root, README, README_TEXT.as_bytes())?;
     Ok(root)
+}
+
+/// The newest intact snapshot and the logs after it.
+fn needed_files(dirs: &DataDirs) -> Result<FileList, IoError> {
+    let fs = &*dirs.fs;
+    let mut files = FileList::scan(dirs)?;
+    let snapshot = files
+        .snapshots()
+        .find(|&name| verify_snapshot(fs, &DataFile::Snapshot(name).path(dirs), name.compression).is_ok());
+    let mut logs: Vec<_> = files.logs().collect();
+    logs.sort();
+    let first = first_needed(fs, dirs.log(), &logs, snapshot.map_or(Zxid::ZERO, |name| name.zxid))?;
+    files.0.retain(|(file, _)| match file {
+        DataFile::Log(log) => logs[first..].contains(log),
+        DataFile::Snapshot(name) => Some(*name) == snapshot,
+    });
+    Ok(files)
+}
+
+/// Waits until the copy and the replacement fit. Nothing may delete a copy, so one that filled the volume would also
+/// prevent the next start.
+fn await_room(dirs: &DataDirs, replacement: Replacement) -> Result<(), IoError> {
+    let guard = dirs.lock_files();
+    let mut bytes = needed_files(dirs)?.0.iter().map(|(_, bytes)| bytes).sum::<u64>() + SPARE_BYTES;
+    drop(guard);
+    let mut displaceable = 0;
+    if replacement.purges {
+        purge_for(dirs, bytes + replacement.bytes);
+        displaceable = displaceable_bytes(dirs)?;
+    }
+    bytes += replacement.bytes.saturating_sub(displaceable);
+    let check = || match missing_bytes(dirs, bytes) {
+        0 => Ok(()),
+        missing => Err(io::Error::new(
+            io::ErrorKind::StorageFull,
+            format!(
+                "possible data loss: the leader may lack this server's data, and a copy of it needs {missing} more bytes; \
+                 see docs/operating/recovery.md#possible-data-loss"
+            ),
+        )),
+    };
+    let result = dirs.patience.as_ref().map_or_else(check, |patience| patience.retry(check));
+    result.at("copy the history in", dirs.data())
 }

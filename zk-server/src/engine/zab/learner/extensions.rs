@@ -95,6 +95,11 @@ impl Learner {
         self.retry_state.diverged
     }
 
+    /// Whether the leader's history is known to have the epoch in which this server's ends.
+    pub(crate) fn shares_last_epoch(&self) -> bool {
+        self.last_gap.is_some_and(|own| own.checksum != 0 && self.leader_gaps.contains(&own))
+    }
+
     /// The zxids that the leader's history is known to lack.
     pub(crate) fn leader_gaps(&self) -> &[EpochGap] {
         &self.leader_gaps
