@@ -11,4 +11,5 @@ pub mod metrics;
 pub mod mutation;
 pub mod properties;
 pub(crate) mod reads;
+pub(crate) mod relocation;
 pub(crate) mod sanitized;

@@ -1,20 +1,17 @@
 //! The table of interned, reference-counted ACLs.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 
 use zk_proto::Acl;
+
+use crate::model::relocation::{Occupant, Relocatable, Relocation};
 
 /// Slot of the list `world:anyone` with all permissions, which most nodes have and no table entry needs.
 pub const OPEN: u32 = 0;
 
 /// An ACL shared between nodes.
 pub type AclList = Arc<[Acl<'static>]>;
-
-/// The lists are allocated anew once a quarter of their size, plus this much, has been dropped.
-const COMPACTION_BYTES: u64 = 4 << 20;
 
 /// Lists by slot. Slots have no meaning outside the process.
 #[derive(Debug)]
@@ -28,8 +25,7 @@ pub struct AclTable {
     encoded_bytes: u64,
     /// The [`size`] of all lists that were ever dropped.
     dropped_bytes: u64,
-    /// Its value at the last compaction.
-    compacted_at: u64,
+    relocation: Relocation,
 }
 
 impl Default for AclTable {
@@ -42,7 +38,7 @@ impl Default for AclTable {
             bytes: 0,
             encoded_bytes: 0,
             dropped_bytes: 0,
-            compacted_at: 0,
+            relocation: Relocation::default(),
         }
     }
 }
@@ -74,6 +70,7 @@ impl AclTable {
         self.encoded_bytes += 8 + key.len() as u64;
         self.by_list.insert(key, slot);
         self.bytes += size(acl);
+        self.relocation = self.relocation.catch_up(self, size(acl));
         slot
     }
 
@@ -110,43 +107,14 @@ impl AclTable {
         let Some(Some((list, count))) = self.lists.get_mut(slot as usize) else { return };
         *count -= 1;
         if *count == 0 {
-            let key = key(list);
+            let (key, bytes) = (key(list), size(list));
             self.by_list.remove(&key);
             self.encoded_bytes -= 8 + key.len() as u64;
-            self.bytes -= size(list);
-            self.dropped_bytes += size(list);
+            self.bytes -= bytes;
+            self.dropped_bytes += bytes;
             self.lists[slot as usize] = None;
             self.free.push(slot);
-            if self.dropped_bytes - self.compacted_at > COMPACTION_BYTES + self.bytes / 4 {
-                self.compact();
-            }
-        }
-    }
-
-    /// Frees all lists and allocates them again. The survivors of many deletions would otherwise keep the allocator's
-    /// pages resident, and no limit on the tree would bound the memory.
-    fn compact(&mut self) {
-        self.compacted_at = self.dropped_bytes;
-        self.by_list.clear();
-        let mut text = String::with_capacity(self.encoded_bytes as usize);
-        let mut save = |part: &Option<Cow<'_, str>>| {
-            let start = text.len();
-            text.push_str(part.as_deref()?);
-            Some(start..text.len())
-        };
-        let (mut lists, mut entries) = (Vec::new(), Vec::new());
-        for (slot, place) in self.lists.iter_mut().enumerate() {
-            let Some((list, count)) = place.take() else { continue };
-            entries.extend(list.iter().map(|acl| (acl.perms, save(&acl.scheme), save(&acl.id))));
-            lists.push((slot, count, list.len()));
-        }
-        let load = |range: Option<Range<usize>>| Some(Cow::Owned(text[range?].to_owned()));
-        let mut entries =
-            entries.into_iter().map(|(perms, scheme, id)| Acl { perms, scheme: load(scheme), id: load(id) });
-        for (slot, count, len) in lists {
-            let list: AclList = entries.by_ref().take(len).collect();
-            self.by_list.insert(key(&list), slot as u32);
-            self.lists[slot] = Some((list, count));
+            self.relocation = self.relocation.removed(self, bytes);
         }
     }
 
@@ -161,6 +129,34 @@ impl AclTable {
     /// All lists but the open one, by slot.
     pub fn iter(&self) -> impl Iterator<Item = (u32, &AclList)> {
         self.lists.iter().enumerate().filter_map(|(slot, e)| e.as_ref().map(|(list, _)| (slot as u32, list)))
+    }
+}
+
+impl Relocatable for AclTable {
+    fn slot_count(&self) -> usize {
+        self.lists.len()
+    }
+
+    fn total_bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn occupant(&self, slot: usize) -> Occupant {
+        match &self.lists[slot] {
+            None => Occupant::Nothing,
+            // As during a snapshot.
+            Some((list, _)) if Arc::strong_count(list) > 1 => Occupant::Shared,
+            Some((list, _)) => Occupant::Movable(size(list)),
+        }
+    }
+
+    fn relocate(&mut self, slot: usize) {
+        let Some((list, _)) = &mut self.lists[slot] else { return };
+        let key = key(list);
+        // An insertion alone would keep the old key.
+        self.by_list.remove(&key);
+        self.by_list.insert(key, slot as u32);
+        *list = list.iter().cloned().collect();
     }
 }
 
@@ -192,9 +188,9 @@ mod tests {
         let mut table = AclTable::default();
         let slots: Vec<u32> = (0..5000).map(|number| table.acquire(&list(number))).collect();
         table.retain(slots[0]);
-        let before = table.get(slots[0]).clone();
+        let (before, shared) = (Arc::downgrade(table.get(slots[0])), table.get(slots[10]).clone());
         slots[1..].iter().filter(|slot| *slot % 10 != 0).for_each(|slot| table.release(*slot));
-        assert!(!Arc::ptr_eq(&before, table.get(slots[0])));
+        assert!(before.upgrade().is_none() && Arc::ptr_eq(&shared, table.get(slots[10])));
         for (number, slot) in slots.iter().enumerate().filter(|(_, slot)| *slot % 10 == 0) {
             assert_eq!(table.get(*slot)[..], list(number));
             assert_eq!(table.acquire(&list(number)), *slot);

@@ -46,8 +46,14 @@ impl<T> Slab<T> {
         self.slots[id as usize].as_mut().expect("index of an occupied slot")
     }
 
-    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.slots.iter_mut().flatten()
+    /// The value at an index, unless that is free.
+    pub(super) fn find(&self, id: u32) -> Option<&T> {
+        self.slots.get(id as usize)?.as_ref()
+    }
+
+    /// The number of occupied and free slots.
+    pub(super) fn capacity(&self) -> usize {
+        self.slots.len()
     }
 
     /// All values in index order.

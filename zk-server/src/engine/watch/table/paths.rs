@@ -7,18 +7,16 @@ use hashbrown::HashTable;
 
 use crate::engine::watch::entry::Watchers;
 use crate::engine::watch::slab::Slab;
-
-/// The paths are allocated anew once half of their size, plus this much, has been dropped.
-const COMPACTION_BYTES: usize = 4 << 20;
+use crate::model::relocation::{Occupant, Relocatable, Relocation};
 
 #[derive(Debug, Default)]
 pub(in crate::engine::watch) struct PathWatches {
     pub(in crate::engine::watch) slots: Slab<PathSlot>,
     index: HashTable<u32>,
     hash: FixedState,
-    /// The length of all paths, and of those that were dropped since the last compaction.
-    bytes: usize,
-    dropped_bytes: usize,
+    /// The length of all paths.
+    bytes: u64,
+    relocation: Relocation,
 }
 
 #[derive(Debug)]
@@ -55,7 +53,7 @@ impl PathWatches {
 
     pub(super) fn insert(&mut self, path: &str, watchers: Watchers) -> u32 {
         let id = self.slots.insert(PathSlot { path: path.into(), watchers });
-        self.bytes += path.len();
+        self.bytes += path.len() as u64;
         let PathWatches { slots, index, hash, .. } = self;
         index.insert_unique(hash.hash_one(path), id, |&id| hash.hash_one(&*slots.get(id).path));
         id
@@ -66,28 +64,30 @@ impl PathWatches {
         if let Ok(entry) = self.index.find_entry(self.hash.hash_one(&*slot.path), |&other| other == id) {
             entry.remove();
         }
-        self.bytes -= slot.path.len();
-        self.dropped_bytes += slot.path.len();
-        if self.dropped_bytes > COMPACTION_BYTES + self.bytes / 2 {
-            self.compact();
-        }
+        self.bytes -= slot.path.len() as u64;
+        self.relocation = self.relocation.removed(self, slot.path.len() as u64);
         slot.watchers
     }
+}
 
-    /// Frees all paths and allocates them again. The survivors of many removals would otherwise keep the allocator's
-    /// pages resident, and no limit on the watches would bound the memory.
-    fn compact(&mut self) {
-        self.dropped_bytes = 0;
-        let mut text = String::with_capacity(self.bytes);
-        let mut ranges = Vec::with_capacity(self.len());
-        for slot in self.slots.values_mut() {
-            let start = text.len();
-            text.push_str(&std::mem::take(&mut slot.path));
-            ranges.push(start..text.len());
-        }
-        for (slot, range) in self.slots.values_mut().zip(ranges) {
-            slot.path = text[range].into();
-        }
+impl Relocatable for PathWatches {
+    fn slot_count(&self) -> usize {
+        self.slots.capacity()
+    }
+
+    fn total_bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn occupant(&self, slot: usize) -> Occupant {
+        self.slots
+            .find(slot as u32)
+            .map_or(Occupant::Nothing, |slot| Occupant::Movable(slot.path.len() as u64))
+    }
+
+    fn relocate(&mut self, slot: usize) {
+        let slot = self.slots.get_mut(slot as u32);
+        slot.path = slot.path.clone();
     }
 }
 
@@ -98,12 +98,17 @@ mod tests {
     use crate::engine::watch::entry::{DATA, Entry};
 
     #[test]
-    fn the_survivors_of_many_removals_are_compacted_and_keep_their_ids() {
+    fn the_survivors_of_many_removals_are_allocated_anew_and_keep_their_ids() {
         let path = |number: usize| format!("/{number}/{}", "é".repeat(500 + number % 7));
         let (mut paths, watchers) = (PathWatches::default(), Watchers::one(Entry::new(ConnId(1), DATA)));
         let ids: Vec<u32> = (0..8000).map(|number| paths.insert(&path(number), watchers)).collect();
-        ids.iter().filter(|id| *id % 10 != 0).for_each(|id| _ = paths.remove(*id));
-        assert!(paths.dropped_bytes < COMPACTION_BYTES);
+        let address = |paths: &PathWatches| paths.slots.get(ids[0]).path.as_ptr();
+        let (before, mut has_moved) = (address(&paths), false);
+        for id in ids.iter().filter(|id| *id % 10 != 0) {
+            paths.remove(*id);
+            has_moved |= address(&paths) != before;
+        }
+        assert!(has_moved);
         for (number, id) in ids.into_iter().enumerate() {
             assert_eq!(paths.find(&path(number)), (id % 10 == 0).then_some(id));
         }
