@@ -188,9 +188,9 @@ mod tests {
         let mut table = AclTable::default();
         let slots: Vec<u32> = (0..5000).map(|number| table.acquire(&list(number))).collect();
         table.retain(slots[0]);
-        let (before, shared) = (Arc::downgrade(table.get(slots[0])), table.get(slots[10]).clone());
+        let (before, shared) = (Arc::downgrade(table.get(slots[0])), table.get(slots[9]).clone());
         slots[1..].iter().filter(|slot| *slot % 10 != 0).for_each(|slot| table.release(*slot));
-        assert!(before.upgrade().is_none() && Arc::ptr_eq(&shared, table.get(slots[10])));
+        assert!(before.upgrade().is_none() && Arc::ptr_eq(&shared, table.get(slots[9])));
         for (number, slot) in slots.iter().enumerate().filter(|(_, slot)| *slot % 10 == 0) {
             assert_eq!(table.get(*slot)[..], list(number));
             assert_eq!(table.acquire(&list(number)), *slot);

@@ -225,8 +225,8 @@ impl TxnLog {
 
     /// Records the predecessor of a new file that starts an epoch.
     fn link_epoch(&self, records: &[Bytes], first: Zxid) -> Result<(), IoError> {
-        // Counter 0 marks the start of an epoch and is not a transaction.
-        if first.epoch() == self.last.epoch() || self.last.counter() == 0 {
+        // Counter 0 marks the start of an epoch and is not a transaction. A history's first link identifies it.
+        if first.epoch() == self.last.epoch() || self.last.counter() == 0 && self.last != Zxid::ZERO {
             return Ok(());
         }
         // A frame starts with its checksum, widened to eight big-endian bytes.
