@@ -3,6 +3,7 @@
 #[doc(hidden)]
 pub mod backup;
 pub(crate) mod config_files;
+pub(crate) mod load;
 pub(crate) mod storage;
 pub(crate) mod tree_file;
 pub(crate) mod worker;

@@ -46,9 +46,12 @@ impl Relocation {
         self.catch_up(table, bytes)
     }
 
-    /// Runs after an entry of this size was added.
+    /// Makes moves that were postponed, on the occasion of another change of this size.
     #[must_use]
     pub(crate) fn catch_up(mut self, table: &mut impl Relocatable, bytes: u64) -> Self {
+        if self.due_bytes < SLOT_BYTES {
+            return self;
+        }
         let mut work = 0;
         for _ in 0..table.slot_count() {
             let slot = self.next_slot % table.slot_count();

@@ -7,6 +7,7 @@ use zk_proto::Zxid;
 
 use super::StartError;
 use crate::config::ServerConfig;
+use crate::disk::load::load_on_own_thread;
 use crate::disk::storage::member::MemberStore;
 use crate::disk::storage::sim::SimDisk;
 use crate::disk::storage::{
@@ -73,7 +74,11 @@ pub(super) fn open_directories(
     Ok(Some((DataDirs::open(simulated, &config.data_dir, None, true)?, None)))
 }
 
-pub(super) fn load(config: &ServerConfig, dirs: DataDirs, seed: u64) -> Result<(Tree, Disk), StartError> {
+pub(super) fn load(config: &ServerConfig, dirs: &DataDirs, seed: u64) -> Result<(Tree, Disk), StartError> {
+    load_on_own_thread(dirs, || read(config, dirs.clone(), seed)).map_err(DiskError::from)?
+}
+
+fn read(config: &ServerConfig, dirs: DataDirs, seed: u64) -> Result<(Tree, Disk), StartError> {
     let member = config.is_distributed();
     let patience = Patience { gives_up: Arc::new(AtomicBool::new(true)), operations: Arc::default() };
     let log_dirs = dirs.waiting_for_space(patience.clone());

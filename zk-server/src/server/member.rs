@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use zk_proto::Zxid;
 
 use super::StartError;
 use super::data::Disk;
@@ -72,12 +73,7 @@ impl MemberSetup {
             self.this = this.clone();
         }
         let links = EpochLinks::read(&**disk.dirs.fs(), disk.dirs.log())?;
-        // A link from before an installed snapshot may describe the history that it replaced.
-        let gaps = links.changes().map(|(first, previous, checksum)| EpochGap {
-            first,
-            previous,
-            checksum: if first > store.base() { checksum } else { 0 },
-        });
+        let gaps = gaps_of(links.changes(), store.base(), replica.last_zxid());
         let (recent, ensemble, last_seen) =
             (std::mem::take(&mut disk.recent), Arc::new(ensemble), last_seen.map(Arc::new));
         Ok(Member::new(
@@ -140,5 +136,32 @@ impl MemberSetup {
         let (peer_net, peers) = peers::start(parts).map_err(StartError::Peers)?;
         state.core.set_peers(peers);
         Ok(peer_net)
+    }
+}
+
+/// The epoch changes of a history that has a snapshot installed at `base` and ends at `last`, from its log's links.
+fn gaps_of(links: impl Iterator<Item = (Zxid, Zxid, u32)>, base: Zxid, last: Zxid) -> Vec<EpochGap> {
+    let gap = |(first, previous, checksum): (Zxid, Zxid, u32)| EpochGap {
+        first,
+        // A first link only identifies a history. It may have outlived a reset, so it proves no gap.
+        previous: if previous == Zxid::ZERO { Zxid::new(first.epoch(), 0) } else { previous },
+        // A link from before an installed snapshot may describe the history that it replaced.
+        checksum: if first > base { checksum } else { 0 },
+    };
+    links.filter(|(first, ..)| *first <= last).map(gap).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_that_a_reset_has_left_behind_prove_no_gap() {
+        let links = [(Zxid::new(2, 1), Zxid::ZERO, 7), (Zxid::new(4, 1), Zxid::new(3, 5), 8)];
+        let lacks = |last: Zxid, zxid: Zxid| {
+            gaps_of(links.into_iter(), Zxid::ZERO, last).iter().any(|gap| gap.contains(zxid))
+        };
+        assert!(!lacks(Zxid::new(3, 9), Zxid::new(1, 1)) && !lacks(Zxid::new(3, 9), Zxid::new(3, 6)));
+        assert!(lacks(Zxid::new(4, 1), Zxid::new(3, 6)));
     }
 }

@@ -8,6 +8,7 @@ use zk_proto::Zxid;
 
 use self::lineage::Lineage;
 use super::config_files::ConfigFiles;
+use crate::disk::load::load_on_own_thread;
 use crate::disk::storage::displace::make_room_for_snapshot;
 use crate::disk::storage::member::{
     CannotTruncate, EpochError, MemberStore, Replacement, TruncateError, set_aside,
@@ -311,8 +312,11 @@ impl StorageWorker {
         if self.damaged {
             return Ok(Recovered { tree: Tree::new(self.seed), recent: Vec::new() });
         }
-        let recovered = recover(&self.dirs, &self.recovery, || TreeLoader::new(self.seed))?;
-        Ok(Recovered { tree: recovered.sink.finish(), recent: recovered.recent })
+        let StorageWorker { dirs, recovery, seed, .. } = self;
+        load_on_own_thread(dirs, || {
+            let recovered = recover(dirs, recovery, || TreeLoader::new(*seed))?;
+            Ok(Recovered { tree: recovered.sink.finish(), recent: recovered.recent })
+        })?
     }
 
     fn write_install(&self, pin: &SnapshotPin) -> Result<(), DiskError> {

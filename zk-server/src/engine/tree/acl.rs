@@ -46,6 +46,7 @@ impl Default for AclTable {
 impl AclTable {
     /// Interns an ACL and returns its slot. Drop the reference with [`AclTable::release`].
     pub fn acquire(&mut self, acl: &[Acl<'_>]) -> u32 {
+        self.relocation = self.relocation.catch_up(self, size(acl));
         if is_open(acl) {
             return OPEN;
         }
@@ -70,7 +71,6 @@ impl AclTable {
         self.encoded_bytes += 8 + key.len() as u64;
         self.by_list.insert(key, slot);
         self.bytes += size(acl);
-        self.relocation = self.relocation.catch_up(self, size(acl));
         slot
     }
 

@@ -44,6 +44,13 @@ impl EpochGap {
         self.first == other.first && self.checksum != other.checksum && self.checksum.min(other.checksum) != 0
     }
 
+    /// Whether a history with these gaps has this very epoch, and is not known to lack its transaction `last`.
+    pub(crate) fn is_continued_by(self, last: Zxid, gaps: &[EpochGap]) -> bool {
+        self.checksum != 0
+            && gaps.iter().any(|gap| (gap.first, gap.checksum) == (self.first, self.checksum))
+            && !gaps.iter().any(|gap| gap.contains(last))
+    }
+
     pub(crate) fn contains(self, zxid: Zxid) -> bool {
         self.previous < zxid && zxid.epoch() < self.first.epoch()
     }
@@ -296,5 +303,15 @@ mod tests {
         history.push(txn(4, 45));
         let times = |from, to| history.times_ms(zxid(from), zxid(to)).collect::<Vec<_>>();
         assert_eq!([times(0, 9), times(2, 3), times(4, 2)], [vec![20, 30, 45], vec![30], vec![]]);
+    }
+
+    #[test]
+    fn a_history_continues_another_only_with_the_same_epoch_and_its_end() {
+        let gap = |epoch, previous, checksum| EpochGap { first: Zxid::new(epoch, 1), previous, checksum };
+        let (own, last) = (gap(1, Zxid::ZERO, 7), Zxid::new(1, 9));
+        assert!(own.is_continued_by(last, &[own, gap(2, last, 8)]));
+        assert!(!own.is_continued_by(last, &[own, gap(2, Zxid::new(1, 8), 8)]));
+        assert!(!own.is_continued_by(last, &[gap(1, Zxid::ZERO, 6)]));
+        assert!(!gap(1, Zxid::ZERO, 0).is_continued_by(last, &[gap(1, Zxid::ZERO, 0)]));
     }
 }

@@ -95,9 +95,9 @@ impl Learner {
         self.retry_state.diverged
     }
 
-    /// Whether the leader's history is known to have the epoch in which this server's ends.
+    /// Whether the leader's history is known to have the epoch in which this server's ends, and not to lack that end.
     pub(crate) fn shares_last_epoch(&self) -> bool {
-        self.last_gap.is_some_and(|own| own.checksum != 0 && self.leader_gaps.contains(&own))
+        self.last_gap.is_some_and(|own| own.is_continued_by(self.last, &self.leader_gaps))
     }
 
     /// The zxids that the leader's history is known to lack.

@@ -1,0 +1,17 @@
+//! Loads a tree on a thread that then ends.
+//!
+//! The allocator returns freed memory only if the thread that allocated it is busy or gone, and the caller may be idle
+//! from now on.
+
+use crate::disk::storage::{At, DataDirs, IoError};
+
+pub(crate) fn load_on_own_thread<T: Send>(
+    dirs: &DataDirs,
+    load: impl FnOnce() -> T + Send,
+) -> Result<T, IoError> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("zk-load".into()).spawn_scoped(scope, load);
+        let thread = thread.at("start a thread to read", dirs.data())?;
+        Ok(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
+}
