@@ -112,12 +112,12 @@ fn with_reconfig(script: impl Fn(&mut Simulation) -> Result<(), Violation>) {
 fn no_change_of_members_counts_on_a_follower_that_has_died_silently() {
     with_reconfig(|sim| {
         let mut connection = sim.connect_to(3)?;
-        sim.set_blocked(2, 3, PeerPort::Quorum, true);
-        sim.kill(&[2]);
-        sim.lose_volume(2);
+        sim.wait_ms(500)?;
+        sim.set_paused(2, true);
         sim.send_request(&mut connection, &leave(&[1]));
         sim.wait_ms(1000)?;
-        sim.set_blocked(2, 3, PeerPort::Quorum, false);
+        sim.kill(&[2]);
+        sim.lose_volume(2);
         sim.start_servers(&[2])?;
         assert_eq!(sim.role(3, 1).as_deref(), Some("participant"));
         sim.create_via(2, "/after").map(drop)

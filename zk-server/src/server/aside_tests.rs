@@ -189,3 +189,39 @@ fn a_follower_keeps_no_copy_of_top_level_nodes_that_clients_have_deleted() {
     wait_until("it is back", || ensemble.all_serve());
     assert!(!volume.directories().iter().any(|dir| dir.to_string_lossy().contains("set-aside")));
 }
+
+#[test]
+fn a_follower_that_waits_for_its_log_sends_its_clients_away_but_keeps_its_leader() {
+    let volume = volume(24 * MIB);
+    let (ensemble, small, mut session) = with_follower_on(&volume);
+    let server = ensemble.server(small).unwrap();
+    let mut local = Session::open(server.local_addr());
+    session.create("/large", b"", 0).ok();
+    let searches = || server.member_status().unwrap().counts.searches;
+    let (before, stall) = (searches(), volume.stall.lock());
+    while !server.state.core.with(|replica| replica.is_log_full()) {
+        session.set("/large", VALUE, -1).ok();
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    assert!(local.try_reply().is_none() && !serves(server));
+    drop(stall);
+    wait_until("it is back", || serves(server));
+    assert_eq!(searches(), before);
+    Session::open(server.local_addr()).create("/after", b"", 0).ok();
+}
+
+/// Each member has a loopback address of its own, which only Linux provides.
+#[cfg(target_os = "linux")]
+#[test]
+fn the_leader_slows_down_for_the_observer_of_a_follower() {
+    let builder = Ensemble::builder().observers(1).observer_masters().setting("maxTreeBytes", "0");
+    let ensemble = builder.start().unwrap();
+    let shared = |index: usize| &ensemble.server(index).unwrap().state.net.shared;
+    let leader = ensemble.leader().unwrap();
+    let mut session = Session::open(ensemble.server(3).unwrap().local_addr());
+    session.create("/large", VALUE, 0).ok();
+    shared(3).budget.buffer_bytes.set(6 * VALUE.len() as u64);
+    let _snapshot = shared(3).tree.write().pin();
+    Session::open(ensemble.server(leader).unwrap().local_addr()).set("/large", b"", -1).ok();
+    wait_until("writes are slowed down", || shared(leader).budget.write_rate.get() < u64::MAX);
+}

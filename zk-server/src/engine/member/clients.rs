@@ -77,6 +77,15 @@ impl Member {
         }
     }
 
+    /// Closes the connections of a learner that stays in its role, but has not read from its leader for too long.
+    pub(super) fn withdraw_from_clients(&mut self, shell: &mut dyn MemberShell) {
+        if self.clients.serving == Serving::Yes {
+            tracing::warn!("serving no clients until this server's disk has caught up with the leader");
+        }
+        self.close_held(HoldOutcome::NotServing, shell);
+        self.serve(Serving::No, shell);
+    }
+
     /// Whether the log is too far behind for this server to join a leader soon. Its clients are better off elsewhere.
     fn is_log_stuck(&self, now: Now) -> bool {
         self.replica.is_log_full()

@@ -412,9 +412,11 @@ impl Member {
             }
             Phase::Learning(learner) => {
                 let mut out = Vec::new();
-                if stalled {
+                let is_paused = self.replica.is_log_full() || self.is_exhausted;
+                if stalled || is_paused {
                     learner.excuse_silence(now.mono_ms + STALL_MS);
                 }
+                let is_in_doubt = is_paused && learner.misses_leader(now.mono_ms);
                 if !learner.has_heard_leader()
                     && (self.voting.candidates.is_overdue(now.mono_ms, learner.leader())
                         || self.connector.is_master_overdue(now.mono_ms, self.notice.timeout_ms))
@@ -424,7 +426,12 @@ impl Member {
                 learner.disk_progress(self.replica.budget().disk_operations.get());
                 learner.tick(now.mono_ms, &mut out);
                 self.run_learner(now, out, shell);
-                self.master_tick(now, shell);
+                // A new synchronization might never catch up, so the link stays. But the leader may be gone, so clients
+                // and observers must not rely on this server until its next PING.
+                match is_in_doubt {
+                    true => self.withdraw_from_clients(shell),
+                    false => self.master_tick(now, shell),
+                }
             }
             Phase::Looking(since_ms) => {
                 let waited_ms = now.mono_ms.saturating_sub(*since_ms);

@@ -18,7 +18,7 @@ impl Member {
     /// Runs at each tick.
     pub(super) fn check_room(&mut self, now: Now, shell: &mut dyn MemberShell) {
         let was_log_full = self.replica.is_log_full();
-        let (shortage, rates) = (self.replica.check_space(shell), self.replica.write_rates());
+        let (shortage, mut rates) = (self.replica.check_space(shell), self.replica.write_rates());
         let backlog_limit = self.replica.budget().for_learners();
         match &mut self.phase {
             Phase::Leading(leader) => {
@@ -38,6 +38,9 @@ impl Member {
                 }
             }
             Phase::Learning(learner) => {
+                if let Some(master) = &self.observers {
+                    rates.memory = rates.memory.min(master.rate_of_observers(backlog_limit));
+                }
                 let mut out = Vec::new();
                 learner.report_room(shortage, rates, &mut out);
                 // A leader without the extensions cannot be told, so this server slows down at least its own clients.

@@ -156,7 +156,7 @@ impl Leader {
                 Waiter::Ticket(ticket) => out.push(Output::SyncDone(ticket)),
                 Waiter::Learner(conn) => {
                     if let Some(link) = self.links.get_mut(&conn) {
-                        ToLearner::Sync.encode(&mut link.outbox);
+                        ToLearner::Sync.encode(link.outbox.tail());
                     }
                 }
             }
@@ -186,7 +186,8 @@ impl Leader {
         for link in self.links.values_mut().filter(|link| link.forwards() && !link.streaming) {
             let is_other = |sid| Some(sid) != link.sid && served.contains(&sid);
             let has_other_quorum = link.extended && self.electorates.quorum(is_other);
-            LeaderNotice { timeout_ms, has_other_quorum, ..self.notice }.encode_ping(zxid, &mut link.outbox);
+            LeaderNotice { timeout_ms, has_other_quorum, ..self.notice }
+                .encode_ping(zxid, link.outbox.tail());
             if link.up_to_date {
                 link.pings.push_back(round);
             }

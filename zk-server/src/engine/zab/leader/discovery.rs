@@ -117,8 +117,8 @@ impl Leader {
         gaps.extend(is_open.then_some(own));
         for link in self.links.values_mut().filter(|link| link.step == Step::LeaderInfo) {
             match link.extended {
-                true => append_with_offer(&info, &gaps, &mut link.outbox),
-                false => link.outbox.extend_from_slice(&info),
+                true => append_with_offer(&info, &gaps, link.outbox.tail()),
+                false => link.outbox.tail().extend_from_slice(&info),
             }
             link.step = Step::AckEpoch;
             link.heard_ms = now_ms;

@@ -84,7 +84,7 @@ impl Leader {
 
     pub(super) fn send_extension(&mut self, conn: PeerConn, extension: &LeaderExtension) {
         if let Some(link) = self.links.get_mut(&conn) {
-            extension.encode(&mut link.outbox);
+            extension.encode(link.outbox.tail());
         }
     }
 

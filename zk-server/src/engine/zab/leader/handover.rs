@@ -222,7 +222,7 @@ impl Leader {
 
     fn send_to_all(&mut self, extension: &LeaderExtension) {
         for link in self.links.values_mut().filter(|link| link.extended && link.up_to_date) {
-            extension.encode(&mut link.outbox);
+            extension.encode(link.outbox.tail());
         }
     }
 
@@ -233,7 +233,7 @@ impl Leader {
         let Stage::Draining { successor } = *stage else { return };
         *stage = Stage::Marked { successor, zxid: mark.zxid };
         if let Some(link) = self.by_server.get(&successor).and_then(|conn| self.links.get_mut(conn)) {
-            ToLearner::encode_proposal(mark, &mut link.outbox);
+            ToLearner::encode_proposal(mark, link.outbox.tail());
             link.sent = mark.zxid;
         }
     }

@@ -4,14 +4,11 @@ use std::collections::VecDeque;
 
 use zk_proto::Zxid;
 
+use super::outbox::Outbox;
 use super::{Epoch, Proposal, ServerId, ToLeader};
 use crate::engine::zab::ack_timer::AckTimer;
 use crate::engine::zab::wire::Shortage;
 use crate::model::budget::{UNLIMITED, WriteRates};
-
-/// A longer queue grows by an eighth at a time, because `ulimit` counts its capacity. It keeps room for small packets.
-const DOUBLING_MAX: usize = 1 << 20;
-const SPARE_BYTES: usize = 16 << 10;
 
 /// Maximum number of unidentified connections. Further ones are closed immediately.
 pub(super) const UNIDENTIFIED_MAX: usize = 256;
@@ -125,11 +122,11 @@ pub(super) struct Link {
     pub(super) caught_up: bool,
     /// A snapshot is being sent, and the outbox is held until it ends.
     pub(super) streaming: bool,
-    pub(super) outbox: Vec<u8>,
+    pub(super) outbox: Outbox,
     /// Proposals and commits since NEWLEADER, held until after UPTODATE. A 3.8.0 learner fails on a COMMIT
     /// between the two (ZOOKEEPER-4394), resynchronizes and logs transactions twice; under load this can
     /// repeat for a long time.
-    pub(super) held: Vec<u8>,
+    pub(super) held: Outbox,
     /// The round of each unanswered PING. After UPTODATE, a learner answers every PING in order.
     pub(super) pings: VecDeque<u64>,
     /// The newest confirmation round that it has answered.
@@ -164,8 +161,8 @@ impl Link {
             up_to_date: false,
             caught_up: false,
             streaming: false,
-            outbox: Vec::new(),
-            held: Vec::new(),
+            outbox: Outbox::default(),
+            held: Outbox::default(),
             pings: VecDeque::new(),
             confirmed: 0,
         }
@@ -178,22 +175,10 @@ impl Link {
 
     /// Queues live packets, holding them back before UPTODATE.
     pub(super) fn forward(&mut self, packets: &[u8]) {
-        let to = if self.up_to_date { &mut self.outbox } else { &mut self.held };
+        let to = if self.up_to_date { self.outbox.tail() } else { self.held.tail() };
         // Leave room for the COMMITs that often follow, because growing the buffer copies the proposals.
-        let needed = packets.len() + packets.len() / 4;
-        if to.len() < DOUBLING_MAX {
-            to.reserve(needed);
-        } else if to.capacity() - to.len() < needed + SPARE_BYTES {
-            to.reserve_exact(needed + to.len() / 8);
-        }
+        to.reserve(packets.len() + packets.len() / 4);
         to.extend_from_slice(packets);
-    }
-
-    /// Moves the packets that were held back to the end of the outbox, without a second copy of them.
-    pub(super) fn release_held(&mut self) {
-        let first = std::mem::replace(&mut self.outbox, std::mem::take(&mut self.held));
-        self.outbox.reserve_exact(first.len() + SPARE_BYTES);
-        self.outbox.splice(..0, first);
     }
 
     pub(super) fn is_synced_follower(&self) -> bool {

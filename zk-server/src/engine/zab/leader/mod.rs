@@ -19,7 +19,7 @@
 //!
 //! The leader has no access to the tree. The caller prepares transactions, appends them to the local log and
 //! to [`History`], and passes them to [`Leader::propose`]. After each batch of inputs it calls
-//! [`Leader::flush`], which computes the commits and emits one buffer per learner.
+//! [`Leader::flush`], which computes the commits and emits what is queued for each learner.
 //!
 //! **Ordering:** each learner has a single outbox, so NEWLEADER cannot overtake the history that precedes it
 //! (ZOOKEEPER-3104). Packets produced between NEWLEADER and UPTODATE are sent after UPTODATE. A learner gets
@@ -38,6 +38,7 @@ mod liveness;
 mod local_log;
 mod message;
 mod observer_master;
+mod outbox;
 mod reconfig;
 mod room;
 mod sync;
@@ -310,7 +311,7 @@ impl Leader {
     /// Queues the reply to [`Output::Revalidate`].
     pub fn revalidated(&mut self, conn: PeerConn, session: SessionId, valid: bool) {
         if let Some(link) = self.links.get_mut(&conn) {
-            ToLearner::Revalidate { session, valid }.encode(&mut link.outbox);
+            ToLearner::Revalidate { session, valid }.encode(link.outbox.tail());
         }
     }
 
@@ -342,8 +343,8 @@ impl Leader {
         self.snapshot_bytes = bytes;
     }
 
-    /// Computes commits, answers syncs and emits at most one [`Output::Send`] per learner. Call after each
-    /// batch of inputs, and again after completing its outputs, which may include a snapshot request.
+    /// Computes commits, answers syncs and emits one [`Output::Send`] per learner, or several for a backlog.
+    /// Call after each batch of inputs, and again after completing its outputs, which may include a snapshot request.
     pub fn flush(&mut self, now_ms: u64, history: &History, out: &mut Vec<Output>) {
         if self.phase == Phase::Broadcast {
             self.measure_log(now_ms);
@@ -364,8 +365,8 @@ impl Leader {
             let waiting = link.held.len() + if link.streaming { link.outbox.len() } else { 0 };
             if waiting > limit {
                 over_limit.push((conn, waiting));
-            } else if !link.streaming && !link.outbox.is_empty() {
-                out.push(Output::Send { conn, bytes: std::mem::take(&mut link.outbox) });
+            } else if !link.streaming {
+                out.extend(link.outbox.take().map(|bytes| Output::Send { conn, bytes }));
             }
         }
         for (conn, bytes) in over_limit {

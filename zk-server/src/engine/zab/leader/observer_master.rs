@@ -227,7 +227,7 @@ impl ObserverMaster {
         if let RequestOrigin::Observer(conn) = origin
             && let Some(link) = self.inner.links.get_mut(&conn)
         {
-            ToLearner::Sync.encode(&mut link.outbox);
+            ToLearner::Sync.encode(link.outbox.tail());
         }
         origin
     }
@@ -269,6 +269,11 @@ impl ObserverMaster {
     /// Passes the leader's write rate on to the observers.
     pub(crate) fn announce_write_rate(&mut self, rate: u64) {
         self.inner.announce_write_rate(rate);
+    }
+
+    /// See [`Leader::rate_of_learners`].
+    pub(crate) fn rate_of_observers(&self, backlog_limit: u64) -> u64 {
+        self.inner.rate_of_learners(backlog_limit)
     }
 
     /// See [`Leader::limit_backlogs`].

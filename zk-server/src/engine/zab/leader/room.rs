@@ -38,25 +38,28 @@ impl Leader {
     /// The bytes per second that each member's clients may write, given this server's `own` rates and the memory for
     /// all backlogs.
     ///
-    /// A follower's disk counts only if the quorum needs it, because it may stay short. A snapshot or a synchronization
-    /// ends, and might never succeed at the full rate, so every follower's counts.
+    /// A follower's disk counts only if the quorum needs it, because it may stay short.
     pub(crate) fn write_rate(&self, own: WriteRates, backlog_limit: u64) -> u64 {
-        let followers = || self.links.values().filter(|link| link.follower);
         let disk = self.electorates.reached(|server| match server == self.me {
             true => Some(UNLIMITED),
             false => Some(self.link_of(server)?.rates.unwrap_or_default().disk),
         });
-        let snapshots = followers().filter_map(|link| link.rates).map(|rates| rates.memory);
-        let synchronizing = followers().filter(|link| !link.caught_up).map(Link::backlog).sum();
-        let rates = [own.lowest(), disk.unwrap_or(UNLIMITED), rate_for_buffer(synchronizing, backlog_limit)];
-        snapshots.chain(rates).min().unwrap_or(UNLIMITED)
+        own.lowest().min(disk.unwrap_or(UNLIMITED)).min(self.rate_of_learners(backlog_limit))
+    }
+
+    /// The write rate at which the learners can finish their snapshots and synchronizations. Those end, and might never
+    /// succeed at the full rate, so every learner's count.
+    pub(super) fn rate_of_learners(&self, backlog_limit: u64) -> u64 {
+        let synchronizing = self.links.values().filter(|link| !link.caught_up).map(Link::backlog).sum();
+        let snapshots = self.links.values().filter_map(|link| link.rates).map(|rates| rates.memory);
+        snapshots.fold(rate_for_buffer(synchronizing, backlog_limit), u64::min)
     }
 
     /// Tells the learners how fast their clients may write, if that has changed.
     pub(crate) fn announce_write_rate(&mut self, rate: u64) {
         for link in self.links.values_mut().filter(|link| link.up_to_date && link.rates.is_some()) {
             if std::mem::replace(&mut link.write_rate, rate) != rate {
-                LeaderExtension::WriteRate(rate).encode(&mut link.outbox);
+                LeaderExtension::WriteRate(rate).encode(link.outbox.tail());
             }
         }
     }

@@ -164,11 +164,11 @@ impl Leader {
             Transfer::Diff(from) => {
                 let nothing = history.since(from).next().is_none_or(|txn| txn.zxid > self.committed);
                 let end = if nothing { from } else { self.committed };
-                ToLearner::Diff(end).encode(&mut link.outbox);
+                ToLearner::Diff(end).encode(link.outbox.tail());
                 self.queue_history(now_ms, conn, from, history);
             }
             Transfer::Trunc(common) => {
-                ToLearner::Trunc(common).encode(&mut link.outbox);
+                ToLearner::Trunc(common).encode(link.outbox.tail());
                 self.queue_history(now_ms, conn, common, history);
             }
             Transfer::Log { from, bytes_max } => {
@@ -229,10 +229,10 @@ impl Leader {
         link.sent = self.committed;
         for txn in history.since(from) {
             if txn.zxid <= self.committed {
-                ToLearner::encode_proposal(txn, &mut link.outbox);
-                ToLearner::encode_commit(txn.zxid, &mut link.outbox);
+                ToLearner::encode_proposal(txn, link.outbox.tail());
+                ToLearner::encode_commit(txn.zxid, link.outbox.tail());
             } else if link.follower && txn.zxid <= self.proposed {
-                ToLearner::encode_proposal(txn, &mut link.outbox);
+                ToLearner::encode_proposal(txn, link.outbox.tail());
                 link.sent = txn.zxid;
             }
         }
@@ -243,7 +243,7 @@ impl Leader {
             _ => self.electorates.last_seen(),
         };
         let config = Some(config.to_text().into());
-        ToLearner::NewLeader { zxid: self.epoch.start(), config }.encode(&mut link.outbox);
+        ToLearner::NewLeader { zxid: self.epoch.start(), config }.encode(link.outbox.tail());
         link.step = Step::Syncing;
         link.heard_ms = now_ms;
         link.reading = Default::default();
@@ -273,10 +273,10 @@ impl Leader {
         link.reading.records.extend(records);
         link.reading.attempts += 1;
         if proven && history.covers(last) {
-            ToLearner::Diff(committed).encode(&mut link.outbox);
+            ToLearner::Diff(committed).encode(link.outbox.tail());
             for txn in &link.reading.records {
-                ToLearner::encode_proposal(txn, &mut link.outbox);
-                ToLearner::encode_commit(txn.zxid, &mut link.outbox);
+                ToLearner::encode_proposal(txn, link.outbox.tail());
+                ToLearner::encode_commit(txn.zxid, link.outbox.tail());
             }
             return self.queue_history(now_ms, conn, last, history);
         }
@@ -307,8 +307,8 @@ impl Leader {
         if zxid < history.base() || zxid > self.committed {
             return self.close(conn, CloseReason::Snapshot(zxid), out);
         }
-        ToLearner::Snap(zxid).encode(&mut link.outbox);
-        out.push(Output::Send { conn, bytes: std::mem::take(&mut link.outbox) });
+        ToLearner::Snap(zxid).encode(link.outbox.tail());
+        out.extend(link.outbox.take().map(|bytes| Output::Send { conn, bytes }));
         out.push(Output::StreamSnapshot { conn });
         link.streaming = true;
         self.queue_history(now_ms, conn, zxid, history);
@@ -385,8 +385,8 @@ impl Leader {
 
     fn up_to_date(&mut self, now_ms: u64, conn: PeerConn) {
         let Some(link) = self.links.get_mut(&conn) else { return };
-        ToLearner::UpToDate.encode(&mut link.outbox);
-        link.release_held();
+        ToLearner::UpToDate.encode(link.outbox.tail());
+        link.outbox.append(std::mem::take(&mut link.held));
         link.up_to_date = true;
         link.heard_ms = now_ms;
         if link.extended || self.notice != LeaderNotice::default() {

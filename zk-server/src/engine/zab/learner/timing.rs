@@ -86,7 +86,13 @@ impl Learner {
         self.tick(now_ms, out);
     }
 
-    /// Suspends the leader's announced timeout, because this process was stalled and has not read its socket yet.
+    /// Whether nothing has been read from an established leader for its announced timeout.
+    pub(crate) fn misses_leader(&self, now_ms: u64) -> bool {
+        self.is_established()
+            && self.notice.timeout_ms.is_some_and(|ms| now_ms >= self.heard_ms + u64::from(ms))
+    }
+
+    /// Suspends the leader's announced timeout, because this process has not been reading its socket.
     pub(crate) fn excuse_silence(&mut self, until_ms: u64) {
         self.excused_until_ms = until_ms;
     }

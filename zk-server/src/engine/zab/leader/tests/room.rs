@@ -72,13 +72,16 @@ fn the_largest_backlog_is_dropped_unless_the_quorum_needs_its_follower() {
 }
 
 #[test]
-fn writes_slow_down_while_a_follower_synchronizes() {
-    let mut rig = Rig::active(1, &[z(1, 1)]);
-    rig.join(2, Zxid::ZERO, Some(0));
-    rig.commit(1000, &[1]);
-    let held = rig.leader.links[&conn(2)].held.len() as u64;
-    let rate = |limit| rig.leader.write_rate(WriteRates::default(), limit);
-    assert_eq!([rate(3 * held) == UNLIMITED, rate(held) == UNLIMITED], [true, false]);
+fn writes_slow_down_while_a_follower_or_an_observer_synchronizes() {
+    for is_follower in [true, false] {
+        let mut rig = Rig::active(1, &[z(1, 1)]);
+        rig.join(2, Zxid::ZERO, Some(0));
+        rig.leader.links.get_mut(&conn(2)).unwrap().follower = is_follower;
+        rig.commit(1000, &[1]);
+        let held = rig.leader.links[&conn(2)].held.len() as u64;
+        let rate = |limit| rig.leader.write_rate(WriteRates::default(), limit);
+        assert_eq!([rate(3 * held) == UNLIMITED, rate(held) == UNLIMITED], [true, false]);
+    }
 }
 
 #[test]
