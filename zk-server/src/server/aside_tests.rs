@@ -7,7 +7,7 @@ use zk_proto::{MultiOp, Request};
 use zk_test_support::wait_until;
 use zk_test_support::wire::{Session, create};
 
-use super::{Ensemble, Server};
+use super::{Ensemble, EnsembleBuilder, Server};
 use crate::disk::storage::Fs;
 use crate::disk::storage::sim::SimDisk;
 use crate::engine::member::Serving;
@@ -17,7 +17,11 @@ const VALUE: &[u8] = &[7; 200_000];
 
 /// An ensemble, the index of a follower that has this volume, and a session on the leader.
 fn with_follower_on(volume: &SimDisk) -> (Ensemble, usize, Session) {
-    let builder = Ensemble::builder().tick_time(Duration::from_millis(100)).setting("syncLimit", "100");
+    start_with_follower_on(Ensemble::builder(), volume)
+}
+
+fn start_with_follower_on(builder: EnsembleBuilder, volume: &SimDisk) -> (Ensemble, usize, Session) {
+    let builder = builder.tick_time(Duration::from_millis(100)).setting("syncLimit", "100");
     let builder = builder.setting("minSessionTimeout", "600000").setting("maxSessionTimeout", "600000");
     let mut ensemble = builder.setting("maxTreeBytes", "0").start().unwrap();
     let leader = ensemble.leader().unwrap();
@@ -193,7 +197,8 @@ fn a_follower_keeps_no_copy_of_top_level_nodes_that_clients_have_deleted() {
 #[test]
 fn a_follower_that_waits_for_its_log_sends_its_clients_away_but_keeps_its_leader() {
     let volume = volume(24 * MIB);
-    let (ensemble, small, mut session) = with_follower_on(&volume);
+    let builder = Ensemble::builder().setting("leaderTimeout", "3000");
+    let (ensemble, small, mut session) = start_with_follower_on(builder, &volume);
     let server = ensemble.server(small).unwrap();
     let mut local = Session::open(server.local_addr());
     session.create("/large", b"", 0).ok();
