@@ -9,7 +9,7 @@ use super::StartError;
 use super::data::Disk;
 use crate::config::{QuorumConfig, ServerConfig, ServerId, ServerSpec};
 use crate::disk::config_files::{ConfigFiles, starting_ensembles};
-use crate::disk::storage::EpochLinks;
+use crate::disk::storage::{Base, EpochLinks};
 use crate::disk::worker::{DiskError, StorageWorker};
 use crate::engine::member::Member;
 use crate::engine::replica::Replica;
@@ -71,6 +71,9 @@ impl MemberSetup {
         // A reconfiguration may have changed this server's addresses.
         if let Some(this) = ensemble.membership.servers.get(&self.me) {
             self.this = this.clone();
+        }
+        if disk.base == Base::New {
+            EpochLinks::remove(&**disk.dirs.fs(), disk.dirs.log())?;
         }
         let links = EpochLinks::read(&**disk.dirs.fs(), disk.dirs.log())?;
         let gaps = gaps_of(links.changes(), store.base(), replica.last_zxid());
@@ -147,7 +150,7 @@ fn gaps_of(links: impl Iterator<Item = (Zxid, Zxid, u32)>, base: Zxid, last: Zxi
         // A link from before an installed snapshot may describe the history that it replaced.
         checksum: if first > base { checksum } else { 0 },
     };
-    // Later links are left from a history that was truncated or deleted.
+    // Later links are left from a history that was truncated.
     links.filter(|(first, ..)| *first <= last).map(gap).collect()
 }
 
@@ -156,11 +159,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_that_a_reset_has_left_behind_prove_no_gap() {
+    fn links_beyond_the_log_prove_no_gap() {
         let links = [(Zxid::new(2, 1), Zxid::ZERO, 7)];
         let lacks_epoch_1 = |last: Zxid| {
             gaps_of(links.into_iter(), Zxid::ZERO, last).iter().any(|gap| gap.contains(Zxid::new(1, 1)))
         };
         assert_eq!([Zxid::new(1, 9), Zxid::new(2, 1)].map(lacks_epoch_1), [false, true]);
+    }
+
+    #[test]
+    fn a_reset_removes_the_links() {
+        let root = tempfile::tempdir().unwrap();
+        let mut ensemble = crate::Ensemble::builder().data_dir(root.path()).start().unwrap();
+        let (leader, dir) =
+            ensemble.leader().map(|index| (index, format!("{}/version-2", index + 1))).unwrap();
+        let links = root.path().join(&dir).join(".zk-epoch-links");
+        zk_test_support::wire::Session::open(ensemble.server(leader).unwrap().local_addr());
+        zk_test_support::wait_until("the first epoch is linked", || links.exists());
+        (0..3).for_each(|index| ensemble.kill(index));
+        for file in std::fs::read_dir(root.path().join(dir)).unwrap().map(Result::unwrap) {
+            if !file.file_name().to_string_lossy().starts_with('.') && file.path().is_file() {
+                std::fs::remove_file(file.path()).unwrap();
+            }
+        }
+        ensemble.restart(leader).unwrap();
+        assert!(!links.exists());
     }
 }

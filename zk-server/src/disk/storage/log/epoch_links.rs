@@ -12,8 +12,8 @@ use std::path::Path;
 
 use zk_proto::Zxid;
 
-use crate::disk::storage::files::{parse_zxid, read_small, replace, seal, unseal, value};
-use crate::disk::storage::fs::Fs;
+use crate::disk::storage::files::{parse_zxid, read_small, remove_if_exists, replace, seal, unseal, value};
+use crate::disk::storage::fs::{At, Fs};
 use crate::disk::storage::{IoError, record};
 
 const FILE: &str = ".zk-epoch-links";
@@ -69,6 +69,14 @@ impl EpochLinks {
             tracing::warn!("ignoring corrupt file {}", path.display());
         }
         Ok(Self(links.unwrap_or_default()))
+    }
+
+    /// Removes the file from a directory without a history, where it has outlived a reset.
+    pub(crate) fn remove(fs: &dyn Fs, dir: &Path) -> Result<(), IoError> {
+        if remove_if_exists(fs, &dir.join(FILE))? {
+            fs.sync_dir(dir).at("sync", dir)?;
+        }
+        Ok(())
     }
 
     /// The first transaction of each epoch, its predecessor and its checksum.

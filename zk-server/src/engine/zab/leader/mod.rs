@@ -154,6 +154,8 @@ pub struct Leader {
     snapshot_bytes: u64,
     /// The memory for the backlogs of all learners.
     backlog_limit: u64,
+    /// The observers that have failed to catch up although writes were slowed down, and when they were last heard.
+    failed_observers: BTreeMap<ServerId, u64>,
     barrier: Barrier,
     /// The round of PINGs that preceded the latest reconfig request.
     roll_call: u64,
@@ -211,6 +213,7 @@ impl Leader {
             log: Default::default(),
             snapshot_bytes: 0,
             backlog_limit: u64::MAX,
+            failed_observers: BTreeMap::new(),
             barrier: Barrier::default(),
             roll_call: 0,
             notice: LeaderNotice::default(),
@@ -433,6 +436,9 @@ impl Leader {
             return;
         }
         let sid = self.links.get(&conn).and_then(|link| link.sid);
+        if matches!(reason, CloseReason::Backlog(_)) {
+            self.note_failed_observer(conn);
+        }
         out.push(Output::Close { conn, sid, reason });
         self.closed(conn, out);
     }

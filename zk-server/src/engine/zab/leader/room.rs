@@ -1,9 +1,12 @@
 //! The room of the ensemble: what the followers lack, how fast clients may write, and the memory of the learners' backlogs.
 
 use super::link::{Link, Step};
-use super::{CloseReason, Leader, Output, ServerId};
+use super::{CloseReason, Leader, Output, PeerConn, ServerId};
 use crate::engine::zab::wire::{LeaderExtension, Shortage};
 use crate::model::budget::{UNLIMITED, WriteRates, rate_for_buffer};
+
+/// How long writes are not slowed down again for an observer that has failed to catch up.
+const FAILED_OBSERVER_MS: u64 = 600_000;
 
 impl Link {
     fn has_room(&self) -> bool {
@@ -50,9 +53,29 @@ impl Leader {
     /// The write rate at which the learners can finish their snapshots and synchronizations. Those end, and might never
     /// succeed at the full rate, so every learner's count.
     pub(super) fn rate_of_learners(&self, backlog_limit: u64) -> u64 {
-        let synchronizing = self.links.values().filter(|link| !link.caught_up).map(Link::backlog).sum();
+        let synchronizing = self.links.values().filter(|link| self.waits_for(link)).map(Link::backlog).sum();
         let snapshots = self.links.values().filter_map(|link| link.rates).map(|rates| rates.memory);
         snapshots.fold(rate_for_buffer(synchronizing, backlog_limit), u64::min)
+    }
+
+    /// Whether the backlog of a learner slows down the writes.
+    fn waits_for(&self, link: &Link) -> bool {
+        let failed_ms = link.sid.and_then(|sid| self.failed_observers.get(&sid));
+        !link.caught_up
+            && (link.follower || failed_ms.is_none_or(|ms| link.heard_ms >= ms + FAILED_OBSERVER_MS))
+    }
+
+    /// Runs before a learner is disconnected for its backlog.
+    pub(super) fn note_failed_observer(&mut self, conn: PeerConn) {
+        let Some(link) = self.links.get(&conn).filter(|link| !link.follower && self.waits_for(link)) else {
+            return;
+        };
+        tracing::warn!(
+            server = link.sid.map(|sid| sid.0),
+            "an observer cannot catch up although writes were slowed down; it will not slow them down for 10 minutes"
+        );
+        self.failed_observers.retain(|_, ms| link.heard_ms < *ms + FAILED_OBSERVER_MS);
+        self.failed_observers.extend(link.sid.map(|sid| (sid, link.heard_ms)));
     }
 
     /// Tells the learners how fast their clients may write, if that has changed.

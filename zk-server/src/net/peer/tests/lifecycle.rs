@@ -113,6 +113,19 @@ fn a_hello_is_delivered_despite_an_immediate_close() {
 }
 
 #[test]
+fn hanging_up_delivers_a_short_queue_and_discards_a_backlog() {
+    for (bytes, delivered, reason) in [(5, 5, "closed by the peer"), (32 << 20, 0, "closed with a backlog")] {
+        let (a, to_b, b, to_a) = pair(PeerPort::Election, &defaults());
+        b.handle.pause(to_a);
+        a.handle.send(to_b, vec![9; bytes]);
+        a.handle.hang_up(to_b);
+        b.handle.resume(to_a);
+        assert_eq!(b.bytes(to_a, delivered).len(), delivered);
+        assert_eq!(a.closed(to_b), reason);
+    }
+}
+
+#[test]
 fn close_after_flush_delivers_all_queued_bytes() {
     const BYTES: usize = 16 << 20;
     let (a, to_b, b, to_a) = pair(PeerPort::Election, &defaults());

@@ -85,6 +85,21 @@ fn writes_slow_down_while_a_follower_or_an_observer_synchronizes() {
 }
 
 #[test]
+fn an_observer_that_has_failed_to_catch_up_does_not_slow_down_writes_for_ten_minutes() {
+    let mut rig = Rig::active(1, &[z(1, 1)]);
+    let is_slowed_down = [0, 599_000, 601_000].map(|heard_ms| {
+        rig.join(2, Zxid::ZERO, Some(0));
+        rig.commit(10, &[1]);
+        let link = rig.leader.links.get_mut(&conn(2)).unwrap();
+        (link.follower, link.heard_ms) = (false, heard_ms);
+        let rate = rig.leader.write_rate(WriteRates::default(), 10);
+        rig.step(|leader, _, _, out| leader.limit_backlogs(10, out));
+        rate != UNLIMITED
+    });
+    assert_eq!(is_slowed_down, [true, false, true]);
+}
+
+#[test]
 fn a_synchronizing_learner_has_time_for_as_long_as_it_makes_progress() {
     let mut rig = Rig::new(1, &[z(1, 1)]);
     rig.join(1, z(1, 1), Some(1));
