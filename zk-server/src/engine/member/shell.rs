@@ -149,7 +149,7 @@ pub trait MemberShell: Shell {
     fn flush(&mut self);
     /// Bytes that wait to be written to a connection.
     fn backlog(&self, conn: PeerConn) -> usize;
-    /// Closes a connection after flushing it, unless it has a large backlog. `Input::Closed` may or may not follow.
+    /// Closes a connection after flushing it. `Input::Closed` may or may not follow.
     fn close(&mut self, conn: PeerConn, reason: &str);
     /// Closes a connection immediately after a protocol violation.
     fn reject(&mut self, conn: PeerConn, reason: &str);

@@ -18,9 +18,6 @@ use crate::config::{HostPort, PeerAddress};
 use crate::engine::zab::PeerConn;
 use crate::net::listener::listen_on_first;
 
-/// The most unsent output that [`PeerHandle::hang_up`] delivers.
-const FLUSH_BYTES_MAX: usize = 1 << 20;
-
 const LISTEN_BACKLOG: u32 = 128;
 
 /// Owns the peer thread. Dropping it stops the thread and closes all connections.
@@ -205,6 +202,7 @@ impl PeerHandle {
     }
 
     /// Closes a connection immediately, discarding unsent output. `Closed` follows any data already read.
+    #[cfg(test)]
     pub fn close(&self, conn: PeerConn, reason: impl Into<String>) {
         if let Some(socket) = self.shared.socket(conn) {
             // Send the command first, or the loop could see the closed socket and report a different reason.
@@ -218,15 +216,6 @@ impl PeerHandle {
         if let Some(socket) = self.shared.socket(conn) {
             self.shared.command(Command::Reject { conn, reason: reason.into() });
             socket.close();
-        }
-    }
-
-    /// Closes a connection, with its output unless the peer is far behind. Old packets would make that believe in the
-    /// connection, and answer its clients while their sessions expire.
-    pub fn hang_up(&self, conn: PeerConn) {
-        match self.backlog(conn) > FLUSH_BYTES_MAX {
-            true => self.close(conn, "closed with a backlog"),
-            false => self.close_after_flush(conn),
         }
     }
 

@@ -127,7 +127,8 @@ pub struct PeerOptions {
     pub connections_max: usize,
     /// Time allowed for an incoming connection's first byte (election port) or first complete packet (quorum port).
     pub first_packet_ms: u64,
-    /// How long a closing connection waits for the peer to read the remaining output.
+    /// How long a closing connection waits for the peer to read the remaining output. It is short, because old packets
+    /// make a dropped learner believe in its leader, and answer its clients while their sessions expire.
     pub finish_ms: u64,
     /// How long to wait for the peer to close after the last byte. Closing earlier can discard that byte.
     pub linger_ms: u64,
@@ -188,7 +189,7 @@ impl Default for PeerOptions {
             connections_per_address_max: 128,
             connections_max: 1024,
             first_packet_ms: 10_000,
-            finish_ms: 5_000,
+            finish_ms: 300,
             linger_ms: 1_000,
             backlog_bytes: 16 << 20,
             stream: StreamOptions::default(),

@@ -564,7 +564,7 @@ impl MemberShell for ServerShell {
     fn close(&mut self, conn: PeerConn, reason: &str) {
         if let Some(peers) = &self.peers {
             tracing::debug!(conn = conn.0, reason, "closing a peer connection");
-            peers.handle().hang_up(conn);
+            peers.handle().close_after_flush(conn);
         }
     }
 

@@ -69,6 +69,6 @@ mod tests {
         assert!(chunks.concat() == packets.concat() && outbox.len() == 0);
         let is_tight =
             |chunk: &Vec<u8>| chunk.len() < 2 * CHUNK_BYTES && chunk.capacity() <= chunk.len() / 4 * 5;
-        assert!(chunks[..chunks.len() - 1].iter().all(is_tight));
+        assert!(chunks.len() > 2 && chunks[..chunks.len() - 1].iter().all(is_tight));
     }
 }

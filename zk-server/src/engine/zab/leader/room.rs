@@ -88,7 +88,8 @@ impl Leader {
     }
 
     /// Disconnects the learners with the largest backlogs until all fit in `limit` bytes, but none that the quorum needs.
-    /// Writes wait for those, which bounds their backlog.
+    /// Writes wait for those, which bounds their backlog. An observer that has not caught up goes first, because it would
+    /// take the room of a follower that is catching up.
     pub(crate) fn limit_backlogs(&mut self, limit: u64, out: &mut Vec<Output>) {
         self.backlog_limit = limit;
         while self.links.values().map(Link::backlog).sum::<u64>() > limit {
@@ -101,8 +102,11 @@ impl Leader {
                         .quorum(|server| server == self.me || Some(server) != link.sid && counts(server))
             };
             let share = limit / self.links.len() as u64;
-            let spare = self.links.iter().filter(|(_, link)| link.backlog() > share && !is_needed(link));
-            let Some((bytes, conn)) = spare.map(|(conn, link)| (link.backlog(), *conn)).max() else { return };
+            let goes_first = |link: &Link| !link.follower && !link.caught_up && link.backlog() > 0;
+            let is_spare = |link: &Link| goes_first(link) || link.backlog() > share && !is_needed(link);
+            let spare = self.links.iter().filter(|(_, link)| is_spare(link));
+            let ranks = spare.map(|(conn, link)| (goes_first(link), link.backlog(), *conn));
+            let Some((_, bytes, conn)) = ranks.max() else { return };
             self.close(conn, CloseReason::Backlog(bytes as usize), out);
         }
     }

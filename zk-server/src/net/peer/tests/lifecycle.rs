@@ -113,16 +113,14 @@ fn a_hello_is_delivered_despite_an_immediate_close() {
 }
 
 #[test]
-fn hanging_up_delivers_a_short_queue_and_discards_a_backlog() {
-    for (bytes, delivered, reason) in [(5, 5, "closed by the peer"), (32 << 20, 0, "closed with a backlog")] {
-        let (a, to_b, b, to_a) = pair(PeerPort::Election, &defaults());
-        b.handle.pause(to_a);
-        a.handle.send(to_b, vec![9; bytes]);
-        a.handle.hang_up(to_b);
-        b.handle.resume(to_a);
-        assert_eq!(b.bytes(to_a, delivered).len(), delivered);
-        assert_eq!(a.closed(to_b), reason);
-    }
+fn a_peer_that_is_far_behind_gets_little_time_to_read_the_rest() {
+    let finish_ms = PeerOptions::default().finish_ms;
+    assert!(finish_ms < 1000, "a dropped learner must notice that well within a session timeout");
+    let (a, to_b, b, to_a) = pair(PeerPort::Election, &PeerOptions { finish_ms, ..defaults() });
+    b.handle.pause(to_a);
+    a.handle.send(to_b, vec![9; 16 << 20]);
+    a.handle.close_after_flush(to_b);
+    assert_eq!(a.closed(to_b), "timed out writing the remaining output");
 }
 
 #[test]

@@ -72,6 +72,18 @@ fn the_largest_backlog_is_dropped_unless_the_quorum_needs_its_follower() {
 }
 
 #[test]
+fn an_observer_that_has_not_caught_up_is_dropped_before_a_follower() {
+    let mut rig = Rig::complete();
+    rig.join(8, Zxid::ZERO, Some(0));
+    rig.clear();
+    for (sid, mib) in [(2, 20), (8, 2)] {
+        rig.leader.links.get_mut(&conn(sid)).unwrap().unsent = mib * MIB;
+    }
+    rig.step(|leader, _, _, out| leader.limit_backlogs(21 << 20, out));
+    assert_eq!(rig.closed().into_iter().map(|(conn, _)| conn).collect::<Vec<_>>(), [conn(8)]);
+}
+
+#[test]
 fn writes_slow_down_while_a_follower_or_an_observer_synchronizes() {
     for is_follower in [true, false] {
         let mut rig = Rig::active(1, &[z(1, 1)]);
