@@ -127,7 +127,7 @@ pub struct PeerOptions {
     pub connections_max: usize,
     /// Time allowed for an incoming connection's first byte (election port) or first complete packet (quorum port).
     pub first_packet_ms: u64,
-    /// How long a closing connection waits for the peer to read the remaining output. It is short, because old packets
+    /// How long a closing quorum connection waits for the peer to read the remaining output. It is short, because old packets
     /// make a dropped learner believe in its leader, and answer its clients while their sessions expire.
     pub finish_ms: u64,
     /// How long to wait for the peer to close after the last byte. Closing earlier can discard that byte.

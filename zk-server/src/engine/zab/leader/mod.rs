@@ -436,7 +436,7 @@ impl Leader {
             return;
         }
         let sid = self.links.get(&conn).and_then(|link| link.sid);
-        if matches!(reason, CloseReason::Backlog(_)) {
+        if matches!(reason, CloseReason::Backlog(bytes) if bytes as u64 > self.backlog_share()) {
             self.note_failed_observer(conn);
         }
         out.push(Output::Close { conn, sid, reason });

@@ -65,7 +65,12 @@ impl Leader {
             && (link.follower || failed_ms.is_none_or(|ms| link.heard_ms >= ms + FAILED_OBSERVER_MS))
     }
 
-    /// Runs before a learner is disconnected for its backlog.
+    /// Each learner's part of the memory for all backlogs.
+    pub(super) fn backlog_share(&self) -> u64 {
+        self.backlog_limit / self.links.len().max(1) as u64
+    }
+
+    /// Runs before a learner is disconnected for more than its share of the backlogs.
     pub(super) fn note_failed_observer(&mut self, conn: PeerConn) {
         let Some(link) = self.links.get(&conn).filter(|link| !link.follower && self.waits_for(link)) else {
             return;
@@ -101,7 +106,7 @@ impl Leader {
                         .electorates
                         .quorum(|server| server == self.me || Some(server) != link.sid && counts(server))
             };
-            let share = limit / self.links.len() as u64;
+            let share = self.backlog_share();
             let goes_first = |link: &Link| !link.follower && !link.caught_up && link.backlog() > 0;
             let is_spare = |link: &Link| goes_first(link) || link.backlog() > share && !is_needed(link);
             let spare = self.links.iter().filter(|(_, link)| is_spare(link));

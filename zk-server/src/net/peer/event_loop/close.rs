@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use super::{EventLoop, SKIP_SASL};
 use crate::engine::zab::PeerConn;
 use crate::engine::zab::wire::WireError;
-use crate::net::peer::PeerEvent;
+use crate::net::peer::{PeerEvent, PeerPort};
 
 impl EventLoop {
     /// Discards further input while the remaining output is written.
@@ -13,10 +13,12 @@ impl EventLoop {
         let Some(state) = self.conns.get_mut(&conn) else { return };
         state.discards_input = true;
         state.socket.paused.store(false, Ordering::SeqCst);
-        self.set_deadline(
-            conn,
-            Some((self.now_ms + self.shared.options.finish_ms, "timed out writing the remaining output")),
-        );
+        let wait_ms = match state.socket.port {
+            PeerPort::Quorum => self.shared.options.finish_ms,
+            // The output may be a hello that still waits for the TLS and SASL handshakes.
+            PeerPort::Election => self.shared.options.first_packet_ms,
+        };
+        self.set_deadline(conn, Some((self.now_ms + wait_ms, "timed out writing the remaining output")));
         self.enqueue(conn);
     }
 

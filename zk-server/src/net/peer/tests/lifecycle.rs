@@ -113,10 +113,19 @@ fn a_hello_is_delivered_despite_an_immediate_close() {
 }
 
 #[test]
+fn a_closing_election_connection_has_as_much_time_as_a_handshake() {
+    let (a, to_b, b, to_a) = pair(PeerPort::Election, &PeerOptions { finish_ms: 1, ..defaults() });
+    b.handle.pause(to_a);
+    a.handle.send(to_b, vec![9; 16 << 20]);
+    a.handle.close_after_flush(to_b);
+    a.assert_no_event_for(200);
+}
+
+#[test]
 fn a_peer_that_is_far_behind_gets_little_time_to_read_the_rest() {
     let finish_ms = PeerOptions::default().finish_ms;
     assert!(finish_ms < 1000, "a dropped learner must notice that well within a session timeout");
-    let (a, to_b, b, to_a) = pair(PeerPort::Election, &PeerOptions { finish_ms, ..defaults() });
+    let (a, to_b, b, to_a) = pair(PeerPort::Quorum, &PeerOptions { finish_ms, ..defaults() });
     b.handle.pause(to_a);
     a.handle.send(to_b, vec![9; 16 << 20]);
     a.handle.close_after_flush(to_b);

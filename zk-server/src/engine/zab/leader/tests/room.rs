@@ -81,6 +81,7 @@ fn an_observer_that_has_not_caught_up_is_dropped_before_a_follower() {
     }
     rig.step(|leader, _, _, out| leader.limit_backlogs(21 << 20, out));
     assert_eq!(rig.closed().into_iter().map(|(conn, _)| conn).collect::<Vec<_>>(), [conn(8)]);
+    assert!(rig.leader.failed_observers.is_empty(), "the backlog was not its own");
 }
 
 #[test]
