@@ -30,6 +30,7 @@ mod outcome;
 mod purge;
 mod recovery;
 mod restored;
+pub(crate) mod set_aside;
 pub mod sim;
 pub(crate) mod snapshot;
 mod waiting_fs;

@@ -10,9 +10,8 @@ use self::lineage::Lineage;
 use super::config_files::ConfigFiles;
 use crate::disk::load::load_on_own_thread;
 use crate::disk::storage::displace::make_room_for_snapshot;
-use crate::disk::storage::member::{
-    CannotTruncate, EpochError, MemberStore, Replacement, TruncateError, set_aside,
-};
+use crate::disk::storage::member::{CannotTruncate, EpochError, MemberStore, TruncateError};
+use crate::disk::storage::set_aside::{Replacement, set_aside};
 use crate::disk::storage::{
     Base, DataDirs, IoError, LogOptions, RecoveryError, RecoveryOptions, SnapshotError, TxnLog, recover,
 };

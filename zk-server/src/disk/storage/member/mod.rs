@@ -17,7 +17,6 @@ mod chain;
 mod discard;
 mod epochs;
 mod install;
-mod set_aside;
 mod truncate;
 
 use zk_proto::{Acl, Zxid};
@@ -32,7 +31,6 @@ pub(crate) use discard::discard_history;
 pub use epochs::EpochError;
 use epochs::EpochFiles;
 pub(crate) use epochs::check_epochs;
-pub(crate) use set_aside::{Replacement, set_aside};
 pub use truncate::TruncateError;
 pub(super) use truncate::is_truncating;
 
