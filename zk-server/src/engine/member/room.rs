@@ -4,6 +4,7 @@
 //! alone is short gets out of the way: a leader hands over, and a learner stops reading from its leader.
 
 use super::{Member, MemberShell, Now, Phase};
+use crate::model::budget::UNLIMITED;
 
 /// How long a leader's disk must be low before it hands over, and the time between two attempts.
 const HANDOVER_DELAY_MS: u64 = 1000;
@@ -15,11 +16,25 @@ impl Member {
         self.replica.budget().disk_operations.change(0, 1);
     }
 
+    fn drop_failed_observers(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        let mut out = Vec::new();
+        if let Phase::Leading(leader) = &mut self.phase {
+            leader.drop_failed_observers(&mut out);
+            self.run_leader(now, out, shell);
+        } else if let Some(master) = &mut self.observers {
+            master.drop_failed_observers(&mut out);
+            self.run_master(now, out, shell);
+        }
+    }
+
     /// Runs at each tick.
     pub(super) fn check_room(&mut self, now: Now, shell: &mut dyn MemberShell) {
         let was_log_full = self.replica.is_log_full();
         let (shortage, mut rates) = (self.replica.check_space(shell), self.replica.write_rates());
         let backlog_limit = self.replica.budget().for_learners();
+        if rates.memory != UNLIMITED {
+            self.drop_failed_observers(now, shell);
+        }
         match &mut self.phase {
             Phase::Leading(leader) => {
                 // Known in advance, because the disk can become low between two ticks.

@@ -154,8 +154,7 @@ pub struct Leader {
     snapshot_bytes: u64,
     /// The memory for the backlogs of all learners.
     backlog_limit: u64,
-    /// The observers that have failed to catch up although writes were slowed down, and when they were last heard.
-    failed_observers: BTreeMap<ServerId, u64>,
+    failed_observers: BTreeMap<ServerId, room::FailedObserver>,
     barrier: Barrier,
     /// The round of PINGs that preceded the latest reconfig request.
     roll_call: u64,

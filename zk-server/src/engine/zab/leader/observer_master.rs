@@ -276,6 +276,11 @@ impl ObserverMaster {
         self.inner.rate_of_learners(backlog_limit)
     }
 
+    /// See [`Leader::drop_failed_observers`].
+    pub(crate) fn drop_failed_observers(&mut self, out: &mut Vec<Output>) {
+        self.inner.drop_failed_observers(out);
+    }
+
     /// See [`Leader::limit_backlogs`].
     pub(crate) fn limit_backlogs(&mut self, limit: u64, out: &mut Vec<Output>) {
         self.inner.limit_backlogs(limit, out);

@@ -5,8 +5,16 @@ use super::{CloseReason, Leader, Output, PeerConn, ServerId};
 use crate::engine::zab::wire::{LeaderExtension, Shortage};
 use crate::model::budget::{UNLIMITED, WriteRates, rate_for_buffer};
 
-/// How long writes are not slowed down again for an observer that has failed to catch up.
-const FAILED_OBSERVER_MS: u64 = 600_000;
+/// How long writes are not slowed down for an observer that has failed to catch up. Each further failure doubles it.
+const PAUSE_MIN_MS: u64 = 30_000;
+const PAUSE_MAX_MS: u64 = 600_000;
+
+/// An observer that has failed to catch up although writes were slowed down.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct FailedObserver {
+    pause_ms: u64,
+    until_ms: u64,
+}
 
 impl Link {
     fn has_room(&self) -> bool {
@@ -60,9 +68,17 @@ impl Leader {
 
     /// Whether the backlog of a learner slows down the writes.
     fn waits_for(&self, link: &Link) -> bool {
-        let failed_ms = link.sid.and_then(|sid| self.failed_observers.get(&sid));
-        !link.caught_up
-            && (link.follower || failed_ms.is_none_or(|ms| link.heard_ms >= ms + FAILED_OBSERVER_MS))
+        let failed = link.sid.and_then(|sid| self.failed_observers.get(&sid));
+        !link.caught_up && (link.follower || failed.is_none_or(|failed| link.heard_ms >= failed.until_ms))
+    }
+
+    /// Runs while the old values of snapshots slow down the writes. Ends the snapshots that must not cause that.
+    pub(crate) fn drop_failed_observers(&mut self, out: &mut Vec<Output>) {
+        let failed = self.links.iter().filter(|(_, link)| link.streaming && !self.waits_for(link));
+        let failed: Vec<_> = failed.map(|(conn, link)| (*conn, link.backlog())).collect();
+        failed
+            .into_iter()
+            .for_each(|(conn, bytes)| self.close(conn, CloseReason::Backlog(bytes as usize), out));
     }
 
     /// Each learner's part of the memory for all backlogs.
@@ -75,12 +91,16 @@ impl Leader {
         let Some(link) = self.links.get(&conn).filter(|link| !link.follower && self.waits_for(link)) else {
             return;
         };
+        let (Some(server), now_ms) = (link.sid, link.heard_ms) else { return };
+        self.failed_observers.retain(|_, failed| now_ms < failed.until_ms + PAUSE_MAX_MS);
+        let previous = self.failed_observers.get(&server);
+        let pause_ms = previous.map_or(PAUSE_MIN_MS, |failed| (2 * failed.pause_ms).min(PAUSE_MAX_MS));
         tracing::warn!(
-            server = link.sid.map(|sid| sid.0),
-            "an observer cannot catch up although writes were slowed down; it will not slow them down for 10 minutes"
+            %server,
+            pause_ms,
+            "an observer cannot catch up although writes were slowed down; its attempts will not slow them down for a while"
         );
-        self.failed_observers.retain(|_, ms| link.heard_ms < *ms + FAILED_OBSERVER_MS);
-        self.failed_observers.extend(link.sid.map(|sid| (sid, link.heard_ms)));
+        self.failed_observers.insert(server, FailedObserver { pause_ms, until_ms: now_ms + pause_ms });
     }
 
     /// Tells the learners how fast their clients may write, if that has changed.

@@ -98,18 +98,34 @@ fn writes_slow_down_while_a_follower_or_an_observer_synchronizes() {
 }
 
 #[test]
-fn an_observer_that_has_failed_to_catch_up_does_not_slow_down_writes_for_ten_minutes() {
+fn an_observer_that_keeps_failing_slows_down_writes_ever_less_often() {
     let mut rig = Rig::active(1, &[z(1, 1)]);
-    let is_slowed_down = [0, 599_000, 601_000].map(|heard_ms| {
+    let slowed_down_s = (0..2200).step_by(10).chain([4000, 4020, 4030]).filter(|seconds| {
         rig.join(2, Zxid::ZERO, Some(0));
         rig.commit(10, &[1]);
         let link = rig.leader.links.get_mut(&conn(2)).unwrap();
-        (link.follower, link.heard_ms) = (false, heard_ms);
+        (link.follower, link.heard_ms) = (false, seconds * 1000);
         let rate = rig.leader.write_rate(WriteRates::default(), 10);
         rig.step(|leader, _, _, out| leader.limit_backlogs(10, out));
         rate != UNLIMITED
     });
-    assert_eq!(is_slowed_down, [true, false, true]);
+    assert_eq!(slowed_down_s.collect::<Vec<_>>(), [0, 30, 90, 210, 450, 930, 1530, 2130, 4000, 4030]);
+}
+
+#[test]
+fn only_a_failed_observer_loses_a_snapshot_that_slows_down_writes() {
+    let mut rig = Rig::active(1, &[z(1, 1)]);
+    let dropped = [(); 2].map(|()| {
+        rig.join(8, Zxid::ZERO, Some(0));
+        rig.commit(10, &[1]);
+        rig.clear();
+        rig.leader.links.get_mut(&conn(8)).unwrap().streaming = true;
+        rig.step(|leader, _, _, out| leader.drop_failed_observers(out));
+        let dropped = rig.closed().len();
+        rig.step(|leader, _, _, out| leader.limit_backlogs(10, out));
+        dropped
+    });
+    assert_eq!(dropped, [0, 1]);
 }
 
 #[test]
