@@ -1,5 +1,6 @@
 //! What can be learned about an ensemble without a session: its membership, and the health of each member.
 
+pub mod absence;
 pub mod config;
 pub mod disks;
 pub mod probe;

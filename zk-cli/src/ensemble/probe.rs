@@ -8,6 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use zk_client::rustls::ClientConfig;
 use zk_client::{Connector, Host, TcpConnector};
 
+use super::absence::Absence;
 use crate::error::Result;
 
 const MAX_REPLY_BYTES: u64 = 4 << 20;
@@ -29,7 +30,10 @@ pub struct Report {
     pub latency_max_ms: Option<f64>,
     /// How long a zk-server member's log takes to make a write durable, if that is at least 20 ms.
     pub log_latency_ms: Option<u64>,
-    /// The end of that slow log.
+    /// What a zk-server leader lacks while it refuses growth: `memory` or `disk`.
+    pub refuses_growth: Option<String>,
+    pub stays_out: Option<Absence>,
+    /// The end of a slow log.
     #[serde(skip)]
     pub log_zxid: Option<u64>,
     /// The largest transaction that a leader has proposed.
@@ -48,6 +52,9 @@ impl Report {
 
     /// Why the server at `host` is not serving.
     pub fn problem(&self, host: &Host) -> Option<String> {
+        if let Some(absence) = self.stays_out {
+            return Some(format!("{}: {}", absence.describe(&host.to_string()), absence.next_step()));
+        }
         Some(match &self.error {
             Some(error) => {
                 format!("{host} is unreachable: {}", error.trim_start_matches(&format!("{host}: ")))
@@ -92,6 +99,8 @@ impl Report {
             latency_avg_ms: latency(1),
             latency_max_ms: latency(2),
             log_latency_ms: number("Log latency"),
+            refuses_growth: field("Refuses growth").map(str::to_owned),
+            stays_out: field("Stays out").and_then(Absence::parse),
             log_zxid: field("Log zxid").and_then(parse_zxid),
             max_proposal_bytes: field("Proposal sizes last/min/max")
                 .and_then(|sizes| sizes.rsplit('/').next()?.parse().ok()),

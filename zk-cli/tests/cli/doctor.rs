@@ -254,6 +254,16 @@ fn a_stalled_disk_is_named_after_its_member_has_left_the_quorum() {
 }
 
 #[test]
+fn a_member_that_stays_out_is_named_with_its_reason() {
+    for (word, step) in
+        [("memory", "more memory"), ("disk", "enlarge"), ("possible_data_loss", "do not wipe")]
+    {
+        let reply = format!("not currently serving requests\nLog latency: 31000\nStays out: {word}");
+        scripted(&[(1, "Mode: follower", &reply)], &[]).expect("members", "error", step);
+    }
+}
+
+#[test]
 fn the_order_of_stopping_follows_the_direction_and_the_quorum_rules() {
     let safe = |edits: &[_], args: &[_]| scripted(edits, args).exits(0).report["stop"]["safe"].clone();
     let migrated = [(1, "3.9.5-abc", ZK_SERVER)];

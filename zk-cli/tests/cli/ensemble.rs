@@ -1,8 +1,10 @@
 //! `zk status` and `zk member`.
 
 use serde_json::Value;
+use zk_proto::ErrorCode;
 use zk_server::Ensemble;
 use zk_test_support::wait_until;
+use zk_test_support::wire::Session;
 
 use crate::support::Fixture;
 
@@ -40,6 +42,26 @@ fn status_follows_membership_changes_and_failures() {
     ensemble.kill(1);
     ensemble.kill(2);
     wait_until("the quorum is lost", || zk(&["status", "--connect-timeout", "1s"]).0 == 69);
+}
+
+#[test]
+fn status_says_when_growth_is_refused() {
+    let builder = Ensemble::builder().setting("initLimit", "1000").setting("syncLimit", "1000");
+    let ensemble =
+        builder.setting("maxTreeBytes", "1048576").setting("maxSessionTimeout", "600000").start().unwrap();
+    let (dir, connect) = (tempfile::tempdir().unwrap(), ensemble.connect_string());
+    let line = format!("status --connect {connect} --connect-timeout 60s --probe-timeout 60s");
+    wait_until("all members serve", || ensemble.all_serve());
+    let mut session = Session::open(ensemble.server(0).unwrap().local_addr());
+    let created =
+        (0..).find(|number| session.create(&format!("/{number}"), &[0; 10_000], 0).err != ErrorCode::OK);
+    let output = crate::backup::zk(dir.path(), &line, 0);
+    assert!(
+        output.contains("but growth is refused") && output.matches("memory is short").count() == 1,
+        "{output}"
+    );
+    (0..created.unwrap()).for_each(|number| _ = session.delete(&format!("/{number}"), -1).ok());
+    wait_until("that has ended", || !crate::backup::zk(dir.path(), &line, 0).contains("growth"));
 }
 
 #[test]

@@ -106,6 +106,8 @@ pub(crate) struct Budget {
     pub(crate) memory_is_exhausted: Flag,
     /// More log would take the space of the snapshot that is being written.
     pub(crate) disk_is_exhausted: Flag,
+    /// The disk has no room for the copy of a history that a leader is about to replace.
+    pub(crate) copy_awaits_room: Flag,
 }
 
 impl Default for Budget {
@@ -125,6 +127,7 @@ impl Default for Budget {
             memory_is_short: Flag::default(),
             memory_is_exhausted: Flag::default(),
             disk_is_exhausted: Flag::default(),
+            copy_awaits_room: Flag::default(),
         }
     }
 }

@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use super::{commands, reports};
 use crate::config::FourLetterWord;
+use crate::engine::member::{Absence, Member};
 use crate::engine::zab::ack_timer::STALL_MS;
+use crate::engine::zab::wire::Shortage;
 use crate::net::FourLetterRequest;
 use crate::ops::admin::four_letter;
 use crate::ops::admin::mntr::mntr;
@@ -53,12 +55,27 @@ fn run<'scope>(scope: &'scope Scope<'scope, '_>, state: &'scope State, requests:
 /// The least log latency that a serving member reports in `srvr`.
 const SLOW_LOG_MS: u64 = 20;
 
-/// What `srvr` adds for `zk status` while a member's log is slow. Otherwise its reply has the same lines as Apache's.
-fn slow_log_lines(state: &State, least_ms: u64) -> String {
+/// What `srvr` adds for `zk status` while something is wrong. Otherwise its reply has the same lines as Apache's.
+///
+/// Scripts search the reply for the role, so these lines must not name one.
+fn problem_lines(state: &State, least_log_ms: u64) -> String {
+    let word = |shortage| match shortage {
+        Shortage::Memory => "memory",
+        Shortage::Disk => "disk",
+    };
+    let mut lines = String::new();
     let log = state.core.with_member(|member| member.log_status(state.core.now()));
-    let slow = log.filter(|log| log.latency_ms >= least_ms);
-    slow.map(|log| format!("Log latency: {}\nLog zxid: {:#x}\n", log.latency_ms, log.durable.0))
-        .unwrap_or_default()
+    if let Some(log) = log.filter(|log| log.latency_ms >= least_log_ms) {
+        lines += &format!("Log latency: {}\nLog zxid: {:#x}\n", log.latency_ms, log.durable.0);
+    }
+    if let Some(shortage) = state.core.with(|replica| replica.refuses_growth()) {
+        lines += &format!("Refuses growth: {}\n", word(shortage));
+    }
+    match state.core.with_member(Member::absence).flatten() {
+        Some(Absence::DataLoss) => lines + "Stays out: possible_data_loss\n",
+        Some(Absence::Lacks(shortage)) => format!("{lines}Stays out: {}\n", word(shortage)),
+        None => lines,
+    }
 }
 
 fn execute(state: &State, request: &FourLetterRequest) -> String {
@@ -68,14 +85,15 @@ fn execute(state: &State, request: &FourLetterRequest) -> String {
     }
     let mode = reports::mode(state);
     if mode.is_none() && !word.answers_while_not_serving() {
-        let log = if word == FourLetterWord::Srvr { slow_log_lines(state, STALL_MS) } else { String::new() };
-        return format!("{}{log}", four_letter::NOT_SERVING);
+        let problems =
+            if word == FourLetterWord::Srvr { problem_lines(state, STALL_MS) } else { String::new() };
+        return format!("{}{problems}", four_letter::NOT_SERVING);
     }
     match word {
         FourLetterWord::Ruok => four_letter::RUOK.into(),
         FourLetterWord::Isro => four_letter::isro(mode).into(),
         FourLetterWord::Srvr => {
-            four_letter::srvr(&reports::server_stats(state)) + &slow_log_lines(state, SLOW_LOG_MS)
+            four_letter::srvr(&reports::server_stats(state)) + &problem_lines(state, SLOW_LOG_MS)
         }
         FourLetterWord::Stat => {
             four_letter::stat(&reports::server_stats(state), reports::connection_stats(state, conn))

@@ -47,7 +47,9 @@ struct Inbox {
 pub(crate) enum SnapshotFailure {
     #[error("the server is not in sync with a leader, or does not write a log")]
     NotInSync,
-    #[error("the disk has no room for a snapshot; free space first, for example with `zk purge`")]
+    #[error(
+        "the disk has no room for a snapshot; enlarge the volume, or run `zk purge --retain 1` on the server"
+    )]
     NoRoom,
     #[error("failed to write the snapshot; see the server's log")]
     Failed,

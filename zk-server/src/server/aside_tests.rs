@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use zk_proto::{MultiOp, Request};
 use zk_test_support::wait_until;
-use zk_test_support::wire::{Session, create};
+use zk_test_support::wire::{Session, Wire, create};
 
 use super::{Ensemble, EnsembleBuilder, Server};
 use crate::disk::storage::Fs;
@@ -44,6 +44,11 @@ fn serves(server: &Server) -> bool {
     server.member_status().is_some_and(|status| status.serving == Serving::Yes)
 }
 
+fn stays_out(server: &Server) -> Option<String> {
+    let reply = Wire::four_letter_word(server.local_addr(), "srvr");
+    reply.lines().find_map(|line| line.strip_prefix("Stays out: ")).map(str::to_owned)
+}
+
 fn free(volume: &SimDisk) -> u64 {
     volume.space(Path::new("/")).unwrap().free
 }
@@ -66,6 +71,7 @@ fn a_follower_whose_volume_is_too_small_stays_away_until_the_tree_fits() {
     ensemble.restart(small).expect("it has left room for a start");
     await_attempts(ensemble.server(small).unwrap());
     assert!(free(&volume) >= MIB && !serves(ensemble.server(small).unwrap()));
+    assert_eq!(stays_out(ensemble.server(small).unwrap()).as_deref(), Some("disk"));
 
     // What remains fits only in place of the follower's history.
     (20..80).for_each(|number| _ = session.delete(&format!("/{number}"), -1).ok());
@@ -130,8 +136,10 @@ fn a_follower_whose_memory_is_too_small_stays_away_until_the_tree_fits() {
     assert!(local.try_reply().is_none(), "its clients must move");
     await_attempts(server);
     assert!(!serves(server));
+    assert_eq!(stays_out(server).as_deref(), Some("memory"));
     (20..60).for_each(|number| _ = session.delete(&format!("/{number}"), -1).ok());
     wait_until("it is back", || ensemble.all_serve());
+    assert_eq!(stays_out(server), None);
 }
 
 #[test]
@@ -213,6 +221,31 @@ fn a_follower_that_waits_for_its_log_sends_its_clients_away_but_keeps_its_leader
     wait_until("it is back", || serves(server));
     assert_eq!(searches(), before);
     Session::open(server.local_addr()).create("/after", b"", 0).ok();
+}
+
+#[test]
+fn a_member_that_is_ahead_of_a_wiped_majority_reports_possible_data_loss() {
+    let dir = tempfile::tempdir().unwrap();
+    let builder = Ensemble::builder().data_dir(dir.path()).tick_time(Duration::from_millis(100));
+    let mut ensemble = builder.setting("initLimit", "600").setting("syncLimit", "20").start().unwrap();
+    (0..3).for_each(|index| ensemble.kill(index));
+    for (index, file) in (1..=3).flat_map(|index| [(index, "acceptedEpoch"), (index, "currentEpoch")]) {
+        let version = dir.path().join(format!("{index}/version-2"));
+        match index {
+            1 => std::fs::write(version.join(file), "90").unwrap(),
+            _ => drop(std::fs::remove_dir_all(version)),
+        }
+    }
+    (1..3).for_each(|index| ensemble.restart(index).unwrap());
+    wait_until("the empty members serve", || (1..3).all(|index| serves(ensemble.server(index).unwrap())));
+    let started = Instant::now();
+    ensemble.restart(0).unwrap();
+    let report = || stays_out(ensemble.server(0).unwrap());
+    wait_until("it reports that", || report().as_deref() == Some("possible_data_loss"));
+    assert!(
+        started.elapsed() >= Duration::from_secs(2),
+        "a leader that was only deposed lasts for syncLimit"
+    );
 }
 
 /// Each member has a loopback address of its own, which only Linux provides.

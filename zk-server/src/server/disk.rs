@@ -49,7 +49,7 @@ impl DiskThreads {
             margin: config.disk_margin_bytes,
             purges: config.autopurge.purge_interval_ms.is_some(),
             compresses: options::snapshots(config).compression != Compression::None,
-            remedy: full_disk::remedy(config),
+            remedy: full_disk::remedy(config, true),
         };
         let space = Arc::new(SpaceMonitor::new(disk.dirs.clone(), shared.clone(), options));
         let on_disk = disk.lock.is_some().then(|| stopping.clone());
@@ -100,7 +100,9 @@ impl DiskThreads {
             && is_full(&error.source)
         {
             // The rest was never acknowledged by this server.
-            true => tracing::error!(%error, "stopping without the end of the log, because the disk is full"),
+            true => {
+                tracing::error!(%error, "stopping while waiting for disk space; nothing that was acknowledged is lost")
+            }
             false => abort_process(error),
         };
         let on_flush = move |zxid, stats: FlushStats| {

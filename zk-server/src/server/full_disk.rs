@@ -11,7 +11,7 @@ use crate::runtime::retention::purge_below_count;
 const START_BYTES: usize = 512 << 10;
 
 /// What the operator can do about a lack of space.
-pub(super) fn remedy(config: &ServerConfig) -> String {
+pub(super) fn remedy(config: &ServerConfig, is_running: bool) -> String {
     if config.autopurge.purge_interval_ms.is_some() {
         return "Enlarge the volume or remove other files from it; see docs/operating/recovery.md#a-full-disk".into();
     }
@@ -19,8 +19,9 @@ pub(super) fn remedy(config: &ServerConfig) -> String {
     if config.data_log_dir != config.data_dir {
         command += &format!(" --data-log-dir {}", config.data_log_dir.display());
     }
+    let snapshot = if is_running { "run `zk snapshot`, and " } else { "" };
     format!(
-        "Purging is off: run `zk snapshot` if the server serves, and delete obsolete files with `{command}`, adding `--retain 1` if that frees too little, or \
+        "Purging is off: {snapshot}delete obsolete files with `{command}`, adding `--retain 1` if that frees too little, or \
          enlarge the volume; see docs/operating/recovery.md#a-full-disk"
     )
 }
@@ -56,7 +57,7 @@ pub(super) fn open_with_room<T>(
             Some(Err(error)) => tracing::error!(%error, "purge failed"),
             _ => {}
         }
-        return Err(StartError::DiskFull { cause, remedy: remedy(config) });
+        return Err(StartError::DiskFull { cause, remedy: remedy(config, false) });
     }
 }
 

@@ -18,6 +18,7 @@ use crate::disk::storage::set_aside::{Replacement, set_aside};
 use crate::disk::storage::sim::{Fault, SimDisk};
 use crate::disk::storage::{DataDirs, Fs, Inventory, Patience, Purger, is_full};
 use crate::disk::worker::StorageWorker;
+use crate::model::budget::Flag;
 use crate::runtime::housekeeping::{Housekeeping, LOG_CHAIN_MAX, SnapshotFailure};
 use crate::runtime::retention::Retention;
 use crate::runtime::space::SpaceMonitor;
@@ -320,7 +321,7 @@ fn a_history_is_set_aside_only_once_the_copy_and_the_leaders_snapshot_fit() {
     let copy_bytes = {
         let disk = with_history(3);
         let before = free(&disk);
-        set_aside(&dirs(&disk), Zxid(1), Replacement { bytes: 0, purges: false }).unwrap();
+        set_aside(&dirs(&disk), Zxid(1), Replacement { bytes: 0, purges: false }, &Flag::default()).unwrap();
         before - free(&disk)
     };
     for (room, bytes, purges, fits) in [
@@ -331,7 +332,7 @@ fn a_history_is_set_aside_only_once_the_copy_and_the_leaders_snapshot_fit() {
     ] {
         let disk = with_history(3);
         leave_free(&disk, room);
-        let result = set_aside(&dirs(&disk), Zxid(1), Replacement { bytes, purges });
+        let result = set_aside(&dirs(&disk), Zxid(1), Replacement { bytes, purges }, &Flag::default());
         assert_eq!(result.is_ok(), fits, "{room}, {bytes}, {purges}");
         assert!(result.err().is_none_or(|error| is_full(&error) && free(&disk) >= room));
     }
@@ -340,12 +341,32 @@ fn a_history_is_set_aside_only_once_the_copy_and_the_leaders_snapshot_fit() {
     leave_free(&disk, MIB);
     let dirs =
         dirs(&disk).waiting_for_space(Patience { gives_up: Arc::default(), operations: Arc::default() });
-    let copying =
-        std::thread::spawn(move || set_aside(&dirs, Zxid(1), Replacement { bytes: 0, purges: true }));
-    std::thread::sleep(Duration::from_millis(300));
-    assert!(!copying.is_finished() && free(&disk) >= MIB);
-    leave_free(&disk, 20 * MIB);
-    copying.join().unwrap().unwrap();
+    let is_waiting = Flag::default();
+    std::thread::scope(|scope| {
+        let copying =
+            scope.spawn(|| set_aside(&dirs, Zxid(1), Replacement { bytes: 0, purges: true }, &is_waiting));
+        wait_until("it waits", || is_waiting.get() || copying.is_finished());
+        let has_waited = !copying.is_finished() && free(&disk) >= MIB;
+        leave_free(&disk, 20 * MIB);
+        copying.join().unwrap().unwrap();
+        assert!(has_waited && !is_waiting.get());
+    });
+}
+
+#[test]
+fn a_history_is_set_aside_again_only_if_it_differs_from_the_copy() {
+    let disk = with_history(3);
+    let copy = |disk: &SimDisk| {
+        StorageWorker::open(&dirs(disk), &Default::default(), 0).unwrap();
+        set_aside(&dirs(disk), Zxid(1), Replacement { bytes: 0, purges: false }, &Flag::default()).unwrap()
+    };
+    let first = copy(&disk);
+    let disk = disk.after_kill();
+    assert_eq!(copy(&disk), first);
+    let copied = first.join("version-2");
+    let file = disk.open_write(&copied.join(&disk.list(&copied).unwrap()[0].name)).unwrap();
+    file.write_at(&[std::io::IoSlice::new(b"other")], file.size().unwrap() - 5).unwrap();
+    assert_ne!(copy(&disk), first);
 }
 
 #[test]

@@ -280,7 +280,7 @@ impl LocalMember {
             }
             evidence.push(state);
         }
-        report.otherwise_ok(CHECK, evidence.join("; "));
+        report.otherwise_ok(CHECK, format!("enough for a restart: {}", evidence.join("; ")));
     }
 }
 

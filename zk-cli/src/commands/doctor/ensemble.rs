@@ -45,6 +45,8 @@ fn members(survey: &Survey, report: &mut Report) {
             let step =
                 "start it. If it is running, pass its reachable address in --connect, with --no-discover";
             report.error(CHECK, format!("{name} is unreachable: {error}"), step);
+        } else if let Some(absence) = srvr.stays_out {
+            report.error(CHECK, absence.describe(&name), absence.next_step());
         } else if let Some(disk @ DiskProblem::Stalled(_)) = disk {
             report.error(CHECK, disk.describe(&name), "repair its disk before you stop any other member");
         } else if !srvr.is_serving() {

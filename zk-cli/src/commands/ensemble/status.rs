@@ -106,7 +106,12 @@ pub fn run(StatusCommand { probe_timeout, args }: &StatusCommand) -> Result<Exit
     drop(args.common.builder()?);
     let status = block_on(Box::pin(args.survey(args.common.connect_timeout.min(*probe_timeout))))?;
     let is_any_running = status.members.iter().any(|member| member.report.error.is_none());
+    let refuses_growth = status.members.iter().any(|member| member.report.refuses_growth.is_some());
     let (verdict, exit) = match status.health {
+        // A script that restarts one member at a time must be able to give them more memory.
+        Health::Healthy if refuses_growth => {
+            ("All members are in sync, but growth is refused.", ExitCode::SUCCESS)
+        }
         Health::Healthy => ("The ensemble is healthy.", ExitCode::SUCCESS),
         Health::Degraded => ("The ensemble is degraded.", Exit::Unhealthy.into()),
         Health::Unavailable if !is_any_running => {
@@ -253,7 +258,17 @@ impl StatusArgs {
                 lag.filter(|&lag| lag > self.max_lag).map(|lag| format!("{host} lags by {lag} transactions"))
             });
             let name = id.map_or(host.to_string(), |id| format!("server {id} ({host})"));
-            match disk {
+            warnings.extend(report.refuses_growth.as_deref().map(|lacking| {
+                let (why, manual) = match lacking {
+                    "disk" => ("disk space is low", "docs/operating/incidents.md#the-disk-is-filling"),
+                    _ => (
+                        "the tree is at its limit or memory is short",
+                        "docs/operating/incidents.md#writes-are-refused",
+                    ),
+                };
+                format!("{name} refuses growth, because {why}; see {manual}")
+            }));
+            match disk.filter(|_| report.stays_out.is_none()) {
                 Some(disk @ DiskProblem::Stalled(_)) => {
                     let stall = disk.describe(&name);
                     problem = Some(if report.is_serving() {

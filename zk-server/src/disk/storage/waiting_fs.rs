@@ -50,13 +50,24 @@ impl Patience {
         result.inspect(|_| self.operations.change(0, 1))
     }
 
-    pub(super) fn retry<T>(&self, mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    fn retry<T>(&self, operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        self.retry_with(operation, |error| {
+            tracing::error!(%error, "the disk is full; waiting for space, see docs/operating/recovery.md#a-full-disk");
+        })
+    }
+
+    /// Repeats an operation while it lacks space. The first such error goes to `report`.
+    pub(super) fn retry_with<T>(
+        &self,
+        mut operation: impl FnMut() -> io::Result<T>,
+        report: impl Fn(&io::Error),
+    ) -> io::Result<T> {
         let mut has_waited = false;
         loop {
             match self.count(operation()) {
                 Err(error) if is_full(&error) && !self.gives_up.load(Relaxed) => {
                     if !std::mem::replace(&mut has_waited, true) {
-                        tracing::error!(%error, "the disk is full; waiting for space, see docs/operating/recovery.md#a-full-disk");
+                        report(&error);
                     }
                     std::thread::sleep(RETRY_INTERVAL);
                 }

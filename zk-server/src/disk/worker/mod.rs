@@ -261,7 +261,8 @@ impl StorageWorker {
     /// history in place.
     fn save_history(&mut self, last: Zxid, bytes: u64) -> Result<(), IoError> {
         if !self.saved && !self.damaged {
-            let copy = set_aside(&self.dirs, last, Replacement { bytes, purges: self.purges })?;
+            let replacement = Replacement { bytes, purges: self.purges };
+            let copy = set_aside(&self.dirs, last, replacement, &self.shared.budget.copy_awaits_room)?;
             self.saved = true;
             tracing::error!(
                 last_zxid = %last,

@@ -6,7 +6,8 @@
 use super::{Member, MemberShell, Now, PeerConn, Phase};
 use crate::engine::zab::PeerState;
 use crate::engine::zab::learner::{Output, Reason};
-use crate::engine::zab::wire::{QuorumPacket, kind};
+use crate::engine::zab::wire::{QuorumPacket, Shortage, kind};
+use crate::model::budget::UNLIMITED;
 
 /// What a tree may grow by although there is no room for it. A leader that refuses growth still allows less, for locks.
 const TOLERATED_BYTES: u64 = 8 << 20;
@@ -14,12 +15,22 @@ const TOLERATED_BYTES: u64 = 8 << 20;
 /// Transactions take up to this many times their size once they are applied.
 const EXPANSION: u64 = 4;
 
+/// What a learner lacks.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Lack {
+    Memory,
+    /// The space for this many bytes.
+    Disk(u64),
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Aside {
     /// The end of the wait, in ms.
     until_ms: Option<u64>,
     /// This server has stepped aside, and has not synchronized since.
     pub(super) wants_snapshot: bool,
+    /// Why it has had to wait since then.
+    pub(super) cause: Option<Shortage>,
     /// The size of the tree when the learner's attempt began.
     pub(super) initial_tree_bytes: u64,
     /// While the memory is exhausted: the tree's size at first, and the bytes of the transactions since.
@@ -42,18 +53,27 @@ impl Aside {
 }
 
 impl Member {
-    /// Ends the learner's attempt for this reason, and begins the wait. If a first synchronization does not fit, there is
+    /// Ends the learner's attempt, and begins the wait. If a first synchronization does not fit, there is
     /// none, because a snapshot may take less than a DIFF.
-    pub(super) fn step_aside(&mut self, now: Now, reason: Reason, out: &mut Vec<Output>) {
+    pub(super) fn step_aside(&mut self, now: Now, lack: Lack, out: &mut Vec<Output>) {
         let Phase::Learning(learner) = &mut self.phase else { return };
+        let capacity =
+            Some(self.replica.budget().tree_capacity.bytes.get()).filter(|bytes| *bytes != UNLIMITED);
+        let (reason, cause, tree_capacity_bytes, bytes_to_write) = match lack {
+            Lack::Memory => (Reason::NoMemory, Shortage::Memory, capacity, None),
+            Lack::Disk(bytes) => (Reason::NoDiskSpace, Shortage::Disk, None, Some(bytes)),
+        };
         if std::mem::replace(&mut self.aside.wants_snapshot, true) || learner.is_established() {
             let wait_ms = self.options.learner.tick_ms.saturating_mul(self.options.learner.init_limit);
             tracing::error!(
                 %reason,
+                tree_capacity_bytes,
+                bytes_to_write,
                 retry_in_ms = wait_ms,
                 "leaving the ensemble until its data fits; see docs/operating/recovery.md#a-member-that-is-too-small"
             );
             self.aside.until_ms = Some(now.mono_ms.saturating_add(wait_ms));
+            self.aside.cause = Some(cause);
         }
         learner.leave(reason, out);
     }
@@ -62,7 +82,7 @@ impl Member {
     pub(super) fn check_aside(&mut self, now: Now, shell: &mut dyn MemberShell) {
         if self.has_outgrown_memory() {
             let mut out = Vec::new();
-            self.step_aside(now, Reason::NoMemory, &mut out);
+            self.step_aside(now, Lack::Memory, &mut out);
             self.run_learner(now, out, shell);
         }
         if self.aside.until_ms.take_if(|until_ms| now.mono_ms >= *until_ms).is_some()
@@ -86,14 +106,14 @@ impl Member {
         conn: PeerConn,
         packets: &[QuorumPacket],
         shell: &dyn MemberShell,
-    ) -> Option<Reason> {
+    ) -> Option<Lack> {
         let is_established = matches!(&self.phase,
             Phase::Learning(learner) if learner.is_established() && learner.conn() == Some(conn));
         let txns = packets.iter().filter(|packet| matches!(packet.kind, kind::PROPOSAL | kind::INFORM));
         let bytes: u64 = txns.filter_map(|packet| packet.data.as_ref()).map(|data| data.len() as u64).sum();
         let is_exhausted = is_established && self.replica.budget().memory_is_exhausted.get();
         if is_established && self.replica.keeps_log() && !shell.fits_log(bytes) {
-            return Some(Reason::NoDiskSpace);
+            return Some(Lack::Disk(bytes));
         }
         if !is_exhausted {
             self.aside.excess = None;
@@ -104,7 +124,7 @@ impl Member {
         *received += bytes;
         // Deletes that end the shortage must get through.
         let excess = received.saturating_sub(initial_size.saturating_sub(size));
-        (excess * EXPANSION > TOLERATED_BYTES).then_some(Reason::NoMemory)
+        (excess * EXPANSION > TOLERATED_BYTES).then_some(Lack::Memory)
     }
 
     /// Whether the tree fits together with this many bytes of the leader's transactions. Those of a DIFF must also fit into

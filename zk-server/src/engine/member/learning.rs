@@ -2,6 +2,7 @@
 
 use zk_proto::{SessionId, Zxid};
 
+use super::aside::Lack;
 use super::metrics::ActiveRole;
 use super::{Dial, DiskOp, Member, MemberShell, Next, Now, PeerConn, Phase, Serving, is_serving};
 use crate::engine::replica::{HoldOutcome, Move, MoveRecord, Upstream};
@@ -41,8 +42,8 @@ impl Member {
             learner.touched(touched);
         }
         let mut out = Vec::with_capacity(packets.len());
-        if let Some(reason) = self.lacks_room_for(conn, &packets, shell) {
-            self.step_aside(now, reason, &mut out);
+        if let Some(lack) = self.lacks_room_for(conn, &packets, shell) {
+            self.step_aside(now, lack, &mut out);
             return self.run_learner(now, out, shell);
         }
         for packet in packets {
@@ -149,13 +150,14 @@ impl Member {
         if !self.links.contains(conn) {
             return;
         }
-        if shell.fits_snapshot(tree.encoded_size()) {
+        let bytes = tree.encoded_size();
+        if shell.fits_snapshot(bytes) {
             self.links.hold_received_tree(tree);
             return learner.snapshot_received(now.mono_ms);
         }
         drop(tree);
         let mut out = Vec::new();
-        self.step_aside(now, Reason::NoDiskSpace, &mut out);
+        self.step_aside(now, Lack::Disk(bytes), &mut out);
         self.run_learner(now, out, shell);
     }
 
@@ -247,14 +249,12 @@ impl Member {
                         if check_digests { txns.iter().map(|txn| txn.payload.len() as u64).sum() } else { 0 };
                     let staged = self.stage(&txns, check_digests, diff_bytes, shell);
                     let has_memory = self.has_memory_for(diff_bytes);
-                    let fits = match check_digests {
-                        true => shell.fits_log(diff_bytes),
-                        false => shell.fits_snapshot(self.replica.snapshot_size()),
-                    };
+                    let bytes = if check_digests { diff_bytes } else { self.replica.snapshot_size() };
+                    let fits = if check_digests { shell.fits_log(bytes) } else { shell.fits_snapshot(bytes) };
                     let Phase::Learning(learner) = &mut self.phase else { return };
                     match staged {
-                        Ok(_) if !has_memory => self.step_aside(now, Reason::NoMemory, &mut more),
-                        Ok(_) if !fits => self.step_aside(now, Reason::NoDiskSpace, &mut more),
+                        Ok(_) if !has_memory => self.step_aside(now, Lack::Memory, &mut more),
+                        Ok(_) if !fits => self.step_aside(now, Lack::Disk(bytes), &mut more),
                         Ok(first_mismatch) => {
                             learner.staged(now.mono_ms, first_mismatch.map_or(Ok(()), Err), &mut more)
                         }
@@ -378,6 +378,7 @@ impl Member {
                 tracing::warn!(%leader, observer_master, %reason, dial_error = dial_error.as_deref(), "stopped following the leader")
             }
         }
+        self.check_leaders_epoch(now, &ended.reason);
         let next = match ended.next {
             Some((state, leader)) => Next::Become(state, leader),
             None if ended.redial => Next::Become(self.configs.learner_state(self.options.me), leader),

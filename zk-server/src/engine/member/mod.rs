@@ -20,6 +20,7 @@
 //! | `roll_call` | which followers a reconfiguration may rely on |
 //! | `room` | shortages of memory and disk space |
 //! | `aside` | leaving an ensemble whose data does not fit |
+//! | `absence` | why a member stays out |
 //! | `configurations` | the committed and proposed membership |
 //! | `progress` | commit and durability watermarks |
 //! | `links` | open quorum connections and their snapshot transfers |
@@ -31,6 +32,7 @@
 //! before it starts an election. The tree then equals what crash recovery would produce, which is the state
 //! that votes and acknowledgements must describe. A tree that may differ from the disk is rebuilt from it.
 
+mod absence;
 mod aside;
 mod bootstrap;
 mod candidates;
@@ -64,6 +66,7 @@ use std::sync::Arc;
 
 use zk_proto::{OpCode, Zxid};
 
+pub(crate) use self::absence::Absence;
 use self::configurations::Configurations;
 use self::connector::Connector;
 pub use self::counts::MemberCounts;
@@ -164,6 +167,7 @@ pub struct Member {
     /// This server lacks the memory or disk space to take more from a leader.
     is_exhausted: bool,
     aside: aside::Aside,
+    leader_behind: Option<absence::LeaderBehind>,
     metrics: MemberMetrics,
 }
 
@@ -209,6 +213,7 @@ impl Member {
             leader_write_rate: UNLIMITED,
             is_exhausted: false,
             aside: Default::default(),
+            leader_behind: None,
             metrics: MemberMetrics::default(),
             replica,
             options,

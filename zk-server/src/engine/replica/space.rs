@@ -41,6 +41,11 @@ impl Replica {
         self.prepare.limit.shortage(self.shared.tree.read().size())
     }
 
+    /// Why this server refuses growth, if it is the one that decides.
+    pub(crate) fn refuses_growth(&self) -> Option<Shortage> {
+        self.prepare.limit.cause(self.shared.tree.read().size()).filter(|_| self.decides())
+    }
+
     /// Refuses growth on behalf of the followers, or not on behalf of this server's disk if it `is_dispensable`.
     pub(crate) fn set_room_of_followers(&mut self, shortage: Option<Shortage>, is_dispensable: bool) {
         (self.prepare.limit.followers, self.prepare.limit.is_dispensable) = (shortage, is_dispensable);

@@ -53,7 +53,7 @@ impl GrowthLimit {
     }
 
     /// Why a tree must not grow to this size.
-    fn cause(&self, size: u64) -> Option<Shortage> {
+    pub(crate) fn cause(&self, size: u64) -> Option<Shortage> {
         let lacks_memory = self.memory_is_short || self.exceeded_limit(size).is_some();
         let own = (self.disk_is_low && !self.is_dispensable).then_some(Shortage::Disk);
         own.max(lacks_memory.then_some(Shortage::Memory)).max(self.followers)
@@ -100,9 +100,14 @@ impl GrowthLimit {
             return;
         }
         let shorten = |path: &str| format!("{:.200}", path.escape_debug().to_string());
-        let largest = tree.largest_subtrees(40).into_iter().take(NAMED_MAX);
-        let largest: Vec<_> =
-            largest.map(|subtree| format!("{} ({} bytes)", shorten(&subtree.path), subtree.bytes)).collect();
+        // The tree's limit and contents say little about a disk, which the logs can fill.
+        let of_memory = cause == Shortage::Memory;
+        let largest = of_memory.then(|| {
+            let largest = tree.largest_subtrees(40).into_iter().take(NAMED_MAX);
+            let largest =
+                largest.map(|subtree| format!("{} ({} bytes)", shorten(&subtree.path), subtree.bytes));
+            largest.collect::<Vec<_>>().join(", ")
+        });
         let why = match cause {
             Shortage::Disk if self.disk_is_low => "this server's disk is nearly full",
             Shortage::Disk => "the disks of too many followers are nearly full",
@@ -120,8 +125,8 @@ impl GrowthLimit {
             session = %SessionId(session),
             path = %shorten(path),
             tree_bytes = tree.size(),
-            limit_bytes = self.max_bytes,
-            largest_subtrees = %largest.join(", "),
+            limit_bytes = self.max_bytes.filter(|_| of_memory),
+            largest_subtrees = largest.map(tracing::field::display),
             "refusing growth: {why}. Deletes still work; see {manual}"
         );
     }

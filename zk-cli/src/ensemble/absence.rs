@@ -1,0 +1,40 @@
+//! Why a running zk-server member is not part of the ensemble, as it reports in `srvr`.
+
+use serde::Serialize;
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Absence {
+    PossibleDataLoss,
+    Memory,
+    Disk,
+}
+
+impl Absence {
+    pub fn parse(word: &str) -> Option<Self> {
+        match word {
+            "possible_data_loss" => Some(Self::PossibleDataLoss),
+            "memory" => Some(Self::Memory),
+            "disk" => Some(Self::Disk),
+            _ => None,
+        }
+    }
+
+    pub fn describe(self, member: &str) -> String {
+        match self {
+            Self::PossibleDataLoss => {
+                format!("possible data loss: {member} stays out, because the leader may lack its data")
+            }
+            Self::Memory => format!("{member} stays out, because the data does not fit in its memory"),
+            Self::Disk => format!("{member} stays out, because the data does not fit on its disk"),
+        }
+    }
+
+    pub fn next_step(self) -> &'static str {
+        match self {
+            Self::PossibleDataLoss => "do not wipe it; see docs/operating/recovery.md#possible-data-loss",
+            Self::Memory => "delete nodes, or restart it with more memory",
+            Self::Disk => "delete nodes, or enlarge its volume",
+        }
+    }
+}
