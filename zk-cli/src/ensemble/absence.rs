@@ -26,15 +26,19 @@ impl Absence {
                 format!("possible data loss: {member} stays out, because the leader may lack its data")
             }
             Self::Memory => format!("{member} stays out, because the data does not fit in its memory"),
-            Self::Disk => format!("{member} stays out, because the data does not fit on its disk"),
+            Self::Disk => format!("{member} stays out, because its disk is too full"),
         }
     }
 
     pub fn next_step(self) -> &'static str {
         match self {
-            Self::PossibleDataLoss => "do not wipe it; see docs/operating/recovery.md#possible-data-loss",
+            Self::PossibleDataLoss => {
+                "stop it, but do not wipe it; see docs/operating/recovery.md#possible-data-loss"
+            }
             Self::Memory => "delete nodes, or restart it with more memory",
-            Self::Disk => "delete nodes, or enlarge its volume",
+            Self::Disk => {
+                "free space on its volume, or enlarge it; see docs/operating/recovery.md#a-member-that-is-too-small"
+            }
         }
     }
 }

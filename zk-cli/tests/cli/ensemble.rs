@@ -54,7 +54,7 @@ fn status_says_when_growth_is_refused() {
     wait_until("all members serve", || ensemble.all_serve());
     let mut session = Session::open(ensemble.server(0).unwrap().local_addr());
     let created =
-        (0..).find(|number| session.create(&format!("/{number}"), &[0; 10_000], 0).err != ErrorCode::OK);
+        (0..).find(|number| session.create(&format!("/{number}"), &[0; 400_000], 0).err != ErrorCode::OK);
     let output = crate::backup::zk(dir.path(), &line, 0);
     assert!(
         output.contains("but growth is refused") && output.matches("memory is short").count() == 1,

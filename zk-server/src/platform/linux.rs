@@ -29,7 +29,7 @@ pub(crate) fn write_all_at(file: &File, parts: &[IoSlice<'_>], mut offset: u64) 
             // A write to a regular file is short only when the disk or a quota is full.
             return Err(io::Error::new(
                 io::ErrorKind::StorageFull,
-                format!("short write: {written} of {wanted} bytes at offset {offset}"),
+                format!("the disk is full: wrote {written} of {wanted} bytes at offset {offset}"),
             ));
         }
         offset += written as u64;

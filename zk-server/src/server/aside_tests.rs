@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use zk_proto::{MultiOp, Request};
+use zk_proto::{MultiOp, ReconfigRequest, Request};
 use zk_test_support::wait_until;
 use zk_test_support::wire::{Session, Wire, create};
 
@@ -224,28 +224,61 @@ fn a_follower_that_waits_for_its_log_sends_its_clients_away_but_keeps_its_leader
 }
 
 #[test]
+fn a_member_without_a_quorum_reports_its_full_disk() {
+    let volume = volume(12 * MIB);
+    let (mut ensemble, full, _session) = with_follower_on(&volume);
+    (0..3).filter(|index| *index != full).for_each(|index| ensemble.kill(index));
+    let server = ensemble.server(full).unwrap();
+    wait_until("it has lost the quorum", || !serves(server));
+    assert_eq!(stays_out(server), None);
+    volume.set_capacity(12 * MIB - free(&volume) + 3 * MIB / 2);
+    wait_until("it reports that", || stays_out(server).as_deref() == Some("disk"));
+}
+
+#[test]
 fn a_member_that_is_ahead_of_a_wiped_majority_reports_possible_data_loss() {
-    let dir = tempfile::tempdir().unwrap();
-    let builder = Ensemble::builder().data_dir(dir.path()).tick_time(Duration::from_millis(100));
-    let mut ensemble = builder.setting("initLimit", "600").setting("syncLimit", "20").start().unwrap();
-    (0..3).for_each(|index| ensemble.kill(index));
-    for (index, file) in (1..=3).flat_map(|index| [(index, "acceptedEpoch"), (index, "currentEpoch")]) {
-        let version = dir.path().join(format!("{index}/version-2"));
-        match index {
-            1 => std::fs::write(version.join(file), "90").unwrap(),
-            _ => drop(std::fs::remove_dir_all(version)),
+    for has_changed_members in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let builder = Ensemble::builder().data_dir(dir.path()).tick_time(Duration::from_millis(100));
+        let builder = builder.setting("reconfigEnabled", "true").setting("skipACL", "yes");
+        let builder = builder.setting("initLimit", "600").setting("syncLimit", "20");
+        let mut ensemble = builder
+            .setting("minSessionTimeout", "600000")
+            .setting("maxSessionTimeout", "600000")
+            .start()
+            .unwrap();
+        wait_until("all serve", || ensemble.all_serve());
+        if has_changed_members {
+            let joining_servers = Some(ensemble.server_line(0).unwrap().into());
+            let change = Request::Reconfig(ReconfigRequest {
+                joining_servers,
+                leaving_servers: None,
+                new_members: None,
+                cur_config_id: -1,
+            });
+            Session::open(ensemble.server(0).unwrap().local_addr()).call(&change).ok();
+            let committed = format!("{:x}", ensemble.server(0).unwrap().last_zxid().0);
+            let mark = || std::fs::read_to_string(dir.path().join("1/version-2/.zk-committed"));
+            wait_until("its commit is recorded", || mark().is_ok_and(|text| text.contains(&committed)));
         }
+        (0..3).for_each(|index| ensemble.kill(index));
+        for file in ["acceptedEpoch", "currentEpoch"] {
+            std::fs::write(dir.path().join("1/version-2").join(file), "90").unwrap();
+        }
+        for index in 1..3 {
+            std::fs::remove_dir_all(dir.path().join((index + 1).to_string())).unwrap();
+            ensemble.restart(index).unwrap();
+        }
+        wait_until("the empty members serve", || (1..3).all(|index| serves(ensemble.server(index).unwrap())));
+        let started = Instant::now();
+        ensemble.restart(0).unwrap();
+        let report = || stays_out(ensemble.server(0).unwrap());
+        wait_until("it reports that", || report().as_deref() == Some("possible_data_loss"));
+        assert!(
+            started.elapsed() >= Duration::from_secs(2),
+            "a leader that was only deposed lasts for syncLimit"
+        );
     }
-    (1..3).for_each(|index| ensemble.restart(index).unwrap());
-    wait_until("the empty members serve", || (1..3).all(|index| serves(ensemble.server(index).unwrap())));
-    let started = Instant::now();
-    ensemble.restart(0).unwrap();
-    let report = || stays_out(ensemble.server(0).unwrap());
-    wait_until("it reports that", || report().as_deref() == Some("possible_data_loss"));
-    assert!(
-        started.elapsed() >= Duration::from_secs(2),
-        "a leader that was only deposed lasts for syncLimit"
-    );
 }
 
 /// Each member has a loopback address of its own, which only Linux provides.

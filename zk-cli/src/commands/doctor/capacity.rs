@@ -113,7 +113,11 @@ fn memory(member: &Member, metrics: &Metrics, report: &mut Report) {
         {
             let message =
                 format!("{member} uses {percent}% of {setting} ({}) for {subject}", HumanBytes(limit));
-            report.warning(CHECK, message, format!("{step}, or give the servers more memory"));
+            report.warning(
+                CHECK,
+                message,
+                format!("{step}, or give the servers more memory and raise {setting} if it is set"),
+            );
         }
     }
 }

@@ -154,7 +154,7 @@ impl LocalMember {
                 Check::Data,
                 format!("possible data loss: {copy} holds a history that a leader replaced"),
                 format!(
-                    "if the ensemble's data is correct, delete that directory. Otherwise run `zk backup FILE --offline \
+                    "if the ensemble's data is correct or already restored, delete that directory. Otherwise run `zk backup FILE --offline \
                      --data-dir {copy}` and restore that file; see docs/operating/recovery.md#possible-data-loss"
                 ),
             );

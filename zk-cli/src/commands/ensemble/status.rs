@@ -260,7 +260,10 @@ impl StatusArgs {
             let name = id.map_or(host.to_string(), |id| format!("server {id} ({host})"));
             warnings.extend(report.refuses_growth.as_deref().map(|lacking| {
                 let (why, manual) = match lacking {
-                    "disk" => ("disk space is low", "docs/operating/incidents.md#the-disk-is-filling"),
+                    "disk" => (
+                        "disk space is low there or on too many followers",
+                        "docs/operating/incidents.md#the-disk-is-filling",
+                    ),
                     _ => (
                         "the tree is at its limit or memory is short",
                         "docs/operating/incidents.md#writes-are-refused",

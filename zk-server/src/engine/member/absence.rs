@@ -1,9 +1,12 @@
 //! Why a member stays out of an ensemble that has a leader, if that will not end without an operator.
 
+use zk_proto::Zxid;
+
 use super::{Member, Now, Serving};
 use crate::engine::zab::Epoch;
+use crate::engine::zab::ensemble::Ensemble;
 use crate::engine::zab::learner::Reason;
-use crate::engine::zab::wire::Shortage;
+use crate::engine::zab::wire::{Notification, Shortage};
 
 /// The time between two reports of a leader that is behind.
 const REPORT_INTERVAL_MS: u64 = 30_000;
@@ -16,40 +19,51 @@ pub(crate) enum Absence {
     Lacks(Shortage),
 }
 
-/// A leader whose epoch is older than this server's history.
-#[derive(Debug)]
+/// What this server knows of a leader whose history is older than its own.
+#[derive(Debug, Default)]
 pub(super) struct LeaderBehind {
-    epoch: Epoch,
-    report_ms: u64,
+    /// The epoch of the leader that was last announced, if that lacks a committed change of members. It then refuses
+    /// this server before the handshake reveals its epoch.
+    without_change: Option<Epoch>,
+    /// Its epoch, and when to report it next, in ms.
+    due: Option<(Epoch, u64)>,
     is_reported: bool,
 }
 
 impl Member {
     pub(crate) fn absence(&self) -> Option<Absence> {
-        let is_ahead = self.leader_behind.as_ref().is_some_and(|leader| leader.is_reported);
-        let absence = match is_ahead || self.replica.budget().copy_awaits_room.get() {
+        let absence = match self.leader_behind.is_reported || self.replica.budget().copy_awaits_room.get() {
             true => Some(Absence::DataLoss),
-            false => self.aside.cause.map(Absence::Lacks),
+            false => {
+                self.aside.cause.or(self.aside.is_disk_full.then_some(Shortage::Disk)).map(Absence::Lacks)
+            }
         };
         absence.filter(|_| self.clients.serving != Serving::Yes)
     }
 
+    /// Runs for each announcement of a leader during an election.
+    pub(super) fn note_leaders_config(&mut self, announcement: &Notification) {
+        let own = self.configs.committed().version;
+        let config = str::from_utf8(&announcement.config).ok().and_then(|text| Ensemble::parse(text).ok());
+        let lacks_change = Zxid(own).counter() != 0 && config.is_some_and(|config| config.version < own);
+        self.leader_behind.without_change = lacks_change.then_some(Epoch(announcement.peer_epoch as u32));
+    }
+
     /// Runs when a learner's attempt has ended. A leader that was only deposed gives up within `syncLimit` and a tick, so one
-    /// that lasts longer has a quorum that has forgotten this server's epoch.
-    pub(super) fn check_leaders_epoch(&mut self, now: Now, reason: &Reason) {
-        let current = self.epochs.current;
-        let &Reason::OldEpoch { found: epoch, .. } = reason else { return };
-        if epoch >= current {
-            self.leader_behind = None;
-            return;
-        }
-        self.leader_behind.take_if(|leader| leader.epoch != epoch && !leader.is_reported);
+    /// that lasts longer has a quorum that has forgotten this server's history.
+    pub(super) fn check_leaders_history(&mut self, now: Now, reason: &Reason) {
+        let (current, behind) = (self.epochs.current, &mut self.leader_behind);
+        let epoch = match (reason, behind.without_change) {
+            (&Reason::OldEpoch { found, .. }, _) if found < current => found,
+            (Reason::Closed, Some(epoch)) => epoch,
+            _ => return,
+        };
         let options = &self.options.learner;
         let patience_ms = options.tick_ms.saturating_mul(options.sync_limit.saturating_add(2));
-        let report_ms = now.mono_ms.saturating_add(patience_ms);
-        let leader = self.leader_behind.get_or_insert(LeaderBehind { epoch, report_ms, is_reported: false });
-        if now.mono_ms >= leader.report_ms {
-            (leader.report_ms, leader.is_reported) = (now.mono_ms + REPORT_INTERVAL_MS, true);
+        behind.due.take_if(|(earlier, _)| *earlier != epoch);
+        let (_, due_ms) = behind.due.get_or_insert((epoch, now.mono_ms.saturating_add(patience_ms)));
+        if now.mono_ms >= *due_ms {
+            (*due_ms, behind.is_reported) = (now.mono_ms + REPORT_INTERVAL_MS, true);
             tracing::error!(
                 leader_epoch = %epoch,
                 current_epoch = %current,

@@ -29,8 +29,10 @@ pub(super) struct Aside {
     until_ms: Option<u64>,
     /// This server has stepped aside, and has not synchronized since.
     pub(super) wants_snapshot: bool,
-    /// Why it has had to wait since then.
+    /// Why it has had to wait, until the leader's data is found to fit.
     pub(super) cause: Option<Shortage>,
+    /// The log has no room for any leader's transaction.
+    pub(super) is_disk_full: bool,
     /// The size of the tree when the learner's attempt began.
     pub(super) initial_tree_bytes: u64,
     /// While the memory is exhausted: the tree's size at first, and the bytes of the transactions since.
@@ -80,6 +82,7 @@ impl Member {
 
     /// Runs at each tick, and when a snapshot has been too large.
     pub(super) fn check_aside(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        self.aside.is_disk_full = self.replica.keeps_log() && !shell.fits_log(1);
         if self.has_outgrown_memory() {
             let mut out = Vec::new();
             self.step_aside(now, Lack::Memory, &mut out);

@@ -256,6 +256,7 @@ impl Member {
                         Ok(_) if !has_memory => self.step_aside(now, Lack::Memory, &mut more),
                         Ok(_) if !fits => self.step_aside(now, Lack::Disk(bytes), &mut more),
                         Ok(first_mismatch) => {
+                            self.aside.cause = None;
                             learner.staged(now.mono_ms, first_mismatch.map_or(Ok(()), Err), &mut more)
                         }
                         Err(zxid) => learner.unreadable(zxid, &mut more),
@@ -378,7 +379,7 @@ impl Member {
                 tracing::warn!(%leader, observer_master, %reason, dial_error = dial_error.as_deref(), "stopped following the leader")
             }
         }
-        self.check_leaders_epoch(now, &ended.reason);
+        self.check_leaders_history(now, &ended.reason);
         let next = match ended.next {
             Some((state, leader)) => Next::Become(state, leader),
             None if ended.redial => Next::Become(self.configs.learner_state(self.options.me), leader),

@@ -260,7 +260,7 @@ impl Member {
         self.configs.committed().is_quorum(&voters.chain([self.options.me]).collect())
     }
 
-    /// Reacts to a server that reports that it leads, after this server's election has ended.
+    /// Reacts to a server that reports that it leads.
     fn leader_announced(
         &mut self,
         now: Now,
@@ -271,6 +271,7 @@ impl Member {
         let is_better = self.voting.election.is_outvoted_by(announcement);
         let deserves_vote = is_better && !self.is_passed_over(now, from);
         match &mut self.phase {
+            Phase::Looking(_) => self.note_leaders_config(announcement),
             Phase::Learning(learner) if learner.leader() == from => {
                 let mut out = Vec::new();
                 learner.leader_listens(now.mono_ms, &mut out);

@@ -167,7 +167,7 @@ pub struct Member {
     /// This server lacks the memory or disk space to take more from a leader.
     is_exhausted: bool,
     aside: aside::Aside,
-    leader_behind: Option<absence::LeaderBehind>,
+    leader_behind: absence::LeaderBehind,
     metrics: MemberMetrics,
 }
 
@@ -213,7 +213,7 @@ impl Member {
             leader_write_rate: UNLIMITED,
             is_exhausted: false,
             aside: Default::default(),
-            leader_behind: None,
+            leader_behind: Default::default(),
             metrics: MemberMetrics::default(),
             replica,
             options,

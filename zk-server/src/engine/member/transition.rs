@@ -152,7 +152,8 @@ impl Member {
             DiskDone::Synced { last, epoch } => {
                 self.epochs.current = self.epochs.current.max(epoch);
                 (self.data.damaged, self.data.empty_voters) = (false, None);
-                (self.aside.wants_snapshot, self.aside.cause, self.leader_behind) = (false, None, None);
+                (self.aside.wants_snapshot, self.aside.cause) = (false, None);
+                self.leader_behind = Default::default();
                 self.replica_input(now, ReplicaInput::Durable(last), shell);
                 match &mut self.phase {
                     Phase::Leading(leader) => leader.history_durable(now.mono_ms, epoch, &mut lead),

@@ -43,7 +43,7 @@ impl Replica {
 
     /// Why this server refuses growth, if it is the one that decides.
     pub(crate) fn refuses_growth(&self) -> Option<Shortage> {
-        self.prepare.limit.cause(self.shared.tree.read().size()).filter(|_| self.decides())
+        self.prepare.limit.refuses_growth(self.shared.tree.read().size()).filter(|_| self.decides())
     }
 
     /// Refuses growth on behalf of the followers, or not on behalf of this server's disk if it `is_dispensable`.

@@ -33,6 +33,8 @@ pub(crate) struct GrowthLimit {
     pub(crate) is_dispensable: bool,
     /// Present during a shortage.
     reserve: Option<Reserve>,
+    /// The size of the growth that was last refused, until it would fit.
+    refused_bytes: u64,
     warnings: WarningLimiter,
 }
 
@@ -52,8 +54,13 @@ impl GrowthLimit {
         self.max_bytes.filter(|max| size > *max)
     }
 
+    /// Why growth is refused in a tree of this size. Large writes are refused before the tree has reached its limit.
+    pub(crate) fn refuses_growth(&self, size: u64) -> Option<Shortage> {
+        self.cause(size + self.refused_bytes)
+    }
+
     /// Why a tree must not grow to this size.
-    pub(crate) fn cause(&self, size: u64) -> Option<Shortage> {
+    fn cause(&self, size: u64) -> Option<Shortage> {
         let lacks_memory = self.memory_is_short || self.exceeded_limit(size).is_some();
         let own = (self.disk_is_low && !self.is_dispensable).then_some(Shortage::Disk);
         own.max(lacks_memory.then_some(Shortage::Memory)).max(self.followers)
@@ -69,6 +76,9 @@ impl GrowthLimit {
         let (size, bytes) = (tree.size().saturating_add_signed(pending), growth.bytes.max(0) as u64);
         let Some(cause) = self.cause(size + bytes) else {
             self.reserve = None;
+            if self.refuses_growth(size).is_none() {
+                self.refused_bytes = 0;
+            }
             return Ok(());
         };
         if bytes == 0 {
@@ -79,7 +89,11 @@ impl GrowthLimit {
             Some(limit) => Reserve::new(tree, size, limit, RESERVE_MIN_BYTES.max(limit / 10)),
             None => Reserve::new(tree, size, 0, OTHER_RESERVE_BYTES),
         });
-        if reserve.admits(tree, size, growth) { Ok(()) } else { Err(cause) }
+        if reserve.admits(tree, size, growth) {
+            return Ok(());
+        }
+        self.refused_bytes = bytes;
+        Err(cause)
     }
 
     /// Counts an operation of the transaction `zxid` against the reserve, if that is in use.

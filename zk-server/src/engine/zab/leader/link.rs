@@ -115,6 +115,7 @@ pub(super) struct Link {
     pub(super) received: Zxid,
     /// When its last heartbeat or partial packet arrived.
     pub(super) alive_ms: Option<u64>,
+    pub(super) connected_ms: u64,
     /// Start of the read timeout: when its last packet arrived, or when a reply became due.
     pub(super) heard_ms: u64,
     pub(super) up_to_date: bool,
@@ -157,6 +158,7 @@ impl Link {
             acks: AckTimer::default(),
             received: Zxid::ZERO,
             alive_ms: None,
+            connected_ms: now_ms,
             heard_ms: now_ms,
             up_to_date: false,
             caught_up: false,

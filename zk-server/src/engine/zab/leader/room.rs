@@ -66,10 +66,11 @@ impl Leader {
         snapshots.fold(rate_for_buffer(synchronizing, backlog_limit), u64::min)
     }
 
-    /// Whether the backlog of a learner slows down the writes.
+    /// Whether the backlog of a learner slows down the writes. An attempt that began without that gets no late help, because
+    /// its failure would count.
     fn waits_for(&self, link: &Link) -> bool {
         let failed = link.sid.and_then(|sid| self.failed_observers.get(&sid));
-        !link.caught_up && (link.follower || failed.is_none_or(|failed| link.heard_ms >= failed.until_ms))
+        !link.caught_up && (link.follower || failed.is_none_or(|failed| link.connected_ms >= failed.until_ms))
     }
 
     /// Runs while the old values of snapshots slow down the writes. Ends the snapshots that must not cause that.

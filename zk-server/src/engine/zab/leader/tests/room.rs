@@ -100,16 +100,16 @@ fn writes_slow_down_while_a_follower_or_an_observer_synchronizes() {
 #[test]
 fn an_observer_that_keeps_failing_slows_down_writes_ever_less_often() {
     let mut rig = Rig::active(1, &[z(1, 1)]);
-    let slowed_down_s = (0..2200).step_by(10).chain([4000, 4020, 4030]).filter(|seconds| {
+    let slowed_down_s = (0..2200).step_by(5).chain([4000, 4030, 4035]).filter(|seconds| {
         rig.join(2, Zxid::ZERO, Some(0));
         rig.commit(10, &[1]);
         let link = rig.leader.links.get_mut(&conn(2)).unwrap();
-        (link.follower, link.heard_ms) = (false, seconds * 1000);
+        (link.follower, link.connected_ms, link.heard_ms) = (false, seconds * 1000, seconds * 1000 + 5000);
         let rate = rig.leader.write_rate(WriteRates::default(), 10);
         rig.step(|leader, _, _, out| leader.limit_backlogs(10, out));
         rate != UNLIMITED
     });
-    assert_eq!(slowed_down_s.collect::<Vec<_>>(), [0, 30, 90, 210, 450, 930, 1530, 2130, 4000, 4030]);
+    assert_eq!(slowed_down_s.collect::<Vec<_>>(), [0, 35, 100, 225, 470, 955, 1560, 2165, 4000, 4035]);
 }
 
 #[test]
