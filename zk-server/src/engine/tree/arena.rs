@@ -54,11 +54,19 @@ impl Arena {
         self.used
     }
 
+    /// The first `len` bytes of a record that has as many. Unlike [`Arena::get`], this reads none of its memory.
+    #[inline]
+    pub(super) fn prefix(&self, place: Place, len: usize) -> &[u8] {
+        &self.segments[place.segment as usize].bytes[place.offset as usize + HEADER_BYTES..][..len]
+    }
+
+    #[inline]
     pub(super) fn get(&self, place: Place) -> &[u8] {
         let record = &self.segments[place.segment as usize].bytes[place.offset as usize..];
         &record[HEADER_BYTES..][..header(record).1]
     }
 
+    #[inline]
     pub(super) fn get_mut(&mut self, place: Place) -> &mut [u8] {
         let record = &mut self.segments[place.segment as usize].bytes[place.offset as usize..];
         let len = header(record).1;
@@ -185,9 +193,10 @@ impl Segment {
 }
 
 /// The owner and length of the record that `bytes` start with.
+#[inline]
 fn header(bytes: &[u8]) -> (u32, usize) {
-    let field = |at: usize| u32::from_ne_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
-    (field(0), field(4) as usize)
+    let (fields, _) = bytes[..HEADER_BYTES].as_chunks();
+    (u32::from_ne_bytes(fields[0]), u32::from_ne_bytes(fields[1]) as usize)
 }
 
 #[cfg(test)]

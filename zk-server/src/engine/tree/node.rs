@@ -275,12 +275,14 @@ impl Slab {
     }
 
     /// The name, without slash. Empty for the root.
+    #[inline]
     pub fn name(&self, idx: NodeIdx) -> &[u8] {
         let node = self.node(idx);
-        &self.contents.get(node.content)[..(node.name_len & !NULL_DATA) as usize]
+        self.contents.prefix(node.content, (node.name_len & !NULL_DATA) as usize)
     }
 
     /// The data; `None` is null.
+    #[inline]
     pub fn data(&self, idx: NodeIdx) -> Option<&[u8]> {
         let node = self.node(idx);
         (node.name_len & NULL_DATA == 0).then(|| &self.contents.get(node.content)[node.name_len as usize..])
@@ -297,6 +299,7 @@ impl Slab {
     }
 
     /// Number of children.
+    #[inline]
     pub fn num_children(&self, idx: NodeIdx) -> u32 {
         self.totals(idx).map_or(0, |totals| totals.children)
     }
@@ -321,6 +324,7 @@ impl Slab {
         self.totals.iter().map(|totals| (totals.node, totals.bytes))
     }
 
+    #[inline]
     fn totals(&self, idx: NodeIdx) -> Option<&Totals> {
         self.totals.get(self.extra_of(self.node(idx))?.totals as usize)
     }
@@ -346,6 +350,7 @@ impl Slab {
     }
 
     /// The persisted stat.
+    #[inline]
     pub fn stat(&self, idx: NodeIdx) -> NodeStat {
         let node = self.node(idx);
         match self.extra_of(node) {
