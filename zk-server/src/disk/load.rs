@@ -15,3 +15,25 @@ pub(crate) fn load_on_own_thread<T: Send>(
         Ok(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::disk::storage::sim::SimDisk;
+
+    #[test]
+    fn the_thread_that_has_loaded_is_gone_afterwards() {
+        thread_local!(static HELD: Cell<Option<Arc<()>>> = const { Cell::new(None) });
+        let dirs = DataDirs::open(Arc::new(SimDisk::new()), Path::new("/data"), None, true).unwrap();
+        let token = Arc::new(());
+        let holders = load_on_own_thread(&dirs, || {
+            HELD.set(Some(token.clone()));
+            Arc::strong_count(&token)
+        });
+        assert_eq!((holders.unwrap(), Arc::strong_count(&token)), (2, 1));
+    }
+}

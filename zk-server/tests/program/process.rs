@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-use zk_proto::{ConnectRequest, Request, Zxid};
+use zk_proto::{ConnectRequest, Zxid};
 use zk_server::ReservedPort;
 use zk_test_support::wire::{Wire, create, encode_connect, new_session, set};
 use zk_test_support::{TIMEOUT, wait_until};
@@ -147,30 +147,6 @@ fn the_soft_file_limit_is_raised_and_storage_keeps_its_descriptors() {
     assert_eq!(sessions.len(), 106);
     program.expect_snapshots(sessions.last_mut().unwrap());
     wait_until("the limit is logged", || program.log().contains("open file limit allow 106"));
-}
-
-#[test]
-fn the_memory_of_a_tree_that_was_loaded_at_startup_is_returned() {
-    let args = ["-Dzookeeper.snapCount=100000", "-Dzookeeper.forceSync=no"];
-    let paths: Vec<String> = (0..1200).map(|number| format!("/{number}")).collect();
-    let mut first = Program::start("", &args, None);
-    let mut wire = first.connect(&new_session(i32::MAX)).unwrap();
-    paths.iter().for_each(|path| _ = wire.ok(&create(path, &[7; 100_000], 0)));
-    first.terminate();
-
-    let program = Program::start(&format!("cp -r '{}/data' .", first.dir.path().display()), &args, None);
-    let resident_mib = || {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", program.child.id())).unwrap();
-        let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
-        kib.trim_end_matches("kB").trim().parse::<u64>().unwrap() >> 10
-    };
-    assert!(resident_mib() > 100);
-    let mut wire = program.connect(&new_session(i32::MAX)).unwrap();
-    paths.iter().for_each(|path| _ = wire.ok(&Request::Delete { path: path.into(), version: -1 }));
-    wait_until("the memory is returned", || {
-        wire.ok(&set("/", &[7; 100_000]));
-        resident_mib() < 70
-    });
 }
 
 #[test]

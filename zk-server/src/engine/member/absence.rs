@@ -45,7 +45,9 @@ impl Member {
     pub(super) fn note_leaders_config(&mut self, announcement: &Notification) {
         let own = self.configs.committed().version;
         let config = str::from_utf8(&announcement.config).ok().and_then(|text| Ensemble::parse(text).ok());
-        let lacks_change = Zxid(own).counter() != 0 && config.is_some_and(|config| config.version < own);
+        // Version 0 is a static configuration, to which an operator may have returned with all data.
+        let lacks_change =
+            Zxid(own).counter() != 0 && config.is_some_and(|config| (1..own).contains(&config.version));
         self.leader_behind.without_change = lacks_change.then_some(Epoch(announcement.peer_epoch as u32));
     }
 
