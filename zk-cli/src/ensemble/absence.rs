@@ -37,7 +37,7 @@ impl Absence {
             }
             Self::Memory => "delete nodes, or restart it with more memory",
             Self::Disk => {
-                "free space on its volume, or enlarge it; see docs/operating/recovery.md#a-member-that-is-too-small"
+                "free space on its volume, or enlarge it; see docs/operating/recovery.md#a-full-disk"
             }
         }
     }

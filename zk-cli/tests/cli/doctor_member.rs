@@ -295,7 +295,7 @@ fn a_history_that_was_set_aside_is_reported_until_it_is_deleted() {
     member.doctor(&[]).expect("data", "ok", "nodes load");
     fs::write(copy.join("README"), "").unwrap();
     let step = format!(
-        "--offline --data-dir {}` and restore that file; see docs/operating/recovery.md#possible-data-loss",
+        "--offline --data-dir {}` and restore that file, which discards all later writes; first see docs/operating/recovery.md#possible-data-loss",
         copy.display()
     );
     member

@@ -155,7 +155,7 @@ impl LocalMember {
                 format!("possible data loss: {copy} holds a history that a leader replaced"),
                 format!(
                     "if the ensemble's data is correct or already restored, delete that directory. Otherwise run `zk backup FILE --offline \
-                     --data-dir {copy}` and restore that file; see docs/operating/recovery.md#possible-data-loss"
+                     --data-dir {copy}` and restore that file, which discards all later writes; first see docs/operating/recovery.md#possible-data-loss"
                 ),
             );
         }

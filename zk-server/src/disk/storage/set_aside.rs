@@ -18,7 +18,7 @@ const README: &str = "README";
 const README_TEXT: &str = "zk-server saved this data directory before a leader replaced its history.\n\
     It may hold acknowledged writes that the ensemble lacks, and is never deleted automatically.\n\
     To recover them: zk backup FILE --offline --data-dir THIS_DIRECTORY, then zk restore on every member.\n\
-    See docs/operating/recovery.md#possible-data-loss\n";
+    That discards all later writes, so first see docs/operating/recovery.md#possible-data-loss\n";
 
 /// Bytes that are compared at a time.
 const CHUNK_BYTES: usize = 256 << 10;
