@@ -237,48 +237,65 @@ fn a_member_without_a_quorum_reports_its_full_disk() {
 
 #[test]
 fn a_member_that_is_ahead_of_a_wiped_majority_reports_possible_data_loss() {
-    for has_changed_members in [false, true] {
-        let dir = tempfile::tempdir().unwrap();
-        let builder = Ensemble::builder().data_dir(dir.path()).tick_time(Duration::from_millis(100));
-        let builder = builder.setting("reconfigEnabled", "true").setting("skipACL", "yes");
-        let builder = builder.setting("initLimit", "600").setting("syncLimit", "20");
-        let mut ensemble = builder
-            .setting("minSessionTimeout", "600000")
-            .setting("maxSessionTimeout", "600000")
-            .start()
-            .unwrap();
-        wait_until("all serve", || ensemble.all_serve());
-        if has_changed_members {
-            let joining_servers = Some(ensemble.server_line(0).unwrap().into());
-            let change = Request::Reconfig(ReconfigRequest {
-                joining_servers,
-                leaving_servers: None,
-                new_members: None,
-                cur_config_id: -1,
-            });
-            Session::open(ensemble.server(0).unwrap().local_addr()).call(&change).ok();
-            let committed = format!("{:x}", ensemble.server(0).unwrap().last_zxid().0);
-            let mark = || std::fs::read_to_string(dir.path().join("1/version-2/.zk-committed"));
-            wait_until("its commit is recorded", || mark().is_ok_and(|text| text.contains(&committed)));
-        }
-        (0..3).for_each(|index| ensemble.kill(index));
-        for file in ["acceptedEpoch", "currentEpoch"] {
-            std::fs::write(dir.path().join("1/version-2").join(file), "90").unwrap();
-        }
-        for index in 1..3 {
-            std::fs::remove_dir_all(dir.path().join((index + 1).to_string())).unwrap();
-            ensemble.restart(index).unwrap();
-        }
-        wait_until("the empty members serve", || (1..3).all(|index| serves(ensemble.server(index).unwrap())));
-        let started = Instant::now();
-        ensemble.restart(0).unwrap();
-        let report = || stays_out(ensemble.server(0).unwrap());
-        wait_until("it reports that", || report().as_deref() == Some("possible_data_loss"));
-        assert!(
-            started.elapsed() >= Duration::from_secs(2),
-            "a leader that was only deposed lasts for syncLimit"
-        );
+    outlive_a_majority(false, true);
+    outlive_a_majority(true, true);
+}
+
+#[test]
+fn a_wiped_majority_with_a_static_configuration_causes_the_same_report() {
+    outlive_a_majority(true, false);
+}
+
+/// With `reconfigEnabled`, the first leader gives the configuration a version.
+#[test]
+fn a_static_majority_causes_the_report_even_if_the_members_never_changed() {
+    outlive_a_majority(false, false);
+}
+
+/// Wipes two members of three, lets them elect a leader, and expects the third to report possible data loss.
+fn outlive_a_majority(has_changed_members: bool, majority_allows_reconfig: bool) {
+    let dir = tempfile::tempdir().unwrap();
+    let builder = Ensemble::builder().data_dir(dir.path()).tick_time(Duration::from_millis(100));
+    let builder = builder.setting("reconfigEnabled", "true").setting("skipACL", "yes");
+    let builder = builder.setting("initLimit", "600").setting("syncLimit", "20");
+    let builder = builder.setting("minSessionTimeout", "600000").setting("maxSessionTimeout", "600000");
+    let mut ensemble = builder.start().unwrap();
+    wait_until("all serve", || ensemble.all_serve());
+    let file = |name: &str| dir.path().join("1/version-2").join(name);
+    let holds = |name, text: &str| std::fs::read_to_string(file(name)).is_ok_and(|all| all.contains(text));
+    wait_until("its configuration is saved", || holds("config.dynamic", "version="));
+    if has_changed_members {
+        let joining_servers = Some(ensemble.server_line(0).unwrap().into());
+        let change = Request::Reconfig(ReconfigRequest {
+            joining_servers,
+            leaving_servers: None,
+            new_members: None,
+            cur_config_id: -1,
+        });
+        Session::open(ensemble.server(0).unwrap().local_addr()).call(&change).ok();
+        let committed = format!("{:x}", ensemble.server(0).unwrap().last_zxid().0);
+        wait_until("its commit is recorded", || holds(".zk-committed", &committed));
     }
+    (0..3).for_each(|index| ensemble.kill(index));
+    for name in ["acceptedEpoch", "currentEpoch"] {
+        std::fs::write(file(name), "90").unwrap();
+    }
+    for index in 1..3 {
+        std::fs::remove_dir_all(dir.path().join((index + 1).to_string())).unwrap();
+        if !majority_allows_reconfig {
+            ensemble.disable_reconfig(index);
+        }
+        ensemble.restart(index).unwrap();
+    }
+    wait_until("the empty members serve", || (1..3).all(|index| serves(ensemble.server(index).unwrap())));
+    let started = Instant::now();
+    ensemble.restart(0).unwrap();
+    let report = || stays_out(ensemble.server(0).unwrap());
+    wait_until("it reports that", || report().as_deref() == Some("possible_data_loss"));
+    assert!(
+        started.elapsed() >= Duration::from_secs(2),
+        "a leader that was only deposed lasts for syncLimit"
+    );
 }
 
 /// Each member has a loopback address of its own, which only Linux provides.

@@ -288,6 +288,14 @@ impl Ensemble {
         Ok(())
     }
 
+    /// Turns `reconfigEnabled` off from a server's next start on.
+    #[cfg(test)]
+    pub(super) fn disable_reconfig(&mut self, index: usize) {
+        let config = &mut self.members[index].config;
+        config.reconfig_enabled = false;
+        config.quorum.as_mut().unwrap().reconfig_enabled = false;
+    }
+
     /// Replaces a server's storage from its next start on.
     #[cfg(test)]
     pub(super) fn use_volume(&mut self, index: usize, volume: &SimDisk) {

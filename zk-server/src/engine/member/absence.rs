@@ -1,15 +1,19 @@
 //! Why a member stays out of an ensemble that has a leader, if that will not end without an operator.
 
-use zk_proto::Zxid;
-
-use super::{Member, Now, Serving};
-use crate::engine::zab::Epoch;
+use super::{Member, Now, Phase, Serving};
 use crate::engine::zab::ensemble::Ensemble;
 use crate::engine::zab::learner::Reason;
 use crate::engine::zab::wire::{Notification, Shortage};
+use crate::engine::zab::{Epoch, ServerId};
 
 /// The time between two reports of a leader that is behind.
 const REPORT_INTERVAL_MS: u64 = 30_000;
+
+const OLDER_HISTORY: &str =
+    "the leader's history is older than this server's, as happens when empty servers form a quorum first";
+/// The leader refuses this server before it reveals its history, so the two causes look the same.
+const OLDER_CONFIG: &str = "the leader's configuration is older than this server's. Either empty servers have formed a \
+                            quorum first, or the others have returned to a static configuration";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Absence {
@@ -22,10 +26,10 @@ pub(crate) enum Absence {
 /// What this server knows of a leader whose history is older than its own.
 #[derive(Debug, Default)]
 pub(super) struct LeaderBehind {
-    /// The epoch of the leader that was last announced, if that lacks a committed change of members. It then refuses
-    /// this server before the handshake reveals its epoch.
-    without_change: Option<Epoch>,
-    /// Its epoch, and when to report it next, in ms.
+    /// The leader that was last announced and its epoch, if its configuration is older than this server's. It then
+    /// refuses this server before the handshake reveals its epoch.
+    with_older_config: Option<(ServerId, Epoch)>,
+    /// The leader's epoch, and when to report it next, in ms.
     due: Option<(Epoch, u64)>,
     is_reported: bool,
 }
@@ -42,22 +46,25 @@ impl Member {
     }
 
     /// Runs for each announcement of a leader during an election.
-    pub(super) fn note_leaders_config(&mut self, announcement: &Notification) {
-        let own = self.configs.committed().version;
+    pub(super) fn note_leaders_config(&mut self, leader: ServerId, announcement: &Notification) {
         let config = str::from_utf8(&announcement.config).ok().and_then(|text| Ensemble::parse(text).ok());
-        // Version 0 is a static configuration, to which an operator may have returned with all data.
-        let lacks_change =
-            Zxid(own).counter() != 0 && config.is_some_and(|config| (1..own).contains(&config.version));
-        self.leader_behind.without_change = lacks_change.then_some(Epoch(announcement.peer_epoch as u32));
+        let is_older = config.is_some_and(|config| config.version < self.configs.committed().version);
+        self.leader_behind.with_older_config =
+            is_older.then_some((leader, Epoch(announcement.peer_epoch as u32)));
     }
 
     /// Runs when a learner's attempt has ended. A leader that was only deposed gives up within `syncLimit` and a tick, so one
-    /// that lasts longer has a quorum that has forgotten this server's history.
+    /// that lasts longer has a quorum that has forgotten this server's history or its configuration.
     pub(super) fn check_leaders_history(&mut self, now: Now, reason: &Reason) {
+        let Phase::Learning(learner) = &self.phase else { return };
         let (current, behind) = (self.epochs.current, &mut self.leader_behind);
-        let epoch = match (reason, behind.without_change) {
-            (&Reason::OldEpoch { found, .. }, _) if found < current => found,
-            (Reason::Closed, Some(epoch)) => epoch,
+        let (epoch, cause) = match (reason, behind.with_older_config) {
+            (&Reason::OldEpoch { found, .. }, _) if found < current => (found, OLDER_HISTORY),
+            (Reason::Closed, Some((leader, epoch)))
+                if leader == learner.leader() && !learner.has_heard_leader() =>
+            {
+                (epoch, OLDER_CONFIG)
+            }
             _ => return,
         };
         let options = &self.options.learner;
@@ -69,8 +76,7 @@ impl Member {
             tracing::error!(
                 leader_epoch = %epoch,
                 current_epoch = %current,
-                "possible data loss: the leader's history is older than this server's, as happens when empty servers form \
-                 a quorum first. Do not wipe this server, which may have the only copy. Stop it, and see \
+                "possible data loss: {cause}. Do not wipe this server, which may have the only copy. Stop it, and see \
                  docs/operating/recovery.md#possible-data-loss"
             );
         }

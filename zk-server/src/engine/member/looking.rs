@@ -271,7 +271,7 @@ impl Member {
         let is_better = self.voting.election.is_outvoted_by(announcement);
         let deserves_vote = is_better && !self.is_passed_over(now, from);
         match &mut self.phase {
-            Phase::Looking(_) => self.note_leaders_config(announcement),
+            Phase::Looking(_) => self.note_leaders_config(from, announcement),
             Phase::Learning(learner) if learner.leader() == from => {
                 let mut out = Vec::new();
                 learner.leader_listens(now.mono_ms, &mut out);
