@@ -135,10 +135,13 @@ fn read_dynamic_file(
     let mut membership = read_membership(&mut dynamic, multi_address);
     s.problems.append(&mut dynamic.problems);
     s.warnings.append(&mut dynamic.warnings);
-    // zoo.cfg.dynamic.<version in hex>
-    let suffix = path.extension().and_then(|suffix| suffix.to_str());
-    membership.version = suffix.and_then(|hex| u64::from_str_radix(hex, 16).ok());
+    membership.version = version_in_name(path);
     membership
+}
+
+/// The version in the name of a dynamic file: `zoo.cfg.dynamic.<version in hex>`.
+pub(super) fn version_in_name(path: &Path) -> Option<u64> {
+    u64::from_str_radix(path.extension()?.to_str()?, 16).ok()
 }
 
 /// Reads `server.*`, `group.*` and `weight.*` out of resolved settings. `multi_address` says

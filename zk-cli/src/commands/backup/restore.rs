@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use futures::future::join_all;
 use zk_client::{Connector, TcpConnector};
+use zk_proto::Zxid;
 use zk_server::backup::Installation;
 
 use super::{Report, load};
@@ -67,6 +68,9 @@ pub(super) fn run(args: &RestoreArgs) -> Result<()> {
         )));
     }
     let epoch = args.epoch.unwrap_or(tree.last_zxid().epoch().saturating_add(EPOCH_STEP));
+    if let Some(version) = target.installation.as_ref().and_then(|installation| installation.config_version) {
+        ensure_above_config(epoch, Zxid(version as i64))?;
+    }
     let progress = spinner(&format!("Restoring {} nodes", tree.len()));
     let is_new =
         target.installation.is_none() && !target.data.exists() && !target.data.ends_with("version-2");
@@ -76,6 +80,22 @@ pub(super) fn run(args: &RestoreArgs) -> Result<()> {
         note(&format!("Created {}. Check that this is the server's dataDir.", target.data.display()));
     }
     Report::of_tree(&tree).print(&target.data, "restored", args.json)
+}
+
+/// The version of a configuration is the zxid of its change, and members ignore a lower one than their own. So the
+/// writes of the first leader, whose epoch follows `epoch`, must exceed it.
+fn ensure_above_config(epoch: u32, version: Zxid) -> Result<()> {
+    let first_write = (epoch.saturating_add(1), 1);
+    if (version.epoch(), version.counter()) < first_write {
+        return Ok(());
+    }
+    Err(format!(
+        "the dynamic configuration file shows that the ensemble has reached at least epoch {}. After a restore in \
+         epoch {epoch}, zxids would repeat and changes of members would be ignored. Pass the same --epoch on every \
+         member, higher than the old `currentEpoch` file of each",
+        version.epoch()
+    )
+    .into())
 }
 
 /// A restored member has the highest epoch, so it could roll a running ensemble back. A server whose directories were
