@@ -252,6 +252,20 @@ fn a_static_majority_causes_the_report_even_if_the_members_never_changed() {
     outlive_a_majority(false, false);
 }
 
+#[test]
+fn members_can_return_to_a_static_configuration_one_at_a_time() {
+    let mut ensemble = Ensemble::builder().setting("reconfigEnabled", "true").start().unwrap();
+    for version in [Some(1 << 32), None] {
+        // From the highest ID down, so that those that have changed also lead.
+        for index in (0..3).rev() {
+            ensemble.kill(index);
+            ensemble.disable_reconfig(index, version);
+            ensemble.restart(index).unwrap();
+            wait_until("all serve", || ensemble.all_serve());
+        }
+    }
+}
+
 /// Wipes two members of three, lets them elect a leader, and expects the third to report possible data loss.
 fn outlive_a_majority(has_changed_members: bool, majority_allows_reconfig: bool) {
     let dir = tempfile::tempdir().unwrap();
@@ -283,7 +297,7 @@ fn outlive_a_majority(has_changed_members: bool, majority_allows_reconfig: bool)
     for index in 1..3 {
         std::fs::remove_dir_all(dir.path().join((index + 1).to_string())).unwrap();
         if !majority_allows_reconfig {
-            ensemble.disable_reconfig(index);
+            ensemble.disable_reconfig(index, None);
         }
         ensemble.restart(index).unwrap();
     }

@@ -288,12 +288,13 @@ impl Ensemble {
         Ok(())
     }
 
-    /// Turns `reconfigEnabled` off from a server's next start on.
+    /// Turns `reconfigEnabled` off from a server's next start on. `version` is that of its `dynamicConfigFile`.
     #[cfg(test)]
-    pub(super) fn disable_reconfig(&mut self, index: usize) {
+    pub(super) fn disable_reconfig(&mut self, index: usize, version: Option<u64>) {
         let config = &mut self.members[index].config;
         config.reconfig_enabled = false;
-        config.quorum.as_mut().unwrap().reconfig_enabled = false;
+        let quorum = config.quorum.as_mut().unwrap();
+        (quorum.reconfig_enabled, quorum.membership.version) = (false, version);
     }
 
     /// Replaces a server's storage from its next start on.

@@ -48,7 +48,8 @@ impl Member {
     /// Runs for each announcement of a leader during an election.
     pub(super) fn note_leaders_config(&mut self, leader: ServerId, announcement: &Notification) {
         let config = str::from_utf8(&announcement.config).ok().and_then(|text| Ensemble::parse(text).ok());
-        let is_older = config.is_some_and(|config| config.version < self.configs.committed().version);
+        let own = self.options.learner.reported_version(self.configs.committed());
+        let is_older = config.is_some_and(|config| config.version < own);
         self.leader_behind.with_older_config =
             is_older.then_some((leader, Epoch(announcement.peer_epoch as u32)));
     }
