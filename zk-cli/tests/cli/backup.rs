@@ -79,20 +79,15 @@ fn a_restore_must_not_start_below_the_version_of_the_configuration() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     backed_up(dir);
-    let restore = |version: Zxid, flags: &str, code| {
-        let dynamic = format!("zoo.cfg.dynamic.{:x}", version.0);
-        fs::create_dir_all(dir.join(format!("{:x}", version.0))).unwrap();
-        fs::write(dir.join(&dynamic), "").unwrap();
-        fs::write(dir.join("zoo.cfg"), format!("dataDir={:x}\ndynamicConfigFile={dynamic}\n", version.0))
-            .unwrap();
-        zk(dir, &format!("restore backup --config zoo.cfg{flags}"), code)
-    };
-    // The restored ensemble's first leader has epoch 1001.
-    restore(Zxid::new(1001, 0), "", 0);
-    let changed = Zxid::new(1001, 5);
-    assert!(restore(changed, "", 1).contains("at least epoch 1001"));
-    restore(changed, " --epoch 1000", 1);
-    restore(changed, " --epoch 1001", 0);
+    // The version is a zxid of epoch 1001.
+    fs::write(dir.join("zoo.cfg.dynamic.3e900000005"), "").unwrap();
+    fs::write(dir.join("zoo.cfg"), "dataDir=new\ndynamicConfigFile=zoo.cfg.dynamic.3e900000005\n").unwrap();
+    fs::create_dir(dir.join("new")).unwrap();
+    for flags in ["", " --epoch 1001"] {
+        let output = zk(dir, &format!("restore backup --config zoo.cfg{flags}"), 1);
+        assert!(output.contains("at least epoch 1001"), "{output}");
+    }
+    zk(dir, "restore backup --config zoo.cfg --epoch 1002", 0);
 }
 
 #[test]

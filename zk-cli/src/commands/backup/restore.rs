@@ -82,17 +82,16 @@ pub(super) fn run(args: &RestoreArgs) -> Result<()> {
     Report::of_tree(&tree).print(&target.data, "restored", args.json)
 }
 
-/// The version of a configuration is the zxid of its change, and members ignore a lower one than their own. So the
-/// writes of the first leader, whose epoch follows `epoch`, must exceed it.
+/// The version of a configuration is the zxid of its change, and members ignore a lower one than their own.
 fn ensure_above_config(epoch: u32, version: Zxid) -> Result<()> {
-    let first_write = (epoch.saturating_add(1), 1);
-    if (version.epoch(), version.counter()) < first_write {
+    if epoch > version.epoch() {
         return Ok(());
     }
     Err(format!(
         "the dynamic configuration file shows that the ensemble has reached at least epoch {}. After a restore in \
-         epoch {epoch}, zxids would repeat and changes of members would be ignored. Pass the same --epoch on every \
-         member, higher than the old `currentEpoch` file of each",
+         epoch {epoch}, zxids would repeat and changes of members would be ignored. Pass an --epoch above the old \
+         `currentEpoch` file of every member. Use the same one everywhere, so empty any member that you have \
+         already restored, and restore it again",
         version.epoch()
     )
     .into())
