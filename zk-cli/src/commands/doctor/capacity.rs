@@ -145,8 +145,9 @@ fn disks(member: &Member, metrics: &Metrics, min_free_percent: u8, report: &mut 
         let Some((free, total, reserve, is_low)) = volume else { continue };
         let percent = free.saturating_mul(100) / total.max(1);
         let state = format!("{dir} of {member} has {} free ({percent}%)", HumanBytes(free));
-        let step = "look for a flooding client with `zk top --sort bytes`; enlarge the volume, or run `zk snapshot` and \
-                    then `zk purge --retain 1` on the member, which deletes all earlier history";
+        let step = "look for a flooding client with `zk top --sort bytes`; enlarge the volume, remove other files or \
+                    unneeded nodes, or run `zk snapshot` and then `zk purge --retain 1` on the member, which deletes all \
+                    earlier history";
         if is_low {
             report.warning(CHECK, format!("disk space is low: {state}"), step);
         } else if percent < u64::from(min_free_percent) || free / 2 < reserve {

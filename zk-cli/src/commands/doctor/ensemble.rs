@@ -48,7 +48,9 @@ fn members(survey: &Survey, report: &mut Report) {
         } else if let Some(absence) = srvr.stays_out {
             report.error(CHECK, absence.describe(&name), absence.next_step());
         } else if let Some(disk @ DiskProblem::Stalled(_)) = disk {
-            report.error(CHECK, disk.describe(&name), "repair its disk before you stop any other member");
+            let step =
+                "check whether its disk is full or failing, and fix that before you stop any other member";
+            report.error(CHECK, disk.describe(&name), step);
         } else if !srvr.is_serving() {
             let step = match survey.leader() {
                 Some(_) => "wait for it to join, or read its log and run `zk doctor --config` on its machine",
