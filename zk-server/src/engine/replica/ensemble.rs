@@ -167,6 +167,10 @@ impl Replica {
         let mut tree = self.shared.tree.write();
         let has_mtime = tree.find("/zookeeper/config").is_some_and(|node| tree.node_stat(node).mtime != 0);
         let changed = tree.config() != Some((text.as_bytes(), version));
+        // The operator has replaced a newer configuration. A start with `reconfigEnabled` must not find that on disk.
+        if tree.config().is_some_and(|(_, replaced)| replaced > version) {
+            self.snapshot_due.hasten();
+        }
         if changed || !has_mtime {
             tree.set_config(text, version, wall_ms);
         }

@@ -47,6 +47,11 @@ impl SnapshotDue {
         self.txns = txns;
     }
 
+    /// Makes the next snapshot due after one transaction.
+    pub fn hasten(&mut self) {
+        self.txns_due = 0;
+    }
+
     /// Whether a snapshot is due.
     pub fn is_reached(&self) -> bool {
         self.txns > self.txns_due || self.bytes > self.bytes_due
