@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use zk_proto::{MultiOp, ReconfigRequest, Request};
+use zk_proto::{MultiOp, Request};
 use zk_test_support::wait_until;
 use zk_test_support::wire::{Session, Wire, create};
 
@@ -40,11 +40,11 @@ fn volume(bytes: u64) -> SimDisk {
     disk
 }
 
-fn serves(server: &Server) -> bool {
+pub(super) fn serves(server: &Server) -> bool {
     server.member_status().is_some_and(|status| status.serving == Serving::Yes)
 }
 
-fn stays_out(server: &Server) -> Option<String> {
+pub(super) fn stays_out(server: &Server) -> Option<String> {
     let reply = Wire::four_letter_word(server.local_addr(), "srvr");
     reply.lines().find_map(|line| line.strip_prefix("Stays out: ")).map(str::to_owned)
 }
@@ -233,83 +233,6 @@ fn a_member_without_a_quorum_reports_its_full_disk() {
     assert_eq!(stays_out(server), None);
     volume.set_capacity(12 * MIB - free(&volume) + 3 * MIB / 2);
     wait_until("it reports that", || stays_out(server).as_deref() == Some("disk"));
-}
-
-#[test]
-fn a_member_that_is_ahead_of_a_wiped_majority_reports_possible_data_loss() {
-    outlive_a_majority(false, true);
-    outlive_a_majority(true, true);
-}
-
-#[test]
-fn a_wiped_majority_with_a_static_configuration_causes_the_same_report() {
-    outlive_a_majority(true, false);
-}
-
-/// With `reconfigEnabled`, the first leader gives the configuration a version.
-#[test]
-fn a_static_majority_causes_the_report_even_if_the_members_never_changed() {
-    outlive_a_majority(false, false);
-}
-
-#[test]
-fn members_can_return_to_a_static_configuration_one_at_a_time() {
-    let mut ensemble = Ensemble::builder().setting("reconfigEnabled", "true").start().unwrap();
-    for version in [Some(1 << 32), None] {
-        // From the highest ID down, so that those that have changed also lead.
-        for index in (0..3).rev() {
-            ensemble.kill(index);
-            ensemble.disable_reconfig(index, version);
-            ensemble.restart(index).unwrap();
-            wait_until("all serve", || ensemble.all_serve());
-        }
-    }
-}
-
-/// Wipes two members of three, lets them elect a leader, and expects the third to report possible data loss.
-fn outlive_a_majority(has_changed_members: bool, majority_allows_reconfig: bool) {
-    let dir = tempfile::tempdir().unwrap();
-    let builder = Ensemble::builder().data_dir(dir.path()).tick_time(Duration::from_millis(100));
-    let builder = builder.setting("reconfigEnabled", "true").setting("skipACL", "yes");
-    let builder = builder.setting("initLimit", "600").setting("syncLimit", "20");
-    let builder = builder.setting("minSessionTimeout", "600000").setting("maxSessionTimeout", "600000");
-    let mut ensemble = builder.start().unwrap();
-    wait_until("all serve", || ensemble.all_serve());
-    let file = |name: &str| dir.path().join("1/version-2").join(name);
-    let holds = |name, text: &str| std::fs::read_to_string(file(name)).is_ok_and(|all| all.contains(text));
-    wait_until("its configuration is saved", || holds("config.dynamic", "version="));
-    if has_changed_members {
-        let joining_servers = Some(ensemble.server_line(0).unwrap().into());
-        let change = Request::Reconfig(ReconfigRequest {
-            joining_servers,
-            leaving_servers: None,
-            new_members: None,
-            cur_config_id: -1,
-        });
-        Session::open(ensemble.server(0).unwrap().local_addr()).call(&change).ok();
-        let committed = format!("{:x}", ensemble.server(0).unwrap().last_zxid().0);
-        wait_until("its commit is recorded", || holds(".zk-committed", &committed));
-    }
-    (0..3).for_each(|index| ensemble.kill(index));
-    for name in ["acceptedEpoch", "currentEpoch"] {
-        std::fs::write(file(name), "90").unwrap();
-    }
-    for index in 1..3 {
-        std::fs::remove_dir_all(dir.path().join((index + 1).to_string())).unwrap();
-        if !majority_allows_reconfig {
-            ensemble.disable_reconfig(index, None);
-        }
-        ensemble.restart(index).unwrap();
-    }
-    wait_until("the empty members serve", || (1..3).all(|index| serves(ensemble.server(index).unwrap())));
-    let started = Instant::now();
-    ensemble.restart(0).unwrap();
-    let report = || stays_out(ensemble.server(0).unwrap());
-    wait_until("it reports that", || report().as_deref() == Some("possible_data_loss"));
-    assert!(
-        started.elapsed() >= Duration::from_secs(2),
-        "a leader that was only deposed lasts for syncLimit"
-    );
 }
 
 /// Each member has a loopback address of its own, which only Linux provides.

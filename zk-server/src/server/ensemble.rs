@@ -288,13 +288,19 @@ impl Ensemble {
         Ok(())
     }
 
-    /// Turns `reconfigEnabled` off from a server's next start on. `version` is that of its `dynamicConfigFile`.
+    /// Changes a server's `reconfigEnabled` and its initial members from its next start on.
     #[cfg(test)]
-    pub(super) fn disable_reconfig(&mut self, index: usize, version: Option<u64>) {
+    pub(super) fn reconfigure(
+        &mut self,
+        index: usize,
+        reconfig_enabled: bool,
+        edit: impl FnOnce(&mut crate::config::Membership),
+    ) {
         let config = &mut self.members[index].config;
-        config.reconfig_enabled = false;
+        config.reconfig_enabled = reconfig_enabled;
         let quorum = config.quorum.as_mut().unwrap();
-        (quorum.reconfig_enabled, quorum.membership.version) = (false, version);
+        quorum.reconfig_enabled = reconfig_enabled;
+        edit(&mut quorum.membership);
     }
 
     /// Replaces a server's storage from its next start on.

@@ -17,6 +17,8 @@ mod aside_tests;
 #[cfg(test)]
 mod budget_tests;
 mod builder;
+#[cfg(test)]
+mod config_version_tests;
 mod data;
 mod disk;
 mod ensemble;

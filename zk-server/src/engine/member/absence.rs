@@ -1,7 +1,7 @@
 //! Why a member stays out of an ensemble that has a leader, if that will not end without an operator.
 
-use super::{Member, Now, Phase, Serving};
-use crate::engine::zab::ensemble::Ensemble;
+use super::configurations::config_of;
+use super::{Member, Now, Serving};
 use crate::engine::zab::learner::Reason;
 use crate::engine::zab::wire::{Notification, Shortage};
 use crate::engine::zab::{Epoch, ServerId};
@@ -13,7 +13,7 @@ const OLDER_HISTORY: &str =
     "the leader's history is older than this server's, as happens when empty servers form a quorum first";
 /// The leader refuses this server before it reveals its history, so the two causes look the same.
 const OLDER_CONFIG: &str = "the leader's configuration is older than this server's. Either empty servers have formed a \
-                            quorum first, or the others have returned to a static configuration";
+                            quorum first, or the leader has a static or outdated configuration file";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Absence {
@@ -23,12 +23,9 @@ pub(crate) enum Absence {
     Lacks(Shortage),
 }
 
-/// What this server knows of a leader whose history is older than its own.
+/// What this server knows of a leader whose history or configuration is older than its own.
 #[derive(Debug, Default)]
 pub(super) struct LeaderBehind {
-    /// The leader that was last announced and its epoch, if its configuration is older than this server's. It then
-    /// refuses this server before the handshake reveals its epoch.
-    with_older_config: Option<(ServerId, Epoch)>,
     /// The leader's epoch, and when to report it next, in ms.
     due: Option<(Epoch, u64)>,
     is_reported: bool,
@@ -45,29 +42,28 @@ impl Member {
         absence.filter(|_| self.clients.serving != Serving::Yes)
     }
 
-    /// Runs for each announcement of a leader during an election.
-    pub(super) fn note_leaders_config(&mut self, leader: ServerId, announcement: &Notification) {
-        let config = str::from_utf8(&announcement.config).ok().and_then(|text| Ensemble::parse(text).ok());
-        let own = self.options.learner.reported_version(self.configs.committed());
-        let is_older = config.is_some_and(|config| config.version < own);
-        self.leader_behind.with_older_config =
-            is_older.then_some((leader, Epoch(announcement.peer_epoch as u32)));
+    /// Runs for each announcement of a leader during an election. One with an older configuration refuses this server, and
+    /// this server does not even try to join it unless its followers are a quorum of the newer one.
+    pub(super) fn check_leaders_config(&mut self, now: Now, leader: ServerId, announcement: &Notification) {
+        let own = self.configs.presented_to(leader).version;
+        if config_of(announcement).is_some_and(|config| config.version < own) {
+            self.note_leader_behind(now, Epoch(announcement.peer_epoch as u32), OLDER_CONFIG);
+        }
     }
 
-    /// Runs when a learner's attempt has ended. A leader that was only deposed gives up within `syncLimit` and a tick, so one
-    /// that lasts longer has a quorum that has forgotten this server's history or its configuration.
+    /// Runs when a learner's attempt has ended.
     pub(super) fn check_leaders_history(&mut self, now: Now, reason: &Reason) {
-        let Phase::Learning(learner) = &self.phase else { return };
+        if let &Reason::OldEpoch { found, .. } = reason
+            && found < self.epochs.current
+        {
+            self.note_leader_behind(now, found, OLDER_HISTORY);
+        }
+    }
+
+    /// A leader that was only deposed gives up within `syncLimit` and a tick, so one that lasts longer has a quorum that has
+    /// forgotten what this server knows.
+    fn note_leader_behind(&mut self, now: Now, epoch: Epoch, cause: &str) {
         let (current, behind) = (self.epochs.current, &mut self.leader_behind);
-        let (epoch, cause) = match (reason, behind.with_older_config) {
-            (&Reason::OldEpoch { found, .. }, _) if found < current => (found, OLDER_HISTORY),
-            (Reason::Closed, Some((leader, epoch)))
-                if leader == learner.leader() && !learner.has_heard_leader() =>
-            {
-                (epoch, OLDER_CONFIG)
-            }
-            _ => return,
-        };
         let options = &self.options.learner;
         let patience_ms = options.tick_ms.saturating_mul(options.sync_limit.saturating_add(2));
         behind.due.take_if(|(earlier, _)| *earlier != epoch);

@@ -1,9 +1,11 @@
 //! The committed ensemble configuration, the newest proposed one, and the effects of changing them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{DiskOp, Member, MemberShell, Now, PeerPort};
 use crate::engine::zab::ensemble::Ensemble;
+use crate::engine::zab::wire::Notification;
 use crate::engine::zab::{PeerState, PeerType, ServerId, learner};
 use crate::model::membership::HostPort;
 
@@ -15,11 +17,13 @@ pub(super) struct Configurations {
     last_seen: Option<Arc<Ensemble>>,
     /// Whether the current leader has proposed or announced `last_seen`.
     confirmed: bool,
+    /// Without `reconfigEnabled`: the voters whose last notification had the same quorums as `committed`.
+    alike: BTreeSet<ServerId>,
 }
 
 impl Configurations {
     pub(super) fn new(committed: Arc<Ensemble>, last_seen: Option<Arc<Ensemble>>) -> Self {
-        Configurations { committed, last_seen, confirmed: false }
+        Configurations { committed, last_seen, confirmed: false, alike: BTreeSet::new() }
     }
 
     pub(super) fn committed(&self) -> &Arc<Ensemble> {
@@ -28,6 +32,16 @@ impl Configurations {
 
     pub(super) fn last_seen(&self) -> Option<Arc<Ensemble>> {
         self.last_seen.clone()
+    }
+
+    /// The configuration with which to join `leader`, which refuses a higher version than its own. That keeps a leader
+    /// with outdated quorums from committing. But members without `reconfigEnabled` never adopt each other's versions,
+    /// so they omit theirs if the quorums are the same.
+    pub(super) fn presented_to(&self, leader: ServerId) -> Arc<Ensemble> {
+        match self.alike.contains(&leader) {
+            true => Arc::new(Ensemble { version: 0, membership: self.committed.membership.clone() }),
+            false => self.committed.clone(),
+        }
     }
 
     /// Requires the next leader to confirm the proposed configuration.
@@ -73,7 +87,24 @@ impl Configurations {
     }
 }
 
+/// The sender's committed configuration, if it is readable.
+pub(super) fn config_of(notification: &Notification) -> Option<Ensemble> {
+    Ensemble::parse(str::from_utf8(&notification.config).ok()?).ok()
+}
+
 impl Member {
+    /// Runs for each notification from a voter.
+    pub(super) fn note_voters_config(&mut self, voter: ServerId, notification: &Notification) {
+        let own = &self.configs.committed;
+        if self.options.learner.reconfig_enabled || own.version == 0 {
+            return;
+        }
+        match config_of(notification).is_some_and(|config| config.same_quorums(own)) {
+            true => self.configs.alike.insert(voter),
+            false => self.configs.alike.remove(&voter),
+        };
+    }
+
     /// Adopts and persists a committed configuration.
     pub(super) fn activate_config(&mut self, now: Now, ensemble: Arc<Ensemble>, shell: &mut dyn MemberShell) {
         if ensemble.version < self.configs.committed.version {

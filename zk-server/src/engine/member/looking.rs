@@ -202,6 +202,9 @@ impl Member {
                     }
                     self.note_empty_voter(now, from, &notification, shell);
                     let is_voter = self.configs.committed().is_voter(from);
+                    if is_voter {
+                        self.note_voters_config(from, &notification);
+                    }
                     if is_voter && notification.state == PeerState::Leading {
                         self.leader_announced(now, from, &notification, shell);
                     }
@@ -271,7 +274,7 @@ impl Member {
         let is_better = self.voting.election.is_outvoted_by(announcement);
         let deserves_vote = is_better && !self.is_passed_over(now, from);
         match &mut self.phase {
-            Phase::Looking(_) => self.note_leaders_config(from, announcement),
+            Phase::Looking(_) => self.check_leaders_config(now, from, announcement),
             Phase::Learning(learner) if learner.leader() == from => {
                 let mut out = Vec::new();
                 learner.leader_listens(now.mono_ms, &mut out);

@@ -56,7 +56,7 @@ impl Member {
                     last,
                     damaged: self.data.damaged,
                     committed: self.progress.committed(),
-                    ensemble: self.configs.committed().clone(),
+                    ensemble: self.configs.presented_to(leader),
                     last_seen: self.configs.last_seen(),
                     memory: self.retry_state,
                 };

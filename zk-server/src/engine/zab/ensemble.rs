@@ -199,7 +199,13 @@ impl Ensemble {
         let alike = |(x, y): (&ServerSpec, &ServerSpec)| x.to_string() == y.to_string();
         a.servers.keys().eq(b.servers.keys())
             && a.servers.values().zip(b.servers.values()).all(alike)
-            && a.groups == b.groups
+            && self.same_quorums(other)
+    }
+
+    /// Whether the same sets of servers are quorums of both.
+    pub(crate) fn same_quorums(&self, other: &Ensemble) -> bool {
+        self.voters().eq(other.voters())
+            && self.membership.groups == other.membership.groups
             && self.is_hierarchical() == other.is_hierarchical()
             && self.voters().all(|id| self.weight(id) == other.weight(id))
     }

@@ -19,8 +19,7 @@ impl Learner {
         self.conn = Some(conn);
         self.heard_ms = now_ms;
         self.phase = Phase::Discovery;
-        let info =
-            LearnerInfo::new(self.epochs.accepted, self.me, self.options.reported_version(&self.ensemble));
+        let info = LearnerInfo::new(self.epochs.accepted, self.me, self.ensemble.version);
         let hello = match self.role {
             Role::Follower | Role::NonVoting => ToLeader::FollowerInfo(info),
             Role::Observer => ToLeader::ObserverInfo(info),

@@ -116,14 +116,6 @@ pub struct Options {
     pub parked_max: usize,
 }
 
-impl Options {
-    /// The version of `ensemble` that a learner reports, and that a leader must have reached to accept it. Without
-    /// reconfiguration that is 0: members then never adopt each other's versions, so a difference would last for ever.
-    pub(crate) fn reported_version(&self, ensemble: &Ensemble) -> i64 {
-        if self.reconfig_enabled { ensemble.version } else { 0 }
-    }
-}
-
 impl Default for Options {
     fn default() -> Self {
         Options {

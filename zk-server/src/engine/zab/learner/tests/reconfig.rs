@@ -76,21 +76,6 @@ fn newleader_configuration_is_activated_on_uptodate() {
 }
 
 #[test]
-fn a_learner_reports_its_version_only_if_reconfiguration_is_enabled() {
-    for (reconfig_enabled, reported) in [(true, 7), (false, 0)] {
-        let start = Start { ensemble: ensemble(7, &THREE), ..start() };
-        let mut fixture =
-            Fixture::with_options(start, Options { reconfig_enabled, ..options() }, World::default());
-        fixture.step(|learner, now, out| learner.connected(now, CONN, out));
-        let sent = fixture.take_sent();
-        assert!(
-            matches!(&sent[..], [ToLeader::FollowerInfo(info)] if info.config_version == reported),
-            "{sent:?}"
-        );
-    }
-}
-
-#[test]
 fn malformed_configuration_is_rejected() {
     let config = Some(Bytes::from_static(b"\xff\xfe"));
     let mut fixture = Fixture::at_transfer(start(), World::default());
