@@ -30,6 +30,11 @@ impl Absence {
         }
     }
 
+    /// The description, followed by the next step.
+    pub fn advise(self, member: &str) -> String {
+        format!("{}: {}", self.describe(member), self.next_step())
+    }
+
     pub fn next_step(self) -> &'static str {
         match self {
             Self::PossibleDataLoss => {

@@ -50,10 +50,15 @@ impl Report {
         matches!(&*self.role, "leader" | "standalone")
     }
 
+    /// Whether it stays out with data that the leader may lack. Such a leader may not even list it as a member.
+    pub fn may_have_only_copy(&self) -> bool {
+        self.stays_out == Some(Absence::PossibleDataLoss)
+    }
+
     /// Why the server at `host` is not serving.
     pub fn problem(&self, host: &Host) -> Option<String> {
         if let Some(absence) = self.stays_out {
-            return Some(format!("{}: {}", absence.describe(&host.to_string()), absence.next_step()));
+            return Some(absence.advise(&host.to_string()));
         }
         Some(match &self.error {
             Some(error) => {

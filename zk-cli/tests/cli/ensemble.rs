@@ -1,5 +1,8 @@
 //! `zk status` and `zk member`.
 
+use std::io::{Read, Write};
+use std::net::Shutdown;
+
 use serde_json::Value;
 use zk_proto::ErrorCode;
 use zk_server::Ensemble;
@@ -165,4 +168,34 @@ fn a_given_server_of_another_ensemble_is_unhealthy_and_an_alias_is_not() {
     let (follower, single) = (address(&one, 1), standalone.server.connect_string());
     assert!(status(&[&single, &follower], 3).contains("belong to different ensembles"));
     status(&[&one.connect_string(), &follower.replace("127.0.0.1", "localhost")], 0);
+}
+
+#[test]
+fn a_given_server_that_reports_data_loss_is_named_although_it_is_no_member() {
+    let builder = Ensemble::builder().setting("initLimit", "1000").setting("syncLimit", "1000");
+    let ensemble = builder.setting("reconfigEnabled", "true").setting("skipACL", "yes").start().unwrap();
+    wait_until("all members serve", || ensemble.all_serve());
+    let run = |line: &str, connect: &str| {
+        let flags = ["--connect", connect, "--connect-timeout", "60s"];
+        let (code, stdout, stderr) =
+            crate::support::outcome(crate::support::zk_command().args(line.split(' ')).args(flags));
+        (code, stdout + &stderr)
+    };
+    // With client ports in the configuration, the commands find the members themselves.
+    let members = ensemble.connect_string();
+    for index in 0..3 {
+        let (code, output) =
+            run(&format!("member add --replace {}", ensemble.server_line(index).unwrap()), &members);
+        assert_eq!(code, 0, "{output}");
+    }
+    let survivor = crate::errors::mock_server(|mut stream| {
+        stream.read_exact(&mut [0; 4])?;
+        stream.write_all(b"not currently serving requests\nStays out: possible_data_loss\n")?;
+        stream.shutdown(Shutdown::Write)
+    });
+    for command in ["status", "doctor"] {
+        let (code, output) = run(&format!("{command} --probe-timeout 60s"), &format!("{members},{survivor}"));
+        assert_eq!(code, 3, "{output}");
+        assert!(output.contains(&format!("possible data loss: {survivor} stays out")), "{output}");
+    }
 }

@@ -10,7 +10,7 @@ use zk_test_support::wait_until;
 use crate::support::{Fixture, Running, outcome, zk_command};
 
 /// Serves each connection with `serve`, and returns the address.
-fn mock_server(serve: fn(&TcpStream) -> std::io::Result<()>) -> String {
+pub fn mock_server(serve: fn(&TcpStream) -> std::io::Result<()>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {

@@ -161,13 +161,18 @@ impl Prober<'_> {
             targets = found;
             self.probe_new(&mut probed, targets.iter().map(|(_, host)| host)).await;
         }
-        // The membership of one given server must not hide those of another ensemble.
+        // The membership of one given server must not hide those of another ensemble, or one that has outlived it.
         for Member { host, srvr, .. } in probed.iter().filter(|member| given.contains(&member.host)) {
-            if srvr.is_serving()
-                && targets.iter().all(|(_, target)| target != host)
-                && let Ok(zk) = &session
-                && matches!(is_foreign(zk, host, self.common, self.timeout).await, Ok(true))
-            {
+            if targets.iter().any(|(_, target)| target == host) {
+                continue;
+            }
+            let is_of_another = match &session {
+                Ok(zk) if srvr.is_serving() => {
+                    matches!(is_foreign(zk, host, self.common, self.timeout).await, Ok(true))
+                }
+                _ => srvr.may_have_only_copy(),
+            };
+            if is_of_another {
                 targets.push((None, host.clone()));
             }
         }

@@ -54,6 +54,18 @@ impl Status {
         self.problems.push(format!("cannot read the membership: {reason}"));
     }
 
+    /// Adds a server in the connect string that reports possible data loss, unless it is listed as a member.
+    fn add_survivor(&mut self, survivor: MemberStatus) {
+        if self.members.iter().any(|member| member.address == survivor.address) {
+            return;
+        }
+        self.problems.extend(survivor.report.stays_out.map(|absence| absence.advise(&survivor.address)));
+        self.members.push(survivor);
+        if self.health == Health::Healthy {
+            self.health = Health::Degraded;
+        }
+    }
+
     /// Adds a server in the connect string that is not known to belong to the ensemble of `source`.
     fn add_suspect(&mut self, source: &Host, Suspect { host, report, error }: Suspect) {
         let address = host.to_string();
@@ -157,7 +169,11 @@ impl StatusArgs {
             tokio::join!(self.collect(&unknown, timeout), self.collect_discovered(timeout));
         let mut status = given?;
         match discovered {
-            Ok(Some(discovered)) => return Ok(discovered),
+            Ok(Some(mut discovered)) => {
+                let survivors = status.members.into_iter().filter(|given| given.report.may_have_only_copy());
+                survivors.for_each(|survivor| discovered.add_survivor(survivor));
+                return Ok(discovered);
+            }
             _ if status.health == Health::Unavailable => {
                 if status.members.iter().all(|member| member.report.error.is_some()) {
                     status.problems.push(self.common.address_hint());
