@@ -17,7 +17,8 @@ use crate::nodes::job_order::may_hold_jobs;
 use crate::nodes::walk::is_present;
 use crate::source::below_root;
 
-const REMEDY: &str = "delete the queue and import it whole, or pass --force";
+const REMEDY: &str =
+    "pass --force or, if the file has every job that you need, delete the queue and import it whole";
 
 /// The persistent children of a queue's root.
 const QUEUE_NODES: [&str; 7] =
