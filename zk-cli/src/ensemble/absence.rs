@@ -40,9 +40,11 @@ impl Absence {
             Self::PossibleDataLoss => {
                 "stop it, but do not wipe it; see docs/operating/recovery.md#possible-data-loss"
             }
-            Self::Memory => "delete nodes, or restart it with more memory",
+            Self::Memory => {
+                "delete nodes, or restart it with more memory; see docs/operating/recovery.md#a-member-that-is-too-small"
+            }
             Self::Disk => {
-                "free space on its volume, or enlarge it; see docs/operating/recovery.md#a-full-disk"
+                "free space on its volume, or enlarge it; see docs/operating/recovery.md#a-member-that-is-too-small"
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Finds the members whose disks are slow or stalled. They still reply promptly, so nothing else reveals them.
+//! Finds the members whose disks are slow, stalled or full. They still reply promptly, so nothing else reveals them.
 
 use super::probe::Report;
 
@@ -8,16 +8,20 @@ const STALLED_MS: u64 = 1000;
 /// A log is slow at this multiple of the other members' median.
 const SLOW_FACTOR: u64 = 4;
 
-/// A member's log latency that deserves attention.
+/// What delays a member's log, with its latency in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum DiskProblem {
     Slow(u64),
     Stalled(u64),
+    Full,
 }
 
 impl DiskProblem {
     /// Judges one member's report beside those of `all` members, including its own.
     pub fn of<'a>(member: &Report, all: impl Iterator<Item = &'a Report>) -> Option<Self> {
+        if member.disk_is_full {
+            return Some(Self::Full);
+        }
         let latency_ms = member.log_latency_ms?;
         let is_comparable = |other: &&Report| {
             !std::ptr::eq(*other, member) && other.is_serving() && other.zk_server_version().is_some()
@@ -32,12 +36,26 @@ impl DiskProblem {
         }
     }
 
+    /// What to do about a disk that does not work at all.
+    pub fn repair(self) -> Option<&'static str> {
+        match self {
+            Self::Slow(_) => None,
+            Self::Stalled(_) => Some(
+                "check whether its disk is full or failing, and fix that before you stop any other member",
+            ),
+            Self::Full => {
+                Some("free space on its volume, or enlarge it; see docs/operating/recovery.md#a-full-disk")
+            }
+        }
+    }
+
     pub fn describe(self, member: &str) -> String {
         match self {
             Self::Slow(ms) => {
                 format!("{member} has a slow disk: its log takes {ms} ms, much longer than the others'")
             }
             Self::Stalled(ms) => format!("{member} has a stalled disk: a write to its log has taken {ms} ms"),
+            Self::Full => format!("{member} has a full disk: its log waits for space"),
         }
     }
 }

@@ -30,6 +30,8 @@ pub struct Report {
     pub latency_max_ms: Option<f64>,
     /// How long a zk-server member's log takes to make a write durable, if that is at least 20 ms.
     pub log_latency_ms: Option<u64>,
+    /// Whether a zk-server's log waits for disk space.
+    pub disk_is_full: bool,
     /// What a zk-server leader lacks while it refuses growth: `memory` or `disk`.
     pub refuses_growth: Option<String>,
     pub stays_out: Option<Absence>,
@@ -104,6 +106,7 @@ impl Report {
             latency_avg_ms: latency(1),
             latency_max_ms: latency(2),
             log_latency_ms: number("Log latency"),
+            disk_is_full: field("Log waits for") == Some("disk space"),
             refuses_growth: field("Refuses growth").map(str::to_owned),
             stays_out: field("Stays out").and_then(Absence::parse),
             log_zxid: field("Log zxid").and_then(parse_zxid),

@@ -254,10 +254,30 @@ fn a_stalled_disk_is_named_after_its_member_has_left_the_quorum() {
 }
 
 #[test]
+fn a_full_disk_is_named_instead_of_the_stall_that_it_causes() {
+    let edit = (1, "Mode:", "Log latency: 31000\nLog waits for: disk space\nMode:");
+    scripted(&[edit], &[]).expect("members", "error", "has a full disk").expect(
+        "members",
+        "error",
+        "#a-full-disk",
+    );
+}
+
+#[test]
+fn a_voter_with_other_observers_gets_advice() {
+    let edit = (2, "version=0", "server.4=a:7:8:observer\nversion=0");
+    let text = "server 2 has observers [4], but the ensemble has []";
+    scripted(&[edit], &[]).exits(0).expect("settings", "advice", text);
+}
+
+#[test]
 fn a_member_that_stays_out_is_named_with_its_reason() {
-    for (word, step) in
-        [("memory", "more memory"), ("disk", "enlarge"), ("possible_data_loss", "do not wipe")]
-    {
+    for (word, step) in [
+        ("memory", "more memory"),
+        ("disk", "enlarge"),
+        ("disk", "#a-member-that-is-too-small"),
+        ("possible_data_loss", "do not wipe"),
+    ] {
         let reply = format!("not currently serving requests\nLog latency: 31000\nStays out: {word}");
         scripted(&[(1, "Mode: follower", &reply)], &[]).expect("members", "error", step);
     }

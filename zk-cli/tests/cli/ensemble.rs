@@ -1,7 +1,7 @@
 //! `zk status` and `zk member`.
 
 use std::io::{Read, Write};
-use std::net::Shutdown;
+use std::net::{Shutdown, TcpStream};
 
 use serde_json::Value;
 use zk_proto::ErrorCode;
@@ -197,5 +197,30 @@ fn a_given_server_that_reports_data_loss_is_named_although_it_is_no_member() {
         let (code, output) = run(&format!("{command} --probe-timeout 60s"), &format!("{members},{survivor}"));
         assert_eq!(code, 3, "{output}");
         assert!(output.contains(&format!("possible data loss: {survivor} stays out")), "{output}");
+        assert!(!output.contains("No member is safe to stop"), "{output}");
+    }
+}
+
+#[test]
+fn a_standalone_server_that_opens_no_session_is_unhealthy() {
+    fn reply(mut stream: &TcpStream, text: &str) -> std::io::Result<()> {
+        let mut word = [0; 4];
+        stream.read_exact(&mut word)?;
+        if &word == b"srvr" {
+            stream.write_all(text.as_bytes())?;
+            stream.shutdown(Shutdown::Write)?;
+        }
+        Ok(())
+    }
+    let stalled = crate::errors::mock_server(|stream| reply(stream, "Mode: standalone\n"));
+    let full =
+        crate::errors::mock_server(|stream| reply(stream, "Mode: standalone\nLog waits for: disk space\n"));
+    for (server, cause) in [(stalled, "no session within"), (full, "recovery.md#a-full-disk")] {
+        // On a busy machine, the reply to `srvr` can miss the deadline too.
+        wait_until(cause, || {
+            let args = ["status", "--probe-timeout", "500ms", "--connect", &server];
+            let (code, output, _) = crate::support::outcome(crate::support::zk_command().args(args));
+            code == 3 && output.contains("standalone  unhealthy") && output.contains(cause)
+        });
     }
 }

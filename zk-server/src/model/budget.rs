@@ -78,6 +78,15 @@ impl Default for TreeCapacity {
     }
 }
 
+/// What the log's thread reports of its work, so that a slow, a hung and a full disk can be told apart.
+#[derive(Debug, Default)]
+pub(crate) struct LogActivity {
+    /// Counts the completed reads, writes and syncs.
+    pub(crate) operations: Gauge,
+    /// An operation waits because the disk is full.
+    pub(crate) awaits_room: Flag,
+}
+
 #[derive(Debug)]
 pub(crate) struct Budget {
     pub(crate) tree_capacity: Arc<TreeCapacity>,
@@ -96,8 +105,7 @@ pub(crate) struct Budget {
     pub(crate) disk_rate: Gauge,
     /// The bytes that may wait for the log, so that a snapshot still fits once they are written.
     pub(crate) log_room: Gauge,
-    /// Counts what the log's thread has read, written and synced, so that a slow disk can be told from a hung one.
-    pub(crate) disk_operations: Arc<Gauge>,
+    pub(crate) log_activity: Arc<LogActivity>,
     /// The bytes per second that this server's clients may write together.
     pub(crate) write_rate: Gauge,
     /// The process uses so much memory that the tree must not grow.
@@ -122,7 +130,7 @@ impl Default for Budget {
             recipient_bytes: Gauge::default(),
             disk_rate: Gauge::new(UNLIMITED),
             log_room: Gauge::new(UNLIMITED),
-            disk_operations: Arc::default(),
+            log_activity: Arc::default(),
             write_rate: Gauge::new(UNLIMITED),
             memory_is_short: Flag::default(),
             memory_is_exhausted: Flag::default(),

@@ -68,6 +68,9 @@ fn problem_lines(state: &State, least_log_ms: u64) -> String {
     if let Some(log) = log.filter(|log| log.latency_ms >= least_log_ms) {
         lines += &format!("Log latency: {}\nLog zxid: {:#x}\n", log.latency_ms, log.durable.0);
     }
+    if state.net.shared.budget.log_activity.awaits_room.get() {
+        lines += "Log waits for: disk space\n";
+    }
     if let Some(shortage) = state.core.with(|replica| replica.refuses_growth()) {
         lines += &format!("Refuses growth: {}\n", word(shortage));
     }

@@ -80,7 +80,7 @@ pub(super) fn load(config: &ServerConfig, dirs: &DataDirs, seed: u64) -> Result<
 
 fn read(config: &ServerConfig, dirs: DataDirs, seed: u64) -> Result<(Tree, Disk), StartError> {
     let member = config.is_distributed();
-    let patience = Patience { gives_up: Arc::new(AtomicBool::new(true)), operations: Arc::default() };
+    let patience = Patience { gives_up: Arc::new(AtomicBool::new(true)), activity: Arc::default() };
     let log_dirs = dirs.waiting_for_space(patience.clone());
     if member && !is_only_voter(config) {
         if config.cut_damaged_log {

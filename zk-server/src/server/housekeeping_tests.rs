@@ -149,8 +149,19 @@ fn with_purging_off_nothing_is_deleted_and_growth_stops_until_there_is_space() {
 #[test]
 fn writes_wait_on_a_disk_that_another_program_has_filled() {
     let disk = with_history(1);
-    let server = start_on(&disk, PURGING_OFF).unwrap();
+    let server = start_on(&disk, &[PURGING_OFF, &[("admin.serverPort", "0")]].concat()).unwrap();
     let mut session = Session::open(server.local_addr());
+    let reports = || {
+        let waits =
+            Wire::four_letter_word(server.local_addr(), "srvr").contains("Log waits for: disk space\n");
+        let mut http = Wire::connect(server.admin_addr().unwrap());
+        http.send_raw(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+        (
+            waits,
+            String::from_utf8(http.read_to_end()).unwrap().split(' ').nth(1).unwrap().parse::<u16>().unwrap(),
+        )
+    };
+    assert_eq!(reports(), (false, 200));
     leave_free(&disk, 0);
     // More than the padding of the log, and nothing that is refused.
     let missing = format!("/{:01000}/node", 0);
@@ -161,9 +172,11 @@ fn writes_wait_on_a_disk_that_another_program_has_filled() {
         is_answered && session.try_reply().is_some()
     });
     assert!(sent.count() < 100);
+    wait_until("the wait is reported", || reports() == (true, 503));
     leave_free(&disk, 8 * MIB);
     session.reply();
     wait_until("writes resume", || rewrite(&mut session));
+    assert_eq!(reports(), (false, 200));
 }
 
 #[test]
@@ -339,8 +352,7 @@ fn a_history_is_set_aside_only_once_the_copy_and_the_leaders_snapshot_fit() {
 
     let disk = with_history(1);
     leave_free(&disk, MIB);
-    let dirs =
-        dirs(&disk).waiting_for_space(Patience { gives_up: Arc::default(), operations: Arc::default() });
+    let dirs = dirs(&disk).waiting_for_space(Patience { gives_up: Arc::default(), activity: Arc::default() });
     let is_waiting = Flag::default();
     std::thread::scope(|scope| {
         let copying =

@@ -106,8 +106,7 @@ fn start_threads(
     let (last_zxid, nodes) = (tree.last_zxid(), tree.len());
     parts.memory.check_tree(tree.size());
     let mut shared = Shared::new(tree);
-    shared.budget.disk_operations =
-        disk.as_ref().map(|disk| disk.patience.operations.clone()).unwrap_or_default();
+    shared.budget.log_activity = disk.as_ref().map(|disk| disk.patience.activity.clone()).unwrap_or_default();
     let shared = Arc::new(shared);
     let (snapshots, disk_threads) =
         disk.as_ref().map(|disk| DiskThreads::new(&config, disk, &shared)).unzip();

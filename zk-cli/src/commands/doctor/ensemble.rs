@@ -47,9 +47,7 @@ fn members(survey: &Survey, report: &mut Report) {
             report.error(CHECK, format!("{name} is unreachable: {error}"), step);
         } else if let Some(absence) = srvr.stays_out {
             report.error(CHECK, absence.describe(&name), absence.next_step());
-        } else if let Some(disk @ DiskProblem::Stalled(_)) = disk {
-            let step =
-                "check whether its disk is full or failing, and fix that before you stop any other member";
+        } else if let Some((disk, step)) = disk.and_then(|disk| Some((disk, disk.repair()?))) {
             report.error(CHECK, disk.describe(&name), step);
         } else if !srvr.is_serving() {
             let step = match survey.leader() {
@@ -197,6 +195,7 @@ fn settings(survey: &Survey, report: &mut Report) {
     for (member, conf) in &confs {
         if let Some((own, ensemble)) = conf.membership.as_ref().zip(survey.ensemble()) {
             compare_membership(CHECK, &member.to_string(), &own.membership, &ensemble.membership, report);
+            compare_observers(member, &own.membership, &ensemble.membership, report);
         }
     }
     report.otherwise_ok(CHECK, "no member differs in timeouts, connection limit or membership");
@@ -280,6 +279,16 @@ pub fn compare_membership(
                 STEP,
             );
         }
+    }
+}
+
+/// Reports a voter with other observers than the ensemble. They could still observe it, but would no longer be listed.
+fn compare_observers(member: &Member, own: &Membership, agreed: &Membership, report: &mut Report) {
+    let is_voter = own.participants().any(|id| Some(id) == member.id);
+    if is_voter && own.participants().eq(agreed.participants()) && own.observers().ne(agreed.observers()) {
+        let [own, agreed] = [own, agreed].map(|membership| list(membership.observers()));
+        let message = format!("{member} has observers [{own}], but the ensemble has [{agreed}]");
+        report.advice(Check::Settings, message, "give every voter the same server lines");
     }
 }
 

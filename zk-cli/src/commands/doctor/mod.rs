@@ -146,7 +146,9 @@ fn client_address(local: &LocalMember, tls: bool) -> Option<Host> {
 
 fn print(args: &DoctorArgs, survey: &Survey, report: &Report) -> Result<ExitCode> {
     let (result, exit) = report.result(survey.members.iter().any(|member| member.srvr.is_serving()));
+    let has_survivor = survey.members.iter().any(|member| member.srvr.may_have_only_copy());
     let safe = match report.count(Status::Error) {
+        _ if has_survivor => Err("follow docs/operating/recovery.md#possible-data-loss"),
         0 => ensemble::safe_to_stop(survey, args.rollback),
         _ => Err("correct the errors first"),
     };
@@ -181,6 +183,7 @@ fn print(args: &DoctorArgs, survey: &Survey, report: &Report) -> Result<ExitCode
         Ok([next, others @ ..]) => {
             format!("Safe to stop next: {next} ({}), or else {}.", next.host, list(others))
         }
+        Err(reason) if has_survivor => format!("To know which servers to stop, {reason}."),
         _ => format!("No member is safe to stop: {}.", safe.as_ref().err().unwrap_or(&"")),
     };
     let members = table(["ID", "ADDRESS", "ROLE", "VERSION", "ZXID"], rows);

@@ -18,6 +18,8 @@ use crate::ensemble::probe::{Report, probe};
 use crate::error::{Error, Exit, Result};
 use crate::output::{escape, print_json, print_line, table};
 
+const FILLING_DISK: &str = "docs/operating/incidents.md#the-disk-is-filling";
+
 #[derive(Args)]
 pub struct StatusCommand {
     /// How long a member may take to reply, and to open a session. At most --connect-timeout.
@@ -122,7 +124,7 @@ pub fn run(StatusCommand { probe_timeout, args }: &StatusCommand) -> Result<Exit
     let (verdict, exit) = match status.health {
         // A script that restarts one member at a time must be able to give them more memory.
         Health::Healthy if refuses_growth => {
-            ("All members are in sync, but growth is refused.", ExitCode::SUCCESS)
+            ("Clients are served, but growth is refused.", ExitCode::SUCCESS)
         }
         Health::Healthy => ("The ensemble is healthy.", ExitCode::SUCCESS),
         Health::Degraded => ("The ensemble is degraded.", Exit::Unhealthy.into()),
@@ -185,6 +187,10 @@ impl StatusArgs {
             Ok(None) => status.add_unknown_membership("no server was serving a moment ago"),
             Err(error) if error.exit == Exit::Unavailable => {
                 status.add_unknown_membership(&format!("no session within {timeout:?} (--probe-timeout)"));
+                // Nobody else can have delayed the session.
+                if let [only] = &mut status.members[..] {
+                    only.healthy &= only.report.role != "standalone";
+                }
                 if !status.members.iter().any(|member| member.report.is_leader()) {
                     status.health = Health::Unavailable;
                     status
@@ -276,10 +282,8 @@ impl StatusArgs {
             let name = id.map_or(host.to_string(), |id| format!("server {id} ({host})"));
             warnings.extend(report.refuses_growth.as_deref().map(|lacking| {
                 let (why, manual) = match lacking {
-                    "disk" => (
-                        "disk space is low there or on too many followers",
-                        "docs/operating/incidents.md#the-disk-is-filling",
-                    ),
+                    "disk" if report.role == "standalone" => ("disk space is low", FILLING_DISK),
+                    "disk" => ("disk space is low there or on too many followers", FILLING_DISK),
                     _ => (
                         "the tree is at its limit or memory is short",
                         "docs/operating/incidents.md#writes-are-refused",
@@ -287,16 +291,13 @@ impl StatusArgs {
                 };
                 format!("{name} refuses growth, because {why}; see {manual}")
             }));
-            match disk.filter(|_| report.stays_out.is_none()) {
-                Some(disk @ DiskProblem::Stalled(_)) => {
-                    let stall = disk.describe(&name);
-                    problem = Some(if report.is_serving() {
-                        stall
-                    } else {
-                        format!("{stall}; it is not part of a quorum")
-                    });
+            if let Some(disk) = disk.filter(|_| report.stays_out.is_none()) {
+                let text = disk.describe(&name);
+                match disk.repair() {
+                    Some(step) if report.is_serving() => problem = Some(format!("{text}; {step}")),
+                    Some(step) => problem = Some(format!("{text}; it is not part of a quorum; {step}")),
+                    None => warnings.push(text),
                 }
-                slow => warnings.extend(slow.map(|disk| disk.describe(&name))),
             }
             members.push(MemberStatus {
                 id,

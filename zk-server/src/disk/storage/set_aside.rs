@@ -127,14 +127,13 @@ fn await_room(dirs: &DataDirs, replacement: Replacement, is_waiting: &Flag) -> R
         }
     };
     let report = |error: &io::Error| {
-        is_waiting.set(true);
         tracing::error!(
             %error,
             "possible data loss: the leader may lack this server's data, and there is no room to set a copy aside. Do not wipe \
              this server, which may have the only copy; see docs/operating/recovery.md#possible-data-loss"
         );
     };
-    let result = dirs.patience.as_ref().map_or_else(check, |patience| patience.retry_with(check, report));
-    is_waiting.set(false);
+    let result =
+        dirs.patience.as_ref().map_or_else(check, |patience| patience.retry_with(check, is_waiting, report));
     result.at("copy the history in", dirs.data())
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use super::{DiskFile, DiskSpace, FileEntry, Fs};
-use crate::model::budget::Gauge;
+use crate::model::budget::{Flag, LogActivity};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -35,8 +35,7 @@ pub(super) struct WaitingFs {
 pub(crate) struct Patience {
     /// While this is set, an operation on a full disk fails as usual.
     pub(crate) gives_up: Arc<AtomicBool>,
-    /// Counts the completed reads, writes and syncs.
-    pub(crate) operations: Arc<Gauge>,
+    pub(crate) activity: Arc<LogActivity>,
 }
 
 #[derive(Debug)]
@@ -47,19 +46,20 @@ struct WaitingFile {
 
 impl Patience {
     fn count<T>(&self, result: io::Result<T>) -> io::Result<T> {
-        result.inspect(|_| self.operations.change(0, 1))
+        result.inspect(|_| self.activity.operations.change(0, 1))
     }
 
     fn retry<T>(&self, operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        self.retry_with(operation, |error| {
+        self.retry_with(operation, &self.activity.awaits_room, |error| {
             tracing::error!(%error, "the disk is full; waiting for space, see docs/operating/recovery.md#a-full-disk");
         })
     }
 
-    /// Repeats an operation while it lacks space. The first such error goes to `report`.
+    /// Repeats an operation while it lacks space, and keeps `is_waiting` set for as long. The first such error goes to `report`.
     pub(super) fn retry_with<T>(
         &self,
         mut operation: impl FnMut() -> io::Result<T>,
+        is_waiting: &Flag,
         report: impl Fn(&io::Error),
     ) -> io::Result<T> {
         let mut has_waited = false;
@@ -67,13 +67,14 @@ impl Patience {
             match self.count(operation()) {
                 Err(error) if is_full(&error) && !self.gives_up.load(Relaxed) => {
                     if !std::mem::replace(&mut has_waited, true) {
+                        is_waiting.set(true);
                         report(&error);
                     }
                     std::thread::sleep(RETRY_INTERVAL);
                 }
-                Ok(value) if has_waited => {
-                    tracing::info!("the disk has space again");
-                    return Ok(value);
+                result if has_waited => {
+                    is_waiting.set(false);
+                    return result.inspect(|_| tracing::info!("the disk has space again"));
                 }
                 result => return result,
             }

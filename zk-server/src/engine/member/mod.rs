@@ -428,7 +428,7 @@ impl Member {
                 {
                     learner.give_up(&mut out);
                 }
-                learner.disk_progress(self.replica.budget().disk_operations.get());
+                learner.disk_progress(self.replica.budget().log_activity.operations.get());
                 learner.tick(now.mono_ms, &mut out);
                 self.run_learner(now, out, shell);
                 // A new synchronization might never catch up, so the link stays. But the leader may be gone, so clients

@@ -13,7 +13,7 @@ impl Member {
     /// Counts a completed sync, as the log's thread does, for the simulator.
     #[doc(hidden)]
     pub fn count_disk_operation(&self) {
-        self.replica.budget().disk_operations.change(0, 1);
+        self.replica.budget().log_activity.operations.change(0, 1);
     }
 
     fn drop_failed_observers(&mut self, now: Now, shell: &mut dyn MemberShell) {

@@ -50,13 +50,17 @@ impl Monitoring {
     /// Succeeds while the server accepts read-write clients.
     fn readiness(&self) -> Result<(), &'static str> {
         self.liveness()?;
-        match self.state().map(|state| state.net.serving.serving()) {
-            Some(Serving::All) => Ok(()),
-            Some(Serving::ReadOnly) => Err("read-only: no quorum\n"),
-            Some(Serving::Closed | Serving::Holding) => {
+        let state = self.state().ok_or("starting: loading data\n")?;
+        // A member's writes need only the disks of a quorum.
+        let is_stuck =
+            !state.config.is_distributed() && state.net.shared.budget.log_activity.awaits_room.get();
+        match state.net.serving.serving() {
+            Serving::All if is_stuck => Err("not serving: the disk is full\n"),
+            Serving::All => Ok(()),
+            Serving::ReadOnly => Err("read-only: no quorum\n"),
+            Serving::Closed | Serving::Holding => {
                 Err("not serving: electing a leader, synchronizing or restoring\n")
             }
-            None => Err("starting: loading data\n"),
         }
     }
 
