@@ -8,12 +8,17 @@ use std::process::ExitCode;
 use zk_server::mutation::{self, Mutation};
 use zk_tests::sim::{Params, Tracing, run};
 
-/// Each bug must be detected within this many seeds.
+/// Each bug must be detected within this many seeds of one kind of run.
 const SEEDS_MAX: u64 = 300;
+
+/// The kinds of run, with the option of `simulate` that selects each.
+const KINDS: [Kind; 2] = [(Params::from_seed, ""), (Params::with_contested_elections, " --elections")];
+
+type Kind = (fn(u64) -> Params, &'static str);
 
 fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
-    let violation = |seed| run(Params::from_seed(seed), Tracing::Off).violation.map(|text| (seed, text));
+    let violation = |(params, _): Kind, seed| run(params(seed), Tracing::Off).violation;
     let mut all_found = true;
     println!("| bug | seeds | detected as |\n|---|---|---|");
     let only = std::env::args().nth(1);
@@ -22,16 +27,20 @@ fn main() -> ExitCode {
             continue;
         }
         mutation::set(Some(mutation));
-        let found = (1..=SEEDS_MAX).find_map(violation);
+        let mut runs = KINDS.into_iter().flat_map(|kind| (1..=SEEDS_MAX).map(move |seed| (kind, seed)));
+        let found = runs.find_map(|(kind, seed)| Some((kind, seed, violation(kind, seed)?)));
         mutation::set(None);
         match found {
-            Some((seed, _)) if violation(seed).is_some() => {
-                println!("| {mutation:?} | {seed} | this seed also fails without the bug |");
+            Some((kind @ (_, option), seed, _)) if violation(kind, seed).is_some() => {
+                println!("| {mutation:?} | {seed}{option} | this seed also fails without the bug |");
                 all_found = false;
             }
-            Some((seeds, text)) => {
+            Some(((_, option), seeds, text)) => {
                 let line = text.lines().next().unwrap_or_default();
-                println!("| {mutation:?} | {seeds} | {} |", line.chars().take(120).collect::<String>());
+                println!(
+                    "| {mutation:?} | {seeds}{option} | {} |",
+                    line.chars().take(120).collect::<String>()
+                );
             }
             None => {
                 println!("| {mutation:?} | more than {SEEDS_MAX} | not detected |");

@@ -33,20 +33,27 @@ struct Args {
     /// Set safeBootstrap, and make servers lose their disks
     #[arg(long)]
     lost_volumes: bool,
+    /// Cause many elections among distant servers, and delay their votes
+    #[arg(long, conflicts_with = "lost_volumes")]
+    elections: bool,
 }
 
 fn main() -> ExitCode {
-    let Args { seeds, reply_counts: print_reply_counts, servers, uneven, lost_volumes } = Args::parse();
+    let Args { seeds, reply_counts: print_reply_counts, servers, uneven, lost_volumes, elections } =
+        Args::parse();
     let tracing = if seeds.trace { Tracing::On } else { Tracing::Off };
     if tracing == Tracing::Off {
         std::panic::set_hook(Box::new(|_| {}));
     }
-    let params_for = match (seeds.calm, lost_volumes) {
-        (true, _) => Params::fault_free,
-        (false, true) => Params::with_lost_volumes,
-        (false, false) => Params::from_seed,
+    let (params_for, mode): (fn(u64) -> Params, _) = if seeds.calm {
+        (Params::fault_free, " --calm")
+    } else if lost_volumes {
+        (Params::with_lost_volumes, " --lost-volumes")
+    } else if elections {
+        (Params::with_contested_elections, " --elections")
+    } else {
+        (Params::from_seed, "")
     };
-    let mode = if lost_volumes { " --lost-volumes" } else { "" };
     let started = Instant::now();
     let (mut runs, mut simulated, mut replies) = (0, 0, 0);
     let mut failures = 0;

@@ -69,6 +69,15 @@ impl Hardware {
         hardware
     }
 
+    /// Places the servers along a line, with round trips of up to 160 ms between them.
+    pub(super) fn spread_out(mut self, rng: &mut Rng) -> Hardware {
+        let places: Vec<Micros> = self.disks.iter().map(|_| rng.u64(0..=80 * MS)).collect();
+        for (links, from) in self.links.iter_mut().zip(&places) {
+            links.iter_mut().zip(&places).for_each(|(link, to)| link.latency_us += from.abs_diff(*to));
+        }
+        self
+    }
+
     /// The longest time that a node takes to write and sync a typical batch.
     pub(super) fn sync_time(&self, node: NodeId) -> Micros {
         self.disks[node].latency_us + self.disks[node].transfer_time(BATCH_BYTES)

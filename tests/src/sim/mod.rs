@@ -29,6 +29,7 @@
 //! | `script` | the API for hand-written scenarios |
 //! | `faults` | injects faults and ends them |
 //! | `uneven_faults` | the faults of a run that checks progress |
+//! | `contested_elections` | the faults of a run with many elections whose votes arrive late |
 //! | `corruption` | bit flips and lost sectors |
 //! | `file_accidents` | deleted, truncated or replaced files |
 //! | `membership` | an administrator client that reconfigures the ensemble |
@@ -48,6 +49,7 @@ mod apache_quirks;
 mod applied_log_checker;
 mod client;
 mod client_port;
+mod contested_elections;
 mod convergence;
 mod corruption;
 mod disk;
@@ -450,9 +452,12 @@ impl Simulation {
     /// # Errors
     /// An invariant is violated, or the ensemble does not recover in time.
     pub fn run_all_phases(&mut self) -> Result<(), Violation> {
-        match self.params.checks_progress {
-            true => self.run_uneven_faults()?,
-            false => self.run_until(self.params.duration_us)?,
+        if self.params.checks_progress {
+            self.run_uneven_faults()?;
+        } else if self.params.contests_elections {
+            self.run_contested_elections()?;
+        } else {
+            self.run_until(self.params.duration_us)?;
         }
         if self.inconclusive {
             return Ok(());

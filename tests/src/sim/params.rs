@@ -166,6 +166,8 @@ pub struct Params {
     pub hardware: Option<Hardware>,
     /// Whether the run checks progress. It needs `hardware`, and has its own faults in place of `faults`.
     pub checks_progress: bool,
+    /// Whether the run has one contested election after another, in place of `faults`.
+    pub contests_elections: bool,
     /// The interval of the servers' timer. Production uses 20 ms; a longer one makes a run cheaper.
     pub timer_us: Micros,
     /// When an attempt to reach an unresponsive server fails. Production waits for `cnxTimeout`, by default 5 s.
@@ -246,6 +248,7 @@ impl Params {
             disk_us: (200, 3000),
             hardware: None,
             checks_progress: false,
+            contests_elections: false,
             timer_us: 50 * MS,
             connect_timeout_us: SECOND,
             commit_log_count: 500,
@@ -356,6 +359,26 @@ impl Params {
         };
         params.faults.lost_volume = *rng.choice(&[2.0, 6.0, 20.0]).unwrap_or(&2.0);
         Params { seed, safe_bootstrap: true, max_tree_bytes: rng.bool().then_some(2048), ..params }
+    }
+
+    /// A run with few writes and many elections among distant servers.
+    pub fn with_contested_elections(seed: u64) -> Params {
+        let rng = &mut Rng::with_seed(seed);
+        let (voters, observers) = (if rng.bool() { 5 } else { 3 }, rng.usize(0..2));
+        Params {
+            voters,
+            observers,
+            clients: 2,
+            op_interval_us: rng.u64(100..1000) * MS,
+            duration_us: 120 * SECOND,
+            healing_us: 25 * SECOND,
+            hardware: Some(Hardware::random(voters + observers, rng).spread_out(rng)),
+            contests_elections: true,
+            timer_us: 20 * MS,
+            observer_masters: rng.bool(),
+            leader_timeout_ms: rng.bool().then_some(1000),
+            ..Params::fault_free(seed)
+        }
     }
 
     /// A short, busy run on uneven hardware that checks progress. It keeps only the settings that cost no time.

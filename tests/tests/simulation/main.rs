@@ -76,6 +76,16 @@ fn seed_range() {
     }
 }
 
+/// In seed 216, two winners kept deposing each other, because a broken link hid their quorums from their voters.
+#[test]
+fn contested_elections_end() {
+    for seed in 213..=218 {
+        let report = run(Params::with_contested_elections(seed), Tracing::Off);
+        assert_eq!(report.violation, None, "seed {seed} of --elections");
+        assert!(report.counts.epochs > 15, "seed {seed}: {:?}", report.counts);
+    }
+}
+
 /// Many busy clients per learner, so that syncs and writes overlap while sessions move and close.
 #[test]
 fn learners_get_their_replies_in_request_order() {
