@@ -3,7 +3,8 @@
 //! Each server votes for itself, adopts any better vote that it receives, and broadcasts each change to all
 //! voters. The election ends when a quorum agrees and no better vote arrives within the finalize wait. That
 //! wait is skipped when every other voter agrees or is unreachable, so failover from a killed leader is
-//! immediate. Rounds separate successive elections; a server in an older round joins the newer one.
+//! immediate. The election also ends for a voter whose candidate reports that it has won. Rounds separate
+//! successive elections; a server in an older round joins the newer one.
 //!
 //! Servers that already have a leader reply with it. They joined it in different rounds, so their reports are
 //! counted separately.
@@ -177,7 +178,7 @@ impl FastElection {
         let report = Report::of(n, now_ms);
         if n.round == m.round {
             self.received.insert(from, report);
-            if has_confirmed_leader(m, &self.received, &report) {
+            if has_won(m, from, &report) || has_confirmed_leader(m, &self.received, &report) {
                 return m.decide(report.vote, out);
             }
         }
@@ -244,6 +245,15 @@ impl FastElection {
         let leaders = self.established.iter().filter(leads).map(|(_, report)| report);
         leaders.filter(completes).max_by_key(|report| report.vote).copied()
     }
+}
+
+/// Whether the candidate that this server votes for reports that it leads.
+///
+/// This server may be unable to count that quorum, because of a broken link or a configuration that only it has seen.
+/// If it stayed in the election, its vote could make one winner after another, none of which it follows.
+fn has_won(m: &Member, from: ServerId, report: &Report) -> bool {
+    let leads = report.state == PeerState::Leading && report.vote.candidate() == from;
+    leads && report.vote == m.vote && m.votes() && m.has_history()
 }
 
 /// Servers that report the same leader.

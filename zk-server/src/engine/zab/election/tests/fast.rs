@@ -94,6 +94,23 @@ fn server_that_is_reachable_again_is_waited_for() {
 }
 
 #[test]
+fn a_voter_follows_the_winner_that_it_voted_for_without_hearing_its_quorum() {
+    for (from, report, reaction) in [
+        (4, leading(1, 4, 2, 9), "decided: following 4"),
+        (4, leading(0, 4, 2, 9), ""),
+        (4, leading(1, 4, 2, 8), ""),
+        (3, leading(1, 3, 2, 9), ""),
+        (3, leading(1, 4, 2, 9), ""),
+        (4, following(1, 4, 2, 9), ""),
+    ] {
+        let mut fixture = Fixture::new(1, ensemble(7, 0));
+        fixture.start_election(2, 9);
+        fixture.receive(4, looking(1, 4, 2, 9));
+        assert_eq!(fixture.receive(from, report.clone()), reaction, "{report:?}");
+    }
+}
+
+#[test]
 fn single_voter_leads_immediately() {
     assert_eq!(Fixture::new(1, ensemble(1, 1)).start_election(0, 0), "decided: leading 1");
 }
