@@ -19,7 +19,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is running but is not part of a quorum."
+          summary: "{{ $labels.instance }} is running, but is not part of a quorum or has a full disk."
       - alert: ZooKeeperFollowerMissing
         expr: synced_followers{job=~"zookeeper.*"} - synced_non_voting_followers < quorum_size - 1
         for: 5m

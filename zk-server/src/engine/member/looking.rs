@@ -272,6 +272,7 @@ impl Member {
         shell: &mut dyn MemberShell,
     ) {
         let is_better = self.voting.election.is_outvoted_by(announcement);
+        let deserves_vote = is_better && !self.is_passed_over(now, from);
         match &mut self.phase {
             Phase::Looking(_) => self.check_leaders_config(now, from, announcement),
             Phase::Learning(learner) if learner.leader() == from => {
@@ -291,6 +292,12 @@ impl Member {
             Phase::Leading(leader) if is_better || announcement.round > self.voting.election.round() => {
                 let mut out = Vec::new();
                 leader.outvoted(from, &mut out);
+                // A vote for itself could win the next round before the winner's voters have settled, and the two would
+                // depose each other for ever.
+                if !out.is_empty() && deserves_vote {
+                    let &Notification { peer_epoch, zxid, leader, .. } = announcement;
+                    self.voting.election.prefer(Vote { peer_epoch, zxid, leader });
+                }
                 self.run_leader(now, out, shell);
             }
             _ => {}
