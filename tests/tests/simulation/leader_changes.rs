@@ -511,3 +511,33 @@ fn random_runs_resume_connections_after_kills_handovers_and_rollovers() {
         assert!(report.counts.resumed_connections >= 5, "{:?}", report.counts);
     }
 }
+
+/// Servers 1 and 2 vote for 3 and then for 4, but hear neither each other nor that their candidate has won.
+#[test]
+fn a_winner_that_yields_does_not_stand_against_the_better_one() {
+    run_scenario(scripted(5, 0), |sim| {
+        sim.start_servers(&[3, 4, 5])?;
+        sim.start_servers(&[1, 2])?;
+        assert_eq!(sim.leader_server(), Some(5));
+        let hold_votes = |sim: &mut Simulation, from, receivers: &[usize], held| {
+            receivers.iter().for_each(|&to| sim.set_blocked(from, to, PeerPort::Election, held));
+        };
+        hold_votes(sim, 1, &[2], true);
+        hold_votes(sim, 2, &[1], true);
+        hold_votes(sim, 4, &[1, 2, 3], true);
+        hold_votes(sim, 3, &[4], true);
+        sim.kill(&[5]);
+        sim.wait_ms(100)?;
+        hold_votes(sim, 3, &[1, 2], true);
+        sim.wait_ms(300)?;
+        hold_votes(sim, 4, &[1, 2], false);
+        sim.wait_ms(100)?;
+        hold_votes(sim, 4, &[1, 2], true);
+        hold_votes(sim, 3, &[1, 2, 4], false);
+        hold_votes(sim, 4, &[3], false);
+        sim.wait_ms(800)?;
+        assert_eq!(sim.leader_server(), None, "server 3 has won again");
+        hold_votes(sim, 4, &[1, 2], false);
+        sim.wait_until("server 4 leads", |sim| sim.is_leader(4))
+    });
+}

@@ -111,6 +111,17 @@ fn a_voter_follows_the_winner_that_it_voted_for_without_hearing_its_quorum() {
 }
 
 #[test]
+fn a_voter_follows_a_winner_that_does_not_know_its_pending_configuration() {
+    let (old, mut new) = (ensemble(3, 0), Ensemble::clone(&ensemble(5, 0)));
+    new.version = 0x1_0000_0009;
+    let mut fixture = Fixture::new(1, old.clone());
+    let both = Start { last_seen: Some(Arc::new(new)), ..start(&old, 1, 9) };
+    fixture.election.start(fixture.now_ms, both, &mut Vec::new());
+    fixture.receive(3, looking(1, 3, 2, 0));
+    assert_eq!(fixture.receive(3, leading(1, 3, 2, 0)), "decided: following 3");
+}
+
+#[test]
 fn single_voter_leads_immediately() {
     assert_eq!(Fixture::new(1, ensemble(1, 1)).start_election(0, 0), "decided: leading 1");
 }
