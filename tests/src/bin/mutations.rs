@@ -8,17 +8,14 @@ use std::process::ExitCode;
 use zk_server::mutation::{self, Mutation};
 use zk_tests::sim::{Params, Tracing, run};
 
-/// Each bug must be detected within this many seeds of one kind of run.
+/// Each bug must be detected within this many seeds.
 const SEEDS_MAX: u64 = 300;
 
-/// The kinds of run, with the option of `simulate` that selects each.
-const KINDS: [Kind; 2] = [(Params::from_seed, ""), (Params::with_contested_elections, " --elections")];
-
-type Kind = (fn(u64) -> Params, &'static str);
+/// The bugs that show only after two servers have won an election at once, which few ordinary seeds bring about.
+const NEED_CONTESTED_ELECTIONS: [&str; 1] = ["WinnersDeposeEachOther"];
 
 fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
-    let violation = |(params, _): Kind, seed| run(params(seed), Tracing::Off).violation;
     let mut all_found = true;
     println!("| bug | seeds | detected as |\n|---|---|---|");
     let only = std::env::args().nth(1);
@@ -26,21 +23,20 @@ fn main() -> ExitCode {
         if only.as_ref().is_some_and(|only| *only != format!("{mutation:?}")) {
             continue;
         }
+        let needs_elections = NEED_CONTESTED_ELECTIONS.contains(&&*format!("{mutation:?}"));
+        let params = if needs_elections { Params::with_contested_elections } else { Params::from_seed };
+        let violation = |seed| run(params(seed), Tracing::Off).violation.map(|text| (seed, text));
         mutation::set(Some(mutation));
-        let mut runs = KINDS.into_iter().flat_map(|kind| (1..=SEEDS_MAX).map(move |seed| (kind, seed)));
-        let found = runs.find_map(|(kind, seed)| Some((kind, seed, violation(kind, seed)?)));
+        let found = (1..=SEEDS_MAX).find_map(violation);
         mutation::set(None);
         match found {
-            Some((kind @ (_, option), seed, _)) if violation(kind, seed).is_some() => {
-                println!("| {mutation:?} | {seed}{option} | this seed also fails without the bug |");
+            Some((seed, _)) if violation(seed).is_some() => {
+                println!("| {mutation:?} | {seed} | this seed also fails without the bug |");
                 all_found = false;
             }
-            Some(((_, option), seeds, text)) => {
+            Some((seeds, text)) => {
                 let line = text.lines().next().unwrap_or_default();
-                println!(
-                    "| {mutation:?} | {seeds}{option} | {} |",
-                    line.chars().take(120).collect::<String>()
-                );
+                println!("| {mutation:?} | {seeds} | {} |", line.chars().take(120).collect::<String>());
             }
             None => {
                 println!("| {mutation:?} | more than {SEEDS_MAX} | not detected |");

@@ -10,7 +10,7 @@ use zk_test_support::wire::{Session, Wire, set};
 
 use super::data::Storage;
 use super::start::start;
-use super::{Server, StartError};
+use super::{Ensemble, Server, StartError};
 use crate::config::ServerConfig;
 use crate::disk::storage::displace::make_room_for_snapshot;
 use crate::disk::storage::member::discard_history;
@@ -150,6 +150,28 @@ fn with_purging_off_nothing_is_deleted_and_growth_stops_until_there_is_space() {
 fn writes_wait_on_a_disk_that_another_program_has_filled() {
     let disk = with_history(1);
     let server = start_on(&disk, &[PURGING_OFF, &[("admin.serverPort", "0")]].concat()).unwrap();
+    fill_and_free(&disk, &server);
+}
+
+#[test]
+fn an_only_voter_is_not_ready_while_its_disk_is_full() {
+    let disk = volume(1 << 40);
+    let builder =
+        Ensemble::builder().voters(1).setting("admin.serverPort", "0").setting("syncLimit", "10000");
+    let builder = builder.setting("minSessionTimeout", "3600000").setting("maxSessionTimeout", "3600000");
+    let mut ensemble = builder.setting("autopurge.purgeInterval", "0").start().unwrap();
+    ensemble.kill(0);
+    ensemble.use_volume(0, &disk);
+    ensemble.restart(0).unwrap();
+    wait_until("it serves", || ensemble.all_serve());
+    let server = ensemble.server(0).unwrap();
+    assert!(server.member_status().is_some());
+    Session::open(server.local_addr()).create("/large", b"", 0).ok();
+    fill_and_free(&disk, server);
+}
+
+/// Checks that a write waits for space, and that the server reports this for as long.
+fn fill_and_free(disk: &SimDisk, server: &Server) {
     let mut session = Session::open(server.local_addr());
     let reports = || {
         let waits =
@@ -162,7 +184,7 @@ fn writes_wait_on_a_disk_that_another_program_has_filled() {
         )
     };
     assert_eq!(reports(), (false, 200));
-    leave_free(&disk, 0);
+    leave_free(disk, 0);
     // More than the padding of the log, and nothing that is refused.
     let missing = format!("/{:01000}/node", 0);
     let deletes = vec![MultiOp::Delete { path: missing.into(), version: -1 }; 500];
@@ -173,7 +195,7 @@ fn writes_wait_on_a_disk_that_another_program_has_filled() {
     });
     assert!(sent.count() < 100);
     wait_until("the wait is reported", || reports() == (true, 503));
-    leave_free(&disk, 8 * MIB);
+    leave_free(disk, 8 * MIB);
     session.reply();
     wait_until("writes resume", || rewrite(&mut session));
     assert_eq!(reports(), (false, 200));

@@ -292,7 +292,7 @@ impl Member {
             Phase::Leading(leader) if is_better || announcement.round > self.voting.election.round() => {
                 let mut out = Vec::new();
                 leader.outvoted(from, &mut out);
-                // Voters that run Apache or an earlier release do not follow a winner whose quorum they cannot count.
+                // Voters that run Apache or an earlier release follow no winner whose quorum they cannot count.
                 // They would let a vote for itself win the next round, and the two would depose each other for ever.
                 if !out.is_empty() && deserves_vote {
                     let &Notification { peer_epoch, zxid, leader, .. } = announcement;

@@ -59,6 +59,12 @@ impl Member {
         LogStatus { latency_ms, lag_bytes, durable: self.progress.durable() }
     }
 
+    /// Whether the other voters form no quorum without this server.
+    pub(crate) fn is_in_every_quorum(&self) -> bool {
+        let config = self.configs.committed();
+        !config.is_quorum(&config.voters().filter(|voter| *voter != self.options.me).collect())
+    }
+
     /// The epoch, if this server is an established leader. Cheaper than [`Member::status`].
     pub fn leads(&self) -> Option<Epoch> {
         match &self.phase {

@@ -51,9 +51,8 @@ impl Monitoring {
     fn readiness(&self) -> Result<(), &'static str> {
         self.liveness()?;
         let state = self.state().ok_or("starting: loading data\n")?;
-        // A member's writes need only the disks of a quorum.
-        let is_stuck =
-            !state.config.is_distributed() && state.net.shared.budget.log_activity.awaits_room.get();
+        let is_stuck = state.net.shared.budget.log_activity.awaits_room.get()
+            && state.core.with_member(|member| member.is_in_every_quorum()).unwrap_or(true);
         match state.net.serving.serving() {
             Serving::All if is_stuck => Err("not serving: the disk is full\n"),
             Serving::All => Ok(()),

@@ -3,8 +3,7 @@
 //! Each server votes for itself, adopts any better vote that it receives, and broadcasts each change to all
 //! voters. The election ends when a quorum agrees and no better vote arrives within the finalize wait. That
 //! wait is skipped when every other voter agrees or is unreachable, so failover from a killed leader is
-//! immediate. The election also ends for a voter whose candidate reports that it has won. Rounds separate
-//! successive elections; a server in an older round joins the newer one.
+//! immediate. Rounds separate successive elections; a server in an older round joins the newer one.
 //!
 //! Servers that already have a leader reply with it. They joined it in different rounds, so their reports are
 //! counted separately.
@@ -178,7 +177,7 @@ impl FastElection {
         let report = Report::of(n, now_ms);
         if n.round == m.round {
             self.received.insert(from, report);
-            if has_won(m, from, &report) || has_confirmed_leader(m, &self.received, &report) {
+            if self.beats_rival(m, from, &report) || has_confirmed_leader(m, &self.received, &report) {
                 return m.decide(report.vote, out);
             }
         }
@@ -190,6 +189,19 @@ impl FastElection {
         if n.round == m.round {
             self.tally(m, now_ms, out);
         }
+    }
+
+    /// Whether the candidate that this server votes for reports that it leads, after another server has done so.
+    ///
+    /// This server may be unable to count either quorum, because of a broken link or a configuration that only it has
+    /// seen. If it stayed in the election, its vote could make the two win in turn, and it would follow neither.
+    fn beats_rival(&self, m: &Member, from: ServerId, report: &Report) -> bool {
+        let has_rival = self
+            .established
+            .iter()
+            .any(|(server, other)| *server != from && other.state == PeerState::Leading);
+        let leads = report.state == PeerState::Leading && report.vote.candidate() == from;
+        leads && has_rival && report.vote == m.vote && m.votes() && m.has_history()
     }
 
     /// Adopts `vote` and broadcasts it.
@@ -245,15 +257,6 @@ impl FastElection {
         let leaders = self.established.iter().filter(leads).map(|(_, report)| report);
         leaders.filter(completes).max_by_key(|report| report.vote).copied()
     }
-}
-
-/// Whether the candidate that this server votes for reports that it leads.
-///
-/// This server may be unable to count that quorum, because of a broken link or a configuration that only it has seen.
-/// If it stayed in the election, its vote could make one winner after another, none of which it follows.
-fn has_won(m: &Member, from: ServerId, report: &Report) -> bool {
-    let leads = report.state == PeerState::Leading && report.vote.candidate() == from;
-    leads && report.vote == m.vote && m.votes() && m.has_history()
 }
 
 /// Servers that report the same leader.

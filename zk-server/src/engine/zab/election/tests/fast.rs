@@ -94,7 +94,7 @@ fn server_that_is_reachable_again_is_waited_for() {
 }
 
 #[test]
-fn a_voter_follows_the_winner_that_it_voted_for_without_hearing_its_quorum() {
+fn a_voter_follows_the_one_of_two_winners_that_it_votes_for_without_hearing_its_quorum() {
     for (from, report, reaction) in [
         (4, leading(1, 4, 2, 9), "decided: following 4"),
         (4, leading(0, 4, 2, 9), ""),
@@ -106,18 +106,23 @@ fn a_voter_follows_the_winner_that_it_voted_for_without_hearing_its_quorum() {
         let mut fixture = Fixture::new(1, ensemble(7, 0));
         fixture.start_election(2, 9);
         fixture.receive(4, looking(1, 4, 2, 9));
+        for _ in 0..2 {
+            assert_eq!(fixture.receive(from, report.clone()), "", "a single winner needs a quorum");
+        }
+        fixture.receive(2, leading(1, 2, 2, 9));
         assert_eq!(fixture.receive(from, report.clone()), reaction, "{report:?}");
     }
 }
 
 #[test]
-fn a_voter_follows_a_winner_that_does_not_know_its_pending_configuration() {
+fn a_voter_follows_one_of_two_winners_that_do_not_know_its_pending_configuration() {
     let (old, mut new) = (ensemble(3, 0), Ensemble::clone(&ensemble(5, 0)));
     new.version = 0x1_0000_0009;
     let mut fixture = Fixture::new(1, old.clone());
     let both = Start { last_seen: Some(Arc::new(new)), ..start(&old, 1, 9) };
     fixture.election.start(fixture.now_ms, both, &mut Vec::new());
     fixture.receive(3, looking(1, 3, 2, 0));
+    fixture.receive(2, leading(1, 2, 2, 0));
     assert_eq!(fixture.receive(3, leading(1, 3, 2, 0)), "decided: following 3");
 }
 
