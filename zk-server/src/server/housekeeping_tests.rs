@@ -156,8 +156,8 @@ fn writes_wait_on_a_disk_that_another_program_has_filled() {
 #[test]
 fn an_only_voter_is_not_ready_while_its_disk_is_full() {
     let disk = volume(1 << 40);
-    let builder =
-        Ensemble::builder().voters(1).setting("admin.serverPort", "0").setting("syncLimit", "10000");
+    let builder = Ensemble::builder().voters(1).setting("standaloneEnabled", "false");
+    let builder = builder.setting("admin.serverPort", "0").setting("syncLimit", "10000");
     let builder = builder.setting("minSessionTimeout", "3600000").setting("maxSessionTimeout", "3600000");
     let mut ensemble = builder.setting("autopurge.purgeInterval", "0").start().unwrap();
     ensemble.kill(0);
