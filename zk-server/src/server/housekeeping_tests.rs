@@ -170,6 +170,15 @@ fn an_only_voter_is_not_ready_while_its_disk_is_full() {
     fill_and_free(&disk, server);
 }
 
+#[test]
+fn every_quorum_needs_one_of_two_voters_but_not_one_of_three() {
+    for (voters, is_needed) in [(2, true), (3, false)] {
+        let ensemble = Ensemble::builder().voters(voters).start().unwrap();
+        let core = &ensemble.server(0).unwrap().state.core;
+        assert_eq!(core.with_member(|member| member.is_in_every_quorum()), Some(is_needed));
+    }
+}
+
 /// Checks that a write waits for space, and that the server reports this for as long.
 fn fill_and_free(disk: &SimDisk, server: &Server) {
     let mut session = Session::open(server.local_addr());

@@ -106,6 +106,7 @@ fn a_voter_follows_the_one_of_two_winners_that_it_votes_for_without_hearing_its_
         let mut fixture = Fixture::new(1, ensemble(7, 0));
         fixture.start_election(2, 9);
         fixture.receive(4, looking(1, 4, 2, 9));
+        fixture.receive(5, following(1, 6, 2, 9));
         for _ in 0..2 {
             assert_eq!(fixture.receive(from, report.clone()), "", "a single winner needs a quorum");
         }
