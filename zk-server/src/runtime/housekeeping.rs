@@ -201,10 +201,11 @@ impl Housekeeper {
     /// Whether a snapshot would let a purge free enough space.
     fn needs_snapshot(&self, core: &Core) -> bool {
         let Ok(files) = self.dirs.inventory() else { return false };
+        let (last_zxid, is_learner) = core.with(|replica| (replica.last_zxid(), !replica.decides()));
         let is_needed = match &*self.shared.retention.lock() {
             Some(retention) => retention.needs_snapshot(&files),
-            None => needs_last_snapshot(&self.shared.space, &files),
+            None => needs_last_snapshot(&self.shared.space, &files, is_learner),
         };
-        is_needed && files.newest()[0] < Some(core.with(|replica| replica.last_zxid()))
+        is_needed && files.newest()[0] < Some(last_zxid)
     }
 }

@@ -108,10 +108,14 @@ impl Retention {
 }
 
 /// Whether a server that does not purge must take a snapshot now, while one fits, so that `zk purge` can free its logs.
-pub(crate) fn needs_last_snapshot(space: &SpaceMonitor, files: &Inventory) -> bool {
+///
+/// A learner begins earlier, because its leader may not slow down for it.
+pub(crate) fn needs_last_snapshot(space: &SpaceMonitor, files: &Inventory, is_learner: bool) -> bool {
     let unsaved: u64 = files.needed_logs().iter().map(|(_, bytes)| bytes).sum();
     let is_due = |volume: &Volume| {
-        volume.has_logs && volume.pressure == Pressure::Critical && unsaved > volume.beyond_snapshot()
+        let (left, margin) = (volume.beyond_snapshot(), volume.reserve - volume.snapshot_bytes.unwrap_or(0));
+        let is_late = volume.pressure == Pressure::Critical || is_learner && left < margin / 8 * 7;
+        volume.has_logs && is_late && unsaved > left
     };
     space.measure().iter().any(is_due)
 }

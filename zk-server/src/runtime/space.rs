@@ -1,7 +1,8 @@
 //! Measures the free space of the data directories, and decides how fast the server may write and when it must stop growing.
 //!
 //! A snapshot makes all earlier files obsolete, so a server can always free space as long as one fits. Its reserve is
-//! therefore one snapshot, plus a margin for what it logs meanwhile.
+//! therefore one snapshot, plus a margin for what it logs meanwhile. A snapshot borrows from the reserve, and the purge
+//! after it pays that back. Without purging, nothing does, so its space counts as used from its beginning.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -64,7 +65,7 @@ pub(crate) struct Volume {
     /// Growth is refused below this much free space.
     pub(crate) reserve: u64,
     pub(crate) pressure: Pressure,
-    /// The free space, including what a snapshot in progress has taken from the reserve.
+    /// The free space as it will be after the snapshot in progress, if any, and its purge.
     available: u64,
 }
 
@@ -111,7 +112,8 @@ struct State {
     /// The size of the newest snapshot.
     stored_bytes: u64,
     compresses: bool,
-    /// While a snapshot is in progress: the free space of its volume, and `written`, when it began.
+    purges: bool,
+    /// While a snapshot is in progress: the free space that it will leave on its volume, and `written` when it began.
     snapshot_began: Option<(u64, u64)>,
     is_low: bool,
 }
@@ -127,7 +129,7 @@ struct Sample {
     written: u64,
 }
 
-/// While it exists, the space that a snapshot takes counts as free, because it comes from the reserve.
+/// While it exists, a snapshot's space counts as free if a purge will follow, and otherwise as used.
 pub(crate) struct SnapshotInProgress<'a>(&'a SpaceMonitor);
 
 impl Drop for SnapshotInProgress<'_> {
@@ -141,6 +143,7 @@ impl SpaceMonitor {
     pub(crate) fn new(dirs: DataDirs, shared: Arc<Shared>, options: SpaceOptions) -> Self {
         let state = Mutex::new(State {
             compresses: options.compresses,
+            purges: options.purges,
             ..State::new(shared.tree.read().encoded_size())
         });
         let monitor = SpaceMonitor {
@@ -214,8 +217,10 @@ impl SpaceMonitor {
     /// Returns `None` if the snapshot does not fit.
     pub(crate) fn begin_snapshot(&self) -> Option<SnapshotInProgress<'_>> {
         let volumes = self.measure();
-        let free =
-            volumes.iter().find(|volume| volume.snapshot_bytes.is_some()).map(|volume| volume.space.free);
+        let free = volumes.iter().find_map(|volume| {
+            let cost = volume.least_snapshot_bytes?;
+            Some(volume.space.free.saturating_sub(if self.options.purges { 0 } else { cost }))
+        });
         volumes.iter().all(fits_snapshot).then(|| {
             let mut state = self.state.lock();
             state.snapshot_began = free.map(|free| (free, state.written));
@@ -269,7 +274,8 @@ impl SpaceMonitor {
         state.is_low = low.is_some();
         let limit = |log: Volume| state.written.saturating_add(log.available - log.reserve);
         self.limit.store(if state.is_low { 0 } else { log.map_or(u64::MAX, limit) }, Relaxed);
-        self.end.store(log.map_or(u64::MAX, |log| state.written.saturating_add(log.space.free)), Relaxed);
+        let end = |log: Volume| state.written.saturating_add(log.space.free.min(log.available));
+        self.end.store(log.map_or(u64::MAX, end), Relaxed);
 
         let is_writing = state.snapshot_began.is_some();
         let can_free = self.options.purges && (is_writing || volumes.iter().all(fits_snapshot));
@@ -307,6 +313,7 @@ impl State {
             sample: Sample::default(),
             stored_bytes: 0,
             compresses: false,
+            purges: true,
             snapshot_began: None,
             is_low: false,
         }
@@ -336,7 +343,8 @@ impl State {
         let available = match self.snapshot_began.filter(|_| has_snapshots) {
             Some((free, written)) => {
                 let logged = if has_logs { self.written - written } else { 0 };
-                free.saturating_sub(logged).clamp(space.free, space.free + snapshot)
+                let (least, borrowed) = if self.purges { (space.free, snapshot) } else { (0, 0) };
+                free.saturating_sub(logged).clamp(least, space.free + borrowed)
             }
             None => space.free,
         };

@@ -1,6 +1,7 @@
 //! Ensembles in which one follower has less room than the others.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use zk_proto::{MultiOp, Request};
@@ -8,8 +9,8 @@ use zk_test_support::wait_until;
 use zk_test_support::wire::{Session, Wire, create};
 
 use super::{Ensemble, EnsembleBuilder, Server};
-use crate::disk::storage::Fs;
 use crate::disk::storage::sim::SimDisk;
+use crate::disk::storage::{DataDirs, Fs, Purger};
 use crate::engine::member::Serving;
 
 const MIB: u64 = 1 << 20;
@@ -53,6 +54,11 @@ fn free(volume: &SimDisk) -> u64 {
     volume.space(Path::new("/")).unwrap().free
 }
 
+fn leave_free(volume: &SimDisk, bytes: u64) {
+    let space = volume.space(Path::new("/")).unwrap();
+    volume.set_capacity(space.total - space.free + bytes);
+}
+
 /// Waits until a server that has stepped aside has tried at least twice more. Each attempt begins and ends with a search.
 fn await_attempts(server: &Server) {
     let searches = || server.member_status().unwrap().counts.searches;
@@ -91,6 +97,52 @@ fn a_follower_takes_a_snapshot_in_place_of_a_diff_that_does_not_fit() {
     ensemble.restart(small).unwrap();
     wait_until("it is back", || ensemble.all_serve());
     assert!(free(&volume) > 4 * MIB);
+}
+
+#[test]
+fn a_follower_without_purging_takes_a_diff_in_place_of_a_snapshot_that_does_not_fit() {
+    let volume = volume(1 << 40);
+    let builder = Ensemble::builder().setting("autopurge.purgeInterval", "0");
+    let (ensemble, small, mut session) = start_with_follower_on(builder, &volume);
+    let server = ensemble.server(small).unwrap();
+    let mut local = Session::open(server.local_addr());
+    (0..50).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
+    leave_free(&volume, 2 * MIB);
+    wait_until("it steps aside", || {
+        session.set("/0", b"", -1).ok();
+        std::thread::sleep(Duration::from_millis(50));
+        !serves(server)
+    });
+    await_attempts(server);
+    assert_eq!(stays_out(server).as_deref(), Some("disk"));
+    leave_free(&volume, 6 * MIB);
+    wait_until("it is back", || ensemble.all_serve());
+}
+
+#[test]
+fn a_follower_without_purging_takes_a_last_snapshot_so_that_a_purge_brings_it_back() {
+    let volume = volume(1 << 40);
+    let builder =
+        Ensemble::builder().setting("autopurge.purgeInterval", "0").setting("diskMarginBytes", "8388608");
+    let (ensemble, small, mut session) = start_with_follower_on(builder, &volume);
+    let server = ensemble.server(small).unwrap();
+    let mut local = Session::open(server.local_addr());
+    local.create("/large", b"", 0).ok();
+    (0..60).for_each(|_| _ = local.set("/large", VALUE, -1).ok());
+    let dirs = DataDirs::open(Arc::new(volume.clone()), &server.state.config.data_dir, None, true).unwrap();
+    let newest_snapshot = || dirs.inventory().unwrap().newest()[0];
+    let before = newest_snapshot();
+    // More than half of the margin.
+    leave_free(&volume, 6 * MIB);
+    wait_until("it takes a snapshot", || newest_snapshot() > before);
+    wait_until("it steps aside", || {
+        session.set("/large", VALUE, -1).ok();
+        !serves(server)
+    });
+    await_attempts(server);
+    assert_eq!(stays_out(server).as_deref(), Some("disk"));
+    Purger::new(dirs, 1).purge_to(1).unwrap();
+    wait_until("it is back", || ensemble.all_serve());
 }
 
 #[test]

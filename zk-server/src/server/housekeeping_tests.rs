@@ -21,7 +21,7 @@ use crate::disk::worker::StorageWorker;
 use crate::model::budget::Flag;
 use crate::runtime::housekeeping::{Housekeeping, LOG_CHAIN_MAX, SnapshotFailure};
 use crate::runtime::retention::Retention;
-use crate::runtime::space::SpaceMonitor;
+use crate::runtime::space::{Pressure, SpaceMonitor};
 
 const MIB: u64 = 1 << 20;
 const VALUE: &[u8] = &[7; 200_000];
@@ -223,6 +223,25 @@ fn a_server_without_purging_takes_a_last_snapshot_so_that_a_purge_frees_its_logs
     server.kill();
     Purger::new(dirs(&disk), 3).purge_to(1).unwrap();
     assert!(disk.space(Path::new("/")).unwrap().free > 5 * MIB);
+}
+
+#[test]
+fn without_purging_a_snapshot_counts_as_used_from_its_beginning() {
+    for (compression, during) in [("", (true, false)), ("snappy", (false, true))] {
+        let disk = volume(1 << 40);
+        let settings = [("diskMarginBytes", "4194304"), ("snapshot.compression.method", compression)];
+        let server = start_on(&disk, &[PURGING_OFF, &settings].concat()).unwrap();
+        let mut session = Session::open(server.local_addr());
+        (0..20).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
+        take_snapshot(&server).unwrap();
+        (0..20).for_each(|number| _ = session.set(&format!("/{number}"), VALUE, -1).ok());
+        leave_free(&disk, 11 * MIB);
+        let space = &housekeeping(&server).space;
+        let state = || (space.pressure() >= Pressure::Low, space.fits_log(6 * MIB));
+        assert_eq!(state(), (false, true));
+        let _snapshot = space.begin_snapshot().unwrap();
+        assert_eq!(state(), during, "{compression}");
+    }
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Keeps a learner that cannot hold the ensemble's data away from the leader, before it is killed or its disk is full.
 //!
 //! It stays in an election for `initLimit`, and ignores the established leader meanwhile. Then it asks for a snapshot,
-//! because the tree may have shrunk, and because a snapshot can replace a history that takes the space.
+//! because the tree may have shrunk, and because a snapshot can replace a history that takes the space. After a snapshot
+//! that the disk does not hold, it leaves the choice to the leader, because a DIFF may fit.
 
 use super::{Member, MemberShell, Now, PeerConn, Phase};
 use crate::engine::zab::PeerState;
@@ -27,7 +28,7 @@ pub(super) enum Lack {
 pub(super) struct Aside {
     /// The end of the wait, in ms.
     until_ms: Option<u64>,
-    /// This server has stepped aside, and has not synchronized since.
+    /// The next attempt asks for a snapshot.
     pub(super) wants_snapshot: bool,
     /// Why it has had to wait, until the leader's data is found to fit.
     pub(super) cause: Option<Shortage>,
@@ -55,8 +56,8 @@ impl Aside {
 }
 
 impl Member {
-    /// Ends the learner's attempt, and begins the wait. If a first synchronization does not fit, there is
-    /// none, because a snapshot may take less than a DIFF.
+    /// Ends the learner's attempt, and begins the wait. If a DIFF does not fit, there is none, because a snapshot may
+    /// take less.
     pub(super) fn step_aside(&mut self, now: Now, lack: Lack, out: &mut Vec<Output>) {
         let Phase::Learning(learner) = &mut self.phase else { return };
         let capacity =
@@ -65,7 +66,10 @@ impl Member {
             Lack::Memory => (Reason::NoMemory, Shortage::Memory, capacity, None),
             Lack::Disk(bytes) => (Reason::NoDiskSpace, Shortage::Disk, None, Some(bytes)),
         };
-        if std::mem::replace(&mut self.aside.wants_snapshot, true) || learner.is_established() {
+        let declines_snapshot =
+            cause == Shortage::Disk && learner.takes_snapshot() && !learner.is_established();
+        let wanted_snapshot = std::mem::replace(&mut self.aside.wants_snapshot, !declines_snapshot);
+        if wanted_snapshot || declines_snapshot || learner.is_established() {
             let wait_ms = self.options.learner.tick_ms.saturating_mul(self.options.learner.init_limit);
             tracing::error!(
                 %reason,
