@@ -2,7 +2,7 @@
 //!
 //! A snapshot makes all earlier files obsolete, so a server can always free space as long as one fits. Its reserve is
 //! therefore one snapshot, plus a margin for what it logs meanwhile. A snapshot borrows from the reserve, and the purge
-//! after it pays that back. Without purging, nothing does, so its space counts as used from its beginning.
+//! after it pays that back. Without purging, nothing does, so the log must not count on the snapshot's space.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -65,7 +65,7 @@ pub(crate) struct Volume {
     /// Growth is refused below this much free space.
     pub(crate) reserve: u64,
     pub(crate) pressure: Pressure,
-    /// The free space as it will be after the snapshot in progress, if any, and its purge.
+    /// The free space, corrected for a [`SnapshotInProgress`].
     available: u64,
 }
 
@@ -113,7 +113,7 @@ struct State {
     stored_bytes: u64,
     compresses: bool,
     purges: bool,
-    /// While a snapshot is in progress: the free space that it will leave on its volume, and `written` when it began.
+    /// While a snapshot is in progress: the available space of its volume, and `written`, when it began.
     snapshot_began: Option<(u64, u64)>,
     is_low: bool,
 }
@@ -129,7 +129,7 @@ struct Sample {
     written: u64,
 }
 
-/// While it exists, a snapshot's space counts as free if a purge will follow, and otherwise as used.
+/// While it exists, a snapshot's space counts as free or as used in full; see [`State::lends`].
 pub(crate) struct SnapshotInProgress<'a>(&'a SpaceMonitor);
 
 impl Drop for SnapshotInProgress<'_> {
@@ -217,13 +217,13 @@ impl SpaceMonitor {
     /// Returns `None` if the snapshot does not fit.
     pub(crate) fn begin_snapshot(&self) -> Option<SnapshotInProgress<'_>> {
         let volumes = self.measure();
-        let free = volumes.iter().find_map(|volume| {
-            let cost = volume.least_snapshot_bytes?;
-            Some(volume.space.free.saturating_sub(if self.options.purges { 0 } else { cost }))
-        });
         volumes.iter().all(fits_snapshot).then(|| {
             let mut state = self.state.lock();
-            state.snapshot_began = free.map(|free| (free, state.written));
+            state.snapshot_began = volumes.iter().find_map(|volume| {
+                let bytes = volume.least_snapshot_bytes?;
+                let cost = if state.lends(volume.has_logs) { 0 } else { bytes };
+                Some((volume.space.free.saturating_sub(cost), state.written))
+            });
             SnapshotInProgress(self)
         })
     }
@@ -332,6 +332,11 @@ impl State {
         self.tree_bytes.min(file_bytes + changed)
     }
 
+    /// Whether the space of a snapshot in progress counts as free: a purge will follow, or no log competes for it.
+    fn lends(&self, has_logs: bool) -> bool {
+        self.purges || !has_logs
+    }
+
     fn reclaim_seconds(&self) -> u64 {
         RECLAIM_SECONDS + self.snapshot_bytes() / SNAPSHOT_BYTES_PER_SECOND
     }
@@ -343,8 +348,10 @@ impl State {
         let available = match self.snapshot_began.filter(|_| has_snapshots) {
             Some((free, written)) => {
                 let logged = if has_logs { self.written - written } else { 0 };
-                let (least, borrowed) = if self.purges { (space.free, snapshot) } else { (0, 0) };
-                free.saturating_sub(logged).clamp(least, space.free + borrowed)
+                let least =
+                    if self.lends(has_logs) { space.free } else { space.free.saturating_sub(snapshot) };
+                let most = if self.lends(has_logs) { space.free + snapshot } else { space.free };
+                free.saturating_sub(logged).clamp(least, most)
             }
             None => space.free,
         };
@@ -434,6 +441,19 @@ mod tests {
         assert_eq!(volume(&state, 20).pressure, Pressure::Low, "something else has taken the rest");
         state.written = 75 * MIB;
         assert_eq!(volume(&state, 100).pressure, Pressure::Low);
+    }
+
+    #[test]
+    fn without_purging_space_that_is_freed_during_a_snapshot_counts() {
+        let state = State { purges: false, snapshot_began: Some((120 * MIB, 0)), ..State::new(100 * MIB) };
+        assert_eq!([220, 500].map(|free| volume(&state, free).pressure), [Pressure::Low, Pressure::None]);
+    }
+
+    #[test]
+    fn without_purging_a_volume_without_logs_counts_the_growth_of_the_tree_once() {
+        let state = State { purges: false, snapshot_began: Some((240 * MIB, 0)), ..State::new(100 * MIB) };
+        let space = DiskSpace { free: 150 * MIB, total: 1 << 40, volume: 0 };
+        assert_eq!(state.assess(space, false, true, None).pressure, Pressure::Scarce);
     }
 
     #[test]

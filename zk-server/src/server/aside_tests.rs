@@ -135,6 +135,11 @@ fn a_follower_without_purging_takes_a_last_snapshot_so_that_a_purge_brings_it_ba
     // More than half of the margin.
     leave_free(&volume, 6 * MIB);
     wait_until("it takes a snapshot", || newest_snapshot() > before);
+    wait_until("it is complete", || !server.state.core.is_writing_snapshot());
+    local.set("/large", b"", -1).ok();
+    wait_until("it has begun the next log", || dirs.inventory().unwrap().newest()[1] > newest_snapshot());
+    leave_free(&volume, 2 * MIB);
+    server.state.housekeeping.as_ref().unwrap().space.measure();
     wait_until("it steps aside", || {
         session.set("/large", VALUE, -1).ok();
         !serves(server)
