@@ -113,9 +113,26 @@ struct State {
     stored_bytes: u64,
     compresses: bool,
     purges: bool,
-    /// While a snapshot is in progress: the available space of its volume, and `written`, when it began.
-    snapshot_began: Option<(u64, u64)>,
+    snapshot_began: Option<SnapshotStart>,
     is_low: bool,
+}
+
+/// The state of the snapshots' volume when the one in progress began.
+#[derive(Debug, Clone, Copy)]
+struct SnapshotStart {
+    free: u64,
+    /// [`State::written`] at that time.
+    written: u64,
+    /// [`Volume::least_snapshot_bytes`] and [`Volume::snapshot_bytes`].
+    least_bytes: u64,
+    most_bytes: u64,
+}
+
+impl SnapshotStart {
+    /// What a volume with logs has left after the snapshot, if that takes `bytes` and nothing is purged.
+    fn left_after(&self, bytes: u64, free: u64, written: u64) -> u64 {
+        self.free.saturating_sub(written - self.written).clamp(free, free + bytes).saturating_sub(bytes)
+    }
 }
 
 /// What the newest snapshot says about the effect of compression.
@@ -129,7 +146,8 @@ struct Sample {
     written: u64,
 }
 
-/// While it exists, a snapshot's space counts as free or as used in full; see [`State::lends`].
+/// While it exists, a snapshot's space counts as free, because it comes from the reserve. If no purge will follow and
+/// logs share the volume, it counts as used in full.
 pub(crate) struct SnapshotInProgress<'a>(&'a SpaceMonitor);
 
 impl Drop for SnapshotInProgress<'_> {
@@ -220,9 +238,13 @@ impl SpaceMonitor {
         volumes.iter().all(fits_snapshot).then(|| {
             let mut state = self.state.lock();
             state.snapshot_began = volumes.iter().find_map(|volume| {
-                let bytes = volume.least_snapshot_bytes?;
-                let cost = if state.lends(volume.has_logs) { 0 } else { bytes };
-                Some((volume.space.free.saturating_sub(cost), state.written))
+                let (least_bytes, most_bytes) = volume.least_snapshot_bytes.zip(volume.snapshot_bytes)?;
+                Some(SnapshotStart {
+                    free: volume.space.free,
+                    written: state.written,
+                    least_bytes,
+                    most_bytes,
+                })
             });
             SnapshotInProgress(self)
         })
@@ -274,7 +296,7 @@ impl SpaceMonitor {
         state.is_low = low.is_some();
         let limit = |log: Volume| state.written.saturating_add(log.available - log.reserve);
         self.limit.store(if state.is_low { 0 } else { log.map_or(u64::MAX, limit) }, Relaxed);
-        let end = |log: Volume| state.written.saturating_add(log.space.free.min(log.available));
+        let end = |log: Volume| state.written.saturating_add(state.free_for_log(log));
         self.end.store(log.map_or(u64::MAX, end), Relaxed);
 
         let is_writing = state.snapshot_began.is_some();
@@ -332,9 +354,13 @@ impl State {
         self.tree_bytes.min(file_bytes + changed)
     }
 
-    /// Whether the space of a snapshot in progress counts as free: a purge will follow, or no log competes for it.
-    fn lends(&self, has_logs: bool) -> bool {
-        self.purges || !has_logs
+    /// What a learner's log may take. Without purging, the snapshot in progress may be the last that fits, so it must
+    /// succeed however it compresses.
+    fn free_for_log(&self, log: Volume) -> u64 {
+        match self.snapshot_began.filter(|_| log.snapshot_bytes.is_some() && !self.purges) {
+            Some(start) => start.left_after(start.most_bytes, log.space.free, self.written),
+            None => log.space.free,
+        }
     }
 
     fn reclaim_seconds(&self) -> u64 {
@@ -346,12 +372,12 @@ impl State {
         let snapshot = snapshot_bytes.unwrap_or(0);
         let margin = margin.unwrap_or(MARGIN_MAX.min(space.total / 8));
         let available = match self.snapshot_began.filter(|_| has_snapshots) {
-            Some((free, written)) => {
-                let logged = if has_logs { self.written - written } else { 0 };
-                let least =
-                    if self.lends(has_logs) { space.free } else { space.free.saturating_sub(snapshot) };
-                let most = if self.lends(has_logs) { space.free + snapshot } else { space.free };
-                free.saturating_sub(logged).clamp(least, most)
+            Some(start) if has_logs && !self.purges => {
+                start.left_after(start.least_bytes, space.free, self.written)
+            }
+            Some(start) => {
+                let logged = if has_logs { self.written - start.written } else { 0 };
+                start.free.saturating_sub(logged).clamp(space.free, space.free + snapshot)
             }
             None => space.free,
         };
@@ -402,6 +428,15 @@ mod tests {
         state.assess(DiskSpace { free: free_mib * MIB, total: 1 << 40, volume: 0 }, true, true, None)
     }
 
+    fn began(free_mib: u64) -> Option<SnapshotStart> {
+        Some(SnapshotStart {
+            free: free_mib * MIB,
+            written: 0,
+            least_bytes: 100 * MIB,
+            most_bytes: 100 * MIB,
+        })
+    }
+
     #[test]
     fn the_thresholds_leave_room_for_a_snapshot_however_large_the_volume_is() {
         use Pressure::*;
@@ -436,7 +471,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_in_progress_takes_its_space_from_the_reserve() {
-        let mut state = State { snapshot_began: Some((200 * MIB, 0)), ..State::new(100 * MIB) };
+        let mut state = State { snapshot_began: began(200), ..State::new(100 * MIB) };
         assert_eq!(volume(&state, 100).pressure, Pressure::Short);
         assert_eq!(volume(&state, 20).pressure, Pressure::Low, "something else has taken the rest");
         state.written = 75 * MIB;
@@ -445,13 +480,13 @@ mod tests {
 
     #[test]
     fn without_purging_space_that_is_freed_during_a_snapshot_counts() {
-        let state = State { purges: false, snapshot_began: Some((120 * MIB, 0)), ..State::new(100 * MIB) };
+        let state = State { purges: false, snapshot_began: began(220), ..State::new(100 * MIB) };
         assert_eq!([220, 500].map(|free| volume(&state, free).pressure), [Pressure::Low, Pressure::None]);
     }
 
     #[test]
     fn without_purging_a_volume_without_logs_counts_the_growth_of_the_tree_once() {
-        let state = State { purges: false, snapshot_began: Some((240 * MIB, 0)), ..State::new(100 * MIB) };
+        let state = State { purges: false, snapshot_began: began(240), ..State::new(100 * MIB) };
         let space = DiskSpace { free: 150 * MIB, total: 1 << 40, volume: 0 };
         assert_eq!(state.assess(space, false, true, None).pressure, Pressure::Scarce);
     }

@@ -227,7 +227,7 @@ fn a_server_without_purging_takes_a_last_snapshot_so_that_a_purge_frees_its_logs
 
 #[test]
 fn without_purging_a_snapshot_counts_as_used_from_its_beginning() {
-    for (compression, during) in [("", (true, false)), ("snappy", (false, true))] {
+    for (compression, during) in [("", (true, false)), ("snappy", (false, false))] {
         let disk = volume(1 << 40);
         let settings = [("diskMarginBytes", "4194304"), ("snapshot.compression.method", compression)];
         let server = start_on(&disk, &[PURGING_OFF, &settings].concat()).unwrap();
