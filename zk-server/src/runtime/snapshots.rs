@@ -68,6 +68,11 @@ impl SnapshotQueue {
         self.to.is_some() && !self.busy.load(Ordering::Relaxed)
     }
 
+    #[cfg(test)]
+    pub(crate) fn gate(&self) -> Arc<SnapshotGate> {
+        self.gate.clone()
+    }
+
     /// Whether only a snapshot in progress prevents a request.
     pub(crate) fn is_busy(&self) -> bool {
         self.to.is_some() && !self.is_ready()

@@ -96,6 +96,8 @@ pub(crate) struct SpaceMonitor {
     appended: AtomicU64,
     limit: AtomicU64,
     end: AtomicU64,
+    /// See [`State::promised_bytes`].
+    promised: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -171,6 +173,7 @@ impl SpaceMonitor {
             appended: AtomicU64::new(0),
             limit: AtomicU64::new(u64::MAX),
             end: AtomicU64::new(u64::MAX),
+            promised: AtomicU64::new(0),
             state,
         };
         monitor.note_newest_snapshot();
@@ -191,7 +194,7 @@ impl SpaceMonitor {
     /// Whether a learner may queue this many more bytes for the log.
     pub(crate) fn fits_log(&self, bytes: u64) -> bool {
         let free = self.end.load(Relaxed).saturating_sub(self.appended.load(Relaxed));
-        bytes == 0 || may_take(bytes, free, 0)
+        bytes == 0 || may_take(bytes + self.promised.load(Relaxed), free, 0)
     }
 
     /// Whether a learner may install a snapshot of this size.
@@ -246,6 +249,8 @@ impl SpaceMonitor {
                     most_bytes,
                 })
             });
+            drop(state);
+            self.measure();
             SnapshotInProgress(self)
         })
     }
@@ -296,8 +301,8 @@ impl SpaceMonitor {
         state.is_low = low.is_some();
         let limit = |log: Volume| state.written.saturating_add(log.available - log.reserve);
         self.limit.store(if state.is_low { 0 } else { log.map_or(u64::MAX, limit) }, Relaxed);
-        let end = |log: Volume| state.written.saturating_add(state.free_for_log(log));
-        self.end.store(log.map_or(u64::MAX, end), Relaxed);
+        self.end.store(log.map_or(u64::MAX, |log| state.written.saturating_add(log.space.free)), Relaxed);
+        self.promised.store(log.map_or(0, |log| state.promised_bytes(log)), Relaxed);
 
         let is_writing = state.snapshot_began.is_some();
         let can_free = self.options.purges && (is_writing || volumes.iter().all(fits_snapshot));
@@ -354,13 +359,13 @@ impl State {
         self.tree_bytes.min(file_bytes + changed)
     }
 
-    /// What a learner's log may take. Without purging, the snapshot in progress may be the last that fits, so it must
-    /// succeed however it compresses.
-    fn free_for_log(&self, log: Volume) -> u64 {
-        match self.snapshot_began.filter(|_| log.snapshot_bytes.is_some() && !self.purges) {
-            Some(start) => start.left_after(start.most_bytes, log.space.free, self.written),
-            None => log.space.free,
-        }
+    /// The free bytes that a learner's log must leave to the snapshot in progress. Without purging, that may be the last
+    /// one that fits, so it must succeed however it compresses.
+    fn promised_bytes(&self, log: Volume) -> u64 {
+        let start = self.snapshot_began.filter(|_| log.snapshot_bytes.is_some() && !self.purges);
+        start.map_or(0, |start| {
+            log.space.free - start.left_after(start.most_bytes, log.space.free, self.written)
+        })
     }
 
     fn reclaim_seconds(&self) -> u64 {

@@ -151,6 +151,33 @@ fn a_follower_without_purging_takes_a_last_snapshot_so_that_a_purge_brings_it_ba
 }
 
 #[test]
+fn a_follower_without_purging_stays_away_until_its_last_snapshot_is_complete() {
+    let volume = volume(1 << 40);
+    let builder =
+        Ensemble::builder().setting("autopurge.purgeInterval", "0").setting("diskMarginBytes", "2097152");
+    let (ensemble, small, mut session) = start_with_follower_on(builder, &volume);
+    let server = ensemble.server(small).unwrap();
+    let mut local = Session::open(server.local_addr());
+    (0..30).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
+    let space = &server.state.housekeeping.as_ref().unwrap().space;
+    let dirs = DataDirs::open(Arc::new(volume.clone()), &server.state.config.data_dir, None, true).unwrap();
+    let before = dirs.inventory().unwrap().newest()[0];
+    server.state.core.hold_snapshots(|| {
+        leave_free(&volume, space.measure()[0].snapshot_bytes.unwrap() + 3 * MIB / 4);
+        wait_until("the snapshot has taken the space", || !space.fits_log(1));
+        session.set("/0", b"", -1).ok();
+        wait_until("it steps aside", || !serves(server));
+        let searches = || server.member_status().unwrap().counts.searches;
+        let first = searches();
+        std::thread::sleep(Duration::from_secs(4));
+        assert!(searches() <= first + 1, "it has tried again");
+    });
+    wait_until("the snapshot is complete", || dirs.inventory().unwrap().newest()[0] > before);
+    leave_free(&volume, 4 * MIB);
+    wait_until("it is back", || ensemble.all_serve());
+}
+
+#[test]
 fn a_follower_does_not_log_a_diff_that_takes_little_space_but_too_much_memory() {
     let volume = volume(1 << 40);
     let (mut ensemble, small, mut session) = with_follower_on(&volume);

@@ -92,7 +92,9 @@ impl Member {
             self.step_aside(now, Lack::Memory, &mut out);
             self.run_learner(now, out, shell);
         }
-        if self.aside.until_ms.take_if(|until_ms| now.mono_ms >= *until_ms).is_some()
+        // An attempt that fails would cancel this server's own snapshot, which a purge needs to free space.
+        let awaits_snapshot = self.aside.cause == Some(Shortage::Disk) && !shell.takes_snapshot();
+        if self.aside.until_ms.take_if(|until_ms| now.mono_ms >= *until_ms && !awaits_snapshot).is_some()
             && matches!(self.phase, Phase::Looking(_))
         {
             self.start_election(now, shell);

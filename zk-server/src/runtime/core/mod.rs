@@ -240,6 +240,14 @@ impl Core {
         result
     }
 
+    /// Runs `during` while a snapshot can begin, but not write.
+    #[cfg(test)]
+    pub(crate) fn hold_snapshots(&self, during: impl FnOnce()) {
+        let gate = self.running.lock().shell.snapshots.gate();
+        self.work();
+        gate.exclusive(during);
+    }
+
     pub(crate) fn is_writing_snapshot(&self) -> bool {
         let result = self.running.lock().shell.snapshots.is_busy();
         self.work();
