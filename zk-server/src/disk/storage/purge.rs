@@ -10,7 +10,7 @@ use zk_proto::Zxid;
 
 use super::files::RETIRED_DIR;
 use super::fs::At;
-use super::log::first_needed;
+use super::log::{ClosedLog, first_needed};
 use super::member::is_truncating;
 use super::snapshot::is_unreadable;
 use super::{DataDirs, IoError, LogName, SnapshotError, SnapshotName, verify_snapshot};
@@ -32,6 +32,7 @@ pub struct Purger {
     retain: usize,
     /// Name and size of intact, synced snapshots.
     verified: HashSet<(SnapshotName, u64)>,
+    closed_log: ClosedLog,
     gradual: Option<Gradual>,
 }
 
@@ -62,7 +63,8 @@ pub enum PurgeError {
 impl Purger {
     /// A purger that keeps `retain` snapshots, at least 3.
     pub fn new(dirs: DataDirs, retain: usize) -> Self {
-        Purger { dirs, retain: retain.max(RETAIN_MIN), verified: HashSet::new(), gradual: None }
+        let (verified, closed_log) = Default::default();
+        Purger { dirs, retain: retain.max(RETAIN_MIN), verified, closed_log, gradual: None }
     }
 
     /// Frees the blocks of large files in steps, unless `is_urgent`. This applies to files that are created from now on
@@ -90,7 +92,7 @@ impl Purger {
     /// Like [`Purger::purge`], but retains this many snapshots, which may be as few as one.
     pub(crate) fn purge_to(&mut self, retain: usize) -> Result<Vec<PathBuf>, PurgeError> {
         // Do the slow verification before taking the lock; the later calls use the cached results.
-        let _ = self.kept(retain);
+        let _ = self.plan(retain);
         let mut deleted = Vec::new();
         // An election may be waiting for the lock, so it is not held while a file shrinks.
         while let Some(file) = self.delete_up_to_large_file(retain, &mut deleted)? {
@@ -190,7 +192,7 @@ impl Purger {
 
     /// Files to delete: snapshots before logs and oldest first, so that every remaining snapshot always has
     /// its logs.
-    fn obsolete(&self, oldest_kept: Zxid) -> Result<Vec<PathBuf>, PurgeError> {
+    fn obsolete(&mut self, oldest_kept: Zxid) -> Result<Vec<PathBuf>, PurgeError> {
         let fs = &**self.dirs.fs();
         let mut paths = Vec::new();
         let dir = self.dirs.data();
@@ -205,7 +207,14 @@ impl Purger {
         let files = fs.list(dir).at("list", dir)?;
         let mut logs: Vec<LogName> = files.iter().filter_map(|file| LogName::parse(&file.name)).collect();
         logs.sort();
-        let needed = first_needed(fs, dir, &logs, oldest_kept)?;
+        let mut needed = first_needed(fs, dir, &logs, oldest_kept)?;
+        // The next log is created by the next write, for which there may be no room without this purge.
+        if let [newest] = logs[needed..]
+            && newest.0 <= oldest_kept
+            && self.closed_log.last_zxid(fs, dir, newest)? == Some(oldest_kept)
+        {
+            needed += 1;
+        }
         paths.extend(logs[..needed].iter().map(|name| dir.join(name.to_string())));
         Ok(paths)
     }

@@ -8,6 +8,7 @@
 //! after its first zxid. The header is synced under a temporary name before the rename, so a crash never
 //! leaves a log that Apache cannot open.
 
+mod closed;
 mod durable;
 mod epoch_links;
 mod group_commit;
@@ -17,6 +18,7 @@ mod thread;
 mod txn_log;
 mod watermark;
 
+pub(super) use closed::ClosedLog;
 pub(crate) use durable::DurableZxid;
 pub(crate) use epoch_links::EpochLinks;
 pub(crate) use group_commit::{FlushStats, GroupCommit};

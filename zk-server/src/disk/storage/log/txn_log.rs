@@ -270,6 +270,7 @@ impl TxnLog {
         self.sync_file()?;
         self.on_idle();
         let Some(current) = self.current.take() else { return Ok(()) };
+        // A purge takes this as proof that the file is closed.
         if let Err(e) = current.file.set_len(current.writer.end()) {
             tracing::warn!("failed to trim the padding of {}: {e}", current.path.display());
         }
