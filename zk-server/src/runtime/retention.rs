@@ -113,7 +113,7 @@ impl Retention {
 pub(crate) fn needs_last_snapshot(space: &SpaceMonitor, files: &Inventory, is_learner: bool) -> bool {
     let unsaved: u64 = files.needed_logs().iter().map(|(_, bytes)| bytes).sum();
     let is_due = |volume: &Volume| {
-        let (left, margin) = (volume.beyond_snapshot(), volume.reserve - volume.snapshot_bytes.unwrap_or(0));
+        let (left, margin) = (volume.beyond_snapshot(), volume.margin());
         let is_late = volume.pressure == Pressure::Critical || is_learner && left < margin / 8 * 7;
         volume.has_logs && is_late && unsaved > left
     };

@@ -74,24 +74,33 @@ impl Volume {
     pub(crate) fn beyond_snapshot(&self) -> u64 {
         self.available.saturating_sub(self.snapshot_bytes.unwrap_or(0))
     }
+
+    /// The reserve beyond the next snapshot.
+    pub(crate) fn margin(&self) -> u64 {
+        self.reserve - self.snapshot_bytes.unwrap_or(0)
+    }
+
+    /// Whether a snapshot of this size leaves some bytes to the log, after that has taken `logged` more.
+    fn holds(&self, snapshot_bytes: u64, logged: u64) -> bool {
+        self.available >= logged + snapshot_bytes + snapshot_bytes.min(self.margin()) / 4
+    }
 }
 
 /// The settings of a [`SpaceMonitor`].
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct SpaceOptions {
     /// `diskMarginBytes`.
     pub(crate) margin: Option<u64>,
     pub(crate) purges: bool,
     pub(crate) compresses: bool,
-    /// What the operator can do about a low disk.
-    pub(crate) remedy: String,
 }
 
 /// Tracks the free space and the write rate.
 pub(crate) struct SpaceMonitor {
     dirs: DataDirs,
     shared: Arc<Shared>,
-    options: SpaceOptions,
+    /// What the operator can do about a low disk.
+    remedy: String,
     /// Bytes queued for the log since the start, and the values at which they would reach the reserve and fill the volume.
     appended: AtomicU64,
     limit: AtomicU64,
@@ -113,8 +122,7 @@ struct State {
     sample: Sample,
     /// The size of the newest snapshot.
     stored_bytes: u64,
-    compresses: bool,
-    purges: bool,
+    options: SpaceOptions,
     snapshot_began: Option<SnapshotStart>,
     is_low: bool,
 }
@@ -131,9 +139,15 @@ struct SnapshotStart {
 }
 
 impl SnapshotStart {
+    /// The free space, plus what the snapshot has taken of at most `bytes`. `written` is `None` on a volume without logs.
+    fn free_without(&self, bytes: u64, free: u64, written: Option<u64>) -> u64 {
+        let logged = written.map_or(0, |written| written - self.written);
+        self.free.saturating_sub(logged).clamp(free, free + bytes)
+    }
+
     /// What a volume with logs has left after the snapshot, if that takes `bytes` and nothing is purged.
     fn left_after(&self, bytes: u64, free: u64, written: u64) -> u64 {
-        self.free.saturating_sub(written - self.written).clamp(free, free + bytes).saturating_sub(bytes)
+        self.free_without(bytes, free, Some(written)).saturating_sub(bytes)
     }
 }
 
@@ -160,16 +174,12 @@ impl Drop for SnapshotInProgress<'_> {
 }
 
 impl SpaceMonitor {
-    pub(crate) fn new(dirs: DataDirs, shared: Arc<Shared>, options: SpaceOptions) -> Self {
-        let state = Mutex::new(State {
-            compresses: options.compresses,
-            purges: options.purges,
-            ..State::new(shared.tree.read().encoded_size())
-        });
+    pub(crate) fn new(dirs: DataDirs, shared: Arc<Shared>, options: SpaceOptions, remedy: String) -> Self {
+        let state = Mutex::new(State { options, ..State::new(shared.tree.read().encoded_size()) });
         let monitor = SpaceMonitor {
             dirs,
             shared,
-            options,
+            remedy,
             appended: AtomicU64::new(0),
             limit: AtomicU64::new(u64::MAX),
             end: AtomicU64::new(u64::MAX),
@@ -178,6 +188,10 @@ impl SpaceMonitor {
         };
         monitor.note_newest_snapshot();
         monitor
+    }
+
+    fn purges(&self) -> bool {
+        self.state.lock().options.purges
     }
 
     pub(crate) fn note_newest_snapshot(&self) {
@@ -200,9 +214,22 @@ impl SpaceMonitor {
     /// Whether a learner may install a snapshot of this size.
     pub(crate) fn fits_leaders_snapshot(&self, bytes: u64) -> bool {
         let Some(space) = self.dirs.fs().space(self.dirs.data()) else { return true };
-        let displaceable = if self.options.purges { displaceable_bytes(&self.dirs) } else { Ok(0) };
+        let displaceable = if self.purges() { displaceable_bytes(&self.dirs) } else { Ok(0) };
         // The installation reports a disk that cannot be read.
         displaceable.map_or(true, |displaceable| may_take(bytes, space.free, displaceable))
+    }
+
+    /// Whether a DIFF would leave no room for a snapshot, although the leader's fits now. Without purging, that one must then
+    /// serve as the last snapshot, because a restart or an election may have interrupted this server's own.
+    pub(crate) fn prefers_leaders_snapshot(&self, diff_bytes: u64, snapshot_bytes: u64) -> bool {
+        let is_last_chance = |volume: &Volume| {
+            volume.has_logs
+                && volume.holds(snapshot_bytes, 0)
+                && volume.least_snapshot_bytes.is_some_and(|own| !volume.holds(own, diff_bytes))
+        };
+        !self.purges()
+            && self.measure().iter().any(is_last_chance)
+            && self.fits_leaders_snapshot(snapshot_bytes)
     }
 
     /// Counts records that were queued for the log.
@@ -263,9 +290,7 @@ impl SpaceMonitor {
     /// Like [`SpaceMonitor::measure`], but what a snapshot in progress has taken counts as used.
     pub(crate) fn measure_as_is(&self) -> Vec<Volume> {
         let (volumes, state) = (self.measure(), State { snapshot_began: None, ..*self.state.lock() });
-        let as_is = |of: Volume| {
-            state.assess(of.space, of.has_logs, of.snapshot_bytes.is_some(), self.options.margin)
-        };
+        let as_is = |of: Volume| state.assess(of.space, of.has_logs, of.snapshot_bytes.is_some());
         volumes.into_iter().map(as_is).collect()
     }
 
@@ -281,9 +306,8 @@ impl SpaceMonitor {
         let data = space(self.dirs.data());
         let log = if self.dirs.log() == self.dirs.data() { data } else { space(self.dirs.log()) };
         let is_shared = data.zip(log).is_some_and(|(data, log)| data.volume == log.volume);
-        let data =
-            data.filter(|_| !is_shared).map(|space| state.assess(space, false, true, self.options.margin));
-        let log = log.map(|space| state.assess(space, true, is_shared, self.options.margin));
+        let data = data.filter(|_| !is_shared).map(|space| state.assess(space, false, true));
+        let log = log.map(|space| state.assess(space, true, is_shared));
         let volumes: Vec<Volume> = data.into_iter().chain(log).collect();
 
         let low = volumes.iter().find(|volume| volume.pressure >= Pressure::Low);
@@ -292,8 +316,8 @@ impl SpaceMonitor {
                 dir = %if volume.has_logs { self.dirs.log() } else { self.dirs.data() }.display(),
                 free_bytes = volume.space.free,
                 reserve_bytes = volume.reserve,
-                "disk space is low: only the reserve is left. {}",
-                self.options.remedy
+                "disk space is low: less than the reserve is left. {}",
+                self.remedy
             ),
             None if state.is_low => tracing::info!("disk space is no longer low"),
             _ => {}
@@ -305,7 +329,7 @@ impl SpaceMonitor {
         self.promised.store(log.map_or(0, |log| state.promised_bytes(log)), Relaxed);
 
         let is_writing = state.snapshot_began.is_some();
-        let can_free = self.options.purges && (is_writing || volumes.iter().all(fits_snapshot));
+        let can_free = state.options.purges && (is_writing || volumes.iter().all(fits_snapshot));
         let budget = &self.shared.budget;
         budget.disk_rate.set(log.map_or(UNLIMITED, |log| state.write_rate(log, can_free)));
         budget.log_room.set(log.map_or(UNLIMITED, |log| (log.beyond_snapshot() / 4).max(SPARE_BYTES)));
@@ -324,9 +348,7 @@ fn may_take(bytes: u64, free: u64, displaceable: u64) -> bool {
 }
 
 fn fits_snapshot(volume: &Volume) -> bool {
-    volume
-        .snapshot_bytes
-        .is_none_or(|bytes| volume.available >= bytes + bytes.min(volume.reserve - bytes) / 4)
+    volume.snapshot_bytes.is_none_or(|bytes| volume.holds(bytes, 0))
 }
 
 impl State {
@@ -339,8 +361,7 @@ impl State {
             tree_bytes,
             sample: Sample::default(),
             stored_bytes: 0,
-            compresses: false,
-            purges: true,
+            options: SpaceOptions { purges: true, ..SpaceOptions::default() },
             snapshot_began: None,
             is_low: false,
         }
@@ -362,7 +383,7 @@ impl State {
     /// The free bytes that a learner's log must leave to the snapshot in progress. Without purging, that may be the last
     /// one that fits, so it must succeed however it compresses.
     fn promised_bytes(&self, log: Volume) -> u64 {
-        let start = self.snapshot_began.filter(|_| log.snapshot_bytes.is_some() && !self.purges);
+        let start = self.snapshot_began.filter(|_| log.snapshot_bytes.is_some() && !self.options.purges);
         start.map_or(0, |start| {
             log.space.free - start.left_after(start.most_bytes, log.space.free, self.written)
         })
@@ -372,18 +393,15 @@ impl State {
         RECLAIM_SECONDS + self.snapshot_bytes() / SNAPSHOT_BYTES_PER_SECOND
     }
 
-    fn assess(&self, space: DiskSpace, has_logs: bool, has_snapshots: bool, margin: Option<u64>) -> Volume {
+    fn assess(&self, space: DiskSpace, has_logs: bool, has_snapshots: bool) -> Volume {
         let snapshot_bytes = has_snapshots.then(|| self.snapshot_bytes());
         let snapshot = snapshot_bytes.unwrap_or(0);
-        let margin = margin.unwrap_or(MARGIN_MAX.min(space.total / 8));
+        let margin = self.options.margin.unwrap_or(MARGIN_MAX.min(space.total / 8));
         let available = match self.snapshot_began.filter(|_| has_snapshots) {
-            Some(start) if has_logs && !self.purges => {
+            Some(start) if has_logs && !self.options.purges => {
                 start.left_after(start.least_bytes, space.free, self.written)
             }
-            Some(start) => {
-                let logged = if has_logs { self.written - start.written } else { 0 };
-                start.free.saturating_sub(logged).clamp(space.free, space.free + snapshot)
-            }
+            Some(start) => start.free_without(snapshot, space.free, has_logs.then_some(self.written)),
             None => space.free,
         };
         // The snapshot after the next must fit too, and without logs, a purge frees only the stored one.
@@ -399,8 +417,8 @@ impl State {
             Some(spare) if spare - margin < snapshot + logged_meanwhile => Pressure::Short,
             Some(_) => Pressure::None,
         };
-        let least_snapshot_bytes =
-            snapshot_bytes.map(|bytes| if self.compresses { bytes.min(self.stored_bytes) } else { bytes });
+        let least_snapshot_bytes = snapshot_bytes
+            .map(|bytes| if self.options.compresses { bytes.min(self.stored_bytes) } else { bytes });
         Volume { space, has_logs, snapshot_bytes, least_snapshot_bytes, reserve, pressure, available }
     }
 
@@ -415,9 +433,7 @@ impl State {
             Pressure::Low | Pressure::Critical if can_free => {
                 log.beyond_snapshot() / 4 / self.reclaim_seconds()
             }
-            Pressure::Low | Pressure::Critical => {
-                log.space.free.min(log.reserve - log.snapshot_bytes.unwrap_or(0)) / LAST_SECONDS
-            }
+            Pressure::Low | Pressure::Critical => log.space.free.min(log.margin()) / LAST_SECONDS,
         };
         rate.max(RATE_MIN)
     }
@@ -430,7 +446,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     fn volume(state: &State, free_mib: u64) -> Volume {
-        state.assess(DiskSpace { free: free_mib * MIB, total: 1 << 40, volume: 0 }, true, true, None)
+        state.assess(DiskSpace { free: free_mib * MIB, total: 1 << 40, volume: 0 }, true, true)
     }
 
     fn began(free_mib: u64) -> Option<SnapshotStart> {
@@ -455,7 +471,7 @@ mod tests {
     fn a_volume_without_logs_keeps_room_for_the_snapshot_after_the_next() {
         let pressure = |stored_mib| {
             let state = State { stored_bytes: stored_mib * MIB, ..State::new(100 * MIB) };
-            state.assess(DiskSpace { free: 180 * MIB, total: 1 << 40, volume: 0 }, false, true, None).pressure
+            state.assess(DiskSpace { free: 180 * MIB, total: 1 << 40, volume: 0 }, false, true).pressure
         };
         assert_eq!([pressure(100), pressure(10)], [Pressure::Short, Pressure::Low]);
     }
@@ -485,15 +501,17 @@ mod tests {
 
     #[test]
     fn without_purging_space_that_is_freed_during_a_snapshot_counts() {
-        let state = State { purges: false, snapshot_began: began(220), ..State::new(100 * MIB) };
+        let state =
+            State { options: SpaceOptions::default(), snapshot_began: began(220), ..State::new(100 * MIB) };
         assert_eq!([220, 500].map(|free| volume(&state, free).pressure), [Pressure::Low, Pressure::None]);
     }
 
     #[test]
     fn without_purging_a_volume_without_logs_counts_the_growth_of_the_tree_once() {
-        let state = State { purges: false, snapshot_began: began(240), ..State::new(100 * MIB) };
+        let state =
+            State { options: SpaceOptions::default(), snapshot_began: began(240), ..State::new(100 * MIB) };
         let space = DiskSpace { free: 150 * MIB, total: 1 << 40, volume: 0 };
-        assert_eq!(state.assess(space, false, true, None).pressure, Pressure::Scarce);
+        assert_eq!(state.assess(space, false, true).pressure, Pressure::Scarce);
     }
 
     #[test]

@@ -136,8 +136,6 @@ fn a_follower_without_purging_takes_a_last_snapshot_so_that_a_purge_brings_it_ba
     leave_free(&volume, 6 * MIB);
     wait_until("it takes a snapshot", || newest_snapshot() > before);
     wait_until("it is complete", || !server.state.core.is_writing_snapshot());
-    local.set("/large", b"", -1).ok();
-    wait_until("it has begun the next log", || dirs.inventory().unwrap().newest()[1] > newest_snapshot());
     leave_free(&volume, 2 * MIB);
     server.state.housekeeping.as_ref().unwrap().space.measure();
     wait_until("it steps aside", || {
@@ -175,6 +173,28 @@ fn a_follower_without_purging_stays_away_until_its_last_snapshot_is_complete() {
     wait_until("the snapshot is complete", || dirs.inventory().unwrap().newest()[0] > before);
     leave_free(&volume, 4 * MIB);
     wait_until("it is back", || ensemble.all_serve());
+}
+
+#[test]
+fn a_follower_without_purging_takes_a_snapshot_in_place_of_a_diff_that_would_leave_no_room_for_one() {
+    // The tree takes 4 MB, and the DIFF 6 MB.
+    for (free_mib, new_nodes, installs) in [(9, 0, true), (16, 0, false), (9, 25, false)] {
+        let volume = volume(1 << 40);
+        let builder =
+            Ensemble::builder().setting("autopurge.purgeInterval", "0").setting("diskMarginBytes", "2097152");
+        let (mut ensemble, small, mut session) = start_with_follower_on(builder, &volume);
+        let server = ensemble.server(small).unwrap();
+        let mut local = Session::open(server.local_addr());
+        (0..20).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
+        ensemble.kill(small);
+        (0..new_nodes).for_each(|number| _ = session.create(&format!("/new{number}"), VALUE, 0).ok());
+        (new_nodes..30).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
+        leave_free(&volume, free_mib * MIB);
+        ensemble.restart(small).unwrap();
+        wait_until("it is back", || ensemble.all_serve());
+        let retired = ensemble.server(small).unwrap().state.config.data_dir.join("version-2/retired");
+        assert_eq!(volume.exists(&retired).unwrap(), installs, "{free_mib} MiB, {new_nodes} new nodes");
+    }
 }
 
 #[test]

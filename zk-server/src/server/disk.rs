@@ -49,9 +49,9 @@ impl DiskThreads {
             margin: config.disk_margin_bytes,
             purges: config.autopurge.purge_interval_ms.is_some(),
             compresses: options::snapshots(config).compression != Compression::None,
-            remedy: full_disk::remedy(config, true),
         };
-        let space = Arc::new(SpaceMonitor::new(disk.dirs.clone(), shared.clone(), options));
+        let remedy = full_disk::remedy(config, true);
+        let space = Arc::new(SpaceMonitor::new(disk.dirs.clone(), shared.clone(), options, remedy));
         let on_disk = disk.lock.is_some().then(|| stopping.clone());
         let retention = Retention::new(config, &disk.dirs, space.clone(), on_disk);
         let housekeeping = Arc::new(Housekeeping::new(space, retention, stopping.clone()));

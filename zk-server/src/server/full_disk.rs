@@ -19,10 +19,14 @@ pub(super) fn remedy(config: &ServerConfig, is_running: bool) -> String {
     if config.data_log_dir != config.data_dir {
         command += &format!(" --data-log-dir {}", config.data_log_dir.display());
     }
-    let snapshot = if is_running { "run `zk snapshot`, and " } else { "" };
+    let snapshot = if is_running {
+        " If that frees too little and this server still serves, run `zk snapshot` first."
+    } else {
+        ""
+    };
     format!(
-        "Purging is off: {snapshot}delete obsolete files with `{command}`, adding `--retain 1` if that frees too little, or \
-         enlarge the volume; see docs/operating/recovery.md#a-full-disk"
+        "Purging is off: enlarge the volume, or delete all history before the newest snapshot with `{command} --retain 1`.\
+         {snapshot} See docs/operating/recovery.md#a-full-disk"
     )
 }
 

@@ -219,10 +219,14 @@ fn a_server_without_purging_takes_a_last_snapshot_so_that_a_purge_frees_its_logs
     while rewrite(&mut session) {}
     leave_free(&disk, VALUE.len() as u64 + MIB / 4);
     wait_until("a snapshot is taken", || files(&disk).snapshots.len() == 2);
-    session.create("/later", b"", 0).ok();
     server.kill();
     Purger::new(dirs(&disk), 3).purge_to(1).unwrap();
     assert!(disk.space(Path::new("/")).unwrap().free > 5 * MIB);
+    let server = start_on(&disk, PURGING_OFF).unwrap();
+    assert_eq!(
+        Session::open(server.local_addr()).get("/large", false).stat().data_length,
+        VALUE.len() as i32
+    );
 }
 
 #[test]
@@ -296,7 +300,7 @@ fn a_start_on_a_full_disk_with_purging_off_names_the_command_that_frees_it() {
     let disk = with_history(8);
     leave_free(&disk, 0);
     let error = start_on(&disk, PURGING_OFF).unwrap_err().to_string();
-    assert!(error.contains("`zk purge --data-dir /data`"), "{error}");
+    assert!(error.contains("`zk purge --data-dir /data --retain 1`"), "{error}");
     assert_eq!(files(&disk).snapshots.len(), 8);
     Purger::new(dirs(&disk), 5).purge().unwrap();
     let server = start_on(&disk, PURGING_OFF).unwrap();
@@ -318,7 +322,7 @@ fn a_configured_purge_runs_at_startup_and_the_default_one_waits_for_an_interval(
     for (settings, remaining) in [(&[("autopurge.purgeInterval", "1")][..], 5), (&[], 8), (PURGING_OFF, 8)] {
         let disk = with_history(8);
         let tree = Arc::new(crate::engine::replica::Shared::new(crate::engine::tree::Tree::new(0)));
-        let space = Arc::new(SpaceMonitor::new(dirs(&disk), tree.clone(), Default::default()));
+        let space = Arc::new(SpaceMonitor::new(dirs(&disk), tree.clone(), Default::default(), String::new()));
         let retention = Retention::new(&config(settings), &dirs(&disk), space.clone(), None);
         let housekeeper = Housekeeping::new(space, retention, Arc::default());
         housekeeper.purge_if_due();

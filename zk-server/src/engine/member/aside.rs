@@ -1,8 +1,9 @@
 //! Keeps a learner that cannot hold the ensemble's data away from the leader, before it is killed or its disk is full.
 //!
-//! It stays in an election for `initLimit`, and ignores the established leader meanwhile. Then it asks for a snapshot,
-//! because the tree may have shrunk, and because a snapshot can replace a history that takes the space. After a snapshot
-//! that the disk does not hold, it leaves the choice to the leader, because a DIFF may fit.
+//! It stays in an election for `initLimit`, and ignores the established leader meanwhile. If it lacks disk space, it also
+//! waits for a snapshot of its own that is in progress. Then it asks for the leader's snapshot, because the tree may have
+//! shrunk, and because a snapshot can replace a history that takes the space. After a snapshot that the disk does not hold,
+//! it leaves the choice to the leader, because a DIFF may fit.
 
 use super::{Member, MemberShell, Now, PeerConn, Phase};
 use crate::engine::zab::PeerState;
@@ -75,7 +76,7 @@ impl Member {
                 %reason,
                 tree_capacity_bytes,
                 bytes_to_write,
-                retry_in_ms = wait_ms,
+                min_wait_ms = wait_ms,
                 "leaving the ensemble until its data fits; see docs/operating/recovery.md#a-member-that-is-too-small"
             );
             self.aside.until_ms = Some(now.mono_ms.saturating_add(wait_ms));
@@ -99,6 +100,12 @@ impl Member {
         {
             self.start_election(now, shell);
         }
+    }
+
+    /// Whether to log a DIFF that has been applied to the tree. A leader may send one although it was asked for a snapshot.
+    pub(super) fn accepts_diff(&self, bytes: u64, shell: &dyn MemberShell) -> bool {
+        shell.fits_log(bytes)
+            && (self.aside.wants_snapshot || !shell.prefers_snapshot(bytes, self.replica.snapshot_size()))
     }
 
     /// Whether the leader's data exceeds this server's capacity.

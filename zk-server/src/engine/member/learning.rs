@@ -250,7 +250,11 @@ impl Member {
                     let staged = self.stage(&txns, check_digests, diff_bytes, shell);
                     let has_memory = self.has_memory_for(diff_bytes);
                     let bytes = if check_digests { diff_bytes } else { self.replica.snapshot_size() };
-                    let fits = if check_digests { shell.fits_log(bytes) } else { shell.fits_snapshot(bytes) };
+                    let fits = if check_digests {
+                        self.accepts_diff(bytes, shell)
+                    } else {
+                        shell.fits_snapshot(bytes)
+                    };
                     let Phase::Learning(learner) = &mut self.phase else { return };
                     match staged {
                         Ok(_) if !has_memory => self.step_aside(now, Lack::Memory, &mut more),

@@ -133,6 +133,12 @@ pub trait MemberShell: Shell {
         let _ = bytes;
         true
     }
+    /// Whether to install the leader's snapshot although its DIFF fits, given the sizes of both.
+    #[doc(hidden)]
+    fn prefers_snapshot(&self, diff_bytes: u64, snapshot_bytes: u64) -> bool {
+        let _ = (diff_bytes, snapshot_bytes);
+        false
+    }
     /// Queues a disk operation, whose completion arrives as `Input::Disk`.
     fn disk(&mut self, op: DiskOp);
     /// Connects to the first reachable address and reports the result with `Input::Dialed`.

@@ -543,6 +543,10 @@ impl MemberShell for ServerShell {
         self.space.as_ref().is_none_or(|space| space.fits_leaders_snapshot(bytes))
     }
 
+    fn prefers_snapshot(&self, diff_bytes: u64, snapshot_bytes: u64) -> bool {
+        self.space.as_ref().is_some_and(|space| space.prefers_leaders_snapshot(diff_bytes, snapshot_bytes))
+    }
+
     fn disk(&mut self, op: DiskOp) {
         self.log_work.push(LogWork::Disk(op));
     }
