@@ -30,6 +30,9 @@ impl Outage {
         let problems = hosts.iter().zip(&reports).map(|(host, report)| report.problem(host));
         let cause = problems.collect::<Option<Vec<_>>>()?.join("; ");
         let next_step = match reports.iter().any(|report| report.error.is_none()) {
+            true if reports.iter().all(|report| report.stays_out.is_some()) => {
+                "other members may still serve; check them with `zk status`".to_owned()
+            }
             true => {
                 "a majority of the members must be running and reach each other; check them with `zk status`"
                     .to_owned()

@@ -44,7 +44,8 @@ impl Absence {
                 "delete nodes, or restart it with more memory; see docs/operating/recovery.md#a-member-that-is-too-small"
             }
             Self::Disk => {
-                "free space on its volume, enlarge it, or delete nodes; see docs/operating/recovery.md#a-member-that-is-too-small"
+                "free space on its volume (with `zk purge --retain 1` if purging is off), enlarge it, or delete nodes; \
+                 see docs/operating/recovery.md#a-member-that-is-too-small"
             }
         }
     }

@@ -202,6 +202,21 @@ fn a_given_server_that_reports_data_loss_is_named_although_it_is_no_member() {
 }
 
 #[test]
+fn a_member_that_stays_out_is_not_taken_for_a_lost_quorum() {
+    let member = crate::errors::mock_server(|mut stream| {
+        let mut word = [0; 4];
+        stream.read_exact(&mut word)?;
+        if &word == b"srvr" {
+            stream.write_all(b"not currently serving requests\nStays out: disk\n")?;
+        }
+        stream.shutdown(Shutdown::Write)
+    });
+    let args = ["snapshot", "--connect-timeout", "2s", "--connect", &member.to_string()];
+    let (_, _, error) = crate::support::outcome(crate::support::zk_command().args(args));
+    assert!(error.contains("its disk is too full") && !error.contains("majority"), "{error}");
+}
+
+#[test]
 fn a_standalone_server_that_opens_no_session_is_unhealthy() {
     fn reply(mut stream: &TcpStream, text: &str) -> std::io::Result<()> {
         let mut word = [0; 4];
