@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import resource
 import sys
 import time
@@ -65,8 +66,22 @@ class Trial:
         if not self.wait(RECOVERY, all_serve, exit_means):
             away = next((host for host, mode in modes.items() if not mode), self.hosts[1])
             self.findings.add("member-away", f"server {away.sid} does not serve after {RECOVERY} s: {away.log()[-600:]}")
+            self.check_printed_purge(away)
             raise MemberDown
         return next(host for host, mode in modes.items() if mode == "leader")
+
+    def check_printed_purge(self, host: Host) -> None:
+        """If a member that stays out has printed a purge command, that must bring it back."""
+        command = re.search(r"`zk (purge --data-dir [^`]*)`", host.log())
+        if not command or "Stays out: disk" not in host.word("srvr"):
+            return
+        say(f"purging server {host.sid}; free MiB: {[other.free_bytes() // plan.MIB for other in self.hosts.servers]}")
+        if error := zk(*command[1].split()):
+            self.findings.add("purge-failed", f"server {host.sid}: {error}")
+        elif self.wait(RECOVERY, host.mode):
+            say(f"server {host.sid} serves again after the purge")
+        else:
+            self.findings.add("purge-failed", f"server {host.sid} does not serve {RECOVERY} s after the purge: {host.log()[-600:]}")
 
     def call(self, host: Host, requests: list[Operation]) -> list[int]:
         return workloads.insist(Pool([host], BYSTANDER_ADDRESS).client(), requests, RECOVERY)
