@@ -219,17 +219,16 @@ impl SpaceMonitor {
         displaceable.map_or(true, |displaceable| may_take(bytes, space.free, displaceable))
     }
 
-    /// Whether a DIFF would leave no room for a snapshot, although the leader's fits now. Without purging, that one must then
-    /// serve as the last snapshot, because a restart or an election may have interrupted this server's own.
-    pub(crate) fn prefers_leaders_snapshot(&self, diff_bytes: u64, snapshot_bytes: u64) -> bool {
+    /// Whether logging a DIFF would leave no room for a snapshot that fits now. Without purging, that is the last chance for
+    /// one, because a restart or an election may have interrupted the last snapshot.
+    pub(crate) fn prefers_snapshot(&self, diff_bytes: u64, snapshot_bytes: u64) -> bool {
         let is_last_chance = |volume: &Volume| {
+            let later = volume.snapshot_bytes.map(|estimate| snapshot_bytes.min(estimate + diff_bytes));
             volume.has_logs
                 && volume.holds(snapshot_bytes, 0)
-                && volume.least_snapshot_bytes.is_some_and(|own| !volume.holds(own, diff_bytes))
+                && later.is_some_and(|bytes| !volume.holds(bytes, diff_bytes))
         };
-        !self.purges()
-            && self.measure().iter().any(is_last_chance)
-            && self.fits_leaders_snapshot(snapshot_bytes)
+        !self.purges() && self.measure().iter().any(is_last_chance)
     }
 
     /// Counts records that were queued for the log.

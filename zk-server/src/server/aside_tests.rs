@@ -21,10 +21,14 @@ fn with_follower_on(volume: &SimDisk) -> (Ensemble, usize, Session) {
     start_with_follower_on(Ensemble::builder(), volume)
 }
 
-fn start_with_follower_on(builder: EnsembleBuilder, volume: &SimDisk) -> (Ensemble, usize, Session) {
+fn start(builder: EnsembleBuilder) -> Ensemble {
     let builder = builder.tick_time(Duration::from_millis(100)).setting("syncLimit", "100");
     let builder = builder.setting("minSessionTimeout", "600000").setting("maxSessionTimeout", "600000");
-    let mut ensemble = builder.setting("maxTreeBytes", "0").start().unwrap();
+    builder.setting("maxTreeBytes", "0").start().unwrap()
+}
+
+fn start_with_follower_on(builder: EnsembleBuilder, volume: &SimDisk) -> (Ensemble, usize, Session) {
+    let mut ensemble = start(builder);
     let leader = ensemble.leader().unwrap();
     let follower = (leader + 1) % 3;
     ensemble.kill(follower);
@@ -113,6 +117,8 @@ fn a_follower_without_purging_takes_a_diff_in_place_of_a_snapshot_that_does_not_
         std::thread::sleep(Duration::from_millis(50));
         !serves(server)
     });
+    // More than the padding that its log frees when it is closed.
+    (0..5).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
     await_attempts(server);
     assert_eq!(stays_out(server).as_deref(), Some("disk"));
     leave_free(&volume, 6 * MIB);
@@ -178,10 +184,12 @@ fn a_follower_without_purging_stays_away_until_its_last_snapshot_is_complete() {
 #[test]
 fn a_follower_without_purging_takes_a_snapshot_in_place_of_a_diff_that_would_leave_no_room_for_one() {
     // The tree takes 4 MB, and the DIFF 6 MB.
-    for (free_mib, new_nodes, installs) in [(9, 0, true), (16, 0, false), (9, 25, false)] {
+    let cases = [(9, 0, "", true), (9, 0, "snappy", true), (16, 0, "", false), (9, 25, "", false)];
+    for (free_mib, new_nodes, compression, installs) in cases {
         let volume = volume(1 << 40);
         let builder =
             Ensemble::builder().setting("autopurge.purgeInterval", "0").setting("diskMarginBytes", "2097152");
+        let builder = builder.setting("snapshot.compression.method", compression);
         let (mut ensemble, small, mut session) = start_with_follower_on(builder, &volume);
         let server = ensemble.server(small).unwrap();
         let mut local = Session::open(server.local_addr());
@@ -193,7 +201,11 @@ fn a_follower_without_purging_takes_a_snapshot_in_place_of_a_diff_that_would_lea
         ensemble.restart(small).unwrap();
         wait_until("it is back", || ensemble.all_serve());
         let retired = ensemble.server(small).unwrap().state.config.data_dir.join("version-2/retired");
-        assert_eq!(volume.exists(&retired).unwrap(), installs, "{free_mib} MiB, {new_nodes} new nodes");
+        assert_eq!(
+            volume.exists(&retired).unwrap(),
+            installs,
+            "{free_mib} MiB, {new_nodes} new nodes, {compression}"
+        );
     }
 }
 
@@ -280,6 +292,58 @@ fn a_follower_takes_a_snapshot_in_place_of_a_diff_that_its_free_memory_does_not_
     });
     wait_until("it is back", || ensemble.all_serve());
     assert!((1 << 40) - free(&volume) < 4 * MIB);
+}
+
+#[test]
+fn a_diff_that_takes_too_much_space_or_memory_does_not_delay_a_quorum() {
+    for lacks_memory in [false, true] {
+        let volume = volume(if lacks_memory { 1 << 40 } else { 6 * MIB });
+        let builder = Ensemble::builder().setting("initLimit", "6000");
+        let (mut ensemble, small, mut session) = start_with_follower_on(builder, &volume);
+        let leader = ensemble.leader().unwrap();
+        let third = 3 - leader - small;
+        session.create("/large", b"", 0).ok();
+        Session::open(ensemble.server(small).unwrap().local_addr()).get("/large", false).ok();
+        ensemble.kill(small);
+        (0..30).for_each(|_| _ = session.set("/large", VALUE, -1).ok());
+        ensemble.kill(leader);
+        let core = ensemble.server(third).unwrap().state.core.clone();
+        core.with(|_| {
+            ensemble.restart(small).unwrap();
+            if lacks_memory {
+                ensemble.server(small).unwrap().state.net.shared.budget.free_bytes.set(16 * MIB);
+            }
+        });
+        wait_until("they form a quorum", || serves(ensemble.server(small).unwrap()));
+        let mut local = Session::open(ensemble.server(small).unwrap().local_addr());
+        assert_eq!(local.get("/large", false).stat().version, 30);
+    }
+}
+
+#[test]
+fn a_replacement_that_stores_a_diff_as_a_snapshot_raises_no_alarm_and_recovers_from_it() {
+    let mut ensemble = start(Ensemble::builder());
+    let leader = ensemble.leader().unwrap();
+    let (small, volume) = ((leader + 1) % 3, volume(8 * MIB));
+    let mut session = Session::open(ensemble.server(leader).unwrap().local_addr());
+    session.create("/large", b"", 0).ok();
+    ensemble.kill(small);
+    ensemble.use_volume(small, &volume);
+    ensemble.restart(small).unwrap();
+    wait_until("all serve", || ensemble.all_serve());
+    ensemble.kill(small);
+    session.delete("/large", -1).ok();
+    session.create("/large", b"", 0).ok();
+    (0..35).for_each(|_| _ = session.set("/large", VALUE, -1).ok());
+    for version in [36, 37] {
+        ensemble.restart(small).unwrap();
+        wait_until("it is back", || ensemble.all_serve());
+        let mut local = Session::open(ensemble.server(small).unwrap().local_addr());
+        assert_eq!(local.set("/large", b"", -1).stat().version, version);
+        ensemble.kill(small);
+    }
+    assert!(free(&volume) > 4 * MIB);
+    assert!(!volume.directories().iter().any(|dir| dir.to_string_lossy().contains("set-aside")));
 }
 
 #[test]

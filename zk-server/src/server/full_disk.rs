@@ -20,7 +20,7 @@ pub(super) fn remedy(config: &ServerConfig, is_running: bool) -> String {
         command += &format!(" --data-log-dir {}", config.data_log_dir.display());
     }
     let snapshot = if is_running {
-        " If that frees too little and this server still serves, run `zk snapshot` first."
+        " If that frees too little and this server still serves, run `zk snapshot` and purge again."
     } else {
         ""
     };

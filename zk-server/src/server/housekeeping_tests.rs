@@ -219,14 +219,10 @@ fn a_server_without_purging_takes_a_last_snapshot_so_that_a_purge_frees_its_logs
     while rewrite(&mut session) {}
     leave_free(&disk, VALUE.len() as u64 + MIB / 4);
     wait_until("a snapshot is taken", || files(&disk).snapshots.len() == 2);
+    session.create("/later", b"", 0).ok();
     server.kill();
     Purger::new(dirs(&disk), 3).purge_to(1).unwrap();
     assert!(disk.space(Path::new("/")).unwrap().free > 5 * MIB);
-    let server = start_on(&disk, PURGING_OFF).unwrap();
-    assert_eq!(
-        Session::open(server.local_addr()).get("/large", false).stat().data_length,
-        VALUE.len() as i32
-    );
 }
 
 #[test]

@@ -8,12 +8,14 @@ use std::time::{Duration, Instant};
 
 use zk_proto::Zxid;
 
+use super::epoch_file::current_epoch;
 use super::files::RETIRED_DIR;
 use super::fs::At;
 use super::log::{ClosedLog, first_needed};
 use super::member::is_truncating;
 use super::snapshot::is_unreadable;
 use super::{DataDirs, IoError, LogName, SnapshotError, SnapshotName, verify_snapshot};
+use crate::model::format::Epoch;
 use crate::platform::OpenFiles;
 
 /// Apache's minimum of `autopurge.snapRetainCount`.
@@ -208,15 +210,26 @@ impl Purger {
         let mut logs: Vec<LogName> = files.iter().filter_map(|file| LogName::parse(&file.name)).collect();
         logs.sort();
         let mut needed = first_needed(fs, dir, &logs, oldest_kept)?;
-        // The next log is created by the next write, for which there may be no room without this purge.
         if let [newest] = logs[needed..]
             && newest.0 <= oldest_kept
+            && files
+                .iter()
+                .any(|file| LogName::parse(&file.name) == Some(newest) && self.blocks_member(file.len))
             && self.closed_log.last_zxid(fs, dir, newest)? == Some(oldest_kept)
         {
             needed += 1;
         }
         paths.extend(logs[..needed].iter().map(|name| dir.join(name.to_string())));
         Ok(paths)
+    }
+
+    /// Whether a newest log of this size may keep a member out, which then never begins the next one.
+    ///
+    /// Otherwise it stays even if a snapshot covers it, because it shows that a directory without snapshots is not a new one.
+    /// A member has its epoch files for that.
+    fn blocks_member(&self, log_bytes: u64) -> bool {
+        self.dirs.fs().space(self.dirs.log()).is_some_and(|space| space.free < log_bytes)
+            && current_epoch(&self.dirs).is_ok_and(|epoch| epoch > Some(Epoch(0)))
     }
 
     /// Files replaced by a leader's snapshot.

@@ -1,9 +1,8 @@
 //! Keeps a learner that cannot hold the ensemble's data away from the leader, before it is killed or its disk is full.
 //!
 //! It stays in an election for `initLimit`, and ignores the established leader meanwhile. If it lacks disk space, it also
-//! waits for a snapshot of its own that is in progress. Then it asks for the leader's snapshot, because the tree may have
-//! shrunk, and because a snapshot can replace a history that takes the space. After a snapshot that the disk does not hold,
-//! it leaves the choice to the leader, because a DIFF may fit.
+//! waits for a snapshot of its own that is in progress. If it lacks memory, it then asks for the leader's snapshot, because
+//! the tree may have shrunk.
 
 use super::{Member, MemberShell, Now, PeerConn, Phase};
 use crate::engine::zab::PeerState;
@@ -23,6 +22,13 @@ pub(super) enum Lack {
     Memory,
     /// The space for this many bytes.
     Disk(u64),
+}
+
+/// Where the transactions of a synchronization are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Storage {
+    Log,
+    Snapshot,
 }
 
 #[derive(Debug, Default)]
@@ -57,8 +63,8 @@ impl Aside {
 }
 
 impl Member {
-    /// Ends the learner's attempt, and begins the wait. If a DIFF does not fit, there is none, because a snapshot may
-    /// take less.
+    /// Ends the learner's attempt, and begins the wait. If a DIFF takes too much memory, it first asks for a snapshot, which
+    /// may take less.
     pub(super) fn step_aside(&mut self, now: Now, lack: Lack, out: &mut Vec<Output>) {
         let Phase::Learning(learner) = &mut self.phase else { return };
         let capacity =
@@ -67,21 +73,20 @@ impl Member {
             Lack::Memory => (Reason::NoMemory, Shortage::Memory, capacity, None),
             Lack::Disk(bytes) => (Reason::NoDiskSpace, Shortage::Disk, None, Some(bytes)),
         };
-        let declines_snapshot =
-            cause == Shortage::Disk && learner.takes_snapshot() && !learner.is_established();
-        let wanted_snapshot = std::mem::replace(&mut self.aside.wants_snapshot, !declines_snapshot);
-        if wanted_snapshot || declines_snapshot || learner.is_established() {
-            let wait_ms = self.options.learner.tick_ms.saturating_mul(self.options.learner.init_limit);
-            tracing::error!(
-                %reason,
-                tree_capacity_bytes,
-                bytes_to_write,
-                min_wait_ms = wait_ms,
-                "leaving the ensemble until its data fits; see docs/operating/recovery.md#a-member-that-is-too-small"
-            );
-            self.aside.until_ms = Some(now.mono_ms.saturating_add(wait_ms));
-            self.aside.cause = Some(cause);
+        let wanted_snapshot = std::mem::replace(&mut self.aside.wants_snapshot, cause == Shortage::Memory);
+        if cause == Shortage::Memory && !wanted_snapshot && !learner.is_established() {
+            return learner.refuse(reason, out);
         }
+        let wait_ms = self.options.learner.tick_ms.saturating_mul(self.options.learner.init_limit);
+        tracing::error!(
+            %reason,
+            tree_capacity_bytes,
+            bytes_to_write,
+            min_wait_ms = wait_ms,
+            "leaving the ensemble until its data fits; see docs/operating/recovery.md#a-member-that-is-too-small"
+        );
+        self.aside.until_ms = Some(now.mono_ms.saturating_add(wait_ms));
+        self.aside.cause = Some(cause);
         learner.leave(reason, out);
     }
 
@@ -102,10 +107,15 @@ impl Member {
         }
     }
 
-    /// Whether to log a DIFF that has been applied to the tree. A leader may send one although it was asked for a snapshot.
-    pub(super) fn accepts_diff(&self, bytes: u64, shell: &dyn MemberShell) -> bool {
-        shell.fits_log(bytes)
-            && (self.aside.wants_snapshot || !shell.prefers_snapshot(bytes, self.replica.snapshot_size()))
+    /// How the disk can hold the tree after a synchronization, or `None` if it cannot. A snapshot may take less than the
+    /// DIFF, and can replace a history that takes the space.
+    pub(super) fn choose_storage(&self, diff_bytes: Option<u64>, shell: &dyn MemberShell) -> Option<Storage> {
+        let snapshot_bytes = self.replica.snapshot_size();
+        match diff_bytes.filter(|bytes| shell.fits_log(*bytes)) {
+            Some(bytes) if !shell.prefers_snapshot(bytes, snapshot_bytes) => Some(Storage::Log),
+            _ if shell.fits_snapshot(snapshot_bytes) => Some(Storage::Snapshot),
+            fitting => fitting.map(|_| Storage::Log),
+        }
     }
 
     /// Whether the leader's data exceeds this server's capacity.

@@ -2,7 +2,7 @@
 
 use zk_proto::{SessionId, Zxid};
 
-use super::aside::Lack;
+use super::aside::{Lack, Storage};
 use super::metrics::ActiveRole;
 use super::{Dial, DiskOp, Member, MemberShell, Next, Now, PeerConn, Phase, Serving, is_serving};
 use crate::engine::replica::{HoldOutcome, Move, MoveRecord, Upstream};
@@ -196,6 +196,8 @@ impl Member {
     pub(super) fn run_learner(&mut self, now: Now, out: Vec<Output>, shell: &mut dyn MemberShell) {
         let mut todo = std::collections::VecDeque::from(out);
         let mut in_proposals = false;
+        // Set by `StageCommit` for the output that follows from it.
+        let mut storage = None;
         while let Some(output) = todo.pop_front() {
             let Phase::Learning(learner) = &mut self.phase else { return };
             if !std::mem::replace(&mut in_proposals, proposal_size(&output).is_some()) {
@@ -250,21 +252,26 @@ impl Member {
                     let staged = self.stage(&txns, check_digests, diff_bytes, shell);
                     let has_memory = self.has_memory_for(diff_bytes);
                     let bytes = if check_digests { diff_bytes } else { self.replica.snapshot_size() };
-                    let fits = if check_digests {
-                        self.accepts_diff(bytes, shell)
-                    } else {
-                        shell.fits_snapshot(bytes)
-                    };
+                    storage = self.choose_storage(check_digests.then_some(diff_bytes), shell);
                     let Phase::Learning(learner) = &mut self.phase else { return };
                     match staged {
                         Ok(_) if !has_memory => self.step_aside(now, Lack::Memory, &mut more),
-                        Ok(_) if !fits => self.step_aside(now, Lack::Disk(bytes), &mut more),
+                        Ok(_) if storage.is_none() => self.step_aside(now, Lack::Disk(bytes), &mut more),
                         Ok(first_mismatch) => {
                             self.aside.cause = None;
                             learner.staged(now.mono_ms, first_mismatch.map_or(Ok(()), Err), &mut more)
                         }
                         Err(zxid) => learner.unreadable(zxid, &mut more),
                     }
+                }
+                Output::CommitSync(epoch) if storage == Some(Storage::Snapshot) => {
+                    tracing::info!(
+                        "writing a snapshot in place of the missed transactions, because disk space is short"
+                    );
+                    drop(self.replica.end_staging());
+                    let pin = self.replica.pin();
+                    pin.mark_as_related();
+                    shell.disk(DiskOp::Install { pin, epoch });
                 }
                 Output::CommitSync(epoch) => {
                     let staged = self.replica.end_staging();

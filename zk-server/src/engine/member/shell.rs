@@ -133,7 +133,7 @@ pub trait MemberShell: Shell {
         let _ = bytes;
         true
     }
-    /// Whether to install the leader's snapshot although its DIFF fits, given the sizes of both.
+    /// Whether to store a DIFF as a snapshot although the log has room for it, given the sizes of both.
     #[doc(hidden)]
     fn prefers_snapshot(&self, diff_bytes: u64, snapshot_bytes: u64) -> bool {
         let _ = (diff_bytes, snapshot_bytes);

@@ -544,7 +544,7 @@ impl MemberShell for ServerShell {
     }
 
     fn prefers_snapshot(&self, diff_bytes: u64, snapshot_bytes: u64) -> bool {
-        self.space.as_ref().is_some_and(|space| space.prefers_leaders_snapshot(diff_bytes, snapshot_bytes))
+        self.space.as_ref().is_some_and(|space| space.prefers_snapshot(diff_bytes, snapshot_bytes))
     }
 
     fn disk(&mut self, op: DiskOp) {

@@ -54,17 +54,21 @@ fn read_to_end(mut log: LogReader) -> Result<Option<Zxid>, IoError> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::IoSlice;
     use std::sync::Arc;
 
     use super::super::HEADER_LEN;
     use super::*;
     use crate::disk::storage::record::{FRAME_OVERHEAD, frame};
-    use crate::disk::storage::{DataDirs, LogOptions, Purger, RealFs, TxnLog};
+    use crate::disk::storage::sim::SimDisk;
+    use crate::disk::storage::{DataDirs, LogOptions, Purger, TxnLog};
     use crate::engine::tree::Tree;
 
-    /// Writes an open, unpadded log of two records that end at `end`, and a snapshot at `snapshot`.
-    fn history(root: &Path, end: usize, snapshot: Zxid) -> (DataDirs, TxnLog) {
-        let dirs = DataDirs::open(Arc::new(RealFs), root, None, true).unwrap();
+    /// A member's full volume, with an open, unpadded log of two records that end at `end`, and a snapshot at `snapshot`.
+    fn history(end: usize, snapshot: Zxid) -> (SimDisk, DataDirs, TxnLog) {
+        let disk = SimDisk::new();
+        let dirs = DataDirs::open(Arc::new(disk.clone()), Path::new("/data"), None, true).unwrap();
+        disk.create(&dirs.data().join("currentEpoch")).unwrap().write_at(&[IoSlice::new(b"1")], 0).unwrap();
         let mut log = TxnLog::new(dirs.fs().clone(), dirs.log(), LogOptions::default(), Zxid::ZERO);
         log.fill_ahead(false);
         for zxid in [Zxid(1), Zxid(2)] {
@@ -80,7 +84,9 @@ mod tests {
         let mut tree = Tree::new(0);
         tree.set_last_zxid(snapshot);
         crate::disk::tree_file::write_tree(tree, &dirs).unwrap();
-        (dirs, log)
+        disk.set_capacity(1 << 30);
+        disk.set_capacity((1 << 30) - disk.space(dirs.log()).unwrap().free);
+        (disk, dirs, log)
     }
 
     fn purges_log(dirs: &DataDirs) -> bool {
@@ -89,9 +95,8 @@ mod tests {
 
     #[test]
     fn the_newest_log_is_purged_only_if_it_is_closed_and_the_snapshot_covers_it() {
-        for (end, snapshot, when_closed) in [(1000, 2, true), (1000, 1, false), (BLOCK, 2, false)] {
-            let root = tempfile::tempdir().unwrap();
-            let (dirs, mut log) = history(root.path(), end, Zxid(snapshot));
+        for (end, snapshot, when_closed) in [(10_000, 2, true), (10_000, 1, false), (3 * BLOCK, 2, false)] {
+            let (_, dirs, mut log) = history(end, Zxid(snapshot));
             assert!(!purges_log(&dirs), "an open log of {end} bytes");
             log.roll().unwrap();
             assert_eq!(purges_log(&dirs), when_closed, "{end} bytes, snapshot {snapshot}");
@@ -99,21 +104,29 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_log_of_another_server_is_not_purged() {
-        let root = tempfile::tempdir().unwrap();
-        let (dirs, log) = history(root.path(), 1000, Zxid(2));
+    fn the_newest_log_of_apache_or_of_a_standalone_server_is_not_purged() {
+        for missing in [".zk-synced", "currentEpoch"] {
+            let (disk, dirs, log) = history(10_000, Zxid(2));
+            log.close().unwrap();
+            disk.remove(&dirs.data().join(missing)).unwrap();
+            assert!(!purges_log(&dirs), "{missing}");
+        }
+    }
+
+    #[test]
+    fn the_newest_log_is_not_purged_from_a_volume_with_room() {
+        let (disk, dirs, log) = history(10_000, Zxid(2));
         log.close().unwrap();
-        std::fs::remove_file(SyncWatermark::path(dirs.log())).unwrap();
+        disk.set_capacity(1 << 20);
         assert!(!purges_log(&dirs));
     }
 
     #[test]
     fn a_damaged_newest_log_is_not_purged() {
-        let root = tempfile::tempdir().unwrap();
-        let (dirs, log) = history(root.path(), 1000, Zxid(1));
+        let (disk, dirs, log) = history(10_000, Zxid(1));
         log.close().unwrap();
-        let file = dirs.fs().open_write(&dirs.log().join("log.1")).unwrap();
-        file.write_at(&[std::io::IoSlice::new(b"damage")], 900).unwrap();
+        let file = disk.open_write(&dirs.log().join("log.1")).unwrap();
+        file.write_at(&[IoSlice::new(b"damage")], 9000).unwrap();
         assert!(!purges_log(&dirs));
     }
 }

@@ -461,9 +461,9 @@ impl Learner {
         self.finish(out, |rebuild| Ended { reason, redial: false, next: None, rebuild, memory });
     }
 
-    /// Ends the attempt because the leader's stream does not match the local history. Retries the same leader
+    /// Ends the attempt because this server cannot apply the leader's stream. Retries the same leader
     /// once with a snapshot request, because it may need this server for its quorum.
-    fn refuse(&mut self, reason: Reason, out: &mut Vec<Output>) {
+    pub(crate) fn refuse(&mut self, reason: Reason, out: &mut Vec<Output>) {
         let refused = self.retry_state.refused + 1;
         let redial = refused < 2;
         let memory = if redial {
