@@ -31,7 +31,7 @@ impl Outage {
         let cause = problems.collect::<Option<Vec<_>>>()?.join("; ");
         let next_step = match reports.iter().any(|report| report.error.is_none()) {
             true if reports.iter().all(|report| report.stays_out.is_some()) => {
-                "other members may still serve; check them with `zk status`".to_owned()
+                "check the whole ensemble with `zk status`".to_owned()
             }
             true => {
                 "a majority of the members must be running and reach each other; check them with `zk status`"

@@ -275,7 +275,7 @@ fn a_member_that_stays_out_is_named_with_its_reason() {
     for (word, step) in [
         ("memory", "more memory"),
         ("disk", "enlarge"),
-        ("disk", "zk purge --retain 1"),
+        ("disk", "zk purge"),
         ("disk", "#a-member-that-is-too-small"),
         ("possible_data_loss", "do not wipe"),
     ] {

@@ -50,7 +50,7 @@ pub enum Broken {
 #[non_exhaustive]
 pub enum CannotTruncate {
     /// Transactions that are known to be committed would be lost.
-    #[error("{target} is below {committed}, which is committed")]
+    #[error("{target} is below {committed}, which is committed or part of an installed snapshot")]
     BelowCommitted {
         /// The requested last zxid.
         target: Zxid,

@@ -25,7 +25,7 @@ pub(crate) fn make_room_for_snapshot(dirs: &DataDirs, zxid: Zxid, bytes: u64) ->
     }
     if displaceable_bytes(dirs)? >= missing {
         tracing::warn!(
-            "deleting this server's history, because the leader's snapshot does not fit beside it"
+            "deleting this server's history, because the snapshot that replaces it does not fit beside it"
         );
         discard_history(dirs, zxid)?;
     }

@@ -141,7 +141,7 @@ impl GrowthLimit {
             tree_bytes = tree.size(),
             limit_bytes = self.max_bytes.filter(|_| of_memory),
             largest_subtrees = largest.map(tracing::field::display),
-            "refusing growth: {why}. Deletes still work, and `zk session show` names the client; see {manual}"
+            "refusing growth: {why}. Deletes still work, and `zk session show SESSION` names the refused client; see {manual}"
         );
     }
 }
