@@ -44,7 +44,7 @@ impl Absence {
                 "delete nodes, or restart it with more memory; see docs/operating/recovery.md#a-member-that-is-too-small"
             }
             Self::Disk => {
-                "free space on its volume (if purging is off, with the `zk purge` command in its log), enlarge it, or delete nodes; \
+                "free space on its volume (if purging is off, with `zk purge --config FILE --retain 1`), enlarge it, or delete nodes; \
                  see docs/operating/recovery.md#a-member-that-is-too-small"
             }
         }

@@ -151,7 +151,10 @@ fn disks(member: &Member, metrics: &Metrics, min_free_percent: u8, report: &mut 
         if is_low {
             report.warning(CHECK, format!("disk space is low: {state}"), step);
         } else if percent < u64::from(min_free_percent) || free / 2 < reserve {
-            report.warning(CHECK, format!("{state}; growth is refused below {}", HumanBytes(reserve)), step);
+            let reserve = HumanBytes(reserve);
+            let outlook =
+                format!("growth is refused below {reserve}, unless a quorum has room without this server");
+            report.warning(CHECK, format!("{state}; {outlook}"), step);
         }
     }
 }

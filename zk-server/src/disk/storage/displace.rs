@@ -1,4 +1,4 @@
-//! Makes room for a leader's snapshot that does not fit beside the history that it replaces.
+//! Makes room for a snapshot of the leader's data that does not fit beside the history that it replaces.
 //!
 //! A member that is not in sync cannot take a snapshot of its own, so nothing else would ever free that space.
 

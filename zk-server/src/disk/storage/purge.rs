@@ -181,6 +181,8 @@ impl Purger {
         match verify_snapshot(&**fs, &path, known.0.compression) {
             Ok(_) => {}
             Err(SnapshotError::Io(e)) if !is_unreadable(&e) => return Err(PurgeError::Io(e)),
+            // It stands for a history that was deleted to make room for the snapshot.
+            Err(_) if known.1 == 0 => return Ok(false),
             Err(e) => {
                 tracing::warn!("corrupt snapshot does not count toward snapRetainCount: {e}");
                 return Ok(false);

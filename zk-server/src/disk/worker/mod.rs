@@ -172,7 +172,7 @@ impl StorageWorker {
         StorageWorker { configs: Some(configs), ..self }
     }
 
-    /// Allows deleting files if a leader's snapshot does not fit.
+    /// Allows deleting files if a snapshot of the leader's data does not fit.
     pub(crate) fn with_purging(self, purges: bool) -> Self {
         StorageWorker { purges, ..self }
     }

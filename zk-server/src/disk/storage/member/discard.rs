@@ -23,3 +23,24 @@ pub(crate) fn discard_history(dirs: &DataDirs, zxid: Zxid) -> Result<(), IoError
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::disk::storage::{Purger, RealFs};
+
+    #[test]
+    fn a_purge_does_not_report_the_empty_snapshot_as_corrupt() {
+        let root = tempfile::tempdir().unwrap();
+        let dirs = DataDirs::open(Arc::new(RealFs), root.path(), None, true).unwrap();
+        discard_history(&dirs, Zxid(7)).unwrap();
+        let log = root.path().join("output");
+        let subscriber = tracing_subscriber::fmt().with_writer(File::create(&log).unwrap()).finish();
+        let deleted = tracing::subscriber::with_default(subscriber, || Purger::new(dirs, 1).purge_to(1));
+        assert!(deleted.unwrap().is_empty());
+        assert_eq!(std::fs::read_to_string(log).unwrap(), "");
+    }
+}
