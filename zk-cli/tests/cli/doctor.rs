@@ -324,13 +324,22 @@ fn members_near_a_limit_on_memory_or_disk_space_are_reported() {
         "warning",
         "dataLogDir of server 2 has 99 B free",
     );
-    disk(500, 300, 0, &[]).expect("capacity", "warning", "refused below 300 B");
+    disk(500, 300, 0, &[]).expect("capacity", "warning", "refused below 300 B, unless a quorum has room");
     disk(10, 50, 1, &[]).expect("capacity", "warning", "disk space is low").expect(
         "capacity",
         "warning",
         "zk purge --retain 1",
     );
     scripted(&[], &[]).expect("capacity", "skipped", "zk-server");
+}
+
+#[test]
+fn the_disk_warning_of_a_standalone_server_mentions_no_quorum() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = zk_server::Server::builder().data_dir(dir.path()).start().unwrap();
+    let diagnosis = Diagnosis::run(&["--connect", &server.connect_string(), "--min-free", "100"]);
+    let warning = diagnosis.text("capacity", "warning");
+    assert!(warning.contains("growth is refused below") && !warning.contains("quorum"), "{warning}");
 }
 
 #[test]

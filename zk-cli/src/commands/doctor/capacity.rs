@@ -151,10 +151,11 @@ fn disks(member: &Member, metrics: &Metrics, min_free_percent: u8, report: &mut 
         if is_low {
             report.warning(CHECK, format!("disk space is low: {state}"), step);
         } else if percent < u64::from(min_free_percent) || free / 2 < reserve {
-            let reserve = HumanBytes(reserve);
-            let outlook =
-                format!("growth is refused below {reserve}, unless a quorum has room without this server");
-            report.warning(CHECK, format!("{state}; {outlook}"), step);
+            let mut message = format!("{state}; growth is refused below {}", HumanBytes(reserve));
+            if member.srvr.role != "standalone" {
+                message += ", unless a quorum has room without this server";
+            }
+            report.warning(CHECK, message, step);
         }
     }
 }

@@ -159,6 +159,8 @@ impl Purger {
             files.iter().filter_map(|file| Some((SnapshotName::parse(&file.name)?, file.len))).collect();
         snapshots.sort_by_key(|(name, _)| std::cmp::Reverse(name.zxid));
         self.verified.retain(|known| snapshots.contains(known));
+        // An empty snapshot without an older one stands for a history that was deleted to make room.
+        snapshots.pop_if(|(_, bytes)| *bytes == 0);
 
         // A zxid counts once, even if it exists with several compressions.
         let mut kept: Vec<Zxid> = Vec::new();
@@ -181,8 +183,6 @@ impl Purger {
         match verify_snapshot(&**fs, &path, known.0.compression) {
             Ok(_) => {}
             Err(SnapshotError::Io(e)) if !is_unreadable(&e) => return Err(PurgeError::Io(e)),
-            // It stands for a history that was deleted to make room for the snapshot.
-            Err(_) if known.1 == 0 => return Ok(false),
             Err(e) => {
                 tracing::warn!("corrupt snapshot does not count toward snapRetainCount: {e}");
                 return Ok(false);

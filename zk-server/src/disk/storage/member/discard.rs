@@ -33,14 +33,16 @@ mod tests {
     use crate::disk::storage::{Purger, RealFs};
 
     #[test]
-    fn a_purge_does_not_report_the_empty_snapshot_as_corrupt() {
+    fn a_purge_reports_an_empty_snapshot_unless_it_stands_for_a_deleted_history() {
         let root = tempfile::tempdir().unwrap();
         let dirs = DataDirs::open(Arc::new(RealFs), root.path(), None, true).unwrap();
         discard_history(&dirs, Zxid(7)).unwrap();
+        File::create(dirs.data().join("snapshot.9")).unwrap();
         let log = root.path().join("output");
         let subscriber = tracing_subscriber::fmt().with_writer(File::create(&log).unwrap()).finish();
         let deleted = tracing::subscriber::with_default(subscriber, || Purger::new(dirs, 1).purge_to(1));
         assert!(deleted.unwrap().is_empty());
-        assert_eq!(std::fs::read_to_string(log).unwrap(), "");
+        let output = std::fs::read_to_string(log).unwrap();
+        assert!(output.contains("snapshot.9") && !output.contains("snapshot.7"), "{output}");
     }
 }
