@@ -44,8 +44,8 @@ impl Absence {
                 "delete nodes, or restart it with more memory; see docs/operating/recovery.md#a-member-that-is-too-small"
             }
             Self::Disk => {
-                "free space on its volume (if purging is off, with `zk purge --config FILE --retain 1`), enlarge it, or delete nodes; \
-                 see docs/operating/recovery.md#a-member-that-is-too-small"
+                "enlarge its volume, or free space there. If purging is off, run `zk purge --config FILE --retain 1`, and if that \
+                 frees too little, restart it with purging on. Otherwise delete nodes; see docs/operating/recovery.md#a-member-that-is-too-small"
             }
         }
     }

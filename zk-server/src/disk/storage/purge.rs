@@ -212,12 +212,12 @@ impl Purger {
         let mut logs: Vec<LogName> = files.iter().filter_map(|file| LogName::parse(&file.name)).collect();
         logs.sort();
         let mut needed = first_needed(fs, dir, &logs, oldest_kept)?;
-        if let [newest] = logs[needed..]
-            && newest.0 <= oldest_kept
+        // The names do not show where the newest log ends, or the last one of an epoch.
+        if let Some(&first) = logs.get(needed).filter(|first| first.0 <= oldest_kept)
             && files
                 .iter()
-                .any(|file| LogName::parse(&file.name) == Some(newest) && self.blocks_member(file.len))
-            && self.closed_log.last_zxid(fs, dir, newest)? == Some(oldest_kept)
+                .any(|file| LogName::parse(&file.name) == Some(first) && self.blocks_member(file.len))
+            && self.closed_log.ends_at(fs, dir, &logs[needed..], oldest_kept)?
         {
             needed += 1;
         }
@@ -225,10 +225,10 @@ impl Purger {
         Ok(paths)
     }
 
-    /// Whether a newest log of this size may keep a member out, which then never begins the next one.
+    /// Whether a log of this size may keep a member out, which then takes no later snapshot.
     ///
-    /// Otherwise it stays even if a snapshot covers it, because it shows that a directory without snapshots is not a new one.
-    /// A member has its epoch files for that.
+    /// Otherwise the log is not read, and stays even if it ends at the snapshot. The newest one also shows that a directory without
+    /// snapshots is not a new one. A member has its epoch files for that.
     fn blocks_member(&self, log_bytes: u64) -> bool {
         self.dirs.fs().space(self.dirs.log()).is_some_and(|space| space.free < log_bytes)
             && current_epoch(&self.dirs).is_ok_and(|epoch| epoch > Some(Epoch(0)))

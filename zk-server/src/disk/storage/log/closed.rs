@@ -1,55 +1,77 @@
-//! Proves from the files alone that the newest log will not grow, so that another process may delete it.
+//! Proves from the files alone that a log ends at a snapshot and will not grow, so that another process may delete it.
 //!
-//! In every release, an open log consists of whole blocks, and closing it cuts it after its last record. The sync watermark
-//! shows that the log is not one of Apache's. There is no proof for a log that a crash left open, or whose last record
-//! happens to end a block.
+//! No server appends to a log once a later one has a record. For the newest log, the proof is its size: in every release, an
+//! open log consists of whole blocks, and closing it cuts it after its last record. The sync watermark shows that the log is
+//! not one of Apache's. There is no proof for a newest log that a crash left open, or whose last record happens to end a block.
 
 use std::path::Path;
 
 use zk_proto::Zxid;
 
 use super::SyncWatermark;
-use super::read::{Head, LogReader};
+use super::read::{Head, LogReader, first_needed};
 use crate::disk::storage::fs::{BLOCK, Fs};
 use crate::disk::storage::{IoError, LogName};
 
+/// Why a log will not grow.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Proof {
+    /// This log is followed by one of a later epoch.
+    Successor(LogName),
+    Watermark(SyncWatermark),
+}
+
 /// Caches the last result, because it takes reading the whole log.
 #[derive(Debug, Default)]
-pub(crate) struct ClosedLog(Option<(SyncWatermark, Option<Zxid>)>);
+pub(crate) struct ClosedLog(Option<(Proof, Option<Zxid>)>);
 
 impl ClosedLog {
-    /// The last zxid of the log `name`, if that is closed and intact.
-    pub(crate) fn last_zxid(
+    /// Whether the first of `logs` is closed and intact, and its last record is `zxid`. They ascend from the
+    /// [`first_needed`] after `zxid`.
+    pub(crate) fn ends_at(
         &mut self,
         fs: &dyn Fs,
         dir: &Path,
-        name: LogName,
-    ) -> Result<Option<Zxid>, IoError> {
+        logs: &[LogName],
+        zxid: Zxid,
+    ) -> Result<bool, IoError> {
+        let Some((&name, &newest)) = logs.first().zip(logs.last()) else { return Ok(false) };
         let log = LogReader::open(fs, &dir.join(name.to_string()))?;
         let is_closed = |mark: &SyncWatermark| {
             !log.size.is_multiple_of(BLOCK as u64)
                 && mark.covers(name, log.size) == Some(log.size)
                 && !mark.is_copy(&*log.file)
         };
-        let Some(mark) = SyncWatermark::read(fs, dir)?.filter(is_closed) else { return Ok(None) };
-        let last = match self.0 {
-            Some((known, last)) if known == mark => last,
-            _ => read_to_end(log)?,
+        // Within an epoch, the name of the next log has already shown where this one ends.
+        let proof = if first_needed(fs, dir, logs, newest.0)? > 0 {
+            (logs[1].0.epoch() > zxid.epoch()).then_some(Proof::Successor(name))
+        } else {
+            SyncWatermark::read(fs, dir)?.filter(is_closed).map(Proof::Watermark)
         };
-        self.0 = Some((mark, last));
-        Ok(last)
+        let Some(proof) = proof else { return Ok(false) };
+        let last = match self.0 {
+            Some((known, last)) if known == proof => last,
+            _ => read_to_end(log, proof)?,
+        };
+        self.0 = Some((proof, last));
+        Ok(last == Some(zxid))
     }
 }
 
-/// The zxid of the record that ends the file, if all records are intact.
-fn read_to_end(mut log: LogReader) -> Result<Option<Zxid>, IoError> {
+/// The zxid of the last record, if all records are intact.
+fn read_to_end(mut log: LogReader, proof: Proof) -> Result<Option<Zxid>, IoError> {
     let mut last = None;
     if log.head()? == Head::Good {
         while let Ok(chunk) = log.next_chunk()? {
             last = chunk.iter().last().map(|(header, ..)| header.zxid);
         }
     }
-    Ok(last.filter(|_| log.offset == log.size))
+    let end = match proof {
+        // A crash may have left its padding.
+        Proof::Successor(_) => log.end_of_content(log.offset)?,
+        Proof::Watermark(_) => log.size,
+    };
+    Ok(last.filter(|_| log.offset == end))
 }
 
 #[cfg(test)]
@@ -64,6 +86,16 @@ mod tests {
     use crate::disk::storage::{DataDirs, LogOptions, Purger, TxnLog};
     use crate::engine::tree::Tree;
 
+    fn append(log: &mut TxnLog, zxid: Zxid, bytes: usize) {
+        let mut payload = vec![0; bytes - FRAME_OVERHEAD];
+        // After the session and the cxid.
+        payload[12..20].copy_from_slice(&zxid.0.to_be_bytes());
+        let mut record = Vec::new();
+        frame(&mut record, |out| out.extend(payload));
+        log.append(&[record.into()], zxid, zxid).unwrap();
+        log.sync().unwrap();
+    }
+
     /// A member's full volume, with an open, unpadded log of two records that end at `end`, and a snapshot at `snapshot`.
     fn history(end: usize, snapshot: Zxid) -> (SimDisk, DataDirs, TxnLog) {
         let disk = SimDisk::new();
@@ -72,21 +104,19 @@ mod tests {
         let mut log = TxnLog::new(dirs.fs().clone(), dirs.log(), LogOptions::default(), Zxid::ZERO);
         log.fill_ahead(false);
         for zxid in [Zxid(1), Zxid(2)] {
-            let mut payload = vec![0; (end - HEADER_LEN as usize) / 2 - FRAME_OVERHEAD];
-            // After the session and the cxid.
-            payload[12..20].copy_from_slice(&zxid.0.to_be_bytes());
-            let mut record = Vec::new();
-            frame(&mut record, |out| out.extend(payload));
-            log.append(&[record.into()], zxid, zxid).unwrap();
+            append(&mut log, zxid, (end - HEADER_LEN as usize) / 2);
         }
-        log.sync().unwrap();
         log.on_idle();
         let mut tree = Tree::new(0);
         tree.set_last_zxid(snapshot);
         crate::disk::tree_file::write_tree(tree, &dirs).unwrap();
+        fill(&disk, &dirs);
+        (disk, dirs, log)
+    }
+
+    fn fill(disk: &SimDisk, dirs: &DataDirs) {
         disk.set_capacity(1 << 30);
         disk.set_capacity((1 << 30) - disk.space(dirs.log()).unwrap().free);
-        (disk, dirs, log)
     }
 
     fn purges_log(dirs: &DataDirs) -> bool {
@@ -101,6 +131,30 @@ mod tests {
             log.roll().unwrap();
             assert_eq!(purges_log(&dirs), when_closed, "{end} bytes, snapshot {snapshot}");
         }
+    }
+
+    #[test]
+    fn the_last_log_of_an_epoch_is_purged_if_the_snapshot_covers_it() {
+        for (snapshot, is_closed, is_purged) in [(2, true, true), (2, false, true), (1, true, false)] {
+            let (disk, dirs, mut log) = history(10_000, Zxid(snapshot));
+            disk.set_capacity(1 << 30);
+            if is_closed {
+                log.roll().unwrap();
+            }
+            let mut next = TxnLog::new(dirs.fs().clone(), dirs.log(), LogOptions::default(), Zxid(2));
+            append(&mut next, Zxid(0x1_0000_0001), 100);
+            fill(&disk, &dirs);
+            assert_eq!(purges_log(&dirs), is_purged, "snapshot {snapshot}, closed {is_closed}");
+        }
+    }
+
+    #[test]
+    fn a_later_log_without_records_does_not_prove_that_a_log_is_closed() {
+        let (disk, dirs, _log) = history(10_000, Zxid(2));
+        disk.set_capacity(1 << 30);
+        disk.create(&dirs.log().join("log.100000001")).unwrap();
+        fill(&disk, &dirs);
+        assert!(!purges_log(&dirs));
     }
 
     #[test]
