@@ -418,6 +418,11 @@ pub fn join(server: usize, voter: bool) -> Request<'static> {
     reconfig(Some(join_line(server - 1, voter)), None)
 }
 
+/// A request to make `new` a voter in place of `old`.
+pub fn replace(old: usize, new: usize) -> Request<'static> {
+    reconfig(Some(join_line(new - 1, true)), Some(old.to_string()))
+}
+
 fn reconfig(joining: Option<String>, leaving: Option<String>) -> Request<'static> {
     Request::Reconfig(ReconfigRequest {
         joining_servers: joining.map(Into::into),

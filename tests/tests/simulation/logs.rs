@@ -2,17 +2,25 @@
 
 use tracing::Dispatch;
 use zk_tests::sim::script::scripted;
-use zk_tests::sim::{Simulation, Violation};
+use zk_tests::sim::{Params, Simulation, Violation};
 
 use crate::scenarios::run_scenario;
 
 /// The combined log of three servers that run `script`.
 fn log_of(script: impl FnOnce(&mut Simulation) -> Result<(), Violation>) -> String {
+    log_with(scripted(3, 0), script)
+}
+
+/// The combined log of the servers that run `script`.
+pub(crate) fn log_with(
+    params: Params,
+    script: impl FnOnce(&mut Simulation) -> Result<(), Violation>,
+) -> String {
     let file = tempfile::NamedTempFile::new().unwrap();
     // With only one dispatcher, `tracing` lets other test threads cache a call site as disabled.
     let _second = Dispatch::new(tracing_subscriber::registry());
     let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(file.reopen().unwrap()).finish();
-    tracing::subscriber::with_default(subscriber, || run_scenario(scripted(3, 0), script));
+    tracing::subscriber::with_default(subscriber, || run_scenario(params, script));
     std::fs::read_to_string(file.path()).unwrap()
 }
 

@@ -12,7 +12,7 @@ fn with_either_algorithm(voters: usize, script: impl Fn(&mut Simulation) -> Resu
     }
 }
 
-fn assert_no_leader_is_elected(sim: &mut Simulation) -> Result<(), Violation> {
+pub(crate) fn assert_no_leader_is_elected(sim: &mut Simulation) -> Result<(), Violation> {
     let epochs = sim.epochs();
     sim.wait_ms(30_000)?;
     assert_eq!(sim.epochs(), epochs);

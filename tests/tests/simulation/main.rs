@@ -15,6 +15,7 @@ mod leader_changes;
 mod logs;
 mod lost_volumes;
 mod pipelining;
+mod promotion;
 mod resume;
 mod scenarios;
 mod uneven;

@@ -148,11 +148,16 @@ impl FastElection {
         self.established.remove(&from);
         // A server that lost its history must not vote: it could help elect a candidate that lacks
         // transactions it once acknowledged. It joins a leader elected by the others.
-        if n.zxid == ZXID_NO_VOTE || n.round < m.round || !m.has_history() {
+        if n.zxid == ZXID_NO_VOTE || !m.has_history() {
+            return;
+        }
+        // Nobody joins the round of a server that supports no candidate, so that server joins any round. Its support
+        // counts if it is a voter in a configuration that it has not seen.
+        if n.round < m.round && m.vote != Vote::NONE {
             return;
         }
         let vote = Vote::of(n);
-        if n.round > m.round {
+        if n.round != m.round {
             m.round = n.round;
             self.received.clear();
             let opening = m.opening_vote(m.round);

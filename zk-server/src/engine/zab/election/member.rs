@@ -96,7 +96,9 @@ impl Member {
     /// This server's vote for itself.
     pub fn initial_vote(&self) -> Vote {
         if !self.votes() {
-            return Vote::NONE;
+            // It may be a voter in a configuration that it has not seen, or has lost with its data.
+            let is_lost = self.last_zxid.0 == ZXID_NO_VOTE;
+            return if is_lost { Vote { zxid: ZXID_NO_VOTE, ..Vote::NONE } } else { Vote::NONE };
         }
         let peer_epoch = if self.is_empty { EPOCH_OF_EMPTY } else { i64::from(self.current_epoch.0) };
         Vote { peer_epoch, zxid: self.last_zxid.0, leader: self.me.0 }

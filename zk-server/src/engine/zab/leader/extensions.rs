@@ -48,7 +48,8 @@ impl Leader {
     fn extend_synchronization(&mut self, now_ms: u64, conn: PeerConn) {
         let Some(link) = self.links.get_mut(&conn).filter(|link| link.step == Step::Syncing) else { return };
         link.heard_ms = now_ms;
-        if self.phase == Phase::Synchronization && link.follower {
+        if self.phase == Phase::Synchronization && link.sid.is_some_and(|sid| self.electorates.is_voter(sid))
+        {
             self.enter(Phase::Synchronization, now_ms);
         }
     }

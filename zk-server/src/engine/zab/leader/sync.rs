@@ -349,7 +349,8 @@ impl Leader {
         link.transfer = None;
         link.acked = link.acked.max(link.sync_point);
         link.expect_ack(now_ms);
-        if let Some(sid) = link.sid.filter(|_| link.follower) {
+        // An observer may be a voter in the pending configuration. Only ours are known to have stored the history by now.
+        if let Some(sid) = link.sid.filter(|_| link.follower || link.extended) {
             self.synced.insert(sid);
         }
         match self.phase {

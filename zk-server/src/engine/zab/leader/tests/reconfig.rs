@@ -1,6 +1,7 @@
 //! Tests of dynamic reconfiguration on the leader.
 
 use super::*;
+use crate::engine::zab::wire::LearnerExtension;
 
 /// Server 3 leads servers 1 and 2 in configuration version 5. Servers 4 and 5 are non-voting followers.
 fn rig() -> Rig {
@@ -117,6 +118,37 @@ fn zookeeper_1699_leader_steps_down_without_a_quorum_of_the_pending_configuratio
     rig.step(|leader, _, _, out| leader.closed(conn(5), out));
     rig.tick(3000);
     assert_eq!(rig.ended(), Some(StepDownReason::LostQuorum));
+}
+
+/// Server 3 has inherited a configuration whose quorum needs observer 8, and waits for the ACKs of NEWLEADER.
+fn promoting_an_observer() -> Rig {
+    let options = LeaderOptions { reconfig_enabled: true, ..LeaderOptions::default() };
+    let (epochs, history) = (Epochs { accepted: Epoch(1), current: Epoch(1) }, History::new(z(1, 1), 3));
+    let pending = Some(config_of(&[1, 2, 3, 8], z(1, 1)));
+    let mut rig = Rig::elected(ServerId(3), epochs, history, ensemble(3, 5), pending, options);
+    [1, 8].into_iter().for_each(|sid| rig.info(sid, 1));
+    [1, 8].into_iter().for_each(|sid| rig.ack_epoch(sid, z(1, 1), Some(1)));
+    rig.ack(1, z(2, 0));
+    assert_eq!(rig.leader.phase, Phase::Synchronization);
+    rig
+}
+
+#[test]
+fn an_observer_without_the_extensions_does_not_complete_the_pending_quorum() {
+    let mut rig = promoting_an_observer();
+    rig.ack(8, z(2, 0));
+    assert_eq!(rig.leader.phase, Phase::Synchronization);
+}
+
+#[test]
+fn a_slow_observer_that_the_pending_quorum_needs_is_given_time() {
+    let mut rig = promoting_an_observer();
+    let first_deadline_ms = rig.leader.deadline_ms;
+    rig.tick(1000);
+    rig.extension(8, &LearnerExtension::Progress);
+    assert_eq!(rig.leader.deadline_ms, first_deadline_ms + 1000);
+    rig.ack(8, z(2, 0));
+    assert_eq!(rig.leader.phase, Phase::Broadcast);
 }
 
 #[test]

@@ -15,7 +15,7 @@ impl Rig {
         rig
     }
 
-    fn extension(&mut self, sid: i64, extension: &LearnerExtension) {
+    pub(super) fn extension(&mut self, sid: i64, extension: &LearnerExtension) {
         self.leader.links.get_mut(&conn(sid)).unwrap().extended = true;
         let mut bytes = Vec::new();
         extension.encode(&mut bytes);
