@@ -111,7 +111,8 @@ impl FastElection {
         out: &mut Vec<Output>,
     ) {
         self.absent.remove(&from);
-        if !m.electorate.is_voter(from) {
+        // A voter of a configuration that it has not seen names no candidate, like any other non-voter.
+        if !m.electorate.is_voter(from) || n.leader == Vote::NONE.leader {
             if m.may_answer_non_voter(now_ms, from) {
                 m.send_vote(from, m.round, out);
             }

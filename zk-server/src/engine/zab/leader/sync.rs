@@ -349,8 +349,11 @@ impl Leader {
         link.transfer = None;
         link.acked = link.acked.max(link.sync_point);
         link.expect_ack(now_ms);
-        // An observer may be a voter in the pending configuration. Only ours are known to have stored the history by now.
-        if let Some(sid) = link.sid.filter(|_| link.follower || link.extended) {
+        // An observer counts for the pending configuration only, whose activation makes it a follower. It must have the
+        // extensions, because other observers may acknowledge a history that they have not stored.
+        let committed = &self.electorates.committed.ensemble;
+        if let Some(sid) = link.sid.filter(|sid| link.follower || link.extended && !committed.is_voter(*sid))
+        {
             self.synced.insert(sid);
         }
         match self.phase {

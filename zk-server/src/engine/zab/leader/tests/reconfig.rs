@@ -120,12 +120,16 @@ fn zookeeper_1699_leader_steps_down_without_a_quorum_of_the_pending_configuratio
     assert_eq!(rig.ended(), Some(StepDownReason::LostQuorum));
 }
 
-/// Server 3 has inherited a configuration whose quorum needs observer 8, and waits for the ACKs of NEWLEADER.
+/// Server 3 has inherited a configuration that makes observer 8 a voter.
 fn promoting_an_observer() -> Rig {
+    waiting_for_an_observer(ensemble(3, 5), Some(config_of(&[1, 2, 3, 8], z(1, 1))))
+}
+
+/// Server 3 has the ACK of NEWLEADER from server 1, and needs that of server 8, which has joined as an observer.
+fn waiting_for_an_observer(committed: Arc<Ensemble>, pending: Option<Arc<Ensemble>>) -> Rig {
     let options = LeaderOptions { reconfig_enabled: true, ..LeaderOptions::default() };
     let (epochs, history) = (Epochs { accepted: Epoch(1), current: Epoch(1) }, History::new(z(1, 1), 3));
-    let pending = Some(config_of(&[1, 2, 3, 8], z(1, 1)));
-    let mut rig = Rig::elected(ServerId(3), epochs, history, ensemble(3, 5), pending, options);
+    let mut rig = Rig::elected(ServerId(3), epochs, history, committed, pending, options);
     [1, 8].into_iter().for_each(|sid| rig.info(sid, 1));
     [1, 8].into_iter().for_each(|sid| rig.ack_epoch(sid, z(1, 1), Some(1)));
     rig.ack(1, z(2, 0));
@@ -136,6 +140,15 @@ fn promoting_an_observer() -> Rig {
 #[test]
 fn an_observer_without_the_extensions_does_not_complete_the_pending_quorum() {
     let mut rig = promoting_an_observer();
+    rig.ack(8, z(2, 0));
+    assert_eq!(rig.leader.phase, Phase::Synchronization);
+}
+
+/// It would stay an observer, so the leader could commit nothing.
+#[test]
+fn a_voter_that_is_configured_as_an_observer_does_not_complete_the_quorum() {
+    let mut rig = waiting_for_an_observer(config_of(&[1, 2, 3, 8], Zxid::ZERO), None);
+    rig.extension(8, &LearnerExtension::Progress);
     rig.ack(8, z(2, 0));
     assert_eq!(rig.leader.phase, Phase::Synchronization);
 }
