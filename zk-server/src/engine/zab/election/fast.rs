@@ -113,6 +113,10 @@ impl FastElection {
         self.absent.remove(&from);
         // A voter of a configuration that it has not seen names no candidate, like any other non-voter.
         if !m.electorate.is_voter(from) || n.leader == Vote::NONE.leader {
+            // If it runs Apache or an earlier release, it supports no vote of an earlier round.
+            if m.electorate.is_voter(from) && m.state == PeerState::Looking && !delayed && n.round > m.round {
+                return self.join_round(m, now_ms, n.round, Vote::NONE, out);
+            }
             if m.may_answer_non_voter(now_ms, from) {
                 m.send_vote(from, m.round, out);
             }
@@ -152,23 +156,28 @@ impl FastElection {
         if n.zxid == ZXID_NO_VOTE || !m.has_history() {
             return;
         }
-        // Nobody joins the round of a server that supports no candidate, so that server joins any round. Its support
-        // counts if it is a voter in a configuration that it has not seen.
+        // Apache does not join the round of a server that supports no candidate, so that server joins any round. Its
+        // support counts if it is a voter in a configuration that it has not seen.
         if n.round < m.round && m.vote != Vote::NONE {
             return;
         }
         let vote = Vote::of(n);
         if n.round != m.round {
-            m.round = n.round;
-            self.received.clear();
-            let opening = m.opening_vote(m.round);
-            let better = m.electorate.better(&vote, &opening);
-            self.propose(m, now_ms, if better { vote } else { opening }, out);
+            self.join_round(m, now_ms, n.round, vote, out);
         } else if m.electorate.better(&vote, &m.vote) {
             self.propose(m, now_ms, vote, out);
         }
         self.received.insert(from, Report::of(n, now_ms));
         self.tally(m, now_ms, out);
+    }
+
+    /// Moves to another server's round, and proposes its vote if that beats the opening vote.
+    fn join_round(&mut self, m: &mut Member, now_ms: u64, round: i64, vote: Vote, out: &mut Vec<Output>) {
+        m.round = round;
+        self.received.clear();
+        let opening = m.opening_vote(round);
+        let better = m.electorate.better(&vote, &opening);
+        self.propose(m, now_ms, if better { vote } else { opening }, out);
     }
 
     /// Handles a report from a FOLLOWING or LEADING server.

@@ -366,14 +366,24 @@ fn the_vote_for_a_newcomer_that_has_died_is_withdrawn() {
 }
 
 #[test]
-fn a_newcomer_that_takes_itself_for_an_observer_is_told_the_vote_in_any_round() {
+fn a_newcomer_that_takes_itself_for_an_observer_is_told_the_vote_in_its_own_round() {
     let mut fixture = Fixture::new(2, ensemble(2, 1));
     let pending = (1..=3).map(|id| format!("server.{id}=127.0.0.{id}:2888:3888\n")).collect::<String>();
     let last_seen = Some(parsed(&format!("{pending}version=100000005")));
     let start = Start { last_seen, ..start(&fixture.ensemble, 1, 5) };
     fixture.election.start(fixture.now_ms, start, &mut Vec::new());
     let n = Notification { leader: i64::MIN, zxid: i64::MIN, peer_epoch: i64::MIN, ..looking(9, 0, 0, 0) };
-    assert_eq!(fixture.receive(3, n.clone()), "to 3: looking 2 at 0x100000005 of 1, round 1");
-    // It answers a lower round, so the two would not stop without a limit.
-    assert_eq!(fixture.receive(3, n), "");
+    let vote = "looking 2 at 0x100000005 of 1, round 9";
+    assert_eq!(fixture.receive(3, n.clone()), format!("to 1: {vote}; to 3: {vote}"));
+    assert_eq!(fixture.receive(3, n.clone()), format!("to 3: {vote}"));
+    assert_eq!(fixture.receive(3, n), "", "the answers are limited");
+}
+
+#[test]
+fn an_observer_passes_on_the_vote_of_an_earlier_round() {
+    let mut fixture =
+        Fixture::with(4, ensemble(3, 1), ElectionOptions { observer_delay_max_ms: 0, ..Default::default() });
+    (0..2).for_each(|_| drop(fixture.start_election(1, 5)));
+    let sent = fixture.receive(2, looking(1, 2, 1, 5));
+    assert!(sent.ends_with("to 3: looking 2 at 0x100000005 of 1, round 1"), "{sent}");
 }
