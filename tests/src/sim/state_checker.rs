@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, HashMap};
 use zk_proto::{SessionId, Zxid};
 use zk_server::member::Serving;
 use zk_server::zab::Epoch;
+use zk_server::zab::ensemble::Ensemble;
 
 use super::hold_checker::WriteOrder;
 use super::membership::EnsembleConfig;
@@ -365,10 +366,31 @@ impl Simulation {
     /// Records that a node is an established leader, once per process and epoch.
     pub(super) fn record_established_leader(&mut self, node: NodeId, epoch: Epoch) -> Result<(), Violation> {
         let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
-        match process.led_epoch.replace(epoch) {
-            Some(known) if known == epoch => Ok(()),
-            _ => self.checker.record_leader(epoch, node),
+        if process.led_epoch.replace(epoch) == Some(epoch) {
+            return Ok(());
         }
+        let membership = process.member.status().membership;
+        self.record_unlogged_config(node, epoch, &membership)?;
+        self.checker.record_leader(epoch, node)
+    }
+
+    /// A server stores a proposed configuration before it logs the transaction, and may crash in between. As in Apache,
+    /// it commits that configuration with NEWLEADER if it leads a later epoch.
+    fn record_unlogged_config(
+        &mut self,
+        node: NodeId,
+        epoch: Epoch,
+        membership: &str,
+    ) -> Result<(), Violation> {
+        let ensemble =
+            Ensemble::parse(membership).map_err(|error| Violation(format!("configuration: {error}")))?;
+        let version = Zxid(ensemble.version);
+        let is_inherited = version.counter() > 0 && version.epoch() < epoch.0;
+        let is_logged = self.nodes[node].model.log.entries.iter().any(|entry| entry.zxid == version);
+        if is_inherited && !is_logged && version > self.checker.active_config().0 {
+            self.checker.configs.insert(version.0, EnsembleConfig::parse(membership.as_bytes())?);
+        }
+        Ok(())
     }
 
     /// The epoch of which a node is an established leader.

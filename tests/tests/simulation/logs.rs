@@ -1,6 +1,7 @@
 //! Checks the log messages that an operator sees during loss of quorum and failover, using simulated servers.
 
 use tracing::Dispatch;
+use zk_server::member::PeerPort;
 use zk_tests::sim::script::scripted;
 use zk_tests::sim::{Params, Simulation, Violation};
 
@@ -34,6 +35,18 @@ fn a_server_without_a_quorum_warns_every_30_seconds() {
     assert!(log.contains("voters=1,2,3 not_connected=2,3"), "{log}");
     let unreachable = "cannot connect to election port server=2 address=10.0.0.2:3888 error=";
     assert_eq!(log.matches(unreachable).count(), 3, "{log}");
+}
+
+#[test]
+fn a_leader_that_no_quorum_joins_names_the_missing_voters() {
+    let log = log_of(|sim| {
+        sim.set_blocked(1, 2, PeerPort::Quorum, true);
+        sim.set_blocked(2, 1, PeerPort::Quorum, true);
+        sim.power_on(&[1, 2])?;
+        sim.wait_ms(20_000)
+    });
+    let warning = "no quorum has joined this leader voters=1,2,3 waiting_for=";
+    assert!(log.contains(&format!("{warning}1,3 ahead=none configuration=0 state=committed")), "{log}");
 }
 
 #[test]

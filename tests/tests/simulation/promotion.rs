@@ -2,8 +2,8 @@
 
 use zk_proto::Request;
 use zk_server::member::PeerPort;
-use zk_tests::sim::script::{join, leave, replace, scripted};
-use zk_tests::sim::{Params, Simulation, Tracing, Violation, run};
+use zk_tests::sim::script::{create, join, leave, replace, scripted};
+use zk_tests::sim::{Hardware, MS, Params, Simulation, Tracing, Violation, run, run_script};
 
 use crate::logs::log_with;
 use crate::lost_volumes::assert_no_leader_is_elected;
@@ -108,4 +108,71 @@ fn a_new_voter_that_has_lost_its_volume_completes_no_quorum_and_is_reported() {
 #[test]
 fn a_promotion_ends_although_an_old_voter_has_lost_its_volume() {
     assert_eq!(run(Params::with_lost_volumes(1_799_600_814), Tracing::Off).violation, None);
+}
+
+fn without_a_voter(rng: &mut fastrand::Rng) -> Vec<usize> {
+    let absent = rng.usize(1..=3);
+    (1..=4).filter(|server| *server != absent).collect()
+}
+
+/// Interrupts the promotion and the elections after it at random moments.
+fn interrupt_repeatedly(sim: &mut Simulation, rng: &mut fastrand::Rng) -> Result<(), Violation> {
+    sim.start_servers(&[1, 2, 3, 4])?;
+    let leader = sim.leader_server().expect("the servers are serving");
+    if rng.bool() {
+        sim.execute_via(leader, &leave(&[4]))?;
+    }
+    sim.create_via(leader, "/early")?;
+    let (mut administrator, mut writer) = (sim.connect_to(leader)?, sim.connect_to(leader)?);
+    sim.wait_ms(1000)?;
+    (1..=4).for_each(|server| sim.set_sync_time_ms(server, if rng.bool() { 1 } else { 100 }));
+    sim.send_request(&mut administrator, &join(4, true));
+    // After 1 ms, a follower has received the roll call, but not the proposal.
+    let cut_after_ms = [(); 4].map(|()| 1 << rng.u32(0..4));
+    for ms in 0..10 {
+        for server in (1..=4).filter(|server| cut_after_ms[server - 1] == ms) {
+            sim.set_blocked(leader, server, PeerPort::Quorum, true);
+        }
+        sim.send_request(&mut writer, &create(&format!("/{ms}")));
+        sim.wait_ms(1)?;
+    }
+    sim.wait_ms(rng.u64(0..600))?;
+    sim.kill(&[1, 2, 3]);
+    sim.wait_ms(rng.u64(0..4000))?;
+    for server in 1..=4 {
+        sim.set_blocked(leader, server, PeerPort::Quorum, false);
+    }
+    for _ in 0..rng.u32(0..3) {
+        sim.power_on(&without_a_voter(rng))?;
+        sim.wait_ms(rng.u64(200..1000))?;
+        sim.kill(&[1, 2, 3, 4][..rng.usize(3..=4)]);
+    }
+    Ok(())
+}
+
+#[test]
+fn any_three_servers_recover_from_an_interrupted_promotion() {
+    let first = crate::seed_from_environment().unwrap_or(0);
+    for seed in first..first + crate::number_from_environment("ZK_SIM_SEEDS").unwrap_or(100) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let params = Params {
+            seed,
+            reconfig_enabled: true,
+            query_rounds: rng.u32(0..4) == 0,
+            observer_masters: rng.u32(0..4) == 0,
+            observers_keep_logs: rng.bool(),
+            hardware: Some(Hardware::even(4, MS, MS)),
+            ..scripted(3, 1)
+        };
+        let report = run_script(params, Tracing::Off, |sim| {
+            interrupt_repeatedly(sim, &mut rng)?;
+            let others = without_a_voter(&mut rng);
+            sim.power_on(&others)?;
+            sim.wait_ms(20_000)?;
+            sim.create_via(others[0], "/after")?;
+            assert_nodes(sim, &others[..1], &["/early", "/after"], &[]);
+            Ok(())
+        });
+        assert_eq!(report.violation, None, "seed {seed}");
+    }
 }

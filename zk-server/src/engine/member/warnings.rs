@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::configurations::Configurations;
 use crate::engine::zab::ServerId;
 use crate::engine::zab::election::ConnTable;
+use crate::engine::zab::ensemble::list;
 use crate::model::membership::HostPort;
 
 /// An election that takes longer than this is reported.
@@ -82,9 +83,4 @@ impl ElectionWarnings {
             );
         }
     }
-}
-
-fn list(items: impl Iterator<Item = impl ToString>) -> String {
-    let items: Vec<String> = items.map(|item| item.to_string()).collect();
-    if items.is_empty() { "none".into() } else { items.join(",") }
 }

@@ -211,6 +211,12 @@ impl Ensemble {
     }
 }
 
+/// Formats servers or their addresses for the log.
+pub(crate) fn list(items: impl Iterator<Item = impl ToString>) -> String {
+    let items: Vec<String> = items.map(|item| item.to_string()).collect();
+    if items.is_empty() { "none".into() } else { items.join(",") }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

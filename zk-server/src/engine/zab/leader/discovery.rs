@@ -1,5 +1,6 @@
 //! The discovery phase. A quorum reports its accepted epochs, the leader chooses the next one, and a quorum
-//! accepts it. No server in that quorum may have a more recent history than the leader.
+//! accepts it. No server in that quorum may have a more recent history than the leader. Of a pending configuration, it
+//! is enough that the servers which have not accepted are no quorum: they can have committed nothing by themselves.
 //!
 //! The leader writes the epoch while its learners do. Like them, it counts only once its write is durable.
 
@@ -9,6 +10,7 @@ use super::link::Step;
 use super::{
     CloseReason, Epoch, History, Leader, Output, PeerConn, Phase, ServerId, StepDownReason, ToLearner,
 };
+use crate::engine::zab::ensemble::list;
 use crate::engine::zab::history::EpochGap;
 use crate::engine::zab::wire::{LearnerInfo, PROTOCOL_VERSION, append_with_offer};
 
@@ -158,8 +160,11 @@ impl Leader {
         if let Some(current) = current {
             if (current, last) > self.summary {
                 self.ahead.insert(sid);
-                self.close(conn, CloseReason::Ahead { epoch: Some(current), last }, out);
-                if !self.electorates.quorum(|sid| !self.ahead.contains(&sid)) {
+                // A new voter may be unable to lead, so it waits for the others to show that nothing it has was committed.
+                if !self.electorates.is_new_voter(sid) {
+                    self.close(conn, CloseReason::Ahead { epoch: Some(current), last }, out);
+                }
+                if !self.electorates.covers(|sid| !self.ahead.contains(&sid)) {
                     self.step_down(StepDownReason::NotMostRecent, out);
                 }
                 return;
@@ -171,9 +176,9 @@ impl Leader {
         self.count_epoch_acks(now_ms, history, out);
     }
 
-    /// Starts synchronization once a quorum has accepted the epoch.
+    /// Starts synchronization once every quorum includes a server that has accepted the epoch and is not ahead.
     fn count_epoch_acks(&mut self, now_ms: u64, history: &History, out: &mut Vec<Output>) {
-        if !self.electorates.quorum(|sid| self.accepted.contains(&sid)) {
+        if !self.electorates.covers(|sid| self.accepted.contains(&sid)) {
             return;
         }
         self.enter(Phase::Synchronization, now_ms);
@@ -196,6 +201,26 @@ impl Leader {
         let waited = now_ms.saturating_sub(self.started_ms);
         if self.phase == Phase::Discovery && self.electorates.is_voter(voter) && waited > max_wait_ms {
             self.step_down(StepDownReason::Abandoned(voter), out);
+        }
+    }
+
+    /// Names the voters that did not complete the current phase, for each configuration that needs a quorum.
+    pub(super) fn report_missing_voters(&self) {
+        let done = match self.phase {
+            Phase::Discovery => &self.reported,
+            Phase::EpochAcks => &self.accepted,
+            _ => &self.synced,
+        };
+        for (electorate, state) in self.electorates.all().zip(["committed", "proposed"]) {
+            let ensemble = &electorate.ensemble;
+            tracing::warn!(
+                voters = %list(ensemble.voters()),
+                waiting_for = %list(ensemble.voters().filter(|voter| !done.contains(voter))),
+                ahead = %list(ensemble.voters().filter(|voter| self.ahead.contains(voter))),
+                configuration = %format_args!("{:x}", ensemble.version),
+                %state,
+                "elected, but no quorum has joined this leader"
+            );
         }
     }
 

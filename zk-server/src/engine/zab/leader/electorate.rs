@@ -73,12 +73,17 @@ impl Electorates {
         &self.pending.as_ref().unwrap_or(&self.committed).ensemble
     }
 
-    fn all(&self) -> impl Iterator<Item = &Electorate> {
+    pub(super) fn all(&self) -> impl Iterator<Item = &Electorate> {
         std::iter::once(&self.committed).chain(&self.pending)
     }
 
     pub(super) fn is_voter(&self, sid: ServerId) -> bool {
         self.all().any(|electorate| electorate.ensemble.is_voter(sid))
+    }
+
+    /// Whether `sid` is a voter in the pending configuration only.
+    pub(super) fn is_new_voter(&self, sid: ServerId) -> bool {
+        self.is_voter(sid) && !self.committed.ensemble.is_voter(sid)
     }
 
     /// Whether `sid` is a voter or an observer.
@@ -89,6 +94,12 @@ impl Electorates {
     /// Whether the servers that satisfy `has` are a quorum of each.
     pub(super) fn quorum(&self, has: impl Fn(ServerId) -> bool) -> bool {
         self.all().all(|electorate| electorate.quorum(&has))
+    }
+
+    /// Whether the servers that satisfy `has` include one that knows of any commit: they are a quorum of the committed
+    /// configuration, and the pending one has no quorum without them.
+    pub(super) fn covers(&self, has: impl Fn(ServerId) -> bool) -> bool {
+        self.committed.quorum(&has) && self.pending.iter().all(|pending| !pending.quorum(|sid| !has(sid)))
     }
 
     /// The highest value that a quorum of each has reached.

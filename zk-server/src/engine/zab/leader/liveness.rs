@@ -20,6 +20,7 @@ impl Leader {
             Phase::Down => return,
         };
         if let Some(reason) = overdue.filter(|_| now_ms >= self.deadline_ms) {
+            self.report_missing_voters();
             return self.step_down(reason, out);
         }
         self.close_timed_out(now_ms, out);

@@ -187,10 +187,9 @@ impl Leader {
 
     /// Whether the learner is an observer that becomes a voter once a quorum has acknowledged NEWLEADER. That quorum may need it.
     fn is_promoting(&self, link: &Link) -> bool {
-        let committed = &self.electorates.committed.ensemble;
         self.phase == Phase::Synchronization
             && !link.follower
-            && link.sid.is_some_and(|sid| self.electorates.is_voter(sid) && !committed.is_voter(sid))
+            && link.sid.is_some_and(|sid| self.electorates.is_new_voter(sid))
     }
 
     /// The records of a DIFF are in memory twice, until they are encoded.

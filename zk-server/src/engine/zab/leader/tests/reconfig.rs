@@ -153,6 +153,23 @@ fn an_observer_completes_the_pending_quorum_only_with_a_snapshot() {
     }
 }
 
+#[test]
+fn a_new_voter_that_is_ahead_is_overruled_only_if_it_can_have_committed_nothing() {
+    // Every quorum of the first configuration includes server 1 or 3, but 2 and 4 are a quorum of the second.
+    for (voters, phase) in [(&[1, 2, 3, 4][..], Phase::Synchronization), (&[2, 3, 4], Phase::EpochAcks)] {
+        let options = LeaderOptions { reconfig_enabled: true, ..LeaderOptions::default() };
+        let (epochs, history) = (Epochs { accepted: Epoch(1), current: Epoch(1) }, History::new(z(1, 1), 3));
+        let pending = Some(config_of(voters, z(1, 1)));
+        let mut rig = Rig::elected(ServerId(3), epochs, history, ensemble(3, 5), pending, options);
+        [1, 4].into_iter().for_each(|sid| rig.info(sid, 1));
+        rig.ack_epoch(4, z(1, 2), Some(1));
+        rig.ack_epoch(1, z(1, 1), Some(1));
+        assert_eq!((rig.leader.phase, rig.closed()), (phase, vec![]));
+        let is_truncated = rig.take_packets(4).contains(&ToLearner::Trunc(z(1, 1)));
+        assert_eq!(is_truncated, phase == Phase::Synchronization);
+    }
+}
+
 /// It would stay an observer, so the leader could commit nothing.
 #[test]
 fn a_voter_that_is_configured_as_an_observer_does_not_complete_the_quorum() {
