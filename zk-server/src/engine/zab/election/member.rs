@@ -77,9 +77,10 @@ impl Member {
     }
 
     pub fn set_ensembles(&mut self, committed: Arc<Ensemble>, last_seen: Option<Arc<Ensemble>>) {
-        self.peer_type = committed.peer_type(self.me).unwrap_or(self.peer_type);
         self.config = Bytes::from(committed.to_text());
         self.electorate = Electorate::new(committed, last_seen);
+        let listed = self.electorate.all().find_map(|ensemble| ensemble.peer_type(self.me));
+        self.peer_type = listed.unwrap_or(self.peer_type);
     }
 
     /// Whether this server's vote counts.

@@ -165,6 +165,7 @@ impl Leader {
                     self.close(conn, CloseReason::Ahead { epoch: Some(current), last }, out);
                 }
                 if !self.electorates.covers(|sid| !self.ahead.contains(&sid)) {
+                    self.report_missing_voters();
                     self.step_down(StepDownReason::NotMostRecent, out);
                 }
                 return;

@@ -7,7 +7,7 @@
 
 use zk_proto::Zxid;
 
-use super::link::{Link, StartedTransfer, Step, TransferKind};
+use super::link::{StartedTransfer, Step, TransferKind};
 use super::{
     BrokenChain, CloseReason, Epoch, History, Leader, LeaderNotice, LeaderOptions, Output, PeerConn, Phase,
     Proposal, ToLearner,
@@ -146,9 +146,7 @@ impl Leader {
             read_bytes_max: self.read_bytes_max(),
             relayed: self.relays.then_some(self.epoch),
         };
-        // Apache's observers store only a snapshot before they acknowledge NEWLEADER.
-        let needs_snapshot = self.is_promoting(link) && link.last <= self.committed;
-        let transfer = if needs_snapshot { Transfer::Snapshot } else { view.choose(link.last, link.current) };
+        let transfer = view.choose(link.last, link.current);
         let to = self.committed.min(self.durable);
         let kind = match transfer {
             Transfer::Later => return,
@@ -183,13 +181,6 @@ impl Leader {
             }
             Transfer::Later => {}
         }
-    }
-
-    /// Whether the learner is an observer that becomes a voter once a quorum has acknowledged NEWLEADER. That quorum may need it.
-    fn is_promoting(&self, link: &Link) -> bool {
-        self.phase == Phase::Synchronization
-            && !link.follower
-            && link.sid.is_some_and(|sid| self.electorates.is_new_voter(sid))
     }
 
     /// The records of a DIFF are in memory twice, until they are encoded.
@@ -342,9 +333,6 @@ impl Leader {
         out: &mut Vec<Output>,
     ) {
         let start = self.epoch.start();
-        let counts = self.links.get(&conn).is_some_and(|link| {
-            link.follower || self.is_promoting(link) && link.transfer == Some(TransferKind::Snapshot)
-        });
         let Some(link) = self.links.get_mut(&conn) else { return };
         if zxid != start {
             if zxid > link.sent || zxid > link.sync_point && Epoch::of(zxid) != self.epoch {
@@ -361,7 +349,10 @@ impl Leader {
         link.transfer = None;
         link.acked = link.acked.max(link.sync_point);
         link.expect_ack(now_ms);
-        if let Some(sid) = link.sid.filter(|_| counts) {
+        // An observer counts if this quorum makes it a voter. Apache's observers acknowledge a DIFF without storing it. A
+        // snapshot is no way out: they would keep it even if this leader failed and the next one truncated its history.
+        let is_promoted = |sid| link.extended && self.electorates.is_new_voter(sid);
+        if let Some(sid) = link.sid.filter(|sid| link.follower || is_promoted(*sid)) {
             self.synced.insert(sid);
         }
         match self.phase {

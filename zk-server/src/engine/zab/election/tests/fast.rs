@@ -346,12 +346,16 @@ fn server_with_a_lost_history_is_not_elected_by_its_former_followers() {
     }
 }
 
+fn third_voter_proposed() -> Arc<Ensemble> {
+    let servers = (1..=3).map(|id| format!("server.{id}=127.0.0.{id}:2888:3888\n")).collect::<String>();
+    parsed(&format!("{servers}version=100000005"))
+}
+
 /// A voter that lacks the pending configuration cannot vote for the newcomer.
 #[test]
 fn the_vote_for_a_newcomer_that_has_died_is_withdrawn() {
     let mut fixture = Fixture::new(2, ensemble(2, 0));
-    let pending = (1..=3).map(|id| format!("server.{id}=127.0.0.{id}:2888:3888\n")).collect::<String>();
-    let last_seen = Some(parsed(&format!("{pending}version=100000005")));
+    let last_seen = Some(third_voter_proposed());
     fixture.election.start(
         fixture.now_ms,
         Start { last_seen, ..start(&fixture.ensemble, 1, 5) },
@@ -368,8 +372,7 @@ fn the_vote_for_a_newcomer_that_has_died_is_withdrawn() {
 #[test]
 fn a_newcomer_that_takes_itself_for_an_observer_is_told_the_vote_in_its_own_round() {
     let mut fixture = Fixture::new(2, ensemble(2, 1));
-    let pending = (1..=3).map(|id| format!("server.{id}=127.0.0.{id}:2888:3888\n")).collect::<String>();
-    let last_seen = Some(parsed(&format!("{pending}version=100000005")));
+    let last_seen = Some(third_voter_proposed());
     let start = Start { last_seen, ..start(&fixture.ensemble, 1, 5) };
     fixture.election.start(fixture.now_ms, start, &mut Vec::new());
     let n = Notification { leader: i64::MIN, zxid: i64::MIN, peer_epoch: i64::MIN, ..looking(9, 0, 0, 0) };
@@ -386,4 +389,15 @@ fn an_observer_passes_on_the_vote_of_an_earlier_round() {
     (0..2).for_each(|_| drop(fixture.start_election(1, 5)));
     let sent = fixture.receive(2, looking(1, 2, 1, 5));
     assert!(sent.ends_with("to 3: looking 2 at 0x100000005 of 1, round 1"), "{sent}");
+}
+
+/// It joins the leader as a follower, and the others ignore the reports of an observer.
+#[test]
+fn a_former_observer_that_is_being_added_as_a_voter_reports_following() {
+    let mut fixture = Fixture::new(3, ensemble(2, 0));
+    let last_seen = Some(third_voter_proposed());
+    let start = Start { last_seen, peer_type: PeerType::Observer, ..start(&fixture.ensemble, 1, 5) };
+    fixture.election.start(fixture.now_ms, start, &mut Vec::new());
+    fixture.receive(1, following(6, 2, 2, 0));
+    assert_eq!(fixture.receive(2, leading(6, 2, 2, 0)), "decided: following 2");
 }

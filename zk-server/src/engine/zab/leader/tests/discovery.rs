@@ -156,8 +156,14 @@ fn leader_steps_down_when_learners_ahead_of_it_leave_no_quorum() {
     rig.info(2, 2);
     rig.ack_epoch(1, z(2, 9), Some(2));
     assert_eq!(rig.ended(), None);
-    rig.ack_epoch(2, z(3, 0), Some(3));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    // With only one dispatcher, `tracing` lets other test threads cache a call site as disabled.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(file.reopen().unwrap()).finish();
+    tracing::subscriber::with_default(subscriber, || rig.ack_epoch(2, z(3, 0), Some(3)));
     assert_eq!(rig.ended(), Some(StepDownReason::NotMostRecent));
+    let log = std::fs::read_to_string(file.path()).unwrap();
+    assert!(log.contains("voters=1,2,3 waiting_for=1,2 ahead=1,2"), "{log}");
 }
 
 #[test]

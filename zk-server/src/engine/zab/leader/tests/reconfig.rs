@@ -121,36 +121,28 @@ fn zookeeper_1699_leader_steps_down_without_a_quorum_of_the_pending_configuratio
 }
 
 /// Server 3 has inherited a configuration that makes observer 8 a voter.
-fn promoting_an_observer(its_last: Zxid) -> Rig {
-    waiting_for_an_observer(ensemble(3, 5), Some(config_of(&[1, 2, 3, 8], z(1, 1))), its_last)
+fn promoting_an_observer() -> Rig {
+    waiting_for_an_observer(ensemble(3, 5), Some(config_of(&[1, 2, 3, 8], z(1, 1))))
 }
 
 /// Server 3 has the ACK of NEWLEADER from server 1, and needs that of server 8, which has joined as an observer.
-fn waiting_for_an_observer(committed: Arc<Ensemble>, pending: Option<Arc<Ensemble>>, its_last: Zxid) -> Rig {
+fn waiting_for_an_observer(committed: Arc<Ensemble>, pending: Option<Arc<Ensemble>>) -> Rig {
     let options = LeaderOptions { reconfig_enabled: true, ..LeaderOptions::default() };
     let (epochs, history) = (Epochs { accepted: Epoch(1), current: Epoch(1) }, History::new(z(1, 1), 3));
     let mut rig = Rig::elected(ServerId(3), epochs, history, committed, pending, options);
     [1, 8].into_iter().for_each(|sid| rig.info(sid, 1));
-    rig.ack_epoch(1, z(1, 1), Some(1));
-    rig.ack_epoch(8, its_last, Some(0));
+    [1, 8].into_iter().for_each(|sid| rig.ack_epoch(sid, z(1, 1), Some(1)));
     rig.ack(1, z(2, 0));
     assert_eq!(rig.leader.phase, Phase::Synchronization);
     rig
 }
 
 #[test]
-fn an_observer_completes_the_pending_quorum_only_with_a_snapshot() {
-    let cases = [
-        (z(1, 1), ToLearner::Snap(z(1, 1)), Phase::Broadcast),
-        (z(1, 2), ToLearner::Trunc(z(1, 1)), Phase::Synchronization),
-    ];
-    for (its_last, transfer, phase) in cases {
-        let mut rig = promoting_an_observer(its_last);
-        assert!(rig.take_packets(8).contains(&transfer), "{transfer:?}");
-        rig.step(|leader, now, _, _| leader.snapshot_sent(now, conn(8)));
-        rig.ack(8, z(2, 0));
-        assert_eq!(rig.leader.phase, phase);
-    }
+fn an_observer_without_the_extensions_gets_no_snapshot_and_does_not_complete_the_pending_quorum() {
+    let mut rig = promoting_an_observer();
+    assert!(rig.take_packets(8).contains(&ToLearner::Diff(z(1, 1))));
+    rig.ack(8, z(2, 0));
+    assert_eq!(rig.leader.phase, Phase::Synchronization);
 }
 
 #[test]
@@ -173,14 +165,15 @@ fn a_new_voter_that_is_ahead_is_overruled_only_if_it_can_have_committed_nothing(
 /// It would stay an observer, so the leader could commit nothing.
 #[test]
 fn a_voter_that_is_configured_as_an_observer_does_not_complete_the_quorum() {
-    let mut rig = waiting_for_an_observer(config_of(&[1, 2, 3, 8], Zxid::ZERO), None, Zxid::ZERO);
+    let mut rig = waiting_for_an_observer(config_of(&[1, 2, 3, 8], Zxid::ZERO), None);
+    rig.extension(8, &LearnerExtension::Progress);
     rig.ack(8, z(2, 0));
     assert_eq!(rig.leader.phase, Phase::Synchronization);
 }
 
 #[test]
 fn a_slow_observer_that_the_pending_quorum_needs_is_given_time() {
-    let mut rig = promoting_an_observer(z(1, 1));
+    let mut rig = promoting_an_observer();
     let first_deadline_ms = rig.leader.deadline_ms;
     rig.tick(1000);
     rig.extension(8, &LearnerExtension::Progress);
