@@ -1,6 +1,6 @@
 //! The discovery phase. A quorum reports its accepted epochs, the leader chooses the next one, and a quorum
-//! accepts it. No server in that quorum may have a more recent history than the leader. Of a pending configuration, it
-//! is enough that the servers which have not accepted are no quorum: they can have committed nothing by themselves.
+//! accepts it. No server in that quorum may have a more recent history than the leader, except a voter that is
+//! being added. That one is overruled if it can have committed nothing without a server whose history was compared.
 //!
 //! The leader writes the epoch while its learners do. Like them, it counts only once its write is durable.
 
@@ -148,7 +148,7 @@ impl Leader {
         if beyond || last.0 < -1 {
             return self.close(conn, CloseReason::Ahead { epoch: current, last }, out);
         }
-        let promised = link.accepted;
+        let (promised, acks_count) = (link.accepted, link.follower || link.extended);
         let cannot_rejoin = promised > self.epoch && self.electorates.is_member(sid) && !self.relays;
         if cannot_rejoin {
             return self.step_down(StepDownReason::NewerPromise(sid, promised), out);
@@ -161,25 +161,31 @@ impl Leader {
             if (current, last) > self.summary {
                 self.ahead.insert(sid);
                 // A new voter may be unable to lead, so it waits for the others to show that nothing it has was committed.
-                if !self.electorates.is_new_voter(sid) {
+                if self.electorates.is_new_voter(sid) && acks_count {
+                    self.overruled.insert(sid);
+                } else {
                     self.close(conn, CloseReason::Ahead { epoch: Some(current), last }, out);
                 }
-                if !self.electorates.covers(|sid| !self.ahead.contains(&sid)) {
+                if !self.can_begin_with(|sid| !self.ahead.contains(&sid)) {
                     self.report_missing_voters();
-                    self.step_down(StepDownReason::NotMostRecent, out);
+                    return self.step_down(StepDownReason::NotMostRecent, out);
                 }
-                return;
-            }
-            if last.0 >= 0 {
+            } else if last.0 >= 0 {
                 self.accepted.insert(sid);
             }
         }
         self.count_epoch_acks(now_ms, history, out);
     }
 
-    /// Starts synchronization once every quorum includes a server that has accepted the epoch and is not ahead.
+    /// Whether the servers that satisfy `has` know of every commit, and are a quorum together with the overruled ones.
+    fn can_begin_with(&self, has: impl Fn(ServerId) -> bool) -> bool {
+        self.electorates.covers(&has)
+            && self.electorates.quorum(|sid| has(sid) || self.overruled.contains(&sid))
+    }
+
+    /// Starts synchronization once enough servers have accepted the epoch.
     fn count_epoch_acks(&mut self, now_ms: u64, history: &History, out: &mut Vec<Output>) {
-        if !self.electorates.covers(|sid| self.accepted.contains(&sid)) {
+        if !self.can_begin_with(|sid| self.accepted.contains(&sid)) {
             return;
         }
         self.enter(Phase::Synchronization, now_ms);

@@ -130,8 +130,10 @@ pub struct Leader {
     /// Servers that accepted the new epoch. They still count after disconnecting, because the epoch is on
     /// their disk.
     accepted: BTreeSet<ServerId>,
-    /// Servers that cannot follow because their history is more recent.
+    /// Servers whose history is more recent.
     ahead: BTreeSet<ServerId>,
+    /// Those of them that are being added as voters, and follow nevertheless.
+    overruled: BTreeSet<ServerId>,
     /// Servers that acknowledged NEWLEADER. They still count after disconnecting.
     synced: BTreeSet<ServerId>,
     electorates: Electorates,
@@ -199,6 +201,7 @@ impl Leader {
             reported: BTreeSet::from([me]),
             accepted: BTreeSet::new(),
             ahead: BTreeSet::new(),
+            overruled: BTreeSet::new(),
             synced: BTreeSet::new(),
             electorates: Electorates::new(committed, last_seen),
             reconfig: None,

@@ -162,6 +162,20 @@ fn a_new_voter_that_is_ahead_is_overruled_only_if_it_can_have_committed_nothing(
     }
 }
 
+/// Apache exits if it is told to truncate a history that it has only as a snapshot.
+#[test]
+fn an_observer_that_cannot_complete_the_pending_quorum_is_not_overruled() {
+    let options = LeaderOptions { reconfig_enabled: true, ..LeaderOptions::default() };
+    let (epochs, history) = (Epochs { accepted: Epoch(1), current: Epoch(1) }, History::new(z(1, 1), 3));
+    let pending = Some(config_of(&[1, 2, 3, 8], z(1, 1)));
+    let mut rig = Rig::elected(ServerId(3), epochs, history, ensemble(3, 5), pending, options);
+    [1, 8].into_iter().for_each(|sid| rig.info(sid, 1));
+    rig.ack_epoch(1, z(1, 1), Some(1));
+    rig.ack_epoch(8, z(1, 2), Some(1));
+    assert!(matches!(rig.closed()[..], [(_, CloseReason::Ahead { .. })]));
+    assert_eq!(rig.leader.phase, Phase::EpochAcks);
+}
+
 /// It would stay an observer, so the leader could commit nothing.
 #[test]
 fn a_voter_that_is_configured_as_an_observer_does_not_complete_the_quorum() {
