@@ -172,21 +172,29 @@ impl Leader {
                 }
             } else if last.0 >= 0 {
                 self.accepted.insert(sid);
+                if current == Epoch::default() {
+                    self.empty.insert(sid);
+                }
             }
         }
         self.count_epoch_acks(now_ms, history, out);
     }
 
-    /// Whether the servers that satisfy `has` know of every commit, and are a quorum together with the overruled ones.
+    /// Whether the servers that satisfy `has` are a quorum. The overruled ones count too if the others know of every commit.
+    /// An empty server is no evidence of that, because it may have lost its volume.
     fn can_begin_with(&self, has: impl Fn(ServerId) -> bool) -> bool {
-        self.electorates.covers(&has)
-            && self.electorates.quorum(|sid| has(sid) || self.overruled.contains(&sid))
+        let may_overrule = self.electorates.covers(|sid| has(sid) && !self.empty.contains(&sid));
+        self.electorates.quorum(|sid| has(sid) || may_overrule && self.overruled.contains(&sid))
     }
 
     /// Starts synchronization once enough servers have accepted the epoch.
     fn count_epoch_acks(&mut self, now_ms: u64, history: &History, out: &mut Vec<Output>) {
         if !self.can_begin_with(|sid| self.accepted.contains(&sid)) {
             return;
+        }
+        for (server, link) in self.overruled.iter().filter_map(|sid| Some((sid, self.link_of(*sid)?))) {
+            let (theirs, ours) = (link.last, self.summary.1);
+            tracing::warn!(%server, %theirs, %ours, "a new voter must discard transactions that no quorum has");
         }
         self.enter(Phase::Synchronization, now_ms);
         self.establish_config(out);

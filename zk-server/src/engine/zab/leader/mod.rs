@@ -130,6 +130,8 @@ pub struct Leader {
     /// Servers that accepted the new epoch. They still count after disconnecting, because the epoch is on
     /// their disk.
     accepted: BTreeSet<ServerId>,
+    /// Those of them that have never had a leader, or have forgotten it.
+    empty: BTreeSet<ServerId>,
     /// Servers whose history is more recent.
     ahead: BTreeSet<ServerId>,
     /// Those of them that are being added as voters, and follow nevertheless.
@@ -200,6 +202,7 @@ impl Leader {
             highest: epochs.accepted.max(promised),
             reported: BTreeSet::from([me]),
             accepted: BTreeSet::new(),
+            empty: BTreeSet::new(),
             ahead: BTreeSet::new(),
             overruled: BTreeSet::new(),
             synced: BTreeSet::new(),

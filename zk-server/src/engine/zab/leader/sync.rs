@@ -188,7 +188,7 @@ impl Leader {
         (self.options.backlog_bytes_max as u64).min(self.backlog_limit / 2)
     }
 
-    /// Applies the concurrency limit. Only observers are refused; followers count, but the quorum needs them.
+    /// Applies the concurrency limit. Only observers are refused; followers and voters count, but the quorum needs them.
     fn admit(&mut self, conn: PeerConn, kind: TransferKind, out: &mut Vec<Output>) -> bool {
         let limit = match kind {
             TransferKind::Diff => self.options.concurrent_diffs_max,
@@ -196,7 +196,8 @@ impl Leader {
         };
         let running = self.links.values().filter(|link| link.transfer == Some(kind)).count();
         let Some(link) = self.links.get_mut(&conn) else { return false };
-        if !link.follower && running >= limit as usize {
+        let is_needed = link.follower || link.sid.is_some_and(|sid| self.electorates.is_voter(sid));
+        if !is_needed && running >= limit as usize {
             self.close(conn, CloseReason::Throttled(limit), out);
             return false;
         }

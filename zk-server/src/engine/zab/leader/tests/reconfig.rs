@@ -120,16 +120,25 @@ fn zookeeper_1699_leader_steps_down_without_a_quorum_of_the_pending_configuratio
     assert_eq!(rig.ended(), Some(StepDownReason::LostQuorum));
 }
 
+/// Server 3 has been elected with a history that ends at 0x100000001.
+fn elected(committed: Arc<Ensemble>, pending: Option<Arc<Ensemble>>) -> Rig {
+    let options = LeaderOptions { reconfig_enabled: true, ..LeaderOptions::default() };
+    let (epochs, history) = (Epochs { accepted: Epoch(1), current: Epoch(1) }, History::new(z(1, 1), 3));
+    Rig::elected(ServerId(3), epochs, history, committed, pending, options)
+}
+
+/// Server 3 has inherited a configuration with these voters.
+fn changing_to(voters: &[i64]) -> Rig {
+    elected(ensemble(3, 5), Some(config_of(voters, z(1, 1))))
+}
+
 /// Server 3 has inherited a configuration that makes observer 8 a voter.
 fn promoting_an_observer() -> Rig {
-    waiting_for_an_observer(ensemble(3, 5), Some(config_of(&[1, 2, 3, 8], z(1, 1))))
+    waiting_for_an_observer(changing_to(&[1, 2, 3, 8]))
 }
 
 /// Server 3 has the ACK of NEWLEADER from server 1, and needs that of server 8, which has joined as an observer.
-fn waiting_for_an_observer(committed: Arc<Ensemble>, pending: Option<Arc<Ensemble>>) -> Rig {
-    let options = LeaderOptions { reconfig_enabled: true, ..LeaderOptions::default() };
-    let (epochs, history) = (Epochs { accepted: Epoch(1), current: Epoch(1) }, History::new(z(1, 1), 3));
-    let mut rig = Rig::elected(ServerId(3), epochs, history, committed, pending, options);
+fn waiting_for_an_observer(mut rig: Rig) -> Rig {
     [1, 8].into_iter().for_each(|sid| rig.info(sid, 1));
     [1, 8].into_iter().for_each(|sid| rig.ack_epoch(sid, z(1, 1), Some(1)));
     rig.ack(1, z(2, 0));
@@ -149,10 +158,7 @@ fn an_observer_without_the_extensions_gets_no_snapshot_and_does_not_complete_the
 fn a_new_voter_that_is_ahead_is_overruled_only_if_it_can_have_committed_nothing() {
     // Every quorum of the first configuration includes server 1 or 3, but 2 and 4 are a quorum of the second.
     for (voters, phase) in [(&[1, 2, 3, 4][..], Phase::Synchronization), (&[2, 3, 4], Phase::EpochAcks)] {
-        let options = LeaderOptions { reconfig_enabled: true, ..LeaderOptions::default() };
-        let (epochs, history) = (Epochs { accepted: Epoch(1), current: Epoch(1) }, History::new(z(1, 1), 3));
-        let pending = Some(config_of(voters, z(1, 1)));
-        let mut rig = Rig::elected(ServerId(3), epochs, history, ensemble(3, 5), pending, options);
+        let mut rig = changing_to(voters);
         [1, 4].into_iter().for_each(|sid| rig.info(sid, 1));
         rig.ack_epoch(4, z(1, 2), Some(1));
         rig.ack_epoch(1, z(1, 1), Some(1));
@@ -162,13 +168,32 @@ fn a_new_voter_that_is_ahead_is_overruled_only_if_it_can_have_committed_nothing(
     }
 }
 
+/// Servers 1, 2 and 4 may have committed the last transaction before server 1 lost its volume.
+#[test]
+fn an_empty_voter_does_not_help_to_overrule_a_new_one() {
+    for (last_of_2, is_committed) in [(z(1, 1), false), (z(1, 2), true)] {
+        let mut rig = changing_to(&[1, 2, 3, 4]);
+        [1, 4].into_iter().for_each(|sid| rig.info(sid, 0));
+        rig.ack_epoch(4, z(1, 2), Some(1));
+        rig.ack_epoch(1, Zxid::ZERO, Some(0));
+        assert_eq!(rig.leader.phase, Phase::EpochAcks);
+        rig.join(2, last_of_2, Some(1));
+        assert_eq!(rig.ended(), is_committed.then_some(StepDownReason::NotMostRecent));
+        assert_eq!(rig.leader.phase == Phase::Synchronization, !is_committed);
+    }
+}
+
+#[test]
+fn an_observer_that_the_pending_quorum_needs_is_not_throttled() {
+    let mut rig = changing_to(&[1, 2, 3, 8]);
+    rig.leader.options.concurrent_diffs_max = 1;
+    assert_eq!(waiting_for_an_observer(rig).closed(), []);
+}
+
 /// Apache exits if it is told to truncate a history that it has only as a snapshot.
 #[test]
 fn an_observer_that_cannot_complete_the_pending_quorum_is_not_overruled() {
-    let options = LeaderOptions { reconfig_enabled: true, ..LeaderOptions::default() };
-    let (epochs, history) = (Epochs { accepted: Epoch(1), current: Epoch(1) }, History::new(z(1, 1), 3));
-    let pending = Some(config_of(&[1, 2, 3, 8], z(1, 1)));
-    let mut rig = Rig::elected(ServerId(3), epochs, history, ensemble(3, 5), pending, options);
+    let mut rig = changing_to(&[1, 2, 3, 8]);
     [1, 8].into_iter().for_each(|sid| rig.info(sid, 1));
     rig.ack_epoch(1, z(1, 1), Some(1));
     rig.ack_epoch(8, z(1, 2), Some(1));
@@ -179,7 +204,7 @@ fn an_observer_that_cannot_complete_the_pending_quorum_is_not_overruled() {
 /// It would stay an observer, so the leader could commit nothing.
 #[test]
 fn a_voter_that_is_configured_as_an_observer_does_not_complete_the_quorum() {
-    let mut rig = waiting_for_an_observer(config_of(&[1, 2, 3, 8], Zxid::ZERO), None);
+    let mut rig = waiting_for_an_observer(elected(config_of(&[1, 2, 3, 8], Zxid::ZERO), None));
     rig.extension(8, &LearnerExtension::Progress);
     rig.ack(8, z(2, 0));
     assert_eq!(rig.leader.phase, Phase::Synchronization);
