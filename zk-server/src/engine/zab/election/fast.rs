@@ -71,7 +71,7 @@ impl FastElection {
         if now_ms < self.resend_at_ms {
             return;
         }
-        if let Some(vote) = self.leader_to_support(m, now_ms) {
+        if let Some(vote) = self.leader_to_support(m) {
             m.round = vote.round;
             return m.decide(vote.vote, out);
         }
@@ -252,15 +252,15 @@ impl FastElection {
     /// Finds a server that reports LEADING and has a quorum only if this server joins it.
     ///
     /// Without this, a server could not rejoin an ensemble of three while the other follower hangs. It
-    /// applies only after a resend interval without a LOOKING quorum, needs a recent report from the leader,
+    /// applies only after a resend interval without a LOOKING quorum, needs a report from the leader in that interval,
     /// and excludes leaders with an older epoch, which would reject this server.
-    fn leader_to_support(&self, m: &Member, now_ms: u64) -> Option<Report> {
+    fn leader_to_support(&self, m: &Member) -> Option<Report> {
         if !m.votes() || m.is_empty || self.final_at_ms.is_some() {
             return None;
         }
         let epoch = m.initial_vote().peer_epoch;
         let leads = |(server, report): &(&ServerId, &Report)| {
-            let fresh = report.at_ms.saturating_add(self.interval_ms) >= now_ms;
+            let fresh = report.at_ms.saturating_add(self.interval_ms) >= self.resend_at_ms;
             let leads = report.state == PeerState::Leading && report.vote.candidate() == **server;
             leads && fresh && report.vote.peer_epoch >= epoch
         };

@@ -71,6 +71,16 @@ fn joining_server_completes_the_leaders_quorum_when_a_follower_hangs() {
 
 /// A voter starts a new election after the decision. The leader is notified, so it need not wait for that voter.
 #[test]
+fn joining_server_completes_the_leaders_quorum_although_its_timer_is_late() {
+    let mut fixture = Fixture::new(3, ensemble(3, 0));
+    fixture.start_election(1, 50);
+    fixture.receive(1, leading(4, 1, 2, 0));
+    let mut out = Vec::new();
+    fixture.election.tick(fixture.now_ms + 201, &mut out);
+    assert_eq!(show(&out), "decided: following 1");
+}
+
+#[test]
 fn zookeeper_3109_leader_is_notified_when_a_voter_is_looking_again() {
     let mut fixture = Fixture::new(3, ensemble(3, 0));
     fixture.start_election(0, 0);
