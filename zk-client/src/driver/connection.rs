@@ -117,7 +117,7 @@ impl Connection {
     ) -> Result<(Option<Instant>, Option<Instant>), String> {
         let ping_due = now >= self.ping_due();
         if ping_due {
-            // Advance the timer even if no ping is sent because the previous one is unanswered.
+            // Advance the timer even if the ping cannot be written yet.
             self.last_sent = now;
         }
         let Connection { output, output_written, last_received, .. } = self;

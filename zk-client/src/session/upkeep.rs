@@ -70,13 +70,12 @@ impl Session {
         self.lease.deadline()?.checked_duration_since(now)
     }
 
-    /// Keeps the session alive on an idle connection.
+    /// Keeps the session alive on an idle connection. Earlier pings may be unanswered, because the server holds back the
+    /// requests before them. It takes the client for dead if nothing more arrives.
     pub(crate) fn ping(&mut self, now: Instant) {
         self.detect_suspend(now);
-        if self.link.pings.is_empty() {
-            self.link.pings.push_back(now);
-            self.outbox.push_raw(xid::PING, OpCode::Ping, |_| {});
-        }
+        self.link.pings.push_back(now);
+        self.outbox.push_raw(xid::PING, OpCode::Ping, |_| {});
     }
 
     /// Moves all unsent frames into `out`, which must be empty.

@@ -269,7 +269,7 @@ async fn lease_proof_by_ping_causes_no_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unanswered_ping_is_not_repeated() {
+async fn pings_continue_at_their_interval_while_earlier_ones_are_unanswered() {
     let (builder, listener) = script();
     let zk = builder.session_timeout(Duration::from_secs(60)).lazy().unwrap();
     let mut listener = listener;
@@ -278,17 +278,16 @@ async fn an_unanswered_ping_is_not_repeated() {
     peer.reply_connect(SESSION, Duration::from_secs(60)).await;
     zk.connected().await.unwrap();
     let start = Instant::now();
-    assert_eq!(peer.next_including_pings().await.op, OpCode::Ping);
-    assert_eq!(start.elapsed().as_secs(), 10);
-    // Events reset the read timeout, but do not count as a ping reply.
-    for _ in 0..5 {
-        sleep(Duration::from_secs(15)).await;
+    for i in 1..=8 {
+        assert_eq!(peer.next_including_pings().await.op, OpCode::Ping);
+        assert_eq!(start.elapsed().as_secs(), 10 * i);
+        // Events reset the read timeout, but do not count as a ping reply.
         peer.event(zk_proto::EventType::NodeCreated, "/x").await;
     }
-    assert!(timeout(Duration::from_secs(39), peer.next_including_pings()).await.is_err());
+    sleep(Duration::from_secs(39)).await;
     assert!(listener.is_idle());
     listener.accept().await;
-    assert_eq!(start.elapsed().as_secs(), 10 + 75 + 40);
+    assert_eq!(start.elapsed().as_secs(), 80 + 40);
 }
 
 #[tokio::test(start_paused = true)]

@@ -50,7 +50,7 @@ pub(super) enum Fault {
     )]
     TooManyEvents,
     #[error(
-        "its requests are held back, and it has sent nothing for a session timeout; see docs/reference/limits.md#disconnected-clients"
+        "its requests are held back for lack of disk space or memory, and nothing more has arrived for a session timeout; see docs/reference/limits.md#disconnected-clients"
     )]
     Silent,
     #[error("memory is short, and its buffers take {bytes} bytes; see docs/reference/limits.md#memory")]
