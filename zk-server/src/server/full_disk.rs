@@ -13,7 +13,11 @@ const START_BYTES: usize = 512 << 10;
 /// What the operator can do about a lack of space.
 pub(super) fn remedy(config: &ServerConfig, is_running: bool) -> String {
     if config.autopurge.purge_interval_ms.is_some() {
-        return "Enlarge the volume, remove other files from it, or delete nodes; see docs/operating/recovery.md#a-full-disk".into();
+        let steps = match is_running {
+            true => "Enlarge the volume, remove other files from it, or delete nodes",
+            false => "Enlarge the volume, or remove other files from it",
+        };
+        return format!("{steps}; see docs/operating/recovery.md#a-full-disk");
     }
     let mut command = format!("zk purge --data-dir {}", config.data_dir.display());
     if config.data_log_dir != config.data_dir {

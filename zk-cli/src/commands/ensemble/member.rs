@@ -117,7 +117,7 @@ pub fn explain(error: zk_client::Error) -> Error {
             "reconfiguration requires the super user, or WRITE permission on /zookeeper/config"
         }
         Some(ServerCode::NEW_CONFIG_NO_QUORUM) => {
-            "the new membership would have no quorum; start its servers first"
+            "the new membership would have no quorum; start its servers first, or wait until they have joined the leader"
         }
         Some(ServerCode::BAD_VERSION | ServerCode::RECONFIG_IN_PROGRESS) => {
             "another reconfiguration intervened; try again"
