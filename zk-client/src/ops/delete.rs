@@ -113,6 +113,10 @@ several_requests!(Delete, ());
 /// Children that a recursive delete lists at a time, unless a single node has more.
 const LISTED_MAX: i64 = 65_536;
 
+/// The paths that a recursive delete has in flight, unless one is longer. They fit into the socket buffer of a server that
+/// is slowing down writes, so that pings still reach it.
+const BATCH_BYTES_MAX: usize = 32 << 10;
+
 /// How many times a recursive delete empties a node that keeps gaining children.
 const VISITS_MAX: usize = 100;
 
@@ -144,7 +148,7 @@ impl Client {
         while let Some(step) = steps.last_mut() {
             match step {
                 Step::Delete(nodes) if !nodes.is_empty() => {
-                    let batch = nodes.split_off(nodes.len().saturating_sub(self.pipeline_window()));
+                    let batch = nodes.split_off(nodes.len() - self.batch_len(nodes));
                     steps.push(Step::Empty(self.delete_leaves(batch).await?));
                 }
                 Step::Empty(parents) if !parents.is_empty() => {
@@ -164,6 +168,16 @@ impl Client {
             }
         }
         Ok(())
+    }
+
+    /// How many of the last `nodes` to delete together.
+    fn batch_len(&self, nodes: &[Visit]) -> usize {
+        let mut bytes = 0;
+        let fitting = nodes.iter().rev().take(self.pipeline_window()).take_while(|node| {
+            bytes += self.root().len() + node.path.len();
+            bytes <= BATCH_BYTES_MAX
+        });
+        fitting.count().max(1)
     }
 
     async fn children_to_delete(&self, path: &str) -> Result<Vec<Visit>> {

@@ -52,6 +52,28 @@ async fn a_dropped_pipeline_starts_no_further_operation() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_recursive_delete_has_few_long_paths_in_flight() {
+    for (name_len, in_flight) in [(10_000, 3), (40_000, 1)] {
+        let (zk, mut peer, _listener) = connected().await;
+        let _delete = tokio::spawn(zk.delete("/l").recursive().send());
+        refuse(&mut peer, OpCode::Delete, "/l", ErrorCode::NOT_EMPTY).await;
+        let names = ["a", "b", "c", "d", "e", "f"].map(|name| name.repeat(name_len));
+        list(&mut peer, "/l", &names.each_ref().map(String::as_str)).await;
+        for batch in names.rchunks(in_flight) {
+            let mut requests = Vec::new();
+            for name in batch {
+                requests.push(peer.expect(OpCode::Delete, &format!("/l/{name}")).await);
+            }
+            assert!(peer.is_idle(IDLE).await);
+            for request in &requests {
+                peer.reply_ok(request).await;
+            }
+        }
+        peer.expect(OpCode::Delete, "/l").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_recursive_delete_lists_large_directories_one_at_a_time() {
     let (zk, mut peer, _listener) = connected().await;
     let _delete = tokio::spawn(zk.delete("/l").recursive().send());
