@@ -363,6 +363,14 @@ impl Simulation {
         self.queue.push(Reverse(ScheduledEvent(at, self.last_sequence, event)));
     }
 
+    /// Schedules `events` before those that are due now, so that no message overtakes an earlier one of its link.
+    fn schedule_first(&mut self, mut events: Vec<Event>) {
+        while self.queue.peek().is_some_and(|Reverse(next)| next.0 <= self.now) {
+            events.extend(self.queue.pop().map(|Reverse(due)| due.2));
+        }
+        events.into_iter().for_each(|event| self.schedule(0, event));
+    }
+
     /// Processes all events that are due up to `end`.
     ///
     /// # Errors

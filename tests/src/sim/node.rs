@@ -429,9 +429,7 @@ impl Simulation {
             self.nodes[node].resumed_at = self.now;
             trace::set_node(node + 1);
             self.trace.log(|| "resumes".into());
-            for event in deferred {
-                self.schedule(0, event);
-            }
+            self.schedule_first(deferred);
         }
     }
 

@@ -19,6 +19,12 @@ pub(crate) fn assert_no_leader_is_elected(sim: &mut Simulation) -> Result<(), Vi
     Ok(())
 }
 
+/// Tests the simulator: a request arrives in the microsecond in which its server resumes.
+#[test]
+fn requests_stay_in_order_across_a_pause() {
+    assert_eq!(run(Params::with_lost_volumes(1_800_301_798), Tracing::Off).violation, None);
+}
+
 #[test]
 fn a_new_ensemble_starts_once_all_voters_have_started() {
     with_either_algorithm(1, |sim| sim.start_servers(&[1]));
