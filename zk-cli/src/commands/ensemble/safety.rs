@@ -38,7 +38,10 @@ pub async fn check(zk: &Client, common: &Common, current: &Membership, change: &
             _ => {
                 let checked = check_joining(zk, common, *id, spec).await;
                 checked.map_err(|error| {
-                    format!("server {id} is not ready to join: {error}. Start it first, wait if it is starting, or pass --force")
+                    format!(
+                        "server {id} is not ready to join: {error}. Start it first, wait if it is starting or an \
+                         election is under way, or pass --force"
+                    )
                 })?;
                 running.insert(*id, true);
             }
