@@ -196,10 +196,16 @@ impl FastElection {
                 return m.decide(report.vote, out);
             }
         }
-        self.established.insert(from, report);
+        let led_before =
+            self.established.insert(from, report).is_some_and(|old| old.state == PeerState::Leading);
         if has_confirmed_leader(m, &self.established, &report) {
             m.round = n.round;
             return m.decide(report.vote, out);
+        }
+        // A server that took no part in the election must ask the new leader's followers, however long it has waited.
+        if n.state == PeerState::Leading && !led_before && !m.has_history() {
+            self.interval_ms = m.options.notification_interval_min_ms;
+            self.resend_at_ms = self.resend_at_ms.min(now_ms + self.interval_ms);
         }
         if n.round == m.round {
             self.tally(m, now_ms, out);

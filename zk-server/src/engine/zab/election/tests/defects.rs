@@ -80,6 +80,25 @@ fn joining_server_completes_the_leaders_quorum_although_its_timer_is_late() {
     assert_eq!(show(&out), "decided: following 1");
 }
 
+/// Followers do not announce their leader, so the server must ask them again.
+#[test]
+fn server_without_history_asks_again_soon_after_a_new_leader_has_announced_itself() {
+    let mut fixture = Fixture::new(3, ensemble(3, 0));
+    let start = Start { last_zxid: Zxid(-1), ..start(&fixture.ensemble, 0, 0) };
+    fixture.election.set_empty(true);
+    fixture.election.start(fixture.now_ms, start, &mut Vec::new());
+    fixture.advance(60_000);
+    fixture.receive(1, leading(4, 1, 2, 0));
+    // The leader's answers do not keep the interval short.
+    let mut asks = |ms| {
+        let asked = fixture.advance(ms).contains("to 2");
+        fixture.receive(1, leading(4, 1, 2, 0));
+        asked
+    };
+    assert_eq!([200, 200, 200].map(&mut asks), [true, false, true]);
+    assert_eq!(fixture.receive(2, following(4, 1, 2, 0)), "decided: following 1");
+}
+
 #[test]
 fn zookeeper_3109_leader_is_notified_when_a_voter_is_looking_again() {
     let mut fixture = Fixture::new(3, ensemble(3, 0));
