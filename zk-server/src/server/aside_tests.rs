@@ -21,7 +21,7 @@ fn with_follower_on(volume: &SimDisk) -> (Ensemble, usize, Session) {
     start_with_follower_on(Ensemble::builder(), volume)
 }
 
-fn start(builder: EnsembleBuilder) -> Ensemble {
+pub(super) fn start(builder: EnsembleBuilder) -> Ensemble {
     let builder = builder.tick_time(Duration::from_millis(100)).setting("syncLimit", "100");
     let builder = builder.setting("minSessionTimeout", "600000").setting("maxSessionTimeout", "600000");
     builder.setting("maxTreeBytes", "0").start().unwrap()
@@ -39,7 +39,7 @@ fn start_with_follower_on(builder: EnsembleBuilder, volume: &SimDisk) -> (Ensemb
     (ensemble, follower, session)
 }
 
-fn volume(bytes: u64) -> SimDisk {
+pub(super) fn volume(bytes: u64) -> SimDisk {
     let disk = SimDisk::new();
     disk.set_capacity(bytes);
     disk
@@ -58,7 +58,7 @@ fn free(volume: &SimDisk) -> u64 {
     volume.space(Path::new("/")).unwrap().free
 }
 
-fn leave_free(volume: &SimDisk, bytes: u64) {
+pub(super) fn leave_free(volume: &SimDisk, bytes: u64) {
     let space = volume.space(Path::new("/")).unwrap();
     volume.set_capacity(space.total - space.free + bytes);
 }

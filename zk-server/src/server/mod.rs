@@ -31,6 +31,8 @@ mod port;
 mod preflight;
 #[cfg(test)]
 mod serving_tests;
+#[cfg(test)]
+mod shortage_tests;
 mod start;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

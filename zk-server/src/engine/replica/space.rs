@@ -37,6 +37,7 @@ impl Replica {
     /// What this server lacks now.
     pub(crate) fn check_space(&mut self, shell: &dyn Shell) -> Option<Shortage> {
         self.observe_room(shell);
+        self.prepare.limit.renew_allowance();
         self.log_room = self.shared.budget.log_room.get();
         self.prepare.limit.shortage(self.shared.tree.read().size())
     }

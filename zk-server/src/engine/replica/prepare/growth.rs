@@ -15,6 +15,10 @@ const OTHER_RESERVE_BYTES: u64 = 8 << 20;
 /// The paths and data that one request may log while the disk is short, unless it frees as much.
 const DISK_DATA_MAX: usize = 4 << 10;
 
+/// What larger requests may log at the start of a shortage of disk space. It may end at once, because a follower's report
+/// can be out of date, and a new leader's followers synchronize one by one.
+const DISK_ALLOWANCE_BYTES: usize = 1 << 20;
+
 /// Number of subtrees that a warning names.
 const NAMED_MAX: usize = 3;
 
@@ -33,6 +37,8 @@ pub(crate) struct GrowthLimit {
     pub(crate) is_dispensable: bool,
     /// Present during a shortage.
     reserve: Option<Reserve>,
+    /// What is left of [`DISK_ALLOWANCE_BYTES`]. Neither a restart nor an election renews it while this server's disk is low.
+    disk_allowance: usize,
     /// The size of the growth that was last refused, until it would fit.
     refused_bytes: u64,
     warnings: WarningLimiter,
@@ -66,9 +72,22 @@ impl GrowthLimit {
         own.max(lacks_memory.then_some(Shortage::Memory)).max(self.followers)
     }
 
+    /// Renews the allowance for large requests, unless disk space is short.
+    pub(crate) fn renew_allowance(&mut self) {
+        if !self.disk_is_low && self.followers != Some(Shortage::Disk) {
+            self.disk_allowance = DISK_ALLOWANCE_BYTES;
+        }
+    }
+
     /// Whether a request that logs `len` bytes, and changes the tree's size by `growth`, would fill a disk that is short.
-    pub(super) fn refuses_record(&self, len: usize, growth: i64) -> bool {
-        len > DISK_DATA_MAX && len as i64 > -growth && self.cause(0) == Some(Shortage::Disk)
+    /// If the allowance covers it, it counts against that.
+    pub(super) fn refuses_record(&mut self, len: usize, growth: i64) -> bool {
+        if len <= DISK_DATA_MAX || len as i64 <= -growth || self.cause(0) != Some(Shortage::Disk) {
+            return false;
+        }
+        let rest = self.disk_allowance.checked_sub(len);
+        self.disk_allowance = rest.unwrap_or(self.disk_allowance);
+        rest.is_none()
     }
 
     /// Checks an operation that follows prepared transactions which add `pending` bytes.

@@ -376,3 +376,16 @@ fn a_low_disk_refuses_growth_and_large_rewrites_without_logging_their_data() {
     server.fixture.shell.disk_is_low = false;
     assert_eq!(server.create("/app/large", large.len(), 0), ErrorCode::OK);
 }
+
+#[test]
+fn only_the_end_of_a_shortage_renews_its_allowance_for_large_writes() {
+    let mut server = Server::new(None, &["/app"]);
+    let large = vec![1; 300_000];
+    for (disk_is_low, accepted) in [(true, 0), (false, 3), (true, 0), (false, 3)] {
+        server.fixture.shell.disk_is_low = disk_is_low;
+        server.fixture.replica.check_space(&server.fixture.shell);
+        server.fixture.shell.disk_is_low = true;
+        let replies = (0..5).map(|_| server.call(set("/app", &large)));
+        assert_eq!(replies.filter(|error| *error != REFUSED).count(), accepted);
+    }
+}
