@@ -1,3 +1,4 @@
+import java.time.Instant;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.function.BooleanSupplier;
@@ -34,6 +35,8 @@ public class Bystander {
                 .retryPolicy(new RetryForever(100))
                 .connectionStateErrorPolicy(new SessionConnectionStateErrorPolicy())
                 .build();
+        // A latch reports such an error only by never leading.
+        client.getUnhandledErrorListenable().addListener((message, error) -> System.err.println(Instant.now() + " " + message + ": " + error));
         client.start();
         return client;
     }

@@ -3,6 +3,7 @@
 //! All checks happen here, against the tree plus the changes that are prepared but not applied yet. The order
 //! of checks decides the error. Every prepared request takes a zxid, also one that fails.
 
+mod awaited;
 mod changes;
 mod closing;
 mod growth;
@@ -79,6 +80,7 @@ pub struct Prepare {
     pub(super) x509_acls: bool,
     changes: Changes,
     usage: PendingUsage,
+    awaited: awaited::AwaitedChildren,
     pub(super) closes: PendingCloses,
     pub(super) limit: GrowthLimit,
     /// The first operation of the current multi that exceeds the limit, unless the multi as a whole frees space.
@@ -118,6 +120,7 @@ impl Prepare {
             x509_acls: false,
             changes: Changes::new(tree.digest()),
             usage: PendingUsage::default(),
+            awaited: Default::default(),
             closes: PendingCloses::default(),
             limit: GrowthLimit::default(),
             excess: None,
@@ -225,7 +228,7 @@ impl Prepare {
     }
 
     /// Deletes an empty container or an expired TTL node that was found in the applied tree. Returns `None`,
-    /// without consuming a zxid, if pending changes have reused or replaced the node.
+    /// without consuming a zxid, if pending changes have reused or replaced the node, or a client is about to use it.
     pub fn reap(
         &mut self,
         tree: &Tree,
@@ -235,7 +238,9 @@ impl Prepare {
         out: &mut Vec<u8>,
     ) -> Option<Zxid> {
         let node = self.changes.node(tree, self.changes.lookup(tree, path))?;
-        if !is_reapable(&node.stat, node.num_children, now.wall_ms, never_used_ms) {
+        if !is_reapable(&node.stat, node.num_children, now.wall_ms, never_used_ms)
+            || self.awaited.contains(&node.stat, now.wall_ms)
+        {
             return None;
         }
         let next = self.last.next()?;

@@ -405,6 +405,35 @@ fn the_sweep_spares_a_recreated_container_path_and_an_updated_ttl_node() {
     assert!(tree.find("/t").is_some(), "the sweep deleted a TTL node that was just updated");
 }
 
+#[test]
+fn the_sweep_waits_for_a_client_that_creates_missing_directories_in_an_empty_container() {
+    let mut fixture = Fixture::new();
+    let session = fixture.open(0);
+    let mut xids = 1..;
+    let mut send = |request| fixture.send(0, session, xids.next().unwrap(), &request);
+    let delete = |path: &'static str| Request::Delete { path: path.into(), version: -1 };
+    for (path, child) in [("/awaited", "/awaited/x"), ("/used", "/used/x")] {
+        send(Request::Create(CreateRequest { op: OpCode::CreateContainer, ..create(path, 4) }));
+        send(Request::Create(create(child, 0)));
+        send(delete(child));
+    }
+    for path in ["/awaited/a/b/latch", "/used/a/latch", "/used/a", "//a//latch", "relative/a/latch"] {
+        send(Request::Create(create(path, 0)));
+    }
+    send(delete("/used/a"));
+    fixture.step(Input::Tick);
+    fixture.flush();
+    let mut left_after = |ms: u32| {
+        let Now { mono_ms, wall_ms } = fixture.now;
+        fixture.now = Now { mono_ms: mono_ms + u64::from(ms), wall_ms: wall_ms + i64::from(ms) };
+        fixture.step(Input::Tick);
+        fixture.flush();
+        ["/awaited", "/used"].map(|path| fixture.shared.tree.read().find(path).is_some())
+    };
+    assert_eq!(left_after(2000), [true, false]);
+    assert_eq!(left_after(8000), [false, false]);
+}
+
 /// Sends random requests that succeed or fail, some in multis, and applies them in irregular batches.
 fn random_load(fixture: &mut Fixture, rounds: usize, seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);

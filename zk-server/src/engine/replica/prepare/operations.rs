@@ -37,7 +37,10 @@ impl Prepare {
         };
         let parent_path = if slash == 0 { "/" } else { &path[..slash] };
         let parent_place = self.changes.lookup_parent(scope.tree, scope.zxid, parent_path);
-        let mut parent = self.changes.node(scope.tree, parent_place).ok_or(ErrorCode::NO_NODE)?;
+        let Some(mut parent) = self.changes.node(scope.tree, parent_place) else {
+            self.await_child(scope, parent_path);
+            return Err(ErrorCode::NO_NODE);
+        };
         self.permit(&parent, Perms::CREATE, req.auth)?;
         let number = parent.stat.cversion;
         let path = if sequential { Cow::Owned(format!("{path}{number:010}")) } else { path };
