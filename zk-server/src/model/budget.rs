@@ -15,6 +15,10 @@ pub(crate) const SESSION_BYTES: u64 = 256;
 /// Requests and replies up to this size never wait for memory. Pings and the operations of locks are smaller.
 pub(crate) const SMALL_MESSAGE_BYTES: usize = 2 << 10;
 
+/// What large requests may log at the start of a shortage of disk space. It may end at once, because a follower's report
+/// can be out of date, and a new leader's followers synchronize one by one.
+pub(crate) const DISK_ALLOWANCE_BYTES: u64 = 1 << 20;
+
 /// Writes are slowed down so that the rest of a buffer lasts this long, but to no less than this many bytes a second.
 const BUFFER_SECONDS: u64 = 4;
 const BUFFER_RATE_MIN: u64 = 256 << 10;

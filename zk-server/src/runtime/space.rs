@@ -19,7 +19,9 @@ use crate::model::budget::UNLIMITED;
 /// The longest time between two measurements.
 pub(crate) const MEASURE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The default margin, but at most an eighth of the volume.
+/// The default margin is an eighth of the volume, within these bounds. The least one holds a shortage's allowance in both the
+/// log and the snapshot, what a follower must leave free, and the small writes.
+const MARGIN_MIN: u64 = 8 << 20;
 const MARGIN_MAX: u64 = 32 << 20;
 
 /// The log is measured again after this many bytes, however soon.
@@ -107,6 +109,9 @@ pub(crate) struct SpaceMonitor {
     end: AtomicU64,
     /// See [`State::promised_bytes`].
     promised: AtomicU64,
+    /// The value of `appended` at which the fullest volume reaches its reserve, if the tree keeps the following size.
+    credit_end: AtomicU64,
+    tree_bytes: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -184,6 +189,8 @@ impl SpaceMonitor {
             limit: AtomicU64::new(u64::MAX),
             end: AtomicU64::new(u64::MAX),
             promised: AtomicU64::new(0),
+            credit_end: AtomicU64::new(UNLIMITED),
+            tree_bytes: AtomicU64::new(0),
             state,
         };
         monitor.note_newest_snapshot();
@@ -205,10 +212,25 @@ impl SpaceMonitor {
         self.appended.load(Relaxed) >= self.limit.load(Relaxed)
     }
 
+    /// The bytes of further transactions that leave the reserve intact, if the queued ones give the tree this encoded size.
+    /// Each may enlarge both the log and the next snapshot.
+    pub(crate) fn credit(&self, tree_bytes: u64) -> u64 {
+        let growth = tree_bytes.saturating_sub(self.tree_bytes.load(Relaxed));
+        match self.credit_end.load(Relaxed) {
+            UNLIMITED => UNLIMITED,
+            end => end.saturating_sub(self.appended.load(Relaxed) + growth) / 2,
+        }
+    }
+
+    /// The bytes that a member may still queue for the log.
+    pub(crate) fn log_capacity(&self) -> u64 {
+        let free = self.end.load(Relaxed).saturating_sub(self.appended.load(Relaxed));
+        capacity(free, 0).saturating_sub(self.promised.load(Relaxed))
+    }
+
     /// Whether a learner may queue this many more bytes for the log.
     pub(crate) fn fits_log(&self, bytes: u64) -> bool {
-        let free = self.end.load(Relaxed).saturating_sub(self.appended.load(Relaxed));
-        bytes == 0 || may_take(bytes + self.promised.load(Relaxed), free, 0)
+        bytes <= self.log_capacity()
     }
 
     /// Whether a learner may install a snapshot of this size.
@@ -216,7 +238,7 @@ impl SpaceMonitor {
         let Some(space) = self.dirs.fs().space(self.dirs.data()) else { return true };
         let displaceable = if self.purges() { displaceable_bytes(&self.dirs) } else { Ok(0) };
         // The installation reports a disk that cannot be read.
-        displaceable.map_or(true, |displaceable| may_take(bytes, space.free, displaceable))
+        displaceable.map_or(true, |displaceable| bytes <= capacity(space.free, displaceable))
     }
 
     /// Whether logging a DIFF would leave no room for a snapshot that fits now. Without purging, that is the last chance for
@@ -325,6 +347,9 @@ impl SpaceMonitor {
         let limit = |log: Volume| state.written.saturating_add(log.available - log.reserve);
         self.limit.store(if state.is_low { 0 } else { log.map_or(u64::MAX, limit) }, Relaxed);
         self.end.store(log.map_or(u64::MAX, |log| state.written.saturating_add(log.space.free)), Relaxed);
+        let spare = volumes.iter().map(|volume| volume.available.saturating_sub(volume.reserve)).min();
+        self.credit_end.store(spare.map_or(UNLIMITED, |spare| state.written.saturating_add(spare)), Relaxed);
+        self.tree_bytes.store(state.tree_bytes, Relaxed);
         self.promised.store(log.map_or(0, |log| state.promised_bytes(log)), Relaxed);
 
         let is_writing = state.snapshot_began.is_some();
@@ -338,12 +363,20 @@ impl SpaceMonitor {
     }
 }
 
-/// Whether a learner may write `bytes` to a volume. It must leave enough for a restart and the epoch files.
+/// The bytes that a member may write to a volume. It must leave enough for a restart and the epoch files.
 ///
 /// It never takes the last [`SPARE_BYTES`] itself. If those are gone too, another program has filled the volume, or the
-/// volume hides space from this user, so the learner tries to write, and waits if it must.
-fn may_take(bytes: u64, free: u64, displaceable: u64) -> bool {
-    free < SPARE_BYTES || bytes + 2 * SPARE_BYTES <= free.saturating_add(displaceable)
+/// volume hides space from this user, so the member tries to write, and waits if it must.
+fn capacity(free: u64, displaceable: u64) -> u64 {
+    match free < SPARE_BYTES {
+        true => UNLIMITED,
+        false => free.saturating_add(displaceable).saturating_sub(2 * SPARE_BYTES),
+    }
+}
+
+/// It leaves three quarters of even the smallest volume.
+fn default_margin(volume_bytes: u64) -> u64 {
+    (volume_bytes / 8).clamp(MARGIN_MIN, MARGIN_MAX).min(volume_bytes / 4)
 }
 
 fn fits_snapshot(volume: &Volume) -> bool {
@@ -395,7 +428,7 @@ impl State {
     fn assess(&self, space: DiskSpace, has_logs: bool, has_snapshots: bool) -> Volume {
         let snapshot_bytes = has_snapshots.then(|| self.snapshot_bytes());
         let snapshot = snapshot_bytes.unwrap_or(0);
-        let margin = self.options.margin.unwrap_or(MARGIN_MAX.min(space.total / 8));
+        let margin = self.options.margin.unwrap_or(default_margin(space.total));
         let available = match self.snapshot_began.filter(|_| has_snapshots) {
             Some(start) if has_logs && !self.options.purges => {
                 start.left_after(start.least_bytes, space.free, self.written)
@@ -464,6 +497,11 @@ mod tests {
             [2100, 2000, 1050, 1030, 1010].map(|free| volume(&State::new(1000 * MIB), free).pressure);
         assert_eq!(levels, [None, Short, Scarce, Low, Critical]);
         assert_eq!(volume(&State::new(4 * MIB), 100).pressure, None);
+    }
+
+    #[test]
+    fn the_default_margin_is_an_eighth_of_the_volume_within_bounds() {
+        assert_eq!([20, 40, 128, 1024].map(|mib| default_margin(mib * MIB) / MIB), [5, 8, 16, 32]);
     }
 
     #[test]

@@ -54,7 +54,7 @@ pub(super) fn stays_out(server: &Server) -> Option<String> {
     reply.lines().find_map(|line| line.strip_prefix("Stays out: ")).map(str::to_owned)
 }
 
-fn free(volume: &SimDisk) -> u64 {
+pub(super) fn free(volume: &SimDisk) -> u64 {
     volume.space(Path::new("/")).unwrap().free
 }
 

@@ -168,6 +168,7 @@ impl Member {
                     assert!(epoch >= self.epochs.accepted, "leading epoch {epoch} after {:?}", self.epochs);
                     self.voting.election.refresh(epoch);
                     self.replica.lead(epoch, now);
+                    self.grant_room(shell);
                     self.committed_up_to(now, self.replica.last_zxid(), shell);
                     self.metrics.available(now, ActiveRole::Leader);
                     self.connector.established();

@@ -4,7 +4,10 @@
 //! alone is short gets out of the way: a leader hands over, and a learner stops reading from its leader.
 
 use super::{Member, MemberShell, Now, Phase};
-use crate::model::budget::UNLIMITED;
+use crate::engine::zab::ServerId;
+use crate::engine::zab::learner::Output;
+use crate::engine::zab::wire::DiskCredit;
+use crate::model::budget::{DISK_ALLOWANCE_BYTES, UNLIMITED};
 
 /// How long a leader's disk must be low before it hands over, and the time between two attempts.
 const HANDOVER_DELAY_MS: u64 = 1000;
@@ -27,6 +30,42 @@ impl Member {
         }
     }
 
+    /// The bytes of transactions that this server's disk can take above its reserve.
+    fn own_credit(&self, shell: &dyn MemberShell) -> u64 {
+        match shell.disk_is_low() {
+            true => 0,
+            false => shell.disk_credit(self.replica.snapshot_size() + self.replica.unapplied_bytes()),
+        }
+    }
+
+    /// Tells a leader's replica what the ensemble has room for. Returns a follower that could lead a quorum with room.
+    pub(super) fn grant_room(&mut self, shell: &dyn MemberShell) -> Option<ServerId> {
+        let Phase::Leading(leader) = &self.phase else { return None };
+        let successor = leader.successor_with_room().filter(|_| shell.can_connect());
+        // A leader that can hand over may use its reserve until then, as a follower may.
+        let own_capacity = shell.log_capacity().saturating_sub(DISK_ALLOWANCE_BYTES);
+        let until_handover = successor.map_or(0, |_| leader.credit_without_leader().min(own_capacity));
+        let credit = leader.credit_with_leader(self.own_credit(shell)).max(until_handover);
+        self.replica.set_room_of_ensemble(leader.shortage_of_followers(), credit);
+        successor
+    }
+
+    /// The room that a follower reports, unless its disk sets no limit.
+    fn credit_of_follower(&self, shell: &dyn MemberShell) -> Option<DiskCredit> {
+        let follows = matches!(&self.phase, Phase::Learning(learner) if !learner.observes());
+        let credit = DiskCredit { after: self.replica.last_appended(), bytes: self.own_credit(shell) };
+        (follows && credit.bytes != UNLIMITED).then_some(credit)
+    }
+
+    /// Reports a follower's credit before it acknowledges NEWLEADER, after which the leader may count on it.
+    pub(super) fn report_first_credit(&mut self, shell: &dyn MemberShell, out: &mut Vec<Output>) {
+        let Some(credit) = self.credit_of_follower(shell) else { return };
+        let (shortage, rates) = (self.replica.check_space(shell), self.replica.write_rates());
+        if let Phase::Learning(learner) = &mut self.phase {
+            learner.report_room(shortage, rates, Some(credit), out);
+        }
+    }
+
     /// Runs at each tick.
     pub(super) fn check_room(&mut self, now: Now, shell: &mut dyn MemberShell) {
         let was_log_full = self.replica.is_log_full();
@@ -35,12 +74,10 @@ impl Member {
         if rates.memory != UNLIMITED {
             self.drop_failed_observers(now, shell);
         }
+        let successor = self.grant_room(shell).filter(|_| shell.disk_is_low());
+        let credit = self.credit_of_follower(shell);
         match &mut self.phase {
             Phase::Leading(leader) => {
-                // Known in advance, because the disk can become low between two ticks.
-                let successor = leader.successor_with_room().filter(|_| shell.can_connect());
-                self.replica.set_room_of_followers(leader.shortage_of_followers(), successor.is_some());
-                let successor = successor.filter(|_| shell.disk_is_low());
                 let rate = leader.write_rate(rates, backlog_limit);
                 leader.announce_write_rate(rate);
                 self.replica.budget().write_rate.set(rate);
@@ -57,7 +94,9 @@ impl Member {
                     rates.memory = rates.memory.min(master.rate_of_observers(backlog_limit));
                 }
                 let mut out = Vec::new();
-                learner.report_room(shortage, rates, &mut out);
+                if learner.is_established() {
+                    learner.report_room(shortage, rates, credit, &mut out);
+                }
                 // A leader without the extensions cannot be told, so this server slows down at least its own clients.
                 let rate = self.leader_write_rate.min(rates.memory);
                 self.replica.budget().write_rate.set(rate);

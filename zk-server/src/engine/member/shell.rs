@@ -8,6 +8,7 @@ use crate::engine::replica::messages::Shell;
 use crate::engine::tree::{SnapshotPin, Tree};
 use crate::engine::zab::ensemble::Ensemble;
 use crate::engine::zab::{Epoch, PeerConn, Proposal, ServerId};
+use crate::model::budget::UNLIMITED;
 use crate::model::disk_error::{Broken, CannotTruncate};
 use crate::model::membership::{HostPort, ServerSpec};
 
@@ -127,6 +128,18 @@ pub trait MemberShell: Shell {
     fn fits_log(&self, bytes: u64) -> bool {
         let _ = bytes;
         true
+    }
+    /// The most bytes for which [`fits_log`](Self::fits_log) holds.
+    #[doc(hidden)]
+    fn log_capacity(&self) -> u64 {
+        UNLIMITED
+    }
+    /// The bytes of further transactions that the disk can take above its reserve, given the encoded size that the tree
+    /// may have after the queued ones.
+    #[doc(hidden)]
+    fn disk_credit(&self, tree_bytes: u64) -> u64 {
+        let _ = tree_bytes;
+        UNLIMITED
     }
     /// Whether a leader's snapshot of this size could be installed.
     fn fits_snapshot(&self, bytes: u64) -> bool {

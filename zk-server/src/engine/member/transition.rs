@@ -155,6 +155,7 @@ impl Member {
                 (self.aside.wants_snapshot, self.aside.cause) = (false, None);
                 self.leader_behind = Default::default();
                 self.replica_input(now, ReplicaInput::Durable(last), shell);
+                self.report_first_credit(shell, &mut learn);
                 match &mut self.phase {
                     Phase::Leading(leader) => leader.history_durable(now.mono_ms, epoch, &mut lead),
                     Phase::Learning(learner) => learner.history_durable(now.mono_ms, epoch, &mut learn),

@@ -79,6 +79,7 @@ impl Replica {
     pub(super) fn leave_role(&mut self) {
         self.role = Role::Idle;
         self.pause.frozen = false;
+        (self.prepare.limit.followers, self.prepare.limit.credit) = (None, None);
         self.pipeline.discard_open();
         self.exchange = Default::default();
         self.snapshot_due.stage = SnapshotStage::Counting;

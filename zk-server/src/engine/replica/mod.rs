@@ -412,6 +412,7 @@ impl Replica {
         let Some(bytes) = prepared else { return };
         self.stats.count_prepared(self.prepare.exceeded_namespace.take(), self.prepare.refused_for.take());
         self.snapshot_due.count(bytes);
+        self.prepare.limit.spend(bytes);
         if let Some(conn) = conn {
             self.conn(conn).last_write = position;
         }

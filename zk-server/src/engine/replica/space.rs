@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use zk_proto::Zxid;
+
 use super::messages::Shell;
 use super::{Replica, Role, Shared};
 use crate::engine::tree::Tree;
@@ -47,9 +49,19 @@ impl Replica {
         self.prepare.limit.refuses_growth(self.shared.tree.read().size()).filter(|_| self.decides())
     }
 
-    /// Refuses growth on behalf of the followers, or not on behalf of this server's disk if it `is_dispensable`.
-    pub(crate) fn set_room_of_followers(&mut self, shortage: Option<Shortage>, is_dispensable: bool) {
-        (self.prepare.limit.followers, self.prepare.limit.is_dispensable) = (shortage, is_dispensable);
+    /// Makes a leader refuse growth for a shortage of its followers, or once it has logged `credit` more bytes.
+    pub(crate) fn set_room_of_ensemble(&mut self, of_followers: Option<Shortage>, credit: u64) {
+        (self.prepare.limit.followers, self.prepare.limit.credit) = (of_followers, Some(credit));
+    }
+
+    /// The size of the transactions that are not in the tree yet.
+    pub(crate) fn unapplied_bytes(&self) -> u64 {
+        self.pipeline.unapplied_bytes() as u64
+    }
+
+    /// The last transaction that was passed to the log.
+    pub(crate) fn last_appended(&self) -> Zxid {
+        self.pipeline.newest().unwrap_or_else(|| self.last_zxid())
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {

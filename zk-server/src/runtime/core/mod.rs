@@ -29,6 +29,7 @@ use crate::engine::replica::messages::{Input, IoThread, Now, OutboundBatch, Shel
 use crate::engine::replica::{Replica, Shared};
 use crate::engine::tree::SnapshotPin;
 use crate::engine::zab::PeerConn;
+use crate::model::budget::UNLIMITED;
 use crate::model::metrics::{Latency, Recorder, Summary};
 use crate::net::Inbox;
 use crate::platform::supervisor::Supervisor;
@@ -477,9 +478,10 @@ impl ServerShell {
                 (Log::Disk(log), LogWork::Roll) => log.roll(),
                 (Log::Disk(log), LogWork::Disk(op)) => {
                     let Some(peers) = &self.peers else { continue };
+                    let space = self.space.clone();
                     match op {
-                        DiskOp::NoteCommitted(_) => log.run_between_syncs(peers.disk_operation(op)),
-                        _ => log.run(peers.disk_operation(op)),
+                        DiskOp::NoteCommitted(_) => log.run_between_syncs(peers.disk_operation(op, space)),
+                        _ => log.run(peers.disk_operation(op, space)),
                     }
                 }
                 (Log::Memory | Log::Closed, _) => {}
@@ -537,6 +539,14 @@ impl MemberShell for ServerShell {
 
     fn fits_log(&self, bytes: u64) -> bool {
         self.space.as_ref().is_none_or(|space| space.fits_log(bytes))
+    }
+
+    fn log_capacity(&self) -> u64 {
+        self.space.as_ref().map_or(UNLIMITED, |space| space.log_capacity())
+    }
+
+    fn disk_credit(&self, tree_bytes: u64) -> u64 {
+        self.space.as_ref().map_or(UNLIMITED, |space| space.credit(tree_bytes))
     }
 
     fn fits_snapshot(&self, bytes: u64) -> bool {

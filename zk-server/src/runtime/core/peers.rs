@@ -11,7 +11,7 @@ use super::Core;
 use crate::config::{HostPort, QuorumConfig, ServerSpec};
 use crate::disk::storage::{IoError, TxnLog};
 use crate::disk::worker::{DiskError, StorageWorker};
-use crate::engine::member::{self, Dial, DiskOp, PeerPort, Serving};
+use crate::engine::member::{self, Dial, DiskDone, DiskOp, PeerPort, Serving};
 use crate::engine::replica::Shared;
 use crate::engine::tree::SnapshotPin;
 use crate::engine::zab::PeerConn;
@@ -21,6 +21,7 @@ use crate::net::peer::{
 use crate::net::tls::Credentials;
 use crate::net::{ClientPort, Command, Net, Serving as ClientServing};
 use crate::runtime::snapshots::SnapshotGate;
+use crate::runtime::space::SpaceMonitor;
 
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -216,6 +217,7 @@ impl Peers {
     pub(crate) fn disk_operation(
         &self,
         op: DiskOp,
+        space: Option<Arc<SpaceMonitor>>,
     ) -> impl FnOnce(TxnLog) -> Result<TxnLog, IoError> + Send + use<> {
         let (disk, core, gate) = (self.disk.clone(), self.core.clone(), self.gate.clone());
         move |log| {
@@ -230,6 +232,10 @@ impl Peers {
                 DiskError::Io(error) => error,
                 other => IoError { action: "update", path: dir, source: io::Error::other(other) },
             })?;
+            if let (Some(DiskDone::Synced { .. }), Some(space)) = (&done, space) {
+                // The member is about to report what the synchronization has left.
+                space.measure();
+            }
             if let (Some(done), Some(core)) = (done, core.upgrade()) {
                 core.submit_member([member::Input::Disk(done)]);
             }

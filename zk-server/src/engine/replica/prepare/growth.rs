@@ -5,6 +5,7 @@ use zk_proto::SessionId;
 use super::reserve::{Growth, Reserve};
 use crate::engine::tree::Tree;
 use crate::engine::zab::wire::Shortage;
+use crate::model::budget::DISK_ALLOWANCE_BYTES;
 
 /// The reserve above `maxTreeBytes` is a tenth of that limit, but at least this.
 const RESERVE_MIN_BYTES: u64 = 512 << 10;
@@ -14,10 +15,6 @@ const OTHER_RESERVE_BYTES: u64 = 8 << 20;
 
 /// The paths and data that one request may log while the disk is short, unless it frees as much.
 const DISK_DATA_MAX: usize = 4 << 10;
-
-/// What larger requests may log at the start of a shortage of disk space. It may end at once, because a follower's report
-/// can be out of date, and a new leader's followers synchronize one by one.
-const DISK_ALLOWANCE_BYTES: usize = 1 << 20;
 
 /// Number of subtrees that a warning names.
 const NAMED_MAX: usize = 3;
@@ -33,12 +30,12 @@ pub(crate) struct GrowthLimit {
     pub(crate) memory_is_short: bool,
     /// What the followers lack, if those that lack nothing form no quorum.
     pub(crate) followers: Option<Shortage>,
-    /// The followers that have room form a quorum without this server, whose own disk then refuses nothing.
-    pub(crate) is_dispensable: bool,
+    /// The bytes that a leader may still log before no quorum has disk space. It takes the place of `disk_is_low`.
+    pub(crate) credit: Option<u64>,
     /// Present during a shortage.
     reserve: Option<Reserve>,
     /// What is left of [`DISK_ALLOWANCE_BYTES`]. Neither a restart nor an election renews it while this server's disk is low.
-    disk_allowance: usize,
+    disk_allowance: u64,
     /// The size of the growth that was last refused, until it would fit.
     refused_bytes: u64,
     warnings: WarningLimiter,
@@ -47,7 +44,7 @@ pub(crate) struct GrowthLimit {
 impl GrowthLimit {
     /// The same limits, for a new tree or role.
     pub(super) fn restarted(self) -> Self {
-        GrowthLimit { followers: None, is_dispensable: false, reserve: None, ..self }
+        GrowthLimit { followers: None, credit: None, reserve: None, ..self }
     }
 
     /// What this server lacks for a tree of this size.
@@ -68,13 +65,18 @@ impl GrowthLimit {
     /// Why a tree must not grow to this size.
     fn cause(&self, size: u64) -> Option<Shortage> {
         let lacks_memory = self.memory_is_short || self.exceeded_limit(size).is_some();
-        let own = (self.disk_is_low && !self.is_dispensable).then_some(Shortage::Disk);
-        own.max(lacks_memory.then_some(Shortage::Memory)).max(self.followers)
+        let disk = self.credit.map_or(self.disk_is_low, |credit| credit == 0).then_some(Shortage::Disk);
+        disk.max(lacks_memory.then_some(Shortage::Memory)).max(self.followers)
+    }
+
+    /// Counts a prepared transaction of this size against the credit.
+    pub(crate) fn spend(&mut self, bytes: usize) {
+        self.credit = self.credit.map(|credit| credit.saturating_sub(bytes as u64));
     }
 
     /// Renews the allowance for large requests, unless disk space is short.
     pub(crate) fn renew_allowance(&mut self) {
-        if !self.disk_is_low && self.followers != Some(Shortage::Disk) {
+        if !self.disk_is_low && self.cause(0) != Some(Shortage::Disk) {
             self.disk_allowance = DISK_ALLOWANCE_BYTES;
         }
     }
@@ -82,10 +84,12 @@ impl GrowthLimit {
     /// Whether a request that logs `len` bytes, and changes the tree's size by `growth`, would fill a disk that is short.
     /// If the allowance covers it, it counts against that.
     pub(super) fn refuses_record(&mut self, len: usize, growth: i64) -> bool {
-        if len <= DISK_DATA_MAX || len as i64 <= -growth || self.cause(0) != Some(Shortage::Disk) {
+        let fits =
+            || self.credit.is_none_or(|credit| len as u64 <= credit) && self.cause(0) != Some(Shortage::Disk);
+        if len <= DISK_DATA_MAX || len as i64 <= -growth || fits() {
             return false;
         }
-        let rest = self.disk_allowance.checked_sub(len);
+        let rest = self.disk_allowance.checked_sub(len as u64);
         self.disk_allowance = rest.unwrap_or(self.disk_allowance);
         rest.is_none()
     }
@@ -143,7 +147,10 @@ impl GrowthLimit {
         });
         let why = match cause {
             Shortage::Disk if self.disk_is_low => "this server's disk is nearly full",
-            Shortage::Disk => "the disks of too many followers are nearly full",
+            Shortage::Disk if self.followers == Some(Shortage::Disk) => {
+                "the disks of too many followers are nearly full"
+            }
+            Shortage::Disk => "the writes in progress could fill the disks of too many members",
             Shortage::Memory if self.memory_is_short => "this server's memory is nearly used up",
             Shortage::Memory if self.followers.is_some() && self.exceeded_limit(tree.size()).is_none() => {
                 "too many followers have reached their maxTreeBytes, or are short of memory"

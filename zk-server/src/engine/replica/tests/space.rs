@@ -389,3 +389,16 @@ fn only_the_end_of_a_shortage_renews_its_allowance_for_large_writes() {
         assert_eq!(replies.filter(|error| *error != REFUSED).count(), accepted);
     }
 }
+
+#[test]
+fn a_leader_accepts_its_credit_and_the_allowance_whatever_its_own_disk_holds() {
+    for disk_is_low in [false, true] {
+        let mut server = Server::new(None, &["/app"]);
+        server.fixture.replica.check_space(&server.fixture.shell);
+        server.fixture.shell.disk_is_low = disk_is_low;
+        server.fixture.replica.set_room_of_ensemble(None, 2_000_000);
+        let replies = (0..20).map(|_| server.call(set("/app", &[1; 300_000])));
+        assert_eq!(replies.filter(|error| *error != REFUSED).count(), 6 + 3);
+        assert_eq!(server.fixture.replica.refuses_growth(), Some(crate::engine::zab::wire::Shortage::Disk));
+    }
+}

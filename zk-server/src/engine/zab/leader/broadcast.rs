@@ -27,6 +27,7 @@ impl Leader {
             return self.step_down(StepDownReason::RollOver, out);
         }
         self.proposed = last.zxid;
+        self.count_proposed(proposals);
         self.scratch.clear();
         for link in self.links.values_mut().filter(|link| link.forwards() && link.follower) {
             if self.scratch.is_empty() {

@@ -23,7 +23,8 @@ impl Leader {
         let is_served =
             self.phase == Phase::Broadcast && self.links.get(&conn).is_some_and(|link| link.up_to_date);
         match decoded {
-            Ok(LearnerExtension::Shortage(shortage, rates)) => {
+            Ok(LearnerExtension::Shortage(shortage, rates, credit)) => {
+                self.note_credit(conn, credit);
                 self.links.entry(conn).and_modify(|link| (link.shortage, link.rates) = (shortage, rates));
                 Ok(None)
             }

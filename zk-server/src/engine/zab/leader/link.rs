@@ -88,6 +88,8 @@ pub(super) struct Link {
     pub(super) shortage: Option<Shortage>,
     /// How fast it can take writes, if it has reported that.
     pub(super) rates: Option<WriteRates>,
+    /// The total of the proposed bytes at which its disk reaches the reserve, if it has reported that.
+    pub(super) credit_end: Option<u64>,
     /// The rate that its clients were last allowed.
     pub(super) write_rate: u64,
     /// The bytes that its connection had not sent when that was last reported.
@@ -144,6 +146,7 @@ impl Link {
             last_zxid_seen: None,
             shortage: None,
             rates: None,
+            credit_end: None,
             write_rate: UNLIMITED,
             unsent: 0,
             accepted: Epoch::default(),

@@ -29,6 +29,7 @@
 
 mod barrier;
 mod broadcast;
+mod credit;
 mod discovery;
 mod electorate;
 mod extensions;
@@ -151,6 +152,7 @@ pub struct Leader {
     committed: Zxid,
     /// The last transaction that was proposed, or inherited.
     proposed: Zxid,
+    proposed_bytes: credit::ProposedBytes,
     /// The last durable zxid of the local log.
     durable: Zxid,
     log: local_log::LocalLog,
@@ -218,6 +220,7 @@ impl Leader {
             log: Default::default(),
             snapshot_bytes: 0,
             backlog_limit: u64::MAX,
+            proposed_bytes: Default::default(),
             failed_observers: BTreeMap::new(),
             barrier: Barrier::default(),
             roll_call: 0,

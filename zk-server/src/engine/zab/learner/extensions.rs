@@ -5,8 +5,8 @@ use zk_proto::{SessionId, Zxid};
 use super::{Learner, Output, Phase, Reason};
 use crate::engine::zab::history::{EpochGap, History};
 use crate::engine::zab::wire::{
-    LeaderExtension, LeaderNotice, LearnerExtension, QuorumPacket, Shortage, append_revalidate, kind,
-    offered_gaps, offers_extensions,
+    DiskCredit, LeaderExtension, LeaderNotice, LearnerExtension, QuorumPacket, Shortage, append_revalidate,
+    kind, offered_gaps, offers_extensions,
 };
 use crate::engine::zab::{PeerConn, PeerState, ServerId};
 use crate::model::budget::WriteRates;
@@ -105,16 +105,18 @@ impl Learner {
         &self.leader_gaps
     }
 
-    /// Tells the leader what this server lacks and how fast it can take writes, if that has changed.
+    /// Tells the leader what this server lacks and how fast and how much it can write, if that has changed.
     pub(crate) fn report_room(
         &mut self,
         shortage: Option<Shortage>,
         rates: WriteRates,
+        credit: Option<DiskCredit>,
         out: &mut Vec<Output>,
     ) {
-        let room = (shortage, rates);
-        if self.is_established() && self.reported_room.replace(room) != Some(room) {
-            self.send_extension(&LearnerExtension::Shortage(shortage, Some(rates)), out);
+        let report = LearnerExtension::Shortage(shortage, Some(rates), credit);
+        if self.reported_room.as_ref() != Some(&report) {
+            self.send_extension(&report, out);
+            self.reported_room = Some(report);
         }
     }
 

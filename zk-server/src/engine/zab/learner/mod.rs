@@ -46,7 +46,7 @@ use zk_proto::{SessionId, Zxid};
 
 use crate::engine::zab::ensemble::Ensemble;
 use crate::engine::zab::history::EpochGap;
-use crate::engine::zab::wire::{LeaderNotice, Shortage, ToLeader, ToLearner, WireError};
+use crate::engine::zab::wire::{LeaderNotice, LearnerExtension, ToLeader, ToLearner, WireError};
 use crate::engine::zab::{Epoch, Epochs, PeerConn, Proposal, ServerId};
 
 use in_flight::InFlight;
@@ -248,7 +248,7 @@ pub struct Learner {
     /// The disk's count of completed operations, and whether it has changed since the last heartbeat.
     disk_operations: u64,
     has_progressed: bool,
-    reported_room: Option<(Option<Shortage>, crate::model::budget::WriteRates)>,
+    reported_room: Option<LearnerExtension>,
 }
 
 impl Learner {

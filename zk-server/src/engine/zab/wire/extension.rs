@@ -85,6 +85,14 @@ pub(crate) enum Shortage {
     Disk = 2,
 }
 
+/// The bytes of transactions that a follower can take before its disk reaches the reserve.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct DiskCredit {
+    /// The last transaction that the follower has counted.
+    pub(crate) after: Zxid,
+    pub(crate) bytes: u64,
+}
+
 /// An extension packet from a learner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LearnerExtension {
@@ -94,8 +102,9 @@ pub(crate) enum LearnerExtension {
     Progress,
     /// Asks the leader to restart the timeouts of these sessions, and then to confirm its leadership with a quorum.
     Confirm(Vec<SessionId>),
-    /// What the learner lacks from now on. Since 0.1.3, the rates of writes that it can take follow.
-    Shortage(Option<Shortage>, Option<WriteRates>),
+    /// What the learner lacks from now on. Since 0.1.3, the rates of writes that it can take follow, and after those a
+    /// follower's credit.
+    Shortage(Option<Shortage>, Option<WriteRates>, Option<DiskCredit>),
 }
 
 /// An extension packet from a leader.
@@ -133,7 +142,11 @@ impl LearnerExtension {
                     0 => None,
                     _ => Some(WriteRates { disk: r.i64()? as u64, memory: r.i64()? as u64 }),
                 };
-                Ok(Self::Shortage(shortage, rates))
+                let credit = match r.remaining() {
+                    0 => None,
+                    _ => Some(DiskCredit { after: Zxid(r.i64()?), bytes: r.i64()? as u64 }),
+                };
+                Ok(Self::Shortage(shortage, rates, credit))
             })),
             _ => None,
         }
@@ -144,10 +157,13 @@ impl LearnerExtension {
             Self::Heartbeat(sessions) => put_sessions(out, HEARTBEAT, sessions),
             Self::Progress => put_data(out, HEARTBEAT, 0, &[], &[]),
             Self::Confirm(sessions) => put_sessions(out, CONFIRM, sessions),
-            Self::Shortage(of, rates) => {
-                let rates = rates.map(|rates| [rates.disk.to_be_bytes(), rates.memory.to_be_bytes()]);
+            Self::Shortage(of, rates, credit) => {
+                assert!(rates.is_some() || credit.is_none(), "a credit follows the rates");
+                let rates = rates.iter().flat_map(|rates| [rates.disk, rates.memory]);
+                let credit = credit.iter().flat_map(|credit| [credit.after.0 as u64, credit.bytes]);
+                let fields: Vec<u8> = rates.chain(credit).flat_map(u64::to_be_bytes).collect();
                 let code = of.map_or(0, |of| of as i32).to_be_bytes();
-                put_data(out, SHORTAGE, -1, &code, rates.as_slice().as_flattened().as_flattened())
+                put_data(out, SHORTAGE, -1, &code, &fields)
             }
         }
     }
@@ -237,8 +253,11 @@ mod tests {
     fn extension_packets_survive_encoding_and_truncated_ones_are_errors() {
         let sessions = vec![SessionId(1), SessionId(-5)];
         let rates = Some(WriteRates { disk: 7, ..WriteRates::default() });
-        let shortages = [(None, rates), (Some(Shortage::Memory), None), (Some(Shortage::Disk), rates)]
-            .map(|(shortage, rates)| LearnerExtension::Shortage(shortage, rates));
+        let shortages = [
+            LearnerExtension::Shortage(None, rates, Some(DiskCredit { after: Zxid(3), bytes: 4 })),
+            LearnerExtension::Shortage(Some(Shortage::Memory), None, None),
+            LearnerExtension::Shortage(Some(Shortage::Disk), rates, None),
+        ];
         let others = [LearnerExtension::Heartbeat(Vec::new()), LearnerExtension::Confirm(sessions.clone())];
         for sent in others.into_iter().chain(shortages) {
             assert_eq!(LearnerExtension::of(&packet(|out| sent.encode(out))), Some(Ok(sent)));

@@ -1,7 +1,7 @@
 //! Shortages, write rates and the memory of backlogs.
 
 use super::*;
-use crate::engine::zab::wire::{LeaderExtension, LearnerExtension, Shortage};
+use crate::engine::zab::wire::{DiskCredit, LeaderExtension, LearnerExtension, Shortage};
 use crate::model::budget::{UNLIMITED, WriteRates};
 
 const MIB: usize = 1 << 20;
@@ -24,7 +24,7 @@ impl Rig {
     }
 
     fn report(&mut self, sid: i64, shortage: Option<Shortage>, disk: u64, memory: u64) {
-        self.extension(sid, &LearnerExtension::Shortage(shortage, Some(WriteRates { disk, memory })));
+        self.extension(sid, &LearnerExtension::Shortage(shortage, Some(WriteRates { disk, memory }), None));
     }
 
     fn write_rate(&self) -> u64 {
@@ -49,9 +49,39 @@ fn a_short_disk_counts_only_if_the_quorum_needs_it() {
 }
 
 #[test]
+fn a_credit_counts_from_the_transaction_that_it_names_however_late_it_arrives() {
+    let mut rig = Rig::complete();
+    let grant = |rig: &mut Rig, sid, after, mib: u64| {
+        let credit = Some(DiskCredit { after, bytes: mib << 20 });
+        rig.extension(sid, &LearnerExtension::Shortage(None, Some(WriteRates::default()), credit));
+    };
+    let propose_mebibyte = |rig: &mut Rig| {
+        let proposal = Proposal { zxid: Zxid(rig.leader.proposed.0 + 1), payload: vec![0; MIB].into() };
+        rig.step(|leader, now, _, out| leader.propose(now, &[proposal], out));
+    };
+    let credits = |rig: &Rig| [rig.leader.credit_with_leader(50 << 20), rig.leader.credit_without_leader()];
+    assert_eq!(
+        credits(&rig),
+        [50 << 20, 0],
+        "Apache states no credit, and would refuse nothing as the leader"
+    );
+    rig.commit(1, &[1, 2]);
+    let start = rig.leader.proposed;
+    grant(&mut rig, 1, start, 20);
+    grant(&mut rig, 2, start, 3);
+    assert_eq!(credits(&rig), [20 << 20, 3 << 20]);
+    (0..5).for_each(|_| propose_mebibyte(&mut rig));
+    assert_eq!(credits(&rig), [15 << 20, 0]);
+    grant(&mut rig, 2, Zxid(start.0 + 1), 10);
+    assert_eq!(credits(&rig), [15 << 20, 6 << 20]);
+    rig.report(1, Some(Shortage::Disk), UNLIMITED, UNLIMITED);
+    assert_eq!(credits(&rig), [6 << 20, 0]);
+}
+
+#[test]
 fn only_a_learner_that_has_reported_its_rates_is_told_the_write_rate() {
     let mut rig = Rig::complete();
-    rig.extension(1, &LearnerExtension::Shortage(None, None));
+    rig.extension(1, &LearnerExtension::Shortage(None, None, None));
     rig.report(2, None, UNLIMITED, UNLIMITED);
     (0..2).for_each(|_| rig.step(|leader, _, _, _| leader.announce_write_rate(5)));
     let mut expected = Vec::new();
