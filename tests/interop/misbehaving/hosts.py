@@ -90,6 +90,6 @@ class Hosts(Machines):
                          *["autopurge.purgeInterval=0"] * (not plan.purging))
         ip(f"address add {WORKLOAD_ADDRESS}/24 dev hub1")
         for host in self.servers:
-            host.equip(plan.volume_mib)
+            host.equip(plan.volume_mib * (8 if host.sid == plan.large_member else 1))
             if plan.free_mib:
                 host.crowd("tenant", plan.free_mib)

@@ -92,7 +92,16 @@ class Connect:
     request_bytes: int
 
 
-Workload = Grow | Rewrite | Read | Watch | Churn | Connect
+@dataclass(frozen=True)
+class Flood:
+    """Many sessions on all members write at the same moment, again and again."""
+
+    operation: Literal["create", "data"]
+    sessions: int
+    data_bytes: int
+
+
+Workload = Grow | Rewrite | Read | Watch | Churn | Connect | Flood
 # "replace" wipes the volume and restarts behind a narrow link. "crowd-disk" fills the volume with another program's files.
 EventKind = Literal["none", "restart", "kill", "replace", "snapshot", "slow-disk", "narrow-link", "crowd-disk"]
 EVENTS: tuple[EventKind, ...] = get_args(EventKind)
@@ -126,6 +135,8 @@ class Plan:
     purging: bool
     fill: Grow
     rounds: tuple[Round, ...]
+    # The member whose volume is eight times as large, if any.
+    large_member: int | None = None
 
 
 def draw_grow(rng: random.Random) -> Grow:
@@ -276,18 +287,37 @@ def anything(rng: random.Random) -> Plan:
     return misbehaving(rng, draw_grow(rng), draw_workload, volumes=[SMALLEST_VOLUME_MIB, 768, 2048])
 
 
+def floods(rng: random.Random) -> Plan:
+    """One burst of writes exceeds the reserve of these volumes. Each event leaves a quorum with at least one small member."""
+
+    def draw_round() -> Round:
+        flood = Flood(rng.choice(["create", "create", "data"]), sessions=rng.choice([10, 50, 100]),
+                      data_bytes=rng.choice([200_000, 1_000_000, 1_000_000]))
+        return Round((flood,), draw_event(rng, ["none", "restart", "kill", "slow-disk"]), seconds=10)
+
+    return Plan(ordinary=False, volume_mib=rng.choice([48, 64, 128]), free_mib=None, purging=True,
+                fill=Grow(total_bytes=MIB, data_bytes=1000), rounds=tuple(draw_round() for _ in range(3)),
+                large_member=rng.choice([None, 1, 2, 3]))
+
+
 # Independent draws rarely press on one resource long enough to exhaust it, so consecutive seeds take turns in what they stress.
 THEMES = (documented_volume, shared_disk, leaks, fragmentation, transfers, replies, watches, logs, anything)
 
 
+def theme_of(seed: int) -> Callable[[random.Random], Plan]:
+    return floods if seed % 10 == 7 else THEMES[seed % len(THEMES)]
+
+
 def draw(seed: int) -> Plan:
-    return THEMES[seed % len(THEMES)](random.Random(seed))
+    return theme_of(seed)(random.Random(seed))
 
 
 def describe(seed: int) -> str:
-    plan, theme = draw(seed), THEMES[seed % len(THEMES)].__name__.replace("_", " ")
+    plan, theme = draw(seed), theme_of(seed).__name__.replace("_", " ")
     free = f", {plan.free_mib} MiB free" if plan.free_mib else ""
-    lines = [f"seed {seed}, {theme}: volumes of {plan.volume_mib} MiB{free}, purging {'on' if plan.purging else 'off'}", f"  {plan.fill}"]
+    large = f", more on server {plan.large_member}" if plan.large_member else ""
+    lines = [f"seed {seed}, {theme}: volumes of {plan.volume_mib} MiB{free}{large}, purging {'on' if plan.purging else 'off'}",
+             f"  {plan.fill}"]
     for number, round_ in enumerate(plan.rounds, 1):
         lines += [f"round {number}, {round_.seconds} s: {round_.event}", *(f"  {workload}" for workload in round_.workloads)]
     return "\n".join(lines)

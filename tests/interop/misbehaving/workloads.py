@@ -5,6 +5,7 @@ import itertools
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 import operations as op
@@ -314,8 +315,28 @@ def connect(spec: plan.Connect, context: Context) -> None:
             client.connect()
 
 
+def flood(spec: plan.Flood, context: Context) -> None:
+    clients, numbers = [context.pool.client() for _ in range(spec.sessions)], itertools.count()
+
+    def write(client: Client) -> list[int]:
+        if spec.operation == "data":
+            return client.call([op.set_data(context.root, spec.data_bytes)])
+        return client.call([op.create(f"{context.root}/{next(numbers)}", spec.data_bytes)])
+
+    def repeat(client: Client) -> None:
+        while not context.is_over():
+            if any(write(client)):
+                time.sleep(10 * LEAK_INTERVAL)
+
+    for client in clients:
+        client.connect()
+    with ThreadPoolExecutor(spec.sessions) as threads:
+        list(threads.map(repeat, clients))
+
+
 def run(workload: plan.Workload, context: Context) -> Nodes | None:
     if isinstance(workload, plan.Grow):
         return Grower(workload, context).run()
-    runners = {plan.Rewrite: rewrite, plan.Read: read, plan.Watch: watch, plan.Churn: churn, plan.Connect: connect}
+    runners = {plan.Rewrite: rewrite, plan.Read: read, plan.Watch: watch, plan.Churn: churn, plan.Connect: connect,
+               plan.Flood: flood}
     return runners[type(workload)](workload, context)
