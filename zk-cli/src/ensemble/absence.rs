@@ -45,7 +45,8 @@ impl Absence {
             }
             Self::Disk => {
                 "enlarge its volume, or free space there. If purging is off, run `zk purge --config FILE --retain 1`, and if that \
-                 frees too little, restart it with purging on. Otherwise delete nodes; see docs/operating/recovery.md#a-member-that-is-too-small"
+                 frees too little, restart it with purging on. Otherwise, if the ensemble still serves, delete nodes; \
+                 see docs/operating/recovery.md#a-member-that-is-too-small"
             }
         }
     }

@@ -248,6 +248,13 @@ fn only_the_member_with_a_slow_disk_is_safe_to_stop() {
 }
 
 #[test]
+fn the_only_member_with_disk_space_is_not_safe_to_stop() {
+    let edits = [(1, "mntr>", "mntr>zk_data_disk_low\t1\n"), (3, "mntr>", "mntr>zk_log_disk_low\t1\n")];
+    let diagnosis = scripted(&[&[(0, "3.9.5-abc", ZK_SERVER)], &edits[..]].concat(), &[]);
+    assert_eq!(diagnosis.report["stop"]["safe"], json!([1, 3]));
+}
+
+#[test]
 fn a_stalled_disk_is_named_after_its_member_has_left_the_quorum() {
     let edit = (1, "Mode: follower", "not currently serving requests\nLog latency: 31000");
     scripted(&[edit], &[]).expect("members", "error", "has a stalled disk");

@@ -375,6 +375,11 @@ fn zxid(survey: &Survey, report: &mut Report) {
     report.otherwise_ok(CHECK, format!("{zxid:#x} has used {used}% of its counter"));
 }
 
+fn has_low_disk(member: &Member) -> bool {
+    let is_set = |key: &&str| member.metrics.as_ref().is_ok_and(|metrics| metrics.get(*key) > Some(&0));
+    ["data_disk_low", "log_disk_low"].iter().any(is_set)
+}
+
 /// The members that can each be stopped without losing the quorum, in the recommended order: those that run the
 /// program being replaced first, and among them the leader last. An error says why there is none.
 pub fn safe_to_stop(survey: &Survey, rollback: bool) -> Result<Vec<&Member>, &'static str> {
@@ -390,10 +395,11 @@ pub fn safe_to_stop(survey: &Survey, rollback: bool) -> Result<Vec<&Member>, &'s
         ensemble.is_quorum(&ids.iter().copied().filter(|id| Some(*id) != member.id).collect())
     };
     let mut safe: Vec<_> = survey.members.iter().filter(is_spare).collect();
-    // Without a fast member, the quorum would wait for the slow one.
+    // Without a healthy member, the quorum would depend on a slow or nearly full disk.
     let is_slow = |m: &Member| DiskProblem::of(&m.srvr, survey.members.iter().map(|m| &m.srvr)).is_some();
-    if safe.iter().any(|member| is_slow(member) && member.srvr.role != "observer") {
-        safe.retain(|member| is_slow(member) || member.srvr.role == "observer");
+    let is_impaired = |member: &Member| is_slow(member) || has_low_disk(member);
+    if safe.iter().any(|member| is_impaired(member) && member.srvr.role != "observer") {
+        safe.retain(|member| is_impaired(member) || member.srvr.role == "observer");
     }
     safe.sort_by_key(|m| (m.is_apache() == rollback, m.srvr.is_leader(), m.srvr.role != "observer"));
     if safe.is_empty() { Err("the quorum needs every voter") } else { Ok(safe) }
