@@ -249,6 +249,10 @@ impl Member {
         &self.replica
     }
 
+    pub(crate) fn replica_mut(&mut self) -> &mut Replica {
+        &mut self.replica
+    }
+
     /// Processes one input. Never blocks.
     pub fn step(&mut self, now: Now, input: Input, shell: &mut dyn MemberShell) {
         let mut next = self.defer_for_succession(now, input, shell);

@@ -104,7 +104,7 @@ impl Member {
             }
             Phase::New | Phase::Looking(_) | Phase::Stopping(_) => {}
         }
-        let is_exhausted = self.replica.needs_time();
+        let is_exhausted = self.replica.needs_time(self.leader_write_rate);
         let was_exhausted = std::mem::replace(&mut self.is_exhausted, is_exhausted);
         if is_exhausted && !was_exhausted && matches!(self.phase, Phase::Learning(_)) {
             tracing::warn!("taking nothing from the leader until this server has freed memory or disk space");

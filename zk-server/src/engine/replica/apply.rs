@@ -1,11 +1,13 @@
 //! Applies committed transactions to the tree, and answers the requests that waited for them.
 
+use std::sync::Arc;
+
 use zk_proto::{ErrorCode, SessionId, Zxid};
 
 use super::messages::Shell;
 use super::pipeline::{self, Origin};
 use super::role::Role;
-use super::snapshot_due::SnapshotStage;
+use super::snapshot_due::{FuturePin, SnapshotStage};
 use super::waiting::PendingRequest;
 use super::watching::WatchCollector;
 use super::{Replica, moves};
@@ -29,6 +31,7 @@ impl Replica {
                     break;
                 }
                 self.apply_next(&mut tree);
+                self.take_due_pins(&mut tree);
                 tree.limit_old_values(shared.budget.for_old_values());
                 if std::mem::take(&mut self.served_expensive_read) {
                     // Let readers take the lock.
@@ -53,31 +56,48 @@ impl Replica {
     }
 
     fn advance_snapshot(&mut self, tree: &mut Tree, shell: &mut dyn Shell) {
-        if !self.may_snapshot() {
-            return;
-        }
         if matches!(self.snapshot_due.stage, SnapshotStage::Counting)
             && self.snapshot_due.is_reached()
+            && self.may_snapshot()
             && shell.takes_snapshot()
         {
             self.snapshot_due.begin();
             shell.roll_log();
             self.snapshot_due.stage = SnapshotStage::Rolled(self.pipeline.next_position());
+            self.take_due_pins(tree);
         }
+    }
+
+    #[inline]
+    fn take_due_pins(&mut self, tree: &mut Tree) {
         if let SnapshotStage::Rolled(position) = self.snapshot_due.stage
             && self.has_applied(position)
+            && self.may_snapshot()
         {
             self.snapshot_due.stage = SnapshotStage::Pinned(tree.pin());
         }
+        while self
+            .snapshot_due
+            .requested
+            .first()
+            .is_some_and(|(at, _)| self.has_applied(*at) && self.may_snapshot())
+        {
+            if let Some(future) = self.snapshot_due.requested.remove(0).1.upgrade() {
+                future.get_or_init(|| tree.pin());
+            }
+        }
     }
 
-    /// The position in the pipeline of the next transaction that is appended.
-    pub(crate) fn next_position(&self) -> u64 {
-        self.pipeline.next_position()
+    /// Pins the tree as soon as it has the transactions that are appended now. The end of the role cancels that.
+    pub(crate) fn pin_after_appended(&mut self) -> Arc<FuturePin> {
+        let (future, shared) = (Arc::default(), self.shared.clone());
+        self.snapshot_due.requested.push((self.pipeline.next_position(), Arc::downgrade(&future)));
+        self.take_due_pins(&mut shared.tree.write());
+        future
     }
 
     /// Whether all transactions before this position have left the pipeline.
-    pub(crate) fn has_applied(&self, position: u64) -> bool {
+    pub(super) fn has_applied(&self, position: u64) -> bool {
         self.pipeline.next_position() - self.pipeline.outstanding() >= position
     }
 

@@ -83,6 +83,7 @@ impl Replica {
         self.pipeline.discard_open();
         self.exchange = Default::default();
         self.snapshot_due.stage = SnapshotStage::Counting;
+        self.snapshot_due.requested.clear();
         self.keeps_log = true;
         self.upstream.clear();
         self.sweep.clear();

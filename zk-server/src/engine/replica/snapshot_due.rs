@@ -1,6 +1,6 @@
 //! The snapshot schedule.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use crate::engine::tree::SnapshotPin;
 
@@ -15,9 +15,15 @@ pub(super) struct SnapshotDue {
     bytes_max: u64,
     random: u64,
     pub stage: SnapshotStage,
+    /// The pins that callers outside the schedule wait for, each with its position in the pipeline.
+    pub requested: Vec<(u64, Weak<FuturePin>)>,
 }
 
-/// The log is rolled before the tree is pinned, so that the snapshot makes all earlier logs obsolete.
+/// Receives a pin once the tree has reached a position of the pipeline.
+pub(crate) type FuturePin = OnceLock<Arc<SnapshotPin>>;
+
+/// The log is rolled before the tree is pinned, so that the snapshot makes all earlier logs obsolete. It is pinned exactly
+/// where the new log begins, because a transaction in both would take its space twice.
 #[derive(Debug, Default)]
 pub(super) enum SnapshotStage {
     #[default]

@@ -342,6 +342,29 @@ fn a_due_snapshot_waits_for_the_one_in_progress() {
 }
 
 #[test]
+fn a_snapshot_ends_exactly_where_its_log_begins() {
+    let mut fixture = Fixture::with_options(Tree::new(1), |options| options.snap_count = 10);
+    let session = fixture.open(1);
+    let send = |fixture: &mut Fixture| {
+        (0..20).for_each(|xid| fixture.send(1, session, xid, &set("/", b"x")));
+        fixture.shell.last
+    };
+    let (first, rolled) = (send(&mut fixture), send(&mut fixture));
+    // This makes a periodic snapshot due.
+    fixture.step(Input::Durable(first));
+    let requested = send(&mut fixture);
+    let future = fixture.replica.pin_after_appended();
+    send(&mut fixture);
+    fixture.flush();
+    assert_eq!([fixture.shell.pins[0].zxid, future.get().unwrap().zxid], [rolled, requested]);
+
+    send(&mut fixture);
+    let future = fixture.replica.pin_after_appended();
+    fixture.replica.idle(&mut fixture.shell);
+    assert_eq!(Arc::weak_count(&future), 0, "the transactions may never be committed");
+}
+
+#[test]
 fn a_resumed_session_waits_for_its_own_writes_only() {
     for (writer, expected) in [(1, &["close 1"][..]), (2, &["close 1", "reply 3 1 -101"])] {
         let mut fixture = Fixture::new();

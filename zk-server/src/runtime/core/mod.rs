@@ -85,6 +85,13 @@ impl Node {
         }
     }
 
+    fn replica_mut(&mut self) -> &mut Replica {
+        match self {
+            Node::Standalone(replica) => replica,
+            Node::Member(member) => member.replica_mut(),
+        }
+    }
+
     /// Processes an event, and attributes its duration to preparing or applying transactions.
     fn timed_step(&mut self, now: Now, event: Event, shell: &mut ServerShell, recorder: &Recorder) {
         let started = Instant::now();
@@ -262,24 +269,26 @@ impl Core {
         let mut running = self.running.lock();
         // Under write load, periodic snapshots can follow each other without a pause.
         running.shell.snapshots.waiting += 1;
-        let (mut rolled, mut pinned) = (None, None);
+        let mut begun = None;
         let requested = loop {
             if !running.shell.snapshots.is_busy() {
                 if !running.could_snapshot() {
                     break None;
                 }
-                let (replica, shell) = (running.node.replica(), &running.shell);
-                let (position, since) = *rolled.get_or_insert_with(|| match &shell.log {
+                let Running { node, shell, .. } = &mut *running;
+                let (future, since) = begun.get_or_insert_with(|| match &shell.log {
                     Log::Disk(log) if roll => {
                         log.roll();
                         log.starter().wake();
-                        (replica.next_position(), Instant::now())
+                        (node.replica_mut().pin_after_appended(), Instant::now())
                     }
-                    _ => (0, Instant::now()),
+                    _ => (Arc::new(node.replica().pin().into()), Instant::now()),
                 });
-                let pin = replica.has_applied(position).then(|| pinned.get_or_insert_with(|| replica.pin()));
-                if let Some(pin) = pin.filter(|pin| replica.has_logged(pin.zxid)) {
+                if let Some(pin) = future.get().filter(|pin| node.replica().has_logged(pin.zxid)) {
                     break shell.snapshots.request_and_notify(pin.clone()).map(|written| (pin.zxid, written));
+                } else if future.get().is_none() && Arc::weak_count(future) == 0 {
+                    // The role has changed meanwhile.
+                    begun = None;
                 } else if since.elapsed() > SNAPSHOT_LOG_WAIT_MAX {
                     break None;
                 }
