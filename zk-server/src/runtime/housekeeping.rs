@@ -48,6 +48,10 @@ pub(crate) enum SnapshotFailure {
     #[error("the server is not in sync with a leader, or does not write a log")]
     NotInSync,
     #[error(
+        "the snapshot was cancelled, because the server is stopping or synchronizing with a leader; try again"
+    )]
+    Cancelled,
+    #[error(
         "the disk has no room for a snapshot; enlarge the volume, or run `zk purge --retain 1` on the server"
     )]
     NoRoom,
@@ -178,8 +182,8 @@ impl Housekeeper {
         let (zxid, written) = core.snapshot_now(roll).ok_or(SnapshotFailure::NotInSync)?;
         match written.recv() {
             Ok(true) => Ok(zxid),
-            // It was cancelled, and nothing speaks against another at once.
-            Err(_) => Err(SnapshotFailure::Failed),
+            // Another may follow at once.
+            Err(_) => Err(SnapshotFailure::Cancelled),
             Ok(false) => {
                 self.failed_at = Some(Instant::now());
                 Err(SnapshotFailure::Failed)

@@ -208,6 +208,9 @@ impl Member {
                     if is_voter && notification.state == PeerState::Leading {
                         self.leader_announced(now, from, &notification, shell);
                     }
+                    if is_voter && notification.state == PeerState::Looking {
+                        self.snapshot_guard = Default::default();
+                    }
                     let mut out = Vec::new();
                     if is_voter && self.voting.candidates.heard(from, &notification) {
                         self.voting.election.repeat_vote(from, &mut out);

@@ -166,6 +166,7 @@ pub struct Member {
     leader_write_rate: u64,
     /// This server lacks the memory or disk space to take more from a leader.
     is_exhausted: bool,
+    snapshot_guard: room::SnapshotGuard,
     aside: aside::Aside,
     leader_behind: absence::LeaderBehind,
     metrics: MemberMetrics,
@@ -212,6 +213,7 @@ impl Member {
             next_replica_tick_ms: 0,
             leader_write_rate: UNLIMITED,
             is_exhausted: false,
+            snapshot_guard: Default::default(),
             aside: Default::default(),
             leader_behind: Default::default(),
             metrics: MemberMetrics::default(),

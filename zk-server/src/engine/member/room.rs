@@ -12,6 +12,28 @@ use crate::model::budget::{DISK_ALLOWANCE_BYTES, UNLIMITED};
 /// How long a leader's disk must be low before it hands over, and the time between two attempts.
 const HANDOVER_DELAY_MS: u64 = 1000;
 
+/// The factor by which the leader's write rate may exceed a learner's, because it follows with a delay.
+const RATE_TOLERANCE: u64 = 4;
+
+/// Decides when a learner stops reading, so that its log does not take the space of its snapshot.
+///
+/// A learner that has stopped cannot hear that the quorum needs it. It therefore stops only after the leader has used up
+/// half of its room, which gives the leader time to slow down. That begins anew with each leader, and whenever another voter
+/// has none.
+#[derive(Debug, Default)]
+pub(super) struct SnapshotGuard {
+    /// The disk's write rate when the risk began. The rate is proportional to the room.
+    first_rate: Option<u64>,
+}
+
+impl SnapshotGuard {
+    fn must_wait(&mut self, is_at_risk: bool, disk_rate: u64, leader_rate: u64) -> bool {
+        self.first_rate = is_at_risk.then_some(self.first_rate.unwrap_or(disk_rate));
+        self.first_rate.is_some_and(|first| disk_rate <= first / 2)
+            && leader_rate / RATE_TOLERANCE > disk_rate
+    }
+}
+
 impl Member {
     /// Counts a completed sync, as the log's thread does, for the simulator.
     #[doc(hidden)]
@@ -104,13 +126,39 @@ impl Member {
             }
             Phase::New | Phase::Looking(_) | Phase::Stopping(_) => {}
         }
-        let is_exhausted = self.replica.needs_time(self.leader_write_rate);
+        let is_at_risk = self.replica.budget().disk_is_exhausted.get()
+            && matches!(&self.phase, Phase::Learning(learner) if learner.is_established());
+        let disk_rate = self.replica.budget().disk_rate.get();
+        let is_exhausted = self.snapshot_guard.must_wait(is_at_risk, disk_rate, self.leader_write_rate)
+            || self.replica.needs_time();
         let was_exhausted = std::mem::replace(&mut self.is_exhausted, is_exhausted);
         if is_exhausted && !was_exhausted && matches!(self.phase, Phase::Learning(_)) {
             tracing::warn!("taking nothing from the leader until this server has freed memory or disk space");
         }
         if (was_exhausted, was_log_full) != (is_exhausted, self.replica.is_log_full()) {
             self.apply_backpressure(shell);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_learner_waits_for_its_snapshot_only_after_a_fast_leader_has_used_half_of_its_room() {
+        let mut guard = SnapshotGuard::default();
+        let steps = [
+            (true, 800, UNLIMITED, false),
+            (true, 500, UNLIMITED, false),
+            (true, 400, 1000, false),
+            (true, 400, UNLIMITED, true),
+            (false, 400, UNLIMITED, false),
+            (true, 400, UNLIMITED, false),
+            (true, 200, 1000, true),
+        ];
+        for (step, (is_at_risk, disk_rate, leader_rate, waits)) in steps.into_iter().enumerate() {
+            assert_eq!(guard.must_wait(is_at_risk, disk_rate, leader_rate), waits, "step {step}");
         }
     }
 }

@@ -107,6 +107,7 @@ impl Member {
         }
         self.confirmations = Default::default();
         (self.leader_write_rate, self.handover.for_disk_ms) = (UNLIMITED, None);
+        self.snapshot_guard = Default::default();
         self.metrics.unavailable(now);
         self.retry_state = retry_state;
         self.suspend_clients(now, rebuild, shell);

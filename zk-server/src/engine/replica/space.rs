@@ -10,9 +10,6 @@ use crate::engine::tree::Tree;
 use crate::engine::zab::wire::Shortage;
 use crate::model::budget::{Budget, SESSION_BYTES, WriteRates, rate_for_buffer};
 
-/// The factor by which the leader's write rate may exceed this server's, because it follows with a delay.
-const RATE_TOLERANCE: u64 = 4;
-
 impl Replica {
     /// Sets the size of the tree at which growth is refused (`maxTreeBytes`).
     pub fn set_tree_limit(&mut self, bytes: Option<u64>) {
@@ -83,13 +80,10 @@ impl Replica {
         WriteRates { disk: budget.disk_rate.get(), memory: rate_for_buffer(old_values, limit) }
     }
 
-    /// Whether this server is about to run out of memory or disk space, and its snapshot or log will free some.
-    /// The disk does not count while the leader slows down writes to about its rate, as it does if the quorum needs this server.
-    pub(crate) fn needs_time(&self, leader_write_rate: u64) -> bool {
-        let budget = &self.shared.budget;
+    /// Whether this server is about to run out of memory, and its snapshot or log will free some.
+    pub(crate) fn needs_time(&self) -> bool {
         let has_buffers = || self.log_lag_bytes() > 0 || self.shared.tree.read().old_values() > 0;
-        let is_outpaced = leader_write_rate / RATE_TOLERANCE > budget.disk_rate.get();
-        budget.disk_is_exhausted.get() && is_outpaced || budget.memory_is_exhausted.get() && has_buffers()
+        self.shared.budget.memory_is_exhausted.get() && has_buffers()
     }
 
     /// Updates the budget after the tree, the sessions or the watches may have changed.

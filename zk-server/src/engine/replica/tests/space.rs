@@ -402,11 +402,3 @@ fn a_leader_accepts_its_credit_and_the_allowance_whatever_its_own_disk_holds() {
         assert_eq!(server.fixture.replica.refuses_growth(), Some(crate::engine::zab::wire::Shortage::Disk));
     }
 }
-
-#[test]
-fn a_learner_waits_for_its_snapshot_only_if_the_leader_outpaces_its_disk() {
-    let replica = Fixture::new().replica;
-    replica.budget().disk_is_exhausted.set(true);
-    replica.budget().disk_rate.set(200 << 10);
-    assert_eq!([300 << 10, 1 << 20, u64::MAX].map(|rate| replica.needs_time(rate)), [false, true, true]);
-}
