@@ -418,3 +418,31 @@ fn the_leader_slows_down_for_the_observer_of_a_follower() {
     Session::open(ensemble.server(leader).unwrap().local_addr()).set("/large", b"", -1).ok();
     wait_until("writes are slowed down", || shared(leader).budget.write_rate.get() < u64::MAX);
 }
+
+#[test]
+fn a_follower_that_waits_for_its_snapshot_continues_when_the_quorum_needs_it() {
+    let volume = volume(1 << 40);
+    let builder = Ensemble::builder().setting("diskMarginBytes", "33554432");
+    let (mut ensemble, small, mut session) = start_with_follower_on(builder, &volume);
+    let (leader, state) = (ensemble.leader().unwrap(), ensemble.server(small).unwrap().state.clone());
+    let mut local = Session::open(ensemble.server(small).unwrap().local_addr());
+    (0..30).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
+    // A snapshot would free the log of these.
+    (0..30).for_each(|_| _ = local.set("/0", VALUE, -1).ok());
+    let space = &state.housekeeping.as_ref().unwrap().space;
+    state.core.hold_snapshots(|| {
+        leave_free(&volume, space.measure()[0].snapshot_bytes.unwrap() + 10 * MIB);
+        wait_until("its snapshot is at risk", || state.net.shared.budget.disk_is_exhausted.get());
+        // These take more than half of its room.
+        (0..35).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
+        let epoch = |index: usize, ensemble: &Ensemble| {
+            ensemble.server(index).unwrap().member_status().unwrap().epochs.current
+        };
+        let before = epoch(small, &ensemble);
+        ensemble.kill(leader);
+        wait_until("the other two serve in a new epoch", || {
+            let is_back = |index| serves(ensemble.server(index).unwrap()) && epoch(index, &ensemble) > before;
+            (0..3).filter(|index| *index != leader).all(is_back)
+        });
+    });
+}
