@@ -39,8 +39,10 @@ pub(crate) fn write_snapshot(
     if !write_pinned(shared, pin, &mut writer, cancelled)? {
         return Ok(Written::Cancelled);
     }
-    writer.finish(pin.zxid, digest.then_some(pin.digest as i64))?;
-    Ok(Written::New)
+    match writer.finish_unless(pin.zxid, digest.then_some(pin.digest as i64), cancelled) {
+        Err(SnapshotError::Refused { .. }) if cancelled() => Ok(Written::Cancelled),
+        result => result.map(|_| Written::New),
+    }
 }
 
 /// Writes a snapshot of a tree that is not being served, without a rate limit. Returns the tree.
@@ -119,5 +121,30 @@ impl Chunk {
         }
         self.bytes.clear();
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::disk::storage::Fs;
+    use crate::disk::storage::sim::SimDisk;
+
+    #[test]
+    fn a_snapshot_can_be_cancelled_while_it_is_verified() {
+        let disk = Arc::new(SimDisk::new());
+        let dirs = DataDirs::open(disk.clone(), Path::new("/data"), None, true).unwrap();
+        let files =
+            || disk.list(dirs.data()).unwrap().into_iter().filter(|file| file.name.contains("snapshot"));
+        let mut tree = Tree::new(1);
+        let (pin, shared) = (tree.pin(), Shared::new(tree));
+        // So small a tree reaches the file only at its end.
+        let is_written = || files().any(|file| file.len > 0);
+        let written = write_snapshot(&shared, &dirs, &SnapshotOptions::default(), true, &pin, &is_written);
+        assert!(matches!(written, Ok(Written::Cancelled)));
+        assert_eq!(files().count(), 0);
     }
 }

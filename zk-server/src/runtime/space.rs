@@ -241,16 +241,12 @@ impl SpaceMonitor {
         displaceable.map_or(true, |displaceable| bytes <= capacity(space.free, displaceable))
     }
 
-    /// Whether logging a DIFF would leave no room for a snapshot that fits now. Without purging, that is the last chance for
-    /// one, because a restart or an election may have interrupted the last snapshot.
+    /// Whether logging a DIFF would leave no room for a snapshot that fits now, or that is in progress. The server could then
+    /// no longer free its logs.
     pub(crate) fn prefers_snapshot(&self, diff_bytes: u64, snapshot_bytes: u64) -> bool {
-        let is_last_chance = |volume: &Volume| {
-            let later = volume.snapshot_bytes.map(|estimate| snapshot_bytes.min(estimate + diff_bytes));
-            volume.has_logs
-                && volume.holds(snapshot_bytes, 0)
-                && later.is_some_and(|bytes| !volume.holds(bytes, diff_bytes))
-        };
-        !self.purges() && self.measure().iter().any(is_last_chance)
+        let volumes = self.measure();
+        let state = self.state.lock();
+        volumes.iter().any(|volume| state.is_last_chance(volume, diff_bytes, snapshot_bytes))
     }
 
     /// Counts records that were queued for the log.
@@ -421,6 +417,17 @@ impl State {
         })
     }
 
+    /// See [`SpaceMonitor::prefers_snapshot`].
+    fn is_last_chance(&self, volume: &Volume, diff_bytes: u64, snapshot_bytes: u64) -> bool {
+        let Some(estimate) = volume.snapshot_bytes.filter(|_| volume.has_logs) else { return false };
+        let later = snapshot_bytes.min(estimate + diff_bytes);
+        match self.snapshot_began.is_some() && self.options.purges {
+            // That one only has to finish.
+            true => diff_bytes > 0 && volume.available < diff_bytes + later + SPARE_BYTES,
+            false => volume.holds(snapshot_bytes, 0) && !volume.holds(later, diff_bytes),
+        }
+    }
+
     fn reclaim_seconds(&self) -> u64 {
         RECLAIM_SECONDS + self.snapshot_bytes() / SNAPSHOT_BYTES_PER_SECOND
     }
@@ -502,6 +509,16 @@ mod tests {
     #[test]
     fn the_default_margin_is_an_eighth_of_the_volume_within_bounds() {
         assert_eq!([20, 40, 128, 1024].map(|mib| default_margin(mib * MIB) / MIB), [5, 8, 16, 32]);
+    }
+
+    #[test]
+    fn a_diff_must_leave_room_for_the_next_snapshot_or_the_one_in_progress() {
+        let is_replaced = |snapshot_began, free_mib, diff_mib: u64| {
+            let state = State { snapshot_began, ..State::new(100 * MIB) };
+            state.is_last_chance(&volume(&state, free_mib), diff_mib * MIB, 100 * MIB)
+        };
+        assert_eq!([10, 15].map(|diff| is_replaced(None, 120, diff)), [false, true]);
+        assert_eq!([3, 8].map(|diff| is_replaced(began(106), 60, diff)), [false, true]);
     }
 
     #[test]

@@ -114,16 +114,23 @@ pub fn verify_snapshot(
     path: &Path,
     compression: Compression,
 ) -> Result<SnapshotInfo, SnapshotError> {
-    read::read_paced(fs, path, compression, RateLimit::new(None))
+    read::read_paced(fs, path, compression, RateLimit::new(None), &|| false)
 }
 
-struct Discard;
+/// Keeps nothing, and fails once its caller has cancelled.
+struct Discard<'a> {
+    cancelled: &'a dyn Fn() -> bool,
+}
 
-impl SnapshotSink for Discard {
+impl SnapshotSink for Discard<'_> {
     fn begin(&mut self, _: u64) {}
     fn session(&mut self, _: i64, _: i32) {}
     fn acl(&mut self, _: i64, _: Vec<Acl<'static>>) {}
     fn node(&mut self, _: &str, _: Option<&[u8]>, _: i64, _: &NodeStat) -> Result<(), LoadError> {
-        Ok(())
+        if (self.cancelled)() {
+            Err(LoadError::Invalid("the verification was cancelled".into()))
+        } else {
+            Ok(())
+        }
     }
 }

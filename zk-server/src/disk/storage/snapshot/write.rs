@@ -165,7 +165,17 @@ impl SnapshotWriter {
     /// `last_zxid` is the snapshot's own zxid if it is exact, or the last transaction applied during writing
     /// if it is fuzzy. `digest` is the tree digest (version 2) at `last_zxid`, or `None` if digests are
     /// disabled.
-    pub fn finish(mut self, last_zxid: Zxid, digest: Option<i64>) -> Result<SnapshotName, SnapshotError> {
+    pub fn finish(self, last_zxid: Zxid, digest: Option<i64>) -> Result<SnapshotName, SnapshotError> {
+        self.finish_unless(last_zxid, digest, &|| false)
+    }
+
+    /// Like [`SnapshotWriter::finish`], but fails if it is `cancelled` during the verification, which takes long.
+    pub(crate) fn finish_unless(
+        mut self,
+        last_zxid: Zxid,
+        digest: Option<i64>,
+        cancelled: &dyn Fn() -> bool,
+    ) -> Result<SnapshotName, SnapshotError> {
         layout::put_end(&mut self.buffer);
         self.seal()?;
         // Apache with default settings requires the section. Zxid 0 marks it as empty.
@@ -183,7 +193,7 @@ impl SnapshotWriter {
         let output = output.finish().at("write", &self.temporary)?;
         output.file.set_len(output.writer.end()).at("truncate", &self.temporary)?;
         output.file.sync().at("sync", &self.temporary)?;
-        self.verify(output.bytes_per_second)?;
+        self.verify(output.bytes_per_second, cancelled)?;
         if self.named {
             let path = self.dir.join(self.name.to_string());
             self.fs.rename(&self.temporary, &path).at("rename to", &path)?;
@@ -194,9 +204,13 @@ impl SnapshotWriter {
     }
 
     /// Reads the file back and checks its structure, checksums, node count and size.
-    fn verify(&self, bytes_per_second: Option<u64>) -> Result<(), SnapshotError> {
+    fn verify(
+        &self,
+        bytes_per_second: Option<u64>,
+        cancelled: &dyn Fn() -> bool,
+    ) -> Result<(), SnapshotError> {
         let pace = RateLimit::new(bytes_per_second);
-        let found = read_paced(&*self.fs, &self.temporary, self.name.compression, pace)?;
+        let found = read_paced(&*self.fs, &self.temporary, self.name.compression, pace, cancelled)?;
         if (found.nodes, found.bytes) != (self.nodes, self.bytes) {
             return Err(SnapshotError::Damaged {
                 path: self.temporary.clone(),

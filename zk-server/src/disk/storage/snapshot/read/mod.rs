@@ -53,9 +53,10 @@ pub(super) fn read_paced(
     path: &Path,
     compression: Compression,
     pace: RateLimit,
+    cancelled: &dyn Fn() -> bool,
 ) -> Result<SnapshotInfo, SnapshotError> {
     let (mut stream, size) = Stream::open(fs, path, compression, None, pace)?;
-    stream.snapshot(size, &mut Discard, Stream::nodes)
+    stream.snapshot(size, &mut Discard { cancelled }, Stream::nodes)
 }
 
 /// Detects a torn or truncated file from its last bytes, without loading it.
