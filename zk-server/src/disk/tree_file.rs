@@ -126,6 +126,7 @@ impl Chunk {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
     use std::path::Path;
     use std::sync::Arc;
 
@@ -142,9 +143,13 @@ mod tests {
         let mut tree = Tree::new(1);
         let (pin, shared) = (tree.pin(), Shared::new(tree));
         // So small a tree reaches the file only at its end.
-        let is_written = || files().any(|file| file.len > 0);
-        let written = write_snapshot(&shared, &dirs, &SnapshotOptions::default(), true, &pin, &is_written);
-        assert!(matches!(written, Ok(Written::Cancelled)));
+        let has_written = Cell::new(false);
+        let cancelled = || {
+            has_written.set(has_written.get() || files().any(|file| file.len > 0));
+            has_written.get()
+        };
+        let written = write_snapshot(&shared, &dirs, &SnapshotOptions::default(), true, &pin, &cancelled);
+        assert!(matches!(written, Ok(Written::Cancelled)), "{written:?}");
         assert_eq!(files().count(), 0);
     }
 }
