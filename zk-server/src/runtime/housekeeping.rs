@@ -17,7 +17,7 @@ use crate::disk::storage::DataDirs;
 /// Recovery needs at most this many logs for long. Cleanup scripts commonly retain three.
 pub(crate) const LOG_CHAIN_MAX: usize = 2;
 
-/// The wait after a failed snapshot or purge.
+/// The wait after a failed snapshot or purge, and between two replacements of the history.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// What other threads share with the housekeeping thread.
@@ -130,13 +130,16 @@ pub(crate) struct Housekeeper {
     /// Set while the chain of logs may be too long, to the number of logs that are about to be created.
     check_chain: Option<usize>,
     failed_at: Option<Instant>,
+    /// When it last asked the member to replace its history.
+    replaced_at: Option<Instant>,
 }
 
 impl Housekeeper {
     pub(crate) fn new(config: &ServerConfig, dirs: &DataDirs, shared: Arc<Housekeeping>) -> Self {
         let full_log_bytes = config.txn_log_size_limit_kib.map_or(u64::MAX, |kib| kib.saturating_mul(1024));
         // Every start begins a new log.
-        Housekeeper { shared, dirs: dirs.clone(), full_log_bytes, check_chain: Some(1), failed_at: None }
+        let (dirs, check_chain) = (dirs.clone(), Some(1));
+        Housekeeper { shared, dirs, full_log_bytes, check_chain, failed_at: None, replaced_at: None }
     }
 
     /// Runs until the server stops.
@@ -165,6 +168,8 @@ impl Housekeeper {
                         self.failed_at = Some(Instant::now());
                     } else if self.needs_snapshot(core) && self.snapshot(core, true).is_ok() {
                         continue;
+                    } else {
+                        self.replace_history_if_needed(core);
                     }
                 }
                 self.shorten_log_chain(core);
@@ -185,9 +190,24 @@ impl Housekeeper {
             // Another may follow at once.
             Err(_) => Err(SnapshotFailure::Cancelled),
             Ok(false) => {
-                self.failed_at = Some(Instant::now());
+                // One that ran out of space is tried again as soon as there is room.
+                self.failed_at = self.shared.space.has_room_for_snapshot().then(Instant::now);
                 Err(SnapshotFailure::Failed)
             }
+        }
+    }
+
+    /// A learner's log can take the space of the next snapshot, and no purge frees it then. Only a synchronization may
+    /// delete the history first, because the leader does not count on it meanwhile.
+    fn replace_history_if_needed(&mut self, core: &Core) {
+        if self.replaced_at.is_none_or(|at| at.elapsed() >= RETRY_DELAY)
+            && self.shared.retention.lock().is_some()
+            && core.could_snapshot()
+            && core.with(|replica| !replica.decides())
+            && self.shared.space.is_history_too_large()
+        {
+            core.with(|replica| replica.budget().history_is_too_large.set(true));
+            self.replaced_at = Some(Instant::now());
         }
     }
 

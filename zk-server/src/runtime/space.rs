@@ -249,6 +249,16 @@ impl SpaceMonitor {
         volumes.iter().any(|volume| state.is_last_chance(volume, diff_bytes, snapshot_bytes))
     }
 
+    /// Whether no snapshot fits beside the history, but the reserve would be intact if one replaced that. A smaller gain
+    /// would not last.
+    pub(crate) fn is_history_too_large(&self) -> bool {
+        let Some(volume) = self.measure().into_iter().find(|volume| !fits_snapshot(volume)) else {
+            return false;
+        };
+        let needed = (2 * self.state.lock().tree_bytes).saturating_add(volume.margin());
+        displaceable_bytes(&self.dirs).is_ok_and(|bytes| volume.space.free.saturating_add(bytes) >= needed)
+    }
+
     /// Counts records that were queued for the log.
     pub(crate) fn appended(&self, bytes: usize) {
         self.appended.fetch_add(bytes as u64, Relaxed);

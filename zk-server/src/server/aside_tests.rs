@@ -104,6 +104,46 @@ fn a_follower_takes_a_snapshot_in_place_of_a_diff_that_does_not_fit() {
 }
 
 #[test]
+fn a_follower_whose_logs_leave_no_room_for_a_snapshot_replaces_them_if_that_restores_its_reserve() {
+    // The tree takes 4 MB, and so does the margin.
+    for (rewrites, replaces) in [(30, true), (0, false)] {
+        let volume = volume(1 << 40);
+        let builder = Ensemble::builder().setting("diskMarginBytes", "4000000");
+        let (ensemble, small, _session) = start_with_follower_on(builder, &volume);
+        let server = ensemble.server(small).unwrap();
+        let mut local = Session::open(server.local_addr());
+        (0..20).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
+        (0..rewrites).for_each(|_| _ = local.set("/0", VALUE, -1).ok());
+        leave_free(&volume, 3 * MIB);
+        if replaces {
+            wait_until("it has its reserve", || free(&volume) > 8_000_000 && serves(server));
+            local = Session::open(server.local_addr());
+        } else {
+            std::thread::sleep(Duration::from_secs(1));
+        }
+        assert_eq!(local.set("/0", b"", -1).stat().version, rewrites + 1);
+        assert!(!volume.directories().iter().any(|dir| dir.to_string_lossy().contains("set-aside")));
+    }
+}
+
+#[test]
+fn a_follower_deletes_a_replaced_history_before_it_logs_if_space_is_short() {
+    for (free_mib, is_kept) in [(7, false), (12, true)] {
+        let volume = volume(1 << 40);
+        let builder = Ensemble::builder().setting("diskMarginBytes", "1048576");
+        let (mut ensemble, small, mut session) = start_with_follower_on(builder, &volume);
+        Session::open(ensemble.server(small).unwrap().local_addr()).create("/large", VALUE, 0).ok();
+        let retired = ensemble.server(small).unwrap().state.config.data_dir.join("version-2/retired");
+        ensemble.kill(small);
+        (0..60).for_each(|_| _ = session.set("/large", VALUE, -1).ok());
+        leave_free(&volume, free_mib * MIB);
+        ensemble.restart(small).unwrap();
+        wait_until("it is back", || ensemble.all_serve());
+        assert_eq!(volume.list(&retired).unwrap().is_empty(), !is_kept, "{free_mib} MiB");
+    }
+}
+
+#[test]
 fn a_follower_without_purging_takes_a_diff_in_place_of_a_snapshot_that_does_not_fit() {
     let volume = volume(1 << 40);
     let builder = Ensemble::builder().setting("autopurge.purgeInterval", "0");

@@ -6,13 +6,16 @@ use std::path::Path;
 
 use zk_proto::Zxid;
 
-use super::files::{FileList, RETIRED_DIR};
+use super::files::{FileList, RETIRED_DIR, remove_if_exists, retired_files};
 use super::fs::At;
 use super::member::discard_history;
 use super::{DataDirs, IoError, Purger};
 
 /// For the small files of an installation, and the first records after it.
 pub(crate) const SPARE_BYTES: u64 = 1 << 20;
+
+/// For what a member logs until a purge has verified the snapshot that it has installed.
+const LOG_BYTES: u64 = 8 << 20;
 
 /// Frees `bytes` for the snapshot at `zxid`: by a purge if that is enough, and otherwise by deleting the history. That stays
 /// if the snapshot would not fit even then.
@@ -28,6 +31,20 @@ pub(crate) fn make_room_for_snapshot(dirs: &DataDirs, zxid: Zxid, bytes: u64) ->
             "deleting this server's history, because the snapshot that replaces it does not fit beside it"
         );
         discard_history(dirs, zxid)?;
+    }
+    Ok(())
+}
+
+/// Deletes the history that an installed snapshot of `bytes` has replaced, if the log or the next snapshot needs its space.
+/// A purge would first read the snapshot, and the log could fill the volume meanwhile.
+pub(crate) fn make_room_for_log(dirs: &DataDirs, bytes: u64) -> Result<(), IoError> {
+    let lacks = |dir: &Path, bytes| dirs.fs.space(dir).is_some_and(|space| space.free < bytes + LOG_BYTES);
+    if lacks(dirs.data(), bytes) || lacks(dirs.log(), 0) {
+        let _guard = dirs.lock_files();
+        for path in retired_files(dirs)? {
+            remove_if_exists(&*dirs.fs, &path)?;
+            tracing::info!("purged {}", path.display());
+        }
     }
     Ok(())
 }

@@ -244,6 +244,19 @@ fn copy_with(
     fs.sync_dir(dir).at("sync", dir)
 }
 
+/// The files that an installed snapshot has replaced.
+pub(super) fn retired_files(dirs: &DataDirs) -> Result<Vec<PathBuf>, IoError> {
+    let fs = &*dirs.fs;
+    let mut paths = Vec::new();
+    for retired in dirs.distinct().map(|dir| dir.join(RETIRED_DIR)) {
+        if fs.exists(&retired).at("access", &retired)? {
+            let files = fs.list(&retired).at("list", &retired)?;
+            paths.extend(files.iter().map(|file| retired.join(&file.name)));
+        }
+    }
+    Ok(paths)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use zk_proto::Zxid;
 
 use super::epoch_file::current_epoch;
-use super::files::RETIRED_DIR;
+use super::files::retired_files;
 use super::fs::At;
 use super::log::{ClosedLog, first_needed};
 use super::member::is_truncating;
@@ -113,7 +113,7 @@ impl Purger {
     pub(crate) fn plan(&mut self, retain: usize) -> Result<Vec<PathBuf>, PurgeError> {
         let kept = self.kept(retain)?;
         let Some(&oldest) = kept.last() else { return Ok(Vec::new()) };
-        let mut obsolete = self.retired()?;
+        let mut obsolete = retired_files(&self.dirs)?;
         if kept.len() == retain && !is_truncating(&self.dirs)? {
             obsolete.extend(self.obsolete(oldest)?);
         }
@@ -232,19 +232,6 @@ impl Purger {
     fn blocks_member(&self, log_bytes: u64) -> bool {
         self.dirs.fs().space(self.dirs.log()).is_some_and(|space| space.free < log_bytes)
             && current_epoch(&self.dirs).is_ok_and(|epoch| epoch > Some(Epoch(0)))
-    }
-
-    /// Files replaced by a leader's snapshot.
-    fn retired(&self) -> Result<Vec<PathBuf>, PurgeError> {
-        let fs = &**self.dirs.fs();
-        let mut paths = Vec::new();
-        for retired in self.dirs.distinct().map(|dir| dir.join(RETIRED_DIR)) {
-            if fs.exists(&retired).at("access", &retired)? {
-                let files = fs.list(&retired).at("list", &retired)?;
-                paths.extend(files.iter().map(|file| retired.join(&file.name)));
-            }
-        }
-        Ok(paths)
     }
 }
 

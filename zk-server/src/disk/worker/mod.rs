@@ -9,7 +9,7 @@ use zk_proto::Zxid;
 use self::lineage::Lineage;
 use super::config_files::ConfigFiles;
 use crate::disk::load::load_on_own_thread;
-use crate::disk::storage::displace::make_room_for_snapshot;
+use crate::disk::storage::displace::{make_room_for_log, make_room_for_snapshot};
 use crate::disk::storage::member::{CannotTruncate, EpochError, MemberStore, TruncateError};
 use crate::disk::storage::set_aside::{Replacement, set_aside};
 use crate::disk::storage::{
@@ -222,6 +222,11 @@ impl StorageWorker {
                 }
                 self.write_install(&pin)?;
                 self.store.install(last, epoch)?;
+                if self.purges
+                    && let Err(error) = make_room_for_log(&self.dirs, pin.encoded_size())
+                {
+                    tracing::error!(%error, "purge failed");
+                }
                 self.damaged = false;
                 log = self.open_log(last);
                 DiskDone::Synced { last, epoch }

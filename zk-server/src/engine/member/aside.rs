@@ -2,7 +2,7 @@
 //!
 //! It stays in an election for `initLimit`, and ignores the established leader meanwhile. If it lacks disk space, it also
 //! waits for a snapshot of its own that is in progress. If it lacks memory, it then asks for the leader's snapshot, because
-//! the tree may have shrunk.
+//! the tree may have shrunk. A learner that lacks only the space of its own history asks for one without a wait.
 
 use super::{Member, MemberShell, Now, PeerConn, Phase};
 use crate::engine::zab::PeerState;
@@ -93,9 +93,17 @@ impl Member {
     /// Runs at each tick, and when a snapshot has been too large.
     pub(super) fn check_aside(&mut self, now: Now, shell: &mut dyn MemberShell) {
         self.aside.is_disk_full = self.replica.keeps_log() && !shell.fits_log(1);
+        let must_replace_history = self.replica.budget().history_is_too_large.set(false);
+        let mut out = Vec::new();
         if self.has_outgrown_memory() {
-            let mut out = Vec::new();
             self.step_aside(now, Lack::Memory, &mut out);
+            self.run_learner(now, out, shell);
+        } else if must_replace_history
+            && let Phase::Learning(learner) = &mut self.phase
+            && learner.is_established()
+        {
+            self.aside.wants_snapshot = true;
+            learner.refuse(Reason::HistoryTooLarge, &mut out);
             self.run_learner(now, out, shell);
         }
         // An attempt that fails would cancel this server's own snapshot, which a purge needs to free space.

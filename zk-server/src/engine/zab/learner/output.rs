@@ -255,6 +255,9 @@ pub enum Reason {
     /// The leader has named its successor.
     #[error("the leader handed over to server {0}")]
     HandedOver(ServerId),
+    /// Only the leader's snapshot can free the space of this server's history.
+    #[error("this server's history leaves no room for a snapshot, so it asks for the leader's")]
+    HistoryTooLarge,
 }
 
 /// Displays an optional zxid.
