@@ -50,6 +50,12 @@ pub(crate) fn disk_space(dir: &Path) -> Option<(u64, u64, u64)> {
     (total > 0).then_some((free, total, dir.metadata().ok()?.dev()))
 }
 
+/// The allocated bytes of a file that has no other name.
+pub(crate) fn freed_by_removing(path: &Path) -> Option<u64> {
+    let metadata = path.symlink_metadata().ok()?;
+    Some(if metadata.nlink() > 1 { 0 } else { metadata.blocks().saturating_mul(512) })
+}
+
 pub(crate) fn inode(metadata: &std::fs::Metadata) -> u64 {
     metadata.ino()
 }

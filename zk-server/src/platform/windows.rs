@@ -39,6 +39,11 @@ pub(crate) fn disk_space(_: &Path) -> Option<(u64, u64, u64)> {
     None
 }
 
+/// The standard library does not report allocated blocks.
+pub(crate) fn freed_by_removing(_: &Path) -> Option<u64> {
+    None
+}
+
 /// The standard library does not expose the file index; the creation time alone identifies a file.
 pub(crate) fn inode(_: &std::fs::Metadata) -> u64 {
     0

@@ -13,6 +13,7 @@ use super::retention::{Retention, needs_last_snapshot};
 use super::space::{MEASURE_INTERVAL, Pressure, SpaceMonitor};
 use crate::config::ServerConfig;
 use crate::disk::storage::DataDirs;
+use crate::engine::member::Member;
 
 /// Recovery needs at most this many logs for long. Cleanup scripts commonly retain three.
 pub(crate) const LOG_CHAIN_MAX: usize = 2;
@@ -202,11 +203,10 @@ impl Housekeeper {
     fn replace_history_if_needed(&mut self, core: &Core) {
         if self.replaced_at.is_none_or(|at| at.elapsed() >= RETRY_DELAY)
             && self.shared.retention.lock().is_some()
-            && core.could_snapshot()
-            && core.with(|replica| !replica.decides())
+            && core.with_member(Member::may_replace_history) == Some(true)
             && self.shared.space.is_history_too_large()
         {
-            core.with(|replica| replica.budget().history_is_too_large.set(true));
+            core.change_member(|member, shell| member.replace_history(core.now(), shell));
             self.replaced_at = Some(Instant::now());
         }
     }

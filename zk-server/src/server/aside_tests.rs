@@ -127,6 +127,33 @@ fn a_follower_whose_logs_leave_no_room_for_a_snapshot_replaces_them_if_that_rest
 }
 
 #[test]
+fn a_follower_keeps_its_history_until_the_others_have_a_quorum_with_room() {
+    let volumes = [volume(1 << 40), volume(1 << 40)];
+    let builder = Ensemble::builder().setting("diskMarginBytes", "4000000");
+    let (mut ensemble, first, mut session) = start_with_follower_on(builder, &volumes[0]);
+    let second = 3 - first - ensemble.leader().unwrap();
+    ensemble.kill(second);
+    ensemble.use_volume(second, &volumes[1]);
+    ensemble.restart(second).unwrap();
+    wait_until("all serve", || ensemble.all_serve());
+    (0..20).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
+    (0..30).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
+    let servers = [first, second].map(|index| ensemble.server(index).unwrap());
+    let mut locals = servers.map(|server| Session::open(server.local_addr()));
+    locals.iter_mut().for_each(|local| _ = local.set("/0", b"", -1).ok());
+    // The second is low but has room for a snapshot, which it cannot write yet.
+    servers[1].state.core.hold_snapshots(|| {
+        leave_free(&volumes[1], 7 * MIB);
+        wait_until("it is low", || servers[1].state.housekeeping.as_ref().unwrap().space.is_low());
+        // It reports that at its next tick.
+        std::thread::sleep(Duration::from_secs(1));
+        leave_free(&volumes[0], 3 * MIB);
+        assert!(locals[0].wire.is_silent_for(Duration::from_secs(2)), "it has left the leader");
+    });
+    wait_until("both have their reserves", || volumes.iter().all(|volume| free(volume) > 8_000_000));
+}
+
+#[test]
 fn a_follower_deletes_a_replaced_history_before_it_logs_if_space_is_short() {
     for (free_mib, is_kept) in [(7, false), (12, true)] {
         let volume = volume(1 << 40);

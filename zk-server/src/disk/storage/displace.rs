@@ -70,11 +70,36 @@ pub(crate) fn displaceable_bytes(dirs: &DataDirs) -> Result<u64, IoError> {
     let is_on_volume = |dir: &Path| volume(dir) == volume(dirs.data());
     let has_logs = is_on_volume(dirs.log());
     let files = FileList::scan(dirs)?.0.into_iter().filter(|(file, _)| has_logs || !file.is_log());
-    let mut bytes = files.map(|(_, bytes)| bytes).sum();
+    let mut files: Vec<_> = files.map(|(file, len)| (file.path(dirs), len)).collect();
     for retired in dirs.distinct().filter(|dir| is_on_volume(dir)).map(|dir| dir.join(RETIRED_DIR)) {
         if fs.exists(&retired).at("access", &retired)? {
-            bytes += fs.list(&retired).at("list", &retired)?.iter().map(|file| file.len).sum::<u64>();
+            let listed = fs.list(&retired).at("list", &retired)?;
+            files.extend(listed.into_iter().map(|file| (retired.join(file.name), file.len)));
         }
     }
-    Ok(bytes)
+    Ok(files.iter().map(|(path, len)| fs.freed_by_removing(path).unwrap_or(*len)).sum())
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::fs::File;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::disk::storage::RealFs;
+
+    #[test]
+    fn holes_and_files_that_a_backup_has_linked_free_no_space() {
+        let root = tempfile::tempdir().unwrap();
+        let dirs = DataDirs::open(Arc::new(RealFs), root.path(), None, true).unwrap();
+        let snapshot = dirs.data().join("snapshot.1");
+        let noise =
+            (0..1 << 17).flat_map(|number: u64| number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
+        std::fs::write(&snapshot, noise.collect::<Vec<u8>>()).unwrap();
+        File::open(&snapshot).unwrap().sync_all().unwrap();
+        File::create(dirs.log().join("log.2")).unwrap().set_len(64 << 20).unwrap();
+        assert!((1 << 19..2 << 20).contains(&displaceable_bytes(&dirs).unwrap()));
+        std::fs::hard_link(&snapshot, root.path().join("backup")).unwrap();
+        assert!(displaceable_bytes(&dirs).unwrap() < 1 << 16);
+    }
 }

@@ -77,6 +77,10 @@ pub trait Fs: fmt::Debug + Send + Sync {
     fn space(&self, _dir: &Path) -> Option<DiskSpace> {
         None
     }
+    /// The bytes that removing a file would free; `None` if only its size is known.
+    fn freed_by_removing(&self, _path: &Path) -> Option<u64> {
+        None
+    }
     /// Waits for an advisory lock on a directory, which lasts until the handle is closed; `None` if that is unsupported.
     fn lock_dir(&self, _dir: &Path) -> Option<File> {
         None
@@ -200,6 +204,10 @@ impl Fs for RealFs {
 
     fn space(&self, dir: &Path) -> Option<DiskSpace> {
         platform::disk_space(dir).map(|(free, total, volume)| DiskSpace { free, total, volume })
+    }
+
+    fn freed_by_removing(&self, path: &Path) -> Option<u64> {
+        platform::freed_by_removing(path)
     }
 
     fn lock_dir(&self, dir: &Path) -> Option<File> {

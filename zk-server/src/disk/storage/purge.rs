@@ -94,7 +94,11 @@ impl Purger {
     /// Like [`Purger::purge`], but retains this many snapshots, which may be as few as one.
     pub(crate) fn purge_to(&mut self, retain: usize) -> Result<Vec<PathBuf>, PurgeError> {
         // Do the slow verification before taking the lock; the later calls use the cached results.
-        let _ = self.plan(retain);
+        let guard = self.dirs.lock_files();
+        // An installation that is under way may have left an empty snapshot.
+        let snapshots = self.snapshots();
+        drop(guard);
+        let _ = snapshots.and_then(|snapshots| self.plan_among(snapshots, retain));
         let mut deleted = Vec::new();
         // An election may be waiting for the lock, so it is not held while a file shrinks.
         while let Some(file) = self.delete_up_to_large_file(retain, &mut deleted)? {
@@ -111,7 +115,15 @@ impl Purger {
 
     /// The files that [`Purger::purge_to`] would delete.
     pub(crate) fn plan(&mut self, retain: usize) -> Result<Vec<PathBuf>, PurgeError> {
-        let kept = self.kept(retain)?;
+        self.plan_among(self.snapshots()?, retain)
+    }
+
+    fn plan_among(
+        &mut self,
+        snapshots: Vec<(SnapshotName, u64)>,
+        retain: usize,
+    ) -> Result<Vec<PathBuf>, PurgeError> {
+        let kept = self.kept(snapshots, retain)?;
         let Some(&oldest) = kept.last() else { return Ok(Vec::new()) };
         let mut obsolete = retired_files(&self.dirs)?;
         if kept.len() == retain && !is_truncating(&self.dirs)? {
@@ -151,13 +163,21 @@ impl Purger {
         Ok(None)
     }
 
-    /// The zxids of the intact snapshots to retain, newest first.
-    fn kept(&mut self, retain: usize) -> Result<Vec<Zxid>, PurgeError> {
-        let (fs, dir) = (self.dirs.fs().clone(), self.dirs.data().to_owned());
-        let files = fs.list(&dir).at("list", &dir)?;
+    /// The snapshots and their sizes, newest first.
+    fn snapshots(&self) -> Result<Vec<(SnapshotName, u64)>, PurgeError> {
+        let files = self.dirs.fs().list(self.dirs.data()).at("list", self.dirs.data())?;
         let mut snapshots: Vec<(SnapshotName, u64)> =
             files.iter().filter_map(|file| Some((SnapshotName::parse(&file.name)?, file.len))).collect();
         snapshots.sort_by_key(|(name, _)| std::cmp::Reverse(name.zxid));
+        Ok(snapshots)
+    }
+
+    /// The zxids of the intact snapshots to retain, newest first.
+    fn kept(
+        &mut self,
+        mut snapshots: Vec<(SnapshotName, u64)>,
+        retain: usize,
+    ) -> Result<Vec<Zxid>, PurgeError> {
         self.verified.retain(|known| snapshots.contains(known));
         // An empty snapshot without an older one stands for a history that was deleted to make room.
         snapshots.pop_if(|(_, bytes)| *bytes == 0);

@@ -137,6 +137,10 @@ impl Fs for WaitingFs {
         self.inner.space(dir)
     }
 
+    fn freed_by_removing(&self, path: &Path) -> Option<u64> {
+        self.inner.freed_by_removing(path)
+    }
+
     fn lock_dir(&self, dir: &Path) -> Option<File> {
         self.inner.lock_dir(dir)
     }

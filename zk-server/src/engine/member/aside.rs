@@ -93,17 +93,9 @@ impl Member {
     /// Runs at each tick, and when a snapshot has been too large.
     pub(super) fn check_aside(&mut self, now: Now, shell: &mut dyn MemberShell) {
         self.aside.is_disk_full = self.replica.keeps_log() && !shell.fits_log(1);
-        let must_replace_history = self.replica.budget().history_is_too_large.set(false);
-        let mut out = Vec::new();
         if self.has_outgrown_memory() {
+            let mut out = Vec::new();
             self.step_aside(now, Lack::Memory, &mut out);
-            self.run_learner(now, out, shell);
-        } else if must_replace_history
-            && let Phase::Learning(learner) = &mut self.phase
-            && learner.is_established()
-        {
-            self.aside.wants_snapshot = true;
-            learner.refuse(Reason::HistoryTooLarge, &mut out);
             self.run_learner(now, out, shell);
         }
         // An attempt that fails would cancel this server's own snapshot, which a purge needs to free space.
@@ -112,6 +104,25 @@ impl Member {
             && matches!(self.phase, Phase::Looking(_))
         {
             self.start_election(now, shell);
+        }
+    }
+
+    /// Whether this learner may give up its history. It may have to delete that before the new snapshot exists, so the other
+    /// members must have a quorum, of which none is about to do the same.
+    pub(crate) fn may_replace_history(&self) -> bool {
+        matches!(&self.phase, Phase::Learning(learner)
+            if learner.is_established() && (learner.observes() || learner.notice().may_replace_history))
+    }
+
+    /// Asks for the leader's snapshot, if it [may](Self::may_replace_history).
+    pub(crate) fn replace_history(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        if self.may_replace_history()
+            && let Phase::Learning(learner) = &mut self.phase
+        {
+            let mut out = Vec::new();
+            self.aside.wants_snapshot = true;
+            learner.refuse(Reason::HistoryTooLarge, &mut out);
+            self.run_learner(now, out, shell);
         }
     }
 
