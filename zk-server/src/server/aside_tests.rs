@@ -11,7 +11,7 @@ use zk_test_support::wire::{Session, Wire, create};
 use super::{Ensemble, EnsembleBuilder, Server};
 use crate::disk::storage::sim::SimDisk;
 use crate::disk::storage::{DataDirs, Fs, Purger};
-use crate::engine::member::Serving;
+use crate::engine::member::{Member, Serving};
 
 const MIB: u64 = 1 << 20;
 const VALUE: &[u8] = &[7; 200_000];
@@ -151,6 +151,32 @@ fn a_follower_keeps_its_history_until_the_others_have_a_quorum_with_room() {
         assert!(locals[0].wire.is_silent_for(Duration::from_secs(2)), "it has left the leader");
     });
     wait_until("both have their reserves", || volumes.iter().all(|volume| free(volume) > 8_000_000));
+}
+
+#[test]
+fn a_leaders_permission_to_replace_a_history_ends_with_that_leader() {
+    let volume = volume(1 << 40);
+    let mut ensemble = start(Ensemble::builder().setting("diskMarginBytes", "8388608"));
+    let leader = ensemble.leader().unwrap();
+    // The other follower has a higher id, so it wins the next election.
+    let small = usize::from(leader == 0);
+    ensemble.kill(small);
+    ensemble.use_volume(small, &volume);
+    ensemble.restart(small).unwrap();
+    wait_until("all serve", || ensemble.all_serve());
+    let _session = Session::open(ensemble.server(3 - leader - small).unwrap().local_addr());
+    let state = ensemble.server(small).unwrap().state.clone();
+    let epoch = || state.core.with_member(|member| member.status().epochs.current);
+    let before = epoch();
+    leave_free(&volume, 6 * MIB);
+    wait_until("it may", || state.core.with_member(Member::may_replace_history) == Some(true));
+    let retired = state.config.data_dir.join("version-2/retired");
+    state.core.change_member(|member, shell| {
+        ensemble.kill(leader);
+        member.replace_history(state.core.now(), shell);
+    });
+    wait_until("it serves in a new epoch", || epoch() > before && serves(ensemble.server(small).unwrap()));
+    assert!(!volume.exists(&retired).unwrap(), "it has installed a snapshot");
 }
 
 #[test]

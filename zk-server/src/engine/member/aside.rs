@@ -114,13 +114,12 @@ impl Member {
             if learner.is_established() && (learner.observes() || learner.notice().may_replace_history))
     }
 
-    /// Asks for the leader's snapshot, if it [may](Self::may_replace_history).
+    /// Asks for the leader's snapshot, if it [may](Self::may_replace_history). An election cancels the request.
     pub(crate) fn replace_history(&mut self, now: Now, shell: &mut dyn MemberShell) {
         if self.may_replace_history()
             && let Phase::Learning(learner) = &mut self.phase
         {
             let mut out = Vec::new();
-            self.aside.wants_snapshot = true;
             learner.refuse(Reason::HistoryTooLarge, &mut out);
             self.run_learner(now, out, shell);
         }
