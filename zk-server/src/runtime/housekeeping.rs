@@ -198,7 +198,7 @@ impl Housekeeper {
         }
     }
 
-    /// A learner's log can take the space of the next snapshot, and no purge frees it then. Only a synchronization may
+    /// A follower's log can take the space of the next snapshot, and no purge frees it then. Only a synchronization may
     /// delete the history first, because the leader does not count on it meanwhile.
     fn replace_history_if_needed(&mut self, core: &Core) {
         if self.replaced_at.is_none_or(|at| at.elapsed() >= RETRY_DELAY)

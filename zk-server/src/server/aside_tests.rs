@@ -180,6 +180,21 @@ fn a_leaders_permission_to_replace_a_history_ends_with_that_leader() {
 }
 
 #[test]
+fn an_observer_keeps_a_history_that_leaves_no_room_for_a_snapshot() {
+    let volume = volume(1 << 40);
+    let mut ensemble = start(Ensemble::builder().observers(1).setting("diskMarginBytes", "4000000"));
+    ensemble.kill(3);
+    ensemble.use_volume(3, &volume);
+    ensemble.restart(3).unwrap();
+    wait_until("all serve", || ensemble.all_serve());
+    let mut local = Session::open(ensemble.server(3).unwrap().local_addr());
+    (0..20).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
+    (0..30).for_each(|_| _ = local.set("/0", VALUE, -1).ok());
+    leave_free(&volume, 3 * MIB);
+    assert!(local.wire.is_silent_for(Duration::from_secs(2)), "it has left the leader");
+}
+
+#[test]
 fn a_follower_deletes_a_replaced_history_before_it_logs_if_space_is_short() {
     for (free_mib, is_kept) in [(7, false), (12, true)] {
         let volume = volume(1 << 40);

@@ -2,7 +2,7 @@
 //!
 //! It stays in an election for `initLimit`, and ignores the established leader meanwhile. If it lacks disk space, it also
 //! waits for a snapshot of its own that is in progress. If it lacks memory, it then asks for the leader's snapshot, because
-//! the tree may have shrunk. A learner that lacks only the space of its own history asks for one without a wait.
+//! the tree may have shrunk. A follower that lacks only the space of its own history asks for one without a wait.
 
 use super::{Member, MemberShell, Now, PeerConn, Phase};
 use crate::engine::zab::PeerState;
@@ -107,11 +107,11 @@ impl Member {
         }
     }
 
-    /// Whether this learner may give up its history. It may have to delete that before the new snapshot exists, so the other
+    /// Whether this follower may give up its history. It may have to delete that before the new snapshot exists, so the other
     /// members must have a quorum, of which none is about to do the same.
     pub(crate) fn may_replace_history(&self) -> bool {
         matches!(&self.phase, Phase::Learning(learner)
-            if learner.is_established() && (learner.observes() || learner.notice().may_replace_history))
+            if learner.is_established() && learner.notice().may_replace_history)
     }
 
     /// Asks for the leader's snapshot, if it [may](Self::may_replace_history). An election cancels the request.

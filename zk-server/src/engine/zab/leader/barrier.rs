@@ -189,7 +189,8 @@ impl Leader {
         let has_room = |sid| served.contains(&sid) && !self.link_of(sid).is_some_and(is_low);
         let has_quorum_with_room = self.electorates.quorum(has_room);
         for link in self.links.values_mut().filter(|link| link.forwards() && !link.streaming) {
-            let may_replace_history = has_quorum_with_room && is_low(link);
+            // No write waits for an observer's disk, and its next master may be behind it.
+            let may_replace_history = has_quorum_with_room && link.follower && is_low(link);
             let is_other = |sid| Some(sid) != link.sid && served.contains(&sid);
             let has_other_quorum = link.extended && self.electorates.quorum(is_other);
             LeaderNotice { timeout_ms, has_other_quorum, may_replace_history, ..self.notice }
