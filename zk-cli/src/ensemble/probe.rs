@@ -9,6 +9,7 @@ use zk_client::rustls::ClientConfig;
 use zk_client::{Connector, Host, TcpConnector};
 
 use super::absence::Absence;
+use super::disks::LowDisk;
 use crate::error::Result;
 
 const MAX_REPLY_BYTES: u64 = 4 << 20;
@@ -32,6 +33,8 @@ pub struct Report {
     pub log_latency_ms: Option<u64>,
     /// Whether a zk-server's log waits for disk space.
     pub disk_is_full: bool,
+    /// Set while a zk-server's disk is low.
+    pub low_disk: Option<LowDisk>,
     /// What a zk-server leader lacks while it refuses growth: `memory` or `disk`.
     pub refuses_growth: Option<String>,
     pub stays_out: Option<Absence>,
@@ -107,6 +110,7 @@ impl Report {
             latency_max_ms: latency(2),
             log_latency_ms: number("Log latency"),
             disk_is_full: field("Log waits for") == Some("disk space"),
+            low_disk: field("Disk bytes free/needed").and_then(LowDisk::parse),
             refuses_growth: field("Refuses growth").map(str::to_owned),
             stays_out: field("Stays out").and_then(Absence::parse),
             log_zxid: field("Log zxid").and_then(parse_zxid),

@@ -217,6 +217,33 @@ fn a_member_that_stays_out_is_not_taken_for_a_lost_quorum() {
 }
 
 #[test]
+fn the_status_shows_the_sizes_of_a_low_disk_and_says_when_full_ones_block_writes() {
+    fn reply(mut stream: &TcpStream, text: &str) -> std::io::Result<()> {
+        stream.read_exact(&mut [0; 4])?;
+        stream.write_all(text.as_bytes())?;
+        stream.shutdown(Shutdown::Write)
+    }
+    let mock = crate::errors::mock_server;
+    let leader = mock(|stream| reply(stream, "Mode: leader\n"));
+    let low = mock(|stream| reply(stream, "Mode: follower\nDisk bytes free/needed: 1048576/5242880\n"));
+    let full = || mock(|stream| reply(stream, "Mode: follower\nLog waits for: disk space\n"));
+    let status = |third: &str, expected: &str| {
+        let args =
+            ["status", "--probe-timeout", "500ms", "--connect", &format!("{leader},{},{third}", full())];
+        let mut output = String::new();
+        // On a busy machine, the reply to `srvr` can miss the deadline.
+        wait_until(expected, || {
+            output = crate::support::outcome(crate::support::zk_command().args(args)).1;
+            output.contains(expected) && !output.contains("unreachable")
+        });
+        output
+    };
+    let output = status(&low, "1.00 MiB are free, and it needs about 5.00 MiB");
+    assert!(output.contains("The ensemble is degraded.\n"), "{output}");
+    status(&full(), "too few of these servers can log writes");
+}
+
+#[test]
 fn a_standalone_server_that_opens_no_session_is_unhealthy() {
     fn reply(mut stream: &TcpStream, text: &str) -> std::io::Result<()> {
         let mut word = [0; 4];

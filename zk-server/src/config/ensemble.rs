@@ -289,7 +289,7 @@ fn check(quorum: &QuorumConfig, settings: &mut Settings, file: &str) {
                 at: at.clone(),
                 key: SanitizedText::new("myid"),
                 value: SanitizedText::new(&id.to_string()),
-                why: format!("no server.{id} is listed; correct dataDir/myid or add the line"),
+                why: format!("no server.{id} is listed; correct dataDir/myid or add the line, unless this server was removed from the ensemble"),
             }),
             Some(server) => {
                 let configured = settings.text("peerType").and_then(|text| parse_role(&text).ok());

@@ -71,6 +71,10 @@ fn problem_lines(state: &State, least_log_ms: u64) -> String {
     if state.net.shared.budget.log_activity.awaits_room.get() {
         lines += "Log waits for: disk space\n";
     }
+    let unwritten = state.core.with_member(Member::unwritten_bytes).flatten();
+    if let Some((free, needed)) = state.housekeeping.as_ref().and_then(|of| of.space.shortfall(unwritten)) {
+        lines += &format!("Disk bytes free/needed: {free}/{needed}\n");
+    }
     if let Some(shortage) = state.core.with(|replica| replica.refuses_growth()) {
         lines += &format!("Refuses growth: {}\n", word(shortage));
     }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
@@ -13,15 +13,38 @@ use std::path::{Path, PathBuf};
 use rustix::fs::OFlags;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
-/// Counts the open handles of the files that are created in some directories, whichever process holds them.
+/// The open handles of one file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Handles {
+    Exactly(u32),
+    /// The file is older than the count, or events were lost.
+    AtLeast(u32),
+}
+
+impl Handles {
+    fn least(self) -> u32 {
+        let (Handles::Exactly(count) | Handles::AtLeast(count)) = self;
+        count
+    }
+
+    /// Returns `None` if the count would be negative, which proves it wrong.
+    fn add(self, change: i32) -> Option<Self> {
+        match self {
+            Handles::Exactly(count) => count.checked_add_signed(change).map(Handles::Exactly),
+            Handles::AtLeast(count) => count.checked_add_signed(change).map(Handles::AtLeast),
+        }
+    }
+}
+
+/// Counts the open handles of the files in some directories, whichever process holds them.
 #[derive(Debug)]
 pub(crate) struct OpenFiles {
     inotify: OwnedFd,
     dirs: HashMap<i32, PathBuf>,
     /// A file that is missing here has an unknown count.
-    handles: HashMap<PathBuf, u32>,
+    handles: HashMap<PathBuf, Handles>,
     /// The cookie and count of a file that is being renamed.
-    renaming: Option<(u32, u32)>,
+    renaming: Option<(u32, Handles)>,
     /// The file that was deleted last, if it had exactly one handle then.
     deleted_with_one_handle: Option<PathBuf>,
 }
@@ -57,25 +80,40 @@ impl OpenFiles {
             let path = dir.join(OsStr::from_bytes(name.to_bytes()));
             let before = self.handles.remove(&path);
             let after = if kind.contains(ReadFlags::CREATE) {
-                Some(0)
+                Some(Handles::Exactly(0))
             } else if kind.contains(ReadFlags::OPEN) {
-                before.map(|count| count + 1)
+                before.unwrap_or(Handles::AtLeast(0)).add(1)
             } else if kind.intersects(ReadFlags::CLOSE_WRITE | ReadFlags::CLOSE_NOWRITE) {
-                before.and_then(|count| count.checked_sub(1))
+                before.and_then(|count| count.add(-1))
             } else if kind.contains(ReadFlags::MOVED_FROM) {
                 self.renaming = before.map(|count| (event.cookie(), count));
                 None
             } else if kind.contains(ReadFlags::MOVED_TO) {
                 self.renaming.take().filter(|(cookie, _)| *cookie == event.cookie()).map(|(_, count)| count)
             } else if kind.contains(ReadFlags::DELETE) {
-                self.deleted_with_one_handle = (before == Some(1)).then(|| path.clone());
+                self.deleted_with_one_handle = (before == Some(Handles::Exactly(1))).then(|| path.clone());
                 None
             } else {
                 // A read without a known handle proves the count wrong.
-                before.filter(|&count| count > 0)
+                before.filter(|count| count.least() > 0).or(Some(Handles::AtLeast(1)))
             };
             self.handles.extend(after.map(|count| (path, count)));
         }
+    }
+
+    /// The files that have more handles than this process holds.
+    pub(crate) fn open_elsewhere(&mut self) -> Vec<PathBuf> {
+        self.update();
+        let descriptors = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+        let identify =
+            |path: &Path| path.metadata().ok().filter(Metadata::is_file).map(|file| (file.dev(), file.ino()));
+        let own: Vec<_> = descriptors.filter_map(|descriptor| identify(&descriptor.path())).collect();
+        let is_open_elsewhere = |path: &Path, handles: Handles| {
+            identify(path)
+                .is_some_and(|file| own.iter().filter(|own| **own == file).count() < handles.least() as usize)
+        };
+        let files = self.handles.iter().filter(|(path, handles)| is_open_elsewhere(path, **handles));
+        files.map(|(path, _)| path.clone()).collect()
     }
 
     /// Removes a file. Returns a writable handle if that is known to be the only way left to its content.
@@ -83,7 +121,7 @@ impl OpenFiles {
         self.update();
         let open =
             || File::options().write(true).custom_flags(OFlags::NOFOLLOW.bits() as i32).open(path).ok();
-        let file = (self.handles.get(path) == Some(&0)).then(open).flatten();
+        let file = (self.handles.get(path) == Some(&Handles::Exactly(0))).then(open).flatten();
         std::fs::remove_file(path)?;
         self.update();
         let is_only_handle = self.deleted_with_one_handle.take().is_some_and(|deleted| deleted == path);
@@ -93,7 +131,33 @@ impl OpenFiles {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
+    use std::process::Command;
+
     use super::*;
+
+    #[test]
+    fn the_handles_of_other_processes_are_told_from_those_of_this_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        let hold = |file: File| Command::new("sleep").arg("600").stdin(file).spawn().unwrap();
+        ["older", "opened earlier"].iter().for_each(|name| std::fs::write(path(name), b"data").unwrap());
+        let mut earlier = File::open(path("opened earlier")).unwrap();
+        let mut files = OpenFiles::watch([dir.path()].into_iter()).unwrap();
+        let _own = ["shared", "own"].map(|name| File::create(path(name)).unwrap());
+        earlier.read_exact(&mut [0]).unwrap();
+        let held = [earlier, File::open(path("older")).unwrap(), File::open(path("shared")).unwrap()];
+        let holders = held.map(hold);
+        let mut found = files.open_elsewhere();
+        for mut holder in holders {
+            holder.kill().unwrap();
+            holder.wait().unwrap();
+        }
+        found.sort();
+        assert_eq!(found, ["older", "opened earlier", "shared"].map(path));
+        // A process that another test is starting may have inherited the handles for a moment.
+        zk_test_support::wait_until("all are closed", || files.open_elsewhere().is_empty());
+    }
 
     #[test]
     fn only_a_file_that_nothing_else_refers_to_is_handed_over() {

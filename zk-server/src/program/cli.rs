@@ -309,9 +309,9 @@ variables.
 
 Logging: RUST_LOG selects the level (default: info; for dev: warn).
 
-Exit codes: 0 clean shutdown, 1 unexpected error, 2 invalid arguments or configuration, 3 unusable
-data directory, 10 initial snapshot failed, 14 cannot bind the election port. A failed transaction
-log write aborts the process (SIGABRT).";
+Exit codes: 0 clean shutdown, 1 damaged data or unexpected error, 2 invalid arguments or
+configuration, 3 inaccessible or full data directory, 10 initial snapshot failed, 14 cannot bind the
+election port. A failed transaction log write aborts the process (SIGABRT).";
 
 /// The command line as clap sees it.
 #[derive(Parser)]

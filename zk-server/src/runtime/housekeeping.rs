@@ -13,13 +13,15 @@ use super::retention::{Retention, needs_last_snapshot};
 use super::space::{MEASURE_INTERVAL, Pressure, SpaceMonitor};
 use crate::config::ServerConfig;
 use crate::disk::storage::DataDirs;
-use crate::engine::member::Member;
 
 /// Recovery needs at most this many logs for long. Cleanup scripts commonly retain three.
 pub(crate) const LOG_CHAIN_MAX: usize = 2;
 
-/// The wait after a failed snapshot or purge, and between two replacements of the history.
+/// The wait after a failed snapshot or purge.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// The wait between two checks whether the history must be replaced.
+const REPLACEMENT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What other threads share with the housekeeping thread.
 pub(crate) struct Housekeeping {
@@ -53,7 +55,7 @@ pub(crate) enum SnapshotFailure {
     )]
     Cancelled,
     #[error(
-        "the disk has no room for a snapshot; enlarge the volume, or run `zk purge --retain 1` on the server"
+        "the disk has no room for a snapshot; enlarge the volume, remove other files from it, delete nodes, or run `zk purge --retain 1` on the server"
     )]
     NoRoom,
     #[error("failed to write the snapshot; see the server's log")]
@@ -131,8 +133,7 @@ pub(crate) struct Housekeeper {
     /// Set while the chain of logs may be too long, to the number of logs that are about to be created.
     check_chain: Option<usize>,
     failed_at: Option<Instant>,
-    /// When it last asked the member to replace its history.
-    replaced_at: Option<Instant>,
+    replacement_checked_at: Option<Instant>,
 }
 
 impl Housekeeper {
@@ -140,7 +141,14 @@ impl Housekeeper {
         let full_log_bytes = config.txn_log_size_limit_kib.map_or(u64::MAX, |kib| kib.saturating_mul(1024));
         // Every start begins a new log.
         let (dirs, check_chain) = (dirs.clone(), Some(1));
-        Housekeeper { shared, dirs, full_log_bytes, check_chain, failed_at: None, replaced_at: None }
+        Housekeeper {
+            shared,
+            dirs,
+            full_log_bytes,
+            check_chain,
+            failed_at: None,
+            replacement_checked_at: None,
+        }
     }
 
     /// Runs until the server stops.
@@ -160,7 +168,7 @@ impl Housekeeper {
             }
             shared.purge_if_due();
             let is_short = shared.space.pressure() >= Pressure::Short;
-            if self.failed_at.is_none_or(|at| at.elapsed() >= RETRY_DELAY) {
+            if !self.waits_after_failure() {
                 // A purge during a snapshot would take the snapshot's space for used.
                 if is_short && !core.is_writing_snapshot() {
                     // It may have come from a leader.
@@ -181,7 +189,11 @@ impl Housekeeper {
         }
     }
 
-    fn snapshot(&mut self, core: &Core, roll: bool) -> Result<Zxid, SnapshotFailure> {
+    pub(crate) fn waits_after_failure(&self) -> bool {
+        self.failed_at.is_some_and(|at| at.elapsed() < RETRY_DELAY)
+    }
+
+    pub(crate) fn snapshot(&mut self, core: &Core, roll: bool) -> Result<Zxid, SnapshotFailure> {
         if !self.shared.space.has_room_for_snapshot() {
             return Err(SnapshotFailure::NoRoom);
         }
@@ -201,14 +213,15 @@ impl Housekeeper {
     /// A follower's log can take the space of the next snapshot, and no purge frees it then. Only a synchronization may
     /// delete the history first, because the leader does not count on it meanwhile.
     fn replace_history_if_needed(&mut self, core: &Core) {
-        if self.replaced_at.is_none_or(|at| at.elapsed() >= RETRY_DELAY)
-            && self.shared.retention.lock().is_some()
-            && core.with_member(Member::may_replace_history) == Some(true)
-            && self.shared.space.is_history_too_large()
-        {
-            core.change_member(|member, shell| member.replace_history(core.now(), shell));
-            self.replaced_at = Some(Instant::now());
+        if self.replacement_checked_at.is_some_and(|at| at.elapsed() < REPLACEMENT_CHECK_INTERVAL) {
+            return;
         }
+        if core.with_member(|member| member.may_ask_to_replace_history(core.now())) == Some(true)
+            && self.shared.retention.lock().as_mut().is_some_and(Retention::is_history_too_large)
+        {
+            core.change_member(|member, shell| member.ask_to_replace_history(core.now(), shell));
+        }
+        self.replacement_checked_at = Some(Instant::now());
     }
 
     /// Restarts and truncations begin new logs, but a quiet server may not reach `snapCount` for months.

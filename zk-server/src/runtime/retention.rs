@@ -68,6 +68,11 @@ impl Retention {
         }
     }
 
+    /// See [`SpaceMonitor::is_history_too_large`].
+    pub(crate) fn is_history_too_large(&mut self) -> bool {
+        self.space.is_history_too_large(|| self.purger.files_open_elsewhere())
+    }
+
     /// Purges ahead of the schedule if space is short. Returns the number of deleted files.
     pub(crate) fn make_room(&mut self) -> Result<usize, PurgeError> {
         let pressures: Vec<_> = self.space.measure_as_is().iter().map(|volume| volume.pressure).collect();

@@ -4,7 +4,7 @@
 //! therefore one snapshot, plus a margin for what it logs meanwhile. A snapshot borrows from the reserve, and the purge
 //! after it pays that back. Without purging, nothing does, so the log must not count on the snapshot's space.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -222,6 +222,17 @@ impl SpaceMonitor {
         }
     }
 
+    /// The free bytes of the volume that lacks the most, and those that end its shortage. `unwritten` is what a member that
+    /// stays out has to store first.
+    pub(crate) fn shortfall(&self, unwritten: Option<u64>) -> Option<(u64, u64)> {
+        // A healthy server's status must not wait for its disk.
+        let volumes = (self.is_low() || unwritten.is_some()).then(|| self.measure())?;
+        let needed =
+            |volume: &Volume| volume.reserve.saturating_add(volume.margin() / 2 + unwritten.unwrap_or(0));
+        let sizes = volumes.iter().map(|volume| (volume.space.free, needed(volume)));
+        sizes.filter(|(free, needed)| free < needed).max_by_key(|(free, needed)| needed - free)
+    }
+
     /// The bytes that a member may still queue for the log.
     pub(crate) fn log_capacity(&self) -> u64 {
         let free = self.end.load(Relaxed).saturating_sub(self.appended.load(Relaxed));
@@ -236,7 +247,7 @@ impl SpaceMonitor {
     /// Whether a learner may install a snapshot of this size.
     pub(crate) fn fits_leaders_snapshot(&self, bytes: u64) -> bool {
         let Some(space) = self.dirs.fs().space(self.dirs.data()) else { return true };
-        let displaceable = if self.purges() { displaceable_bytes(&self.dirs) } else { Ok(0) };
+        let displaceable = if self.purges() { displaceable_bytes(&self.dirs, &[]) } else { Ok(0) };
         // The installation reports a disk that cannot be read.
         displaceable.map_or(true, |displaceable| bytes <= capacity(space.free, displaceable))
     }
@@ -250,13 +261,14 @@ impl SpaceMonitor {
     }
 
     /// Whether no snapshot fits beside the history, but the reserve would be intact if one replaced that. A smaller gain
-    /// would not last.
-    pub(crate) fn is_history_too_large(&self) -> bool {
+    /// would not last. Deleting a file that another program has open gains nothing.
+    pub(crate) fn is_history_too_large(&self, open_elsewhere: impl FnOnce() -> Vec<PathBuf>) -> bool {
         let Some(volume) = self.measure().into_iter().find(|volume| !fits_snapshot(volume)) else {
             return false;
         };
         let needed = (2 * self.state.lock().tree_bytes).saturating_add(volume.margin());
-        displaceable_bytes(&self.dirs).is_ok_and(|bytes| volume.space.free.saturating_add(bytes) >= needed)
+        displaceable_bytes(&self.dirs, &open_elsewhere())
+            .is_ok_and(|bytes| volume.space.free.saturating_add(bytes) >= needed)
     }
 
     /// Counts records that were queued for the log.

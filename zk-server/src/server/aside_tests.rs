@@ -11,7 +11,7 @@ use zk_test_support::wire::{Session, Wire, create};
 use super::{Ensemble, EnsembleBuilder, Server};
 use crate::disk::storage::sim::SimDisk;
 use crate::disk::storage::{DataDirs, Fs, Purger};
-use crate::engine::member::{Member, Serving};
+use crate::engine::member::Serving;
 
 const MIB: u64 = 1 << 20;
 const VALUE: &[u8] = &[7; 200_000];
@@ -82,6 +82,9 @@ fn a_follower_whose_volume_is_too_small_stays_away_until_the_tree_fits() {
     await_attempts(ensemble.server(small).unwrap());
     assert!(free(&volume) >= MIB && !serves(ensemble.server(small).unwrap()));
     assert_eq!(stays_out(ensemble.server(small).unwrap()).as_deref(), Some("disk"));
+    let report = Wire::four_letter_word(ensemble.server(small).unwrap().local_addr(), "srvr");
+    let sizes = report.lines().find_map(|line| line.strip_prefix("Disk bytes free/needed: ")).unwrap();
+    assert!(sizes.split_once('/').unwrap().1.parse::<u64>().unwrap() > 12 * MIB, "{sizes}");
 
     // What remains fits only in place of the follower's history.
     (20..80).for_each(|number| _ = session.delete(&format!("/{number}"), -1).ok());
@@ -127,7 +130,7 @@ fn a_follower_whose_logs_leave_no_room_for_a_snapshot_replaces_them_if_that_rest
 }
 
 #[test]
-fn a_follower_keeps_its_history_until_the_others_have_a_quorum_with_room() {
+fn two_followers_whose_logs_leave_no_room_for_a_snapshot_both_replace_them() {
     let volumes = [volume(1 << 40), volume(1 << 40)];
     let builder = Ensemble::builder().setting("diskMarginBytes", "4000000");
     let (mut ensemble, first, mut session) = start_with_follower_on(builder, &volumes[0]);
@@ -139,24 +142,16 @@ fn a_follower_keeps_its_history_until_the_others_have_a_quorum_with_room() {
     (0..20).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
     (0..30).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
     let servers = [first, second].map(|index| ensemble.server(index).unwrap());
-    let mut locals = servers.map(|server| Session::open(server.local_addr()));
-    locals.iter_mut().for_each(|local| _ = local.set("/0", b"", -1).ok());
-    // The second is low but has room for a snapshot, which it cannot write yet.
-    servers[1].state.core.hold_snapshots(|| {
-        leave_free(&volumes[1], 7 * MIB);
-        wait_until("it is low", || servers[1].state.housekeeping.as_ref().unwrap().space.is_low());
-        // It reports that at its next tick.
-        std::thread::sleep(Duration::from_secs(1));
-        leave_free(&volumes[0], 3 * MIB);
-        assert!(locals[0].wire.is_silent_for(Duration::from_secs(2)), "it has left the leader");
-    });
+    servers.iter().for_each(|server| _ = Session::open(server.local_addr()).set("/0", b"", -1).ok());
+    volumes.iter().for_each(|volume| leave_free(volume, 3 * MIB));
     wait_until("both have their reserves", || volumes.iter().all(|volume| free(volume) > 8_000_000));
+    assert_eq!(session.set("/0", b"", -1).stat().version, 33, "the leader has kept its quorum");
 }
 
 #[test]
 fn a_leaders_permission_to_replace_a_history_ends_with_that_leader() {
     let volume = volume(1 << 40);
-    let mut ensemble = start(Ensemble::builder().setting("diskMarginBytes", "8388608"));
+    let mut ensemble = start(Ensemble::builder());
     let leader = ensemble.leader().unwrap();
     // The other follower has a higher id, so it wins the next election.
     let small = usize::from(leader == 0);
@@ -168,8 +163,6 @@ fn a_leaders_permission_to_replace_a_history_ends_with_that_leader() {
     let state = ensemble.server(small).unwrap().state.clone();
     let epoch = || state.core.with_member(|member| member.status().epochs.current);
     let before = epoch();
-    leave_free(&volume, 6 * MIB);
-    wait_until("it may", || state.core.with_member(Member::may_replace_history) == Some(true));
     let retired = state.config.data_dir.join("version-2/retired");
     state.core.change_member(|member, shell| {
         ensemble.kill(leader);
@@ -502,13 +495,17 @@ fn a_follower_that_waits_for_its_log_sends_its_clients_away_but_keeps_its_leader
 #[test]
 fn a_member_without_a_quorum_reports_its_full_disk() {
     let volume = volume(12 * MIB);
-    let (mut ensemble, full, _session) = with_follower_on(&volume);
+    let builder = Ensemble::builder().setting("admin.enableServer", "true").setting("admin.serverPort", "0");
+    let (mut ensemble, full, _session) = start_with_follower_on(builder, &volume);
     (0..3).filter(|index| *index != full).for_each(|index| ensemble.kill(index));
     let server = ensemble.server(full).unwrap();
     wait_until("it has lost the quorum", || !serves(server));
     assert_eq!(stays_out(server), None);
     volume.set_capacity(12 * MIB - free(&volume) + 3 * MIB / 2);
     wait_until("it reports that", || stays_out(server).as_deref() == Some("disk"));
+    let mut http = Wire::connect(server.admin_addr().unwrap());
+    http.send_raw(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+    assert!(http.read_to_end().ends_with(b"not serving: the disk is full\n"));
 }
 
 /// Each member has a loopback address of its own, which only Linux provides.

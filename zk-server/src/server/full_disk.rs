@@ -24,12 +24,12 @@ pub(super) fn remedy(config: &ServerConfig, is_running: bool) -> String {
         command += &format!(" --data-log-dir {}", config.data_log_dir.display());
     }
     let snapshot = if is_running {
-        " If that frees too little and this server still serves, run `zk snapshot` and purge again."
+        " If that frees too little and this server still serves, delete the nodes that you can spare, run `zk snapshot` and purge again."
     } else {
         ""
     };
     format!(
-        "Purging is off: enlarge the volume, or delete all history before the newest snapshot with `{command} --retain 1`.\
+        "Purging is off: enlarge the volume, remove other files from it, or delete all history before the newest snapshot with `{command} --retain 1`.\
          {snapshot} See docs/operating/recovery.md#a-full-disk"
     )
 }

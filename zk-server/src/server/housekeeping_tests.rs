@@ -10,7 +10,7 @@ use zk_test_support::wire::{Session, Wire, set};
 
 use super::data::Storage;
 use super::start::start;
-use super::{Ensemble, Server, StartError};
+use super::{Ensemble, Server, StartError, State};
 use crate::config::ServerConfig;
 use crate::disk::storage::displace::make_room_for_snapshot;
 use crate::disk::storage::member::discard_history;
@@ -19,7 +19,7 @@ use crate::disk::storage::sim::{Fault, SimDisk};
 use crate::disk::storage::{DataDirs, Fs, Inventory, Patience, Purger, is_full};
 use crate::disk::worker::StorageWorker;
 use crate::model::budget::Flag;
-use crate::runtime::housekeeping::{Housekeeping, LOG_CHAIN_MAX, SnapshotFailure};
+use crate::runtime::housekeeping::{Housekeeper, Housekeeping, LOG_CHAIN_MAX, SnapshotFailure};
 use crate::runtime::retention::Retention;
 use crate::runtime::space::{Pressure, SpaceMonitor};
 
@@ -275,6 +275,28 @@ fn a_snapshot_that_would_fill_the_disk_is_not_written() {
     leave_free(&disk, VALUE.len() as u64 + 8192);
     assert!(matches!(take_snapshot(&server), Err(SnapshotFailure::NoRoom)));
     session.delete("/large", -1).ok();
+}
+
+#[test]
+fn a_snapshot_that_has_run_out_of_space_does_not_delay_the_next() {
+    let disk = with_history(1);
+    let server = start_on(&disk, PURGING_OFF).unwrap();
+    // After this, the server takes none of its own accord.
+    take_snapshot(&server).unwrap();
+    assert!(rewrite(&mut Session::open(server.local_addr())));
+    let State { core, config, housekeeping, .. } = &*server.state;
+    let mut keeper = Housekeeper::new(config, &dirs(&disk), housekeeping.clone().unwrap());
+    let outcome = std::thread::scope(|scope| {
+        let (keeper, mut snapshot) = (&mut keeper, None);
+        core.hold_snapshots(|| {
+            snapshot = Some(scope.spawn(move || keeper.snapshot(core, false)));
+            wait_until("it is requested", || core.is_writing_snapshot());
+            leave_free(&disk, 4096);
+        });
+        snapshot.unwrap().join().unwrap()
+    });
+    assert!(matches!(outcome, Err(SnapshotFailure::Failed)), "{outcome:?}");
+    assert!(!keeper.waits_after_failure());
 }
 
 #[test]

@@ -68,8 +68,9 @@ pub(super) fn run(args: &PurgeArgs) -> Result<()> {
             "Nothing is older than the newest {retain} snapshots. To free space, purge with --retain 1. If the server \
              runs, `zk snapshot` makes more files obsolete first."
         ),
-        (0, _) => "Nothing is older than the newest snapshot. If the server serves clients, run `zk snapshot` and purge again; \
-                   otherwise see docs/operating/recovery.md#a-full-disk."
+        (0, _) => "Nothing is older than the newest snapshot. If the server serves clients, delete the nodes that you can \
+                   spare, run `zk snapshot` and purge again. Otherwise enlarge the volume or remove other files from it; see \
+                   docs/operating/recovery.md#a-full-disk."
             .into(),
         (count, true) => format!("Would delete {count} files ({}).", HumanBytes(bytes)),
         (count, false) => format!("Deleted {count} files ({}).", HumanBytes(bytes)),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use futures::future::join_all;
+use indicatif::HumanBytes;
 use zk_client::{Connector, TcpConnector};
 use zk_proto::Zxid;
 use zk_server::backup::Installation;
@@ -23,6 +24,9 @@ const EPOCH_STEP: u32 = 1000;
 
 /// A member that does not accept a connection within this time counts as stopped.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A member logs nothing with less than 2 MiB free.
+const START_BYTES: u64 = 3 << 20;
 
 #[derive(Args)]
 #[command(group(ArgGroup::new("target").required(true).args(["data_dir", "config"])))]
@@ -79,7 +83,22 @@ pub(super) fn run(args: &RestoreArgs) -> Result<()> {
     if is_new {
         note(&format!("Created {}. Check that this is the server's dataDir.", target.data.display()));
     }
+    let dirs = zk_server::backup::open_dirs(&target.data, target.log.as_deref())?;
+    let spaces =
+        [dirs.data(), dirs.log()].into_iter().filter_map(|dir| Some((dirs.fs().space(dir)?.free, dir)));
+    lack_of_space(spaces).iter().for_each(|warning| note(warning));
     Report::of_tree(&tree).print(&target.data, "restored", args.json)
+}
+
+/// A warning if the free bytes of a directory are too few for the server to start and serve.
+fn lack_of_space<'a>(spaces: impl Iterator<Item = (u64, &'a Path)>) -> Option<String> {
+    let (free, dir) = spaces.min().filter(|(free, _)| *free < START_BYTES)?;
+    Some(format!(
+        "zk: warning: only {} are free in {}, but the server needs {} to start. Enlarge the volume, or remove other files from it.",
+        HumanBytes(free),
+        dir.display(),
+        HumanBytes(START_BYTES)
+    ))
 }
 
 /// The version of a configuration is the zxid of its change, and members ignore a lower one than their own.
@@ -122,4 +141,18 @@ fn ensure_stopped(installation: &Installation) -> Result<()> {
         running.join(", ")
     )
     .into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_warning_names_the_directory_that_has_no_room_for_a_start() {
+        let warning = |log_bytes| {
+            lack_of_space([(1 << 30, Path::new("data")), (log_bytes, Path::new("logs"))].into_iter())
+        };
+        assert_eq!(warning(START_BYTES), None);
+        assert!(warning(68 << 10).unwrap().contains("only 68.00 KiB are free in logs"));
+    }
 }

@@ -173,7 +173,7 @@ impl LocalMember {
             report.warning(
                 Check::Data,
                 format!("this member has no data in {}, and does not vote (safeBootstrap)", data.display()),
-                "start all other members. If a majority has lost its data, they elect no leader: see \"A lost volume\" in \
+                "start all other members. If half or more have lost their data, they elect no leader: see \"A lost volume\" in \
                  docs/operating/recovery.md",
             );
         }

@@ -51,6 +51,13 @@ pub struct Status {
 }
 
 impl Status {
+    /// Whether a disk is full, and no majority of the voters can log.
+    fn full_disks_block_writes(&self) -> bool {
+        let voters = || self.members.iter().filter(|member| member.is_voter).map(|member| &member.report);
+        let able = voters().filter(|report| report.is_serving() && !report.disk_is_full).count();
+        voters().any(|report| report.disk_is_full) && 2 * able <= voters().count()
+    }
+
     fn add_unknown_membership(&mut self, reason: &str) {
         self.health = Health::Degraded;
         self.problems.push(format!("cannot read the membership: {reason}"));
@@ -82,7 +89,14 @@ impl Status {
         });
         match listed {
             Some(member) => (member.healthy, member.lag) = (false, None),
-            None => self.members.push(MemberStatus { id: None, address, healthy: false, lag: None, report }),
+            None => self.members.push(MemberStatus {
+                id: None,
+                address,
+                healthy: false,
+                lag: None,
+                is_voter: false,
+                report,
+            }),
         }
         if self.health == Health::Healthy {
             self.health = Health::Degraded;
@@ -111,6 +125,8 @@ struct MemberStatus {
     address: String,
     healthy: bool,
     lag: Option<u64>,
+    #[serde(skip)]
+    is_voter: bool,
     #[serde(flatten)]
     report: Report,
 }
@@ -127,6 +143,9 @@ pub fn run(StatusCommand { probe_timeout, args }: &StatusCommand) -> Result<Exit
             ("Clients are served, but growth is refused.", ExitCode::SUCCESS)
         }
         Health::Healthy => ("The ensemble is healthy.", ExitCode::SUCCESS),
+        Health::Degraded if status.full_disks_block_writes() => {
+            ("The ensemble is degraded: too few of these servers can log writes.", Exit::Unhealthy.into())
+        }
         Health::Degraded => ("The ensemble is degraded.", Exit::Unhealthy.into()),
         Health::Unavailable if !is_any_running => {
             ("No server replied, so the state of the ensemble is unknown.", Exit::Unavailable.into())
@@ -145,7 +164,7 @@ pub fn run(StatusCommand { probe_timeout, args }: &StatusCommand) -> Result<Exit
     Ok(exit)
 }
 
-fn row(MemberStatus { id, address, healthy, lag, report }: &MemberStatus) -> [String; 9] {
+fn row(MemberStatus { id, address, healthy, lag, report, .. }: &MemberStatus) -> [String; 9] {
     let cell = |value: Option<u64>| value.map_or("-".into(), |value| value.to_string());
     let health = if *healthy { "ok" } else { "unhealthy" }.into();
     let zxid = report.zxid.clone().unwrap_or("-".into());
@@ -291,6 +310,7 @@ impl StatusArgs {
                 };
                 format!("{name} refuses growth, because {why}; see {manual}")
             }));
+            warnings.extend(report.low_disk.map(|disk| disk.describe(&name)));
             if let Some(disk) = disk.filter(|_| report.stays_out.is_none()) {
                 let text = disk.describe(&name);
                 match disk.repair() {
@@ -299,11 +319,13 @@ impl StatusArgs {
                     None => warnings.push(text),
                 }
             }
+            let listed = config.members.iter().find(|member| Some(member.id) == id);
             members.push(MemberStatus {
                 id,
                 address: host.to_string(),
                 healthy: problem.is_none(),
                 lag,
+                is_voter: listed.map_or(report.role != "observer", |member| member.voter),
                 report,
             });
             problems.extend(problem);

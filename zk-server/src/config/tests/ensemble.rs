@@ -148,7 +148,7 @@ fn invalid_ensemble_settings_are_reported() {
         (raw(&format!("{MEMBER}{THREE}")), my_id.into()),
         (
             raw(&format!("{MEMBER}{THREE}")).my_id("9"),
-            "zoo.cfg:5: myid=9: no server.9 is listed; correct dataDir/myid or add the line".into(),
+            "zoo.cfg:5: myid=9: no server.9 is listed; correct dataDir/myid or add the line, unless this server was removed from the ensemble".into(),
         ),
         (
             raw(&format!("{MEMBER}{THREE}")).my_id("one\nx"),

@@ -83,6 +83,11 @@ impl Purger {
         }
     }
 
+    /// The files that another process is known to have open. Needs [`Purger::delete_gradually`].
+    pub(crate) fn files_open_elsewhere(&mut self) -> Vec<PathBuf> {
+        self.gradual.as_mut().map(|gradual| gradual.open_files.open_elsewhere()).unwrap_or_default()
+    }
+
     /// Deletes the snapshots and logs that the retained snapshots make obsolete, and returns their paths.
     /// With too few intact snapshots it deletes only `retired/`, which could otherwise fill the disk. Reads
     /// each retained snapshot once. Safe while the server writes; waits for recovery, truncation and snapshot

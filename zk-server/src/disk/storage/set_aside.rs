@@ -117,7 +117,7 @@ fn await_room(dirs: &DataDirs, replacement: Replacement, is_waiting: &Flag) -> R
     let mut displaceable = 0;
     if replacement.purges {
         purge_for(dirs, bytes + replacement.bytes);
-        displaceable = displaceable_bytes(dirs)?;
+        displaceable = displaceable_bytes(dirs, &[])?;
     }
     bytes += replacement.bytes.saturating_sub(displaceable);
     let check = || match missing_bytes(dirs, bytes) {

@@ -42,6 +42,11 @@ impl Member {
         absence.filter(|_| self.clients.serving != Serving::Yes)
     }
 
+    /// The bytes for which this server lacks the disk space, while it stays out for that.
+    pub(crate) fn unwritten_bytes(&self) -> Option<u64> {
+        self.aside.cause.and(self.aside.bytes_to_write)
+    }
+
     /// Runs for each announcement of a leader during an election. One with an older configuration refuses this server, and
     /// this server does not even try to join it unless its followers are a quorum of the newer one.
     pub(super) fn check_leaders_config(&mut self, now: Now, leader: ServerId, announcement: &Notification) {

@@ -7,7 +7,7 @@
 use super::{Member, MemberShell, Now, PeerConn, Phase};
 use crate::engine::zab::PeerState;
 use crate::engine::zab::learner::{Output, Reason};
-use crate::engine::zab::wire::{QuorumPacket, Shortage, kind};
+use crate::engine::zab::wire::{LearnerExtension, QuorumPacket, Shortage, kind};
 use crate::model::budget::UNLIMITED;
 
 /// What a tree may grow by although there is no room for it. A leader that refuses growth still allows less, for locks.
@@ -15,6 +15,9 @@ const TOLERATED_BYTES: u64 = 8 << 20;
 
 /// Transactions take up to this many times their size once they are applied.
 const EXPANSION: u64 = 4;
+
+/// The least time between two replacements of the history, each of which disconnects this server's clients.
+const REPLACEMENT_INTERVAL_MS: u64 = 10_000;
 
 /// What a learner lacks.
 #[derive(Debug, Clone, Copy)]
@@ -39,6 +42,10 @@ pub(super) struct Aside {
     pub(super) wants_snapshot: bool,
     /// Why it has had to wait, until the leader's data is found to fit.
     pub(super) cause: Option<Shortage>,
+    /// What did not fit on the disk then.
+    pub(super) bytes_to_write: Option<u64>,
+    /// When it may next ask to replace its history, in ms.
+    next_replacement_ms: u64,
     /// The log has no room for any leader's transaction.
     pub(super) is_disk_full: bool,
     /// The size of the tree when the learner's attempt began.
@@ -86,7 +93,7 @@ impl Member {
             "leaving the ensemble until its data fits; see docs/operating/recovery.md#a-member-that-is-too-small"
         );
         self.aside.until_ms = Some(now.mono_ms.saturating_add(wait_ms));
-        self.aside.cause = Some(cause);
+        (self.aside.cause, self.aside.bytes_to_write) = (Some(cause), bytes_to_write);
         learner.leave(reason, out);
     }
 
@@ -107,22 +114,31 @@ impl Member {
         }
     }
 
-    /// Whether this follower may give up its history. It may have to delete that before the new snapshot exists, so the other
-    /// members must have a quorum, of which none is about to do the same.
-    pub(crate) fn may_replace_history(&self) -> bool {
-        matches!(&self.phase, Phase::Learning(learner)
-            if learner.is_established() && learner.notice().may_replace_history)
+    /// Whether this server may ask to replace its history. No write waits for an observer's disk, and its next master may be
+    /// behind it.
+    pub(crate) fn may_ask_to_replace_history(&self, now: Now) -> bool {
+        matches!(&self.phase, Phase::Learning(learner) if learner.is_established() && !learner.observes())
+            && now.mono_ms >= self.aside.next_replacement_ms
     }
 
-    /// Asks for the leader's snapshot, if it [may](Self::may_replace_history). An election cancels the request.
-    pub(crate) fn replace_history(&mut self, now: Now, shell: &mut dyn MemberShell) {
-        if self.may_replace_history()
-            && let Phase::Learning(learner) = &mut self.phase
+    /// The leader decides, because this server may have to delete its history before the new snapshot exists.
+    pub(crate) fn ask_to_replace_history(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        if self.may_ask_to_replace_history(now)
+            && let Phase::Learning(learner) = &self.phase
         {
             let mut out = Vec::new();
-            learner.refuse(Reason::HistoryTooLarge, &mut out);
+            learner.send_extension(&LearnerExtension::HistoryTooLarge, &mut out);
             self.run_learner(now, out, shell);
         }
+    }
+
+    /// Leaves the leader that has agreed, and asks it for a snapshot. An election cancels the request.
+    pub(crate) fn replace_history(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        let Phase::Learning(learner) = &mut self.phase else { return };
+        let mut out = Vec::new();
+        learner.refuse(Reason::HistoryTooLarge, &mut out);
+        self.aside.next_replacement_ms = now.mono_ms + REPLACEMENT_INTERVAL_MS;
+        self.run_learner(now, out, shell);
     }
 
     /// How the disk can hold the tree after a synchronization, or `None` if it cannot. A snapshot may take less than the

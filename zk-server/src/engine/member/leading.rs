@@ -96,7 +96,15 @@ impl Member {
             (Some(LearnerExtension::Heartbeat(sessions)), _) => {
                 sessions.into_iter().for_each(|session| self.replica.touch(session, now));
             }
-            (None | Some(LearnerExtension::Shortage(..) | LearnerExtension::Progress), _) => {}
+            (
+                None
+                | Some(
+                    LearnerExtension::Shortage(..)
+                    | LearnerExtension::Progress
+                    | LearnerExtension::HistoryTooLarge,
+                ),
+                _,
+            ) => {}
         }
     }
 

@@ -74,6 +74,7 @@ impl Member {
     fn leader_extension(&mut self, now: Now, extension: LeaderExtension, shell: &mut dyn MemberShell) {
         match extension {
             LeaderExtension::WriteRate(rate) => self.leader_write_rate = rate,
+            LeaderExtension::ReplaceHistory => self.replace_history(now, shell),
             LeaderExtension::Confirmed(refused) => self.leader_confirmed(refused, shell),
             LeaderExtension::Moved { session, record, last_write } => {
                 self.revalidated(

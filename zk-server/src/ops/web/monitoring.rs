@@ -6,6 +6,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use hyper::{Method, StatusCode};
 
 use super::{Rejection, access};
+use crate::engine::member::{Absence, Member};
+use crate::engine::zab::wire::Shortage;
 use crate::net::Serving;
 use crate::net::tls::Credentials;
 use crate::ops::admin::prometheus;
@@ -16,6 +18,8 @@ use crate::runtime::state::State;
 
 /// The paths that [`Monitoring`] serves.
 pub(super) const PATHS: [&str; 3] = ["/livez", "/readyz", "/metrics"];
+
+const DISK_FULL: &str = "not serving: the disk is full\n";
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -51,14 +55,23 @@ impl Monitoring {
     fn readiness(&self) -> Result<(), &'static str> {
         self.liveness()?;
         let state = self.state().ok_or("starting: loading data\n")?;
-        let is_stuck = state.net.shared.budget.log_activity.awaits_room.get()
-            && state.core.with_member(|member| member.is_in_every_quorum()).unwrap_or(true);
+        let awaits_room = state.net.shared.budget.log_activity.awaits_room.get();
+        let is_stuck =
+            awaits_room && state.core.with_member(|member| member.is_in_every_quorum()).unwrap_or(true);
         match state.net.serving.serving() {
-            Serving::All if is_stuck => Err("not serving: the disk is full\n"),
+            Serving::All if is_stuck => Err(DISK_FULL),
             Serving::All => Ok(()),
             Serving::ReadOnly => Err("read-only: no quorum\n"),
             Serving::Closed | Serving::Holding => {
-                Err("not serving: electing a leader, synchronizing or restoring\n")
+                Err(match state.core.with_member(Member::absence).flatten() {
+                    Some(Absence::DataLoss) => "not serving: possible data loss; see the server log\n",
+                    Some(Absence::Lacks(Shortage::Memory)) => {
+                        "not serving: the data does not fit in memory\n"
+                    }
+                    Some(Absence::Lacks(Shortage::Disk)) => DISK_FULL,
+                    None if awaits_room => DISK_FULL,
+                    None => "not serving: electing a leader, synchronizing or restoring\n",
+                })
             }
         }
     }

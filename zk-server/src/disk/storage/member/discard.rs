@@ -33,6 +33,25 @@ mod tests {
     use crate::disk::storage::{Purger, RealFs};
 
     #[test]
+    fn a_purge_does_not_report_the_empty_snapshot_of_an_installation_that_is_under_way() {
+        let root = tempfile::tempdir().unwrap();
+        let dirs = DataDirs::open(Arc::new(RealFs), root.path(), None, true).unwrap();
+        let log = root.path().join("output");
+        let subscriber = tracing_subscriber::fmt().with_writer(File::create(&log).unwrap()).finish();
+        discard_history(&dirs, Zxid(7)).unwrap();
+        let (installation, empty) = (dirs.lock_files(), dirs.data().join("snapshot.9"));
+        File::create(&empty).unwrap();
+        let mut purger = Purger::new(dirs.clone(), 1);
+        let purge =
+            std::thread::spawn(move || tracing::subscriber::with_default(subscriber, || purger.purge_to(1)));
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        std::fs::remove_file(empty).unwrap();
+        drop(installation);
+        purge.join().unwrap().unwrap();
+        assert_eq!(std::fs::read_to_string(log).unwrap(), "");
+    }
+
+    #[test]
     fn a_purge_reports_an_empty_snapshot_unless_it_stands_for_a_deleted_history() {
         let root = tempfile::tempdir().unwrap();
         let dirs = DataDirs::open(Arc::new(RealFs), root.path(), None, true).unwrap();

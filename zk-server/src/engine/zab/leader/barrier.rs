@@ -13,10 +13,8 @@ use std::collections::VecDeque;
 
 use zk_proto::{SessionId, Zxid};
 
-use super::link::Link;
 use super::{Leader, LeaderNotice, Output, PeerConn, Phase, ToLearner};
 use crate::engine::zab::wire::LeaderExtension;
-use crate::engine::zab::wire::Shortage;
 
 /// The origin of a `sync`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -185,15 +183,10 @@ impl Leader {
         let timeout_ms = self.timeout_ms();
         let served = self.links.values().filter(|link| link.follower && link.up_to_date);
         let served: Vec<_> = served.filter_map(|link| link.sid).chain([self.me]).collect();
-        let is_low = |link: &Link| link.shortage == Some(Shortage::Disk);
-        let has_room = |sid| served.contains(&sid) && !self.link_of(sid).is_some_and(is_low);
-        let has_quorum_with_room = self.electorates.quorum(has_room);
         for link in self.links.values_mut().filter(|link| link.forwards() && !link.streaming) {
-            // No write waits for an observer's disk, and its next master may be behind it.
-            let may_replace_history = has_quorum_with_room && link.follower && is_low(link);
             let is_other = |sid| Some(sid) != link.sid && served.contains(&sid);
             let has_other_quorum = link.extended && self.electorates.quorum(is_other);
-            LeaderNotice { timeout_ms, has_other_quorum, may_replace_history, ..self.notice }
+            LeaderNotice { timeout_ms, has_other_quorum, ..self.notice }
                 .encode_ping(zxid, link.outbox.tail());
             if link.up_to_date {
                 link.pings.push_back(round);

@@ -86,6 +86,8 @@ pub(super) struct Link {
     pub(super) last_zxid_seen: Option<Zxid>,
     /// What the learner has reported that it lacks.
     pub(super) shortage: Option<Shortage>,
+    /// It was told to leave and replace its history, which it may have to delete first.
+    pub(super) replaces_history: bool,
     /// How fast it can take writes, if it has reported that.
     pub(super) rates: Option<WriteRates>,
     /// The total of the proposed bytes at which its disk reaches the reserve, if it has reported that.
@@ -145,6 +147,7 @@ impl Link {
             extended: false,
             last_zxid_seen: None,
             shortage: None,
+            replaces_history: false,
             rates: None,
             credit_end: None,
             write_rate: UNLIMITED,

@@ -46,6 +46,19 @@ impl Leader {
         self.electorates.quorum(has_room).then_some(successor)
     }
 
+    /// Tells a follower to replace its history, if the others have a quorum that is responsive and keeps its own. A follower
+    /// that gets no answer asks again.
+    pub(super) fn release_for_replacement(&mut self, now_ms: u64, conn: PeerConn) {
+        let keeps_history = |link: &Link| link.follower && link.up_to_date && !link.replaces_history;
+        let Some(asking) = self.links.get(&conn).filter(|link| keeps_history(link)) else { return };
+        let is_responsive = |link: &Link| now_ms.saturating_sub(link.heard_ms) <= 2 * self.ping_interval_ms();
+        let remains = |link: &Link| link.sid != asking.sid && keeps_history(link) && is_responsive(link);
+        if self.electorates.quorum(|server| server == self.me || self.link_of(server).is_some_and(remains)) {
+            self.links.entry(conn).and_modify(|link| link.replaces_history = true);
+            self.send_extension(conn, &LeaderExtension::ReplaceHistory);
+        }
+    }
+
     /// The bytes per second that each member's clients may write, given this server's `own` rates and the memory for
     /// all backlogs.
     ///

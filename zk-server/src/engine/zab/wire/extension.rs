@@ -22,6 +22,7 @@ const PREPARE: i32 = 0x5a4b_0005;
 const SUCCESSOR: i32 = 0x5a4b_0006;
 const SHORTAGE: i32 = 0x5a4b_0007;
 const WRITE_RATE: i32 = 0x5a4b_0008;
+const REPLACE_HISTORY: i32 = 0x5a4b_0009;
 
 /// Whether a handshake packet offers the extensions.
 pub(crate) fn offers_extensions(packet: &QuorumPacket) -> bool {
@@ -100,6 +101,8 @@ pub(crate) enum LearnerExtension {
     Heartbeat(Vec<SessionId>),
     /// A synchronizing learner has received more, or its disk has completed more. Release 0.1.2 takes this for a heartbeat.
     Progress,
+    /// A follower asks for [`LeaderExtension::ReplaceHistory`]. Release 0.1.2 takes this for a heartbeat.
+    HistoryTooLarge,
     /// Asks the leader to restart the timeouts of these sessions, and then to confirm its leadership with a quorum.
     Confirm(Vec<SessionId>),
     /// What the learner lacks from now on. Since 0.1.3, the rates of writes that it can take follow, and after those a
@@ -126,6 +129,8 @@ pub(crate) enum LeaderExtension {
     },
     /// The bytes per second that the learner's clients may write from now on. Sent only to one that has reported its rates.
     WriteRate(u64),
+    /// The leader no longer counts on this follower, which must leave and ask for a snapshot.
+    ReplaceHistory,
 }
 
 impl LearnerExtension {
@@ -133,6 +138,7 @@ impl LearnerExtension {
     pub(crate) fn of(packet: &QuorumPacket) -> Option<Result<Self, WireError>> {
         match packet.kind {
             HEARTBEAT if packet.zxid == 0 => Some(Ok(Self::Progress)),
+            HEARTBEAT if packet.zxid == 1 => Some(Ok(Self::HistoryTooLarge)),
             HEARTBEAT => Some(packet.read(sessions).map(Self::Heartbeat)),
             CONFIRM => Some(packet.read(sessions).map(Self::Confirm)),
             SHORTAGE => Some(packet.read(|r| {
@@ -156,6 +162,7 @@ impl LearnerExtension {
         match self {
             Self::Heartbeat(sessions) => put_sessions(out, HEARTBEAT, sessions),
             Self::Progress => put_data(out, HEARTBEAT, 0, &[], &[]),
+            Self::HistoryTooLarge => put_data(out, HEARTBEAT, 1, &[], &[]),
             Self::Confirm(sessions) => put_sessions(out, CONFIRM, sessions),
             Self::Shortage(of, rates, credit) => {
                 assert!(rates.is_some() || credit.is_none(), "a credit follows the rates");
@@ -181,6 +188,7 @@ impl LeaderExtension {
                 Ok(Self::Moved { session, record, last_write })
             })),
             WRITE_RATE => Some(packet.read(|r| Ok(Self::WriteRate(r.i64()? as u64)))),
+            REPLACE_HISTORY => Some(Ok(Self::ReplaceHistory)),
             PREPARE => Some(packet.read(|r| Ok(Self::Prepare(ServerId(r.i64()?))))),
             SUCCESSOR => Some(
                 packet.read(|r| Ok(Self::Successor { server: ServerId(r.i64()?), for_slow_log: r.bool()? })),
@@ -197,6 +205,7 @@ impl LeaderExtension {
                 put_data(out, MOVED, record.0, &session.0.to_be_bytes(), last_write.as_slice().as_flattened())
             }
             Self::WriteRate(rate) => put_data(out, WRITE_RATE, -1, &rate.to_be_bytes(), &[]),
+            Self::ReplaceHistory => put_data(out, REPLACE_HISTORY, -1, &[], &[]),
             Self::Prepare(server) => put_data(out, PREPARE, -1, &server.0.to_be_bytes(), &[]),
             Self::Successor { server, for_slow_log } => {
                 put_data(out, SUCCESSOR, -1, &server.0.to_be_bytes(), &[u8::from(*for_slow_log)])

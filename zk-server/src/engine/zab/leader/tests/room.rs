@@ -173,3 +173,24 @@ fn a_synchronizing_learner_has_time_for_as_long_as_it_makes_progress() {
     rig.tick(step_ms);
     assert_eq!(rig.ended(), Some(StepDownReason::NewLeaderTimeout));
 }
+
+#[test]
+fn a_follower_may_replace_its_history_only_while_a_responsive_quorum_keeps_its_own() {
+    let is_released = |rig: &mut Rig, sid| {
+        rig.clear();
+        rig.extension(sid, &LearnerExtension::HistoryTooLarge);
+        let mut reply = Vec::new();
+        LeaderExtension::ReplaceHistory.encode(&mut reply);
+        rig.sent.remove(&conn(sid)).is_some_and(|sent| sent[..] == reply[..])
+    };
+    let mut rig = Rig::complete();
+    rig.now += 2 * rig.leader.ping_interval_ms() + 1;
+    assert!(!is_released(&mut rig, 1), "the other follower is silent");
+    rig.report(1, Some(Shortage::Disk), 100, UNLIMITED);
+    assert!(is_released(&mut rig, 2), "a low disk still holds a history");
+    assert!(!is_released(&mut rig, 1), "the other follower is about to leave");
+    rig.join(2, Zxid::ZERO, Some(0));
+    assert!(!is_released(&mut rig, 1), "the other follower is synchronizing");
+    rig.follower_synced(2);
+    assert!(is_released(&mut rig, 1));
+}
