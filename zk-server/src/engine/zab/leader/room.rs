@@ -64,9 +64,12 @@ impl Leader {
     ///
     /// A follower's disk counts only if the quorum needs it, because it may stay short.
     pub(crate) fn write_rate(&self, own: WriteRates, backlog_limit: u64) -> u64 {
+        let acknowledges = |link: &&Link| link.is_synced_follower() && !link.replaces_history;
         let disk = self.electorates.reached(|server| match server == self.me {
             true => Some(UNLIMITED),
-            false => Some(self.link_of(server)?.rates.unwrap_or_default().disk),
+            false => {
+                self.link_of(server).filter(acknowledges).map(|link| link.rates.unwrap_or_default().disk)
+            }
         });
         own.lowest().min(disk.unwrap_or(UNLIMITED)).min(self.rate_of_learners(backlog_limit))
     }

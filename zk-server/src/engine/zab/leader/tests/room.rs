@@ -194,3 +194,16 @@ fn a_follower_may_replace_its_history_only_while_a_responsive_quorum_keeps_its_o
     rig.follower_synced(2);
     assert!(is_released(&mut rig, 1));
 }
+
+#[test]
+fn writes_are_slowed_down_for_a_low_disk_while_the_other_follower_replaces_its_history() {
+    let mut rig = Rig::complete();
+    rig.report(1, Some(Shortage::Disk), 100, UNLIMITED);
+    rig.report(2, Some(Shortage::Disk), 200, UNLIMITED);
+    rig.extension(2, &LearnerExtension::HistoryTooLarge);
+    assert_eq!(rig.write_rate(), 100);
+    rig.join(2, Zxid::ZERO, Some(0));
+    assert_eq!(rig.write_rate(), 100);
+    rig.follower_synced(2);
+    assert_eq!(rig.write_rate(), UNLIMITED);
+}
