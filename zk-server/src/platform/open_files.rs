@@ -43,6 +43,9 @@ pub(crate) struct OpenFiles {
     dirs: HashMap<i32, PathBuf>,
     /// A file that is missing here has an unknown count.
     handles: HashMap<PathBuf, Handles>,
+    /// A second watch on each file. The kernel merges identical events that are adjacent in the queue, and this one's keep
+    /// them apart.
+    separators: HashMap<PathBuf, i32>,
     /// The cookie and count of a file that is being renamed.
     renaming: Option<(u32, Handles)>,
     /// The file that was deleted last, if it had exactly one handle then.
@@ -53,7 +56,7 @@ impl OpenFiles {
     /// Starts counting; `None` if the system does not allow it.
     pub(crate) fn watch<'a>(dirs: impl Iterator<Item = &'a Path>) -> Option<Self> {
         let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok()?;
-        // The kernel merges identical events that are adjacent in the queue. Reads keep two opens apart.
+        // Until a file has its separator, reads keep two opens apart.
         let handles = WatchFlags::OPEN | WatchFlags::ACCESS | WatchFlags::CLOSE | WatchFlags::EXCL_UNLINK;
         let events = handles | WatchFlags::CREATE | WatchFlags::MOVE | WatchFlags::DELETE;
         let watch = |dir: &Path| Some((inotify::add_watch(&inotify, dir, events).ok()?, dir.to_owned()));
@@ -62,6 +65,7 @@ impl OpenFiles {
             inotify,
             dirs,
             handles: HashMap::new(),
+            separators: HashMap::new(),
             renaming: None,
             deleted_with_one_handle: None,
         })
@@ -75,6 +79,9 @@ impl OpenFiles {
             let kind = event.events();
             if kind.contains(ReadFlags::QUEUE_OVERFLOW) {
                 self.handles.clear();
+                self.separators
+                    .drain()
+                    .for_each(|(_, watch)| _ = inotify::remove_watch(&self.inotify, watch));
             }
             let Some((dir, name)) = self.dirs.get(&event.wd()).zip(event.file_name()) else { continue };
             let path = dir.join(OsStr::from_bytes(name.to_bytes()));
@@ -97,6 +104,16 @@ impl OpenFiles {
                 // A read without a known handle proves the count wrong.
                 before.filter(|count| count.least() > 0).or(Some(Handles::AtLeast(1)))
             };
+            if kind.intersects(ReadFlags::DELETE | ReadFlags::MOVED_FROM | ReadFlags::MOVED_TO) {
+                // This fails if the kernel has removed it already.
+                let _ =
+                    self.separators.remove(&path).map(|watch| inotify::remove_watch(&self.inotify, watch));
+            }
+            if after.is_some() && !self.separators.contains_key(&path) && !kind.contains(ReadFlags::ISDIR) {
+                let events = WatchFlags::OPEN | WatchFlags::CLOSE | WatchFlags::DONT_FOLLOW;
+                let watch = inotify::add_watch(&self.inotify, &path, events);
+                self.separators.extend(watch.map(|watch| (path.clone(), watch)));
+            }
             self.handles.extend(after.map(|count| (path, count)));
         }
     }
@@ -157,6 +174,22 @@ mod tests {
         assert_eq!(found, ["older", "opened earlier", "shared"].map(path));
         // A process that another test is starting may have inherited the handles for a moment.
         zk_test_support::wait_until("all are closed", || files.open_elsewhere().is_empty());
+    }
+
+    #[test]
+    fn handles_that_are_closed_together_are_all_counted() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let mut files = OpenFiles::watch([dir.path()].into_iter()).unwrap();
+        std::fs::write(&path, b"data").unwrap();
+        let readers = [(); 3].map(|()| {
+            files.update();
+            File::open(&path).unwrap()
+        });
+        drop(readers);
+        zk_test_support::wait_until("all are closed", || files.open_elsewhere().is_empty());
+        files.remove(&path).unwrap();
+        assert!(files.separators.is_empty());
     }
 
     #[test]

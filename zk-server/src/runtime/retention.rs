@@ -13,6 +13,9 @@ use crate::disk::storage::{DataDirs, Inventory, PurgeError, Purger};
 /// A smaller gain may be only the padding of the newest log.
 const GAIN_MIN: u64 = 512 << 10;
 
+/// The time between two warnings about files that another program has open.
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+
 pub(crate) struct Retention {
     dirs: DataDirs,
     space: Arc<SpaceMonitor>,
@@ -23,6 +26,7 @@ pub(crate) struct Retention {
     since: Option<Instant>,
     /// The newest files and the pressures at the last early purge. Until they change, another would find nothing.
     tried: Option<([Option<Zxid>; 2], Vec<Pressure>)>,
+    open_files_reported: Option<Instant>,
 }
 
 impl Retention {
@@ -55,7 +59,16 @@ impl Retention {
         }
         let (since, interval) =
             ((!config.autopurge_explicit).then(Instant::now), Duration::from_millis(interval_ms));
-        Some(Retention { dirs: dirs.clone(), space, purger, retain, interval, since, tried: None })
+        Some(Retention {
+            dirs: dirs.clone(),
+            space,
+            purger,
+            retain,
+            interval,
+            since,
+            tried: None,
+            open_files_reported: None,
+        })
     }
 
     pub(crate) fn purge_if_due(&mut self) {
@@ -70,7 +83,18 @@ impl Retention {
 
     /// See [`SpaceMonitor::is_history_too_large`].
     pub(crate) fn is_history_too_large(&mut self) -> bool {
-        self.space.is_history_too_large(|| self.purger.files_open_elsewhere())
+        self.space.is_history_too_large(|| {
+            let files = self.purger.files_open_elsewhere();
+            if !files.is_empty() && self.open_files_reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL)
+            {
+                tracing::warn!(
+                    ?files,
+                    "another program has these files open, so deleting them would free no space"
+                );
+                self.open_files_reported = Some(Instant::now());
+            }
+            files
+        })
     }
 
     /// Purges ahead of the schedule if space is short. Returns the number of deleted files.
