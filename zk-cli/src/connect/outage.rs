@@ -34,7 +34,7 @@ impl Outage {
                 "check the whole ensemble with `zk status`".to_owned()
             }
             true => {
-                "a majority of the members must be running and reach each other; check them with `zk status`"
+                "a majority of the members must be running and reach each other, and must not be full; check them with `zk status`"
                     .to_owned()
             }
             false => common.address_hint(),

@@ -44,8 +44,8 @@ impl Absence {
                 "delete nodes, or restart it with more memory; see docs/operating/recovery.md#a-member-that-is-too-small"
             }
             Self::Disk => {
-                "enlarge its volume, or free space there. If purging is off, run `zk purge --config FILE --retain 1`, and if that \
-                 frees too little, restart it with purging on. Otherwise, if the ensemble still serves, delete nodes; \
+                "enlarge its volume, free space there, or delete nodes if the ensemble still serves. If purging is off, run \
+                 `zk purge --config FILE --retain 1`, and if that frees too little, restart it with purging on; \
                  see docs/operating/recovery.md#a-member-that-is-too-small"
             }
         }

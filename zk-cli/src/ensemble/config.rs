@@ -1,5 +1,7 @@
 //! Reads the membership in `/zookeeper/config`, and the hosts of a connect string.
 
+use std::net::IpAddr;
+
 use serde::Serialize;
 use zk_client::{Client, ConnectString, Host};
 use zk_proto::member::{MemberSpec, split_line};
@@ -55,6 +57,10 @@ impl Member {
         let address = spec.client_addresses(tls).first().copied().or(listener)?;
         Some(Host::new(address.host, address.port))
     }
+}
+
+pub fn is_wildcard(host: &str) -> bool {
+    host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }
 
 /// The distinct hosts, without their schemes, of a connect string that the client has already accepted.

@@ -26,7 +26,9 @@ impl LowDisk {
 
     pub fn describe(self, member: &str) -> String {
         let [free, needed] = [self.free_bytes, self.needed_bytes].map(HumanBytes);
-        format!("{member} is low on disk space: {free} are free, and it needs about {needed}")
+        format!(
+            "{member} is low on disk space: {free} are free, and it needs about {needed} for the data and its reserve"
+        )
     }
 }
 

@@ -94,7 +94,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<()> {
 fn lack_of_space<'a>(spaces: impl Iterator<Item = (u64, &'a Path)>) -> Option<String> {
     let (free, dir) = spaces.min().filter(|(free, _)| *free < START_BYTES)?;
     Some(format!(
-        "zk: warning: only {} are free in {}, but the server needs {} to start. Enlarge the volume, or remove other files from it.",
+        "zk: warning: only {} are free in {}, but the server can need {} to start, and more to accept new data. Enlarge the volume, or remove other files from it.",
         HumanBytes(free),
         dir.display(),
         HumanBytes(START_BYTES)

@@ -13,7 +13,7 @@ use crate::error::{Context, Error, Exit, Result};
 use crate::progress;
 use crate::progress::spinner;
 
-pub(super) const NO_LOGS: &str = "no transaction logs found, as on a new or wiped server; if the server has a dataLogDir, pass --data-log-dir";
+pub(super) const NO_LOGS: &str = "no transaction logs found, as on a new or wiped server or after they were deleted; if the server has a dataLogDir, pass --data-log-dir";
 
 #[derive(Args)]
 pub struct VerifyArgs {

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use zk_server::config::{Membership, PeerAddress};
 
 use super::report::{Check, Report, list};
-use super::survey::{Conf, DIGEST_MISMATCHES, Digests, Member, NoReply, Survey, is_wildcard};
+use super::survey::{Conf, DIGEST_MISMATCHES, Digests, Member, NoReply, Survey};
+use crate::ensemble::config::is_wildcard;
 use crate::ensemble::disks::DiskProblem;
 
 /// The settings in `conf` that should be equal on all members.

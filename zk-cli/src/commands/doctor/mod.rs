@@ -139,7 +139,9 @@ fn client_address(local: &LocalMember, tls: bool) -> Option<Host> {
     };
     // A certificate names the member's host rather than the loopback address.
     let line = config.quorum.as_ref().and_then(|quorum| quorum.membership.servers.get(&quorum.my_id?));
-    let name = line.map(|line| &*line.addresses[0].host).filter(|name| tls && !survey::is_wildcard(name));
+    let name = line
+        .map(|line| &*line.addresses[0].host)
+        .filter(|name| tls && !crate::ensemble::config::is_wildcard(name));
     let listener = HostPort { host: host.clone().unwrap_or("0.0.0.0".into()), port };
     Some(client_host(&listener, name.unwrap_or(LOOPBACK)))
 }

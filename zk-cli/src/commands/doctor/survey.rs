@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,10 +11,10 @@ use zk_client::{Client, Host};
 use zk_server::config::ServerId;
 use zk_server::zab::ensemble::Ensemble;
 
-use crate::commands::ensemble::status::{discover, lag};
+use crate::commands::ensemble::status::{lag, listed_addresses};
 use crate::connect::Common;
 use crate::connect::identity::is_foreign;
-use crate::ensemble::config::Membership;
+use crate::ensemble::config::{Membership, is_wildcard};
 use crate::ensemble::probe::{self, four_letter, probe};
 use crate::error::Result;
 use crate::source::POLL_INTERVAL;
@@ -195,7 +194,8 @@ impl Prober<'_> {
 
     /// The client address of every member, if the membership determines them.
     fn locate(&self, ensemble: &Ensemble, given: &[Host]) -> Option<Vec<(Option<ServerId>, Host)>> {
-        let found = discover(&Membership::parse(ensemble.to_text().as_bytes()), given, self.tls.is_some())?;
+        let found =
+            listed_addresses(&Membership::parse(ensemble.to_text().as_bytes()), given, self.tls.is_some())?;
         let usable = self.discover && !found.iter().any(|(_, host)| is_wildcard(&host.name));
         usable.then(|| found.into_iter().map(|(id, host)| (id.map(|id| ServerId(id as i64)), host)).collect())
     }
@@ -292,10 +292,6 @@ async fn read_membership(serving: &[&Member], session: &Result<Client>) -> Resul
     };
     let reported = || serving.iter().find_map(|member| member.conf.as_ref().ok()?.membership.clone());
     read.await.or_else(|error| reported().ok_or_else(|| error.to_string())).map(Some)
-}
-
-pub fn is_wildcard(host: &str) -> bool {
-    host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }
 
 fn parse_conf(text: &str) -> Option<Conf> {

@@ -12,7 +12,7 @@ use zk_client::{Client, Host};
 
 use crate::connect::identity::is_foreign;
 use crate::connect::{Common, block_on, parse_nonzero_timeout};
-use crate::ensemble::config::{Membership, hosts};
+use crate::ensemble::config::{Membership, hosts, is_wildcard};
 use crate::ensemble::disks::DiskProblem;
 use crate::ensemble::probe::{Report, probe};
 use crate::error::{Error, Exit, Result};
@@ -339,9 +339,25 @@ impl StatusArgs {
     }
 }
 
+/// Like [`listed_addresses`], for a membership that one of the `given` servers has reported. A member may list itself
+/// under a wildcard address, which then stands for the one given server on that port that is not listed otherwise.
+pub fn discover(config: &Membership, given: &[Host], tls: bool) -> Option<Vec<(Option<u64>, Host)>> {
+    let listed = listed_addresses(config, given, tls)?;
+    let resolve = |(id, host): &(Option<u64>, Host)| {
+        let is_unlisted = |other: &&Host| listed.iter().all(|(_, listed)| listed != *other);
+        let mut candidates = given
+            .iter()
+            .filter(|other| is_wildcard(&host.name) && other.port == host.port)
+            .filter(is_unlisted);
+        let first = candidates.next().unwrap_or(host);
+        candidates.all(|other| other == first).then(|| (*id, first.clone()))
+    };
+    listed.iter().map(resolve).collect()
+}
+
 /// The client address of every member, if all can be determined. The configuration may have no ports for this kind
 /// of connection; members on distinct hosts are then assumed to use the port of the connect string.
-pub fn discover(config: &Membership, given: &[Host], tls: bool) -> Option<Vec<(Option<u64>, Host)>> {
+pub fn listed_addresses(config: &Membership, given: &[Host], tls: bool) -> Option<Vec<(Option<u64>, Host)>> {
     let port = given.first().map(|host| host.port).filter(|&port| given.iter().all(|host| host.port == port));
     let mut seen = HashSet::new();
     let targets = config.members.iter().map(|member| {
@@ -379,5 +395,9 @@ mod tests {
         assert_eq!(found(secure, "zk://a:9; b:9/app", false).unwrap(), "a:3 b:9");
         assert_eq!(found("server.1=a:1:2\nserver.2=b:1:2", "a", false).unwrap(), "a:2181 b:2181");
         assert_eq!(found("server.1=a:1:2\nserver.2=a:3:4", "a", false), None);
+        let own_view = "server.1=0.0.0.0:1:2;3\nserver.2=b:1:2;3";
+        assert_eq!(found(own_view, "a:3", false).unwrap(), "a:3 b:3");
+        assert_eq!(found(own_view, "b:3,a:3", false).unwrap(), "a:3 b:3");
+        assert_eq!(found(own_view, "a:3,alias-of-b:3", false), None);
     }
 }
