@@ -139,13 +139,24 @@ fn two_followers_whose_logs_leave_no_room_for_a_snapshot_both_replace_them() {
     ensemble.use_volume(second, &volumes[1]);
     ensemble.restart(second).unwrap();
     wait_until("all serve", || ensemble.all_serve());
-    (0..20).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
-    (0..30).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
+    (0..30).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
+    (0..35).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
     let servers = [first, second].map(|index| ensemble.server(index).unwrap());
-    servers.iter().for_each(|server| _ = Session::open(server.local_addr()).set("/0", b"", -1).ok());
-    volumes.iter().for_each(|volume| leave_free(volume, 3 * MIB));
-    wait_until("both have their reserves", || volumes.iter().all(|volume| free(volume) > 8_000_000));
-    assert_eq!(session.set("/0", b"", -1).stat().version, 33, "the leader has kept its quorum");
+    let mut locals = servers.map(|server| Session::open(server.local_addr()));
+    locals.iter_mut().for_each(|local| _ = local.set("/0", b"", -1).ok());
+    // The tree takes 6 MB and the history 13, so a replacement would not restore this one's reserve.
+    leave_free(&volumes[1], MIB / 2);
+    wait_until("it is low", || servers[1].state.housekeeping.as_ref().unwrap().space.is_low());
+    // It reports that at its next tick.
+    std::thread::sleep(Duration::from_secs(1));
+    leave_free(&volumes[0], 5 * MIB);
+    assert!(
+        locals[0].wire.is_silent_for(Duration::from_secs(2)),
+        "it has left, although the other cannot log"
+    );
+    leave_free(&volumes[1], 5 * MIB);
+    wait_until("both have their reserves", || volumes.iter().all(|volume| free(volume) > 10_000_000));
+    assert_eq!(session.set("/0", b"", -1).stat().version, 38, "the leader has kept its quorum");
 }
 
 #[test]

@@ -75,7 +75,12 @@ impl Member {
     /// The room that a follower reports, unless its disk sets no limit.
     fn credit_of_follower(&self, shell: &dyn MemberShell) -> Option<DiskCredit> {
         let follows = matches!(&self.phase, Phase::Learning(learner) if !learner.observes());
-        let credit = DiskCredit { after: self.replica.last_appended(), bytes: self.own_credit(shell) };
+        // On a volume that is full already, the log has no limit, and waits for space.
+        let log_capacity = Some(shell.log_capacity())
+            .filter(|bytes| *bytes != UNLIMITED || !shell.disk_is_low())
+            .unwrap_or(0);
+        let credit =
+            DiskCredit { after: self.replica.last_appended(), bytes: self.own_credit(shell), log_capacity };
         (follows && credit.bytes != UNLIMITED).then_some(credit)
     }
 

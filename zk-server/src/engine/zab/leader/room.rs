@@ -2,12 +2,17 @@
 
 use super::link::{Link, Step};
 use super::{CloseReason, Leader, Output, PeerConn, ServerId};
+use crate::engine::zab::ack_timer::STALL_MS;
 use crate::engine::zab::wire::{LeaderExtension, Shortage};
-use crate::model::budget::{UNLIMITED, WriteRates, rate_for_buffer};
+use crate::model::budget::{DISK_ALLOWANCE_BYTES, UNLIMITED, WriteRates, rate_for_buffer};
 
 /// How long writes are not slowed down for an observer that has failed to catch up. Each further failure doubles it.
 const PAUSE_MIN_MS: u64 = 30_000;
 const PAUSE_MAX_MS: u64 = 600_000;
+
+/// What a follower with a low disk may have to log while another replaces its history: a shortage's allowance, and as much
+/// again in slowed writes.
+const REPLACEMENT_LOG_BYTES: u64 = 2 * DISK_ALLOWANCE_BYTES;
 
 /// An observer that has failed to catch up although writes were slowed down.
 #[derive(Debug, Clone, Copy)]
@@ -46,13 +51,17 @@ impl Leader {
         self.electorates.quorum(has_room).then_some(successor)
     }
 
-    /// Tells a follower to replace its history, if the others have a quorum that is responsive and keeps its own. A follower
-    /// that gets no answer asks again.
+    /// Tells a follower to replace its history, if the others have a quorum that keeps its own and can log meanwhile. A
+    /// follower that gets no answer asks again.
     pub(super) fn release_for_replacement(&mut self, now_ms: u64, conn: PeerConn) {
         let keeps_history = |link: &Link| link.follower && link.up_to_date && !link.replaces_history;
         let Some(asking) = self.links.get(&conn).filter(|link| keeps_history(link)) else { return };
-        let is_responsive = |link: &Link| now_ms.saturating_sub(link.heard_ms) <= 2 * self.ping_interval_ms();
-        let remains = |link: &Link| link.sid != asking.sid && keeps_history(link) && is_responsive(link);
+        let can_log = |link: &Link| {
+            now_ms.saturating_sub(link.heard_ms) <= 2 * self.ping_interval_ms()
+                && link.acks.current_latency_ms(now_ms) < STALL_MS
+                && link.log_capacity >= REPLACEMENT_LOG_BYTES
+        };
+        let remains = |link: &Link| link.sid != asking.sid && keeps_history(link) && can_log(link);
         if self.electorates.quorum(|server| server == self.me || self.link_of(server).is_some_and(remains)) {
             self.links.entry(conn).and_modify(|link| link.replaces_history = true);
             self.send_extension(conn, &LeaderExtension::ReplaceHistory);

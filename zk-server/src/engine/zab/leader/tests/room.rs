@@ -1,6 +1,7 @@
 //! Shortages, write rates and the memory of backlogs.
 
 use super::*;
+use crate::engine::zab::ack_timer::STALL_MS;
 use crate::engine::zab::wire::{DiskCredit, LeaderExtension, LearnerExtension, Shortage};
 use crate::model::budget::{UNLIMITED, WriteRates};
 
@@ -52,7 +53,7 @@ fn a_short_disk_counts_only_if_the_quorum_needs_it() {
 fn a_credit_counts_from_the_transaction_that_it_names_however_late_it_arrives() {
     let mut rig = Rig::complete();
     let grant = |rig: &mut Rig, sid, after, mib: u64| {
-        let credit = Some(DiskCredit { after, bytes: mib << 20 });
+        let credit = Some(DiskCredit { after, bytes: mib << 20, log_capacity: UNLIMITED });
         rig.extension(sid, &LearnerExtension::Shortage(None, Some(WriteRates::default()), credit));
     };
     let propose_mebibyte = |rig: &mut Rig| {
@@ -186,7 +187,20 @@ fn a_follower_may_replace_its_history_only_while_a_responsive_quorum_keeps_its_o
     let mut rig = Rig::complete();
     rig.now += 2 * rig.leader.ping_interval_ms() + 1;
     assert!(!is_released(&mut rig, 1), "the other follower is silent");
-    rig.report(1, Some(Shortage::Disk), 100, UNLIMITED);
+    let report_capacity = |rig: &mut Rig, log_capacity| {
+        let credit = Some(DiskCredit { after: rig.leader.proposed, bytes: 0, log_capacity });
+        rig.extension(
+            1,
+            &LearnerExtension::Shortage(Some(Shortage::Disk), Some(WriteRates::default()), credit),
+        );
+    };
+    report_capacity(&mut rig, 1 << 20);
+    assert!(!is_released(&mut rig, 2), "the other follower's log would not last");
+    let last = rig.commit(1, &[2]);
+    rig.now += STALL_MS;
+    report_capacity(&mut rig, 2 << 20);
+    assert!(!is_released(&mut rig, 2), "the other follower's log is stalled");
+    rig.ack(1, last);
     assert!(is_released(&mut rig, 2), "a low disk still holds a history");
     assert!(!is_released(&mut rig, 1), "the other follower is about to leave");
     rig.join(2, Zxid::ZERO, Some(0));
