@@ -96,15 +96,8 @@ impl Member {
             (Some(LearnerExtension::Heartbeat(sessions)), _) => {
                 sessions.into_iter().for_each(|session| self.replica.touch(session, now));
             }
-            (
-                None
-                | Some(
-                    LearnerExtension::Shortage(..)
-                    | LearnerExtension::Progress
-                    | LearnerExtension::HistoryTooLarge,
-                ),
-                _,
-            ) => {}
+            (Some(LearnerExtension::HistoryTooLarge), _) => self.answer_replacement(now, conn, shell),
+            (None | Some(LearnerExtension::Shortage(..) | LearnerExtension::Progress), _) => {}
         }
     }
 

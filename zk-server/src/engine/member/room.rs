@@ -3,7 +3,7 @@
 //! The leader slows down all clients' writes while that helps, and refuses growth if no quorum has room. A member that
 //! alone is short gets out of the way: a leader hands over, and a learner stops reading from its leader.
 
-use super::{Member, MemberShell, Now, Phase};
+use super::{Member, MemberShell, Now, PeerConn, Phase};
 use crate::engine::zab::ServerId;
 use crate::engine::zab::learner::Output;
 use crate::engine::zab::wire::DiskCredit;
@@ -72,13 +72,17 @@ impl Member {
         successor
     }
 
+    /// Handles the request of the follower on `conn` to replace its history.
+    pub(super) fn answer_replacement(&mut self, now: Now, conn: PeerConn, shell: &dyn MemberShell) {
+        if let Phase::Leading(leader) = &mut self.phase {
+            leader.release_for_replacement(now.mono_ms, conn, usable_log_capacity(shell));
+        }
+    }
+
     /// The room that a follower reports, unless its disk sets no limit.
     fn credit_of_follower(&self, shell: &dyn MemberShell) -> Option<DiskCredit> {
         let follows = matches!(&self.phase, Phase::Learning(learner) if !learner.observes());
-        // On a volume that is full already, the log has no limit, and waits for space.
-        let log_capacity = Some(shell.log_capacity())
-            .filter(|bytes| *bytes != UNLIMITED || !shell.disk_is_low())
-            .unwrap_or(0);
+        let log_capacity = usable_log_capacity(shell);
         let credit =
             DiskCredit { after: self.replica.last_appended(), bytes: self.own_credit(shell), log_capacity };
         (follows && credit.bytes != UNLIMITED).then_some(credit)
@@ -143,6 +147,14 @@ impl Member {
         if (was_exhausted, was_log_full) != (is_exhausted, self.replica.is_log_full()) {
             self.apply_backpressure(shell);
         }
+    }
+}
+
+/// The bytes that the log can take without a wait. On a volume that is full already, it has no limit, and waits for space.
+fn usable_log_capacity(shell: &dyn MemberShell) -> u64 {
+    match shell.log_capacity() {
+        UNLIMITED if shell.disk_is_low() => 0,
+        bytes => bytes,
     }
 }
 

@@ -21,7 +21,7 @@ const VERY_SLOW_FOR_MS: u64 = 60_000;
 
 #[derive(Debug, Default)]
 pub(super) struct LocalLog {
-    timer: AckTimer,
+    pub(super) timer: AckTimer,
     /// The measurements since a slow one.
     window: Option<Window>,
     /// The verdict of the last complete window.

@@ -2,7 +2,7 @@
 
 use super::link::{Link, Step};
 use super::{CloseReason, Leader, Output, PeerConn, ServerId};
-use crate::engine::zab::ack_timer::STALL_MS;
+use crate::engine::zab::ack_timer::{AckTimer, STALL_MS};
 use crate::engine::zab::wire::{LeaderExtension, Shortage};
 use crate::model::budget::{DISK_ALLOWANCE_BYTES, UNLIMITED, WriteRates, rate_for_buffer};
 
@@ -10,7 +10,7 @@ use crate::model::budget::{DISK_ALLOWANCE_BYTES, UNLIMITED, WriteRates, rate_for
 const PAUSE_MIN_MS: u64 = 30_000;
 const PAUSE_MAX_MS: u64 = 600_000;
 
-/// What a follower with a low disk may have to log while another replaces its history: a shortage's allowance, and as much
+/// What a member with a low disk may have to log while a follower replaces its history: a shortage's allowance, and as much
 /// again in slowed writes.
 const REPLACEMENT_LOG_BYTES: u64 = 2 * DISK_ALLOWANCE_BYTES;
 
@@ -51,18 +51,26 @@ impl Leader {
         self.electorates.quorum(has_room).then_some(successor)
     }
 
-    /// Tells a follower to replace its history, if the others have a quorum that keeps its own and can log meanwhile. A
-    /// follower that gets no answer asks again.
-    pub(super) fn release_for_replacement(&mut self, now_ms: u64, conn: PeerConn) {
+    /// Tells a follower to replace its history, if the others have a quorum that keeps its own and can log meanwhile. This
+    /// server's log can take `own_capacity` bytes. A follower that gets no answer asks again.
+    pub(crate) fn release_for_replacement(&mut self, now_ms: u64, conn: PeerConn, own_capacity: u64) {
         let keeps_history = |link: &Link| link.follower && link.up_to_date && !link.replaces_history;
         let Some(asking) = self.links.get(&conn).filter(|link| keeps_history(link)) else { return };
-        let can_log = |link: &Link| {
-            now_ms.saturating_sub(link.heard_ms) <= 2 * self.ping_interval_ms()
-                && link.acks.current_latency_ms(now_ms) < STALL_MS
-                && link.log_capacity >= REPLACEMENT_LOG_BYTES
+        let can_log = |timer: &AckTimer, capacity: u64| {
+            timer.current_latency_ms(now_ms) < STALL_MS && capacity >= REPLACEMENT_LOG_BYTES
         };
-        let remains = |link: &Link| link.sid != asking.sid && keeps_history(link) && can_log(link);
-        if self.electorates.quorum(|server| server == self.me || self.link_of(server).is_some_and(remains)) {
+        let is_responsive = |link: &Link| {
+            link.caught_up && now_ms.saturating_sub(link.heard_ms) <= 2 * self.ping_interval_ms()
+        };
+        let remains = |server| match self.link_of(server) {
+            _ if server == self.me => can_log(&self.log.timer, own_capacity),
+            Some(link) if link.sid != asking.sid => {
+                keeps_history(link) && is_responsive(link) && can_log(&link.acks, link.log_capacity)
+            }
+            _ => false,
+        };
+        // A handover may need this follower.
+        if self.electorates.quorum(remains) && !self.is_handing_over() {
             self.links.entry(conn).and_modify(|link| link.replaces_history = true);
             self.send_extension(conn, &LeaderExtension::ReplaceHistory);
         }

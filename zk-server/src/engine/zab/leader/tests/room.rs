@@ -28,6 +28,17 @@ impl Rig {
         self.extension(sid, &LearnerExtension::Shortage(shortage, Some(WriteRates { disk, memory }), None));
     }
 
+    /// Whether a follower that asks is told to replace its history.
+    fn is_released(&mut self, sid: i64, own_capacity: u64) -> bool {
+        self.clear();
+        self.extension(sid, &LearnerExtension::HistoryTooLarge);
+        self.leader.links.values_mut().for_each(|link| link.caught_up = link.up_to_date);
+        self.step(|leader, now, _, _| leader.release_for_replacement(now, conn(sid), own_capacity));
+        let mut reply = Vec::new();
+        LeaderExtension::ReplaceHistory.encode(&mut reply);
+        self.sent.remove(&conn(sid)).is_some_and(|sent| sent[..] == reply[..])
+    }
+
     fn write_rate(&self) -> u64 {
         self.leader.write_rate(WriteRates::default(), UNLIMITED)
     }
@@ -177,13 +188,7 @@ fn a_synchronizing_learner_has_time_for_as_long_as_it_makes_progress() {
 
 #[test]
 fn a_follower_may_replace_its_history_only_while_a_responsive_quorum_keeps_its_own() {
-    let is_released = |rig: &mut Rig, sid| {
-        rig.clear();
-        rig.extension(sid, &LearnerExtension::HistoryTooLarge);
-        let mut reply = Vec::new();
-        LeaderExtension::ReplaceHistory.encode(&mut reply);
-        rig.sent.remove(&conn(sid)).is_some_and(|sent| sent[..] == reply[..])
-    };
+    let is_released = |rig: &mut Rig, sid| rig.is_released(sid, UNLIMITED);
     let mut rig = Rig::complete();
     rig.now += 2 * rig.leader.ping_interval_ms() + 1;
     assert!(!is_released(&mut rig, 1), "the other follower is silent");
@@ -214,10 +219,23 @@ fn writes_are_slowed_down_for_a_low_disk_while_the_other_follower_replaces_its_h
     let mut rig = Rig::complete();
     rig.report(1, Some(Shortage::Disk), 100, UNLIMITED);
     rig.report(2, Some(Shortage::Disk), 200, UNLIMITED);
-    rig.extension(2, &LearnerExtension::HistoryTooLarge);
+    assert!(rig.is_released(2, UNLIMITED));
     assert_eq!(rig.write_rate(), 100);
     rig.join(2, Zxid::ZERO, Some(0));
     assert_eq!(rig.write_rate(), 100);
     rig.follower_synced(2);
     assert_eq!(rig.write_rate(), UNLIMITED);
+}
+
+#[test]
+fn no_follower_is_released_while_the_quorum_would_need_a_leader_that_cannot_log() {
+    let mut rig = Rig::complete();
+    assert!(!rig.is_released(1, 1 << 20), "its log would not last");
+    let last = rig.propose(1);
+    (1..=2).for_each(|sid| rig.ack(sid, last));
+    rig.now += STALL_MS;
+    rig.report(2, None, UNLIMITED, UNLIMITED);
+    assert!(!rig.is_released(1, UNLIMITED), "its log is stalled");
+    rig.durable(last);
+    assert!(rig.is_released(1, 2 << 20));
 }
