@@ -376,6 +376,8 @@ impl SpaceMonitor {
         budget.disk_rate.set(log.map_or(UNLIMITED, |log| state.write_rate(log, can_free)));
         budget.log_room.set(log.map_or(UNLIMITED, |log| (log.beyond_snapshot() / 4).max(SPARE_BYTES)));
         let is_critical = log.is_some_and(|log| log.pressure == Pressure::Critical);
+        let is_shared_and_low = log.is_some_and(|log| is_shared && log.pressure >= Pressure::Low);
+        budget.snapshot_may_take_reserve.set(is_shared_and_low && can_free);
         budget.disk_is_exhausted.set(is_critical && is_writing && can_free);
         volumes
     }
@@ -492,7 +494,9 @@ impl State {
                 ((log.available - log.reserve) / self.reclaim_seconds()).max(RATE_MIN_ABOVE_RESERVE)
             }
             Pressure::Low | Pressure::Critical if can_free => {
-                log.beyond_snapshot() / 4 / self.reclaim_seconds()
+                // A follower leaves before it takes the last bytes.
+                let unusable = (2 * SPARE_BYTES).min(log.margin() / 4);
+                log.beyond_snapshot().saturating_sub(unusable) / 4 / self.reclaim_seconds()
             }
             Pressure::Low | Pressure::Critical => log.space.free.min(log.margin()) / LAST_SECONDS,
         };
@@ -526,6 +530,13 @@ mod tests {
             [2100, 2000, 1050, 1030, 1010].map(|free| volume(&State::new(1000 * MIB), free).pressure);
         assert_eq!(levels, [None, Short, Scarce, Low, Critical]);
         assert_eq!(volume(&State::new(4 * MIB), 100).pressure, None);
+    }
+
+    #[test]
+    fn writers_have_almost_stopped_when_a_snapshot_leaves_only_what_a_follower_may_not_take() {
+        let state = State::new(100 * MIB);
+        assert_eq!(state.write_rate(volume(&state, 102), true), RATE_MIN);
+        assert!(state.write_rate(volume(&state, 103), true) > RATE_MIN);
     }
 
     #[test]

@@ -129,9 +129,8 @@ fn a_follower_whose_logs_leave_no_room_for_a_snapshot_replaces_them_if_that_rest
     }
 }
 
-#[test]
-fn two_followers_whose_logs_leave_no_room_for_a_snapshot_both_replace_them() {
-    let volumes = [volume(1 << 40), volume(1 << 40)];
+/// An ensemble with a tree of 6 MB and logs of 13, the followers that have these volumes, and a session on the leader.
+fn with_long_logs_on(volumes: &[SimDisk; 2]) -> (Ensemble, [usize; 2], Session) {
     let builder = Ensemble::builder().setting("diskMarginBytes", "4000000");
     let (mut ensemble, first, mut session) = start_with_follower_on(builder, &volumes[0]);
     let second = 3 - first - ensemble.leader().unwrap();
@@ -141,22 +140,64 @@ fn two_followers_whose_logs_leave_no_room_for_a_snapshot_both_replace_them() {
     wait_until("all serve", || ensemble.all_serve());
     (0..30).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
     (0..35).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
+    for index in [first, second] {
+        Session::open(ensemble.server(index).unwrap().local_addr()).set("/0", b"", -1).ok();
+    }
+    (ensemble, [first, second], session)
+}
+
+#[test]
+fn two_followers_whose_logs_leave_no_room_for_a_snapshot_both_replace_them() {
+    let volumes = [volume(1 << 40), volume(1 << 40)];
+    let (ensemble, [first, second], mut session) = with_long_logs_on(&volumes);
     let servers = [first, second].map(|index| ensemble.server(index).unwrap());
-    let mut locals = servers.map(|server| Session::open(server.local_addr()));
-    locals.iter_mut().for_each(|local| _ = local.set("/0", b"", -1).ok());
-    // The tree takes 6 MB and the history 13, so a replacement would not restore this one's reserve.
+    let mut local = Session::open(servers[0].local_addr());
+    // A replacement would not restore this one's reserve.
     leave_free(&volumes[1], MIB / 2);
     wait_until("it is low", || servers[1].state.housekeeping.as_ref().unwrap().space.is_low());
     // It reports that at its next tick.
     std::thread::sleep(Duration::from_secs(1));
     leave_free(&volumes[0], 5 * MIB);
-    assert!(
-        locals[0].wire.is_silent_for(Duration::from_secs(2)),
-        "it has left, although the other cannot log"
-    );
+    assert!(local.wire.is_silent_for(Duration::from_secs(2)), "it has left, although the other cannot log");
     leave_free(&volumes[1], 5 * MIB);
     wait_until("both have their reserves", || volumes.iter().all(|volume| free(volume) > 10_000_000));
     assert_eq!(session.set("/0", b"", -1).stat().version, 38, "the leader has kept its quorum");
+}
+
+#[test]
+fn a_follower_is_not_released_while_the_other_may_spend_its_reserve_on_a_snapshot() {
+    let volumes = [volume(1 << 40), volume(1 << 40)];
+    let (ensemble, [first, second], _session) = with_long_logs_on(&volumes);
+    let servers = [first, second].map(|index| ensemble.server(index).unwrap());
+    let mut local = Session::open(servers[0].local_addr());
+    servers[1].state.core.hold_snapshots(|| {
+        leave_free(&volumes[1], 9 * MIB);
+        wait_until("it is low", || servers[1].state.housekeeping.as_ref().unwrap().space.is_low());
+        // It reports that at its next tick.
+        std::thread::sleep(Duration::from_secs(1));
+        leave_free(&volumes[0], 5 * MIB);
+        assert!(local.wire.is_silent_for(Duration::from_secs(2)), "it has left the leader");
+    });
+    wait_until("both have their reserves", || volumes.iter().all(|volume| free(volume) > 10_000_000));
+}
+
+#[test]
+fn a_follower_that_has_stepped_aside_takes_a_snapshot_in_place_of_a_diff_that_barely_fits() {
+    let volume = volume(1 << 40);
+    // No replacement would restore this reserve, so the follower asks for none.
+    let builder = Ensemble::builder().setting("diskMarginBytes", "33554432");
+    let (ensemble, small, mut session) = start_with_follower_on(builder, &volume);
+    let server = ensemble.server(small).unwrap();
+    let mut local = Session::open(server.local_addr());
+    (0..20).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
+    (0..30).for_each(|_| _ = local.set("/0", VALUE, -1).ok());
+    leave_free(&volume, 2 * MIB);
+    server.state.housekeeping.as_ref().unwrap().space.measure();
+    session.set("/0", VALUE, -1).ok();
+    wait_until("it steps aside", || !serves(server));
+    leave_free(&volume, 5 * MIB / 2);
+    wait_until("it is back", || ensemble.all_serve());
+    assert!(free(&volume) > 5 * MIB);
 }
 
 #[test]

@@ -72,17 +72,28 @@ impl Member {
         successor
     }
 
+    /// The bytes that the log is sure to take without a wait. On a volume that is full already, it has no limit, and waits
+    /// for space.
+    fn usable_log_capacity(&self, shell: &dyn MemberShell) -> u64 {
+        match shell.log_capacity() {
+            _ if self.replica.budget().snapshot_may_take_reserve.get() => 0,
+            UNLIMITED if shell.disk_is_low() => 0,
+            bytes => bytes,
+        }
+    }
+
     /// Handles the request of the follower on `conn` to replace its history.
     pub(super) fn answer_replacement(&mut self, now: Now, conn: PeerConn, shell: &dyn MemberShell) {
+        let capacity = self.usable_log_capacity(shell);
         if let Phase::Leading(leader) = &mut self.phase {
-            leader.release_for_replacement(now.mono_ms, conn, usable_log_capacity(shell));
+            leader.release_for_replacement(now.mono_ms, conn, capacity);
         }
     }
 
     /// The room that a follower reports, unless its disk sets no limit.
     fn credit_of_follower(&self, shell: &dyn MemberShell) -> Option<DiskCredit> {
         let follows = matches!(&self.phase, Phase::Learning(learner) if !learner.observes());
-        let log_capacity = usable_log_capacity(shell);
+        let log_capacity = self.usable_log_capacity(shell);
         let credit =
             DiskCredit { after: self.replica.last_appended(), bytes: self.own_credit(shell), log_capacity };
         (follows && credit.bytes != UNLIMITED).then_some(credit)
@@ -147,14 +158,6 @@ impl Member {
         if (was_exhausted, was_log_full) != (is_exhausted, self.replica.is_log_full()) {
             self.apply_backpressure(shell);
         }
-    }
-}
-
-/// The bytes that the log can take without a wait. On a volume that is full already, it has no limit, and waits for space.
-fn usable_log_capacity(shell: &dyn MemberShell) -> u64 {
-    match shell.log_capacity() {
-        UNLIMITED if shell.disk_is_low() => 0,
-        bytes => bytes,
     }
 }
 

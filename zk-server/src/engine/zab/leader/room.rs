@@ -52,7 +52,8 @@ impl Leader {
     }
 
     /// Tells a follower to replace its history, if the others have a quorum that keeps its own and can log meanwhile. This
-    /// server's log can take `own_capacity` bytes. A follower that gets no answer asks again.
+    /// server's log can take `own_capacity` bytes. It need not last if the other followers have room, because the
+    /// replacement is then what allows a handover. A follower that gets no answer asks again.
     pub(crate) fn release_for_replacement(&mut self, now_ms: u64, conn: PeerConn, own_capacity: u64) {
         let keeps_history = |link: &Link| link.follower && link.up_to_date && !link.replaces_history;
         let Some(asking) = self.links.get(&conn).filter(|link| keeps_history(link)) else { return };
@@ -62,15 +63,23 @@ impl Leader {
         let is_responsive = |link: &Link| {
             link.caught_up && now_ms.saturating_sub(link.heard_ms) <= 2 * self.ping_interval_ms()
         };
-        let remains = |server| match self.link_of(server) {
-            _ if server == self.me => can_log(&self.log.timer, own_capacity),
-            Some(link) if link.sid != asking.sid => {
-                keeps_history(link) && is_responsive(link) && can_log(&link.acks, link.log_capacity)
-            }
-            _ => false,
+        let remaining = |server| {
+            self.link_of(server).filter(|link| {
+                link.sid != asking.sid
+                    && keeps_history(link)
+                    && is_responsive(link)
+                    && can_log(&link.acks, link.log_capacity)
+            })
+        };
+        let has_room = |server| {
+            server == self.me || remaining(server).is_some_and(|link| link.shortage != Some(Shortage::Disk))
+        };
+        let lasts = |server| match server == self.me {
+            true => can_log(&self.log.timer, own_capacity),
+            false => remaining(server).is_some(),
         };
         // A handover may need this follower.
-        if self.electorates.quorum(remains) && !self.is_handing_over() {
+        if (self.electorates.quorum(has_room) || self.electorates.quorum(lasts)) && !self.is_handing_over() {
             self.links.entry(conn).and_modify(|link| link.replaces_history = true);
             self.send_extension(conn, &LeaderExtension::ReplaceHistory);
         }

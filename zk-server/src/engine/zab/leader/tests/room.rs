@@ -228,13 +228,15 @@ fn writes_are_slowed_down_for_a_low_disk_while_the_other_follower_replaces_its_h
 }
 
 #[test]
-fn no_follower_is_released_while_the_quorum_would_need_a_leader_that_cannot_log() {
+fn a_leader_that_cannot_log_releases_a_follower_only_if_the_other_has_room() {
+    assert!(Rig::complete().is_released(1, 0));
     let mut rig = Rig::complete();
+    rig.report(2, Some(Shortage::Disk), 100, UNLIMITED);
     assert!(!rig.is_released(1, 1 << 20), "its log would not last");
     let last = rig.propose(1);
     (1..=2).for_each(|sid| rig.ack(sid, last));
     rig.now += STALL_MS;
-    rig.report(2, None, UNLIMITED, UNLIMITED);
+    rig.report(2, Some(Shortage::Disk), 100, UNLIMITED);
     assert!(!rig.is_released(1, UNLIMITED), "its log is stalled");
     rig.durable(last);
     assert!(rig.is_released(1, 2 << 20));
