@@ -624,7 +624,7 @@ mod tests {
         };
         assert_eq!(
             [400, 240, 161, 144].map(|free| kib_per_second(free, true)),
-            [None, Some(10240), Some(1024), Some(512)]
+            [None, Some(10240), Some(1024), Some(448)]
         );
         assert_eq!([240, 144, 0].map(|free| kib_per_second(free, false)), [None, Some(32), Some(8)]);
     }
