@@ -118,8 +118,6 @@ pub(crate) struct Budget {
     pub(crate) memory_is_exhausted: Flag,
     /// More log would take the space of the snapshot that is being written.
     pub(crate) disk_is_exhausted: Flag,
-    /// The log's volume is low, and a snapshot is being written there or may begin.
-    pub(crate) snapshot_may_take_reserve: Flag,
     /// The disk has no room for the copy of a history that a leader is about to replace.
     pub(crate) copy_awaits_room: Flag,
 }
@@ -141,7 +139,6 @@ impl Default for Budget {
             memory_is_short: Flag::default(),
             memory_is_exhausted: Flag::default(),
             disk_is_exhausted: Flag::default(),
-            snapshot_may_take_reserve: Flag::default(),
             copy_awaits_room: Flag::default(),
         }
     }

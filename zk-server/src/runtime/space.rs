@@ -376,8 +376,6 @@ impl SpaceMonitor {
         budget.disk_rate.set(log.map_or(UNLIMITED, |log| state.write_rate(log, can_free)));
         budget.log_room.set(log.map_or(UNLIMITED, |log| (log.beyond_snapshot() / 4).max(SPARE_BYTES)));
         let is_critical = log.is_some_and(|log| log.pressure == Pressure::Critical);
-        let is_shared_and_low = log.is_some_and(|log| is_shared && log.pressure >= Pressure::Low);
-        budget.snapshot_may_take_reserve.set(is_shared_and_low && can_free);
         budget.disk_is_exhausted.set(is_critical && is_writing && can_free);
         volumes
     }

@@ -129,8 +129,9 @@ fn a_follower_whose_logs_leave_no_room_for_a_snapshot_replaces_them_if_that_rest
     }
 }
 
-/// An ensemble with a tree of 6 MB and logs of 13, the followers that have these volumes, and a session on the leader.
-fn with_long_logs_on(volumes: &[SimDisk; 2]) -> (Ensemble, [usize; 2], Session) {
+#[test]
+fn a_follower_keeps_its_history_until_the_others_have_a_quorum_with_room() {
+    let volumes = [volume(1 << 40), volume(1 << 40)];
     let builder = Ensemble::builder().setting("diskMarginBytes", "4000000");
     let (mut ensemble, first, mut session) = start_with_follower_on(builder, &volumes[0]);
     let second = 3 - first - ensemble.leader().unwrap();
@@ -138,47 +139,21 @@ fn with_long_logs_on(volumes: &[SimDisk; 2]) -> (Ensemble, [usize; 2], Session) 
     ensemble.use_volume(second, &volumes[1]);
     ensemble.restart(second).unwrap();
     wait_until("all serve", || ensemble.all_serve());
-    (0..30).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
-    (0..35).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
-    for index in [first, second] {
-        Session::open(ensemble.server(index).unwrap().local_addr()).set("/0", b"", -1).ok();
-    }
-    (ensemble, [first, second], session)
-}
-
-#[test]
-fn two_followers_whose_logs_leave_no_room_for_a_snapshot_both_replace_them() {
-    let volumes = [volume(1 << 40), volume(1 << 40)];
-    let (ensemble, [first, second], mut session) = with_long_logs_on(&volumes);
+    (0..20).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
+    (0..30).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
     let servers = [first, second].map(|index| ensemble.server(index).unwrap());
-    let mut local = Session::open(servers[0].local_addr());
-    // A replacement would not restore this one's reserve.
-    leave_free(&volumes[1], MIB / 2);
-    wait_until("it is low", || servers[1].state.housekeeping.as_ref().unwrap().space.is_low());
-    // It reports that at its next tick.
-    std::thread::sleep(Duration::from_secs(1));
-    leave_free(&volumes[0], 5 * MIB);
-    assert!(local.wire.is_silent_for(Duration::from_secs(2)), "it has left, although the other cannot log");
-    leave_free(&volumes[1], 5 * MIB);
-    wait_until("both have their reserves", || volumes.iter().all(|volume| free(volume) > 10_000_000));
-    assert_eq!(session.set("/0", b"", -1).stat().version, 38, "the leader has kept its quorum");
-}
-
-#[test]
-fn a_follower_is_not_released_while_the_other_may_spend_its_reserve_on_a_snapshot() {
-    let volumes = [volume(1 << 40), volume(1 << 40)];
-    let (ensemble, [first, second], _session) = with_long_logs_on(&volumes);
-    let servers = [first, second].map(|index| ensemble.server(index).unwrap());
-    let mut local = Session::open(servers[0].local_addr());
+    let mut locals = servers.map(|server| Session::open(server.local_addr()));
+    locals.iter_mut().for_each(|local| _ = local.set("/0", b"", -1).ok());
+    // The second is low but has room for a snapshot, which it cannot write yet.
     servers[1].state.core.hold_snapshots(|| {
-        leave_free(&volumes[1], 9 * MIB);
+        leave_free(&volumes[1], 7 * MIB);
         wait_until("it is low", || servers[1].state.housekeeping.as_ref().unwrap().space.is_low());
         // It reports that at its next tick.
         std::thread::sleep(Duration::from_secs(1));
-        leave_free(&volumes[0], 5 * MIB);
-        assert!(local.wire.is_silent_for(Duration::from_secs(2)), "it has left the leader");
+        leave_free(&volumes[0], 3 * MIB);
+        assert!(locals[0].wire.is_silent_for(Duration::from_secs(2)), "it has left the leader");
     });
-    wait_until("both have their reserves", || volumes.iter().all(|volume| free(volume) > 10_000_000));
+    wait_until("both have their reserves", || volumes.iter().all(|volume| free(volume) > 8_000_000));
 }
 
 #[test]

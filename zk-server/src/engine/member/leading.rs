@@ -96,8 +96,15 @@ impl Member {
             (Some(LearnerExtension::Heartbeat(sessions)), _) => {
                 sessions.into_iter().for_each(|session| self.replica.touch(session, now));
             }
-            (Some(LearnerExtension::HistoryTooLarge), _) => self.answer_replacement(now, conn, shell),
-            (None | Some(LearnerExtension::Shortage(..) | LearnerExtension::Progress), _) => {}
+            (
+                None
+                | Some(
+                    LearnerExtension::Shortage(..)
+                    | LearnerExtension::Progress
+                    | LearnerExtension::HistoryTooLarge,
+                ),
+                _,
+            ) => {}
         }
     }
 

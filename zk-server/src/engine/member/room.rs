@@ -3,7 +3,7 @@
 //! The leader slows down all clients' writes while that helps, and refuses growth if no quorum has room. A member that
 //! alone is short gets out of the way: a leader hands over, and a learner stops reading from its leader.
 
-use super::{Member, MemberShell, Now, PeerConn, Phase};
+use super::{Member, MemberShell, Now, Phase};
 use crate::engine::zab::ServerId;
 use crate::engine::zab::learner::Output;
 use crate::engine::zab::wire::DiskCredit;
@@ -72,30 +72,10 @@ impl Member {
         successor
     }
 
-    /// The bytes that the log is sure to take without a wait. On a volume that is full already, it has no limit, and waits
-    /// for space.
-    fn usable_log_capacity(&self, shell: &dyn MemberShell) -> u64 {
-        match shell.log_capacity() {
-            _ if self.replica.budget().snapshot_may_take_reserve.get() => 0,
-            UNLIMITED if shell.disk_is_low() => 0,
-            bytes => bytes,
-        }
-    }
-
-    /// Handles the request of the follower on `conn` to replace its history.
-    pub(super) fn answer_replacement(&mut self, now: Now, conn: PeerConn, shell: &dyn MemberShell) {
-        let capacity = self.usable_log_capacity(shell);
-        if let Phase::Leading(leader) = &mut self.phase {
-            leader.release_for_replacement(now.mono_ms, conn, capacity);
-        }
-    }
-
     /// The room that a follower reports, unless its disk sets no limit.
     fn credit_of_follower(&self, shell: &dyn MemberShell) -> Option<DiskCredit> {
         let follows = matches!(&self.phase, Phase::Learning(learner) if !learner.observes());
-        let log_capacity = self.usable_log_capacity(shell);
-        let credit =
-            DiskCredit { after: self.replica.last_appended(), bytes: self.own_credit(shell), log_capacity };
+        let credit = DiskCredit { after: self.replica.last_appended(), bytes: self.own_credit(shell) };
         (follows && credit.bytes != UNLIMITED).then_some(credit)
     }
 

@@ -57,8 +57,7 @@ impl Leader {
 
     pub(super) fn note_credit(&mut self, conn: PeerConn, credit: Option<DiskCredit>) {
         let Some(link) = self.links.get_mut(&conn) else { return };
-        link.log_capacity = credit.map_or(UNLIMITED, |credit| credit.log_capacity);
-        link.credit_end = credit.map(|DiskCredit { after, bytes, .. }| match after >= self.proposed {
+        link.credit_end = credit.map(|DiskCredit { after, bytes }| match after >= self.proposed {
             true => self.proposed_bytes.total.saturating_add(bytes),
             false => self.proposed_bytes.at(after).saturating_add(bytes),
         });

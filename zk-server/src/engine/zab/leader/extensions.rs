@@ -32,6 +32,10 @@ impl Leader {
                 self.extend_synchronization(now_ms, conn);
                 Ok(None)
             }
+            Ok(LearnerExtension::HistoryTooLarge) => {
+                self.release_for_replacement(now_ms, conn);
+                Ok(None)
+            }
             Ok(extension) => Ok(is_served.then_some(extension)),
             Err(error) => {
                 self.close(conn, CloseReason::Wire(error), out);

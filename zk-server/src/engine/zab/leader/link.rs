@@ -92,8 +92,6 @@ pub(super) struct Link {
     pub(super) rates: Option<WriteRates>,
     /// The total of the proposed bytes at which its disk reaches the reserve, if it has reported that.
     pub(super) credit_end: Option<u64>,
-    /// The bytes that its log could take at its last report.
-    pub(super) log_capacity: u64,
     /// The rate that its clients were last allowed.
     pub(super) write_rate: u64,
     /// The bytes that its connection had not sent when that was last reported.
@@ -152,7 +150,6 @@ impl Link {
             replaces_history: false,
             rates: None,
             credit_end: None,
-            log_capacity: UNLIMITED,
             write_rate: UNLIMITED,
             unsent: 0,
             accepted: Epoch::default(),

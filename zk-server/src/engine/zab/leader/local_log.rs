@@ -21,7 +21,7 @@ const VERY_SLOW_FOR_MS: u64 = 60_000;
 
 #[derive(Debug, Default)]
 pub(super) struct LocalLog {
-    pub(super) timer: AckTimer,
+    timer: AckTimer,
     /// The measurements since a slow one.
     window: Option<Window>,
     /// The verdict of the last complete window.

@@ -2,17 +2,13 @@
 
 use super::link::{Link, Step};
 use super::{CloseReason, Leader, Output, PeerConn, ServerId};
-use crate::engine::zab::ack_timer::{AckTimer, STALL_MS};
+use crate::engine::zab::ack_timer::STALL_MS;
 use crate::engine::zab::wire::{LeaderExtension, Shortage};
-use crate::model::budget::{DISK_ALLOWANCE_BYTES, UNLIMITED, WriteRates, rate_for_buffer};
+use crate::model::budget::{UNLIMITED, WriteRates, rate_for_buffer};
 
 /// How long writes are not slowed down for an observer that has failed to catch up. Each further failure doubles it.
 const PAUSE_MIN_MS: u64 = 30_000;
 const PAUSE_MAX_MS: u64 = 600_000;
-
-/// What a member with a low disk may have to log while a follower replaces its history: a shortage's allowance, and as much
-/// again in slowed writes.
-const REPLACEMENT_LOG_BYTES: u64 = 2 * DISK_ALLOWANCE_BYTES;
 
 /// An observer that has failed to catch up although writes were slowed down.
 #[derive(Debug, Clone, Copy)]
@@ -51,35 +47,23 @@ impl Leader {
         self.electorates.quorum(has_room).then_some(successor)
     }
 
-    /// Tells a follower to replace its history, if the others have a quorum that keeps its own and can log meanwhile. This
-    /// server's log can take `own_capacity` bytes. It need not last if the other followers have room, because the
-    /// replacement is then what allows a handover. A follower that gets no answer asks again.
-    pub(crate) fn release_for_replacement(&mut self, now_ms: u64, conn: PeerConn, own_capacity: u64) {
+    /// Tells a follower to replace its history, if the other followers form a quorum with this server, keep their own, and
+    /// log promptly. One whose disk is low does not count: it may fill up meanwhile, and sessions would expire without a
+    /// quorum. A follower that gets no answer asks again.
+    pub(super) fn release_for_replacement(&mut self, now_ms: u64, conn: PeerConn) {
         let keeps_history = |link: &Link| link.follower && link.up_to_date && !link.replaces_history;
         let Some(asking) = self.links.get(&conn).filter(|link| keeps_history(link)) else { return };
-        let can_log = |timer: &AckTimer, capacity: u64| {
-            timer.current_latency_ms(now_ms) < STALL_MS && capacity >= REPLACEMENT_LOG_BYTES
+        let can_log = |link: &Link| {
+            link.caught_up
+                && link.shortage != Some(Shortage::Disk)
+                && link.acks.current_latency_ms(now_ms) < STALL_MS
+                && now_ms.saturating_sub(link.heard_ms) <= 2 * self.ping_interval_ms()
         };
-        let is_responsive = |link: &Link| {
-            link.caught_up && now_ms.saturating_sub(link.heard_ms) <= 2 * self.ping_interval_ms()
-        };
-        let remaining = |server| {
-            self.link_of(server).filter(|link| {
-                link.sid != asking.sid
-                    && keeps_history(link)
-                    && is_responsive(link)
-                    && can_log(&link.acks, link.log_capacity)
-            })
-        };
-        let has_room = |server| {
-            server == self.me || remaining(server).is_some_and(|link| link.shortage != Some(Shortage::Disk))
-        };
-        let lasts = |server| match server == self.me {
-            true => can_log(&self.log.timer, own_capacity),
-            false => remaining(server).is_some(),
-        };
+        let remains = |link: &Link| link.sid != asking.sid && keeps_history(link) && can_log(link);
         // A handover may need this follower.
-        if (self.electorates.quorum(has_room) || self.electorates.quorum(lasts)) && !self.is_handing_over() {
+        if self.electorates.quorum(|server| server == self.me || self.link_of(server).is_some_and(remains))
+            && !self.is_handing_over()
+        {
             self.links.entry(conn).and_modify(|link| link.replaces_history = true);
             self.send_extension(conn, &LeaderExtension::ReplaceHistory);
         }

@@ -92,8 +92,6 @@ pub(crate) struct DiskCredit {
     /// The last transaction that the follower has counted.
     pub(crate) after: Zxid,
     pub(crate) bytes: u64,
-    /// What its log can take in all, including the reserve.
-    pub(crate) log_capacity: u64,
 }
 
 /// An extension packet from a learner.
@@ -152,11 +150,7 @@ impl LearnerExtension {
                 };
                 let credit = match r.remaining() {
                     0 => None,
-                    _ => Some(DiskCredit {
-                        after: Zxid(r.i64()?),
-                        bytes: r.i64()? as u64,
-                        log_capacity: if r.remaining() > 0 { r.i64()? as u64 } else { 0 },
-                    }),
+                    _ => Some(DiskCredit { after: Zxid(r.i64()?), bytes: r.i64()? as u64 }),
                 };
                 Ok(Self::Shortage(shortage, rates, credit))
             })),
@@ -173,9 +167,7 @@ impl LearnerExtension {
             Self::Shortage(of, rates, credit) => {
                 assert!(rates.is_some() || credit.is_none(), "a credit follows the rates");
                 let rates = rates.iter().flat_map(|rates| [rates.disk, rates.memory]);
-                let credit = credit
-                    .iter()
-                    .flat_map(|credit| [credit.after.0 as u64, credit.bytes, credit.log_capacity]);
+                let credit = credit.iter().flat_map(|credit| [credit.after.0 as u64, credit.bytes]);
                 let fields: Vec<u8> = rates.chain(credit).flat_map(u64::to_be_bytes).collect();
                 let code = of.map_or(0, |of| of as i32).to_be_bytes();
                 put_data(out, SHORTAGE, -1, &code, &fields)
@@ -271,11 +263,7 @@ mod tests {
         let sessions = vec![SessionId(1), SessionId(-5)];
         let rates = Some(WriteRates { disk: 7, ..WriteRates::default() });
         let shortages = [
-            LearnerExtension::Shortage(
-                None,
-                rates,
-                Some(DiskCredit { after: Zxid(3), bytes: 4, log_capacity: 5 }),
-            ),
+            LearnerExtension::Shortage(None, rates, Some(DiskCredit { after: Zxid(3), bytes: 4 })),
             LearnerExtension::Shortage(Some(Shortage::Memory), None, None),
             LearnerExtension::Shortage(Some(Shortage::Disk), rates, None),
         ];

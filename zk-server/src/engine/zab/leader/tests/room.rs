@@ -29,11 +29,10 @@ impl Rig {
     }
 
     /// Whether a follower that asks is told to replace its history.
-    fn is_released(&mut self, sid: i64, own_capacity: u64) -> bool {
+    fn is_released(&mut self, sid: i64) -> bool {
         self.clear();
-        self.extension(sid, &LearnerExtension::HistoryTooLarge);
         self.leader.links.values_mut().for_each(|link| link.caught_up = link.up_to_date);
-        self.step(|leader, now, _, _| leader.release_for_replacement(now, conn(sid), own_capacity));
+        self.extension(sid, &LearnerExtension::HistoryTooLarge);
         let mut reply = Vec::new();
         LeaderExtension::ReplaceHistory.encode(&mut reply);
         self.sent.remove(&conn(sid)).is_some_and(|sent| sent[..] == reply[..])
@@ -64,7 +63,7 @@ fn a_short_disk_counts_only_if_the_quorum_needs_it() {
 fn a_credit_counts_from_the_transaction_that_it_names_however_late_it_arrives() {
     let mut rig = Rig::complete();
     let grant = |rig: &mut Rig, sid, after, mib: u64| {
-        let credit = Some(DiskCredit { after, bytes: mib << 20, log_capacity: UNLIMITED });
+        let credit = Some(DiskCredit { after, bytes: mib << 20 });
         rig.extension(sid, &LearnerExtension::Shortage(None, Some(WriteRates::default()), credit));
     };
     let propose_mebibyte = |rig: &mut Rig| {
@@ -187,57 +186,33 @@ fn a_synchronizing_learner_has_time_for_as_long_as_it_makes_progress() {
 }
 
 #[test]
-fn a_follower_may_replace_its_history_only_while_a_responsive_quorum_keeps_its_own() {
-    let is_released = |rig: &mut Rig, sid| rig.is_released(sid, UNLIMITED);
+fn a_follower_may_replace_its_history_only_while_a_responsive_quorum_with_room_keeps_its_own() {
     let mut rig = Rig::complete();
     rig.now += 2 * rig.leader.ping_interval_ms() + 1;
-    assert!(!is_released(&mut rig, 1), "the other follower is silent");
-    let report_capacity = |rig: &mut Rig, log_capacity| {
-        let credit = Some(DiskCredit { after: rig.leader.proposed, bytes: 0, log_capacity });
-        rig.extension(
-            1,
-            &LearnerExtension::Shortage(Some(Shortage::Disk), Some(WriteRates::default()), credit),
-        );
-    };
-    report_capacity(&mut rig, 1 << 20);
-    assert!(!is_released(&mut rig, 2), "the other follower's log would not last");
+    assert!(!rig.is_released(1), "the other follower is silent");
+    rig.report(1, Some(Shortage::Disk), 100, UNLIMITED);
+    assert!(!rig.is_released(2), "the other follower is low");
     let last = rig.commit(1, &[2]);
     rig.now += STALL_MS;
-    report_capacity(&mut rig, 2 << 20);
-    assert!(!is_released(&mut rig, 2), "the other follower's log is stalled");
+    rig.report(1, None, UNLIMITED, UNLIMITED);
+    assert!(!rig.is_released(2), "the other follower's log is stalled");
     rig.ack(1, last);
-    assert!(is_released(&mut rig, 2), "a low disk still holds a history");
-    assert!(!is_released(&mut rig, 1), "the other follower is about to leave");
+    assert!(rig.is_released(2));
+    assert!(!rig.is_released(1), "the other follower is about to leave");
     rig.join(2, Zxid::ZERO, Some(0));
-    assert!(!is_released(&mut rig, 1), "the other follower is synchronizing");
+    assert!(!rig.is_released(1), "the other follower is synchronizing");
     rig.follower_synced(2);
-    assert!(is_released(&mut rig, 1));
+    assert!(rig.is_released(1));
 }
 
 #[test]
 fn writes_are_slowed_down_for_a_low_disk_while_the_other_follower_replaces_its_history() {
     let mut rig = Rig::complete();
+    assert!(rig.is_released(2));
     rig.report(1, Some(Shortage::Disk), 100, UNLIMITED);
-    rig.report(2, Some(Shortage::Disk), 200, UNLIMITED);
-    assert!(rig.is_released(2, UNLIMITED));
     assert_eq!(rig.write_rate(), 100);
     rig.join(2, Zxid::ZERO, Some(0));
     assert_eq!(rig.write_rate(), 100);
     rig.follower_synced(2);
     assert_eq!(rig.write_rate(), UNLIMITED);
-}
-
-#[test]
-fn a_leader_that_cannot_log_releases_a_follower_only_if_the_other_has_room() {
-    assert!(Rig::complete().is_released(1, 0));
-    let mut rig = Rig::complete();
-    rig.report(2, Some(Shortage::Disk), 100, UNLIMITED);
-    assert!(!rig.is_released(1, 1 << 20), "its log would not last");
-    let last = rig.propose(1);
-    (1..=2).for_each(|sid| rig.ack(sid, last));
-    rig.now += STALL_MS;
-    rig.report(2, Some(Shortage::Disk), 100, UNLIMITED);
-    assert!(!rig.is_released(1, UNLIMITED), "its log is stalled");
-    rig.durable(last);
-    assert!(rig.is_released(1, 2 << 20));
 }
