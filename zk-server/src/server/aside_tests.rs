@@ -157,25 +157,6 @@ fn a_follower_keeps_its_history_until_the_others_have_a_quorum_with_room() {
 }
 
 #[test]
-fn a_follower_that_has_stepped_aside_takes_a_snapshot_in_place_of_a_diff_that_barely_fits() {
-    let volume = volume(1 << 40);
-    // No replacement would restore this reserve, so the follower asks for none.
-    let builder = Ensemble::builder().setting("diskMarginBytes", "33554432");
-    let (ensemble, small, mut session) = start_with_follower_on(builder, &volume);
-    let server = ensemble.server(small).unwrap();
-    let mut local = Session::open(server.local_addr());
-    (0..20).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
-    (0..30).for_each(|_| _ = local.set("/0", VALUE, -1).ok());
-    leave_free(&volume, 2 * MIB);
-    server.state.housekeeping.as_ref().unwrap().space.measure();
-    session.set("/0", VALUE, -1).ok();
-    wait_until("it steps aside", || !serves(server));
-    leave_free(&volume, 5 * MIB / 2);
-    wait_until("it is back", || ensemble.all_serve());
-    assert!(free(&volume) > 5 * MIB);
-}
-
-#[test]
 fn a_leaders_permission_to_replace_a_history_ends_with_that_leader() {
     let volume = volume(1 << 40);
     let mut ensemble = start(Ensemble::builder());

@@ -8,7 +8,7 @@ use super::{Member, MemberShell, Now, PeerConn, Phase};
 use crate::engine::zab::PeerState;
 use crate::engine::zab::learner::{Output, Reason};
 use crate::engine::zab::wire::{LearnerExtension, QuorumPacket, Shortage, kind};
-use crate::model::budget::{DISK_ALLOWANCE_BYTES, UNLIMITED};
+use crate::model::budget::UNLIMITED;
 
 /// What a tree may grow by although there is no room for it. A leader that refuses growth still allows less, for locks.
 const TOLERATED_BYTES: u64 = 8 << 20;
@@ -145,14 +145,8 @@ impl Member {
     /// DIFF, and can replace a history that takes the space.
     pub(super) fn choose_storage(&self, diff_bytes: Option<u64>, shell: &dyn MemberShell) -> Option<Storage> {
         let snapshot_bytes = self.replica.snapshot_size();
-        // One that has left for lack of space would otherwise leave again at the next write.
-        let spare = if self.aside.cause == Some(Shortage::Disk) { DISK_ALLOWANCE_BYTES } else { 0 };
         match diff_bytes.filter(|bytes| shell.fits_log(*bytes)) {
-            Some(bytes)
-                if shell.fits_log(bytes + spare) && !shell.prefers_snapshot(bytes, snapshot_bytes) =>
-            {
-                Some(Storage::Log)
-            }
+            Some(bytes) if !shell.prefers_snapshot(bytes, snapshot_bytes) => Some(Storage::Log),
             _ if shell.fits_snapshot(snapshot_bytes) => Some(Storage::Snapshot),
             fitting => fitting.map(|_| Storage::Log),
         }
