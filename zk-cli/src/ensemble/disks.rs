@@ -1,8 +1,5 @@
 //! Finds the members whose disks are slow, stalled or full. They still reply promptly, so nothing else reveals them.
 
-use indicatif::HumanBytes;
-use serde::Serialize;
-
 use super::probe::Report;
 
 /// A server reports its log's latency from 20 ms on. This stands in for a lower one.
@@ -10,27 +7,6 @@ const UNREPORTED_MS: u64 = 10;
 const STALLED_MS: u64 = 1000;
 /// A log is slow at this multiple of the other members' median.
 const SLOW_FACTOR: u64 = 4;
-
-/// The space on a volume that has less than its reserve, or too little for the leader's data.
-#[derive(Clone, Copy, Serialize)]
-pub struct LowDisk {
-    free_bytes: u64,
-    needed_bytes: u64,
-}
-
-impl LowDisk {
-    pub fn parse(text: &str) -> Option<Self> {
-        let (free, needed) = text.split_once('/')?;
-        Some(LowDisk { free_bytes: free.parse().ok()?, needed_bytes: needed.parse().ok()? })
-    }
-
-    pub fn describe(self, member: &str) -> String {
-        let [free, needed] = [self.free_bytes, self.needed_bytes].map(HumanBytes);
-        format!(
-            "{member} is low on disk space: {free} are free, and it needs about {needed} for the data and its reserve"
-        )
-    }
-}
 
 /// What delays a member's log, with its latency in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq)]

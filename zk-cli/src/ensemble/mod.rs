@@ -3,4 +3,5 @@
 pub mod absence;
 pub mod config;
 pub mod disks;
+mod low_disk;
 pub mod probe;

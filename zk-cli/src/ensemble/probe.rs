@@ -9,7 +9,7 @@ use zk_client::rustls::ClientConfig;
 use zk_client::{Connector, Host, TcpConnector};
 
 use super::absence::Absence;
-use super::disks::LowDisk;
+use super::low_disk::LowDisk;
 use crate::error::Result;
 
 const MAX_REPLY_BYTES: u64 = 4 << 20;
