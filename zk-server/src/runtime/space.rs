@@ -109,6 +109,8 @@ pub(crate) struct SpaceMonitor {
     end: AtomicU64,
     /// See [`State::promised_bytes`].
     promised: AtomicU64,
+    /// Like `end`, but what a snapshot in progress has taken counts as free if a purge will follow.
+    learner_end: AtomicU64,
     /// The value of `appended` at which the fullest volume reaches its reserve, if the tree keeps the following size.
     credit_end: AtomicU64,
     tree_bytes: AtomicU64,
@@ -189,6 +191,7 @@ impl SpaceMonitor {
             limit: AtomicU64::new(u64::MAX),
             end: AtomicU64::new(u64::MAX),
             promised: AtomicU64::new(0),
+            learner_end: AtomicU64::new(u64::MAX),
             credit_end: AtomicU64::new(UNLIMITED),
             tree_bytes: AtomicU64::new(0),
             state,
@@ -233,15 +236,20 @@ impl SpaceMonitor {
         sizes.filter(|(free, needed)| free < needed).max_by_key(|(free, needed)| needed - free)
     }
 
-    /// The bytes that a member may still queue for the log.
+    /// The bytes that a member may still queue for the log, if it must not wait for space.
     pub(crate) fn log_capacity(&self) -> u64 {
-        let free = self.end.load(Relaxed).saturating_sub(self.appended.load(Relaxed));
-        capacity(free, 0).saturating_sub(self.promised.load(Relaxed))
+        self.capacity_until(&self.end)
     }
 
-    /// Whether a learner may queue this many more bytes for the log.
+    /// Whether a learner may queue this many more bytes for the log. Its own snapshot is no reason to leave the ensemble:
+    /// that either fails or lets a purge follow, and both return its space.
     pub(crate) fn fits_log(&self, bytes: u64) -> bool {
-        bytes <= self.log_capacity()
+        bytes <= self.capacity_until(&self.learner_end)
+    }
+
+    fn capacity_until(&self, end: &AtomicU64) -> u64 {
+        let free = end.load(Relaxed).saturating_sub(self.appended.load(Relaxed));
+        capacity(free, 0).saturating_sub(self.promised.load(Relaxed))
     }
 
     /// Whether a learner may install a snapshot of this size.
@@ -364,7 +372,10 @@ impl SpaceMonitor {
         state.is_low = low.is_some();
         let limit = |log: Volume| state.written.saturating_add(log.available - log.reserve);
         self.limit.store(if state.is_low { 0 } else { log.map_or(u64::MAX, limit) }, Relaxed);
-        self.end.store(log.map_or(u64::MAX, |log| state.written.saturating_add(log.space.free)), Relaxed);
+        let end = log.map_or(u64::MAX, |log| state.written.saturating_add(log.space.free));
+        let borrowed = log.filter(|_| state.options.purges).map_or(0, |log| log.available - log.space.free);
+        self.end.store(end, Relaxed);
+        self.learner_end.store(end.saturating_add(borrowed), Relaxed);
         let spare = volumes.iter().map(|volume| volume.available.saturating_sub(volume.reserve)).min();
         self.credit_end.store(spare.map_or(UNLIMITED, |spare| state.written.saturating_add(spare)), Relaxed);
         self.tree_bytes.store(state.tree_bytes, Relaxed);

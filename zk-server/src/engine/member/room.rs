@@ -15,22 +15,29 @@ const HANDOVER_DELAY_MS: u64 = 1000;
 /// The factor by which the leader's write rate may exceed a learner's, because it follows with a delay.
 const RATE_TOLERANCE: u64 = 4;
 
+/// How long a leader that has slowed down for a learner may take to follow its rate again.
+const ANSWER_MS: u64 = 1000;
+
 /// Decides when a learner stops reading, so that its log does not take the space of its snapshot.
 ///
 /// A learner that has stopped cannot hear that the quorum needs it. It therefore stops only after the leader has used up
-/// half of its room, which gives the leader time to slow down. That begins anew with each leader, and whenever another voter
-/// has none.
+/// half of its room, which gives the leader time to slow down. One large write can take that half, so a leader that had
+/// slowed down before also gets [`ANSWER_MS`]. That begins anew with each leader, and whenever another voter has none.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotGuard {
     /// The disk's write rate when the risk began. The rate is proportional to the room.
     first_rate: Option<u64>,
+    /// Since when half of the room has been gone, and the leader too fast for the rest.
+    exceeded_ms: Option<u64>,
 }
 
 impl SnapshotGuard {
-    fn must_wait(&mut self, is_at_risk: bool, disk_rate: u64, leader_rate: u64) -> bool {
+    fn must_wait(&mut self, now_ms: u64, is_at_risk: bool, disk_rate: u64, leader_rate: u64) -> bool {
         self.first_rate = is_at_risk.then_some(self.first_rate.unwrap_or(disk_rate));
-        self.first_rate.is_some_and(|first| disk_rate <= first / 2)
-            && leader_rate / RATE_TOLERANCE > disk_rate
+        let exceeds = |rate| leader_rate / RATE_TOLERANCE > rate;
+        let first = self.first_rate.filter(|first| disk_rate <= first / 2 && exceeds(disk_rate));
+        self.exceeded_ms = first.and(self.exceeded_ms.or(Some(now_ms)));
+        first.is_some_and(exceeds) || self.exceeded_ms.is_some_and(|since_ms| now_ms >= since_ms + ANSWER_MS)
     }
 }
 
@@ -129,8 +136,9 @@ impl Member {
         let is_at_risk = self.replica.budget().disk_is_exhausted.get()
             && matches!(&self.phase, Phase::Learning(learner) if learner.is_established());
         let disk_rate = self.replica.budget().disk_rate.get();
-        let is_exhausted = self.snapshot_guard.must_wait(is_at_risk, disk_rate, self.leader_write_rate)
-            || self.replica.needs_time();
+        let is_exhausted =
+            self.snapshot_guard.must_wait(now.mono_ms, is_at_risk, disk_rate, self.leader_write_rate)
+                || self.replica.needs_time();
         let was_exhausted = std::mem::replace(&mut self.is_exhausted, is_exhausted);
         if is_exhausted && !was_exhausted && matches!(self.phase, Phase::Learning(_)) {
             tracing::warn!("taking nothing from the leader until this server has freed memory or disk space");
@@ -155,10 +163,21 @@ mod tests {
             (true, 400, UNLIMITED, true),
             (false, 400, UNLIMITED, false),
             (true, 400, UNLIMITED, false),
+            (true, 200, 1000, false),
             (true, 200, 1000, true),
         ];
         for (step, (is_at_risk, disk_rate, leader_rate, waits)) in steps.into_iter().enumerate() {
-            assert_eq!(guard.must_wait(is_at_risk, disk_rate, leader_rate), waits, "step {step}");
+            let now_ms = step as u64 * ANSWER_MS;
+            assert_eq!(guard.must_wait(now_ms, is_at_risk, disk_rate, leader_rate), waits, "step {step}");
+        }
+    }
+
+    #[test]
+    fn a_learner_whose_rate_falls_at_once_reads_on_until_the_leader_could_answer() {
+        let mut guard = SnapshotGuard::default();
+        let steps = [(0, 800, 800), (100, 100, 800), (200, 100, 800), (300, 100, 100), (5000, 10, 100)];
+        for (now_ms, disk_rate, leader_rate) in steps {
+            assert!(!guard.must_wait(now_ms, true, disk_rate, leader_rate), "at {now_ms} ms");
         }
     }
 }

@@ -129,7 +129,7 @@ pub trait MemberShell: Shell {
         let _ = bytes;
         true
     }
-    /// The most bytes for which [`fits_log`](Self::fits_log) holds.
+    /// The most bytes that the log can take without waiting for space.
     #[doc(hidden)]
     fn log_capacity(&self) -> u64 {
         UNLIMITED
