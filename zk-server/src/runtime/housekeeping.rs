@@ -12,7 +12,7 @@ use super::core::Core;
 use super::retention::{Retention, needs_last_snapshot};
 use super::space::{MEASURE_INTERVAL, Pressure, SpaceMonitor};
 use crate::config::ServerConfig;
-use crate::disk::storage::DataDirs;
+use crate::disk::storage::{DataDirs, SnapshotName};
 
 /// Recovery needs at most this many logs for long. Cleanup scripts commonly retain three.
 pub(crate) const LOG_CHAIN_MAX: usize = 2;
@@ -75,6 +75,11 @@ impl Housekeeping {
 
     pub(crate) fn purge_if_due(&self) {
         self.retention.lock().iter_mut().for_each(Retention::purge_if_due);
+    }
+
+    /// See [`Retention::note_written`].
+    pub(crate) fn note_written(&self, snapshot: SnapshotName) {
+        self.retention.lock().iter_mut().for_each(|retention| retention.note_written(snapshot));
     }
 
     /// Purges ahead of the schedule if space is short. Returns `false` if that fails.

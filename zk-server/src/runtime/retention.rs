@@ -8,7 +8,7 @@ use zk_proto::Zxid;
 
 use super::space::{Pressure, SpaceMonitor, Volume};
 use crate::config::ServerConfig;
-use crate::disk::storage::{DataDirs, Inventory, PurgeError, Purger};
+use crate::disk::storage::{DataDirs, Inventory, PurgeError, Purger, SnapshotName};
 
 /// A smaller gain may be only the padding of the newest log.
 const GAIN_MIN: u64 = 512 << 10;
@@ -95,6 +95,14 @@ impl Retention {
             }
             files
         })
+    }
+
+    /// Takes note of a snapshot that was just written, synced and verified. If space is scarce, a purge follows at once, and
+    /// the log could fill the volume while that read the snapshot again.
+    pub(crate) fn note_written(&mut self, snapshot: SnapshotName) {
+        if self.space.measure_as_is().iter().any(|volume| volume.pressure >= Pressure::Scarce) {
+            self.purger.note_verified(snapshot);
+        }
     }
 
     /// Purges ahead of the schedule if space is short. Returns the number of deleted files.

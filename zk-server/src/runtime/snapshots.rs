@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use super::space::SpaceMonitor;
-use crate::disk::storage::{DataDirs, SnapshotOptions};
+use super::space::{SnapshotInProgress, SpaceMonitor};
+use crate::disk::storage::{DataDirs, SnapshotName, SnapshotOptions};
 use crate::disk::tree_file::{Written, write_snapshot};
 use crate::engine::replica::Shared;
 use crate::engine::tree::SnapshotPin;
@@ -126,6 +126,8 @@ pub(crate) struct Snapshots {
     pub(crate) space: Arc<SpaceMonitor>,
     /// Purges if space is short.
     pub(crate) make_room: Box<dyn Fn() + Send>,
+    /// Reports a snapshot that was just written, synced and verified.
+    pub(crate) on_written: Box<dyn Fn(SnapshotName) + Send>,
     pub(crate) recorder: Recorder,
     pub(crate) stopping: Arc<AtomicBool>,
     pub(crate) gate: Arc<SnapshotGate>,
@@ -139,8 +141,8 @@ impl Snapshots {
                 (self.make_room)();
                 self.space.begin_snapshot()
             });
-            let exists = match space {
-                Some(_) => self.write(&pin, history),
+            let exists = match &space {
+                Some(space) => self.write(&pin, history, space),
                 None => {
                     tracing::error!(zxid = %pin.zxid, "snapshot skipped: the disk has no room for it");
                     Some(false)
@@ -162,22 +164,34 @@ impl Snapshots {
     }
 
     /// Returns whether the snapshot exists now, or `None` if it was cancelled.
-    fn write(&self, pin: &SnapshotPin, history: u64) -> Option<bool> {
+    fn write(&self, pin: &SnapshotPin, history: u64, space: &SnapshotInProgress<'_>) -> Option<bool> {
         let begun = Instant::now();
-        let _writing = self.gate.writing.lock();
+        let writing = self.gate.writing.lock();
         if self.gate.history.load(Ordering::Relaxed) != history {
             return None;
         }
         let cancelled = || self.stopping.load(Ordering::Relaxed) || self.gate.cancel.load(Ordering::Relaxed);
-        match write_snapshot(&self.shared, &self.dirs, &self.options, self.digest, pin, &cancelled) {
+        let stops = || cancelled() || space.is_abandoned();
+        let written = write_snapshot(&self.shared, &self.dirs, &self.options, self.digest, pin, &stops);
+        if matches!(written, Ok(Written::New | Written::AlreadyExists)) {
+            space.complete();
+        }
+        match written {
             Ok(Written::New) => {
                 let took = begun.elapsed();
                 tracing::info!(zxid = %pin.zxid, ms = took.as_millis() as u64, "snapshot written");
                 self.recorder.summary(Summary::SnapshotTime, took.as_micros() as u64);
                 self.space.calibrate(pin.encoded_size());
+                // This may wait for a purge, which a synchronization must not.
+                drop(writing);
+                (self.on_written)(SnapshotName { zxid: pin.zxid, compression: self.options.compression });
                 Some(true)
             }
             Ok(Written::AlreadyExists) => Some(true),
+            Ok(Written::Cancelled) if space.is_abandoned() => {
+                tracing::error!(zxid = %pin.zxid, "snapshot abandoned: the log needs its disk space");
+                Some(false)
+            }
             Ok(Written::Cancelled) => None,
             Err(error) => {
                 // No data is lost: the log has every transaction, and the next snapshot may succeed.

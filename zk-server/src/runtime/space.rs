@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -40,6 +40,9 @@ const RATE_MIN_ABOVE_RESERVE: u64 = 1 << 20;
 /// The same in the reserve, and how long its rest must last if the server cannot free space.
 const RATE_MIN: u64 = 8 << 10;
 const LAST_SECONDS: u64 = 1000;
+
+/// What a learner's log leaves beside a snapshot in progress. The spare bytes must remain even if the purge frees nothing.
+const SPARE_BESIDE_SNAPSHOT: u64 = SPARE_BYTES + SPARE_BYTES / 4;
 
 /// How scarce the space on a volume is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -109,11 +112,11 @@ pub(crate) struct SpaceMonitor {
     end: AtomicU64,
     /// See [`State::promised_bytes`].
     promised: AtomicU64,
-    /// Like `end`, but what a snapshot in progress has taken counts as free if a purge will follow.
-    learner_end: AtomicU64,
     /// The value of `appended` at which the fullest volume reaches its reserve, if the tree keeps the following size.
     credit_end: AtomicU64,
     tree_bytes: AtomicU64,
+    /// Whether the log needs the space of the snapshot in progress.
+    is_snapshot_abandoned: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -143,6 +146,8 @@ struct SnapshotStart {
     /// [`Volume::least_snapshot_bytes`] and [`Volume::snapshot_bytes`].
     least_bytes: u64,
     most_bytes: u64,
+    has_logs: bool,
+    is_complete: bool,
 }
 
 impl SnapshotStart {
@@ -150,6 +155,12 @@ impl SnapshotStart {
     fn free_without(&self, bytes: u64, free: u64, written: Option<u64>) -> u64 {
         let logged = written.map_or(0, |written| written - self.written);
         self.free.saturating_sub(logged).clamp(free, free + bytes)
+    }
+
+    /// Whether cancelling it would let a learner log this many bytes.
+    fn frees_enough(&self, bytes: u64, free: u64, written: u64) -> bool {
+        !self.is_complete
+            && bytes + 2 * SPARE_BYTES <= self.free_without(self.most_bytes, free, Some(written))
     }
 
     /// What a volume with logs has left after the snapshot, if that takes `bytes` and nothing is purged.
@@ -173,6 +184,18 @@ struct Sample {
 /// logs share the volume, it counts as used in full.
 pub(crate) struct SnapshotInProgress<'a>(&'a SpaceMonitor);
 
+impl SnapshotInProgress<'_> {
+    /// Whether it must be cancelled, because the log needs its space.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.0.is_snapshot_abandoned.load(Relaxed)
+    }
+
+    /// Notes that it can no longer be cancelled.
+    pub(crate) fn complete(&self) {
+        self.0.state.lock().snapshot_began.iter_mut().for_each(|start| start.is_complete = true);
+    }
+}
+
 impl Drop for SnapshotInProgress<'_> {
     fn drop(&mut self) {
         self.0.state.lock().snapshot_began = None;
@@ -191,9 +214,9 @@ impl SpaceMonitor {
             limit: AtomicU64::new(u64::MAX),
             end: AtomicU64::new(u64::MAX),
             promised: AtomicU64::new(0),
-            learner_end: AtomicU64::new(u64::MAX),
             credit_end: AtomicU64::new(UNLIMITED),
             tree_bytes: AtomicU64::new(0),
+            is_snapshot_abandoned: AtomicBool::new(false),
             state,
         };
         monitor.note_newest_snapshot();
@@ -236,20 +259,34 @@ impl SpaceMonitor {
         sizes.filter(|(free, needed)| free < needed).max_by_key(|(free, needed)| needed - free)
     }
 
-    /// The bytes that a member may still queue for the log, if it must not wait for space.
+    /// The bytes that a member may still queue for the log.
     pub(crate) fn log_capacity(&self) -> u64 {
-        self.capacity_until(&self.end)
-    }
-
-    /// Whether a learner may queue this many more bytes for the log. Its own snapshot is no reason to leave the ensemble:
-    /// that either fails or lets a purge follow, and both return its space.
-    pub(crate) fn fits_log(&self, bytes: u64) -> bool {
-        bytes <= self.capacity_until(&self.learner_end)
-    }
-
-    fn capacity_until(&self, end: &AtomicU64) -> u64 {
-        let free = end.load(Relaxed).saturating_sub(self.appended.load(Relaxed));
+        let free = self.end.load(Relaxed).saturating_sub(self.appended.load(Relaxed));
         capacity(free, 0).saturating_sub(self.promised.load(Relaxed))
+    }
+
+    /// Whether a learner may queue this many more bytes for the log.
+    pub(crate) fn fits_log(&self, bytes: u64) -> bool {
+        bytes <= self.log_capacity()
+    }
+
+    /// Like [`SpaceMonitor::fits_log`], but a snapshot in progress gives way. The quorum may need this learner's log.
+    pub(crate) fn claim_for_log(&self, bytes: u64) -> bool {
+        let appended = self.appended.load(Relaxed);
+        let free = self.end.load(Relaxed).saturating_sub(appended);
+        if bytes == 0 || bytes + 2 * SPARE_BYTES <= free {
+            return self.fits_log(bytes);
+        }
+        let state = self.state.lock();
+        // Without purging, it may be the last snapshot that fits.
+        match state.snapshot_began.filter(|start| start.has_logs && state.options.purges) {
+            Some(_) if bytes + SPARE_BESIDE_SNAPSHOT <= free => true,
+            Some(start) if start.frees_enough(bytes, free, appended.max(state.written)) => {
+                self.is_snapshot_abandoned.store(true, Relaxed);
+                true
+            }
+            _ => self.fits_log(bytes),
+        }
     }
 
     /// Whether a learner may install a snapshot of this size.
@@ -314,6 +351,7 @@ impl SpaceMonitor {
         let volumes = self.measure();
         volumes.iter().all(fits_snapshot).then(|| {
             let mut state = self.state.lock();
+            self.is_snapshot_abandoned.store(false, Relaxed);
             state.snapshot_began = volumes.iter().find_map(|volume| {
                 let (least_bytes, most_bytes) = volume.least_snapshot_bytes.zip(volume.snapshot_bytes)?;
                 Some(SnapshotStart {
@@ -321,6 +359,8 @@ impl SpaceMonitor {
                     written: state.written,
                     least_bytes,
                     most_bytes,
+                    has_logs: volume.has_logs,
+                    is_complete: false,
                 })
             });
             drop(state);
@@ -372,10 +412,7 @@ impl SpaceMonitor {
         state.is_low = low.is_some();
         let limit = |log: Volume| state.written.saturating_add(log.available - log.reserve);
         self.limit.store(if state.is_low { 0 } else { log.map_or(u64::MAX, limit) }, Relaxed);
-        let end = log.map_or(u64::MAX, |log| state.written.saturating_add(log.space.free));
-        let borrowed = log.filter(|_| state.options.purges).map_or(0, |log| log.available - log.space.free);
-        self.end.store(end, Relaxed);
-        self.learner_end.store(end.saturating_add(borrowed), Relaxed);
+        self.end.store(log.map_or(u64::MAX, |log| state.written.saturating_add(log.space.free)), Relaxed);
         let spare = volumes.iter().map(|volume| volume.available.saturating_sub(volume.reserve)).min();
         self.credit_end.store(spare.map_or(UNLIMITED, |spare| state.written.saturating_add(spare)), Relaxed);
         self.tree_bytes.store(state.tree_bytes, Relaxed);
@@ -529,6 +566,8 @@ mod tests {
             written: 0,
             least_bytes: 100 * MIB,
             most_bytes: 100 * MIB,
+            has_logs: true,
+            is_complete: false,
         })
     }
 

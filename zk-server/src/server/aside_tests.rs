@@ -561,23 +561,30 @@ fn a_follower_that_waits_for_its_snapshot_continues_when_the_quorum_needs_it() {
 }
 
 #[test]
-fn a_follower_stays_while_its_own_snapshot_takes_the_last_space() {
-    let volume = volume(1 << 40);
-    let builder = Ensemble::builder().setting("diskMarginBytes", "8388608");
-    let (mut ensemble, small, mut session) = start_with_follower_on(builder, &volume);
-    ensemble.kill(3 - small - ensemble.leader().unwrap());
-    let state = ensemble.server(small).unwrap().state.clone();
-    let mut local = Session::open(ensemble.server(small).unwrap().local_addr());
-    (0..30).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
-    (0..30).for_each(|_| _ = local.set("/0", VALUE, -1).ok());
-    let space = &state.housekeeping.as_ref().unwrap().space;
-    state.core.hold_snapshots(|| {
-        leave_free(&volume, space.measure()[0].snapshot_bytes.unwrap() + 2 * MIB);
-        wait_until("its snapshot begins", || state.net.shared.budget.disk_is_exhausted.get());
-        // What the snapshot leaves.
-        leave_free(&volume, 2 * MIB);
-        space.measure();
-        (0..3).for_each(|_| _ = session.set("/0", b"", -1).ok());
-    });
-    assert_eq!(local.set("/0", b"", -1).stat().version, 34);
+fn a_follower_stays_while_its_own_snapshot_takes_the_last_space_and_abandons_that_if_it_must() {
+    for (left, abandoned) in [(2 * MIB, 0), (MIB + MIB / 8, 1)] {
+        let volume = volume(1 << 40);
+        let builder = Ensemble::builder().setting("diskMarginBytes", "8388608");
+        let (mut ensemble, small, mut session) = start_with_follower_on(builder, &volume);
+        ensemble.kill(3 - small - ensemble.leader().unwrap());
+        let server = ensemble.server(small).unwrap();
+        let mut local = Session::open(server.local_addr());
+        (0..30).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
+        (0..30).for_each(|_| _ = local.set("/0", VALUE, -1).ok());
+        let space = &server.state.housekeeping.as_ref().unwrap().space;
+        server.state.core.hold_snapshots(|| {
+            let free = space.measure()[0].snapshot_bytes.unwrap() + 2 * MIB;
+            leave_free(&volume, free);
+            wait_until("its snapshot begins", || server.state.net.shared.budget.disk_is_exhausted.get());
+            // As if the snapshot had taken the rest.
+            leave_free(&volume, left);
+            space.measure();
+            (0..3).for_each(|_| _ = session.set("/0", &VALUE[..100], -1).ok());
+            leave_free(&volume, free);
+        });
+        wait_until("the snapshot has ended", || !server.state.core.is_writing_snapshot());
+        assert_eq!(local.set("/0", b"", -1).stat().version, 34);
+        let report = Wire::four_letter_word(server.local_addr(), "mntr");
+        assert!(report.contains(&format!("zk_snapshot_error_count\t{abandoned}\n")), "{report}");
+    }
 }

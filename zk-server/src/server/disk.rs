@@ -114,6 +114,7 @@ impl DiskThreads {
         };
         state.core.set_log(Log::Disk(LogThread::spawn_with(log, group_commit(config), on_flush, on_fatal)?));
 
+        let noting = purging.clone();
         let snapshots = Snapshots {
             shared: shared.clone(),
             dirs: dirs.clone(),
@@ -121,6 +122,7 @@ impl DiskThreads {
             digest: config.digest_enabled,
             space,
             make_room: Box::new(move || _ = purging.make_room()),
+            on_written: Box::new(move |snapshot| noting.note_written(snapshot)),
             recorder: state.metrics.recorder(),
             stopping,
             gate,

@@ -16,7 +16,7 @@ use crate::disk::storage::displace::make_room_for_snapshot;
 use crate::disk::storage::member::discard_history;
 use crate::disk::storage::set_aside::{Replacement, set_aside};
 use crate::disk::storage::sim::{Fault, SimDisk};
-use crate::disk::storage::{DataDirs, Fs, Inventory, Patience, Purger, is_full};
+use crate::disk::storage::{Compression, DataDirs, Fs, Inventory, Patience, Purger, SnapshotName, is_full};
 use crate::disk::worker::StorageWorker;
 use crate::model::budget::Flag;
 use crate::runtime::housekeeping::{Housekeeper, Housekeeping, LOG_CHAIN_MAX, SnapshotFailure};
@@ -241,6 +241,50 @@ fn without_purging_a_snapshot_counts_as_used_from_its_beginning() {
         assert_eq!(state(), (false, true));
         let _snapshot = space.begin_snapshot().unwrap();
         assert_eq!(state(), during, "{compression}");
+    }
+}
+
+#[test]
+fn the_log_counts_on_the_space_of_a_snapshot_only_while_that_can_be_cancelled() {
+    for (settings, is_complete, fits) in
+        [(&[][..], false, true), (&[], true, false), (PURGING_OFF, false, false)]
+    {
+        let disk = volume(1 << 40);
+        let server = start_on(&disk, settings).unwrap();
+        let mut session = Session::open(server.local_addr());
+        (0..20).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
+        let space = housekeeping(&server).space.clone();
+        server.kill();
+        leave_free(&disk, 6 * MIB);
+        let snapshot = space.begin_snapshot().unwrap();
+        leave_free(&disk, 2 * MIB);
+        space.measure();
+        if is_complete {
+            snapshot.complete();
+        }
+        assert_eq!((space.claim_for_log(MIB), snapshot.is_abandoned()), (fits, fits), "{settings:?}");
+        assert!(!space.claim_for_log(5 * MIB));
+    }
+}
+
+#[test]
+fn a_purge_reads_a_new_snapshot_again_unless_space_is_scarce() {
+    for (free_mib, is_read) in [(1 << 10, true), (3, false)] {
+        let disk = volume(1 << 40);
+        let server = start_on(&disk, &[("diskMarginBytes", "2097152")]).unwrap();
+        let housekeeping = server.state.housekeeping.clone().unwrap();
+        let mut session = Session::open(server.local_addr());
+        session.create("/node", VALUE, 0).ok();
+        (0..10).for_each(|_| _ = session.set("/node", VALUE, -1).ok());
+        let name = SnapshotName { zxid: take_snapshot(&server).unwrap(), compression: Compression::None };
+        server.kill();
+        leave_free(&disk, free_mib * MIB);
+        housekeeping.note_written(name);
+        // Only a purge that reads it notices this.
+        disk.damage(&dirs(&disk).data().join(name.to_string()), |bytes| bytes[1000] ^= 1).unwrap();
+        leave_free(&disk, 3 * MIB);
+        assert!(housekeeping.make_room());
+        assert_eq!(files(&disk).snapshots.len(), 1 + usize::from(is_read));
     }
 }
 

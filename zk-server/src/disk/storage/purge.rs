@@ -88,6 +88,11 @@ impl Purger {
         self.gradual.as_mut().map(|gradual| gradual.open_files.open_elsewhere()).unwrap_or_default()
     }
 
+    /// Spares the next purge from reading a snapshot that the caller has just synced and verified.
+    pub(crate) fn note_verified(&mut self, name: SnapshotName) {
+        self.verified.extend(self.snapshots().into_iter().flatten().filter(|(listed, _)| *listed == name));
+    }
+
     /// Deletes the snapshots and logs that the retained snapshots make obsolete, and returns their paths.
     /// With too few intact snapshots it deletes only `retired/`, which could otherwise fill the disk. Reads
     /// each retained snapshot once. Safe while the server writes; waits for recovery, truncation and snapshot

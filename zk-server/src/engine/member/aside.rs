@@ -172,7 +172,7 @@ impl Member {
         let txns = packets.iter().filter(|packet| matches!(packet.kind, kind::PROPOSAL | kind::INFORM));
         let bytes: u64 = txns.filter_map(|packet| packet.data.as_ref()).map(|data| data.len() as u64).sum();
         let is_exhausted = is_established && self.replica.budget().memory_is_exhausted.get();
-        if is_established && self.replica.keeps_log() && !shell.fits_log(bytes) {
+        if is_established && self.replica.keeps_log() && !shell.claim_for_log(bytes) {
             return Some(Lack::Disk(bytes));
         }
         if !is_exhausted {

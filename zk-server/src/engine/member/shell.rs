@@ -129,7 +129,12 @@ pub trait MemberShell: Shell {
         let _ = bytes;
         true
     }
-    /// The most bytes that the log can take without waiting for space.
+    /// Like [`fits_log`](Self::fits_log), but may cancel a snapshot in progress to make room.
+    #[doc(hidden)]
+    fn claim_for_log(&self, bytes: u64) -> bool {
+        self.fits_log(bytes)
+    }
+    /// The most bytes for which [`fits_log`](Self::fits_log) holds.
     #[doc(hidden)]
     fn log_capacity(&self) -> u64 {
         UNLIMITED

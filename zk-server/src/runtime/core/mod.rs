@@ -550,6 +550,10 @@ impl MemberShell for ServerShell {
         self.space.as_ref().is_none_or(|space| space.fits_log(bytes))
     }
 
+    fn claim_for_log(&self, bytes: u64) -> bool {
+        self.space.as_ref().is_none_or(|space| space.claim_for_log(bytes))
+    }
+
     fn log_capacity(&self) -> u64 {
         self.space.as_ref().map_or(UNLIMITED, |space| space.log_capacity())
     }

@@ -9,13 +9,16 @@ use std::io;
 
 use crate::disk::storage::aligned::BUFFER_MAX;
 use crate::disk::storage::blocks::{BlockWriter, round_up};
-use crate::disk::storage::fs::{BLOCK, DiskFile};
+use crate::disk::storage::fs::{BLOCK, DiskFile, DiskSpace};
 
 /// Maximum padding added at once.
 const STEP: usize = 256 << 10;
 
 /// Average batch size from which the log is not padded.
 const LARGE_BATCH: u64 = 16 << 10;
+
+/// A volume with less free space is not padded, because a learner would leave the ensemble for lack of what the zeros take.
+const FREE_MIN: u64 = 4 << 20;
 
 const _: () = assert!(STEP < BUFFER_MAX && STEP.is_multiple_of(BLOCK));
 
@@ -39,9 +42,18 @@ impl Padding {
     }
 
     /// Pads a file after its records, if that pays off. Returns the offset up to which it is allocated.
-    pub(super) fn extend(&self, file: &dyn DiskFile, writer: &mut BlockWriter) -> io::Result<u64> {
+    pub(super) fn extend(
+        &self,
+        file: &dyn DiskFile,
+        writer: &mut BlockWriter,
+        space: impl FnOnce() -> Option<DiskSpace>,
+    ) -> io::Result<u64> {
         let from = round_up(writer.end());
-        if !self.enabled || self.step == 0 || self.average_batch >= LARGE_BATCH {
+        if !self.enabled
+            || self.step == 0
+            || self.average_batch >= LARGE_BATCH
+            || space().is_some_and(|space| space.free < FREE_MIN)
+        {
             return Ok(from);
         }
         match writer.write_zeros_ahead(file, self.step) {
@@ -50,5 +62,26 @@ impl Padding {
             Err(e) if crate::disk::storage::is_full(&e) => Ok(from),
             Err(e) => Err(e),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::disk::storage::DataDirs;
+    use crate::disk::storage::sim::SimDisk;
+
+    #[test]
+    fn a_volume_that_is_nearly_full_is_not_padded() {
+        let allocated = |free| {
+            let dirs = DataDirs::open(Arc::new(SimDisk::new()), Path::new("/data"), None, true).unwrap();
+            let file = dirs.fs().create_in_blocks(&dirs.log().join("log.1")).unwrap();
+            let space = || Some(DiskSpace { free, total: 1 << 30, volume: 0 });
+            Padding::new(u64::MAX).extend(&*file, &mut BlockWriter::new(), space).unwrap()
+        };
+        assert_eq!([FREE_MIN - 1, FREE_MIN].map(allocated), [0, STEP as u64]);
     }
 }

@@ -211,8 +211,10 @@ impl TxnLog {
         let end = current.writer.end();
         self.padding.record_batch(bytes);
         if end > current.filled {
-            current.filled =
-                self.padding.extend(&*current.file, &mut current.writer).at("write", &current.path)?;
+            current.filled = self
+                .padding
+                .extend(&*current.file, &mut current.writer, || self.fs.space(&self.dir))
+                .at("write", &current.path)?;
         }
         current.writing += started.elapsed();
         Ok(())
