@@ -30,6 +30,19 @@ pub(crate) fn write_snapshot(
     pin: &SnapshotPin,
     cancelled: &dyn Fn() -> bool,
 ) -> Result<Written, SnapshotError> {
+    write_snapshot_if(shared, dirs, options, digest, pin, cancelled, &|| true)
+}
+
+/// Like [`write_snapshot`], but the verified file is kept only if `commit` returns true.
+pub(crate) fn write_snapshot_if(
+    shared: &Shared,
+    dirs: &DataDirs,
+    options: &SnapshotOptions,
+    digest: bool,
+    pin: &SnapshotPin,
+    cancelled: &dyn Fn() -> bool,
+    commit: &dyn Fn() -> bool,
+) -> Result<Written, SnapshotError> {
     let sessions = pin.sessions.iter().copied();
     let acls = pin.acls.iter().map(|(id, acl)| (*id, &acl[..]));
     let fs = dirs.fs().clone();
@@ -39,9 +52,11 @@ pub(crate) fn write_snapshot(
     if !write_pinned(shared, pin, &mut writer, cancelled)? {
         return Ok(Written::Cancelled);
     }
-    match writer.finish_unless(pin.zxid, digest.then_some(pin.digest as i64), cancelled) {
+    match writer.end_unless(pin.zxid, digest.then_some(pin.digest as i64), cancelled) {
         Err(SnapshotError::Refused { .. }) if cancelled() => Ok(Written::Cancelled),
-        result => result.map(|_| Written::New),
+        Err(error) => Err(error),
+        Ok(()) if commit() => writer.publish().map(|_| Written::New),
+        Ok(()) => Ok(Written::Cancelled),
     }
 }
 

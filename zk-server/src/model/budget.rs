@@ -120,6 +120,8 @@ pub(crate) struct Budget {
     pub(crate) disk_is_exhausted: Flag,
     /// The disk has no room for the copy of a history that a leader is about to replace.
     pub(crate) copy_awaits_room: Flag,
+    /// This server is a member that does not lead, so a leader's snapshot could replace its history.
+    pub(crate) is_learner: Flag,
 }
 
 impl Default for Budget {
@@ -140,6 +142,7 @@ impl Default for Budget {
             memory_is_exhausted: Flag::default(),
             disk_is_exhausted: Flag::default(),
             copy_awaits_room: Flag::default(),
+            is_learner: Flag::default(),
         }
     }
 }

@@ -10,6 +10,7 @@ use zk_proto::Zxid;
 
 use super::core::Core;
 use super::retention::{Retention, needs_last_snapshot};
+use super::snapshots::Purging;
 use super::space::{MEASURE_INTERVAL, Pressure, SpaceMonitor};
 use crate::config::ServerConfig;
 use crate::disk::storage::{DataDirs, SnapshotName};
@@ -77,25 +78,8 @@ impl Housekeeping {
         self.retention.lock().iter_mut().for_each(Retention::purge_if_due);
     }
 
-    /// See [`Retention::note_written`].
-    pub(crate) fn note_written(&self, snapshot: SnapshotName) {
-        self.retention.lock().iter_mut().for_each(|retention| retention.note_written(snapshot));
-    }
-
-    /// Purges ahead of the schedule if space is short. Returns `false` if that fails.
-    pub(crate) fn make_room(&self) -> bool {
-        match self.retention.lock().as_mut().map_or(Ok(0), Retention::make_room) {
-            Ok(0) => {}
-            Ok(files) => {
-                tracing::warn!(files, "purged early because the disk is almost full");
-                self.early_purges.fetch_add(1, Relaxed);
-            }
-            Err(error) => {
-                tracing::error!(%error, "purge failed");
-                return false;
-            }
-        }
-        true
+    fn has_room_for_snapshot(&self) -> bool {
+        self.space.has_room_for_snapshot() && self.repays_snapshot()
     }
 
     /// Reports a sync of the log.
@@ -126,6 +110,36 @@ impl Housekeeping {
             _ if ticket > inbox.requested => Some(Err(SnapshotFailure::Failed)),
             served => served.filter(|(served, _)| *served >= ticket).map(|(_, outcome)| outcome),
         }
+    }
+}
+
+impl Purging for Housekeeping {
+    fn note_written(&self, snapshot: SnapshotName) {
+        self.retention.lock().iter_mut().for_each(|retention| retention.note_written(snapshot));
+    }
+
+    fn make_room(&self) -> bool {
+        match self.retention.lock().as_mut().map_or(Ok(0), Retention::make_room) {
+            Ok(0) => {}
+            Ok(files) => {
+                tracing::warn!(files, "purged early because the disk is almost full");
+                self.early_purges.fetch_add(1, Relaxed);
+            }
+            Err(error) => {
+                tracing::error!(%error, "purge failed");
+                return false;
+            }
+        }
+        true
+    }
+
+    fn repays_snapshot(&self) -> bool {
+        self.space.is_snapshot_repaid(|| {
+            let retention = self.retention.try_lock();
+            retention
+                .and_then(|mut retention| retention.as_mut().map(Retention::files_open_elsewhere))
+                .unwrap_or_default()
+        })
     }
 }
 
@@ -199,7 +213,7 @@ impl Housekeeper {
     }
 
     pub(crate) fn snapshot(&mut self, core: &Core, roll: bool) -> Result<Zxid, SnapshotFailure> {
-        if !self.shared.space.has_room_for_snapshot() {
+        if !self.shared.has_room_for_snapshot() {
             return Err(SnapshotFailure::NoRoom);
         }
         let (zxid, written) = core.snapshot_now(roll).ok_or(SnapshotFailure::NotInSync)?;
@@ -209,7 +223,7 @@ impl Housekeeper {
             Err(_) => Err(SnapshotFailure::Cancelled),
             Ok(false) => {
                 // One that ran out of space is tried again as soon as there is room.
-                self.failed_at = self.shared.space.has_room_for_snapshot().then(Instant::now);
+                self.failed_at = self.shared.has_room_for_snapshot().then(Instant::now);
                 Err(SnapshotFailure::Failed)
             }
         }

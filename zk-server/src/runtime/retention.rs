@@ -1,5 +1,6 @@
 //! Decides when old snapshots and logs are deleted, and how many snapshots are retained while space is short.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -83,18 +84,20 @@ impl Retention {
 
     /// See [`SpaceMonitor::is_history_too_large`].
     pub(crate) fn is_history_too_large(&mut self) -> bool {
-        self.space.is_history_too_large(|| {
-            let files = self.purger.files_open_elsewhere();
-            if !files.is_empty() && self.open_files_reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL)
-            {
-                tracing::warn!(
-                    ?files,
-                    "another program has these files open, so deleting them would free no space"
-                );
-                self.open_files_reported = Some(Instant::now());
-            }
-            files
-        })
+        self.space.clone().is_history_too_large(|| self.files_open_elsewhere())
+    }
+
+    /// The files whose space is needed, but that another program has open. Warns about them.
+    pub(crate) fn files_open_elsewhere(&mut self) -> Vec<PathBuf> {
+        let files = self.purger.files_open_elsewhere();
+        if !files.is_empty() && self.open_files_reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
+            tracing::warn!(
+                ?files,
+                "another program has these files open, so deleting them would free no space"
+            );
+            self.open_files_reported = Some(Instant::now());
+        }
+        files
     }
 
     /// Takes note of a snapshot that was just written, synced and verified. If space is scarce, a purge follows at once, and

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::space::{SnapshotInProgress, SpaceMonitor};
 use crate::disk::storage::{DataDirs, SnapshotName, SnapshotOptions};
-use crate::disk::tree_file::{Written, write_snapshot};
+use crate::disk::tree_file::{Written, write_snapshot_if};
 use crate::engine::replica::Shared;
 use crate::engine::tree::SnapshotPin;
 use crate::model::metrics::{Counter, Recorder, Summary};
@@ -116,6 +116,16 @@ impl SnapshotGate {
     }
 }
 
+/// The purges that return the space which a snapshot borrows.
+pub(crate) trait Purging: Send + Sync {
+    /// Purges ahead of the schedule if space is short. Returns `false` if that fails.
+    fn make_room(&self) -> bool;
+    /// See [`SpaceMonitor::is_snapshot_repaid`]. It never waits for a purge.
+    fn repays_snapshot(&self) -> bool;
+    /// Takes note of a snapshot that was just written, synced and verified.
+    fn note_written(&self, snapshot: SnapshotName);
+}
+
 /// The state of the snapshot thread.
 pub(crate) struct Snapshots {
     pub(crate) shared: Arc<Shared>,
@@ -124,10 +134,7 @@ pub(crate) struct Snapshots {
     /// Whether snapshots carry the tree's digest.
     pub(crate) digest: bool,
     pub(crate) space: Arc<SpaceMonitor>,
-    /// Purges if space is short.
-    pub(crate) make_room: Box<dyn Fn() + Send>,
-    /// Reports a snapshot that was just written, synced and verified.
-    pub(crate) on_written: Box<dyn Fn(SnapshotName) + Send>,
+    pub(crate) purging: Arc<dyn Purging>,
     pub(crate) recorder: Recorder,
     pub(crate) stopping: Arc<AtomicBool>,
     pub(crate) gate: Arc<SnapshotGate>,
@@ -137,9 +144,10 @@ impl Snapshots {
     /// Runs until every [`SnapshotQueue`] is closed or dropped.
     pub(crate) fn run(self, requests: &Receiver<Request>) {
         for Request { pin, history, notify, _busy: busy } in requests {
-            let space = self.space.begin_snapshot().or_else(|| {
-                (self.make_room)();
-                self.space.begin_snapshot()
+            let begin = || self.purging.repays_snapshot().then(|| self.space.begin_snapshot()).flatten();
+            let space = begin().or_else(|| {
+                self.purging.make_room();
+                begin()
             });
             let exists = match &space {
                 Some(space) => self.write(&pin, history, space),
@@ -151,7 +159,7 @@ impl Snapshots {
             drop(pin);
             match exists {
                 // What it has made obsolete refills the reserve.
-                Some(true) => (self.make_room)(),
+                Some(true) => _ = self.purging.make_room(),
                 Some(false) => self.recorder.count(Counter::SnapshotErrorCount),
                 None => {}
             }
@@ -172,11 +180,9 @@ impl Snapshots {
         }
         let cancelled = || self.stopping.load(Ordering::Relaxed) || self.gate.cancel.load(Ordering::Relaxed);
         let stops = || cancelled() || space.is_abandoned();
-        let written = write_snapshot(&self.shared, &self.dirs, &self.options, self.digest, pin, &stops);
-        if matches!(written, Ok(Written::New | Written::AlreadyExists)) {
-            space.complete();
-        }
-        match written {
+        // A backup may have begun meanwhile.
+        let commit = || space.complete(self.purging.repays_snapshot());
+        match write_snapshot_if(&self.shared, &self.dirs, &self.options, self.digest, pin, &stops, &commit) {
             Ok(Written::New) => {
                 let took = begun.elapsed();
                 tracing::info!(zxid = %pin.zxid, ms = took.as_millis() as u64, "snapshot written");
@@ -184,10 +190,14 @@ impl Snapshots {
                 self.space.calibrate(pin.encoded_size());
                 // This may wait for a purge, which a synchronization must not.
                 drop(writing);
-                (self.on_written)(SnapshotName { zxid: pin.zxid, compression: self.options.compression });
+                self.purging
+                    .note_written(SnapshotName { zxid: pin.zxid, compression: self.options.compression });
                 Some(true)
             }
-            Ok(Written::AlreadyExists) => Some(true),
+            Ok(Written::AlreadyExists) => {
+                space.complete(true);
+                Some(true)
+            }
             Ok(Written::Cancelled) if space.is_abandoned() => {
                 tracing::error!(zxid = %pin.zxid, "snapshot abandoned: the log needs its disk space");
                 Some(false)

@@ -588,3 +588,34 @@ fn a_follower_stays_while_its_own_snapshot_takes_the_last_space_and_abandons_tha
         assert!(report.contains(&format!("zk_snapshot_error_count\t{abandoned}\n")), "{report}");
     }
 }
+
+#[test]
+fn a_follower_keeps_no_snapshot_that_would_take_its_last_space_for_good() {
+    let volume = volume(1 << 40);
+    let builder = Ensemble::builder().setting("diskMarginBytes", "8388608");
+    let (ensemble, small, _session) = start_with_follower_on(builder, &volume);
+    let server = ensemble.server(small).unwrap();
+    let mut local = Session::open(server.local_addr());
+    (0..30).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
+    (0..30).for_each(|_| _ = local.set("/0", VALUE, -1).ok());
+    let (core, space) = (&server.state.core, &server.state.housekeeping.as_ref().unwrap().space);
+    let dirs = DataDirs::open(Arc::new(volume.clone()), &server.state.config.data_dir, None, true).unwrap();
+    let newest_snapshot = || dirs.inventory().unwrap().newest()[0];
+    let before = newest_snapshot();
+    // A backup links the files during the snapshot.
+    core.hold_snapshots(|| {
+        leave_free(&volume, space.measure()[0].snapshot_bytes.unwrap() + 2 * MIB);
+        wait_until("its snapshot begins", || server.state.net.shared.budget.disk_is_exhausted.get());
+        volume.set_linked(true);
+    });
+    wait_until("it has ended", || !core.is_writing_snapshot());
+    assert_eq!(newest_snapshot(), before);
+    core.hold_snapshots(|| {
+        std::thread::sleep(Duration::from_secs(1));
+        assert!(!core.is_writing_snapshot(), "it has begun another");
+    });
+    let (_, written) = core.snapshot_now(false).unwrap();
+    assert_eq!(written.recv(), Ok(false));
+    volume.set_linked(false);
+    wait_until("it frees its logs", || newest_snapshot() > before && free(&volume) > 12 * MIB);
+}

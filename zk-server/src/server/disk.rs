@@ -23,7 +23,7 @@ use crate::runtime::core::Log;
 use crate::runtime::housekeeping::{Housekeeper, Housekeeping};
 use crate::runtime::options;
 use crate::runtime::retention::Retention;
-use crate::runtime::snapshots::{Request, SnapshotGate, SnapshotQueue, Snapshots};
+use crate::runtime::snapshots::{Purging, Request, SnapshotGate, SnapshotQueue, Snapshots};
 use crate::runtime::space::{Pressure, SpaceMonitor, SpaceOptions};
 use crate::runtime::state::State;
 
@@ -114,15 +114,13 @@ impl DiskThreads {
         };
         state.core.set_log(Log::Disk(LogThread::spawn_with(log, group_commit(config), on_flush, on_fatal)?));
 
-        let noting = purging.clone();
         let snapshots = Snapshots {
             shared: shared.clone(),
             dirs: dirs.clone(),
             options: snapshot_options,
             digest: config.digest_enabled,
             space,
-            make_room: Box::new(move || _ = purging.make_room()),
-            on_written: Box::new(move |snapshot| noting.note_written(snapshot)),
+            purging,
             recorder: state.metrics.recorder(),
             stopping,
             gate,

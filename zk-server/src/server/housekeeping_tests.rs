@@ -21,6 +21,7 @@ use crate::disk::worker::StorageWorker;
 use crate::model::budget::Flag;
 use crate::runtime::housekeeping::{Housekeeper, Housekeeping, LOG_CHAIN_MAX, SnapshotFailure};
 use crate::runtime::retention::Retention;
+use crate::runtime::snapshots::Purging;
 use crate::runtime::space::{Pressure, SpaceMonitor};
 
 const MIB: u64 = 1 << 20;
@@ -260,10 +261,11 @@ fn the_log_counts_on_the_space_of_a_snapshot_only_while_that_can_be_cancelled() 
         leave_free(&disk, 2 * MIB);
         space.measure();
         if is_complete {
-            snapshot.complete();
+            assert!(snapshot.complete(true));
         }
         assert_eq!((space.claim_for_log(MIB), snapshot.is_abandoned()), (fits, fits), "{settings:?}");
         assert!(!space.claim_for_log(5 * MIB));
+        assert_eq!(snapshot.complete(true), !fits, "the log has taken its space");
     }
 }
 

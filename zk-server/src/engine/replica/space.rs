@@ -40,6 +40,7 @@ impl Replica {
     pub(crate) fn check_space(&mut self, shell: &dyn Shell) -> Option<Shortage> {
         self.observe_room(shell);
         self.prepare.limit.renew_allowance();
+        self.shared.budget.is_learner.set(!self.decides());
         self.log_room = self.shared.budget.log_room.get();
         self.prepare.limit.shortage(self.shared.tree.read().size())
     }

@@ -165,17 +165,18 @@ impl SnapshotWriter {
     /// `last_zxid` is the snapshot's own zxid if it is exact, or the last transaction applied during writing
     /// if it is fuzzy. `digest` is the tree digest (version 2) at `last_zxid`, or `None` if digests are
     /// disabled.
-    pub fn finish(self, last_zxid: Zxid, digest: Option<i64>) -> Result<SnapshotName, SnapshotError> {
-        self.finish_unless(last_zxid, digest, &|| false)
+    pub fn finish(mut self, last_zxid: Zxid, digest: Option<i64>) -> Result<SnapshotName, SnapshotError> {
+        self.end_unless(last_zxid, digest, &|| false)?;
+        self.publish()
     }
 
-    /// Like [`SnapshotWriter::finish`], but fails if it is `cancelled` during the verification, which takes long.
-    pub(crate) fn finish_unless(
-        mut self,
+    /// [`SnapshotWriter::finish`] without the rename. Fails if it is `cancelled` during the verification, which takes long.
+    pub(crate) fn end_unless(
+        &mut self,
         last_zxid: Zxid,
         digest: Option<i64>,
         cancelled: &dyn Fn() -> bool,
-    ) -> Result<SnapshotName, SnapshotError> {
+    ) -> Result<(), SnapshotError> {
         layout::put_end(&mut self.buffer);
         self.seal()?;
         // Apache with default settings requires the section. Zxid 0 marks it as empty.
@@ -193,7 +194,12 @@ impl SnapshotWriter {
         let output = output.finish().at("write", &self.temporary)?;
         output.file.set_len(output.writer.end()).at("truncate", &self.temporary)?;
         output.file.sync().at("sync", &self.temporary)?;
-        self.verify(output.bytes_per_second, cancelled)?;
+        self.verify(output.bytes_per_second, cancelled)
+    }
+
+    /// Renames the file. [`SnapshotWriter::end_unless`] must have succeeded.
+    pub(crate) fn publish(mut self) -> Result<SnapshotName, SnapshotError> {
+        assert!(self.output.is_none(), "the snapshot has not ended");
         if self.named {
             let path = self.dir.join(self.name.to_string());
             self.fs.rename(&self.temporary, &path).at("rename to", &path)?;

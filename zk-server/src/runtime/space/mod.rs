@@ -4,6 +4,8 @@
 //! therefore one snapshot, plus a margin for what it logs meanwhile. A snapshot borrows from the reserve, and the purge
 //! after it pays that back. Without purging, nothing does, so the log must not count on the snapshot's space.
 
+mod snapshot;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -11,6 +13,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+pub(crate) use self::snapshot::SnapshotInProgress;
+use self::snapshot::SnapshotStart;
 use crate::disk::storage::displace::{SPARE_BYTES, displaceable_bytes};
 use crate::disk::storage::{DataDirs, DiskSpace};
 use crate::engine::replica::Shared;
@@ -40,9 +44,6 @@ const RATE_MIN_ABOVE_RESERVE: u64 = 1 << 20;
 /// The same in the reserve, and how long its rest must last if the server cannot free space.
 const RATE_MIN: u64 = 8 << 10;
 const LAST_SECONDS: u64 = 1000;
-
-/// What a learner's log leaves beside a snapshot in progress. The spare bytes must remain even if the purge frees nothing.
-const SPARE_BESIDE_SNAPSHOT: u64 = SPARE_BYTES + SPARE_BYTES / 4;
 
 /// How scarce the space on a volume is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -137,38 +138,6 @@ struct State {
     is_low: bool,
 }
 
-/// The state of the snapshots' volume when the one in progress began.
-#[derive(Debug, Clone, Copy)]
-struct SnapshotStart {
-    free: u64,
-    /// [`State::written`] at that time.
-    written: u64,
-    /// [`Volume::least_snapshot_bytes`] and [`Volume::snapshot_bytes`].
-    least_bytes: u64,
-    most_bytes: u64,
-    has_logs: bool,
-    is_complete: bool,
-}
-
-impl SnapshotStart {
-    /// The free space, plus what the snapshot has taken of at most `bytes`. `written` is `None` on a volume without logs.
-    fn free_without(&self, bytes: u64, free: u64, written: Option<u64>) -> u64 {
-        let logged = written.map_or(0, |written| written - self.written);
-        self.free.saturating_sub(logged).clamp(free, free + bytes)
-    }
-
-    /// Whether cancelling it would let a learner log this many bytes.
-    fn frees_enough(&self, bytes: u64, free: u64, written: u64) -> bool {
-        !self.is_complete
-            && bytes + 2 * SPARE_BYTES <= self.free_without(self.most_bytes, free, Some(written))
-    }
-
-    /// What a volume with logs has left after the snapshot, if that takes `bytes` and nothing is purged.
-    fn left_after(&self, bytes: u64, free: u64, written: u64) -> u64 {
-        self.free_without(bytes, free, Some(written)).saturating_sub(bytes)
-    }
-}
-
 /// What the newest snapshot says about the effect of compression.
 #[derive(Debug, Clone, Copy, Default)]
 struct Sample {
@@ -178,29 +147,6 @@ struct Sample {
     tree_bytes: u64,
     /// [`State::written`] at that time.
     written: u64,
-}
-
-/// While it exists, a snapshot's space counts as free, because it comes from the reserve. If no purge will follow and
-/// logs share the volume, it counts as used in full.
-pub(crate) struct SnapshotInProgress<'a>(&'a SpaceMonitor);
-
-impl SnapshotInProgress<'_> {
-    /// Whether it must be cancelled, because the log needs its space.
-    pub(crate) fn is_abandoned(&self) -> bool {
-        self.0.is_snapshot_abandoned.load(Relaxed)
-    }
-
-    /// Notes that it can no longer be cancelled.
-    pub(crate) fn complete(&self) {
-        self.0.state.lock().snapshot_began.iter_mut().for_each(|start| start.is_complete = true);
-    }
-}
-
-impl Drop for SnapshotInProgress<'_> {
-    fn drop(&mut self) {
-        self.0.state.lock().snapshot_began = None;
-        self.0.measure();
-    }
 }
 
 impl SpaceMonitor {
@@ -270,25 +216,6 @@ impl SpaceMonitor {
         bytes <= self.log_capacity()
     }
 
-    /// Like [`SpaceMonitor::fits_log`], but a snapshot in progress gives way. The quorum may need this learner's log.
-    pub(crate) fn claim_for_log(&self, bytes: u64) -> bool {
-        let appended = self.appended.load(Relaxed);
-        let free = self.end.load(Relaxed).saturating_sub(appended);
-        if bytes == 0 || bytes + 2 * SPARE_BYTES <= free {
-            return self.fits_log(bytes);
-        }
-        let state = self.state.lock();
-        // Without purging, it may be the last snapshot that fits.
-        match state.snapshot_began.filter(|start| start.has_logs && state.options.purges) {
-            Some(_) if bytes + SPARE_BESIDE_SNAPSHOT <= free => true,
-            Some(start) if start.frees_enough(bytes, free, appended.max(state.written)) => {
-                self.is_snapshot_abandoned.store(true, Relaxed);
-                true
-            }
-            _ => self.fits_log(bytes),
-        }
-    }
-
     /// Whether a learner may install a snapshot of this size.
     pub(crate) fn fits_leaders_snapshot(&self, bytes: u64) -> bool {
         let Some(space) = self.dirs.fs().space(self.dirs.data()) else { return true };
@@ -339,34 +266,6 @@ impl SpaceMonitor {
             files.snapshots.last().into_iter().chain(files.needed_logs()).map(|(_, bytes)| bytes).sum();
         let mut state = self.state.lock();
         state.sample = Sample { file_bytes, tree_bytes, written: state.written };
-    }
-
-    /// Whether a snapshot fits without taking the last bytes from the log.
-    pub(crate) fn has_room_for_snapshot(&self) -> bool {
-        self.measure().iter().all(fits_snapshot)
-    }
-
-    /// Returns `None` if the snapshot does not fit.
-    pub(crate) fn begin_snapshot(&self) -> Option<SnapshotInProgress<'_>> {
-        let volumes = self.measure();
-        volumes.iter().all(fits_snapshot).then(|| {
-            let mut state = self.state.lock();
-            self.is_snapshot_abandoned.store(false, Relaxed);
-            state.snapshot_began = volumes.iter().find_map(|volume| {
-                let (least_bytes, most_bytes) = volume.least_snapshot_bytes.zip(volume.snapshot_bytes)?;
-                Some(SnapshotStart {
-                    free: volume.space.free,
-                    written: state.written,
-                    least_bytes,
-                    most_bytes,
-                    has_logs: volume.has_logs,
-                    is_complete: false,
-                })
-            });
-            drop(state);
-            self.measure();
-            SnapshotInProgress(self)
-        })
     }
 
     /// Measures, and returns the highest pressure.

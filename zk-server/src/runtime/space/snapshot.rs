@@ -1,0 +1,137 @@
+//! The space that a server's own snapshot borrows from the reserve.
+//!
+//! A learner leaves the ensemble when its log has no room, and the quorum may need it. Its log therefore comes first, and its
+//! snapshot is abandoned. A leader or a standalone server has no other way to free space, so it keeps its snapshot.
+
+use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::{SpaceMonitor, fits_snapshot};
+use crate::disk::storage::displace::{SPARE_BYTES, displaceable_bytes};
+
+/// What a learner's log leaves beside a snapshot in progress. The spare bytes must remain even if the purge frees nothing.
+const SPARE_BESIDE_SNAPSHOT: u64 = SPARE_BYTES + SPARE_BYTES / 4;
+
+/// The state of the snapshots' volume when the one in progress began.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SnapshotStart {
+    pub(super) free: u64,
+    /// `State::written` at that time.
+    pub(super) written: u64,
+    /// `Volume::least_snapshot_bytes` and `Volume::snapshot_bytes`.
+    pub(super) least_bytes: u64,
+    pub(super) most_bytes: u64,
+    pub(super) has_logs: bool,
+    pub(super) is_complete: bool,
+}
+
+impl SnapshotStart {
+    /// The free space, plus what the snapshot has taken of at most `bytes`. `written` is `None` on a volume without logs.
+    pub(super) fn free_without(&self, bytes: u64, free: u64, written: Option<u64>) -> u64 {
+        let logged = written.map_or(0, |written| written - self.written);
+        self.free.saturating_sub(logged).clamp(free, free + bytes)
+    }
+
+    /// Whether cancelling it would let a learner log this many bytes.
+    fn frees_enough(&self, bytes: u64, free: u64, written: u64) -> bool {
+        !self.is_complete
+            && bytes + 2 * SPARE_BYTES <= self.free_without(self.most_bytes, free, Some(written))
+    }
+
+    /// What a volume with logs has left after the snapshot, if that takes `bytes` and nothing is purged.
+    pub(super) fn left_after(&self, bytes: u64, free: u64, written: u64) -> u64 {
+        self.free_without(bytes, free, Some(written)).saturating_sub(bytes)
+    }
+}
+
+/// While it exists, a snapshot's space counts as free, because it comes from the reserve. If no purge will follow and
+/// logs share the volume, it counts as used in full.
+pub(crate) struct SnapshotInProgress<'a>(&'a SpaceMonitor);
+
+impl SnapshotInProgress<'_> {
+    /// Whether it must be cancelled, because the log needs its space.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.0.is_snapshot_abandoned.load(Relaxed)
+    }
+
+    /// Runs before the snapshot gets its name, after which the log cannot claim its space. Returns `false` if it is abandoned
+    /// instead.
+    pub(crate) fn complete(&self, is_repaid: bool) -> bool {
+        let mut state = self.0.state.lock();
+        let is_complete = !self.0.is_snapshot_abandoned.fetch_or(!is_repaid, Relaxed) && is_repaid;
+        state.snapshot_began.iter_mut().for_each(|start| start.is_complete = is_complete);
+        is_complete
+    }
+}
+
+impl Drop for SnapshotInProgress<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().snapshot_began = None;
+        self.0.measure();
+    }
+}
+
+impl SpaceMonitor {
+    /// Whether a snapshot fits without taking the last bytes from the log.
+    pub(crate) fn has_room_for_snapshot(&self) -> bool {
+        self.measure().iter().all(fits_snapshot)
+    }
+
+    /// Returns `None` if the snapshot does not fit.
+    pub(crate) fn begin_snapshot(&self) -> Option<SnapshotInProgress<'_>> {
+        let volumes = self.measure();
+        volumes.iter().all(fits_snapshot).then(|| {
+            let mut state = self.state.lock();
+            self.is_snapshot_abandoned.store(false, Relaxed);
+            state.snapshot_began = volumes.iter().find_map(|volume| {
+                let (least_bytes, most_bytes) = volume.least_snapshot_bytes.zip(volume.snapshot_bytes)?;
+                Some(SnapshotStart {
+                    free: volume.space.free,
+                    written: state.written,
+                    least_bytes,
+                    most_bytes,
+                    has_logs: volume.has_logs,
+                    is_complete: false,
+                })
+            });
+            drop(state);
+            self.measure();
+            SnapshotInProgress(self)
+        })
+    }
+
+    /// Whether a learner's next snapshot, or the one in progress, leaves enough space after the purge. Deleting a file that is
+    /// hard-linked, or that another program has open, returns none.
+    pub(crate) fn is_snapshot_repaid(&self, open_elsewhere: impl FnOnce() -> Vec<PathBuf>) -> bool {
+        if !self.shared.budget.is_learner.get() || !self.purges() {
+            return true;
+        }
+        let shared =
+            self.measure().into_iter().find(|volume| volume.has_logs && volume.snapshot_bytes.is_some());
+        shared.is_none_or(|volume| {
+            let missing = volume.margin().min(volume.available / 2).saturating_sub(volume.beyond_snapshot());
+            // The purge reports a disk that cannot be read.
+            missing == 0
+                || displaceable_bytes(&self.dirs, &open_elsewhere()).map_or(true, |bytes| bytes >= missing)
+        })
+    }
+
+    /// Like [`SpaceMonitor::fits_log`], but a snapshot in progress gives way. The quorum may need this learner's log.
+    pub(crate) fn claim_for_log(&self, bytes: u64) -> bool {
+        let appended = self.appended.load(Relaxed);
+        let free = self.end.load(Relaxed).saturating_sub(appended);
+        if bytes == 0 || bytes + 2 * SPARE_BYTES <= free {
+            return self.fits_log(bytes);
+        }
+        let state = self.state.lock();
+        // Without purging, it may be the last snapshot that fits.
+        match state.snapshot_began.filter(|start| start.has_logs && state.options.purges) {
+            Some(_) if bytes + SPARE_BESIDE_SNAPSHOT <= free => true,
+            Some(start) if start.frees_enough(bytes, free, appended.max(state.written)) => {
+                self.is_snapshot_abandoned.store(true, Relaxed);
+                true
+            }
+            _ => self.fits_log(bytes),
+        }
+    }
+}
