@@ -562,7 +562,7 @@ fn a_follower_that_waits_for_its_snapshot_continues_when_the_quorum_needs_it() {
 
 #[test]
 fn a_follower_stays_while_its_own_snapshot_takes_the_last_space_and_abandons_that_if_it_must() {
-    for (left, abandoned) in [(2 * MIB, 0), (MIB + MIB / 8, 1)] {
+    for (left, abandoned) in [(2 * MIB, 0), (MIB, 1)] {
         let volume = volume(1 << 40);
         let builder = Ensemble::builder().setting("diskMarginBytes", "8388608");
         let (mut ensemble, small, mut session) = start_with_follower_on(builder, &volume);

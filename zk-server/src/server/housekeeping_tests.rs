@@ -16,7 +16,9 @@ use crate::disk::storage::displace::make_room_for_snapshot;
 use crate::disk::storage::member::discard_history;
 use crate::disk::storage::set_aside::{Replacement, set_aside};
 use crate::disk::storage::sim::{Fault, SimDisk};
-use crate::disk::storage::{Compression, DataDirs, Fs, Inventory, Patience, Purger, SnapshotName, is_full};
+use crate::disk::storage::{
+    Compression, DataDirs, Fs, Inventory, LogName, Patience, Purger, SnapshotName, is_full,
+};
 use crate::disk::worker::StorageWorker;
 use crate::model::budget::Flag;
 use crate::runtime::housekeeping::{Housekeeper, Housekeeping, LOG_CHAIN_MAX, SnapshotFailure};
@@ -264,8 +266,47 @@ fn the_log_counts_on_the_space_of_a_snapshot_only_while_that_can_be_cancelled() 
             assert!(snapshot.complete(true));
         }
         assert_eq!((space.claim_for_log(MIB), snapshot.is_abandoned()), (fits, fits), "{settings:?}");
-        assert!(!space.claim_for_log(5 * MIB));
+        assert!(!space.claim_for_log(3 * MIB / 2), "a backup may hold the unfinished snapshot");
         assert_eq!(snapshot.complete(true), !fits, "the log has taken its space");
+    }
+}
+
+/// The monitor of a learner that has stopped. Its tree takes 4 MB, its logs 6 MB, and its margin 8 MiB.
+fn stopped_learner(disk: &SimDisk) -> Arc<SpaceMonitor> {
+    let server = start_on(disk, &[("diskMarginBytes", "8388608")]).unwrap();
+    let mut session = Session::open(server.local_addr());
+    (0..20).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
+    (0..10).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
+    let (space, shared) = (housekeeping(&server).space.clone(), server.state.net.shared.clone());
+    server.kill();
+    shared.budget.is_learner.set(true);
+    space
+}
+
+#[test]
+fn a_snapshot_is_abandoned_as_soon_as_the_log_takes_space_that_it_would_need() {
+    let disk = volume(1 << 40);
+    let space = stopped_learner(&disk);
+    leave_free(&disk, 6 * MIB);
+    let snapshot = space.begin_snapshot().unwrap();
+    assert!(space.claim_for_log(MIB / 4) && !snapshot.is_abandoned());
+    assert!(space.claim_for_log(MIB) && snapshot.is_abandoned());
+}
+
+#[test]
+fn what_is_logged_during_a_snapshot_does_not_repay_it() {
+    for (logged, is_repaid) in [(0, true), (4 * MIB, false)] {
+        let disk = volume(1 << 40);
+        let space = stopped_learner(&disk);
+        leave_free(&disk, 6 * MIB + logged);
+        let _snapshot = space.begin_snapshot().unwrap();
+        // A backup holds all earlier files.
+        let (dir, Inventory { logs, .. }) = (dirs(&disk).log().to_owned(), files(&disk));
+        disk.put(&dir.join("log.ffff"), vec![1; 4 * MIB as usize]);
+        leave_free(&disk, 6 * MIB);
+        space.written(logged);
+        let held = || logs.iter().map(|(zxid, _)| dir.join(LogName(*zxid).to_string())).collect();
+        assert_eq!(space.is_snapshot_repaid(held), is_repaid, "{logged}");
     }
 }
 

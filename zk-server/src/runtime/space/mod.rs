@@ -45,6 +45,9 @@ const RATE_MIN_ABOVE_RESERVE: u64 = 1 << 20;
 const RATE_MIN: u64 = 8 << 10;
 const LAST_SECONDS: u64 = 1000;
 
+/// A volume with less free space counts as full.
+const FULL_BYTES: u64 = 128 << 10;
+
 /// How scarce the space on a volume is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Pressure {
@@ -330,10 +333,10 @@ impl SpaceMonitor {
 
 /// The bytes that a member may write to a volume. It must leave enough for a restart and the epoch files.
 ///
-/// It never takes the last [`SPARE_BYTES`] itself. If those are gone too, another program has filled the volume, or the
+/// It never takes the last [`FULL_BYTES`] itself. If those are gone too, another program has filled the volume, or the
 /// volume hides space from this user, so the member tries to write, and waits if it must.
 fn capacity(free: u64, displaceable: u64) -> u64 {
-    match free < SPARE_BYTES {
+    match free < FULL_BYTES {
         true => UNLIMITED,
         false => free.saturating_add(displaceable).saturating_sub(2 * SPARE_BYTES),
     }
@@ -484,6 +487,11 @@ mod tests {
         let state = State::new(100 * MIB);
         assert_eq!(state.write_rate(volume(&state, 102), true), RATE_MIN);
         assert!(state.write_rate(volume(&state, 103), true) > RATE_MIN);
+    }
+
+    #[test]
+    fn a_member_writes_to_the_end_of_a_volume_only_if_that_is_full_already() {
+        assert_eq!([0, MIB / 4, 2 * MIB, 3 * MIB].map(|free| capacity(free, 0)), [UNLIMITED, 0, 0, MIB]);
     }
 
     #[test]

@@ -8,9 +8,15 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::{SpaceMonitor, fits_snapshot};
 use crate::disk::storage::displace::{SPARE_BYTES, displaceable_bytes};
+use crate::model::budget::DISK_ALLOWANCE_BYTES;
 
-/// What a learner's log leaves beside a snapshot in progress. The spare bytes must remain even if the purge frees nothing.
-const SPARE_BESIDE_SNAPSHOT: u64 = SPARE_BYTES + SPARE_BYTES / 4;
+/// What a learner's log leaves after a snapshot in progress. It holds the writes that arrive while that is cancelled.
+const SPARE_AFTER_SNAPSHOT: u64 = 1792 << 10;
+
+/// What those writes leave, so that the server can still start.
+const SPARE_WHILE_CANCELLED: u64 = 640 << 10;
+
+const _: () = assert!(SPARE_AFTER_SNAPSHOT > SPARE_WHILE_CANCELLED + DISK_ALLOWANCE_BYTES);
 
 /// The state of the snapshots' volume when the one in progress began.
 #[derive(Debug, Clone, Copy)]
@@ -32,9 +38,16 @@ impl SnapshotStart {
         self.free.saturating_sub(logged).clamp(free, free + bytes)
     }
 
-    /// Whether cancelling it would let a learner log this many bytes.
+    /// Whether a learner may log this many bytes and still finish it.
+    fn leaves_room(&self, bytes: u64, free: u64, written: u64) -> bool {
+        bytes + SPARE_AFTER_SNAPSHOT <= free.min(self.left_after(self.least_bytes, free, written))
+    }
+
+    /// Whether a learner may log this many bytes if it is cancelled. They must fit even before that, because a backup may
+    /// hold the unfinished file.
     fn frees_enough(&self, bytes: u64, free: u64, written: u64) -> bool {
         !self.is_complete
+            && bytes + SPARE_WHILE_CANCELLED <= free
             && bytes + 2 * SPARE_BYTES <= self.free_without(self.most_bytes, free, Some(written))
     }
 
@@ -110,9 +123,14 @@ impl SpaceMonitor {
             self.measure().into_iter().find(|volume| volume.has_logs && volume.snapshot_bytes.is_some());
         shared.is_none_or(|volume| {
             let missing = volume.margin().min(volume.available / 2).saturating_sub(volume.beyond_snapshot());
+            let state = self.state.lock();
+            // No purge deletes what was logged since the snapshot began.
+            let kept = state.snapshot_began.map_or(0, |start| state.written - start.written);
+            drop(state);
             // The purge reports a disk that cannot be read.
             missing == 0
-                || displaceable_bytes(&self.dirs, &open_elsewhere()).map_or(true, |bytes| bytes >= missing)
+                || displaceable_bytes(&self.dirs, &open_elsewhere())
+                    .map_or(true, |bytes| bytes >= missing + kept)
         })
     }
 
@@ -120,14 +138,15 @@ impl SpaceMonitor {
     pub(crate) fn claim_for_log(&self, bytes: u64) -> bool {
         let appended = self.appended.load(Relaxed);
         let free = self.end.load(Relaxed).saturating_sub(appended);
-        if bytes == 0 || bytes + 2 * SPARE_BYTES <= free {
+        if bytes == 0 || bytes + 2 * SPARE_BYTES <= free && !self.shared.budget.disk_is_exhausted.get() {
             return self.fits_log(bytes);
         }
         let state = self.state.lock();
+        let written = appended.max(state.written);
         // Without purging, it may be the last snapshot that fits.
         match state.snapshot_began.filter(|start| start.has_logs && state.options.purges) {
-            Some(_) if bytes + SPARE_BESIDE_SNAPSHOT <= free => true,
-            Some(start) if start.frees_enough(bytes, free, appended.max(state.written)) => {
+            Some(start) if start.leaves_room(bytes, free, written) => true,
+            Some(start) if start.frees_enough(bytes, free, written) => {
                 self.is_snapshot_abandoned.store(true, Relaxed);
                 true
             }
