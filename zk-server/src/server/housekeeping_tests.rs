@@ -272,8 +272,9 @@ fn the_log_counts_on_the_space_of_a_snapshot_only_while_that_can_be_cancelled() 
 }
 
 /// The monitor of a learner that has stopped. Its tree takes 4 MB, its logs 6 MB, and its margin 8 MiB.
-fn stopped_learner(disk: &SimDisk) -> Arc<SpaceMonitor> {
-    let server = start_on(disk, &[("diskMarginBytes", "8388608")]).unwrap();
+fn stopped_learner(disk: &SimDisk, compression: &str) -> Arc<SpaceMonitor> {
+    let settings = [("diskMarginBytes", "8388608"), ("snapshot.compression.method", compression)];
+    let server = start_on(disk, &settings).unwrap();
     let mut session = Session::open(server.local_addr());
     (0..20).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
     (0..10).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
@@ -285,19 +286,22 @@ fn stopped_learner(disk: &SimDisk) -> Arc<SpaceMonitor> {
 
 #[test]
 fn a_snapshot_is_abandoned_as_soon_as_the_log_takes_space_that_it_would_need() {
-    let disk = volume(1 << 40);
-    let space = stopped_learner(&disk);
-    leave_free(&disk, 6 * MIB);
-    let snapshot = space.begin_snapshot().unwrap();
-    assert!(space.claim_for_log(MIB / 4) && !snapshot.is_abandoned());
-    assert!(space.claim_for_log(MIB) && snapshot.is_abandoned());
+    // What the snapshot would leave, and what the log may take of that, in KiB.
+    for (compression, left, taken) in [("", 4096, 2304), ("snappy", 4096, 2304), ("", 1280, 128)] {
+        let disk = volume(1 << 40);
+        let space = stopped_learner(&disk, compression);
+        leave_free(&disk, space.measure()[0].snapshot_bytes.unwrap() + (left << 10) - 1);
+        let snapshot = space.begin_snapshot().unwrap();
+        assert!(space.claim_for_log((taken << 10) - 1) && !snapshot.is_abandoned(), "{compression} {left}");
+        assert!(space.claim_for_log((taken << 10) + 1) && snapshot.is_abandoned(), "{compression} {left}");
+    }
 }
 
 #[test]
 fn what_is_logged_during_a_snapshot_does_not_repay_it() {
     for (logged, is_repaid) in [(0, true), (4 * MIB, false)] {
         let disk = volume(1 << 40);
-        let space = stopped_learner(&disk);
+        let space = stopped_learner(&disk, "");
         leave_free(&disk, 6 * MIB + logged);
         let _snapshot = space.begin_snapshot().unwrap();
         // A backup holds all earlier files.

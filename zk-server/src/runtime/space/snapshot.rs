@@ -16,6 +16,9 @@ const SPARE_AFTER_SNAPSHOT: u64 = 1792 << 10;
 /// What those writes leave, so that the server can still start.
 const SPARE_WHILE_CANCELLED: u64 = 640 << 10;
 
+/// What the log may take beside a snapshot that leaves less than [`SPARE_AFTER_SNAPSHOT`].
+const LOG_ROOM_MIN: u64 = 128 << 10;
+
 const _: () = assert!(SPARE_AFTER_SNAPSHOT > SPARE_WHILE_CANCELLED + DISK_ALLOWANCE_BYTES);
 
 /// The state of the snapshots' volume when the one in progress began.
@@ -38,9 +41,14 @@ impl SnapshotStart {
         self.free.saturating_sub(logged).clamp(free, free + bytes)
     }
 
-    /// Whether a learner may log this many bytes and still finish it.
+    /// Whether a learner may log this many bytes and still finish it, however it compresses.
     fn leaves_room(&self, bytes: u64, free: u64, written: u64) -> bool {
-        bytes + SPARE_AFTER_SNAPSHOT <= free.min(self.left_after(self.least_bytes, free, written))
+        // A small snapshot may begin with less than the usual spare bytes.
+        let spare = self
+            .free
+            .saturating_sub(self.most_bytes + LOG_ROOM_MIN)
+            .clamp(SPARE_WHILE_CANCELLED, SPARE_AFTER_SNAPSHOT);
+        bytes + spare <= free.min(self.left_after(self.most_bytes, free, written))
     }
 
     /// Whether a learner may log this many bytes if it is cancelled. They must fit even before that, because a backup may
