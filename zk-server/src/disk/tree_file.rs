@@ -146,8 +146,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::disk::storage::Fs;
     use crate::disk::storage::sim::SimDisk;
+    use crate::disk::storage::{Fs, RealFs};
 
     #[test]
     fn a_snapshot_can_be_cancelled_while_it_is_verified() {
@@ -166,5 +166,23 @@ mod tests {
         let written = write_snapshot(&shared, &dirs, &SnapshotOptions::default(), true, &pin, &cancelled);
         assert!(matches!(written, Ok(Written::Cancelled)), "{written:?}");
         assert_eq!(files().count(), 0);
+    }
+
+    #[test]
+    fn a_snapshot_that_is_not_kept_frees_its_space_although_a_backup_has_linked_it() {
+        let root = tempfile::tempdir().unwrap();
+        let dirs = DataDirs::open(Arc::new(RealFs), root.path(), None, true).unwrap();
+        let mut tree = Tree::new(1);
+        let (pin, shared) = (tree.pin(), Shared::new(tree));
+        let link = root.path().join("backup");
+        let commit = || {
+            std::fs::hard_link(dirs.data().join(".tmp-snapshot.0"), &link).unwrap();
+            assert!(link.metadata().unwrap().len() > 0);
+            false
+        };
+        let options = SnapshotOptions::default();
+        let written = write_snapshot_if(&shared, &dirs, &options, true, &pin, &|| false, &commit);
+        assert!(matches!(written, Ok(Written::Cancelled)), "{written:?}");
+        assert_eq!(link.metadata().unwrap().len(), 0);
     }
 }

@@ -265,8 +265,8 @@ fn the_log_counts_on_the_space_of_a_snapshot_only_while_that_can_be_cancelled() 
         if is_complete {
             assert!(snapshot.complete(true));
         }
-        assert_eq!((space.claim_for_log(MIB), snapshot.is_abandoned()), (fits, fits), "{settings:?}");
-        assert!(!space.claim_for_log(3 * MIB / 2), "a backup may hold the unfinished snapshot");
+        assert_eq!((space.claim_for_log(3 * MIB / 2), snapshot.is_abandoned()), (fits, fits), "{settings:?}");
+        assert!(!space.claim_for_log(5 * MIB));
         assert_eq!(snapshot.complete(true), !fits, "the log has taken its space");
     }
 }
@@ -287,14 +287,23 @@ fn stopped_learner(disk: &SimDisk, compression: &str) -> Arc<SpaceMonitor> {
 #[test]
 fn a_snapshot_is_abandoned_as_soon_as_the_log_takes_space_that_it_would_need() {
     // What the snapshot would leave, and what the log may take of that, in KiB.
-    for (compression, left, taken) in [("", 4096, 2304), ("snappy", 4096, 2304), ("", 1280, 128)] {
+    for (left, taken) in [(4096, 2304), (1280, 128)] {
         let disk = volume(1 << 40);
-        let space = stopped_learner(&disk, compression);
-        leave_free(&disk, space.measure()[0].snapshot_bytes.unwrap() + (left << 10) - 1);
+        let space = stopped_learner(&disk, "");
+        leave_free(&disk, space.measure()[0].least_snapshot_bytes.unwrap() + (left << 10) - 1);
         let snapshot = space.begin_snapshot().unwrap();
-        assert!(space.claim_for_log((taken << 10) - 1) && !snapshot.is_abandoned(), "{compression} {left}");
-        assert!(space.claim_for_log((taken << 10) + 1) && snapshot.is_abandoned(), "{compression} {left}");
+        assert!(space.claim_for_log((taken << 10) - 1) && !snapshot.is_abandoned(), "{left}");
+        assert!(space.claim_for_log((taken << 10) + 1) && snapshot.is_abandoned(), "{left}");
     }
+}
+
+#[test]
+fn a_snapshot_that_may_compress_well_is_not_abandoned_by_its_estimate() {
+    let disk = volume(1 << 40);
+    let space = stopped_learner(&disk, "snappy");
+    leave_free(&disk, 6 * MIB);
+    let snapshot = space.begin_snapshot().unwrap();
+    assert!(space.claim_for_log(2 * MIB) && !snapshot.is_abandoned());
 }
 
 #[test]

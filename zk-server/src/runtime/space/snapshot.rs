@@ -8,18 +8,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::{SpaceMonitor, fits_snapshot};
 use crate::disk::storage::displace::{SPARE_BYTES, displaceable_bytes};
-use crate::model::budget::DISK_ALLOWANCE_BYTES;
 
-/// What a learner's log leaves after a snapshot in progress. It holds the writes that arrive while that is cancelled.
-const SPARE_AFTER_SNAPSHOT: u64 = 1792 << 10;
+/// What a learner's log leaves after a snapshot in progress. Even the least is enough for a start.
+const SPARE_MIN: u64 = 640 << 10;
+const SPARE_MAX: u64 = 1792 << 10;
 
-/// What those writes leave, so that the server can still start.
-const SPARE_WHILE_CANCELLED: u64 = 640 << 10;
-
-/// What the log may take beside a snapshot that leaves less than [`SPARE_AFTER_SNAPSHOT`].
+/// What the log may take beside a snapshot that leaves less than [`SPARE_MAX`].
 const LOG_ROOM_MIN: u64 = 128 << 10;
-
-const _: () = assert!(SPARE_AFTER_SNAPSHOT > SPARE_WHILE_CANCELLED + DISK_ALLOWANCE_BYTES);
 
 /// The state of the snapshots' volume when the one in progress began.
 #[derive(Debug, Clone, Copy)]
@@ -41,21 +36,15 @@ impl SnapshotStart {
         self.free.saturating_sub(logged).clamp(free, free + bytes)
     }
 
-    /// Whether a learner may log this many bytes and still finish it, however it compresses.
+    /// Whether a learner may log this many bytes and still expect to finish it.
     fn leaves_room(&self, bytes: u64, free: u64, written: u64) -> bool {
-        // A small snapshot may begin with less than the usual spare bytes.
-        let spare = self
-            .free
-            .saturating_sub(self.most_bytes + LOG_ROOM_MIN)
-            .clamp(SPARE_WHILE_CANCELLED, SPARE_AFTER_SNAPSHOT);
-        bytes + spare <= free.min(self.left_after(self.most_bytes, free, written))
+        let spare = self.free.saturating_sub(self.least_bytes + LOG_ROOM_MIN).clamp(SPARE_MIN, SPARE_MAX);
+        bytes + spare <= free.min(self.left_after(self.least_bytes, free, written))
     }
 
-    /// Whether a learner may log this many bytes if it is cancelled. They must fit even before that, because a backup may
-    /// hold the unfinished file.
+    /// Whether a learner may log this many bytes if it is cancelled.
     fn frees_enough(&self, bytes: u64, free: u64, written: u64) -> bool {
         !self.is_complete
-            && bytes + SPARE_WHILE_CANCELLED <= free
             && bytes + 2 * SPARE_BYTES <= self.free_without(self.most_bytes, free, Some(written))
     }
 

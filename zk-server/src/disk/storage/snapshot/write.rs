@@ -254,6 +254,8 @@ impl SnapshotWriter {
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         if !self.finished {
+            // A backup may have linked or opened the file, which would keep its space. No recovery reads it.
+            let _ = self.fs.open_write(&self.temporary).and_then(|file| file.set_len(0));
             // If that fails too, the next start removes it.
             let _ = self.fs.remove(&self.temporary);
         }
