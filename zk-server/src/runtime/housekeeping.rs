@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
@@ -217,7 +218,13 @@ impl Housekeeper {
             return Err(SnapshotFailure::NoRoom);
         }
         let (zxid, written) = core.snapshot_now(roll).ok_or(SnapshotFailure::NotInSync)?;
-        match written.recv() {
+        let outcome = loop {
+            match written.recv_timeout(MEASURE_INTERVAL) {
+                Err(RecvTimeoutError::Timeout) => _ = self.shared.space.measure(),
+                outcome => break outcome,
+            }
+        };
+        match outcome {
             Ok(true) => Ok(zxid),
             // Another may follow at once.
             Err(_) => Err(SnapshotFailure::Cancelled),

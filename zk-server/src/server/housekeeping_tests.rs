@@ -260,7 +260,7 @@ fn the_log_counts_on_the_space_of_a_snapshot_only_while_that_can_be_cancelled() 
         server.kill();
         leave_free(&disk, 6 * MIB);
         let snapshot = space.begin_snapshot().unwrap();
-        leave_free(&disk, 2 * MIB);
+        disk.put(&dirs(&disk).data().join(".tmp-snapshot.ffff"), vec![1; 4 * MIB as usize]);
         space.measure();
         if is_complete {
             assert!(snapshot.complete(true));
@@ -294,6 +294,21 @@ fn a_snapshot_is_abandoned_as_soon_as_the_log_takes_space_that_it_would_need() {
         let snapshot = space.begin_snapshot().unwrap();
         assert!(space.claim_for_log((taken << 10) - 1) && !snapshot.is_abandoned(), "{left}");
         assert!(space.claim_for_log((taken << 10) + 1) && snapshot.is_abandoned(), "{left}");
+    }
+}
+
+#[test]
+fn the_log_counts_on_no_space_that_another_program_has_taken_or_linked_during_a_snapshot() {
+    for (unfinished_mib, is_linked, fits) in [(4, false, true), (0, false, false), (4, true, false)] {
+        let disk = volume(1 << 40);
+        let space = stopped_learner(&disk, "");
+        leave_free(&disk, 6 * MIB);
+        let snapshot = space.begin_snapshot().unwrap();
+        disk.put(&dirs(&disk).data().join(".tmp-snapshot.ffff"), vec![1; unfinished_mib << 20]);
+        disk.set_linked(is_linked);
+        leave_free(&disk, 2 * MIB);
+        space.measure();
+        assert_eq!((space.claim_for_log(MIB), snapshot.is_abandoned()), (fits, fits), "{unfinished_mib} MiB");
     }
 }
 

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{SpaceMonitor, fits_snapshot};
+use crate::disk::storage::SnapshotName;
 use crate::disk::storage::displace::{SPARE_BYTES, displaceable_bytes};
 
 /// What a learner's log leaves after a snapshot in progress. Even the least is enough for a start.
@@ -81,6 +82,10 @@ impl Drop for SnapshotInProgress<'_> {
     }
 }
 
+fn is_unfinished_snapshot(name: &str) -> bool {
+    name.strip_prefix(".tmp-").and_then(SnapshotName::parse).is_some()
+}
+
 impl SpaceMonitor {
     /// Whether a snapshot fits without taking the last bytes from the log.
     pub(crate) fn has_room_for_snapshot(&self) -> bool {
@@ -138,16 +143,36 @@ impl SpaceMonitor {
         if bytes == 0 || bytes + 2 * SPARE_BYTES <= free && !self.shared.budget.disk_is_exhausted.get() {
             return self.fits_log(bytes);
         }
-        let state = self.state.lock();
-        let written = appended.max(state.written);
+        let mut state = self.state.lock();
+        let (written, queued, purges) = (state.written, appended.max(state.written), state.options.purges);
         // Without purging, it may be the last snapshot that fits.
-        match state.snapshot_began.filter(|start| start.has_logs && state.options.purges) {
-            Some(start) if start.leaves_room(bytes, free, written) => true,
-            Some(start) if start.frees_enough(bytes, free, written) => {
-                self.is_snapshot_abandoned.store(true, Relaxed);
-                true
-            }
-            _ => self.fits_log(bytes),
+        let Some(start) = state.snapshot_began.as_mut().filter(|start| start.has_logs && purges) else {
+            return self.fits_log(bytes);
+        };
+        if start.leaves_room(bytes, free, queued) {
+            return true;
         }
+        let mut corrected = *start;
+        // An abandoned one may be gone already, although `free` does not show that yet.
+        if !self.is_snapshot_abandoned.load(Relaxed) {
+            // Another program may have taken what seems to be the snapshot's.
+            let logged = written - start.written;
+            corrected.free = start.free.min(self.free_after_cancelling().saturating_add(logged));
+        }
+        if !corrected.frees_enough(bytes, free, queued) {
+            return self.fits_log(bytes);
+        }
+        *start = corrected;
+        self.is_snapshot_abandoned.store(true, Relaxed);
+        true
+    }
+
+    /// The free space without the unfinished snapshot. A hard-linked one does not count, because it would stay after a crash.
+    fn free_after_cancelling(&self) -> u64 {
+        let (fs, dir) = (self.dirs.fs(), self.dirs.data());
+        let files = fs.list(dir).into_iter().flatten().filter(|file| is_unfinished_snapshot(&file.name));
+        let taken: u64 =
+            files.map(|file| fs.freed_by_removing(&dir.join(file.name)).unwrap_or(file.len)).sum();
+        fs.space(dir).map_or(0, |space| space.free) + taken
     }
 }
