@@ -169,6 +169,8 @@ fn a_leaders_permission_to_replace_a_history_ends_with_that_leader() {
     wait_until("all serve", || ensemble.all_serve());
     let _session = Session::open(ensemble.server(3 - leader - small).unwrap().local_addr());
     let state = ensemble.server(small).unwrap().state.clone();
+    // A follower without any transaction gets a snapshot anyway.
+    wait_until("it has the session", || state.core.with(|replica| replica.last_zxid().counter() > 0));
     let epoch = || state.core.with_member(|member| member.status().epochs.current);
     let before = epoch();
     let retired = state.config.data_dir.join("version-2/retired");
