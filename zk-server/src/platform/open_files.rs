@@ -120,17 +120,24 @@ impl OpenFiles {
 
     /// The files that have more handles than this process holds.
     pub(crate) fn open_elsewhere(&mut self) -> Vec<PathBuf> {
+        self.open_beyond(own_files)
+    }
+
+    fn open_beyond(&mut self, own_files: impl FnOnce() -> Vec<FileId>) -> Vec<PathBuf> {
         self.update();
-        let descriptors = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-        let identify =
-            |path: &Path| path.metadata().ok().filter(Metadata::is_file).map(|file| (file.dev(), file.ino()));
-        let own: Vec<_> = descriptors.filter_map(|descriptor| identify(&descriptor.path())).collect();
-        let is_open_elsewhere = |path: &Path, handles: Handles| {
+        let (before, own) = (self.handles.clone(), own_files());
+        // Other threads may have opened or closed a file meanwhile.
+        self.update();
+        let is_open_elsewhere = |path: &Path, before: Handles| {
+            let handles = self.handles.get(path).map_or(0, |after| after.least().min(before.least()));
             identify(path)
-                .is_some_and(|file| own.iter().filter(|own| **own == file).count() < handles.least() as usize)
+                .is_some_and(|file| own.iter().filter(|own| **own == file).count() < handles as usize)
         };
-        let files = self.handles.iter().filter(|(path, handles)| is_open_elsewhere(path, **handles));
-        files.map(|(path, _)| path.clone()).collect()
+        before
+            .into_iter()
+            .filter(|(path, handles)| is_open_elsewhere(path, *handles))
+            .map(|(path, _)| path)
+            .collect()
     }
 
     /// Removes a file. Returns a writable handle if that is known to be the only way left to its content.
@@ -144,6 +151,19 @@ impl OpenFiles {
         let is_only_handle = self.deleted_with_one_handle.take().is_some_and(|deleted| deleted == path);
         Ok(file.filter(|file| is_only_handle && file.metadata().is_ok_and(|meta| meta.nlink() == 0)))
     }
+}
+
+/// A device and an inode.
+type FileId = (u64, u64);
+
+fn identify(path: &Path) -> Option<FileId> {
+    path.metadata().ok().filter(Metadata::is_file).map(|file| (file.dev(), file.ino()))
+}
+
+/// The file of each handle that this process holds.
+fn own_files() -> Vec<FileId> {
+    let descriptors = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    descriptors.filter_map(|descriptor| identify(&descriptor.path())).collect()
 }
 
 #[cfg(test)]
@@ -174,6 +194,23 @@ mod tests {
         assert_eq!(found, ["older", "opened earlier", "shared"].map(path));
         // A process that another test is starting may have inherited the handles for a moment.
         zk_test_support::wait_until("all are closed", || files.open_elsewhere().is_empty());
+    }
+
+    #[test]
+    fn a_handle_that_this_process_opens_or_closes_during_the_check_is_not_another_programs() {
+        // A process that another test is starting may inherit the closed handle for a moment.
+        zk_test_support::wait_until("no file is reported", || {
+            let dir = tempfile::tempdir().unwrap();
+            let mut files = OpenFiles::watch([dir.path()].into_iter()).unwrap();
+            let mut log = File::create(dir.path().join("log.1")).ok();
+            let roll = || {
+                log = None;
+                let own = own_files();
+                log = File::create(dir.path().join("log.2")).ok();
+                own
+            };
+            files.open_beyond(roll).is_empty()
+        });
     }
 
     #[test]
