@@ -45,8 +45,9 @@ pub(crate) fn write_snapshot_if(
 ) -> Result<Written, SnapshotError> {
     let sessions = pin.sessions.iter().copied();
     let acls = pin.acls.iter().map(|(id, acl)| (*id, &acl[..]));
-    let fs = dirs.fs().clone();
-    let Some(mut writer) = SnapshotWriter::create(fs, dirs.data(), pin.zxid, options, sessions, acls)? else {
+    let (fs, bytes) = (dirs.fs().clone(), dirs.unfinished_bytes.clone());
+    let writer = SnapshotWriter::create_measured(fs, dirs.data(), pin.zxid, options, bytes, sessions, acls)?;
+    let Some(mut writer) = writer else {
         return Ok(Written::AlreadyExists);
     };
     if !write_pinned(shared, pin, &mut writer, cancelled)? {
@@ -168,21 +169,48 @@ mod tests {
         assert_eq!(files().count(), 0);
     }
 
+    /// Writes a snapshot of an empty tree.
+    fn write_if(dirs: &DataDirs, commit: &dyn Fn() -> bool) -> Written {
+        let mut tree = Tree::new(1);
+        let (pin, shared) = (tree.pin(), Shared::new(tree));
+        write_snapshot_if(&shared, dirs, &SnapshotOptions::default(), true, &pin, &|| false, commit).unwrap()
+    }
+
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
+    #[test]
+    fn a_snapshot_has_no_name_until_it_is_kept() {
+        // The temporary directory's file system may not support that.
+        let root = tempfile::tempdir_in("/dev/shm").unwrap();
+        let dirs = DataDirs::open(Arc::new(RealFs), root.path(), None, true).unwrap();
+        let names =
+            || RealFs.list(dirs.data()).unwrap().into_iter().map(|file| file.name).collect::<Vec<_>>();
+        let mut open_files = crate::platform::OpenFiles::watch([dirs.data()].into_iter()).unwrap();
+        for (is_kept, expected) in [(false, &[][..]), (true, &["snapshot.0"])] {
+            write_if(&dirs, &|| {
+                assert_eq!(names(), [""; 0]);
+                assert!(dirs.unfinished_bytes.get() > 0);
+                is_kept
+            });
+            assert_eq!(names(), expected);
+            assert_eq!(dirs.unfinished_bytes.get(), 0);
+        }
+        let handle = open_files.remove(&dirs.data().join("snapshot.0")).unwrap();
+        assert!(handle.is_some(), "a purge could not shrink it in steps");
+    }
+
     #[test]
     fn a_snapshot_that_is_not_kept_frees_its_space_although_a_backup_has_linked_it() {
         let root = tempfile::tempdir().unwrap();
         let dirs = DataDirs::open(Arc::new(RealFs), root.path(), None, true).unwrap();
-        let mut tree = Tree::new(1);
-        let (pin, shared) = (tree.pin(), Shared::new(tree));
-        let link = root.path().join("backup");
+        let (temporary, link) = (dirs.data().join(".tmp-snapshot.0"), root.path().join("backup"));
+        // No anonymous file can get this name now, as on a file system without them.
+        std::fs::write(&temporary, b"").unwrap();
         let commit = || {
-            std::fs::hard_link(dirs.data().join(".tmp-snapshot.0"), &link).unwrap();
+            std::fs::hard_link(&temporary, &link).unwrap();
             assert!(link.metadata().unwrap().len() > 0);
             false
         };
-        let options = SnapshotOptions::default();
-        let written = write_snapshot_if(&shared, &dirs, &options, true, &pin, &|| false, &commit);
-        assert!(matches!(written, Ok(Written::Cancelled)), "{written:?}");
+        assert_eq!(write_if(&dirs, &commit), Written::Cancelled);
         assert_eq!(link.metadata().unwrap().len(), 0);
     }
 }

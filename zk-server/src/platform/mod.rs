@@ -11,6 +11,8 @@
 use std::time::Duration;
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
+mod anonymous_file;
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;
 pub(crate) mod logging;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
@@ -36,8 +38,30 @@ pub use unix::*;
 pub use windows::*;
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
+pub(crate) use anonymous_file::AnonymousFile;
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
 pub(crate) use open_files::OpenFiles;
 pub(crate) use systemd::notify_systemd;
+
+/// Never constructed: only Linux can give a name to an open file that has none.
+#[cfg(any(not(target_os = "linux"), feature = "portable"))]
+#[derive(Debug)]
+pub(crate) enum AnonymousFile {}
+
+#[cfg(any(not(target_os = "linux"), feature = "portable"))]
+impl AnonymousFile {
+    pub(crate) fn create(_: &std::path::Path) -> Option<Self> {
+        None
+    }
+
+    pub(crate) fn path(&self) -> std::path::PathBuf {
+        match *self {}
+    }
+
+    pub(crate) fn persist(self, _: &std::path::Path) -> std::io::Result<()> {
+        match self {}
+    }
+}
 
 /// Never constructed: only Linux reports which files other processes open.
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]

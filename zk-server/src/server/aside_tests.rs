@@ -579,11 +579,10 @@ fn a_follower_stays_while_its_own_snapshot_takes_the_last_space_and_abandons_tha
             leave_free(&volume, free);
             wait_until("its snapshot begins", || server.state.net.shared.budget.disk_is_exhausted.get());
             // As if the snapshot had taken the rest.
-            let unfinished = server.state.config.data_dir.join("version-2/.tmp-snapshot.ffff");
-            volume.put(&unfinished, vec![1; (free - left) as usize]);
+            space.put_unfinished_snapshot(&volume, free - left);
             wait_until("it has measured", || !space.fits_log(MIB));
             (0..3).for_each(|_| _ = session.set("/0", &VALUE[..100], -1).ok());
-            volume.put(&unfinished, Vec::new());
+            space.put_unfinished_snapshot(&volume, 0);
         });
         wait_until("the snapshot has ended", || !server.state.core.is_writing_snapshot());
         assert_eq!(local.set("/0", b"", -1).stat().version, 34);

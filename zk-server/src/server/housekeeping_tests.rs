@@ -20,7 +20,7 @@ use crate::disk::storage::{
     Compression, DataDirs, Fs, Inventory, LogName, Patience, Purger, SnapshotName, is_full,
 };
 use crate::disk::worker::StorageWorker;
-use crate::model::budget::Flag;
+use crate::model::budget::{DISK_ALLOWANCE_BYTES, Flag};
 use crate::runtime::housekeeping::{Housekeeper, Housekeeping, LOG_CHAIN_MAX, SnapshotFailure};
 use crate::runtime::retention::Retention;
 use crate::runtime::snapshots::Purging;
@@ -260,7 +260,7 @@ fn the_log_counts_on_the_space_of_a_snapshot_only_while_that_can_be_cancelled() 
         server.kill();
         leave_free(&disk, 6 * MIB);
         let snapshot = space.begin_snapshot().unwrap();
-        disk.put(&dirs(&disk).data().join(".tmp-snapshot.ffff"), vec![1; 4 * MIB as usize]);
+        space.put_unfinished_snapshot(&disk, 4 * MIB);
         space.measure();
         if is_complete {
             assert!(snapshot.complete(true));
@@ -298,18 +298,31 @@ fn a_snapshot_is_abandoned_as_soon_as_the_log_takes_space_that_it_would_need() {
 }
 
 #[test]
-fn the_log_counts_on_no_space_that_another_program_has_taken_or_linked_during_a_snapshot() {
-    for (unfinished_mib, is_linked, fits) in [(4, false, true), (0, false, false), (4, true, false)] {
+fn the_log_counts_on_no_space_that_another_program_has_taken_during_a_snapshot() {
+    for (unfinished_mib, is_linked, fits) in [(4, false, true), (0, false, false), (4, true, true)] {
         let disk = volume(1 << 40);
         let space = stopped_learner(&disk, "");
         leave_free(&disk, 6 * MIB);
         let snapshot = space.begin_snapshot().unwrap();
-        disk.put(&dirs(&disk).data().join(".tmp-snapshot.ffff"), vec![1; unfinished_mib << 20]);
+        space.put_unfinished_snapshot(&disk, unfinished_mib * MIB);
         disk.set_linked(is_linked);
         leave_free(&disk, 2 * MIB);
         space.measure();
         assert_eq!((space.claim_for_log(MIB), snapshot.is_abandoned()), (fits, fits), "{unfinished_mib} MiB");
     }
+}
+
+#[test]
+fn until_the_purge_after_a_snapshot_the_log_takes_the_leaders_allowance_but_leaves_room_for_a_start() {
+    let disk = volume(1 << 40);
+    let space = stopped_learner(&disk, "");
+    leave_free(&disk, 8 * MIB);
+    let snapshot = space.begin_snapshot().unwrap();
+    leave_free(&disk, 1792 << 10);
+    space.measure();
+    assert!(snapshot.complete(true));
+    assert!(space.claim_for_log(DISK_ALLOWANCE_BYTES) && !snapshot.is_abandoned());
+    assert!(!space.claim_for_log(1280 << 10));
 }
 
 #[test]

@@ -85,6 +85,11 @@ pub trait Fs: fmt::Debug + Send + Sync {
     fn lock_dir(&self, _dir: &Path) -> Option<File> {
         None
     }
+    /// Whether the operating system's own calls may be used on these files.
+    #[doc(hidden)]
+    fn is_native(&self) -> bool {
+        false
+    }
 }
 
 /// An open file with positioned reads and writes.
@@ -212,6 +217,10 @@ impl Fs for RealFs {
 
     fn lock_dir(&self, dir: &Path) -> Option<File> {
         File::open(dir).ok().filter(|dir| dir.lock().is_ok())
+    }
+
+    fn is_native(&self) -> bool {
+        true
     }
 }
 

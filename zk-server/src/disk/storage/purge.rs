@@ -137,7 +137,7 @@ impl Purger {
         let Some(&oldest) = kept.last() else { return Ok(Vec::new()) };
         let mut obsolete = retired_files(&self.dirs)?;
         if kept.len() == retain && !is_truncating(&self.dirs)? {
-            obsolete.extend(self.obsolete(oldest)?);
+            obsolete.extend(self.obsolete(oldest, retain)?);
         }
         Ok(obsolete)
     }
@@ -226,7 +226,7 @@ impl Purger {
 
     /// Files to delete: snapshots before logs and oldest first, so that every remaining snapshot always has
     /// its logs.
-    fn obsolete(&mut self, oldest_kept: Zxid) -> Result<Vec<PathBuf>, PurgeError> {
+    fn obsolete(&mut self, oldest_kept: Zxid, retain: usize) -> Result<Vec<PathBuf>, PurgeError> {
         let fs = &**self.dirs.fs();
         let mut paths = Vec::new();
         let dir = self.dirs.data();
@@ -242,12 +242,14 @@ impl Purger {
         let mut logs: Vec<LogName> = files.iter().filter_map(|file| LogName::parse(&file.name)).collect();
         logs.sort();
         let mut needed = first_needed(fs, dir, &logs, oldest_kept)?;
-        // The names do not show where the newest log ends, or the last one of an epoch.
-        if let Some(&first) = logs.get(needed).filter(|first| first.0 <= oldest_kept)
+        // The names do not show where the newest log ends, or the last one of an epoch. Finding out can take longer than
+        // retaining a snapshot less.
+        if retain == 1
+            && let Some(&first) = logs.get(needed).filter(|first| first.0 <= oldest_kept)
             && files
                 .iter()
                 .any(|file| LogName::parse(&file.name) == Some(first) && self.blocks_member(file.len))
-            && self.closed_log.ends_at(fs, dir, &logs[needed..], oldest_kept)?
+            && self.closed_log.ends_at(&self.dirs, &logs[needed..], oldest_kept)?
         {
             needed += 1;
         }

@@ -7,12 +7,15 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{SpaceMonitor, fits_snapshot};
-use crate::disk::storage::SnapshotName;
 use crate::disk::storage::displace::{SPARE_BYTES, displaceable_bytes};
+use crate::model::budget::DISK_ALLOWANCE_BYTES;
 
-/// What a learner's log leaves after a snapshot in progress. Even the least is enough for a start.
+/// What a learner's log leaves until the purge after a complete snapshot. It is enough for a start.
 const SPARE_MIN: u64 = 640 << 10;
-const SPARE_MAX: u64 = 1792 << 10;
+
+/// What it leaves after a snapshot in progress. A complete one cannot give way, so this includes all that a leader which needs
+/// this learner may send until the purge.
+const SPARE_MAX: u64 = SPARE_MIN + DISK_ALLOWANCE_BYTES + LOG_ROOM_MIN;
 
 /// What the log may take beside a snapshot that leaves less than [`SPARE_MAX`].
 const LOG_ROOM_MIN: u64 = 128 << 10;
@@ -39,6 +42,9 @@ impl SnapshotStart {
 
     /// Whether a learner may log this many bytes and still expect to finish it.
     fn leaves_room(&self, bytes: u64, free: u64, written: u64) -> bool {
+        if self.is_complete {
+            return bytes + SPARE_MIN <= free;
+        }
         let spare = self.free.saturating_sub(self.least_bytes + LOG_ROOM_MIN).clamp(SPARE_MIN, SPARE_MAX);
         bytes + spare <= free.min(self.left_after(self.least_bytes, free, written))
     }
@@ -80,10 +86,6 @@ impl Drop for SnapshotInProgress<'_> {
         self.0.state.lock().snapshot_began = None;
         self.0.measure();
     }
-}
-
-fn is_unfinished_snapshot(name: &str) -> bool {
-    name.strip_prefix(".tmp-").and_then(SnapshotName::parse).is_some()
 }
 
 impl SpaceMonitor {
@@ -167,12 +169,18 @@ impl SpaceMonitor {
         true
     }
 
-    /// The free space without the unfinished snapshot. A hard-linked one does not count, because it would stay after a crash.
+    /// The free space without the unfinished snapshot.
     fn free_after_cancelling(&self) -> u64 {
-        let (fs, dir) = (self.dirs.fs(), self.dirs.data());
-        let files = fs.list(dir).into_iter().flatten().filter(|file| is_unfinished_snapshot(&file.name));
-        let taken: u64 =
-            files.map(|file| fs.freed_by_removing(&dir.join(file.name)).unwrap_or(file.len)).sum();
-        fs.space(dir).map_or(0, |space| space.free) + taken
+        let taken = self.dirs.unfinished_bytes.get();
+        let free = self.dirs.fs().space(self.dirs.data()).map_or(0, |space| space.free);
+        // It may grow or be removed meanwhile.
+        free + taken.max(self.dirs.unfinished_bytes.get())
+    }
+
+    /// Takes this much space as the snapshot in progress would.
+    #[cfg(test)]
+    pub(crate) fn put_unfinished_snapshot(&self, disk: &crate::disk::storage::sim::SimDisk, bytes: u64) {
+        self.dirs.unfinished_bytes.set(bytes);
+        disk.put(&self.dirs.data().join(".tmp-snapshot.ffff"), vec![1; bytes as usize]);
     }
 }

@@ -1,17 +1,18 @@
-//! Proves from the files alone that a log ends at a snapshot and will not grow, so that another process may delete it.
+//! Proves that a log ends at a snapshot and will not grow, so that a purge may delete it.
+//!
+//! The server knows that of its latest logs. It must not read them, because its disk may be slow and about to fill up. Another
+//! process has only the files.
 //!
 //! No server appends to a log once a later one has a record. For the newest log, the proof is its size: in every release, an
 //! open log consists of whole blocks, and closing it cuts it after its last record. The sync watermark shows that the log is
 //! not one of Apache's. There is no proof for a newest log that a crash left open, or whose last record happens to end a block.
 
-use std::path::Path;
-
 use zk_proto::Zxid;
 
 use super::SyncWatermark;
 use super::read::{Head, LogReader, first_needed};
-use crate::disk::storage::fs::{BLOCK, Fs};
-use crate::disk::storage::{IoError, LogName};
+use crate::disk::storage::fs::BLOCK;
+use crate::disk::storage::{DataDirs, IoError, LogName};
 
 /// Why a log will not grow.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -26,16 +27,17 @@ enum Proof {
 pub(crate) struct ClosedLog(Option<(Proof, Option<Zxid>)>);
 
 impl ClosedLog {
-    /// Whether the first of `logs` is closed and intact, and its last record is `zxid`. They ascend from the
+    /// Whether the first of `logs` is closed, and has no record after `zxid`. They ascend from the
     /// [`first_needed`] after `zxid`.
-    pub(crate) fn ends_at(
-        &mut self,
-        fs: &dyn Fs,
-        dir: &Path,
-        logs: &[LogName],
-        zxid: Zxid,
-    ) -> Result<bool, IoError> {
+    pub(crate) fn ends_at(&mut self, dirs: &DataDirs, logs: &[LogName], zxid: Zxid) -> Result<bool, IoError> {
         let Some((&name, &newest)) = logs.first().zip(logs.last()) else { return Ok(false) };
+        // No later log is closed, so this one is either open or ends there.
+        if let Some(end) =
+            dirs.end_of_closed_logs().filter(|end| logs[1..].iter().all(|later| later.0 > *end))
+        {
+            return Ok(name.0 <= end && end <= zxid);
+        }
+        let (fs, dir) = (&**dirs.fs(), dirs.log());
         let log = LogReader::open(fs, &dir.join(name.to_string()))?;
         let is_closed = |mark: &SyncWatermark| {
             !log.size.is_multiple_of(BLOCK as u64)
@@ -77,13 +79,14 @@ fn read_to_end(mut log: LogReader, proof: Proof) -> Result<Option<Zxid>, IoError
 #[cfg(test)]
 mod tests {
     use std::io::IoSlice;
+    use std::path::Path;
     use std::sync::Arc;
 
     use super::super::HEADER_LEN;
     use super::*;
     use crate::disk::storage::record::{FRAME_OVERHEAD, frame};
     use crate::disk::storage::sim::SimDisk;
-    use crate::disk::storage::{DataDirs, LogOptions, Purger, TxnLog};
+    use crate::disk::storage::{Fs, LogOptions, Purger, TxnLog};
     use crate::engine::tree::Tree;
 
     fn append(log: &mut TxnLog, zxid: Zxid, bytes: usize) {
@@ -146,6 +149,34 @@ mod tests {
             fill(&disk, &dirs);
             assert_eq!(purges_log(&dirs), is_purged, "snapshot {snapshot}, closed {is_closed}");
         }
+    }
+
+    #[test]
+    fn the_server_itself_purges_a_closed_log_without_reading_it() {
+        for (snapshot, is_purged) in [(2, true), (1, false)] {
+            // A crash has left it open.
+            let (disk, dirs, _) = history(10_000, Zxid(snapshot));
+            // Only a purge that reads it notices this.
+            disk.damage(&dirs.log().join("log.1"), |bytes| bytes[9000] ^= 1).unwrap();
+            drop(TxnLog::in_dirs(&dirs, LogOptions::default(), Zxid(2)));
+            assert!(!purges_log(&dirs), "the history may have changed since");
+            let _log = TxnLog::in_dirs(&dirs, LogOptions::default(), Zxid(2));
+            assert_eq!(purges_log(&dirs), is_purged, "snapshot {snapshot}");
+        }
+    }
+
+    #[test]
+    fn the_server_itself_purges_its_newest_log_only_after_a_roll() {
+        let (disk, dirs, _) = history(10_000, Zxid(3));
+        disk.set_capacity(1 << 30);
+        let options = LogOptions { force_sync: false, ..LogOptions::default() };
+        let mut log = TxnLog::in_dirs(&dirs, options, Zxid(2));
+        append(&mut log, Zxid(3), 20_000);
+        fill(&disk, &dirs);
+        assert!(purges_log(&dirs));
+        log.roll().unwrap();
+        fill(&disk, &dirs);
+        assert_eq!(Purger::new(dirs.clone(), 1).purge_to(1).unwrap(), [dirs.log().join("log.3")]);
     }
 
     #[test]

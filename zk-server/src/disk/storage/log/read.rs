@@ -176,6 +176,13 @@ impl LogReader {
         Ok(Chunk { bytes, records })
     }
 
+    /// Whether only zeros follow. If a record does, this reads just its prefix.
+    fn has_only_padding(&self) -> Result<bool, IoError> {
+        let mut prefix = [0; PREFIX];
+        self.file.read_full_at(&mut prefix, self.offset).at("read", &self.path)?;
+        Ok(prefix == [0; PREFIX] && self.end_of_content(self.offset)? == self.offset)
+    }
+
     fn byte_at(&self, offset: u64) -> Result<u8, IoError> {
         let mut byte = [0];
         self.file.read_full_at(&mut byte, offset).at("read", &self.path)?;
@@ -210,9 +217,9 @@ pub(crate) fn first_needed(fs: &dyn Fs, dir: &Path, logs: &[LogName], base: Zxid
     let next = base.next().unwrap_or(base);
     let candidates = logs.partition_point(|log| log.0 <= next);
     for i in (0..candidates).rev() {
-        let mut log = LogReader::open(fs, &dir.join(logs[i].to_string()))?;
+        let log = LogReader::open(fs, &dir.join(logs[i].to_string()))?;
         let recordless = match log.head()? {
-            Head::Good => log.next_chunk()?.is_err() && log.end_of_content(log.offset)? == log.offset,
+            Head::Good => log.has_only_padding()?,
             Head::Incomplete => true,
             Head::Invalid => false,
         };

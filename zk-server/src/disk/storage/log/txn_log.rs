@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use zk_proto::Zxid;
 
 use super::HEADER;
@@ -55,6 +56,8 @@ pub struct TxnLog {
     dir: PathBuf,
     options: LogOptions,
     last: Zxid,
+    /// The last zxid before the current file.
+    closed_end: Arc<Mutex<Zxid>>,
     current: Option<Current>,
     padding: Padding,
     durable: Option<DurableZxidWriter>,
@@ -86,6 +89,7 @@ impl TxnLog {
             padding: Padding::new(options.pre_alloc_bytes),
             options,
             last,
+            closed_end: Arc::new(Mutex::new(last)),
             current: None,
             durable: None,
             failed: false,
@@ -93,10 +97,12 @@ impl TxnLog {
     }
 
     /// Like [`TxnLog::new`], but also records the last durable zxid, so that recovery detects a loss of the
-    /// newest log. The history in `dirs` must be intact, and durable up to `last`.
+    /// newest log. The history in `dirs` must be intact and durable, and end at `last`.
     pub fn in_dirs(dirs: &DataDirs, options: LogOptions, last: Zxid) -> Self {
         let durable = options.force_sync.then(|| DurableZxidWriter::new(dirs.clone(), last));
-        TxnLog { durable, ..TxnLog::new(dirs.fs().clone(), dirs.log(), options, last) }
+        let log = TxnLog { durable, ..TxnLog::new(dirs.fs().clone(), dirs.log(), options, last) };
+        dirs.track_closed_logs(&log.closed_end);
+        log
     }
 
     /// Updates the record of the last durable zxid after `currentEpoch` has changed.
@@ -276,6 +282,8 @@ impl TxnLog {
         if let Err(e) = current.file.set_len(current.writer.end()) {
             tracing::warn!("failed to trim the padding of {}: {e}", current.path.display());
         }
+        drop(current);
+        *self.closed_end.lock() = self.last;
         Ok(())
     }
 }

@@ -16,13 +16,14 @@
 mod compress;
 mod pace;
 mod read;
+mod temporary;
 mod write;
 
 use std::path::{Path, PathBuf};
 
 use zk_proto::{Acl, Zxid};
 
-use super::fs::Fs;
+use super::fs::{At, Fs};
 use super::{Compression, IoError, LoadError, NodeStat, SnapshotDigest, SnapshotSink};
 use crate::model::format::layout;
 use pace::RateLimit;
@@ -114,7 +115,7 @@ pub fn verify_snapshot(
     path: &Path,
     compression: Compression,
 ) -> Result<SnapshotInfo, SnapshotError> {
-    read::read_paced(fs, path, compression, RateLimit::new(None), &|| false)
+    read::read_paced(fs.open(path).at("open", path)?, path, compression, RateLimit::new(None), &|| false)
 }
 
 /// Keeps nothing, and fails once its caller has cancelled.

@@ -1,4 +1,4 @@
-//! Writes a snapshot under a temporary name at a limited rate, verifies it, and renames it into place.
+//! Writes a snapshot to a temporary file at a limited rate, verifies it, and renames it into place.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -12,10 +12,12 @@ use zk_proto::{Acl, Zxid};
 use super::compress::Compressor;
 use super::pace::RateLimit;
 use super::read::read_paced;
+use super::temporary::TemporaryFile;
 use super::{DBID, DIGEST_VERSION, MAGIC, SnapshotError, VERSION, layout, verify_snapshot};
 use crate::disk::storage::blocks::BlockWriter;
 use crate::disk::storage::fs::{At, DiskFile, Fs};
 use crate::disk::storage::{Compression, NodeStat, SnapshotName};
+use crate::model::budget::Gauge;
 
 /// Encoded bytes buffered before they are checksummed, compressed and written.
 const BUFFER: usize = 256 << 10;
@@ -42,21 +44,16 @@ impl Default for SnapshotOptions {
 ///
 /// An error never affects acknowledged writes: drop the writer and try again later.
 pub struct SnapshotWriter {
-    fs: Arc<dyn Fs>,
-    dir: PathBuf,
     name: SnapshotName,
-    temporary: PathBuf,
-    /// Whether `finish` renames the file to `name`.
-    named: bool,
-    /// `None` only while finishing.
+    /// `None` only while finishing. It is dropped before `temporary`, because a compressor may still write then.
     output: Option<Compressor<PacedFile>>,
+    temporary: TemporaryFile,
     buffer: Vec<u8>,
     adler: Adler32,
     with_last_zxid: bool,
     nodes: u64,
     /// Bytes before compression.
     bytes: u64,
-    finished: bool,
 }
 
 impl SnapshotWriter {
@@ -72,13 +69,25 @@ impl SnapshotWriter {
         sessions: impl ExactSizeIterator<Item = (i64, i32)>,
         acls: impl ExactSizeIterator<Item = (i64, &'a [Acl<'a>])>,
     ) -> Result<Option<Self>, SnapshotError> {
-        let dir = dir.into();
-        if exists_intact(&*fs, &dir, zxid)? {
+        Self::create_measured(fs, &dir.into(), zxid, options, Arc::default(), sessions, acls)
+    }
+
+    /// Like [`SnapshotWriter::create`], and keeps the size of the unfinished file in `file_bytes`.
+    pub(crate) fn create_measured<'a>(
+        fs: Arc<dyn Fs>,
+        dir: &Path,
+        zxid: Zxid,
+        options: &SnapshotOptions,
+        file_bytes: Arc<Gauge>,
+        sessions: impl ExactSizeIterator<Item = (i64, i32)>,
+        acls: impl ExactSizeIterator<Item = (i64, &'a [Acl<'a>])>,
+    ) -> Result<Option<Self>, SnapshotError> {
+        if exists_intact(&*fs, dir, zxid)? {
             return Ok(None);
         }
         let name = SnapshotName { zxid, compression: options.compression };
-        let temporary = dir.join(format!(".tmp-{name}"));
-        let mut writer = Self::start(fs, dir, name, temporary, true, options)?;
+        let temporary = TemporaryFile::for_name(fs, dir, &name.to_string(), file_bytes);
+        let mut writer = Self::start(name, temporary, options)?;
         writer.head(sessions, acls)?;
         Ok(Some(writer))
     }
@@ -94,35 +103,26 @@ impl SnapshotWriter {
     ) -> Result<Self, SnapshotError> {
         let options = SnapshotOptions { bytes_per_second: None, ..SnapshotOptions::default() };
         let name = SnapshotName { zxid, compression: options.compression };
-        let dir = path.parent().unwrap_or(Path::new(".")).to_owned();
-        let mut writer = Self::start(fs, dir, name, path, false, &options)?;
+        let mut writer = Self::start(name, TemporaryFile::at(fs, path), &options)?;
         writer.head(sessions, acls)?;
         Ok(writer)
     }
 
     fn start(
-        fs: Arc<dyn Fs>,
-        dir: PathBuf,
         name: SnapshotName,
-        temporary: PathBuf,
-        named: bool,
+        temporary: TemporaryFile,
         options: &SnapshotOptions,
     ) -> Result<Self, SnapshotError> {
-        let file = fs.create_in_blocks(&temporary).at("create", &temporary)?;
-        let file = PacedFile::new(file, options.bytes_per_second);
+        let file = PacedFile::new(temporary.create()?, options.bytes_per_second, temporary.bytes.clone());
         Ok(SnapshotWriter {
-            fs,
-            dir,
             name,
-            output: Some(Compressor::new(options.compression, file).at("write", &temporary)?),
+            output: Some(Compressor::new(options.compression, file).at("write", &temporary.path)?),
             temporary,
-            named,
             buffer: Vec::with_capacity(BUFFER + (64 << 10)),
             adler: Adler32::new(),
             with_last_zxid: options.last_zxid,
             nodes: 0,
             bytes: 0,
-            finished: false,
         })
     }
 
@@ -191,21 +191,16 @@ impl SnapshotWriter {
         }
         self.flush()?;
         let output = self.output.take().expect("present until here");
-        let output = output.finish().at("write", &self.temporary)?;
-        output.file.set_len(output.writer.end()).at("truncate", &self.temporary)?;
-        output.file.sync().at("sync", &self.temporary)?;
+        let output = output.finish().at("write", &self.temporary.path)?;
+        output.file.set_len(output.writer.end()).at("truncate", &self.temporary.path)?;
+        output.file.sync().at("sync", &self.temporary.path)?;
         self.verify(output.bytes_per_second, cancelled)
     }
 
     /// Renames the file. [`SnapshotWriter::end_unless`] must have succeeded.
-    pub(crate) fn publish(mut self) -> Result<SnapshotName, SnapshotError> {
+    pub(crate) fn publish(self) -> Result<SnapshotName, SnapshotError> {
         assert!(self.output.is_none(), "the snapshot has not ended");
-        if self.named {
-            let path = self.dir.join(self.name.to_string());
-            self.fs.rename(&self.temporary, &path).at("rename to", &path)?;
-        }
-        self.finished = true;
-        self.fs.sync_dir(&self.dir).at("sync", &self.dir)?;
+        self.temporary.publish()?;
         Ok(self.name)
     }
 
@@ -216,10 +211,11 @@ impl SnapshotWriter {
         cancelled: &dyn Fn() -> bool,
     ) -> Result<(), SnapshotError> {
         let pace = RateLimit::new(bytes_per_second);
-        let found = read_paced(&*self.fs, &self.temporary, self.name.compression, pace, cancelled)?;
+        let found =
+            read_paced(self.temporary.open()?, &self.temporary.path, self.name.compression, pace, cancelled)?;
         if (found.nodes, found.bytes) != (self.nodes, self.bytes) {
             return Err(SnapshotError::Damaged {
-                path: self.temporary.clone(),
+                path: self.temporary.path.clone(),
                 offset: found.bytes,
                 reason: format!(
                     "wrote {} nodes in {} bytes, but read back {} nodes in {} bytes",
@@ -245,20 +241,9 @@ impl SnapshotWriter {
         self.adler.write(&self.buffer);
         self.bytes += self.buffer.len() as u64;
         let output = self.output.as_mut().expect("present until finish");
-        output.write_all(&self.buffer).at("write", &self.temporary)?;
+        output.write_all(&self.buffer).at("write", &self.temporary.path)?;
         self.buffer.clear();
         Ok(())
-    }
-}
-
-impl Drop for SnapshotWriter {
-    fn drop(&mut self) {
-        if !self.finished {
-            // A backup may have linked or opened the file, which would keep its space. No recovery reads it.
-            let _ = self.fs.open_write(&self.temporary).and_then(|file| file.set_len(0));
-            // If that fails too, the next start removes it.
-            let _ = self.fs.remove(&self.temporary);
-        }
     }
 }
 
@@ -292,17 +277,19 @@ struct PacedFile {
     writer: BlockWriter,
     bytes_per_second: Option<u64>,
     pace: RateLimit,
+    bytes: Arc<Gauge>,
 }
 
 impl PacedFile {
-    fn new(file: Box<dyn DiskFile>, bytes_per_second: Option<u64>) -> Self {
+    fn new(file: Box<dyn DiskFile>, bytes_per_second: Option<u64>, bytes: Arc<Gauge>) -> Self {
         let (writer, pace) = (BlockWriter::new(), RateLimit::new(bytes_per_second));
-        PacedFile { file, writer, bytes_per_second, pace }
+        PacedFile { file, writer, bytes_per_second, pace, bytes }
     }
 }
 
 impl Write for PacedFile {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
+        self.bytes.set(self.writer.end() + buf.len() as u64);
         self.writer.append(&*self.file, &[buf])?;
         self.pace.wait(self.writer.end());
         Ok(buf.len())

@@ -43,19 +43,20 @@ pub fn read_snapshot(
     stream_bytes_max: Option<u64>,
     sink: &mut impl SnapshotSink,
 ) -> Result<SnapshotInfo, SnapshotError> {
-    let (mut stream, size) = Stream::open(fs, path, compression, stream_bytes_max, RateLimit::new(None))?;
+    let file = fs.open(path).at("open", path)?;
+    let (mut stream, size) = Stream::new(file, path, compression, stream_bytes_max, RateLimit::new(None))?;
     stream.snapshot(size, sink, if size < AHEAD_MIN { Stream::nodes } else { ahead::nodes })
 }
 
-/// Reads and discards a snapshot at a limited rate.
+/// Reads and discards a snapshot at a limited rate. Errors name it as `path`.
 pub(super) fn read_paced(
-    fs: &dyn Fs,
+    file: Box<dyn DiskFile>,
     path: &Path,
     compression: Compression,
     pace: RateLimit,
     cancelled: &dyn Fn() -> bool,
 ) -> Result<SnapshotInfo, SnapshotError> {
-    let (mut stream, size) = Stream::open(fs, path, compression, None, pace)?;
+    let (mut stream, size) = Stream::new(file, path, compression, None, pace)?;
     stream.snapshot(size, &mut Discard { cancelled }, Stream::nodes)
 }
 
@@ -120,15 +121,14 @@ pub(super) struct Stream<'a> {
 }
 
 impl<'a> Stream<'a> {
-    /// Opens a file and returns its stream and size.
-    fn open(
-        fs: &dyn Fs,
+    /// Returns the stream and the size of a file.
+    fn new(
+        file: Box<dyn DiskFile>,
         path: &'a Path,
         compression: Compression,
         stream_bytes_max: Option<u64>,
         pace: RateLimit,
     ) -> Result<(Self, u64), SnapshotError> {
-        let file = fs.open(path).at("open", path)?;
         let size = file.size().at("read", path)?;
         if compression == Compression::None {
             check_ends(&*file, size, path)?;
