@@ -118,6 +118,8 @@ pub(crate) struct Budget {
     pub(crate) memory_is_exhausted: Flag,
     /// More log would take the space of the snapshot that is being written.
     pub(crate) disk_is_exhausted: Flag,
+    /// A snapshot is complete, and the purge after it is about to return space.
+    pub(crate) purge_is_pending: Flag,
     /// The disk has no room for the copy of a history that a leader is about to replace.
     pub(crate) copy_awaits_room: Flag,
     /// This server is a member that does not lead, so a leader's snapshot could replace its history.
@@ -141,6 +143,7 @@ impl Default for Budget {
             memory_is_short: Flag::default(),
             memory_is_exhausted: Flag::default(),
             disk_is_exhausted: Flag::default(),
+            purge_is_pending: Flag::default(),
             copy_awaits_room: Flag::default(),
             is_learner: Flag::default(),
         }

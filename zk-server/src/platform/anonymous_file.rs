@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
 use rustix::fs::{AtFlags, CWD, OFlags};
 
@@ -17,13 +18,22 @@ pub(crate) struct AnonymousFile(File);
 impl AnonymousFile {
     /// Creates a file that can get this name later; `None` if the system does not allow it.
     pub(crate) fn create(name: &Path) -> Option<Self> {
+        static REPORT: Once = Once::new();
+        let report = |error: &io::Error| {
+            REPORT.call_once(|| tracing::info!(%error, "cannot use O_TMPFILE; using a named temporary file"));
+        };
+        Self::try_create(name).inspect_err(report).ok()
+    }
+
+    fn try_create(name: &Path) -> io::Result<Self> {
         let mut options = private_file_options();
         options.write(true).custom_flags(OFlags::TMPFILE.bits() as i32);
-        let create = || options.open(name.parent()?).ok().map(AnonymousFile);
+        let create = || options.open(name.parent().unwrap_or(Path::new("."))).map(AnonymousFile);
         // A security policy or a missing /proc must show before the content is written.
         let probe = create()?;
-        File::options().read(true).write(true).open(probe.path()).ok()?;
-        probe.link(name).and_then(|()| std::fs::remove_file(name)).ok()?;
+        File::options().read(true).write(true).open(probe.path())?;
+        probe.link(name)?;
+        std::fs::remove_file(name)?;
         create()
     }
 

@@ -17,6 +17,14 @@ const GAIN_MIN: u64 = 512 << 10;
 /// The time between two warnings about files that another program has open.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
+/// What an early purge depends on. Until that changes, another would find nothing.
+#[derive(PartialEq)]
+struct Attempt {
+    newest_files: [Option<Zxid>; 2],
+    closed_logs_end: Option<Zxid>,
+    pressures: Vec<Pressure>,
+}
+
 pub(crate) struct Retention {
     dirs: DataDirs,
     space: Arc<SpaceMonitor>,
@@ -25,8 +33,8 @@ pub(crate) struct Retention {
     interval: Duration,
     /// The start of the current interval; `None` if a purge is due at startup.
     since: Option<Instant>,
-    /// The newest files and the pressures at the last early purge. Until they change, another would find nothing.
-    tried: Option<([Option<Zxid>; 2], Vec<Pressure>)>,
+    /// The last early purge.
+    tried: Option<Attempt>,
     open_files_reported: Option<Instant>,
 }
 
@@ -114,7 +122,11 @@ impl Retention {
         if pressures.iter().all(|pressure| *pressure == Pressure::None) {
             return Ok(0);
         }
-        let attempt = (self.dirs.inventory()?.newest(), pressures);
+        let attempt = Attempt {
+            newest_files: self.dirs.inventory()?.newest(),
+            closed_logs_end: self.dirs.end_of_closed_logs(),
+            pressures,
+        };
         if self.tried.as_ref() == Some(&attempt) {
             return Ok(0);
         }

@@ -592,6 +592,38 @@ fn a_follower_stays_while_its_own_snapshot_takes_the_last_space_and_abandons_tha
 }
 
 #[test]
+fn a_follower_waits_for_the_purge_after_its_snapshot_but_not_for_ever() {
+    for (frees_space, ends) in [(true, true), (false, true), (false, false)] {
+        let volume = volume(1 << 40);
+        let (ensemble, small, mut session) = with_follower_on(&volume);
+        let server = ensemble.server(small).unwrap();
+        Session::open(server.local_addr()).create("/large", b"", 0).ok();
+        let searches = || server.member_status().unwrap().counts.searches;
+        let (before, space) = (searches(), &server.state.housekeeping.as_ref().unwrap().space);
+        // Its log is too small for a real snapshot to begin beside this one.
+        let mut snapshot = space.begin_snapshot();
+        assert!(snapshot.as_ref().unwrap().complete(true));
+        leave_free(&volume, 700 << 10);
+        space.measure();
+        // The second would fit.
+        [VALUE, b""].into_iter().for_each(|value| _ = session.set("/large", value, -1).ok());
+        std::thread::sleep(Duration::from_millis(300));
+        assert!(free(&volume) >= 640 << 10);
+        if frees_space {
+            leave_free(&volume, 1 << 30);
+        }
+        drop(snapshot.take_if(|_| ends));
+        if frees_space {
+            let last = session.set("/large", b"", -1).zxid;
+            wait_until("it has all", || server.state.core.with(|replica| replica.last_zxid().0 >= last));
+            assert_eq!(searches(), before);
+        } else {
+            wait_until("it steps aside", || searches() > before);
+        }
+    }
+}
+
+#[test]
 fn a_follower_keeps_no_snapshot_that_would_take_its_last_space_for_good() {
     let volume = volume(1 << 40);
     let builder = Ensemble::builder().setting("diskMarginBytes", "8388608");

@@ -17,7 +17,7 @@ use crate::disk::storage::member::discard_history;
 use crate::disk::storage::set_aside::{Replacement, set_aside};
 use crate::disk::storage::sim::{Fault, SimDisk};
 use crate::disk::storage::{
-    Compression, DataDirs, Fs, Inventory, LogName, Patience, Purger, SnapshotName, is_full,
+    Compression, DataDirs, Fs, Inventory, LogName, Patience, Purger, SnapshotName, TxnLog, is_full,
 };
 use crate::disk::worker::StorageWorker;
 use crate::model::budget::{DISK_ALLOWANCE_BYTES, Flag};
@@ -370,6 +370,23 @@ fn a_purge_reads_a_new_snapshot_again_unless_space_is_scarce() {
         assert!(housekeeping.make_room());
         assert_eq!(files(&disk).snapshots.len(), 1 + usize::from(is_read));
     }
+}
+
+#[test]
+fn an_early_purge_is_repeated_once_the_log_is_known_to_be_closed() {
+    let disk = volume(1 << 40);
+    let (space, dirs) = (stopped_learner(&disk, ""), dirs(&disk));
+    let tree = StorageWorker::open(&dirs, &Default::default(), 0).unwrap().recovered.tree;
+    let last = crate::disk::tree_file::write_tree(tree, &dirs).unwrap().last_zxid();
+    disk.put(&dirs.data().join("currentEpoch"), b"1".to_vec());
+    disk.remove(&dirs.log().join(".zk-synced")).unwrap();
+    leave_free(&disk, 2 * MIB);
+    let mut retention = Retention::new(&config(&[]), &dirs, space, None).unwrap();
+    retention.make_room().unwrap();
+    assert_eq!(files(&disk).logs.len(), 1);
+    let _log = TxnLog::in_dirs(&dirs, Default::default(), last);
+    retention.make_room().unwrap();
+    assert_eq!(files(&disk).logs.len(), 0);
 }
 
 #[test]

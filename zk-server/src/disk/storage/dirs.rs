@@ -126,7 +126,7 @@ impl DataDirs {
 
     /// Where this process last began or rolled its log. No file that begins at or before this zxid has or will get a later
     /// record. `None` while no log is open, because the history may change then.
-    pub(super) fn end_of_closed_logs(&self) -> Option<Zxid> {
+    pub(crate) fn end_of_closed_logs(&self) -> Option<Zxid> {
         self.closed_logs_end.lock().upgrade().map(|end| *end.lock())
     }
 

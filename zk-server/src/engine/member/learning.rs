@@ -41,8 +41,17 @@ impl Member {
         if let Phase::Learning(learner) = &mut self.phase {
             learner.touched(touched);
         }
+        if self.waits_for_purge(conn) {
+            return self.delay_until_purge(conn, packets, shell);
+        }
         let mut out = Vec::with_capacity(packets.len());
+        // A purge may become pending, or end, during the check.
+        let was_pending = self.replica.budget().purge_is_pending.get();
         if let Some(lack) = self.lacks_room_for(conn, &packets, shell) {
+            if matches!(lack, Lack::Disk(_)) && (was_pending || self.replica.budget().purge_is_pending.get())
+            {
+                return self.delay_until_purge(conn, packets, shell);
+            }
             self.step_aside(now, lack, &mut out);
             return self.run_learner(now, out, shell);
         }
@@ -136,7 +145,8 @@ impl Member {
         if let Phase::Learning(learner) = &self.phase
             && let Some(conn) = learner.conn()
         {
-            shell.pause(conn, !learner.wants_input() || self.replica.is_log_full() || self.is_exhausted);
+            let lacks_room = self.is_exhausted || self.waits_for_purge(conn);
+            shell.pause(conn, !learner.wants_input() || self.replica.is_log_full() || lacks_room);
         }
     }
 

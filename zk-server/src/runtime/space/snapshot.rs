@@ -13,8 +13,8 @@ use crate::model::budget::DISK_ALLOWANCE_BYTES;
 /// What a learner's log leaves until the purge after a complete snapshot. It is enough for a start.
 const SPARE_MIN: u64 = 640 << 10;
 
-/// What it leaves after a snapshot in progress. A complete one cannot give way, so this includes all that a leader which needs
-/// this learner may send until the purge.
+/// What it leaves after a snapshot in progress. A complete one cannot give way, so this includes what a leader that needs this
+/// learner may send until the purge.
 const SPARE_MAX: u64 = SPARE_MIN + DISK_ALLOWANCE_BYTES + LOG_ROOM_MIN;
 
 /// What the log may take beside a snapshot that leaves less than [`SPARE_MAX`].
@@ -77,14 +77,18 @@ impl SnapshotInProgress<'_> {
         let mut state = self.0.state.lock();
         let is_complete = !self.0.is_snapshot_abandoned.fetch_or(!is_repaid, Relaxed) && is_repaid;
         state.snapshot_began.iter_mut().for_each(|start| start.is_complete = is_complete);
+        self.0.shared.budget.purge_is_pending.set(is_complete && state.options.purges);
         is_complete
     }
 }
 
 impl Drop for SnapshotInProgress<'_> {
     fn drop(&mut self) {
+        // The log must see the space that has returned before it stops counting on the snapshot's.
+        self.0.measure();
         self.0.state.lock().snapshot_began = None;
         self.0.measure();
+        self.0.shared.budget.purge_is_pending.set(false);
     }
 }
 
