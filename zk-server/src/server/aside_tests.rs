@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use zk_proto::{MultiOp, Request};
 use zk_test_support::wait_until;
-use zk_test_support::wire::{Session, Wire, create};
+use zk_test_support::wire::{Session, Wire, create, set};
 
 use super::{Ensemble, EnsembleBuilder, Server};
 use crate::disk::storage::sim::SimDisk;
@@ -592,33 +592,35 @@ fn a_follower_stays_while_its_own_snapshot_takes_the_last_space_and_abandons_tha
 }
 
 #[test]
-fn a_follower_waits_for_the_purge_after_its_snapshot_but_not_for_ever() {
-    for (frees_space, ends) in [(true, true), (false, true), (false, false)] {
+fn a_follower_that_the_quorum_needs_waits_for_the_purge_after_its_snapshot_but_not_forever() {
+    for (frees_space, ends) in [(true, false), (false, true), (false, false)] {
         let volume = volume(1 << 40);
-        let (ensemble, small, mut session) = with_follower_on(&volume);
+        let builder = Ensemble::builder().setting("leaderTimeout", "2000");
+        let (mut ensemble, small, mut session) = start_with_follower_on(builder, &volume);
+        ensemble.kill(3 - small - ensemble.leader().unwrap());
         let server = ensemble.server(small).unwrap();
-        Session::open(server.local_addr()).create("/large", b"", 0).ok();
+        let mut local = Session::open(server.local_addr());
+        local.create("/large", VALUE, 0).ok();
         let searches = || server.member_status().unwrap().counts.searches;
         let (before, space) = (searches(), &server.state.housekeeping.as_ref().unwrap().space);
         // Its log is too small for a real snapshot to begin beside this one.
         let mut snapshot = space.begin_snapshot();
         assert!(snapshot.as_ref().unwrap().complete(true));
-        leave_free(&volume, 700 << 10);
+        leave_free(&volume, 642 << 10);
         space.measure();
-        // The second would fit.
-        [VALUE, b""].into_iter().for_each(|value| _ = session.set("/large", value, -1).ok());
-        std::thread::sleep(Duration::from_millis(300));
-        assert!(free(&volume) >= 640 << 10);
-        if frees_space {
-            leave_free(&volume, 1 << 30);
-        }
+        session.send(&set("/large", &VALUE[..3000]));
+        assert!(session.wire.is_silent_for(Duration::from_millis(300)));
         drop(snapshot.take_if(|_| ends));
         if frees_space {
-            let last = session.set("/large", b"", -1).zxid;
-            wait_until("it has all", || server.state.core.with(|replica| replica.last_zxid().0 >= last));
+            // This one would fit.
+            session.send(&set("/large", b""));
+            assert!(session.wire.is_silent_for(Duration::from_secs(3)), "the leader has given up");
+            leave_free(&volume, 1 << 30);
+            assert_eq!([(); 2].map(|()| session.reply().stat().version), [1, 2]);
+            assert_eq!(local.set("/large", b"", -1).stat().version, 3);
             assert_eq!(searches(), before);
         } else {
-            wait_until("it steps aside", || searches() > before);
+            wait_until("it leaves", || searches() > before);
         }
     }
 }

@@ -25,12 +25,12 @@ impl Member {
             Phase::Learning(_) if self.observers.as_ref().is_some_and(|master| master.serves(conn)) => {
                 self.master_packets(now, conn, packets, shell);
             }
-            Phase::Learning(_) => self.learn_packets(now, conn, packets, shell),
+            Phase::Learning(_) => self.admit_packets(now, conn, packets, shell),
             Phase::New | Phase::Looking(_) | Phase::Stopping(_) => {}
         }
     }
 
-    fn learn_packets(
+    pub(super) fn learn_packets(
         &mut self,
         now: Now,
         conn: PeerConn,
@@ -41,20 +41,7 @@ impl Member {
         if let Phase::Learning(learner) = &mut self.phase {
             learner.touched(touched);
         }
-        if self.waits_for_purge(conn) {
-            return self.delay_until_purge(conn, packets, shell);
-        }
         let mut out = Vec::with_capacity(packets.len());
-        // A purge may become pending, or end, during the check.
-        let was_pending = self.replica.budget().purge_is_pending.get();
-        if let Some(lack) = self.lacks_room_for(conn, &packets, shell) {
-            if matches!(lack, Lack::Disk(_)) && (was_pending || self.replica.budget().purge_is_pending.get())
-            {
-                return self.delay_until_purge(conn, packets, shell);
-            }
-            self.step_aside(now, lack, &mut out);
-            return self.run_learner(now, out, shell);
-        }
         for packet in packets {
             let Phase::Learning(learner) = &mut self.phase else { break };
             if let Some(extension) = learner.extension(now.mono_ms, conn, &packet, &mut out) {
@@ -145,7 +132,7 @@ impl Member {
         if let Phase::Learning(learner) = &self.phase
             && let Some(conn) = learner.conn()
         {
-            let lacks_room = self.is_exhausted || self.waits_for_purge(conn);
+            let lacks_room = self.is_exhausted || self.purge_wait.is_full();
             shell.pause(conn, !learner.wants_input() || self.replica.is_log_full() || lacks_room);
         }
     }

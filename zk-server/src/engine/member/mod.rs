@@ -168,7 +168,7 @@ pub struct Member {
     /// This server lacks the memory or disk space to take more from a leader.
     is_exhausted: bool,
     snapshot_guard: room::SnapshotGuard,
-    purge_wait: Option<purge_wait::PurgeWait>,
+    purge_wait: purge_wait::PurgeWait,
     aside: aside::Aside,
     leader_behind: absence::LeaderBehind,
     metrics: MemberMetrics,
@@ -216,7 +216,7 @@ impl Member {
             leader_write_rate: UNLIMITED,
             is_exhausted: false,
             snapshot_guard: Default::default(),
-            purge_wait: None,
+            purge_wait: Default::default(),
             aside: Default::default(),
             leader_behind: Default::default(),
             metrics: MemberMetrics::default(),
@@ -399,7 +399,7 @@ impl Member {
         let stalled = now.mono_ms > ticked_ms + STALL_MS;
         self.pauses.observe(now.mono_ms, (stalled && ticked_ms > 0).then(|| now.mono_ms - ticked_ms));
         self.expire_held(now, shell);
-        self.check_purge_wait(now, shell);
+        self.retry_waiting_packets(now, shell);
         self.check_room(now, shell);
         self.check_aside(now, shell);
         self.drive_connections(now, shell, |table, out| table.tick(now.mono_ms, out));
@@ -427,7 +427,7 @@ impl Member {
             }
             Phase::Learning(learner) => {
                 let mut out = Vec::new();
-                let is_paused = self.replica.is_log_full() || self.is_exhausted || self.purge_wait.is_some();
+                let is_paused = self.replica.is_log_full() || self.is_exhausted || self.purge_wait.is_full();
                 if stalled || is_paused {
                     learner.excuse_silence(now.mono_ms + STALL_MS);
                 }
