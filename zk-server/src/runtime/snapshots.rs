@@ -159,7 +159,10 @@ impl Snapshots {
             drop(pin);
             match exists {
                 // What it has made obsolete refills the reserve.
-                Some(true) => _ = self.purging.make_room(),
+                Some(true) => {
+                    self.purging.make_room();
+                    space.iter().for_each(|space| space.await_purged_space(std::thread::sleep));
+                }
                 Some(false) => self.recorder.count(Counter::SnapshotErrorCount),
                 None => {}
             }

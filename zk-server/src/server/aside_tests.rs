@@ -626,6 +626,25 @@ fn a_follower_that_the_quorum_needs_waits_for_the_purge_after_its_snapshot_but_n
 }
 
 #[test]
+fn a_follower_that_waits_for_a_purge_takes_the_leaders_notices() {
+    let volume = volume(1 << 40);
+    let (mut ensemble, small, mut session) = with_follower_on(&volume);
+    let server = ensemble.server(small).unwrap();
+    Session::open(server.local_addr()).create("/large", b"", 0).ok();
+    let state = server.state.clone();
+    let space = &state.housekeeping.as_ref().unwrap().space;
+    let snapshot = space.begin_snapshot().unwrap();
+    assert!(snapshot.complete(true));
+    leave_free(&volume, 700 << 10);
+    space.measure();
+    session.set("/large", VALUE, -1).ok();
+    let notice = || state.core.with_member(|member| member.notice_during_wait()).flatten();
+    wait_until("it waits", || notice().is_some_and(|notice| notice.has_other_quorum));
+    ensemble.kill(3 - small - ensemble.leader().unwrap());
+    wait_until("it knows that it is needed", || !notice().expect("it has left").has_other_quorum);
+}
+
+#[test]
 fn a_follower_keeps_no_snapshot_that_would_take_its_last_space_for_good() {
     let volume = volume(1 << 40);
     let builder = Ensemble::builder().setting("diskMarginBytes", "8388608");

@@ -326,6 +326,26 @@ fn until_the_purge_after_a_snapshot_the_log_takes_the_leaders_allowance_but_leav
 }
 
 #[test]
+fn a_learner_waits_up_to_a_second_for_the_file_system_to_free_what_was_purged() {
+    for (freed_after_ms, expected_ms) in [(30, 30), (5000, 1000)] {
+        let disk = volume(1 << 40);
+        let space = stopped_learner(&disk, "");
+        leave_free(&disk, 6 * MIB);
+        let snapshot = space.begin_snapshot().unwrap();
+        assert!(snapshot.complete(true));
+        leave_free(&disk, MIB);
+        let mut waited_ms = 0;
+        snapshot.await_purged_space(|time| {
+            waited_ms += time.as_millis();
+            if waited_ms >= freed_after_ms {
+                leave_free(&disk, 7 * MIB);
+            }
+        });
+        assert_eq!(waited_ms, expected_ms);
+    }
+}
+
+#[test]
 fn a_snapshot_that_may_compress_well_is_not_abandoned_by_its_estimate() {
     let disk = volume(1 << 40);
     let space = stopped_learner(&disk, "snappy");

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use super::aside::Lack;
 use super::{Member, MemberShell, Now, PeerConn, Phase};
-use crate::engine::zab::wire::QuorumPacket;
+use crate::engine::zab::wire::{LeaderNotice, QuorumPacket, kind};
 
 /// The learner stops reading once this much is waiting. A leader that needs it sends less.
 const WAITING_BYTES_MAX: usize = 4 << 20;
@@ -18,6 +18,8 @@ const WAITING_BYTES_MAX: usize = 4 << 20;
 pub(super) struct PurgeWait {
     batches: VecDeque<Batch>,
     bytes: usize,
+    /// From the newest PING. It does not wait, because the leader takes a heartbeat as proof that its timeout is known.
+    notice: Option<LeaderNotice>,
 }
 
 #[derive(Debug)]
@@ -60,6 +62,8 @@ impl Member {
             tracing::warn!("the leader's transactions wait for the disk space that a purge is about to free");
             (batch, self.purge_wait) = (delayed, PurgeWait::default());
         }
+        let ping = batch.packets.iter().rfind(|packet| packet.kind == kind::PING);
+        self.purge_wait.notice = ping.map(LeaderNotice::of).or(self.purge_wait.notice);
         self.purge_wait.bytes += batch.bytes();
         self.purge_wait.batches.push_back(batch);
         if let Phase::Learning(learner) = &mut self.phase {
@@ -77,6 +81,9 @@ impl Member {
                 && let Some(delayed) = self.try_to_learn(now, batch, shell)
             {
                 self.purge_wait.batches.push_front(delayed);
+                if let (Phase::Learning(learner), Some(notice)) = (&mut self.phase, self.purge_wait.notice) {
+                    learner.set_notice(notice);
+                }
                 break;
             }
             self.purge_wait.bytes -= bytes;
@@ -84,6 +91,13 @@ impl Member {
         if was_full {
             self.apply_backpressure(shell);
         }
+    }
+
+    /// The leader's notice, while packets are waiting.
+    #[cfg(test)]
+    pub(crate) fn notice_during_wait(&self) -> Option<LeaderNotice> {
+        let Phase::Learning(learner) = &self.phase else { return None };
+        self.purge_wait.conn().map(|_| learner.notice())
     }
 
     /// Returns the batch if it must wait.

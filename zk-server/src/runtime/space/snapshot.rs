@@ -5,6 +5,7 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use super::{SpaceMonitor, fits_snapshot};
 use crate::disk::storage::displace::{SPARE_BYTES, displaceable_bytes};
@@ -19,6 +20,11 @@ const SPARE_MAX: u64 = SPARE_MIN + DISK_ALLOWANCE_BYTES + LOG_ROOM_MIN;
 
 /// What the log may take beside a snapshot that leaves less than [`SPARE_MAX`].
 const LOG_ROOM_MIN: u64 = 128 << 10;
+
+/// A purge that leaves less free space is given time to take effect: this many checks, at this interval.
+const AWAITED_BYTES: u64 = 4 << 20;
+const AWAITED_CHECKS: usize = 100;
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The state of the snapshots' volume when the one in progress began.
 #[derive(Debug, Clone, Copy)]
@@ -79,6 +85,17 @@ impl SnapshotInProgress<'_> {
         state.snapshot_began.iter_mut().for_each(|start| start.is_complete = is_complete);
         self.0.shared.budget.purge_is_pending.set(is_complete && state.options.purges);
         is_complete
+    }
+
+    /// Runs after the purge. Some file systems, such as XFS, free a deleted file's space in the background, and a learner
+    /// must not leave for lack of it meanwhile.
+    pub(crate) fn await_purged_space(&self, mut sleep: impl FnMut(Duration)) {
+        let SpaceMonitor { dirs, shared, state, .. } = self.0;
+        let start = state.lock().snapshot_began.filter(|_| shared.budget.is_learner.get());
+        let Some(start) = start.filter(|_| shared.budget.purge_is_pending.get()) else { return };
+        let awaited = if start.has_logs { start.free.min(AWAITED_BYTES) } else { AWAITED_BYTES };
+        let is_missing = |_: &usize| dirs.fs().space(dirs.log()).is_some_and(|space| space.free < awaited);
+        (0..AWAITED_CHECKS).take_while(is_missing).for_each(|_| sleep(CHECK_INTERVAL));
     }
 }
 

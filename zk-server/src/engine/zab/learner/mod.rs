@@ -400,6 +400,11 @@ impl Learner {
         self.notice
     }
 
+    /// Takes the notice of a PING that has arrived, but waits behind other packets.
+    pub(crate) fn set_notice(&mut self, notice: LeaderNotice) {
+        self.notice = notice;
+    }
+
     /// The connection to the leader.
     pub(crate) fn conn(&self) -> Option<PeerConn> {
         self.conn
