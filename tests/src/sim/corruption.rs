@@ -7,9 +7,11 @@
 
 use std::path::{Path, PathBuf};
 
+use zk_proto::Zxid;
 use zk_server::storage::Fs;
 use zk_server::storage::sim::SimDisk;
 use zk_server::zab::Epoch;
+use zk_server::zab::ensemble::Ensemble;
 
 use super::membership::EnsembleConfig;
 use super::node::{Crash, Node};
@@ -21,6 +23,8 @@ pub(super) const DIR: &str = "/data/version-2";
 pub(super) const ACCEPTED: &str = "/data/version-2/acceptedEpoch";
 /// The file that records the epoch of the leader that the server last synchronized with.
 pub(super) const CURRENT: &str = "/data/version-2/currentEpoch";
+/// The file that records the committed configuration.
+const CONFIG: &str = "/data/version-2/config.dynamic";
 /// The file that records how far the newest log has been synced.
 const SYNC_WATERMARK: &str = "/data/version-2/.zk-synced";
 
@@ -28,6 +32,11 @@ const SYNC_WATERMARK: &str = "/data/version-2/.zk-synced";
 const SECTOR: usize = 512;
 
 impl Node {
+    fn has_saved_config(&self, version: Zxid) -> bool {
+        let text = self.disk.content(Path::new(CONFIG)).unwrap_or_default();
+        Ensemble::parse(&String::from_utf8_lossy(&text)).is_ok_and(|saved| saved.version == version.0)
+    }
+
     /// Names of the snapshots and then the logs, each oldest first.
     pub(super) fn history_files(&self) -> Vec<String> {
         let files = self.disk.list(Path::new(DIR)).unwrap_or_default();
@@ -77,6 +86,11 @@ impl Simulation {
     pub fn lose_volume(&mut self, server: usize) {
         self.trace.log(|| format!("node {server} loses its volume"));
         self.counts.lost_volumes += 1;
+        let (version, _) = self.checker.active_config();
+        let savers = (0..self.nodes.len()).filter(|node| self.nodes[*node].has_saved_config(version));
+        if version > Zxid::ZERO && savers.eq([server - 1]) {
+            self.nodes[server - 1].lost_config = Some(version);
+        }
         let machine = &mut self.nodes[server - 1];
         (machine.disk, machine.older_disk, machine.accident) = (SimDisk::new(), SimDisk::new(), None);
         machine.corrupt_files.clear();
@@ -86,13 +100,24 @@ impl Simulation {
 
     /// Applies the remedy of recovery.md if a proposed configuration has no quorum without an empty member. No leader can
     /// prevent that if the member answered its roll call first. A volume that was lost before the request gets no help.
+    ///
+    /// The same goes for the previous configuration, if the only record of the change's commit was on the lost volume. To
+    /// the other servers, that change is still in progress.
     pub(super) fn restart_needed_empty_member(&mut self) {
         let is_empty: Vec<bool> = self.nodes.iter().map(|node| self.awaits_data(node)).collect();
         let configs = self.possibly_active_configs();
         let mut stuck = configs.iter().skip(1).filter(|config| !config.is_quorum(|node| !is_empty[node]));
-        let Some(config) = stuck.next() else { return };
-        let is_needed = |node: &NodeId| {
-            is_empty[*node] && config.is_voter(*node) && self.nodes[*node].is_lost_during_change
+        let proposed = stuck.next();
+        let (version, _) = self.checker.active_config();
+        let has_lost_commit = |node: NodeId| {
+            self.nodes[node].lost_config == Some(version)
+                && !self.nodes.iter().any(|other| other.has_saved_config(version))
+                && !self.checker.config_before(version).1.is_quorum(|other| !is_empty[other])
+        };
+        let is_needed = |&node: &NodeId| {
+            let was_counted_on = proposed.is_some_and(|config| config.is_voter(node))
+                && self.nodes[node].is_lost_during_change;
+            is_empty[node] && (was_counted_on || has_lost_commit(node))
         };
         if let Some(node) = (0..self.nodes.len()).find(is_needed) {
             self.restart_without_safe_bootstrap(node + 1);

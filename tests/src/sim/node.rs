@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fastrand::Rng;
-use zk_proto::SessionId;
+use zk_proto::{SessionId, Zxid};
 use zk_server::member::{ConfigFiles, Input, Member, Opened, Serving, StorageWorker, starting_ensembles};
 use zk_server::replica::messages::{Input as ReplicaInput, Now, Submission};
 use zk_server::replica::{Replica, Shared};
@@ -69,6 +69,8 @@ pub(super) struct Node {
     pub damaged: bool,
     /// The volume was lost while a change of members was on its way, so the leader may have counted on it.
     pub is_lost_during_change: bool,
+    /// A configuration that only this server had saved as committed when it lost its volume.
+    pub lost_config: Option<Zxid>,
     /// The operator has set `safeBootstrap=false` for the next start.
     pub votes_if_empty: bool,
     /// The last epoch that the server refused to join because it had accepted a newer one, and how often.
@@ -136,6 +138,7 @@ impl Node {
             disk_stalled_until: 0,
             damaged: false,
             is_lost_during_change: false,
+            lost_config: None,
             votes_if_empty: false,
             refused_epoch: (Epoch::default(), 0),
             model: StorageModel::default(),

@@ -155,6 +155,12 @@ fn a_change_of_members_that_needs_a_volume_lost_after_the_roll_call_ends_with_th
     });
 }
 
+/// Two voters add a third. One cannot save the commit, because its disk is full, and the other then loses its volume.
+#[test]
+fn a_change_of_members_whose_commit_is_lost_with_a_volume_ends_with_the_documented_remedy() {
+    assert_eq!(run(Params::with_lost_volumes(1_801_020_342), Tracing::Off).violation, None);
+}
+
 #[test]
 fn lost_volumes_combined_with_other_faults_lose_nothing() {
     let reports = (1..=4).map(|seed| run(Params::with_lost_volumes(seed), Tracing::Off));
