@@ -27,7 +27,10 @@ pub(super) fn start(builder: EnsembleBuilder) -> Ensemble {
     builder.setting("maxTreeBytes", "0").start().unwrap()
 }
 
-fn start_with_follower_on(builder: EnsembleBuilder, volume: &SimDisk) -> (Ensemble, usize, Session) {
+pub(super) fn start_with_follower_on(
+    builder: EnsembleBuilder,
+    volume: &SimDisk,
+) -> (Ensemble, usize, Session) {
     let mut ensemble = start(builder);
     let leader = ensemble.leader().unwrap();
     let follower = (leader + 1) % 3;

@@ -13,6 +13,8 @@
 //! The replica runs on whichever thread submits input to it (`runtime::core`). If any of these threads fails, the server stops.
 
 #[cfg(test)]
+mod aside_election_tests;
+#[cfg(test)]
 mod aside_tests;
 #[cfg(test)]
 mod budget_tests;

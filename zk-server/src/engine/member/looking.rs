@@ -196,6 +196,13 @@ impl Member {
                     self.voting.deferred.insert(from, notification);
                     self.stop_for_election(now, shell);
                 }
+                ConnOutput::Deliver { from, notification }
+                    if self.is_deserted_and_behind(from, &notification) =>
+                {
+                    tracing::warn!(server = %from, "this server's followers have left, and a voter is ahead of it; starting another election");
+                    self.voting.deferred.insert(from, notification);
+                    self.stop_for_election(now, shell);
+                }
                 ConnOutput::Deliver { from, notification } => {
                     if self.configs.all().any(|config| config.is_voter(from)) {
                         self.voting.warnings.heard(from, notification.zxid != -1);
@@ -238,6 +245,16 @@ impl Member {
             && (vote.peer_epoch, vote.zxid) == (i64::from(self.epochs.current.0), self.replica.last_zxid().0)
             && config.is_voter(from)
             && config.weight(from) > 0
+    }
+
+    /// Whether this server has lost the voters that elected it, and the sender would rather be elected by them than join it.
+    fn is_deserted_and_behind(&self, from: ServerId, vote: &Notification) -> bool {
+        let own = self.voting.election.vote();
+        matches!(&self.phase, Phase::Leading(leader) if leader.is_deserted())
+            && (vote.state, vote.leader) == (PeerState::Looking, from.0)
+            && (vote.peer_epoch, vote.zxid) > (own.peer_epoch, own.zxid)
+            && self.configs.committed().weight(from) > 0
+            && self.configs.committed().is_voter(from)
     }
 
     /// Whether a candidate has failed to lead, and the other voters can do without it.

@@ -244,10 +244,16 @@ impl Leader {
         self.phase == Phase::Discovery && now_ms >= self.started_ms + UNREACHED_MS
     }
 
+    /// Whether the quorum that had connected has left again before this server was established, as voters do that have no
+    /// room for its data. They may go on to elect another server.
+    pub(crate) fn is_deserted(&self) -> bool {
+        matches!(self.phase, Phase::EpochAcks | Phase::Synchronization) && !self.quorum_is_connected()
+    }
+
     /// Reports that a voter has won the election too, with a better vote or in a later round. Without a quorum, this server yields at once
     /// instead of waiting for `initLimit`.
     pub(crate) fn outvoted(&mut self, voter: ServerId, out: &mut Vec<Output>) {
-        if self.phase == Phase::Discovery && self.electorates.is_voter(voter) {
+        if (self.phase == Phase::Discovery || self.is_deserted()) && self.electorates.is_voter(voter) {
             self.step_down(StepDownReason::Abandoned(voter), out);
         }
     }
