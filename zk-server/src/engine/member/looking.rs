@@ -309,7 +309,10 @@ impl Member {
                 self.run_learner(now, out, shell);
             }
             // A better candidate appeared just after this server had counted the votes, or its voters could not reach it.
-            Phase::Leading(leader) if is_better || announcement.round > self.voting.election.round() => {
+            // Or they have left it, and if they have restarted since, their rounds say nothing.
+            Phase::Leading(leader)
+                if is_better || leader.is_deserted() || announcement.round > self.voting.election.round() =>
+            {
                 let mut out = Vec::new();
                 leader.outvoted(from, &mut out);
                 // Voters that run Apache or an earlier release follow no winner whose quorum they cannot count.

@@ -273,7 +273,7 @@ pub enum StepDownReason {
     /// No quorum sent FOLLOWERINFO within `initLimit`.
     #[error("timed out waiting for a quorum of followers to connect")]
     EpochTimeout,
-    /// A voter started another election during discovery.
+    /// A voter started another election before this leader was established.
     #[error("voter {0} started another election")]
     Abandoned(ServerId),
     /// No quorum sent ACKEPOCH within `initLimit`.
