@@ -109,13 +109,15 @@ EVENTS: tuple[EventKind, ...] = get_args(EventKind)
 
 @dataclass(frozen=True)
 class Event:
-    """Affects one member during a round, so the other two always form a quorum."""
+    """Affects one member during a round. The other two form a quorum, unless one of them is too small."""
 
     kind: EventKind
     on_leader: bool
     sync_ms: int
     mbits: int
     free_mib: int
+    # How long a member stays down after a kill or a restart.
+    down_ms: int = 0
 
 
 @dataclass(frozen=True)
@@ -137,6 +139,8 @@ class Plan:
     rounds: tuple[Round, ...]
     # The member whose volume is eight times as large, if any.
     large_member: int | None = None
+    # The member on whose volume other files leave less than the tree needs, until the last round has ended.
+    small_member: int | None = None
 
 
 def draw_grow(rng: random.Random) -> Grow:
@@ -300,12 +304,24 @@ def floods(rng: random.Random) -> Plan:
                 large_member=rng.choice([None, 1, 2, 3]))
 
 
+def small_member(rng: random.Random) -> Plan:
+    """One voter can hold no leader's data, so the other two must find each other after every restart."""
+
+    def draw_round() -> Round:
+        event = replace(draw_event(rng, ["kill", "kill", "kill", "restart"]), down_ms=rng.choice([0, 300, 1000, 2000, 4000]))
+        return Round((Rewrite("existing", 0, bytes_per_second=100 * KIB),), event, seconds=6)
+
+    return Plan(ordinary=False, volume_mib=768, free_mib=None, purging=True,
+                fill=Grow(total_bytes=rng.choice([12, 24, 48]) * MIB, data_bytes=rng.choice([1000, 60_000]), layout="buckets"),
+                rounds=tuple(draw_round() for _ in range(8)), small_member=rng.choice([1, 2, 3]))
+
+
 # Independent draws rarely press on one resource long enough to exhaust it, so consecutive seeds take turns in what they stress.
 THEMES = (documented_volume, shared_disk, leaks, fragmentation, transfers, replies, watches, logs, anything)
 
 
 def theme_of(seed: int) -> Callable[[random.Random], Plan]:
-    return floods if seed % 10 == 7 else THEMES[seed % len(THEMES)]
+    return {2: small_member, 7: floods}.get(seed % 10, THEMES[seed % len(THEMES)])
 
 
 def draw(seed: int) -> Plan:
@@ -316,7 +332,8 @@ def describe(seed: int) -> str:
     plan, theme = draw(seed), theme_of(seed).__name__.replace("_", " ")
     free = f", {plan.free_mib} MiB free" if plan.free_mib else ""
     large = f", more on server {plan.large_member}" if plan.large_member else ""
-    lines = [f"seed {seed}, {theme}: volumes of {plan.volume_mib} MiB{free}{large}, purging {'on' if plan.purging else 'off'}",
+    small = f", too little on server {plan.small_member}" if plan.small_member else ""
+    lines = [f"seed {seed}, {theme}: volumes of {plan.volume_mib} MiB{free}{large}{small}, purging {'on' if plan.purging else 'off'}",
              f"  {plan.fill}"]
     for number, round_ in enumerate(plan.rounds, 1):
         lines += [f"round {number}, {round_.seconds} s: {round_.event}", *(f"  {workload}" for workload in round_.workloads)]

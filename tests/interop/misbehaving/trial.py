@@ -22,6 +22,8 @@ from workloads import Context, Nodes
 
 # The time for a member to serve again once its disk and links are healthy, in seconds.
 RECOVERY = 90
+# The time for a quorum to serve after a restart beside a member that is too small. It is less than `initLimit`.
+ELECTION = 12
 # No workload takes this long, even against members that do not answer.
 ROUND_LIMIT = 900
 
@@ -34,6 +36,8 @@ class Trial:
     def __init__(self, seed: int) -> None:
         self.seed, self.plan, self.findings = seed, plan.draw(seed), Findings()
         self.hosts, self.threads, self.existing = Hosts(self.plan), ThreadPoolExecutor(4), Nodes()
+        # The members that have room for the tree.
+        self.fitting: list[Host] = self.hosts.servers
         self.observers = Pool(self.hosts.servers, BYSTANDER_ADDRESS)
         # The clients of each workload, and the outcomes that an ordinary one may see.
         self.pools: dict[Pool, set[int]] = {}
@@ -56,12 +60,12 @@ class Trial:
             time.sleep(0.1)
 
     def await_serving(self, exit_means: str = "member-died") -> Host:
-        """Returns the leader, once all members serve."""
+        """Returns the leader, once all members that have room serve."""
         modes: dict[Host, str | None] = {}
 
         def all_serve() -> bool:
-            modes.update((host, host.mode()) for host in self.hosts.servers)
-            return sorted(map(str, modes.values())) == ["follower", "follower", "leader"]
+            modes.update((host, host.mode()) for host in self.fitting)
+            return sorted(map(str, modes.values())) == ["follower"] * (len(modes) - 1) + ["leader"]
 
         if not self.wait(RECOVERY, all_serve, exit_means):
             away = next((host for host, mode in modes.items() if not mode), self.hosts[1])
@@ -92,6 +96,22 @@ class Trial:
             self.hosts.shape(other, host, mbits=mbits)
 
     @contextlib.contextmanager
+    def beside_small_member(self) -> Iterator[None]:
+        with contextlib.ExitStack() as undo:
+            if self.plan.small_member:
+                small = self.hosts[self.plan.small_member]
+                undo.callback(small.crowd("tenant", self.plan.fill.total_bytes // plan.MIB // 2).unlink)
+                undo.callback(setattr, self, "fitting", self.fitting)
+                self.fitting = self.hosts.others(small)
+            yield
+
+    def start_again(self, host: Host, down_ms: int) -> None:
+        time.sleep(down_ms / 1000)
+        host.start()
+        if self.plan.small_member and not self.wait(ELECTION, lambda: all(other.mode() for other in self.fitting)):
+            self.findings.add("no-quorum", f"server {host.sid} has run for {ELECTION} s: {host.log()[-600:]}")
+
+    @contextlib.contextmanager
     def during(self, event: plan.Event, host: Host) -> Iterator[None]:
         with contextlib.ExitStack() as undo:
             undo.callback(self.hosts.repair)
@@ -105,13 +125,13 @@ class Trial:
                 elif process.returncode:
                     self.findings.add("member-died", f"server {host.sid}, after SIGTERM: {host.last_words(process.returncode)}")
                     raise MemberDown
-                host.start()
+                self.start_again(host, event.down_ms)
             elif event.kind in ("kill", "replace"):
                 host.kill()
                 if event.kind == "replace":
                     host.wipe()
                     self.narrow_link(host, event.mbits)
-                host.start()
+                self.start_again(host, event.down_ms)
             elif event.kind == "snapshot":
                 # It may be refused, for example if it does not fit.
                 self.threads.submit(zk, "snapshot", "--connect", host.address(), env={**os.environ, "ZK_AUTH": "digest:super:test"})
@@ -150,7 +170,8 @@ class Trial:
 
     def play(self, number: int, round_: plan.Round) -> None:
         leader, end = self.await_serving(), time.monotonic() + round_.seconds
-        host = leader if round_.event.on_leader else self.hosts.others(leader)[number % 2]
+        followers = [host for host in self.fitting if host is not leader]
+        host = leader if round_.event.on_leader else followers[number % len(followers)]
         say(f"round {number}: server {leader.sid} leads; {round_.event.kind} for server {host.sid}; "
             f"free MiB: {[host.free_bytes() // plan.MIB for host in self.hosts.servers]}; "
             f"{sum(bool(client.connection) for pool in self.pools for client in pool.clients)} clients connected")
@@ -187,9 +208,10 @@ class Trial:
         if any(errors := self.call(self.hosts[1], [create(root) for root in roots])):
             raise Failed(f"cannot create the roots of the workloads: {errors}")
         with contextlib.suppress(MemberDown):
-            [self.existing] = self.finish([self.start(self.plan.fill, 0, may_disconnect=False)])
-            for number, round_ in enumerate(self.plan.rounds, 1):
-                self.play(number, round_)
+            with self.beside_small_member():
+                [self.existing] = self.finish([self.start(self.plan.fill, 0, may_disconnect=False)])
+                for number, round_ in enumerate(self.plan.rounds, 1):
+                    self.play(number, round_)
             self.await_serving()
             self.check_bystanders(bystanders)
         if self.plan.ordinary:
