@@ -8,7 +8,7 @@ use std::sync::Arc;
 use zk_proto::{Acl, Zxid};
 use zk_server::Server;
 use zk_server::config::ServerConfig;
-use zk_server::member::{DiskOp, StorageWorker};
+use zk_server::member::{ConfigFiles, DiskOp, StorageWorker};
 use zk_server::replica::Shared;
 use zk_server::storage::sim::{Fault, SimDisk};
 use zk_server::storage::{
@@ -16,7 +16,8 @@ use zk_server::storage::{
     TxnLog, recover,
 };
 use zk_server::tree::Tree;
-use zk_server::zab::Epoch;
+use zk_server::zab::ensemble::Ensemble;
+use zk_server::zab::{Epoch, ServerId};
 
 use crate::history::{History, assert_at, fill, open, recover_from, write_snapshot};
 use crate::member_crash::populate_member;
@@ -189,6 +190,34 @@ fn set_aside_after(disk: &SimDisk, leader: Leader) -> Option<i64> {
     Purger::new(dirs.clone(), 3).purge().unwrap();
     let copy = Path::new("/data").join(format!("set-aside-{:x}-1", last.0));
     DataDirs::open(dirs.fs().clone(), &copy, None, false).ok().map(|copy| last_zxid(&copy).unwrap())
+}
+
+#[test]
+fn configurations_that_did_not_fit_are_saved_once_there_is_space() {
+    let (dirs, config_disk, options) = (open(&SimDisk::new()), SimDisk::new(), RecoveryOptions::default());
+    let config_dirs = open(&config_disk);
+    let files = || ConfigFiles::beside_data(&config_dirs, ServerId(1));
+    let opened = StorageWorker::open(&dirs, &options, 0).unwrap();
+    let shared = Arc::new(Shared::new(opened.recovered.tree));
+    let mut worker =
+        StorageWorker::new(dirs, opened.store, options, LogOptions::default(), shared, true, 0, false)
+            .with_configs(files());
+    let mut versions_after = |operation| {
+        worker.run(operation, worker.open_log(Zxid::ZERO)).unwrap();
+        let stored = files().read().unwrap();
+        [stored.in_force, stored.next].map(|ensemble| ensemble.map(|ensemble| ensemble.version))
+    };
+
+    config_disk.inject(config_disk.operations(), Fault::Full);
+    for (version, in_force) in [(1, false), (1, true), (2, true), (3, false)] {
+        let ensemble = Arc::new(Ensemble::parse(&format!("server.1=a:1:2\nversion={version}")).unwrap());
+        assert_eq!(versions_after(DiskOp::WriteConfig { ensemble, in_force }), [None, None]);
+    }
+    config_disk.free_space();
+    assert_eq!(versions_after(DiskOp::NoteCommitted(Zxid::ZERO)), [Some(2), Some(3)]);
+    let operations = config_disk.operations();
+    worker.run(DiskOp::Barrier(1), worker.open_log(Zxid::ZERO)).unwrap();
+    assert_eq!(config_disk.operations(), operations, "they are saved only once");
 }
 
 #[test]

@@ -1,11 +1,13 @@
 //! Runs a member's disk operations, on the log thread or in the simulator.
 
+mod config_saver;
 mod lineage;
 
 use std::sync::Arc;
 
 use zk_proto::Zxid;
 
+use self::config_saver::ConfigSaver;
 use self::lineage::Lineage;
 use super::config_files::ConfigFiles;
 use crate::disk::load::load_on_own_thread;
@@ -20,7 +22,6 @@ use crate::engine::member::{DiskDone, DiskOp, Recovered};
 use crate::engine::replica::Shared;
 use crate::engine::tree::{SnapshotPin, Tree, TreeLoader};
 use crate::engine::zab::Epoch;
-use crate::engine::zab::ensemble::Ensemble;
 
 /// Why a disk operation failed. The process must exit: only recovery can determine the state of the disk.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +56,7 @@ pub struct StorageWorker {
     /// The history on disk is corrupt, and no snapshot has replaced it yet.
     damaged: bool,
     /// Files that persist the ensemble's configuration.
-    configs: Option<ConfigFiles>,
+    configs: Option<ConfigSaver>,
     /// The history found at startup, until the first synchronization completes.
     lineage: Lineage,
     /// The current history has already been set aside.
@@ -169,28 +170,12 @@ impl StorageWorker {
 
     /// Also persists the ensemble's configuration in these files.
     pub fn with_configs(self, configs: ConfigFiles) -> Self {
-        StorageWorker { configs: Some(configs), ..self }
+        StorageWorker { configs: Some(ConfigSaver::new(configs)), ..self }
     }
 
     /// Allows deleting files if a snapshot of the leader's data does not fit.
     pub(crate) fn with_purging(self, purges: bool) -> Self {
         StorageWorker { purges, ..self }
-    }
-
-    /// A failure is not fatal: the log also holds the configuration.
-    fn write_config(&mut self, ensemble: &Ensemble, in_force: bool) {
-        let Some(configs) = &mut self.configs else { return };
-        let written = match in_force {
-            true => configs.write_in_force(ensemble),
-            false => configs.write_next(ensemble),
-        };
-        match written {
-            Ok(()) if in_force => {
-                tracing::info!(version = %format!("{:x}", ensemble.version), "configuration saved")
-            }
-            Ok(()) => {}
-            Err(error) => tracing::error!(%error, "failed to save the ensemble configuration"),
-        }
     }
 
     /// Runs one operation, which needs exclusive write access. Returns the log to continue with and the
@@ -199,6 +184,9 @@ impl StorageWorker {
     /// # Errors
     /// All errors are fatal; see [`DiskError`].
     pub fn run(&mut self, op: DiskOp, mut log: TxnLog) -> Result<(TxnLog, Option<DiskDone>), DiskError> {
+        if let Some(configs) = &mut self.configs {
+            configs.retry();
+        }
         let done = match op {
             DiskOp::WriteAccepted(epoch) => {
                 self.store.write_accepted(epoch)?;
@@ -252,7 +240,9 @@ impl StorageWorker {
                 return Ok((log, None));
             }
             DiskOp::WriteConfig { ensemble, in_force } => {
-                self.write_config(&ensemble, in_force);
+                if let Some(configs) = &mut self.configs {
+                    configs.save(ensemble, in_force);
+                }
                 return Ok((log, None));
             }
         };
