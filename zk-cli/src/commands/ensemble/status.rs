@@ -199,9 +199,10 @@ impl StatusArgs {
                 if status.members.iter().all(|member| member.report.error.is_some()) {
                     status.problems.push(self.common.address_hint());
                 }
-                status
-                    .problems
-                    .push("other members may be serving; list every member in --connect".to_owned());
+                status.problems.push(
+                    "if there are other members, they may be serving; list every member in --connect"
+                        .to_owned(),
+                );
             }
             Ok(None) => status.add_unknown_membership("no server was serving a moment ago"),
             Err(error) if error.exit == Exit::Unavailable => {
