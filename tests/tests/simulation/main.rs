@@ -17,6 +17,7 @@ mod lost_volumes;
 mod pipelining;
 mod promotion;
 mod resume;
+mod rival_leaders;
 mod scenarios;
 mod uneven;
 

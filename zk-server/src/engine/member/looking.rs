@@ -16,6 +16,9 @@ use crate::model::membership::HostPort;
 /// For how many ticks an election redials without backoff. By then, the longest session of the default limits has expired.
 const REDIAL_TICKS: u64 = 20;
 
+/// How often a leader without a quorum repeats that it leads.
+const ANNOUNCEMENT_INTERVAL_MS: u64 = 1000;
+
 /// The election, its connections, and what this server knows of the other voters.
 #[derive(Debug)]
 pub(super) struct Voting {
@@ -29,6 +32,8 @@ pub(super) struct Voting {
     pub warnings: ElectionWarnings,
     /// The earliest time for the next [redial](Member::redial_voters).
     redial_ms: u64,
+    /// When this server last [announced](Member::announce_leadership) that it leads.
+    announced_ms: u64,
 }
 
 impl Voting {
@@ -36,7 +41,16 @@ impl Voting {
         let (deferred, candidates, lost_leader, warnings) = Default::default();
         let connections = ConnTable::new(options.connections.clone());
         let election = Election::new(options.me, options.election.clone());
-        Voting { connections, election, deferred, candidates, lost_leader, warnings, redial_ms: 0 }
+        Voting {
+            connections,
+            election,
+            deferred,
+            candidates,
+            lost_leader,
+            warnings,
+            redial_ms: 0,
+            announced_ms: 0,
+        }
     }
 }
 
@@ -82,6 +96,21 @@ impl Member {
         if (self.voting.redial_ms.max(since_ms + pause_ms)..until_ms).contains(&now.mono_ms) {
             self.voting.redial_ms = now.mono_ms + pause_ms;
             self.drive_connections(now, shell, ConnTable::redial);
+        }
+    }
+
+    /// Tells the other voters that this server leads.
+    pub(super) fn announce_leadership(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        self.voting.announced_ms = now.mono_ms;
+        self.drive_election(now, shell, |election, out| election.announce(out));
+    }
+
+    /// A rival ignores an announcement while it counts on its own voters, and they may leave it at any time.
+    pub(super) fn repeat_announcement(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        if matches!(&self.phase, Phase::Leading(leader) if leader.awaits_quorum())
+            && now.mono_ms >= self.voting.announced_ms + ANNOUNCEMENT_INTERVAL_MS
+        {
+            self.announce_leadership(now, shell);
         }
     }
 

@@ -20,6 +20,7 @@
 //! | `roll_call` | which followers a reconfiguration may rely on |
 //! | `room` | shortages of memory and disk space |
 //! | `aside` | leaving an ensemble whose data does not fit |
+//! | `purge_wait` | holding a leader's packets until a purge has made room |
 //! | `absence` | why a member stays out |
 //! | `configurations` | the committed and proposed membership |
 //! | `progress` | commit and durability watermarks |
@@ -406,6 +407,7 @@ impl Member {
         self.drive_election(now, shell, |election, out| election.tick(now.mono_ms, out));
         self.reconsider_failed_leaders(now, shell);
         self.redial_voters(now, shell);
+        self.repeat_announcement(now, shell);
         match &mut self.phase {
             Phase::Leading(leader) => {
                 let mut out = Vec::new();

@@ -38,7 +38,7 @@ impl Member {
                     self.abandon_succession(shell);
                     shell.listen(true);
                 }
-                self.drive_election(now, shell, |election, out| election.announce(out));
+                self.announce_leadership(now, shell);
                 self.run_leader(now, out, shell);
             }
             PeerState::Following | PeerState::Observing => {

@@ -250,10 +250,14 @@ impl Leader {
         matches!(self.phase, Phase::EpochAcks | Phase::Synchronization) && !self.quorum_is_connected()
     }
 
-    /// Reports that a voter has won the election too, with a better vote or in a later round. Without a quorum, this server yields at once
-    /// instead of waiting for `initLimit`.
+    /// Whether this server is not established, and no quorum is on its way to establish it.
+    pub(crate) fn awaits_quorum(&self) -> bool {
+        self.phase == Phase::Discovery || self.is_deserted()
+    }
+
+    /// Reports a rival that has precedence. Without a quorum, this server yields at once instead of waiting for `initLimit`.
     pub(crate) fn outvoted(&mut self, voter: ServerId, out: &mut Vec<Output>) {
-        if (self.phase == Phase::Discovery || self.is_deserted()) && self.electorates.is_voter(voter) {
+        if self.awaits_quorum() && self.electorates.is_voter(voter) {
             self.step_down(StepDownReason::Abandoned(voter), out);
         }
     }
