@@ -56,10 +56,14 @@ impl MemoryLimits {
         u32::try_from(self.total? / 8 / each).ok()
     }
 
-    /// The largest tree that fits, without much else. It is above any that a server with the same limit builds.
+    /// The largest tree that fits, without much else.
+    pub(crate) fn fitting_tree(&self) -> Option<u64> {
+        self.total.map(|total| total.saturating_sub(2 * headroom(total) + self.history as u64) / 9 * 8)
+    }
+
+    /// The largest tree to accept from a leader. It is above any that a server with the same limit builds.
     pub(crate) fn tree_capacity(&self) -> Option<u64> {
-        let (total, limit) = self.total.zip(self.tree)?;
-        let fitting = total.saturating_sub(2 * headroom(total) + self.history as u64) / 9 * 8;
+        let (fitting, limit) = self.fitting_tree().zip(self.tree)?;
         Some(fitting.max(limit.saturating_add(limit / 5)))
     }
 

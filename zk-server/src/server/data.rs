@@ -18,6 +18,7 @@ use crate::disk::tree_file::write_tree;
 use crate::disk::worker::{DiskError, Opened, StorageWorker};
 use crate::engine::tree::{Tree, TreeLoader};
 use crate::engine::zab::Proposal;
+use crate::runtime::memory::MemoryLimits;
 use crate::runtime::options;
 
 /// Timeout of a session that owns nodes in a fuzzy snapshot but is missing from its session table.
@@ -74,11 +75,22 @@ pub(super) fn open_directories(
     Ok(Some((DataDirs::open(simulated, &config.data_dir, None, true)?, None)))
 }
 
-pub(super) fn load(config: &ServerConfig, dirs: &DataDirs, seed: u64) -> Result<(Tree, Disk), StartError> {
-    load_on_own_thread(dirs, || read(config, dirs.clone(), seed)).map_err(DiskError::from)?
+pub(super) fn load(
+    config: &ServerConfig,
+    dirs: &DataDirs,
+    memory: MemoryLimits,
+    seed: u64,
+) -> Result<(Tree, Disk), StartError> {
+    load_on_own_thread(dirs, || read(config, dirs.clone(), memory, seed)).map_err(DiskError::from)?
 }
 
-fn read(config: &ServerConfig, dirs: DataDirs, seed: u64) -> Result<(Tree, Disk), StartError> {
+fn read(
+    config: &ServerConfig,
+    dirs: DataDirs,
+    memory: MemoryLimits,
+    seed: u64,
+) -> Result<(Tree, Disk), StartError> {
+    let loader = || TreeLoader::new(seed).warning_above(memory.fitting_tree());
     let member = config.is_distributed();
     let patience = Patience { gives_up: Arc::new(AtomicBool::new(true)), activity: Arc::default() };
     let log_dirs = dirs.waiting_for_space(patience.clone());
@@ -90,7 +102,7 @@ fn read(config: &ServerConfig, dirs: DataDirs, seed: u64) -> Result<(Tree, Disk)
             );
         }
         let Opened { recovered, base, replayed, store, damaged } =
-            StorageWorker::open(&log_dirs, &options::recovery(config), seed)?;
+            StorageWorker::open_with(&log_dirs, &options::recovery(config), seed, loader)?;
         let (store, recent, verified) = (Some(store), recovered.recent, !damaged);
         return Ok((
             recovered.tree,
@@ -99,7 +111,7 @@ fn read(config: &ServerConfig, dirs: DataDirs, seed: u64) -> Result<(Tree, Disk)
     }
     // No leader can repair this server, so damage is an error.
     let recovery = RecoveryOptions { cut_damaged_log: config.cut_damaged_log, ..options::recovery(config) };
-    let mut recovered = recover(&dirs, &recovery, || TreeLoader::new(seed))?;
+    let mut recovered = recover(&dirs, &recovery, loader)?;
     if recovered.base == Base::Uninitialized {
         return Err(StartError::Uninitialized(config.data_log_dir.display().to_string()));
     }

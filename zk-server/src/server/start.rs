@@ -95,7 +95,7 @@ fn start_threads(
     let http = web::Web::open(&config, &parts.supervisor)?;
     let (tree, mut disk) = match dirs {
         Some((dirs, lock)) => {
-            let open = || data::load(&config, &dirs, parts.seed);
+            let open = || data::load(&config, &dirs, parts.memory, parts.seed);
             let (tree, disk) = full_disk::open_with_room(&config, &dirs, open)?;
             (tree, Some(Disk { lock, ..disk }))
         }

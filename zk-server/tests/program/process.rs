@@ -150,6 +150,30 @@ fn the_soft_file_limit_is_raised_and_storage_keeps_its_descriptors() {
 }
 
 #[test]
+fn a_stored_tree_that_may_not_fit_is_reported_while_it_loads() {
+    for snap_count in ["-Dzookeeper.snapCount=10", "-Dzookeeper.snapCount=100000"] {
+        let mut large = Program::start("sed -i /snapCount/d zoo.cfg", &[snap_count], None);
+        let mut wire = large.connect(&new_session(i32::MAX)).unwrap();
+        (0..50).for_each(|number| _ = wire.ok(&create(&format!("/{number}"), &vec![7; 1_000_000], 0)));
+        if snap_count.ends_with("=10") {
+            large.expect_snapshots(&mut wire);
+        }
+        large.terminate();
+
+        // This leaves a budget of 64 MiB.
+        let setup = format!("mv '{}/data' .; ulimit -d 229376", large.dir.path().display());
+        let mut small = Program::start(&setup, &["--log-format", "json"], None);
+        small.connect(&new_session(i32::MAX)).unwrap().ok(&set("/49", b""));
+        small.terminate();
+        let log = small.log();
+        let warnings: Vec<_> = log.lines().filter(|line| line.contains("may not fit in memory")).collect();
+        assert_eq!(warnings.len(), 1, "{log}");
+        let warning: serde_json::Value = serde_json::from_str(warnings[0]).unwrap();
+        assert!((30_000_000..40_000_000).contains(&warning["loaded_bytes"].as_u64().unwrap()), "{warning}");
+    }
+}
+
+#[test]
 fn check_config_says_whether_the_server_would_start() {
     let dir = tempfile::tempdir().unwrap();
     let ensemble =

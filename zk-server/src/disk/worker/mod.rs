@@ -96,7 +96,17 @@ impl StorageWorker {
     /// a leader that the others elect (protocol-aware recovery). The same applies to an empty directory that
     /// is not marked as new.
     pub fn open(dirs: &DataDirs, recovery: &RecoveryOptions, seed: u64) -> Result<Opened, DiskError> {
-        let recovered = match recover(dirs, recovery, || TreeLoader::new(seed)) {
+        Self::open_with(dirs, recovery, seed, || TreeLoader::new(seed))
+    }
+
+    /// Like [`Self::open`], with the caller's loaders.
+    pub(crate) fn open_with(
+        dirs: &DataDirs,
+        recovery: &RecoveryOptions,
+        seed: u64,
+        loader: impl Fn() -> TreeLoader,
+    ) -> Result<Opened, DiskError> {
+        let recovered = match recover(dirs, recovery, loader) {
             Ok(recovered) if recovered.base == Base::Uninitialized => {
                 tracing::warn!(
                     "no data and no `initialize` file; not voting until synchronized with a leader"

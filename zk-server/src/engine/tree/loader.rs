@@ -17,12 +17,30 @@ pub struct TreeLoader {
     tree: Tree,
     seed: u64,
     acl_slots: BTreeMap<i64, u32>,
+    /// The size above which to warn, once.
+    fitting_bytes: Option<u64>,
 }
 
 impl TreeLoader {
     /// An empty tree; `seed` as for [`Tree::new`].
     pub fn new(seed: u64) -> Self {
-        TreeLoader { tree: Tree::bare(seed), seed, acl_slots: BTreeMap::new() }
+        TreeLoader { tree: Tree::bare(seed), seed, acl_slots: BTreeMap::new(), fitting_bytes: None }
+    }
+
+    /// Warns as soon as the tree exceeds this size, because a process that runs out of memory cannot say why. Loading
+    /// continues: the size is only an estimate.
+    pub(crate) fn warning_above(self, fitting_bytes: Option<u64>) -> Self {
+        TreeLoader { fitting_bytes, ..self }
+    }
+
+    fn check_size(&mut self) {
+        if self.fitting_bytes.take_if(|bytes| self.tree.size() > *bytes).is_some() {
+            tracing::warn!(
+                loaded_bytes = self.tree.size(),
+                "the stored tree may not fit in memory. If this server is killed or cannot start, give it more; see \
+                 docs/operating/recovery.md#too-little-memory-to-start"
+            );
+        }
     }
 
     fn acl_slot(&mut self, id: i64) -> u32 {
@@ -55,7 +73,7 @@ impl TreeLoader {
 
 impl SnapshotSink for TreeLoader {
     fn begin(&mut self, _size_hint_bytes: u64) {
-        *self = TreeLoader::new(self.seed);
+        *self = TreeLoader::new(self.seed).warning_above(self.fitting_bytes);
     }
 
     fn session(&mut self, id: i64, timeout_ms: i32) {
@@ -65,6 +83,7 @@ impl SnapshotSink for TreeLoader {
     fn acl(&mut self, id: i64, acl: Vec<Acl<'static>>) {
         let slot = self.tree.acls.acquire(&acl);
         self.acl_slots.insert(id, slot);
+        self.check_size();
     }
 
     fn node(
@@ -116,6 +135,7 @@ impl SnapshotSink for TreeLoader {
         }
         let acl = self.acl_slot(acl_id);
         self.tree.add_packed(path, Some(parent), (content.name(), content.data()), stat, acl, sums);
+        self.check_size();
         Ok(())
     }
 }
@@ -139,6 +159,7 @@ impl Replay for TreeLoader {
     fn apply(&mut self, header: &RecordHeader, payload: &[u8]) -> Result<(), ReplayError> {
         let (_, txn, digest) = txn::decode(payload)?;
         self.tree.apply(header, &txn, digest, &mut Ignore, None);
+        self.check_size();
         Ok(())
     }
 }
