@@ -19,7 +19,7 @@ impl LowDisk {
     pub fn describe(self, member: &str) -> String {
         let [free, needed] = [self.free_bytes, self.needed_bytes].map(HumanBytes);
         format!(
-            "{member} is low on disk space: {free} are free, and it needs about {needed} for the data and its reserve"
+            "{member} is low on disk space: {free} are free, and it needs about {needed} free for the data and its reserve"
         )
     }
 }

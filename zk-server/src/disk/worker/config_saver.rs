@@ -60,5 +60,5 @@ impl ConfigSaver {
 }
 
 fn report(error: &IoError) {
-    tracing::error!(%error, will_retry = is_full(error), "failed to save the ensemble configuration");
+    tracing::error!(%error, will_retry = is_full(error), "failed to save the ensemble configuration; see docs/operating/recovery.md#a-configuration-that-was-not-saved");
 }
