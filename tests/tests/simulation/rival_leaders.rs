@@ -37,3 +37,25 @@ fn a_leader_yields_if_its_voter_leaves_after_a_rival_has_won() {
         Ok(())
     });
 }
+
+/// Server 3 alone has begun an epoch, so it would not join server 2.
+#[test]
+fn a_leader_that_no_voter_has_reached_yields_to_one_that_is_ahead() {
+    run_scenario(Params { init_limit: 100, ..scripted(3, 0) }, |sim| {
+        sim.power_on(&[1, 3])?;
+        sim.stall_disk_for_ms(1, 1000);
+        sim.wait_ms(800)?;
+        sim.set_blocked(3, 1, PeerPort::Quorum, true);
+        sim.wait_ms(600)?;
+        sim.kill(&[1, 3]);
+
+        sim.set_blocked(1, 2, PeerPort::Quorum, true);
+        sim.power_on(&[1, 2])?;
+        sim.wait_ms(800)?;
+        sim.kill(&[1]);
+        sim.power_on(&[3])?;
+        sim.wait_ms(3000)?;
+        assert!(sim.is_leader(3) && sim.is_serving(2), "{}", sim.describe());
+        Ok(())
+    });
+}

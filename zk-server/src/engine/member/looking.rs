@@ -226,9 +226,9 @@ impl Member {
                     self.stop_for_election(now, shell);
                 }
                 ConnOutput::Deliver { from, notification }
-                    if self.is_deserted_and_behind(from, &notification) =>
+                    if self.is_alone_and_behind(now, from, &notification) =>
                 {
-                    tracing::warn!(server = %from, "this server's followers have left, and a voter is ahead of it; starting another election");
+                    tracing::warn!(server = %from, "no quorum follows this server, and a voter is ahead of it; starting another election");
                     self.voting.deferred.insert(from, notification);
                     self.stop_for_election(now, shell);
                 }
@@ -276,10 +276,10 @@ impl Member {
             && config.weight(from) > 0
     }
 
-    /// Whether this server has lost the voters that elected it, and the sender would rather be elected by them than join it.
-    fn is_deserted_and_behind(&self, from: ServerId, vote: &Notification) -> bool {
+    /// Whether the voters that elected this server have left or never came, and the sender would rather be elected by them than join it.
+    fn is_alone_and_behind(&self, now: Now, from: ServerId, vote: &Notification) -> bool {
         let own = self.voting.election.vote();
-        matches!(&self.phase, Phase::Leading(leader) if leader.is_deserted())
+        matches!(&self.phase, Phase::Leading(leader) if leader.is_deserted() || leader.is_unreached(now.mono_ms))
             && (vote.state, vote.leader) == (PeerState::Looking, from.0)
             && (vote.peer_epoch, vote.zxid) > (own.peer_epoch, own.zxid)
             && self.configs.committed().weight(from) > 0

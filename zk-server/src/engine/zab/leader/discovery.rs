@@ -187,6 +187,28 @@ impl Leader {
         self.electorates.quorum(|sid| has(sid) || may_overrule && self.overruled.contains(&sid))
     }
 
+    /// A voter that the connected quorum needs, but that had already accepted this epoch, as after a restart. Its history
+    /// cannot be compared, so it can count only in another epoch.
+    pub(super) fn uncountable_voter(&self, now_ms: u64) -> Option<ServerId> {
+        if self.phase != Phase::EpochAcks || now_ms < self.started_ms + UNREACHED_MS {
+            return None;
+        }
+        let may_count = |sid| {
+            sid == self.me
+                || self.accepted.contains(&sid)
+                || self.link_of(sid).is_some_and(|link| link.step == Step::AckEpoch)
+        };
+        let repeats = |sid| {
+            self.electorates.is_voter(sid)
+                && !may_count(sid)
+                && !self.ahead.contains(&sid)
+                && self.link_of(sid).is_some_and(|link| link.current.is_none() && link.last.0 >= 0)
+        };
+        let is_needed =
+            !self.can_begin_with(may_count) && self.can_begin_with(|sid| may_count(sid) || repeats(sid));
+        self.by_server.keys().copied().find(|sid| is_needed && repeats(*sid))
+    }
+
     /// Starts synchronization once enough servers have accepted the epoch.
     fn count_epoch_acks(&mut self, now_ms: u64, history: &History, out: &mut Vec<Output>) {
         if !self.can_begin_with(|sid| self.accepted.contains(&sid)) {

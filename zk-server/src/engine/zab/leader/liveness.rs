@@ -23,6 +23,9 @@ impl Leader {
             self.report_missing_voters();
             return self.step_down(reason, out);
         }
+        if let Some(voter) = self.uncountable_voter(now_ms) {
+            return self.step_down(StepDownReason::Abandoned(voter), out);
+        }
         self.close_timed_out(now_ms, out);
         if now_ms >= self.next_ping_ms {
             self.next_ping_ms = now_ms.saturating_add(self.ping_interval_ms());

@@ -273,8 +273,8 @@ pub enum StepDownReason {
     /// No quorum sent FOLLOWERINFO within `initLimit`.
     #[error("timed out waiting for a quorum of followers to connect")]
     EpochTimeout,
-    /// A voter started another election before this leader was established.
-    #[error("voter {0} started another election")]
+    /// A voter took part in another election before this leader was established.
+    #[error("voter {0} took part in another election")]
     Abandoned(ServerId),
     /// No quorum sent ACKEPOCH within `initLimit`.
     #[error("timed out waiting for a quorum to acknowledge the new epoch")]

@@ -219,3 +219,25 @@ fn leader_ignores_all_input_after_shutdown() {
     assert_eq!((rig.outputs(), rig.sent.len()), (vec![], 0));
     assert_eq!(rig.leader.next_deadline(), u64::MAX);
 }
+
+/// Server 1 has restarted between its write of the epoch and its ACKEPOCH.
+#[test]
+fn leader_steps_down_early_if_its_quorum_needs_a_voter_that_cannot_be_counted() {
+    let abandoned = Some(StepDownReason::Abandoned(ServerId(1)));
+    for (last, is_other_writing, expected) in
+        [(z(2, 1), false, abandoned), (z(2, 1), true, None), (Zxid(-1), false, None)]
+    {
+        let mut rig = Rig::new(2, &[z(2, 1)]);
+        rig.info(1, 2);
+        if is_other_writing {
+            rig.info(2, 2);
+        }
+        rig.connect(PeerConn(20));
+        rig.deliver_on(PeerConn(20), &ToLeader::FollowerInfo(LearnerInfo::new(Epoch(3), ServerId(1), 0)));
+        rig.deliver_on(PeerConn(20), &ToLeader::AckEpoch { last, current: None });
+        rig.tick(999);
+        assert_eq!(rig.ended(), None, "another voter may still connect");
+        rig.tick(1);
+        assert_eq!(rig.ended(), expected, "{last}, {is_other_writing}");
+    }
+}
