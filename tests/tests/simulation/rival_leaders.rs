@@ -38,9 +38,8 @@ fn a_leader_yields_if_its_voter_leaves_after_a_rival_has_won() {
     });
 }
 
-/// Server 3 alone has begun an epoch, so it would not join server 2.
-#[test]
-fn a_leader_that_no_voter_has_reached_yields_to_one_that_is_ahead() {
+/// Server 3 alone has begun an epoch, so it would not join server 2. The longer it has looked, the less often it votes.
+fn meet_a_voter_that_is_ahead(looked_ms: u64) {
     run_scenario(Params { init_limit: 100, ..scripted(3, 0) }, |sim| {
         sim.power_on(&[1, 3])?;
         sim.stall_disk_for_ms(1, 1000);
@@ -49,13 +48,21 @@ fn a_leader_that_no_voter_has_reached_yields_to_one_that_is_ahead() {
         sim.wait_ms(600)?;
         sim.kill(&[1, 3]);
 
+        sim.power_on(&[3])?;
+        sim.wait_ms(looked_ms)?;
+        sim.set_paused(3, true);
         sim.set_blocked(1, 2, PeerPort::Quorum, true);
         sim.power_on(&[1, 2])?;
         sim.wait_ms(800)?;
         sim.kill(&[1]);
-        sim.power_on(&[3])?;
+        sim.set_paused(3, false);
         sim.wait_ms(3000)?;
         assert!(sim.is_leader(3) && sim.is_serving(2), "{}", sim.describe());
         Ok(())
     });
+}
+
+#[test]
+fn a_leader_that_no_voter_has_reached_yields_to_one_that_is_ahead() {
+    [0, 14_000].into_iter().for_each(meet_a_voter_that_is_ahead);
 }

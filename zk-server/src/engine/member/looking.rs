@@ -1,6 +1,6 @@
 //! Drives the election and its connections, and routes connection events to the current role.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use zk_proto::Zxid;
@@ -27,6 +27,8 @@ pub(super) struct Voting {
     /// The latest notification from each server that arrived while this server was stepping down.
     pub deferred: BTreeMap<ServerId, Notification>,
     pub candidates: Candidates,
+    /// While this server leads: the looking voters that are ahead of it. They may not vote again for a minute.
+    pub challengers: BTreeSet<ServerId>,
     /// The leader that this server has just lost, whose vote the next election does not wait for.
     pub lost_leader: Option<ServerId>,
     pub warnings: ElectionWarnings,
@@ -48,6 +50,7 @@ impl Voting {
             candidates,
             lost_leader,
             warnings,
+            challengers: BTreeSet::new(),
             redial_ms: 0,
             announced_ms: 0,
         }
@@ -225,14 +228,12 @@ impl Member {
                     self.voting.deferred.insert(from, notification);
                     self.stop_for_election(now, shell);
                 }
-                ConnOutput::Deliver { from, notification }
-                    if self.is_alone_and_behind(now, from, &notification) =>
-                {
-                    tracing::warn!(server = %from, "no quorum follows this server, and a voter is ahead of it; starting another election");
-                    self.voting.deferred.insert(from, notification);
-                    self.stop_for_election(now, shell);
-                }
                 ConnOutput::Deliver { from, notification } => {
+                    self.note_challenger(from, &notification);
+                    if self.yield_to_challenger(now, shell) {
+                        self.voting.deferred.insert(from, notification);
+                        continue;
+                    }
                     if self.configs.all().any(|config| config.is_voter(from)) {
                         self.voting.warnings.heard(from, notification.zxid != -1);
                     }
@@ -276,14 +277,30 @@ impl Member {
             && config.weight(from) > 0
     }
 
-    /// Whether the voters that elected this server have left or never came, and the sender would rather be elected by them than join it.
-    fn is_alone_and_behind(&self, now: Now, from: ServerId, vote: &Notification) -> bool {
-        let own = self.voting.election.vote();
-        matches!(&self.phase, Phase::Leading(leader) if leader.is_deserted() || leader.is_unreached(now.mono_ms))
+    /// Records whether the sender would rather be elected than join this leader.
+    fn note_challenger(&mut self, from: ServerId, vote: &Notification) {
+        let (own, config) = (self.voting.election.vote(), self.configs.committed());
+        let is_ahead = matches!(self.phase, Phase::Leading(_))
             && (vote.state, vote.leader) == (PeerState::Looking, from.0)
+            && vote.zxid != -1
             && (vote.peer_epoch, vote.zxid) > (own.peer_epoch, own.zxid)
-            && self.configs.committed().weight(from) > 0
-            && self.configs.committed().is_voter(from)
+            && config.weight(from) > 0
+            && config.is_voter(from);
+        match is_ahead {
+            true => self.voting.challengers.insert(from),
+            false => self.voting.challengers.remove(&from),
+        };
+    }
+
+    /// Starts another election if a voter is ahead of this leader, whose own voters have left or never came. Returns
+    /// whether it did.
+    pub(super) fn yield_to_challenger(&mut self, now: Now, shell: &mut dyn MemberShell) -> bool {
+        let is_alone = matches!(&self.phase,
+            Phase::Leading(leader) if leader.is_deserted() || leader.is_unreached(now.mono_ms));
+        let Some(server) = self.voting.challengers.first().filter(|_| is_alone) else { return false };
+        tracing::warn!(%server, "no quorum follows this server, and a voter is ahead of it; starting another election");
+        self.stop_for_election(now, shell);
+        true
     }
 
     /// Whether a candidate has failed to lead, and the other voters can do without it.

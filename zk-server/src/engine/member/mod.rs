@@ -407,6 +407,7 @@ impl Member {
         self.drive_election(now, shell, |election, out| election.tick(now.mono_ms, out));
         self.reconsider_failed_leaders(now, shell);
         self.redial_voters(now, shell);
+        self.yield_to_challenger(now, shell);
         self.repeat_announcement(now, shell);
         match &mut self.phase {
             Phase::Leading(leader) => {

@@ -38,6 +38,7 @@ impl Member {
                     self.abandon_succession(shell);
                     shell.listen(true);
                 }
+                self.voting.challengers.clear();
                 self.announce_leadership(now, shell);
                 self.run_leader(now, out, shell);
             }

@@ -6,7 +6,7 @@
 
 use zk_proto::Zxid;
 
-use super::link::Step;
+use super::link::{Link, Step};
 use super::{
     CloseReason, Epoch, History, Leader, Output, PeerConn, Phase, ServerId, StepDownReason, ToLearner,
 };
@@ -187,26 +187,26 @@ impl Leader {
         self.electorates.quorum(|sid| has(sid) || may_overrule && self.overruled.contains(&sid))
     }
 
-    /// A voter that the connected quorum needs, but that had already accepted this epoch, as after a restart. Its history
-    /// cannot be compared, so it can count only in another epoch.
-    pub(super) fn uncountable_voter(&self, now_ms: u64) -> Option<ServerId> {
-        if self.phase != Phase::EpochAcks || now_ms < self.started_ms + UNREACHED_MS {
-            return None;
-        }
-        let may_count = |sid| {
-            sid == self.me
-                || self.accepted.contains(&sid)
-                || self.link_of(sid).is_some_and(|link| link.step == Step::AckEpoch)
-        };
-        let repeats = |sid| {
+    /// A voter whose answer would complete the quorum, but can count only after another election. Either it is ahead, or it
+    /// had already accepted this epoch, as after a restart, so that its history was not compared.
+    fn uncountable_voter(&self) -> Option<ServerId> {
+        let repeats = |link: &Link| link.step == Step::Waiting && link.current.is_none() && link.last.0 >= 0;
+        let is_uncountable = |sid| {
             self.electorates.is_voter(sid)
-                && !may_count(sid)
-                && !self.ahead.contains(&sid)
-                && self.link_of(sid).is_some_and(|link| link.current.is_none() && link.last.0 >= 0)
+                && !self.accepted.contains(&sid)
+                && !self.overruled.contains(&sid)
+                && (self.ahead.contains(&sid) || self.link_of(sid).is_some_and(repeats))
         };
-        let is_needed =
-            !self.can_begin_with(may_count) && self.can_begin_with(|sid| may_count(sid) || repeats(sid));
-        self.by_server.keys().copied().find(|sid| is_needed && repeats(*sid))
+        let voter = self.ahead.iter().chain(self.by_server.keys()).copied().find(|sid| is_uncountable(*sid));
+        voter.filter(|_| self.can_begin_with(|sid| self.accepted.contains(&sid) || is_uncountable(sid)))
+    }
+
+    /// Returns such a voter once the others have had time to answer instead. That time grows with each epoch that has
+    /// failed, so slow voters get their turn if elections do not help.
+    pub(super) fn voter_that_needs_an_election(&mut self, now_ms: u64) -> Option<ServerId> {
+        let voter = (self.phase == Phase::EpochAcks).then(|| self.uncountable_voter())??;
+        let attempts = u64::from(self.epoch.0.saturating_sub(self.summary.0.0));
+        (now_ms >= *self.reelection_ms.get_or_insert(now_ms + attempts * UNREACHED_MS)).then_some(voter)
     }
 
     /// Starts synchronization once enough servers have accepted the epoch.

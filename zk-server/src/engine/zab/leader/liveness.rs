@@ -23,7 +23,8 @@ impl Leader {
             self.report_missing_voters();
             return self.step_down(reason, out);
         }
-        if let Some(voter) = self.uncountable_voter(now_ms) {
+        if let Some(voter) = self.voter_that_needs_an_election(now_ms) {
+            self.report_missing_voters();
             return self.step_down(StepDownReason::Abandoned(voter), out);
         }
         self.close_timed_out(now_ms, out);

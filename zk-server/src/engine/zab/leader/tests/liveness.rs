@@ -220,24 +220,33 @@ fn leader_ignores_all_input_after_shutdown() {
     assert_eq!(rig.leader.next_deadline(), u64::MAX);
 }
 
-/// Server 1 has restarted between its write of the epoch and its ACKEPOCH.
+/// Server 1 has restarted between its write of the epoch and its ACKEPOCH, and the disk of server 2 hangs.
 #[test]
 fn leader_steps_down_early_if_its_quorum_needs_a_voter_that_cannot_be_counted() {
-    let abandoned = Some(StepDownReason::Abandoned(ServerId(1)));
-    for (last, is_other_writing, expected) in
-        [(z(2, 1), false, abandoned), (z(2, 1), true, None), (Zxid(-1), false, None)]
-    {
+    for (last, expected) in [(z(2, 1), Some(StepDownReason::Abandoned(ServerId(1)))), (Zxid(-1), None)] {
         let mut rig = Rig::new(2, &[z(2, 1)]);
-        rig.info(1, 2);
-        if is_other_writing {
-            rig.info(2, 2);
-        }
-        rig.connect(PeerConn(20));
-        rig.deliver_on(PeerConn(20), &ToLeader::FollowerInfo(LearnerInfo::new(Epoch(3), ServerId(1), 0)));
-        rig.deliver_on(PeerConn(20), &ToLeader::AckEpoch { last, current: None });
+        rig.info(2, 2);
+        rig.tick(5000);
+        rig.info(1, 3);
+        rig.ack_epoch(1, last, None);
+        rig.tick(0);
         rig.tick(999);
-        assert_eq!(rig.ended(), None, "another voter may still connect");
+        assert_eq!(rig.ended(), None, "server 2 may still answer");
         rig.tick(1);
-        assert_eq!(rig.ended(), expected, "{last}, {is_other_writing}");
+        assert_eq!(rig.ended(), expected, "{last}");
+    }
+}
+
+#[test]
+fn leader_yields_to_a_voter_that_is_ahead_and_waits_longer_after_each_failed_epoch() {
+    for (accepted, wait_ms) in [(2, 1000), (5, 4000)] {
+        let mut rig = Rig::new(2, &[z(2, 1)]);
+        rig.info(2, accepted);
+        rig.join(1, z(2, 2), Some(2));
+        rig.tick(0);
+        rig.tick(wait_ms - 1);
+        assert_eq!(rig.ended(), None);
+        rig.tick(1);
+        assert_eq!(rig.ended(), Some(StepDownReason::Abandoned(ServerId(1))));
     }
 }
