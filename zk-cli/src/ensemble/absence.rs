@@ -41,7 +41,7 @@ impl Absence {
                 "stop it, but do not wipe it; see docs/operating/recovery.md#possible-data-loss"
             }
             Self::Memory => {
-                "delete nodes, or restart it with more memory; see docs/operating/recovery.md#a-member-that-is-too-small"
+                "restart it with more memory, or delete nodes if the ensemble still serves; see docs/operating/recovery.md#a-member-that-is-too-small"
             }
             Self::Disk => {
                 "enlarge its volume, free space there, or delete nodes if the ensemble still serves. If purging is off, run \

@@ -37,6 +37,8 @@ pub struct Report {
     pub low_disk: Option<LowDisk>,
     /// What a zk-server leader lacks while it refuses growth: `memory` or `disk`.
     pub refuses_growth: Option<String>,
+    /// Whether a zk-server serves a tree that its memory cannot safely hold.
+    pub tree_exceeds_memory: bool,
     pub stays_out: Option<Absence>,
     /// The end of a slow log.
     #[serde(skip)]
@@ -73,6 +75,14 @@ impl Report {
             None if self.role == "read-only" => format!("{host} is read-only because it has no quorum"),
             None => format!("{host} is running, but is not part of a quorum"),
         })
+    }
+
+    /// The warning about a tree that exceeds the memory, and the next step.
+    pub fn oversized_tree(&self, member: &str) -> Option<(String, &'static str)> {
+        let step = "restart it with more memory, or delete nodes, before you restart another member; \
+                    see docs/operating/recovery.md#too-little-memory-for-the-stored-tree";
+        self.tree_exceeds_memory
+            .then(|| (format!("{member} has too little memory for its tree, and may fail"), step))
     }
 
     /// The version of zk-server, which follows the Apache version that it emulates.
@@ -112,6 +122,7 @@ impl Report {
             disk_is_full: field("Log waits for") == Some("disk space"),
             low_disk: field("Disk bytes free/needed").and_then(LowDisk::parse),
             refuses_growth: field("Refuses growth").map(str::to_owned),
+            tree_exceeds_memory: field("Tree exceeds") == Some("memory"),
             stays_out: field("Stays out").and_then(Absence::parse),
             log_zxid: field("Log zxid").and_then(parse_zxid),
             max_proposal_bytes: field("Proposal sizes last/min/max")

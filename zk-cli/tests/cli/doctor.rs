@@ -292,6 +292,13 @@ fn a_member_that_stays_out_is_named_with_its_reason() {
 }
 
 #[test]
+fn no_other_voter_is_safe_to_stop_while_one_has_too_little_memory_for_its_tree() {
+    let run = || scripted(&[(2, "Mode: follower", "Mode: follower\nTree exceeds: memory")], &[]);
+    run().expect("members", "warning", "too little memory for its tree");
+    assert_eq!(run().report["stop"]["safe"], json!([2]));
+}
+
+#[test]
 fn the_order_of_stopping_follows_the_direction_and_the_quorum_rules() {
     let safe = |edits: &[_], args: &[_]| scripted(edits, args).exits(0).report["stop"]["safe"].clone();
     let migrated = [(1, "3.9.5-abc", ZK_SERVER)];

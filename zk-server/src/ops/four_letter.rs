@@ -85,6 +85,15 @@ fn problem_lines(state: &State, least_log_ms: u64) -> String {
     }
 }
 
+/// What `srvr` adds while a server has more data than its memory can safely hold, as after a restart with a lower limit.
+fn oversized_tree_line(state: &State) -> &'static str {
+    let shared = &state.net.shared;
+    match shared.tree.read().size() > shared.budget.tree_capacity.bytes.get() {
+        true => "Tree exceeds: memory\n",
+        false => "",
+    }
+}
+
 fn execute(state: &State, request: &FourLetterRequest) -> String {
     let FourLetterRequest { conn, remote, word, .. } = *request;
     if !state.net.options.four_letter_whitelist.allows(word, crate::net::is_local_peer(remote.ip())) {
@@ -100,7 +109,9 @@ fn execute(state: &State, request: &FourLetterRequest) -> String {
         FourLetterWord::Ruok => four_letter::RUOK.into(),
         FourLetterWord::Isro => four_letter::isro(mode).into(),
         FourLetterWord::Srvr => {
-            four_letter::srvr(&reports::server_stats(state)) + &problem_lines(state, SLOW_LOG_MS)
+            four_letter::srvr(&reports::server_stats(state))
+                + &problem_lines(state, SLOW_LOG_MS)
+                + oversized_tree_line(state)
         }
         FourLetterWord::Stat => {
             four_letter::stat(&reports::server_stats(state), reports::connection_stats(state, conn))

@@ -151,6 +151,11 @@ fn the_soft_file_limit_is_raised_and_storage_keeps_its_descriptors() {
 
 #[test]
 fn a_stored_tree_that_may_not_fit_is_reported_while_it_loads() {
+    let reports_excess = |program: &Program| {
+        let mut wire = program.tcp();
+        wire.send_raw(b"srvr");
+        wire.read_to_end().ends_with(b"Tree exceeds: memory\n")
+    };
     for snap_count in ["-Dzookeeper.snapCount=10", "-Dzookeeper.snapCount=100000"] {
         let mut large = Program::start("sed -i /snapCount/d zoo.cfg", &[snap_count], None);
         let mut wire = large.connect(&new_session(i32::MAX)).unwrap();
@@ -158,12 +163,14 @@ fn a_stored_tree_that_may_not_fit_is_reported_while_it_loads() {
         if snap_count.ends_with("=10") {
             large.expect_snapshots(&mut wire);
         }
+        assert!(!reports_excess(&large));
         large.terminate();
 
         // This leaves a budget of 64 MiB.
         let setup = format!("mv '{}/data' .; ulimit -d 229376", large.dir.path().display());
         let mut small = Program::start(&setup, &["--log-format", "json"], None);
         small.connect(&new_session(i32::MAX)).unwrap().ok(&set("/49", b""));
+        assert!(reports_excess(&small));
         small.terminate();
         let log = small.log();
         let warnings: Vec<_> = log.lines().filter(|line| line.contains("may not fit in memory")).collect();

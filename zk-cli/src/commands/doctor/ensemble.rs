@@ -41,6 +41,9 @@ fn members(survey: &Survey, report: &mut Report) {
         let Member { host, srvr, .. } = member;
         let name = if member.id.is_some() { format!("{member} ({host})") } else { host.to_string() };
         let disk = DiskProblem::of(srvr, survey.members.iter().map(|member| &member.srvr));
+        if let Some((message, step)) = srvr.oversized_tree(&name) {
+            report.warning(CHECK, message, step);
+        }
         if let Some(error) = &srvr.error {
             let error = error.trim_start_matches(&format!("{host}: "));
             let step =
@@ -396,9 +399,10 @@ pub fn safe_to_stop(survey: &Survey, rollback: bool) -> Result<Vec<&Member>, &'s
         ensemble.is_quorum(&ids.iter().copied().filter(|id| Some(*id) != member.id).collect())
     };
     let mut safe: Vec<_> = survey.members.iter().filter(is_spare).collect();
-    // Without a healthy member, the quorum would depend on a slow or nearly full disk.
+    // Without a healthy member, the quorum would depend on a slow or nearly full disk, or on too little memory.
     let is_slow = |m: &Member| DiskProblem::of(&m.srvr, survey.members.iter().map(|m| &m.srvr)).is_some();
-    let is_impaired = |member: &Member| is_slow(member) || has_low_disk(member);
+    let is_impaired =
+        |member: &Member| is_slow(member) || has_low_disk(member) || member.srvr.tree_exceeds_memory;
     if safe.iter().any(|member| is_impaired(member) && member.srvr.role != "observer") {
         safe.retain(|member| is_impaired(member) || member.srvr.role == "observer");
     }

@@ -311,6 +311,7 @@ impl StatusArgs {
                 };
                 format!("{name} refuses growth, because {why}; see {manual}")
             }));
+            warnings.extend(report.oversized_tree(&name).map(|(text, step)| format!("{text}: {step}")));
             warnings.extend(report.low_disk.map(|disk| disk.describe(&name)));
             if let Some(disk) = disk.filter(|_| report.stays_out.is_none()) {
                 let text = disk.describe(&name);

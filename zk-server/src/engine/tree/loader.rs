@@ -37,8 +37,8 @@ impl TreeLoader {
         if self.fitting_bytes.take_if(|bytes| self.tree.size() > *bytes).is_some() {
             tracing::warn!(
                 loaded_bytes = self.tree.size(),
-                "the stored tree may not fit in memory. If this server is killed or cannot start, give it more; see \
-                 docs/operating/recovery.md#too-little-memory-to-start"
+                "the stored tree may not fit in memory. Give this server more, and lower no other member's; see \
+                 docs/operating/recovery.md#too-little-memory-for-the-stored-tree"
             );
         }
     }
