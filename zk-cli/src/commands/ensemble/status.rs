@@ -139,6 +139,9 @@ pub fn run(StatusCommand { probe_timeout, args }: &StatusCommand) -> Result<Exit
     let refuses_growth = status.members.iter().any(|member| member.report.refuses_growth.is_some());
     let (verdict, exit) = match status.health {
         // A script that restarts one member at a time must be able to give them more memory.
+        Health::Healthy if status.members.iter().any(|member| member.report.tree_exceeds_memory) => {
+            ("Clients are served, but a member has too little memory.", ExitCode::SUCCESS)
+        }
         Health::Healthy if refuses_growth => {
             ("Clients are served, but growth is refused.", ExitCode::SUCCESS)
         }

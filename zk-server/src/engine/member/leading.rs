@@ -181,6 +181,7 @@ impl Member {
                     self.metrics.available(now, ActiveRole::Leader);
                     self.connector.established();
                     self.voting.candidates.leader_established();
+                    self.voting.impasse.leader_established();
                     if self.options.leader_serves {
                         self.resume_clients(now, epoch, shell);
                     } else {

@@ -332,6 +332,7 @@ impl Member {
                     }
                     self.connector.established();
                     self.voting.candidates.leader_established();
+                    self.voting.impasse.leader_established();
                     self.metrics.available(now, role);
                     self.start_observer_master(now, epoch, committed, shell);
                 }

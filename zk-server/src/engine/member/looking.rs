@@ -1,11 +1,12 @@
 //! Drives the election and its connections, and routes connection events to the current role.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use zk_proto::Zxid;
 
 use super::candidates::Candidates;
+use super::impasse::Impasse;
 use super::warnings::ElectionWarnings;
 use super::{Dial, Member, MemberOptions, MemberShell, Now, PeerPort, Phase};
 use crate::engine::zab::election::{self, ConnOutput, ConnTable, Election, Vote};
@@ -27,8 +28,7 @@ pub(super) struct Voting {
     /// The latest notification from each server that arrived while this server was stepping down.
     pub deferred: BTreeMap<ServerId, Notification>,
     pub candidates: Candidates,
-    /// While this server leads: the looking voters that are ahead of it. They may not vote again for a minute.
-    pub challengers: BTreeSet<ServerId>,
+    pub impasse: Impasse,
     /// The leader that this server has just lost, whose vote the next election does not wait for.
     pub lost_leader: Option<ServerId>,
     pub warnings: ElectionWarnings,
@@ -50,7 +50,7 @@ impl Voting {
             candidates,
             lost_leader,
             warnings,
-            challengers: BTreeSet::new(),
+            impasse: Impasse::default(),
             redial_ms: 0,
             announced_ms: 0,
         }
@@ -230,7 +230,7 @@ impl Member {
                 }
                 ConnOutput::Deliver { from, notification } => {
                     self.note_challenger(from, &notification);
-                    if self.yield_to_challenger(now, shell) {
+                    if self.end_impasse(now, shell) {
                         self.voting.deferred.insert(from, notification);
                         continue;
                     }
@@ -275,32 +275,6 @@ impl Member {
             && (vote.peer_epoch, vote.zxid) == (i64::from(self.epochs.current.0), self.replica.last_zxid().0)
             && config.is_voter(from)
             && config.weight(from) > 0
-    }
-
-    /// Records whether the sender would rather be elected than join this leader.
-    fn note_challenger(&mut self, from: ServerId, vote: &Notification) {
-        let (own, config) = (self.voting.election.vote(), self.configs.committed());
-        let is_ahead = matches!(self.phase, Phase::Leading(_))
-            && (vote.state, vote.leader) == (PeerState::Looking, from.0)
-            && vote.zxid != -1
-            && (vote.peer_epoch, vote.zxid) > (own.peer_epoch, own.zxid)
-            && config.weight(from) > 0
-            && config.is_voter(from);
-        match is_ahead {
-            true => self.voting.challengers.insert(from),
-            false => self.voting.challengers.remove(&from),
-        };
-    }
-
-    /// Starts another election if a voter is ahead of this leader, whose own voters have left or never came. Returns
-    /// whether it did.
-    pub(super) fn yield_to_challenger(&mut self, now: Now, shell: &mut dyn MemberShell) -> bool {
-        let is_alone = matches!(&self.phase,
-            Phase::Leading(leader) if leader.is_deserted() || leader.is_unreached(now.mono_ms));
-        let Some(server) = self.voting.challengers.first().filter(|_| is_alone) else { return false };
-        tracing::warn!(%server, "no quorum follows this server, and a voter is ahead of it; starting another election");
-        self.stop_for_election(now, shell);
-        true
     }
 
     /// Whether a candidate has failed to lead, and the other voters can do without it.

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `looking` | drives the election and its connections |
 //! | `candidates` | which voters have been heard, and which elected leaders were unreachable |
+//! | `impasse` | when an elected leader starts another election for the sake of a voter |
 //! | `bootstrap` | whether a member without data may vote |
 //! | `lost_commits` | whether a leader's snapshot lacks committed transactions |
 //! | `leading` | executes the outputs of [`Leader`] |
@@ -43,6 +44,7 @@ mod confirmations;
 mod connector;
 mod counts;
 mod handover;
+mod impasse;
 mod input;
 mod leading;
 mod learning;
@@ -407,7 +409,7 @@ impl Member {
         self.drive_election(now, shell, |election, out| election.tick(now.mono_ms, out));
         self.reconsider_failed_leaders(now, shell);
         self.redial_voters(now, shell);
-        self.yield_to_challenger(now, shell);
+        self.end_impasse(now, shell);
         self.repeat_announcement(now, shell);
         match &mut self.phase {
             Phase::Leading(leader) => {

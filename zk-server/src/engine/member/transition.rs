@@ -38,7 +38,7 @@ impl Member {
                     self.abandon_succession(shell);
                     shell.listen(true);
                 }
-                self.voting.challengers.clear();
+                self.voting.impasse.elected();
                 self.announce_leadership(now, shell);
                 self.run_leader(now, out, shell);
             }

@@ -189,7 +189,10 @@ impl Leader {
 
     /// A voter whose answer would complete the quorum, but can count only after another election. Either it is ahead, or it
     /// had already accepted this epoch, as after a restart, so that its history was not compared.
-    fn uncountable_voter(&self) -> Option<ServerId> {
+    pub(crate) fn uncountable_voter(&self) -> Option<ServerId> {
+        if self.phase != Phase::EpochAcks {
+            return None;
+        }
         let repeats = |link: &Link| link.step == Step::Waiting && link.current.is_none() && link.last.0 >= 0;
         let is_uncountable = |sid| {
             self.electorates.is_voter(sid)
@@ -199,14 +202,6 @@ impl Leader {
         };
         let voter = self.ahead.iter().chain(self.by_server.keys()).copied().find(|sid| is_uncountable(*sid));
         voter.filter(|_| self.can_begin_with(|sid| self.accepted.contains(&sid) || is_uncountable(sid)))
-    }
-
-    /// Returns such a voter once the others have had time to answer instead. That time grows with each epoch that has
-    /// failed, so slow voters get their turn if elections do not help.
-    pub(super) fn voter_that_needs_an_election(&mut self, now_ms: u64) -> Option<ServerId> {
-        let voter = (self.phase == Phase::EpochAcks).then(|| self.uncountable_voter())??;
-        let attempts = u64::from(self.epoch.0.saturating_sub(self.summary.0.0));
-        (now_ms >= *self.reelection_ms.get_or_insert(now_ms + attempts * UNREACHED_MS)).then_some(voter)
     }
 
     /// Starts synchronization once enough servers have accepted the epoch.
@@ -242,7 +237,7 @@ impl Leader {
     }
 
     /// Names the voters that did not complete the current phase, for each configuration that needs a quorum.
-    pub(super) fn report_missing_voters(&self) {
+    pub(crate) fn report_missing_voters(&self) {
         let done = match self.phase {
             Phase::Discovery => &self.reported,
             Phase::EpochAcks => &self.accepted,

@@ -23,10 +23,6 @@ impl Leader {
             self.report_missing_voters();
             return self.step_down(reason, out);
         }
-        if let Some(voter) = self.voter_that_needs_an_election(now_ms) {
-            self.report_missing_voters();
-            return self.step_down(StepDownReason::Abandoned(voter), out);
-        }
         self.close_timed_out(now_ms, out);
         if now_ms >= self.next_ping_ms {
             self.next_ping_ms = now_ms.saturating_add(self.ping_interval_ms());

@@ -113,8 +113,6 @@ pub struct Leader {
     phase: Phase,
     /// When this server was elected.
     started_ms: u64,
-    /// When to give up the epoch for a voter that cannot count in it.
-    reelection_ms: Option<u64>,
     /// Deadline of the current phase.
     deadline_ms: u64,
     next_ping_ms: u64,
@@ -197,7 +195,6 @@ impl Leader {
             me,
             phase: Phase::Discovery,
             started_ms: now_ms,
-            reelection_ms: None,
             deadline_ms: now_ms.saturating_add(options.init_limit_ms()),
             next_ping_ms: now_ms.saturating_add(options.tick_ms / 2),
             next_quorum_check_ms: now_ms.saturating_add(options.tick_ms),

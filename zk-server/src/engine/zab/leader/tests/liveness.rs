@@ -220,33 +220,20 @@ fn leader_ignores_all_input_after_shutdown() {
     assert_eq!(rig.leader.next_deadline(), u64::MAX);
 }
 
-/// Server 1 has restarted between its write of the epoch and its ACKEPOCH, and the disk of server 2 hangs.
+/// The disk of server 2 hangs at first. Server 1 has restarted after it accepted the epoch, is ahead, or is damaged.
 #[test]
-fn leader_steps_down_early_if_its_quorum_needs_a_voter_that_cannot_be_counted() {
-    for (last, expected) in [(z(2, 1), Some(StepDownReason::Abandoned(ServerId(1)))), (Zxid(-1), None)] {
+fn leader_names_a_voter_that_would_complete_its_quorum_after_another_election() {
+    let named = Some(ServerId(1));
+    for (last, current, expected) in
+        [(z(2, 1), None, named), (z(2, 2), Some(2), named), (Zxid(-1), None, None)]
+    {
         let mut rig = Rig::new(2, &[z(2, 1)]);
         rig.info(2, 2);
-        rig.tick(5000);
-        rig.info(1, 3);
-        rig.ack_epoch(1, last, None);
-        rig.tick(0);
-        rig.tick(999);
-        assert_eq!(rig.ended(), None, "server 2 may still answer");
-        rig.tick(1);
-        assert_eq!(rig.ended(), expected, "{last}");
-    }
-}
-
-#[test]
-fn leader_yields_to_a_voter_that_is_ahead_and_waits_longer_after_each_failed_epoch() {
-    for (accepted, wait_ms) in [(2, 1000), (5, 4000)] {
-        let mut rig = Rig::new(2, &[z(2, 1)]);
-        rig.info(2, accepted);
-        rig.join(1, z(2, 2), Some(2));
-        rig.tick(0);
-        rig.tick(wait_ms - 1);
-        assert_eq!(rig.ended(), None);
-        rig.tick(1);
-        assert_eq!(rig.ended(), Some(StepDownReason::Abandoned(ServerId(1))));
+        rig.info(1, current.unwrap_or(3));
+        assert_eq!(rig.leader.uncountable_voter(), None);
+        rig.ack_epoch(1, last, current);
+        assert_eq!(rig.leader.uncountable_voter(), expected, "{last}");
+        rig.ack_epoch(2, z(2, 1), Some(2));
+        assert_eq!(rig.leader.uncountable_voter(), None);
     }
 }
