@@ -1,8 +1,8 @@
-//! Scripted simulator scenarios in which one voter elects two leaders in turn, and joins neither.
+//! Scripted simulator scenarios in which an elected leader has no quorum, and another server competes with it.
 
 use zk_server::member::PeerPort;
 use zk_tests::sim::script::scripted;
-use zk_tests::sim::{Params, Simulation};
+use zk_tests::sim::{Params, Simulation, Violation};
 
 use crate::scenarios::run_scenario;
 
@@ -38,31 +38,66 @@ fn a_leader_yields_if_its_voter_leaves_after_a_rival_has_won() {
     });
 }
 
-/// Server 3 alone has begun an epoch, so it would not join server 2. The longer it has looked, the less often it votes.
-fn meet_a_voter_that_is_ahead(looked_ms: u64) {
-    run_scenario(Params { init_limit: 100, ..scripted(3, 0) }, |sim| {
+/// Runs `script` once server 3 alone has begun an epoch, so that it would not join another leader. All servers are down.
+fn with_server_3_ahead(script: impl FnOnce(&mut Simulation) -> Result<(), Violation>) {
+    run_scenario(Params { init_limit: 100, leader_timeout_ms: Some(1000), ..scripted(3, 0) }, |sim| {
         sim.power_on(&[1, 3])?;
         sim.stall_disk_for_ms(1, 1000);
         sim.wait_ms(800)?;
         sim.set_blocked(3, 1, PeerPort::Quorum, true);
         sim.wait_ms(600)?;
         sim.kill(&[1, 3]);
+        sim.set_blocked(3, 1, PeerPort::Quorum, false);
+        script(sim)
+    });
+}
 
-        sim.power_on(&[3])?;
-        sim.wait_ms(looked_ms)?;
-        sim.set_paused(3, true);
-        sim.set_blocked(1, 2, PeerPort::Quorum, true);
+/// The longer a voter has looked for a leader, the less often it votes.
+#[test]
+fn a_leader_that_no_voter_has_reached_yields_to_one_that_is_ahead() {
+    for looked_ms in [0, 11_400] {
+        with_server_3_ahead(|sim| {
+            sim.power_on(&[3])?;
+            sim.wait_ms(looked_ms)?;
+            sim.set_paused(3, true);
+            sim.set_blocked(1, 2, PeerPort::Quorum, true);
+            sim.power_on(&[1, 2])?;
+            sim.wait_ms(800)?;
+            sim.kill(&[1]);
+            sim.set_paused(3, false);
+            sim.wait_ms(3000)?;
+            assert!(sim.is_leader(3) && sim.is_serving(2), "{}", sim.describe());
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_leader_whose_voter_hangs_yields_to_one_that_is_ahead() {
+    with_server_3_ahead(|sim| {
         sim.power_on(&[1, 2])?;
+        sim.stall_disk_for_ms(1, 10_000);
         sim.wait_ms(800)?;
-        sim.kill(&[1]);
-        sim.set_paused(3, false);
+        sim.power_on(&[3])?;
         sim.wait_ms(3000)?;
         assert!(sim.is_leader(3) && sim.is_serving(2), "{}", sim.describe());
         Ok(())
     });
 }
 
+/// Server 1 is slow, so server 3 reaches each new leader first.
 #[test]
-fn a_leader_that_no_voter_has_reached_yields_to_one_that_is_ahead() {
-    [0, 14_000].into_iter().for_each(meet_a_voter_that_is_ahead);
+fn a_voter_that_is_ahead_but_cannot_lead_does_not_keep_deposing_the_others() {
+    with_server_3_ahead(|sim| {
+        sim.power_on(&[1, 2, 3])?;
+        sim.mute(3);
+        for _ in 0..500 {
+            for (paused, ms) in [(true, 40), (false, 1)] {
+                sim.set_paused(1, paused);
+                sim.wait_ms(ms)?;
+            }
+        }
+        assert!(sim.is_leader(2) && sim.is_serving(1), "{}", sim.describe());
+        Ok(())
+    });
 }
