@@ -327,9 +327,11 @@ fn ctrl_c_stops_the_calling_script() {
     let sandbox = Sandbox::new();
     sandbox.script("main", "$LOCK ./child; echo continued >out");
     let terminal = Terminal::open(&sandbox);
+    // If a signal arrives just before `read` blocks, bash runs the trap only after `read` has returned.
+    let wait = "echo ready >&2; while [ -e child ]; do read -t 0.02; done";
     // A process that ignores SIGINT must not hold the lock for the whole grace period.
     for prefix in ["", "trap 'exit 1' INT;", "trap '' INT; sleep 120 & trap - INT;"] {
-        sandbox.script("child", &format!("{prefix} {ECHO}"));
+        sandbox.script("child", &format!("{prefix} {wait}"));
         terminal.enter("./main\n", "ready");
         terminal.enter("\x03", "prompt> ");
         assert_eq!(sandbox.read("out"), "", "{prefix}");
