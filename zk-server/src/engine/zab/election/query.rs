@@ -25,6 +25,9 @@ use crate::engine::zab::{Epoch, PeerState, ServerId};
 /// A newcomer alternates between abstention and candidacy after this many queries. See [`Member::opening_vote`].
 const NEWCOMER_QUERIES: i64 = 16;
 
+/// How often the wait for replies doubles in one election.
+const DOUBLINGS_MAX: u32 = 4;
+
 /// The zxid in the votes for an established leader: the end of its epoch.
 pub(super) fn established_zxid(epoch: Epoch) -> i64 {
     Zxid::new(epoch.0, u32::MAX).0
@@ -40,17 +43,30 @@ pub(super) struct QueryElection {
     /// Whether replies are awaited; otherwise `until_ms` is the time of the next query.
     awaiting_replies: bool,
     until_ms: u64,
+    /// How often late replies have doubled the wait in this election.
+    doublings: u32,
+    /// Number of the first query with the current wait.
+    wait_since: i64,
 }
 
 impl QueryElection {
     /// `number` must be positive and differ after each restart.
     pub fn new(number: i64) -> Self {
-        QueryElection { number, queries: 0, answers: BTreeMap::new(), awaiting_replies: false, until_ms: 0 }
+        QueryElection {
+            number,
+            queries: 0,
+            answers: BTreeMap::new(),
+            awaiting_replies: false,
+            until_ms: 0,
+            doublings: 0,
+            wait_since: number,
+        }
     }
 
     /// Starts an election with the opening vote.
     pub fn begin(&mut self, m: &mut Member, now_ms: u64, out: &mut Vec<Output>) {
         m.vote = self.opening_vote(m);
+        (self.doublings, self.wait_since) = (0, self.number + 1);
         self.send_query(m, now_ms, out);
     }
 
@@ -86,8 +102,15 @@ impl QueryElection {
             }
             return;
         }
-        let expected = self.awaiting_replies && !delayed && n.round.checked_neg() == Some(self.number);
-        if m.state != PeerState::Looking || !expected || !m.electorate.is_voter(from) {
+        if m.state != PeerState::Looking || delayed || !m.electorate.is_voter(from) {
+            return;
+        }
+        let number = n.round.saturating_neg();
+        if !self.awaiting_replies || number != self.number {
+            // On a slow network, every reply would be late.
+            if (self.wait_since..=self.number).contains(&number) {
+                (self.doublings, self.wait_since) = (DOUBLINGS_MAX.min(self.doublings + 1), self.number + 1);
+            }
             return;
         }
         self.answers.insert(from, Report::of(n, now_ms));
@@ -103,7 +126,7 @@ impl QueryElection {
         self.queries += 1;
         self.answers.clear();
         self.awaiting_replies = true;
-        self.until_ms = now_ms + m.options.notification_interval_min_ms;
+        self.until_ms = now_ms + (m.options.notification_interval_min_ms << self.doublings);
         m.broadcast_vote(self.number, out);
         if m.electorate.voters().iter().all(|voter| *voter == m.me) {
             self.count(m, now_ms, out);

@@ -51,6 +51,22 @@ fn only_replies_to_the_latest_query_count() {
 }
 
 #[test]
+fn late_replies_lengthen_the_wait_until_the_election_ends() {
+    let mut fixture = Fixture::query(1, ensemble(3, 0));
+    for _ in 0..2 {
+        let query = number(&fixture.start_election(0, 0));
+        fixture.advance(200);
+        for voter in [2, 3] {
+            assert_eq!(fixture.receive(voter, looking(-query, voter, 0, 0)), "");
+        }
+        let query = number(&fixture.advance(200));
+        fixture.advance(300);
+        fixture.receive(2, looking(-query, 2, 0, 0));
+        assert_eq!(fixture.advance(100), "decided: following 2");
+    }
+}
+
+#[test]
 fn queries_are_answered_in_every_state_and_replies_are_not() {
     let mut fixture = Fixture::query(1, ensemble(1, 1));
     assert_eq!(fixture.start_election(2, 9), "decided: leading 1");
