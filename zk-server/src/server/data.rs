@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use zk_proto::Zxid;
 
@@ -64,7 +65,8 @@ pub(super) fn open_directories(
             let log_dir = (config.data_log_dir != config.data_dir).then_some(&*config.data_log_dir);
             let dirs =
                 DataDirs::open(Arc::new(RealFs), &config.data_dir, log_dir, config.data_dir_autocreate)?;
-            let lock = DirLock::acquire(&dirs)?;
+            // A server that was just killed holds the lock until the kernel has freed its memory.
+            let lock = DirLock::acquire_within(&dirs, Duration::from_secs(2))?;
             return Ok(Some((dirs, Some(lock))));
         }
         // Synchronising with a leader truncates and replaces files, so a member needs a file system.

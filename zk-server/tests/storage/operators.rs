@@ -218,6 +218,13 @@ fn configurations_that_did_not_fit_are_saved_once_there_is_space() {
     let operations = config_disk.operations();
     worker.run(DiskOp::Barrier(1), worker.open_log(Zxid::ZERO)).unwrap();
     assert_eq!(config_disk.operations(), operations, "they are saved only once");
+
+    config_disk.inject(operations, Fault::Full);
+    let ensemble = Arc::new(Ensemble::parse("server.1=a:1:2\nversion=3").unwrap());
+    worker.run(DiskOp::WriteConfig { ensemble, in_force: true }, worker.open_log(Zxid::ZERO)).unwrap();
+    config_disk.free_space();
+    drop(worker);
+    assert_eq!(files().read().unwrap().in_force.unwrap().version, 3, "or when the server stops");
 }
 
 #[test]

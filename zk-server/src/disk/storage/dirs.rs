@@ -4,7 +4,7 @@ use std::fs::{File, TryLockError};
 use std::io::{self, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use zk_proto::Zxid;
@@ -185,12 +185,25 @@ pub struct DirLock {
 /// Name of the lock file in `version-2`; Apache ignores it.
 pub(crate) const LOCK_FILE: &str = ".zk-lock";
 
+const LOCK_RETRY: Duration = Duration::from_millis(10);
+
 impl DirLock {
     /// Locks the directories against a second zk-server; Apache ignores the lock. Always uses the real file
     /// system, regardless of the directories' [`Fs`].
     pub fn acquire(dirs: &DataDirs) -> Result<Self, DirError> {
         let files = dirs.distinct().map(lock).collect::<Result<_, _>>()?;
         Ok(DirLock { _files: files })
+    }
+
+    /// Like [`Self::acquire`], but gives the holder `timeout` to release the lock.
+    pub(crate) fn acquire_within(dirs: &DataDirs, timeout: Duration) -> Result<Self, DirError> {
+        let started = Instant::now();
+        loop {
+            match Self::acquire(dirs) {
+                Err(DirError::Locked { .. }) if started.elapsed() < timeout => std::thread::sleep(LOCK_RETRY),
+                result => return result,
+            }
+        }
     }
 }
 
@@ -262,6 +275,19 @@ mod tests {
         let dirs = open(dir.path(), None, true).unwrap();
         let _guard = dirs.lock_files();
         assert!(matches!(File::open(dirs.data()).unwrap().try_lock(), Err(TryLockError::WouldBlock)));
+    }
+
+    #[test]
+    fn a_server_can_wait_for_the_previous_one_to_exit() {
+        let dir = tempfile::tempdir().unwrap();
+        let dirs = open(dir.path(), None, true).unwrap();
+        let lock = DirLock::acquire(&dirs).unwrap();
+        assert!(matches!(DirLock::acquire_within(&dirs, LOCK_RETRY), Err(DirError::Locked { .. })));
+        std::thread::spawn(move || {
+            std::thread::sleep(10 * LOCK_RETRY);
+            drop(lock);
+        });
+        DirLock::acquire_within(&dirs, Duration::from_secs(60)).unwrap();
     }
 
     #[test]

@@ -59,6 +59,13 @@ impl ConfigSaver {
     }
 }
 
+/// An operator may free space and restart an idle server.
+impl Drop for ConfigSaver {
+    fn drop(&mut self) {
+        self.retry();
+    }
+}
+
 fn report(error: &IoError) {
     tracing::error!(%error, will_retry = is_full(error), "failed to save the ensemble configuration; see docs/operating/recovery.md#a-configuration-that-was-not-saved");
 }
