@@ -101,3 +101,50 @@ fn a_voter_that_is_ahead_but_cannot_lead_does_not_keep_deposing_the_others() {
         Ok(())
     });
 }
+
+/// Servers 3 and 4 pass over server 5. Server 2 votes for 4, and then for 5.
+#[test]
+fn a_vote_for_a_failed_candidate_replaces_the_senders_previous_vote() {
+    run_scenario(Params { init_limit: 100, leader_timeout_ms: Some(1000), ..scripted(5, 0) }, |sim| {
+        let block_5 = |sim: &mut Simulation, blocked| {
+            sim.set_blocked(3, 5, PeerPort::Quorum, blocked);
+            sim.set_blocked(4, 5, PeerPort::Quorum, blocked);
+        };
+        // A silent voter makes the others wait for a better vote.
+        sim.power_on(&[1])?;
+        sim.wait_ms(100)?;
+        sim.set_paused(1, true);
+        block_5(sim, true);
+        sim.power_on(&[3, 4, 5])?;
+        sim.wait_ms(1000)?;
+        sim.kill(&[5]);
+        sim.wait_ms(2000)?;
+        block_5(sim, false);
+        sim.power_on(&[2])?;
+        sim.wait_ms(100)?;
+        sim.power_on(&[5])?;
+        sim.wait_ms(4000)?;
+        assert!(sim.is_leader(5) && sim.is_serving(4), "{}", sim.describe());
+        Ok(())
+    });
+}
+
+/// Each voter waits for the leader while the other one passes it over, until the leader reaches `initLimit`.
+#[test]
+fn voters_that_give_up_on_an_unreachable_leader_at_different_times_elect_another() {
+    for late_ms in (0..20_000).step_by(2000) {
+        with_server_3_ahead(|sim| {
+            sim.set_blocked(1, 3, PeerPort::Quorum, true);
+            sim.set_blocked(2, 3, PeerPort::Quorum, true);
+            block_votes(sim, 1, 2, true);
+            sim.power_on(&[1, 3])?;
+            sim.wait_ms(late_ms)?;
+            sim.power_on(&[2])?;
+            sim.wait_ms(40_000)?;
+            block_votes(sim, 1, 2, false);
+            sim.wait_ms(45_000)?;
+            assert!(sim.is_leader(2) && sim.is_serving(1), "{late_ms}: {}", sim.describe());
+            Ok(())
+        });
+    }
+}

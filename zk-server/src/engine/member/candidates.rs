@@ -18,6 +18,9 @@ const ANSWER_DOUBLINGS_MAX: u32 = 4;
 /// How long an election may take without the failed leaders.
 const IGNORE_MS: u64 = 3000;
 
+/// How long a series of elections may take without them. Each can end quickly, with a winner that cannot lead either.
+const REMEMBER_MS: u64 = 20_000;
+
 #[derive(Debug, Default)]
 pub(super) struct Candidates {
     /// The voters from which any notification has arrived since the election began.
@@ -37,7 +40,10 @@ pub(super) struct Candidates {
 }
 
 impl Candidates {
-    pub(super) fn election_started(&mut self) {
+    pub(super) fn election_started(&mut self, now_ms: u64) {
+        if self.failed.values().max().is_some_and(|from_ms| now_ms >= from_ms + REMEMBER_MS) {
+            self.forget_failures();
+        }
         self.heard.clear();
         self.voted.clear();
         (self.unheard_leader, self.awaited) = (None, None);
@@ -108,7 +114,24 @@ impl Candidates {
     pub(super) fn unanswered(&mut self, now_ms: u64, leader: ServerId) {
         self.unanswered += u32::from(self.is_overdue(now_ms, leader));
         if let Some((_, since_ms)) = self.elected.filter(|(elected, _)| *elected == leader) {
-            self.failed.insert(leader, since_ms + UNHEARD_LEADER_MS);
+            self.failed.insert(leader, now_ms.max(since_ms + UNHEARD_LEADER_MS));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_elections_do_not_pass_over_a_candidate_for_ever() {
+        let (mut candidates, leader) = (Candidates::default(), ServerId(3));
+        candidates.await_answer(0, leader, None);
+        candidates.unanswered(60_000, leader);
+        let forgotten_ms = (60_000..200_000).step_by(250).find(|&now_ms| {
+            candidates.election_started(now_ms);
+            !candidates.has_failed(now_ms, leader)
+        });
+        assert_eq!(forgotten_ms, Some(80_000));
     }
 }

@@ -62,7 +62,7 @@ impl Member {
     pub(super) fn start_election(&mut self, now: Now, shell: &mut dyn MemberShell) {
         self.phase = Phase::Looking(now.mono_ms);
         self.abandon_succession(shell);
-        self.voting.candidates.election_started();
+        self.voting.candidates.election_started(now.mono_ms);
         self.metrics.election_started();
         tracing::info!(myid = %self.options.me, epoch = %self.epochs.current, last_zxid = %self.replica.last_zxid(), "LOOKING: starting leader election");
         self.update_election_connections(now, shell);
@@ -247,19 +247,18 @@ impl Member {
                     }
                     if is_voter && notification.state == PeerState::Looking {
                         self.snapshot_guard = Default::default();
+                        self.leave_looking_leader(now, from, &notification, shell);
                     }
                     let mut out = Vec::new();
                     if is_voter && self.voting.candidates.heard(from, &notification) {
                         self.voting.election.repeat_vote(from, &mut out);
                     }
-                    if matches!(self.phase, Phase::Looking(_))
-                        && (self.aside.ignores(notification.state)
-                            || self.is_passed_over(now, ServerId(notification.leader)))
-                    {
-                        self.run_election(now, out, shell);
-                        continue;
+                    let is_looking = matches!(self.phase, Phase::Looking(_));
+                    if is_looking && self.is_passed_over(now, ServerId(notification.leader)) {
+                        self.voting.election.withdraw(now.mono_ms, from, &mut out);
+                    } else if !(is_looking && self.aside.ignores(notification.state)) {
+                        self.voting.election.notification(now.mono_ms, from, notification, &mut out);
                     }
-                    self.voting.election.notification(now.mono_ms, from, notification, &mut out);
                     self.run_election(now, out, shell);
                 }
             }
@@ -301,6 +300,26 @@ impl Member {
     pub(crate) fn is_connected_to_quorum(&self, counted: impl Fn(ServerId) -> bool) -> bool {
         let voters = self.voting.connections.connected().filter(|voter| counted(*voter));
         self.configs.committed().is_quorum(&voters.chain([self.options.me]).collect())
+    }
+
+    /// Stops waiting for an elected leader that has begun another election. All its voters do so at the same time. By their
+    /// own timers, each might pass it over only while the others wait for it.
+    fn leave_looking_leader(
+        &mut self,
+        now: Now,
+        from: ServerId,
+        vote: &Notification,
+        shell: &mut dyn MemberShell,
+    ) {
+        if let Phase::Learning(learner) = &mut self.phase
+            && learner.leader() == from
+            && !learner.has_heard_leader()
+            && self.voting.election.is_superseded_by(vote)
+        {
+            let mut out = Vec::new();
+            learner.give_up(&mut out);
+            self.run_learner(now, out, shell);
+        }
     }
 
     /// Reacts to a server that reports that it leads.

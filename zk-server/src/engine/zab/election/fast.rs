@@ -100,6 +100,14 @@ impl FastElection {
         self.tally(m, now_ms, out);
     }
 
+    /// Stops counting what `server` has reported.
+    pub fn withdraw(&mut self, m: &mut Member, now_ms: u64, server: ServerId, out: &mut Vec<Output>) {
+        self.established.remove(&server);
+        if self.received.remove(&server).is_some() {
+            self.tally(m, now_ms, out);
+        }
+    }
+
     /// Handles a notification in any peer state.
     pub fn notification(
         &mut self,

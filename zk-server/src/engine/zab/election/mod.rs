@@ -196,6 +196,16 @@ impl Election {
         }
     }
 
+    /// Reports that a notification from `server` was ignored. It has replaced that server's previous vote all the same.
+    pub(crate) fn withdraw(&mut self, now_ms: u64, server: ServerId, out: &mut Vec<Output>) {
+        if self.looking()
+            && self.delayed_until_ms.is_none()
+            && let Machine::Fast(fast) = &mut self.machine
+        {
+            fast.withdraw(&mut self.member, now_ms, server, out);
+        }
+    }
+
     /// Runs timers. Call at [`next_deadline_ms`](Self::next_deadline_ms) or more often.
     pub fn tick(&mut self, now_ms: u64, out: &mut Vec<Output>) {
         if !self.looking() {
@@ -272,6 +282,13 @@ impl Election {
     /// Whether a notification carries a better vote than this server's, from the same election or a later one.
     pub(crate) fn is_outvoted_by(&self, n: &Notification) -> bool {
         n.round >= self.member.round && self.member.electorate.better(&Vote::of(n), &self.member.vote)
+    }
+
+    /// Whether the sender is voting in a later election than this server's last one. Query rounds cannot tell.
+    pub(crate) fn is_superseded_by(&self, n: &Notification) -> bool {
+        matches!(self.machine, Machine::Fast(_))
+            && n.state == PeerState::Looking
+            && n.round > self.member.round
     }
 
     /// Updates the configurations outside an election. [`start`](Self::start) sets them for an election.
