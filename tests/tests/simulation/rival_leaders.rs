@@ -38,16 +38,22 @@ fn a_leader_yields_if_its_voter_leaves_after_a_rival_has_won() {
     });
 }
 
-/// Runs `script` once server 3 alone has begun an epoch, so that it would not join another leader. All servers are down.
+/// Lets the servers of `quorum` begin an epoch, except server 1, so that they would not join another leader. Then stops them.
+fn get_ahead(sim: &mut Simulation, quorum: &[usize]) -> Result<(), Violation> {
+    let leader = *quorum.last().unwrap();
+    sim.power_on(quorum)?;
+    sim.stall_disk_for_ms(1, 1000);
+    sim.wait_ms(800)?;
+    sim.set_blocked(leader, 1, PeerPort::Quorum, true);
+    sim.wait_ms(600)?;
+    sim.kill(quorum);
+    sim.set_blocked(leader, 1, PeerPort::Quorum, false);
+    Ok(())
+}
+
 fn with_server_3_ahead(script: impl FnOnce(&mut Simulation) -> Result<(), Violation>) {
     run_scenario(Params { init_limit: 100, leader_timeout_ms: Some(1000), ..scripted(3, 0) }, |sim| {
-        sim.power_on(&[1, 3])?;
-        sim.stall_disk_for_ms(1, 1000);
-        sim.wait_ms(800)?;
-        sim.set_blocked(3, 1, PeerPort::Quorum, true);
-        sim.wait_ms(600)?;
-        sim.kill(&[1, 3]);
-        sim.set_blocked(3, 1, PeerPort::Quorum, false);
+        get_ahead(sim, &[1, 3])?;
         script(sim)
     });
 }
@@ -145,6 +151,44 @@ fn voters_that_give_up_on_an_unreachable_leader_at_different_times_elect_another
             sim.wait_ms(45_000)?;
             assert!(sim.is_leader(2) && sim.is_serving(1), "{late_ms}: {}", sim.describe());
             Ok(())
+        });
+    }
+}
+
+/// Generates the voters' starts and restarts, and which of the best candidates are unreachable and ahead.
+#[test]
+fn a_healthy_quorum_elects_a_leader_beside_unreachable_candidates() {
+    for seed in 0..200 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let voters = [3, 5, 5, 7][rng.usize(..4)];
+        let healthy = rng.usize(voters / 2 + 1..voters);
+        let leader_timeout_ms = rng.bool().then_some(1000);
+        run_scenario(Params { init_limit: 25, leader_timeout_ms, ..scripted(voters, 0) }, |sim| {
+            if rng.u8(..4) > 0 {
+                get_ahead(sim, &[1].into_iter().chain(voters / 2 + 2..=voters).collect::<Vec<_>>())?;
+            }
+            for candidate in healthy + 1..=voters {
+                (1..candidate).for_each(|voter| sim.set_blocked(voter, candidate, PeerPort::Quorum, true));
+            }
+            let spread_ms = [1, 300, 5000][rng.usize(..3)];
+            for server in (1..=voters).rev() {
+                sim.power_on(&[server])?;
+                sim.wait_ms(rng.u64(..spread_ms))?;
+            }
+            for _ in 1..seed % 4 {
+                let server = [rng.usize(1..=voters)];
+                sim.wait_ms(rng.u64(..4000))?;
+                sim.kill(&server);
+                sim.wait_ms(rng.u64(..4000))?;
+                sim.power_on(&server)?;
+            }
+            for _ in 0..60 {
+                sim.wait_ms(1000)?;
+                if (1..=healthy).all(|server| sim.is_serving(server)) {
+                    return Ok(());
+                }
+            }
+            panic!("seed {seed}: {}", sim.describe());
         });
     }
 }

@@ -21,10 +21,13 @@ const IGNORE_MS: u64 = 3000;
 /// How long a series of elections may take without them. Each can end quickly, with a winner that cannot lead either.
 const REMEMBER_MS: u64 = 20_000;
 
+/// A server that leads for this long has had time to answer. One that is unreachable yields after a second.
+const TERM_MIN_MS: u64 = 750;
+
 #[derive(Debug, Default)]
 pub(super) struct Candidates {
-    /// The voters from which any notification has arrived since the election began.
-    heard: BTreeSet<ServerId>,
+    /// The voters from which any notification has arrived since the election began, and their latest states.
+    heard: BTreeMap<ServerId, PeerState>,
     /// Those that have voted in it.
     voted: BTreeSet<ServerId>,
     /// The elected leader, if it has not been heard, and the deadline for that.
@@ -37,6 +40,8 @@ pub(super) struct Candidates {
     elected: Option<(ServerId, u64)>,
     /// The elected leaders that never answered on their quorum port, and from when votes for them are ignored.
     failed: BTreeMap<ServerId, u64>,
+    /// When each server first reported that it leads, unless it stopped within [`TERM_MIN_MS`].
+    led: BTreeMap<ServerId, u64>,
 }
 
 impl Candidates {
@@ -54,20 +59,36 @@ impl Candidates {
         self.forget_failures();
     }
 
-    /// Gives the failed leaders another chance.
-    pub(super) fn forget_failures(&mut self) {
+    /// Gives the failed leaders another chance. If the other voters have elected one of them, only that one gets it: this
+    /// server would otherwise forget the rest just before those voters pass over them all.
+    pub(super) fn give_another_chance(&mut self) {
+        let failures = self.failed.len();
+        self.failed.retain(|server, _| self.heard.get(server) != Some(&PeerState::Leading));
+        self.elected = None;
+        if self.failed.len() == failures {
+            self.forget_failures();
+        }
+    }
+
+    fn forget_failures(&mut self) {
         self.elected = None;
         self.failed.clear();
+        self.led.clear();
     }
 
     /// Records a voter's notification. Returns whether it is that voter's first vote in this election.
-    pub(super) fn heard(&mut self, from: ServerId, notification: &Notification) -> bool {
-        if notification.leader != from.0 {
+    pub(super) fn heard(&mut self, now_ms: u64, from: ServerId, notification: &Notification) -> bool {
+        if notification.state == PeerState::Leading {
+            self.led.entry(from).or_insert(now_ms);
+        } else if self.led.get(&from).is_some_and(|since_ms| now_ms < since_ms + TERM_MIN_MS) {
+            self.led.remove(&from);
+        }
+        if notification.leader != from.0 && !self.led.contains_key(&from) {
             // It did not answer because it has voted for another server.
             self.failed.remove(&from);
             self.elected.take_if(|(elected, _)| *elected == from);
         }
-        self.heard.insert(from);
+        self.heard.insert(from, notification.state);
         self.unheard_leader.take_if(|(leader, _)| *leader == from);
         notification.state == PeerState::Looking && self.voted.insert(from)
     }
@@ -83,7 +104,8 @@ impl Candidates {
 
     /// Records that this follower has elected another server.
     pub(super) fn elected(&mut self, now_ms: u64, leader: ServerId) {
-        self.unheard_leader = (!self.heard.contains(&leader)).then_some((leader, now_ms + UNHEARD_LEADER_MS));
+        self.unheard_leader =
+            (!self.heard.contains_key(&leader)).then_some((leader, now_ms + UNHEARD_LEADER_MS));
     }
 
     /// Starts the wait for a leader's answer on its quorum port. Without `timeout_ms`, only `initLimit` ends it.
@@ -114,7 +136,8 @@ impl Candidates {
     pub(super) fn unanswered(&mut self, now_ms: u64, leader: ServerId) {
         self.unanswered += u32::from(self.is_overdue(now_ms, leader));
         if let Some((_, since_ms)) = self.elected.filter(|(elected, _)| *elected == leader) {
-            self.failed.insert(leader, now_ms.max(since_ms + UNHEARD_LEADER_MS));
+            let from_ms = self.failed.entry(leader).or_insert(since_ms + UNHEARD_LEADER_MS);
+            *from_ms = now_ms.max(*from_ms);
         }
     }
 }

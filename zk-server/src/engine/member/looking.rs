@@ -250,7 +250,7 @@ impl Member {
                         self.leave_looking_leader(now, from, &notification, shell);
                     }
                     let mut out = Vec::new();
-                    if is_voter && self.voting.candidates.heard(from, &notification) {
+                    if is_voter && self.voting.candidates.heard(now.mono_ms, from, &notification) {
                         self.voting.election.repeat_vote(from, &mut out);
                     }
                     let is_looking = matches!(self.phase, Phase::Looking(_));
@@ -288,7 +288,7 @@ impl Member {
         let Phase::Looking(since_ms) = self.phase else { return };
         let candidate = ServerId(self.voting.election.vote().leader);
         if self.voting.candidates.is_stalled(now.mono_ms, since_ms) {
-            self.voting.candidates.forget_failures();
+            self.voting.candidates.give_another_chance();
             self.start_election(now, shell);
         } else if self.is_passed_over(now, candidate) {
             tracing::warn!(%candidate, "the best candidate does not answer on its quorum port; electing another");
