@@ -39,11 +39,12 @@ storage:
   # Without className, use global.storageClass or global.defaultStorageClass.
   useGlobalClass: true
 
-# For the members.
+# For the members. requests.memory and limits.memory default to 512Mi. The limit determines how large the tree can grow.
 resources:
   requests:
     cpu: 250m
-    memory: 256Mi
+# How long a deleted member may wait until the quorum can do without it. Kubernetes then kills it.
+terminationGracePeriodSeconds: 86400
 # Replaces the default, which requires a different node for each member. Set `podAntiAffinity: {}` on a one-node cluster.
 affinity: {}
 # As in a pod. labelSelector defaults to the members.
@@ -63,6 +64,10 @@ userId: 1000
 
 # The pod that resizes the ensemble and restarts its members.
 operator:
+  # An image of this chart's version, which also starts the servers and runs backups and the console. The default is `image`, with
+  # this chart's version in place of the tags 0.1.0 to 0.1.2.
+  image: ""
+  podAnnotations: {}
   resources:
     requests:
       cpu: 20m
@@ -73,6 +78,9 @@ backup:
   claimName: ""
   schedule: "0 3 * * *"
   keep: 7
+  # A job that takes longer fails.
+  deadlineSeconds: 3600
+  podAnnotations: {}
 
 console:
   enabled: false
@@ -90,6 +98,7 @@ console:
   # Connects as the super user, which shows sessions and activity, and bypasses ACLs for all users of the console.
   superUser: false
   resources: {}
+  podAnnotations: {}
   # Takes its host and path from `url`.
   ingress:
     enabled: false

@@ -74,8 +74,9 @@ WARNING: quote the value of {{ $key }}. YAML has read it as a number, and reads 
   {{- end }}
 {{- end }}
 {{- range $key, $value := $settings }}
-  {{- $isReserved := regexMatch "^(server\\..*|dataLogDir|dynamicConfigFile|(client|secureClient)Port)$" $key }}
-  {{- if ternary (ne (get $own $key) $value) $isReserved (hasKey $own $key) }}
+  {{- $name := trimPrefix "zookeeper." $key }}
+  {{- $isReserved := regexMatch "^(server\\..*|dataLogDir|dynamicConfigFile|(client|secureClient)Port)$" $name }}
+  {{- if ternary (ne (get $own $name) $value) $isReserved (hasKey $own $name) }}
     {{- fail (printf "config.%s: the chart manages this key" $key) }}
   {{- end }}
   {{- if and (has $key (list "sslQuorum" "portUnification")) (eq (lower $value) "true") (not $.Values.tls.quorumSecret) }}
@@ -84,33 +85,36 @@ WARNING: quote the value of {{ $key }}. YAML has read it as a number, and reads 
   {{- if not (regexMatch "^[\\w.-]+$" $key) }}{{ fail (printf "config.%s: invalid key; write `key: value`" $key) }}{{ end }}
   {{- if regexMatch "[^\\t -~\\x{80}-\\x{ffff}]" $value }}{{ fail (printf "config.%s: a value must be one line, without control characters or emoji" $key) }}{{ end }}
 {{- end }}
+{{- include "zk.checkSettings" (list . $settings) }}
 {{- /* The role in the membership overrides peerType. */}}
 {{- toYaml (merge $own (omit $settings "peerType")) }}
 {{- end }}
 
-{{/* The files in /chart. */}}
-{{- define "zk.files" -}}
-{{- $settings := include "zk.settings" . | fromYaml }}
-{{- $algorithm := get $settings "DigestAuthenticationProvider.digestAlg" | default "SHA1" }}
-{{- /* Voting groups are part of the membership. */}}
-{{- range $file, $isGroup := dict "groups.cfg" true "settings.cfg" false }}
-{{ $file }}: |
-  {{- range $key, $value := $settings }}
-  {{- if eq $isGroup (regexMatch "^(group|weight)\\." $key) }}
+{{/* The settings as a properties file. */}}
+{{- define "zk.properties" -}}
+{{- range $key, $value := include "zk.settings" . | fromYaml }}
   {{- /* Go escapes backslashes and non-ASCII characters as a properties file does. */}}
-  {{ $key }}={{ printf "%+q" $value | trimPrefix "\"" | trimSuffix "\"" }}
-  {{- end }}
-  {{- end }}
+  {{- $key }}={{ printf "%+q" $value | trimPrefix "\"" | trimSuffix "\"" }}{{ "\n" }}
 {{- end }}
-settings.sh: |
-  release={{ include "zk.name" . }}
-  namespace={{ .Release.Namespace }}
-  domain={{ .Values.clusterDomain }}
-  client_tls={{ not (empty .Values.tls.clientSecret) }}
-  digest_command=sha{{ regexFind "[0-9]+" $algorithm }}sum
-{{- range $path, $_ := .Files.Glob "scripts/*" }}
-{{ base $path }}: |
-  {{- /* A checkout on Windows may have other line endings. */}}
-  {{- $.Files.Get $path | replace "\r" "" | trim | nindent 2 }}
+{{- end }}
+
+{{/* Refuses the settings that a server accepts, but with which the release would not work. Takes the context and the settings. */}}
+{{- define "zk.checkSettings" -}}
+{{- range $key, $value := last . }}
+  {{- $name := trimPrefix "zookeeper." $key }}
+  {{- $value = trim $value | lower }}
+  {{- $reason := "" }}
+  {{- if and (eq $name "leaderServes") (has $value (list "no" "false")) }}
+    {{- $reason = "a leader that serves no clients is never ready, which blocks upgrades and evictions" }}
+  {{- else if and (has $name (list "clientPortAddress" "secureClientPortAddress" "metricsProvider.httpHost")) (not (has $value (list "" "0.0.0.0" "::" "[::]"))) }}
+    {{- $reason = "a pod's address changes, so the port must listen on all addresses" }}
+  {{- else if and (has $name (list "admin.serverPort" "observerMasterPort")) (has $value (list (include "zk.clientPort" (first $)) "2888" "3888" "7000")) }}
+    {{- $reason = "the chart uses this port" }}
+  {{- else if and ((first $).Values.backup).claimName (has (print $name "=" $value)
+      (list "admin.snapshot.enabled=false" "admin.forceHttps=true" "admin.needClientAuth=true" "digest.enabled=false"
+        "serializeLastProcessedZxid.enabled=false" "DigestAuthenticationProvider.enabled=false" "sessionRequireClientSASLAuth=true")) }}
+    {{- $reason = "the job of backup.claimName cannot work with it" }}
+  {{- end }}
+  {{- with $reason }}{{ fail (printf "config.%s: %s; remove this setting" $key .) }}{{ end }}
 {{- end }}
 {{- end }}

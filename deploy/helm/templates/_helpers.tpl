@@ -46,6 +46,17 @@ app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
 {{- range .Values.extraEnv }}{{ with (.valueFrom).secretKeyRef }}{{ if not .optional }} {{ .name }}/{{ .key }}{{ end }}{{ end }}{{ end }}
 {{- end }}
 
+{{/* For the Secrets that the operator creates. Like the volumes, they outlast the release. Chart 0.1.2 can adopt them. */}}
+{{- define "zk.secretMetadata" -}}
+labels: {{ omit (include "zk.labels" (list . "server") | fromYaml) "app.kubernetes.io/version" | toJson }}
+annotations:
+  meta.helm.sh/release-name: {{ quote .Release.Name }}
+  meta.helm.sh/release-namespace: {{ quote .Release.Namespace }}
+  helm.sh/resource-policy: keep
+  argocd.argoproj.io/sync-options: Prune=false,Delete=false
+  argocd.argoproj.io/compare-options: IgnoreExtraneous
+{{- end }}
+
 {{- define "zk.authEnv" -}}
 - name: ZK_SUPER_PASSWORD
   valueFrom: { secretKeyRef: { name: {{ include "zk.authSecret" . | quote }}, key: super-password } }
@@ -79,9 +90,47 @@ priorityClassName: {{ quote . }}
 {{- end }}
 {{- end }}
 
+{{/* What `zk kubernetes` knows about the release. Kubernetes would expand a single `$`. */}}
+{{- define "zk.releaseEnv" -}}
+- { name: ZK_CHART_NAME, value: {{ include "zk.name" . | quote }} }
+- { name: ZK_CHART_NAMESPACE, value: {{ quote .Release.Namespace }} }
+- { name: ZK_CHART_DOMAIN, value: {{ quote .Values.clusterDomain }} }
+- name: ZK_CHART_SETTINGS
+  value: | {{- include "zk.properties" . | trim | replace "$" "$$" | nindent 4 }}
+{{- end }}
+
+{{/* The image of everything but the servers. Those of 0.1.2 and earlier lack `zk kubernetes`, so this chart's version replaces their tag. */}}
+{{- define "zk.operatorImage" -}}
+{{ (.Values.operator).image | default (regexReplaceAll ":(v?)0\\.1\\.[0-2](@.*)?$" (.Values.image | default "") (print ":${1}" .Chart.AppVersion)) }}
+{{- end }}
+
+{{/* Prints an amount of memory in bytes. */}}
+{{- define "zk.bytes" -}}
+{{- $unit := regexFind "[A-Za-z]*$" (toString .) }}
+{{- $bytes := trimSuffix $unit (toString .) | float64 }}
+{{- range until (get (dict "" 0 "K" 1 "M" 2 "G" 3 "T" 4 "P" 5 "E" 6) (trunc 1 $unit | upper)) }}
+  {{- $bytes = mulf $bytes (ternary 1024 1000 (hasSuffix "i" $unit)) }}
+{{- end }}
+{{- int64 $bytes }}
+{{- end }}
+
+{{/* `resources`, where the request and the limit of memory default to 512Mi, unless that would put the request above the limit. */}}
+{{- define "zk.resources" -}}
+{{- $resources := deepCopy (.Values.resources | default dict) }}
+{{- $request := ($resources.requests).memory | default "512Mi" }}
+{{- $limit := ($resources.limits).memory | default "512Mi" }}
+{{- $defaults := dict "requests" (dict "memory" $request) "limits" (dict "memory" $limit) }}
+{{- if gt (include "zk.bytes" $request | int64) (include "zk.bytes" $limit | int64) }}
+  {{- if and ($resources.requests).memory ($resources.limits).memory }}{{ fail "resources.requests.memory exceeds resources.limits.memory" }}{{ end }}
+  {{- $defaults = dict "requests" (dict "memory" $limit) "limits" (dict "memory" $request) }}
+{{- end }}
+{{- toJson (merge $resources $defaults) }}
+{{- end }}
+
+{{/* Takes the context and an image. */}}
 {{- define "zk.container" -}}
-{{- $image := required "set `image` to an image built from deploy/docker/Dockerfile" .Values.image }}
-{{- with (.Values.global).imageRegistry }}
+{{- $image := required "set `image` to an image built from deploy/docker/Dockerfile" (last .) }}
+{{- with ((first .).Values.global).imageRegistry }}
   {{- $image = print (trimSuffix "/" .) "/" (regexReplaceAll "^([^/]*[.:][^/]*|localhost)/" $image "") }}
 {{- end -}}
 image: {{ quote $image }}
@@ -93,7 +142,6 @@ securityContext:
 
 {{- define "zk.mounts" -}}
 - { name: tmp, mountPath: /tmp }
-- { name: chart, mountPath: /chart, readOnly: true }
 {{- if .Values.tls.clientSecret }}
 - { name: tls-client, mountPath: /tls/client, readOnly: true }
 {{- end }}
@@ -101,7 +149,6 @@ securityContext:
 
 {{- define "zk.volumes" -}}
 - { name: tmp, emptyDir: {} }
-- { name: chart, configMap: { name: {{ include "zk.name" . }}-chart, defaultMode: 365 } } # 0555
 {{- with .Values.tls.clientSecret }}
 - { name: tls-client, secret: { secretName: {{ quote . }}, defaultMode: 288 } } # 0440
 {{- end }}
@@ -109,5 +156,5 @@ securityContext:
 
 {{/* Changes with the values, so that an upgrade restarts the operator, and the operator can tell that the StatefulSet has it. */}}
 {{- define "zk.checksum" -}}
-{{ print (toJson (omit .Values.AsMap "console")) (include "zk.files" .) .Chart.AppVersion | sha256sum }}
+{{ print (toJson (omit .Values.AsMap "console")) (include "zk.properties" .) .Chart.AppVersion | sha256sum }}
 {{- end }}

@@ -13,20 +13,25 @@ spec:
     metadata:
       labels: {{- include "zk.labels" (list . "backup") | nindent 8 }}
     spec:
+      # A job that hangs would keep all later ones from starting.
+      activeDeadlineSeconds: {{ $backup.deadlineSeconds | default 3600 | int64 }}
       template:
         metadata:
           labels: {{- include "zk.podLabels" (list . "backup") | nindent 12 }}
+          annotations: {{ toJson ($backup.podAnnotations | default dict) }}
         spec:
           {{- include "zk.pod" . | nindent 10 }}
           automountServiceAccountToken: false
           restartPolicy: Never
           containers:
             - name: backup
-              {{- include "zk.container" . | nindent 14 }}
-              command: [/chart/backup, {{ $backup.keep | default 7 | int64 | quote }}]
-              env: {{- include "zk.authEnv" . | nindent 16 }}
+              {{- include "zk.container" (list . (include "zk.operatorImage" .)) | nindent 14 }}
+              command: [zk, kubernetes, backup, {{ $backup.keep | default 7 | int64 | quote }}]
+              env:
+                {{- include "zk.authEnv" . | nindent 16 }}
+                {{- include "zk.releaseEnv" . | nindent 16 }}
               # It loads the whole tree, as a member does.
-              resources: {{ toJson .Values.resources }}
+              resources: {{ include "zk.resources" . }}
               volumeMounts:
                 - { name: backups, mountPath: /backups }
                 {{- include "zk.mounts" . | nindent 16 }}

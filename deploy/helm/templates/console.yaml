@@ -19,16 +19,21 @@ spec:
   template:
     metadata:
       labels: {{- include "zk.podLabels" (list . "console") | nindent 8 }}
+      annotations: {{ toJson ($console.podAnnotations | default dict) }}
     spec:
       {{- include "zk.pod" . | nindent 6 }}
       automountServiceAccountToken: false
       containers:
         - name: console
-          {{- include "zk.container" . | nindent 10 }}
+          {{- include "zk.container" (list . (include "zk.operatorImage" .)) | nindent 10 }}
           command:
-            - /chart/zk
+            - zk
             - ui
-            - --listen=0.0.0.0
+            {{- if .Values.tls.clientSecret }}
+            - --tls-ca=/tls/client/ca.crt
+            - --tls-cert=/tls/client/tls-combined.pem
+            {{- end }}
+            - "--listen=::"
             - --port=8181
             - {{ print "--public-url=" $url | quote }}
             {{- range $option, $secret := $secrets }}

@@ -4,7 +4,7 @@
 {{- if and $backups (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) (not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace $backups)) }}
 {{- fail (printf "backup.claimName: there is no PersistentVolumeClaim %s" $backups) }}
 {{- end }}
-# Runs scripts/operator. It is ready once a change is complete, so waiting for it waits for the ensemble.
+# It is ready once a change is complete, so waiting for it waits for the ensemble.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -19,23 +19,29 @@ spec:
   template:
     metadata:
       labels: {{- include "zk.podLabels" (list . "operator") | nindent 8 }}
+      annotations: {{ toJson ((.Values.operator).podAnnotations | default dict) }}
     spec:
       {{- include "zk.pod" . | nindent 6 }}
       serviceAccountName: {{ $name }}-operator
       terminationGracePeriodSeconds: 5
       containers:
         - name: operator
-          {{- include "zk.container" . | nindent 10 }}
-          command: [/chart/operator]
+          {{- include "zk.container" (list . (include "zk.operatorImage" .)) | nindent 10 }}
+          command:
+            - sh
+            - -c
+            - |
+              zk help kubernetes >/dev/null 2>&1 && exec zk kubernetes operator
+              echo "this image is older than the chart; set operator.image to one of version {{ .Chart.AppVersion }}" >&2
+              exit 2
           env:
+            {{- include "zk.releaseEnv" . | nindent 12 }}
+            - { name: ZK_SECRET_METADATA, value: {{ include "zk.secretMetadata" . | fromYaml | toJson | quote }} }
             - { name: ZK_CHECKSUM, value: {{ include "zk.checksum" . | quote }} }
             - { name: ZK_AUTH_SECRET, value: {{ include "zk.authSecret" . | quote }} }
             - { name: ZK_OTHER_SECRETS, value: {{ include "zk.otherSecrets" . | trim | quote }} }
             {{- if not (.Values.auth).existingSecret }}
             - { name: ZK_GENERATE_SECRET, value: "true" }
-            {{- end }}
-            {{- if .Values.maintenance }}
-            - { name: ZK_MAINTENANCE, value: "true" }
             {{- end }}
           readinessProbe: { exec: { command: [test, -e, /tmp/ready] }, periodSeconds: 2, failureThreshold: 1 }
           resources: {{ toJson ((.Values.operator).resources | default dict) }}

@@ -21,7 +21,7 @@ metadata:
 rules:
   - { apiGroups: [apps], resources: [statefulsets, statefulsets/scale], resourceNames: [{{ quote $name }}], verbs: [get] }
   - { apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: {{ toJson $claims }}, verbs: [list] }
-  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-state], verbs: [get, patch] }
+  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-state], verbs: [get, patch{{ if eq $account "operator" }}, create{{ end }}] }
   {{- if eq $account "operator" }}
   {{- with regexReplaceAll "/\\S*" (include "zk.otherSecrets" $) "" | splitList " " | compact | uniq }}
   - { apiGroups: [""], resources: [secrets], resourceNames: {{ toJson . }}, verbs: [get] }
@@ -34,7 +34,7 @@ rules:
   - apiGroups: [""]
     resources: [secrets]
     resourceNames: [{{ include "zk.authSecret" $ | quote }}]
-    verbs: [get{{ if not ($.Values.auth).existingSecret }}, patch{{ end }}]
+    verbs: [get{{ if not ($.Values.auth).existingSecret }}, patch, create{{ end }}]
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -4,12 +4,22 @@
 {{- if and $static (ne $static (toString .Values.replicas)) }}
 {{- fail (printf "upgrade from chart 0.1.1 with replicas=%s first, and resize afterwards" $static) }}
 {{- end }}
+{{- if and $installed .Values.replicas (lt (int .Values.replicas) (int (dig "spec" "replicas" 0 $installed))) }}
+  {{- /* The pods of earlier charts do not wait until they have been removed from the membership. */}}
+  {{- range untilStep (int .Values.replicas) (int $installed.spec.replicas) 1 }}
+    {{- with lookup "v1" "Pod" $.Release.Namespace (print $name "-" .) }}
+      {{- if and (eq .status.phase "Running") (not (contains "ZK_CHART_NAME" (toJson .spec))) }}
+      {{- fail (printf "finish the upgrade to this chart with replicas=%v first, and resize afterwards" $installed.spec.replicas) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
 {{- if and (ne $name .Release.Name) (not $installed) }}
   {{- if dig "metadata" "annotations" "zk-server/members" "" (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name) }}
   {{- fail "remove fullnameOverride: chart 0.1.1 ignored it, and another name would start an empty ensemble" }}
   {{- end }}
 {{- end }}
-{{- $groups := get (include "zk.files" . | fromYaml) "groups.cfg" | trim | replace "\n" " " }}
+{{- $groups := regexFindAll "(?m)^(group|weight)\\..*" (include "zk.properties" .) -1 | join " " }}
 {{- if and $installed (not $static) }}
   {{- $stored := dig "metadata" "annotations" "zk-server/groups" "" $installed }}
   {{- $size := int $installed.spec.replicas }}
@@ -51,14 +61,14 @@ spec:
   template:
     metadata:
       labels: {{- include "zk.podLabels" (list . "server") | nindent 8 }}
-      annotations: {{ toJson (merge (dict "checksum/config" (include "zk.files" . | sha256sum)) (.Values.podAnnotations | default dict)) }}
+      annotations: {{ toJson (merge (dict "kubectl.kubernetes.io/default-container" "zk-server") (.Values.podAnnotations | default dict)) }}
     spec:
       {{- include "zk.pod" . | nindent 6 }}
       serviceAccountName: {{ $name }}-member
       # Kubernetes copies the name to this older field, and back, so a rollback must remove both.
       serviceAccount: {{ $name }}-member
-      # Up to 90 s to leave the membership, and 20 s to hand over leadership.
-      terminationGracePeriodSeconds: 120
+      # A member stops only when the quorum can do without it.
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 86400 | int64 }}
       {{- if .Values.affinity }}
       affinity: {{ toJson .Values.affinity }}
       {{- else }}
@@ -76,17 +86,21 @@ spec:
         - {{ toJson (merge (deepCopy .) (ternary dict $members (hasKey . "labelSelector"))) }}
         {{- end }}
       {{- end }}
+      initContainers:
+        - name: install-agent
+          {{- include "zk.container" (list . (include "zk.operatorImage" .)) | nindent 10 }}
+          command: [zk, kubernetes, install]
+          resources: {{ include "zk.resources" . }}
+          volumeMounts:
+            - { name: agent, mountPath: /chart }
       containers:
         - name: zk-server
-          {{- include "zk.container" . | nindent 10 }}
-          {{- if .Values.maintenance }}
-          command: [/chart/member, idle]
-          {{- else }}
-          command: [/chart/member, start]
-          lifecycle: { preStop: { exec: { command: [/chart/member, before-stop] } } }
+          {{- include "zk.container" (list . .Values.image) | nindent 10 }}
+          command: [/chart/agent, kubernetes, member]
+          {{- if not .Values.maintenance }}
           # Liveness does not depend on the quorum: restarting members would not bring it back.
-          startupProbe: { httpGet: { path: /livez, port: metrics }, periodSeconds: 2, failureThreshold: 300 }
-          livenessProbe: { httpGet: { path: /livez, port: metrics }, timeoutSeconds: 5, failureThreshold: 6 }
+          startupProbe: { httpGet: { path: /livez, port: metrics }, periodSeconds: 2, failureThreshold: 300, terminationGracePeriodSeconds: 30 }
+          livenessProbe: { httpGet: { path: /livez, port: metrics }, timeoutSeconds: 5, failureThreshold: 6, terminationGracePeriodSeconds: 30 }
           readinessProbe: { httpGet: { path: /readyz, port: metrics }, periodSeconds: 2, timeoutSeconds: 2 }
           {{- end }}
           env:
@@ -100,6 +114,9 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: ZK_CONNECT
               value: $(POD_NAME).{{ $name }}-members.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:{{ include "zk.clientPort" . }}
+            - name: ZK_CHART_POD_UID
+              valueFrom: { fieldRef: { fieldPath: metadata.uid } }
+            {{- include "zk.releaseEnv" . | nindent 12 }}
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
@@ -108,9 +125,10 @@ spec:
             - { name: quorum, containerPort: 2888 }
             - { name: election, containerPort: 3888 }
             - { name: metrics, containerPort: 7000 }
-          resources: {{ toJson .Values.resources }}
+          resources: {{ include "zk.resources" . }}
           volumeMounts:
             - { name: data, mountPath: /data }
+            - { name: agent, mountPath: /chart, readOnly: true }
             {{- include "zk.mounts" . | nindent 12 }}
             {{- if .Values.tls.quorumSecret }}
             - { name: tls-quorum, mountPath: /tls/quorum, readOnly: true }
@@ -119,6 +137,7 @@ spec:
             - {{ toJson . }}
             {{- end }}
       volumes:
+        - { name: agent, emptyDir: {} }
         {{- include "zk.volumes" . | nindent 8 }}
         {{- with .Values.tls.quorumSecret }}
         - { name: tls-quorum, secret: { secretName: {{ quote . }}, defaultMode: 288 } } # 0440

@@ -2,20 +2,24 @@
 
 import logging
 import os
+import re
 import sys
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import disruptions
 import scenarios
 import values
 from cluster import Cluster
 from kubelet import Kubelet
 
 CHART, WORK = Path(sys.argv[1]), Path(sys.argv[2])
-ALL = {"values": values.check} | {function.__name__: function for function in scenarios.ALL}
+ALL = {"values": values.check} | {function.__name__: function for function in scenarios.ALL + disruptions.ALL}
 logging.basicConfig(filename=WORK / "kazoo.log", format="%(asctime)s %(threadName)s %(message)s")
-kubelet = Kubelet(Cluster(WORK), {"zk:new": WORK / "new", "zk:old": WORK / "old"})
+images = {f"zk:{image.name}": image for image in (WORK / "images").iterdir()}
+version = re.search(r'appVersion: "(.*)"', (CHART / "Chart.yaml").read_text())[1]
+kubelet = Kubelet(Cluster(WORK), {f"zk:{version}": images["zk:new"], "zk:unversioned": images["zk:0.1.2"]} | images)
 
 
 def passes(name):

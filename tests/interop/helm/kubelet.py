@@ -1,6 +1,6 @@
 """A stand-in for the scheduler, the kubelet, the volume provisioner and cluster DNS.
 
-Each pod has one container, which runs as a process with its own network, host name, root directory and user. An image is a
+Each pod has one container, after any init containers, which runs as a process with its own network, host name, root directory and user. An image is a
 directory of programs. Probes, preStop hooks, grace periods, restarts, Secrets and ConfigMaps behave as on a node, except that
 mounted files change only when the container restarts.
 """
@@ -34,6 +34,8 @@ class Kubelet:
         self.pods, self.numbers = {}, itertools.count(2)
         # Names of pods that are not scheduled, and of pods whose container does not start.
         self.unschedulable, self.broken = set(), set()
+        # By name, for how many seconds a new pod cannot reach the API.
+        self.api_delays = {}
         self.hosts = self.work / "hosts"
         self.hosts.write_text("")
         shell(f"mount --bind {self.hosts} /etc/hosts")
@@ -102,6 +104,7 @@ class Pod:
         self.log = kubelet.work / "pods" / f"{self.name}.{number}.log"
         self.process = self.status = None
         self.ready = self.gone = False
+        self.pending_containers, self.crashes = list(self.spec.get("initContainers", [])), 0
         # Without IDs in the pod, the cluster chooses them, as OpenShift does.
         security = self.spec["securityContext"]
         self.group = security.get("fsGroup", 1000660000)
@@ -109,6 +112,9 @@ class Pod:
 
     def terminating(self):
         return "deletionGracePeriodSeconds" in self.object["metadata"]
+
+    def grace_period(self):
+        return self.object["metadata"]["deletionGracePeriodSeconds"]
 
     def live(self):
         (self.root / "etc").mkdir(parents=True)
@@ -120,6 +126,10 @@ class Pod:
         shell(f"""ip link add name pod{self.number} up master pods type veth peer name eth0 netns {self.network.pid}
             nsenter -t {self.network.pid} -n sh -ec 'ip link set lo up; ip link set eth0 up
                 ip address add {self.address}/16 dev eth0'""")
+        if delay := self.kubelet.api_delays.get(self.name):
+            rule = f"nsenter -t {self.network.pid} -n ip rule %s ipproto tcp dport 6443 prohibit"
+            shell(rule % "add")
+            threading.Timer(delay, shell, [rule % "del"]).start()
         while not self.terminating():
             self.step()
             time.sleep(1)
@@ -147,25 +157,28 @@ class Pod:
                     print(f"kubelet: {reason}", file=log)
 
     def report(self, phase, ready):
-        self.ready = ready
-        if self.status != (phase, ready):
-            self.status = (phase, ready)
+        self.ready, self.crashes = ready, 0 if ready else self.crashes
+        if self.status != (phase, ready, self.crashes > 2):
+            self.status = (phase, ready, self.crashes > 2)
             since = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
             conditions = [{"type": "Ready", "status": str(ready), "lastTransitionTime": since}]
-            status = {"phase": phase, "conditions": conditions}
+            state = {"waiting": {"reason": "CrashLoopBackOff"}} if self.crashes > 2 else {}
+            status = {"phase": phase, "conditions": conditions, "containerStatuses": [{"name": self.container["name"], "state": state}]}
             if (self.cluster.core(f"pods/{self.name}") or {"metadata": {}})["metadata"].get("uid") == self.uid:
                 self.cluster.core(f"pods/{self.name}/status", {"status": status}, "PATCH")
 
     def terminate(self):
         if not self.process or self.process.poll() is not None:
             return
-        deadline = time.monotonic() + self.object["metadata"]["deletionGracePeriodSeconds"]
+        started = time.monotonic()
         try:
             if hook := self.container.get("lifecycle", {}).get("preStop"):
-                output = self.exec(*hook["exec"]["command"], timeout=max(deadline - time.monotonic(), 0)).stdout
+                output = self.exec(*hook["exec"]["command"], timeout=self.grace_period()).stdout
                 self.log.with_suffix(".hook.log").write_text(output)
             self.process.terminate()
-            self.process.wait(max(deadline - time.monotonic(), 2))
+            # A second deletion can shorten the grace period.
+            while self.process.poll() is None and time.monotonic() < started + max(self.grace_period(), 2):
+                time.sleep(0.2)
         except subprocess.TimeoutExpired:
             pass
         self.kill()
@@ -207,43 +220,62 @@ class Pod:
         source.chmod(0o2775)
         writable = claim or "emptyDir" in volume
         if not writable:
-            files, mode = self.files(volume)
-            for old in source.iterdir():
-                old.unlink()
-            for name, content in files.items():
-                (source / name).write_bytes(content)
-                (source / name).chmod(mode)
+            self.refresh(source, volume)
         (self.root / mount["mountPath"][1:]).mkdir(parents=True, exist_ok=True)
         return f"{source} {mount['mountPath']} {'rw' if writable and not mount.get('readOnly') else 'ro'}\n"
+
+    def refresh(self, directory, volume):
+        try:
+            files, mode = self.files(volume)
+        except Waiting:
+            # A mounted volume keeps its files when its source is deleted.
+            if self.process:
+                return
+            raise
+        for old in directory.iterdir():
+            old.unlink()
+        for name, content in files.items():
+            (directory / name).write_bytes(content)
+            (directory / name).chmod(mode)
 
     def expand(self, text):
         return re.sub(r"\$\$|\$\((\w+)\)", lambda found: self.environment.get(found[1], found[0]) if found[1] else "$", text)
 
     def start(self):
-        if self.name in self.kubelet.broken or self.container["image"] not in self.kubelet.images:
+        if self.process:
+            # A container's processes end with its first one.
+            self.kill()
+        while self.pending_containers:
+            if self.launch(self.pending_containers[0]).wait():
+                raise Waiting("an init container has failed")
+            self.pending_containers.pop(0)
+        self.crashes, self.process = self.crashes + bool(self.process), self.launch(self.container)
+
+    def launch(self, container):
+        if self.name in self.kubelet.broken or container["image"] not in self.kubelet.images:
             raise Waiting("cannot pull the image")
         self.environment = {
             "PATH": "/usr/local/bin:/usr/sbin:/usr/bin", "HOSTNAME": self.name,
             "KUBERNETES_SERVICE_HOST": f"{NETWORK}.0.1", "KUBERNETES_SERVICE_PORT": "6443",
         }
-        for variable in self.container.get("env", []):
+        for variable in container.get("env", []):
             if "valueFrom" not in variable:
                 self.environment[variable["name"]] = self.expand(variable.get("value", ""))
                 continue
-            if variable["valueFrom"].get("fieldRef", {}).get("fieldPath") == "metadata.name":
-                self.environment[variable["name"]] = self.name
+            if field := variable["valueFrom"].get("fieldRef"):
+                self.environment[variable["name"]] = self.object["metadata"][field["fieldPath"].removeprefix("metadata.")]
                 continue
             source = variable["valueFrom"]["secretKeyRef"]
             if (value := self.data("secrets", source["name"]).get(source["key"])) is not None:
                 self.environment[variable["name"]] = value.decode()
             elif not source.get("optional"):
                 raise Waiting(f"no key {source['key']} in {source['name']}")
-        image = self.kubelet.images[self.container["image"]]
+        image = self.kubelet.images[container["image"]]
         mounts = [f"{image} /usr/local/bin ro\n", f"{self.kubelet.hosts} /etc/hosts ro\n"]
-        (self.root / "mounts").write_text("".join(mounts + [self.mount(mount) for mount in self.container["volumeMounts"]]))
-        command = self.entering([self.expand(word) for word in self.container["command"] + self.container.get("args", [])])
+        (self.root / "mounts").write_text("".join(mounts + [self.mount(mount) for mount in container["volumeMounts"]]))
+        command = self.entering([self.expand(word) for word in container["command"] + container.get("args", [])])
         with self.log.open("a") as log:
-            self.process = subprocess.Popen(
+            return subprocess.Popen(
                 command, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
 

@@ -58,7 +58,8 @@ def resize(release):
     for replicas in 5, 3, 5:
         release.change(replicas=replicas)
         workload.wait_for_progress()
-    assert "moved the old data" in release.pod(4).log.read_text(), "a stale volume must be set aside"
+    assert not (release.kubelet.volume(f"data-{release.name}-4") / "previous").exists(), "only a restore may replace data"
+    assert set(workload.acknowledged) <= release.children(4, "/load"), "a stale volume must catch up"
     release.change(replicas=3)
     assert release.uids() == uids, "a resize must not restart the members that stay"
     assert credentials(release) == secrets
@@ -89,7 +90,8 @@ def large_steps(kubelet, chart):
     wait_until("the pods are gone", lambda: not release.members())
     shutil.rmtree(kubelet.volume("data-large-0"))
     release.apply(replicas=1)
-    release.wait_for_log(0, "delete its claim data-large-1")
+    release.wait_for_log("operator", "may hold data: data-large-1")
+    release.wait_for_log(0, "no leader elected yet")
     assert not metric(release.pod(0), "serving")
     succeeds(run("kubectl", "delete", "pvc", *[f"data-large-{index}" for index in range(1, 7)]))
     release.wait()
@@ -101,7 +103,7 @@ def troubled_resize(kubelet, chart):
     release = Release(kubelet, chart, "trouble", rendered=True, replicas=5)
     kubelet.unschedulable |= {"trouble-3", "trouble-4"}
     release.apply()
-    release.wait_for_log(0, "or for the pod trouble-3")
+    release.wait_for_log("operator", "Not running: trouble-3 trouble-4")
     release.change(replicas=3)
     workload = Workload(release)
 
@@ -123,7 +125,7 @@ def troubled_resize(kubelet, chart):
 
     # The only member that would remain is down, so the others stay.
     release.apply(replicas=1)
-    release.wait_for_log("operator", "cannot shrink")
+    release.wait_for_log("operator", "that would remain are down")
     workload.wait_for_progress()
     release.repair_members()
     release.change(replicas=3)
@@ -199,7 +201,7 @@ def rollout(kubelet, chart):
 
     secrets = credentials(release)
     assert secrets.keys() == {"super-password", "session-secret"}
-    server = Path(f"/proc/{release.pod(0).process.pid}")
+    server = Path("/proc", succeeds(run("pgrep", "--parent", release.pod(0).process.pid)).strip())
     derived = [option.split("=", 1)[1] for option in (server / "environ").read_text().replace("\0", " ").split() if option.startswith("-D")]
     assert len(derived) == 2
     public = [json.dumps(release.cluster.core("configmaps")), json.dumps(release.cluster.core("pods")), (server / "cmdline").read_text()]
@@ -268,7 +270,8 @@ def partial_restore(kubelet, chart):
     release.change(maintenance=True)
 
     def check_stopped(message):
-        wait_until("maintenance should end", lambda: (pod := release.pod("operator")) and "ZK_MAINTENANCE" not in json.dumps(pod.spec))
+        checksum = release.cluster.apps("statefulsets/part")["metadata"]["annotations"]["zk-server/checksum"]
+        wait_until("the operator is replaced", lambda: (pod := release.pod("operator")) and checksum in json.dumps(pod.spec))
         release.wait_for_log("operator", message)
         assert not any(get(f"http://{pod.address}:7000/livez") for pod in release.members())
 
@@ -295,7 +298,7 @@ def partial_restore(kubelet, chart):
     release.change(maintenance=True)
     restore(release, [0], first)
     release.apply(maintenance=False)
-    check_stopped("still to restore: part-1 part-2.")
+    check_stopped("still to restore: part-1 part-2; claims to delete: none.")
     succeeds(release.pod(0).exec("/chart/member", "cancel-restore"))
     release.wait()
     assert all(release.children(index, "/") == {"zookeeper", "first", "later"} for index in range(3))
@@ -317,8 +320,8 @@ def repeated_restore(kubelet, chart):
 
 def upgrade(release, *flags):
     """From chart 0.1.1: first the chart alone, as with an unchanged values file, and then the image."""
-    chart, release.chart = release.chart, release.kubelet.work / "old-chart"
-    release.apply(image="zk:old")
+    chart, release.chart = release.chart, release.kubelet.work / "chart-0.1.1"
+    release.apply(image="zk:0.1.1")
     release.wait_for_ready(3)
     workload = Workload(release)
     release.chart = chart
@@ -339,7 +342,7 @@ def upgrade_by_helm(kubelet, chart):
 
 def rollback(kubelet, chart):
     """To chart 0.1.1, with volumes that have been resized, and forward again."""
-    release = Release(kubelet, kubelet.work / "old-chart", "back", image="zk:old")
+    release = Release(kubelet, kubelet.work / "chart-0.1.1", "back", image="zk:0.1.1")
     release.apply("--wait")
     workload = Workload(release)
     release.chart = chart
@@ -348,11 +351,11 @@ def rollback(kubelet, chart):
     release.change(replicas=3)
     succeeds(run("helm", "rollback", "back", "1"))
     succeeds(run("kubectl", "delete", "pod", "back-2"))
-    wait_until("the pod is back", lambda: (pod := release.pod(2)) and pod.ready and pod.container["image"] == "zk:old", 90)
+    wait_until("the pod is back", lambda: (pod := release.pod(2)) and pod.ready and pod.container["image"] == "zk:0.1.1", 90)
     succeeds(run("kubectl", "delete", "statefulset", "back", "--cascade=orphan"))
     succeeds(run("helm", "rollback", "back", "1"))
     succeeds(run("kubectl", "rollout", "status", "statefulset/back", "--timeout=300s"))
-    assert [pod.container["image"] for pod in release.members()] == ["zk:old"] * 3
+    assert [pod.container["image"] for pod in release.members()] == ["zk:0.1.1"] * 3
     workload.wait_for_progress()
     release.change()
     release.change(replicas=5)
@@ -361,9 +364,62 @@ def rollback(kubelet, chart):
     release.uninstall()
 
 
+def upgrade_from_0_1_2(release):
+    """With unchanged values, back again, and then with a new image and size. The credentials and the sessions stay."""
+    chart, release.chart = release.chart, release.kubelet.work / "chart-0.1.2"
+    release.change(image="zk:0.1.2")
+    workload, secrets = Workload(release), credentials(release)
+    old_chart, release.chart = release.chart, chart
+    if not release.rendered:
+        fails(release.try_apply("--set=replicas=1"), "resize afterwards")
+    release.change()
+    assert [pod.container["image"] for pod in release.members()] == ["zk:0.1.2"] * 3
+    for replicas in 5, 3, 5:
+        release.change(replicas=replicas)
+    if release.rendered:
+        release.chart = old_chart
+        release.apply(replicas=3)
+    else:
+        succeeds(run("helm", "rollback", release.name, "1"))
+    release.wait(3)
+    assert [pod.container["command"] for pod in release.members()] == [["/chart/member", "start"]] * 3
+    workload.wait_for_progress()
+    release.chart = chart
+    release.change(image="zk:new", replicas=5)
+    assert credentials(release) == secrets
+    workload.verify()
+    release.uninstall()
+
+
+def upgrade_from_0_1_2_by_helm(kubelet, chart):
+    upgrade_from_0_1_2(Release(kubelet, chart, "last"))
+
+
+def upgrade_from_0_1_2_by_apply(kubelet, chart):
+    upgrade_from_0_1_2(Release(kubelet, chart, "prior", rendered=True))
+
+
+def upgrade_during_restore(kubelet, chart):
+    """Chart 0.1.2 has staged a restore on one member. Its image's tag does not tell its version."""
+    release = Release(kubelet, kubelet.work / "chart-0.1.2", "half", image="zk:unversioned")
+    release.change()
+    backup = save(release, "saved")
+    succeeds(release.pod(0).exec("zk", "create", "/later"))
+    release.change(maintenance=True)
+    restore(release, [0], backup)
+    release.chart = chart
+    release.apply()
+    release.wait_for_log("operator", "set operator.image")
+    release.change(operator={"image": "zk:new"})
+    restore(release, [1, 2], backup)
+    release.change(maintenance=False)
+    assert all(release.children(index, "/") == {"zookeeper", "saved"} for index in range(3))
+    release.uninstall()
+
+
 def upgrade_with_groups(kubelet, chart):
     config = {"group.1": "1:2:3", "weight.1": 3, "peerType": "observer"}
-    release = Release(kubelet, kubelet.work / "old-chart", "groups", image="zk:old", config=config)
+    release = Release(kubelet, kubelet.work / "chart-0.1.1", "groups", image="zk:0.1.1", config=config)
     release.apply("--wait")
     release.chart = chart
     fails(release.try_apply("--set=fullnameOverride=other"), "remove fullnameOverride")
@@ -392,7 +448,7 @@ def upgrade_by_apply_with_tls(kubelet, chart):
 
 def upgrade_with_resize(kubelet, chart):
     """A tool that only renders the chart cannot refuse both changes at once."""
-    release = Release(kubelet, kubelet.work / "old-chart", "both", rendered=True, image="zk:old", replicas=5)
+    release = Release(kubelet, kubelet.work / "chart-0.1.1", "both", rendered=True, image="zk:0.1.1", replicas=5)
     release.apply()
     release.wait_for_ready(5)
     workload = Workload(release)
@@ -484,11 +540,13 @@ def console(kubelet, chart):
 
     wait_until("the console has a name", lambda: fetch("app.js"))
     assert not fetch("api/ensemble")
+    succeeds(release.pod("console").exec("wget", "-O-", "http://[::1]:8181/healthz"))
     wait_until("the console shows the ensemble", lambda: "leader" in (fetch("api/ensemble", Authorization=f"Bearer {token}") or ""), 60)
     release.uninstall()
 
 
 ALL = [
+    upgrade_from_0_1_2_by_helm, upgrade_from_0_1_2_by_apply, upgrade_during_restore,
     rollback, rollout, partial_restore, growth_during_outage, upgrade_with_resize, upgrade_by_helm, upgrade_by_apply_with_tls,
     troubled_resize, large_steps, backup_and_restore, resize_by_helm, resize_by_apply, switch_client_tls, upgrade_with_groups,
     recreated_secret, missing_secret, repeated_restore, credentials_change, console,

@@ -20,9 +20,11 @@ extraVolumes: [{name: jaas, secret: {secretName: jaas, defaultMode: 0440}}]
 extraVolumeMounts: [{name: jaas, mountPath: /jaas}]
 networkPolicy: {enabled: true, clients: [], monitoring: [{namespaceSelector: {}}]}
 serviceMonitor: {enabled: true}
-backup: {claimName: backups, keep: 1000000}
+backup: {claimName: backups, keep: 1000000, podAnnotations: {scrape: "yes"}}
+operator: {podAnnotations: {scrape: "yes"}}
 tls: {clientSecret: "123", quorumSecret: "on"}
-console: {enabled: true, url: "https://ops.test", proxy: {userHeader: X-User, secret: proxy, writers: ["*"]}, ingress: {enabled: true}}
+console: {enabled: true, url: "https://ops.test", podAnnotations: {scrape: "yes"},
+  proxy: {userHeader: X-User, secret: proxy, writers: ["*"]}, ingress: {enabled: true}}
 """
 SETTINGS = {
     "forceSync: no": "forceSync=no",
@@ -37,9 +39,27 @@ SETTINGS = {
     "ensembleAuthName: '0755'": "ensembleAuthName=0755",
     "superUser: 'CORP\\jürgen'": "superUser=CORP\\\\j\\u00fcrgen",
     "ssl.keyStore.password: 12345678": "ssl.keyStore.password=12345678",
+    "superUser.1: $(ZK_AUTH)": "superUser.1=$$(ZK_AUTH)",
     "safeBootstrap: true": "safeBootstrap=true",
 }
+MEMORY = {
+    "{}": ("512Mi", "512Mi"),
+    "null": ("512Mi", "512Mi"),
+    "{requests: {memory: 256Mi}}": ("256Mi", "512Mi"),
+    "{requests: {memory: 1.5Gi}}": ("1536Mi", "1536Mi"),
+    "{requests: {memory: 1000000000}}": ("1G", "1G"),
+    "{limits: {memory: 520M}}": ("520M", "520M"),
+    "{limits: {memory: 4Gi}}": ("512Mi", "4Gi"),
+}
+OPERATOR_IMAGES = {"image: zk:0.1.20": "zk:0.1.20", "image: zk:0.1.2\noperator: {image: other}": "other"}
 REFUSED = {
+    "config: {leaderServes: no}": "never ready",
+    "config: {zookeeper.leaderServes: 'no'}": "never ready",
+    "config: {metricsProvider.httpHost: 127.0.0.1}": "all addresses",
+    "config: {admin.serverPort: 7000}": "uses this port",
+    "config: {zookeeper.reconfigEnabled: false}": "the chart manages this key",
+    "config: {admin.snapshot.enabled: false}\nbackup: {claimName: x}": "backup.claimName",
+    "resources: {requests: {memory: 2Gi}, limits: {memory: 1Gi}}": "exceeds",
     "image: ''": "set `image`",
     "replicaCount: 3": "replicaCount",
     "replicas: 2": "replicas",
@@ -78,6 +98,10 @@ def admit(chart, values, name="zk"):
     return {f"{item['kind']}/{item['metadata']['name']}": item for item in objects}
 
 
+def member_container(chart, values):
+    return admit(chart, values)["StatefulSet/zk"]["spec"]["template"]["spec"]["containers"][0]
+
+
 def define_service_monitors(cluster):
     """A stand-in for the Prometheus operator's definition, which accepts any content."""
     schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
@@ -103,13 +127,15 @@ def check_production_values(chart):
     assert pod["volumes"][-1]["secret"]["defaultMode"] == 0o440 and pod["containers"][0]["volumeMounts"][-1]["name"] == "jaas"
     backup = objects["CronJob/zk-backup"]["spec"]["jobTemplate"]["spec"]["template"]
     assert backup["spec"]["containers"][0]["command"][-1] == "1000000"
+    assert objects["CronJob/zk-backup"]["spec"]["jobTemplate"]["spec"]["activeDeadlineSeconds"] == 3600
     own, monitoring = objects["NetworkPolicy/zk"]["spec"]["ingress"]
     assert monitoring["ports"][0]["port"] == "metrics"
     others = [objects[f"Deployment/zk-{name}"]["spec"]["template"] for name in ("operator", "console")]
     for template in members["template"], backup, *others:
         spec = template["spec"]
         assert spec["imagePullSecrets"] == [{"name": "shared"}, {"name": "own"}]
-        assert spec["containers"][0]["image"] == "mirror.test:5000/team/zk:1"
+        assert {container["image"] for container in spec["containers"] + spec.get("initContainers", [])} == {"mirror.test:5000/team/zk:1"}
+        assert template["metadata"]["annotations"]["scrape"] == "yes"
         assert (spec["priorityClassName"], spec["securityContext"]["runAsUser"]) == ("critical", 1000660000)
         assert any(peer["podSelector"]["matchLabels"].items() <= template["metadata"]["labels"].items() for peer in own["from"])
     monitor, service = objects["ServiceMonitor/zk"]["spec"], objects["Service/zk-members"]
@@ -138,7 +164,14 @@ def check(kubelet, chart):
     assert "runAsUser" not in succeeds(render(chart, "global: {compatibility: {openshift: {adaptSecurityContext: force}}}"))
     assert "fast" not in succeeds(render(chart, "global: {storageClass: fast}\nstorage: {useGlobalClass: false}"))
 
-    text = admit(chart, f"config: {{{', '.join(SETTINGS)}, maxClientCnxns: null}}")["ConfigMap/zk-chart"]["data"]["settings.cfg"]
+    for values, amounts in MEMORY.items():
+        resources = member_container(chart, f"resources: {values}")["resources"]
+        assert (resources["requests"]["memory"], resources["limits"]["memory"]) == amounts, values
+    for values, image in OPERATOR_IMAGES.items():
+        assert admit(chart, values)["Deployment/zk-operator"]["spec"]["template"]["spec"]["containers"][0]["image"] == image
+
+    variables = member_container(chart, f"config: {{{', '.join(SETTINGS)}, maxClientCnxns: null}}")["env"]
+    [text] = [variable["value"] for variable in variables if variable["name"] == "ZK_CHART_SETTINGS"]
     assert set(SETTINGS.values()) <= set(text.splitlines()) and "maxClientCnxns" not in text, text
     (data := kubelet.work / "checked").mkdir()
     (data / "myid").write_text("1")

@@ -10,6 +10,8 @@ mod history;
 mod hold;
 mod inspect;
 mod job;
+#[cfg(target_os = "linux")]
+mod kubernetes;
 mod nodes;
 #[cfg(test)]
 mod round_trip_tests;
@@ -88,6 +90,10 @@ enum Command {
     /// Benchmark a server, or compare two servers.
     #[cfg(target_os = "linux")]
     Bench(zk_bench::BenchArgs<crate::connect::security::TlsArgs>),
+    /// What runs in the pods of the Helm chart.
+    #[cfg(target_os = "linux")]
+    #[command(subcommand, hide = true)]
+    Kubernetes(kubernetes::KubernetesCommand),
 }
 
 #[cfg(target_os = "linux")]
@@ -135,5 +141,7 @@ pub fn run() -> error::Result<ExitCode> {
         }
         #[cfg(target_os = "linux")]
         Command::Bench(args) => zk_bench::run(args).map_err(Into::into),
+        #[cfg(target_os = "linux")]
+        Command::Kubernetes(command) => kubernetes::run(command),
     }
 }

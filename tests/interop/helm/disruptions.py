@@ -1,0 +1,214 @@
+"""Releases to which two things happen at once."""
+
+import shutil
+import time
+
+from cluster import run, succeeds, wait_until
+from release import Release, Workload, metric
+from scenarios import check_untouched, credentials, restore, scale
+
+
+def copy_volumes(source, target):
+    """Restores copies of the claims under the names of another release, as a backup tool does."""
+    kubelet = source.kubelet
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}}
+    for index in range(3):
+        claim = f"data-{target.name}-{index}"
+        kubelet.cluster.core("persistentvolumeclaims", {"metadata": {"name": claim}, "spec": spec})
+        succeeds(run("cp", "-a", kubelet.volume(f"data-{source.name}-{index}"), kubelet.volume(claim)))
+
+
+def restore_from_volume(release, index):
+    """Gives all members the data of one, as the manual describes."""
+    release.change(maintenance=True)
+    succeeds(release.pod(index).exec("bash", "-ec", "zk backup - --offline --data-dir /data >/tmp/saved"))
+    restore(release, range(3), f"{release.pod(index).root}.tmp/saved")
+    release.change(maintenance=False)
+
+
+def check_independent(original, copy):
+    succeeds(copy.pod(0).exec("zk", "create", "/only-in-copy"))
+    assert copy.children(1, "/") == {"zookeeper", "copied", "only-in-copy"}
+    assert original.children(1, "/") == {"zookeeper", "copied"}
+    for release in original, copy:
+        release.uninstall()
+
+
+def copied_volumes(kubelet, chart):
+    original, copy = Release(kubelet, chart, "prod"), Release(kubelet, chart, "staging")
+    original.change()
+    succeeds(original.pod(0).exec("zk", "create", "/copied"))
+    copy_volumes(original, copy)
+    copy.apply()
+    wait_until("the pods run", lambda: sum(bool(pod.process) for pod in copy.members()) == 3)
+    time.sleep(10)
+    assert all(metric(pod, "serving") is None for pod in copy.members()), "no server may start"
+    copy.wait_for_log(0, "belongs to the ensemble of prod-0")
+    restore_from_volume(copy, 0)
+    check_independent(original, copy)
+
+
+def copied_volumes_of_0_1_1(kubelet, chart):
+    """They store no membership."""
+    original, copy = Release(kubelet, kubelet.work / "chart-0.1.1", "static", image="zk:0.1.1"), Release(kubelet, chart, "clone")
+    original.apply("--wait")
+    succeeds(original.pod(0).exec("zk", "create", "/copied"))
+    copy_volumes(original, copy)
+    copy.change()
+    check_independent(original, copy)
+
+
+def lost_majority(kubelet, chart):
+    release = Release(kubelet, chart, "lost")
+    release.change()
+    succeeds(release.pod(2).exec("zk", "create", "/kept"))
+    for index in 0, 1:
+        release.break_member(index)
+        shutil.rmtree(kubelet.volume(f"data-lost-{index}"))
+    release.repair_members()
+    release.wait_for_log(0, "no leader elected yet")
+    restore_from_volume(release, 2)
+    assert release.children(0, "/") == {"zookeeper", "kept"}
+    release.uninstall()
+
+
+def outage_during_bad_upgrade(kubelet, chart):
+    release = Release(kubelet, chart, "bad")
+    release.change()
+    workload, uids = Workload(release), release.uids()
+    release.apply(config={"java.security.auth.login.config": "/missing"})
+    wait_until("a pod is replaced", lambda: len(set(release.uids().values()) - set(uids.values())) == 1)
+    good = dict(uids.items() & release.uids().items())
+    release.break_member(min(good)[-1])
+    time.sleep(25)
+    release.repair_members()
+    check_untouched(release, good, 15)
+    release.change(config={})
+    workload.verify(session_survives=False)
+    release.uninstall()
+
+
+def invalid_settings(kubelet, chart):
+    release = Release(kubelet, chart, "unit")
+    release.change()
+    workload, uids = Workload(release), release.uids()
+    release.apply(config={"syncLimit": "10s"})
+    release.pod(0).kill()
+    check_untouched(release, uids)
+    release.wait_for_log("operator", "syncLimit=10s")
+    assert "syncLimit=10s" not in release.pod(0).log.read_text()
+    succeeds(run("kubectl", "delete", "pod", "unit-1"))
+    release.wait_for_log(1, "running with the previous settings")
+    release.wait_for_ready(3)
+
+    for index in range(12):
+        workload.session.retry(workload.session.create, f"/large-{index}", bytes(1000000))
+    release.apply(config={}, resources={"limits": {"memory": "32Mi"}})
+    release.wait_for_log("operator", "the tree needs more memory")
+    release.change(resources={})
+    workload.verify()
+    release.uninstall()
+
+
+def unusual_settings(kubelet, chart):
+    config = {
+        "db.autocreate": False, "datadir.autocreate": False, "electionAlg": 0, "readonlymode.enabled": True,
+        "localSessionsEnabled": True, "localSessionsUpgradingEnabled": True, "clientPortAddress": "0.0.0.0",
+    }
+    release = Release(kubelet, chart, "odd", config=config)
+    release.change()
+    workload = Workload(release)
+    release.change(replicas=5)
+    release.change(replicas=3, config=config | {"snapCount": 5000})
+    workload.verify()
+    release.uninstall()
+
+
+def forced_replacement(kubelet, chart):
+    release = Release(kubelet, chart, "force")
+    release.change()
+    workload, uids, secrets = Workload(release), release.uids(), credentials(release)
+    release.change("--force-replace", "--server-side=false")
+    succeeds(run("kubectl", "replace", "--filename=-", input=succeeds(run("helm", "get", "manifest", "force"))))
+    check_untouched(release, uids, 15)
+    assert credentials(release) == secrets
+    # The members write their reports again.
+    succeeds(run("kubectl", "delete", "secret", "force-state"))
+    check_untouched(release, uids, 15)
+    release.wait()
+    workload.verify()
+    succeeds(run("helm", "uninstall", "force"))
+    wait_until("the pods are gone", lambda: not release.pod(""), 60)
+    assert credentials(release) == secrets
+
+
+def late_api(kubelet, chart):
+    """As behind the sidecar of a service mesh."""
+    release = Release(kubelet, chart, "mesh")
+    release.change()
+    workload, uids = Workload(release), release.uids()
+    kubelet.api_delays |= dict.fromkeys(uids, 8)
+    kubelet.cluster.core("secrets/mesh-auth", {"stringData": {"super-password": "new"}}, "PATCH")
+    wait_until("all pods are replaced", lambda: not uids.items() & release.uids().items(), 150)
+    release.wait()
+    assert sum(pod.name in uids for pod in list(kubelet.pods.values())) == 6, "each pod must restart once"
+    workload.verify()
+    release.uninstall()
+
+
+def early_deletions(kubelet, chart):
+    """Kubernetes deletes pods that the quorum needs."""
+    release = Release(kubelet, chart, "early")
+    release.change()
+    workload = Workload(release)
+
+    def keeps_quorum_until(what, condition):
+        def check():
+            assert sum(metric(pod, "serving") is not None for pod in release.members()) >= 2, "two servers are down"
+            return condition()
+
+        wait_until(what, check)
+
+    scale("deployment/early-operator", 0)
+    wait_until("the operator is gone", lambda: not release.pod("operator"))
+    scale("statefulset/early", 1)
+    deadline = time.monotonic() + 100
+    keeps_quorum_until("the time is up", lambda: time.monotonic() > deadline)
+    scale("statefulset/early", 3)
+    keeps_quorum_until("the pods are back", lambda: sum(pod.ready for pod in release.members()) == 3)
+    uids = release.uids()
+    succeeds(run("kubectl", "delete", "pod", "--wait=false", *uids))
+    keeps_quorum_until("all are replaced", lambda: sum(pod.ready and pod.uid != uids[pod.name] for pod in release.members()) == 3)
+    workload.verify()
+    release.uninstall()
+
+
+def repair_without_quorum(kubelet, chart):
+    """The only member crashes again and again, until an upgrade repairs it."""
+    kubelet.cluster.core("configmaps", {"metadata": {"name": "jaas"}, "data": {"file": ""}})
+    release = Release(
+        kubelet, chart, "crash", replicas=1, config={"java.security.auth.login.config": "/jaas/file"},
+        extraVolumes=[{"name": "jaas", "configMap": {"name": "jaas"}}], extraVolumeMounts=[{"name": "jaas", "mountPath": "/jaas"}],
+    )
+    release.change()
+    kubelet.cluster.core("configmaps/jaas", {"data": {"file": None}}, "PATCH")
+    release.pod(0).kill()
+    release.change(config={})
+    release.uninstall()
+
+
+def larger_volumes(kubelet, chart):
+    """The manual's steps, except for the claims themselves, which only a storage driver can enlarge."""
+    release = Release(kubelet, chart, "roomy")
+    release.change()
+    uids = release.uids()
+    succeeds(run("kubectl", "delete", "statefulset", "roomy", "--cascade=orphan"))
+    release.change(storage={"size": "20Gi"})
+    assert release.uids() == uids
+    release.uninstall()
+
+
+ALL = [
+    early_deletions, outage_during_bad_upgrade, invalid_settings, unusual_settings, late_api, repair_without_quorum, copied_volumes,
+    copied_volumes_of_0_1_1, lost_majority, forced_replacement, larger_volumes,
+]

@@ -1,0 +1,213 @@
+//! The requests to the Kubernetes API. They are few and need no watches, so a Kubernetes client library would not be worth its size.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use futures::future::try_join_all;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
+use hyper::{Method, Request, StatusCode};
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::{Value, json};
+use zk_client::{Host, Tls};
+
+use super::decide::start::Cluster;
+use super::decide::state::{Key, State, Update};
+use super::decide::{IDS, Id, MEMBERS_MAX, Wanted, operator};
+use super::http::Endpoint;
+use super::objects::{Claim, Claims, Pod, Secret, StatefulSet, Status};
+use super::release::{Release, variable};
+use crate::commands::digest::random_secret;
+use crate::error::Context;
+
+const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, thiserror::Error)]
+#[error("Kubernetes API: {message}")]
+pub struct ApiError {
+    /// `None` unless the API itself has replied.
+    status: Option<StatusCode>,
+    message: String,
+}
+
+impl ApiError {
+    /// Whether the object, or this pod's right to it, does not exist.
+    pub fn is_gone(&self) -> bool {
+        matches!(self.status, Some(StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
+    }
+
+    fn unreachable(error: impl ToString) -> Self {
+        ApiError { status: None, message: error.to_string() }
+    }
+}
+
+type Result<T> = std::result::Result<T, ApiError>;
+
+/// Turns an error with this status into `None`.
+fn unless<T>(status: StatusCode, result: Result<T>) -> Result<Option<T>> {
+    result.map(Some).or_else(|error| if error.status == Some(status) { Ok(None) } else { Err(error) })
+}
+
+enum Call {
+    Get,
+    Post(Value),
+    Delete(Value),
+    Merge(Value),
+    Apply(Value),
+}
+
+#[derive(Clone, Copy)]
+pub struct Api<'a>(pub &'a Release);
+
+impl Api<'_> {
+    pub fn state_name(self) -> String {
+        format!("{}-state", self.0.name)
+    }
+
+    pub async fn state(self) -> Result<State> {
+        let secret: Secret = call(self.core("secrets", &self.state_name()), Call::Get).await?;
+        let values =
+            Key::all().filter_map(|key| Some((key, String::from_utf8(secret.get(&key.to_string())?).ok()?)));
+        Ok(State { values: values.collect(), version: secret.metadata.resource_version })
+    }
+
+    /// Returns false if the state has changed since it was read.
+    pub async fn record(self, update: &Update) -> Result<bool> {
+        let encoded = |(key, value): &(Key, Option<String>)| {
+            (key.to_string(), value.as_ref().map(|value| STANDARD.encode(value)))
+        };
+        let data: BTreeMap<_, _> = update.values.iter().map(encoded).collect();
+        let patch = json!({"metadata": {"resourceVersion": update.version}, "data": data});
+        let result = change(self.core("secrets", &self.state_name()), Call::Merge(patch)).await;
+        Ok(unless(StatusCode::CONFLICT, result)?.is_some())
+    }
+
+    pub async fn secret(self, name: &str) -> Result<Option<Secret>> {
+        unless(StatusCode::NOT_FOUND, call(self.core("secrets", name), Call::Get).await)
+    }
+
+    /// Creates a Secret, or adds keys to it. A role can limit a server-side apply to one name, unlike a POST. Under a new field
+    /// manager, it fails instead of changing any value.
+    pub async fn fill_secret(self, name: &str, mut metadata: Value, data: &[(&str, String)]) -> Result<()> {
+        metadata["name"] = name.into();
+        let data: BTreeMap<_, _> = data.iter().map(|(key, value)| (*key, STANDARD.encode(value))).collect();
+        let manager = random_secret().map_err(ApiError::unreachable)?;
+        let path = format!("{}?fieldManager=zk-operator-{manager}", self.core("secrets", name));
+        change(
+            path,
+            Call::Apply(json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data})),
+        )
+        .await
+    }
+
+    pub async fn stateful_set(self) -> Result<StatefulSet> {
+        call(self.stateful_set_path(), Call::Get).await
+    }
+
+    pub async fn disable_rolling_update(self) -> Result<()> {
+        let patch = json!({"spec": {"updateStrategy": {"type": "OnDelete", "rollingUpdate": null}}});
+        change(self.stateful_set_path(), Call::Merge(patch)).await
+    }
+
+    pub fn wanted(self, set: &StatefulSet) -> Wanted {
+        Wanted {
+            replicas: if set.metadata.deletion_timestamp.is_some() {
+                0
+            } else {
+                set.spec.replicas.min(MEMBERS_MAX)
+            },
+            maintenance: set.spec.template.is_idle(),
+            has_groups: self.0.settings.has_groups(),
+        }
+    }
+
+    /// The members whose volume may have data.
+    pub async fn claims(self) -> Result<Vec<Id>> {
+        let claims = IDS.map(async |id| {
+            // Lists are what chart 0.1.2 permits, whose role applies after a rollback.
+            let (namespace, pod) = (&self.0.namespace, self.0.pod_name(id));
+            let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims?fieldSelector=metadata.name%3Ddata-{pod}");
+            Ok(call::<Claims>(path, Call::Get).await?.items.iter().any(Claim::may_have_data).then_some(id))
+        });
+        Ok(try_join_all(claims).await?.into_iter().flatten().collect())
+    }
+
+    pub async fn cluster(self) -> Result<Cluster> {
+        let state = self.state().await?;
+        Ok(Cluster { state, wanted: self.wanted(&self.stateful_set().await?), claims: self.claims().await? })
+    }
+
+    pub async fn pods(self) -> Result<BTreeMap<Id, operator::Pod>> {
+        let pods = IDS.map(async |id| {
+            let pod = call::<Pod>(self.core("pods", &self.0.pod_name(id)), Call::Get).await;
+            Ok(unless(StatusCode::NOT_FOUND, pod)?.map(|pod| (id, pod.summarize())))
+        });
+        Ok(try_join_all(pods).await?.into_iter().flatten().collect())
+    }
+
+    /// The UID protects a pod that has been replaced since it was read.
+    pub async fn delete_pod(self, id: Id, uid: &str) -> Result<()> {
+        change(self.core("pods", &self.0.pod_name(id)), Call::Delete(json!({"preconditions": {"uid": uid}})))
+            .await
+    }
+
+    pub async fn evict_pod(self, id: Id, uid: &str) -> Result<()> {
+        let name = self.0.pod_name(id);
+        let eviction = json!({
+            "apiVersion": "policy/v1",
+            "kind": "Eviction",
+            "metadata": {"name": name},
+            "deleteOptions": {"preconditions": {"uid": uid}},
+        });
+        change(self.core("pods", &name) + "/eviction", Call::Post(eviction)).await
+    }
+
+    fn core(self, kind: &str, name: &str) -> String {
+        format!("/api/v1/namespaces/{}/{kind}/{name}", self.0.namespace)
+    }
+
+    fn stateful_set_path(self) -> String {
+        format!("/apis/apps/v1/namespaces/{}/statefulsets/{}", self.0.namespace, self.0.name)
+    }
+}
+
+async fn change(path: String, request: Call) -> Result<()> {
+    call::<IgnoredAny>(path, request).await.map(drop)
+}
+
+async fn call<T: DeserializeOwned>(path: String, request: Call) -> Result<T> {
+    let (method, content_type, body) = match request {
+        Call::Get => (Method::GET, "json", String::new()),
+        Call::Post(body) => (Method::POST, "json", body.to_string()),
+        Call::Delete(body) => (Method::DELETE, "json", body.to_string()),
+        Call::Merge(body) => (Method::PATCH, "merge-patch+json", body.to_string()),
+        Call::Apply(body) => (Method::PATCH, "apply-patch+yaml", body.to_string()),
+    };
+    let (server, token) = locate().map_err(ApiError::unreachable)?;
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header(AUTHORIZATION, format!("Bearer {}", token.trim()))
+        .header(CONTENT_TYPE, format!("application/{content_type}"))
+        .header(USER_AGENT, "zk-server-chart");
+    let (status, reply) = server.send(request, body.into()).await.map_err(ApiError::unreachable)?;
+    if status.is_success() {
+        return serde_json::from_slice(&reply).map_err(ApiError::unreachable);
+    }
+    Err(match serde_json::from_slice(&reply) {
+        Ok(Status { message }) => ApiError { status: Some(status), message },
+        Err(_) => ApiError::unreachable(status),
+    })
+}
+
+/// The API server and the token. The files are read for each request, because the kubelet renews them.
+fn locate() -> crate::error::Result<(Endpoint, String)> {
+    let host = Host::new(variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?.parse()?);
+    let token = std::fs::read_to_string(format!("{ACCOUNT}/token")).context("the service account's token")?;
+    Ok((
+        Endpoint { host, tls: Some(Tls::new(format!("{ACCOUNT}/ca.crt")).to_rustls()?), timeout: TIMEOUT },
+        token,
+    ))
+}

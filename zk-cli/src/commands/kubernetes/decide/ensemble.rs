@@ -1,0 +1,67 @@
+//! What the servers say about themselves, and which of them the quorum can do without.
+
+use std::collections::BTreeMap;
+
+use super::state::{Key, STOPPING, State};
+use super::{Id, Wanted};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Role {
+    /// It runs, but has no leader or is not in sync.
+    Looking,
+    Following,
+    Leading {
+        voters: usize,
+    },
+}
+
+/// The servers that have replied.
+#[derive(Clone, Debug, Default)]
+pub struct Ensemble {
+    pub roles: BTreeMap<Id, Role>,
+    /// The size of the tree, as the servers' memory budget counts it.
+    pub tree_bytes: u64,
+}
+
+#[derive(Clone, Copy)]
+pub struct Leader {
+    pub id: Id,
+    pub voters: usize,
+}
+
+impl Ensemble {
+    pub fn runs(&self, id: Id) -> bool {
+        self.roles.contains_key(&id)
+    }
+
+    pub fn serves(&self, id: Id) -> bool {
+        self.roles.get(&id).is_some_and(|role| *role != Role::Looking)
+    }
+
+    /// Whether the member serves, and has no permission to stop.
+    pub fn is_available(&self, id: Id, state: &State) -> bool {
+        self.serves(id) && state.get(Key::Credentials(id)) != Some(STOPPING)
+    }
+
+    /// `None` also while a deposed leader has not noticed its successor.
+    pub fn leader(&self) -> Option<Leader> {
+        let mut leaders = self.roles.iter().filter_map(|(&id, role)| match *role {
+            Role::Leading { voters } => Some(Leader { id, voters }),
+            _ => None,
+        });
+        leaders.next().filter(|_| leaders.next().is_none())
+    }
+
+    /// Whether an ensemble of `voters` can do without `id` as well as it ever will.
+    pub fn can_spare(&self, id: Id, voters: usize, wanted: Wanted, state: &State) -> bool {
+        let others = (1..=voters).filter(|&other| other != id && self.is_available(other, state)).count();
+        if id > voters {
+            true
+        } else if wanted.has_groups || voters == 1 || (voters == 2 && wanted.replicas == 2) {
+            // The quorum may always need this member.
+            others + 1 == voters
+        } else {
+            others > voters / 2
+        }
+    }
+}

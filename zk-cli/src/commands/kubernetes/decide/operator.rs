@@ -1,0 +1,333 @@
+//! The operator's next step towards the StatefulSet's template and size.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::ensemble::{Ensemble, Leader};
+use super::state::{Key, STOPPING, State, Update};
+use super::wait::Wait;
+use super::{IDS, Id, Wanted, restore};
+
+/// How long an outdated pod must be down before it is replaced.
+const DOWN: Duration = Duration::from_secs(10);
+/// The same without a quorum, for a failing pod whose revision has served.
+const FAILING: Duration = Duration::from_secs(60);
+
+/// The chart that a pod comes from.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Chart {
+    /// It has no super user, and would forget a change of the membership.
+    V0_1_1,
+    /// It reports its credentials only at its start, and stops without regard to the quorum.
+    V0_1_2,
+    Current,
+}
+
+#[derive(Clone, Debug)]
+pub struct Pod {
+    pub uid: String,
+    pub revision: String,
+    pub chart: Chart,
+    pub memory_limit: Option<u64>,
+    /// Whether it was created for maintenance.
+    pub is_idle: bool,
+    pub is_ready: bool,
+    pub is_terminating: bool,
+    /// Whether it cannot start, or crashes again and again.
+    pub is_failing: bool,
+}
+
+/// The result of a session with [`View::contact`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Access {
+    /// The members that the ensemble lists with the right client port.
+    Granted(Vec<Id>),
+    /// The settings keep the operator out.
+    Denied(String),
+    Failed(String),
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct View {
+    pub state: State,
+    pub wanted: Wanted,
+    /// The revision and the memory limit of the template.
+    pub revision: String,
+    pub memory_limit: Option<u64>,
+    /// Why a pod of the template could not start.
+    pub template_error: Option<String>,
+    /// The fingerprint of the credentials in their Secret.
+    pub credentials: String,
+    /// The number of pods that have been ready for `minReadySeconds`.
+    pub available_pods: usize,
+    pub pods: BTreeMap<Id, Pod>,
+    pub claims: Vec<Id>,
+    pub ensemble: Ensemble,
+    pub access: Option<Access>,
+    /// From [`Outages::observe`].
+    pub down_for: BTreeMap<Id, Duration>,
+}
+
+#[derive(Debug, PartialEq)]
+pub enum Step {
+    Record(Update),
+    /// Delete a pod that the quorum does not depend on.
+    Delete(Id),
+    /// Restart a voter. An eviction obeys the disruption budget.
+    Evict(Id),
+    /// If the ensemble still has `voters`, add this member or correct its line.
+    Add {
+        voters: usize,
+        id: Id,
+    },
+    /// If the ensemble still has `voters`, remove the members above `size`.
+    Shrink {
+        voters: usize,
+        size: usize,
+    },
+    Wait(Wait),
+    /// The release is as wanted, possibly with a remark.
+    Done(Option<Wait>),
+}
+
+/// Since when each pod has been down. A new operator starts counting again, which only makes it wait longer.
+#[derive(Default)]
+pub struct Outages(BTreeMap<String, Duration>);
+
+impl Outages {
+    pub fn observe(&mut self, view: &View, now: Duration) -> BTreeMap<Id, Duration> {
+        let down = || view.pods.iter().filter(|(id, pod)| !pod.is_ready && !view.ensemble.serves(**id));
+        self.0 = down().map(|(_, pod)| (pod.uid.clone(), *self.0.get(&pod.uid).unwrap_or(&now))).collect();
+        down().map(|(id, pod)| (*id, now - self.0[&pod.uid])).collect()
+    }
+}
+
+pub fn decide(view: &View) -> Step {
+    let View { state, wanted, .. } = view;
+    if let Some(update) = view.record_pods() {
+        return Step::Record(update);
+    }
+    if let Some(obstacle) = view.obstacle() {
+        return Step::Wait(obstacle);
+    }
+    let restore = match state.is_restoring().then(|| restore::advance(state, *wanted, &view.claims)) {
+        Some(Ok(update)) => return Step::Record(update),
+        unfinished => unfinished.and_then(Result::err),
+    };
+    if let Some(id) = view.ids().find(|&id| view.is_replaceable(id)) {
+        return Step::Delete(id);
+    }
+    if wanted.is_stopped() {
+        let is_pending = |&id: &Id| {
+            view.ensemble.runs(id) || (id <= wanted.replicas && !view.pod(id).is_some_and(|pod| pod.is_ready))
+        };
+        let pending: Vec<_> = IDS.filter(is_pending).collect();
+        return if pending.is_empty() { Step::Done(restore) } else { Step::Wait(Wait::Stopping(pending)) };
+    }
+    if let Some(unfinished) = restore {
+        return Step::Wait(unfinished);
+    }
+    match view.ensemble.leader() {
+        Some(leader) => view.change_ensemble(leader),
+        None => Step::Wait(Wait::Leader {
+            down: view.ids().filter(|&id| !view.ensemble.runs(id)).collect(),
+            outdated: view.ids().filter(|&id| view.is_outdated(id)).collect(),
+            claims: view.claims.iter().copied().filter(|&id| id > wanted.replicas).collect(),
+        }),
+    }
+}
+
+impl View {
+    /// A member that accepts the current password, preferably with the current settings.
+    pub fn contact(&self) -> Option<Id> {
+        let accepts = |&id: &Id| self.ensemble.serves(id) && self.reported(id) == Some(&self.credentials);
+        IDS.filter(accepts).min_by_key(|id| self.pods[id].revision != self.revision)
+    }
+
+    fn ids(&self) -> impl Iterator<Item = Id> {
+        1..=self.wanted.replicas
+    }
+
+    /// The member's pod, unless it is being deleted.
+    fn pod(&self, id: Id) -> Option<&Pod> {
+        self.pods.get(&id).filter(|pod| !pod.is_terminating)
+    }
+
+    fn is_outdated(&self, id: Id) -> bool {
+        self.pod(id).is_some_and(|pod| pod.revision != self.revision)
+    }
+
+    /// The fingerprint of the pod's credentials, once this very pod has reported it.
+    fn reported(&self, id: Id) -> Option<&str> {
+        let pod = self.pods.get(&id)?;
+        let is_own = pod.chart != Chart::Current || self.state.get(Key::Pod(id)) == Some(&pod.uid);
+        self.state.get(Key::Credentials(id)).filter(|&reported| is_own && reported != STOPPING)
+    }
+
+    fn needs_restart(&self, id: Id) -> bool {
+        self.is_outdated(id)
+            || self.pod(id).and(self.reported(id)).is_some_and(|used| used != self.credentials)
+    }
+
+    fn is_healthy(&self, id: Id) -> bool {
+        self.pod(id).is_some_and(|pod| pod.is_ready) && self.ensemble.is_available(id, &self.state)
+    }
+
+    /// Whether the member goes on serving even if its pod is being deleted.
+    fn is_needed(&self, id: Id, leader: Leader) -> bool {
+        self.ensemble.is_available(id, &self.state)
+            && !self.ensemble.can_spare(id, leader.voters, self.wanted, &self.state)
+    }
+
+    fn record_pods(&self) -> Option<Update> {
+        let mut facts = Vec::new();
+        for (&id, pod) in &self.pods {
+            if pod.chart == Chart::V0_1_1 {
+                facts.extend([(Key::Legacy(id), Some("true")), (Key::Credentials(id), None)]);
+            }
+            if pod.is_ready && self.ensemble.serves(id) {
+                facts.push((Key::Served(id), Some(&*pod.revision)));
+            }
+        }
+        self.state.update(facts)
+    }
+
+    /// Why the template must not be rolled out.
+    fn obstacle(&self) -> Option<Wait> {
+        if let Some(error) = &self.template_error {
+            return Some(Wait::Template(error.clone()));
+        }
+        let limit = self.memory_limit.filter(|_| !self.wanted.is_stopped())?;
+        let is_lowered = self.pods.values().any(|pod| pod.memory_limit.is_none_or(|old| old > limit));
+        let needed = memory_for_tree(self.ensemble.tree_bytes);
+        (is_lowered && needed > limit).then_some(Wait::Memory { needed })
+    }
+
+    /// Whether a pod is outdated, and nothing is lost even if the template is broken.
+    fn is_replaceable(&self, id: Id) -> bool {
+        let leader = self.ensemble.leader();
+        if leader.is_some_and(|leader| id > leader.voters) {
+            return self.needs_restart(id);
+        }
+        let Some(pod) = self.pod(id).filter(|_| self.is_outdated(id)) else { return false };
+        // The user stages a restore in the idle pods.
+        let is_unused = pod.is_idle && !self.state.is_restoring();
+        if self.wanted.maintenance || is_unused {
+            return true;
+        }
+        let Some(&down_for) = self.down_for.get(&id).filter(|time| **time >= DOWN) else { return false };
+        let has_served = |other| self.state.get(Key::Served(other)) == Some(&pod.revision);
+        let mut replaced = self.ids().filter(|&other| !self.is_outdated(other));
+        match leader {
+            _ if pod.chart == Chart::Current && !IDS.into_iter().any(has_served) => true,
+            Some(leader) => {
+                self.ensemble.can_spare(id, leader.voters, self.wanted, &self.state)
+                    && replaced.all(|other| self.is_healthy(other) || self.is_needed(other, leader))
+            }
+            // A good pod is also down while it waits for the others.
+            None => {
+                pod.is_failing
+                    && down_for >= FAILING
+                    && replaced.all(|other| self.pod(other).is_some() && self.ensemble.runs(other))
+            }
+        }
+    }
+
+    fn change_ensemble(&self, leader: Leader) -> Step {
+        let resize = self.reconfigure(leader.voters);
+        let next_size = match resize {
+            Ok(Some(Step::Add { voters, id })) if id > voters => Some(id.to_string()),
+            Ok(Some(Step::Shrink { size, .. })) => Some(size.to_string()),
+            _ => None,
+        };
+        if let Some(update) = self.state.update([(Key::NextSize, next_size.as_deref())]) {
+            return Step::Record(update);
+        }
+        // A restart can remove the obstacle to a resize, such as an old password.
+        match (resize, self.restart(leader)) {
+            (Ok(Some(step)), _) => step,
+            (_, Ok(Some(id))) => Step::Evict(id),
+            (Err(wait), _) | (_, Err(wait)) => Step::Wait(wait),
+            (Ok(None), Ok(None)) => match &self.access {
+                Some(Access::Granted(_)) => Step::Done(None),
+                Some(Access::Denied(error)) => Step::Done(Some(Wait::Session(error.clone()))),
+                Some(Access::Failed(error)) => Step::Wait(Wait::Session(error.clone())),
+                None => Step::Wait(Wait::Api),
+            },
+        }
+    }
+
+    /// The next change of the membership, if it is not as wanted.
+    fn reconfigure(&self, voters: usize) -> Result<Option<Step>, Wait> {
+        let replicas = self.wanted.replicas;
+        // After a change of `tls.clientSecret`, or of the membership by hand.
+        if let Some(Access::Granted(listed)) = &self.access
+            && self.ids().all(|id| self.is_healthy(id) && !self.is_outdated(id))
+            && let Some(id) = (1..=voters.min(replicas)).find(|id| !listed.contains(id))
+        {
+            return Ok(Some(Step::Add { voters, id }));
+        }
+        if voters == replicas {
+            return Ok(None);
+        }
+        let refuse = |why: &str| Err(Wait::Resize { voters, why: why.to_owned() });
+        if self.wanted.has_groups {
+            return refuse("an ensemble with voting groups (group.* in config)");
+        } else if self.pods.values().any(|pod| pod.chart == Chart::V0_1_1) {
+            return refuse("before the upgrade from chart 0.1.1 is complete");
+        }
+        let stays = |&id: &Id| {
+            let is_leaving =
+                self.pods.get(&id).is_none_or(|pod| pod.is_terminating && pod.chart != Chart::Current);
+            self.ensemble.is_available(id, &self.state) && !is_leaving
+        };
+        let has_quorum = |size: usize| (1..=size).filter(stays).count() > size / 2;
+        let step = if voters < replicas {
+            let pending: Vec<_> = (voters + 1..=replicas).filter(|&id| !self.is_healthy(id)).collect();
+            if !pending.is_empty() || !has_quorum(voters + 1) {
+                return Err(self.unhealthy());
+            }
+            Step::Add { voters, id: voters + 1 }
+        } else {
+            // One at a time, unless the sizes between would depend on surplus members that are down.
+            match (replicas..voters).rev().find(|&size| has_quorum(size)).filter(|_| has_quorum(replicas)) {
+                Some(size) => Step::Shrink { voters, size },
+                None => return refuse("while half or more of the members that would remain are down"),
+            }
+        };
+        match &self.access {
+            Some(Access::Granted(_)) => Ok(Some(step)),
+            Some(Access::Denied(error) | Access::Failed(error)) => {
+                refuse(&format!("without a session of the super user: {error}"))
+            }
+            None => refuse("until a member runs with the current password"),
+        }
+    }
+
+    /// The next member to restart, if any is not up to date. The leader goes last, so that leadership changes once.
+    fn restart(&self, leader: Leader) -> Result<Option<Id>, Wait> {
+        let due = self.ids().filter(|&id| self.needs_restart(id));
+        let next = due.max_by_key(|&id| (!self.is_healthy(id), id != leader.id, id));
+        if self.available_pods < self.wanted.replicas
+            || self.ids().any(|id| Some(id) != next && !self.is_healthy(id))
+        {
+            return Err(self.unhealthy());
+        }
+        match next {
+            Some(id) if self.ensemble.can_spare(id, leader.voters, self.wanted, &self.state) => Ok(next),
+            None if self.ids().all(|id| self.reported(id).is_some()) => Ok(None),
+            _ => Err(self.unhealthy()),
+        }
+    }
+
+    fn unhealthy(&self) -> Wait {
+        let is_silent = |id| !self.is_outdated(id) && self.reported(id).is_none();
+        Wait::Members(self.ids().filter(|&id| !self.is_healthy(id) || is_silent(id)).collect())
+    }
+}
+
+/// The least memory with which a tree of this size is within its default limit (docs/reference/limits.md).
+fn memory_for_tree(bytes: u64) -> u64 {
+    let data = bytes.saturating_mul(10) / 7;
+    data + data.min(192 << 20)
+}

@@ -1,0 +1,101 @@
+//! What a pod waits for, and how it tells the user.
+
+use super::Id;
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Wait {
+    Api,
+
+    // A member that starts.
+    Maintenance,
+    Restore,
+    ForeignVolume(String),
+    Bootstrap(Id),
+
+    // A member that stops.
+    Removal,
+    Needed,
+
+    // The operator.
+    Template(String),
+    Memory { needed: u64 },
+    Staging { pending: Vec<Id>, claims: Vec<Id> },
+    EndOfMaintenance,
+    Stopping(Vec<Id>),
+    Leader { down: Vec<Id>, outdated: Vec<Id>, claims: Vec<Id> },
+    Members(Vec<Id>),
+    Resize { voters: usize, why: String },
+    Session(String),
+}
+
+impl Wait {
+    pub fn describe(&self, release: &str) -> String {
+        let list = |prefix: &str, ids: &[Id]| match ids {
+            [] => "none".to_owned(),
+            _ => ids.iter().map(|id| format!("{prefix}{release}-{}", id - 1)).collect::<Vec<_>>().join(" "),
+        };
+        match self {
+            Wait::Api => "waiting for the Kubernetes API".into(),
+            Wait::Maintenance => "the server is stopped for maintenance".into(),
+            Wait::Restore => format!("a restore is unfinished: see the log of {release}-operator"),
+            Wait::ForeignVolume(host) => format!(
+                "refusing to start: this volume belongs to the ensemble of {host}, which the server would join. To use its data \
+                 here, see docs/operating/kubernetes.md#copy-a-release"
+            ),
+            Wait::Bootstrap(id) => {
+                format!("this volume is empty: waiting for a leader, or for the pod {}", list("", &[*id]))
+            }
+            Wait::Removal => {
+                format!("waiting to be removed from the membership: see the log of {release}-operator")
+            }
+            Wait::Needed => "waiting until the other members have a quorum without this one".into(),
+            Wait::Template(error) => format!("restarting and resizing nothing, because {error}"),
+            Wait::Memory { needed } => format!(
+                "restarting and resizing nothing, because the tree needs more memory; set resources.limits.memory well above {}Mi",
+                needed.div_ceil(1 << 20)
+            ),
+            Wait::Staging { pending, claims } => format!(
+                "no server starts until all have the same file, epoch and replicas as the last restore; still to restore: {}; \
+                 claims to delete: {}. To keep the old data instead, run /chart/member cancel-restore in each pod that has staged it",
+                list("", pending),
+                list("data-", claims)
+            ),
+            Wait::EndOfMaintenance => "all members have staged the restore; set maintenance=false".into(),
+            Wait::Stopping(ids) => format!("stopping the servers; waiting for {}", list("", ids)),
+            Wait::Leader { down, outdated, claims } => {
+                let mut text = format!(
+                    "waiting for a leader; see the pods' logs and events. Not running: {}",
+                    list("", down)
+                );
+                if !claims.is_empty() {
+                    text += &format!(
+                        ". If a shrink has not finished, set replicas back. Empty members start no ensemble while these claims \
+                         may hold data: {}",
+                        list("data-", claims)
+                    );
+                }
+                if !outdated.is_empty() {
+                    text += &format!(
+                        ". If the new values repair the ensemble, delete these outdated pods: {}",
+                        list("", outdated)
+                    );
+                }
+                text
+            }
+            Wait::Members(ids) if ids.is_empty() => {
+                "waiting until all members have been ready for a few seconds".into()
+            }
+            Wait::Members(ids) => format!(
+                "waiting until all members are in sync and have reported; see the logs and events of {}",
+                list("", ids)
+            ),
+            // The chart accepts odd sizes only.
+            Wait::Resize { voters, why } => {
+                format!("cannot resize {why}; if this lasts, set replicas back to {}", voters | 1)
+            }
+            Wait::Session(error) => {
+                format!("the operator has no session of the super user, so resizing will fail: {error}")
+            }
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! The first process of a member's container. It starts the server, reports to the operator, and passes on a request to stop when
+//! the quorum allows it.
+
+use std::os::unix::process::ExitStatusExt;
+use std::process::{ExitCode, ExitStatus};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tokio::process::{Child, Command};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{sleep, timeout};
+
+use super::Log;
+use super::api::Api;
+use super::credentials::Credentials;
+use super::decide::start::{self, Identity, Membership};
+use super::decide::state::{Key, Update};
+use super::decide::wait::Wait;
+use super::decide::{IDS, stop};
+use super::release::{Release, variable};
+use super::settings::FLAG_VARIABLES;
+use super::volume::{Lock, Volume};
+use crate::error::{Context, Result};
+
+const POLL: Duration = Duration::from_secs(1);
+/// The interval at which a running member checks that its report still stands.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// The time that the server gets to hand over leadership and to close its files.
+const SHUTDOWN: Duration = Duration::from_secs(30);
+
+struct Member<'a> {
+    release: &'a Release,
+    api: Api<'a>,
+    me: Identity,
+    volume: Volume,
+    log: Log,
+}
+
+pub async fn run(mut release: Release) -> Result<ExitCode> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let credentials = Credentials::from_environment()?;
+    let mut me = Identity {
+        id: release.own_id()?,
+        pod_uid: variable("ZK_CHART_POD_UID")?,
+        credentials: credentials.fingerprint(),
+        is_idle: variable("ZK_MAINTENANCE").is_ok(),
+    };
+    let volume = Volume::mounted(me.id);
+    // The operator rolls out no invalid settings, but Kubernetes gives them to a pod that it replaces meanwhile.
+    let flags = FLAG_VARIABLES.map(|name| variable(name).unwrap_or_default());
+    let mut log = Log::default();
+    if let Some(error) = release.settings.check(&flags.join(" ")).err().filter(|_| !me.is_idle) {
+        release.settings =
+            volume.last_settings()?.ok_or_else(|| format!("the settings are invalid: {error}"))?;
+        log.say(format!("running with the previous settings, because the new ones are invalid: {error}"));
+        // The operator then does not take this pod for up to date.
+        me.pod_uid = "with previous settings".into();
+    }
+    let server_flags = format!("{} {}", flags[0], credentials.server_flags(&release.settings));
+    let mut member = Member { release: &release, api: Api(&release), me, volume, log };
+    loop {
+        let (membership, _lock) = tokio::select! {
+            prepared = member.prepare() => prepared?,
+            _ = terminate.recv() => return Ok(ExitCode::SUCCESS),
+        };
+        let config = member.volume.configure(&release, membership)?;
+        let mut server = Command::new("zk-server")
+            .arg(config)
+            .env(FLAG_VARIABLES[0], &server_flags)
+            .spawn()
+            .context("zk-server")?;
+        tokio::select! {
+            status = server.wait() => return Ok(exit_code(status?)),
+            () = member.report_until_restart(membership) => drop(shut_down(&mut server).await?),
+            _ = terminate.recv() => return tokio::select! {
+                status = server.wait() => Ok(exit_code(status?)),
+                () = member.wait_until_dispensable() => shut_down(&mut server).await,
+            },
+        }
+    }
+}
+
+impl Member<'_> {
+    /// Takes steps until the server may start.
+    async fn prepare(&mut self) -> Result<(Membership, Lock)> {
+        if !self.me.is_idle {
+            self.volume.claim()?;
+        }
+        loop {
+            if let Some(lock) = Lock::try_acquire()?
+                && let Some(membership) = self.take_steps().await?
+            {
+                return Ok((membership, lock));
+            }
+            sleep(2 * POLL).await;
+        }
+    }
+
+    /// Returns `None` if the member has to wait.
+    async fn take_steps(&mut self) -> Result<Option<Membership>> {
+        loop {
+            let read = self.api.cluster().await;
+            let cluster = read.as_ref().ok();
+            let ensemble = self.release.probe(Some(self.me.id)).await;
+            let volume = self.volume.observe(self.release)?;
+            match start::decide(&start::View { me: &self.me, volume: &volume, cluster, ensemble: &ensemble })
+            {
+                start::Step::Record(update) => {
+                    if let Err(error) = self.api.record(&update).await {
+                        self.log.say(error);
+                        return Ok(None);
+                    }
+                }
+                start::Step::ApplyRestore => {
+                    self.volume.apply_restore(self.release)?;
+                    self.log.say("restored the backup, and moved the old data to /data/previous");
+                }
+                start::Step::ForgetMembership => self.volume.forget_membership()?,
+                start::Step::Start(membership) => {
+                    if let Some(cluster) = cluster.filter(|_| !volume.has_history) {
+                        let is_new = !IDS.into_iter().any(|id| cluster.state.has(Key::Served(id)));
+                        self.volume
+                            .prepare_empty(is_new && self.release.settings.get("db.autocreate").is_some())?;
+                    }
+                    return Ok(Some(membership));
+                }
+                start::Step::Wait(wait) => {
+                    self.log.say(self.describe(&wait, read.err()));
+                    return Ok(None);
+                }
+            }
+        }
+    }
+
+    async fn report_until_restart(&mut self, membership: Membership) {
+        loop {
+            match self.report(membership).await {
+                Ok(Some(pause)) => sleep(pause).await,
+                Ok(None) => {
+                    return self
+                        .log
+                        .say("restarting the empty server, because the size of the ensemble has changed");
+                }
+                Err(error) => {
+                    self.log.say(format!("cannot report to the operator yet: {error}"));
+                    sleep(POLL).await;
+                }
+            }
+        }
+    }
+
+    /// Returns the time until the next report, or `None` if the server must restart.
+    async fn report(&self, membership: Membership) -> Result<Option<Duration>> {
+        let has_history = self.volume.has_history()?;
+        if !self.record(start::report(&self.me, has_history, &self.api.state().await?)).await? {
+            return Ok(Some(Duration::ZERO));
+        } else if has_history {
+            return Ok(Some(REPORT_INTERVAL));
+        }
+        let cluster = self.api.cluster().await?;
+        let ensemble = self.release.probe(Some(self.me.id)).await;
+        let volume = self.volume.observe(self.release)?;
+        let view =
+            start::View { me: &self.me, volume: &volume, cluster: Some(&cluster), ensemble: &ensemble };
+        Ok((!start::must_restart(&view, membership)).then_some(2 * POLL))
+    }
+
+    async fn wait_until_dispensable(&mut self) {
+        let (id, mut last_served) = (self.me.id, Instant::now());
+        loop {
+            let (state, set) = (self.api.state().await, self.api.stateful_set().await);
+            let ensemble = &self.release.probe(Some(id)).await;
+            if ensemble.serves(id) {
+                last_served = Instant::now();
+            }
+            let cluster = match (&state, &set) {
+                (_, Err(error)) if error.is_gone() => stop::Cluster::Uninstalled,
+                (Ok(state), Ok(set)) => stop::Cluster::Known(state, self.api.wanted(set)),
+                _ => stop::Cluster::Unreachable,
+            };
+            let has_history = self.volume.has_history().unwrap_or(true);
+            let reason = match stop::decide(&stop::View {
+                id,
+                cluster,
+                ensemble,
+                has_history,
+                down_for: last_served.elapsed(),
+            }) {
+                stop::Step::Stop(update) => match self.record(update).await {
+                    Ok(true) => return,
+                    Ok(false) => continue,
+                    Err(error) => error.to_string(),
+                },
+                stop::Step::Wait(wait) => {
+                    // A member that has not reported does not count for the others, which may be waiting too.
+                    if let Ok(state) = &state {
+                        let _ = self.record(start::report(&self.me, has_history, state)).await;
+                    }
+                    self.describe(&wait, state.err().or(set.err()))
+                }
+            };
+            self.log.say(format!("not stopping yet: {reason}"));
+            sleep(POLL).await;
+        }
+    }
+
+    /// Returns false if the state has changed since it was read.
+    async fn record(&self, update: Option<Update>) -> Result<bool> {
+        match update {
+            Some(update) => Ok(self.api.record(&update).await?),
+            None => Ok(true),
+        }
+    }
+
+    fn describe(&self, wait: &Wait, api_error: Option<impl std::fmt::Display>) -> String {
+        wait.describe(&self.release.name) + &api_error.map(|error| format!(" ({error})")).unwrap_or_default()
+    }
+}
+
+async fn shut_down(server: &mut Child) -> Result<ExitCode> {
+    if let Some(pid) = server.id() {
+        kill(Pid::from_raw(pid as i32), Signal::SIGTERM)?;
+    }
+    if timeout(SHUTDOWN, server.wait()).await.is_err() {
+        server.start_kill()?;
+    }
+    Ok(exit_code(server.wait().await?))
+}
+
+fn exit_code(status: ExitStatus) -> ExitCode {
+    ExitCode::from(status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1) as u8)
+}

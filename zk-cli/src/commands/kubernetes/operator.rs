@@ -1,0 +1,271 @@
+//! The operator's loop: it observes the release, and carries out one step. Its pod is ready while nothing is left to do.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use tokio::signal::unix::{SignalKind, signal};
+use zk_client::Reconfig;
+
+use super::Log;
+use super::api::Api;
+use super::credentials::{Credentials, PASSWORD, SESSION_SECRET};
+use super::decide::operator::{Access, Chart, Outages, Step, View, decide};
+use super::membership::Contact;
+use super::objects::{Pod, StatefulSet};
+use super::release::{Release, variable};
+use super::settings::FLAG_VARIABLES;
+use crate::commands::digest::random_secret;
+use crate::error::{Context, Result};
+
+const READY_FILE: &str = "/tmp/ready";
+
+#[derive(PartialEq)]
+enum Outcome {
+    Acted,
+    Waiting,
+    Done,
+}
+
+struct Operator<'a> {
+    release: &'a Release,
+    api: Api<'a>,
+    log: Log,
+    started: Instant,
+    outages: Outages,
+    last_session: Option<Session>,
+}
+
+/// A session is a write to the ensemble, so its result is reused while the situation stays the same.
+struct Session {
+    situation: String,
+    at: Instant,
+    access: Access,
+}
+
+impl Session {
+    fn is_valid(&self, situation: &str) -> bool {
+        let seconds = match self.access {
+            Access::Granted(_) => 3600,
+            Access::Denied(_) => 30,
+            Access::Failed(_) => 10,
+        };
+        self.situation == situation && self.at.elapsed().as_secs() < seconds
+    }
+}
+
+pub async fn run(release: &Release) -> Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut operator = Operator {
+        release,
+        api: Api(release),
+        log: Log::default(),
+        started: Instant::now(),
+        outages: Outages::default(),
+        last_session: None,
+    };
+    tokio::select! {
+        result = Box::pin(operator.reconcile()) => result,
+        _ = terminate.recv() => Ok(()),
+    }
+}
+
+impl Operator<'_> {
+    async fn reconcile(&mut self) -> Result<()> {
+        loop {
+            let outcome = Box::pin(self.step()).await.unwrap_or_else(|error| {
+                self.log.say(error);
+                Outcome::Waiting
+            });
+            if outcome == Outcome::Done {
+                fs::write(READY_FILE, "").context(READY_FILE)?;
+            } else if fs::exists(READY_FILE)? {
+                fs::remove_file(READY_FILE).context(READY_FILE)?;
+            }
+            let pause = match outcome {
+                Outcome::Acted => 100,
+                Outcome::Waiting => 1000,
+                Outcome::Done => 5000,
+            };
+            tokio::time::sleep(Duration::from_millis(pause)).await;
+        }
+    }
+
+    async fn step(&mut self) -> Result<Outcome> {
+        let release = self.release;
+        let (mut view, credentials) = self.observe().await?;
+        let contact = view.contact().zip(credentials.as_ref()).map(|(id, credentials)| Contact {
+            release,
+            credentials,
+            id,
+        });
+        if let Some((contact, leader)) = contact.as_ref().zip(view.ensemble.leader()) {
+            let situation = format!("{} {}", view.pods[&contact.id].uid, leader.voters);
+            if !self.last_session.as_ref().is_some_and(|session| session.is_valid(&situation)) {
+                self.last_session =
+                    Some(Session { situation, access: contact.access().await, at: Instant::now() });
+            }
+            view.access = self.last_session.as_ref().map(|session| session.access.clone());
+        }
+        match decide(&view) {
+            Step::Record(update) => drop(self.api.record(&update).await?),
+            Step::Delete(id) => {
+                self.api.delete_pod(id, &view.pods[&id].uid).await?;
+                self.log.say(format!("replacing {}", release.pod_name(id)));
+            }
+            Step::Evict(id) => {
+                let name = release.pod_name(id);
+                self.api
+                    .evict_pod(id, &view.pods[&id].uid)
+                    .await
+                    .context(format_args!("waiting to restart {name}"))?;
+                self.log.say(format!("restarting {name}"));
+            }
+            Step::Add { voters, id } => {
+                let change = Reconfig { joining: Some(release.server_line(id)), ..Reconfig::default() };
+                self.reconfigure(
+                    contact,
+                    voters,
+                    change,
+                    &format!("listing {} as a voter", release.pod_name(id)),
+                )
+                .await;
+            }
+            Step::Shrink { voters, size } => {
+                let leaving = (size + 1..=voters).map(|id| id.to_string()).collect::<Vec<_>>().join(",");
+                let change = Reconfig { leaving: Some(leaving), ..Reconfig::default() };
+                self.reconfigure(contact, voters, change, &format!("shrinking to {size} voters")).await;
+            }
+            Step::Wait(wait) => {
+                self.log.say(wait.describe(&release.name));
+                return Ok(Outcome::Waiting);
+            }
+            Step::Done(remark) => {
+                let summary = match view.wanted.is_stopped() {
+                    true => "the ensemble is stopped".to_owned(),
+                    false => format!("all {} members are up to date", view.wanted.replicas),
+                };
+                self.log.say(
+                    summary
+                        + &remark
+                            .map(|wait| format!("; {}", wait.describe(&release.name)))
+                            .unwrap_or_default(),
+                );
+                return Ok(Outcome::Done);
+            }
+        }
+        Ok(Outcome::Acted)
+    }
+
+    /// A failure counts as a failed session for a while, so that other steps get their turn.
+    async fn reconfigure(
+        &mut self,
+        contact: Option<Contact<'_>>,
+        voters: usize,
+        change: Reconfig,
+        what: &str,
+    ) {
+        self.log.say(what);
+        let error = contact.expect("access was granted").reconfigure(voters, change).await.err();
+        self.last_session = self.last_session.take().zip(error).map(|(session, error)| Session {
+            at: Instant::now(),
+            access: Access::Failed(error.to_string()),
+            ..session
+        });
+    }
+
+    async fn observe(&mut self) -> Result<(View, Option<Credentials>)> {
+        let api = self.api;
+        let state = match api.state().await {
+            Err(error) if error.is_gone() => {
+                api.fill_secret(&api.state_name(), secret_metadata()?, &[]).await?;
+                api.state().await?
+            }
+            state => state?,
+        };
+        let set = self.stateful_set().await?;
+        let mut view = View {
+            state,
+            wanted: api.wanted(&set),
+            revision: set.status.update_revision,
+            memory_limit: set.spec.template.memory_limit(),
+            available_pods: set.status.available_replicas,
+            pods: api.pods().await?,
+            claims: api.claims().await?,
+            ..View::default()
+        };
+        let credentials = self.credentials(&view).await?;
+        view.credentials = credentials.as_ref().map(Credentials::fingerprint).unwrap_or_default();
+        view.template_error =
+            credentials.as_ref().err().cloned().or(self.check_template(&set.spec.template).await?);
+        view.ensemble = self.release.probe(None).await;
+        view.down_for = self.outages.observe(&view, self.started.elapsed());
+        Ok((view, credentials.ok()))
+    }
+
+    /// The StatefulSet, once it has the values with which this pod was rendered.
+    async fn stateful_set(&self) -> Result<StatefulSet> {
+        let set = self.api.stateful_set().await?;
+        if set.metadata.annotations.get("zk-server/checksum") == Some(&variable("ZK_CHECKSUM")?) {
+            if set.spec.update_strategy.r#type != "OnDelete" {
+                self.api.disable_rolling_update().await?;
+            } else if set.metadata.generation == set.status.observed_generation {
+                return Ok(set);
+            }
+        }
+        Err("waiting for the updated StatefulSet".into())
+    }
+
+    /// The credentials, or what is wrong with them. The chart's own Secret is generated here and is not among its manifests, so
+    /// that no tool replaces it.
+    async fn credentials(&mut self, view: &View) -> Result<Result<Credentials, String>> {
+        let name = variable("ZK_AUTH_SECRET")?;
+        let found = self.api.secret(&name).await?;
+        let get = |key| found.as_ref().and_then(|secret| secret.get(key));
+        if get(PASSWORD).is_some() || variable("ZK_GENERATE_SECRET").is_err() {
+            return Ok(Credentials::new(get(PASSWORD), get(SESSION_SECRET))
+                .map_err(|error| format!("in the Secret {name}, {error}")));
+        }
+        let mut data = vec![(PASSWORD, random_secret()?)];
+        if view.pods.values().any(|pod| pod.chart == Chart::V0_1_1) {
+            self.log.say("generating no session-secret for an existing ensemble, because that would expire its sessions");
+        } else if get(SESSION_SECRET).is_none() {
+            data.push((SESSION_SECRET, random_secret()?));
+        }
+        let metadata = if found.is_some() { serde_json::json!({}) } else { secret_metadata()? };
+        self.api.fill_secret(&name, metadata, &data).await?;
+        Err(format!("generated the credentials in the Secret {name}").into())
+    }
+
+    /// Why a pod of this template could not start.
+    async fn check_template(&self, template: &Pod) -> Result<Option<String>> {
+        let (needed, mut missing) = (variable("ZK_OTHER_SECRETS")?, Vec::new());
+        for item in needed.split_whitespace() {
+            let (name, key) = item.split_once('/').map_or((item, None), |(name, key)| (name, Some(key)));
+            if !self
+                .api
+                .secret(name)
+                .await?
+                .is_some_and(|secret| key.is_none_or(|key| secret.get(key).is_some()))
+            {
+                missing.push(item);
+            }
+        }
+        if !missing.is_empty() {
+            return Ok(Some(format!("these Secrets and keys do not exist: {}", missing.join(" "))));
+        }
+        // Options that only the kubelet resolves could complete the settings. The members then check them alone.
+        let variables = FLAG_VARIABLES.iter().filter_map(|name| template.variable(name));
+        let literals = variables.map(|flags| {
+            (flags.value_from.is_none() && !flags.value.contains("$(")).then_some(&*flags.value)
+        });
+        let error = literals
+            .collect::<Option<Vec<_>>>()
+            .and_then(|flags| self.release.settings.check(&flags.join(" ")).err());
+        Ok(error.map(|error| format!("the settings are invalid: {error}")))
+    }
+}
+
+/// The labels and annotations of a new Secret.
+fn secret_metadata() -> Result<serde_json::Value> {
+    Ok(serde_json::from_str(&variable("ZK_SECRET_METADATA")?)?)
+}
