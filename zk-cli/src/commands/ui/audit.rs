@@ -2,15 +2,32 @@
 
 use std::net::SocketAddr;
 
-use hyper::StatusCode;
 use hyper::http::request::Parts;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
+use crate::error::{Error, Exit};
 use crate::output::{note, to_json};
 
 /// The parameters that say what is changed. Node data and ACLs are not logged, because they may be secret.
 const TARGETS: [&str; 8] = ["path", "id", "name", "address", "version", "force", "state", "search"];
+/// The fields of a reply that are logged: names and numbers. Messages for the user may quote node data.
+const RESULTS: [&str; 13] = [
+    "changed",
+    "chroot",
+    "ephemeral_count",
+    "ids",
+    "nodes",
+    "path",
+    "paused",
+    "rules",
+    "session",
+    "suspended",
+    "unchanged",
+    "unchanged_ids",
+    "version",
+];
+const REJECTED: &str = "a check rejected it; the reason is not logged, because it may quote data";
 const MAX_TEXT_CHARS: usize = 2000;
 const MAX_LIST_ITEMS: usize = 1000;
 
@@ -51,7 +68,9 @@ impl Entry {
             Some(errors) if !errors.is_empty() => "partial",
             _ => "done",
         };
-        (self.0["outcome"], self.0["result"]) = (outcome.into(), reply.clone());
+        let mut result = reply.as_object().cloned().unwrap_or_default();
+        result.retain(|name, _| RESULTS.contains(&name.as_str()));
+        (self.0["outcome"], self.0["result"]) = (outcome.into(), result.into());
     }
 
     /// The console has not let the request through.
@@ -59,16 +78,13 @@ impl Entry {
         (self.0["outcome"], self.0["error"]) = ("refused".into(), message.into());
     }
 
-    pub fn set_error(&mut self, route: &str, status: StatusCode, message: &str) {
-        let (outcome, message) = match status {
+    /// Logs the message only for an outage, a denial or an error code of ZooKeeper, which name no more than a path.
+    pub fn set_error(&mut self, error: &Error) {
+        let (outcome, message) = match (error.exit, error.code) {
             // The write may have been applied before the connection was lost.
-            StatusCode::SERVICE_UNAVAILABLE => ("unknown", message),
-            // These messages quote the body.
-            StatusCode::BAD_REQUEST if route == "acl" => ("failed", "the ACL was rejected"),
-            StatusCode::UNPROCESSABLE_ENTITY if route == "node" => {
-                ("failed", "the rule has problems, which are not logged because they quote its data")
-            }
-            _ => ("failed", message),
+            (Exit::Unavailable, _) => ("unknown", error.to_string()),
+            (Exit::Denied, _) | (_, Some(_)) => ("failed", error.to_string()),
+            _ => ("failed", REJECTED.into()),
         };
         (self.0["outcome"], self.0["error"]) = (outcome.into(), message.into());
     }

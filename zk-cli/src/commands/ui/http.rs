@@ -221,7 +221,7 @@ async fn change(
             reply(StatusCode::OK, JSON, value.to_string())
         }
         Err(error) => {
-            entry.set_error(&route, status_of(&error), &error.to_string());
+            entry.set_error(&error);
             failure(status_of(&error), &error.to_string())
         }
     }

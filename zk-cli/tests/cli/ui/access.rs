@@ -253,3 +253,32 @@ fn every_attempt_to_make_a_change_is_logged_as_one_line_without_secrets() {
     assert_eq!(entries[3]["target"]["jobs"], json!(["job-0000", "job-0001"]));
     assert_eq!(entries[4]["target"]["path"], "/a\n{\"user\"\x1b[2J\u{9b}\u{202e}");
 }
+
+#[test]
+fn what_a_reply_quotes_from_a_node_is_not_logged() {
+    let team = Team::new();
+    let (rule, tags) = ("/dubbo/config/dubbo/a.B::.condition-router", "/dubbo/config/dubbo/shop.tag-router");
+    let provider: zk_recipes::dubbo::Url = "tri://10.0.0.1:1/a.B?application=shop".parse().unwrap();
+    team.zk.run(&["create", "--parents", &format!("/dubbo/a.B/providers/{}", provider.node_name())]);
+    team.zk.run(&["create", "--parents", rule, "conditions: ['= rule-secret => = =']"]);
+    team.zk.run(&["create", tags, "tags: [{name: tag-secret, addresses: ['10.0.0.1:1']}]"]);
+    team.zk.create_jobs(2, |number| ["failed", "succeeded"][number]);
+    let console = team.start(&format!("{PUBLIC} {TOKENS}"), &token(WRITER));
+    let expect_quote = |request: &str, body, expected| {
+        let (status, reply) = console.call(request, body);
+        assert!(status == expected && reply.to_string().contains("secret"), "{request}: {reply}");
+    };
+    let drain = "POST /api/providers/drain?path=/dubbo/a.B&address=10.0.0.1:1";
+    expect_quote(drain, "", 400);
+    team.zk.run(&["delete", rule]);
+    expect_quote(drain, "", 422);
+    expect_quote(&format!("{drain}&force=true"), "", 200);
+    expect_quote("POST /api/jobs/retry?path=/jobs", r#""body-secret""#, 400);
+    console.call("POST /api/jobs/retry?path=/jobs", r#"["job-0000", "job-0001"]"#);
+    console.call("POST /api/node?path=/jobs", "");
+    assert!(!team.log().contains("secret"), "{}", team.log());
+    let entries: Vec<Value> = team.log().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!(entries[2]["result"], json!({ "rules": [rule] }));
+    assert_eq!(entries[4]["result"], json!({ "changed": 1, "unchanged": 1, "unchanged_ids": ["job-0001"] }));
+    assert_eq!(entries[5]["error"], "/jobs: node already exists");
+}

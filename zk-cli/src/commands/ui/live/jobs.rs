@@ -231,12 +231,18 @@ pub async fn change(live: &Live, query: &Query, body: &[u8], change: JobChange) 
     };
     let errors = ids.iter().zip(results).filter_map(|(id, result)| match result {
         Ok(true) => None,
-        Ok(false) => Some(format!("job {id:?} {refusal}")),
-        Err(error) => Some(format!("{id}: {error}")),
+        Ok(false) => Some((id, format!("job {id:?} {refusal}"))),
+        Err(error) => Some((id, format!("{id}: {error}"))),
     });
     let errors: Vec<_> = errors.collect();
-    let shown = &errors[..errors.len().min(MAX_IDS_PER_REQUEST)];
-    Ok(json!({ "changed": ids.len() - errors.len(), "unchanged": errors.len(), "errors": shown }))
+    let unchanged = errors.len();
+    let (unchanged_ids, errors): (Vec<_>, Vec<_>) = errors.into_iter().take(MAX_IDS_PER_REQUEST).unzip();
+    Ok(json!({
+        "changed": ids.len() - unchanged,
+        "unchanged": unchanged,
+        "unchanged_ids": unchanged_ids,
+        "errors": errors,
+    }))
 }
 
 pub async fn set_paused(live: &Live, query: &Query, paused: bool) -> Result<Value> {
