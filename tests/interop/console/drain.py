@@ -10,6 +10,7 @@ from urllib.request import Request, urlopen
 
 from calls import CART, TIMEOUT, at_level, condition_rule, run_scenarios
 from peers import Peer, check, equal, until
+from ports import free_ports
 from servers import run
 
 
@@ -28,9 +29,10 @@ class Console:
         except HTTPError as error:
             return json.load(error)
 
-    def change(self, verb, provider):
-        reply = self.call("POST", f"providers/{verb}", path=f"/dubbo/{CART}", address=provider.address)
+    def change(self, verb, provider, group="dubbo"):
+        reply = self.call("POST", f"providers/{verb}", path=f"/{group}/{CART}", address=provider.address)
         equal((reply.get("error"), reply.get("notes")), (None, []), f"the findings of {verb}")
+        return reply
 
 
 def drain_and_restore(s, service, key):
@@ -87,5 +89,34 @@ def beside_a_rule_with_destinations(s):
     drain_and_restore(s, CART, CART)
 
 
-SCENARIOS = [without_rules, beside_other_rules, beside_a_rule_with_destinations]
+def in_a_group(s, java_options):
+    s.group = "prod"
+    providers = [s.provider(s.rust), s.provider(s.rust)]
+    s.java_consumer = s.consumer_jvm.new("application", f"web?{java_options}&metadata-service-port={free_ports(1)}")
+    s.callback(s.java_consumer, "stop")
+    s.expect("before", providers)
+    return Console(s), providers
+
+
+def group_as_a_property(s, java_options="group=prod"):
+    console, providers = in_a_group(s, java_options)
+    for verb, called in [("drain", providers[1:]), ("restore", providers)]:
+        console.change(verb, providers[0], s.group)
+        for level in ("application", "interface"):
+            s.expect(f"{verb} at the {level} level", called, at_level(level))
+
+
+def group_in_the_address(s):
+    group_as_a_property(s, "address-group=prod")
+
+
+def without_a_configuration_center(s):
+    console, providers = in_a_group(s, "group=prod&use-as-config-center=false")
+    reply = console.change("drain", providers[0], s.group)
+    check("use-as-config-center=false" in reply["caveat"], f"the reply: {reply}")
+    s.expect("even a new reference ignores the drain", providers, at_level("interface"), sides=["Java"])
+
+
+SCENARIOS = [without_rules, beside_other_rules, beside_a_rule_with_destinations, group_as_a_property, group_in_the_address,
+             without_a_configuration_center]
 run(lambda: run_scenarios(SCENARIOS, "Draining", "with Java, Go and Rust consumers"))

@@ -139,6 +139,7 @@ def readers_and_writers(s):
 
     ann.get_by_role("button", name="Drain").first.click()
     expect(ann.locator("dialog")).to_contain_text("shop.Cart::.condition-router")
+    expect(ann.locator("dialog")).to_contain_text("may have no effect")
     click(ann, "Drain provider")
     expect(bob.locator(".recipe tbody .badge:visible")).to_have_text(["drained", "provider"])
     expect(ann.get_by_role("button", name="Restore")).to_have_count(2)
@@ -217,6 +218,18 @@ def a_dialog_reports_an_outage_once(s):
     click(page, "Drain provider")
     expect(page.locator("dialog [role=alert]")).to_contain_text("not connected")
     expect(page.locator("dialog .notice")).to_have_count(1)
+
+
+def a_drain_reports_a_denied_copy(s):
+    s.deploy()
+    for host in (11, 12):
+        s.provider(f"10.0.4.{host}:50051", "/staging")
+    s.kazoo.ensure_path("/dubbo")
+    zk("acl set /dubbo world:anyone:ra")
+    page = s.sign_in("write-tokens", "#/services/service?path=/staging/shop.Cart")
+    page.get_by_role("button", name="Drain").first.click()
+    click(page, "Drain provider")
+    expect(page.locator("dialog")).to_contain_text("will keep calling it")
 
 
 def status_of_a_wrong_password():
@@ -412,6 +425,7 @@ def main():
         readers_and_writers,
         a_draft_outlasts_its_token,
         a_dialog_reports_an_outage_once,
+        a_drain_reports_a_denied_copy,
         login_of_the_proxy,
         other_proxy_settings,
         every_view_keeps_its_data_in_an_outage,

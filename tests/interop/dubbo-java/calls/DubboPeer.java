@@ -51,9 +51,13 @@ public class DubboPeer implements LinePeer.Handle {
         if (options.hasParameter("metadata-service-port")) {
             application.setMetadataServicePort(options.getParameter("metadata-service-port", 0));
         }
-        RegistryConfig registry = new RegistryConfig("zookeeper://" + hosts.replaceFirst(",", "?backup="));
+        URL address = URL.valueOf("zookeeper://" + hosts.replaceFirst(",", "?backup="));
+        RegistryConfig registry = new RegistryConfig(address.addParameter("group", options.getParameter("address-group")).toString());
         registry.setGroup(options.getParameter("group"));
-        registry.setParameters(new HashMap<>(Map.of("session", "" + sessionTimeout, "delay-notification", "100")));
+        if (options.hasParameter("use-as-config-center")) {
+            registry.setUseAsConfigCenter(options.getParameter("use-as-config-center", true));
+        }
+        registry.updateParameters(new HashMap<>(Map.of("session", "" + sessionTimeout, "delay-notification", "100")));
         bootstrap.application(application).registry(registry);
         if (options.hasParameter("token")) {
             ProviderConfig provider = new ProviderConfig();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::{Value, json};
 use zk_recipes::discovery::balance::{Call, RoundRobin};
 use zk_recipes::dubbo::{Registry, Url};
 use zk_test_support::wait_until;
@@ -11,15 +12,20 @@ use crate::support::Fixture;
 
 const OVERRIDES: &str = "/dubbo/config/dubbo/shop.Cart:1.0:eu.configurators";
 const CONDITIONS: &str = "/dubbo/config/dubbo/shop.Cart:1.0:eu.condition-router";
+const GROUP_CONDITIONS: &str = "/staging/config/dubbo/shop.Cart:1.0:eu.condition-router";
 const SERVICE: &str = "shop.Cart?version=1.0&group=eu";
 const ADDRESSES: [&str; 3] = ["10.0.0.1:50051", "10.0.0.2:50051", "10.0.0.3:50051"];
 
-fn start(addresses: &[&str]) -> (Fixture, Console) {
-    let zk = Fixture::new();
+fn register(zk: &Fixture, root: &str, addresses: &[&str]) {
     for address in addresses {
         let url: Url = format!("tri://{address}/{SERVICE}&application=shop").parse().unwrap();
-        zk.run(&["create", "--parents", &format!("/dubbo/shop.Cart/providers/{}", url.node_name())]);
+        zk.run(&["create", "--parents", &format!("{root}/shop.Cart/providers/{}", url.node_name())]);
     }
+}
+
+fn start(addresses: &[&str]) -> (Fixture, Console) {
+    let zk = Fixture::new();
+    register(&zk, "/dubbo", addresses);
     let console = Console::start(&zk, &["ui", "--write"]);
     (zk, console)
 }
@@ -33,6 +39,11 @@ fn post(console: &Console, verb: &str, address: &str) -> (u16, String) {
 
 fn ok(console: &Console, verb: &str, address: &str) {
     assert_eq!(post(console, verb, address), (200, String::new()), "{verb} {address}");
+}
+
+/// Drains or restores the first address in the registry group `staging`.
+fn in_group(console: &Console, verb: &str) -> (u16, Value) {
+    console.call(&format!("POST /api/providers/{verb}?path=/staging/shop.Cart&address={}", ADDRESSES[0]), "")
 }
 
 fn text(console: &Console, path: &str) -> String {
@@ -68,7 +79,7 @@ fn calls_leave_a_drained_provider_and_return_and_other_rules_are_preserved() {
     expect_calls(&ADDRESSES[2..]);
     assert!(text(&console, CONDITIONS).contains("dubbo-golang* => host != 10.0.0.2"));
     let page = console.get("recipe?path=/dubbo/shop.Cart");
-    assert_eq!(page["drained"], serde_json::json!(ADDRESSES[..2]));
+    assert_eq!(page["drained"], json!(ADDRESSES[..2]));
     assert!(page["view"]["warning"].is_null(), "{page}");
     ok(&console, "restore", ADDRESSES[1]);
     expect_calls(&ADDRESSES[1..]);
@@ -142,9 +153,10 @@ fn an_instance_without_metadata_can_be_drained_and_new_rules_inherit_the_acl() {
     zk.run(&["create", "--parents", "/dubbo/mapping/shop.Cart", "shop"]);
     zk.run(&["acl", "set", "/dubbo", "ip:127.0.0.1:cdrwa"]);
     for port in [1, 2] {
-        let metadata = serde_json::json!({ "metadata": { "dubbo.metadata.revision": "r" } });
+        let metadata = json!({ "metadata": { "dubbo.metadata.revision": "r" } });
         let id = format!("10.0.0.1:{port}");
-        let instance = serde_json::json!({ "name": "shop", "id": id, "address": "10.0.0.1", "port": port, "payload": metadata });
+        let instance =
+            json!({ "name": "shop", "id": id, "address": "10.0.0.1", "port": port, "payload": metadata });
         zk.run(&["create", "--parents", &format!("/services/shop/{id}"), &instance.to_string()]);
     }
     ok(&console, "drain", "10.0.0.1:1");
@@ -179,4 +191,73 @@ fn a_rule_with_problems_is_saved_only_with_a_confirmation() {
     let edit = format!("PUT /api/node?path={OVERRIDES}&version=0&czxid={czxid}");
     assert_eq!(console.call(&edit, misspelt).0, 422);
     assert_eq!(console.call(&format!("{edit}&force=true"), misspelt).0, 200);
+}
+
+#[test]
+fn a_drain_and_its_preview_say_which_consumers_ignore_it() {
+    let (_zk, console) = start(&ADDRESSES);
+    for method in ["GET", "POST"] {
+        let request = format!("{method} /api/providers/drain?path=/dubbo/shop.Cart&address={}", ADDRESSES[0]);
+        let (_, reply) = console.call(&request, "");
+        assert!(reply["caveat"].to_string().contains("use-as-config-center=false"), "{reply}");
+    }
+}
+
+#[test]
+fn a_drain_in_a_group_is_copied_to_the_default_rules() {
+    let (zk, console) = start(&[]);
+    register(&zk, "/staging", &ADDRESSES);
+    zk.run(&["acl", "set", "/staging", "ip:127.0.0.1:cdrwa"]);
+    assert_eq!(in_group(&console, "drain").1["rules"], json!([GROUP_CONDITIONS, CONDITIONS]));
+    let copy = zk.run(&["get", CONDITIONS]);
+    assert!(copy.contains(ADDRESSES[0]) && !copy.contains("golang"), "{copy}");
+    assert_eq!(zk.run(&["acl", "get", GROUP_CONDITIONS]), "ip:127.0.0.1:cdrwa\n");
+    assert_eq!(zk.run(&["acl", "get", CONDITIONS]), "world:anyone:cdrwa\n");
+    assert_eq!(in_group(&console, "restore").0, 200);
+    assert_eq!(zk.run(&["ls", "/dubbo/config/dubbo"]) + &zk.run(&["ls", "/staging/config/dubbo"]), "");
+}
+
+#[test]
+fn a_group_does_not_drain_or_restore_a_provider_of_the_default_registry_unasked() {
+    let (zk, console) = start(&ADDRESSES);
+    register(&zk, "/staging", &ADDRESSES);
+    let (status, reply) = in_group(&console, "drain");
+    assert!(status == 422 && reply.to_string().contains("also registered under /dubbo"), "{reply}");
+    ok(&console, "drain", ADDRESSES[0]);
+    assert_eq!(in_group(&console, "restore").0, 400);
+}
+
+#[test]
+fn a_drain_whose_copy_cannot_be_written_says_so_and_can_be_restored() {
+    let (zk, console) = start(&[]);
+    register(&zk, "/staging", &ADDRESSES);
+    for (rule, acl) in
+        [("conditions: [", "world:anyone:rwa"), ("", "world:anyone:ra"), ("", "world:anyone:a")]
+    {
+        zk.run(&["create", "--parents", CONDITIONS, rule]);
+        zk.run(&["acl", "set", CONDITIONS, acl]);
+        let (_, reply) = in_group(&console, "drain");
+        assert_eq!(reply["rules"], json!([GROUP_CONDITIONS]), "{reply}");
+        assert!(reply["notes"].to_string().contains("will keep calling it"), "{reply}");
+        assert_eq!(in_group(&console, "restore").1["rules"], json!([GROUP_CONDITIONS]));
+        zk.run(&["delete", CONDITIONS]);
+    }
+}
+
+#[test]
+fn a_drain_by_release_0_1_2_is_restored() {
+    let (zk, console) = start(&[]);
+    let rule = r#"configVersion: v3.0
+scope: service
+key: "eu/shop.Cart:1.0"
+enabled: true
+force: true
+runtime: true
+conditions:
+- "release = dubbo-golang* => host != 10.0.0.1" # drained by zk ui
+- "address != no:0 => address != 10.0.0.1:50051"
+"#;
+    zk.run(&["create", "--parents", GROUP_CONDITIONS, rule]);
+    assert_eq!(in_group(&console, "restore").0, 200);
+    assert_eq!(zk.run(&["ls", "/staging/config/dubbo"]), "");
 }

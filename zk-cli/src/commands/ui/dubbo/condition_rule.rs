@@ -51,9 +51,12 @@ impl ConditionRule {
         conditions.filter_map(|condition| Some(condition.strip_prefix(DRAIN_CONDITION)?.to_owned())).collect()
     }
 
-    /// Adds the conditions for `address`, before all others. `key` is the service key, and `others` are the addresses of
-    /// its other providers. Returns the reason if dubbo-go will not follow.
-    pub fn drain(&mut self, key: &str, address: &str, others: &[String]) -> Result<Option<String>> {
+    pub fn drains(&self, address: &str) -> bool {
+        self.drained().iter().any(|drained| drained == address)
+    }
+
+    /// Adds the condition for `address` that Java and Rust follow, before all others. `key` is the service key.
+    pub fn drain(&mut self, key: &str, address: &str) -> Result<()> {
         self.ensure_valid()?;
         if !self.is_enabled() {
             return Err(format!(
@@ -73,6 +76,12 @@ impl ConditionRule {
         } else {
             self.insert(&condition)?;
         }
+        Ok(())
+    }
+
+    /// Adds dubbo-go's condition. `others` are the addresses of the service's other providers. Returns the reason if
+    /// dubbo-go will not follow.
+    pub fn drain_for_go(&mut self, address: &str, others: &[String]) -> Result<Option<String>> {
         // Before v3.1, dubbo-go confuses `force` with `enabled`.
         if self.parsed["enabled"] != true || (self.parsed["force"] != true && !self.has_destinations()) {
             return Ok(Some(format!("they ignore {} without `enabled: true` and `force: true`", self.path)));

@@ -2,12 +2,15 @@
 //!
 //! An override with `disabled: true` would not do: dubbo-go ignores it, and Java 3.3 can miss it at the application
 //! level, or keep the provider's connection closed after it is removed.
+//!
+//! A drain in a registry group is copied to the default registry's rules. Java reads those if the group is part of the
+//! registry's address, and the group's own if it is a property. A consumer's registration does not show which.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
 use serde_json::{Value, json};
-use zk_client::{CreateOp, ServerCode};
+use zk_client::{Acl, Client, CreateOp, ServerCode};
 use zk_proto::path::{join, split};
 use zk_recipes::dubbo::{ProviderState, ServiceReport, Url};
 
@@ -18,8 +21,14 @@ use crate::commands::inspect::shape::split_mapping;
 use crate::commands::inspect::view::count;
 use crate::commands::ui::edit::inherited_acl;
 use crate::commands::ui::query::{Query, needs_confirmation};
-use crate::error::{Error, Result};
+use crate::error::{Error, Exit, Result};
+use crate::nodes::walk::name_of;
 
+const DEFAULT_ROOT: &str = "/dubbo";
+const DEFAULT_RULES: &str = "/dubbo/config/dubbo";
+const CAVEAT: &str = "A drain may have no effect: consumers ignore it if they have no configuration center, as with \
+    use-as-config-center=false, or use another one or another namespace. The registry does not show that, so check \
+    that calls have ended before you stop the provider.";
 const RULE_ENDING: &str = ".condition-router";
 /// How often a change is planned, if other clients keep changing the same rules.
 const MAX_ATTEMPTS: usize = 5;
@@ -51,35 +60,44 @@ impl<'a> Service<'a> {
 struct Plan {
     /// The rules with their new text. An empty one is deleted.
     changes: Vec<ConditionRule>,
+    /// Like `changes`, in the default registry, for a service in a group.
+    copies: Vec<ConditionRule>,
     /// Consequences that the user must confirm.
     warnings: Vec<String>,
     notes: BTreeSet<String>,
 }
 
 impl Plan {
-    fn reply(&self) -> Value {
-        let rules: Vec<_> = self.changes.iter().map(|rule| &rule.path).collect();
-        json!({ "rules": rules, "warnings": self.warnings, "notes": self.notes })
+    fn rules(&self) -> impl Iterator<Item = &ConditionRule> {
+        self.changes.iter().chain(&self.copies)
+    }
+
+    fn reply(&self, drained: bool) -> Value {
+        let rules: Vec<_> = self.rules().map(|rule| &rule.path).collect();
+        let caveat = drained.then_some(CAVEAT);
+        json!({ "rules": rules, "warnings": self.warnings, "notes": self.notes, "caveat": caveat })
+    }
+
+    /// The default registry may belong to others, whose rules and ACLs must not prevent a drain in a group.
+    fn drop_copies(&mut self, cause: &Error) {
+        self.copies.clear();
+        self.notes.insert(format!(
+            "Java consumers with `?group=` in the registry's address will keep calling it: {cause}."
+        ));
     }
 
     /// Applies all changes or none. Fails if one of the rules has changed since it was read.
-    async fn commit(&self, reader: &Reader<'_>, service: &Service<'_>) -> Result<()> {
-        let zk = reader.zk();
-        let (mut multi, mut acl) = (zk.multi(), Vec::new());
-        if self.changes.iter().any(|rule| rule.version.is_none()) {
-            let (mut parent, mut missing) = (&*service.rules, Vec::new());
-            while zk.exists(parent).await?.is_none() {
-                missing.insert(0, parent);
-                parent = split(parent).ok_or_else(|| Error::no_node(parent))?.0;
-            }
-            acl = inherited_acl(zk, parent).await?;
-            for dir in missing {
-                multi = multi.create_with(CreateOp::new(dir, "").acl(acl.clone()));
-            }
-        }
-        for ConditionRule { path, text, version, .. } in &self.changes {
+    async fn commit(&self, zk: &Client) -> Result<()> {
+        let (mut multi, mut created) = (zk.multi(), BTreeSet::new());
+        for ConditionRule { path, text, version, .. } in self.rules() {
             multi = match version {
-                None => multi.create_with(CreateOp::new(path, text.clone()).acl(acl.clone())),
+                None => {
+                    let (missing, acl) = missing_parents(zk, path).await?;
+                    for dir in missing.into_iter().filter(|dir| created.insert(*dir)) {
+                        multi = multi.create_with(CreateOp::new(dir, "").acl(acl.clone()));
+                    }
+                    multi.create_with(CreateOp::new(path, text.clone()).acl(acl))
+                }
                 Some(_) if text.is_empty() => multi.delete(path, *version),
                 Some(_) => multi.set(path, text.clone(), *version),
             };
@@ -88,6 +106,18 @@ impl Plan {
             multi.commit().await?;
         }
         Ok(())
+    }
+}
+
+/// The ancestors that a new node lacks, from the top, and the ACL that it inherits.
+async fn missing_parents<'a>(zk: &Client, mut path: &'a str) -> Result<(Vec<&'a str>, Vec<Acl>)> {
+    let mut missing = Vec::new();
+    loop {
+        path = split(path).ok_or_else(|| Error::no_node(path))?.0;
+        if zk.exists(path).await?.is_some() {
+            return Ok((missing, inherited_acl(zk, path).await?));
+        }
+        missing.insert(0, path);
     }
 }
 
@@ -121,11 +151,12 @@ async fn plan_drain(reader: &Reader<'_>, service: &Service<'_>, address: &str) -
     let (mut plan, mut has_unresolved_left) = (Plan::default(), false);
     for (name, key) in &provided {
         let mut rule = ConditionRule::read(reader, join(&service.rules, name)).await?;
-        if !rule.drained().iter().any(|drained| drained == address) {
+        if !rule.drains(address) {
             let peers = before.providers.iter().filter(|other| other.url.service_key() == *key);
             let peers = peers.map(|other| other.url.address()).chain(unresolved.clone());
             let others: Vec<_> = peers.filter(|other| other != address).collect();
-            let go_problem = rule.drain(key, address, &others)?;
+            rule.drain(key, address)?;
+            let go_problem = rule.drain_for_go(address, &others)?;
             plan.notes
                 .extend(go_problem.map(|why| format!("dubbo-go consumers will keep calling it: {why}.")));
             has_unresolved_left |= unresolved.clone().any(|other| !rule.drained().contains(&other));
@@ -155,7 +186,38 @@ async fn plan_drain(reader: &Reader<'_>, service: &Service<'_>, address: &str) -
     }
     plan.warnings
         .extend(denied.iter().map(|path| format!("ACLs deny reading {path}, so the effect is unknown.")));
+    if service.root != DEFAULT_ROOT {
+        match plan_copies(reader, &mut plan, service, &provided, address).await {
+            Err(error) if error.exit != Exit::Unavailable => plan.drop_copies(&error),
+            result => result?,
+        }
+    }
     Ok(plan)
+}
+
+/// The copies lack dubbo-go's condition, whose host or port could match the providers of other groups.
+async fn plan_copies(
+    reader: &Reader<'_>,
+    plan: &mut Plan,
+    service: &Service<'_>,
+    provided: &BTreeMap<String, String>,
+    address: &str,
+) -> Result<()> {
+    for (name, key) in provided {
+        let mut copy = ConditionRule::read(reader, join(DEFAULT_RULES, name)).await?;
+        if !copy.drains(address) {
+            copy.drain(key, address)?;
+            plan.copies.push(copy);
+        }
+    }
+    let (default, _) = report(reader, DEFAULT_ROOT, service.name, &[]).await?;
+    let shared = provided_by(&default, &interface_of(service.name), address);
+    if plan.copies.iter().any(|copy| shared.contains_key(name_of(&copy.path))) {
+        plan.warnings.push(format!(
+            "{address} is also registered under {DEFAULT_ROOT}, and would be drained there too."
+        ));
+    }
+    Ok(())
 }
 
 /// The calls that have a provider before `address` is drained, and none after.
@@ -185,12 +247,22 @@ fn losses(before: &ServiceReport, after: &ServiceReport, address: &str) -> Vec<S
 
 async fn plan_restore(reader: &Reader<'_>, service: &Service<'_>, address: &str) -> Result<Plan> {
     let mut changes = service.read_rules(reader).await?;
-    changes.retain(|rule| rule.drained().iter().any(|drained| drained == address));
+    changes.retain(|rule| rule.drains(address));
     if changes.is_empty() {
         return Err(format!("the console has not drained {address} from this service").into());
     }
-    changes.iter_mut().try_for_each(|rule| rule.restore(address))?;
-    Ok(Plan { changes, ..Plan::default() })
+    let mut plan = Plan { changes, ..Plan::default() };
+    if service.root != DEFAULT_ROOT {
+        for rule in &plan.changes {
+            match ConditionRule::read(reader, join(DEFAULT_RULES, name_of(&rule.path))).await {
+                Ok(copy) => plan.copies.extend(copy.drains(address).then_some(copy)),
+                Err(error) if error.exit == Exit::Unavailable => return Err(error),
+                Err(error) => _ = plan.notes.insert(format!("A copy of the drain may remain: {error}.")),
+            }
+        }
+    }
+    plan.changes.iter_mut().chain(&mut plan.copies).try_for_each(|rule| rule.restore(address))?;
+    Ok(plan)
 }
 
 /// The addresses that can be restored. Their providers need not be registered.
@@ -202,7 +274,7 @@ pub async fn drained(shared: &Cache, path: &str) -> Result<BTreeSet<String>> {
 /// What draining a provider would do.
 pub async fn preview(shared: &Cache, query: &Query) -> Result<Value> {
     let service = Service::at(query.text("path"))?;
-    Ok(plan_drain(&shared.reader(), &service, query.text("address")).await?.reply())
+    Ok(plan_drain(&shared.reader(), &service, query.text("address")).await?.reply(true))
 }
 
 /// Drains or restores the provider at `address`.
@@ -215,21 +287,28 @@ pub async fn set_drained(shared: &Cache, query: &Query, drained: bool) -> Result
         zk.sync("/").await?;
         let cache = Cache::new(zk);
         let reader = cache.reader();
-        let plan = match drained {
+        let mut plan = match drained {
             true => Box::pin(plan_drain(&reader, &service, address)).await?,
             false => Box::pin(plan_restore(&reader, &service, address)).await?,
         };
         if !plan.warnings.is_empty() && !query.flag("force") {
             return Err(needs_confirmation(format!("Nothing was changed. {}", plan.warnings.join(" "))));
         }
+        let result = match plan.commit(zk).await {
+            Err(error) if drained && error.exit == Exit::Denied && !plan.copies.is_empty() => {
+                plan.drop_copies(&error);
+                plan.commit(zk).await
+            }
+            result => result,
+        };
         let conflicts = [ServerCode::BAD_VERSION, ServerCode::NODE_EXISTS, ServerCode::NO_NODE];
-        match plan.commit(&reader, &service).await {
+        match result {
             Err(error) if attempts < MAX_ATTEMPTS && error.code.is_some_and(|it| conflicts.contains(&it)) => {
             }
             result => {
                 // The reply may overtake the watch events.
-                plan.changes.iter().for_each(|rule| shared.invalidate_node(&rule.path));
-                return result.map(|()| plan.reply());
+                plan.rules().for_each(|rule| shared.invalidate_node(&rule.path));
+                return result.map(|()| plan.reply(drained));
             }
         }
     }
