@@ -110,7 +110,7 @@ def screenshot(page, name):
 
 def audit():
     entries = [json.loads(line) for line in Path("8181.log").read_text().splitlines() if line.startswith("{")]
-    return [(entry["user"], entry["audit"], entry["outcome"]) for entry in entries]
+    return [(entry["user"], entry["audit"], entry["outcome"]) for entry in entries if entry["audit"] != "sign-in"]
 
 
 def status_of_a_write(page, size=0):

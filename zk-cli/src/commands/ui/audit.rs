@@ -1,4 +1,4 @@
-//! The audit log: one line of JSON on standard error for each attempt to make a change.
+//! The audit log: one line of JSON on standard error for each attempt to make a change, and for failed sign-ins.
 
 use std::net::SocketAddr;
 
@@ -32,32 +32,58 @@ const MAX_TEXT_CHARS: usize = 2000;
 const MAX_LIST_ITEMS: usize = 1000;
 
 /// A log entry. It is written when dropped, so that a change that a shutdown interrupts has one too.
-pub struct Entry(Value);
+pub struct Entry {
+    fields: Value,
+    is_omitted: bool,
+}
 
 impl Entry {
     pub fn new(peer: SocketAddr, head: &Parts, route: &str, query: &Query) -> Self {
         let given = TARGETS.into_iter().filter(|name| !query.text(name).is_empty());
         let target: Map<_, _> = given.map(|name| (name.to_owned(), query.text(name).into())).collect();
+        Entry::of_request(&format!("{} {route}", head.method), &target, peer, head)
+    }
+
+    pub(super) fn sign_in(peer: SocketAddr, head: &Parts) -> Self {
+        Entry::of_request("sign-in", &Map::new(), peer, head)
+    }
+
+    pub(super) fn omitted_sign_ins(count: u64) -> Self {
+        let fields = json!({ "audit": "sign-in", "user": null, "outcome": "refused", "omitted": count });
+        Entry { fields, is_omitted: false }
+    }
+
+    fn of_request(action: &str, target: &Map<String, Value>, peer: SocketAddr, head: &Parts) -> Self {
         let forwarded_for = head.headers.get_all("x-forwarded-for").iter().next_back();
-        Entry(json!({
-            "audit": format!("{} {route}", head.method),
+        let fields = json!({
+            "audit": action,
             "user": null,
             "outcome": "unknown",
             "target": target,
             "peer": peer.ip(),
             "forwarded_for": forwarded_for.map(|value| String::from_utf8_lossy(value.as_bytes())),
-        }))
+        });
+        Entry { fields, is_omitted: false }
+    }
+
+    pub(super) fn omit(&mut self) {
+        self.is_omitted = true;
+    }
+
+    pub(super) fn text(&mut self) -> String {
+        shorten(&mut self.fields);
+        to_json(&self.fields)
     }
 
     pub fn set_user(&mut self, name: &str) {
-        self.0["user"] = name.into();
+        self.fields["user"] = name.into();
     }
 
     pub fn set_body(&mut self, route: &str, body: &[u8]) {
         match serde_json::from_slice::<Vec<String>>(body) {
-            Ok(ids) if route.starts_with("jobs/") => self.0["target"]["jobs"] = ids.into(),
+            Ok(ids) if route.starts_with("jobs/") => self.fields["target"]["jobs"] = ids.into(),
             _ if body.is_empty() => {}
-            _ => self.0["target"]["bytes"] = body.len().into(),
+            _ => self.fields["target"]["bytes"] = body.len().into(),
         }
     }
 
@@ -70,12 +96,12 @@ impl Entry {
         };
         let mut result = reply.as_object().cloned().unwrap_or_default();
         result.retain(|name, _| RESULTS.contains(&name.as_str()));
-        (self.0["outcome"], self.0["result"]) = (outcome.into(), result.into());
+        (self.fields["outcome"], self.fields["result"]) = (outcome.into(), result.into());
     }
 
     /// The console has not let the request through.
     pub fn set_refusal(&mut self, message: &str) {
-        (self.0["outcome"], self.0["error"]) = ("refused".into(), message.into());
+        (self.fields["outcome"], self.fields["error"]) = ("refused".into(), message.into());
     }
 
     /// Logs the message only for an outage, a denial or an error code of ZooKeeper, which name no more than a path.
@@ -86,15 +112,16 @@ impl Entry {
             (Exit::Denied, _) | (_, Some(_)) => ("failed", error.to_string()),
             _ => ("failed", REJECTED.into()),
         };
-        (self.0["outcome"], self.0["error"]) = (outcome.into(), message.into());
+        (self.fields["outcome"], self.fields["error"]) = (outcome.into(), message.into());
     }
 }
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        self.0["time"] = format!("{:.3}", jiff::Timestamp::now()).into();
-        shorten(&mut self.0);
-        note(&to_json(&self.0));
+        self.fields["time"] = format!("{:.3}", jiff::Timestamp::now()).into();
+        if !self.is_omitted {
+            note(&self.text());
+        }
     }
 }
 

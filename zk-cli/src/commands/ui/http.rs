@@ -19,10 +19,11 @@ use tokio::task::JoinSet;
 use zk_client::ServerCode;
 
 use super::access::origin::{self, PublicUrl};
-use super::access::{Access, Refusal};
+use super::access::{Access, Refusal, User};
 use super::api::Console;
 use super::audit;
 use super::query::Query;
+use super::sign_in::SignIns;
 use crate::error::{Error, Exit};
 
 const MAX_CONNECTIONS: usize = 256;
@@ -68,6 +69,13 @@ pub struct Site {
     pub console: Console,
     pub access: Access,
     pub public_url: Option<PublicUrl>,
+    pub(super) sign_ins: SignIns,
+}
+
+impl Site {
+    async fn identify(&self, head: &Parts) -> Result<User, Refusal> {
+        self.sign_ins.in_turn(|| self.access.identify(&head.headers)).await
+    }
 }
 
 pub async fn serve(listener: TcpListener, site: Rc<Site>) {
@@ -105,10 +113,11 @@ async fn handle(site: &Rc<Site>, peer: SocketAddr, request: Request<Incoming>) -
     let path = without_prefix(site.public_url.as_ref(), head.uri.path());
     let query = Query::parse(head.uri.query().unwrap_or(""));
     let result = match path.strip_prefix("/api/") {
-        Some(route) if head.method == Method::GET => read(site, &head, route, &query).await,
+        Some(route) if head.method == Method::GET => read(site, peer, &head, route, &query).await,
         Some(route) => {
+            let user = site.identify(&head).await;
             let mut entry = audit::Entry::new(peer, &head, route, &query);
-            match admit_change(site, &head, body, &mut entry).await {
+            match admit_change(site, user, &head, body, &mut entry).await {
                 Ok(body) => {
                     // Closing the tab must not stop a change halfway.
                     let change =
@@ -168,9 +177,19 @@ fn asset(site: &Site, head: &Parts, path: &str) -> Result<Reply, Refusal> {
     })
 }
 
-async fn read(site: &Site, head: &Parts, route: &str, query: &Query) -> Result<Reply, Refusal> {
+async fn read(
+    site: &Site,
+    peer: SocketAddr,
+    head: &Parts,
+    route: &str,
+    query: &Query,
+) -> Result<Reply, Refusal> {
     origin::check(site.public_url.as_ref(), &head.headers)?;
-    let user = site.access.identify(&head.headers)?;
+    let user = site.identify(head).await.inspect_err(|refusal| {
+        if !site.access.is_signed_out(&head.headers) {
+            site.sign_ins.record_failure(&mut audit::Entry::sign_in(peer, head), &refusal.message);
+        }
+    })?;
     let result = match route {
         "session" => Ok(site.console.session(&user, &site.access)),
         _ => site.console.read(route, query).await,
@@ -184,11 +203,15 @@ async fn read(site: &Site, head: &Parts, route: &str, query: &Query) -> Result<R
 /// Checks that a request may make a change, and reads its body.
 async fn admit_change(
     site: &Site,
+    user: Result<User, Refusal>,
     head: &Parts,
     body: Incoming,
     entry: &mut audit::Entry,
 ) -> Result<Bytes, Refusal> {
-    let user = site.access.identify(&head.headers).inspect(|user| entry.set_user(&user.name));
+    match &user {
+        Ok(user) => entry.set_user(&user.name),
+        Err(refusal) => site.sign_ins.record_failure(entry, &refusal.message),
+    }
     let admitted = origin::check(site.public_url.as_ref(), &head.headers)
         .and_then(|()| site.access.check_write(&user?, &head.headers));
     let mut body = Limited::new(body, MAX_BODY_BYTES);

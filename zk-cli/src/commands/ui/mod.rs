@@ -10,6 +10,7 @@ mod http;
 mod live;
 mod member_ids;
 mod query;
+mod sign_in;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::process::ExitCode;
@@ -81,11 +82,14 @@ pub fn run(UiArgs { port, listen, public_url, access, status }: UiArgs) -> Resul
             ));
             print_line(&url)?;
         }
-        let site = Rc::new(http::Site { console: api::Console::new(&zk, status), access, public_url });
+        let (console, sign_ins) = (api::Console::new(&zk, status), sign_in::SignIns::default());
+        let site = Rc::new(http::Site { console, access, public_url, sign_ins });
         tokio::select! {
             () = http::serve(listener, site.clone()) => {}
+            () = site.sign_ins.end_periods() => {}
             _ = signals.recv() => {}
         }
+        site.sign_ins.end_period();
         let _ = tokio::join!(zk.close(), site.console.activity.members.close());
         Ok(ExitCode::SUCCESS)
     }))

@@ -282,3 +282,21 @@ fn what_a_reply_quotes_from_a_node_is_not_logged() {
     assert_eq!(entries[4]["result"], json!({ "changed": 1, "unchanged": 1, "unchanged_ids": ["job-0001"] }));
     assert_eq!(entries[5]["error"], "/jobs: node already exists");
 }
+
+#[test]
+fn failed_sign_ins_are_logged_sparingly_without_the_token_and_lock_nobody_out() {
+    let team = Team::new();
+    let console = team.start(&format!("{PUBLIC} {TOKENS}"), &token(WRITER));
+    // A page that is signed out sends this.
+    assert_eq!(with_token(&console, "GET /api/session", "none"), 401);
+    assert_eq!(team.log(), "");
+    for number in 0..50 {
+        assert_eq!(with_token(&console, "GET /api/session", &format!("wrong-secret-{number}")), 401);
+        assert_eq!(with_token(&console, "POST /api/node?path=/a", "wrong-secret"), 401);
+    }
+    assert_eq!(console.status("POST /api/node?path=/a"), 200);
+    let log = team.log();
+    let first: Value = serde_json::from_str(log.lines().next().unwrap()).unwrap();
+    assert_eq!([&first["audit"], &first["outcome"], &first["peer"]], ["sign-in", "refused", "127.0.0.1"]);
+    assert!(log.lines().count() < 50 && log.contains("done") && !log.contains("secret"), "{log}");
+}

@@ -137,21 +137,21 @@ impl Access {
         }
     }
 
+    /// Whether a request comes from a user who has yet to enter a token.
+    pub(super) fn is_signed_out(&self, headers: &HeaderMap) -> bool {
+        !matches!(self, Access::Proxy { .. }) && matches!(presented_token(headers), Ok("" | "none"))
+    }
+
     pub fn identify(&self, headers: &HeaderMap) -> Result<User, Refusal> {
-        let bearer = || Ok(only_value(headers, "authorization")?.and_then(|it| it.strip_prefix("Bearer ")));
-        let presented = || match only_value(headers, TOKEN_HEADER)? {
-            Some(token) => Ok::<_, Refusal>(token),
-            None => bearer().map(Option::unwrap_or_default),
-        };
         match self {
-            Access::Random { token, write } if is_same(token, presented()?) => {
+            Access::Random { token, write } if is_same(token, presented_token(headers)?) => {
                 Ok(User { name: "printed token".into(), may_write: *write })
             }
             Access::Random { .. } => Err(Refusal::unauthorized(
                 "The access token is missing or outdated. Open the address that `zk ui` printed.",
             )),
             Access::Tokens { read, write, in_both } => {
-                let token = presented()?;
+                let token = presented_token(headers)?;
                 let find = |file: &Option<TokenFile>, may_write| {
                     Some(User { name: file.as_ref()?.name_of(token)?, may_write })
                 };
@@ -195,6 +195,13 @@ impl Access {
             Access::Proxy { .. } => "this user is read-only; changes need a user that --writer names",
         }))
     }
+}
+
+fn presented_token(headers: &HeaderMap) -> Result<&str, Refusal> {
+    Ok(match only_value(headers, TOKEN_HEADER)? {
+        Some(token) => token,
+        None => only_value(headers, "authorization")?.and_then(|it| it.strip_prefix("Bearer ")).unwrap_or(""),
+    })
 }
 
 fn proxy_user<'a>(
