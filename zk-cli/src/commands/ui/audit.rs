@@ -60,7 +60,7 @@ impl Entry {
             "user": null,
             "outcome": "unknown",
             "target": target,
-            "peer": peer.ip(),
+            "peer": peer.ip().to_canonical(),
             "forwarded_for": forwarded_for.map(|value| String::from_utf8_lossy(value.as_bytes())),
         });
         Entry { fields, is_omitted: false }

@@ -7,6 +7,7 @@ mod audit;
 mod dubbo;
 mod edit;
 mod http;
+mod listener;
 mod live;
 mod member_ids;
 mod query;
@@ -18,7 +19,6 @@ use std::rc::Rc;
 
 use clap::Args;
 use serde_json::json;
-use tokio::net::TcpListener;
 use tokio::task::LocalSet;
 
 use self::access::origin::PublicUrl;
@@ -34,7 +34,7 @@ pub struct UiArgs {
     /// Port to listen on. Default: any free port.
     #[arg(long)]
     port: Option<u16>,
-    /// IP address to listen on. Any but 127.0.0.1 and ::1 needs --public-url.
+    /// IP address to listen on, or :: for all of IPv4 and IPv6. Any but 127.0.0.1 and ::1 needs --public-url.
     #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST.into(), help_heading = HEADING)]
     listen: IpAddr,
     /// The address that users open behind a TLS proxy, such as `https://ops.example.com/zk/`. Needs a token file or
@@ -58,7 +58,7 @@ pub fn run(UiArgs { port, listen, public_url, access, status }: UiArgs) -> Resul
     }
     block_on(LocalSet::new().run_until(async {
         let (common, address) = (&status.common, SocketAddr::new(listen, port.unwrap_or(0)));
-        let listener = TcpListener::bind(address)
+        let listener = listener::bind(address)
             .await
             .context(format!("cannot listen on port {} of {listen}", address.port()))?;
         let address = listener.local_addr()?;
