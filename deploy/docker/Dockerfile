@@ -10,8 +10,9 @@ FROM debian:bookworm-slim
 # Health checks written for the official image call nc and wget.
 RUN apt-get update && apt-get install -y --no-install-recommends netcat-openbsd wget && rm -rf /var/lib/apt/lists/*
 # The uid, directories and ports match the official `zookeeper` image, so existing volumes keep working.
+# Group 0 may write too: `docker run --user UID` and OpenShift put an arbitrary user in it.
 RUN useradd --uid 1000 --user-group --no-create-home --shell /usr/sbin/nologin zookeeper \
-    && install -d -o zookeeper -g zookeeper /conf /data /datalog /logs
+    && install -d -o zookeeper -g 0 -m 775 /conf /data /datalog /logs
 COPY --from=build /src/target/release/zk-server /src/target/release/zk /usr/local/bin/
 COPY deploy/zkServer.sh /usr/local/bin/
 COPY deploy/docker/docker-entrypoint.sh /
