@@ -4,7 +4,8 @@ FROM rust:1.95.0-bookworm AS build
 WORKDIR /src
 COPY . .
 ARG ZK_COMMIT
-RUN cargo build --release --locked --bin zk-server --bin zk
+# The Helm chart copies zk into each member's pod, and most of its size is debug information.
+RUN cargo build --release --locked --bin zk-server --bin zk && strip --strip-debug target/release/zk
 
 FROM debian:bookworm-slim
 # Health checks written for the official image call nc and wget.
