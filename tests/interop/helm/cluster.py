@@ -1,12 +1,13 @@
 """Kubernetes' control plane: etcd, the API server with RBAC, and the controller manager."""
 
+import http.client
 import json
 import os
 import shlex
 import ssl
 import subprocess
+import threading
 import time
-import urllib.error
 import urllib.request
 
 NAMESPACE = "shop"
@@ -69,6 +70,8 @@ class Cluster:
             "--service-account-signing-key-file=accounts.key", "--disable-admission-plugins=StorageObjectInUseProtection",
         )
         self.context = ssl._create_unverified_context()
+        # A handshake per request would take much of the time of a small machine.
+        self.connection, self.lock = http.client.HTTPSConnection(SERVER.removeprefix("https://"), context=self.context), threading.Lock()
         wait_until("the API server is ready", lambda: get(self.request("/readyz"), self.context))
         (work / "kubeconfig").write_text(json.dumps({
             "current-context": "test",
@@ -95,12 +98,15 @@ class Cluster:
 
     def api(self, path, body=None, method=None):
         """Gets an object, or posts `body`. Returns None if the object does not exist, or has been replaced."""
-        try:
-            return json.load(urllib.request.urlopen(self.request(path, body, method), context=self.context))
-        except urllib.error.HTTPError as error:
-            if error.code in (404, 409):
-                return None
-            raise AssertionError(f"{path}: {error.read().decode()}") from None
+        request = self.request(path, body, method)
+        with self.lock:
+            self.connection.request(request.get_method(), path, request.data, request.headers)
+            reply = self.connection.getresponse()
+            text = reply.read().decode()
+        if reply.status in (404, 409):
+            return None
+        assert reply.status < 300, f"{path}: {text}"
+        return json.loads(text)
 
     def core(self, path, body=None, method=None):
         return self.api(f"/api/v1/namespaces/{NAMESPACE}/{path}", body, method)

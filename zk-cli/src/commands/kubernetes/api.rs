@@ -10,12 +10,13 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use hyper::{Method, Request, StatusCode};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 use zk_client::{Host, Tls};
 
 use super::decide::start::Cluster;
 use super::decide::state::{Key, State, Update};
 use super::decide::{IDS, Id, MEMBERS_MAX, Wanted, operator};
-use super::http::Endpoint;
+use super::http::{Connection, Endpoint};
 use super::objects::{Claim, Claims, Pod, Secret, StatefulSet, Status};
 use super::release::{Release, variable};
 use crate::commands::digest::random_secret;
@@ -23,6 +24,9 @@ use crate::error::Context;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The requests of a process take turns on one connection.
+static CONNECTION: Mutex<Option<Connection>> = Mutex::const_new(None);
 
 #[derive(Debug, thiserror::Error)]
 #[error("Kubernetes API: {message}")]
@@ -192,7 +196,10 @@ async fn call<T: DeserializeOwned>(path: String, request: Call) -> Result<T> {
         .header(AUTHORIZATION, format!("Bearer {}", token.trim()))
         .header(CONTENT_TYPE, format!("application/{content_type}"))
         .header(USER_AGENT, "zk-server-chart");
-    let (status, reply) = server.send(request, body.into()).await.map_err(ApiError::unreachable)?;
+    let (status, reply) = server
+        .send(&mut *CONNECTION.lock().await, request, body.into())
+        .await
+        .map_err(ApiError::unreachable)?;
     if status.is_success() {
         return serde_json::from_slice(&reply).map_err(ApiError::unreachable);
     }
@@ -202,12 +209,9 @@ async fn call<T: DeserializeOwned>(path: String, request: Call) -> Result<T> {
     })
 }
 
-/// The API server and the token. The files are read for each request, because the kubelet renews them.
+/// The API server and the token, which is read for each request because the kubelet renews it.
 fn locate() -> crate::error::Result<(Endpoint, String)> {
     let host = Host::new(variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?.parse()?);
     let token = std::fs::read_to_string(format!("{ACCOUNT}/token")).context("the service account's token")?;
-    Ok((
-        Endpoint { host, tls: Some(Tls::new(format!("{ACCOUNT}/ca.crt")).to_rustls()?), timeout: TIMEOUT },
-        token,
-    ))
+    Ok((Endpoint { host, tls: Some(Tls::new(format!("{ACCOUNT}/ca.crt"))), timeout: TIMEOUT }, token))
 }

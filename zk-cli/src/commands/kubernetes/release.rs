@@ -90,7 +90,7 @@ impl Release {
         let probes = IDS.map(async |id| {
             let name = if local == Some(id) { "127.0.0.1".to_owned() } else { self.host(id) };
             let server = Endpoint { host: Host::new(name, METRICS_PORT), tls: None, timeout: PROBE_TIMEOUT };
-            let (_, body) = server.send(Request::get("/metrics"), Bytes::new()).await.ok()?;
+            let (_, body) = server.send(&mut None, Request::get("/metrics"), Bytes::new()).await.ok()?;
             Some((id, parse_metrics(&String::from_utf8_lossy(&body))?))
         });
         let mut ensemble = Ensemble::default();

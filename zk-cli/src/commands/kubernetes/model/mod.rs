@@ -39,12 +39,8 @@ fn ensure(condition: bool, violation: Violation) -> Checked {
     if condition { Ok(()) } else { Err(violation) }
 }
 
-fn run(world: &mut World) -> Checked {
-    for _ in 0..TROUBLED_TICKS {
-        world.make_trouble()?;
-        world.tick()?;
-    }
-    world.converge()
+fn run(world: &mut World, ticks: u64) -> Checked {
+    (0..ticks).try_for_each(|_| world.make_trouble().and_then(|()| world.tick()))
 }
 
 fn setting(name: &str, default: u64) -> u64 {
@@ -56,7 +52,7 @@ fn the_release_stays_safe_and_converges() {
     let first = setting("ZK_SEED", 0);
     for seed in first..first + setting("ZK_OPERATOR_SEEDS", 300) {
         let mut world = World::new(seed, None);
-        if let Err(violation) = run(&mut world) {
+        if let Err(violation) = run(&mut world, TROUBLED_TICKS).and_then(|()| world.converge()) {
             panic!("{}\nseed {seed}: {violation:?} at {} s", world.trace.join("\n"), world.now);
         }
     }
@@ -65,10 +61,13 @@ fn the_release_stays_safe_and_converges() {
 #[test]
 fn wrong_decisions_are_caught() {
     for (mistake, expected) in Mistake::ALL {
-        let is_caught =
-            |&seed: &u64| run(&mut World::new(seed, Some(mistake))).is_err_and(|found| found == expected);
+        // That one is a rare race during the installation.
+        let ticks = if mistake == Mistake::KeepFirstSize { 60 } else { TROUBLED_TICKS };
+        let is_caught = |&seed: &u64| {
+            run(&mut World::new(seed, Some(mistake)), ticks).is_err_and(|found| found == expected)
+        };
         let seed = (0..3000).find(is_caught).unwrap_or_else(|| panic!("{mistake:?} was not caught"));
-        assert_eq!(run(&mut World::new(seed, None)), Ok(()), "seed {seed} fails without {mistake:?}");
+        assert_eq!(run(&mut World::new(seed, None), ticks), Ok(()), "seed {seed} fails without {mistake:?}");
         println!("seed {seed} catches {mistake:?}");
     }
 }
