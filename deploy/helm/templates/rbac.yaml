@@ -35,6 +35,10 @@ rules:
     resources: [secrets]
     resourceNames: [{{ include "zk.authSecret" $ | quote }}]
     verbs: [get{{ if not ($.Values.auth).existingSecret }}, patch, create{{ end }}]
+  {{- else }}
+  # A member that is asked to stop checks whether the whole release is being deleted.
+  - { apiGroups: [""], resources: [pods], resourceNames: {{ toJson $pods }}, verbs: [get] }
+  - { apiGroups: [""], resources: [namespaces], resourceNames: [{{ quote $.Release.Namespace }}], verbs: [get] }
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

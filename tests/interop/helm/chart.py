@@ -32,7 +32,9 @@ def passes(name):
     return True
 
 
+names, last = sys.argv[3:] or ALL, disruptions.deleted_namespace.__name__
 with ThreadPoolExecutor(3) as pool:
-    results = list(pool.map(passes, sys.argv[3:] or ALL))
+    results = list(pool.map(passes, [name for name in names if name != last]))
+results += [passes(name) for name in names if name == last]
 # The kubelet's threads never end, and can crash an interpreter that is shutting down.
 os._exit(not all(results))

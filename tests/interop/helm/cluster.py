@@ -13,7 +13,7 @@ import urllib.request
 NAMESPACE = "shop"
 NETWORK = "10.213"
 SERVER = f"https://{NETWORK}.0.1:6443"
-CONTROLLERS = "statefulset,deployment,replicaset,job,cronjob,disruption,serviceaccount,garbagecollector,root-ca-cert-publisher"
+CONTROLLERS = "namespace,statefulset,deployment,replicaset,job,cronjob,disruption,serviceaccount,garbagecollector,root-ca-cert-publisher"
 
 
 def shell(script):
@@ -82,7 +82,7 @@ class Cluster:
         (work / "kubeconfig").chmod(0o600)
         self.spawn(
             "kube-controller-manager", "--kubeconfig=kubeconfig", "--leader-elect=false", "--secure-port=0",
-            "--root-ca-file=apiserver.crt", f"--controllers={CONTROLLERS}",
+            "--root-ca-file=apiserver.crt", f"--controllers={CONTROLLERS}", "--namespace-sync-period=20s",
         )
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         self.api("/api/v1/namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}})

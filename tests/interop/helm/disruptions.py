@@ -3,7 +3,7 @@
 import shutil
 import time
 
-from cluster import run, succeeds, wait_until
+from cluster import NAMESPACE, run, succeeds, wait_until
 from release import Release, Workload, metric
 from scenarios import check_untouched, credentials, restore, scale
 
@@ -205,10 +205,33 @@ def larger_volumes(kubelet, chart):
     succeeds(run("kubectl", "delete", "statefulset", "roomy", "--cascade=orphan"))
     release.change(storage={"size": "20Gi"})
     assert release.uids() == uids
+
+    # Neither that nor a replaced role makes a waiting member take the release for uninstalled.
+    release.break_member(0)
+    succeeds(run("kubectl", "delete", "pod", "roomy-1", "--wait=false"))
+    release.wait_for_log(1, "quorum without this one")
+    succeeds(run("kubectl", "delete", "statefulset", "roomy", "--cascade=orphan"))
+    check_untouched(release, {"roomy-2": uids["roomy-2"]})
+    succeeds(run("kubectl", "delete", "rolebinding", "roomy-member"))
+    release.wait_for_log(1, "forbidden")
+    release.apply()
+    check_untouched(release, {"roomy-2": uids["roomy-2"]})
+    assert release.pod(1).uid == uids["roomy-1"]
+
+    # A restart writes no configuration, so that it works on a full disk. This makes every write of the agent fail.
+    (kubelet.volume("data-roomy-0") / ".writing").mkdir()
+    release.repair_members()
+    release.wait()
     release.uninstall()
+
+
+def deleted_namespace(kubelet, chart):
+    """Must run after all other scenarios, which share the namespace."""
+    Release(kubelet, chart, "final").change()
+    succeeds(run("kubectl", "delete", "namespace", NAMESPACE, "--timeout=180s"))
 
 
 ALL = [
     early_deletions, outage_during_bad_upgrade, invalid_settings, unusual_settings, late_api, repair_without_quorum, copied_volumes,
-    copied_volumes_of_0_1_1, lost_majority, forced_replacement, larger_volumes,
+    copied_volumes_of_0_1_1, lost_majority, forced_replacement, larger_volumes, deleted_namespace,
 ]

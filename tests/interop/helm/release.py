@@ -13,6 +13,8 @@ from kazoo.handlers.threading import KazooTimeoutError
 
 
 class Release:
+    helm = "helm"
+
     def __init__(self, kubelet, chart, name, rendered=False, client_options=None, **values):
         """With `rendered`, changes go through `helm template` and `kubectl apply`, as with Argo CD."""
         self.kubelet, self.cluster, self.chart, self.name, self.rendered = kubelet, kubelet.cluster, chart, name, rendered
@@ -23,7 +25,7 @@ class Release:
         print(f"{time.strftime('%T')} {self.name}: {' '.join(flags)} {values}", flush=True)
         arguments = [self.name, self.chart, "--values=-", *flags]
         if not self.rendered:
-            return run("helm", "upgrade", "--install", *arguments, input=json.dumps(self.values))
+            return run(self.helm, "upgrade", "--install", *arguments, input=json.dumps(self.values))
         manifests = succeeds(run("helm", "template", *arguments, input=json.dumps(self.values)))
         return run("kubectl", "apply", "--filename=-", input=manifests)
 

@@ -399,6 +399,24 @@ def upgrade_from_0_1_2_by_apply(kubelet, chart):
     upgrade_from_0_1_2(Release(kubelet, chart, "prior", rendered=True))
 
 
+def rollback_with_helm_3(kubelet, chart):
+    """After an upgrade whose image was not pushed."""
+    release = Release(kubelet, kubelet.work / "chart-0.1.2", "three", image="zk:0.1.2")
+    release.helm = kubelet.work / "helm3"
+    release.change()
+    workload, uids, secrets = Workload(release), release.uids(), credentials(release)
+    old_chart, release.chart = release.chart, chart
+    fails(release.try_apply("--atomic", "--timeout=10s", "--set=operator.image=missing"), "no Secret with the name")
+    succeeds(run("kubectl", "delete", "statefulset", "three", "--cascade=orphan"))
+    release.chart = old_chart
+    release.change()
+    assert (release.uids(), credentials(release)) == (uids, secrets)
+    release.chart = chart
+    release.change("--force")
+    workload.verify()
+    release.uninstall()
+
+
 def upgrade_during_restore(kubelet, chart):
     """Chart 0.1.2 has staged a restore on one member. Its image's tag does not tell its version."""
     release = Release(kubelet, kubelet.work / "chart-0.1.2", "half", image="zk:unversioned")
@@ -546,7 +564,7 @@ def console(kubelet, chart):
 
 
 ALL = [
-    upgrade_from_0_1_2_by_helm, upgrade_from_0_1_2_by_apply, upgrade_during_restore,
+    upgrade_from_0_1_2_by_helm, upgrade_from_0_1_2_by_apply, rollback_with_helm_3, upgrade_during_restore,
     rollback, rollout, partial_restore, growth_during_outage, upgrade_with_resize, upgrade_by_helm, upgrade_by_apply_with_tls,
     troubled_resize, large_steps, backup_and_restore, resize_by_helm, resize_by_apply, switch_client_tls, upgrade_with_groups,
     recreated_secret, missing_secret, repeated_restore, credentials_change, console,

@@ -17,7 +17,7 @@ use super::decide::start::Cluster;
 use super::decide::state::{Key, State, Update};
 use super::decide::{IDS, Id, MEMBERS_MAX, Wanted, operator};
 use super::http::{Connection, Endpoint};
-use super::objects::{Claim, Claims, Pod, Secret, StatefulSet, Status};
+use super::objects::{Claim, Claims, Object, Pod, Secret, StatefulSet, Status};
 use super::release::{Release, variable};
 use crate::commands::digest::random_secret;
 use crate::error::Context;
@@ -37,9 +37,12 @@ pub struct ApiError {
 }
 
 impl ApiError {
-    /// Whether the object, or this pod's right to it, does not exist.
-    pub fn is_gone(&self) -> bool {
-        matches!(self.status, Some(StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
+    pub fn is_not_found(&self) -> bool {
+        self.status == Some(StatusCode::NOT_FOUND)
+    }
+
+    pub fn is_refusal(&self) -> bool {
+        matches!(self.status, Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
     }
 
     fn unreachable(error: impl ToString) -> Self {
@@ -117,14 +120,25 @@ impl Api<'_> {
 
     pub fn wanted(self, set: &StatefulSet) -> Wanted {
         Wanted {
-            replicas: if set.metadata.deletion_timestamp.is_some() {
-                0
-            } else {
-                set.spec.replicas.min(MEMBERS_MAX)
-            },
+            replicas: set.spec.replicas.min(MEMBERS_MAX),
             maintenance: set.spec.template.is_idle(),
             has_groups: self.0.settings.has_groups(),
         }
+    }
+
+    /// Whether this member's pod goes with the whole release. Kubernetes deletes the pods of a namespace before its other
+    /// objects, and `--cascade=orphan` deletes a StatefulSet without its pods.
+    pub async fn is_uninstalled(self, id: Id, set: &Result<StatefulSet>) -> bool {
+        let metadata = async |path| call::<Object>(path, Call::Get).await.unwrap_or_default().metadata;
+        let is_deleted = match set {
+            Ok(set) => set.metadata.finalizers.iter().any(|name| name == "foregroundDeletion"),
+            Err(error) => {
+                error.is_not_found()
+                    && !metadata(self.core("pods", &self.0.pod_name(id))).await.owner_references.is_empty()
+            }
+        };
+        is_deleted
+            || metadata(format!("/api/v1/namespaces/{}", self.0.namespace)).await.deletion_timestamp.is_some()
     }
 
     /// The members whose volume may have data.

@@ -12,7 +12,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use super::Log;
-use super::api::Api;
+use super::api::{Api, ApiError};
 use super::credentials::Credentials;
 use super::decide::start::{self, Identity, Membership};
 use super::decide::state::{Key, Update};
@@ -167,16 +167,22 @@ impl Member<'_> {
     }
 
     async fn wait_until_dispensable(&mut self) {
-        let (id, mut last_served) = (self.me.id, Instant::now());
+        let (id, mut last_served, mut refused_since) = (self.me.id, Instant::now(), None);
         loop {
             let (state, set) = (self.api.state().await, self.api.stateful_set().await);
+            let is_uninstalled = self.api.is_uninstalled(id, &set).await;
+            refused_since = set
+                .as_ref()
+                .is_err_and(ApiError::is_refusal)
+                .then(|| refused_since.unwrap_or_else(Instant::now));
             let ensemble = &self.release.probe(Some(id)).await;
             if ensemble.serves(id) {
                 last_served = Instant::now();
             }
-            let cluster = match (&state, &set) {
-                (_, Err(error)) if error.is_gone() => stop::Cluster::Uninstalled,
-                (Ok(state), Ok(set)) => stop::Cluster::Known(state, self.api.wanted(set)),
+            let cluster = match (&state, &set, refused_since) {
+                _ if is_uninstalled => stop::Cluster::Uninstalled,
+                (_, _, Some(since)) => stop::Cluster::Refused(since.elapsed()),
+                (Ok(state), Ok(set), _) => stop::Cluster::Known(state, self.api.wanted(set)),
                 _ => stop::Cluster::Unreachable,
             };
             let has_history = self.volume.has_history().unwrap_or(true);
@@ -213,7 +219,7 @@ impl Member<'_> {
         }
     }
 
-    fn describe(&self, wait: &Wait, api_error: Option<impl std::fmt::Display>) -> String {
+    fn describe(&self, wait: &Wait, api_error: Option<ApiError>) -> String {
         wait.describe(&self.release.name) + &api_error.map(|error| format!(" ({error})")).unwrap_or_default()
     }
 }

@@ -25,10 +25,13 @@ objects! {
         pub resource_version: String,
         pub generation: u64,
         pub deletion_timestamp: Option<String>,
+        pub finalizers: Vec<String>,
+        pub owner_references: Vec<IgnoredAny>,
         pub labels: BTreeMap<String, String>,
         pub annotations: BTreeMap<String, String>,
     }
 
+    pub struct Object { pub metadata: Metadata }
     pub struct Secret { pub metadata: Metadata, data: BTreeMap<String, String> }
 
     pub struct StatefulSet { pub metadata: Metadata, pub spec: SetSpec, pub status: SetStatus }

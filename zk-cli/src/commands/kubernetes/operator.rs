@@ -176,7 +176,7 @@ impl Operator<'_> {
     async fn observe(&mut self) -> Result<(View, Option<Credentials>)> {
         let api = self.api;
         let state = match api.state().await {
-            Err(error) if error.is_gone() => {
+            Err(error) if error.is_not_found() => {
                 api.fill_secret(&api.state_name(), secret_metadata()?, &[]).await?;
                 api.state().await?
             }

@@ -41,6 +41,15 @@ impl Settings {
     pub fn check(&self, flags: &str) -> Result<(), String> {
         let mut overrides = Overrides::default();
         overrides.define_flags(flags, PropertySource::ServerJvmFlags);
+        // The chart refuses this in `config`, but does not see the options.
+        let option = overrides.in_order().into_iter().rfind(|option| option.name.ends_with("leaderServes"));
+        if self
+            .get("leaderServes")
+            .or(option.map(|option| option.value))
+            .is_some_and(|value| value.eq_ignore_ascii_case("no"))
+        {
+            return Err("leaderServes=no: a leader that serves no clients is never ready".into());
+        }
         let text = self.main_lines() + "server.1=localhost:2888:3888\n";
         let reader = |path: &Path| Ok(path.ends_with("myid").then(|| b"1".to_vec()));
         let problems = match ServerConfig::from_bytes(
@@ -73,6 +82,7 @@ mod tests {
     fn what_would_stop_a_server_is_found() {
         assert!(check("syncLimit=10s", "").unwrap_err().contains("syncLimit=10s"));
         assert!(check("minSessionTimeout=9000\nmaxSessionTimeout=10", "").is_err());
+        assert!(check("", "-Dzookeeper.leaderServes=no").is_err());
         assert!(check("", "-Djute.maxbuffer=large").is_err());
         assert!(check("quorum.auth.enableSasl=true", "").is_err());
     }

@@ -25,6 +25,8 @@ const DATA: &str = "version-2";
 const CONFIG: &str = "conf/zoo.cfg";
 const INITIAL: &str = "conf/members";
 const SETTINGS: &str = "conf/settings";
+const PORT_KEYS: [&str; 4] =
+    ["clientPort=", "clientPortAddress=", "secureClientPort=", "secureClientPortAddress="];
 const STAGED: &str = "staged";
 
 pub struct Volume {
@@ -96,32 +98,33 @@ impl Volume {
         Ok(self.read(SETTINGS)?.map(Settings))
     }
 
-    /// Writes the server's configuration, and returns its path.
+    /// Writes the server's configuration, and returns its path. With unchanged settings it writes nothing, as a full disk requires.
     pub fn configure(&self, release: &Release, membership: Membership) -> Result<PathBuf> {
-        let (path, members) = match membership {
+        let (path, mut members) = match membership {
             Membership::Listing(size) => {
                 let ids = (1..=size).chain((self.id > size).then_some(self.id));
                 let lines: String = ids.map(|id| release.server_line(id) + "\n").collect();
                 (self.root.join(INITIAL), lines + &release.settings.group_lines())
             }
-            Membership::Stored => {
-                let (path, text) = self.membership()?.ok_or("the stored membership has disappeared")?;
-                // After a change of client TLS, this member's line has the wrong port until the operator replaces it.
-                let is_wrong = |line: &str| {
-                    line.starts_with(&format!("server.{}=", self.id)) && !release.has_client_port(line)
-                };
-                let lines = text.lines().map(|line| {
-                    line.split_once(';').filter(|_| is_wrong(line)).map_or(line, |(peer, _)| peer)
-                });
-                (path, lines.flat_map(|line| [line, "\n"]).collect())
-            }
+            Membership::Stored => self.membership()?.ok_or("the stored membership has disappeared")?,
         };
+        let mut settings = release.settings.main_lines();
+        let own = members
+            .lines()
+            .find(|line| line.starts_with(&format!("server.{}=", self.id)))
+            .unwrap_or_default();
+        if membership == Membership::Stored && release.has_client_port(own) {
+            // The server removes these keys when it stores a membership.
+            let is_port = |line: &str| PORT_KEYS.iter().any(|key| line.starts_with(key));
+            settings = settings.split_inclusive('\n').filter(|line| !is_port(line)).collect();
+        } else if let Some((without_ports, _)) = own.split_once(';').filter(|_| !release.has_client_port(own))
+        {
+            // After a change of client TLS, this member's line has the wrong port until the operator replaces it.
+            members = members.replace(own, without_ports);
+        }
         self.write(&path, &members)?;
         self.write(SETTINGS, &release.settings.0)?;
-        self.write(
-            CONFIG,
-            &format!("{}dynamicConfigFile={}\n", release.settings.main_lines(), path.display()),
-        )?;
+        self.write(CONFIG, &format!("{settings}dynamicConfigFile={}\n", path.display()))?;
         Ok(self.root.join(CONFIG))
     }
 

@@ -12,11 +12,15 @@ use super::{Id, Wanted};
 
 /// How long a server that does not serve counts as taking part in an election.
 const ELECTION: Duration = Duration::from_secs(30);
+/// How long a tool may take to replace the role. After that, it counts as uninstalled.
+const ROLE_CHANGE: Duration = Duration::from_secs(15);
 
 pub enum Cluster<'a> {
     Known(&'a State, Wanted),
     Unreachable,
-    /// The StatefulSet, or this pod's right to read it, no longer exists.
+    /// The API has refused this pod's account for so long.
+    Refused(Duration),
+    /// The namespace, or the StatefulSet with its pods, has been deleted.
     Uninstalled,
 }
 
@@ -40,6 +44,7 @@ pub fn decide(&View { id, ref cluster, ensemble, has_history, down_for }: &View<
     let is_out = !ensemble.serves(id) && (down_for >= ELECTION || !has_history);
     let (state, wanted) = match *cluster {
         Cluster::Known(state, wanted) if !wanted.is_stopped() => (state, wanted),
+        Cluster::Refused(time) if time < ROLE_CHANGE => return Step::Wait(Wait::Api),
         Cluster::Unreachable if !is_out => return Step::Wait(Wait::Api),
         _ => return Step::Stop(None),
     };

@@ -91,7 +91,10 @@ impl Wait {
             ),
             // The chart accepts odd sizes only.
             Wait::Resize { voters, why } => {
-                format!("cannot resize {why}; if this lasts, set replicas back to {}", voters | 1)
+                format!(
+                    "cannot resize {why}; if this lasts, set replicas back to {} before the grace period of any surplus pods ends",
+                    voters | 1
+                )
             }
             Wait::Session(error) => {
                 format!("the operator has no session of the super user, so resizing will fail: {error}")

@@ -62,7 +62,7 @@ fn the_release_stays_safe_and_converges() {
 fn wrong_decisions_are_caught() {
     for (mistake, expected) in Mistake::ALL {
         // That one is a rare race during the installation.
-        let ticks = if mistake == Mistake::KeepFirstSize { 60 } else { TROUBLED_TICKS };
+        let ticks = if mistake == Mistake::KeepFirstSize { 120 } else { TROUBLED_TICKS };
         let is_caught = |&seed: &u64| {
             run(&mut World::new(seed, Some(mistake)), ticks).is_err_and(|found| found == expected)
         };
