@@ -91,7 +91,10 @@ impl Volume {
                 return Ok(true);
             }
         }
-        Ok(self.read("version-2/currentEpoch")?.is_some_and(|epoch| !matches!(epoch.trim(), "" | "0")))
+        // The second line is a checksum.
+        Ok(self
+            .read("version-2/currentEpoch")?
+            .is_some_and(|epoch| !matches!(epoch.lines().next(), None | Some("0"))))
     }
 
     pub fn last_settings(&self) -> Result<Option<Settings>> {
@@ -242,6 +245,7 @@ mod tests {
             (Volume { root: directory.path().into(), id: 2 }, Release::example("prod", ""));
         volume.configure(&release, Membership::Listing(3)).unwrap();
         volume.write("version-2/snapshot.0", "").unwrap();
+        volume.write("version-2/currentEpoch", "0\ncrc32 7e4acd12\n").unwrap();
         assert!(!volume.has_history().unwrap());
         volume.write("version-2/log.100000001", "old").unwrap();
         (directory, volume, release)
