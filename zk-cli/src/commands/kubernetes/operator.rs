@@ -241,12 +241,8 @@ impl Operator<'_> {
         let (needed, mut missing) = (variable("ZK_OTHER_SECRETS")?, Vec::new());
         for item in needed.split_whitespace() {
             let (name, key) = item.split_once('/').map_or((item, None), |(name, key)| (name, Some(key)));
-            if !self
-                .api
-                .secret(name)
-                .await?
-                .is_some_and(|secret| key.is_none_or(|key| secret.get(key).is_some()))
-            {
+            let secret = self.api.secret(name).await?;
+            if secret.is_none_or(|secret| key.is_some_and(|key| secret.get(key).is_none())) {
                 missing.push(item);
             }
         }

@@ -135,18 +135,16 @@ impl World {
                 return self.start_server(id, Membership::Stored);
             }
             (Some(_), Chart::V0_1_1 | Chart::V0_1_2, _) => return Ok(false),
-            (Some(_), _, Some(deleted_at)) => {
-                if self.try_to_stop(agent, deleted_at) {
-                    self.note(format_args!("{id} stops"));
-                    // A pod that has reached neither the API nor a leader has nobody to tell. If its server joins at the
-                    // last moment, the others see a crash.
-                    if agent.cluster.is_none() && !agent.ensemble.serves(id) && self.serves(id) {
-                        self.disturbed_at = self.now;
-                    }
-                    return self.stop_server(id, agent.observed_at).map(|()| true);
+            (Some(_), _, Some(deleted_at)) if self.try_to_stop(agent, deleted_at) => {
+                self.note(format_args!("{id} stops"));
+                // A pod that has reached neither the API nor a leader has nobody to tell. If its server joins at the
+                // last moment, the others see a crash.
+                if agent.cluster.is_none() && !agent.ensemble.serves(id) && self.serves(id) {
+                    self.disturbed_at = self.now;
                 }
+                return self.stop_server(id, agent.observed_at).map(|()| true);
             }
-            (Some(membership), ..) if mistakes::must_restart(self.mistake, &view, membership) => {
+            (Some(membership), _, None) if mistakes::must_restart(self.mistake, &view, membership) => {
                 self.stop_server(id, agent.observed_at)?
             }
             _ => {}
@@ -269,8 +267,9 @@ impl World {
         let is_super_user = contact.is_some_and(|agent| agent.me.credentials == view.credentials);
         match *step {
             Step::Record(ref update) => {
+                let is_recorded = self.record(update);
                 // The first member is part of every restore, so only a commit removes its entry.
-                if self.record(update) && update.values.contains(&(Key::Staged(1), None)) {
+                if is_recorded && update.values.contains(&(Key::Staged(1), None)) {
                     self.acknowledged += 1;
                     self.restored = self.acknowledged;
                 }
