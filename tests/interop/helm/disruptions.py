@@ -103,9 +103,10 @@ def invalid_settings(kubelet, chart):
 
     for index in range(12):
         workload.session.retry(workload.session.create, f"/large-{index}", bytes(1000000))
-    release.apply(config={}, resources={"limits": {"memory": "32Mi"}})
+    release.apply(config={}, replicas=1, resources={"limits": {"memory": "32Mi"}})
     release.wait_for_log("operator", "the tree needs more memory")
-    release.change(resources={})
+    wait_until("the shrink is complete", lambda: len(release.members()) == metric(release.pod(0), "quorum_size") == 1)
+    release.change(replicas=3, resources={})
     workload.verify()
     release.uninstall()
 
@@ -225,6 +226,38 @@ def larger_volumes(kubelet, chart):
     release.uninstall()
 
 
+def removal_by_hand(kubelet, chart):
+    release = Release(kubelet, chart, "hand")
+    release.change()
+    workload = Workload(release)
+    release.break_member(0)
+    workload.wait_for_progress()
+    succeeds(release.pod(1).exec("zk", "member", "remove", "1"))
+    uids = {name: uid for name, uid in release.uids().items() if name != "hand-0"}
+    release.apply(image="zk:typo", operator={"image": "zk:new"})
+    check_untouched(release, uids)
+    release.wait_for_log("operator", "server IDs [2, 3]")
+    release.apply(image="zk:new")
+    release.repair_members()
+    release.wait()
+    workload.verify(session_survives=False)
+    release.uninstall()
+
+
+def upgrade_with_leftover_claims(kubelet, chart):
+    release = Release(kubelet, kubelet.work / "chart-0.1.1", "one", image="zk:0.1.1")
+    release.apply("--wait")
+    succeeds(run("helm", "uninstall", "one"))
+    wait_until("the pods are gone", lambda: not release.pod(""))
+    release.apply("--wait", replicas=1)
+    succeeds(release.pod(0).exec("zk", "create", "/newer"))
+    release.chart = chart
+    release.change(image="zk:new")
+    release.change(replicas=3)
+    assert "newer" in release.children(2, "/")
+    release.uninstall()
+
+
 def deleted_namespace(kubelet, chart):
     """Must run after all other scenarios, which share the namespace."""
     Release(kubelet, chart, "final").change()
@@ -233,5 +266,6 @@ def deleted_namespace(kubelet, chart):
 
 ALL = [
     early_deletions, outage_during_bad_upgrade, invalid_settings, unusual_settings, late_api, repair_without_quorum, copied_volumes,
-    copied_volumes_of_0_1_1, lost_majority, forced_replacement, larger_volumes, deleted_namespace,
+    copied_volumes_of_0_1_1, lost_majority, forced_replacement, larger_volumes, removal_by_hand, upgrade_with_leftover_claims,
+    deleted_namespace,
 ]

@@ -4,7 +4,7 @@ use super::probe::Report;
 
 /// A server reports its log's latency from 20 ms on. This stands in for a lower one.
 const UNREPORTED_MS: u64 = 10;
-const STALLED_MS: u64 = 1000;
+pub const STALLED_MS: u64 = 1000;
 /// A log is slow at this multiple of the other members' median.
 const SLOW_FACTOR: u64 = 4;
 

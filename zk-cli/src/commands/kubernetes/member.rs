@@ -50,7 +50,7 @@ pub async fn run(mut release: Release) -> Result<ExitCode> {
     // The operator rolls out no invalid settings, but Kubernetes gives them to a pod that it replaces meanwhile.
     let flags = FLAG_VARIABLES.map(|name| variable(name).unwrap_or_default());
     let mut log = Log::default();
-    if let Some(error) = release.settings.check(&flags.join(" ")).err().filter(|_| !me.is_idle) {
+    if let Some(error) = release.settings.check(Some(&flags.join(" "))).err().filter(|_| !me.is_idle) {
         release.settings =
             volume.last_settings()?.ok_or_else(|| format!("the settings are invalid: {error}"))?;
         log.say(format!("running with the previous settings, because the new ones are invalid: {error}"));

@@ -26,6 +26,11 @@ impl Contact<'_> {
     pub async fn access(&self) -> Access {
         let error = match self.session(async |_, membership| Ok(membership.members)).await {
             Ok(members) => {
+                let voters: Vec<_> =
+                    members.iter().filter(|member| member.voter).map(|member| member.id as Id).collect();
+                if !voters.iter().copied().eq(1..=voters.len()) {
+                    return Access::Irregular(voters);
+                }
                 let correct = members
                     .iter()
                     .filter(|member| member.voter && self.release.has_client_port(&member.spec));

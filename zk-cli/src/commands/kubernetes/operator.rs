@@ -47,7 +47,7 @@ impl Session {
         let seconds = match self.access {
             Access::Granted(_) => 3600,
             Access::Denied(_) => 30,
-            Access::Failed(_) => 10,
+            Access::Failed(_) | Access::Irregular(_) => 10,
         };
         self.situation == situation && self.at.elapsed().as_secs() < seconds
     }
@@ -249,14 +249,13 @@ impl Operator<'_> {
         if !missing.is_empty() {
             return Ok(Some(format!("these Secrets and keys do not exist: {}", missing.join(" "))));
         }
-        // Options that only the kubelet resolves could complete the settings. The members then check them alone.
+        // Only the kubelet resolves references.
         let variables = FLAG_VARIABLES.iter().filter_map(|name| template.variable(name));
         let literals = variables.map(|flags| {
             (flags.value_from.is_none() && !flags.value.contains("$(")).then_some(&*flags.value)
         });
-        let error = literals
-            .collect::<Option<Vec<_>>>()
-            .and_then(|flags| self.release.settings.check(&flags.join(" ")).err());
+        let flags = literals.collect::<Option<Vec<_>>>().map(|flags| flags.join(" "));
+        let error = self.release.settings.check(flags.as_deref()).err();
         Ok(error.map(|error| format!("the settings are invalid: {error}")))
     }
 }

@@ -11,6 +11,7 @@ use super::decide::ensemble::{Ensemble, Role};
 use super::decide::{IDS, Id};
 use super::http::Endpoint;
 use super::settings::Settings;
+use crate::ensemble::disks::STALLED_MS;
 use crate::error::{Context, Result};
 
 const CA: &str = "/tls/client/ca.crt";
@@ -94,16 +95,24 @@ impl Release {
             Some((id, parse_metrics(&String::from_utf8_lossy(&body))?))
         });
         let mut ensemble = Ensemble::default();
-        for (id, (role, tree_bytes)) in join_all(probes).await.into_iter().flatten() {
+        for (id, Metrics { role, tree_bytes, is_stalled }) in join_all(probes).await.into_iter().flatten() {
             ensemble.roles.insert(id, role);
+            ensemble.stalled.extend(is_stalled.then_some(id));
             ensemble.tree_bytes = ensemble.tree_bytes.max(tree_bytes);
         }
         ensemble
     }
 }
 
-/// The server's role and the size of its tree; `None` if something else has replied, such as a proxy.
-fn parse_metrics(text: &str) -> Option<(Role, u64)> {
+#[derive(Debug, PartialEq)]
+struct Metrics {
+    role: Role,
+    tree_bytes: u64,
+    is_stalled: bool,
+}
+
+/// `None` if something other than a server has replied, such as a proxy.
+fn parse_metrics(text: &str) -> Option<Metrics> {
     let metric = |name: &str| {
         text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<u64>().ok())
     };
@@ -112,10 +121,9 @@ fn parse_metrics(text: &str) -> Option<(Role, u64)> {
         (_, Some(voters)) => Role::Leading { voters: voters as usize },
         (_, None) => Role::Following,
     };
-    Some((
-        role,
-        metric("approximate_data_size").unwrap_or(0) + NODE_BYTES * metric("znode_count").unwrap_or(0),
-    ))
+    let tree_bytes =
+        metric("approximate_data_size").unwrap_or(0) + NODE_BYTES * metric("znode_count").unwrap_or(0);
+    Some(Metrics { role, tree_bytes, is_stalled: metric("log_latency_ms") >= Some(STALLED_MS) })
 }
 
 #[cfg(test)]
@@ -141,9 +149,15 @@ mod tests {
     fn a_role_is_read_only_from_a_server() {
         let leader =
             "serving 1\nsynced_followers 4\nquorum_size 3\nznode_count 2\napproximate_data_size 44\n";
-        assert_eq!(parse_metrics(leader), Some((Role::Leading { voters: 3 }, 300)));
-        assert_eq!(parse_metrics(&leader.replace("serving 1", "serving 0")), Some((Role::Looking, 300)));
-        assert_eq!(parse_metrics("serving 1\nquorum_size 3\n"), Some((Role::Following, 0)));
+        assert_eq!(
+            parse_metrics(leader),
+            Some(Metrics { role: Role::Leading { voters: 3 }, tree_bytes: 300, is_stalled: false })
+        );
+        assert_eq!(parse_metrics(&leader.replace("serving 1", "serving 0")).unwrap().role, Role::Looking);
+        assert_eq!(
+            parse_metrics("serving 1\nquorum_size 3\nlog_latency_ms 3000\n"),
+            Some(Metrics { role: Role::Following, tree_bytes: 0, is_stalled: true })
+        );
         assert_eq!(parse_metrics("no healthy upstream"), None);
     }
 }

@@ -37,10 +37,10 @@ impl Settings {
     }
 
     /// Parses the settings as the server will, with these `-D` options. The files that they name exist only in a member's pod,
-    /// and are not checked.
-    pub fn check(&self, flags: &str) -> Result<(), String> {
+    /// and are not checked. Unknown options could complete the settings, so then only the values are.
+    pub fn check(&self, flags: Option<&str>) -> Result<(), String> {
         let mut overrides = Overrides::default();
-        overrides.define_flags(flags, PropertySource::ServerJvmFlags);
+        overrides.define_flags(flags.unwrap_or_default(), PropertySource::ServerJvmFlags);
         // The chart refuses this in `config`, but does not see the options.
         let option = overrides.in_order().into_iter().rfind(|option| option.name.ends_with("leaderServes"));
         if self
@@ -63,9 +63,14 @@ impl Settings {
             Err(ConfigError::Invalid { problems, .. }) => problems,
             Err(error) => return Err(error.to_string()),
         };
-        let is_about_file = |problem: &&Problem| matches!(problem, Problem::Conflict { key, .. } if key.to_string().ends_with("java.security.auth.login.config"));
-        let problems: Vec<_> =
-            problems.iter().filter(|problem| !is_about_file(problem)).map(Problem::to_string).collect();
+        let is_certain = |problem: &&Problem| match problem {
+            Problem::BadValue { .. } => true,
+            Problem::Conflict { key, .. } if key.to_string().ends_with("java.security.auth.login.config") => {
+                false
+            }
+            _ => flags.is_some(),
+        };
+        let problems: Vec<_> = problems.iter().filter(is_certain).map(Problem::to_string).collect();
         if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
     }
 }
@@ -75,12 +80,13 @@ mod tests {
     use super::super::release::Release;
 
     fn check(settings: &str, flags: &str) -> Result<(), String> {
-        Release::example("zk", &format!("clientPort=2181\n{settings}")).settings.check(flags)
+        Release::example("zk", &format!("clientPort=2181\n{settings}")).settings.check(Some(flags))
     }
 
     #[test]
     fn what_would_stop_a_server_is_found() {
         assert!(check("syncLimit=10s", "").unwrap_err().contains("syncLimit=10s"));
+        assert!(Release::example("zk", "syncLimit=10s").settings.check(None).is_err());
         assert!(check("minSessionTimeout=9000\nmaxSessionTimeout=10", "").is_err());
         assert!(check("", "-Dzookeeper.leaderServes=no").is_err());
         assert!(check("", "-Djute.maxbuffer=large").is_err());
@@ -93,6 +99,7 @@ mod tests {
         let sasl = "quorum.auth.enableSasl=true\nsessionRequireClientSASLAuth=true\n\
                     authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider";
         assert_eq!(check(&format!("{jaas}\n{sasl}"), ""), Ok(()));
+        assert_eq!(Release::example("zk", sasl).settings.check(None), Ok(()));
         assert_eq!(check(sasl, &format!("-D{jaas}")), Ok(()));
         let tls = "sslQuorum=true\nssl.quorum.keyStore.location=/a\nssl.quorum.trustStore.location=/b\nssl.quorum.keyStore.passwordPath=/c";
         assert_eq!(check(tls, ""), Ok(()));

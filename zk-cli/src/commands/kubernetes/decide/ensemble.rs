@@ -19,6 +19,8 @@ pub enum Role {
 #[derive(Clone, Debug, Default)]
 pub struct Ensemble {
     pub roles: BTreeMap<Id, Role>,
+    /// The servers whose log takes so long that they may soon leave the quorum.
+    pub stalled: Vec<Id>,
     /// The size of the tree, as the servers' memory budget counts it.
     pub tree_bytes: u64,
 }
@@ -54,14 +56,39 @@ impl Ensemble {
 
     /// Whether an ensemble of `voters` can do without `id` as well as it ever will.
     pub fn can_spare(&self, id: Id, voters: usize, wanted: Wanted, state: &State) -> bool {
-        let others = (1..=voters).filter(|&other| other != id && self.is_available(other, state)).count();
-        if id > voters {
-            true
-        } else if wanted.has_groups || voters == 1 || (voters == 2 && wanted.replicas == 2) {
+        // A stalled disk is no substitute for one that works.
+        let can_log = |other| !self.stalled.contains(&other) || self.stalled.contains(&id);
+        let others = (1..=voters)
+            .filter(|&other| other != id && self.is_available(other, state) && can_log(other))
+            .count();
+        // Even a higher ID needs this check, because it can be a voter after a change by hand.
+        if id <= voters && (wanted.has_groups || voters == 1 || (voters == 2 && wanted.replicas == 2)) {
             // The quorum may always need this member.
             others + 1 == voters
         } else {
             others > voters / 2
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn can_spare(id: Id, voters: usize, serving: &[Id], stalled: &[Id]) -> bool {
+        let roles = serving.iter().map(|&id| (id, Role::Following)).collect();
+        let ensemble = Ensemble { roles, stalled: stalled.to_vec(), tree_bytes: 0 };
+        ensemble.can_spare(id, voters, Wanted { replicas: 3, ..Wanted::default() }, &State::default())
+    }
+
+    #[test]
+    fn a_stalled_disk_replaces_only_another() {
+        assert!(!can_spare(3, 3, &[1, 2, 3], &[1]));
+        assert!(can_spare(1, 3, &[1, 2, 3], &[1]) && can_spare(3, 3, &[1, 2, 3], &[1, 2, 3]));
+    }
+
+    #[test]
+    fn the_last_member_is_needed_after_the_first_was_removed_by_hand() {
+        assert!(!can_spare(3, 2, &[2, 3], &[]) && can_spare(3, 2, &[1, 2, 3], &[]));
     }
 }

@@ -9,6 +9,7 @@ pub mod restore;
 pub mod start;
 pub mod state;
 pub mod stop;
+mod view;
 pub mod wait;
 
 use std::ops::RangeInclusive;

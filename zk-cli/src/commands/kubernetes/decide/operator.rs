@@ -1,72 +1,17 @@
 //! The operator's next step towards the StatefulSet's template and size.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::ensemble::{Ensemble, Leader};
-use super::state::{Key, STOPPING, State, Update};
+use super::ensemble::Leader;
+use super::state::{Key, Update};
+pub use super::view::{Access, Chart, Outages, Pod, View};
 use super::wait::Wait;
-use super::{IDS, Id, Wanted, restore};
+use super::{IDS, Id, restore};
 
 /// How long an outdated pod must be down before it is replaced.
 const DOWN: Duration = Duration::from_secs(10);
 /// The same without a quorum, for a failing pod whose revision has served.
 const FAILING: Duration = Duration::from_secs(60);
-
-/// The chart that a pod comes from.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Chart {
-    /// It has no super user, and would forget a change of the membership.
-    V0_1_1,
-    /// It reports its credentials only at its start, and stops without regard to the quorum.
-    V0_1_2,
-    Current,
-}
-
-#[derive(Clone, Debug)]
-pub struct Pod {
-    pub uid: String,
-    pub revision: String,
-    pub chart: Chart,
-    pub memory_limit: Option<u64>,
-    /// Whether it was created for maintenance.
-    pub is_idle: bool,
-    pub is_ready: bool,
-    pub is_terminating: bool,
-    /// Whether it cannot start, or crashes again and again.
-    pub is_failing: bool,
-}
-
-/// The result of a session with [`View::contact`].
-#[derive(Clone, Debug, PartialEq)]
-pub enum Access {
-    /// The members that the ensemble lists with the right client port.
-    Granted(Vec<Id>),
-    /// The settings keep the operator out.
-    Denied(String),
-    Failed(String),
-}
-
-#[derive(Clone, Debug, Default)]
-pub struct View {
-    pub state: State,
-    pub wanted: Wanted,
-    /// The revision and the memory limit of the template.
-    pub revision: String,
-    pub memory_limit: Option<u64>,
-    /// Why a pod of the template could not start.
-    pub template_error: Option<String>,
-    /// The fingerprint of the credentials in their Secret.
-    pub credentials: String,
-    /// The number of pods that have been ready for `minReadySeconds`.
-    pub available_pods: usize,
-    pub pods: BTreeMap<Id, Pod>,
-    pub claims: Vec<Id>,
-    pub ensemble: Ensemble,
-    pub access: Option<Access>,
-    /// From [`Outages::observe`].
-    pub down_for: BTreeMap<Id, Duration>,
-}
 
 #[derive(Debug, PartialEq)]
 pub enum Step {
@@ -90,25 +35,26 @@ pub enum Step {
     Done(Option<Wait>),
 }
 
-/// Since when each pod has been down. A new operator starts counting again, which only makes it wait longer.
-#[derive(Default)]
-pub struct Outages(BTreeMap<String, Duration>);
-
-impl Outages {
-    pub fn observe(&mut self, view: &View, now: Duration) -> BTreeMap<Id, Duration> {
-        let down = || view.pods.iter().filter(|(id, pod)| !pod.is_ready && !view.ensemble.serves(**id));
-        self.0 = down().map(|(_, pod)| (pod.uid.clone(), *self.0.get(&pod.uid).unwrap_or(&now))).collect();
-        down().map(|(id, pod)| (*id, now - self.0[&pod.uid])).collect()
-    }
-}
-
 pub fn decide(view: &View) -> Step {
     let View { state, wanted, .. } = view;
     if let Some(update) = view.record_pods() {
         return Step::Record(update);
     }
+    if let Some(Access::Irregular(voters)) = view.access.as_ref().filter(|_| !wanted.is_stopped()) {
+        return match (1..=voters.len()).find(|id| !voters.contains(id) && view.is_healthy(*id)) {
+            Some(id) => Step::Add { voters: voters.len(), id },
+            None => Step::Wait(Wait::Irregular(voters.clone())),
+        };
+    }
     if let Some(obstacle) = view.obstacle() {
-        return Step::Wait(obstacle);
+        // The surplus pods cannot wait forever, and their removal starts no pod.
+        let leader =
+            view.ensemble.leader().filter(|leader| leader.voters > wanted.replicas && !wanted.is_stopped());
+        return match leader.map(|leader| view.resize(leader.voters)) {
+            Some(Ok(Some(step))) => step,
+            Some(Err(wait)) => Step::Wait(Wait::All(vec![obstacle, wait])),
+            _ => Step::Wait(obstacle),
+        };
     }
     let restore = match state.is_restoring().then(|| restore::advance(state, *wanted, &view.claims)) {
         Some(Ok(update)) => return Step::Record(update),
@@ -138,52 +84,13 @@ pub fn decide(view: &View) -> Step {
 }
 
 impl View {
-    /// A member that accepts the current password, preferably with the current settings.
-    pub fn contact(&self) -> Option<Id> {
-        let accepts = |&id: &Id| self.ensemble.serves(id) && self.reported(id) == Some(&self.credentials);
-        IDS.filter(accepts).min_by_key(|id| self.pods[id].revision != self.revision)
-    }
-
-    fn ids(&self) -> impl Iterator<Item = Id> {
-        1..=self.wanted.replicas
-    }
-
-    /// The member's pod, unless it is being deleted.
-    fn pod(&self, id: Id) -> Option<&Pod> {
-        self.pods.get(&id).filter(|pod| !pod.is_terminating)
-    }
-
-    fn is_outdated(&self, id: Id) -> bool {
-        self.pod(id).is_some_and(|pod| pod.revision != self.revision)
-    }
-
-    /// The fingerprint of the pod's credentials, once this very pod has reported it.
-    fn reported(&self, id: Id) -> Option<&str> {
-        let pod = self.pods.get(&id)?;
-        let is_own = pod.chart != Chart::Current || self.state.get(Key::Pod(id)) == Some(&pod.uid);
-        self.state.get(Key::Credentials(id)).filter(|&reported| is_own && reported != STOPPING)
-    }
-
-    fn needs_restart(&self, id: Id) -> bool {
-        self.is_outdated(id)
-            || self.pod(id).and(self.reported(id)).is_some_and(|used| used != self.credentials)
-    }
-
-    fn is_healthy(&self, id: Id) -> bool {
-        self.pod(id).is_some_and(|pod| pod.is_ready) && self.ensemble.is_available(id, &self.state)
-    }
-
-    /// Whether the member goes on serving even if its pod is being deleted.
-    fn is_needed(&self, id: Id, leader: Leader) -> bool {
-        self.ensemble.is_available(id, &self.state)
-            && !self.ensemble.can_spare(id, leader.voters, self.wanted, &self.state)
-    }
-
     fn record_pods(&self) -> Option<Update> {
-        let mut facts = Vec::new();
+        let (mut facts, voters) =
+            (Vec::new(), self.ensemble.leader().map(|leader| leader.voters.to_string()));
         for (&id, pod) in &self.pods {
             if pod.chart == Chart::V0_1_1 {
-                facts.extend([(Key::Legacy(id), Some("true")), (Key::Credentials(id), None)]);
+                let size = voters.as_deref().or(self.state.get(Key::Legacy(id))).or(Some("unknown"));
+                facts.extend([(Key::Legacy(id), size), (Key::Credentials(id), None)]);
             }
             if pod.is_ready && self.ensemble.serves(id) {
                 facts.push((Key::Served(id), Some(&*pod.revision)));
@@ -233,18 +140,22 @@ impl View {
         }
     }
 
-    fn change_ensemble(&self, leader: Leader) -> Step {
-        let resize = self.reconfigure(leader.voters);
+    /// Like [`Self::reconfigure`], but first records the next size for the members that want to stop.
+    fn resize(&self, voters: usize) -> Result<Option<Step>, Wait> {
+        let resize = self.reconfigure(voters);
         let next_size = match resize {
             Ok(Some(Step::Add { voters, id })) if id > voters => Some(id.to_string()),
             Ok(Some(Step::Shrink { size, .. })) => Some(size.to_string()),
             _ => None,
         };
-        if let Some(update) = self.state.update([(Key::NextSize, next_size.as_deref())]) {
-            return Step::Record(update);
-        }
+        self.state
+            .update([(Key::NextSize, next_size.as_deref())])
+            .map_or(resize, |update| Ok(Some(Step::Record(update))))
+    }
+
+    fn change_ensemble(&self, leader: Leader) -> Step {
         // A restart can remove the obstacle to a resize, such as an old password.
-        match (resize, self.restart(leader)) {
+        match (self.resize(leader.voters), self.restart(leader)) {
             (Ok(Some(step)), _) => step,
             (_, Ok(Some(id))) => Step::Evict(id),
             (Err(wait), _) | (_, Err(wait)) => Step::Wait(wait),
@@ -252,7 +163,7 @@ impl View {
                 Some(Access::Granted(_)) => Step::Done(None),
                 Some(Access::Denied(error)) => Step::Done(Some(Wait::Session(error.clone()))),
                 Some(Access::Failed(error)) => Step::Wait(Wait::Session(error.clone())),
-                None => Step::Wait(Wait::Api),
+                _ => Step::Wait(Wait::Api),
             },
         }
     }
@@ -260,7 +171,7 @@ impl View {
     /// The next change of the membership, if it is not as wanted.
     fn reconfigure(&self, voters: usize) -> Result<Option<Step>, Wait> {
         let replicas = self.wanted.replicas;
-        // After a change of `tls.clientSecret`, or of the membership by hand.
+        // After a change of `tls.clientSecret`.
         if let Some(Access::Granted(listed)) = &self.access
             && self.ids().all(|id| self.is_healthy(id) && !self.is_outdated(id))
             && let Some(id) = (1..=voters.min(replicas)).find(|id| !listed.contains(id))
@@ -279,7 +190,7 @@ impl View {
         let stays = |&id: &Id| {
             let is_leaving =
                 self.pods.get(&id).is_none_or(|pod| pod.is_terminating && pod.chart != Chart::Current);
-            self.ensemble.is_available(id, &self.state) && !is_leaving
+            self.ensemble.is_available(id, &self.state) && !self.ensemble.stalled.contains(&id) && !is_leaving
         };
         let has_quorum = |size: usize| (1..=size).filter(stays).count() > size / 2;
         let step = if voters < replicas {
@@ -300,7 +211,7 @@ impl View {
             Some(Access::Denied(error) | Access::Failed(error)) => {
                 refuse(&format!("without a session of the super user: {error}"))
             }
-            None => refuse("until a member runs with the current password"),
+            _ => refuse("until a member runs with the current password"),
         }
     }
 
@@ -309,20 +220,21 @@ impl View {
         let due = self.ids().filter(|&id| self.needs_restart(id));
         let next = due.max_by_key(|&id| (!self.is_healthy(id), id != leader.id, id));
         if self.available_pods < self.wanted.replicas
-            || self.ids().any(|id| Some(id) != next && !self.is_healthy(id))
+            || self.ids().any(|id| Some(id) != next && !self.is_settled(id))
         {
             return Err(self.unhealthy());
         }
         match next {
             Some(id) if self.ensemble.can_spare(id, leader.voters, self.wanted, &self.state) => Ok(next),
-            None if self.ids().all(|id| self.reported(id).is_some()) => Ok(None),
+            None => Ok(None),
             _ => Err(self.unhealthy()),
         }
     }
 
     fn unhealthy(&self) -> Wait {
-        let is_silent = |id| !self.is_outdated(id) && self.reported(id).is_none();
-        Wait::Members(self.ids().filter(|&id| !self.is_healthy(id) || is_silent(id)).collect())
+        Wait::Members(
+            self.ids().filter(|&id| !self.is_settled(id) || self.ensemble.stalled.contains(&id)).collect(),
+        )
     }
 }
 

@@ -116,7 +116,7 @@ fn choose_membership(&View { me, volume, cluster, ensemble }: &View<'_>) -> Step
             if !volume.has_history {
                 return bootstrap(me.id, size, &cluster.state);
             }
-            Membership::Listing(size)
+            Membership::Listing(cluster.state.size(Key::Legacy(me.id)).unwrap_or(size))
         }
     })
 }

@@ -16,7 +16,8 @@ pub enum Key {
     Pod(Id),
     /// The last revision with which the member has served.
     Served(Id),
-    /// Set if the member last ran under chart 0.1.1, which does not update the stored membership.
+    /// Set if the member last ran under chart 0.1.1, which does not update the stored membership. The value is
+    /// the number of voters, once that is known.
     Legacy(Id),
     /// The size of the ensemble that an empty member would start.
     Bootstrap(Id),

@@ -53,11 +53,9 @@ pub fn decide(&View { id, ref cluster, ensemble, has_history, down_for }: &View<
         ensemble.leader().map(|leader| [leader.voters, state.size(Key::NextSize).unwrap_or(leader.voters)]);
     let holds_for_both =
         |test: &dyn Fn(usize) -> bool| sizes.is_some_and(|sizes| sizes.into_iter().all(test));
-    if id > wanted.replicas && has_history {
+    if id > wanted.replicas && has_history && !holds_for_both(&|voters| id > voters) {
         // This pod will not return, so it stays as long as it may be a voter.
-        if !holds_for_both(&|voters| id > voters) {
-            return Step::Wait(Wait::Removal);
-        }
+        return Step::Wait(Wait::Removal);
     } else if !is_out && !holds_for_both(&|voters| ensemble.can_spare(id, voters, wanted, state)) {
         return Step::Wait(Wait::Needed);
     }

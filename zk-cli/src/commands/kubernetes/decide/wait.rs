@@ -26,6 +26,8 @@ pub enum Wait {
     Members(Vec<Id>),
     Resize { voters: usize, why: String },
     Session(String),
+    Irregular(Vec<Id>),
+    All(Vec<Wait>),
 }
 
 impl Wait {
@@ -35,6 +37,13 @@ impl Wait {
             _ => ids.iter().map(|id| format!("{prefix}{release}-{}", id - 1)).collect::<Vec<_>>().join(" "),
         };
         match self {
+            Wait::All(waits) => {
+                waits.iter().map(|wait| wait.describe(release)).collect::<Vec<_>>().join("; ")
+            }
+            Wait::Irregular(voters) => format!(
+                "changing nothing, because the voters have the server IDs {voters:?} instead of 1 to N. Repair or delete the pods of \
+                 the missing ones, which are then added again, and remove any other servers with `zk member remove`"
+            ),
             Wait::Api => "waiting for the Kubernetes API".into(),
             Wait::Maintenance => "the server is stopped for maintenance".into(),
             Wait::Restore => format!("a restore is unfinished: see the log of {release}-operator"),
@@ -49,9 +58,9 @@ impl Wait {
                 format!("waiting to be removed from the membership: see the log of {release}-operator")
             }
             Wait::Needed => "waiting until the other members have a quorum without this one".into(),
-            Wait::Template(error) => format!("restarting and resizing nothing, because {error}"),
+            Wait::Template(error) => format!("restarting and adding no member, because {error}"),
             Wait::Memory { needed } => format!(
-                "restarting and resizing nothing, because the tree needs more memory; set resources.limits.memory well above {}Mi",
+                "restarting and adding no member, because the tree needs more memory; set resources.limits.memory well above {}Mi",
                 needed.div_ceil(1 << 20)
             ),
             Wait::Staging { pending, claims } => format!(
@@ -86,7 +95,7 @@ impl Wait {
                 "waiting until all members have been ready for a few seconds".into()
             }
             Wait::Members(ids) => format!(
-                "waiting until all members are in sync and have reported; see the logs and events of {}",
+                "waiting until all members are in sync, have working disks and have reported; see the logs and events of {}",
                 list("", ids)
             ),
             // The chart accepts odd sizes only.

@@ -64,7 +64,7 @@ impl World {
         };
         Ensemble {
             roles: IDS.filter(|&id| self.server(id).is_some()).map(|id| (id, role(id))).collect(),
-            tree_bytes: 0,
+            ..Ensemble::default()
         }
     }
 
