@@ -32,7 +32,7 @@ tls:
   # Secures the traffic between the members.
   quorumSecret: ""
 
-# One volume per member. Cannot be changed after the installation.
+# One volume per member. The class is fixed at installation. For the size, see docs/operating/kubernetes.md#enlarge-the-volumes.
 storage:
   size: 10Gi
   className: ""

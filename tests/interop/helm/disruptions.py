@@ -92,6 +92,8 @@ def invalid_settings(kubelet, chart):
     release = Release(kubelet, chart, "unit")
     release.change()
     workload, uids = Workload(release), release.uids()
+    release.apply("--set=clusterDomain=other.test")
+    release.wait_for_log("operator", "check clusterDomain")
     release.apply(config={"syncLimit": "10s"})
     release.pod(0).kill()
     check_untouched(release, uids)

@@ -293,10 +293,12 @@ def partial_restore(kubelet, chart):
     release.wait()
     assert all(release.children(index, "/") == {"zookeeper", "first"} for index in range(3))
 
-    # The earlier restore of the same file does not count.
+    # The earlier restore of the same file does not count, and its epoch is used up.
     succeeds(release.pod(0).exec("zk", "create", "/later"))
     release.change(maintenance=True)
-    restore(release, [0], first)
+    with Path(second).open() as backup:
+        fails(release.pod(0).exec("/chart/member", "restore", stdin=backup), "Restore every member with --epoch")
+    restore(release, [0], first, "--epoch=5000")
     release.apply(maintenance=False)
     check_stopped("still to restore: part-1 part-2; claims to delete: none.")
     succeeds(release.pod(0).exec("/chart/member", "cancel-restore"))

@@ -91,10 +91,14 @@ impl Volume {
                 return Ok(true);
             }
         }
+        Ok(self.epoch()? != Some(0))
+    }
+
+    /// The epoch of the data; `None` if its file is damaged.
+    pub fn epoch(&self) -> Result<Option<u32>> {
         // The second line is a checksum.
-        Ok(self
-            .read("version-2/currentEpoch")?
-            .is_some_and(|epoch| !matches!(epoch.lines().next(), None | Some("0"))))
+        let text = self.read("version-2/currentEpoch")?.unwrap_or_default();
+        Ok(text.lines().next().map_or(Some(0), |epoch| epoch.trim().parse().ok()))
     }
 
     pub fn last_settings(&self) -> Result<Option<Settings>> {

@@ -73,8 +73,11 @@ pub fn decide(view: &View) -> Step {
     if let Some(unfinished) = restore {
         return Step::Wait(unfinished);
     }
+    let is_hidden = |&id: &Id| !view.ensemble.runs(id) && view.pod(id).is_some_and(|pod| pod.is_ready);
+    let hidden: Vec<_> = view.ids().filter(is_hidden).collect();
     match view.ensemble.leader() {
         Some(leader) => view.change_ensemble(leader),
+        None if !hidden.is_empty() => Step::Wait(Wait::Unreachable(hidden)),
         None => Step::Wait(Wait::Leader {
             down: view.ids().filter(|&id| !view.ensemble.runs(id)).collect(),
             outdated: view.ids().filter(|&id| view.is_outdated(id)).collect(),

@@ -23,6 +23,7 @@ pub enum Wait {
     EndOfMaintenance,
     Stopping(Vec<Id>),
     Leader { down: Vec<Id>, outdated: Vec<Id>, claims: Vec<Id> },
+    Unreachable(Vec<Id>),
     Members(Vec<Id>),
     Resize { voters: usize, why: String },
     Session(String),
@@ -71,14 +72,18 @@ impl Wait {
             ),
             Wait::EndOfMaintenance => "all members have staged the restore; set maintenance=false".into(),
             Wait::Stopping(ids) => format!("stopping the servers; waiting for {}", list("", ids)),
+            Wait::Unreachable(ids) => format!(
+                "cannot reach port 7000 of these ready pods; if this lasts, check clusterDomain, DNS and network policies: {}",
+                list("", ids)
+            ),
             Wait::Leader { down, outdated, claims } => {
                 let mut text = format!(
-                    "waiting for a leader; see the pods' logs and events. Not running: {}",
+                    "waiting for a leader; see the pods' logs and events, and docs/operating/kubernetes.md#lose-a-majority. Not running: {}",
                     list("", down)
                 );
                 if !claims.is_empty() {
                     text += &format!(
-                        ". If a shrink has not finished, set replicas back. Empty members start no ensemble while these claims \
+                        ". If the ensemble was larger, set replicas back. Only to start without any data, delete these claims, which \
                          may hold data: {}",
                         list("data-", claims)
                     );
