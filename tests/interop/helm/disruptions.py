@@ -3,7 +3,7 @@
 import shutil
 import time
 
-from cluster import NAMESPACE, run, succeeds, wait_until
+from cluster import NAMESPACE, run, shell, succeeds, wait_until
 from release import Release, Workload, metric
 from scenarios import check_untouched, credentials, restore, scale
 
@@ -233,6 +233,7 @@ def removal_by_hand(kubelet, chart):
     release.change()
     workload = Workload(release)
     release.break_member(0)
+    shutil.rmtree(kubelet.volume("data-hand-0"))
     workload.wait_for_progress()
     succeeds(release.pod(1).exec("zk", "member", "remove", "1"))
     uids = {name: uid for name, uid in release.uids().items() if name != "hand-0"}
@@ -255,8 +256,31 @@ def upgrade_with_leftover_claims(kubelet, chart):
     succeeds(release.pod(0).exec("zk", "create", "/newer"))
     release.chart = chart
     release.change(image="zk:new")
-    release.change(replicas=3)
+
+    # The two leftover volumes must not elect a leader of their own.
+    release.break_member(0)
+    release.apply(replicas=3)
+    for index in 1, 2:
+        release.wait_for_log(index, f"delete the claim data-one-{index}")
+    release.repair_members()
+    succeeds(run("kubectl", "delete", "pvc", "data-one-1", "data-one-2"))
+    succeeds(run("kubectl", "delete", "pod", "one-1", "one-2"))
+    release.wait()
     assert "newer" in release.children(2, "/")
+    release.uninstall()
+
+
+def upgrade_with_pruning(kubelet, chart):
+    release = Release(kubelet, kubelet.work / "chart-0.1.2", "prune", rendered=True, image="zk:0.1.2")
+    release.change()
+    workload = Workload(release)
+    shell("""kubectl create secret generic prune-credentials
+        kubectl patch secret prune-credentials -p "{\\"data\\":$(kubectl get secret prune-auth -o jsonpath='{.data}')}" """)
+    manifests = succeeds(run("helm", "template", "prune", chart, "--set=image=zk:new,auth.existingSecret=prune-credentials"))
+    pruned = succeeds(run("kubectl", "apply", "--prune", "--selector=app.kubernetes.io/instance=prune", "--filename=-", input=manifests))
+    assert "prune-auth pruned" in pruned
+    release.wait()
+    workload.verify()
     release.uninstall()
 
 
@@ -269,5 +293,5 @@ def deleted_namespace(kubelet, chart):
 ALL = [
     early_deletions, outage_during_bad_upgrade, invalid_settings, unusual_settings, late_api, repair_without_quorum, copied_volumes,
     copied_volumes_of_0_1_1, lost_majority, forced_replacement, larger_volumes, removal_by_hand, upgrade_with_leftover_claims,
-    deleted_namespace,
+    upgrade_with_pruning, deleted_namespace,
 ]

@@ -29,7 +29,7 @@ impl Contact<'_> {
                 let voters: Vec<_> =
                     members.iter().filter(|member| member.voter).map(|member| member.id as Id).collect();
                 if !voters.iter().copied().eq(1..=voters.len()) {
-                    return Access::Irregular(voters);
+                    return Access::Irregular { voters, has_failed: false };
                 }
                 let correct = members
                     .iter()

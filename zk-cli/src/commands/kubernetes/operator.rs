@@ -47,7 +47,7 @@ impl Session {
         let seconds = match self.access {
             Access::Granted(_) => 3600,
             Access::Denied(_) => 30,
-            Access::Failed(_) | Access::Irregular(_) => 10,
+            Access::Failed(_) | Access::Irregular { .. } => 10,
         };
         self.situation == situation && self.at.elapsed().as_secs() < seconds
     }
@@ -166,10 +166,12 @@ impl Operator<'_> {
     ) {
         self.log.say(what);
         let error = contact.expect("access was granted").reconfigure(voters, change).await.err();
-        self.last_session = self.last_session.take().zip(error).map(|(session, error)| Session {
-            at: Instant::now(),
-            access: Access::Failed(error.to_string()),
-            ..session
+        self.last_session = self.last_session.take().zip(error).map(|(session, error)| {
+            let access = match session.access {
+                Access::Irregular { voters, .. } => Access::Irregular { voters, has_failed: true },
+                _ => Access::Failed(error.to_string()),
+            };
+            Session { at: Instant::now(), access, ..session }
         });
     }
 

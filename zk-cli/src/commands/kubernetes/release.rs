@@ -121,8 +121,10 @@ fn parse_metrics(text: &str) -> Option<Metrics> {
         (_, Some(voters)) => Role::Leading { voters: voters as usize },
         (_, None) => Role::Following,
     };
-    let tree_bytes =
+    // Release 0.1.1 has no budget.
+    let estimate =
         metric("approximate_data_size").unwrap_or(0) + NODE_BYTES * metric("znode_count").unwrap_or(0);
+    let tree_bytes = metric(r#"budget_used_bytes{key="tree"}"#).unwrap_or(estimate);
     Some(Metrics { role, tree_bytes, is_stalled: metric("log_latency_ms") >= Some(STALLED_MS) })
 }
 
@@ -158,6 +160,8 @@ mod tests {
             parse_metrics("serving 1\nquorum_size 3\nlog_latency_ms 3000\n"),
             Some(Metrics { role: Role::Following, tree_bytes: 0, is_stalled: true })
         );
+        let counted = format!("{leader}budget_used_bytes{{key=\"tree\"}} 400");
+        assert_eq!(parse_metrics(&counted).unwrap().tree_bytes, 400);
         assert_eq!(parse_metrics("no healthy upstream"), None);
     }
 }

@@ -45,12 +45,16 @@ impl Ensemble {
         self.serves(id) && state.get(Key::Credentials(id)) != Some(STOPPING)
     }
 
-    /// `None` also while a deposed leader has not noticed its successor.
-    pub fn leader(&self) -> Option<Leader> {
-        let mut leaders = self.roles.iter().filter_map(|(&id, role)| match *role {
+    pub fn leaders(&self) -> impl Iterator<Item = Leader> {
+        self.roles.iter().filter_map(|(&id, role)| match *role {
             Role::Leading { voters } => Some(Leader { id, voters }),
             _ => None,
-        });
+        })
+    }
+
+    /// `None` also while a deposed leader has not noticed its successor.
+    pub fn leader(&self) -> Option<Leader> {
+        let mut leaders = self.leaders();
         leaders.next().filter(|_| leaders.next().is_none())
     }
 

@@ -37,13 +37,17 @@ pub enum Step {
 
 pub fn decide(view: &View) -> Step {
     let View { state, wanted, .. } = view;
-    if let Some(update) = view.record_pods() {
+    if let Some(update) = view.record_facts() {
         return Step::Record(update);
     }
-    if let Some(Access::Irregular(voters)) = view.access.as_ref().filter(|_| !wanted.is_stopped()) {
-        return match (1..=voters.len()).find(|id| !voters.contains(id) && view.is_healthy(*id)) {
-            Some(id) => Step::Add { voters: voters.len(), id },
-            None => Step::Wait(Wait::Irregular(voters.clone())),
+    if let Some(Access::Irregular { voters, has_failed }) =
+        view.access.as_ref().filter(|_| !wanted.is_stopped())
+    {
+        return match (1..=voters.len())
+            .find(|id| !voters.contains(id) && view.pod(*id).is_some() && view.ensemble.runs(*id))
+        {
+            Some(id) if !has_failed => Step::Add { voters: voters.len(), id },
+            _ => Step::Wait(Wait::Irregular(voters.clone())),
         };
     }
     if let Some(obstacle) = view.obstacle() {
@@ -77,6 +81,9 @@ pub fn decide(view: &View) -> Step {
     let hidden: Vec<_> = view.ids().filter(is_hidden).collect();
     match view.ensemble.leader() {
         Some(leader) => view.change_ensemble(leader),
+        None if view.ensemble.leaders().count() > 1 => {
+            Step::Wait(Wait::Leaders(view.ensemble.leaders().map(|leader| leader.id).collect()))
+        }
         None if !hidden.is_empty() => Step::Wait(Wait::Unreachable(hidden)),
         None => Step::Wait(Wait::Leader {
             down: view.ids().filter(|&id| !view.ensemble.runs(id)).collect(),
@@ -87,13 +94,12 @@ pub fn decide(view: &View) -> Step {
 }
 
 impl View {
-    fn record_pods(&self) -> Option<Update> {
-        let (mut facts, voters) =
-            (Vec::new(), self.ensemble.leader().map(|leader| leader.voters.to_string()));
+    fn record_facts(&self) -> Option<Update> {
+        let voters = self.ensemble.leader().map(|leader| leader.voters.to_string());
+        let mut facts = Vec::from_iter(voters.as_deref().map(|voters| (Key::Size, Some(voters))));
         for (&id, pod) in &self.pods {
             if pod.chart == Chart::V0_1_1 {
-                let size = voters.as_deref().or(self.state.get(Key::Legacy(id))).or(Some("unknown"));
-                facts.extend([(Key::Legacy(id), size), (Key::Credentials(id), None)]);
+                facts.extend([(Key::Legacy(id), Some("true")), (Key::Credentials(id), None)]);
             }
             if pod.is_ready && self.ensemble.serves(id) {
                 facts.push((Key::Served(id), Some(&*pod.revision)));

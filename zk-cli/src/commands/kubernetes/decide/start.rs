@@ -104,9 +104,16 @@ pub fn decide(view: &View<'_>) -> Step {
 }
 
 fn choose_membership(&View { me, volume, cluster, ensemble }: &View<'_>) -> Step {
-    Step::Start(match (volume.membership.filter(|_| volume.has_history), ensemble.leader(), cluster) {
+    // A leader is a voter, even after a removal by hand.
+    let current = ensemble.leader().map(|leader| leader.voters.max(leader.id));
+    let voters = current.or_else(|| cluster?.state.size(Key::Size));
+    // Chart 0.1.1 stored no membership and could not shrink, so such data may be of another installation.
+    if volume.has_history && volume.membership.is_none() && voters.is_some_and(|voters| me.id > voters) {
+        return Step::Wait(Wait::UnknownVolume(me.id));
+    }
+    Step::Start(match (volume.membership.filter(|_| volume.has_history), current, cluster) {
         (Some(Stored::Committed), ..) | (Some(Stored::Initial), None, _) => Membership::Stored,
-        (_, Some(leader), _) => Membership::Listing(leader.voters),
+        (_, Some(voters), _) => Membership::Listing(voters),
         // The server needs its own line. It votes only within the membership in its log.
         (Some(Stored::Removed { voters }), None, _) => Membership::Listing(voters),
         (None, None, None) => return Step::Wait(Wait::Api),
@@ -116,7 +123,7 @@ fn choose_membership(&View { me, volume, cluster, ensemble }: &View<'_>) -> Step
             if !volume.has_history {
                 return bootstrap(me.id, size, &cluster.state);
             }
-            Membership::Listing(cluster.state.size(Key::Legacy(me.id)).unwrap_or(size))
+            Membership::Listing(voters.unwrap_or(size))
         }
     })
 }

@@ -16,8 +16,7 @@ pub enum Key {
     Pod(Id),
     /// The last revision with which the member has served.
     Served(Id),
-    /// Set if the member last ran under chart 0.1.1, which does not update the stored membership. The value is
-    /// the number of voters, once that is known.
+    /// Set if the member last ran under chart 0.1.1, which does not update the stored membership.
     Legacy(Id),
     /// The size of the ensemble that an empty member would start.
     Bootstrap(Id),
@@ -31,13 +30,15 @@ pub enum Key {
     Committed,
     /// The number of voters after a reconfiguration that the operator may request at any moment.
     NextSize,
+    /// The number of voters when the operator last saw a leader.
+    Size,
 }
 
 impl Key {
     pub fn all() -> impl Iterator<Item = Key> {
         use Key::{Bootstrap, Credentials, Empty, Legacy, Pod, Served, Staged};
         let of_members = [Credentials, Pod, Served, Legacy, Bootstrap, Staged, Empty].into_iter();
-        of_members.flat_map(|key| IDS.map(key)).chain([Key::Latest, Key::Committed, Key::NextSize])
+        of_members.flat_map(|key| IDS.map(key)).chain([Key::Latest, Key::Committed, Key::NextSize, Key::Size])
     }
 }
 
@@ -53,6 +54,7 @@ impl fmt::Display for Key {
             Key::Empty(id) => write!(f, "empty-{id}"),
             Key::Latest => f.write_str("latest"),
             Key::Committed => f.write_str("committed"),
+            Key::Size => f.write_str("size"),
             Key::NextSize => f.write_str("next-size"),
         }
     }

@@ -36,8 +36,11 @@ pub struct Pod {
 pub enum Access {
     /// The members that the ensemble lists with the right client port.
     Granted(Vec<Id>),
-    /// The voters, which are not 1 to N after a change by hand.
-    Irregular(Vec<Id>),
+    /// The voters, which are not 1 to N after a change by hand, and whether a repair has just failed.
+    Irregular {
+        voters: Vec<Id>,
+        has_failed: bool,
+    },
     /// The settings keep the operator out.
     Denied(String),
     Failed(String),

@@ -10,6 +10,7 @@ pub enum Wait {
     Maintenance,
     Restore,
     ForeignVolume(String),
+    UnknownVolume(Id),
     Bootstrap(Id),
 
     // A member that stops.
@@ -23,6 +24,7 @@ pub enum Wait {
     EndOfMaintenance,
     Stopping(Vec<Id>),
     Leader { down: Vec<Id>, outdated: Vec<Id>, claims: Vec<Id> },
+    Leaders(Vec<Id>),
     Unreachable(Vec<Id>),
     Members(Vec<Id>),
     Resize { voters: usize, why: String },
@@ -43,7 +45,8 @@ impl Wait {
             }
             Wait::Irregular(voters) => format!(
                 "changing nothing, because the voters have the server IDs {voters:?} instead of 1 to N. Repair or delete the pods of \
-                 the missing ones, which are then added again, and remove any other servers with `zk member remove`"
+                 the missing ones, which are then added again, and remove any other servers with `zk member remove`. \
+                 If that fails, restore a backup"
             ),
             Wait::Api => "waiting for the Kubernetes API".into(),
             Wait::Maintenance => "the server is stopped for maintenance".into(),
@@ -51,6 +54,15 @@ impl Wait {
             Wait::ForeignVolume(host) => format!(
                 "refusing to start: this volume belongs to the ensemble of {host}, which the server would join. To use its data \
                  here, see docs/operating/kubernetes.md#copy-a-release"
+            ),
+            Wait::UnknownVolume(id) => format!(
+                "refusing to start: this volume is left from chart 0.1.1, and its data may be of another installation. \
+                 If you do not need it, delete the claim {} and then this pod",
+                list("data-", &[*id])
+            ),
+            Wait::Leaders(ids) => format!(
+                "several members lead; if this lasts, stop the clients and see docs/operating/recovery.md#possible-data-loss for {}",
+                list("", ids)
             ),
             Wait::Bootstrap(id) => {
                 format!("this volume is empty: waiting for a leader, or for the pod {}", list("", &[*id]))

@@ -9,6 +9,7 @@ use crate::commands::kubernetes::decide::ensemble::Ensemble;
 use crate::commands::kubernetes::decide::operator::{self, Access, Chart, Outages};
 use crate::commands::kubernetes::decide::start::{self, Cluster, Identity, Membership, Stored};
 use crate::commands::kubernetes::decide::state::Key;
+use crate::commands::kubernetes::decide::wait::Wait;
 use crate::commands::kubernetes::decide::{Id, restore, stop};
 
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -185,6 +186,11 @@ impl World {
             start::Step::ApplyRestore => self.apply_restore(id)?,
             start::Step::ForgetMembership => self.disk(id).membership = None,
             start::Step::Start(membership) => return self.start_server(id, membership),
+            // The user follows this advice once the faults have stopped.
+            start::Step::Wait(Wait::UnknownVolume(_)) if self.now > super::TROUBLED_TICKS => {
+                self.note(format_args!("user: deletes the claim of {id}"));
+                *self.disk(id) = Disk::default();
+            }
             start::Step::Wait(_) => {}
         }
         Ok(false)
