@@ -112,7 +112,7 @@ WARNING: quote the value of {{ $key }}. YAML has read it as a number, and reads 
     {{- $reason = "the chart uses this port" }}
   {{- else if and ((first $).Values.backup).claimName (has (print $name "=" $value)
       (list "admin.snapshot.enabled=false" "admin.forceHttps=true" "admin.needClientAuth=true" "digest.enabled=false"
-        "serializeLastProcessedZxid.enabled=false" "DigestAuthenticationProvider.enabled=false" "sessionRequireClientSASLAuth=true")) }}
+        "serializeLastProcessedZxid.enabled=false" "DigestAuthenticationProvider.enabled=false" "sessionRequireClientSASLAuth=true" "enforce.auth.schemes=sasl")) }}
     {{- $reason = "the job of backup.claimName cannot work with it" }}
   {{- end }}
   {{- with $reason }}{{ fail (printf "config.%s: %s; remove this setting" $key .) }}{{ end }}

@@ -90,10 +90,15 @@ priorityClassName: {{ quote . }}
 {{- end }}
 {{- end }}
 
+{{/* Not the release's namespace: a backup tool can copy the objects to another, and the copy must not reach the original. */}}
+{{- define "zk.namespaceEnv" -}}
+- { name: ZK_CHART_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+{{- end }}
+
 {{/* What `zk kubernetes` knows about the release. Kubernetes would expand a single `$`. */}}
 {{- define "zk.releaseEnv" -}}
 - { name: ZK_CHART_NAME, value: {{ include "zk.name" . | quote }} }
-- { name: ZK_CHART_NAMESPACE, value: {{ quote .Release.Namespace }} }
+{{ include "zk.namespaceEnv" . }}
 - { name: ZK_CHART_DOMAIN, value: {{ quote .Values.clusterDomain }} }
 - name: ZK_CHART_SETTINGS
   value: | {{- include "zk.properties" . | trim | replace "$" "$$" | nindent 4 }}

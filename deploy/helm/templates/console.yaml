@@ -48,10 +48,11 @@ spec:
             - {{ print "--writer=" . | quote }}
             {{- end }}
           env:
+            {{- include "zk.namespaceEnv" . | nindent 12 }}
             {{- /* Certificates name the members. The first three exist in every ensemble that can lose one. */}}
             {{- $hosts := list }}
             {{- range until (int (max 1 (min 3 .Values.replicas))) }}
-            {{- $hosts = append $hosts (printf "%s-%d.%s-members.%s.svc.%s:%s" $name . $name $.Release.Namespace $.Values.clusterDomain (include "zk.clientPort" $)) }}
+            {{- $hosts = append $hosts (printf "%s-%d.%s-members.$(ZK_CHART_NAMESPACE).svc.%s:%s" $name . $name $.Values.clusterDomain (include "zk.clientPort" $)) }}
             {{- end }}
             - { name: ZK_CONNECT, value: {{ join "," $hosts | quote }} }
             {{- if $console.superUser }}

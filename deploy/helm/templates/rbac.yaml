@@ -38,7 +38,7 @@ rules:
   {{- else }}
   # A member that is asked to stop checks whether the whole release is being deleted.
   - { apiGroups: [""], resources: [pods], resourceNames: {{ toJson $pods }}, verbs: [get] }
-  - { apiGroups: [""], resources: [namespaces], resourceNames: [{{ quote $.Release.Namespace }}], verbs: [get] }
+  - { apiGroups: [""], resources: [namespaces], verbs: [get] }
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -112,11 +112,11 @@ spec:
             {{- end }}
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            {{- include "zk.releaseEnv" . | nindent 12 }}
             - name: ZK_CONNECT
-              value: $(POD_NAME).{{ $name }}-members.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:{{ include "zk.clientPort" . }}
+              value: $(POD_NAME).{{ $name }}-members.$(ZK_CHART_NAMESPACE).svc.{{ .Values.clusterDomain }}:{{ include "zk.clientPort" . }}
             - name: ZK_CHART_POD_UID
               valueFrom: { fieldRef: { fieldPath: metadata.uid } }
-            {{- include "zk.releaseEnv" . | nindent 12 }}
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}

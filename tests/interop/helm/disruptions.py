@@ -254,6 +254,15 @@ def upgrade_with_leftover_claims(kubelet, chart):
     wait_until("the pods are gone", lambda: not release.pod(""))
     release.apply("--wait", replicas=1)
     succeeds(release.pod(0).exec("zk", "create", "/newer"))
+
+    # Without a running leader, nothing says whether the leftover volumes are members.
+    succeeds(run("helm", "uninstall", "one"))
+    wait_until("the pods are gone", lambda: not release.pod(""))
+    Release(kubelet, chart, "one", replicas=1).apply()
+    release.wait_for_log(0, "does not record the size")
+    succeeds(run("helm", "uninstall", "one"))
+    wait_until("the pods are gone", lambda: not release.pod(""))
+    release.apply("--wait")
     release.chart = chart
     release.change(image="zk:new")
 
@@ -284,6 +293,18 @@ def upgrade_with_pruning(kubelet, chart):
     release.uninstall()
 
 
+def refused_account(kubelet, chart):
+    """As when the tokens of terminating pods expire."""
+    release = Release(kubelet, chart, "token")
+    release.change()
+    uids = release.uids()
+    succeeds(run("kubectl", "delete", "rolebinding", "token-member", "token-operator"))
+    scale("statefulset/token", 1)
+    check_untouched(release, {"token-0": uids["token-0"]}, 50)
+    release.change(replicas=1)
+    release.uninstall()
+
+
 def deleted_namespace(kubelet, chart):
     """Must run after all other scenarios, which share the namespace."""
     Release(kubelet, chart, "final").change()
@@ -293,5 +314,5 @@ def deleted_namespace(kubelet, chart):
 ALL = [
     early_deletions, outage_during_bad_upgrade, invalid_settings, unusual_settings, late_api, repair_without_quorum, copied_volumes,
     copied_volumes_of_0_1_1, lost_majority, forced_replacement, larger_volumes, removal_by_hand, upgrade_with_leftover_claims,
-    upgrade_with_pruning, deleted_namespace,
+    upgrade_with_pruning, refused_account, deleted_namespace,
 ]

@@ -9,6 +9,7 @@ import base64
 import itertools
 import os
 import re
+import shutil
 import signal
 import subprocess
 import threading
@@ -136,6 +137,8 @@ class Pod:
         self.report("Running", False)
         self.terminate()
         self.gone = True
+        # Each pod has a copy of `zk`, which would fill the disk.
+        shutil.rmtree(f"{self.root}.agent", ignore_errors=True)
         # kazoo would spend its whole session timeout on connecting to a silent address.
         shell(f"ip route add unreachable {self.address}")
         self.network.kill()

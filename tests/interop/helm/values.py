@@ -4,7 +4,7 @@ import json
 import shutil
 from pathlib import Path
 
-from cluster import fails, get, run, succeeds, wait_until
+from cluster import NAMESPACE, fails, get, run, succeeds, wait_until
 
 RELEASED_VALUES = sorted(Path(__file__).resolve().parents[2].glob("compat/format-*/helm-values.yaml"))
 PRODUCTION = """
@@ -135,6 +135,8 @@ def check_production_values(chart):
         spec = template["spec"]
         assert spec["imagePullSecrets"] == [{"name": "shared"}, {"name": "own"}]
         assert {container["image"] for container in spec["containers"] + spec.get("initContainers", [])} == {"mirror.test:5000/team/zk:1"}
+        addresses = [variable for variable in spec["containers"][0]["env"] if variable["name"] != "ZK_SECRET_METADATA"]
+        assert NAMESPACE not in json.dumps(addresses), "a copy in another namespace would reach the original"
         assert template["metadata"]["annotations"]["scrape"] == "yes"
         assert (spec["priorityClassName"], spec["securityContext"]["runAsUser"]) == ("critical", 1000660000)
         assert any(peer["podSelector"]["matchLabels"].items() <= template["metadata"]["labels"].items() for peer in own["from"])

@@ -199,6 +199,7 @@ impl Member<'_> {
                     Err(error) => error.to_string(),
                 },
                 stop::Step::Wait(wait) => {
+                    refused_since = refused_since.filter(|_| wait != Wait::Needed);
                     // A member that has not reported does not count for the others, which may be waiting too.
                     if let Ok(state) = &state {
                         let _ = self.record(start::report(&self.me, has_history, state)).await;

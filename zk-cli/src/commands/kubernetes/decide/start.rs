@@ -122,6 +122,8 @@ fn choose_membership(&View { me, volume, cluster, ensemble }: &View<'_>) -> Step
             let size = cluster.claims.iter().copied().fold(cluster.wanted.replicas.max(me.id), usize::max);
             if !volume.has_history {
                 return bootstrap(me.id, size, &cluster.state);
+            } else if voters.is_none() && size > cluster.wanted.replicas {
+                return Step::Wait(Wait::UnknownSize);
             }
             Membership::Listing(voters.unwrap_or(size))
         }

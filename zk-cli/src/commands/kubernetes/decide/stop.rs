@@ -12,13 +12,13 @@ use super::{Id, Wanted};
 
 /// How long a server that does not serve counts as taking part in an election.
 const ELECTION: Duration = Duration::from_secs(30);
-/// How long a tool may take to replace the role. After that, it counts as uninstalled.
-const ROLE_CHANGE: Duration = Duration::from_secs(15);
+/// The time between the stops of members that the API refuses.
+const TURN: Duration = Duration::from_secs(15);
 
 pub enum Cluster<'a> {
     Known(&'a State, Wanted),
     Unreachable,
-    /// The API has refused this pod's account for so long.
+    /// The API refuses this pod's account. The time counts from the first refusal, or from the last [`Wait::Needed`].
     Refused(Duration),
     /// The namespace, or the StatefulSet with its pods, has been deleted.
     Uninstalled,
@@ -44,7 +44,7 @@ pub fn decide(&View { id, ref cluster, ensemble, has_history, down_for }: &View<
     let is_out = !ensemble.serves(id) && (down_for >= ELECTION || !has_history);
     let (state, wanted) = match *cluster {
         Cluster::Known(state, wanted) if !wanted.is_stopped() => (state, wanted),
-        Cluster::Refused(time) if time < ROLE_CHANGE => return Step::Wait(Wait::Api),
+        Cluster::Refused(time) if !is_out => return without_account(id, ensemble, time),
         Cluster::Unreachable if !is_out => return Step::Wait(Wait::Api),
         _ => return Step::Stop(None),
     };
@@ -60,4 +60,22 @@ pub fn decide(&View { id, ref cluster, ensemble, has_history, down_for }: &View<
         return Step::Wait(Wait::Needed);
     }
     Step::Stop(state.update([(Key::Credentials(id), Some(STOPPING))]))
+}
+
+/// The account is gone after an uninstallation or a rollback to chart 0.1.1, but its token may also have expired. Such members
+/// cannot record their stop, so they take turns by time, the highest ID first.
+fn without_account(id: Id, ensemble: &Ensemble, waited: Duration) -> Step {
+    // An uninstallation also removes the members' names.
+    let is_alone = ensemble.roles.keys().all(|&other| other == id);
+    let can_spare = |voters| ensemble.can_spare(id, voters, Wanted::default(), &State::default());
+    let turn = ensemble.leader().filter(|_| !is_alone).map_or(0, |leader| leader.voters.saturating_sub(id))
+        as u32
+        + 1;
+    if !is_alone && !ensemble.leader().is_some_and(|leader| can_spare(leader.voters)) {
+        Step::Wait(Wait::Needed)
+    } else if waited < turn * TURN {
+        Step::Wait(Wait::Api)
+    } else {
+        Step::Stop(None)
+    }
 }

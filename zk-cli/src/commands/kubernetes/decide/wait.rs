@@ -11,6 +11,7 @@ pub enum Wait {
     Restore,
     ForeignVolume(String),
     UnknownVolume(Id),
+    UnknownSize,
     Bootstrap(Id),
 
     // A member that stops.
@@ -60,6 +61,8 @@ impl Wait {
                  If you do not need it, delete the claim {} and then this pod",
                 list("data-", &[*id])
             ),
+            Wait::UnknownSize => "this volume of chart 0.1.1 does not record the size of its ensemble. Set replicas to the size with \
+                which it last ran, and delete the claims above that size".into(),
             Wait::Leaders(ids) => format!(
                 "several members lead; if this lasts, stop the clients and see docs/operating/recovery.md#possible-data-loss for {}",
                 list("", ids)
@@ -95,7 +98,7 @@ impl Wait {
                 );
                 if !claims.is_empty() {
                     text += &format!(
-                        ". If the ensemble was larger, set replicas back. Only to start without any data, delete these claims, which \
+                        ". If the ensemble last ran with more members, set replicas back. Only to start without any data, delete these claims, which \
                          may hold data: {}",
                         list("data-", claims)
                     );
