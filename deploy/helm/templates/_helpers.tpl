@@ -38,7 +38,7 @@ app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
 
 {{/* The other Secrets without which a member cannot start, as words NAME or NAME/KEY. */}}
 {{- define "zk.otherSecrets" -}}
-{{- with .Values.tls.quorumSecret }} {{ . }}/tls-combined.pem {{ . }}/ca.crt{{ end }}
+{{- range compact (list .Values.tls.clientSecret .Values.tls.quorumSecret) }} {{ . }}/tls-combined.pem {{ . }}/ca.crt{{ end }}
 {{- range .Values.extraVolumes }}
   {{- with .secret }}{{ if not .optional }} {{ .secretName }}{{ end }}{{ end }}
   {{- range (.projected).sources }}{{ with .secret }}{{ if not .optional }} {{ .name }}{{ end }}{{ end }}{{ end }}

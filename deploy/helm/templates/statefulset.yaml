@@ -23,8 +23,9 @@
 {{- if and $installed (not $static) }}
   {{- $stored := dig "metadata" "annotations" "zk-server/groups" "" $installed }}
   {{- $size := int $installed.spec.replicas }}
-  {{- if or (ne $stored $groups) (and $groups $size .Values.replicas (ne $size (int .Values.replicas))) }}
-  {{- fail "config.group.* and config.weight.* cannot change, nor can replicas if they are set. Restore a backup into a new release" }}
+  {{- $port := (first (first $installed.spec.template.spec.containers).ports).containerPort | toString }}
+  {{- if or (ne $stored $groups) (and $groups (ne $port (include "zk.clientPort" .))) (and $groups $size .Values.replicas (ne $size (int .Values.replicas))) }}
+  {{- fail "config.group.* and config.weight.* cannot change, nor can replicas or the use of client TLS if they are set. Restore a backup into a new release" }}
   {{- end }}
 {{- end }}
 {{- $class := .Values.storage.className }}

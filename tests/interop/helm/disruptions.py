@@ -1,6 +1,7 @@
 """Releases to which two things happen at once."""
 
 import shutil
+import signal
 import time
 
 from cluster import NAMESPACE, run, shell, succeeds, wait_until
@@ -305,6 +306,40 @@ def refused_account(kubelet, chart):
     release.uninstall()
 
 
+def quick_reinstallation(kubelet, chart):
+    release = Release(kubelet, chart, "again")
+    release.change()
+    succeeds(release.pod(0).exec("zk", "create", "/kept"))
+    succeeds(run("helm", "uninstall", "again", "--wait"))
+    release.change()
+    assert "kept" in release.children(2, "/")
+
+    # The user can stop a member that the quorum needs.
+    release.break_member(0)
+    succeeds(run("kubectl", "delete", "pod", "again-1", "--wait=false"))
+    release.wait_for_log(1, "quorum without this one")
+    (pod := release.pod(1)).process.send_signal(signal.SIGINT)
+    wait_until("it has stopped", lambda: pod.gone, 60)
+    assert pod.process.returncode == 0
+    release.uninstall()
+
+
+def lost_majority_of_0_1_1(kubelet, chart):
+    """These servers lack safeBootstrap."""
+    release = Release(kubelet, chart, "unsafe", image="zk:0.1.1")
+    release.change()
+    wait_until("all report data", lambda: not any("bootstrap" in key for key in kubelet.cluster.core("secrets/unsafe-state")["data"]))
+    for index in 0, 1:
+        release.break_member(index)
+        shutil.rmtree(kubelet.volume(f"data-unsafe-{index}"))
+    release.break_member(2)
+    kubelet.broken -= {"unsafe-0", "unsafe-1"}
+    time.sleep(20)
+    assert all(metric(pod, "serving") is None for pod in release.members()), "no server may start"
+    release.wait_for_log(0, "or for the pod unsafe-2")
+    release.uninstall()
+
+
 def deleted_namespace(kubelet, chart):
     """Must run after all other scenarios, which share the namespace."""
     Release(kubelet, chart, "final").change()
@@ -314,5 +349,5 @@ def deleted_namespace(kubelet, chart):
 ALL = [
     early_deletions, outage_during_bad_upgrade, invalid_settings, unusual_settings, late_api, repair_without_quorum, copied_volumes,
     copied_volumes_of_0_1_1, lost_majority, forced_replacement, larger_volumes, removal_by_hand, upgrade_with_leftover_claims,
-    upgrade_with_pruning, refused_account, deleted_namespace,
+    upgrade_with_pruning, refused_account, quick_reinstallation, lost_majority_of_0_1_1, deleted_namespace,
 ]

@@ -446,6 +446,7 @@ def upgrade_with_groups(kubelet, chart):
     release.change(image="zk:new")
     fails(release.try_apply("--set=replicas=5"), "cannot change")
     fails(release.try_apply("--set=config.weight.1=1"), "cannot change")
+    fails(release.try_apply("--set=tls.clientSecret=any"), "cannot change")
     scale("statefulset/groups", 5)
     release.wait_for_log("operator", "cannot resize an ensemble with voting groups")
     scale("statefulset/groups", 3)

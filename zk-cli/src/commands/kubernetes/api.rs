@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use futures::future::try_join_all;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use hyper::{Method, Request, StatusCode};
@@ -43,6 +43,12 @@ impl ApiError {
 
     pub fn is_refusal(&self) -> bool {
         matches!(self.status, Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
+    }
+
+    /// Whether the API no longer knows the account, rather than that its token has expired.
+    pub fn is_revocation(&self) -> bool {
+        self.status == Some(StatusCode::UNAUTHORIZED)
+            && token_expiry() > Some(jiff::Timestamp::now().as_second())
     }
 
     fn unreachable(error: impl ToString) -> Self {
@@ -228,4 +234,9 @@ fn locate() -> crate::error::Result<(Endpoint, String)> {
     let host = Host::new(variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?.parse()?);
     let token = std::fs::read_to_string(format!("{ACCOUNT}/token")).context("the service account's token")?;
     Ok((Endpoint { host, tls: Some(Tls::new(format!("{ACCOUNT}/ca.crt"))), timeout: TIMEOUT }, token))
+}
+
+fn token_expiry() -> Option<i64> {
+    let claims = URL_SAFE_NO_PAD.decode(locate().ok()?.1.split('.').nth(1)?).ok()?;
+    serde_json::from_slice::<Value>(&claims).ok()?["exp"].as_i64()
 }

@@ -1,5 +1,5 @@
 //! The first process of a member's container. It starts the server, reports to the operator, and passes on a request to stop when
-//! the quorum allows it.
+//! the quorum allows it. SIGINT stops the server regardless.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
@@ -39,12 +39,14 @@ struct Member<'a> {
 
 pub async fn run(mut release: Release) -> Result<ExitCode> {
     let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let credentials = Credentials::from_environment()?;
     let mut me = Identity {
         id: release.own_id()?,
         pod_uid: variable("ZK_CHART_POD_UID")?,
         credentials: credentials.fingerprint(),
         is_idle: variable("ZK_MAINTENANCE").is_ok(),
+        has_safe_bootstrap: has_safe_bootstrap().await?,
     };
     let volume = Volume::mounted(me.id);
     // The operator rolls out no invalid settings, but Kubernetes gives them to a pod that it replaces meanwhile.
@@ -73,8 +75,10 @@ pub async fn run(mut release: Release) -> Result<ExitCode> {
         tokio::select! {
             status = server.wait() => return Ok(exit_code(status?)),
             () = member.report_until_restart(membership) => drop(shut_down(&mut server).await?),
+            _ = interrupt.recv() => return shut_down(&mut server).await,
             _ = terminate.recv() => return tokio::select! {
                 status = server.wait() => Ok(exit_code(status?)),
+                _ = interrupt.recv() => shut_down(&mut server).await,
                 () = member.wait_until_dispensable() => shut_down(&mut server).await,
             },
         }
@@ -168,6 +172,7 @@ impl Member<'_> {
 
     async fn wait_until_dispensable(&mut self) {
         let (id, mut last_served, mut refused_since) = (self.me.id, Instant::now(), None);
+        let mut revoked_since = None;
         loop {
             let (state, set) = (self.api.state().await, self.api.stateful_set().await);
             let is_uninstalled = self.api.is_uninstalled(id, &set).await;
@@ -175,6 +180,10 @@ impl Member<'_> {
                 .as_ref()
                 .is_err_and(ApiError::is_refusal)
                 .then(|| refused_since.unwrap_or_else(Instant::now));
+            revoked_since = set
+                .as_ref()
+                .is_err_and(ApiError::is_revocation)
+                .then(|| revoked_since.unwrap_or_else(Instant::now));
             let ensemble = &self.release.probe(Some(id)).await;
             if ensemble.serves(id) {
                 last_served = Instant::now();
@@ -192,6 +201,7 @@ impl Member<'_> {
                 ensemble,
                 has_history,
                 down_for: last_served.elapsed(),
+                revoked_for: revoked_since.map_or(Duration::ZERO, |since| since.elapsed()),
             }) {
                 stop::Step::Stop(update) => match self.record(update).await {
                     Ok(true) => return,
@@ -223,6 +233,11 @@ impl Member<'_> {
     fn describe(&self, wait: &Wait, api_error: Option<ApiError>) -> String {
         wait.describe(&self.release.name) + &api_error.map(|error| format!(" ({error})")).unwrap_or_default()
     }
+}
+
+async fn has_safe_bootstrap() -> Result<bool> {
+    let version = Command::new("zk-server").arg("--version").output().await.context("zk-server")?.stdout;
+    Ok(!matches!(String::from_utf8_lossy(&version).split_whitespace().nth(1), Some("0.1.0" | "0.1.1")))
 }
 
 async fn shut_down(server: &mut Child) -> Result<ExitCode> {

@@ -16,6 +16,8 @@ pub struct Identity {
     pub credentials: String,
     /// Whether this pod was created for maintenance, and so runs no server.
     pub is_idle: bool,
+    /// False for servers before 0.1.2, which vote while they are empty.
+    pub has_safe_bootstrap: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -121,7 +123,7 @@ fn choose_membership(&View { me, volume, cluster, ensemble }: &View<'_>) -> Step
             // With safeBootstrap, empty members start an ensemble only if all that they list are empty.
             let size = cluster.claims.iter().copied().fold(cluster.wanted.replicas.max(me.id), usize::max);
             if !volume.has_history {
-                return bootstrap(me.id, size, &cluster.state);
+                return bootstrap(me, size, &cluster.state);
             } else if voters.is_none() && size > cluster.wanted.replicas {
                 return Step::Wait(Wait::UnknownSize);
             }
@@ -131,11 +133,13 @@ fn choose_membership(&View { me, volume, cluster, ensemble }: &View<'_>) -> Step
 }
 
 /// Empty members must agree on the size. Otherwise three could start an ensemble of three, and four others one of seven.
-fn bootstrap(id: Id, size: usize, state: &State) -> Step {
-    if let Some(update) = state.update([(Key::Bootstrap(id), Some(&*size.to_string()))]) {
+fn bootstrap(me: &Identity, size: usize, state: &State) -> Step {
+    if let Some(update) = state.update([(Key::Bootstrap(me.id), Some(&*size.to_string()))]) {
         return Step::Record(update);
     }
-    match (1..=size).find(|&other| state.size(Key::Bootstrap(other)).is_some_and(|theirs| theirs != size)) {
+    match (1..=size).find(|&other| {
+        state.size(Key::Bootstrap(other)).map_or(!me.has_safe_bootstrap, |theirs| theirs != size)
+    }) {
         Some(other) => Step::Wait(Wait::Bootstrap(other)),
         None => Step::Start(Membership::Listing(size)),
     }

@@ -14,6 +14,8 @@ use super::{Id, Wanted};
 const ELECTION: Duration = Duration::from_secs(30);
 /// The time between the stops of members that the API refuses.
 const TURN: Duration = Duration::from_secs(15);
+/// After this long without an account, the release counts as uninstalled. A new one of that name would wait for this pod.
+const REVOKED: Duration = Duration::from_secs(60);
 
 pub enum Cluster<'a> {
     Known(&'a State, Wanted),
@@ -28,6 +30,8 @@ pub struct View<'a> {
     pub id: Id,
     pub cluster: Cluster<'a>,
     pub ensemble: &'a Ensemble,
+    /// For how long the API has said that this pod's account was deleted.
+    pub revoked_for: Duration,
     pub has_history: bool,
     /// The time since the request to stop, or since the server last served if that is shorter.
     pub down_for: Duration,
@@ -40,11 +44,13 @@ pub enum Step {
     Wait(Wait),
 }
 
-pub fn decide(&View { id, ref cluster, ensemble, has_history, down_for }: &View<'_>) -> Step {
+pub fn decide(&View { id, ref cluster, ensemble, has_history, down_for, revoked_for }: &View<'_>) -> Step {
     let is_out = !ensemble.serves(id) && (down_for >= ELECTION || !has_history);
     let (state, wanted) = match *cluster {
         Cluster::Known(state, wanted) if !wanted.is_stopped() => (state, wanted),
-        Cluster::Refused(time) if !is_out => return without_account(id, ensemble, time),
+        Cluster::Refused(time) if !is_out && revoked_for < REVOKED => {
+            return without_account(id, ensemble, time);
+        }
         Cluster::Unreachable if !is_out => return Step::Wait(Wait::Api),
         _ => return Step::Stop(None),
     };

@@ -58,7 +58,7 @@ impl Wait {
             ),
             Wait::UnknownVolume(id) => format!(
                 "refusing to start: this volume is left from chart 0.1.1, and its data may be of another installation. \
-                 If you do not need it, delete the claim {} and then this pod",
+                 If you do not need it, delete the claim {} with --wait=false, and then this pod",
                 list("data-", &[*id])
             ),
             Wait::UnknownSize => "this volume of chart 0.1.1 does not record the size of its ensemble. Set replicas to the size with \
@@ -73,7 +73,7 @@ impl Wait {
             Wait::Removal => {
                 format!("waiting to be removed from the membership: see the log of {release}-operator")
             }
-            Wait::Needed => "waiting until the other members have a quorum without this one".into(),
+            Wait::Needed => "waiting until the other members have a quorum without this one; see docs/operating/kubernetes.md#when-a-member-stops".into(),
             Wait::Template(error) => format!("restarting and adding no member, because {error}"),
             Wait::Memory { needed } => format!(
                 "restarting and adding no member, because the tree needs more memory; set resources.limits.memory well above {}Mi",

@@ -168,6 +168,7 @@ impl World {
             }),
             ensemble: &agent.ensemble,
             has_history: self.data(id).is_some(),
+            revoked_for: Duration::ZERO,
             down_for: Duration::from_secs(self.now - agent.served_at.max(deleted_at)),
         };
         match mistakes::stop(self.mistake, &view, self.now - deleted_at) {

@@ -177,6 +177,7 @@ impl World {
                         id,
                         pod_uid,
                         credentials,
+                        has_safe_bootstrap: true,
                         is_idle: pod.template.maintenance,
                     }));
                 }
