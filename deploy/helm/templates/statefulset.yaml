@@ -5,6 +5,11 @@
 {{- fail (printf "upgrade from chart 0.1.1 with replicas=%s first, and resize afterwards" $static) }}
 {{- end }}
 {{- if and $installed .Values.replicas (lt (int .Values.replicas) (int (dig "spec" "replicas" 0 $installed))) }}
+  {{- $voters := dig "data" "size" "" (lookup "v1" "Secret" .Release.Namespace (print $name "-state")) | b64dec | int }}
+  {{- $lockout := regexFind "(?im)(DigestAuthenticationProvider.enabled=false|sessionRequireClientSASLAuth=true|enforce.auth.schemes=sasl)$" (include "zk.properties" .) }}
+  {{- if and $lockout (gt $voters (int .Values.replicas)) }}
+  {{- fail (printf "cannot shrink with %s, which keeps the operator from removing members" $lockout) }}
+  {{- end }}
   {{- /* The pods of earlier charts do not wait until they have been removed from the membership. */}}
   {{- range untilStep (int .Values.replicas) (int $installed.spec.replicas) 1 }}
     {{- with lookup "v1" "Pod" $.Release.Namespace (print $name "-" .) }}

@@ -4,7 +4,7 @@ import shutil
 import signal
 import time
 
-from cluster import NAMESPACE, run, shell, succeeds, wait_until
+from cluster import NAMESPACE, fails, run, shell, succeeds, wait_until
 from release import Release, Workload, metric
 from scenarios import check_untouched, credentials, restore, scale
 
@@ -123,6 +123,7 @@ def unusual_settings(kubelet, chart):
     release.change()
     workload = Workload(release)
     release.change(replicas=5)
+    fails(release.try_apply("--set=replicas=3,config.sessionRequireClientSASLAuth=true"), "cannot shrink")
     release.change(replicas=3, config=config | {"snapCount": 5000})
     workload.verify()
     release.uninstall()

@@ -4,6 +4,7 @@ use std::fs;
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use super::credentials::Credentials;
 use super::decide::IDS;
@@ -12,10 +13,13 @@ use crate::error::{Context, Result};
 use crate::output::note;
 
 const DIRECTORY: &str = "/backups";
+/// The age of the files of a job that was killed. Newer ones may be in use by another release on the same claim.
+const ABANDONED: Duration = Duration::from_secs(12 * 3600);
 const SUFFIX: &str = "-%Y%m%dT%H%M%SZ.backup";
 
 pub async fn run(release: &Release, keep: NonZeroUsize) -> Result<()> {
     let (ensemble, login) = (release.probe(None).await, Credentials::from_environment()?.login());
+    remove_abandoned(Path::new(DIRECTORY), SystemTime::now()).context(DIRECTORY)?;
     let commands = release.settings.get("admin.commandURL").unwrap_or_default();
     for id in IDS.filter(|&id| ensemble.serves(id)) {
         let mut backup = Command::new(std::env::current_exe()?);
@@ -36,6 +40,22 @@ pub async fn run(release: &Release, keep: NonZeroUsize) -> Result<()> {
         }
     }
     Err("no member delivered a backup".into())
+}
+
+fn remove_abandoned(directory: &Path, now: SystemTime) -> Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(".zk-backup-")
+            && entry
+                .metadata()
+                .and_then(|metadata| metadata.modified())
+                .is_ok_and(|time| time + ABANDONED < now)
+            && let Err(error) = fs::remove_dir_all(entry.path())
+        {
+            note(&format!("Cannot delete {}: {error}", entry.path().display()));
+        }
+    }
+    Ok(())
 }
 
 fn prune(directory: &Path, release: &str, keep: NonZeroUsize) -> Result<()> {
@@ -60,6 +80,17 @@ fn prune(directory: &Path, release: &str, keep: NonZeroUsize) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_files_of_a_killed_job_are_deleted_once_they_are_old() {
+        let directory = tempfile::tempdir().unwrap();
+        let paths = [".zk-backup-abc", "other"].map(|name| directory.path().join(name));
+        paths.iter().for_each(|path| fs::create_dir(path).unwrap());
+        for (age, expected) in [(Duration::ZERO, [true, true]), (2 * ABANDONED, [false, true])] {
+            remove_abandoned(directory.path(), SystemTime::now() + age).unwrap();
+            assert_eq!(paths.each_ref().map(|path| path.exists()), expected);
+        }
+    }
 
     #[test]
     fn only_the_oldest_backups_of_this_release_are_deleted() {

@@ -64,6 +64,7 @@ pub async fn run(mut release: Release) -> Result<ExitCode> {
     loop {
         let (membership, _lock) = tokio::select! {
             prepared = member.prepare() => prepared?,
+            _ = interrupt.recv() => return Ok(ExitCode::SUCCESS),
             _ = terminate.recv() => return Ok(ExitCode::SUCCESS),
         };
         let config = member.volume.configure(&release, membership)?;
@@ -209,7 +210,7 @@ impl Member<'_> {
                     Err(error) => error.to_string(),
                 },
                 stop::Step::Wait(wait) => {
-                    refused_since = refused_since.filter(|_| wait != Wait::Needed);
+                    refused_since = refused_since.filter(|_| !matches!(wait, Wait::Needed { .. }));
                     // A member that has not reported does not count for the others, which may be waiting too.
                     if let Ok(state) = &state {
                         let _ = self.record(start::report(&self.me, has_history, state)).await;

@@ -63,7 +63,7 @@ pub fn decide(&View { id, ref cluster, ensemble, has_history, down_for, revoked_
         // This pod will not return, so it stays as long as it may be a voter.
         return Step::Wait(Wait::Removal);
     } else if !is_out && !holds_for_both(&|voters| ensemble.can_spare(id, voters, wanted, state)) {
-        return Step::Wait(Wait::Needed);
+        return Step::Wait(Wait::Needed { replying: ensemble.roles.keys().copied().collect() });
     }
     Step::Stop(state.update([(Key::Credentials(id), Some(STOPPING))]))
 }
@@ -78,7 +78,7 @@ fn without_account(id: Id, ensemble: &Ensemble, waited: Duration) -> Step {
         as u32
         + 1;
     if !is_alone && !ensemble.leader().is_some_and(|leader| can_spare(leader.voters)) {
-        Step::Wait(Wait::Needed)
+        Step::Wait(Wait::Needed { replying: ensemble.roles.keys().copied().collect() })
     } else if waited < turn * TURN {
         Step::Wait(Wait::Api)
     } else {

@@ -16,7 +16,7 @@ pub enum Wait {
 
     // A member that stops.
     Removal,
-    Needed,
+    Needed { replying: Vec<Id> },
 
     // The operator.
     Template(String),
@@ -73,7 +73,11 @@ impl Wait {
             Wait::Removal => {
                 format!("waiting to be removed from the membership: see the log of {release}-operator")
             }
-            Wait::Needed => "waiting until the other members have a quorum without this one; see docs/operating/kubernetes.md#when-a-member-stops".into(),
+            Wait::Needed { replying } => format!(
+                "waiting until the other members have a quorum without this one; replying on port 7000: {}; \
+                 see docs/operating/kubernetes.md#when-a-member-stops",
+                list("", replying)
+            ),
             Wait::Template(error) => format!("restarting and adding no member, because {error}"),
             Wait::Memory { needed } => format!(
                 "restarting and adding no member, because the tree needs more memory; set resources.limits.memory well above {}Mi",

@@ -88,7 +88,7 @@ pub fn stop(mistake: Option<Mistake>, view: &stop::View<'_>, waited_seconds: u64
         (Some(Mistake::LeaveAfter90Seconds), stop::Step::Wait(Wait::Removal)) if waited_seconds >= 90 => {
             stop::Step::Stop(None)
         }
-        (Some(Mistake::StopAtOnceIfWanted), stop::Step::Wait(Wait::Needed))
+        (Some(Mistake::StopAtOnceIfWanted), stop::Step::Wait(Wait::Needed { .. }))
         | (Some(Mistake::StopWithoutRecord), stop::Step::Stop(_)) => stop::Step::Stop(None),
         (_, step) => step,
     }
