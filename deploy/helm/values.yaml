@@ -43,8 +43,8 @@ storage:
 resources:
   requests:
     cpu: 250m
-# How long a deleted member may wait until the quorum can do without it. Kubernetes then kills it.
-terminationGracePeriodSeconds: 86400
+# How long a deleted member may wait until the quorum can do without it. Kubernetes then kills it, so the default is ten years.
+terminationGracePeriodSeconds: 315360000
 # Replaces the default, which requires a different node for each member. Set `podAntiAffinity: {}` on a one-node cluster.
 affinity: {}
 # As in a pod. labelSelector defaults to the members.

@@ -46,6 +46,10 @@ pub use net::security::diagnostics;
 pub use net::security::{SecurityError, exec_with_kerberos_environment};
 pub use server::{Ensemble, EnsembleBuilder, ReservedPort, Server, ServerBuilder, StartError};
 
+// For the `zk` program only.
+#[doc(hidden)]
+pub use {net::listen_on_first, runtime::memory::memory_for_tree};
+
 // For the `zk-server` binary only: it changes the state of the whole process.
 #[doc(hidden)]
 pub use program::{run_program, run_program_with_version};

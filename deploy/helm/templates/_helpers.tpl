@@ -36,6 +36,11 @@ app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
 {{ (.Values.auth).existingSecret | default (print (include "zk.name" .) "-auth") }}
 {{- end }}
 
+{{/* Containers read the mirror, which no forced upgrade empties. */}}
+{{- define "zk.authSource" -}}
+{{ (.Values.auth).existingSecret | default (print (include "zk.name" .) "-auth-mirror") }}
+{{- end }}
+
 {{/* The other Secrets without which a member cannot start, as words NAME or NAME/KEY. */}}
 {{- define "zk.otherSecrets" -}}
 {{- range compact (list .Values.tls.clientSecret .Values.tls.quorumSecret) }} {{ . }}/tls-combined.pem {{ . }}/ca.crt{{ end }}
@@ -46,7 +51,7 @@ app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
 {{- range .Values.extraEnv }}{{ with (.valueFrom).secretKeyRef }}{{ if not .optional }} {{ .name }}/{{ .key }}{{ end }}{{ end }}{{ end }}
 {{- end }}
 
-{{/* For the Secrets that the operator creates. Like the volumes, they outlast the release. Chart 0.1.2 can adopt them. */}}
+{{/* For the chart's Secrets. Like the volumes, they outlast the release. Helm can adopt one that the operator has created again. */}}
 {{- define "zk.secretMetadata" -}}
 labels: {{ omit (include "zk.labels" (list . "server") | fromYaml) "app.kubernetes.io/version" | toJson }}
 annotations:
@@ -59,7 +64,7 @@ annotations:
 
 {{- define "zk.authEnv" -}}
 - name: ZK_SUPER_PASSWORD
-  valueFrom: { secretKeyRef: { name: {{ include "zk.authSecret" . | quote }}, key: super-password } }
+  valueFrom: { secretKeyRef: { name: {{ include "zk.authSource" . | quote }}, key: super-password } }
 - { name: ZK_AUTH, value: "digest:super:$(ZK_SUPER_PASSWORD)" }
 {{- end }}
 

@@ -23,7 +23,8 @@ spec:
     spec:
       {{- include "zk.pod" . | nindent 6 }}
       serviceAccountName: {{ $name }}-operator
-      terminationGracePeriodSeconds: 5
+      # With any other value, a pod on a dead node would stay, and its successor would wait for it.
+      terminationGracePeriodSeconds: 0
       containers:
         - name: operator
           {{- include "zk.container" (list . (include "zk.operatorImage" .)) | nindent 10 }}

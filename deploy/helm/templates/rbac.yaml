@@ -21,7 +21,7 @@ metadata:
 rules:
   - { apiGroups: [apps], resources: [statefulsets, statefulsets/scale], resourceNames: [{{ quote $name }}], verbs: [get] }
   - { apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: {{ toJson $claims }}, verbs: [list] }
-  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-state], verbs: [get, patch{{ if eq $account "operator" }}, create{{ end }}] }
+  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-state, {{ $name }}-state-mirror], verbs: [get, patch{{ if eq $account "operator" }}, create{{ end }}] }
   {{- if eq $account "operator" }}
   {{- with regexReplaceAll "/\\S*" (include "zk.otherSecrets" $) "" | splitList " " | compact | uniq }}
   - { apiGroups: [""], resources: [secrets], resourceNames: {{ toJson . }}, verbs: [get] }
@@ -29,11 +29,11 @@ rules:
   {{- if include "zk.staticReplicas" $ }}
   - { apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $name }}], verbs: [patch] }
   {{- end }}
-  - { apiGroups: [""], resources: [pods], resourceNames: {{ toJson $pods }}, verbs: [get, delete] }
+  - { apiGroups: [""], resources: [pods], resourceNames: {{ toJson $pods }}, verbs: [get, patch, delete] }
   - { apiGroups: [""], resources: [pods/eviction], resourceNames: {{ toJson $pods }}, verbs: [create] }
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [{{ include "zk.authSecret" $ | quote }}]
+    resourceNames: {{ list (include "zk.authSecret" $) (include "zk.authSource" $) | uniq | toJson }}
     verbs: [get{{ if not ($.Values.auth).existingSecret }}, patch, create{{ end }}]
   {{- else }}
   # A member that is asked to stop checks whether the whole release is being deleted.

@@ -74,7 +74,7 @@ spec:
       # Kubernetes copies the name to this older field, and back, so a rollback must remove both.
       serviceAccount: {{ $name }}-member
       # A member stops only when the quorum can do without it.
-      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 86400 | int64 }}
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 315360000 | int64 }}
       {{- if .Values.affinity }}
       affinity: {{ toJson .Values.affinity }}
       {{- else }}
@@ -112,7 +112,7 @@ spec:
           env:
             {{- include "zk.authEnv" . | nindent 12 }}
             - name: ZK_SESSION_SECRET
-              valueFrom: { secretKeyRef: { name: {{ include "zk.authSecret" . | quote }}, key: session-secret, optional: true } }
+              valueFrom: { secretKeyRef: { name: {{ include "zk.authSource" . | quote }}, key: session-secret, optional: true } }
             {{- if .Values.maintenance }}
             - { name: ZK_MAINTENANCE, value: "true" }
             {{- end }}

@@ -4,7 +4,7 @@ import shutil
 import signal
 import time
 
-from cluster import NAMESPACE, fails, run, shell, succeeds, wait_until
+from cluster import NAMESPACE, fails, run, succeeds, wait_until
 from release import Release, Workload, metric
 from scenarios import check_untouched, credentials, restore, scale
 
@@ -137,6 +137,16 @@ def forced_replacement(kubelet, chart):
     succeeds(run("kubectl", "replace", "--filename=-", input=succeeds(run("helm", "get", "manifest", "force"))))
     check_untouched(release, uids, 15)
     assert credentials(release) == secrets
+    # A container restarts while no operator could refill the credentials. The members refill the state.
+    state = kubelet.cluster.core("secrets/force-state")["data"]
+    scale("deployment/force-operator", 0)
+    wait_until("the operator is gone", lambda: not release.pod("operator"))
+    empty = succeeds(run("helm", "template", "force", chart, "--set=image=zk:new", "--show-only=templates/secret.yaml"))
+    succeeds(run("kubectl", "replace", "--filename=-", input=empty))
+    release.pod(0).kill()
+    check_untouched(release, uids)
+    assert kubelet.cluster.core("secrets/force-state")["data"] == state
+    scale("deployment/force-operator", 1)
     # The members write their reports again.
     succeeds(run("kubectl", "delete", "secret", "force-state"))
     check_untouched(release, uids, 15)
@@ -145,6 +155,8 @@ def forced_replacement(kubelet, chart):
     succeeds(run("helm", "uninstall", "force"))
     wait_until("the pods are gone", lambda: not release.pod(""), 60)
     assert credentials(release) == secrets
+    succeeds(run("kubectl", "delete", "secret", "force-auth", "force-state"))
+    wait_until("the mirrors are gone", lambda: "secret/force-" not in succeeds(run("kubectl", "get", "secrets", "--output=name")))
 
 
 def late_api(kubelet, chart):
@@ -230,6 +242,47 @@ def larger_volumes(kubelet, chart):
     release.uninstall()
 
 
+def orphaned_while_terminating(kubelet, chart):
+    """The terminating member waits for a pod with a higher number, which the new StatefulSet must create."""
+    release = Release(kubelet, chart, "orphan")
+    release.change()
+    workload = Workload(release)
+    release.break_member(2)
+    succeeds(run("kubectl", "delete", "pod", "orphan-0", "--wait=false"))
+    release.wait_for_log(0, "quorum without this one")
+    succeeds(run("kubectl", "delete", "statefulset", "orphan", "--cascade=orphan"))
+    succeeds(run("kubectl", "delete", "pod", "orphan-2"))
+    release.repair_members()
+    release.apply()
+    wait_until("the pod is back", lambda: release.pod(2), 90)
+    release.wait()
+    workload.verify()
+    release.uninstall()
+
+
+def operator_on_dead_node(kubelet, chart):
+    release = Release(kubelet, chart, "dead", replicas=1)
+    release.change()
+    (pod := release.pod("operator")).is_node_dead = True
+    wait_until("the operator has stopped", lambda: pod.gone)
+    release.apply(config={"snapCount": 5000})
+    wait_until("there is a new operator", lambda: release.pod("operator"), 60)
+    release.wait()
+    release.uninstall()
+
+
+def eighth_pod(kubelet, chart):
+    release = Release(kubelet, chart, "many", replicas=7)
+    release.change()
+    succeeds(release.pod(0).exec("zk", "create", "/seen"))
+    scale("statefulset/many", 8)
+    release.wait_for_ready(8)
+    assert "seen" in release.children(7, "/") and metric(release.pod(0), "quorum_size") == 7
+    scale("statefulset/many", 7)
+    release.wait()
+    release.uninstall()
+
+
 def removal_by_hand(kubelet, chart):
     release = Release(kubelet, chart, "hand")
     release.change()
@@ -285,11 +338,9 @@ def upgrade_with_pruning(kubelet, chart):
     release = Release(kubelet, kubelet.work / "chart-0.1.2", "prune", rendered=True, image="zk:0.1.2")
     release.change()
     workload = Workload(release)
-    shell("""kubectl create secret generic prune-credentials
-        kubectl patch secret prune-credentials -p "{\\"data\\":$(kubectl get secret prune-auth -o jsonpath='{.data}')}" """)
-    manifests = succeeds(run("helm", "template", "prune", chart, "--set=image=zk:new,auth.existingSecret=prune-credentials"))
+    manifests = succeeds(run("helm", "template", "prune", chart, "--set=image=zk:new"))
     pruned = succeeds(run("kubectl", "apply", "--prune", "--selector=app.kubernetes.io/instance=prune", "--filename=-", input=manifests))
-    assert "prune-auth pruned" in pruned
+    assert "prune-chart pruned" in pruned
     release.wait()
     workload.verify()
     release.uninstall()
@@ -350,5 +401,6 @@ def deleted_namespace(kubelet, chart):
 ALL = [
     early_deletions, outage_during_bad_upgrade, invalid_settings, unusual_settings, late_api, repair_without_quorum, copied_volumes,
     copied_volumes_of_0_1_1, lost_majority, forced_replacement, larger_volumes, removal_by_hand, upgrade_with_leftover_claims,
-    upgrade_with_pruning, refused_account, quick_reinstallation, lost_majority_of_0_1_1, deleted_namespace,
+    upgrade_with_pruning, refused_account, quick_reinstallation, lost_majority_of_0_1_1, orphaned_while_terminating,
+    operator_on_dead_node, eighth_pod, deleted_namespace,
 ]

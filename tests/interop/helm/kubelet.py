@@ -104,7 +104,7 @@ class Pod:
         self.root = kubelet.work / "pods" / f"{self.name}.{number}"
         self.log = kubelet.work / "pods" / f"{self.name}.{number}.log"
         self.process = self.status = None
-        self.ready = self.gone = False
+        self.ready = self.gone = self.is_node_dead = False
         self.pending_containers, self.crashes = list(self.spec.get("initContainers", [])), 0
         # Without IDs in the pod, the cluster chooses them, as OpenShift does.
         security = self.spec["securityContext"]
@@ -131,10 +131,12 @@ class Pod:
             rule = f"nsenter -t {self.network.pid} -n ip rule %s ipproto tcp dport 6443 prohibit"
             shell(rule % "add")
             threading.Timer(delay, shell, [rule % "del"]).start()
-        while not self.terminating():
+        while not self.terminating() and not self.is_node_dead:
             self.step()
             time.sleep(1)
         self.report("Running", False)
+        if self.is_node_dead:
+            self.kill()
         self.terminate()
         self.gone = True
         # Each pod has a copy of `zk`, which would fill the disk.
@@ -143,7 +145,8 @@ class Pod:
         shell(f"ip route add unreachable {self.address}")
         self.network.kill()
         self.network.wait()
-        self.cluster.core(f"pods/{self.name}", {"gracePeriodSeconds": 0, "preconditions": {"uid": self.uid}}, "DELETE")
+        if not self.is_node_dead:
+            self.cluster.core(f"pods/{self.name}", {"gracePeriodSeconds": 0, "preconditions": {"uid": self.uid}}, "DELETE")
 
     def step(self):
         code = self.process and self.process.poll()

@@ -161,6 +161,9 @@ class Workload:
         for pod in self.release.members():
             lost = self.acknowledged - self.release.children(pod.name.rsplit("-")[-1], "/load")
             assert not lost, f"{pod.name} lacks {len(lost)} acknowledged writes"
-        assert not session_survives or self.session.retry(self.session.exists, self.ephemeral), "the session expired"
+        if session_survives:
+            # The node of a session that cannot reconnect stays until the timeout.
+            node = self.session.retry(self.session.exists, self.ephemeral)
+            assert node and node.ephemeralOwner == self.session.client_id[0], "the session expired"
         self.session.stop()
         print(f"{self.release.name}: every member has all {len(self.acknowledged)} acknowledged writes", flush=True)

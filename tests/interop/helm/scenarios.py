@@ -407,14 +407,20 @@ def rollback_with_helm_3(kubelet, chart):
     release.helm = kubelet.work / "helm3"
     release.change()
     workload, uids, secrets = Workload(release), release.uids(), credentials(release)
-    old_chart, release.chart = release.chart, chart
-    fails(release.try_apply("--atomic", "--timeout=10s", "--set=operator.image=missing"), "no Secret with the name")
-    succeeds(run("kubectl", "delete", "statefulset", "three", "--cascade=orphan"))
-    release.chart = old_chart
-    release.change()
-    assert (release.uids(), credentials(release)) == (uids, secrets)
     release.chart = chart
-    release.change("--force")
+    fails(release.try_apply("--atomic", "--timeout=40s", "--set=operator.image=missing"), "has been rolled back")
+    release.wait()
+    assert (release.uids(), credentials(release)) == (uids, secrets)
+    # The old pods would need their files after a reboot.
+    files = kubelet.cluster.core("configmaps/three-chart")["data"]
+    release.apply("--force")
+    assert kubelet.cluster.core("configmaps/three-chart")["data"] == files
+    release.wait()
+    release.apply("--set=auth.existingSecret=missing")
+    assert not kubelet.cluster.core("configmaps/three-chart")
+    succeeds(run(release.helm, "rollback", "three", "1"))
+    release.wait()
+    assert credentials(release) == secrets
     workload.verify()
     release.uninstall()
 

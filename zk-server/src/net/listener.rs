@@ -34,7 +34,7 @@ pub(crate) fn bind(host: Option<&str>, port: u16, backlog: u32) -> Result<TcpLis
 }
 
 /// Listens on the first of `addresses` that belongs to this machine.
-pub(super) fn listen_on_first(addresses: &[SocketAddr], backlog: u32) -> io::Result<TcpListener> {
+pub fn listen_on_first(addresses: &[SocketAddr], backlog: u32) -> io::Result<TcpListener> {
     let mut first_error = None;
     for address in addresses {
         let candidates: &[SocketAddr] = if address.ip().is_unspecified() {

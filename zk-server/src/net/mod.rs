@@ -17,7 +17,7 @@ pub(crate) use client::{
     AdminRequest, ClientPort, Command, ConnReport, FourLetterRequest, Inbox, IoThread, Listeners, Net,
     NetOptions, Serving, ServingState, Throttle, Upstream, poller,
 };
-pub use listener::ListenError;
+pub use listener::{ListenError, listen_on_first};
 pub(crate) use listener::{bind, is_local_peer};
 pub(crate) use rate_limit::LogRateLimiter;
 pub(crate) use resolver::Resolver;

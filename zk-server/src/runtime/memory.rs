@@ -11,6 +11,9 @@ use crate::platform;
 /// Memory that the data leaves for buffers and the program itself, but at most half of all memory.
 const WORKING_BYTES: u64 = 192 << 20;
 
+/// The tree's default share of the memory for data.
+const TREE_PERCENT: u64 = 70;
+
 /// The time between two measurements of the process.
 const MEASURE_INTERVAL_MS: u64 = 20;
 
@@ -39,7 +42,7 @@ impl MemoryLimits {
             |setting: Option<u64>, default: Option<u64>| setting.or(default).filter(|bytes| *bytes > 0);
         let server = limit(config.max_watch_bytes, share(15));
         let session = limit(config.max_session_watch_bytes, server.map(|bytes| bytes / 2));
-        let tree = limit(config.max_tree_bytes, share(70));
+        let tree = limit(config.max_tree_bytes, share(TREE_PERCENT));
         MemoryLimits {
             // An operator who removes the tree's limit wants no refusals.
             total: memory.filter(|_| tree.is_some()),
@@ -79,6 +82,12 @@ impl MemoryLimits {
             );
         }
     }
+}
+
+/// The least memory with which a tree of this size is within its default limit.
+pub fn memory_for_tree(bytes: u64) -> u64 {
+    let data = bytes.div_ceil(TREE_PERCENT).saturating_mul(100);
+    data.saturating_add(data.min(WORKING_BYTES))
 }
 
 fn working_bytes(total: u64) -> u64 {
@@ -149,6 +158,9 @@ mod tests {
         assert_eq!(limits(Some(256), &[]), [Some(89), Some(19), Some(9)]);
         assert_eq!(limits(Some(1024), &[]), [Some(582), Some(124), Some(62)]);
         assert_eq!(limits(None, &[]), [None; 3]);
+        for tree in [7, 224, 7000] {
+            assert_eq!(limits(Some(memory_for_tree(tree * MIB).div_ceil(MIB)), &[])[0], Some(tree));
+        }
     }
 
     #[test]

@@ -26,13 +26,14 @@ objects! {
         pub generation: u64,
         pub deletion_timestamp: Option<String>,
         pub finalizers: Vec<String>,
-        pub owner_references: Vec<IgnoredAny>,
+        pub owner_references: Vec<Owner>,
         pub labels: BTreeMap<String, String>,
         pub annotations: BTreeMap<String, String>,
     }
 
+    pub struct Owner { pub uid: String }
     pub struct Object { pub metadata: Metadata }
-    pub struct Secret { pub metadata: Metadata, data: BTreeMap<String, String> }
+    pub struct Secret { pub metadata: Metadata, pub data: BTreeMap<String, String> }
 
     pub struct StatefulSet { pub metadata: Metadata, pub spec: SetSpec, pub status: SetStatus }
     pub struct SetSpec { pub replicas: usize, pub template: Pod, pub update_strategy: Strategy }
@@ -111,6 +112,7 @@ impl Pod {
                 .iter()
                 .any(|condition| condition.r#type == "Ready" && condition.status == "True"),
             is_terminating: metadata.deletion_timestamp.is_some(),
+            is_orphan: metadata.owner_references.is_empty(),
             is_failing: status.phase == "Pending" || status.container_statuses.iter().any(is_crashing),
         }
     }

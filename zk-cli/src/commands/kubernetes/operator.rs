@@ -8,13 +8,13 @@ use zk_client::Reconfig;
 
 use super::Log;
 use super::api::Api;
+use super::api::secrets::mirror_name;
 use super::credentials::{Credentials, PASSWORD, SESSION_SECRET};
 use super::decide::operator::{Access, Chart, Outages, Step, View, decide};
 use super::membership::Contact;
 use super::objects::{Pod, StatefulSet};
 use super::release::{Release, variable};
 use super::settings::FLAG_VARIABLES;
-use crate::commands::digest::random_secret;
 use crate::error::{Context, Result};
 
 const READY_FILE: &str = "/tmp/ready";
@@ -108,6 +108,7 @@ impl Operator<'_> {
         }
         match decide(&view) {
             Step::Record(update) => drop(self.api.record(&update).await?),
+            Step::Adopt(id) => self.api.adopt_pod(id, &view.pods[&id].uid).await?,
             Step::Delete(id) => {
                 self.api.delete_pod(id, &view.pods[&id].uid).await?;
                 self.log.say(format!("replacing {}", release.pod_name(id)));
@@ -177,13 +178,8 @@ impl Operator<'_> {
 
     async fn observe(&mut self) -> Result<(View, Option<Credentials>)> {
         let api = self.api;
-        let state = match api.state().await {
-            Err(error) if error.is_not_found() => {
-                api.fill_secret(&api.state_name(), secret_metadata()?, &[]).await?;
-                api.state().await?
-            }
-            state => state?,
-        };
+        self.create_with_mirror(&api.state_name()).await?;
+        let state = api.state().await?;
         let set = self.stateful_set().await?;
         let mut view = View {
             state,
@@ -217,25 +213,33 @@ impl Operator<'_> {
         Err("waiting for the updated StatefulSet".into())
     }
 
-    /// The credentials, or what is wrong with them. The chart's own Secret is generated here and is not among its manifests, so
-    /// that no tool replaces it.
+    async fn create_with_mirror(&self, name: &str) -> Result<()> {
+        let metadata: serde_json::Value = serde_json::from_str(&variable("ZK_SECRET_METADATA")?)?;
+        self.api.ensure_secret(name, metadata.clone()).await?;
+        Ok(self.api.ensure_secret(&mirror_name(name), metadata).await?)
+    }
+
+    /// The credentials, or what is wrong with them. Those in the chart's own Secret are generated here.
     async fn credentials(&mut self, view: &View) -> Result<Result<Credentials, String>> {
-        let name = variable("ZK_AUTH_SECRET")?;
-        let found = self.api.secret(&name).await?;
-        let get = |key| found.as_ref().and_then(|secret| secret.get(key));
-        if get(PASSWORD).is_some() || variable("ZK_GENERATE_SECRET").is_err() {
-            return Ok(Credentials::new(get(PASSWORD), get(SESSION_SECRET))
+        let (name, is_own) = (variable("ZK_AUTH_SECRET")?, variable("ZK_GENERATE_SECRET").is_ok());
+        let secret = if is_own {
+            self.create_with_mirror(&name).await?;
+            self.api.mirrored_secret(&name).await?
+        } else {
+            self.api.secret(&name).await?.unwrap_or_default()
+        };
+        if secret.get(PASSWORD).is_some() || !is_own {
+            return Ok(Credentials::new(secret.get(PASSWORD), secret.get(SESSION_SECRET))
                 .map_err(|error| format!("in the Secret {name}, {error}")));
         }
-        let mut data = vec![(PASSWORD, random_secret()?)];
+        let mut keys = vec![PASSWORD];
         if view.pods.values().any(|pod| pod.chart == Chart::V0_1_1) {
             self.log.say("generating no session-secret for an existing ensemble, because that would expire its sessions");
-        } else if get(SESSION_SECRET).is_none() {
-            data.push((SESSION_SECRET, random_secret()?));
+        } else if secret.get(SESSION_SECRET).is_none() {
+            keys.push(SESSION_SECRET);
         }
-        let metadata = if found.is_some() { serde_json::json!({}) } else { secret_metadata()? };
-        self.api.fill_secret(&name, metadata, &data).await?;
-        Err(format!("generated the credentials in the Secret {name}").into())
+        self.api.generate(&name, &secret.metadata.resource_version, &keys).await?;
+        Err(format!("generating the credentials in the Secret {name}").into())
     }
 
     /// Why a pod of this template could not start.
@@ -260,9 +264,4 @@ impl Operator<'_> {
         let error = self.release.settings.check(flags.as_deref()).err();
         Ok(error.map(|error| format!("the settings are invalid: {error}")))
     }
-}
-
-/// The labels and annotations of a new Secret.
-fn secret_metadata() -> Result<serde_json::Value> {
-    Ok(serde_json::from_str(&variable("ZK_SECRET_METADATA")?)?)
 }

@@ -51,8 +51,9 @@ impl Release {
     /// The ID of the member in whose pod this process runs.
     pub fn own_id(&self) -> Result<Id> {
         let pod = variable("POD_NAME")?;
-        let id = IDS.into_iter().find(|&id| self.pod_name(id) == pod);
-        id.ok_or_else(|| format!("{pod} is no member: a release has at most {}", IDS.end()).into())
+        let ordinal =
+            pod.strip_prefix(&format!("{}-", self.name)).and_then(|ordinal| ordinal.parse::<Id>().ok());
+        Ok(ordinal.ok_or_else(|| format!("{pod} is no member of {}", self.name))? + 1)
     }
 
     pub fn pod_name(&self, id: Id) -> String {
@@ -86,19 +87,21 @@ impl Release {
     }
 
     /// Reads the servers' metrics. That needs no session, so it works with any client authentication. The server in this pod,
-    /// `local`, is reached without DNS.
+    /// `local`, is reached without DNS, and last, so that waiting for the others does not outdate its reply.
     pub async fn probe(&self, local: Option<Id>) -> Ensemble {
-        let probes = IDS.map(async |id| {
+        let probe = async |id| {
             let name = if local == Some(id) { "127.0.0.1".to_owned() } else { self.host(id) };
             let server = Endpoint { host: Host::new(name, METRICS_PORT), tls: None, timeout: PROBE_TIMEOUT };
             let (_, body) = server.send(&mut None, Request::get("/metrics"), Bytes::new()).await.ok()?;
             Some((id, parse_metrics(&String::from_utf8_lossy(&body))?))
-        });
+        };
+        let mut replies = join_all(IDS.filter(|&id| local != Some(id)).map(&probe)).await;
+        replies.extend(join_all(local.map(&probe)).await);
         let mut ensemble = Ensemble::default();
-        for (id, Metrics { role, tree_bytes, is_stalled }) in join_all(probes).await.into_iter().flatten() {
+        for (id, Metrics { role, tree_bytes, is_stalled }) in replies.into_iter().flatten() {
             ensemble.roles.insert(id, role);
             ensemble.stalled.extend(is_stalled.then_some(id));
-            ensemble.tree_bytes = ensemble.tree_bytes.max(tree_bytes);
+            ensemble.memory_needed = ensemble.memory_needed.max(zk_server::memory_for_tree(tree_bytes));
         }
         ensemble
     }

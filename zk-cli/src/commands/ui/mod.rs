@@ -7,7 +7,6 @@ mod audit;
 mod dubbo;
 mod edit;
 mod http;
-mod listener;
 mod live;
 mod member_ids;
 mod query;
@@ -19,6 +18,7 @@ use std::rc::Rc;
 
 use clap::Args;
 use serde_json::json;
+use tokio::net::TcpListener;
 use tokio::task::LocalSet;
 
 use self::access::origin::PublicUrl;
@@ -58,9 +58,8 @@ pub fn run(UiArgs { port, listen, public_url, access, status }: UiArgs) -> Resul
     }
     block_on(LocalSet::new().run_until(async {
         let (common, address) = (&status.common, SocketAddr::new(listen, port.unwrap_or(0)));
-        let listener = listener::bind(address)
-            .await
-            .context(format!("cannot listen on port {} of {listen}", address.port()))?;
+        let listener =
+            bind(address).await.context(format!("cannot listen on port {} of {listen}", address.port()))?;
         let address = listener.local_addr()?;
         // Connects in the background: the console is most needed while the ensemble is down.
         let zk = common.builder()?.request_timeout(common.connect_timeout).lazy()?;
@@ -93,4 +92,14 @@ pub fn run(UiArgs { port, listen, public_url, access, status }: UiArgs) -> Resul
         let _ = tokio::join!(zk.close(), site.console.activity.members.close());
         Ok(ExitCode::SUCCESS)
     }))
+}
+
+/// `::` stands for all IPv4 and IPv6 addresses, whatever the system's default, and also on a host without IPv6.
+async fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
+    const BACKLOG: u32 = 128;
+    if address.is_ipv6() {
+        TcpListener::from_std(zk_server::listen_on_first(&[address], BACKLOG)?)
+    } else {
+        TcpListener::bind(address).await
+    }
 }

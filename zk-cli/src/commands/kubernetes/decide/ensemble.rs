@@ -21,8 +21,8 @@ pub struct Ensemble {
     pub roles: BTreeMap<Id, Role>,
     /// The servers whose log takes so long that they may soon leave the quorum.
     pub stalled: Vec<Id>,
-    /// The size of the tree, as the servers' memory budget counts it.
-    pub tree_bytes: u64,
+    /// The least memory limit that holds the tree.
+    pub memory_needed: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -81,7 +81,7 @@ mod tests {
 
     fn can_spare(id: Id, voters: usize, serving: &[Id], stalled: &[Id]) -> bool {
         let roles = serving.iter().map(|&id| (id, Role::Following)).collect();
-        let ensemble = Ensemble { roles, stalled: stalled.to_vec(), tree_bytes: 0 };
+        let ensemble = Ensemble { roles, stalled: stalled.to_vec(), memory_needed: 0 };
         ensemble.can_spare(id, voters, Wanted { replicas: 3, ..Wanted::default() }, &State::default())
     }
 

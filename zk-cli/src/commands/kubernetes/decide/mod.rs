@@ -4,6 +4,7 @@
 //! coincide are recorded there first, so it does not matter how old an observation is, or where a pod dies.
 
 pub mod ensemble;
+pub mod mirror;
 pub mod operator;
 pub mod restore;
 pub mod start;

@@ -16,6 +16,8 @@ const FAILING: Duration = Duration::from_secs(60);
 #[derive(Debug, PartialEq)]
 pub enum Step {
     Record(Update),
+    /// Hand a terminating pod to a new StatefulSet, which does not adopt it, and would create no pod with a higher number.
+    Adopt(Id),
     /// Delete a pod that the quorum does not depend on.
     Delete(Id),
     /// Restart a voter. An eviction obeys the disruption budget.
@@ -39,6 +41,9 @@ pub fn decide(view: &View) -> Step {
     let View { state, wanted, .. } = view;
     if let Some(update) = view.record_facts() {
         return Step::Record(update);
+    }
+    if let Some((&id, _)) = view.pods.iter().find(|(_, pod)| pod.is_terminating && pod.is_orphan) {
+        return Step::Adopt(id);
     }
     if let Some(Access::Irregular { voters, has_failed }) =
         view.access.as_ref().filter(|_| !wanted.is_stopped())
@@ -86,6 +91,7 @@ pub fn decide(view: &View) -> Step {
         }
         None if !hidden.is_empty() => Step::Wait(Wait::Unreachable(hidden)),
         None => Step::Wait(Wait::Leader {
+            voters: state.size(Key::Size),
             down: view.ids().filter(|&id| !view.ensemble.runs(id)).collect(),
             outdated: view.ids().filter(|&id| view.is_outdated(id)).collect(),
             claims: view.claims.iter().copied().filter(|&id| id > wanted.replicas).collect(),
@@ -115,7 +121,7 @@ impl View {
         }
         let limit = self.memory_limit.filter(|_| !self.wanted.is_stopped())?;
         let is_lowered = self.pods.values().any(|pod| pod.memory_limit.is_none_or(|old| old > limit));
-        let needed = memory_for_tree(self.ensemble.tree_bytes);
+        let needed = self.ensemble.memory_needed;
         (is_lowered && needed > limit).then_some(Wait::Memory { needed })
     }
 
@@ -245,10 +251,4 @@ impl View {
             self.ids().filter(|&id| !self.is_settled(id) || self.ensemble.stalled.contains(&id)).collect(),
         )
     }
-}
-
-/// The least memory with which a tree of this size is within its default limit (docs/reference/limits.md).
-fn memory_for_tree(bytes: u64) -> u64 {
-    let data = bytes.saturating_mul(10) / 7;
-    data + data.min(192 << 20)
 }

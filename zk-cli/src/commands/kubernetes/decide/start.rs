@@ -6,7 +6,7 @@
 use super::ensemble::Ensemble;
 use super::state::{Key, State, Update};
 use super::wait::Wait;
-use super::{Id, Wanted, restore};
+use super::{Id, MEMBERS_MAX, Wanted, restore};
 
 #[derive(Clone, Debug)]
 pub struct Identity {
@@ -116,6 +116,7 @@ fn choose_membership(&View { me, volume, cluster, ensemble }: &View<'_>) -> Step
     Step::Start(match (volume.membership.filter(|_| volume.has_history), current, cluster) {
         (Some(Stored::Committed), ..) | (Some(Stored::Initial), None, _) => Membership::Stored,
         (_, Some(voters), _) => Membership::Listing(voters),
+        _ if me.id > MEMBERS_MAX => return Step::Wait(Wait::LeaderToFollow),
         // The server needs its own line. It votes only within the membership in its log.
         (Some(Stored::Removed { voters }), None, _) => Membership::Listing(voters),
         (None, None, None) => return Step::Wait(Wait::Api),

@@ -91,9 +91,11 @@ impl State {
         IDS.into_iter().any(|id| self.has(Key::Staged(id)))
     }
 
-    /// The update that gives these keys these values; `None` if they have them.
+    /// The update that gives these keys these values; `None` if they have them. Pods that can never vote have no keys.
     pub fn update<'a>(&self, values: impl IntoIterator<Item = (Key, Option<&'a str>)>) -> Option<Update> {
-        let changed = values.into_iter().filter(|(key, value)| self.get(*key) != *value);
+        let changed = values
+            .into_iter()
+            .filter(|(key, value)| self.get(*key) != *value && Key::all().any(|known| known == *key));
         let values: Vec<_> = changed.map(|(key, value)| (key, value.map(str::to_owned))).collect();
         (!values.is_empty()).then(|| Update { version: self.version.clone(), values })
     }

@@ -27,6 +27,8 @@ pub struct Pod {
     pub is_idle: bool,
     pub is_ready: bool,
     pub is_terminating: bool,
+    /// Whether its StatefulSet was deleted with `--cascade=orphan`.
+    pub is_orphan: bool,
     /// Whether it cannot start, or crashes again and again.
     pub is_failing: bool,
 }

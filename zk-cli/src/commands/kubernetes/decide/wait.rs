@@ -1,6 +1,6 @@
 //! What a pod waits for, and how it tells the user.
 
-use super::Id;
+use super::{Id, MEMBERS_MAX};
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Wait {
@@ -12,6 +12,7 @@ pub enum Wait {
     ForeignVolume(String),
     UnknownVolume(Id),
     UnknownSize,
+    LeaderToFollow,
     Bootstrap(Id),
 
     // A member that stops.
@@ -24,7 +25,7 @@ pub enum Wait {
     Staging { pending: Vec<Id>, claims: Vec<Id> },
     EndOfMaintenance,
     Stopping(Vec<Id>),
-    Leader { down: Vec<Id>, outdated: Vec<Id>, claims: Vec<Id> },
+    Leader { voters: Option<usize>, down: Vec<Id>, outdated: Vec<Id>, claims: Vec<Id> },
     Leaders(Vec<Id>),
     Unreachable(Vec<Id>),
     Members(Vec<Id>),
@@ -63,6 +64,7 @@ impl Wait {
             ),
             Wait::UnknownSize => "this volume of chart 0.1.1 does not record the size of its ensemble. Set replicas to the size with \
                 which it last ran, and delete the claims above that size".into(),
+            Wait::LeaderToFollow => format!("waiting for a leader to follow: only {MEMBERS_MAX} pods can vote"),
             Wait::Leaders(ids) => format!(
                 "several members lead; if this lasts, stop the clients and see docs/operating/recovery.md#possible-data-loss for {}",
                 list("", ids)
@@ -95,11 +97,14 @@ impl Wait {
                 "cannot reach port 7000 of these ready pods; if this lasts, check clusterDomain, DNS and network policies: {}",
                 list("", ids)
             ),
-            Wait::Leader { down, outdated, claims } => {
+            Wait::Leader { voters, down, outdated, claims } => {
                 let mut text = format!(
                     "waiting for a leader; see the pods' logs and events, and docs/operating/kubernetes.md#lose-a-majority. Not running: {}",
                     list("", down)
                 );
+                if let Some(voters) = voters {
+                    text += &format!(". Voters when a leader was last seen: {voters}");
+                }
                 if !claims.is_empty() {
                     text += &format!(
                         ". If the ensemble last ran with more members, set replicas back. Only to start without any data, delete these claims, which \
@@ -125,7 +130,7 @@ impl Wait {
             // The chart accepts odd sizes only.
             Wait::Resize { voters, why } => {
                 format!(
-                    "cannot resize {why}; if this lasts, set replicas back to {} before the grace period of any surplus pods ends",
+                    "cannot resize {why}; if this lasts, set replicas back to {}",
                     voters | 1
                 )
             }

@@ -89,6 +89,12 @@ impl World {
                 if agent.ensemble.serves(id) {
                     agent.served_at = self.now;
                 }
+                // The local server is probed last, and without the API no request lies between that and the signal.
+                let is_deleted = self.slots[id].pod.as_ref().is_some_and(|pod| pod.deleted_at.is_some());
+                if agent.cluster.is_none() && is_deleted {
+                    agent.phase.advance();
+                    exits = self.act(&agent)?;
+                }
             }
             Phase::Act => exits = self.act(&agent)?,
         }
@@ -138,11 +144,6 @@ impl World {
             (Some(_), Chart::V0_1_1 | Chart::V0_1_2, _) => return Ok(false),
             (Some(_), _, Some(deleted_at)) if self.try_to_stop(agent, deleted_at) => {
                 self.note(format_args!("{id} stops"));
-                // A pod that has reached neither the API nor a leader has nobody to tell. If its server joins at the
-                // last moment, the others see a crash.
-                if agent.cluster.is_none() && !agent.ensemble.serves(id) && self.serves(id) {
-                    self.disturbed_at = self.now;
-                }
                 return self.stop_server(id, agent.observed_at).map(|()| true);
             }
             (Some(membership), _, None) if mistakes::must_restart(self.mistake, &view, membership) => {
@@ -281,6 +282,7 @@ impl World {
                     self.restored = self.acknowledged;
                 }
             }
+            Step::Adopt(id) => self.slots[id].pod.iter_mut().for_each(|pod| pod.status.is_orphan = false),
             Step::Delete(id) => return self.replace_pod(id, view),
             Step::Evict(id) if healthy >= self.replicas => return self.replace_pod(id, view),
             Step::Add { voters, id } if is_super_user => self.reconfigure(voters, voters.max(id)),

@@ -162,9 +162,10 @@ impl World {
     }
 
     fn run_pod(&mut self, id: Id) {
+        let is_blocked = self.pods().any(|(other, pod)| other < id && pod.status.is_orphan);
         let slot = &mut self.slots[id];
         match &mut slot.pod {
-            None if id <= self.replicas => self.create_pod(id, self.template),
+            None if id <= self.replicas && !is_blocked => self.create_pod(id, self.template),
             Some(pod) if id > self.replicas && pod.deleted_at.is_none() => self.delete_pod(id),
             Some(pod) if slot.agent.is_none() && pod.deleted_at.is_some() => slot.pod = None,
             Some(pod) if slot.agent.is_none() && slot.down_until <= self.now => {
@@ -195,6 +196,7 @@ impl World {
             is_idle: template.maintenance,
             is_ready: false,
             is_terminating: false,
+            is_orphan: false,
             is_failing: true,
         };
         self.slots[id].pod = Some(Pod { template, status, starts: 0, deleted_at: None });

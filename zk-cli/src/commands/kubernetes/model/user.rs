@@ -20,6 +20,11 @@ impl World {
         if self.now < 20 && self.one_in(12) {
             self.resize_at_random();
         }
+        if self.one_in(200) {
+            self.note("user: creates the StatefulSet again");
+            let pods = self.slots.iter_mut().filter_map(|slot| slot.pod.as_mut());
+            pods.for_each(|pod| pod.status.is_orphan = pod.status.is_terminating);
+        }
         if self.one_in(self.action_interval) { self.act_as_user() } else { Ok(()) }
     }
 

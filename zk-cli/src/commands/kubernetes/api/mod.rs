@@ -1,10 +1,12 @@
 //! The requests to the Kubernetes API. They are few and need no watches, so a Kubernetes client library would not be worth its size.
 
+pub mod secrets;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base64::Engine;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::future::try_join_all;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use hyper::{Method, Request, StatusCode};
@@ -14,12 +16,10 @@ use tokio::sync::Mutex;
 use zk_client::{Host, Tls};
 
 use super::decide::start::Cluster;
-use super::decide::state::{Key, State, Update};
 use super::decide::{IDS, Id, MEMBERS_MAX, Wanted, operator};
 use super::http::{Connection, Endpoint};
-use super::objects::{Claim, Claims, Object, Pod, Secret, StatefulSet, Status};
+use super::objects::{Claim, Claims, Object, Pod, StatefulSet, Status};
 use super::release::{Release, variable};
-use crate::commands::digest::random_secret;
 use crate::error::Context;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -75,46 +75,6 @@ enum Call {
 pub struct Api<'a>(pub &'a Release);
 
 impl Api<'_> {
-    pub fn state_name(self) -> String {
-        format!("{}-state", self.0.name)
-    }
-
-    pub async fn state(self) -> Result<State> {
-        let secret: Secret = call(self.core("secrets", &self.state_name()), Call::Get).await?;
-        let values =
-            Key::all().filter_map(|key| Some((key, String::from_utf8(secret.get(&key.to_string())?).ok()?)));
-        Ok(State { values: values.collect(), version: secret.metadata.resource_version })
-    }
-
-    /// Returns false if the state has changed since it was read.
-    pub async fn record(self, update: &Update) -> Result<bool> {
-        let encoded = |(key, value): &(Key, Option<String>)| {
-            (key.to_string(), value.as_ref().map(|value| STANDARD.encode(value)))
-        };
-        let data: BTreeMap<_, _> = update.values.iter().map(encoded).collect();
-        let patch = json!({"metadata": {"resourceVersion": update.version}, "data": data});
-        let result = change(self.core("secrets", &self.state_name()), Call::Merge(patch)).await;
-        Ok(unless(StatusCode::CONFLICT, result)?.is_some())
-    }
-
-    pub async fn secret(self, name: &str) -> Result<Option<Secret>> {
-        unless(StatusCode::NOT_FOUND, call(self.core("secrets", name), Call::Get).await)
-    }
-
-    /// Creates a Secret, or adds keys to it. A role can limit a server-side apply to one name, unlike a POST. Under a new field
-    /// manager, it fails instead of changing any value.
-    pub async fn fill_secret(self, name: &str, mut metadata: Value, data: &[(&str, String)]) -> Result<()> {
-        metadata["name"] = name.into();
-        let data: BTreeMap<_, _> = data.iter().map(|(key, value)| (*key, STANDARD.encode(value))).collect();
-        let manager = random_secret().map_err(ApiError::unreachable)?;
-        let path = format!("{}?fieldManager=zk-operator-{manager}", self.core("secrets", name));
-        change(
-            path,
-            Call::Apply(json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data})),
-        )
-        .await
-    }
-
     pub async fn stateful_set(self) -> Result<StatefulSet> {
         call(self.stateful_set_path(), Call::Get).await
     }
@@ -175,6 +135,17 @@ impl Api<'_> {
     pub async fn delete_pod(self, id: Id, uid: &str) -> Result<()> {
         change(self.core("pods", &self.0.pod_name(id)), Call::Delete(json!({"preconditions": {"uid": uid}})))
             .await
+    }
+
+    /// Makes the StatefulSet the owner of this pod.
+    pub async fn adopt_pod(self, id: Id, uid: &str) -> Result<()> {
+        let set = self.stateful_set().await?.metadata;
+        if set.deletion_timestamp.is_some() {
+            return Err(ApiError::unreachable("the StatefulSet is being deleted"));
+        }
+        let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": self.0.name, "uid": set.uid, "controller": true});
+        let patch = json!({"metadata": {"uid": uid, "ownerReferences": [owner]}});
+        change(self.core("pods", &self.0.pod_name(id)), Call::Merge(patch)).await
     }
 
     pub async fn evict_pod(self, id: Id, uid: &str) -> Result<()> {

@@ -1,0 +1,120 @@
+//! Keeps the data of the chart's Secrets through a forced upgrade, which replaces them by their empty manifests.
+//!
+//! They must be among the manifests, as in chart 0.1.2, or tools would prune them and Helm 3 could not roll back. So each has a
+//! mirror that is not, and nobody acts on data before the mirror has it.
+
+use std::collections::BTreeMap;
+
+/// The [`Mirror::refills`] of a mirror that Helm has made just before an upgrade from chart 0.1.2, whose operator may generate new
+/// credentials before it is replaced.
+const ANY_VERSION: &str = "any";
+
+pub type Data = BTreeMap<String, String>;
+
+#[derive(Clone, Debug, Default)]
+pub struct Original {
+    pub uid: String,
+    pub version: String,
+    pub data: Data,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Mirror {
+    /// The UID of the original. A Secret that the user has deleted is not refilled.
+    pub owner: String,
+    /// The version of the original that is to be overwritten.
+    pub refills: Option<String>,
+    pub data: Data,
+}
+
+/// A write succeeds only if its Secret has not changed since it was read.
+#[derive(Debug, PartialEq)]
+pub enum Step {
+    WriteMirror(Mirror),
+    /// Give the original the mirror's data.
+    Refill,
+    UseOriginal,
+}
+
+/// The mirror must have been read first.
+pub fn decide(mirror: &Mirror, original: &Original) -> Step {
+    let refills = mirror.refills.as_deref();
+    let is_lost = original.data.is_empty() || refills == Some(ANY_VERSION);
+    let copy = Mirror { owner: original.uid.clone(), refills: None, data: original.data.clone() };
+    if mirror.owner != original.uid {
+        Step::WriteMirror(copy)
+    } else if refills == Some(&original.version) {
+        if mirror.data == original.data { Step::UseOriginal } else { Step::Refill }
+    } else if is_lost {
+        // This fails the write of any pod that has read the original before it was emptied.
+        Step::WriteMirror(Mirror { refills: Some(original.version.clone()), ..mirror.clone() })
+    } else if *mirror == copy {
+        Step::UseOriginal
+    } else {
+        Step::WriteMirror(copy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Pods add keys, one request at a time, while the original is emptied again and again.
+    #[test]
+    fn data_that_a_pod_has_used_is_never_lost() {
+        let mut refills = 0;
+        for seed in 0..300 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let (mut mirror, mut mirror_version, mut original) = (Mirror::default(), 0, Original::default());
+            let (mut pods, mut used) = ([const { (None, None) }; 3], Data::new());
+            for now in 1..500 {
+                let written = |data| Original { version: now.to_string(), data, ..Original::default() };
+                let pod = &mut pods[rng.usize(0..3)];
+                match pod.clone() {
+                    _ if rng.u8(0..30) == 0 => original = written(Data::new()),
+                    (None, _) => pod.0 = Some((mirror.clone(), mirror_version, used.clone())),
+                    (_, None) => pod.1 = Some(original.clone()),
+                    (Some((seen, version, used_before)), Some(mut read)) => {
+                        *pod = (None, None);
+                        let is_current = read.version == original.version;
+                        match decide(&seen, &read) {
+                            Step::WriteMirror(new) if version == mirror_version => {
+                                (mirror, mirror_version) = (new, now)
+                            }
+                            Step::Refill if is_current => {
+                                (original, refills) = (written(seen.data), refills + 1)
+                            }
+                            Step::UseOriginal => {
+                                assert!(
+                                    used_before.keys().all(|key| read.data.contains_key(key)),
+                                    "seed {seed}"
+                                );
+                                used.extend(read.data.clone());
+                                if is_current {
+                                    read.data.insert(now.to_string(), String::new());
+                                    original = written(read.data);
+                                }
+                            }
+                            _ => {}
+                        }
+                    }
+                }
+            }
+        }
+        assert!(refills > 300);
+    }
+
+    #[test]
+    fn only_a_mirror_from_before_the_upgrade_overrides_other_data() {
+        let data = |value: &str| Data::from([("password".into(), value.into())]);
+        let settle = |owner: &str, refills: Option<&str>, original_data| {
+            let original = Original { uid: "a".into(), version: "1".into(), data: original_data };
+            let mirror = Mirror { owner: owner.into(), refills: refills.map(Into::into), data: data("old") };
+            let Step::WriteMirror(mirror) = decide(&mirror, &original) else { panic!("they differ") };
+            decide(&mirror, &original)
+        };
+        assert_eq!(settle("a", Some(ANY_VERSION), data("new")), Step::Refill);
+        assert_eq!(settle("a", None, data("new")), Step::UseOriginal);
+        assert_ne!(settle("deleted", None, Data::new()), Step::Refill);
+    }
+}
