@@ -27,6 +27,16 @@ app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
 {{- if dig "spec" "updateStrategy" "rollingUpdate" "" $installed }}{{ $installed.spec.replicas }}{{ end }}
 {{- end }}
 
+{{/* The ConfigMaps that the StatefulSet or a pod of an earlier chart mounts, as words. Also empty when the chart is only rendered. */}}
+{{- define "zk.earlierConfigMaps" -}}
+{{- $name := include "zk.name" . }}
+{{- $specs := list (dig "spec" "template" "spec" dict (lookup "apps/v1" "StatefulSet" .Release.Namespace $name)) }}
+{{- range until 7 }}{{ $specs = append $specs (dig "spec" dict (lookup "v1" "Pod" $.Release.Namespace (print $name "-" .))) }}{{ end }}
+{{- range $specs }}
+  {{- if not (contains "ZK_CHART_NAME" (toJson .)) }}{{ range .volumes }}{{ with .configMap }} {{ .name }}{{ end }}{{ end }}{{ end }}
+{{- end }}
+{{- end }}
+
 {{- define "zk.clientPort" -}}
 {{ if .Values.tls.clientSecret }}2281{{ else }}2181{{ end }}
 {{- end }}

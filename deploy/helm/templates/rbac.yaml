@@ -22,7 +22,10 @@ rules:
   - { apiGroups: [apps], resources: [statefulsets, statefulsets/scale], resourceNames: [{{ quote $name }}], verbs: [get] }
   - { apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: {{ toJson $claims }}, verbs: [list] }
   - { apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-state, {{ $name }}-state-mirror], verbs: [get, patch{{ if eq $account "operator" }}, create{{ end }}] }
+  # OpenShift lets only those set an object's owner who may delete it.
+  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-state-mirror], verbs: [delete] }
   {{- if eq $account "operator" }}
+  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-auth-mirror], verbs: [delete] }
   {{- with regexReplaceAll "/\\S*" (include "zk.otherSecrets" $) "" | splitList " " | compact | uniq }}
   - { apiGroups: [""], resources: [secrets], resourceNames: {{ toJson . }}, verbs: [get] }
   {{- end }}

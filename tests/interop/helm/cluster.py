@@ -68,6 +68,8 @@ class Cluster:
             f"--advertise-address={NETWORK}.0.1", "--service-cluster-ip-range=10.214.0.0/24", "--authorization-mode=RBAC",
             "--service-account-issuer=test", "--service-account-key-file=accounts.key",
             "--service-account-signing-key-file=accounts.key", "--disable-admission-plugins=StorageObjectInUseProtection",
+            # As on OpenShift.
+            "--enable-admission-plugins=OwnerReferencesPermissionEnforcement",
         )
         self.context = ssl._create_unverified_context()
         # A handshake per request would take much of the time of a small machine.

@@ -159,6 +159,22 @@ def forced_replacement(kubelet, chart):
     wait_until("the mirrors are gone", lambda: "secret/force-" not in succeeds(run("kubectl", "get", "secrets", "--output=name")))
 
 
+def failed_forced_upgrade(kubelet, chart):
+    """From chart 0.1.2, with an operator that cannot start."""
+    release = Release(kubelet, kubelet.work / "chart-0.1.2", "unpushed", image="zk:0.1.2")
+    release.change("--server-side=false")
+    workload, uids, secrets = Workload(release), release.uids(), credentials(release)
+    release.chart = chart
+    release.apply("--force-replace", "--server-side=false", "--set=operator.image=missing")
+    release.pod(0).kill()
+    check_untouched(release, uids)
+    succeeds(run("helm", "rollback", "unpushed", "1"))
+    release.wait()
+    assert credentials(release) == secrets
+    workload.verify()
+    release.uninstall()
+
+
 def late_api(kubelet, chart):
     """As behind the sidecar of a service mesh."""
     release = Release(kubelet, chart, "mesh")
@@ -402,5 +418,5 @@ ALL = [
     early_deletions, outage_during_bad_upgrade, invalid_settings, unusual_settings, late_api, repair_without_quorum, copied_volumes,
     copied_volumes_of_0_1_1, lost_majority, forced_replacement, larger_volumes, removal_by_hand, upgrade_with_leftover_claims,
     upgrade_with_pruning, refused_account, quick_reinstallation, lost_majority_of_0_1_1, orphaned_while_terminating,
-    operator_on_dead_node, eighth_pod, deleted_namespace,
+    operator_on_dead_node, eighth_pod, failed_forced_upgrade, deleted_namespace,
 ]

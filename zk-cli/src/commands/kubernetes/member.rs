@@ -185,6 +185,7 @@ impl Member<'_> {
                 .as_ref()
                 .is_err_and(ApiError::is_revocation)
                 .then(|| revoked_since.unwrap_or_else(Instant::now));
+            let has_history = self.volume.has_history().unwrap_or(true);
             let ensemble = &self.release.probe(Some(id)).await;
             if ensemble.serves(id) {
                 last_served = Instant::now();
@@ -195,7 +196,6 @@ impl Member<'_> {
                 (Ok(state), Ok(set), _) => stop::Cluster::Known(state, self.api.wanted(set)),
                 _ => stop::Cluster::Unreachable,
             };
-            let has_history = self.volume.has_history().unwrap_or(true);
             let reason = match stop::decide(&stop::View {
                 id,
                 cluster,

@@ -225,6 +225,12 @@ fn a_group_does_not_drain_or_restore_a_provider_of_the_default_registry_unasked(
     assert!(status == 422 && reply.to_string().contains("also registered under /dubbo"), "{reply}");
     ok(&console, "drain", ADDRESSES[0]);
     assert_eq!(in_group(&console, "restore").0, 400);
+
+    let before = text(&console, CONDITIONS);
+    let forced =
+        format!("POST /api/providers/drain?path=/staging/shop.Cart&address={}&force=true", ADDRESSES[0]);
+    assert_eq!((console.call(&forced, "").0, in_group(&console, "restore").0), (200, 200));
+    assert_eq!(text(&console, CONDITIONS), before);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::{Api, ApiError, Call, Result, call, change, unless};
 use crate::commands::digest::random_secret;
+use crate::commands::kubernetes::Log;
 use crate::commands::kubernetes::decide::mirror::{self, Data, Mirror, Original};
 use crate::commands::kubernetes::decide::state::{Key, State, Update};
 use crate::commands::kubernetes::objects::Secret;
@@ -68,6 +69,9 @@ impl Api<'_> {
             match mirror::decide(&mirror, &original) {
                 mirror::Step::UseOriginal => return Ok(secret),
                 mirror::Step::Refill => {
+                    Log::default().say(format!(
+                        "refilling the emptied Secret {name}; to start anew, delete it instead"
+                    ));
                     self.compare_and_set(name, &original.version, replacing(&original.data, &mirror.data))
                         .await?;
                 }

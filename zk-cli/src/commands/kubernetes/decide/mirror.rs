@@ -5,10 +5,6 @@
 
 use std::collections::BTreeMap;
 
-/// The [`Mirror::refills`] of a mirror that Helm has made just before an upgrade from chart 0.1.2, whose operator may generate new
-/// credentials before it is replaced.
-const ANY_VERSION: &str = "any";
-
 pub type Data = BTreeMap<String, String>;
 
 #[derive(Clone, Debug, Default)]
@@ -38,14 +34,12 @@ pub enum Step {
 
 /// The mirror must have been read first.
 pub fn decide(mirror: &Mirror, original: &Original) -> Step {
-    let refills = mirror.refills.as_deref();
-    let is_lost = original.data.is_empty() || refills == Some(ANY_VERSION);
     let copy = Mirror { owner: original.uid.clone(), refills: None, data: original.data.clone() };
     if mirror.owner != original.uid {
         Step::WriteMirror(copy)
-    } else if refills == Some(&original.version) {
+    } else if mirror.refills.as_ref() == Some(&original.version) {
         if mirror.data == original.data { Step::UseOriginal } else { Step::Refill }
-    } else if is_lost {
+    } else if original.data.is_empty() {
         // This fails the write of any pod that has read the original before it was emptied.
         Step::WriteMirror(Mirror { refills: Some(original.version.clone()), ..mirror.clone() })
     } else if *mirror == copy {
@@ -102,19 +96,5 @@ mod tests {
             }
         }
         assert!(refills > 300);
-    }
-
-    #[test]
-    fn only_a_mirror_from_before_the_upgrade_overrides_other_data() {
-        let data = |value: &str| Data::from([("password".into(), value.into())]);
-        let settle = |owner: &str, refills: Option<&str>, original_data| {
-            let original = Original { uid: "a".into(), version: "1".into(), data: original_data };
-            let mirror = Mirror { owner: owner.into(), refills: refills.map(Into::into), data: data("old") };
-            let Step::WriteMirror(mirror) = decide(&mirror, &original) else { panic!("they differ") };
-            decide(&mirror, &original)
-        };
-        assert_eq!(settle("a", Some(ANY_VERSION), data("new")), Step::Refill);
-        assert_eq!(settle("a", None, data("new")), Step::UseOriginal);
-        assert_ne!(settle("deleted", None, Data::new()), Step::Refill);
     }
 }

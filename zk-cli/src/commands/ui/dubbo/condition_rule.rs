@@ -28,11 +28,19 @@ pub struct ConditionRule {
     /// The version that was read. `None` if the node is missing.
     pub version: Option<i32>,
     parsed: Value,
+    /// What precedes the address in a condition that drains it.
+    prefix: String,
 }
 
 impl ConditionRule {
     pub async fn read(reader: &Reader<'_>, path: String) -> Result<Self> {
-        let mut rule = ConditionRule { path, text: String::new(), version: None, parsed: Value::Null };
+        let mut rule = ConditionRule {
+            path,
+            text: String::new(),
+            version: None,
+            parsed: Value::Null,
+            prefix: DRAIN_CONDITION.into(),
+        };
         match reader.get(&rule.path).await {
             Err(error) if error.is_no_node() => {}
             node => {
@@ -45,10 +53,19 @@ impl ConditionRule {
         Ok(rule)
     }
 
+    /// Selects the drains that were copied from the registry at `root`. Their conditions name it, so that restoring one
+    /// leaves the drains of other registries.
+    pub fn copies_from(self, root: &str) -> Self {
+        let escape =
+            |c: char| if c.is_ascii_alphanumeric() { c.to_string() } else { format!("-{:x}-", u32::from(c)) };
+        let group: String = root.chars().skip(1).map(escape).collect();
+        ConditionRule { prefix: format!("address != group-{group}:0 => address != "), ..self }
+    }
+
     /// The addresses that it drains.
     pub fn drained(&self) -> Vec<String> {
         let conditions = self.conditions().filter(|_| self.is_enabled());
-        conditions.filter_map(|condition| Some(condition.strip_prefix(DRAIN_CONDITION)?.to_owned())).collect()
+        conditions.filter_map(|condition| Some(condition.strip_prefix(&self.prefix)?.to_owned())).collect()
     }
 
     pub fn drains(&self, address: &str) -> bool {
@@ -65,7 +82,7 @@ impl ConditionRule {
             )
             .into());
         }
-        let condition = format!("{DRAIN_CONDITION}{address}");
+        let condition = format!("{}{address}", self.prefix);
         if self.text.is_empty() {
             self.set_text(format!(
                 "configVersion: v3.0\nscope: service\nkey: {}\nenabled: true\nforce: true\nruntime: true\n\
@@ -99,10 +116,14 @@ impl ConditionRule {
         Ok(None)
     }
 
-    /// Removes the conditions for `address`, except for one that another drained provider may depend on.
+    /// Removes the condition for `address` that Java and Rust follow.
     pub fn restore(&mut self, address: &str) -> Result<()> {
         self.ensure_valid()?;
-        self.remove(&format!("{DRAIN_CONDITION}{address}"))?;
+        self.remove(&format!("{}{address}", self.prefix))
+    }
+
+    /// Removes dubbo-go's condition, unless another drained provider may depend on it.
+    pub fn restore_for_go(&mut self, address: &str) -> Result<()> {
         let for_go = |address: &str| {
             let (host, port) = host_and_port(address).unwrap_or_default();
             [go_condition("host", host), go_condition("port", port)]

@@ -204,7 +204,8 @@ async fn plan_copies(
     address: &str,
 ) -> Result<()> {
     for (name, key) in provided {
-        let mut copy = ConditionRule::read(reader, join(DEFAULT_RULES, name)).await?;
+        let mut copy =
+            ConditionRule::read(reader, join(DEFAULT_RULES, name)).await?.copies_from(service.root);
         if !copy.drains(address) {
             copy.drain(key, address)?;
             plan.copies.push(copy);
@@ -255,13 +256,16 @@ async fn plan_restore(reader: &Reader<'_>, service: &Service<'_>, address: &str)
     if service.root != DEFAULT_ROOT {
         for rule in &plan.changes {
             match ConditionRule::read(reader, join(DEFAULT_RULES, name_of(&rule.path))).await {
-                Ok(copy) => plan.copies.extend(copy.drains(address).then_some(copy)),
+                Ok(copy) => plan
+                    .copies
+                    .extend(Some(copy.copies_from(service.root)).filter(|copy| copy.drains(address))),
                 Err(error) if error.exit == Exit::Unavailable => return Err(error),
                 Err(error) => _ = plan.notes.insert(format!("A copy of the drain may remain: {error}.")),
             }
         }
     }
     plan.changes.iter_mut().chain(&mut plan.copies).try_for_each(|rule| rule.restore(address))?;
+    plan.changes.iter_mut().try_for_each(|rule| rule.restore_for_go(address))?;
     Ok(plan)
 }
 
