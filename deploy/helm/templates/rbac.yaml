@@ -5,6 +5,8 @@
   {{- $pods = append $pods (print $name "-" .) }}
   {{- $claims = append $claims (print "data-" $name "-" .) }}
 {{- end }}
+{{- $secrets := list (print $name "-state") }}
+{{- if not (.Values.auth).existingSecret }}{{ $secrets = append $secrets (print $name "-auth") }}{{ end }}
 {{- range $account := list "member" "operator" }}
 ---
 apiVersion: v1
@@ -21,11 +23,12 @@ metadata:
 rules:
   - { apiGroups: [apps], resources: [statefulsets, statefulsets/scale], resourceNames: [{{ quote $name }}], verbs: [get] }
   - { apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: {{ toJson $claims }}, verbs: [list] }
-  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-state, {{ $name }}-state-mirror], verbs: [get, patch{{ if eq $account "operator" }}, create{{ end }}] }
+  {{- range $secrets }}
+  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ . }}, {{ . }}-mirror], verbs: [get, patch{{ if eq $account "operator" }}, create{{ end }}] }
   # OpenShift lets only those set an object's owner who may delete it.
-  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-state-mirror], verbs: [delete] }
+  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ . }}-mirror], verbs: [delete] }
+  {{- end }}
   {{- if eq $account "operator" }}
-  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-auth-mirror], verbs: [delete] }
   {{- with regexReplaceAll "/\\S*" (include "zk.otherSecrets" $) "" | splitList " " | compact | uniq }}
   - { apiGroups: [""], resources: [secrets], resourceNames: {{ toJson . }}, verbs: [get] }
   {{- end }}
@@ -34,10 +37,9 @@ rules:
   {{- end }}
   - { apiGroups: [""], resources: [pods], resourceNames: {{ toJson $pods }}, verbs: [get, patch, delete] }
   - { apiGroups: [""], resources: [pods/eviction], resourceNames: {{ toJson $pods }}, verbs: [create] }
-  - apiGroups: [""]
-    resources: [secrets]
-    resourceNames: {{ list (include "zk.authSecret" $) (include "zk.authSource" $) | uniq | toJson }}
-    verbs: [get{{ if not ($.Values.auth).existingSecret }}, patch, create{{ end }}]
+  {{- with ($.Values.auth).existingSecret }}
+  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ quote . }}], verbs: [get] }
+  {{- end }}
   {{- else }}
   # A member that is asked to stop checks whether the whole release is being deleted.
   - { apiGroups: [""], resources: [pods], resourceNames: {{ toJson $pods }}, verbs: [get] }

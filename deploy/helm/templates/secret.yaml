@@ -15,13 +15,14 @@ metadata:
   name: {{ $secret }}
   {{- include "zk.secretMetadata" $ | nindent 2 }}
 {{- /*
-Pods of chart 0.1.2 read this Secret itself, and their operator would generate new credentials. Unlike `data`, `stringData` is not
-removed when a later revision omits it.
+Chart 0.1.2 knows no mirror: its operator would generate new credentials, and restart the members that have not reported theirs.
+A later revision that omits `stringData` removes nothing, unlike with `data`.
 */}}
-{{- if and (eq $secret $auth) $found.data (has (print $name "-chart") (include "zk.earlierConfigMaps" $ | splitList " ")) }}
-stringData:
-  {{- range $key, $value := pick $found.data "super-password" "session-secret" }}
-  {{ $key }}: {{ b64dec $value | toJson }}
+{{- if has (print $name "-chart") (include "zk.earlierConfigMaps" $ | splitList " ") }}
+  {{- $kept := dict }}
+  {{- range $key, $value := (lookup "v1" "Secret" $.Release.Namespace $secret).data }}
+    {{- if or (eq $secret $auth) (hasPrefix "credentials-" $key) }}{{ $_ := set $kept $key (b64dec $value) }}{{ end }}
   {{- end }}
+stringData: {{ toJson $kept }}
 {{- end }}
 {{- end }}

@@ -116,6 +116,9 @@ spec:
             {{- if .Values.maintenance }}
             - { name: ZK_MAINTENANCE, value: "true" }
             {{- end }}
+            {{- if not (.Values.auth).existingSecret }}
+            - { name: ZK_CHART_GENERATED_SECRET, value: {{ include "zk.authSecret" . | quote }} }
+            {{- end }}
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             {{- include "zk.releaseEnv" . | nindent 12 }}

@@ -137,15 +137,16 @@ def forced_replacement(kubelet, chart):
     succeeds(run("kubectl", "replace", "--filename=-", input=succeeds(run("helm", "get", "manifest", "force"))))
     check_untouched(release, uids, 15)
     assert credentials(release) == secrets
-    # A container restarts while no operator could refill the credentials. The members refill the state.
+    # A container restarts at once, and a script sets one key. The members refill the rest without the operator.
     state = kubelet.cluster.core("secrets/force-state")["data"]
     scale("deployment/force-operator", 0)
     wait_until("the operator is gone", lambda: not release.pod("operator"))
     empty = succeeds(run("helm", "template", "force", chart, "--set=image=zk:new", "--show-only=templates/secret.yaml"))
     succeeds(run("kubectl", "replace", "--filename=-", input=empty))
+    kubelet.cluster.core("secrets/force-auth", {"stringData": {"super-password": secrets["super-password"]}}, "PATCH")
     release.pod(0).kill()
     check_untouched(release, uids)
-    assert kubelet.cluster.core("secrets/force-state")["data"] == state
+    assert kubelet.cluster.core("secrets/force-state")["data"] == state and credentials(release) == secrets
     scale("deployment/force-operator", 1)
     # The members write their reports again.
     succeeds(run("kubectl", "delete", "secret", "force-state"))

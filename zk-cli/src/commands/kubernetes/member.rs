@@ -157,6 +157,10 @@ impl Member<'_> {
 
     /// Returns the time until the next report, or `None` if the server must restart.
     async fn report(&self, membership: Membership) -> Result<Option<Duration>> {
+        if let Ok(name) = variable("ZK_CHART_GENERATED_SECRET") {
+            // Reading refills it after a forced upgrade, whose operator may not start. A later role may forbid that.
+            let _ = self.api.mirrored_secret(&name).await;
+        }
         let has_history = self.volume.has_history()?;
         if !self.record(start::report(&self.me, has_history, &self.api.state().await?)).await? {
             return Ok(Some(Duration::ZERO));

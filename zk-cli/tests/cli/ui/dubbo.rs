@@ -215,6 +215,9 @@ fn a_drain_in_a_group_is_copied_to_the_default_rules() {
     assert_eq!(zk.run(&["acl", "get", CONDITIONS]), "world:anyone:cdrwa\n");
     assert_eq!(in_group(&console, "restore").0, 200);
     assert_eq!(zk.run(&["ls", "/dubbo/config/dubbo"]) + &zk.run(&["ls", "/staging/config/dubbo"]), "");
+    in_group(&console, "drain");
+    zk.run(&["delete", GROUP_CONDITIONS]);
+    assert_eq!(in_group(&console, "restore").1["rules"], json!([CONDITIONS]));
 }
 
 #[test]

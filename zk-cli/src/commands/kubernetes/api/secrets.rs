@@ -15,8 +15,7 @@ use crate::commands::kubernetes::decide::state::{Key, State, Update};
 use crate::commands::kubernetes::objects::Secret;
 
 const REFILLS: &str = "zk-server/refills";
-/// A key that keeps the state from becoming empty, which would look like a forced upgrade.
-const IN_USE: &str = "in-use";
+const MARK: &str = "zk-server/mirrored";
 
 pub fn mirror_name(name: &str) -> String {
     format!("{name}-mirror")
@@ -37,10 +36,9 @@ impl Api<'_> {
     /// Returns false if the state has changed since it was read.
     pub async fn record(self, update: &Update) -> Result<bool> {
         let values = || update.values.iter().map(|(key, value)| (*key, value.as_deref()));
-        let mut data: BTreeMap<_, _> = values()
+        let data: BTreeMap<_, _> = values()
             .map(|(key, value)| (key.to_string(), value.map(|value| STANDARD.encode(value))))
             .collect();
-        data.insert(IN_USE.into(), Some(STANDARD.encode("true")));
         let is_written =
             self.compare_and_set(&self.state_name(), &update.version, json!({"data": data})).await?;
         // Reading brings the mirror up to date.
@@ -64,16 +62,16 @@ impl Api<'_> {
             let original = Original {
                 uid: secret.metadata.uid.clone(),
                 version: secret.metadata.resource_version.clone(),
+                is_marked: secret.metadata.annotations.contains_key(MARK),
                 data: secret.data.clone(),
             };
             match mirror::decide(&mirror, &original) {
                 mirror::Step::UseOriginal => return Ok(secret),
-                mirror::Step::Refill => {
-                    Log::default().say(format!(
-                        "refilling the emptied Secret {name}; to start anew, delete it instead"
-                    ));
-                    self.compare_and_set(name, &original.version, replacing(&original.data, &mirror.data))
-                        .await?;
+                mirror::Step::Refill(data) => {
+                    let patch = json!({"metadata": {"annotations": {MARK: "true"}}, "data": data});
+                    if self.compare_and_set(name, &original.version, patch).await? && data != original.data {
+                        Log::default().say(format!("refilled the replaced Secret {name} from {mirror_name}"));
+                    }
                 }
                 mirror::Step::WriteMirror(new) => {
                     let mut patch = replacing(&mirror.data, &new.data);

@@ -11,6 +11,8 @@ pub type Data = BTreeMap<String, String>;
 pub struct Original {
     pub uid: String,
     pub version: String,
+    /// Whether it has the annotation of the last refill. Patches keep that, and a replacement does not.
+    pub is_marked: bool,
     pub data: Data,
 }
 
@@ -18,7 +20,7 @@ pub struct Original {
 pub struct Mirror {
     /// The UID of the original. A Secret that the user has deleted is not refilled.
     pub owner: String,
-    /// The version of the original that is to be overwritten.
+    /// The version of the original that is to be refilled.
     pub refills: Option<String>,
     pub data: Data,
 }
@@ -27,8 +29,8 @@ pub struct Mirror {
 #[derive(Debug, PartialEq)]
 pub enum Step {
     WriteMirror(Mirror),
-    /// Give the original the mirror's data.
-    Refill,
+    /// Mark the original, and give it this data. What was written since the replacement takes precedence.
+    Refill(Data),
     UseOriginal,
 }
 
@@ -37,9 +39,9 @@ pub fn decide(mirror: &Mirror, original: &Original) -> Step {
     let copy = Mirror { owner: original.uid.clone(), refills: None, data: original.data.clone() };
     if mirror.owner != original.uid {
         Step::WriteMirror(copy)
-    } else if mirror.refills.as_ref() == Some(&original.version) {
-        if mirror.data == original.data { Step::UseOriginal } else { Step::Refill }
-    } else if original.data.is_empty() {
+    } else if !original.is_marked && mirror.refills.as_ref() == Some(&original.version) {
+        Step::Refill(mirror.data.clone().into_iter().chain(copy.data).collect())
+    } else if !original.is_marked {
         // This fails the write of any pod that has read the original before it was emptied.
         Step::WriteMirror(Mirror { refills: Some(original.version.clone()), ..mirror.clone() })
     } else if *mirror == copy {
@@ -53,7 +55,7 @@ pub fn decide(mirror: &Mirror, original: &Original) -> Step {
 mod tests {
     use super::*;
 
-    /// Pods add keys, one request at a time, while the original is emptied again and again.
+    /// Pods add keys, one request at a time, while the original is replaced again and again.
     #[test]
     fn data_that_a_pod_has_used_is_never_lost() {
         let mut refills = 0;
@@ -62,10 +64,20 @@ mod tests {
             let (mut mirror, mut mirror_version, mut original) = (Mirror::default(), 0, Original::default());
             let (mut pods, mut used) = ([const { (None, None) }; 3], Data::new());
             for now in 1..500 {
-                let written = |data| Original { version: now.to_string(), data, ..Original::default() };
+                let written = |data| Original {
+                    version: now.to_string(),
+                    is_marked: true,
+                    data,
+                    ..Original::default()
+                };
                 let pod = &mut pods[rng.usize(0..3)];
                 match pod.clone() {
-                    _ if rng.u8(0..30) == 0 => original = written(Data::new()),
+                    _ if rng.u8(0..30) == 0 => {
+                        original = Original {
+                            is_marked: false,
+                            ..written(Data::from_iter(rng.bool().then(Default::default)))
+                        }
+                    }
                     (None, _) => pod.0 = Some((mirror.clone(), mirror_version, used.clone())),
                     (_, None) => pod.1 = Some(original.clone()),
                     (Some((seen, version, used_before)), Some(mut read)) => {
@@ -75,8 +87,8 @@ mod tests {
                             Step::WriteMirror(new) if version == mirror_version => {
                                 (mirror, mirror_version) = (new, now)
                             }
-                            Step::Refill if is_current => {
-                                (original, refills) = (written(seen.data), refills + 1)
+                            Step::Refill(data) if is_current => {
+                                (original, refills) = (written(data), refills + 1)
                             }
                             Step::UseOriginal => {
                                 assert!(

@@ -109,6 +109,8 @@ impl View {
             }
             if pod.is_ready && self.ensemble.serves(id) {
                 facts.push((Key::Served(id), Some(&*pod.revision)));
+                // A mirror from before a rollback can list a restore that chart 0.1.2 has finished.
+                facts.push((Key::Staged(id), None));
             }
         }
         self.state.update(facts)

@@ -48,11 +48,21 @@ impl<'a> Service<'a> {
     }
 
     /// There is one for each version and group.
-    async fn read_rules(&self, reader: &Reader<'_>) -> Result<Vec<ConditionRule>> {
-        let (listing, prefix) = (reader.children_or_none(&self.rules).await?, interface_of(self.name) + ":");
+    async fn read_rules(&self, reader: &Reader<'_>, dir: &str) -> Result<Vec<ConditionRule>> {
+        let (listing, prefix) = (reader.children_or_none(dir).await?, interface_of(self.name) + ":");
         let own =
             listing.names.iter().filter(|name| name.starts_with(&prefix) && name.ends_with(RULE_ENDING));
-        try_join_all(own.map(|name| ConditionRule::read(reader, join(&self.rules, name)))).await
+        try_join_all(own.map(|name| ConditionRule::read(reader, join(dir, name)))).await
+    }
+
+    /// The default registry's rules, with the drains that were copied from this group.
+    async fn read_copies(&self, reader: &Reader<'_>) -> Result<Vec<ConditionRule>> {
+        Ok(self
+            .read_rules(reader, DEFAULT_RULES)
+            .await?
+            .into_iter()
+            .map(|rule| rule.copies_from(self.root))
+            .collect())
     }
 }
 
@@ -247,22 +257,16 @@ fn losses(before: &ServiceReport, after: &ServiceReport, address: &str) -> Vec<S
 }
 
 async fn plan_restore(reader: &Reader<'_>, service: &Service<'_>, address: &str) -> Result<Plan> {
-    let mut changes = service.read_rules(reader).await?;
-    changes.retain(|rule| rule.drains(address));
-    if changes.is_empty() {
-        return Err(format!("the console has not drained {address} from this service").into());
+    let mut plan = Plan { changes: service.read_rules(reader, &service.rules).await?, ..Plan::default() };
+    match service.read_copies(reader).await {
+        Ok(copies) => plan.copies = copies,
+        Err(error) if error.exit == Exit::Unavailable => return Err(error),
+        Err(error) => _ = plan.notes.insert(format!("A copy of the drain may remain: {error}.")),
     }
-    let mut plan = Plan { changes, ..Plan::default() };
-    if service.root != DEFAULT_ROOT {
-        for rule in &plan.changes {
-            match ConditionRule::read(reader, join(DEFAULT_RULES, name_of(&rule.path))).await {
-                Ok(copy) => plan
-                    .copies
-                    .extend(Some(copy.copies_from(service.root)).filter(|copy| copy.drains(address))),
-                Err(error) if error.exit == Exit::Unavailable => return Err(error),
-                Err(error) => _ = plan.notes.insert(format!("A copy of the drain may remain: {error}.")),
-            }
-        }
+    plan.changes.retain(|rule| rule.drains(address));
+    plan.copies.retain(|rule| rule.drains(address));
+    if plan.rules().next().is_none() {
+        return Err(format!("the console has not drained {address} from this service").into());
     }
     plan.changes.iter_mut().chain(&mut plan.copies).try_for_each(|rule| rule.restore(address))?;
     plan.changes.iter_mut().try_for_each(|rule| rule.restore_for_go(address))?;
@@ -271,7 +275,9 @@ async fn plan_restore(reader: &Reader<'_>, service: &Service<'_>, address: &str)
 
 /// The addresses that can be restored. Their providers need not be registered.
 pub async fn drained(shared: &Cache, path: &str) -> Result<BTreeSet<String>> {
-    let rules = Service::at(path)?.read_rules(&shared.reader()).await?;
+    let (service, reader) = (Service::at(path)?, shared.reader());
+    let mut rules = service.read_rules(&reader, &service.rules).await?;
+    rules.extend(service.read_copies(&reader).await.unwrap_or_default());
     Ok(rules.iter().flat_map(ConditionRule::drained).collect())
 }
 
