@@ -148,6 +148,8 @@ def forced_replacement(kubelet, chart):
     check_untouched(release, uids)
     assert kubelet.cluster.core("secrets/force-state")["data"] == state and credentials(release) == secrets
     scale("deployment/force-operator", 1)
+    # As `kubectl apply` of the chart does, after one that has set a key.
+    kubelet.cluster.core("secrets/force-auth", {"data": None}, "PATCH")
     # The members write their reports again.
     succeeds(run("kubectl", "delete", "secret", "force-state"))
     check_untouched(release, uids, 15)

@@ -8,9 +8,9 @@ use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest, Sha256};
 use zk_server::auth::{DigestAlg, digest_id};
 
+pub use super::decide::mirror::PASSWORD;
 use super::settings::Settings;
 
-pub const PASSWORD: &str = "super-password";
 pub const SESSION_SECRET: &str = "session-secret";
 
 pub struct Credentials {

@@ -5,6 +5,9 @@
 
 use std::collections::BTreeMap;
 
+/// The key without which the credentials are unusable.
+pub const PASSWORD: &str = "super-password";
+
 pub type Data = BTreeMap<String, String>;
 
 #[derive(Clone, Debug, Default)]
@@ -36,12 +39,15 @@ pub enum Step {
 
 /// The mirror must have been read first.
 pub fn decide(mirror: &Mirror, original: &Original) -> Step {
+    // A tool that has once applied the data removes it by a patch, which keeps the mark.
+    let is_lost =
+        !original.is_marked || (mirror.data.contains_key(PASSWORD) && !original.data.contains_key(PASSWORD));
     let copy = Mirror { owner: original.uid.clone(), refills: None, data: original.data.clone() };
     if mirror.owner != original.uid {
         Step::WriteMirror(copy)
-    } else if !original.is_marked && mirror.refills.as_ref() == Some(&original.version) {
+    } else if is_lost && mirror.refills.as_ref() == Some(&original.version) {
         Step::Refill(mirror.data.clone().into_iter().chain(copy.data).collect())
-    } else if !original.is_marked {
+    } else if is_lost {
         // This fails the write of any pod that has read the original before it was emptied.
         Step::WriteMirror(Mirror { refills: Some(original.version.clone()), ..mirror.clone() })
     } else if *mirror == copy {
