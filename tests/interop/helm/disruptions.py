@@ -274,6 +274,7 @@ def orphaned_while_terminating(kubelet, chart):
     release.repair_members()
     release.apply()
     wait_until("the pod is back", lambda: release.pod(2), 90)
+    release.wait_for_ready(3)
     release.wait()
     workload.verify()
     release.uninstall()
