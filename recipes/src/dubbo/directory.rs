@@ -202,6 +202,10 @@ impl Directory {
         if call.now_ms == 0 {
             call.now_ms = self.clock.now_ms();
         }
+        if !call.key.is_empty() {
+            call.hash_nodes =
+                self.setting(None, call.method, "hash.nodes").and_then(|nodes| nodes.parse().ok());
+        }
         let view = self.views.borrow().clone();
         let routed = view.router.route(&view.usable, &call, eligible);
         read(&view.usable, &routed, &call)
@@ -231,7 +235,6 @@ impl Directory {
 
     /// A call setting, with Dubbo's precedence: the method's before the service's, and the consumer's before the
     /// provider's. Both have overrides applied. Without a provider, the first one counts.
-    #[cfg(feature = "tonic")]
     pub(crate) fn setting(&self, provider: Option<&Url>, method: &str, key: &str) -> Option<String> {
         let view = self.views.borrow().clone();
         let urls = [Some(view.router.consumer()), provider.or(view.usable.get(0).map(|first| first.url()))];

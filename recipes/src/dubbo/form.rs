@@ -9,7 +9,7 @@ pub(crate) fn encode(text: &str) -> String {
 
 /// Reverses [`encode`]. Returns `None` for a malformed escape or invalid UTF-8, which `form_urlencoded::parse` would
 /// silently accept.
-pub(super) fn decode(text: &str) -> Option<String> {
+pub(crate) fn decode(text: &str) -> Option<String> {
     if !text.split('%').skip(1).all(starts_with_hex_byte) {
         return None;
     }

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 
+use super::hessian::Encoder;
 use crate::discovery::Instance;
 
 pub(super) type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
@@ -15,6 +16,15 @@ pub(super) struct Request<'a> {
     pub revision: &'a str,
     pub address: String,
     pub token: Option<&'a str>,
+}
+
+impl Request<'_> {
+    /// The revision in Hessian.
+    pub fn argument(&self) -> bytes::Bytes {
+        let mut encoder = Encoder::default();
+        encoder.string(self.revision);
+        encoder.output.into()
+    }
 }
 
 /// The start of a provider's error message, which may include a stack trace.

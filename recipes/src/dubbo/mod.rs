@@ -14,6 +14,10 @@ mod discover;
 mod export;
 mod exporter;
 pub(crate) mod form;
+pub(crate) mod frame;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod go;
 pub(crate) mod hessian;
 mod inputs;

@@ -120,7 +120,8 @@ impl Registry {
 
     /// Persists subscriptions to a file, which [`subscribe`](Registry::subscribe) falls back on if it cannot read the
     /// registry within 3 s. To start without a server, also connect the client with
-    /// [`lazy`](zk_client::ConnectBuilder::lazy). Use one file per process. Read and write errors are logged.
+    /// [`lazy`](zk_client::ConnectBuilder::lazy). Use one file per process and ensemble; registries can share it.
+    /// Missing directories are created. Read and write errors are logged.
     pub fn cache_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.saved = Some(Arc::new(CacheFile::new(path.into())));
         self

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,97 +17,126 @@ const LEN_MAX: u64 = 64 << 20;
 /// How long a subscription tries to read the registry before it falls back on the file.
 pub(super) const REGISTRY_WAIT: Duration = Duration::from_secs(3);
 
+/// The input that names an entry's registry. Releases before 0.1.3 did not write it.
+const ROOT: &str = "registry";
+
+/// Registries can share a file, even by different paths, so each update reads it again under this lock.
+static UPDATING: Mutex<()> = Mutex::new(());
+
+type Entries = BTreeMap<String, Values>;
+
 /// A JSON file with the inputs of each subscription, by service key.
 #[derive(Debug)]
 pub(super) struct CacheFile {
     path: Arc<PathBuf>,
-    content: Arc<Mutex<Content>>,
-    next: AtomicU64,
+    /// The updates that wait to be written, in their order.
+    pending: Arc<Mutex<Vec<Update>>>,
     /// Whether the last subscription has waited for the registry in vain.
     pub has_timed_out: AtomicBool,
 }
 
-#[derive(Debug, Default)]
-struct Content {
-    /// `None` until the file was read.
-    services: Option<BTreeMap<String, Values>>,
-    /// Sequence number of the latest write per service. Background writes can be reordered.
-    stored: BTreeMap<String, u64>,
+#[derive(Debug, Clone)]
+struct Update {
+    root: String,
+    service: String,
+    values: Values,
+    keep_last: bool,
 }
 
 impl CacheFile {
     pub fn new(path: PathBuf) -> Self {
-        CacheFile {
-            path: Arc::new(path),
-            content: Arc::default(),
-            next: AtomicU64::new(1),
-            has_timed_out: false.into(),
-        }
+        CacheFile { path: Arc::new(path), pending: Arc::default(), has_timed_out: false.into() }
     }
 
-    /// Returns the saved inputs of a service.
-    pub async fn load(&self, service: &str) -> Option<Values> {
-        let (path, content, service) = (self.path.clone(), self.content.clone(), service.to_owned());
-        let loaded = tokio::task::spawn_blocking(move || {
-            let mut content = content.lock();
-            content.services(&path).get(&service).cloned()
-        });
-        loaded.await.ok().flatten()
+    /// Returns the saved inputs of a service in the registry at `root`.
+    pub async fn load(&self, root: &str, service: &str) -> Option<Values> {
+        let path = self.path.clone();
+        let mut entries = tokio::task::spawn_blocking(move || read(&path))
+            .await
+            .ok()?
+            .inspect_err(|error| {
+                tracing::warn!(path = %self.path.display(), %error, "dubbo: failed to read the cache file");
+            })
+            .ok()?;
+        let mut values = entries.remove(&key(&entries, root, service))?;
+        values.remove(ROOT);
+        Some(values)
     }
 
     /// Saves the inputs in the background. With `keep_last`, an empty provider list does not replace a saved one.
-    pub fn store(&self, service: &str, names: Values, keep_last: bool) {
-        let (path, content, service) = (self.path.clone(), self.content.clone(), service.to_owned());
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+    pub fn store(&self, root: &str, service: &str, values: Values, keep_last: bool) {
+        let mut waiting = self.pending.lock();
+        waiting.retain(|old| {
+            (&*old.root, &*old.service, old.keep_last) != (root, service, keep_last)
+                || !categories(&old.values).eq(categories(&values))
+        });
+        waiting.push(Update { root: root.into(), service: service.into(), values, keep_last });
+        let (path, pending) = (self.path.clone(), self.pending.clone());
         drop(tokio::task::spawn_blocking(move || {
-            let mut content = content.lock();
-            if content.stored.get(&service).is_some_and(|last| *last > number) {
-                return;
-            }
-            content.stored.insert(service.clone(), number);
-            let services = content.services(&path);
-            let known = services.entry(service).or_default();
-            if !keep_last && names.contains_key("providers") {
-                // Forget old revisions and rules. Plain categories may belong to another subscription.
-                known.retain(|key, _| !key.contains(':'));
-            }
-            for (key, names) in names {
-                let lists_providers = key == "providers" || key.starts_with(INSTANCES);
-                if !(keep_last && lists_providers && names.is_empty()) {
-                    known.insert(key, names);
-                }
-            }
-            if let Err(error) = write(&path, services) {
+            let _updating = UPDATING.lock();
+            let updates = std::mem::take(&mut *pending.lock());
+            if !updates.is_empty()
+                && let Err(error) = update(&path, updates.clone())
+            {
+                // The next update tries again.
+                pending.lock().splice(..0, updates);
                 tracing::error!(path = %path.display(), %error, "dubbo: failed to write the cache file");
             }
         }));
     }
 }
 
-impl Content {
-    fn services(&mut self, path: &PathBuf) -> &mut BTreeMap<String, Values> {
-        self.services.get_or_insert_with(|| match read(path) {
-            Ok(services) => services,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
-            Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "dubbo: failed to read the cache file");
-                BTreeMap::new()
-            }
-        })
-    }
+/// Subscriptions of one service can differ in these.
+fn categories(values: &Values) -> impl Iterator<Item = &String> {
+    values.keys().filter(|key| !key.contains(':'))
 }
 
-fn read(path: &PathBuf) -> io::Result<BTreeMap<String, Values>> {
-    if std::fs::metadata(path)?.len() > LEN_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "file exceeds 64 MiB"));
+/// The service key, with the root as a prefix if another registry has taken it.
+fn key(entries: &Entries, root: &str, service: &str) -> String {
+    let is_taken =
+        entries.get(service).and_then(|values| values.get(ROOT)).is_some_and(|owner| *owner != [root]);
+    if is_taken { format!("{root} {service}") } else { service.to_owned() }
+}
+
+fn update(path: &Path, updates: Vec<Update>) -> io::Result<()> {
+    let mut entries = match read(path) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) => {
+            Entries::new()
+        }
+        entries => entries?,
+    };
+    for Update { root, service, values: names, keep_last } in updates {
+        let known = entries.entry(key(&entries, &root, &service)).or_default();
+        known.insert(ROOT.into(), vec![root]);
+        if !keep_last && names.contains_key("providers") {
+            // Forget old revisions and rules. Plain categories may belong to another subscription.
+            known.retain(|key, _| !key.contains(':'));
+        }
+        for (key, names) in names {
+            let lists_providers = key == "providers" || key.starts_with(INSTANCES);
+            if !(keep_last && lists_providers && names.is_empty()) {
+                known.insert(key, names);
+            }
+        }
     }
-    serde_json::from_slice(&std::fs::read(path)?).map_err(io::Error::from)
+    write(path, &entries)
+}
+
+fn read(path: &Path) -> io::Result<Entries> {
+    match std::fs::metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Entries::new()),
+        Ok(file) if file.len() > LEN_MAX => {
+            Err(io::Error::new(io::ErrorKind::InvalidData, "file exceeds 64 MiB"))
+        }
+        _ => Ok(serde_json::from_slice(&std::fs::read(path)?)?),
+    }
 }
 
 /// Replaces the file atomically.
-fn write(path: &PathBuf, services: &BTreeMap<String, Values>) -> io::Result<()> {
-    let mut part = path.clone().into_os_string();
+fn write(path: &Path, entries: &Entries) -> io::Result<()> {
+    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    let mut part = path.as_os_str().to_owned();
     part.push(".part");
-    std::fs::write(&part, serde_json::to_vec_pretty(services)?)?;
+    std::fs::write(&part, serde_json::to_vec_pretty(entries)?)?;
     std::fs::rename(&part, path)
 }

@@ -55,7 +55,8 @@ impl Subscription {
 
     /// The view that the cache file describes, if it has this service.
     pub async fn saved_view(&mut self) -> Option<View> {
-        let values = self.registry.saved.as_ref()?.load(&self.consumer.service_key()).await?;
+        let values =
+            self.registry.saved.as_ref()?.load(self.registry.root(), &self.consumer.service_key()).await?;
         (!values.is_empty()).then(|| {
             // A provider that is slow to serve its metadata must not make the registry look unreadable.
             self.instances.max_fetch_wait = Some(REGISTRY_WAIT / 2);
@@ -73,7 +74,12 @@ impl Subscription {
             if let Some(values) = inputs.end_pass()?.filter(|values| *values != published) {
                 if let Some(saved) = &self.registry.saved {
                     let keep_providers = view.nothing_registered && self.registry.keep_last;
-                    saved.store(&self.consumer.service_key(), values.clone(), keep_providers);
+                    saved.store(
+                        self.registry.root(),
+                        &self.consumer.service_key(),
+                        values.clone(),
+                        keep_providers,
+                    );
                 }
                 for instance in view.unresolved.iter().filter(|new| !previous.unresolved.contains(new)) {
                     instance.log(&self.consumer);

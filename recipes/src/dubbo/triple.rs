@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 
+use bytes::Bytes;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use tonic::client::Grpc;
 use tonic::transport::Endpoint;
 use tonic_prost::ProstCodec;
@@ -52,22 +53,17 @@ struct ServiceInfoV2 {
 pub(crate) struct RequestWrapper {
     #[prost(string, tag = 1)]
     serialization: String,
-    #[prost(bytes = "vec", repeated, tag = 2)]
-    arguments: Vec<Vec<u8>>,
+    #[prost(bytes = "bytes", repeated, tag = 2)]
+    arguments: Vec<Bytes>,
     #[prost(string, repeated, tag = 3)]
     argument_types: Vec<String>,
 }
 
 impl RequestWrapper {
-    /// Each argument is given with its Java type.
-    pub fn new(arguments: &[(&str, Value)]) -> std::result::Result<Self, String> {
-        let encoded = arguments.iter().map(|(_, value)| hessian::encode([value]));
-        Ok(RequestWrapper {
-            // Triple's name for Hessian 2.
-            serialization: "hessian4".to_owned(),
-            arguments: encoded.collect::<std::result::Result<_, _>>()?,
-            argument_types: arguments.iter().map(|(class, _)| (*class).to_owned()).collect(),
-        })
+    /// Each argument is a Hessian stream.
+    pub fn new(argument_types: Vec<String>, arguments: Vec<Bytes>) -> Self {
+        // Triple's name for Hessian 2.
+        RequestWrapper { serialization: "hessian4".to_owned(), arguments, argument_types }
     }
 }
 
@@ -80,11 +76,11 @@ pub(crate) struct ResponseWrapper {
 }
 
 impl ResponseWrapper {
-    pub fn value(&self) -> std::result::Result<hessian::Value, String> {
+    pub fn hessian(&self) -> hessian::Result<&[u8]> {
         if !self.serialization.starts_with("hessian") {
             return Err(format!("the reply is in {:?} instead of Hessian 2", excerpt(&self.serialization)));
         }
-        Decoder::new(&self.data).read()
+        Ok(&self.data)
     }
 }
 
@@ -96,10 +92,12 @@ pub(super) async fn fetch(request: &Request<'_>) -> Result<Option<MetadataInfo>>
             call(request, &format!("/{INTERFACE}V2/GetMetadataInfo"), "2.0.0", message).await?;
         return Ok(serde_json::from_value(json!({"app": app, "revision": revision, "services": services}))?);
     }
-    let message = RequestWrapper::new(&[("java.lang.String", request.revision.into())])?;
+    let message = RequestWrapper::new(vec!["java.lang.String".into()], vec![request.argument()]);
     let reply: ResponseWrapper =
         call(request, &format!("/{INTERFACE}/getMetadataInfo"), "1.0.0", message).await?;
-    Ok(reply.value()?.to()?)
+    let mut decoder = Decoder::new(reply.hessian()?);
+    let value = decoder.read()?;
+    Ok(decoder.graph.at(&value).to()?)
 }
 
 async fn call<Message, Reply>(

@@ -3,19 +3,21 @@
 use std::sync::Arc;
 
 use http::request::Parts;
-use http::{HeaderMap, Request, Response};
+use http::{Request, Response};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::body::Body;
-use tonic::{Code, Status, TimeoutExpired, transport};
+use tonic::{Code, Status, TimeoutExpired};
 
-use super::java::Invocation;
+use super::failure::{Failure, is_rejection};
 use super::replay::Replay;
-use super::source::{arguments, attachments, call_of};
-use super::{Shared, causes, deadline, describe, response, throttle};
+use super::source::{arguments, attachments, call_of, invocation};
+use super::{Shared, deadline, response, throttle};
 use crate::discovery::balance::Tried;
 
 /// How often a call is sent again that no provider has processed. This stops a call that every provider refuses.
 const UNPROCESSED_RETRIES: u32 = 16;
+/// The same for a call that a provider could not decode, which may be invalid for all.
+const UNDECODED_RETRIES: usize = 2;
 const DEFAULT_RETRIES: u32 = 2;
 /// How many overloaded providers a retry without budget passes over in search of another.
 const MAX_SKIPPED: usize = 8;
@@ -45,20 +47,22 @@ async fn attempts(
     obstacle: &mut String,
 ) -> Result<Response<Body>, Status> {
     let (attachments, arguments) = (attachments(head), arguments(head));
-    let call = call_of(head, &attachments, &arguments);
-    let is_unary = head.extensions.get::<Invocation>().is_some() || (policy.is_unary)(call.method);
+    let (source, is_java) = (pool.source(), invocation(head).is_some());
+    let key = source.hash_key(head);
+    let call = call_of(head, &attachments, &arguments).key(&key);
+    let is_unary = is_java || (policy.is_unary)(call.method);
     let body = Replay::new(body, policy.replay_limit);
     let mut tried = Tried::default();
     let (mut unprocessed_retries, mut skipped) = (UNPROCESSED_RETRIES, 0);
     let mut retries = if (policy.is_idempotent)(call.method) { policy.retries } else { Some(0) };
-    // The last failure after which a provider may have run the call, or else the first rejection of a token.
+    // The last failure after which a provider may have run the call, or else the first rejection.
     let mut in_doubt = None;
     // The error of the last attempt, if it was a sign of overload.
     let mut overload = None;
-    // The addresses that have rejected a token, each with that token.
+    // The addresses that have rejected the call, each with its token.
     let mut rejected = Vec::new();
     loop {
-        let acquired = pool.acquire(call, &tried, policy.provider_wait, obstacle).await;
+        let acquired = pool.acquire(call, is_java, &tried, policy.provider_wait, obstacle).await;
         let acquired = acquired.filter(|(target, _)| {
             !rejected.iter().any(|(address, token)| *address == target.address && *token == target.token())
         });
@@ -77,33 +81,31 @@ async fn attempts(
             continue;
         }
         *obstacle = format!("no response from {address}");
-        let source = pool.source();
-        let mut head = head.clone();
-        source.address_request(&target, &mut head)?;
         let published =
             || Instant::now().checked_add(is_unary.then(|| source.timeout(&target, call.method))??);
         let limit = deadline.or_else(published);
-        // tonic enforces this header.
-        deadline::propagate(limit, &mut head.headers);
         let retries =
             retries.get_or_insert_with(|| source.retries(&target, call.method).unwrap_or(DEFAULT_RETRIES));
 
         let in_flight = target.begin();
-        let (failure, cause) = match connection.send(Request::from_parts(head, body.body())).await {
+        let mut attempt = connection.send(source, &target, head, &body, limit).await?;
+        if is_java {
+            target.explain(&mut attempt);
+        }
+        let (failure, cause) = match attempt {
             Ok(response) => match response::code(response.headers()) {
                 Some(Code::Cancelled | Code::DeadlineExceeded)
                     if deadline.is_none() && limit.is_some_and(|at| Instant::now() >= at) =>
                 {
                     (Failure::Timeout, TimeoutExpired(()).to_string())
                 }
-                Some(Code::PermissionDenied)
+                Some(code @ (Code::PermissionDenied | Code::Unimplemented | Code::InvalidArgument))
                     if unprocessed_retries > 0
-                        && target
-                            .token()
-                            .is_some_and(|token| is_token_rejection(response.headers(), &token))
+                        && (code != Code::InvalidArgument || rejected.len() < UNDECODED_RETRIES)
+                        && is_rejection(&response, target.token())
                         && body.rewind().is_some() =>
                 {
-                    tracing::debug!("grpc: {address} has rejected its published token; retrying");
+                    tracing::debug!("grpc: {address} has rejected a call before it ran; retrying");
                     unprocessed_retries -= 1;
                     rejected.push((address.clone(), target.token()));
                     in_doubt.get_or_insert(Ok(response.map(|_| Body::empty())));
@@ -132,13 +134,13 @@ async fn attempts(
                     continue;
                 }
             },
-            Err(error) => (Failure::of(&error), describe(&error)),
+            Err(failed) => failed,
         };
         if let Some(status) = body.error() {
             return Err(status);
         }
         if failure == Failure::GoAway || !body.is_started() {
-            pool.retire(address, &connection);
+            pool.retire(&target, &connection);
         }
         let message = format!("the call to {address} failed: {cause}");
         if matches!(failure, Failure::Timeout | Failure::Refused) {
@@ -158,47 +160,5 @@ async fn attempts(
         if !is_unprocessed {
             in_doubt = Some(Err(failure.status(message)));
         }
-    }
-}
-
-/// Whether Java's filter has rejected `token`, before the method ran. A provider that has restarted does so until its new
-/// token is known. A method that passes on the rejection of a call of its own names another token.
-fn is_token_rejection(headers: &HeaderMap, token: &str) -> bool {
-    let ending = format!(", consumer incorrect token is {token}");
-    Status::from_header_map(headers).is_some_and(|status| status.message().ends_with(&ending))
-}
-
-/// Why an attempt got no response.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Failure {
-    /// The provider is shutting the connection down, and has declared the stream unprocessed (RFC 9113, 8.7).
-    GoAway,
-    /// The provider has reset the stream as unprocessed.
-    Refused,
-    /// The attempt's own timeout, from `Endpoint::timeout` or from Dubbo's URLs.
-    Timeout,
-    Other,
-}
-
-impl Failure {
-    fn of(error: &transport::Error) -> Self {
-        if causes(error).any(|cause| cause.is::<TimeoutExpired>()) {
-            return Failure::Timeout;
-        }
-        let from_provider =
-            causes(error).find_map(|cause| cause.downcast_ref::<h2::Error>()).filter(|e| e.is_remote());
-        match from_provider {
-            // h2 reports a GOAWAY only for the streams after its last stream ID.
-            Some(error) if error.is_go_away() => Failure::GoAway,
-            Some(error) if error.reason() == Some(h2::Reason::REFUSED_STREAM) => Failure::Refused,
-            _ => Failure::Other,
-        }
-    }
-
-    fn status(self, message: String) -> Status {
-        Status::new(
-            if self == Failure::Timeout { Code::DeadlineExceeded } else { Code::Unavailable },
-            message,
-        )
     }
 }

@@ -1,102 +1,65 @@
-//! One HTTP/2 connection to a provider.
-//!
-//! tonic considers a connection established once TCP is, and reconnects inside a call. Either would commit calls to
-//! a frozen process, whose kernel still accepts connections. A connection here is therefore established only when
-//! the server has replied, and is never reopened.
+//! A connection to a provider in either protocol.
 
-use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use http::request::Parts;
 use tokio::net::TcpStream;
-use tokio::sync::watch;
-use tonic::body::Body;
-use tonic::transport::{self, Endpoint};
-use tower::{BoxError, ServiceExt};
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+use tower::BoxError;
+
+use super::failure::Attempt;
+use super::http2::{self, Connector};
+use super::replay::Replay;
+use super::source::{Protocol, Source, Target};
+use super::{deadline, dubbo};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-const PING_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The offset of the type in an HTTP/2 frame, and the type of a server's first frame.
-const FRAME_TYPE_OFFSET: usize = 3;
-const SETTINGS: u8 = 4;
-
-pub(super) struct Connector {
-    ping_interval: Duration,
-    pub adjust: Box<dyn Fn(Endpoint) -> Endpoint + Send + Sync>,
-    #[cfg(feature = "tls")]
-    pub tls: Option<transport::ClientTlsConfig>,
-}
-
-impl Connector {
-    pub fn new(ping_interval: Duration) -> Self {
-        Connector {
-            ping_interval,
-            adjust: Box::new(|endpoint| endpoint),
-            #[cfg(feature = "tls")]
-            tls: None,
-        }
-    }
-
-    pub fn uses_tls(&self) -> bool {
-        #[cfg(feature = "tls")]
-        return self.tls.is_some();
-        #[cfg(not(feature = "tls"))]
-        false
-    }
-
-    fn endpoint(&self, address: &str) -> Result<Endpoint, transport::Error> {
-        let scheme = if self.uses_tls() { "https" } else { "http" };
-        let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))?
-            .http2_keep_alive_interval(self.ping_interval)
-            .keep_alive_timeout(PING_TIMEOUT);
-        #[cfg(feature = "tls")]
-        let endpoint = match &self.tls {
-            Some(config) => endpoint.tls_config(config.clone())?,
-            None => endpoint,
-        };
-        Ok((self.adjust)(endpoint))
-    }
-
-    pub async fn connect(&self, address: &str) -> Result<Connection, BoxError> {
-        let endpoint = self.endpoint(address)?;
-        let handshake = async {
-            let stream = TcpStream::connect(address).await?;
-            stream.set_nodelay(true)?;
-            let (publish, mut frame_type) = watch::channel(None);
-            let mut socket = Some(TokioIo::new(Socket { stream, received: 0, frame_type: publish }));
-            let once = tower::service_fn(move |_| {
-                std::future::ready(socket.take().ok_or_else(|| io::Error::other("the connection is closed")))
-            });
-            let channel = endpoint.connect_with_connector(once).await?;
-            let first = *frame_type.wait_for(Option::is_some).await.map_err(|_| "closed by the server")?;
-            // With TLS, the handshake has already shown that the server is alive and has agreed on HTTP/2.
-            if first != Some(SETTINGS) && !self.uses_tls() {
-                return Err("the server does not speak HTTP/2 without TLS".into());
-            }
-            Ok(Connection { channel, socket: frame_type, is_overloaded: Arc::default() })
-        };
-        let limit = endpoint.get_connect_timeout().unwrap_or(CONNECT_TIMEOUT);
-        tokio::time::timeout(limit, handshake).await.map_err(|_| format!("no reply within {limit:?}"))?
-    }
-}
 
 #[derive(Clone)]
 pub(super) struct Connection {
-    channel: transport::Channel,
-    /// Its sender is dropped with the socket.
-    socket: watch::Receiver<Option<u8>>,
+    transport: Transport,
     is_overloaded: Arc<AtomicBool>,
 }
 
+#[derive(Clone)]
+enum Transport {
+    Http2(http2::Connection),
+    Dubbo(Arc<dubbo::Connection>),
+}
+
 impl Connection {
+    /// Returns once the provider has replied.
+    pub async fn open(connector: &Connector, target: &Target) -> Result<Self, BoxError> {
+        let endpoint = connector.endpoint(&target.address)?;
+        let limit = endpoint.get_connect_timeout().unwrap_or(CONNECT_TIMEOUT);
+        let handshake = async {
+            let stream = TcpStream::connect(&target.address).await?;
+            stream.set_nodelay(true)?;
+            Ok::<_, BoxError>(match target.protocol {
+                Protocol::Http2 => Transport::Http2(connector.handshake(endpoint, stream).await?),
+                Protocol::Dubbo => {
+                    Transport::Dubbo(dubbo::Connection::handshake(stream, target.heartbeat()).await?.into())
+                }
+            })
+        };
+        let transport =
+            timeout(limit, handshake).await.map_err(|_| format!("no reply within {limit:?}"))??;
+        Ok(Connection { transport, is_overloaded: Arc::default() })
+    }
+
     pub fn is_open(&self) -> bool {
-        self.socket.has_changed().is_ok()
+        match &self.transport {
+            Transport::Http2(connection) => connection.is_open(),
+            Transport::Dubbo(connection) => connection.is_open(),
+        }
+    }
+
+    /// Whether the provider has asked for no more calls, although it still serves them.
+    pub fn is_read_only(&self) -> bool {
+        matches!(&self.transport, Transport::Dubbo(connection) if connection.is_read_only())
     }
 
     /// Whether the last attempt that ended was rejected or timed out.
@@ -109,60 +72,29 @@ impl Connection {
     }
 
     pub fn is_same(&self, other: &Connection) -> bool {
-        self.socket.same_channel(&other.socket)
+        Arc::ptr_eq(&self.is_overloaded, &other.is_overloaded)
     }
 
-    pub async fn send(&self, request: http::Request<Body>) -> Result<http::Response<Body>, transport::Error> {
-        self.channel.clone().oneshot(request).await
-    }
-}
-
-/// A TCP stream that publishes the type of the first frame that it receives.
-struct Socket {
-    stream: TcpStream,
-    received: usize,
-    frame_type: watch::Sender<Option<u8>>,
-}
-
-impl AsyncRead for Socket {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let start = buf.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
-        if let Some(offset) = FRAME_TYPE_OFFSET.checked_sub(self.received) {
-            let read = &buf.filled()[start..];
-            self.received += read.len();
-            self.frame_type.send_replace(read.get(offset).copied());
-        }
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for Socket {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    /// Makes one attempt, which ends at `limit`. Fails if the request cannot be addressed to this provider.
+    pub async fn send(
+        &self,
+        source: &Source,
+        target: &Target,
+        head: &Parts,
+        body: &Replay,
+        limit: Option<Instant>,
+    ) -> Result<Attempt, Status> {
+        Ok(match &self.transport {
+            Transport::Http2(connection) => {
+                let mut head = head.clone();
+                source.address_request(target, &mut head)?;
+                // tonic enforces this header.
+                deadline::propagate(limit, &mut head.headers);
+                connection.send(http::Request::from_parts(head, body.body())).await
+            }
+            Transport::Dubbo(connection) => {
+                dubbo::attempt(connection, dubbo::request(source, target, head, limit)?, body, limit).await
+            }
+        })
     }
 }

@@ -18,6 +18,9 @@
 mod call;
 mod connection;
 mod deadline;
+mod dubbo;
+mod failure;
+mod http2;
 mod java;
 mod pool;
 mod replay;
@@ -36,8 +39,8 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::Endpoint;
 
-use self::connection::Connector;
-pub use self::java::{JavaCall, JavaClient, JavaError, JavaObject};
+use self::http2::Connector;
+pub use self::java::{JavaCall, JavaClient, JavaError, JavaFields, JavaObject, JavaReply};
 use self::pool::Pool;
 use self::source::Source;
 use self::throttle::RetryBudget;
@@ -83,6 +86,7 @@ impl HashKey {
 
 impl Channel {
     /// Calls the `tri` and `grpc` providers of a Dubbo service, with the Triple headers for their group, version and token.
+    /// A [`JavaClient`] also calls its `dubbo` providers, unless the channel uses TLS.
     /// The request metadata `dubbo.tag` and `dubbo.force.tag` override the consumer's parameters of those names.
     pub fn dubbo(directory: Directory) -> ChannelBuilder {
         ChannelBuilder::new(Source::Dubbo(directory, Box::default()), Duration::from_secs(10))

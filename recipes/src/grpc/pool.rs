@@ -1,4 +1,4 @@
-//! One connection per provider address, and the choice of a provider that is reachable.
+//! One connection per provider address and protocol, and the choice of a provider that is reachable.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -11,9 +11,10 @@ use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::connection::{Connection, Connector};
+use super::connection::Connection;
 use super::describe;
-use super::source::{Source, Target};
+use super::http2::Connector;
+use super::source::{Filter, Protocol, Source, Target};
 use crate::discovery::balance::{Call, Tried};
 use crate::internal::task::AbortOnDrop;
 
@@ -30,8 +31,8 @@ pub(super) struct Pool {
 struct Inner {
     source: Source,
     connector: Connector,
-    /// The source is read under this lock, so an address that is added from an old list is still pruned.
-    slots: Mutex<HashMap<String, Slot>>,
+    /// By protocol and address. The source is read under this lock, so an address that is added from an old list is still pruned.
+    slots: Mutex<[HashMap<String, Slot>; 2]>,
     /// Signals an update of the registry or of a slot.
     changed: Notify,
     /// Signals an update of the registry, which may be the return of an unreachable provider.
@@ -91,6 +92,7 @@ impl Pool {
     pub async fn acquire(
         &self,
         call: Call<'_>,
+        is_java: bool,
         tried: &Tried,
         wait: Duration,
         obstacle: &mut String,
@@ -100,7 +102,7 @@ impl Pool {
         let mut has_waited = false;
         loop {
             let changed = self.inner.changed.notified();
-            match self.inner.choose(call, tried, has_waited) {
+            match self.inner.choose(call, is_java, tried, has_waited) {
                 Choice::Provider(target, mut state, grace_ends) => {
                     let settled = state.wait_for(|state| !matches!(state, State::Connecting));
                     match timeout_at(grace_ends, settled).await.as_ref().map(Result::as_deref) {
@@ -123,8 +125,8 @@ impl Pool {
     }
 
     /// Stops using a connection that takes no new calls. The next call to its address opens another.
-    pub fn retire(&self, address: &str, connection: &Connection) {
-        let mut slots = self.inner.slots.lock();
+    pub fn retire(&self, Target { protocol, address, .. }: &Target, connection: &Connection) {
+        let slots = &mut self.inner.slots.lock()[*protocol as usize];
         let is_current = |slot: &Slot| matches!(&*slot.state.borrow(), State::Connected(current) if current.is_same(connection));
         if slots.get(address).is_some_and(is_current) {
             slots.remove(address);
@@ -136,7 +138,7 @@ impl Drop for Pool {
     fn drop(&mut self) {
         // The tasks own references to `inner`.
         self.follower.abort();
-        self.inner.slots.lock().clear();
+        self.inner.slots.lock().iter_mut().for_each(HashMap::clear);
     }
 }
 
@@ -144,17 +146,25 @@ impl Inner {
     fn prune(&self) {
         let mut slots = self.slots.lock();
         let listed = self.source.addresses(self.connector.uses_tls());
-        slots.retain(|address, _| listed.contains(address));
+        for protocol in [Protocol::Http2, Protocol::Dubbo] {
+            slots[protocol as usize].retain(|address, _| listed.contains(&(protocol, address.clone())));
+        }
     }
 
-    fn choose(self: &Arc<Self>, call: Call<'_>, tried: &Tried, prefer_connected: bool) -> Choice {
+    fn choose(
+        self: &Arc<Self>,
+        call: Call<'_>,
+        is_java: bool,
+        tried: &Tried,
+        prefer_connected: bool,
+    ) -> Choice {
         let mut slots = self.slots.lock();
         let now = Instant::now();
         let (connecting, unreachable) = (Cell::new(false), RefCell::new(None));
-        let is_available = |address: &str| {
-            let Some(slot) = slots.get(address) else { return true };
+        let is_available = |protocol: Protocol, address: &str| {
+            let Some(slot) = slots[protocol as usize].get(address) else { return true };
             match &*slot.state.borrow() {
-                State::Connected(_) => true,
+                State::Connected(connection) => !connection.is_read_only(),
                 State::Connecting => {
                     connecting.set(true);
                     now < slot.grace_ends
@@ -165,20 +175,29 @@ impl Inner {
                 }
             }
         };
-        let is_connected = |address: &str| {
-            slots
+        let has_connection = |protocol: Protocol, address: &str, test: fn(&Connection) -> bool| {
+            slots[protocol as usize]
                 .get(address)
-                .is_some_and(|slot| matches!(&*slot.state.borrow(), State::Connected(c) if c.is_open()))
+                .is_some_and(|slot| matches!(&*slot.state.borrow(), State::Connected(c) if test(c)))
         };
-        let pick =
-            |eligible: &dyn Fn(&str) -> bool| self.source.pick(call, self.connector.uses_tls(), eligible);
-        let untried =
-            |eligible: &dyn Fn(&str) -> bool| pick(&|address| !tried.contains(address) && eligible(address));
+        let tls = self.connector.uses_tls();
+        let is_spoken = |protocol| protocol == Protocol::Http2 || (is_java && !tls);
+        let pick = |eligible: Filter<'_>| {
+            self.source
+                .pick(call, tls, &|protocol, address| is_spoken(protocol) && eligible(protocol, address))
+        };
+        let untried = |eligible: Filter<'_>| {
+            pick(&|protocol, address| !tried.contains(address) && eligible(protocol, address))
+        };
+        let is_connected =
+            |protocol, address: &str| has_connection(protocol, address, |c| c.is_open() && !c.is_read_only());
+        let is_read_only =
+            |protocol, address: &str| has_connection(protocol, address, Connection::is_read_only);
         let connected = if prefer_connected { untried(&is_connected) } else { None };
         let mut target = connected.or_else(|| untried(&is_available));
-        // A tried provider is the last resort, after any untried one that is still connecting.
+        // Tried and read-only providers are the last resort, after any untried one that is still connecting.
         if target.is_none() && !connecting.get() {
-            target = pick(&is_available);
+            target = untried(&is_read_only).or_else(|| pick(&is_available)).or_else(|| pick(&is_read_only));
         }
         let Some(target) = target else {
             return match unreachable.into_inner() {
@@ -187,10 +206,11 @@ impl Inner {
                 None => Choice::Unavailable(self.source.why_empty(call)),
             };
         };
+        let slots = &mut slots[target.protocol as usize];
         let is_closed = |slot: &Slot| matches!(&*slot.state.borrow(), State::Connected(c) if !c.is_open());
         if slots.get(&target.address).is_none_or(is_closed) {
             let (publish, state) = watch::channel(State::Connecting);
-            let task = tokio::spawn(self.clone().connect(target.address.clone(), publish));
+            let task = tokio::spawn(self.clone().connect(target.clone(), publish));
             slots.insert(
                 target.address.clone(),
                 Slot { state, grace_ends: now + CONNECT_GRACE, _task: AbortOnDrop(task.abort_handle()) },
@@ -202,16 +222,16 @@ impl Inner {
     }
 
     /// Tries to connect until it succeeds.
-    async fn connect(self: Arc<Self>, address: String, state: watch::Sender<State>) {
+    async fn connect(self: Arc<Self>, target: Target, state: watch::Sender<State>) {
         let mut delay = RECONNECT_DELAY_MIN;
         loop {
             let registry_changed = self.registry_changed.notified();
-            let why = match self.connector.connect(&address).await {
+            let why = match Connection::open(&self.connector, &target).await {
                 Ok(connection) => {
                     state.send_replace(State::Connected(connection));
                     return self.changed.notify_waiters();
                 }
-                Err(error) => format!("cannot connect to {address}: {}", describe(&*error)),
+                Err(error) => format!("cannot connect to {}: {}", target.address, describe(&*error)),
             };
             if matches!(*state.borrow(), State::Connecting) {
                 tracing::warn!("grpc: {why}; the provider gets no calls until it is reachable");

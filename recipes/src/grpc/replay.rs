@@ -83,6 +83,11 @@ impl Replay {
         self.state.lock().started
     }
 
+    /// Records that a transport has sent the call in a form of its own.
+    pub fn set_started(&self) {
+        self.state.lock().started = true;
+    }
+
     /// The error that the caller's own stream has produced, such as a message above the encoding limit.
     pub fn error(&self) -> Option<Status> {
         self.state.lock().error.clone()

@@ -25,6 +25,17 @@ pub(super) fn retries(directory: &Directory, provider: &Url, method: &str) -> Op
     Some(retries.clamp(0, MAX_RETRIES.into()) as u32)
 }
 
+/// The arguments that `hash.arguments` selects, joined as in Java.
+pub(super) fn hash_key(directory: &Directory, method: &str, arguments: &[Option<String>]) -> String {
+    let indexes = directory.setting(None, method, "hash.arguments");
+    let selected = indexes
+        .as_deref()
+        .unwrap_or("0")
+        .split(',')
+        .filter_map(|index| arguments.get(index.trim().parse::<usize>().ok()?));
+    selected.map(|text| text.as_deref().unwrap_or("null")).collect()
+}
+
 /// The balancers that `loadbalance` can name.
 #[derive(Default)]
 pub(super) struct Balancers {

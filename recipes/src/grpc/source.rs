@@ -7,39 +7,99 @@ use std::time::Duration;
 use futures::stream::{self, BoxStream, StreamExt};
 use http::request::Parts;
 use http::{HeaderValue, Uri};
-use tonic::Status;
+use tonic::{Code, Status};
 
-use super::HashKey;
+use super::failure::Attempt;
 use super::java::Invocation;
 use super::settings::{self, Balancers};
+use super::{HashKey, response};
 use crate::discovery::balance::{Call, Candidates, InFlight};
 use crate::discovery::{Instance, Picked, ServiceProvider};
-use crate::dubbo::{Directory, Provider, form};
+use crate::dubbo::{Directory, Provider, Url, form};
 
-const TAG: &str = "dubbo.tag";
-const FORCE_TAG: &str = "dubbo.force.tag";
+pub(super) const TAG: &str = "dubbo.tag";
+pub(super) const FORCE_TAG: &str = "dubbo.force.tag";
 
 pub(super) enum Source {
     Dubbo(Directory, Box<Balancers>),
     Discovery(ServiceProvider),
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Protocol {
+    Http2,
+    Dubbo,
+}
+
+impl Protocol {
+    fn of(provider: &Provider) -> Option<Self> {
+        match provider.url().protocol() {
+            "tri" | "grpc" => Some(Protocol::Http2),
+            "dubbo" => Some(Protocol::Dubbo),
+            _ => None,
+        }
+    }
+}
+
+/// Tests a provider by its protocol and address.
+pub(super) type Filter<'a> = &'a dyn Fn(Protocol, &str) -> bool;
+
 /// The provider of one attempt.
+#[derive(Clone)]
 pub(super) struct Target {
+    pub protocol: Protocol,
     pub address: String,
     entry: Entry,
 }
 
+#[derive(Clone)]
 enum Entry {
     Dubbo(Arc<Provider>),
     Discovery(Picked),
 }
 
 impl Target {
+    pub fn url(&self) -> Option<&Url> {
+        if let Entry::Dubbo(provider) = &self.entry { Some(provider.url()) } else { None }
+    }
+
+    pub fn heartbeat(&self) -> Option<Duration> {
+        self.url()?.number("heartbeat").filter(|&millis| millis > 0).map(Duration::from_millis)
+    }
+
+    /// Adds a possible cause to an unspecific failure of a Java call, if the provider does not list Hessian. Most accept it all the same.
+    pub fn explain(&self, attempt: &mut Attempt) {
+        let remark = || {
+            let listed = ["prefer.serialization", "serialization"].map(|key| self.url()?.decoded(key));
+            let first = listed
+                .iter()
+                .flatten()
+                .next()
+                .filter(|_| listed.iter().flatten().all(|names| !names.contains("hessian2")))?;
+            Some(format!(
+                " (the provider's serialization is {first}, and it may not accept this client's hessian2)"
+            ))
+        };
+        match attempt {
+            Err((_, cause)) => cause.extend(remark()),
+            Ok(response)
+                if matches!(
+                    response::code(response.headers()),
+                    Some(Code::Unknown | Code::Internal | Code::InvalidArgument)
+                ) =>
+            {
+                if let Some((remark, status)) = remark().zip(Status::from_header_map(response.headers())) {
+                    let _ = Status::new(status.code(), status.message().to_owned() + &remark)
+                        .add_header(response.headers_mut());
+                }
+            }
+            Ok(_) => {}
+        }
+    }
+
     /// The token that the provider has published.
     pub fn token(&self) -> Option<String> {
-        let Entry::Dubbo(provider) = &self.entry else { return None };
-        provider.url().decoded("token").filter(|token| !token.is_empty()).map(Into::into)
+        self.url()?.decoded("token").filter(|token| !token.is_empty()).map(Into::into)
     }
 
     pub fn begin(&self) -> InFlight {
@@ -48,6 +108,11 @@ impl Target {
             Entry::Discovery(instance) => instance.begin(),
         }
     }
+}
+
+/// `None` unless the request comes from a `JavaClient`.
+pub(super) fn invocation(head: &Parts) -> Option<&Invocation> {
+    head.extensions.get::<Arc<Invocation>>().map(Arc::as_ref)
 }
 
 /// A request's metadata, which is what Triple calls attachments.
@@ -60,7 +125,11 @@ pub(super) fn attachments(head: &Parts) -> Vec<(&str, &str)> {
 
 /// The arguments that conditions see. Only a Java call has any.
 pub(super) fn arguments(head: &Parts) -> Vec<&str> {
-    head.extensions.get::<Invocation>().iter().flat_map(|call| &call.arguments).map(String::as_str).collect()
+    invocation(head)
+        .iter()
+        .flat_map(|call| &call.arguments)
+        .map(|text| text.as_deref().unwrap_or_default())
+        .collect()
 }
 
 /// The routing inputs of a request.
@@ -70,40 +139,66 @@ pub(super) fn call_of<'a>(
     arguments: &'a [&'a str],
 ) -> Call<'a> {
     let from_path = || head.uri.path().rsplit('/').next().unwrap_or_default();
-    Call::new(head.extensions.get::<Invocation>().map_or_else(from_path, |call| &call.method))
+    Call::new(invocation(head).map_or_else(from_path, |call| &call.method))
         .arguments(arguments)
-        .key(head.extensions.get::<HashKey>().map_or("", |key| &key.0))
         .attachments(attachments)
 }
 
 impl Source {
     /// Chooses among the routed providers whose address is `eligible`.
-    pub fn pick(&self, call: Call<'_>, tls: bool, eligible: &dyn Fn(&str) -> bool) -> Option<Target> {
+    pub fn pick(&self, call: Call<'_>, tls: bool, eligible: Filter<'_>) -> Option<Target> {
         match self {
             Source::Dubbo(directory, balancers) => {
                 let provider = directory.pick_where(balancers.of(directory, &call), call, &|provider| {
-                    speaks_grpc(provider) && eligible(provider.address())
+                    Protocol::of(provider).is_some_and(|protocol| eligible(protocol, provider.address()))
                 })?;
-                Some(Target { address: provider.address().to_owned(), entry: Entry::Dubbo(provider) })
+                Some(Target {
+                    protocol: Protocol::of(&provider)?,
+                    address: provider.address().to_owned(),
+                    entry: Entry::Dubbo(provider),
+                })
             }
             Source::Discovery(provider) => {
                 let instance = provider.pick_where(call, &|_, instance| {
-                    address_of(instance, tls).is_some_and(|address| eligible(&address))
+                    address_of(instance, tls).is_some_and(|address| eligible(Protocol::Http2, &address))
                 })?;
-                Some(Target { address: address_of(&instance, tls)?, entry: Entry::Discovery(instance) })
+                Some(Target {
+                    protocol: Protocol::Http2,
+                    address: address_of(&instance, tls)?,
+                    entry: Entry::Discovery(instance),
+                })
             }
         }
     }
 
     /// The addresses that some call could be sent to.
-    pub fn addresses(&self, tls: bool) -> HashSet<String> {
+    pub fn addresses(&self, tls: bool) -> HashSet<(Protocol, String)> {
         match self {
             Source::Dubbo(directory, _) => directory.with_routed(Call::default(), |providers, _, _| {
-                providers.iter().map(|provider| provider.address().to_owned()).collect()
+                providers
+                    .iter()
+                    .filter_map(|provider| Some((Protocol::of(provider)?, provider.address().to_owned())))
+                    .collect()
             }),
-            Source::Discovery(provider) => {
-                provider.instances().iter().filter_map(|instance| address_of(instance, tls)).collect()
+            Source::Discovery(provider) => provider
+                .instances()
+                .iter()
+                .filter_map(|instance| Some((Protocol::Http2, address_of(instance, tls)?)))
+                .collect(),
+        }
+    }
+
+    pub fn consumer(&self) -> Option<&Url> {
+        if let Source::Dubbo(directory, _) = self { Some(directory.consumer()) } else { None }
+    }
+
+    /// The key for consistent hashing.
+    pub fn hash_key(&self, head: &Parts) -> String {
+        match (self, invocation(head)) {
+            (Source::Dubbo(directory, _), Some(call)) => {
+                settings::hash_key(directory, &call.method, &call.arguments)
             }
+            _ => head.extensions.get::<HashKey>().map(|key| key.0.clone()).unwrap_or_default(),
         }
     }
 
@@ -133,7 +228,8 @@ impl Source {
                 } else {
                     let first = routed.original_index(0).and_then(|index| providers.get(index));
                     let protocol = first.map_or("", |provider| provider.url().protocol());
-                    format!("no routed provider of {service} has the protocol tri or grpc; the first has {protocol}")
+                    let hint = if protocol == "dubbo" { ", which only a JavaClient without TLS can call" } else { "" };
+                    format!("no routed provider of {service} has the protocol tri or grpc; the first has {protocol}{hint}")
                 }
             }),
             Source::Discovery(provider) if provider.instances().is_empty() => {
@@ -161,7 +257,7 @@ impl Source {
 
     /// Adds what a Dubbo provider needs to find the service, which may be one of several on its port.
     pub fn address_request(&self, target: &Target, head: &mut Parts) -> Result<(), Status> {
-        let is_java = head.extensions.get::<Invocation>().is_some();
+        let is_java = invocation(head).is_some();
         let (Source::Dubbo(directory, _), Entry::Dubbo(provider)) = (self, &target.entry) else {
             return if is_java {
                 Err(Status::failed_precondition("a JavaClient needs Channel::dubbo"))
@@ -191,7 +287,7 @@ impl Source {
             }
         }
         // Header names are in lower case. Triple restores the original ones from this map.
-        let names = head.extensions.get::<Invocation>().into_iter().flat_map(|call| &call.attachment_names);
+        let names = invocation(head).into_iter().flat_map(|call| &call.attachment_names);
         let renamed: BTreeMap<_, _> = names
             .filter(|(header, name)| header != name && (token.is_none() || *header != "token"))
             .collect();
@@ -212,10 +308,6 @@ impl Source {
         }
         Ok(())
     }
-}
-
-fn speaks_grpc(provider: &Provider) -> bool {
-    matches!(provider.url().protocol(), "tri" | "grpc")
 }
 
 fn address_of(instance: &Instance, tls: bool) -> Option<String> {

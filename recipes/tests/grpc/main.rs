@@ -2,6 +2,7 @@
 
 mod diagnostics;
 mod discover;
+mod dubbo;
 mod failover;
 mod harness;
 mod java;

@@ -298,6 +298,27 @@ async fn a_consumer_can_start_from_its_cache_file() {
 }
 
 #[tokio::test]
+async fn registries_share_a_cache_file_in_a_new_directory() {
+    let (zk, offline, dir) = (connect().await, connect().await, tempfile::tempdir().unwrap());
+    let file = dir.path().join("new/registry.json");
+    let groups = [(fresh_path("first"), "10.0.0.1"), (fresh_path("second"), "10.0.0.2")];
+    let mut directories = Vec::new();
+    for (group, _) in &groups {
+        directories.push(registry(&zk, group).cache_file(&file).subscribe(&consumer()).await.unwrap());
+    }
+    for (group, host) in &groups {
+        let _registration = registry(&zk, group).register(&provider(host, 1)).await.unwrap();
+        eventually(async || std::fs::read_to_string(&file).is_ok_and(|text| text.contains(host))).await;
+    }
+    offline.testing().pause_dialing(true);
+    offline.testing().kill_connection();
+    for (group, host) in &groups {
+        let directory = registry(&offline, group).cache_file(&file).subscribe(&consumer()).await.unwrap();
+        assert_eq!(addresses(&directory), [format!("{host}:1")]);
+    }
+}
+
+#[tokio::test]
 async fn mappings_metadata_and_configuration() {
     let (zk, group) = (connect().await, fresh_path("center"));
     let registry = registry(&zk, &group);

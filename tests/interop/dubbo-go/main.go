@@ -23,6 +23,7 @@ import (
 	triple "dubbo.apache.org/dubbo-go/v3/protocol/triple/triple_protocol"
 	"dubbo.apache.org/dubbo-go/v3/registry"
 	"dubbo.apache.org/dubbo-go/v3/server"
+	hessian "github.com/apache/dubbo-go-hessian2"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
@@ -31,6 +32,30 @@ type Cart struct{ reply string }
 
 func (c *Cart) Get(context.Context, *wrapperspb.StringValue) (*wrapperspb.StringValue, error) {
 	return wrapperspb.String(c.reply), nil
+}
+
+// Desk is a plain service on dubbo://.
+type Desk struct{}
+
+type Item struct {
+	Id    int64
+	Names []string
+}
+
+func (*Item) JavaClassName() string { return "shop.Item" }
+
+func (*Desk) Rename(_ context.Context, item *Item, name string) (*Item, error) {
+	if name == "" {
+		return nil, fmt.Errorf("no name")
+	}
+	return &Item{item.Id, append(item.Names, name)}, nil
+}
+
+func providePlain(application, port string) {
+	hessian.RegisterPOJO(&Item{})
+	srv := must(instance(application, dubbo.WithProtocol(protocol.WithDubbo(), protocol.WithPort(must(strconv.Atoi(port))))).NewServer())
+	must(0, srv.Register(&Desk{}, nil, server.WithInterface("shop.Desk"), server.WithToken("secret")))
+	go func() { must(0, srv.Serve()) }()
 }
 
 func must[T any](value T, err error) T {
@@ -138,6 +163,8 @@ func run(words []string) (reply map[string]any) {
 	switch command := words[2:]; {
 	case command[0] == "new" && command[1] == "provider":
 		provide(command[2], command[3])
+	case command[0] == "new" && command[1] == "plain":
+		providePlain(command[2], command[3])
 	case command[0] == "new" && command[1] == "consumer":
 		calling.client = must(instance(command[2]).NewClient())
 	case command[0] == "calls":

@@ -1,5 +1,6 @@
 """dubbo-go, Java and Rust providers of one service run side by side, and a consumer in each language calls them."""
 
+import json
 import os
 import signal
 import subprocess
@@ -106,6 +107,19 @@ def rust_calls_go(s):
     s.expect("a provider leaves", providers, sides=["tonic"])
 
 
+def rust_calls_go_over_dubbo(s):
+    go_process(s).new("plain", "desk", free_ports(1))
+    declarations = Path("declarations.txt").absolute()
+    declarations.write_text("interface shop.Desk { shop.Item Rename(shop.Item, java.lang.String); } class shop.Item { long id; java.lang.String[] names; }")
+    item = ["struct", {"id": ["Long", str(2**62 + 1)], "names": ["seq", ["tea"]]}]
+    for declared in [declarations], []:
+        client = s.rust.new("java-client", "consumer://127.0.0.1/shop.Desk", *declared)
+        renamed, refused = (client("call", "Rename", json.dumps([item, name]).encode().hex()) for name in ("é😀", ""))
+        fields = dict(renamed.get("value", {}).get("map", []))
+        check(fields == {"class": "shop.Item", "id": 2**62 + 1, "names": ["tea", "é😀"]}, f"{declared}: {renamed}")
+        check("no name" in refused.get("message", ""), f"{declared}: {refused}")
+
+
 def groups_tags_and_ports(s):
     eu = f"{CART}?group=eu&version=1.0"
     rust, gray = s.provider(s.rust, eu), s.provider(s.rust, f"{eu}&dubbo.tag=gray")
@@ -174,5 +188,6 @@ def manual(s):
     prints(page.partition("--bin orders 127.0.0.1:2181\n")[2].partition("```")[0], rust / "orders", hosts)
 
 
-SCENARIOS = [manual, go_calls_rust, a_rust_provider_of_another_service, rust_calls_go, groups_tags_and_ports, registry_group, side_by_side]
+SCENARIOS = [manual, go_calls_rust, a_rust_provider_of_another_service, rust_calls_go, rust_calls_go_over_dubbo,
+             groups_tags_and_ports, registry_group, side_by_side]
 run(lambda: run_scenarios(SCENARIOS, f"dubbo-go {GO_VERSION}", "with Go, Java and Rust on both sides"))

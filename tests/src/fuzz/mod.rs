@@ -4,6 +4,7 @@
 
 mod connection;
 mod disk;
+mod dubbo;
 pub mod mutate;
 mod proto;
 mod quorum;
@@ -55,6 +56,8 @@ pub const TARGETS: &[Target] = &[
     tls::CERTIFICATE,
     tls::DISTINGUISHED_NAME,
     sasl::SASL,
+    dubbo::HESSIAN,
+    dubbo::FRAMES,
     quorum::ELECTION,
     quorum::LEARNER,
     quorum::LEADER,

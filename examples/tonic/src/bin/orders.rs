@@ -29,10 +29,11 @@ enum State {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let zk = Client::connect(&std::env::args().nth(1).ok_or("usage: orders ZOOKEEPER")?).await?;
-    let consumer = "consumer://127.0.0.1/shop.Orders?application=web&protocol=tri&group=eu&version=1.0";
+    let consumer = "consumer://127.0.0.1/shop.Orders?application=web&group=eu&version=1.0";
     let directory = Registry::new(&zk).subscribe(&consumer.parse()?).await?;
     let channel = Channel::dubbo(directory).timeout(Duration::from_secs(10));
-    let orders = JavaClient::new(channel.idempotent(|method| method == "find").build());
+    let orders = JavaClient::new(channel.idempotent(|method| method == "find").build())
+        .declarations(include_str!("../orders.javap"))?;
 
     let item_names = vec!["tea".to_owned()];
     let draft = Order { id: 1, item_names, state: State::Draft, total: "4.50".into(), created: None };

@@ -29,6 +29,8 @@ pub const DEFAULT_WEIGHT: u32 = 100;
 pub struct Call<'a> {
     pub(crate) method: &'a str,
     pub(crate) key: &'a str,
+    /// Dubbo's `hash.nodes`.
+    pub(crate) hash_nodes: Option<u32>,
     pub(crate) now_ms: i64,
     pub(crate) tag: &'a str,
     pub(crate) force_tag: Option<bool>,

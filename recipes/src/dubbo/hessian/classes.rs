@@ -1,74 +1,146 @@
-//! The JDK's value classes, which travel as objects but are text, numbers or lists in Rust.
+//! The classes of the JDK and of Guava that travel as objects, but are text, numbers or collections in Rust.
 
-use jiff::civil::{Date, DateTime, Time};
-use jiff::fmt::temporal::Pieces;
+use std::sync::Arc;
+
+use jiff::civil::{Date, Time};
 use jiff::tz::Offset;
 use jiff::{SignedDuration, Timestamp};
-use serde_json::json;
 
-use super::{Result, Value};
-
-/// The keys of a map that stands for an object of a Java class.
-pub(crate) const CLASS: &str = "@java-class";
-pub(crate) const VALUE: &str = "@java-value";
+use super::{Node, Value};
 
 /// Hessian replaces each class of `java.time` with a "handle" from this package.
-const HANDLES: &str = "com.alibaba.com.caucho.hessian.io.java8.";
-/// The conversion of a `BigInteger` takes quadratic time. A longer one stays an object.
+pub(crate) const HANDLES: &str = "com.alibaba.com.caucho.hessian.io.java8.";
+pub(crate) const ENUM_SET: &str = "com.alibaba.com.caucho.hessian.io.EnumSetHandler";
+pub(crate) const GUAVA: &str = "com.google.common.collect.";
+/// The calendar repeats after this time, which extends jiff's years to those of Java.
+pub(crate) const CYCLE_YEARS: i64 = 400;
+pub(crate) const CYCLE_SECONDS: i64 = 146_097 * 86_400;
+/// The conversion of a `BigInteger` takes quadratic time.
 const MAX_BIG_INTEGER_WORDS: usize = 32;
 
-/// `None` leaves the object as it is. Its fields have been converted already.
-pub(super) fn simplify(class: &str, object: &Value) -> Option<Value> {
-    let int = |name| object.field(name)?.as_int();
-    let small = |name| i8::try_from(int(name)?).ok();
-    let text = |name| object.field(name)?.as_str().filter(|text| text.len() <= 64);
-    let scalar = match class.strip_prefix(HANDLES).unwrap_or(class) {
-        "LocalDateHandle" => {
-            Date::new(int("year")?.try_into().ok()?, small("month")?, small("day")?).ok()?.to_string()
+/// What an object stands for; `None` for an ordinary one.
+pub(super) fn plain(object: Node<'_>, keeps_zone_names: bool) -> Option<Value> {
+    let (class, field) = (object.class()?, |name| object.field(name).map(Node::plain));
+    let text = |text: Option<String>| text.map(|text| Value::String(text.into()));
+    let converted = match class {
+        _ if class.starts_with(HANDLES) => text(time(&class[HANDLES.len()..], object, keeps_zone_names)),
+        _ if class.starts_with(GUAVA)
+            && ["SerializedForm", "Multimap", "Multiset"].iter().any(|end| class.ends_with(end)) =>
+        {
+            guava(&class[GUAVA.len()..], object)
         }
-        "LocalTimeHandle" => {
-            let nanos = int("nano")?.try_into().ok()?;
-            Time::new(small("hour")?, small("minute")?, small("second")?, nanos).ok()?.to_string()
-        }
-        "LocalDateTimeHandle" => format!("{}T{}", text("date")?, text("time")?),
-        "InstantHandle" => Timestamp::new(int("seconds")?, int("nanos")?.try_into().ok()?).ok()?.to_string(),
-        "DurationHandle" => {
-            let nanos = SignedDuration::from_nanos(int("nanos")?);
-            SignedDuration::from_secs(int("seconds")?).checked_add(nanos)?.to_string()
-        }
-        "ZoneOffsetHandle" => {
-            let seconds = Offset::from_seconds(int("seconds")?.try_into().ok()?).ok()?.seconds();
-            let (sign, seconds) = (if seconds < 0 { '-' } else { '+' }, seconds.abs());
-            let full = format!("{sign}{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
-            full.strip_suffix(":00").unwrap_or(&full).to_owned()
-        }
-        "OffsetDateTimeHandle" | "ZonedDateTimeHandle" => format!("{}{}", text("dateTime")?, text("offset")?),
-        "java.util.UUID" if object.field("value").is_none() => {
-            let hex = format!("{:016x}{:016x}", int("mostSigBits")?, int("leastSigBits")?);
-            [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
-        }
-        "java.math.BigInteger" if object.field("value").is_none() => {
-            let Value::List(words) = object.field("mag")? else { return None };
-            big_integer(int("signum")?, words)?
-        }
+        "java.util.UUID" if field("value").is_none() => text(uuid(object)),
+        "java.math.BigInteger" if field("value").is_none() => match (field("signum"), field("mag")) {
+            (_, Some(Value::List(words))) if words.len() > MAX_BIG_INTEGER_WORDS => {
+                Some(Value::Unreadable("has more than 1,024 bits"))
+            }
+            (Some(Value::Int(signum)), Some(Value::List(words))) => text(big_integer(*signum, words)),
+            _ => None,
+        },
         "java.math.BigDecimal"
         | "java.math.BigInteger"
         | "java.util.UUID"
         | "java.sql.Date"
         | "java.sql.Time"
-        | "java.sql.Timestamp" => return object.field("value").cloned(),
-        "com.alibaba.com.caucho.hessian.io.EnumSetHandler" => return object.field("objects").cloned(),
+        | "java.sql.Timestamp"
+        | "com.alibaba.com.caucho.hessian.io.LocaleHandle" => field("value").cloned(),
+        ENUM_SET => field("objects").cloned(),
+        // The Hessian of Dubbo 3.2 omits the elements of `List.of` and its relatives.
+        "java.util.CollSer" => None,
         _ => return None,
     };
-    Some(Value::String(scalar.into()))
+    Some(converted.unwrap_or(Value::Unreadable("has a serialized form that cannot be read")))
+}
+
+fn guava(form: &str, object: Node<'_>) -> Option<Value> {
+    let list = |name| if let Value::List(items) = object.field(name)?.plain() { Some(items) } else { None };
+    let column = |index| {
+        let Value::Map(items) = object.field("map")?.plain() else { return None };
+        Some(Value::List(Arc::new(items.iter().skip(index).step_by(2).cloned().collect())))
+    };
+    match form.split('$').next()? {
+        "ImmutableList" | "ImmutableSet" | "ImmutableSortedSet" => list("elements").cloned().map(Value::List),
+        "ImmutableAsList" => list("collection").cloned().map(Value::List),
+        "ImmutableEnumSet" | "ImmutableEnumMap" => Some(object.field("delegate")?.plain().clone()),
+        "ImmutableMap" | "ImmutableBiMap" | "ImmutableSortedMap" => {
+            let (keys, values) =
+                list("keys").zip(list("values")).filter(|(keys, values)| keys.len() == values.len())?;
+            Some(Value::Map(Arc::new(
+                keys.iter().zip(values.iter()).flat_map(<[_; 2]>::from).cloned().collect(),
+            )))
+        }
+        "ImmutableMapKeySet" => column(0),
+        "ImmutableMapValues" => column(1),
+        _ => None,
+    }
+}
+
+fn year_text(year: i64) -> String {
+    if (0..=9999).contains(&year) { format!("{year:04}") } else { format!("{year:+07}") }
+}
+
+/// The ISO 8601 text of a handle.
+fn time(handle: &str, object: Node<'_>, keeps_zone_names: bool) -> Option<String> {
+    let int = |name| object.field(name)?.as_int();
+    let small = |name| i8::try_from(int(name)?).ok();
+    let text = |name| object.field(name)?.as_str().filter(|text| text.len() <= 64);
+    let duration =
+        || SignedDuration::from_secs(int("seconds")?).checked_add(SignedDuration::from_nanos(int("nanos")?));
+    Some(match handle.strip_suffix("Handle")? {
+        "LocalDate" => {
+            let date = Date::new(int("year")?.rem_euclid(CYCLE_YEARS) as i16, small("month")?, small("day")?)
+                .ok()?;
+            year_text(int("year")?) + &date.to_string()[4..]
+        }
+        "LocalTime" => {
+            Time::new(small("hour")?, small("minute")?, small("second")?, int("nano")?.try_into().ok()?)
+                .ok()?
+                .to_string()
+        }
+        "LocalDateTime" => format!("{}T{}", text("date")?, text("time")?),
+        "Instant" => {
+            let (seconds, nanos) = (duration()?.as_secs(), duration()?.subsec_nanos());
+            let shifted = Timestamp::new(seconds % CYCLE_SECONDS, nanos).ok()?.to_string();
+            year_text(shifted[..4].parse::<i64>().ok()? + seconds / CYCLE_SECONDS * CYCLE_YEARS)
+                + &shifted[4..]
+        }
+        "Duration" => duration()?.to_string(),
+        "ZoneOffset" => {
+            let seconds = Offset::from_seconds(int("seconds")?.try_into().ok()?).ok()?.seconds();
+            let (sign, seconds) = (if seconds < 0 { '-' } else { '+' }, seconds.abs());
+            let full = format!("{sign}{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
+            full.strip_suffix(":00").unwrap_or(&full).to_owned()
+        }
+        "ZonedDateTime" if keeps_zone_names && ![text("offset")?, "Z"].contains(&text("zoneId")?) => {
+            format!("{}{}[{}]", text("dateTime")?, text("offset")?, text("zoneId")?)
+        }
+        "OffsetDateTime" | "ZonedDateTime" => format!("{}{}", text("dateTime")?, text("offset")?),
+        "OffsetTime" => format!("{}{}", text("localTime")?, text("zoneOffset")?),
+        "ZoneId" => text("zoneId")?.to_owned(),
+        "Period" => format!("P{}Y{}M{}D", int("years")?, int("months")?, int("days")?),
+        "Year" => int("year")?.to_string(),
+        "YearMonth" => format!("{}-{:02}", year_text(int("year")?), int("month")?),
+        "MonthDay" => format!("--{:02}-{:02}", int("month")?, int("day")?),
+        _ => return None,
+    })
+}
+
+fn uuid(object: Node<'_>) -> Option<String> {
+    let hex = format!(
+        "{:016x}{:016x}",
+        object.field("mostSigBits")?.as_int()?,
+        object.field("leastSigBits")?.as_int()?
+    );
+    Some([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
 }
 
 /// `words` is the magnitude in base 2³², most significant first.
 fn big_integer(signum: i64, words: &[Value]) -> Option<String> {
     const BASE: u64 = 1_000_000_000;
     let mut groups = vec![0];
-    for word in Some(words).filter(|words| words.len() <= MAX_BIG_INTEGER_WORDS)? {
-        let mut carry = u64::from(word.as_int()? as u32);
+    for word in words {
+        let Value::Int(word) = word else { return None };
+        let mut carry = u64::from(*word as u32);
         for group in &mut groups {
             carry += *group << 32;
             (*group, carry) = (carry % BASE, carry / BASE);
@@ -80,73 +152,4 @@ fn big_integer(signum: i64, words: &[Value]) -> Option<String> {
     }
     let first = format!("{}{}", if signum < 0 { "-" } else { "" }, groups.pop()?);
     Some(groups.iter().rev().fold(first, |text, group| format!("{text}{group:09}")))
-}
-
-fn big_integer_fields(text: &str) -> Option<serde_json::Value> {
-    let (signum, digits) = text.strip_prefix('-').map_or((1, text), |digits| (-1, digits));
-    let mut words: Vec<u32> = Vec::new();
-    for digit in Some(digits).filter(|digits| !digits.is_empty())?.chars() {
-        let mut carry = u64::from(digit.to_digit(10)?);
-        for word in &mut words {
-            carry += u64::from(*word) * 10;
-            (*word, carry) = (carry as u32, carry >> 32);
-        }
-        words.extend((carry > 0).then_some(carry as u32));
-    }
-    let mag: Vec<_> = words.iter().rev().map(|word| word.cast_signed()).collect();
-    Some(json!({"signum": if mag.is_empty() { 0 } else { signum }, "mag": mag}))
-}
-
-/// The class and the fields on the wire for an object of `class` that is given as text.
-pub(super) fn from_text(class: &str, text: &str) -> Result<(String, serde_json::Value)> {
-    let invalid = |error: jiff::Error| format!("{text:?} is not a {class}: {error}");
-    let typed = |class: &str, value| json!({CLASS: class, VALUE: value});
-    let fields = match class.strip_prefix("java.time.") {
-        Some("LocalDate") => {
-            let date: Date = text.parse().map_err(invalid)?;
-            json!({"year": date.year(), "month": date.month(), "day": date.day()})
-        }
-        Some("LocalTime") => {
-            let time: Time = text.parse().map_err(invalid)?;
-            json!({"hour": time.hour(), "minute": time.minute(), "second": time.second(), "nano": time.subsec_nanosecond()})
-        }
-        Some("LocalDateTime") => {
-            let at: DateTime = text.parse().map_err(invalid)?;
-            let (date, time) = (json!(at.date().to_string()), json!(at.time().to_string()));
-            json!({"date": typed("java.time.LocalDate", date), "time": typed("java.time.LocalTime", time)})
-        }
-        Some("Instant") => {
-            let at: Timestamp = text.parse().map_err(invalid)?;
-            json!({"seconds": at.as_second(), "nanos": at.subsec_nanosecond()})
-        }
-        Some("Duration") => {
-            let duration: SignedDuration = text.parse().map_err(invalid)?;
-            json!({"seconds": duration.as_secs(), "nanos": duration.subsec_nanos()})
-        }
-        Some("OffsetDateTime") => {
-            let at = Pieces::parse(text).map_err(invalid)?;
-            let offset = at.to_numeric_offset().ok_or_else(|| format!("{text:?} has no UTC offset"))?;
-            let local = at.date().to_datetime(at.time().unwrap_or_default()).to_string();
-            json!({
-                "dateTime": typed("java.time.LocalDateTime", json!(local)),
-                "offset": typed(&format!("{HANDLES}ZoneOffsetHandle"), json!({"seconds": offset.seconds()})),
-            })
-        }
-        Some(_) => return Err(format!("a {class} cannot be given as text")),
-        None if class == "java.util.UUID" => {
-            let bits = u128::from_str_radix(&text.replace('-', ""), 16).ok().filter(|_| text.len() == 36);
-            let bits = bits.ok_or_else(|| format!("{text:?} is not a UUID"))?;
-            // Dubbo 3.2 reads the bits.
-            let fields =
-                json!({"value": text, "mostSigBits": (bits >> 64) as i64, "leastSigBits": bits as i64});
-            return Ok((class.to_owned(), fields));
-        }
-        None if class == "java.math.BigInteger" => {
-            let fields = big_integer_fields(text).ok_or_else(|| format!("{text:?} is not an integer"))?;
-            return Ok((class.to_owned(), fields));
-        }
-        // An enum reads `name`, and a value class such as `BigDecimal` reads `value`.
-        None => return Ok((class.to_owned(), json!({"name": text, "value": text}))),
-    };
-    Ok((format!("{HANDLES}{}Handle", &class["java.time.".len()..]), fields))
 }

@@ -1,40 +1,29 @@
 //! Reads Hessian 2 from untrusted bytes.
 
 use std::collections::BTreeSet;
-use std::rc::Rc;
+use std::sync::Arc;
 
-use super::{Result, Value, classes};
-
-const MAX_DEPTH: usize = 64;
-/// The size of the values with every back reference and field name expanded, which a short input could otherwise make
-/// arbitrarily large.
-const MAX_EXPANDED_BYTES: usize = 256 << 20;
+use super::{
+    ALLOCATION_BYTES, Budget, Class, Graph, MAX_DEPTH, MAX_MEMORY, Object, Result, Value, classes, growth,
+};
 
 /// Reads the values of one stream, which share class definitions and references.
 pub(crate) struct Decoder<'a> {
     input: &'a [u8],
-    classes: Vec<Class>,
-    /// Each list, map and object so far.
-    targets: Vec<Target>,
-    expanded_bytes: usize,
-    /// The greatest depth within the current container, through references too.
-    deepest: usize,
-}
-
-/// A name and field names. A field that a subclass declares again arrives twice, and all but the last are `None`:
-/// Dubbo writes the subclass's last.
-type Class = (Rc<str>, Rc<[Option<Rc<str>>]>);
-
-#[derive(Clone)]
-struct Target {
-    value: Value,
-    expanded_bytes: usize,
-    height: usize,
+    classes: Vec<Arc<Class>>,
+    pub graph: Graph,
+    /// Whether the text of a `ZonedDateTime` ends with its zone, which RFC 3339 parsers reject.
+    pub keeps_zone_names: bool,
 }
 
 impl<'a> Decoder<'a> {
     pub fn new(input: &'a [u8]) -> Self {
-        Decoder { input, classes: Vec::new(), targets: Vec::new(), expanded_bytes: 0, deepest: 0 }
+        Self::with_memory(input, MAX_MEMORY)
+    }
+
+    pub fn with_memory(input: &'a [u8], limit: usize) -> Self {
+        let graph = Graph { nodes: Vec::new(), budget: Budget { used: 0, limit } };
+        Decoder { input, classes: Vec::new(), graph, keeps_zone_names: false }
     }
 
     pub fn read(&mut self) -> Result<Value> {
@@ -55,30 +44,34 @@ impl<'a> Decoder<'a> {
         self.number(high.into(), count - 1)
     }
 
-    fn charge(&mut self, bytes: usize, depth: usize) -> Result<()> {
-        self.expanded_bytes += bytes;
-        self.deepest = self.deepest.max(depth);
-        if depth > MAX_DEPTH {
-            return Err(format!("it is nested more than {MAX_DEPTH} deep"));
+    /// Counts one allocation.
+    fn charge(&mut self, bytes: usize) -> Result<()> {
+        self.graph.budget.charge(bytes + ALLOCATION_BYTES)
+    }
+
+    fn define_class(&mut self, depth: usize) -> Result<()> {
+        let name = self.text(depth)?;
+        if name.starts_with("java.time.Local") {
+            return Err(format!("{name:.50} is in Hessian's compact mode, which is not supported"));
         }
-        if self.expanded_bytes > MAX_EXPANDED_BYTES {
-            return Err(format!("it expands to more than {} MiB", MAX_EXPANDED_BYTES >> 20));
+        self.charge(2 * size_of::<Class>())?;
+        let fields = (0..self.index(depth)?)
+            .map(|_| self.charge(2 * size_of::<Arc<str>>()).and(self.text(depth).map(Some)));
+        let (mut fields, mut seen) = (fields.collect::<Result<Vec<_>>>()?, BTreeSet::new());
+        for field in fields.iter_mut().rev() {
+            field.take_if(|name| !seen.insert(name.clone()));
         }
+        self.classes.push(Arc::new(Class { name, fields }));
         Ok(())
     }
 
     fn value(&mut self, depth: usize) -> Result<Value> {
-        self.charge(size_of::<Value>(), depth)?;
+        if depth > MAX_DEPTH {
+            return Err(format!("it is nested more than {MAX_DEPTH} deep"));
+        }
         let mut tag = self.byte()?;
         while tag == b'C' {
-            let name = self.text(depth)?;
-            let mut fields: Vec<_> =
-                (0..self.index(depth)?).map(|_| self.text(depth).map(Some)).collect::<Result<_>>()?;
-            let mut seen = BTreeSet::new();
-            for field in fields.iter_mut().rev() {
-                field.take_if(|name| !seen.insert(name.clone()));
-            }
-            self.classes.push((name, fields.into()));
+            self.define_class(depth)?;
             tag = self.byte()?;
         }
         let code = i64::from(tag);
@@ -100,24 +93,19 @@ impl<'a> Decoder<'a> {
             0x5e => Value::Double(self.signed(2)? as f64),
             0x5f => Value::Double(0.001 * self.signed(4)? as f64),
             b'D' => Value::Double(f64::from_bits(self.signed(8)?.cast_unsigned())),
-            0x00..=0x1f | 0x30..=0x33 | b'R' | b'S' => Value::String(self.string(tag)?.into()),
+            0x00..=0x1f | 0x30..=0x33 | b'R' | b'S' => self.string(tag)?,
             0x20..=0x2f | 0x34..=0x37 | b'A' | b'B' => Value::Bytes(self.bytes(tag)?.into()),
-            b'Q' => {
-                let index = self.index(depth)?;
-                let target = self.targets.get(index).ok_or("a reference has no target")?.clone();
-                self.charge(target.expanded_bytes, depth + target.height)?;
-                target.value
-            }
+            b'Q' => Value::Reference(
+                Some(self.index(depth)?)
+                    .filter(|&index| index < self.graph.nodes.len())
+                    .ok_or("a reference has no target")?,
+            ),
             b'H' | b'M' | b'O' | b'U'..=b'X' | 0x60..=0x7f => {
-                let (index, before) = (self.targets.len(), self.expanded_bytes);
-                self.charge(2 * size_of::<Target>(), depth)?;
-                self.targets.push(Target { value: Value::Cycle, expanded_bytes: 0, height: 0 });
-                let outer = std::mem::replace(&mut self.deepest, depth);
-                let value = self.container(tag, depth)?;
-                let (expanded_bytes, height) = (self.expanded_bytes - before, self.deepest - depth);
-                self.targets[index] = Target { value: value.clone(), expanded_bytes, height };
-                self.deepest = self.deepest.max(outer);
-                value
+                let index = self.graph.nodes.len();
+                self.charge(growth(index, size_of::<Value>()) + size_of::<Object>())?;
+                self.graph.nodes.push(Value::Unreadable("contains itself"));
+                self.graph.nodes[index] = self.container(tag, depth)?;
+                Value::Reference(index)
             }
             _ => return Err(format!("unknown tag {tag:#04x}")),
         })
@@ -128,41 +116,53 @@ impl<'a> Decoder<'a> {
             // The Java class of the map or list.
             self.value(depth + 1)?;
         }
-        match tag {
-            b'H' | b'M' => {
-                let mut entries = Vec::new();
-                while !self.is_at_end() {
-                    entries.push((self.value(depth + 1)?, self.value(depth + 1)?));
-                }
-                Ok(Value::Map(entries.into()))
-            }
-            b'U' | b'W' => {
-                let mut items = Vec::new();
-                while !self.is_at_end() {
-                    items.push(self.value(depth + 1)?);
-                }
-                Ok(Value::List(items.into()))
-            }
+        Ok(match tag {
+            b'H' | b'M' => Value::Map(
+                Some(self.items(None, depth)?)
+                    .filter(|items| items.len() % 2 == 0)
+                    .ok_or("a key has no value")?
+                    .into(),
+            ),
+            b'U' | b'W' => Value::List(self.items(None, depth)?.into()),
             b'V' | b'X' | 0x70..=0x7f => {
                 let len = if tag < 0x70 { self.index(depth)? } else { usize::from(tag & 7) };
-                Ok(Value::List((0..len).map(|_| self.value(depth + 1)).collect::<Result<_>>()?))
+                Value::List(self.items(Some(len), depth)?.into())
             }
             _ => {
                 let index = if tag == b'O' { self.index(depth)? } else { usize::from(tag - 0x60) };
-                let (class, names) = self.classes.get(index).ok_or("an object has no class")?.clone();
-                self.charge(class.len(), depth)?;
-                let mut fields = Vec::new();
-                for name in names.iter() {
-                    self.charge(size_of::<Value>() + name.as_deref().map_or(0, str::len), depth)?;
-                    let value = self.value(depth + 1)?;
-                    fields.extend(name.clone().map(|name| (Value::String(name), value)));
-                }
-                let object = Value::Object(class.clone(), fields.into());
-                let Some(simple) = classes::simplify(&class, &object) else { return Ok(object) };
-                self.charge(simple.as_str().map_or(0, str::len), depth)?;
-                Ok(simple)
+                self.object(self.classes.get(index).ok_or("an object has no class")?.clone(), depth)?
             }
+        })
+    }
+
+    /// Without a length, reads up to the end marker.
+    fn items(&mut self, len: Option<usize>, depth: usize) -> Result<Vec<Value>> {
+        // Each takes a byte at least.
+        let capacity = len.unwrap_or(0).min(self.input.len());
+        self.charge(capacity * size_of::<Value>())?;
+        let mut items = Vec::with_capacity(capacity);
+        while len.map_or_else(|| !self.is_at_end(), |len| items.len() < len) {
+            if len.is_none() {
+                self.graph.budget.charge(growth(items.len(), size_of::<Value>()))?;
+            }
+            items.push(self.value(depth + 1)?);
         }
+        Ok(items)
+    }
+
+    fn object(&mut self, class: Arc<Class>, depth: usize) -> Result<Value> {
+        let mut object =
+            Arc::new(Object { fields: self.items(Some(class.fields.len()), depth)?, class, plain: None });
+        let plain = classes::plain(self.graph.at(&Value::Object(object.clone())), self.keeps_zone_names);
+        match &plain {
+            Some(Value::String(text)) => self.charge(text.len())?,
+            Some(Value::List(items) | Value::Map(items)) => {
+                self.charge(items.capacity() * size_of::<Value>())?
+            }
+            _ => {}
+        }
+        Arc::get_mut(&mut object).expect("nothing refers to it yet").plain = plain;
+        Ok(Value::Object(object))
     }
 
     /// Consumes the end marker of a map or list, if it is next.
@@ -170,7 +170,7 @@ impl<'a> Decoder<'a> {
         self.input.strip_prefix(b"Z").map(|rest| self.input = rest).is_some()
     }
 
-    fn text(&mut self, depth: usize) -> Result<Rc<str>> {
+    fn text(&mut self, depth: usize) -> Result<Arc<str>> {
         match self.value(depth + 1)? {
             Value::String(text) => Ok(text),
             _ => Err("expected a string".into()),
@@ -178,12 +178,13 @@ impl<'a> Decoder<'a> {
     }
 
     fn index(&mut self, depth: usize) -> Result<usize> {
-        let number = self.value(depth + 1)?.as_int().and_then(|number| number.try_into().ok());
+        let number =
+            if let Value::Int(number) = self.value(depth + 1)? { number.try_into().ok() } else { None };
         number.ok_or_else(|| "expected a non-negative integer".into())
     }
 
     /// Lengths count UTF-16 code units, and each unit is encoded like a character in UTF-8.
-    fn string(&mut self, mut tag: u8) -> Result<String> {
+    fn string(&mut self, mut tag: u8) -> Result<Value> {
         let mut units = Vec::new();
         loop {
             let len = match tag {
@@ -192,6 +193,13 @@ impl<'a> Decoder<'a> {
                 b'R' | b'S' => self.number(0, 2)?,
                 _ => return Err("expected a string chunk".into()),
             };
+            let whole = self.input.split_at_checked(len as usize).filter(|_| tag != b'R' && units.is_empty());
+            if let Some((ascii, rest)) = whole.filter(|(text, _)| text.is_ascii()) {
+                self.input = rest;
+                return self
+                    .charge(ascii.len())
+                    .map(|()| Value::String(String::from_utf8_lossy(ascii).into()));
+            }
             for _ in 0..len {
                 let (mut unit, continuations) = match self.byte()? {
                     first @ 0x00..=0x7f => (u16::from(first), 0),
@@ -205,8 +213,9 @@ impl<'a> Decoder<'a> {
                 units.push(unit);
             }
             if tag != b'R' {
-                let text = String::from_utf16_lossy(&units);
-                return self.charge(text.len(), 0).map(|()| text);
+                self.charge(3 * units.len())?;
+                return Ok(String::from_utf16(&units)
+                    .map_or_else(|_| Value::Utf16(units.into()), |text| Value::String(text.into())));
             }
             tag = self.byte()?;
         }
@@ -223,7 +232,7 @@ impl<'a> Decoder<'a> {
             };
             bytes.extend(self.input.split_off(..len as usize).ok_or("it is truncated")?);
             if tag != b'A' {
-                return self.charge(bytes.len(), 0).map(|()| bytes);
+                return self.charge(bytes.len()).map(|()| bytes);
             }
             tag = self.byte()?;
         }

@@ -1,86 +1,77 @@
-//! Writes JSON values as Hessian 2.
+//! Writes the elements of Hessian 2.
 
-use serde_json::Value;
-
-use super::Result;
-use super::classes::{self, CLASS, VALUE};
-
-/// UTF-16 code units per chunk of a string.
+/// UTF-16 code units or bytes per chunk.
 const CHUNK: usize = 0x8000;
 
-/// Encodes the values as one stream.
-pub(crate) fn encode<'a>(values: impl IntoIterator<Item = &'a Value>) -> Result<Vec<u8>> {
-    let mut encoder = Encoder::default();
-    values.into_iter().try_for_each(|value| encoder.value(value))?;
-    Ok(encoder.output)
-}
-
+/// One stream, whose values share class definitions.
 #[derive(Default)]
-struct Encoder {
-    output: Vec<u8>,
+pub(crate) struct Encoder {
+    pub output: Vec<u8>,
     /// The name and the field names of each class that has been defined.
     classes: Vec<(String, Vec<String>)>,
 }
 
 impl Encoder {
+    pub fn has_classes(&self) -> bool {
+        !self.classes.is_empty()
+    }
+
     fn put(&mut self, tag: u8, bytes: &[u8]) {
         self.output.push(tag);
-        self.output.extend(bytes);
+        self.output.extend_from_slice(bytes);
     }
 
-    fn value(&mut self, value: &Value) -> Result<()> {
-        match value {
-            Value::Null => self.put(b'N', &[]),
-            Value::Bool(flag) => self.put(if *flag { b'T' } else { b'F' }, &[]),
-            Value::Number(number) => match (number.as_i64(), number.as_f64().filter(|_| number.is_f64())) {
-                (Some(int), _) => self.int(int),
-                (_, Some(double)) => self.put(b'D', &double.to_be_bytes()),
-                _ => return Err(format!("{number} does not fit a Java long")),
-            },
-            Value::String(text) => self.string(text),
-            Value::Array(items) => {
-                self.put(b'X', &[]);
-                self.int(items.len() as i64);
-                items.iter().try_for_each(|item| self.value(item))?;
-            }
-            Value::Object(entries) => {
-                if let (Some(Value::String(class)), Some(value)) = (entries.get(CLASS), entries.get(VALUE)) {
-                    return self.object(class, value);
-                }
-                self.put(b'H', &[]);
-                for (key, value) in entries {
-                    self.string(key);
-                    self.value(value)?;
-                }
-                self.put(b'Z', &[]);
-            }
-        }
-        Ok(())
+    pub fn null(&mut self) {
+        self.put(b'N', &[]);
     }
 
-    fn int(&mut self, int: i64) {
+    pub fn bool(&mut self, flag: bool) {
+        self.put(if flag { b'T' } else { b'F' }, &[]);
+    }
+
+    pub fn int(&mut self, int: i32) {
         match int {
             -16..=47 => self.put((0x90 + int) as u8, &[]),
             -2048..=2047 => self.put((0xc8 + (int >> 8)) as u8, &[int as u8]),
-            _ if i32::try_from(int).is_ok() => self.put(b'I', &int.to_be_bytes()[4..]),
-            _ => self.put(b'L', &int.to_be_bytes()),
+            -0x40000..=0x3ffff => self.put((0xd4 + (int >> 16)) as u8, &int.to_be_bytes()[2..]),
+            _ => self.put(b'I', &int.to_be_bytes()),
         }
     }
 
-    fn string(&mut self, text: &str) {
-        let units: Vec<u16> = text.encode_utf16().collect();
-        let mut rest = &units[..];
+    pub fn long(&mut self, long: i64) {
+        match long {
+            -8..=15 => self.put((0xe0 + long) as u8, &[]),
+            -2048..=2047 => self.put((0xf8 + (long >> 8)) as u8, &[long as u8]),
+            -0x40000..=0x3ffff => self.put((0x3c + (long >> 16)) as u8, &long.to_be_bytes()[6..]),
+            _ if i32::try_from(long).is_ok() => self.put(b'Y', &long.to_be_bytes()[4..]),
+            _ => self.put(b'L', &long.to_be_bytes()),
+        }
+    }
+
+    /// As in Java, zero loses its sign.
+    pub fn double(&mut self, double: f64) {
+        if double == 0.0 { self.put(0x5b, &[]) } else { self.put(b'D', &double.to_be_bytes()) }
+    }
+
+    pub fn date(&mut self, millis: i64) {
+        self.put(b'J', &millis.to_be_bytes());
+    }
+
+    /// A chunk ends between two characters, and so never within a surrogate pair.
+    pub fn string(&mut self, mut rest: &str) {
         loop {
+            let end = (0..=rest.len().min(CHUNK)).rfind(|&at| rest.is_char_boundary(at)).unwrap_or(0);
             let chunk;
-            (chunk, rest) = rest.split_at(rest.len().min(CHUNK));
-            self.put(if rest.is_empty() { b'S' } else { b'R' }, &(chunk.len() as u16).to_be_bytes());
-            for &unit in chunk {
-                let continuation = |shift: u16| 0x80 | (unit >> shift & 0x3f) as u8;
-                match unit {
-                    0..0x80 => self.put(unit as u8, &[]),
-                    0x80..0x800 => self.put(0xc0 | (unit >> 6) as u8, &[continuation(0)]),
-                    _ => self.put(0xe0 | (unit >> 12) as u8, &[continuation(6), continuation(0)]),
-                }
+            (chunk, rest) = rest.split_at(end);
+            let len = if chunk.is_ascii() { chunk.len() } else { chunk.encode_utf16().count() };
+            match len {
+                0..32 => self.put(len as u8, &[]),
+                _ => self.put(if rest.is_empty() { b'S' } else { b'R' }, &(len as u16).to_be_bytes()),
+            }
+            if len == chunk.len() {
+                self.output.extend_from_slice(chunk.as_bytes());
+            } else {
+                chunk.encode_utf16().for_each(|unit| self.code_unit(unit));
             }
             if rest.is_empty() {
                 return;
@@ -88,39 +79,65 @@ impl Encoder {
         }
     }
 
-    fn object(&mut self, class: &str, value: &Value) -> Result<()> {
-        match (value, value.as_i64()) {
-            (Value::Null, _) => self.put(b'N', &[]),
-            (Value::String(text), _) => {
-                let (class, fields) = classes::from_text(class, text)?;
-                self.object(&class, &fields)?;
-            }
-            (Value::Object(fields), _) => {
-                self.begin_object(class, fields.keys().cloned().collect());
-                fields.values().try_for_each(|field| self.value(field))?;
-            }
-            (_, Some(long)) if class == "java.lang.Long" => self.put(b'L', &long.to_be_bytes()),
-            (_, Some(millis)) if class == "java.util.Date" => self.put(b'J', &millis.to_be_bytes()),
-            (_, Some(millis)) if class.starts_with("java.sql.") => {
-                self.begin_object(class, vec!["value".to_owned()]);
-                self.put(b'J', &millis.to_be_bytes());
-            }
-            _ => return Err(format!("{value} cannot be sent as a {class}")),
+    fn code_unit(&mut self, unit: u16) {
+        let continuation = |shift: u16| 0x80 | (unit >> shift & 0x3f) as u8;
+        match unit {
+            0..0x80 => self.put(unit as u8, &[]),
+            0x80..0x800 => self.put(0xc0 | (unit >> 6) as u8, &[continuation(0)]),
+            _ => self.put(0xe0 | (unit >> 12) as u8, &[continuation(6), continuation(0)]),
         }
-        Ok(())
     }
 
-    fn begin_object(&mut self, class: &str, fields: Vec<String>) {
-        let definition = (class.to_owned(), fields);
-        let index = self.classes.iter().position(|known| *known == definition).unwrap_or_else(|| {
-            self.put(b'C', &[]);
-            self.string(class);
-            self.int(definition.1.len() as i64);
-            definition.1.iter().for_each(|field| self.string(field));
-            self.classes.push(definition);
-            self.classes.len() - 1
-        });
-        self.put(b'O', &[]);
-        self.int(index as i64);
+    pub fn bytes(&mut self, mut rest: &[u8]) {
+        loop {
+            let chunk;
+            (chunk, rest) = rest.split_at(rest.len().min(CHUNK));
+            self.put(if rest.is_empty() { b'B' } else { b'A' }, &(chunk.len() as u16).to_be_bytes());
+            self.output.extend_from_slice(chunk);
+            if rest.is_empty() {
+                return;
+            }
+        }
+    }
+
+    /// The elements follow. Without a class, it is an `ArrayList`.
+    pub fn begin_list(&mut self, class: Option<&str>, len: usize) {
+        let (short, long) = if class.is_some() { (0x70, b'V') } else { (0x78, b'X') };
+        self.put(if len < 8 { short + len as u8 } else { long }, &[]);
+        class.inspect(|class| self.string(class));
+        if len >= 8 {
+            self.int(len as i32);
+        }
+    }
+
+    /// Keys and values follow in turn. Without a class, it is a `HashMap`.
+    pub fn begin_map(&mut self, class: Option<&str>) {
+        self.put(if class.is_some() { b'M' } else { b'H' }, &[]);
+        class.inspect(|class| self.string(class));
+    }
+
+    pub fn end_map(&mut self) {
+        self.put(b'Z', &[]);
+    }
+
+    /// The values of the fields follow.
+    pub fn begin_object(&mut self, class: &str, fields: &[&str]) {
+        let index =
+            self.classes.iter().position(|known| known.0 == class && known.1 == fields).unwrap_or_else(
+                || {
+                    self.put(b'C', &[]);
+                    self.string(class);
+                    self.int(fields.len() as i32);
+                    fields.iter().for_each(|field| self.string(field));
+                    self.classes.push((class.to_owned(), fields.iter().map(ToString::to_string).collect()));
+                    self.classes.len() - 1
+                },
+            );
+        if index < 16 {
+            self.put(0x60 + index as u8, &[]);
+        } else {
+            self.put(b'O', &[]);
+            self.int(index as i32);
+        }
     }
 }

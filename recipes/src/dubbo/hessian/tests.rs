@@ -3,18 +3,21 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
-use super::classes::{CLASS, VALUE};
 use super::*;
 
 const OBJECT: &[u8] =
     b"C\x01T\x93\x01a\x01b\x01c\x60M\x03MapR\x00\x01k\x02\xc3\xa9yNZ\xd4\xc3\x83\x02\xed\xa0\xbd\xed\xb8\x80";
 
 fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T> {
-    Decoder::new(bytes).read()?.to()
+    let mut decoder = Decoder::with_memory(bytes, 4 << 20);
+    let value = decoder.read()?;
+    decoder.graph.at(&value).to()
 }
 
-fn typed(class: &str, value: Json) -> Json {
-    json!({CLASS: class, VALUE: value})
+fn string(text: &str) -> Vec<u8> {
+    let mut encoder = Encoder::default();
+    encoder.string(text);
+    encoder.output
 }
 
 #[test]
@@ -33,39 +36,43 @@ fn decodes_every_form_of_each_type() {
 }
 
 #[test]
-fn encoded_values_decode_to_themselves() {
-    let ints = [i64::MIN, -2049, -2048, -17, -16, 47, 48, 2047, 2048, 1 << 31, i64::MAX];
-    let value = json!({"ints": ints, "text": ["", "é😀".repeat(30_000)], "other": [null, true, 0.1, {}]});
-    assert_eq!(decode::<Json>(&encode([&value]).unwrap()), Ok(value));
-    for (class, value) in [
-        ("java.time.LocalDateTime", json!("2024-02-29T23:59:00.5")),
-        ("java.time.Instant", json!("1969-12-31T23:59:59.000000001Z")),
-        ("java.time.OffsetDateTime", json!("2024-02-29T00:00:00-03:30")),
-        ("java.time.Duration", json!("-PT1H0.5S")),
-        ("java.math.BigDecimal", json!("0.10")),
-        ("java.math.BigInteger", json!("-18446744073709551617")),
-        ("java.math.BigInteger", json!("0")),
-        ("java.sql.Timestamp", json!(1234)),
-    ] {
-        assert_eq!(decode::<Json>(&encode([&typed(class, value.clone())]).unwrap()), Ok(value));
-    }
-    let big = typed("java.math.BigInteger", json!({"signum": -1, "mag": [1, 0, -1]}));
-    assert_eq!(
-        decode::<String>(&encode([&big]).unwrap()).unwrap(),
-        format!("-{}", (1u128 << 64) + 0xffff_ffff)
-    );
+fn a_surrogate_pair_is_not_split_between_chunks() {
+    let text = "a".repeat(0x7fff) + "😀";
+    assert!(string(&text).ends_with(b"a\x02\xed\xa0\xbd\xed\xb8\x80"));
+    assert_eq!(decode(&string(&text)), Ok(text));
 }
 
 #[test]
-fn values_without_a_java_form_are_rejected() {
-    for (value, cause) in [
-        (json!(u64::MAX), "does not fit"),
-        (typed("java.time.Instant", json!("yesterday")), "is not a java.time.Instant"),
-        (typed("java.time.OffsetDateTime", json!("2024-02-29T00:00")), "no UTC offset"),
-        (typed("a.B", json!([1])), "cannot be sent"),
+fn what_json_cannot_hold_is_an_error() {
+    let big = [&b"C\x14java.math.BigInteger\x92\x06signum\x03mag\x60\x91X\xb1"[..], &[0x91; 33]].concat();
+    for (bytes, cause) in [
+        (&big[..], "1,024 bits"),
+        (b"\x01\xed\xa0\xbd", "unpaired surrogate"),
+        (b"D\x7f\xf8\0\0\0\0\0\0", "NaN"),
+        (b"H\x91T\x011FZ", "the same as text"),
+        (b"C\x13java.time.LocalDate\x90\x60\xe0", "compact mode"),
     ] {
-        assert!(encode([&value]).unwrap_err().contains(cause), "{cause}");
+        assert!(decode::<Json>(bytes).unwrap_err().contains(cause), "{cause}");
     }
+    assert_eq!(decode(b"\x01\xed\xa0\xbd"), Ok(vec![0xd83du16]));
+}
+
+#[test]
+fn a_cycle_can_be_entered_at_any_object() {
+    #[derive(Debug, PartialEq, Deserialize)]
+    struct Order {
+        id: u8,
+    }
+    let lines = b"\x7aC\x01L\x91\x05order\x60C\x01O\x92\x02id\x05lines\x61\x97\x7aQ\x91\x60Q\x92Q\x94";
+    let line = || BTreeMap::from([("order".to_owned(), Order { id: 7 })]);
+    assert_eq!(decode(lines), Ok([line(), line()]));
+}
+
+#[test]
+fn the_memory_limit_counts_the_rust_type() {
+    let repeated = [&b"W\x79B\x10\x00"[..], &[0; 0x1000], &b"Q\x91".repeat(99), b"Z"].concat();
+    assert_eq!(decode::<Vec<[Vec<u8>; 1]>>(&repeated).unwrap().len(), 100);
+    assert!(decode::<Json>(&repeated).unwrap_err().contains("more than 4 MiB"));
 }
 
 #[test]
@@ -89,7 +96,7 @@ fn the_rust_type_decides_how_an_object_is_read() {
 
 #[test]
 fn a_type_mismatch_is_brief_and_explains_null() {
-    let error = decode::<i32>(&encode([&json!("😀".repeat(50_000))]).unwrap()).unwrap_err();
+    let error = decode::<i32>(&string(&"😀".repeat(50_000))).unwrap_err();
     assert!(
         error.len() < 2000 && error.starts_with("invalid type: string") && error.ends_with("expected i32")
     );
@@ -101,7 +108,7 @@ fn a_type_mismatch_is_brief_and_explains_null() {
 
 #[test]
 fn rejects_truncated_and_unbounded_input() {
-    let error = |bytes: &[u8]| Decoder::new(bytes).read().map(drop).unwrap_err();
+    let error = |bytes: &[u8]| decode::<Json>(bytes).unwrap_err();
     for len in 0..OBJECT.len() {
         assert!(error(&OBJECT[..len]).contains("truncated"), "{len}");
     }
@@ -110,12 +117,14 @@ fn rejects_truncated_and_unbounded_input() {
     assert!(error(&[b'C'; 1000]).contains("nested"));
     assert!(error(b"\x61").contains("no class"));
     assert!(error(b"Q\x90").contains("no target"));
-    let class = [&b"C\x01T\x91"[..], &encode([&json!("f".repeat(60_000))]).unwrap()].concat();
-    assert!(error(&[class, b"W".to_vec(), b"\x60N".repeat(5000)].concat()).contains("expands"));
+    let class = [&b"C\x01T\x91"[..], &string(&"f".repeat(60_000))].concat();
+    assert!(
+        error(&[class, b"W".to_vec(), b"\x60N".repeat(5000), b"Z".to_vec()].concat()).contains("expands")
+    );
     // Each list refers to the previous one, once or twice.
     let chain = |width: u8| -> Vec<u8> {
         let list = |n: u8| [vec![0x78 + width], [b'Q', 0xc8, n].repeat(width.into())].concat();
-        b"W\x78".iter().copied().chain((1..100).flat_map(list)).collect()
+        b"W\x78".iter().copied().chain((1..100).flat_map(list)).chain(*b"Z").collect()
     };
     assert!(error(&chain(1)).contains("nested"));
     assert!(error(&chain(2)).contains("expands"));
@@ -124,8 +133,7 @@ fn rejects_truncated_and_unbounded_input() {
 #[test]
 fn no_input_panics() {
     let mut random = fastrand::Rng::with_seed(1);
-    let valid =
-        encode([&json!([typed("java.time.OffsetDateTime", json!("2024-02-29T00:00:00Z")), 1.5])]).unwrap();
+    let valid = OBJECT.to_vec();
     for _ in 0..20_000 {
         let mut bytes = valid.clone();
         (0..3).for_each(|_| bytes[random.usize(..valid.len())] = random.u8(..));

@@ -89,7 +89,7 @@ final class PlainCases {
         return order;
     }
 
-    /** The JSON that docs/reference/grpc.md promises for a value. */
+    /** The JSON that docs/reference/java.md promises for a value. */
     private static Object plain(Object value) throws Exception {
         if (value == null || value instanceof Boolean || (value instanceof Number && !(value instanceof BigDecimal || value instanceof BigInteger))) {
             return value;

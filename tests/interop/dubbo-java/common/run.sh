@@ -26,8 +26,8 @@ need_dubbo_peer() { # version sources
     java+=('-Ddubbo.network.interface.ignored=.*' -Ddubbo.service.shutdown.wait=1000 -Ddubbo.application.logger=slf4j
         -Dorg.slf4j.simpleLogger.defaultLogLevel=warn -Dorg.slf4j.simpleLogger.log.org.apache.dubbo.common.utils.NetUtils=off
         --add-opens java.base/java.lang=ALL-UNNAMED)
-    # Its Hessian reads the fields of BigInteger and UUID by reflection.
-    [[ $1 != 3.2.* ]] || java+=(--add-opens=java.base/java.{math,util}"=ALL-UNNAMED")
+    # The Hessian of earlier lines reads the fields of BigInteger and UUID by reflection.
+    [[ $1 == 3.3.* ]] || java+=(--add-opens=java.base/java.{math,util}"=ALL-UNNAMED")
 }
 
 # Gives run_driver a network of its own, for programs that listen on all interfaces or on default ports.
@@ -45,7 +45,7 @@ run_driver() { # program argument...
     driver=$!
     trap 'kill "$driver" 2>/dev/null; wait "$driver"; exit 130' INT TERM
     wait "$driver" || {
-        grep -v '^\s*at ' "$work/peers.log" | tail -n 30 | cut -c -500
+        grep -av '^\s*at ' "$work/peers.log" | tail -n 30 | cut -c -500
         return 1
     }
 }

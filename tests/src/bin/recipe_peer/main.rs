@@ -5,6 +5,8 @@
 
 mod barriers;
 mod dubbo;
+mod java;
+mod java_values;
 mod locks;
 mod nodes;
 mod partitions;

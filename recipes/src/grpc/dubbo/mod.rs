@@ -1,0 +1,142 @@
+//! An attempt over `dubbo://`, in the terms of gRPC, so that one policy decides the retries of both protocols.
+
+mod connection;
+
+use http::Response;
+use http::request::Parts;
+use tokio::time::{Instant, timeout_at};
+use tonic::{Code, Status, TimeoutExpired};
+
+pub(super) use self::connection::Connection;
+use self::connection::End;
+use super::failure::{Attempt, Failure, NotServed, WRONG_TOKEN};
+use super::replay::Replay;
+use super::source::{FORCE_TAG, Source, TAG, Target, invocation};
+use crate::dubbo::frame::{self, Call, DEFAULT_PAYLOAD, Reply};
+
+/// The most characters of a provider's error message that are kept.
+const MESSAGE_CHARS: usize = 2000;
+
+pub(super) struct Request {
+    body: Vec<u8>,
+    reply_limit: usize,
+}
+
+pub(super) fn request(
+    source: &Source,
+    target: &Target,
+    head: &Parts,
+    limit: Option<Instant>,
+) -> Result<Request, Status> {
+    let (Some(call), Some(consumer), Some(provider)) = (invocation(head), source.consumer(), target.url())
+    else {
+        unreachable!("only the calls of a JavaClient choose a dubbo:// provider");
+    };
+    let defaults = [TAG, FORCE_TAG].map(|name| (name, consumer.decoded(name)));
+    let own = call
+        .attachment_names
+        .iter()
+        .filter_map(|(header, name)| Some((&**name, head.headers.get(header)?.to_str().ok()?)));
+    let millis =
+        limit.map(|at| at.saturating_duration_since(Instant::now()).as_millis().clamp(1, i32::MAX as u128));
+    // These replace the caller's, which may be forwarded from a call of another service.
+    let fixed = [
+        ("interface", Some(provider.interface())),
+        ("group", Some(provider.decoded("group").unwrap_or_default())),
+        ("token", target.token().map(Into::into)),
+        ("remote.application", consumer.decoded("application")),
+        ("timeout", millis.map(|millis| millis.to_string().into())),
+        ("generic", call.is_generic.then_some("raw.return".into())),
+    ];
+    let [defaults, fixed] = [&defaults[..], &fixed]
+        .map(|list| list.iter().filter_map(|(name, value)| Some((*name, value.as_deref()?))));
+    let version = provider.decoded("version").filter(|version| !version.is_empty());
+    let body = Call {
+        path: provider.path(),
+        version: version.as_deref().unwrap_or("0.0.0"),
+        method: call.target(),
+        descriptor: &call.descriptor(),
+        arguments: call.stream(),
+    }
+    .encode(defaults.chain(own).chain(fixed));
+    // A provider does not recover from a larger frame, so the connection's other calls would fail too.
+    let payload = provider
+        .number("payload")
+        .map_or(DEFAULT_PAYLOAD, |bytes: i32| if bytes > 0 { bytes } else { i32::MAX } as usize);
+    if body.len() > payload {
+        return Err(Status::out_of_range(format!(
+            "the request of {} bytes exceeds the provider's payload of {payload}",
+            body.len()
+        )));
+    }
+    Ok(Request { body, reply_limit: call.reply_limit })
+}
+
+/// A successful response has the [`Reply`] as an extension.
+pub(super) async fn attempt(
+    connection: &Connection,
+    request: Request,
+    body: &Replay,
+    limit: Option<Instant>,
+) -> Attempt {
+    let reply_limit = request.reply_limit;
+    let mut exchange = connection.begin(request.body, reply_limit);
+    let end = match limit {
+        Some(at) => timeout_at(at, exchange.end()).await.ok(),
+        None => Some(exchange.end().await),
+    };
+    if !exchange.withdraw() {
+        body.set_started();
+    }
+    match end {
+        None => Err((Failure::Timeout, TimeoutExpired(()).to_string())),
+        Some(End::Closed(why)) => Err((Failure::Other, why)),
+        Some(End::Oversized(len)) => Ok(Status::out_of_range(format!(
+            "the reply of {len} bytes exceeds the reply_limit of {reply_limit}"
+        ))
+        .into_http()),
+        Some(End::Reply(reply)) => response(reply),
+    }
+}
+
+fn response(reply: Reply) -> Attempt {
+    if reply.status == frame::STATUS_OK {
+        let mut response = Response::default();
+        response.headers_mut().insert("grpc-status", http::HeaderValue::from_static("0"));
+        response.extensions_mut().insert(reply);
+        return Ok(response);
+    }
+    let trace = reply.error();
+    let first = trace.lines().next().unwrap_or_default();
+    let cause = trace
+        .lines()
+        .rfind(|line| line.starts_with("Caused by: "))
+        .map(|line| format!("; {line:.MESSAGE_CHARS$}"));
+    let mut message =
+        format!("dubbo status {}: {first:.MESSAGE_CHARS$}{}", reply.status, cause.unwrap_or_default());
+    let code = match reply.status {
+        // The provider's threads are busy, and it has not queued the call.
+        100 => return Err((Failure::Refused, message)),
+        30 | 31 => Code::DeadlineExceeded,
+        40 => {
+            message +=
+                "; the provider may lack the service, the method or a class, and its log has the cause";
+            Code::InvalidArgument
+        }
+        60 => Code::Unimplemented,
+        // The provider has thrown outside the method.
+        70 if first
+            .starts_with("org.apache.dubbo.remoting.RemotingException: Not found exported service") =>
+        {
+            Code::Unimplemented
+        }
+        70 if first.contains(WRONG_TOKEN) => Code::PermissionDenied,
+        70 => Code::Unknown,
+        _ => Code::Internal,
+    };
+    let mut response = Status::new(code, message).into_http();
+    if matches!(code, Code::InvalidArgument | Code::Unimplemented) {
+        response.extensions_mut().insert(NotServed);
+    }
+    Ok(response)
+}

@@ -1,0 +1,182 @@
+//! The classes and interfaces of a service, as `javap -p` prints them.
+
+use std::collections::HashMap;
+
+use super::types::{Bindings, OBJECT, Parser, Type};
+use crate::dubbo::hessian::Result;
+
+const MODIFIERS: [&str; 12] = [
+    "public",
+    "protected",
+    "private",
+    "static",
+    "final",
+    "abstract",
+    "default",
+    "transient",
+    "volatile",
+    "synchronized",
+    "native",
+    "strictfp",
+];
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Declarations(HashMap<String, Class>);
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Class {
+    /// With their erased bounds.
+    variables: Bindings,
+    parents: Vec<Type>,
+    pub is_abstract: bool,
+    /// A transient field has no type.
+    pub fields: Vec<(String, Option<Type>)>,
+    /// `None` unless it is an enum.
+    pub constants: Option<Vec<String>>,
+    methods: Vec<(String, Vec<Type>)>,
+}
+
+/// The parameters of a method.
+pub(super) struct Parameters {
+    /// What identifies the method: a type variable stands as its bound.
+    pub erased: Vec<Type>,
+    pub types: Vec<Type>,
+}
+
+impl Class {
+    /// What its type variables stand for in `usage`.
+    pub fn bindings(&self, usage: &Type) -> Bindings {
+        let argument = |index: usize| usage.arguments.get(index).filter(|it| it.name != OBJECT);
+        self.variables
+            .iter()
+            .enumerate()
+            .map(|(index, (name, bound))| (name.clone(), argument(index).unwrap_or(bound).clone()))
+            .collect()
+    }
+}
+
+impl Declarations {
+    pub fn add(&mut self, text: &str) -> Result<()> {
+        let lines = text.trim_start_matches('\u{feff}').lines();
+        let code = lines.map(|line| {
+            line.split("//").next().filter(|_| !line.trim_start().starts_with("Compiled from ")).unwrap_or("")
+        });
+        let text = code.collect::<Vec<_>>().join("\n");
+        let mut parser = Parser(&text);
+        while !parser.peek().is_empty() {
+            let (name, class) = class(&mut parser).map_err(|error| {
+                let line = text[..text.len() - parser.0.len()].matches('\n').count() + 1;
+                format!("line {line} of the declarations, which must be as `javap -p` prints them: {error}")
+            })?;
+            self.0.insert(name.to_owned(), class);
+        }
+        Ok(())
+    }
+
+    pub fn class(&self, name: &str) -> Option<&Class> {
+        self.0.get(name)
+    }
+
+    /// The type itself, and then its known supertypes, each once.
+    pub fn ancestors(&self, of: &Type) -> Vec<Type> {
+        let (mut found, mut next) = (vec![of.clone()], 0);
+        while let Some(current) = found.get(next) {
+            if let Some(class) = self.class(&current.name) {
+                let bindings = class.bindings(current);
+                for parent in &class.parents {
+                    if found.iter().all(|known| known.name != parent.name) {
+                        found.push(parent.substitute(&bindings));
+                    }
+                }
+            }
+            next += 1;
+        }
+        found
+    }
+
+    /// The overloads of a method, inherited ones included.
+    pub fn overloads(&self, interface: &str, method: &str) -> Vec<Parameters> {
+        let mut found: Vec<Parameters> = Vec::new();
+        for ancestor in self.ancestors(&Type::named(interface)) {
+            let Some(class) = self.class(&ancestor.name) else { continue };
+            for (_, declared) in class.methods.iter().filter(|(name, _)| name == method) {
+                let with = |bindings| Vec::from_iter(declared.iter().map(|it| it.substitute(bindings)));
+                let bindings = class.bindings(&ancestor);
+                let (erased, types) = (with(&class.variables), with(&bindings));
+                if found.iter().any(|overriding| overriding.types == types) {
+                    // The compiler may have added a bridge from the overridden method.
+                    found.retain(|bridge| bridge.types == types || bridge.types != erased);
+                } else {
+                    found.push(Parameters { erased, types });
+                }
+            }
+        }
+        found
+    }
+}
+
+fn modifiers(parser: &mut Parser<'_>) -> Vec<&'static str> {
+    std::iter::from_fn(|| MODIFIERS.into_iter().find(|modifier| parser.accept(modifier))).collect()
+}
+
+fn variables(parser: &mut Parser<'_>) -> Result<Bindings> {
+    let mut bindings = Bindings::new();
+    if parser.accept("<") {
+        parser.list(",", |parser| {
+            let name = parser.name()?.to_owned();
+            let bound = if parser.accept("extends") {
+                parser.list("&", Parser::java_type)?.remove(0)
+            } else {
+                Type::named(OBJECT)
+            };
+            // A bound may mention its own variable.
+            let bound = bound.substitute(&vec![(name.clone(), Type::named(OBJECT))]).substitute(&bindings);
+            bindings.push((name, bound));
+            Ok(())
+        })?;
+        parser.expect(">")?;
+    }
+    Ok(bindings)
+}
+
+fn class<'a>(parser: &mut Parser<'a>) -> Result<(&'a str, Class)> {
+    let is_abstract = modifiers(parser).contains(&"abstract") || parser.peek() == "interface";
+    if !parser.accept("class") && !parser.accept("interface") {
+        return Err(parser.unexpected("`class` or `interface`"));
+    }
+    let name = parser.name()?;
+    let mut class = Class { is_abstract, variables: variables(parser)?, ..Class::default() };
+    while parser.accept("extends") || parser.accept("implements") {
+        class.parents.extend(parser.list(",", Parser::java_type)?);
+    }
+    class.constants = class.parents.iter().any(|parent| parent.name == "java.lang.Enum").then(Vec::new);
+    parser.expect("{")?;
+    while !parser.accept("}") {
+        member(parser, name, &mut class)?;
+        parser.expect(";")?;
+    }
+    Ok((name, class))
+}
+
+fn member(parser: &mut Parser<'_>, class_name: &str, class: &mut Class) -> Result<()> {
+    let modifiers = modifiers(parser);
+    if parser.accept("{") {
+        return parser.expect("}");
+    }
+    let (variables, member_type) = (variables(parser)?, parser.java_type()?);
+    // A constructor has no name after its type.
+    let name = if parser.peek() == "(" { "" } else { parser.name()? }.to_owned();
+    let is_static = modifiers.contains(&"static");
+    if parser.accept("(") {
+        let types = parser.parameters()?.iter().map(|it| it.substitute(&variables)).collect();
+        if parser.accept("throws") {
+            parser.list(",", Parser::java_type)?;
+        }
+        class.methods.extend((!is_static && !modifiers.contains(&"private")).then_some((name, types)));
+    } else if !is_static {
+        class.fields.push((name, (!modifiers.contains(&"transient")).then_some(member_type)));
+    } else if let Some(constants) = class.constants.as_mut().filter(|_| member_type.name == class_name) {
+        constants.push(name);
+    }
+    Ok(())
+}

@@ -1,0 +1,181 @@
+//! A call, encoded for either protocol.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::data::Data;
+use super::declarations::{Declarations, Parameters};
+use super::types::{OBJECT, Parser, Type};
+use super::writer::Writer;
+use crate::dubbo::hessian::{Encoder, Result};
+use crate::dubbo::triple::RequestWrapper;
+
+/// Travels through the channel as a request extension, in an `Arc`.
+pub(in crate::grpc) struct Invocation {
+    pub method: String,
+    /// For routing: `None` for null, and empty for a list or an object.
+    pub arguments: Vec<Option<String>>,
+    /// The names of the attachments as the caller wrote them, by their lower-case header names.
+    pub attachment_names: BTreeMap<String, String>,
+    pub reply_limit: usize,
+    pub is_generic: bool,
+    types: Vec<Type>,
+    /// Each argument as a stream of its own.
+    separate: Vec<Bytes>,
+    /// All in one stream, if that is not their concatenation.
+    joined: Option<Bytes>,
+}
+
+/// What a client knows about its service.
+pub(super) struct Service<'a> {
+    pub interface: &'a str,
+    pub declarations: Option<&'a Declarations>,
+    pub reply_limit: usize,
+}
+
+impl Invocation {
+    pub(super) fn new(service: &Service<'_>, signature: &str, arguments: Data) -> Result<Self> {
+        let arguments = match arguments {
+            Data::Null => Vec::new(),
+            Data::List(items) => items,
+            other => other
+                .items()
+                .ok_or("the arguments must be a tuple; write a single one as `(argument,)`")?
+                .into_owned(),
+        };
+        let (method, types) = signature.split_once('(').unzip();
+        let method = method.unwrap_or(signature).trim();
+        if method.is_empty()
+            || method.contains([')', ' '])
+            || types.is_some_and(|types| !types.trim_end().ends_with(')'))
+        {
+            return Err(format!("{signature:?} is neither `name` nor `name(type,…)`"));
+        }
+        let texts = arguments
+            .iter()
+            .map(|it| (!matches!(it, Data::Null)).then(|| it.to_text().unwrap_or_default()))
+            .collect();
+        let nothing = Declarations::default();
+        let declarations = service.declarations.or(signature.contains('<').then_some(&nothing));
+        let (parameters, values) = match declarations {
+            Some(declarations) => {
+                (select(declarations, service.interface, method, types, arguments.len())?, arguments)
+            }
+            None => generic(method, types, arguments)?,
+        };
+        let encode = |indexes: std::ops::Range<usize>| {
+            let mut writer = Writer { out: Encoder::default(), declarations };
+            for index in indexes {
+                writer.write(&values[index], &parameters.types[index]).map_err(
+                    |error| match declarations {
+                        Some(_) => format!("arguments[{index}]: {error}"),
+                        None => format!("arguments{error}"),
+                    },
+                )?;
+            }
+            Ok(writer.out)
+        };
+        let separate = (0..values.len()).map(|index| encode(index..index + 1)).collect::<Result<Vec<_>>>()?;
+        // Classes are numbered per stream.
+        let joined = (separate.iter().filter(|it| it.has_classes()).count() > 1)
+            .then(|| encode(0..values.len()))
+            .transpose()?;
+        Ok(Invocation {
+            method: method.to_owned(),
+            arguments: texts,
+            attachment_names: BTreeMap::new(),
+            reply_limit: service.reply_limit,
+            is_generic: declarations.is_none(),
+            types: parameters.erased,
+            separate: separate.into_iter().map(|it| it.output.into()).collect(),
+            joined: joined.map(|it| it.output.into()),
+        })
+    }
+
+    /// The method that the request names.
+    pub fn target(&self) -> &str {
+        if self.is_generic { "$invoke" } else { &self.method }
+    }
+
+    pub fn descriptor(&self) -> String {
+        self.types.iter().map(Type::descriptor).collect()
+    }
+
+    /// The arguments as parts of one stream.
+    pub fn stream(&self) -> &[Bytes] {
+        self.joined.as_ref().map_or(&self.separate, std::slice::from_ref)
+    }
+
+    pub fn for_triple(&self) -> RequestWrapper {
+        RequestWrapper::new(self.types.iter().map(Type::class_name).collect(), self.separate.clone())
+    }
+}
+
+fn check_count(method: &str, wanted: usize, given: usize) -> Result<()> {
+    if wanted == given { Ok(()) } else { Err(format!("{method} takes {wanted} arguments, not {given}")) }
+}
+
+/// The parameters and arguments of `$invoke`. `types` is what follows the signature's opening parenthesis.
+fn generic(method: &str, types: Option<&str>, arguments: Vec<Data>) -> Result<(Parameters, Vec<Data>)> {
+    let text = |text: &str| Data::Text(text.to_owned().into());
+    let names = types.map(|types| {
+        Vec::from_iter(types.split([',', ')']).map(str::trim).filter(|name| !name.is_empty()).map(text))
+    });
+    check_count(method, names.as_ref().map_or(arguments.len(), Vec::len), arguments.len())?;
+    let string = Type::named("java.lang.String");
+    let types = vec![string.clone(), string.array(), Type::named(OBJECT).array()];
+    Ok((
+        Parameters { erased: types.clone(), types },
+        vec![text(method), names.map_or(Data::Null, Data::List), Data::List(arguments)],
+    ))
+}
+
+/// Chooses an overload, by the signature's types or else by the number of arguments.
+fn select(
+    declarations: &Declarations,
+    interface: &str,
+    method: &str,
+    types: Option<&str>,
+    count: usize,
+) -> Result<Parameters> {
+    let mut overloads = declarations.overloads(interface, method);
+    let erasure =
+        |types: &[Type]| format!("{method}({})", Vec::from_iter(types.iter().map(Type::erasure)).join(","));
+    let given = types
+        .map(Parser)
+        .map(|mut parser| parser.parameters().and_then(|types| parser.end().map(|()| types)));
+    let given = given.transpose().map_err(|error| format!("in the signature of {method}: {error}"))?;
+    if let Some(given) = &given {
+        check_count(method, given.len(), count)?;
+    }
+    let fits = |it: &Parameters| {
+        it.types.len() == count
+            && given
+                .as_ref()
+                .is_none_or(|given| [erasure(&it.types), erasure(&it.erased)].contains(&erasure(given)))
+    };
+    let fitting = Vec::from_iter((0..overloads.len()).filter(|&index| fits(&overloads[index])));
+    match (&fitting[..], given) {
+        (&[index], Some(given)) if types.is_some_and(|types| types.contains('<')) => {
+            let Parameters { erased, types } = overloads.swap_remove(index);
+            let types = given
+                .into_iter()
+                .zip(types)
+                .map(|(given, declared)| if given.arguments.is_empty() { declared } else { given });
+            Ok(Parameters { erased, types: types.collect() })
+        }
+        (&[index], _) => Ok(overloads.swap_remove(index)),
+        (_, Some(types)) if overloads.is_empty() => Ok(Parameters { erased: types.clone(), types }),
+        _ if overloads.is_empty() => Err(format!(
+            "the declarations have no method {method} in {interface}; add it, or give its parameter types"
+        )),
+        _ => {
+            let choices = Vec::from_iter(overloads.iter().map(|it| erasure(&it.types))).join(" and ");
+            Err(format!(
+                "{} overloads fit this call with {count} arguments; {interface} has {choices}",
+                fitting.len()
+            ))
+        }
+    }
+}

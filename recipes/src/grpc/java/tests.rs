@@ -1,0 +1,124 @@
+//! `tests/interop/dubbo-java/protocols.py` compares generated values with Java's. These tests need no JVM.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value as Json, json};
+
+use super::*;
+
+const DECLARATIONS: &str = r#"Compiled from "Orders.java"
+public interface a.Orders extends a.Store<a.Item> {
+  public abstract void add(int, java.lang.String...) throws java.io.IOException;
+  public abstract void add(long, long);
+  public abstract <N extends java.lang.Number & java.lang.Comparable<N>> N any(N);
+}
+interface a.Store<T> { void save(T value); }
+class a.Item extends a.Base<java.util.Set<java.lang.Long>> { private a.Tier tier; transient int cached; public a.Item(); }
+abstract class a.Base<T> { T data; }
+final class a.Tier extends java.lang.Enum<a.Tier> { public static final a.Tier GOLD; static {}; }
+"#;
+
+fn invoke(text: Option<&str>, signature: &str, arguments: impl Serialize) -> Result<Invocation, String> {
+    let mut declared = Declarations::default();
+    declared.add(text.unwrap_or_default())?;
+    Invocation::new(
+        &Service { interface: "a.Orders", declarations: text.map(|_| &declared), reply_limit: 0 },
+        signature,
+        Data::of(&arguments)?,
+    )
+}
+
+/// The bytes of the only argument of a generic invocation.
+fn untyped(value: impl Serialize) -> Result<Vec<u8>, String> {
+    Ok(invoke(None, "m", (value,))?.stream()[2].strip_prefix(b"\x71\x07[object").unwrap().to_vec())
+}
+
+fn decode(bytes: &[u8]) -> Json {
+    let mut decoder = Decoder::new(bytes);
+    decoder.keeps_zone_names = true;
+    let value = decoder.read().unwrap();
+    decoder.graph.at(&value).to().unwrap()
+}
+
+#[test]
+fn encoded_values_decode_to_themselves() {
+    let ints = [i64::MIN, -2049, -2048, -17, -16, 47, 48, 2047, 2048, 1 << 18, 1 << 31, i64::MAX];
+    let value = json!({"ints": ints, "text": ["", "é😀".repeat(30_000)], "other": [null, true, 0.1, {}]});
+    assert_eq!((decode(&untyped(&value).unwrap()), decode(&untyped(ints).unwrap())), (value, json!(ints)));
+    for (class, value) in [
+        ("java.time.LocalDateTime", json!("2024-02-29T23:59:00.5")),
+        ("java.time.LocalDate", json!("+999999999-12-31")),
+        ("java.time.Instant", json!("1969-12-31T23:59:59.000000001Z")),
+        ("java.time.Instant", json!("9999-12-31T23:59:59Z")),
+        ("java.time.OffsetDateTime", json!("2024-02-29T00:00:00-03:30")),
+        ("java.time.ZonedDateTime", json!("2024-02-29T00:00:00+01:00[Europe/Paris]")),
+        ("java.time.Duration", json!("-PT1H0.5S")),
+        ("java.math.BigDecimal", json!("0.10")),
+        ("java.math.BigInteger", json!("-18446744073709551617")),
+        ("java.math.BigInteger", json!("0")),
+        ("java.sql.Timestamp", json!(1234)),
+        ("com.google.common.collect.ImmutableMap", json!({"b": 1, "a": 2})),
+    ] {
+        assert_eq!(decode(&untyped(json!(JavaObject::new(class, &value))).unwrap()), value);
+    }
+    let big = JavaObject::new("java.math.BigInteger", json!({"signum": -1, "mag": [1, 0, -1]}));
+    assert_eq!(decode(&untyped(big).unwrap()), format!("-{}", (1u128 << 64) + 0xffff_ffff));
+}
+
+#[test]
+fn without_a_java_type_the_rust_type_decides() {
+    assert_eq!(untyped((1i32, 1i64, json!(1), &json!(-1))).unwrap(), b"\x7c\x91\xe1\x91\x8f");
+    assert_eq!(untyped((Vec::<u8>::new(), [7u8], Vec::<i8>::new())).unwrap(), b"\x7bB\0\0B\0\x01\x07\x78");
+    assert_eq!(untyped(7u8).unwrap(), b"\x97");
+    assert_eq!(untyped(BTreeMap::from([(1i64, true)])).unwrap(), b"M\x17java.util.LinkedHashMap\xe1TZ");
+}
+
+#[test]
+fn declared_types_follow_inheritance_and_type_variables() {
+    let call =
+        invoke(Some(DECLARATIONS), "save", json!([{"data": [1], "tier": "GOLD", "cached": 1}])).unwrap();
+    assert_eq!((call.target(), &*call.descriptor()), ("save", "Ljava/lang/Object;"));
+    let expected = b"C\x06a.Item\x92\x04data\x04tier\x60\x71\x17java.util.LinkedHashSet\xe1C\x06a.Tier\x91\x04name\x61\x04GOLD";
+    assert_eq!(call.stream().concat(), expected);
+    let descriptor =
+        |signature, arguments| invoke(Some(DECLARATIONS), signature, arguments).unwrap().descriptor();
+    assert_eq!(descriptor("add(int, java.lang.String[])", json!([1, []])), "I[Ljava/lang/String;");
+    assert_eq!(descriptor("any", json!([1])), "Ljava/lang/Number;");
+}
+
+#[test]
+fn a_value_that_java_would_change_is_refused() {
+    for (signature, argument, cause) in [
+        ("m(int)", json!(1u64 << 31), "2147483648 cannot be sent as a"),
+        ("m(int)", json!(null), "null cannot be sent"),
+        ("m(long)", json!(1.5), "cannot be sent"),
+        ("m(float)", json!(1e300), "cannot be sent"),
+        ("m(char)", json!("😀"), "cannot be sent"),
+        ("m(java.lang.Object)", json!(u64::MAX), "does not fit"),
+        ("m(java.time.Instant)", json!("yesterday"), "is not a java.time.Instant"),
+        ("m(java.time.OffsetDateTime)", json!("2024-02-29T00:00"), "+01:00"),
+        ("m(java.time.LocalDate)", json!("2023-02-29"), "is not a"),
+        ("m(java.time.ZoneId)", json!("europe/paris"), "is not a"),
+        ("m(java.math.BigDecimal)", json!("NaN"), "is not a"),
+        ("m(a.Other)", json!({}), "not among the declarations"),
+        ("m(a.Base)", json!({}), "is abstract"),
+        ("any", json!(JavaObject::new("a.B", [1])), "cannot be sent"),
+        ("save", json!({"teir": null}), "has a field \"teir\""),
+        ("save", json!({"class": "a.Gift"}), "not declared as a subtype"),
+        ("save", json!({"tier": "Gold"}), "arguments[0]: tier: \"Gold\" is no constant of a.Tier"),
+        ("add", json!(1), "add(int,java.lang.String[]) and add(long,long)"),
+        ("missing", json!(1), "no method missing in a.Orders"),
+    ] {
+        let error = invoke(Some(DECLARATIONS), signature, (argument,)).err().unwrap_or_default();
+        assert!(error.contains(cause), "{signature}: {error:?}");
+    }
+}
+
+#[test]
+fn damaged_declarations_name_their_line() {
+    let error = |text: &str| invoke(Some(text), "m()", ()).err();
+    assert_eq!(error(&format!("\u{feff}{}", DECLARATIONS.replace('\n', "\r\n"))), None);
+    assert_eq!(error("interface a.Orders extends a.Orders {}"), None);
+    assert!(error(&DECLARATIONS.replace("long, long", "long,")).unwrap().starts_with("line 4 "));
+    assert!(error(&format!("class A {{ {} }}", "B<".repeat(10_000))).unwrap().contains("more than 64"));
+}

@@ -1,0 +1,371 @@
+//! Writes a value as Java's consumer writes one of a given type, or says why it is none.
+
+use super::data::Data;
+use super::declarations::{Class, Declarations};
+use super::types::{ARRAY, OBJECT, Type};
+use super::value_classes;
+use crate::dubbo::hessian::classes::{ENUM_SET, GUAVA};
+use crate::dubbo::hessian::{Encoder, Result};
+
+const ORDERED_MAP: &str = "java.util.LinkedHashMap";
+/// The types that say too little about a value.
+const OPEN_TYPES: [&str; 5] =
+    [OBJECT, "java.io.Serializable", "java.lang.Comparable", "java.lang.Number", "java.lang.CharSequence"];
+
+/// A collection, and the class that is sent for it.
+enum Container<'a> {
+    List(Option<&'a str>),
+    Map(Option<&'a str>),
+}
+
+fn container(name: &str) -> Option<Container<'_>> {
+    use Container::{List, Map};
+    Some(
+        match name
+            .strip_prefix("java.util.")
+            .or(name.strip_prefix("java.lang."))?
+            .trim_start_matches("concurrent.")
+        {
+            "Iterable" | "Collection" | "List" | "AbstractList" | "ArrayList" => List(None),
+            "Set" | "AbstractSet" => List(Some("java.util.LinkedHashSet")),
+            "SortedSet" | "NavigableSet" => List(Some("java.util.TreeSet")),
+            "Queue" | "Deque" => List(Some("java.util.LinkedList")),
+            "HashSet"
+            | "LinkedHashSet"
+            | "TreeSet"
+            | "LinkedList"
+            | "ArrayDeque"
+            | "PriorityQueue"
+            | "Vector"
+            | "Stack"
+            | "CopyOnWriteArrayList"
+            | "CopyOnWriteArraySet"
+            | "ConcurrentLinkedQueue"
+            | "ConcurrentSkipListSet" => List(Some(name)),
+            "HashMap" => Map(None),
+            "Map" | "AbstractMap" => Map(Some(ORDERED_MAP)),
+            "SortedMap" | "NavigableMap" => Map(Some("java.util.TreeMap")),
+            "ConcurrentMap" => Map(Some("java.util.concurrent.ConcurrentHashMap")),
+            "LinkedHashMap"
+            | "TreeMap"
+            | "Hashtable"
+            | "Properties"
+            | "ConcurrentHashMap"
+            | "ConcurrentSkipListMap" => Map(Some(name)),
+            _ => return None,
+        },
+    )
+}
+
+fn mismatch(data: &Data, wanted: &Type) -> String {
+    format!("{} cannot be sent as a {}", data.describe(), wanted.erasure())
+}
+
+pub(super) struct Writer<'a> {
+    pub out: Encoder,
+    /// `None` in a generic invocation, where the provider converts what has no class.
+    pub declarations: Option<&'a Declarations>,
+}
+
+impl<'a> Writer<'a> {
+    pub fn write(&mut self, data: &Data, wanted: &Type) -> Result<()> {
+        match data {
+            Data::Null if !wanted.is_primitive() => self.untyped(data),
+            Data::Typed(name, value) => self.named(name, value, wanted),
+            _ => self.known(data, wanted).unwrap_or_else(|| match self.declarations {
+                Some(_) => Err(format!(
+                    "{} is not among the declarations; add it, or use its full name",
+                    wanted.name
+                )),
+                None => self.unchecked(data, wanted),
+            }),
+        }
+    }
+
+    fn class(&self, name: &str) -> Option<&'a Class> {
+        self.declarations?.class(name)
+    }
+
+    fn ancestors(&self, of: &Type) -> Vec<Type> {
+        self.declarations.map_or_else(|| vec![of.clone()], |declarations| declarations.ancestors(of))
+    }
+
+    /// A `JavaObject`.
+    fn named(&mut self, name: &str, data: &Data, wanted: &Type) -> Result<()> {
+        let named = self
+            .narrow(wanted, Type::parse(name).map_err(|error| format!("in the type {name:?}: {error}"))?)?;
+        match data {
+            Data::Null | Data::Typed(..) => self.write(data, &named),
+            Data::Map(_) | Data::Struct(_) if value_classes::find(name).is_some() => {
+                self.unchecked(data, &named)
+            }
+            _ => self.known(data, &named).unwrap_or_else(|| self.unchecked(data, &named)),
+        }
+    }
+
+    /// The type of a value that has a class of its own. A raw class takes the type arguments of its place.
+    fn narrow(&self, wanted: &Type, mut named: Type) -> Result<Type> {
+        if wanted.is_primitive() {
+            return Ok(wanted.clone());
+        }
+        if self.class(&wanted.name).is_some()
+            && self.ancestors(&named).iter().all(|it| it.name != wanted.name)
+        {
+            return Err(format!("{} is not declared as a subtype of {}", named.name, wanted.name));
+        }
+        if named.arguments.is_empty() {
+            let inherited = Type { name: named.name.clone(), arguments: wanted.arguments.clone() };
+            if container(&named.name).is_some() || self.ancestors(&inherited).contains(wanted) {
+                named = inherited;
+            }
+        }
+        Ok(named)
+    }
+
+    /// `None` if the type is unknown.
+    fn known(&mut self, data: &Data, wanted: &Type) -> Option<Result<()>> {
+        let (name, out) = (&*wanted.name, &mut self.out);
+        let written = match name {
+            "boolean" | "java.lang.Boolean" => {
+                if let Data::Bool(flag) = data { Some(*flag) } else { None }.map(|flag| out.bool(flag))
+            }
+            "byte" | "java.lang.Byte" => data.as_int::<i8>().map(|int| out.int(int.into())),
+            "short" | "java.lang.Short" => data.as_int::<i16>().map(|int| out.int(int.into())),
+            "int" | "java.lang.Integer" => data.as_int().map(|int| out.int(int)),
+            "long" | "java.lang.Long" => data.as_int().map(|long| out.long(long)),
+            "float" | "java.lang.Float" => data
+                .as_double()
+                .filter(|it| (*it as f32).is_finite() == it.is_finite())
+                .map(|it| out.double(it)),
+            "double" | "java.lang.Double" => data.as_double().map(|double| out.double(double)),
+            "char" | "java.lang.Character" => {
+                data.as_str().filter(|it| it.encode_utf16().count() == 1).map(|it| out.string(it))
+            }
+            "java.lang.String" => data.as_str().map(|text| out.string(text)),
+            "java.util.Date" => data.as_int().map(|millis| out.date(millis)),
+            "java.sql.Date" | "java.sql.Time" | "java.sql.Timestamp" => {
+                out.begin_object(name, &["value"]);
+                data.as_int().map(|millis| out.date(millis))
+            }
+            "java.util.EnumSet" => {
+                out.begin_object(ENUM_SET, &["type", "objects"]);
+                out.begin_object("java.lang.Class", &["name"]);
+                out.string(&wanted.argument(0).name);
+                return Some(self.collection(data, wanted, Container::List(Some("[object"))));
+            }
+            ARRAY => return Some(self.array(data, wanted)),
+            _ if OPEN_TYPES.contains(&name) => return Some(self.untyped(data)),
+            _ => return self.composite(data, wanted),
+        };
+        Some(written.ok_or_else(|| mismatch(data, wanted)))
+    }
+
+    fn composite(&mut self, data: &Data, wanted: &Type) -> Option<Result<()>> {
+        Some(if let Some((write, example)) = value_classes::find(&wanted.name) {
+            let written = data.to_text().and_then(|text| write(&mut self.out, &text));
+            written
+                .ok_or_else(|| format!("{} is not a {}, such as {example:?}", data.describe(), wanted.name))
+        } else if let Some(kind) = container(&wanted.name) {
+            self.collection(data, wanted, kind)
+        } else if let Some(kind @ ("ImmutableList" | "ImmutableSet" | "ImmutableMap")) =
+            wanted.name.strip_prefix(GUAVA)
+        {
+            self.guava(data, wanted, kind == "ImmutableMap")
+        } else {
+            self.declared(data, wanted, self.class(&wanted.name)?)
+        })
+    }
+
+    /// The Rust type decides.
+    fn untyped(&mut self, data: &Data) -> Result<()> {
+        let object = || Type::named(OBJECT);
+        if let Some(name) =
+            data.field("class").and_then(Data::as_str).filter(|name| self.class(name).is_some())
+        {
+            return self.write(data, &Type::named(name));
+        }
+        match data {
+            Data::Struct(_) | Data::Constant(_) if self.declarations.is_some() => {
+                return Err(format!(
+                    "{} has no known Java class here; name one with JavaObject",
+                    data.describe()
+                ));
+            }
+            Data::Null => self.out.null(),
+            Data::Bool(flag) => self.out.bool(*flag),
+            Data::Int(int) if i32::try_from(*int).is_ok() => self.out.int(*int as i32),
+            Data::Int(int) | Data::Long(int) => {
+                self.out.long(data.as_int().ok_or_else(|| format!("{int} does not fit a Java long"))?)
+            }
+            Data::Double(double) => self.out.double(*double),
+            Data::Text(text) => self.out.string(text),
+            Data::Constant(name) => self.out.string(name),
+            Data::Bytes(bytes) => self.out.bytes(bytes),
+            Data::List(_) => self.collection(data, &object(), Container::List(None))?,
+            Data::Map(_) => self.collection(data, &object(), Container::Map(Some(ORDERED_MAP)))?,
+            Data::Struct(_) => self.collection(data, &object(), Container::Map(None))?,
+            Data::Typed(name, value) => self.named(name, value, &object())?,
+        }
+        Ok(())
+    }
+
+    fn array(&mut self, data: &Data, wanted: &Type) -> Result<()> {
+        match (&*wanted.arguments[0].name, data) {
+            ("byte", Data::Bytes(bytes)) => self.out.bytes(bytes),
+            ("byte", Data::List(items)) => {
+                let bytes = items
+                    .iter()
+                    .map(|item| item.as_int().or(item.as_int().map(i8::cast_unsigned)).ok_or(item));
+                self.out.bytes(
+                    &bytes
+                        .collect::<std::result::Result<Vec<_>, _>>()
+                        .map_err(|item| mismatch(item, &wanted.arguments[0]))?,
+                );
+            }
+            ("char", _) => self
+                .out
+                .string(data.as_str().ok_or_else(|| mismatch(data, wanted) + ", which is a String in Rust")?),
+            _ => self.collection(data, wanted, Container::List(Some(&wanted.hessian_name())))?,
+        }
+        Ok(())
+    }
+
+    fn collection(&mut self, data: &Data, wanted: &Type, kind: Container<'_>) -> Result<()> {
+        match kind {
+            Container::List(class) => self.list(
+                class,
+                data.items().ok_or_else(|| mismatch(data, wanted))?.iter(),
+                &wanted.argument(0),
+            )?,
+            Container::Map(class) => {
+                let (key_type, value_type) = (wanted.argument(0), wanted.argument(1));
+                self.out.begin_map(class);
+                for (key, value) in data.entries().ok_or_else(|| mismatch(data, wanted))? {
+                    self.write(key, &key_type).map_err(|error| format!("key: {error}"))?;
+                    self.write(value, &value_type)
+                        .map_err(|error| format!("[{}]: {error}", key.describe()))?;
+                }
+                self.out.end_map();
+            }
+        }
+        Ok(())
+    }
+
+    fn list<'d>(
+        &mut self,
+        class: Option<&str>,
+        items: impl ExactSizeIterator<Item = &'d Data>,
+        element: &Type,
+    ) -> Result<()> {
+        self.out.begin_list(class, items.len());
+        items.enumerate().try_for_each(|(index, item)| {
+            self.write(item, element).map_err(|error| format!("[{index}]: {error}"))
+        })
+    }
+
+    fn guava(&mut self, data: &Data, wanted: &Type, is_map: bool) -> Result<()> {
+        self.out.begin_object(
+            &format!("{}$SerializedForm", wanted.name),
+            if is_map { &["keys", "values"] } else { &["elements"] },
+        );
+        if !is_map {
+            return self.collection(data, wanted, Container::List(Some("[object")));
+        }
+        let entries = data.entries().ok_or_else(|| mismatch(data, wanted))?;
+        self.list(Some("[object"), entries.iter().map(|(key, _)| key), &wanted.argument(0))?;
+        self.list(Some("[object"), entries.iter().map(|(_, value)| value), &wanted.argument(1))
+    }
+
+    fn declared(&mut self, data: &Data, wanted: &Type, class: &Class) -> Result<()> {
+        if let Some(constants) = &class.constants {
+            let name = data
+                .field("name")
+                .unwrap_or(data)
+                .as_str()
+                .filter(|name| constants.iter().any(|it| it == name));
+            self.out.begin_object(&wanted.name, &["name"]);
+            return name
+                .map(|name| self.out.string(name))
+                .ok_or_else(|| format!("{} is no constant of {}", data.describe(), wanted.name));
+        }
+        let ancestors = self.ancestors(wanted);
+        // Hessian sends only the elements of a collection's subclass.
+        for ancestor in ancestors.iter().filter(|it| it.name != "java.lang.Iterable") {
+            match container(&ancestor.name) {
+                Some(Container::List(_)) => {
+                    return self.collection(data, ancestor, Container::List(Some(&wanted.name)));
+                }
+                Some(Container::Map(_)) => {
+                    return self.collection(data, ancestor, Container::Map(Some(&wanted.name)));
+                }
+                None => {}
+            }
+        }
+        if let Some(subclass) = data.field("class").and_then(Data::as_str).filter(|name| *name != wanted.name)
+        {
+            return self.write(data, &self.narrow(wanted, Type::named(subclass))?);
+        } else if class.is_abstract {
+            return Err(format!(
+                "{} is abstract; name the value's class with a field `class` or with JavaObject",
+                wanted.name
+            ));
+        }
+        let field_type = |name: &str| {
+            ancestors.iter().find_map(|owner| {
+                let class = self.class(&owner.name)?;
+                let (_, declared) = class.fields.iter().find(|(field, _)| field == name)?;
+                Some(declared.as_ref().map(|declared| declared.substitute(&class.bindings(owner))))
+            })
+        };
+        let mut fields = Vec::new();
+        for (name, value) in fields_of(data, wanted)? {
+            let declared = field_type(name).ok_or_else(|| {
+                format!("neither {} nor a declared superclass has a field {name:?}", wanted.name)
+            })?;
+            fields.extend(declared.map(|declared| (name, value, declared)));
+        }
+        self.object(&wanted.name, &fields)
+    }
+
+    /// An object of a class that is not declared.
+    fn unchecked(&mut self, data: &Data, wanted: &Type) -> Result<()> {
+        let fields = match data.as_str() {
+            Some(_)
+                if wanted.name.starts_with("java.time.")
+                    && !["DayOfWeek", "Month", "Unit"].iter().any(|it| wanted.name.ends_with(it)) =>
+            {
+                return Err(mismatch(data, wanted));
+            }
+            // An enum reads `name`, and a value class such as `File` reads `value`.
+            Some(text) => {
+                self.out.begin_object(&wanted.name, &["name", "value"]);
+                self.out.string(text);
+                self.out.string(text);
+                return Ok(());
+            }
+            None => fields_of(data, wanted)?,
+        };
+        let class = data.field("class").and_then(Data::as_str).unwrap_or(&wanted.name);
+        self.object(
+            class,
+            &Vec::from_iter(fields.into_iter().map(|(name, value)| (name, value, Type::named(OBJECT)))),
+        )
+    }
+
+    fn object(&mut self, class: &str, fields: &[(&str, &Data, Type)]) -> Result<()> {
+        self.out.begin_object(class, &Vec::from_iter(fields.iter().map(|(name, ..)| *name)));
+        fields.iter().try_for_each(|(name, value, wanted)| {
+            self.write(value, wanted).map_err(|error| format!("{name}: {error}"))
+        })
+    }
+}
+
+/// The entries of a struct or a map, except for `class`.
+fn fields_of<'d>(data: &'d Data, wanted: &Type) -> Result<Vec<(&'d str, &'d Data)>> {
+    let entries = data
+        .entries()
+        .ok_or_else(|| mismatch(data, wanted))?
+        .iter()
+        .filter(|(key, _)| key.as_str() != Some("class"));
+    entries.map(|(key, value)| Ok((key.as_str().ok_or_else(|| mismatch(data, wanted))?, value))).collect()
+}

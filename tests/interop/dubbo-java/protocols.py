@@ -1,0 +1,219 @@
+"""JavaClient calls providers on dubbo:// and Triple. Java's own consumer is the oracle."""
+
+import json
+import os
+import re
+import signal
+import statistics
+import sys
+import threading
+import time
+from collections import Counter
+from contextlib import ExitStack
+from itertools import product
+from pathlib import Path
+
+from peers import Peer, answer, check, equal, in_background, until
+from ports import free_ports
+from servers import Ensemble, run, say
+
+VERSION, ONLY, RUST, *JAVA = sys.argv[1:]
+PROTOCOLS = ["dubbo"] if VERSION.startswith("2.") else ["dubbo", "tri"]
+DECLARATIONS = Path(os.environ["ZK_INTEROP_WORK"]) / "declarations.txt"
+TIMEOUT = 120
+
+
+def as_word(value):
+    return json.dumps(value).encode().hex()
+
+
+def call(client, method, *arguments, attachments=()):
+    """The arguments and the result are in the notation of recipe_peer's java_values.rs."""
+    return client("call", method, as_word(arguments), *attachments)
+
+
+class Scenario(ExitStack):
+    def __init__(self, name):
+        super().__init__()
+        self.ensemble, self.jvm = Ensemble(name, ["ours"] * 3), JAVA
+        self.callback(self.ensemble.kill)
+        self.ensemble.start()
+        self.rust = self.peer("Rust", [RUST, "curator"])
+
+    def peer(self, name, command):
+        peer = Peer(name, command, self.ensemble.hosts(), 60_000)
+        self.callback(peer.kill)
+        return peer
+
+    def java(self, protocols=(), query="", service="shop.Desk", port=None):
+        """A process that provides the service on these protocols."""
+        peer = self.peer("Java", [*self.jvm, "ProtocolPeer"])
+        peer.ports = {name: port or free_ports(1) for name in protocols}
+        peer.urls = {name: f"{name}://127.0.0.1:{port}/{service}?warmup=0&timeout=30000&{query}" for name, port in peer.ports.items()}
+        peer.new("application", *peer.urls.values())
+        return peer
+
+    def client(self, query="", service="shop.Desk", declared=True):
+        return self.rust.new("java-client", f"consumer://127.0.0.1/{service}?application=web&{query}", *[DECLARATIONS] * declared)
+
+    def java_client(self):
+        return self.java().new("consumer", "consumer://127.0.0.1/shop.Desk")
+
+
+def generated_values(s):
+    seed, count = int(os.environ["ZK_SEED"]), int(os.environ.get("ZK_VALUES", "1500"))
+    if jars := os.environ.get("REPAIRED_HESSIAN"):
+        s.jvm = [*JAVA, "-cp", f"{jars}:{JAVA[JAVA.index('-cp') + 1]}"]
+    provider, differences = s.java(PROTOCOLS, "prefer.serialization=hessian2&retries=0", "shop.Generated"), {}
+    for protocol in PROTOCOLS:
+        java, rust = provider.new("consumer", provider.urls[protocol]), s.client(f"protocol={protocol}", "shop.Generated")
+        verdicts = Counter()
+        for case in range(seed, seed + count):
+            method, java_type, arguments = java("generate", case)
+            verdict = java("compare", as_word(call(rust, method, *arguments)))
+            if ":" in verdict or "instead of" in verdict:
+                differences[java_type], verdict = f"{protocol}, case {case}, {java_type}: {verdict:.700}", "different"
+            verdicts[verdict] += 1
+        print(f"seed {seed} over {protocol}: {dict(verdicts)}", flush=True)
+        if verdicts["equal"] < 0.9 * count:
+            differences[protocol] = f"too few values were compared over {protocol}"
+    check(not differences, "\n".join(differences[name] for name in sorted(differences, key=len)[:25]))
+
+
+def fixed_values(s):
+    s.java(PROTOCOLS, "group=eu&version=1.0&token=secret")
+    uuid, one, differences = "f81d4fae-7dec-11d0-a765-00a0c91e6bf6", ["Long", "1"], []
+    ba, ab = {"map": [["b", 1], ["a", 2]]}, {"map": [["a", 2], ["b", 1]]}
+    for protocol, declared in product(PROTOCOLS, [False, True]):
+        rust = s.client(f"protocol={protocol}&group=eu&version=1.0", declared=declared)
+        refusal = call(rust, "refuse", "né")
+        cases = [
+            (call(rust, "show", ["map", [["z", one], ["a", 1]]]), "String z=Long;String a=Integer;"),
+            (call(rust, "show", ["map", [[one, ["bytes", ""]]]]), "Long 1=byte[];"),
+            (call(rust, "show", ["map", [[["typed", "java.util.UUID", uuid], ["Double", "NaN"]]]]), f"UUID {uuid}=Double;"),
+            (call(rust, "add(int,int)", 1, 2), "int 3"),
+            (call(rust, "add(long[],java.lang.String[][])", ["seq", [1]], ["seq", [["seq", ["x"]]]]), "arrays 1x"),
+            (call(rust, "guava"), str([ba, ["b", "a"], [1, 2], [1, 2], ab, ba, [2, 1]])),
+            (rust("lines"), str([{"name": name, "order": {"id": 7}} for name in ("tea", "milk")])),
+            (call(rust, "lines"), "contains itself"),
+            (call(rust, "repeated", 100, 60_000), "256 MiB"),
+            (call(rust, "attach", "traceId", attachments=["traceId=7"]), "'traceId': '7!'"),
+            (refusal, "'exception': 'shop.Desk$Refusal', 'message': 'né'" + ", 'code': 409" * declared),
+            (call(rust, "missing"), "missing"),
+            (call(rust, "unserializable"), "dubbo status 50" if protocol == "dubbo" else "error"),
+        ]
+        if protocol == "dubbo":
+            cases.append((call(rust, "port", "x" * (8 << 20)), "payload"))
+        if VERSION.startswith("3.3."):
+            stock = ["struct", {"names": ["map", [[one, "tea"]]], "signature": ["bytes", "ff"]}]
+            cases.append((call(rust, "stock", ["typed", "shop.Desk$Stock", stock]), "tea-1"))
+        differences += [f"{protocol}, {declared=}: {found!r:.300} lacks {text!r}" for found, text in cases if text not in str(found)]
+    check(not differences, "\n".join(differences))
+
+
+def other_serialization(s):
+    name = "java" if VERSION.startswith("2.") else "fastjson2"
+    s.jvm = [*JAVA, f"-DDUBBO_DEFAULT_SERIALIZATION={name}"]
+    s.java(PROTOCOLS, f"serialization={name}&prefer.serialization={name}&port.timeout=5000")
+    for protocol in PROTOCOLS:
+        reply = call(s.client(f"protocol={protocol}"), "port", "")
+        # By default, 2.7 accepts every serialization.
+        check("value" in reply if VERSION.startswith("2.") else name in str(reply), f"{protocol}: {reply}")
+
+
+def consistent_hashing(s):
+    ports = {s.java(["dubbo"], "loadbalance=consistenthash&hash.nodes=12").ports["dubbo"] for _ in range(2)}
+    java, rust, keys = s.java_client(), s.client(), range(300)
+    until("both consumers know both providers", lambda: set(java("ports", *keys)) == set(rust("ports", *keys)) == ports, TIMEOUT)
+    equal(rust("ports", *keys), java("ports", *keys), "the provider of each key")
+
+
+def slow_providers(s):
+    """The provider closes a connection that is silent for three heartbeats."""
+    first = s.java(["dubbo"], "heartbeat=1000&threads=2")
+    rust, others = s.client(), [s.client(), s.client()]
+    sleeps = []
+    for other in others:
+        call(other, "sleeps")
+    for other in others:
+        equal(rust("ports", 1), [first.ports["dubbo"]], "a call beside a slow one")
+        sleeps.append(other.later("call", "sleep", as_word([8000])))
+    until("the thread pool is exhausted", lambda: "exhausted" in str(call(rust, "sleeps")))
+    equal([answer(sleep).get("value") for sleep in sleeps], [8000, 8000], "calls that outlast the idle timeout")
+
+    doomed = others[0].later("call", "sleep", as_word([25_000]))
+    until("the call runs", lambda: call(rust, "sleeps").get("value") == 3)
+    first.process.send_signal(signal.SIGSTOP)
+    second = s.java(["dubbo"])
+    equal(set(s.client()("ports", *range(20))), {second.ports["dubbo"]}, "calls beside a frozen provider")
+    check("heartbeat" in str(answer(doomed)), f"the frozen provider's call gave {answer(doomed)}")
+    equal(call(rust, "sleeps")["value"], 0, "repetitions of a call that may have run")
+
+
+def restarts(s):
+    """The service also migrates to Triple and back. One Rust consumer repeats no call that may have run."""
+    first, second = s.java(["dubbo"], "token=a"), s.java(["dubbo"], "token=b")
+    clients = {"Java": s.java_client(), "Rust": s.client("idempotent=true"), "Rust without retries": s.client()}
+    stop, counts = threading.Event(), {name: Counter() for name in clients}
+
+    def load(name):
+        while not stop.wait(0.02):
+            counts[name].update(clients[name]("ports", *range(10)))
+
+    def reached(provider):
+        before = {(name, port): counts[name][port] for name in clients if name != "Java" for port in provider.ports.values()}
+        until("the new provider gets calls", lambda: all(counts[name][port] > count for (name, port), count in before.items()), TIMEOUT)
+        return provider
+
+    def terminate(provider):
+        provider.process.terminate()
+        provider.process.wait(TIMEOUT)
+
+    s.callback(stop.set)
+    callers = [in_background(load, name) for name in clients]
+    terminate(reached(first))
+    third = reached(s.java(PROTOCOLS[-1:], "token=c", port=first.ports["dubbo"]))
+    s.ensemble.leader().kill()
+    terminate(second)
+    fourth = reached(s.java(PROTOCOLS, "token=d"))
+    equal(counts["Rust without retries"]["failed"], 0, "calls lost in graceful restarts and a leader kill")
+    fourth.kill()
+    reached(s.java(["dubbo"], "token=e", port=fourth.ports["dubbo"]))
+    terminate(third)
+    time.sleep(1)
+    stop.set()
+    for caller in callers:
+        answer(caller)
+    print("; ".join(f"{name}: {count['failed']} of {count.total()} failed" for name, count in counts.items()))
+    equal(counts["Rust"]["failed"], 0, "failed calls")
+
+
+def benchmark(s):
+    s.jvm = [option for option in JAVA if not option.startswith("-X")]
+    s.java(["dubbo"])
+    clients = {"Java": s.java_client(), "Rust": s.client()}
+    for client in [clients["Java"], *clients.values()]:
+        client("benchmark", 32, 15_000)
+    for callers in 1, 32:
+        rounds = [{name: client("benchmark", callers, 4000) for name, client in clients.items()} for _ in range(5)]
+        for name in clients:
+            calls, p99 = (statistics.median(each[name][column] for each in rounds) for column in (0, 1))
+            print(f"{name}, {callers} callers: {calls / 4:.0f} calls/s, p99 {p99} µs")
+    for name, client in clients.items():
+        peak = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{client.peer.process.pid}/status").read_text())[1]
+        print(f"{name}: peak resident memory {int(peak) >> 10} MiB")
+
+
+def main():
+    scenarios = [generated_values, fixed_values, other_serialization, consistent_hashing, slow_providers, restarts]
+    if ONLY:
+        named = {scenario.__name__: scenario for scenario in [*scenarios, benchmark]}
+        scenarios = [named[name] for name in ONLY.split(",")]
+    for scenario in scenarios:
+        with Scenario(scenario.__name__) as s:
+            scenario(s)
+        say("ok", scenario.__name__)
+    print(f"Dubbo {VERSION}: {len(scenarios)} scenarios passed over {' and '.join(PROTOCOLS)}")
+
+
+run(main)

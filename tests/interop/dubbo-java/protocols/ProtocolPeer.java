@@ -1,0 +1,148 @@
+import check.LinePeer;
+import com.fasterxml.jackson.databind.JsonNode;
+import com.google.common.reflect.TypeToken;
+import java.lang.reflect.InvocationTargetException;
+import java.lang.reflect.Method;
+import java.util.*;
+import java.util.concurrent.*;
+import java.util.stream.LongStream;
+import org.apache.dubbo.common.URL;
+import org.apache.dubbo.config.*;
+import org.apache.dubbo.config.bootstrap.DubboBootstrap;
+import org.apache.dubbo.rpc.RpcException;
+import shop.Desk;
+import shop.Generated;
+
+/**
+ * One application on any line of Dubbo since 2.7. Usage: ProtocolPeer HOSTS SESSION_TIMEOUT_MS. Commands: new application PROVIDER_URL...,
+ * and then new consumer URL.
+ */
+public class ProtocolPeer implements LinePeer.Handle {
+    private final Object service;
+    /** What Java's own call of the current case has passed and returned. */
+    private Object received, result;
+    private Throwable failure;
+
+    public static void main(String[] args) throws Exception {
+        LinePeer.serve((kind, words) -> kind.equals("consumer") ? new ProtocolPeer(URL.valueOf(words.get(0))) : start(args[0], words));
+    }
+
+    private static LinePeer.Handle start(String hosts, List<String> urls) throws Exception {
+        ApplicationConfig application = new ApplicationConfig(urls.isEmpty() ? "web" : "shop");
+        application.setQosEnable(false);
+        RegistryConfig registry = new RegistryConfig("zookeeper://" + hosts.replaceFirst(",", "?backup="));
+        registry.setTimeout(60_000);
+        DubboBootstrap bootstrap = DubboBootstrap.getInstance().application(application).registry(registry);
+        ServiceConfig<Object> service = new ServiceConfig<>();
+        for (String text : urls) {
+            URL url = URL.valueOf(text);
+            ProtocolConfig protocol = new ProtocolConfig(url.getProtocol(), url.getPort());
+            protocol.setId(url.getProtocol());
+            bootstrap.protocol(protocol);
+            service.setInterface(Class.forName(url.getPath()));
+            service.setRef(url.getPath().equals("shop.Desk") ? new Desk.Provider() : new Generated.Echo());
+            service.setGroup(url.getParameter("group"));
+            service.setVersion(url.getParameter("version"));
+            service.setParameters(new HashMap<>(url.removeParameters("group", "version").getParameters()));
+        }
+        (urls.isEmpty() ? bootstrap : bootstrap.service(service)).start();
+        return null;
+    }
+
+    ProtocolPeer(URL url) throws Exception {
+        ReferenceConfig<Object> reference = new ReferenceConfig<>();
+        reference.setInterface(Class.forName(url.getPath()));
+        reference.setUrl(url.getProtocol().equals("consumer") ? null : url.toString());
+        reference.setScope("remote");
+        reference.setCheck(reference.getUrl() != null);
+        service = reference.get();
+    }
+
+    @Override
+    public Object call(String method, List<String> words) throws Exception {
+        return switch (method) {
+            case "generate" -> generate(new Random(new SplittableRandom(Long.parseLong(words.get(0))).nextLong()));
+            case "compare" -> compare(LinePeer.JSON.readTree(HexFormat.of().parseHex(words.get(0))));
+            case "ports" -> words.stream().map(this::port).toList();
+            case "benchmark" -> benchmark(Integer.parseInt(words.get(0)), Long.parseLong(words.get(1)));
+            default -> throw new IllegalArgumentException("unknown method " + method);
+        };
+    }
+
+    private Object port(String key) {
+        try {
+            return ((Desk) service).port(key);
+        } catch (RpcException error) {
+            return "failed";
+        }
+    }
+
+    /** Makes a call, and returns it for Rust to repeat. */
+    private Object generate(Random random) throws Exception {
+        Method[] methods = Generated.class.getMethods();
+        Arrays.sort(methods, Comparator.comparing(Method::getName));
+        Method method = methods[random.nextInt(methods.length)];
+        Generator generator = new Generator(random);
+        var other = generator.value(TypeToken.of(Generated.Item.class), true);
+        var value = generator.value(TypeToken.of(method.getGenericReturnType()), true);
+        Object[] arguments = {other.java(), value.java()};
+        Desk.RECEIVED.set(arguments);
+        // After some failures, Java's Triple consumer has no connection for a while.
+        while (!invoke(method, arguments) && failure.toString().contains("No provider available")) {
+            Thread.sleep(100);
+        }
+        received = Desk.RECEIVED.getAndSet(null);
+        return List.of(method.getName(), method.getGenericReturnType().getTypeName(), Arrays.asList(other.rust(), value.rust()));
+    }
+
+    private boolean invoke(Method method, Object[] arguments) throws Exception {
+        try {
+            result = method.invoke(service, arguments);
+            failure = null;
+        } catch (InvocationTargetException error) {
+            result = ((Object[]) Desk.RECEIVED.get())[1];
+            failure = error.getCause();
+            System.err.printf("Java's call with %s failed: %.2000s%n", method.getGenericReturnType(), failure);
+        }
+        return failure == null;
+    }
+
+    /** Where Java's own call fails, Rust's may fail too, but may not change the value. */
+    private String compare(JsonNode reply) throws Exception {
+        if (!reply.has("value")) {
+            return failure != null ? "both failed" : "only Rust failed: " + reply;
+        }
+        String java = Comparison.dump(received), rust = Comparison.dump(Desk.RECEIVED.get());
+        if (!java.equals(rust)) {
+            int from = Math.max(0, Arrays.mismatch(java.toCharArray(), rust.toCharArray()) - 80);
+            return String.format("the provider got %.200s instead of %.200s (Java's failure: %.200s)", rust.substring(from), java.substring(from), failure);
+        }
+        boolean matches = Comparison.matches(result, reply.get("value"));
+        return matches ? (failure == null ? "equal" : "only Java failed") : String.format("Rust got %.300s instead of %.300s", reply.get("value"), Comparison.dump(result));
+    }
+
+    /** The number of calls, and the 99th percentile of their time in microseconds. */
+    private Object benchmark(int callers, long millis) throws Exception {
+        Desk.Order order = new Desk.Order();
+        for (int i = 0; i < 3; i++) {
+            order.lines.add(new Desk.Line());
+            order.lines.get(i).name = "green tea";
+        }
+        long end = System.nanoTime() + millis * 1_000_000;
+        Callable<LongStream> caller = () -> {
+            LongStream.Builder times = LongStream.builder();
+            for (long start; (start = System.nanoTime()) < end; times.add((System.nanoTime() - start) / 1000)) {
+                ((Desk) service).order(order);
+            }
+            return times.build();
+        };
+        ExecutorService threads = Executors.newFixedThreadPool(callers);
+        LongStream all = LongStream.empty();
+        for (Future<LongStream> times : threads.invokeAll(Collections.nCopies(callers, caller))) {
+            all = LongStream.concat(all, times.get());
+        }
+        threads.shutdown();
+        long[] sorted = all.sorted().toArray();
+        return List.of(sorted.length, sorted[sorted.length * 99 / 100]);
+    }
+}

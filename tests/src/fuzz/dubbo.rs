@@ -1,0 +1,67 @@
+//! What a Dubbo provider sends. The decoder gets a small memory limit, so that the targets test whether it keeps it.
+
+use zk_recipes::dubbo::fuzzing;
+
+use super::{MIB, Target};
+
+const MEMORY: usize = MIB;
+
+/// The counting allocator copies a vector that grows, which adds up to a half.
+pub const HESSIAN: Target = Target {
+    name: "hessian",
+    seeds: streams,
+    fixed_bytes: MEMORY * 3 / 2,
+    run: |input| fuzzing::hessian(input, MEMORY),
+};
+
+pub const FRAMES: Target = Target {
+    name: "dubbo_frames",
+    seeds: frames,
+    fixed_bytes: 2 * MEMORY,
+    run: |input| fuzzing::frames(input, MEMORY),
+};
+
+/// Defines the class with this number, and writes an object of it.
+fn object(number: u8, class: &str, fields: &str, values: &[u8]) -> Vec<u8> {
+    let string = |text: &str| [&[0x30, text.len() as u8], text.as_bytes()].concat();
+    let names = Vec::from_iter(fields.split(' ').map(string));
+    [b"C", &string(class)[..], &[0x90 + names.len() as u8], &names.concat(), &[0x60 + number], values]
+        .concat()
+}
+
+fn streams() -> Vec<Vec<u8>> {
+    let handle = |class: &str, fields, values: &[u8]| {
+        object(0, &format!("com.alibaba.com.caucho.hessian.io.java8.{class}Handle"), fields, values)
+    };
+    let guava = |class: &str| format!("com.google.common.collect.Immutable{class}$SerializedForm");
+    vec![
+        object(0, "T", "a b c", b"M\x03MapR\x00\x01k\x02\xc3\xa9yQ\x90ZA\x00\x01\xff\x21\x01\x79Q\x90"),
+        b"W\x5b\x5d\x80\x5f\x00\x00\x2f\xdaK\x00\x00\x00\x02\x01\xed\xa0\xbdH\x91T\x011FZZ".to_vec(),
+        [&b"W\x79B\x01\x00"[..], &[0; 0x100], &b"Q\x91".repeat(200), b"Z"].concat(),
+        object(0, "java.math.BigInteger", "signum mag", b"\x8f\x7a\x91\x8f"),
+        object(0, "java.util.UUID", "mostSigBits leastSigBits", b"\xe1\xd8"),
+        object(0, &guava("MapValues"), "map", &object(1, &guava("Map"), "keys values", b"\x79\x01kQ\x92")),
+        handle("LocalDate", "year month day", b"I\x3b\x9a\xc9\xff\x92\xac"),
+        handle("LocalTime", "hour minute second nano", b"\x91\x92\x93\x94"),
+        handle("Instant", "seconds nanos", b"L\x80\0\0\0\0\0\0\0\x91"),
+        handle("Duration", "seconds nanos", b"L\x80\0\0\0\0\0\0\0\x90"),
+        handle("ZoneOffset", "seconds", b"\xc0\x00"),
+        handle("ZonedDateTime", "dateTime offset zoneId", b"\x01a\x01b\x01c"),
+    ]
+}
+
+fn frames() -> Vec<Vec<u8>> {
+    let frame = |flags: u8, status: u8, body: &[u8]| {
+        [&[0xda, 0xbb, flags, status][..], &4000u64.to_be_bytes(), &(body.len() as u32).to_be_bytes(), body]
+            .concat()
+    };
+    let events = [
+        frame(0xe2, 0, b"N"),
+        frame(0xa2, 0, b"\x01R"),
+        frame(2, 70, b"\x02no"),
+        frame(23, 40, b"\0\0\0\x04\x7c\x02a\0"),
+    ];
+    let replies =
+        streams().into_iter().map(|value| frame(2, 20, &[b"\x94", &value[..], b"H\x01k\x01vZ"].concat()));
+    replies.chain([events.concat()]).collect()
+}
