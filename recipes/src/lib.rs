@@ -147,6 +147,6 @@ mod manual {
     struct Dubbo;
     #[cfg(all(feature = "tonic", feature = "tls"))]
     #[doc = include_str!("../../docs/building/tonic.md")]
-    #[doc = include_str!("../../docs/reference/grpc.md")]
+    #[doc = include_str!("../../docs/reference/java.md")]
     struct Grpc;
 }

@@ -102,12 +102,10 @@ impl Encoder {
 
     /// The elements follow. Without a class, it is an `ArrayList`.
     pub fn begin_list(&mut self, class: Option<&str>, len: usize) {
-        let (short, long) = if class.is_some() { (0x70, b'V') } else { (0x78, b'X') };
-        self.put(if len < 8 { short + len as u8 } else { long }, &[]);
+        // Before 3.3, Dubbo ignores the class in the compact form of a short list.
+        self.put(if class.is_some() { b'V' } else { b'X' }, &[]);
         class.inspect(|class| self.string(class));
-        if len >= 8 {
-            self.int(len as i32);
-        }
+        self.int(len as i32);
     }
 
     /// Keys and values follow in turn. Without a class, it is a `HashMap`.

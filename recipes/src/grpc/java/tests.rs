@@ -30,7 +30,7 @@ fn invoke(text: Option<&str>, signature: &str, arguments: impl Serialize) -> Res
 
 /// The bytes of the only argument of a generic invocation.
 fn untyped(value: impl Serialize) -> Result<Vec<u8>, String> {
-    Ok(invoke(None, "m", (value,))?.stream()[2].strip_prefix(b"\x71\x07[object").unwrap().to_vec())
+    Ok(invoke(None, "m", (value,))?.stream()[2].strip_prefix(b"V\x07[object\x91").unwrap().to_vec())
 }
 
 fn decode(bytes: &[u8]) -> Json {
@@ -67,8 +67,8 @@ fn encoded_values_decode_to_themselves() {
 
 #[test]
 fn without_a_java_type_the_rust_type_decides() {
-    assert_eq!(untyped((1i32, 1i64, json!(1), &json!(-1))).unwrap(), b"\x7c\x91\xe1\x91\x8f");
-    assert_eq!(untyped((Vec::<u8>::new(), [7u8], Vec::<i8>::new())).unwrap(), b"\x7bB\0\0B\0\x01\x07\x78");
+    assert_eq!(untyped((1i32, 1i64, json!(1), &json!(-1))).unwrap(), b"X\x94\x91\xe1\x91\x8f");
+    assert_eq!(untyped((Vec::<u8>::new(), [7u8], Vec::<i8>::new())).unwrap(), b"X\x93B\0\0B\0\x01\x07X\x90");
     assert_eq!(untyped(7u8).unwrap(), b"\x97");
     assert_eq!(untyped(BTreeMap::from([(1i64, true)])).unwrap(), b"M\x17java.util.LinkedHashMap\xe1TZ");
 }
@@ -78,7 +78,7 @@ fn declared_types_follow_inheritance_and_type_variables() {
     let call =
         invoke(Some(DECLARATIONS), "save", json!([{"data": [1], "tier": "GOLD", "cached": 1}])).unwrap();
     assert_eq!((call.target(), &*call.descriptor()), ("save", "Ljava/lang/Object;"));
-    let expected = b"C\x06a.Item\x92\x04data\x04tier\x60\x71\x17java.util.LinkedHashSet\xe1C\x06a.Tier\x91\x04name\x61\x04GOLD";
+    let expected = b"C\x06a.Item\x92\x04data\x04tier\x60V\x17java.util.LinkedHashSet\x91\xe1C\x06a.Tier\x91\x04name\x61\x04GOLD";
     assert_eq!(call.stream().concat(), expected);
     let descriptor =
         |signature, arguments| invoke(Some(DECLARATIONS), signature, arguments).unwrap().descriptor();

@@ -67,6 +67,11 @@ final class Comparison {
         return value.getClass().getName() + dumps;
     }
 
+    /** Like `dump`, without the distinctions that Hessian lacks. */
+    static String widened(Object value) throws Exception {
+        return dump(value).replace("Character ", "String ").replaceAll("(Byte|Short) ", "Integer ").replace("Float ", "Double ").replaceAll("-0\\.0\\b", "0.0");
+    }
+
     /** Whether Rust has received what the manual promises for a value. */
     static boolean matches(Object java, JsonNode rust) throws Exception {
         if (java == null || rust.isNull()) {

@@ -19,8 +19,8 @@ import shop.Generated;
  */
 public class ProtocolPeer implements LinePeer.Handle {
     private final Object service;
-    /** What Java's own call of the current case has passed and returned. */
-    private Object received, result;
+    /** What Java's own call of the current case has sent, delivered and returned. */
+    private Object sent, received, result;
     private Throwable failure;
 
     public static void main(String[] args) throws Exception {
@@ -86,7 +86,7 @@ public class ProtocolPeer implements LinePeer.Handle {
         var other = generator.value(TypeToken.of(Generated.Item.class), true);
         var value = generator.value(TypeToken.of(method.getGenericReturnType()), true);
         Object[] arguments = {other.java(), value.java()};
-        Desk.RECEIVED.set(arguments);
+        sent = arguments;
         // After some failures, Java's Triple consumer has no connection for a while.
         while (!invoke(method, arguments) && failure.toString().contains("No provider available")) {
             Thread.sleep(100);
@@ -100,19 +100,25 @@ public class ProtocolPeer implements LinePeer.Handle {
             result = method.invoke(service, arguments);
             failure = null;
         } catch (InvocationTargetException error) {
-            result = ((Object[]) Desk.RECEIVED.get())[1];
             failure = error.getCause();
             System.err.printf("Java's call with %s failed: %.2000s%n", method.getGenericReturnType(), failure);
         }
         return failure == null;
     }
 
-    /** Where Java's own call fails, Rust's may fail too, but may not change the value. */
+    /** Where Java's own call fails or changes the value, Rust's may do the same, or deliver the value intact. */
     private String compare(JsonNode reply) throws Exception {
         if (!reply.has("value")) {
             return failure != null ? "both failed" : "only Rust failed: " + reply;
         }
-        String java = Comparison.dump(received), rust = Comparison.dump(Desk.RECEIVED.get());
+        Object[] delivered = (Object[]) Desk.RECEIVED.get();
+        String java = Comparison.dump(received), rust = Comparison.dump(delivered);
+        if (failure != null || !java.equals(rust) && !Comparison.widened(received).equals(Comparison.widened(sent))) {
+            java = Comparison.widened(sent);
+            rust = Comparison.widened(delivered);
+            result = delivered[1];
+            failure = failure != null ? failure : new AssertionError("the value has changed");
+        }
         if (!java.equals(rust)) {
             int from = Math.max(0, Arrays.mismatch(java.toCharArray(), rust.toCharArray()) - 80);
             return String.format("the provider got %.200s instead of %.200s (Java's failure: %.200s)", rust.substring(from), java.substring(from), failure);
