@@ -58,8 +58,12 @@ impl<'a> Call<'a> {
         }
         self.arguments.iter().for_each(|part| encoder.output.extend_from_slice(part));
         encoder.begin_map(None);
+        let own = [("path", self.path), ("version", self.version)];
         // Of two equal names, the last counts.
-        for (name, value) in attachments.into_iter().chain([("path", self.path), ("version", self.version)]) {
+        for (name, value) in own
+            .into_iter()
+            .chain(attachments.into_iter().filter(|(name, _)| own.iter().all(|it| it.0 != *name)))
+        {
             encoder.string(name);
             encoder.string(value);
         }

@@ -14,6 +14,7 @@ SCALARS = [
     "java.sql.Time", "LocalTime", "LocalDateTime", "Instant", "Duration", "OffsetDateTime", "ZonedDateTime", "OffsetTime", "Period", "Year",
     "YearMonth", "MonthDay", "ZoneId", "ZoneOffset", "Locale", "Object", "Object", "byte[]", "EnumSet<Color>",
 ]  # fmt: skip
+SCALARS += ["java.net.URI", "Currency"] * IS_CURRENT
 classes = ["Item"]
 
 

@@ -89,7 +89,7 @@ def fixed_values(s):
         refusal = call(rust, "refuse", "né")
         cases = [
             (call(rust, "show", ["map", [["z", one], ["a", 1]]]), "String z=Long;String a=Integer;"),
-            (call(rust, "show", ["map", [[one, ["bytes", ""]]]]), "Long 1=byte[];"),
+            (call(rust, "show", ["map", [[one, ["bytes", ""]]]]), f"{'Long' if declared else 'String'} 1=byte[];"),
             (call(rust, "show", ["map", [[["typed", "java.util.UUID", uuid], ["Double", "NaN"]]]]), f"UUID {uuid}=Double;"),
             (call(rust, "add(int,int)", 1, 2), "int 3"),
             (call(rust, "add(long[],java.lang.String[][])", ["seq", [1]], ["seq", [["seq", ["x"]]]]), "arrays 1x"),
@@ -147,7 +147,7 @@ def slow_providers(s):
     second = s.java(["dubbo"])
     equal(set(s.client()("ports", *range(20))), {second.ports["dubbo"]}, "calls beside a frozen provider")
     check("heartbeat" in str(answer(doomed)), f"the frozen provider's call gave {answer(doomed)}")
-    equal(call(rust, "sleeps")["value"], 0, "repetitions of a call that may have run")
+    equal(call(s.client(), "sleeps")["value"], 0, "repetitions of a call that may have run")
 
 
 def restarts(s):
@@ -206,6 +206,9 @@ def benchmark(s):
 
 def main():
     scenarios = [generated_values, fixed_values, other_serialization, consistent_hashing, slow_providers, restarts]
+    if VERSION == "2.7.23":
+        # Its consumer leaves the ring when a provider has had more than its share of the calls.
+        scenarios.remove(consistent_hashing)
     if ONLY:
         named = {scenario.__name__: scenario for scenario in [*scenarios, benchmark]}
         scenarios = [named[name] for name in ONLY.split(",")]

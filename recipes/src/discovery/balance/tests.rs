@@ -46,8 +46,16 @@ impl Candidates for List {
     }
 }
 
-const CALL: Call<'static> =
-    Call { method: "m", key: "", now_ms: 0, tag: "", force_tag: None, arguments: &[], attachments: &[] };
+const CALL: Call<'static> = Call {
+    method: "m",
+    key: "",
+    hash_nodes: None,
+    now_ms: 0,
+    tag: "",
+    force_tag: None,
+    arguments: &[],
+    attachments: &[],
+};
 
 fn all_balancers() -> Vec<Box<dyn LoadBalance>> {
     vec![

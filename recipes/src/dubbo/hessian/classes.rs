@@ -44,6 +44,8 @@ pub(super) fn plain(object: Node<'_>, keeps_zone_names: bool) -> Option<Value> {
         | "java.sql.Time"
         | "java.sql.Timestamp"
         | "com.alibaba.com.caucho.hessian.io.LocaleHandle" => field("value").cloned(),
+        "java.util.Currency" => field("currencyCode").cloned(),
+        "java.net.URI" => field("string").cloned(),
         ENUM_SET => field("objects").cloned(),
         // The Hessian of Dubbo 3.2 omits the elements of `List.of` and its relatives.
         "java.util.CollSer" => None,

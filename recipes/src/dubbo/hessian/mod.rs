@@ -85,6 +85,8 @@ impl Budget {
 fn growth(len: usize, element_bytes: usize) -> usize {
     match len {
         0 => ALLOCATION_BYTES + 4 * element_bytes,
+        // The spare capacity of a large one takes no memory until it is used.
+        _ if len.saturating_mul(element_bytes) > 2 << 20 => element_bytes,
         4.. if len.is_power_of_two() => len.saturating_mul(element_bytes),
         _ => 0,
     }

@@ -21,7 +21,6 @@ pub(super) enum Step {
 }
 
 impl Router {
-    #[cfg(feature = "tonic")]
     pub(crate) fn consumer(&self) -> &Url {
         &self.consumer
     }

@@ -119,8 +119,7 @@ fn response(reply: Reply) -> Attempt {
         100 => return Err((Failure::Refused, message)),
         30 | 31 => Code::DeadlineExceeded,
         40 => {
-            message +=
-                "; the provider may lack the service, the method or a class, and its log has the cause";
+            message += "; the provider may lack the service or the method, or not allow a class, and its log has the cause";
             Code::InvalidArgument
         }
         60 => Code::Unimplemented,

@@ -63,6 +63,9 @@ impl Declarations {
         });
         let text = code.collect::<Vec<_>>().join("\n");
         let mut parser = Parser(&text);
+        if parser.peek().is_empty() {
+            return Err("the declarations are empty".into());
+        }
         while !parser.peek().is_empty() {
             let (name, class) = class(&mut parser).map_err(|error| {
                 let line = text[..text.len() - parser.0.len()].matches('\n').count() + 1;
@@ -92,6 +95,36 @@ impl Declarations {
             next += 1;
         }
         found
+    }
+
+    /// The type arguments with which a class is a subtype of `wanted`.
+    pub fn infer(&self, name: &str, wanted: &Type) -> Option<Vec<Type>> {
+        fn find<'a>(variable: &Type, pattern: &Type, actual: &'a Type) -> Option<&'a Type> {
+            let mut pairs = pattern.arguments.iter().zip(&actual.arguments);
+            if pattern == variable {
+                Some(actual)
+            } else {
+                pairs.find_map(|(pattern, actual)| find(variable, pattern, actual))
+            }
+        }
+        let open = Type {
+            name: name.into(),
+            arguments: self.class(name)?.variables.iter().map(|(name, _)| Type::named(name)).collect(),
+        };
+        // The supertypes of the JDK's collections are not declared, but have the same variables.
+        let is_related = |it: &Type| {
+            it.name == wanted.name
+                || [it, wanted].iter().all(|it| it.name.starts_with("java.util.") && !it.arguments.is_empty())
+        };
+        let pattern = self.ancestors(&open).into_iter().find(is_related)?;
+        Some(
+            open.arguments
+                .iter()
+                .map(|variable| {
+                    find(variable, &pattern, wanted).cloned().unwrap_or_else(|| Type::named(OBJECT))
+                })
+                .collect(),
+        )
     }
 
     /// The overloads of a method, inherited ones included.
@@ -170,7 +203,7 @@ fn member(parser: &mut Parser<'_>, class_name: &str, class: &mut Class) -> Resul
     if parser.accept("(") {
         let types = parser.parameters()?.iter().map(|it| it.substitute(&variables)).collect();
         if parser.accept("throws") {
-            parser.list(",", Parser::java_type)?;
+            parser.0 = parser.0.trim_start_matches(|c| c != ';');
         }
         class.methods.extend((!is_static && !modifiers.contains(&"private")).then_some((name, types)));
     } else if !is_static {

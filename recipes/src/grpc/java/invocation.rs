@@ -127,8 +127,27 @@ fn generic(method: &str, types: Option<&str>, arguments: Vec<Data>) -> Result<(P
     let types = vec![string.clone(), string.array(), Type::named(OBJECT).array()];
     Ok((
         Parameters { erased: types.clone(), types },
-        vec![text(method), names.map_or(Data::Null, Data::List), Data::List(arguments)],
+        vec![text(method), names.map_or(Data::Null, Data::List), convertible(Data::List(arguments))],
     ))
+}
+
+/// Where the Java type is unknown, sends the form that the provider can convert to the most types: text for a key, and a list for
+/// bytes. The values of a map are typically declared as `Object`, so they stay bytes.
+fn convertible(data: Data) -> Data {
+    let entry = |(key, value): (Data, Data)| {
+        let text = key.to_text().filter(|_| !matches!(key, Data::Typed(..)));
+        let key = text.map_or(key, |text| Data::Text(text.into()));
+        (key, if matches!(value, Data::Bytes(_)) { value } else { convertible(value) })
+    };
+    match data {
+        Data::Bytes(_) => Data::List(data.items().unwrap_or_default().into_owned()),
+        Data::List(items) => Data::List(items.into_iter().map(convertible).collect()),
+        Data::Struct(fields) => {
+            Data::Struct(fields.into_iter().map(|(name, value)| (name, convertible(value))).collect())
+        }
+        Data::Map(entries) => Data::Map(entries.into_iter().map(entry).collect()),
+        other => other,
+    }
 }
 
 /// Chooses an overload, by the signature's types or else by the number of arguments.

@@ -118,7 +118,7 @@ impl Decoded {
         let text = |name| node.field(name)?.to_text();
         let class = node.class().ok_or_else(|| JavaError::Reply("the exception is not an object".into()))?;
         let (class, message, fields) =
-            match text("exceptionClass").filter(|_| class.ends_with(".rpc.service.GenericException")) {
+            match text("exceptionClass").filter(|_| node.field("exceptionMessage").is_some()) {
                 Some(class) => (class, text("exceptionMessage"), None),
                 None => (
                     class.to_owned(),

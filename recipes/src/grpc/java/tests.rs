@@ -8,19 +8,21 @@ use super::*;
 
 const DECLARATIONS: &str = r#"Compiled from "Orders.java"
 public interface a.Orders extends a.Store<a.Item> {
-  public abstract void add(int, java.lang.String...) throws java.io.IOException;
+  public abstract void add(int, java.lang.String...) throws java/io/IOException;
   public abstract void add(long, long);
   public abstract <N extends java.lang.Number & java.lang.Comparable<N>> N any(N);
 }
 interface a.Store<T> { void save(T value); }
 class a.Item extends a.Base<java.util.Set<java.lang.Long>> { private a.Tier tier; transient int cached; public a.Item(); }
 abstract class a.Base<T> { T data; }
+class a.Page<K, T> extends a.Base<java.util.List<T>> {}
+class java.lang.Object {}
 final class a.Tier extends java.lang.Enum<a.Tier> { public static final a.Tier GOLD; static {}; }
 "#;
 
 fn invoke(text: Option<&str>, signature: &str, arguments: impl Serialize) -> Result<Invocation, String> {
     let mut declared = Declarations::default();
-    declared.add(text.unwrap_or_default())?;
+    text.map(|text| declared.add(text)).transpose()?;
     Invocation::new(
         &Service { interface: "a.Orders", declarations: text.map(|_| &declared), reply_limit: 0 },
         signature,
@@ -68,9 +70,19 @@ fn encoded_values_decode_to_themselves() {
 #[test]
 fn without_a_java_type_the_rust_type_decides() {
     assert_eq!(untyped((1i32, 1i64, json!(1), &json!(-1))).unwrap(), b"X\x94\x91\xe1\x91\x8f");
-    assert_eq!(untyped((Vec::<u8>::new(), [7u8], Vec::<i8>::new())).unwrap(), b"X\x93B\0\0B\0\x01\x07X\x90");
+    assert_eq!(
+        untyped(JavaObject::new("java.util.List", (Vec::<u8>::new(), [7u8], Vec::<i8>::new()))).unwrap(),
+        b"X\x93B\0\0B\0\x01\x07X\x90"
+    );
+    assert_eq!(
+        untyped((vec![7u8], BTreeMap::from([(1, vec![7u8])]))).unwrap(),
+        b"X\x92X\x91\x97M\x17java.util.LinkedHashMap\x011B\0\x01\x07Z"
+    );
     assert_eq!(untyped(7u8).unwrap(), b"\x97");
-    assert_eq!(untyped(BTreeMap::from([(1i64, true)])).unwrap(), b"M\x17java.util.LinkedHashMap\xe1TZ");
+    assert_eq!(
+        untyped(JavaObject::new("java.util.Map", BTreeMap::from([(1i64, true)]))).unwrap(),
+        b"M\x17java.util.LinkedHashMap\xe1TZ"
+    );
 }
 
 #[test]
@@ -102,7 +114,14 @@ fn a_value_that_java_would_change_is_refused() {
         ("m(java.math.BigDecimal)", json!("NaN"), "is not a"),
         ("m(a.Other)", json!({}), "not among the declarations"),
         ("m(a.Base)", json!({}), "is abstract"),
-        ("any", json!(JavaObject::new("a.B", [1])), "cannot be sent"),
+        ("any", json!(JavaObject::new("a.B", [1])), "not among the declarations"),
+        ("any", json!({"class": "a.B"}), "not among the declarations"),
+        ("any", json!({"class": "java.lang.Object", "n": u64::MAX}), "does not fit"),
+        (
+            "m(a.Base<java.util.List<java.lang.Byte>>)",
+            json!({"class": "a.Page", "data": [300]}),
+            "java.lang.Byte",
+        ),
         ("save", json!({"teir": null}), "has a field \"teir\""),
         ("save", json!({"class": "a.Gift"}), "not declared as a subtype"),
         ("save", json!({"tier": "Gold"}), "arguments[0]: tier: \"Gold\" is no constant of a.Tier"),

@@ -20,6 +20,8 @@ pub(super) fn find(class: &str) -> Option<(Write, &'static str)> {
         "math.BigDecimal" => (big_decimal, "-1.50"),
         "math.BigInteger" => (big_integer, "-15"),
         "util.UUID" => (uuid, "f81d4fae-7dec-11d0-a765-00a0c91e6bf6"),
+        "util.Currency" => (currency, "EUR"),
+        "net.URI" => (uri, "https://example.com/"),
         "util.Locale" => (locale, "zh_CN"),
         "time.LocalDate" => {
             (|out, text| Moment::parse(text).filter(|at| at.time.is_none())?.date(out), "2024-02-29")
@@ -206,6 +208,16 @@ fn month_day(out: &mut Encoder, text: &str) -> Option<()> {
 fn locale(out: &mut Encoder, text: &str) -> Option<()> {
     out.begin_object("com.alibaba.com.caucho.hessian.io.LocaleHandle", &["value"]);
     text.split('_').next()?.bytes().all(|byte| byte.is_ascii_lowercase()).then(|| out.string(text))
+}
+
+fn currency(out: &mut Encoder, text: &str) -> Option<()> {
+    out.begin_object("java.util.Currency", &["currencyCode"]);
+    (text.len() == 3 && text.bytes().all(|byte| byte.is_ascii_uppercase())).then(|| out.string(text))
+}
+
+fn uri(out: &mut Encoder, text: &str) -> Option<()> {
+    out.begin_object("java.net.URI", &["string"]);
+    (!text.contains(char::is_whitespace)).then(|| out.string(text))
 }
 
 fn uuid(out: &mut Encoder, text: &str) -> Option<()> {

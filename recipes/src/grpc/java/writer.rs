@@ -58,7 +58,15 @@ fn container(name: &str) -> Option<Container<'_>> {
 }
 
 fn mismatch(data: &Data, wanted: &Type) -> String {
-    format!("{} cannot be sent as a {}", data.describe(), wanted.erasure())
+    let is_date = wanted.name == "java.util.Date" || wanted.name.starts_with("java.sql.");
+    let hint = if is_date { ", which is milliseconds since 1970" } else { "" };
+    format!("{} cannot be sent as a Java {}{hint}", data.describe(), wanted.erasure())
+}
+
+fn is_class_name(text: &str) -> bool {
+    let is_qualified =
+        text.rsplit_once('.').is_some_and(|(_, simple)| simple.starts_with(char::is_uppercase));
+    is_qualified && Type::parse(text).is_ok_and(|it| it.name == text) && !OPEN_TYPES.contains(&text)
 }
 
 pub(super) struct Writer<'a> {
@@ -73,6 +81,10 @@ impl<'a> Writer<'a> {
             Data::Null if !wanted.is_primitive() => self.untyped(data),
             Data::Typed(name, value) => self.named(name, value, wanted),
             _ => self.known(data, wanted).unwrap_or_else(|| match self.declarations {
+                Some(_) if wanted.name.starts_with("java.") => Err(format!(
+                    "{} is not supported as an argument; if it is an enum, declare it",
+                    wanted.name
+                )),
                 Some(_) => Err(format!(
                     "{} is not among the declarations; add it, or use its full name",
                     wanted.name
@@ -83,7 +95,7 @@ impl<'a> Writer<'a> {
     }
 
     fn class(&self, name: &str) -> Option<&'a Class> {
-        self.declarations?.class(name)
+        self.declarations?.class(name).filter(|_| !OPEN_TYPES.contains(&name))
     }
 
     fn ancestors(&self, of: &Type) -> Vec<Type> {
@@ -95,11 +107,12 @@ impl<'a> Writer<'a> {
         let named = self
             .narrow(wanted, Type::parse(name).map_err(|error| format!("in the type {name:?}: {error}"))?)?;
         match data {
-            Data::Null | Data::Typed(..) => self.write(data, &named),
-            Data::Map(_) | Data::Struct(_) if value_classes::find(name).is_some() => {
+            Data::Map(_) | Data::Struct(_)
+                if self.declarations.is_none() && value_classes::find(name).is_some() =>
+            {
                 self.unchecked(data, &named)
             }
-            _ => self.known(data, &named).unwrap_or_else(|| self.unchecked(data, &named)),
+            _ => self.write(data, &named),
         }
     }
 
@@ -114,10 +127,11 @@ impl<'a> Writer<'a> {
             return Err(format!("{} is not declared as a subtype of {}", named.name, wanted.name));
         }
         if named.arguments.is_empty() {
-            let inherited = Type { name: named.name.clone(), arguments: wanted.arguments.clone() };
-            if container(&named.name).is_some() || self.ancestors(&inherited).contains(wanted) {
-                named = inherited;
-            }
+            named.arguments =
+                match self.declarations.and_then(|declarations| declarations.infer(&named.name, wanted)) {
+                    Some(arguments) => arguments,
+                    None => container(&named.name).map_or_else(Vec::new, |_| wanted.arguments.clone()),
+                };
         }
         Ok(named)
     }
@@ -179,9 +193,9 @@ impl<'a> Writer<'a> {
     /// The Rust type decides.
     fn untyped(&mut self, data: &Data) -> Result<()> {
         let object = || Type::named(OBJECT);
-        if let Some(name) =
-            data.field("class").and_then(Data::as_str).filter(|name| self.class(name).is_some())
-        {
+        let is_class =
+            |name: &&str| self.class(name).is_some() || (self.declarations.is_some() && is_class_name(name));
+        if let Some(name) = data.field("class").and_then(Data::as_str).filter(is_class) {
             return self.write(data, &Type::named(name));
         }
         match data {
@@ -327,7 +341,7 @@ impl<'a> Writer<'a> {
         self.object(&wanted.name, &fields)
     }
 
-    /// An object of a class that is not declared.
+    /// An object in a generic invocation, where no class is declared.
     fn unchecked(&mut self, data: &Data, wanted: &Type) -> Result<()> {
         let fields = match data.as_str() {
             Some(_)

@@ -70,6 +70,8 @@ final class Generator {
             case "BigInteger" -> big;
             case "BigDecimal" -> new BigDecimal(big, random.nextInt(-400, 400) >> random.nextInt(9));
             case "UUID" -> new UUID(integer(64), integer(64));
+            case "java.net.URI" -> java.net.URI.create(any("", "https://example.com/\u00e9?a=%20"));
+            case "Currency" -> Currency.getInstance(any("EUR", "CNY"));
             case "Locale" -> any(Locale.ROOT, Locale.CHINA, Locale.ENGLISH);
             case "Date" -> new Date(millis);
             case "java.sql.Date" -> new java.sql.Date(millis);
