@@ -13,7 +13,7 @@ use tower::BoxError;
 use super::failure::Attempt;
 use super::http2::{self, Connector};
 use super::replay::Replay;
-use super::source::{Protocol, Source, Target};
+use super::source::{Protocol, Source, Target, invocation};
 use super::{deadline, dubbo};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -86,7 +86,16 @@ impl Connection {
     ) -> Result<Attempt, Status> {
         Ok(match &self.transport {
             Transport::Http2(connection) => {
-                let mut head = head.clone();
+                let (call, mut head) = (invocation(head), head.clone());
+                if let Some(call) = call {
+                    // Triple replies in the serialization of a method's latest request, whoever has sent it. `$invoke` counts as another method.
+                    let as_generic = call.is_generic || !target.prefers_hessian();
+                    body.set_content(call.for_triple(as_generic));
+                    if as_generic {
+                        head.uri = http::Uri::from_static("/$invoke");
+                        head.headers.insert("generic", http::HeaderValue::from_static("raw.return"));
+                    }
+                }
                 source.address_request(target, &mut head)?;
                 // tonic enforces this header.
                 deadline::propagate(limit, &mut head.headers);

@@ -83,6 +83,12 @@ impl Replay {
         self.state.lock().started
     }
 
+    /// Replaces the whole body for the current attempt.
+    pub fn set_content(&self, content: Bytes) {
+        let mut state = self.state.lock();
+        (state.source, state.pending) = (None, [content].into());
+    }
+
     /// Records that a transport has sent the call in a form of its own.
     pub fn set_started(&self) {
         self.state.lock().started = true;

@@ -1,5 +1,6 @@
 //! The registries behind a channel: choosing a provider, and addressing a request to it.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,10 +68,19 @@ impl Target {
         self.url()?.number("heartbeat").filter(|&millis| millis > 0).map(Duration::from_millis)
     }
 
+    /// Whether Java's consumers call it in Hessian.
+    pub fn prefers_hessian(&self) -> bool {
+        self.serializations().into_iter().flatten().next().is_none_or(|names| names.starts_with("hessian2"))
+    }
+
+    fn serializations(&self) -> [Option<Cow<'_, str>>; 2] {
+        ["prefer.serialization", "serialization"].map(|key| self.url()?.decoded(key))
+    }
+
     /// Adds a possible cause to an unspecific failure of a Java call, if the provider does not list Hessian. Most accept it all the same.
     pub fn explain(&self, attempt: &mut Attempt) {
         let remark = || {
-            let listed = ["prefer.serialization", "serialization"].map(|key| self.url()?.decoded(key));
+            let listed = self.serializations();
             let first = listed
                 .iter()
                 .flatten()

@@ -86,6 +86,7 @@ def fixed_values(s):
     ba, ab = {"map": [["b", 1], ["a", 2]]}, {"map": [["a", 2], ["b", 1]]}
     for protocol, declared in product(PROTOCOLS, [False, True]):
         rust = s.client(f"protocol={protocol}&group=eu&version=1.0", declared=declared)
+        is_direct = declared and (protocol == "dubbo" or VERSION.startswith("3.3."))
         refusal = call(rust, "refuse", "né")
         cases = [
             (call(rust, "show", ["map", [["z", one], ["a", 1]]]), "String z=Long;String a=Integer;"),
@@ -98,7 +99,7 @@ def fixed_values(s):
             (call(rust, "lines"), "contains itself"),
             (call(rust, "repeated", 100, 60_000), "256 MiB"),
             (call(rust, "attach", "traceId", attachments=["traceId=7"]), "'traceId': '7!'"),
-            (refusal, "'exception': 'shop.Desk$Refusal', 'message': 'né'" + ", 'code': 409" * declared),
+            (refusal, "'exception': 'shop.Desk$Refusal', 'message': 'né'" + ", 'code': 409" * is_direct),
             (call(rust, "missing"), "missing"),
             (call(rust, "unserializable"), "dubbo status 50" if protocol == "dubbo" else "error"),
         ]

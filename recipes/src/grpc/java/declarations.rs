@@ -207,6 +207,10 @@ fn member(parser: &mut Parser<'_>, class_name: &str, class: &mut Class) -> Resul
         }
         class.methods.extend((!is_static && !modifiers.contains(&"private")).then_some((name, types)));
     } else if !is_static {
+        // Hessian writes such a field as a plain date, except in a record.
+        let is_date = ["java.sql.Date", "java.sql.Time", "java.sql.Timestamp"].contains(&&*member_type.name)
+            && class.parents.iter().all(|it| it.name != "java.lang.Record");
+        let member_type = if is_date { Type::named("java.util.Date") } else { member_type };
         class.fields.push((name, (!modifiers.contains(&"transient")).then_some(member_type)));
     } else if let Some(constants) = class.constants.as_mut().filter(|_| member_type.name == class_name) {
         constants.push(name);

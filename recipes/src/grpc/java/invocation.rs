@@ -107,9 +107,31 @@ impl Invocation {
         self.joined.as_ref().map_or(&self.separate, std::slice::from_ref)
     }
 
-    pub fn for_triple(&self) -> RequestWrapper {
-        RequestWrapper::new(self.types.iter().map(Type::class_name).collect(), self.separate.clone())
+    /// The gRPC message, with its prefix. `as_generic` passes the arguments to `$invoke` even if they have their classes.
+    pub fn for_triple(&self, as_generic: bool) -> Bytes {
+        let names = |types: &[Type]| types.iter().map(Type::class_name).collect();
+        let wrapper = if as_generic && !self.is_generic {
+            let [mut method, mut types, mut arguments] = <[Encoder; 3]>::default();
+            method.string(&self.method);
+            types.begin_list(Some("[string"), self.types.len());
+            self.types.iter().for_each(|it| types.string(&it.erasure()));
+            arguments.begin_list(Some("[object"), self.types.len());
+            self.stream().iter().for_each(|part| arguments.output.extend_from_slice(part));
+            RequestWrapper::new(
+                names(&generic_types()),
+                [method, types, arguments].map(|it| it.output.into()).into(),
+            )
+        } else {
+            RequestWrapper::new(names(&self.types), self.separate.clone())
+        };
+        let message = prost::Message::encode_to_vec(&wrapper);
+        [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat().into()
     }
+}
+
+fn generic_types() -> Vec<Type> {
+    let string = Type::named("java.lang.String");
+    vec![string.clone(), string.array(), Type::named(OBJECT).array()]
 }
 
 fn check_count(method: &str, wanted: usize, given: usize) -> Result<()> {
@@ -123,8 +145,7 @@ fn generic(method: &str, types: Option<&str>, arguments: Vec<Data>) -> Result<(P
         Vec::from_iter(types.split([',', ')']).map(str::trim).filter(|name| !name.is_empty()).map(text))
     });
     check_count(method, names.as_ref().map_or(arguments.len(), Vec::len), arguments.len())?;
-    let string = Type::named("java.lang.String");
-    let types = vec![string.clone(), string.array(), Type::named(OBJECT).array()];
+    let types = generic_types();
     Ok((
         Parameters { erased: types.clone(), types },
         vec![text(method), names.map_or(Data::Null, Data::List), convertible(Data::List(arguments))],

@@ -20,11 +20,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::{StreamExt, stream};
+use futures::stream;
 use serde::de::DeserializeOwned;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
-use tonic::metadata::{AsciiMetadataKey, MetadataValue};
+use tonic::metadata::AsciiMetadataKey;
 use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
@@ -195,17 +195,14 @@ async fn receive(
     channel: Channel,
     request: Result<Request<Invocation>, String>,
 ) -> Result<Decoded, JavaError> {
-    let (mut metadata, mut extensions, call) = request.map_err(JavaError::Request)?.into_parts();
+    let (metadata, mut extensions, call) = request.map_err(JavaError::Request)?.into_parts();
     let call = Arc::new(call);
     extensions.insert(call.clone());
-    if call.is_generic {
-        metadata.insert("generic", MetadataValue::from_static("raw.return"));
-    }
-    // The channel is always ready, and it prefixes the path with the provider's. Only Triple reads the message.
+    // The channel is always ready. It prefixes the path with the provider's, and encodes the message for each attempt.
     let path = format!("/{}", call.target())
         .try_into()
         .map_err(|_| JavaError::Request(format!("invalid method {:?}", call.method)))?;
-    let message = stream::iter([call.clone()]).map(|call: Arc<Invocation>| call.for_triple());
+    let message = stream::empty::<()>();
     let mut grpc = tonic::client::Grpc::new(channel).max_decoding_message_size(call.reply_limit);
     let response =
         grpc.streaming(Request::from_parts(metadata, extensions, message), path, ProstCodec::default());

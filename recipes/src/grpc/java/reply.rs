@@ -48,9 +48,10 @@ impl JavaFields {
     /// Reads a field, which may be private or inherited. Fails with [`JavaError::Reply`] if there is none of that name and type.
     pub fn get<T: DeserializeOwned>(&self, name: &str) -> Result<T, JavaError> {
         let read = || {
-            let (graph, exception) = self.0.as_deref().ok_or(
-                "the provider has not sent the exception's fields, as in every call without declarations",
-            )?;
+            let (graph, exception) = self
+                .0
+                .as_deref()
+                .ok_or("the provider has not sent the exception's fields, as in every generic invocation")?;
             graph
                 .at(exception)
                 .field(name)
