@@ -31,6 +31,7 @@ pub(super) struct CacheFile {
     path: Arc<PathBuf>,
     /// The updates that wait to be written, in their order.
     pending: Arc<Mutex<Vec<Update>>>,
+    written: Arc<Mutex<Entries>>,
     /// Whether the last subscription has waited for the registry in vain.
     pub has_timed_out: AtomicBool,
 }
@@ -45,7 +46,12 @@ struct Update {
 
 impl CacheFile {
     pub fn new(path: PathBuf) -> Self {
-        CacheFile { path: Arc::new(path), pending: Arc::default(), has_timed_out: false.into() }
+        CacheFile {
+            path: Arc::new(path),
+            pending: Arc::default(),
+            written: Arc::default(),
+            has_timed_out: false.into(),
+        }
     }
 
     /// Returns the saved inputs of a service in the registry at `root`.
@@ -71,12 +77,12 @@ impl CacheFile {
                 || !categories(&old.values).eq(categories(&values))
         });
         waiting.push(Update { root: root.into(), service: service.into(), values, keep_last });
-        let (path, pending) = (self.path.clone(), self.pending.clone());
+        let (path, pending, written) = (self.path.clone(), self.pending.clone(), self.written.clone());
         drop(tokio::task::spawn_blocking(move || {
             let _updating = UPDATING.lock();
             let updates = std::mem::take(&mut *pending.lock());
             if !updates.is_empty()
-                && let Err(error) = update(&path, updates.clone())
+                && let Err(error) = update(&path, &mut written.lock(), updates.clone())
             {
                 // The next update tries again.
                 pending.lock().splice(..0, updates);
@@ -98,15 +104,11 @@ fn key(entries: &Entries, root: &str, service: &str) -> String {
     if is_taken { format!("{root} {service}") } else { service.to_owned() }
 }
 
-fn update(path: &Path, updates: Vec<Update>) -> io::Result<()> {
-    let mut entries = match read(path) {
-        Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) => {
-            Entries::new()
-        }
-        entries => entries?,
-    };
+/// `entries` is what was written last, which repairs a file that has been lost or damaged since.
+fn update(path: &Path, entries: &mut Entries, updates: Vec<Update>) -> io::Result<()> {
+    entries.extend(read(path).unwrap_or_default());
     for Update { root, service, values: names, keep_last } in updates {
-        let known = entries.entry(key(&entries, &root, &service)).or_default();
+        let known = entries.entry(key(entries, &root, &service)).or_default();
         known.insert(ROOT.into(), vec![root]);
         if !keep_last && names.contains_key("providers") {
             // Forget old revisions and rules. Plain categories may belong to another subscription.
@@ -119,7 +121,7 @@ fn update(path: &Path, updates: Vec<Update>) -> io::Result<()> {
             }
         }
     }
-    write(path, &entries)
+    write(path, entries)
 }
 
 fn read(path: &Path) -> io::Result<Entries> {

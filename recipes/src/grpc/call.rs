@@ -99,8 +99,9 @@ async fn attempts(
                 {
                     (Failure::Timeout, TimeoutExpired(()).to_string())
                 }
-                Some(code @ (Code::PermissionDenied | Code::Unimplemented | Code::InvalidArgument))
-                    if unprocessed_retries > 0
+                Some(code)
+                    if code != Code::Ok
+                        && unprocessed_retries > 0
                         && (code != Code::InvalidArgument || rejected.len() < UNDECODED_RETRIES)
                         && is_rejection(&response, target.token())
                         && body.rewind().is_some() =>

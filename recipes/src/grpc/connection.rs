@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tower::BoxError;
 
-use super::failure::Attempt;
+use super::failure::{Attempt, not_served};
 use super::http2::{self, Connector};
 use super::replay::Replay;
 use super::source::{Protocol, Source, Target, invocation};
@@ -101,9 +101,10 @@ impl Connection {
                 deadline::propagate(limit, &mut head.headers);
                 connection.send(http::Request::from_parts(head, body.body())).await
             }
-            Transport::Dubbo(connection) => {
-                dubbo::attempt(connection, dubbo::request(source, target, head, limit)?, body, limit).await
-            }
+            Transport::Dubbo(connection) => match dubbo::request(source, target, head, limit) {
+                Ok(request) => dubbo::attempt(connection, request, body, limit).await,
+                Err(too_large) => Ok(not_served(too_large)),
+            },
         })
     }
 }

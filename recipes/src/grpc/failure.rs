@@ -12,9 +12,15 @@ pub(super) const WRONG_TOKEN: &str = ", consumer incorrect token is ";
 /// The response to an attempt, or why there is none.
 pub(super) type Attempt = Result<Response<Body>, (Failure, String)>;
 
-/// A response extension: the provider lacks the service or could not decode the request, so nothing has run.
+/// A response extension: the provider lacks the service or cannot take the request, so nothing has run.
 #[derive(Clone)]
-pub(super) struct NotServed;
+struct NotServed;
+
+pub(super) fn not_served(status: Status) -> Response<Body> {
+    let mut response = status.into_http();
+    response.extensions_mut().insert(NotServed);
+    response
+}
 
 /// Whether the provider has rejected the call before the method ran, for a reason that need not hold for another.
 ///

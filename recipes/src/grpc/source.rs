@@ -65,7 +65,9 @@ impl Target {
     }
 
     pub fn heartbeat(&self) -> Option<Duration> {
-        self.url()?.number("heartbeat").filter(|&millis| millis > 0).map(Duration::from_millis)
+        // Such a provider answers no heartbeat while a method runs, so it gets as long as in Java.
+        let default = (self.url()?.get("dispatcher") == Some("direct")).then_some(60_000);
+        self.url()?.number("heartbeat").or(default).filter(|&millis| millis > 0).map(Duration::from_millis)
     }
 
     /// Whether Java's consumers call it in Hessian.

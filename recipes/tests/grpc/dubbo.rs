@@ -78,7 +78,7 @@ fn text(text: &str) -> Vec<u8> {
 /// The second provider gets only the calls that the first does not take. The method `get` is idempotent.
 async fn pair(fixture: &Fixture) -> (JavaClient, Provider, Provider) {
     let client = JavaClient::new(fixture.channel().idempotent(|method| method == "get").build());
-    let (mut first, call) = (Provider::start(fixture, "token=old").await, start(&client, "put"));
+    let (mut first, call) = (Provider::start(fixture, "token=old&payload=1000").await, start(&client, "put"));
     first.reply(OK, b"\x91\x90").await;
     call.await.unwrap().unwrap();
     (client, first, Provider::start(fixture, "weight=0").await)
@@ -141,7 +141,9 @@ async fn only_a_status_that_precedes_the_method_moves_a_call() {
             second.reply(OK, b"\x91\x92").await;
         }
     });
+    assert_eq!(client.call::<i32>("put", ("x".repeat(1000),)).await.unwrap(), 2);
     for (status, message, code) in [
+        (70, "cause: The service using threads greater than <dubbo:service executes=", None),
         (100, "thread pool is exhausted", None),
         (70, "Invalid token!, consumer incorrect token is old\n\tat a.B", None),
         (70, "org.apache.dubbo.remoting.RemotingException: Not found exported service: a", None),

@@ -307,9 +307,16 @@ async fn registries_share_a_cache_file_in_a_new_directory() {
         directories.push(registry(&zk, group).cache_file(&file).subscribe(&consumer()).await.unwrap());
     }
     for (group, host) in &groups {
-        let _registration = registry(&zk, group).register(&provider(host, 1)).await.unwrap();
+        let registration = registry(&zk, group).register(&provider(host, 1)).await.unwrap();
         eventually(async || std::fs::read_to_string(&file).is_ok_and(|text| text.contains(host))).await;
+        registration.unregister().await.unwrap();
     }
+    // The next update repairs a lost file.
+    drop(directories.remove(0));
+    std::fs::remove_file(&file).unwrap();
+    let _again =
+        registry(&zk, &groups[1].0).register(&provider(groups[1].1, 1).with("a", "b")).await.unwrap();
+    eventually(async || std::fs::read_to_string(&file).is_ok_and(|text| text.contains("a%3Db"))).await;
     offline.testing().pause_dialing(true);
     offline.testing().kill_connection();
     for (group, host) in &groups {

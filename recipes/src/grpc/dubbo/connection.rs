@@ -63,13 +63,14 @@ impl Connection {
         while shared.receive(&mut stream, &mut splitter).await? == 0 {}
         let interval =
             heartbeat.unwrap_or(HEARTBEAT_INTERVAL).clamp(MIN_HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
+        let silence = heartbeat.unwrap_or_default().saturating_mul(3).max(MAX_SILENCE);
         let mut closer = Closer(shared.clone(), "its runtime has shut down".into());
         let task = tokio::spawn(async move {
             let (input, output) = tokio::io::split(stream);
             // Replies that have arrived count even if a write has failed.
             let Err(error) = tokio::select! {
                 biased;
-                end = closer.0.read(input, splitter) => end,
+                end = closer.0.read(input, splitter, silence) => end,
                 end = closer.0.write(output, interval) => end,
             };
             closer.1 = error.to_string();
@@ -145,16 +146,16 @@ impl Shared {
         &self,
         mut input: impl AsyncRead + Unpin,
         mut splitter: Splitter,
+        silence: Duration,
     ) -> io::Result<Infallible> {
         loop {
             // The second half gives a heartbeat time if it is this process that was paused.
-            if let Ok(received) = timeout(MAX_SILENCE / 2, self.receive(&mut input, &mut splitter)).await {
+            if let Ok(received) = timeout(silence / 2, self.receive(&mut input, &mut splitter)).await {
                 received?;
                 continue;
             }
-            let received = timeout(MAX_SILENCE / 2, self.receive(&mut input, &mut splitter)).await;
-            received
-                .map_err(|_| io::Error::other(format!("no reply to heartbeats for {MAX_SILENCE:?}")))??;
+            let received = timeout(silence / 2, self.receive(&mut input, &mut splitter)).await;
+            received.map_err(|_| io::Error::other(format!("no reply to heartbeats for {silence:?}")))??;
         }
     }
 

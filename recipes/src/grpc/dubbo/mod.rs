@@ -9,13 +9,18 @@ use tonic::{Code, Status, TimeoutExpired};
 
 pub(super) use self::connection::Connection;
 use self::connection::End;
-use super::failure::{Attempt, Failure, NotServed, WRONG_TOKEN};
+use super::failure::{Attempt, Failure, WRONG_TOKEN, not_served};
 use super::replay::Replay;
 use super::source::{FORCE_TAG, Source, TAG, Target, invocation};
 use crate::dubbo::frame::{self, Call, DEFAULT_PAYLOAD, Reply};
 
 /// The most characters of a provider's error message that are kept.
 const MESSAGE_CHARS: usize = 2000;
+/// How the filters for `executes` and `tps` refuse a call.
+const LIMIT_MESSAGES: [&str; 2] = [
+    "cause: The service using threads greater than <dubbo:service executes=",
+    "because exceed max service tps",
+];
 
 pub(super) struct Request {
     body: Vec<u8>,
@@ -130,12 +135,20 @@ fn response(reply: Reply) -> Attempt {
             Code::Unimplemented
         }
         70 if first.contains(WRONG_TOKEN) => Code::PermissionDenied,
-        70 => Code::Unknown,
+        70 if LIMIT_MESSAGES.iter().any(|it| first.contains(it)) => return Err((Failure::Refused, message)),
+        70 => {
+            // The client reads a stack trace as an exception, as it does with Triple.
+            if trace.contains("\n\tat ") {
+                message = format!("{first:.MESSAGE_CHARS$}\n\tat the provider");
+            }
+            Code::Unknown
+        }
         _ => Code::Internal,
     };
-    let mut response = Status::new(code, message).into_http();
-    if matches!(code, Code::InvalidArgument | Code::Unimplemented) {
-        response.extensions_mut().insert(NotServed);
-    }
-    Ok(response)
+    let status = Status::new(code, message);
+    Ok(if matches!(code, Code::InvalidArgument | Code::Unimplemented) {
+        not_served(status)
+    } else {
+        status.into_http()
+    })
 }

@@ -225,16 +225,24 @@ impl Serializer for Capture {
         Ok(Items { variant: Some(variant), ..Items::default() })
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<Entries> {
-        Ok(Entries::default())
+    fn collect_map<K: Serialize, V: Serialize, I: IntoIterator<Item = (K, V)>>(self, entries: I) -> Result {
+        let mut map = Entries::default();
+        entries
+            .into_iter()
+            .try_for_each(|(key, value)| ser::SerializeMap::serialize_entry(&mut map, &key, &value))?;
+        ser::SerializeMap::end(map)
+    }
+
+    fn serialize_map(self, len: Option<usize>) -> Result<Entries> {
+        Ok(Entries { is_flattened: len.is_none(), ..Entries::default() })
     }
 
     fn serialize_struct(self, _: &str, len: usize) -> Result<Entries> {
-        Ok(Entries { variant: None, entries: Vec::with_capacity(len) })
+        Ok(Entries { entries: Vec::with_capacity(len), ..Entries::default() })
     }
 
     fn serialize_struct_variant(self, _: &str, _: u32, variant: &'static str, _: usize) -> Result<Entries> {
-        Ok(Entries { variant: Some(variant), entries: Vec::new() })
+        Ok(Entries { variant: Some(variant), ..Entries::default() })
     }
 }
 
@@ -286,6 +294,8 @@ sequences!(
 struct Entries {
     variant: Option<&'static str>,
     entries: Vec<(Data, Data)>,
+    /// serde writes a struct with `flatten` as a map of unknown length.
+    is_flattened: bool,
 }
 
 impl ser::SerializeMap for Entries {
@@ -308,6 +318,9 @@ impl ser::SerializeMap for Entries {
                 if first == CLASS && second == VALUE =>
             {
                 Data::Typed(class.to_string(), Box::new(std::mem::replace(value, Data::Null)))
+            }
+            entries if self.is_flattened && entries.iter().all(|(key, _)| key.as_str().is_some()) => {
+                Data::Struct(self.entries)
             }
             _ => Data::Map(self.entries),
         })

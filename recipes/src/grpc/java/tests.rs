@@ -69,6 +69,13 @@ fn encoded_values_decode_to_themselves() {
 
 #[test]
 fn without_a_java_type_the_rust_type_decides() {
+    #[derive(Serialize)]
+    struct Subclass {
+        levels: Vec<u8>,
+        #[serde(flatten)]
+        parent: (),
+    }
+    assert!(untyped(Subclass { levels: vec![7], parent: () }).unwrap().ends_with(b"levelsX\x91\x97Z"));
     assert_eq!(untyped((1i32, 1i64, json!(1), &json!(-1))).unwrap(), b"X\x94\x91\xe1\x91\x8f");
     assert_eq!(
         untyped(JavaObject::new("java.util.List", (Vec::<u8>::new(), [7u8], Vec::<i8>::new()))).unwrap(),

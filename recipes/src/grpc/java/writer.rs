@@ -216,8 +216,9 @@ impl<'a> Writer<'a> {
             Data::Constant(name) => self.out.string(name),
             Data::Bytes(bytes) => self.out.bytes(bytes),
             Data::List(_) => self.collection(data, &object(), Container::List(None))?,
-            Data::Map(_) => self.collection(data, &object(), Container::Map(Some(ORDERED_MAP)))?,
-            Data::Struct(_) => self.collection(data, &object(), Container::Map(None))?,
+            Data::Map(_) | Data::Struct(_) => {
+                self.collection(data, &object(), Container::Map(Some(ORDERED_MAP)))?
+            }
             Data::Typed(name, value) => self.named(name, value, &object())?,
         }
         Ok(())
