@@ -106,7 +106,11 @@ fn key(entries: &Entries, root: &str, service: &str) -> String {
 
 /// `entries` is what was written last, which repairs a file that has been lost or damaged since.
 fn update(path: &Path, entries: &mut Entries, updates: Vec<Update>) -> io::Result<()> {
-    entries.extend(read(path).unwrap_or_default());
+    use io::ErrorKind::{InvalidData, PermissionDenied, UnexpectedEof};
+    match read(path) {
+        Err(error) if matches!(error.kind(), InvalidData | UnexpectedEof | PermissionDenied) => {}
+        stored => entries.extend(stored?),
+    }
     for Update { root, service, values: names, keep_last } in updates {
         let known = entries.entry(key(entries, &root, &service)).or_default();
         known.insert(ROOT.into(), vec![root]);

@@ -78,7 +78,10 @@ pub(crate) struct ResponseWrapper {
 impl ResponseWrapper {
     pub fn hessian(&self) -> hessian::Result<&[u8]> {
         if !self.serialization.starts_with("hessian") {
-            return Err(format!("the reply is in {:?} instead of Hessian 2", excerpt(&self.serialization)));
+            return Err(format!(
+                "the reply is in {:?} instead of Hessian 2; set prefer-serialization=hessian2 on the provider",
+                excerpt(&self.serialization)
+            ));
         }
         Ok(&self.data)
     }

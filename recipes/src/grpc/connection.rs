@@ -89,7 +89,7 @@ impl Connection {
                 let (call, mut head) = (invocation(head), head.clone());
                 if let Some(call) = call {
                     // Triple replies in the serialization of a method's latest request, whoever has sent it. `$invoke` counts as another method.
-                    let as_generic = call.is_generic || !target.prefers_hessian();
+                    let as_generic = call.is_generic || !(call.needs_direct_call || target.prefers_hessian());
                     body.set_content(call.for_triple(as_generic));
                     if as_generic {
                         head.uri = http::Uri::from_static("/$invoke");

@@ -7,7 +7,7 @@ use tonic::{Code, Status, TimeoutExpired, transport};
 use super::causes;
 
 /// What precedes the token at the end of the message with which Java rejects it.
-pub(super) const WRONG_TOKEN: &str = ", consumer incorrect token is ";
+const WRONG_TOKEN: &str = ", consumer incorrect token is ";
 
 /// The response to an attempt, or why there is none.
 pub(super) type Attempt = Result<Response<Body>, (Failure, String)>;

@@ -143,7 +143,11 @@ async fn only_a_status_that_precedes_the_method_moves_a_call() {
     });
     assert_eq!(client.call::<i32>("put", ("x".repeat(1000),)).await.unwrap(), 2);
     for (status, message, code) in [
-        (70, "cause: The service using threads greater than <dubbo:service executes=", None),
+        (
+            70,
+            "cause: The service using threads greater than <dubbo:service executes=",
+            Some(Code::Unavailable),
+        ),
         (100, "thread pool is exhausted", None),
         (70, "Invalid token!, consumer incorrect token is old\n\tat a.B", None),
         (70, "org.apache.dubbo.remoting.RemotingException: Not found exported service: a", None),

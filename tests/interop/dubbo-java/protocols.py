@@ -64,9 +64,10 @@ def generated_values(s):
     seed, count = int(os.environ["ZK_SEED"]), int(os.environ.get("ZK_VALUES", "1500"))
     if jars := os.environ.get("REPAIRED_HESSIAN"):
         s.jvm = [*JAVA, "-cp", f"{jars}:{JAVA[JAVA.index('-cp') + 1]}"]
-    provider, differences = s.java(PROTOCOLS, "prefer.serialization=hessian2&retries=0", "shop.Generated"), {}
+    provider, differences = s.java(PROTOCOLS, "retries=0", "shop.Generated"), {}
     for protocol in PROTOCOLS:
-        java, rust = provider.new("consumer", provider.urls[protocol]), s.client(f"protocol={protocol}", "shop.Generated")
+        java = provider.new("consumer", provider.urls[protocol] + "&prefer.serialization=hessian2")
+        rust = s.client(f"protocol={protocol}", "shop.Generated")
         verdicts = Counter()
         for case in range(seed, seed + count):
             method, java_type, arguments = java("generate", case)
@@ -103,6 +104,8 @@ def fixed_values(s):
             (call(rust, "missing"), "missing"),
             (call(rust, "unserializable"), "dubbo status 50" if protocol == "dubbo" else "error"),
         ]
+        if declared:
+            cases.append((call(rust, "show", ["map", [["class", "economy"]]]), "String class=String;"))
         if protocol == "dubbo":
             cases.append((call(rust, "port", "x" * (8 << 20)), "payload"))
         if VERSION.startswith("3.3."):

@@ -9,7 +9,7 @@ use tonic::{Code, Status, TimeoutExpired};
 
 pub(super) use self::connection::Connection;
 use self::connection::End;
-use super::failure::{Attempt, Failure, WRONG_TOKEN, not_served};
+use super::failure::{Attempt, Failure, not_served};
 use super::replay::Replay;
 use super::source::{FORCE_TAG, Source, TAG, Target, invocation};
 use crate::dubbo::frame::{self, Call, DEFAULT_PAYLOAD, Reply};
@@ -117,8 +117,11 @@ fn response(reply: Reply) -> Attempt {
         .lines()
         .rfind(|line| line.starts_with("Caused by: "))
         .map(|line| format!("; {line:.MESSAGE_CHARS$}"));
-    let mut message =
-        format!("dubbo status {}: {first:.MESSAGE_CHARS$}{}", reply.status, cause.unwrap_or_default());
+    let mut message = format!(
+        "dubbo status {}: {first:.MESSAGE_CHARS$}{}",
+        reply.status,
+        cause.as_deref().unwrap_or_default()
+    );
     let code = match reply.status {
         // The provider's threads are busy, and it has not queued the call.
         100 => return Err((Failure::Refused, message)),
@@ -134,12 +137,18 @@ fn response(reply: Reply) -> Attempt {
         {
             Code::Unimplemented
         }
-        70 if first.contains(WRONG_TOKEN) => Code::PermissionDenied,
-        70 if LIMIT_MESSAGES.iter().any(|it| first.contains(it)) => return Err((Failure::Refused, message)),
+        70 if first
+            .trim_start_matches("org.apache.dubbo.rpc.RpcException: ")
+            .starts_with("Invalid token!") =>
+        {
+            Code::PermissionDenied
+        }
+        // A filter can pass this on from a call of its own, so the method may have run.
+        70 if LIMIT_MESSAGES.iter().any(|it| first.contains(it)) => Code::Unavailable,
         70 => {
             // The client reads a stack trace as an exception, as it does with Triple.
             if trace.contains("\n\tat ") {
-                message = format!("{first:.MESSAGE_CHARS$}\n\tat the provider");
+                message = format!("{first:.MESSAGE_CHARS$}{}\n\tat the provider", cause.unwrap_or_default());
             }
             Code::Unknown
         }

@@ -20,6 +20,8 @@ pub(in crate::grpc) struct Invocation {
     pub attachment_names: BTreeMap<String, String>,
     pub reply_limit: usize,
     pub is_generic: bool,
+    /// Whether `$invoke` could change an argument that has its class.
+    pub needs_direct_call: bool,
     types: Vec<Type>,
     /// Each argument as a stream of its own.
     separate: Vec<Bytes>,
@@ -64,8 +66,9 @@ impl Invocation {
             }
             None => generic(method, types, arguments)?,
         };
-        let encode = |indexes: std::ops::Range<usize>| {
-            let mut writer = Writer { out: Encoder::default(), declarations };
+        let mut needs_direct_call = false;
+        let mut encode = |indexes: std::ops::Range<usize>| {
+            let mut writer = Writer { out: Encoder::default(), declarations, needs_direct_call };
             for index in indexes {
                 writer.write(&values[index], &parameters.types[index]).map_err(
                     |error| match declarations {
@@ -74,6 +77,7 @@ impl Invocation {
                     },
                 )?;
             }
+            needs_direct_call = writer.needs_direct_call;
             Ok(writer.out)
         };
         let separate = (0..values.len()).map(|index| encode(index..index + 1)).collect::<Result<Vec<_>>>()?;
@@ -87,6 +91,7 @@ impl Invocation {
             attachment_names: BTreeMap::new(),
             reply_limit: service.reply_limit,
             is_generic: declarations.is_none(),
+            needs_direct_call,
             types: parameters.erased,
             separate: separate.into_iter().map(|it| it.output.into()).collect(),
             joined: joined.map(|it| it.output.into()),

@@ -63,6 +63,16 @@ fn mismatch(data: &Data, wanted: &Type) -> String {
     format!("{} cannot be sent as a Java {}{hint}", data.describe(), wanted.erasure())
 }
 
+/// Whether `$invoke` gives a value of this type another class than Hessian alone does.
+fn is_converted(data: &Data, wanted: &Type) -> bool {
+    match &*wanted.name {
+        "java.lang.Byte" | "java.lang.Short" | "java.lang.Float" | "java.lang.Character" => true,
+        "java.io.Serializable" => data.entries().is_some(),
+        ARRAY => wanted.arguments[0].name == "char",
+        name => name.starts_with(GUAVA),
+    }
+}
+
 fn is_class_name(text: &str) -> bool {
     let is_qualified =
         text.rsplit_once('.').is_some_and(|(_, simple)| simple.starts_with(char::is_uppercase));
@@ -73,6 +83,8 @@ pub(super) struct Writer<'a> {
     pub out: Encoder,
     /// `None` in a generic invocation, where the provider converts what has no class.
     pub declarations: Option<&'a Declarations>,
+    /// Whether the conversion in `$invoke` could change what has been written. It rebuilds collections, but leaves objects alone.
+    pub needs_direct_call: bool,
 }
 
 impl<'a> Writer<'a> {
@@ -139,6 +151,7 @@ impl<'a> Writer<'a> {
     /// `None` if the type is unknown.
     fn known(&mut self, data: &Data, wanted: &Type) -> Option<Result<()>> {
         let (name, out) = (&*wanted.name, &mut self.out);
+        self.needs_direct_call |= is_converted(data, wanted);
         let written = match name {
             "boolean" | "java.lang.Boolean" => {
                 if let Data::Bool(flag) = data { Some(*flag) } else { None }.map(|flag| out.bool(flag))
@@ -246,6 +259,12 @@ impl<'a> Writer<'a> {
     }
 
     fn collection(&mut self, data: &Data, wanted: &Type, kind: Container<'_>) -> Result<()> {
+        self.needs_direct_call |= match kind {
+            Container::List(class) => class.is_some() && wanted.name != ARRAY,
+            Container::Map(class) => {
+                class.is_some_and(|class| class != ORDERED_MAP) || data.field("class").is_some()
+            }
+        };
         match kind {
             Container::List(class) => self.list(
                 class,
@@ -369,9 +388,12 @@ impl<'a> Writer<'a> {
 
     fn object(&mut self, class: &str, fields: &[(&str, &Data, Type)]) -> Result<()> {
         self.out.begin_object(class, &Vec::from_iter(fields.iter().map(|(name, ..)| *name)));
-        fields.iter().try_for_each(|(name, value, wanted)| {
-            self.write(value, wanted).map_err(|error| format!("{name}: {error}"))
-        })
+        let before = self.needs_direct_call;
+        for (name, value, wanted) in fields {
+            self.write(value, wanted).map_err(|error| format!("{name}: {error}"))?;
+        }
+        self.needs_direct_call = before;
+        Ok(())
     }
 }
 
