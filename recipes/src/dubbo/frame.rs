@@ -113,7 +113,8 @@ impl Reply {
     pub fn error(&self) -> String {
         let text = match self.serialization {
             HESSIAN_2 => {
-                let mut decoder = Decoder::new(&self.body);
+                // Enough for a string.
+                let mut decoder = Decoder::with_memory(&self.body, 3 * self.body.len() + 1024);
                 decoder.read().ok().and_then(|message| decoder.graph.at(&message).to_text())
             }
             FASTJSON_2 => fastjson_string(&self.body),
@@ -176,7 +177,10 @@ impl Splitter {
             (self.buffer, self.has_grown) = (BytesMut::new(), false);
         }
         self.has_grown |= self.buffer.len() > 256 << 10;
-        self.buffer.reserve(8 << 10);
+        // A reply keeps its part of the buffer, so reserving on every read would allocate one for each.
+        if self.buffer.capacity() - self.buffer.len() < 1 << 10 {
+            self.buffer.reserve(16 << 10);
+        }
         &mut self.buffer
     }
 

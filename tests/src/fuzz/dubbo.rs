@@ -63,5 +63,6 @@ fn frames() -> Vec<Vec<u8>> {
     ];
     let replies =
         streams().into_iter().map(|value| frame(2, 20, &[b"\x94", &value[..], b"H\x01k\x01vZ"].concat()));
-    replies.chain([events.concat()]).collect()
+    let nested_message = frame(2, 70, &b"X\xcf\xff".repeat(1300));
+    replies.chain([events.concat(), events.concat().repeat(150), nested_message]).collect()
 }
