@@ -102,10 +102,8 @@ impl Reply {
     pub fn hessian(&self) -> Result<&[u8]> {
         match self.serialization {
             HESSIAN_2 => Ok(&self.body),
-            FASTJSON_2 => Err("the reply is in fastjson2 instead of Hessian 2".into()),
-            other => {
-                Err(format!("the reply is in the serialization with the ID {other} instead of Hessian 2"))
-            }
+            FASTJSON_2 => Err("the reply is in fastjson2, not in Hessian 2".into()),
+            other => Err(format!("the reply is in the serialization with the ID {other}, not in Hessian 2")),
         }
     }
 
@@ -155,7 +153,7 @@ impl Outcome {
             return Err("the reply is of an unknown kind".into());
         };
         let value = if kind % 3 == 2 { Value::Null } else { decoder.read()? };
-        let attachments = if kind < 3 { Value::Null } else { decoder.read()? };
+        let attachments = if kind < 3 || decoder.is_finished() { Value::Null } else { decoder.read()? };
         Ok(Outcome { value, is_exception: kind % 3 == 0, attachments })
     }
 }

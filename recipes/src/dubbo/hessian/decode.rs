@@ -30,6 +30,10 @@ impl<'a> Decoder<'a> {
         self.value(0).map_err(|why| format!("invalid Hessian data: {why}"))
     }
 
+    pub fn is_finished(&self) -> bool {
+        self.input.is_empty()
+    }
+
     fn byte(&mut self) -> Result<u8> {
         self.input.split_off_first().copied().ok_or_else(|| "it is truncated".into())
     }

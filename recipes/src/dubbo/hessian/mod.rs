@@ -120,7 +120,9 @@ impl<'a> Node<'a> {
     }
 
     pub fn field(self, name: &str) -> Option<Self> {
-        let Value::Object(object) = self.value else { return None };
+        let Value::Object(object) = self.value else {
+            return self.entries().find(|(key, _)| key.as_str() == Some(name)).map(|(_, value)| value);
+        };
         object.fields().find(|(key, _)| &***key == name).map(|(_, value)| self.graph.at(value))
     }
 

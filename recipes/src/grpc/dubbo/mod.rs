@@ -148,7 +148,12 @@ fn response(reply: Reply) -> Attempt {
         70 => {
             // The client reads a stack trace as an exception, as it does with Triple.
             if trace.contains("\n\tat ") {
-                message = format!("{first:.MESSAGE_CHARS$}{}\n\tat the provider", cause.unwrap_or_default());
+                message = format!(
+                    "{first:.MESSAGE_CHARS$}{}\n\tat the provider",
+                    cause
+                        .filter(|_| first.starts_with("org.apache.dubbo.") && first.contains(": "))
+                        .unwrap_or_default()
+                );
             }
             Code::Unknown
         }
