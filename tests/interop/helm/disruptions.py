@@ -162,6 +162,24 @@ def forced_replacement(kubelet, chart):
     wait_until("the mirrors are gone", lambda: "secret/force-" not in succeeds(run("kubectl", "get", "secrets", "--output=name")))
 
 
+def removed_credential(kubelet, chart):
+    """A server-side apply removes the keys that the same tool has applied before."""
+    release = Release(kubelet, chart, "applied")
+    release.change()
+    workload, uids, secrets = Workload(release), release.uids(), credentials(release)
+    removal = {"data": {"session-secret": None}}
+    kubelet.cluster.core("secrets/applied-auth", removal, "PATCH")
+    check_untouched(release, uids, 20)
+    assert credentials(release) == secrets
+    workload.verify()
+    succeeds(run("kubectl", "annotate", "secret", "applied-auth", "zk-server/allow-removal=session-secret"))
+    kubelet.cluster.core("secrets/applied-auth", removal, "PATCH")
+    wait_until("all pods are replaced", lambda: not uids.items() & release.uids().items(), 150)
+    release.wait()
+    assert credentials(release) == {"super-password": secrets["super-password"]}
+    release.uninstall()
+
+
 def failed_forced_upgrade(kubelet, chart):
     """From chart 0.1.2, with an operator that cannot start."""
     release = Release(kubelet, kubelet.work / "chart-0.1.2", "unpushed", image="zk:0.1.2")
@@ -422,5 +440,5 @@ ALL = [
     early_deletions, outage_during_bad_upgrade, invalid_settings, unusual_settings, late_api, repair_without_quorum, copied_volumes,
     copied_volumes_of_0_1_1, lost_majority, forced_replacement, larger_volumes, removal_by_hand, upgrade_with_leftover_claims,
     upgrade_with_pruning, refused_account, quick_reinstallation, lost_majority_of_0_1_1, orphaned_while_terminating,
-    operator_on_dead_node, eighth_pod, failed_forced_upgrade, deleted_namespace,
+    operator_on_dead_node, eighth_pod, failed_forced_upgrade, removed_credential, deleted_namespace,
 ]

@@ -8,10 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest, Sha256};
 use zk_server::auth::{DigestAlg, digest_id};
 
-pub use super::decide::mirror::PASSWORD;
+pub use super::decide::mirror::{PASSWORD, SESSION_SECRET};
 use super::settings::Settings;
-
-pub const SESSION_SECRET: &str = "session-secret";
 
 pub struct Credentials {
     password: String,

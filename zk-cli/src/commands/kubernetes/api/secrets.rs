@@ -15,6 +15,7 @@ use crate::commands::kubernetes::decide::state::{Key, State, Update};
 use crate::commands::kubernetes::objects::Secret;
 
 const REFILLS: &str = "zk-server/refills";
+const REMOVABLE: &str = "zk-server/allow-removal";
 const MARK: &str = "zk-server/mirrored";
 
 pub fn mirror_name(name: &str) -> String {
@@ -63,6 +64,7 @@ impl Api<'_> {
                 uid: secret.metadata.uid.clone(),
                 version: secret.metadata.resource_version.clone(),
                 is_marked: secret.metadata.annotations.contains_key(MARK),
+                removable: secret.metadata.annotations.get(REMOVABLE).cloned(),
                 data: secret.data.clone(),
             };
             match mirror::decide(&mirror, &original) {
@@ -70,7 +72,9 @@ impl Api<'_> {
                 mirror::Step::Refill(data) => {
                     let patch = json!({"metadata": {"annotations": {MARK: "true"}}, "data": data});
                     if self.compare_and_set(name, &original.version, patch).await? && data != original.data {
-                        Log::default().say(format!("refilled the replaced Secret {name} from {mirror_name}"));
+                        Log::default().say(format!(
+                            "restored the missing keys of the Secret {name} from {mirror_name}"
+                        ));
                     }
                 }
                 mirror::Step::WriteMirror(new) => {

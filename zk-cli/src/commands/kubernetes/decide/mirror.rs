@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-/// The key without which the credentials are unusable.
 pub const PASSWORD: &str = "super-password";
+pub const SESSION_SECRET: &str = "session-secret";
 
 pub type Data = BTreeMap<String, String>;
 
@@ -16,6 +16,8 @@ pub struct Original {
     pub version: String,
     /// Whether it has the annotation of the last refill. Patches keep that, and a replacement does not.
     pub is_marked: bool,
+    /// A credential that the user removes on purpose.
+    pub removable: Option<String>,
     pub data: Data,
 }
 
@@ -40,13 +42,15 @@ pub enum Step {
 /// The mirror must have been read first.
 pub fn decide(mirror: &Mirror, original: &Original) -> Step {
     // A tool that has once applied the data removes it by a patch, which keeps the mark.
+    let mut missing = mirror.data.clone();
+    missing.retain(|key, _| !original.data.contains_key(key) && original.removable.as_ref() != Some(key));
     let is_lost =
-        !original.is_marked || (mirror.data.contains_key(PASSWORD) && !original.data.contains_key(PASSWORD));
+        !original.is_marked || [PASSWORD, SESSION_SECRET].iter().any(|key| missing.contains_key(*key));
     let copy = Mirror { owner: original.uid.clone(), refills: None, data: original.data.clone() };
     if mirror.owner != original.uid {
         Step::WriteMirror(copy)
     } else if is_lost && mirror.refills.as_ref() == Some(&original.version) {
-        Step::Refill(mirror.data.clone().into_iter().chain(copy.data).collect())
+        Step::Refill(missing.into_iter().chain(copy.data).collect())
     } else if is_lost {
         // This fails the write of any pod that has read the original before it was emptied.
         Step::WriteMirror(Mirror { refills: Some(original.version.clone()), ..mirror.clone() })
