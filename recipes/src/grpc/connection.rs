@@ -13,7 +13,8 @@ use tower::BoxError;
 use super::failure::{Attempt, not_served};
 use super::http2::{self, Connector};
 use super::replay::Replay;
-use super::source::{Protocol, Source, Target, invocation};
+use super::source::{Source, invocation};
+use super::target::{Protocol, Target};
 use super::{deadline, dubbo};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

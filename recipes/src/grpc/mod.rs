@@ -27,6 +27,7 @@ mod replay;
 mod response;
 mod settings;
 mod source;
+mod target;
 mod throttle;
 
 use std::fmt;

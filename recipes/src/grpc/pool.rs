@@ -14,7 +14,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::connection::Connection;
 use super::describe;
 use super::http2::Connector;
-use super::source::{Filter, Protocol, Source, Target};
+use super::source::{Filter, Source};
+use super::target::{Protocol, Target};
 use crate::discovery::balance::{Call, Tried};
 use crate::internal::task::AbortOnDrop;
 

@@ -95,6 +95,7 @@ def fixed_values(s):
             (call(rust, "show", ["map", [[["typed", "java.util.UUID", uuid], ["Double", "NaN"]]]]), f"UUID {uuid}=Double;"),
             (call(rust, "add(int,int)", 1, 2), "int 3"),
             (call(rust, "add(long[],java.lang.String[][])", ["seq", [1]], ["seq", [["seq", ["x"]]]]), "arrays 1x"),
+            (call(rust, "narrow", -1, 300, ["Double", "0.5"], "x", "yz"), "-13000.5xyz"),
             (call(rust, "guava"), str([ba, ["b", "a"], [1, 2], [1, 2], ab, ba, [2, 1]])),
             (rust("lines"), str([{"name": name, "order": {"id": 7}} for name in ("tea", "milk")])),
             (call(rust, "lines"), "contains itself"),
@@ -154,6 +155,18 @@ def slow_providers(s):
     equal(call(s.client(), "sleeps")["value"], 0, "repetitions of a call that may have run")
 
 
+def limited_provider(s):
+    s.java(["dubbo"], "sleep.executes=1&weight=1000000")
+    rust = s.client()
+    s.client().later("call", "sleep", as_word([600_000]))
+    until("the call runs", lambda: call(rust, "sleeps").get("value") == 1)
+    check("executes" in str(call(rust, "sleep", 1)), "the error must name the limit")
+    s.java(["dubbo"], "weight=1")
+    rust = s.client()
+    for _ in range(10):
+        equal(call(rust, "sleep", 1).get("value"), 1, "a call that the first provider refuses")
+
+
 def restarts(s):
     """The service also migrates to Triple and back. One Rust consumer repeats no call that may have run."""
     first, second = s.java(["dubbo"], "token=a"), s.java(["dubbo"], "token=b")
@@ -209,7 +222,7 @@ def benchmark(s):
 
 
 def main():
-    scenarios = [generated_values, fixed_values, other_serialization, consistent_hashing, slow_providers, restarts]
+    scenarios = [generated_values, fixed_values, other_serialization, consistent_hashing, slow_providers, limited_provider, restarts]
     if VERSION == "2.7.23":
         # Its consumer leaves the ring when a provider has had more than its share of the calls.
         scenarios.remove(consistent_hashing)

@@ -10,8 +10,11 @@ use tonic::{Code, Status, TimeoutExpired};
 pub(super) use self::connection::Connection;
 use self::connection::End;
 use super::failure::{Attempt, Failure, not_served};
+use super::java::Invocation;
 use super::replay::Replay;
-use super::source::{FORCE_TAG, Source, TAG, Target, invocation};
+use super::source::{FORCE_TAG, Source, TAG, invocation};
+use super::target::Target;
+use crate::dubbo::Url;
 use crate::dubbo::frame::{self, Call, DEFAULT_PAYLOAD, Reply};
 
 /// The most characters of a provider's error message that are kept.
@@ -22,17 +25,18 @@ const LIMIT_MESSAGES: [&str; 2] = [
     "because exceed max service tps",
 ];
 
-pub(super) struct Request {
+pub(super) struct Request<'a> {
     body: Vec<u8>,
-    reply_limit: usize,
+    call: &'a Invocation,
+    provider: &'a Url,
 }
 
-pub(super) fn request(
+pub(super) fn request<'a>(
     source: &Source,
-    target: &Target,
-    head: &Parts,
+    target: &'a Target,
+    head: &'a Parts,
     limit: Option<Instant>,
-) -> Result<Request, Status> {
+) -> Result<Request<'a>, Status> {
     let (Some(call), Some(consumer), Some(provider)) = (invocation(head), source.consumer(), target.url())
     else {
         unreachable!("only the calls of a JavaClient choose a dubbo:// provider");
@@ -74,17 +78,17 @@ pub(super) fn request(
             body.len()
         )));
     }
-    Ok(Request { body, reply_limit: call.reply_limit })
+    Ok(Request { body, call, provider })
 }
 
 /// A successful response has the [`Reply`] as an extension.
 pub(super) async fn attempt(
     connection: &Connection,
-    request: Request,
+    request: Request<'_>,
     body: &Replay,
     limit: Option<Instant>,
 ) -> Attempt {
-    let reply_limit = request.reply_limit;
+    let reply_limit = request.call.reply_limit;
     let mut exchange = connection.begin(request.body, reply_limit);
     let end = match limit {
         Some(at) => timeout_at(at, exchange.end()).await.ok(),
@@ -100,11 +104,19 @@ pub(super) async fn attempt(
             "the reply of {len} bytes exceeds the reply_limit of {reply_limit}"
         ))
         .into_http()),
-        Some(End::Reply(reply)) => response(reply),
+        Some(End::Reply(reply)) => response(reply, &request.call.method, request.provider),
     }
 }
 
-fn response(reply: Reply) -> Attempt {
+/// Whether a limit's message is about this very call, rather than passed on from a call that the provider has made.
+fn names_call(message: &str, method: &str, provider: &Url) -> bool {
+    let (address, path) = (provider.address(), provider.path());
+    message
+        .trim_start_matches("org.apache.dubbo.rpc.RpcException: ")
+        .starts_with(&format!("Failed to invoke method {method} in provider dubbo://{address}/{path}?"))
+}
+
+fn response(reply: Reply, method: &str, provider: &Url) -> Attempt {
     if reply.status == frame::STATUS_OK {
         let mut response = Response::default();
         response.headers_mut().insert("grpc-status", http::HeaderValue::from_static("0"));
@@ -143,8 +155,12 @@ fn response(reply: Reply) -> Attempt {
         {
             Code::PermissionDenied
         }
-        // A filter can pass this on from a call of its own, so the method may have run.
-        70 if LIMIT_MESSAGES.iter().any(|it| first.contains(it)) => Code::Unavailable,
+        70 if LIMIT_MESSAGES.iter().any(|it| first.contains(it)) => {
+            if names_call(first, method, provider) {
+                return Err((Failure::Refused, message));
+            }
+            Code::Unavailable
+        }
         70 => {
             // The client reads a stack trace as an exception, as it does with Triple.
             if trace.contains("\n\tat ") {

@@ -70,7 +70,7 @@ impl Invocation {
         let mut encode = |indexes: std::ops::Range<usize>| {
             let mut writer = Writer { out: Encoder::default(), declarations, needs_direct_call };
             for index in indexes {
-                writer.write(&values[index], &parameters.types[index]).map_err(
+                writer.argument(&values[index], &parameters.types[index]).map_err(
                     |error| match declarations {
                         Some(_) => format!("arguments[{index}]: {error}"),
                         None => format!("arguments{error}"),

@@ -148,3 +148,15 @@ fn damaged_declarations_name_their_line() {
     assert!(error(&DECLARATIONS.replace("long, long", "long,")).unwrap().starts_with("line 4 "));
     assert!(error(&format!("class A {{ {} }}", "B<".repeat(10_000))).unwrap().contains("more than 64"));
 }
+
+#[test]
+fn only_arguments_that_a_generic_invocation_could_change_need_a_direct_call() {
+    for (types, arguments, is_direct) in [
+        ("java.lang.Short,char[]", json!([1, "x"]), false),
+        ("java.util.List<java.lang.Short>,java.lang.Short", json!([[1], 1]), true),
+        ("java.util.Set<java.lang.Long>", json!([[1]]), true),
+    ] {
+        let call = invoke(Some(""), &format!("m({types})"), arguments).unwrap();
+        assert_eq!(call.needs_direct_call, is_direct, "{types}");
+    }
+}

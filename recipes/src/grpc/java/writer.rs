@@ -63,14 +63,20 @@ fn mismatch(data: &Data, wanted: &Type) -> String {
     format!("{} cannot be sent as a Java {}{hint}", data.describe(), wanted.erasure())
 }
 
-/// Whether `$invoke` gives a value of this type another class than Hessian alone does.
-fn is_converted(data: &Data, wanted: &Type) -> bool {
+/// Whether Hessian sends this type as a wider one.
+fn is_widened(wanted: &Type) -> bool {
     match &*wanted.name {
         "java.lang.Byte" | "java.lang.Short" | "java.lang.Float" | "java.lang.Character" => true,
-        "java.io.Serializable" => data.entries().is_some(),
         ARRAY => wanted.arguments[0].name == "char",
-        name => name.starts_with(GUAVA),
+        _ => false,
     }
+}
+
+/// Whether `$invoke` can give a value of this type another class than Hessian alone does.
+fn is_converted(data: &Data, wanted: &Type) -> bool {
+    is_widened(wanted)
+        || wanted.name.starts_with(GUAVA)
+        || (wanted.name == "java.io.Serializable" && data.entries().is_some())
 }
 
 fn is_class_name(text: &str) -> bool {
@@ -88,6 +94,14 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
+    pub fn argument(&mut self, data: &Data, wanted: &Type) -> Result<()> {
+        let before = self.needs_direct_call;
+        self.write(data, wanted)?;
+        // Both kinds of call narrow a parameter itself to its declared class.
+        self.needs_direct_call &= before || !is_widened(wanted);
+        Ok(())
+    }
+
     pub fn write(&mut self, data: &Data, wanted: &Type) -> Result<()> {
         match data {
             Data::Null if !wanted.is_primitive() => self.untyped(data),

@@ -51,6 +51,8 @@ public interface Desk {
 
     default String add(long[] a, String[][] b) { return "arrays " + a[0] + b[0][0]; }
 
+    default String narrow(Byte a, Short b, Float c, Character d, char[] e) { return "" + a + b + c + d + new String(e); }
+
     default void refuse(String message) { throw new Refusal(message); }
 
     default void attach(String name) { RpcContext.getServerContext().setAttachment(name, RpcContext.getContext().getAttachment(name) + "!"); }
