@@ -1,5 +1,6 @@
 """Releases to which two things happen at once."""
 
+import json
 import shutil
 import signal
 import time
@@ -163,20 +164,29 @@ def forced_replacement(kubelet, chart):
 
 
 def removed_credential(kubelet, chart):
-    """A server-side apply removes the keys that the same tool has applied before."""
+    """The session secret is removed on purpose and added again. Then an apply drops it, because the same tool has applied it before."""
     release = Release(kubelet, chart, "applied")
     release.change()
-    workload, uids, secrets = Workload(release), release.uids(), credentials(release)
-    removal = {"data": {"session-secret": None}}
-    kubelet.cluster.core("secrets/applied-auth", removal, "PATCH")
+    secrets = credentials(release)
+    empty = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "applied-auth"}}
+    filled = empty | {"data": {"session-secret": kubelet.cluster.core("secrets/applied-auth")["data"]["session-secret"]}}
+
+    def restarted_by(*command, **options):
+        uids = release.uids()
+        succeeds(run("kubectl", *command, **options))
+        wait_until("all pods are replaced", lambda: not uids.items() & release.uids().items(), 150)
+        release.wait_for_ready(3)
+        release.wait()
+
+    restarted_by("annotate", "secret", "applied-auth", "zk-server/remove=session-secret")
+    assert credentials(release) == {"super-password": secrets["super-password"]}
+    restarted_by("apply", "--server-side", "--filename=-", input=json.dumps(filled))
+    workload, uids = Workload(release), release.uids()
+    applied = succeeds(run("kubectl", "apply", "--server-side", "--filename=-", "--output=json", input=json.dumps(empty)))
+    assert "session-secret" not in json.loads(applied)["data"]
     check_untouched(release, uids, 20)
     assert credentials(release) == secrets
     workload.verify()
-    succeeds(run("kubectl", "annotate", "secret", "applied-auth", "zk-server/allow-removal=session-secret"))
-    kubelet.cluster.core("secrets/applied-auth", removal, "PATCH")
-    wait_until("all pods are replaced", lambda: not uids.items() & release.uids().items(), 150)
-    release.wait()
-    assert credentials(release) == {"super-password": secrets["super-password"]}
     release.uninstall()
 
 

@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 use super::{Api, ApiError, Call, Result, call, change, unless};
 use crate::commands::digest::random_secret;
 use crate::commands::kubernetes::Log;
-use crate::commands::kubernetes::decide::mirror::{self, Data, Mirror, Original};
+use crate::commands::kubernetes::decide::mirror::{self, Data, Mirror, Original, SESSION_SECRET};
 use crate::commands::kubernetes::decide::state::{Key, State, Update};
 use crate::commands::kubernetes::objects::Secret;
 
 const REFILLS: &str = "zk-server/refills";
-const REMOVABLE: &str = "zk-server/allow-removal";
+const REMOVE: &str = "zk-server/remove";
 const MARK: &str = "zk-server/mirrored";
 
 pub fn mirror_name(name: &str) -> String {
@@ -64,7 +64,11 @@ impl Api<'_> {
                 uid: secret.metadata.uid.clone(),
                 version: secret.metadata.resource_version.clone(),
                 is_marked: secret.metadata.annotations.contains_key(MARK),
-                removable: secret.metadata.annotations.get(REMOVABLE).cloned(),
+                requests_removal: secret
+                    .metadata
+                    .annotations
+                    .get(REMOVE)
+                    .is_some_and(|key| key == SESSION_SECRET),
                 data: secret.data.clone(),
             };
             match mirror::decide(&mirror, &original) {
@@ -76,6 +80,11 @@ impl Api<'_> {
                             "restored the missing keys of the Secret {name} from {mirror_name}"
                         ));
                     }
+                }
+                mirror::Step::RemoveSessionSecret => {
+                    let patch =
+                        json!({"metadata": {"annotations": {REMOVE: null}}, "data": {SESSION_SECRET: null}});
+                    self.compare_and_set(name, &original.version, patch).await?;
                 }
                 mirror::Step::WriteMirror(new) => {
                     let mut patch = replacing(&mirror.data, &new.data);

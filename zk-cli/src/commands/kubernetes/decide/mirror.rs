@@ -16,8 +16,8 @@ pub struct Original {
     pub version: String,
     /// Whether it has the annotation of the last refill. Patches keep that, and a replacement does not.
     pub is_marked: bool,
-    /// A credential that the user removes on purpose.
-    pub removable: Option<String>,
+    /// Whether the user has asked to remove the session secret.
+    pub requests_removal: bool,
     pub data: Data,
 }
 
@@ -36,28 +36,33 @@ pub enum Step {
     WriteMirror(Mirror),
     /// Mark the original, and give it this data. What was written since the replacement takes precedence.
     Refill(Data),
+    /// Remove it from the original, together with the request. The mirror no longer has it.
+    RemoveSessionSecret,
     UseOriginal,
 }
 
 /// The mirror must have been read first.
 pub fn decide(mirror: &Mirror, original: &Original) -> Step {
     // A tool that has once applied the data removes it by a patch, which keeps the mark.
-    let mut missing = mirror.data.clone();
-    missing.retain(|key, _| !original.data.contains_key(key) && original.removable.as_ref() != Some(key));
-    let is_lost =
-        !original.is_marked || [PASSWORD, SESSION_SECRET].iter().any(|key| missing.contains_key(*key));
-    let copy = Mirror { owner: original.uid.clone(), refills: None, data: original.data.clone() };
+    let is_missing = |key| mirror.data.contains_key(key) && !original.data.contains_key(key);
+    let is_lost = !original.is_marked || is_missing(PASSWORD) || is_missing(SESSION_SECRET);
+    let mut copy = Mirror { owner: original.uid.clone(), refills: None, data: original.data.clone() };
+    if original.requests_removal {
+        copy.data.remove(SESSION_SECRET);
+    }
     if mirror.owner != original.uid {
         Step::WriteMirror(copy)
     } else if is_lost && mirror.refills.as_ref() == Some(&original.version) {
-        Step::Refill(missing.into_iter().chain(copy.data).collect())
+        Step::Refill(mirror.data.clone().into_iter().chain(copy.data).collect())
     } else if is_lost {
         // This fails the write of any pod that has read the original before it was emptied.
         Step::WriteMirror(Mirror { refills: Some(original.version.clone()), ..mirror.clone() })
-    } else if *mirror == copy {
-        Step::UseOriginal
-    } else {
+    } else if *mirror != copy {
         Step::WriteMirror(copy)
+    } else if original.requests_removal {
+        Step::RemoveSessionSecret
+    } else {
+        Step::UseOriginal
     }
 }
 
