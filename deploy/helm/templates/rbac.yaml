@@ -29,6 +29,9 @@ rules:
   - { apiGroups: [""], resources: [secrets], resourceNames: [{{ . }}-mirror], verbs: [delete] }
   {{- end }}
   {{- if eq $account "operator" }}
+  {{- if eq (($.Values.auth).existingSecret | default "") (print $name "-auth") }}
+  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-auth-mirror], verbs: [get, patch] }
+  {{- end }}
   {{- with regexReplaceAll "/\\S*" (include "zk.otherSecrets" $) "" | splitList " " | compact | uniq }}
   - { apiGroups: [""], resources: [secrets], resourceNames: {{ toJson . }}, verbs: [get] }
   {{- end }}

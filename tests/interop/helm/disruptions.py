@@ -190,6 +190,20 @@ def removed_credential(kubelet, chart):
     release.uninstall()
 
 
+def secret_taken_over(kubelet, chart):
+    """The user manages the generated Secret for a while."""
+    release = Release(kubelet, chart, "taken", replicas=1)
+    release.change()
+    release.change(auth={"existingSecret": "taken-auth"})
+    uids = release.uids()
+    kubelet.cluster.core("secrets/taken-auth", {"data": {"session-secret": None}}, "PATCH")
+    wait_until("the pod is replaced", lambda: not uids.items() & release.uids().items(), 150)
+    release.wait_for_ready(1)
+    release.change(auth={})
+    assert credentials(release).keys() == {"super-password"}
+    release.uninstall()
+
+
 def failed_forced_upgrade(kubelet, chart):
     """From chart 0.1.2, with an operator that cannot start."""
     release = Release(kubelet, kubelet.work / "chart-0.1.2", "unpushed", image="zk:0.1.2")
@@ -450,5 +464,5 @@ ALL = [
     early_deletions, outage_during_bad_upgrade, invalid_settings, unusual_settings, late_api, repair_without_quorum, copied_volumes,
     copied_volumes_of_0_1_1, lost_majority, forced_replacement, larger_volumes, removal_by_hand, upgrade_with_leftover_claims,
     upgrade_with_pruning, refused_account, quick_reinstallation, lost_majority_of_0_1_1, orphaned_while_terminating,
-    operator_on_dead_node, eighth_pod, failed_forced_upgrade, removed_credential, deleted_namespace,
+    operator_on_dead_node, eighth_pod, failed_forced_upgrade, removed_credential, secret_taken_over, deleted_namespace,
 ]

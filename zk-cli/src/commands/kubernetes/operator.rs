@@ -226,7 +226,11 @@ impl Operator<'_> {
             self.create_with_mirror(&name).await?;
             self.api.mirrored_secret(&name).await?
         } else {
-            self.api.secret(&name).await?.unwrap_or_default()
+            let secret = self.api.secret(&name).await?.unwrap_or_default();
+            if name == format!("{}-auth", self.release.name) && secret.get(PASSWORD).is_some() {
+                self.api.update_mirror(&name, &secret.data).await?;
+            }
+            secret
         };
         if secret.get(PASSWORD).is_some() || !is_own {
             return Ok(Credentials::new(secret.get(PASSWORD), secret.get(SESSION_SECRET))

@@ -84,7 +84,11 @@ impl Api<'_> {
                 mirror::Step::RemoveSessionSecret => {
                     let patch =
                         json!({"metadata": {"annotations": {REMOVE: null}}, "data": {SESSION_SECRET: null}});
-                    self.compare_and_set(name, &original.version, patch).await?;
+                    if self.compare_and_set(name, &original.version, patch).await? {
+                        Log::default().say(format!(
+                            "removed {SESSION_SECRET} from the Secret {name}, as {REMOVE} asked"
+                        ));
+                    }
                 }
                 mirror::Step::WriteMirror(new) => {
                     let mut patch = replacing(&mirror.data, &new.data);
@@ -96,6 +100,16 @@ impl Api<'_> {
                 }
             }
         }
+    }
+
+    /// Keeps the mirror of a Secret that the user has taken over current, so that it restores nothing old if they hand it back.
+    pub async fn update_mirror(self, name: &str, data: &Data) -> Result<()> {
+        let name = mirror_name(name);
+        if let Some(mirror) = self.secret(&name).await?.filter(|mirror| mirror.data != *data) {
+            self.compare_and_set(&name, &mirror.metadata.resource_version, replacing(&mirror.data, data))
+                .await?;
+        }
+        Ok(())
     }
 
     /// Creates a Secret without data, unless it exists. A role can limit a server-side apply to one name, unlike a POST.
