@@ -205,7 +205,10 @@ impl Source {
             }
         }
         // Header names are in lower case. Triple restores the original ones from this map.
-        let names = invocation(head).into_iter().flat_map(|call| &call.attachment_names);
+        let names = invocation(head)
+            .into_iter()
+            .flat_map(|call| &call.attachments)
+            .map(|(header, (name, _))| (header, name));
         let renamed: BTreeMap<_, _> = names
             .filter(|(header, name)| header != name && (token.is_none() || *header != "token"))
             .collect();

@@ -91,6 +91,16 @@ impl Target {
         }
     }
 
+    /// Whether its `executes` limit has refused this very call, rather than one that it has made itself.
+    pub fn is_own_limit(&self, message: &str, method: &str) -> bool {
+        self.url().is_some_and(|url| {
+            let provider = format!("{}://{}/{}?", url.protocol(), self.address, url.path());
+            message
+                .trim_start_matches("org.apache.dubbo.rpc.RpcException: ")
+                .starts_with(&format!("Failed to invoke method {method} in provider {provider}"))
+        })
+    }
+
     /// The token that the provider has published.
     pub fn token(&self) -> Option<String> {
         self.url()?.decoded("token").filter(|token| !token.is_empty()).map(Into::into)

@@ -5,6 +5,7 @@ import os
 import re
 import signal
 import statistics
+import subprocess
 import sys
 import threading
 import time
@@ -108,6 +109,7 @@ def fixed_values(s):
         if declared:
             cases.append((call(rust, "show", ["map", [["class", "economy"]]]), "String class=String;"))
         if protocol == "dubbo":
+            cases.append((call(rust, "attach", "te", attachments=["te=7"]), "'te': '7!'"))
             cases.append((call(rust, "port", "x" * (8 << 20)), "payload"))
         if VERSION.startswith("3.3."):
             stock = ["struct", {"names": ["map", [[one, "tea"]]], "signature": ["bytes", "ff"]}]
@@ -156,6 +158,7 @@ def slow_providers(s):
 
 
 def limited_provider(s):
+    """Triple reports this limit as the method's result, on which Java's consumer does not fail over."""
     s.java(["dubbo"], "sleep.executes=1&weight=1000000")
     rust = s.client()
     s.client().later("call", "sleep", as_word([600_000]))
@@ -164,7 +167,8 @@ def limited_provider(s):
     s.java(["dubbo"], "weight=1")
     rust = s.client()
     for _ in range(10):
-        equal(call(rust, "sleep", 1).get("value"), 1, "a call that the first provider refuses")
+        reply = call(rust, "sleep", 1)
+        check("value" in reply, f"a call that the first provider refuses gave {reply}")
 
 
 def restarts(s):
@@ -207,9 +211,12 @@ def restarts(s):
 
 def benchmark(s):
     s.jvm = [option for option in JAVA if not option.startswith("-X")]
+    # Until Dubbo finds an address that is not a loopback address, it lists the network interfaces on every call.
+    subprocess.run(["ip", "address", "add", "192.0.2.1/32", "dev", "lo"], check=True)
+    DECLARATIONS.with_name("hosts").write_text(f"127.0.0.1 localhost\n192.0.2.1 {os.uname().nodename}\n")
     s.java(["dubbo"])
     clients = {"Java": s.java_client(), "Rust": s.client()}
-    for client in [clients["Java"], *clients.values()]:
+    for client in [clients["Java"], clients["Java"], *clients.values()]:
         client("benchmark", 32, 15_000)
     for callers in 1, 32:
         rounds = [{name: client("benchmark", callers, 4000) for name, client in clients.items()} for _ in range(5)]

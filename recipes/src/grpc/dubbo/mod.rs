@@ -14,7 +14,6 @@ use super::java::Invocation;
 use super::replay::Replay;
 use super::source::{FORCE_TAG, Source, TAG, invocation};
 use super::target::Target;
-use crate::dubbo::Url;
 use crate::dubbo::frame::{self, Call, DEFAULT_PAYLOAD, Reply};
 
 /// The most characters of a provider's error message that are kept.
@@ -28,7 +27,7 @@ const LIMIT_MESSAGES: [&str; 2] = [
 pub(super) struct Request<'a> {
     body: Vec<u8>,
     call: &'a Invocation,
-    provider: &'a Url,
+    target: &'a Target,
 }
 
 pub(super) fn request<'a>(
@@ -42,10 +41,7 @@ pub(super) fn request<'a>(
         unreachable!("only the calls of a JavaClient choose a dubbo:// provider");
     };
     let defaults = [TAG, FORCE_TAG].map(|name| (name, consumer.decoded(name)));
-    let own = call
-        .attachment_names
-        .iter()
-        .filter_map(|(header, name)| Some((&**name, head.headers.get(header)?.to_str().ok()?)));
+    let own = call.attachments.values().map(|(name, value)| (&**name, &**value));
     let millis =
         limit.map(|at| at.saturating_duration_since(Instant::now()).as_millis().clamp(1, i32::MAX as u128));
     // These replace the caller's, which may be forwarded from a call of another service.
@@ -78,7 +74,7 @@ pub(super) fn request<'a>(
             body.len()
         )));
     }
-    Ok(Request { body, call, provider })
+    Ok(Request { body, call, target })
 }
 
 /// A successful response has the [`Reply`] as an extension.
@@ -104,19 +100,11 @@ pub(super) async fn attempt(
             "the reply of {len} bytes exceeds the reply_limit of {reply_limit}"
         ))
         .into_http()),
-        Some(End::Reply(reply)) => response(reply, &request.call.method, request.provider),
+        Some(End::Reply(reply)) => response(reply, &request.call.method, request.target),
     }
 }
 
-/// Whether a limit's message is about this very call, rather than passed on from a call that the provider has made.
-fn names_call(message: &str, method: &str, provider: &Url) -> bool {
-    let (address, path) = (provider.address(), provider.path());
-    message
-        .trim_start_matches("org.apache.dubbo.rpc.RpcException: ")
-        .starts_with(&format!("Failed to invoke method {method} in provider dubbo://{address}/{path}?"))
-}
-
-fn response(reply: Reply, method: &str, provider: &Url) -> Attempt {
+fn response(reply: Reply, method: &str, target: &Target) -> Attempt {
     if reply.status == frame::STATUS_OK {
         let mut response = Response::default();
         response.headers_mut().insert("grpc-status", http::HeaderValue::from_static("0"));
@@ -156,7 +144,7 @@ fn response(reply: Reply, method: &str, provider: &Url) -> Attempt {
             Code::PermissionDenied
         }
         70 if LIMIT_MESSAGES.iter().any(|it| first.contains(it)) => {
-            if names_call(first, method, provider) {
+            if target.is_own_limit(first, method) {
                 return Err((Failure::Refused, message));
             }
             Code::Unavailable

@@ -16,8 +16,8 @@ pub(in crate::grpc) struct Invocation {
     pub method: String,
     /// For routing: `None` for null, and empty for a list or an object.
     pub arguments: Vec<Option<String>>,
-    /// The names of the attachments as the caller wrote them, by their lower-case header names.
-    pub attachment_names: BTreeMap<String, String>,
+    /// The names and values as the caller wrote them, by their lower-case header names.
+    pub attachments: BTreeMap<String, (String, String)>,
     pub reply_limit: usize,
     pub is_generic: bool,
     /// Whether `$invoke` could change an argument that has its class.
@@ -88,7 +88,7 @@ impl Invocation {
         Ok(Invocation {
             method: method.to_owned(),
             arguments: texts,
-            attachment_names: BTreeMap::new(),
+            attachments: BTreeMap::new(),
             reply_limit: service.reply_limit,
             is_generic: declarations.is_none(),
             needs_direct_call,

@@ -160,7 +160,10 @@ impl<R> JavaCall<R> {
                 (Ok(name), Some(value)) => drop(request.metadata_mut().insert(name, value)),
                 _ => return Err(format!("the attachment {name:?} is not a valid ASCII header")),
             }
-            request.get_mut().attachment_names.insert(name.to_ascii_lowercase(), name.to_owned());
+            request
+                .get_mut()
+                .attachments
+                .insert(name.to_ascii_lowercase(), (name.to_owned(), value.to_owned()));
             Ok(request)
         });
         self
