@@ -138,7 +138,14 @@ impl Handle for Option<Consumer> {
                     for _ in 0..args.number::<u32>(0)? {
                         let reply =
                             match directory.pick(&balancer, Call::new(method).attachments(&attachments)) {
-                                Some(provider) => triple::call(provider.url(), method).await.ok(),
+                                // The directory may not know yet that a frozen provider has expired.
+                                Some(provider) => tokio::time::timeout(
+                                    std::time::Duration::from_secs(10),
+                                    triple::call(provider.url(), method),
+                                )
+                                .await
+                                .ok()
+                                .and_then(Result::ok),
                                 None => None,
                             };
                         *replies.entry(reply.unwrap_or("failed".into())).or_default() += 1;
