@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -22,6 +22,9 @@ const ROOT: &str = "registry";
 
 /// Registries can share a file, even by different paths, so each update reads it again under this lock.
 static UPDATING: Mutex<()> = Mutex::new(());
+
+/// What was last written to each path that is in use.
+static WRITTEN: Mutex<BTreeMap<PathBuf, Weak<Mutex<Entries>>>> = Mutex::new(BTreeMap::new());
 
 type Entries = BTreeMap<String, Values>;
 
@@ -46,12 +49,11 @@ struct Update {
 
 impl CacheFile {
     pub fn new(path: PathBuf) -> Self {
-        CacheFile {
-            path: Arc::new(path),
-            pending: Arc::default(),
-            written: Arc::default(),
-            has_timed_out: false.into(),
-        }
+        let mut files = WRITTEN.lock();
+        files.retain(|_, written| written.strong_count() > 0);
+        let written = files.get(&path).and_then(Weak::upgrade).unwrap_or_default();
+        files.insert(path.clone(), Arc::downgrade(&written));
+        CacheFile { path: Arc::new(path), pending: Arc::default(), written, has_timed_out: false.into() }
     }
 
     /// Returns the saved inputs of a service in the registry at `root`.

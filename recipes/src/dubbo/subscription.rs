@@ -53,10 +53,15 @@ impl Subscription {
         Subscription { registry: registry.clone(), consumer, dirs, instances, rules }
     }
 
+    /// Identifies the registry within its ensemble.
+    fn absolute_root(&self) -> String {
+        [self.registry.client.root(), self.registry.root()].concat()
+    }
+
     /// The view that the cache file describes, if it has this service.
     pub async fn saved_view(&mut self) -> Option<View> {
         let values =
-            self.registry.saved.as_ref()?.load(self.registry.root(), &self.consumer.service_key()).await?;
+            self.registry.saved.as_ref()?.load(&self.absolute_root(), &self.consumer.service_key()).await?;
         (!values.is_empty()).then(|| {
             // A provider that is slow to serve its metadata must not make the registry look unreadable.
             self.instances.max_fetch_wait = Some(REGISTRY_WAIT / 2);
@@ -75,7 +80,7 @@ impl Subscription {
                 if let Some(saved) = &self.registry.saved {
                     let keep_providers = view.nothing_registered && self.registry.keep_last;
                     saved.store(
-                        self.registry.root(),
+                        &self.absolute_root(),
                         &self.consumer.service_key(),
                         values.clone(),
                         keep_providers,

@@ -326,6 +326,35 @@ async fn registries_share_a_cache_file_in_a_new_directory() {
 }
 
 #[tokio::test]
+async fn registries_under_different_chroots_share_and_repair_a_cache_file() {
+    let (zk, offline, dir) = (connect().await, connect().await, tempfile::tempdir().unwrap());
+    let file = dir.path().join("registry.json");
+    let under = |zk: &Client, chroot| Registry::new(&zk.chroot(chroot).unwrap()).cache_file(&file);
+    let is_saved = |part| std::fs::read_to_string(&file).is_ok_and(|text| text.contains(part));
+    let chroots = [(fresh_path("staging"), "10.0.0.1"), (fresh_path("production"), "10.0.0.2")];
+    let mut handles = Vec::new();
+    for (chroot, host) in &chroots {
+        zk.ensure_path(chroot).await.unwrap();
+        let registry = under(&zk, chroot);
+        let registration = registry.register(&provider(host, 1)).await.unwrap();
+        handles.push((registration, registry.subscribe(&consumer()).await.unwrap()));
+        eventually(async || is_saved(*host)).await;
+    }
+    // The first registry has last written before the second.
+    std::fs::remove_file(&file).unwrap();
+    let _unused =
+        under(&zk, &chroots[0].0).register(&provider("10.0.0.3", 1).with("disabled", true)).await.unwrap();
+    eventually(async || is_saved("10.0.0.3")).await;
+    assert!(is_saved("10.0.0.2"));
+    offline.testing().pause_dialing(true);
+    offline.testing().kill_connection();
+    for (chroot, host) in &chroots {
+        let directory = under(&offline, chroot).subscribe(&consumer()).await.unwrap();
+        assert_eq!(addresses(&directory), [format!("{host}:1")]);
+    }
+}
+
+#[tokio::test]
 async fn mappings_metadata_and_configuration() {
     let (zk, group) = (connect().await, fresh_path("center"));
     let registry = registry(&zk, &group);
