@@ -18,7 +18,7 @@ const LEN_MAX: u64 = 64 << 20;
 pub(super) const REGISTRY_WAIT: Duration = Duration::from_secs(3);
 
 /// The input that names an entry's registry. Releases before 0.1.3 did not write it.
-const ROOT: &str = "registry";
+const OWNER: &str = "registry";
 
 /// Registries can share a file, even by different paths, so each update reads it again under this lock.
 static UPDATING: Mutex<()> = Mutex::new(());
@@ -39,9 +39,31 @@ pub(super) struct CacheFile {
     pub has_timed_out: AtomicBool,
 }
 
+/// All settings of a registry that decide which nodes it reads.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Owner {
+    /// Relative to the chroot, like the paths in an entry.
+    pub root: String,
+    pub name: String,
+}
+
+impl Owner {
+    /// An entry of an earlier release names no owner, but the paths of its rules show its group.
+    fn may_use(&self, entry: &Values) -> bool {
+        let mut nodes = entry.keys().filter_map(|key| key.strip_prefix("node:")).peekable();
+        match entry.get(OWNER) {
+            Some(owner) => *owner == [&*self.name],
+            None => {
+                nodes.peek().is_none()
+                    || nodes.any(|path| path.starts_with(&format!("{}/config/", self.root)))
+            }
+        }
+    }
+}
+
 #[derive(Debug, Clone)]
 struct Update {
-    root: String,
+    owner: Owner,
     service: String,
     values: Values,
     keep_last: bool,
@@ -56,8 +78,8 @@ impl CacheFile {
         CacheFile { path: Arc::new(path), pending: Arc::default(), written, has_timed_out: false.into() }
     }
 
-    /// Returns the saved inputs of a service in the registry at `root`.
-    pub async fn load(&self, root: &str, service: &str) -> Option<Values> {
+    /// Returns the saved inputs of a service.
+    pub async fn load(&self, owner: &Owner, service: &str) -> Option<Values> {
         let path = self.path.clone();
         let mut entries = tokio::task::spawn_blocking(move || read(&path))
             .await
@@ -66,19 +88,19 @@ impl CacheFile {
                 tracing::warn!(path = %self.path.display(), %error, "dubbo: failed to read the cache file");
             })
             .ok()?;
-        let mut values = entries.remove(&key(&entries, root, service))?;
-        values.remove(ROOT);
+        let mut values = entries.remove(&key(&entries, owner, service))?;
+        values.remove(OWNER);
         Some(values)
     }
 
     /// Saves the inputs in the background. With `keep_last`, an empty provider list does not replace a saved one.
-    pub fn store(&self, root: &str, service: &str, values: Values, keep_last: bool) {
+    pub fn store(&self, owner: &Owner, service: &str, values: Values, keep_last: bool) {
         let mut waiting = self.pending.lock();
         waiting.retain(|old| {
-            (&*old.root, &*old.service, old.keep_last) != (root, service, keep_last)
+            (&old.owner, &*old.service, old.keep_last) != (owner, service, keep_last)
                 || !categories(&old.values).eq(categories(&values))
         });
-        waiting.push(Update { root: root.into(), service: service.into(), values, keep_last });
+        waiting.push(Update { owner: owner.clone(), service: service.into(), values, keep_last });
         let (path, pending, written) = (self.path.clone(), self.pending.clone(), self.written.clone());
         drop(tokio::task::spawn_blocking(move || {
             let _updating = UPDATING.lock();
@@ -99,11 +121,11 @@ fn categories(values: &Values) -> impl Iterator<Item = &String> {
     values.keys().filter(|key| !key.contains(':'))
 }
 
-/// The service key, with the root as a prefix if another registry has taken it.
-fn key(entries: &Entries, root: &str, service: &str) -> String {
-    let is_taken =
-        entries.get(service).and_then(|values| values.get(ROOT)).is_some_and(|owner| *owner != [root]);
-    if is_taken { format!("{root} {service}") } else { service.to_owned() }
+/// The service key, with the owner as a prefix if another registry has taken it.
+fn key(entries: &Entries, owner: &Owner, service: &str) -> String {
+    let prefixed = format!("{} {service}", owner.name);
+    let is_free = entries.get(service).is_none_or(|entry| owner.may_use(entry));
+    if is_free && !entries.contains_key(&prefixed) { service.to_owned() } else { prefixed }
 }
 
 /// `entries` is what was written last, which repairs a file that has been lost or damaged since.
@@ -113,9 +135,12 @@ fn update(path: &Path, entries: &mut Entries, updates: Vec<Update>) -> io::Resul
         Err(error) if matches!(error.kind(), InvalidData | UnexpectedEof | PermissionDenied) => {}
         stored => entries.extend(stored?),
     }
-    for Update { root, service, values: names, keep_last } in updates {
-        let known = entries.entry(key(entries, &root, &service)).or_default();
-        known.insert(ROOT.into(), vec![root]);
+    for Update { owner, service, values: names, keep_last } in updates {
+        let known = entries.entry(key(entries, &owner, &service)).or_default();
+        // Providers that this registry has not read itself may be another's.
+        if known.is_empty() || (!keep_last && names.contains_key("providers")) {
+            known.insert(OWNER.into(), vec![owner.name]);
+        }
         if !keep_last && names.contains_key("providers") {
             // Forget old revisions and rules. Plain categories may belong to another subscription.
             known.retain(|key, _| !key.contains(':'));

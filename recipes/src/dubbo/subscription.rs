@@ -11,7 +11,7 @@ use super::inputs::{Inputs, Values};
 use super::instances::{InstanceResolver, UnresolvedInstance};
 use super::matching::{ANY, effective_url, is_drained, is_match, parse_names};
 use super::rules::{Override, Router, Rules, Side};
-use super::saved::REGISTRY_WAIT;
+use super::saved::{Owner, REGISTRY_WAIT};
 use super::{DiscoveryLevel, Providers, Registry, Url, go, restarts};
 use crate::error::{RecipeError, Result};
 
@@ -53,15 +53,22 @@ impl Subscription {
         Subscription { registry: registry.clone(), consumer, dirs, instances, rules }
     }
 
-    /// Identifies the registry within its ensemble.
-    fn absolute_root(&self) -> String {
-        [self.registry.client.root(), self.registry.root()].concat()
+    fn owner(&self) -> Owner {
+        let (registry, root) = (&self.registry, self.registry.root());
+        let level = match registry.level {
+            DiscoveryLevel::ApplicationFirst => "application-first",
+            DiscoveryLevel::Interface => "interface",
+            DiscoveryLevel::Application => "application",
+        };
+        Owner {
+            root: root.to_owned(),
+            name: [registry.client.root(), root, registry.instances_root(), level].join(","),
+        }
     }
 
     /// The view that the cache file describes, if it has this service.
     pub async fn saved_view(&mut self) -> Option<View> {
-        let values =
-            self.registry.saved.as_ref()?.load(&self.absolute_root(), &self.consumer.service_key()).await?;
+        let values = self.registry.saved.as_ref()?.load(&self.owner(), &self.consumer.service_key()).await?;
         (!values.is_empty()).then(|| {
             // A provider that is slow to serve its metadata must not make the registry look unreadable.
             self.instances.max_fetch_wait = Some(REGISTRY_WAIT / 2);
@@ -79,12 +86,7 @@ impl Subscription {
             if let Some(values) = inputs.end_pass()?.filter(|values| *values != published) {
                 if let Some(saved) = &self.registry.saved {
                     let keep_providers = view.nothing_registered && self.registry.keep_last;
-                    saved.store(
-                        &self.absolute_root(),
-                        &self.consumer.service_key(),
-                        values.clone(),
-                        keep_providers,
-                    );
+                    saved.store(&self.owner(), &self.consumer.service_key(), values.clone(), keep_providers);
                 }
                 for instance in view.unresolved.iter().filter(|new| !previous.unresolved.contains(new)) {
                     instance.log(&self.consumer);

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use zk_client::{Client, Parents};
 use zk_recipes::RecipeError;
 use zk_recipes::discovery::balance::{Call, Candidates, Random, RoundRobin};
-use zk_recipes::dubbo::{ApplicationInstance, ApplicationRegistry, Directory, Registry, Url};
+use zk_recipes::dubbo::{ApplicationInstance, ApplicationRegistry, Directory, DiscoveryLevel, Registry, Url};
 use zk_test_support::eventually;
 
 use crate::fixtures::{connect, end_session, fresh_path};
@@ -352,6 +352,22 @@ async fn registries_under_different_chroots_share_and_repair_a_cache_file() {
         let directory = under(&offline, chroot).subscribe(&consumer()).await.unwrap();
         assert_eq!(addresses(&directory), [format!("{host}:1")]);
     }
+}
+
+#[tokio::test]
+async fn a_registry_takes_no_cache_entry_of_another_level_or_an_old_one_of_another_group() {
+    let (zk, group, dir) = (connect().await, fresh_path("levels"), tempfile::tempdir().unwrap());
+    let file = dir.path().join("registry.json");
+    let old = serde_json::json!({"providers": [provider("10.0.0.9", 1).node_name()], "node:/other/config/dubbo/a": []});
+    std::fs::write(&file, serde_json::json!({consumer().service_key(): old}).to_string()).unwrap();
+    let saved = || serde_json::from_slice::<serde_json::Map<_, _>>(&std::fs::read(&file).unwrap()).unwrap();
+    for (level, entries) in [(DiscoveryLevel::Interface, 2), (DiscoveryLevel::Application, 3)] {
+        let registry = registry(&zk, &group).discovery_level(level).cache_file(&file);
+        let directory = registry.subscribe(&consumer()).await.unwrap();
+        assert!(directory.pick(&RoundRobin::default(), Call::new("")).is_none());
+        eventually(async || saved().len() == entries).await;
+    }
+    assert_eq!(saved()[&consumer().service_key()], old);
 }
 
 #[tokio::test]
