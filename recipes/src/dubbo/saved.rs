@@ -39,7 +39,7 @@ pub(super) struct CacheFile {
     pub has_timed_out: AtomicBool,
 }
 
-/// All settings of a registry that decide which nodes it reads.
+/// All settings of a registry and a consumer that decide what a subscription saves, apart from its service and categories.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Owner {
     /// Relative to the chroot, like the paths in an entry.
@@ -145,7 +145,8 @@ fn update(path: &Path, entries: &mut Entries, updates: Vec<Update>) -> io::Resul
             // Forget old revisions and rules. Plain categories may belong to another subscription.
             known.retain(|key, _| !key.contains(':'));
         }
-        for (key, names) in names {
+        let is_owned = known.contains_key(OWNER);
+        for (key, names) in names.into_iter().filter(|(key, _)| is_owned || !key.contains(':')) {
             let lists_providers = key == "providers" || key.starts_with(INSTANCES);
             if !(keep_last && lists_providers && names.is_empty()) {
                 known.insert(key, names);

@@ -60,9 +60,12 @@ impl Subscription {
             DiscoveryLevel::Interface => "interface",
             DiscoveryLevel::Application => "application",
         };
+        let paths = [registry.client.root(), root, registry.instances_root()].join(",");
+        let selection = ["application", "provided-by", "protocol", "classifier"]
+            .map(|key| self.consumer.get(key).unwrap_or_default());
         Owner {
             root: root.to_owned(),
-            name: [registry.client.root(), root, registry.instances_root(), level].join(","),
+            name: format!("{paths},{level},{},{}", registry.keep_last, selection.join("&")),
         }
     }
 

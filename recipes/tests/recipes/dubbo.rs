@@ -367,6 +367,9 @@ async fn a_registry_takes_no_cache_entry_of_another_level_or_an_old_one_of_anoth
         assert!(directory.pick(&RoundRobin::default(), Call::new("")).is_none());
         eventually(async || saved().len() == entries).await;
     }
+    let registry = registry(&zk, &group).discovery_level(DiscoveryLevel::Application).cache_file(&file);
+    let _directory = registry.subscribe(&consumer().with("provided-by", "shop")).await.unwrap();
+    eventually(async || saved().len() == 4).await;
     assert_eq!(saved()[&consumer().service_key()], old);
 }
 
