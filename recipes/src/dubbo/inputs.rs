@@ -21,6 +21,8 @@ pub(super) type Values = BTreeMap<String, Vec<String>>;
 
 /// Key prefix of the instances of an application.
 pub(super) const INSTANCES: &str = "instances:";
+/// The prefix of the metadata that providers have served.
+pub(super) const FETCHED: &str = "fetched:";
 
 /// Holds the latest value of one input.
 #[derive(Clone)]

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::application::{REVISION, SERVICE_PARAMS, STORAGE_TYPE};
 use super::center::split;
-use super::inputs::{Inputs, Slot};
+use super::inputs::{FETCHED, Inputs, Slot};
 use super::matching::{ANY, PREFERRED_PROTOCOL, is_extra, list_contains, offers_protocol};
 use super::metadata::{addresses, url_host};
 use super::restarts::{identity, retain_newest, with_newest_tokens};
@@ -169,7 +169,7 @@ impl InstanceResolver {
             }
             json
         } else {
-            let key = format!("fetched:{application}/{revision}{process}");
+            let key = format!("{FETCHED}{application}/{revision}{process}");
             let targets = self.fetches.entry(key.clone()).or_default();
             targets.send_replace(instances.to_vec());
             let fetched = inputs.read(&key, |_, slot| {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::inputs::{INSTANCES, Values};
+use super::inputs::{FETCHED, INSTANCES, Values};
 
 /// Largest file that is read, in bytes.
 const LEN_MAX: u64 = 64 << 20;
@@ -48,14 +48,15 @@ pub(super) struct Owner {
 }
 
 impl Owner {
-    /// An entry of an earlier release names no owner, but the paths of its rules show its group.
+    /// An entry of an earlier release names no owner, but the paths of its nodes show its group.
     fn may_use(&self, entry: &Values) -> bool {
         let mut nodes = entry.keys().filter_map(|key| key.strip_prefix("node:")).peekable();
         match entry.get(OWNER) {
             Some(owner) => *owner == [&*self.name],
             None => {
                 nodes.peek().is_none()
-                    || nodes.any(|path| path.starts_with(&format!("{}/config/", self.root)))
+                    || nodes
+                        .any(|path| path.strip_prefix(&self.root).is_some_and(|rest| rest.starts_with('/')))
             }
         }
     }
@@ -143,12 +144,17 @@ fn update(path: &Path, entries: &mut Entries, updates: Vec<Update>) -> io::Resul
         }
         if !keep_last && names.contains_key("providers") {
             // Forget old revisions and rules. Plain categories may belong to another subscription.
-            known.retain(|key, _| !key.contains(':'));
+            known.retain(|key, _| !key.contains(':') || names.contains_key(key));
         }
         let is_owned = known.contains_key(OWNER);
         for (key, names) in names.into_iter().filter(|(key, _)| is_owned || !key.contains(':')) {
             let lists_providers = key == "providers" || key.starts_with(INSTANCES);
-            if !(keep_last && lists_providers && names.is_empty()) {
+            // The metadata of a revision never changes, so a failure to read it again does not replace it.
+            let is_metadata =
+                key.starts_with(FETCHED) || key.starts_with(&format!("node:{}/metadata/", owner.root));
+            if is_metadata && !matches!(&names[..], [json] if !json.is_empty()) {
+                known.entry(key).or_insert(names);
+            } else if !(keep_last && lists_providers && names.is_empty()) {
                 known.insert(key, names);
             }
         }
@@ -173,4 +179,46 @@ fn write(path: &Path, entries: &Entries) -> io::Result<()> {
     part.push(".part");
     std::fs::write(&part, serde_json::to_vec_pretty(entries)?)?;
     std::fs::rename(&part, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn values(json: serde_json::Value) -> Values {
+        serde_json::from_value(json).unwrap()
+    }
+
+    fn owner() -> Owner {
+        Owner { root: "/dubbo".into(), name: "default".into() }
+    }
+
+    #[test]
+    fn an_unfinished_fetch_keeps_the_metadata_of_its_revision() {
+        let (dir, mut entries) = (tempfile::tempdir().unwrap(), Entries::new());
+        let updates = [
+            json!({"providers": [], "fetched:a/1": ["one"], "fetched:a/2": ["two"]}),
+            json!({"providers": [], "fetched:a/2": []}),
+            json!({"providers": [], "fetched:a/2": ["connection refused", ""]}),
+        ]
+        .map(|json| Update {
+            owner: owner(),
+            service: "s".into(),
+            values: values(json),
+            keep_last: false,
+        });
+        update(&dir.path().join("file"), &mut entries, updates.into()).unwrap();
+        assert_eq!(
+            entries["s"],
+            values(json!({"providers": [], "fetched:a/2": ["two"], OWNER: ["default"]}))
+        );
+    }
+
+    #[test]
+    fn an_old_entry_without_rules_belongs_to_the_group_of_its_mapping() {
+        assert!(owner().may_use(&values(json!({"node:/dubbo/mapping/s": []}))));
+        assert!(!owner().may_use(&values(json!({"node:/other/mapping/s": []}))));
+    }
 }
