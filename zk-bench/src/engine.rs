@@ -12,7 +12,7 @@ use super::poller::{self, Poller, Ready, Timer};
 use super::script::{Script, Verdict};
 use super::stats::{Faults, Latencies, Timeline};
 use super::swarm::Swarm;
-use super::workload::Target;
+use super::target::Target;
 use super::{process, wire};
 
 /// Timeout for outstanding replies.

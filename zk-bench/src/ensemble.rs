@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::endpoint::Endpoint;
 use super::error::{Context, Error, Result};
 use super::server::{Definition, MemberSettings, Server, free_port};
-use super::workload::Target;
+use super::target::Target;
 
 /// How long a four-letter word may take.
 const SRVR_TIMEOUT: Duration = Duration::from_secs(5);

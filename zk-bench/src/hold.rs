@@ -11,7 +11,7 @@ use super::script::Exists;
 use super::space::Space;
 use super::stats::{Faults, Latencies};
 use super::swarm::Swarm;
-use super::workload::Target;
+use super::target::Target;
 
 /// File descriptors reserved for other uses.
 const SPARE_FILES: u64 = 500;

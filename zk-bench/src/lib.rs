@@ -29,6 +29,7 @@ mod space;
 mod stats;
 mod storm;
 mod swarm;
+mod target;
 mod wire;
 mod workload;
 
@@ -51,7 +52,8 @@ use session::Session;
 use space::Space;
 use stats::Faults;
 use swarm::Swarm;
-use workload::{Bulk, Target, Workload};
+use target::Target;
+use workload::{Bulk, Workload};
 
 impl<T: TlsOptions> ServerArgs<T> {
     fn resolve(&self) -> Result<Target> {

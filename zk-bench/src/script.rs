@@ -9,7 +9,7 @@ mod tree;
 mod write;
 
 pub use read::{Children, Exists, Get};
-pub use tree::{BulkCreate, Create, CreateDelete, LockCycle, create_request};
+pub use tree::{BulkCreate, Create, CreateDelete, LockCycle};
 pub use write::{Mixed, MultiSet, Set};
 
 /// The requests of one connection. Replies are checked in request order.

@@ -19,7 +19,7 @@ use super::endpoint::Endpoint;
 use super::error::{Context, Error, Result};
 use super::process::{self, Memory};
 use super::session::Session;
-use super::workload::Target;
+use super::target::Target;
 
 /// How long a server may take to serve, or to stop.
 const TIMEOUT: Duration = Duration::from_secs(120);

@@ -8,8 +8,7 @@ use zk_proto::{ConnectResponse, CreateMode, ErrorCode, Reader, ReplyHeader, Requ
 use super::conn::FRAME_BYTES_MAX;
 use super::endpoint::{Endpoint, Stream};
 use super::error::{Context, Error, Result};
-use super::script::create_request;
-use super::wire;
+use super::wire::{self, create_request};
 
 /// Requests that are sent ahead of their replies.
 const PIPELINE: usize = 200;

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use super::engine::{Extent, Load, Outcome, Pace};
 use super::error::Result;
 use super::space::Space;
-use super::workload::{self, Target, Workload};
+use super::target::Target;
+use super::workload::{self, Workload};
 
 /// Interval at which the data directory is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -1,7 +1,9 @@
 //! Requests encoded once and patched per use: nothing is encoded or allocated while a load runs.
 
 use zk_proto::jute::frame;
-use zk_proto::{DecodeError, Reader, ReplyHeader, Request, RequestHeader};
+use zk_proto::{
+    Acl, CreateMode, CreateRequest, DecodeError, OpCode, Reader, ReplyHeader, Request, RequestHeader,
+};
 
 /// Placeholder for a number in a path of a [`Template`].
 pub const SLOT: &str = "########";
@@ -13,6 +15,18 @@ pub fn slot_text(number: u32) -> String {
 
 /// Largest number that fits a [`SLOT`].
 pub const SLOT_MAX: u32 = 99_999_999;
+
+/// A create of a persistent node with `data` that anyone may use.
+pub fn create_request<'a>(path: &'a str, data: &'a [u8], mode: CreateMode) -> CreateRequest<'a> {
+    CreateRequest {
+        op: OpCode::Create,
+        path: path.into(),
+        data: Some(data),
+        acl: Some(vec![Acl::open()]),
+        flags: mode.flags(),
+        ttl_ms: 0,
+    }
+}
 
 /// The frame of a request, ready to be copied, with the places of its xid and of the numbers in its paths.
 #[derive(Debug, Clone)]

@@ -10,6 +10,7 @@ mod code;
 pub mod confirmation;
 mod connect;
 mod create_mode;
+mod create_request;
 mod event;
 mod header;
 mod id;
@@ -25,13 +26,12 @@ pub use acl::{Acl, Perms};
 pub use code::{ErrorCode, OpCode};
 pub use connect::{ConnectRequest, ConnectResponse};
 pub use create_mode::{CreateKind, CreateMode, MAX_TTL_MS, UnknownFlags};
+pub use create_request::CreateRequest;
 pub use event::{EventType, WatcherEvent};
 pub use header::{ReplyHeader, RequestHeader, xid};
 pub use id::{SessionId, Zxid};
 pub use jute::{DecodeError, Reader};
 pub use multi::{MultiOp, MultiResult};
-pub use request::{
-    AddWatchMode, AuthPacket, CreateRequest, ReconfigRequest, Request, SetWatches, WatcherType,
-};
+pub use request::{AddWatchMode, AuthPacket, ReconfigRequest, Request, SetWatches, WatcherType};
 pub use response::{ClientInfo, Response};
 pub use stat::Stat;

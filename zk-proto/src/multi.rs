@@ -5,8 +5,8 @@ use std::borrow::Cow;
 
 use crate::code::{ErrorCode, OpCode};
 use crate::create_mode::CreateMode;
+use crate::create_request::CreateRequest;
 use crate::jute::{DecodeError, Reader, Writer};
-use crate::request::CreateRequest;
 use crate::stat::Stat;
 
 const END: i32 = -1;

@@ -25,8 +25,9 @@ fn the_client_is_layered() {
 }
 
 #[test]
-fn the_recipes_have_no_cycle() {
-    assert_none(Crate::read("recipes/src/lib.rs").cycles());
+fn the_other_libraries_have_no_cycle() {
+    let libraries = ["recipes", "zk-bench", "zk-proto", "zk-security"];
+    assert_none(libraries.map(|name| Crate::read(&format!("{name}/src/lib.rs")).cycles()).concat());
 }
 
 #[test]

@@ -11,7 +11,8 @@ use crate::error::Result;
 use crate::output::progress;
 use crate::space::Space;
 use crate::swarm::Swarm;
-use crate::workload::{Target, Workload};
+use crate::target::Target;
+use crate::workload::Workload;
 use crate::{fanout, process, storm};
 
 /// Disk writes of other processes, in MiB, from which a tail latency gets a note.

@@ -13,6 +13,16 @@ macro_rules! benchmarks {
     };
 }
 
+pub const SCALING_VARIANTS: [(Benchmark, u32, &str); 7] = [
+    (Benchmark::ScaleThreads, 1, "1 I/O thread"),
+    (Benchmark::ScaleThreads, 2, "2 I/O threads"),
+    (Benchmark::ScaleThreads, 7, "7 I/O threads"),
+    (Benchmark::ScaleVoters, 3, "3 voters"),
+    (Benchmark::ScaleVoters, 5, "5 voters"),
+    (Benchmark::ScaleNodes, 1, "1 million nodes"),
+    (Benchmark::ScaleNodes, 10, "10 million nodes"),
+];
+
 benchmarks! {
     Get = "G1",
     GetUnpipelined = "G2",
@@ -229,7 +239,7 @@ fn definitions() -> Vec<(Benchmark, String, String, Unit)> {
             ),
         );
     }
-    for (benchmark, size, title) in super::scaling::VARIANTS {
+    for (benchmark, size, title) in SCALING_VARIANTS {
         rows.extend(
             ["get", "set"]
                 .map(|op| (benchmark, format!("{op}-{size}"), format!("{title}: {op}, 50 × 8"), Rate)),

@@ -1,22 +1,13 @@
 //! How the candidate scales with I/O threads, voters and nodes. The variants alternate within each round.
 
-use super::metrics::Benchmark::{self, ScaleNodes, ScaleThreads, ScaleVoters};
+use super::metrics::Benchmark::{ScaleThreads, ScaleVoters};
+use super::metrics::SCALING_VARIANTS;
 use super::turn::{PIPELINED, Turn};
 use crate::error::Result;
 use crate::workload::Workload;
 
-pub const VARIANTS: [(Benchmark, u32, &str); 7] = [
-    (ScaleThreads, 1, "1 I/O thread"),
-    (ScaleThreads, 2, "2 I/O threads"),
-    (ScaleThreads, 7, "7 I/O threads"),
-    (ScaleVoters, 3, "3 voters"),
-    (ScaleVoters, 5, "5 voters"),
-    (ScaleNodes, 1, "1 million nodes"),
-    (ScaleNodes, 10, "10 million nodes"),
-];
-
 pub fn run(turn: &mut Turn<'_>) -> Result<()> {
-    for (benchmark, size, name) in VARIANTS {
+    for (benchmark, size, name) in SCALING_VARIANTS {
         if !turn.wants(benchmark) {
             continue;
         }

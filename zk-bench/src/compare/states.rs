@@ -12,7 +12,8 @@ use crate::error::{Error, Result};
 use crate::server::Server;
 use crate::space::Space;
 use crate::swarm::Swarm;
-use crate::workload::{Target, Workload};
+use crate::target::Target;
+use crate::workload::Workload;
 use crate::{hold, snapshot};
 
 const MEGABYTE: f64 = 1_000_000.0;

@@ -15,7 +15,8 @@ use crate::report::Report;
 use crate::server::{Definition, Server};
 use crate::space::Space;
 use crate::stats::Faults;
-use crate::workload::{self, Bulk, Target, Workload};
+use crate::target::Target;
+use crate::workload::{self, Bulk, Workload};
 
 pub const VALUE_BYTES: usize = 1024;
 pub const CONNECTIONS: usize = 50;

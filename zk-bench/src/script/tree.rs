@@ -2,24 +2,12 @@
 
 use std::borrow::Cow;
 
-use zk_proto::{Acl, CreateMode, CreateRequest, MultiOp, OpCode, Reader, ReplyHeader, Request, Response};
+use zk_proto::{CreateMode, MultiOp, OpCode, Reader, ReplyHeader, Request, Response};
 
 use super::write::multi_results;
 use super::{Script, Verdict, unless_failed};
 use crate::space::Space;
-use crate::wire::{self, SLOT, Template};
-
-/// A create of a persistent node with `data` that anyone may use.
-pub fn create_request<'a>(path: &'a str, data: &'a [u8], mode: CreateMode) -> CreateRequest<'a> {
-    CreateRequest {
-        op: OpCode::Create,
-        path: path.into(),
-        data: Some(data),
-        acl: Some(vec![Acl::open()]),
-        flags: mode.flags(),
-        ttl_ms: 0,
-    }
-}
+use crate::wire::{self, SLOT, Template, create_request};
 
 /// Whether `path` is `parent`, a slash, and the eight digits of `number`.
 fn is_numbered(path: &str, parent: &str, number: u32) -> bool {

@@ -14,9 +14,9 @@ use rustls::{
 };
 use x509_parser::certificate::X509Certificate;
 
+use super::entries::Store;
 use super::error::TlsError;
 use super::signatures::{SUPPORTED_KEYS, check_key};
-use super::store::Store;
 use super::verify::Verifier;
 use super::{certificate, ec_key, p521_key};
 use crate::tls_config::{StoreConfig, TlsConfig, TlsVersion};

@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use sha1::{Digest, Sha1};
 
 use super::certificate::elements;
-use super::store::{KeyEntry, SealedKey, Store};
+use super::entries::{KeyEntry, SealedKey, Store};
 
 const MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];
 const DIGEST: usize = 20;

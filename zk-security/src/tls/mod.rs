@@ -5,6 +5,7 @@ mod certificate;
 mod constraints;
 mod credentials;
 mod ec_key;
+mod entries;
 mod error;
 mod host;
 mod jks;

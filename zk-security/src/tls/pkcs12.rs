@@ -6,7 +6,7 @@ use pkcs8::der::{AnyRef, Encode, Tag, TagNumber};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::certificate::elements;
-use super::store::{KeyEntry, SealedKey, Store};
+use super::entries::{KeyEntry, SealedKey, Store};
 
 const DATA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.7.1");
 const SHROUDED_KEY_BAG: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.12.10.1.2");

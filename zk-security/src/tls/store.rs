@@ -9,6 +9,7 @@ use pkcs8::pkcs5::EncryptionScheme;
 use pkcs8::pkcs5::pbes2::Kdf;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use super::entries::{KeyEntry, SealedKey, Store};
 use super::error::TlsError;
 use super::{jks, pkcs12};
 use crate::Password;
@@ -18,33 +19,6 @@ const PEM_BEGIN: &[u8] = b"-----BEGIN ";
 const DER_SEQUENCE: u8 = 0x30;
 /// Maximum size of a store. An operating system's whole CA bundle has a few hundred kilobytes.
 const STORE_BYTES_MAX: u64 = 16 << 20;
-
-/// The content of a store.
-#[derive(Default)]
-pub(super) struct Store {
-    /// Private keys, each with its certificate chain, leaf first.
-    pub keys: Vec<KeyEntry>,
-    /// Certificates without a key.
-    pub certificates: Vec<CertificateDer<'static>>,
-}
-
-/// A private key and its certificates.
-pub(super) struct KeyEntry {
-    pub key: SealedKey,
-    pub chain: Vec<CertificateDer<'static>>,
-}
-
-/// A private key that may still be encrypted. Reading only the certificates of a store does not decrypt it.
-pub(super) enum SealedKey {
-    Open(PrivateKeyDer<'static>),
-    /// PKCS#8, encrypted.
-    Pkcs8(Vec<u8>),
-    /// Encrypted with the JKS key protection algorithm.
-    Jks {
-        alias: String,
-        key: Vec<u8>,
-    },
-}
 
 impl SealedKey {
     fn open(self, password: Option<&str>) -> Result<PrivateKeyDer<'static>, String> {

@@ -504,7 +504,7 @@ fn corrupt_stores_never_cause_a_panic() {
                 _ = super::jks::parse(&bytes, password);
             }
             _ = super::pkcs12::parse(&bytes, None);
-            _ = store::Store::parse(&bytes, None);
+            _ = entries::Store::parse(&bytes, None);
             _ = subject_name(&bytes);
         }
     }

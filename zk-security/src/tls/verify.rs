@@ -15,12 +15,12 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use x509_parser::certificate::X509Certificate;
 
 use super::certificate::{self, check_expiry, is_ca};
+use super::entries::Store;
 use super::error::TlsError;
 use super::host::HostNames;
 use super::path::Roots;
 use super::rejection::rejected;
 use super::signatures::{ALGORITHMS, check_key, is_tls12_signature};
-use super::store::Store;
 use super::usage::{self, Role};
 use crate::tls_config::{ClientAuth, TlsConfig};
 
