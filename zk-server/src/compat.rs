@@ -29,7 +29,7 @@ pub use crate::program::cli;
 
 pub mod admin {
     pub use crate::model::metrics;
-    pub use crate::ops::admin::*;
+    pub use crate::ops::format::*;
 }
 
 pub mod member {

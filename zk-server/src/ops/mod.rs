@@ -2,17 +2,13 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `admin` | report data and its text, JSON and Prometheus formats |
-//! | `reports` | collects that data from the server |
-//! | `commands` | administrative commands on the client port |
-//! | `four_letter` | the thread that answers four-letter words and starts those commands |
-//! | `http`, `web` | the HTTP listener and its routes |
+//! | `client_port` | four-letter words and administrative commands |
+//! | `http_ports` | the AdminServer, health checks and metrics |
+//! | `reports` | collects the data for both from the server |
+//! | `format` | that data, as text, as JSON and for Prometheus |
 
-pub(crate) mod admin;
-pub(crate) mod commands;
-pub(crate) mod four_letter;
-#[cfg(feature = "http")]
-mod http;
+pub(crate) mod client_port;
+pub(crate) mod format;
+#[cfg_attr(not(feature = "http"), path = "http_ports/disabled.rs")]
+pub(crate) mod http_ports;
 pub(crate) mod reports;
-#[cfg_attr(not(feature = "http"), path = "web/disabled.rs")]
-pub(crate) mod web;

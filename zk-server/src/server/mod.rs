@@ -57,8 +57,8 @@ use crate::model::audit;
 use crate::model::metrics::Metrics;
 use crate::net::Command;
 use crate::net::peer::PeerNet;
-use crate::ops::commands::handover;
-use crate::ops::{reports, web};
+use crate::ops::client_port::commands::handover;
+use crate::ops::{http_ports, reports};
 use crate::platform::supervisor::Supervisor;
 use crate::runtime::core::Log;
 use crate::runtime::state::State;
@@ -85,7 +85,7 @@ struct Threads {
     /// The snapshot and housekeeping threads.
     disk: Vec<JoinHandle<()>>,
     words: Option<JoinHandle<()>>,
-    http: web::Web,
+    http: http_ports::HttpPorts,
     peers: Option<PeerNet>,
     lock: Option<DirLock>,
 }

@@ -27,8 +27,9 @@ use crate::model::audit::{self, Outcome};
 use crate::model::metrics::{Counter, Metrics, Summary};
 use crate::net::security::Security;
 use crate::net::{Command, Inbox, IoThread, Listeners, Net, Serving, ServingState, Throttle, bind, poller};
-use crate::ops::admin::four_letter::DEFAULT_TRACE_MASK;
-use crate::ops::{commands, four_letter, web};
+use crate::ops::client_port::{commands, worker};
+use crate::ops::format::four_letter::DEFAULT_TRACE_MASK;
+use crate::ops::http_ports;
 use crate::platform::{self, supervisor::Supervisor};
 use crate::runtime::core::{self, Core, Node};
 use crate::runtime::descriptors::ConnectionBudget;
@@ -92,7 +93,7 @@ fn start_threads(
     let dirs = data::open_directories(&config, storage)?;
     let (listeners, addresses) = listen(&config)?;
     let parts = Startup::new(&config, started, io_threads);
-    let http = web::Web::open(&config, &parts.supervisor)?;
+    let http = http_ports::HttpPorts::open(&config, &parts.supervisor)?;
     let (tree, mut disk) = match dirs {
         Some((dirs, lock)) => {
             let open = || data::load(&config, &dirs, parts.memory, parts.seed);
@@ -152,7 +153,7 @@ fn start_threads(
         }
         server.threads.lock = disk.lock;
     }
-    server.threads.words = Some(four_letter::spawn(state.clone(), word_requests)?);
+    server.threads.words = Some(worker::spawn(state.clone(), word_requests)?);
     let mut listeners = Some(listeners);
     for (index, poll) in pollers.into_iter().enumerate() {
         let (net, listeners, recorder) = (state.net.clone(), listeners.take(), state.metrics.recorder());

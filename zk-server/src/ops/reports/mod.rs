@@ -20,7 +20,7 @@ use crate::engine::zab::PeerState;
 use crate::model::connection::ConnectionStats;
 use crate::model::metrics::Traffic;
 use crate::net::{Command, ConnReport};
-use crate::ops::admin::{
+use crate::ops::format::{
     ConfReport, Dump, DumpedConnection, Environment, ExpiryBucket, ProposalSizes, QuorumReport, ServerMode,
     ServerStats, SessionDump, TreeDigest, VERSION, WatchSummary,
 };

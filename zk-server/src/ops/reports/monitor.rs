@@ -14,7 +14,7 @@ use crate::engine::zab::PeerState;
 use crate::engine::zab::leader::{LeaderStatus, LearnerStatus};
 use crate::model::budget::UNLIMITED;
 use crate::model::metrics::{Counter, LatencyValue, NamespaceSizes, Snapshot, Summary, SummaryValue};
-use crate::ops::admin::mntr::{
+use crate::ops::format::mntr::{
     BUDGET_REFUSALS, Gauges, HELD_CONNECTIONS, HELD_WRITES, Keyed, KeyedValue, LeaderGauges, MntrReport,
     PURGES, QUOTA_EXCEEDED, QuorumGauges,
 };

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::model::metrics::Metrics;
-use crate::ops::admin::ServerMode;
-use crate::ops::admin::four_letter::tests::{capture, server_stats};
+use crate::ops::format::ServerMode;
+use crate::ops::format::four_letter::tests::{capture, server_stats};
 
 /// The metrics that Apache had recorded when it replied, except those that are always zero in zk-server.
 /// Durations are listed in milliseconds.

@@ -8,7 +8,7 @@ use super::*;
 use crate::config::Config;
 use crate::model::connection::ConnectionSession;
 use crate::model::metrics::{SummaryValue, Traffic};
-use crate::ops::admin::{DumpedConnection, ProposalSizes, QuorumReport, ServerMode};
+use crate::ops::format::{DumpedConnection, ProposalSizes, QuorumReport, ServerMode};
 
 /// The reply captured from Apache. The README next to the files describes how it was recorded.
 pub(crate) fn capture(name: &str) -> String {

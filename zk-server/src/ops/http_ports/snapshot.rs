@@ -10,8 +10,8 @@ use zk_proto::Zxid;
 
 use super::{JSON, Rejection};
 use crate::disk::storage::{DataDirs, DiskFile, SnapshotName, verify_snapshot};
-use crate::ops::admin::commands::envelope;
-use crate::ops::http::{Body, Request, Response};
+use crate::ops::format::admin_json::envelope;
+use crate::ops::http_ports::listener::{Body, Request, Response};
 use crate::runtime::state::State;
 
 /// Bytes read from the file at a time.

@@ -6,7 +6,7 @@ use super::*;
 use crate::config::Config;
 use crate::model::connection::ConnectionSession;
 use crate::model::metrics::SummaryValue;
-use crate::ops::admin::ExpiryBucket;
+use crate::ops::format::ExpiryBucket;
 
 /// The response body captured from Apache. The README next to the files describes how it was recorded.
 fn capture(name: &str) -> String {
@@ -104,7 +104,11 @@ fn connection_and_session_responses_match_apache() {
     check("standalone", AdminCommand::Connections, connections(&all, &[], false));
     let brief = &connections(&[], &all, true)["secure_connections"];
     let stats = capture("standalone-stats");
-    assert!(stats.contains(&json::to_string(&brief[1]).replace("\n", "\n  ")), "{}\n{stats}", brief[1]);
+    assert!(
+        stats.contains(&json_layout::to_string(&brief[1]).replace("\n", "\n  ")),
+        "{}\n{stats}",
+        brief[1]
+    );
 
     let silent = ConnectionStats { session: None, ..connection(1, SESSIONS[0], "NA", 0, 0, 0) };
     let Value::Object(silent) = super::connection(&silent, false) else { panic!("not an object") };

@@ -1,4 +1,4 @@
-//! The thread that executes four-letter commands: `reports` collects the data and `admin` formats it.
+//! The thread that executes four-letter commands: `reports` collects the data and `format` formats it.
 //!
 //! A report may visit every connection or the whole tree, so it must not run on an I/O thread.
 
@@ -8,14 +8,15 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread::Scope;
 use std::time::{Duration, Instant};
 
-use super::{commands, reports};
+use super::commands;
 use crate::config::FourLetterWord;
 use crate::engine::member::{Absence, Member};
 use crate::engine::zab::ack_timer::STALL_MS;
 use crate::engine::zab::wire::Shortage;
 use crate::net::FourLetterRequest;
-use crate::ops::admin::four_letter;
-use crate::ops::admin::mntr::mntr;
+use crate::ops::format::four_letter;
+use crate::ops::format::mntr::mntr;
+use crate::ops::reports;
 use crate::runtime::state::{AdminWork, State};
 
 /// How often key and certificate files are checked for changes.

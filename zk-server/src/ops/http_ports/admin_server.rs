@@ -15,11 +15,11 @@ use crate::disk::storage::SnapshotName;
 use crate::engine::member::{Member, MemberStatus};
 use crate::engine::zab::ensemble::Ensemble;
 use crate::model::metrics::Counter;
-use crate::ops::admin::commands::{
+use crate::ops::format::admin_json::{
     self, AdminCommand, NOT_SERVING, ObserverReport, ServerDetails, ZabReport, envelope, failed,
 };
-use crate::ops::admin::{Environment, ServerMode, mntr};
-use crate::ops::http::{Handler, Request, Response, Upload};
+use crate::ops::format::{Environment, ServerMode, mntr};
+use crate::ops::http_ports::listener::{Handler, Request, Response, Upload};
 use crate::ops::reports;
 use crate::runtime::state::State;
 
@@ -53,7 +53,7 @@ impl Handler for AdminServer {
             |name, message: String| Rejection::new(StatusCode::NOT_FOUND, message).into_response(name);
         let name = match request.path.strip_prefix(url) {
             Some("" | "/") if request.method == Method::GET => {
-                return Response::new(StatusCode::OK, "text/html; charset=utf-8", commands::index(url));
+                return Response::new(StatusCode::OK, "text/html; charset=utf-8", admin_json::index(url));
             }
             Some("" | "/") => return Rejection::wrong_method("GET").into_response(""),
             Some(rest) if rest.starts_with('/') => &rest[1..],
@@ -153,7 +153,7 @@ fn report(started: Option<&State>, command: AdminCommand, request: &Request, tru
     let mode = started.and_then(reports::mode);
     let serving = mode.and(started);
     Some(match command {
-        AdminCommand::Configuration => commands::configuration(&reports::conf(serving?)),
+        AdminCommand::Configuration => admin_json::configuration(&reports::conf(serving?)),
         AdminCommand::ConnectionStatReset => {
             reports::reset_connections(serving?);
             json!({})
@@ -161,37 +161,39 @@ fn report(started: Option<&State>, command: AdminCommand, request: &Request, tru
         AdminCommand::Connections => connections(serving?, false),
         AdminCommand::Dirs => {
             let (data, log) = reports::dir_sizes(serving?);
-            commands::dirs(data, log)
+            admin_json::dirs(data, log)
         }
-        AdminCommand::Dump => commands::dump(&reports::dump(serving?)),
+        AdminCommand::Dump => admin_json::dump(&reports::dump(serving?)),
         AdminCommand::Environment => Value::from_iter(reports::environment()),
-        AdminCommand::GetTraceMask => commands::trace_mask(started?.trace_mask.load(Relaxed)),
-        AdminCommand::Hash => commands::hash(reports::digests(serving?)),
-        AdminCommand::InitialConfiguration => commands::initial_configuration(&serving?.config.written.file),
-        AdminCommand::IsReadOnly => commands::is_read_only(mode?),
-        AdminCommand::LastSnapshot => commands::last_snapshot(last_snapshot(serving?)),
+        AdminCommand::GetTraceMask => admin_json::trace_mask(started?.trace_mask.load(Relaxed)),
+        AdminCommand::Hash => admin_json::hash(reports::digests(serving?)),
+        AdminCommand::InitialConfiguration => {
+            admin_json::initial_configuration(&serving?.config.written.file)
+        }
+        AdminCommand::IsReadOnly => admin_json::is_read_only(mode?),
+        AdminCommand::LastSnapshot => admin_json::last_snapshot(last_snapshot(serving?)),
         AdminCommand::Leader => leader(serving?, mode?),
-        AdminCommand::Monitor => commands::monitor(reports::monitor(serving?, trusted, mntr::entries)),
+        AdminCommand::Monitor => admin_json::monitor(reports::monitor(serving?, trusted, mntr::entries)),
         // There are no per-observer counters to reset.
         AdminCommand::ObserverConnectionStatReset | AdminCommand::Ruok => serving.map(|_| json!({}))?,
-        AdminCommand::Observers => commands::observers(&observers(serving?)),
+        AdminCommand::Observers => admin_json::observers(&observers(serving?)),
         AdminCommand::ServerStats => server_stats(serving?),
         AdminCommand::SetTraceMask => set_trace_mask(started?, request),
         AdminCommand::StatReset => {
             serving?.metrics.reset_traffic();
             json!({})
         }
-        AdminCommand::Stats => commands::concat(server_stats(serving?), connections(serving?, true)),
+        AdminCommand::Stats => admin_json::concat(server_stats(serving?), connections(serving?, true)),
         AdminCommand::SystemProperties => {
-            commands::system_properties(&started?.config.written.properties, &Environment::of_process())
+            admin_json::system_properties(&started?.config.written.properties, &Environment::of_process())
         }
         AdminCommand::VotingView => {
-            commands::voting_view(ensemble(serving?, mode?).as_ref().map(|(_, membership)| membership))
+            admin_json::voting_view(ensemble(serving?, mode?).as_ref().map(|(_, membership)| membership))
         }
-        AdminCommand::WatchSummary => commands::watch_summary(reports::watch_summary(serving?)),
-        AdminCommand::Watches => commands::watches(reports::watches_by_session(serving?)),
-        AdminCommand::WatchesByPath => commands::watches_by_path(reports::watches_by_path(serving?)),
-        AdminCommand::Zabstate if serving.is_none() => commands::zabstate(None),
+        AdminCommand::WatchSummary => admin_json::watch_summary(reports::watch_summary(serving?)),
+        AdminCommand::Watches => admin_json::watches(reports::watches_by_session(serving?)),
+        AdminCommand::WatchesByPath => admin_json::watches_by_path(reports::watches_by_path(serving?)),
+        AdminCommand::Zabstate if serving.is_none() => admin_json::zabstate(None),
         AdminCommand::Zabstate => zabstate(serving?, mode?),
         AdminCommand::Snapshot | AdminCommand::Restore => unreachable!("executed by `transfer`"),
     })
@@ -203,13 +205,13 @@ fn connections(state: &State, brief: bool) -> Value {
         let list = if report.secure { &mut secure } else { &mut plain };
         list.push(report.stats);
     }
-    commands::connections(&plain, &secure, brief)
+    admin_json::connections(&plain, &secure, brief)
 }
 
 fn leader(state: &State, mode: ServerMode) -> Value {
     match ensemble(state, mode) {
         Some((MemberStatus { me, leader: Some(leader), .. }, membership)) => {
-            commands::leader(me, leader, &membership)
+            admin_json::leader(me, leader, &membership)
         }
         _ => failed("server is not initialized"),
     }
@@ -220,7 +222,7 @@ fn set_trace_mask(state: &State, request: &Request) -> Value {
         return failed("setTraceMask requires long traceMask argument");
     };
     state.trace_mask.store(mask, Relaxed);
-    commands::trace_mask(mask)
+    admin_json::trace_mask(mask)
 }
 
 fn server_stats(state: &State) -> Value {
@@ -232,7 +234,7 @@ fn server_stats(state: &State) -> Value {
         auth_failed: state.net.auth_failed.load(Relaxed),
         uptime_ms: state.net.started.elapsed().as_millis() as u64,
     };
-    commands::server_stats(&reports::server_stats(state), details)
+    admin_json::server_stats(&reports::server_stats(state), details)
 }
 
 /// The zxid and the time of the newest snapshot.
@@ -256,7 +258,7 @@ fn ensemble(state: &State, mode: ServerMode) -> Option<(MemberStatus, Membership
 }
 
 fn zabstate(state: &State, mode: ServerMode) -> Value {
-    let Some((status, membership)) = ensemble(state, mode) else { return commands::zabstate(None) };
+    let Some((status, membership)) = ensemble(state, mode) else { return admin_json::zabstate(None) };
     let report = membership.servers.get(&status.me).map(|spec| ZabReport {
         me: status.me,
         spec,
@@ -264,7 +266,7 @@ fn zabstate(state: &State, mode: ServerMode) -> Value {
         votes: status.voter,
         last_zxid: state.net.shared.last_zxid(),
     });
-    commands::zabstate(report)
+    admin_json::zabstate(report)
 }
 
 /// The observers that this server serves, as a leader or as an observer master.

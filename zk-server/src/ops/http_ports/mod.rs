@@ -9,7 +9,8 @@
 //! The ports open before the data is loaded, so that probes get responses during a long recovery.
 
 mod access;
-mod commands;
+mod admin_server;
+mod listener;
 mod monitoring;
 mod rate_limit;
 mod restore;
@@ -23,12 +24,12 @@ use std::time::Duration;
 use hyper::StatusCode;
 use serde_json::json;
 
-use self::commands::AdminServer;
+use self::admin_server::AdminServer;
 use self::monitoring::Monitoring;
 use crate::config::ServerConfig;
 use crate::net::bind;
-use crate::ops::admin::commands::envelope;
-use crate::ops::http::{Endpoint, Handler, HttpThread, Response};
+use crate::ops::format::admin_json::envelope;
+use crate::ops::http_ports::listener::{Endpoint, Handler, HttpThread, Response};
 use crate::platform::supervisor::Supervisor;
 use crate::runtime::state::State;
 
@@ -39,17 +40,17 @@ const JSON: &str = "application/json";
 
 /// The open HTTP ports. Dropping this closes them and joins their thread.
 #[derive(Debug, Default)]
-pub(crate) struct Web {
+pub(crate) struct HttpPorts {
     pub(crate) admin_addr: Option<SocketAddr>,
     pub(crate) metrics_addr: Option<SocketAddr>,
     monitoring: Arc<Monitoring>,
     thread: Option<HttpThread>,
 }
 
-impl Web {
+impl HttpPorts {
     /// Opens the configured ports. A port that cannot be bound is only a warning: ZooKeeper clients do not need it.
     pub(crate) fn open(config: &ServerConfig, supervisor: &Supervisor) -> io::Result<Self> {
-        let (mut web, mut endpoints) = (Web::default(), Vec::new());
+        let (mut web, mut endpoints) = (HttpPorts::default(), Vec::new());
         let monitoring = web.monitoring.clone();
         supervisor.on_failure(move |_| monitoring.fail());
         let mut listen = |key: &str, host: &str, port, idle_timeout, handler: Arc<dyn Handler>| {

@@ -3,9 +3,9 @@
 //! * [`four_letter`] and [`mntr`] format the four-letter commands byte for byte as Apache ZooKeeper does,
 //!   because monitoring tools, client libraries and scripts parse them.
 //!   [`FourLetterWhitelist`](crate::config::FourLetterWhitelist) controls access.
-//! * `commands` formats AdminServer JSON, and `prometheus` the Prometheus text format.
+//! * `admin_json` formats AdminServer JSON, and `prometheus` the Prometheus text format.
 //!
-//! The structs below are the formatters' input. `server::reports` fills them in; this module never reads
+//! The structs below are the formatters' input. `ops::reports` fills them in; this module never reads
 //! server state.
 
 use std::fmt;
@@ -20,10 +20,10 @@ use crate::model::metrics;
 use crate::platform;
 
 #[cfg(feature = "http")]
-pub(crate) mod commands;
+pub(crate) mod admin_json;
 pub mod four_letter;
 #[cfg(feature = "http")]
-mod json;
+mod json_layout;
 pub mod mntr;
 #[cfg(feature = "http")]
 pub(crate) mod prometheus;

@@ -9,7 +9,8 @@ use zk_proto::{SessionId, Zxid};
 use super::four_letter::{decimal, or_minus_one};
 use super::mntr::{Entry, EntryValue};
 use super::{
-    ConfReport, Dump, ProposalSizes, ServerMode, ServerStats, SessionDump, TreeDigest, WatchSummary, json,
+    ConfReport, Dump, ProposalSizes, ServerMode, ServerStats, SessionDump, TreeDigest, WatchSummary,
+    json_layout,
 };
 use crate::config::{HostPort, Membership, PeerAddress, PeerType, ServerId, ServerSpec};
 use crate::model::connection::ConnectionStats;
@@ -105,7 +106,7 @@ pub(crate) fn envelope(command: &str, mut reply: Value, error: Option<&str>) -> 
     if reply.get("error").is_none() {
         reply["error"] = error.into();
     }
-    json::to_string(&reply)
+    json_layout::to_string(&reply)
 }
 
 /// Appends the members of the object `second` to the object `first`.

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::model::metrics::Metrics;
-use crate::ops::admin::four_letter::tests::server_stats;
-use crate::ops::admin::mntr::{Gauges, LeaderGauges, QuorumGauges, mntr};
+use crate::ops::format::four_letter::tests::server_stats;
+use crate::ops::format::mntr::{Gauges, LeaderGauges, QuorumGauges, mntr};
 
 const PROCESS: [Extra; 3] = [
     ("process_resident_memory_bytes", 4096.0),

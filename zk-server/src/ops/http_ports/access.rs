@@ -10,7 +10,7 @@ use super::Rejection;
 use crate::engine::auth::{AuthOutcome, ConnAuth, administers};
 use crate::engine::tree::ROOT;
 use crate::net::is_local_peer;
-use crate::ops::http::Request;
+use crate::ops::http_ports::listener::Request;
 use crate::runtime::state::State;
 
 /// Guards requests that reveal paths or settings, or change state. `state` is `None` while the server starts.
