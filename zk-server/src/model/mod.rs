@@ -6,6 +6,7 @@ pub(crate) mod budget;
 pub(crate) mod connection;
 pub(crate) mod disk_error;
 pub(crate) mod format;
+pub(crate) mod log_limit;
 pub(crate) mod membership;
 pub mod metrics;
 pub mod mutation;

@@ -6,7 +6,6 @@
 mod client;
 mod listener;
 pub(crate) mod peer;
-mod rate_limit;
 mod resolver;
 mod secure;
 pub(crate) mod security;
@@ -19,5 +18,7 @@ pub(crate) use client::{
 };
 pub use listener::{ListenError, listen_on_first};
 pub(crate) use listener::{bind, is_local_peer};
-pub(crate) use rate_limit::LogRateLimiter;
 pub(crate) use resolver::Resolver;
+
+/// For lines that remote hosts can trigger.
+type LogRateLimiter = crate::model::log_limit::LogLimiter<1_000>;

@@ -6,6 +6,7 @@ use super::configurations::Configurations;
 use crate::engine::zab::ServerId;
 use crate::engine::zab::election::ConnTable;
 use crate::engine::zab::ensemble::list;
+use crate::model::log_limit::LogLimiter;
 use crate::model::membership::HostPort;
 
 /// An election that takes longer than this is reported.
@@ -13,11 +14,10 @@ const SLOW_ELECTION_MS: u64 = 5_000;
 /// Minimum time between two warnings about the same condition.
 const INTERVAL_MS: u64 = 30_000;
 
-/// The earliest times at which each warning may be repeated.
 #[derive(Debug, Default)]
 pub(super) struct ElectionWarnings {
-    next_no_quorum_ms: u64,
-    next_dial_failure_ms: BTreeMap<ServerId, u64>,
+    no_quorum: LogLimiter<INTERVAL_MS>,
+    dial_failures: BTreeMap<ServerId, LogLimiter<INTERVAL_MS>>,
     /// The voters whose last notification said that they have lost their data.
     without_data: BTreeSet<ServerId>,
 }
@@ -25,22 +25,16 @@ pub(super) struct ElectionWarnings {
 impl ElectionWarnings {
     /// Whether to report an election that has been running for `waited_ms`.
     pub(super) fn is_no_quorum_due(&mut self, now_ms: u64, waited_ms: u64) -> bool {
-        let is_due = waited_ms >= SLOW_ELECTION_MS && now_ms >= self.next_no_quorum_ms;
-        if is_due {
-            self.next_no_quorum_ms = now_ms.saturating_add(INTERVAL_MS);
-        }
-        is_due
+        waited_ms >= SLOW_ELECTION_MS && self.no_quorum.is_due(now_ms)
     }
 
     /// Reports a failed dial. A server with no configured `addresses` is logged at debug level only, because
     /// any peer can claim new IDs and would evade the per-server rate limit.
     pub(super) fn dial_failed(&mut self, now_ms: u64, server: ServerId, addresses: &[HostPort], error: &str) {
-        self.next_dial_failure_ms.retain(|_, next_ms| now_ms < *next_ms);
-        if addresses.is_empty() || self.next_dial_failure_ms.contains_key(&server) {
+        if addresses.is_empty() || !self.dial_failures.entry(server).or_default().is_due(now_ms) {
             tracing::debug!(%server, %error, "cannot connect to election port");
             return;
         }
-        self.next_dial_failure_ms.insert(server, now_ms.saturating_add(INTERVAL_MS));
         tracing::warn!(%server, address = %list(addresses.iter()), %error, "cannot connect to election port");
     }
 

@@ -173,33 +173,4 @@ impl GrowthLimit {
 }
 
 /// Rate limiter for a warning that clients can trigger at will.
-#[derive(Debug, Default)]
-pub(super) struct WarningLimiter {
-    last_ms: Option<i64>,
-}
-
-impl WarningLimiter {
-    const INTERVAL_MS: u64 = 10_000;
-
-    pub(super) fn is_due(&mut self, now_ms: i64) -> bool {
-        // The wall clock may jump backwards.
-        let due = self.last_ms.is_none_or(|last_ms| now_ms.abs_diff(last_ms) >= Self::INTERVAL_MS);
-        if due {
-            self.last_ms = Some(now_ms);
-        }
-        due
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn warnings_are_rate_limited() {
-        let mut warnings = WarningLimiter::default();
-        let times = [0, 1, 9_999, 10_000, 19_999, 20_001, 3];
-        let due: Vec<i64> = times.into_iter().filter(|ms| warnings.is_due(*ms)).collect();
-        assert_eq!(due, [0, 10_000, 20_001, 3], "at 3 the clock was set back");
-    }
-}
+pub(super) type WarningLimiter = crate::model::log_limit::LogLimiter<10_000>;
