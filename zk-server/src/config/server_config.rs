@@ -93,6 +93,8 @@ pub struct ServerConfig {
     pub(crate) enforce_sasl: bool,
     /// Whether `x509` is among the required schemes.
     pub(crate) enforce_x509: bool,
+    /// `emulate353TTLNodes`: the data may have TTL nodes that this server cannot expire.
+    pub(crate) may_have_legacy_ttl_nodes: bool,
     /// The settings as written, with secrets redacted.
     pub(crate) written: Written,
 }
@@ -166,6 +168,7 @@ pub(super) fn assemble(s: &mut Settings, file: &str, reader: Option<Reader<'_>>)
         hold_connections: s.bool("holdConnections"),
         leader_timeout_ms,
         has_leader_timeout: s.get("leaderTimeout").is_some(),
+        may_have_legacy_ttl_nodes: s.bool("emulate353TTLNodes"),
         safe_bootstrap: s.bool("safeBootstrap"),
         max_tree_bytes: byte_limit(s, "maxTreeBytes", 1 << 20),
         max_watch_bytes: byte_limit(s, "maxWatchBytes", 1 << 16),

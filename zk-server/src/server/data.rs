@@ -105,6 +105,7 @@ fn read(
         }
         let Opened { recovered, base, replayed, store, damaged } =
             StorageWorker::open_with(&log_dirs, &options::recovery(config), seed, loader)?;
+        check_legacy_ttl_nodes(config, &recovered.tree)?;
         let (store, recent, verified) = (Some(store), recovered.recent, !damaged);
         return Ok((
             recovered.tree,
@@ -119,6 +120,7 @@ fn read(
     }
     let (base, replayed, recent) =
         (recovered.base, recovered.replayed, std::mem::take(&mut recovered.recent));
+    check_legacy_ttl_nodes(config, recovered.sink.tree())?;
     let tree = finish_recovery(recovered, &dirs)?;
     let verified = member || tree.digest_mismatches() == 0;
     if !verified {
@@ -142,6 +144,11 @@ fn read(
             verified,
         },
     ))
+}
+
+fn check_legacy_ttl_nodes(config: &ServerConfig, tree: &Tree) -> Result<(), StartError> {
+    let found = config.may_have_legacy_ttl_nodes.then(|| tree.legacy_ttl_node()).flatten();
+    found.map_or(Ok(()), |path| Err(StartError::LegacyTtlNode(path)))
 }
 
 fn is_only_voter(config: &ServerConfig) -> bool {
@@ -176,4 +183,34 @@ fn check_digest_mismatch(config: &ServerConfig, dirs: &DataDirs, last: Zxid) -> 
     }
     // The next start may replay the same mismatch, and must accept it too.
     Ok(DurableZxid::withdraw(dirs, last).map_err(RecoveryError::Io)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Server;
+    use crate::model::format::NodeStat;
+
+    #[test]
+    fn the_ttl_emulation_stops_the_start_only_if_a_node_needs_it() {
+        let start = |ephemeral_owner| {
+            let (dir, mut loader) = (tempfile::tempdir().unwrap(), TreeLoader::new(0));
+            for (path, ephemeral_owner) in [("", 0), ("/zookeeper", 0), ("/ttl", ephemeral_owner)] {
+                loader.node(path, None, -1, &NodeStat { ephemeral_owner, ..NodeStat::default() }).unwrap();
+            }
+            write_tree(loader.finish(), &DataDirs::open(Arc::new(RealFs), dir.path(), None, true).unwrap())
+                .unwrap();
+            let text = format!(
+                "dataDir={}\nclientPort=0\nclientPortAddress=127.0.0.1\nadmin.enableServer=false\nemulate353TTLNodes=true",
+                dir.path().display()
+            );
+            let (config, _) =
+                ServerConfig::from_bytes("zoo.cfg".as_ref(), text.as_bytes(), &Default::default(), false)
+                    .unwrap();
+            Server::builder().server_config(config).start().map(drop)
+        };
+        start(crate::engine::tree::owner::ttl(1000)).unwrap();
+        let refused = start(i64::MIN | 1000);
+        assert!(matches!(&refused, Err(StartError::LegacyTtlNode(path)) if path == "/ttl"), "{refused:?}");
+    }
 }

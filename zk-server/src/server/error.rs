@@ -78,6 +78,12 @@ pub enum StartError {
     /// A thread or poller cannot be created.
     #[error("cannot start a thread: {0}")]
     Threads(#[from] io::Error),
+    /// `emulate353TTLNodes` is set, and the node at this path needs it.
+    #[error(
+        "{0:?} is a TTL node of Apache 3.5.3, which would never expire here. Under Apache 3.5.4 or later, delete such nodes or \
+         create them again"
+    )]
+    LegacyTtlNode(String),
 }
 
 impl StartError {
@@ -89,6 +95,7 @@ impl StartError {
             | StartError::NoMember(_)
             | StartError::Security(_)
             | StartError::Preflight { .. }
+            | StartError::LegacyTtlNode(_)
             | StartError::NoClientPort => ExitCode::BadConfig,
             StartError::Directory(_) | StartError::Uninitialized(_) | StartError::DiskFull { .. } => {
                 ExitCode::DataDirNotAccessible

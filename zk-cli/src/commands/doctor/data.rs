@@ -236,6 +236,14 @@ impl LocalMember {
                 "set extendedTypesEnabled=true",
             );
         }
+        if let Some(path) = &tree.legacy_ttl_node {
+            let message = format!("{path} is a TTL node of Apache 3.5.3, which zk-server does not support");
+            report.error(
+                CHECK,
+                message,
+                "under Apache 3.5.4 or later, delete such nodes or create them again",
+            );
+        }
         if tree.has_quotas && self.starts_enforcing_quotas {
             let message = "the tree has quotas: zk-server enforces hard ones by default, and Apache does not";
             report.warning(CHECK, message, "set enforceQuota to true or false");

@@ -74,12 +74,18 @@ pub struct TreeSummary {
     possible_queues: HashMap<String, [bool; 2]>,
     /// Known only from files.
     pub has_ttl_nodes: bool,
+    /// A TTL node of Apache 3.5.3.
+    pub legacy_ttl_node: Option<String>,
     pub has_quotas: bool,
 }
 
 impl TreeSummary {
     pub fn of(tree: &Tree) -> Self {
-        let mut summary = TreeSummary { has_quotas: tree.has_quotas(), ..TreeSummary::default() };
+        let mut summary = TreeSummary {
+            has_quotas: tree.has_quotas(),
+            legacy_ttl_node: tree.legacy_ttl_node(),
+            ..TreeSummary::default()
+        };
         let mut pending = vec![ROOT];
         while let Some(node) = pending.pop() {
             let stat = tree.node_stat(node);

@@ -71,7 +71,6 @@ fn unsupported_features_are_rejected_or_reported() {
     };
     for (line, message) in [
         ("oraclePath=/x", refused("oraclePath", "the two-server oracle")),
-        ("emulate353TTLNodes=true", refused("emulate353TTLNodes", "the TTL node format of Apache 3.5.3")),
         ("enforce.auth.schemes=ensemble", refused("enforce.auth.schemes", "the scheme ensemble")),
         (
             "authProvider.x=com.example.Mine",
@@ -83,6 +82,7 @@ fn unsupported_features_are_rejected_or_reported() {
 
     for line in [
         "kerberos.canonicalizeHostNames=true",
+        "emulate353TTLNodes=true",
         "letAnySaslUserDoX=alice",
         "metricsProvider.ssl.clientAuth=none",
         "pathStats.enabled=true",

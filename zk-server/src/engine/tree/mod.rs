@@ -407,6 +407,12 @@ impl Tree {
         self.ephemerals.iter().copied()
     }
 
+    /// The path of a TTL node of Apache 3.5.3, if there is one. Its negative owner reads as a session that does not exist.
+    pub fn legacy_ttl_node(&self) -> Option<String> {
+        let (_, node) = self.all_ephemerals().find(|&(owner, _)| owner < 0 && !self.has_session(owner))?;
+        Some(self.path(node))
+    }
+
     /// Number of ephemeral nodes.
     pub fn ephemerals_count(&self) -> usize {
         self.ephemerals.len()
