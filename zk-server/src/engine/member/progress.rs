@@ -53,6 +53,7 @@ impl Progress {
 
     /// Returns the durable part of the commit watermark if it has advanced since the last call.
     pub(super) fn take_unsaved_commit(&mut self) -> Option<Zxid> {
+        debug_assert!(self.saved <= self.committed, "the saved watermark covers an uncommitted transaction");
         (self.finished() > self.saved).then(|| {
             self.saved = self.finished();
             self.saved

@@ -157,6 +157,10 @@ impl Pipeline {
             self.open.truncate(at);
             return None;
         };
+        debug_assert!(
+            self.open_txns.back().map(|txn| txn.zxid).or(self.newest()) < Some(zxid),
+            "{zxid} is appended out of order"
+        );
         let payload = at + record::PREFIX..self.open.len() - 1;
         self.appended += 1;
         self.open_txns.push_back(Appended { zxid, payload, origin, then: Vec::new() });
@@ -260,8 +264,13 @@ impl Pipeline {
     pub fn pop(&mut self) -> Option<(Bytes, Appended)> {
         let batch = self.batches.front_mut()?;
         let appended = batch.txns.pop_front()?;
+        debug_assert!(self.applied < self.appended, "a transaction is applied that was not counted");
         self.applied += 1;
         if appended.zxid > self.durable && self.staged.is_none() {
+            debug_assert!(
+                self.unsynced.back().is_none_or(|(last, _)| *last < appended.zxid),
+                "`set_durable` needs the order"
+            );
             self.unsynced.push_back((appended.zxid, appended.payload.len()));
             self.unsynced_bytes += appended.payload.len();
         }
@@ -280,6 +289,10 @@ impl Pipeline {
 
     /// Withholds appends from the log until [`Pipeline::end_staging`].
     pub fn stage(&mut self) {
+        debug_assert!(
+            self.staged.as_ref().is_none_or(Vec::is_empty),
+            "withheld proposals would never be logged"
+        );
         self.staged = Some(Vec::new());
     }
 

@@ -241,6 +241,13 @@ impl SessionTracker {
     /// Returns the sessions expired by `now_ms`, ordered by expiry and id, and marks them as closing. They
     /// stay tracked until [`SessionTracker::remove`].
     pub fn expire_until(&mut self, now_ms: u64) -> Vec<SessionId> {
+        debug_assert_eq!(
+            self.index.len() + self.free.len(),
+            self.slots.len(),
+            "a slot is neither used nor free"
+        );
+        debug_assert_eq!(self.bucket_entries, self.buckets.values().map(Vec::len).sum::<usize>());
+        debug_assert!(self.locals <= self.index.len());
         let mut expired = Vec::new();
         let last = now_ms / self.tick_ms;
         while let Some(bucket) = self.buckets.first_entry().filter(|bucket| *bucket.key() <= last) {

@@ -122,6 +122,11 @@ impl History {
 
     /// Marks everything up to `zxid` as committed, durable and applied, which allows its eviction.
     pub fn finish(&mut self, zxid: Zxid) {
+        debug_assert_eq!(self.txns.len(), self.times_ms.len());
+        debug_assert!(
+            self.txns.front().map_or(self.bytes == 0, |first| follows(self.base, first.zxid)),
+            "the window has lost its base"
+        );
         self.finished = self.finished.max(zxid);
         let mut count = self.position(self.finished);
         while count > 0 && (count > self.keep || self.bytes > self.bytes_max) {

@@ -27,6 +27,7 @@ impl Leader {
             return self.step_down(StepDownReason::RollOver, out);
         }
         self.proposed = last.zxid;
+        debug_assert!(proposals.is_sorted_by(|a, b| a.zxid.0 + 1 == b.zxid.0), "a batch has a gap");
         self.count_proposed(proposals);
         self.scratch.clear();
         for link in self.links.values_mut().filter(|link| link.forwards() && link.follower) {
@@ -72,6 +73,8 @@ impl Leader {
             if end <= self.committed {
                 return;
             }
+            debug_assert!(end <= self.proposed, "{end} is committed before it is proposed");
+            debug_assert!(history.contains(end), "the learners would get no commit for {end}");
             let designated = (self.reconfig == Some(end)).then(|| self.designated(end));
             self.publish(end, designated, history);
             self.committed = end;

@@ -27,6 +27,10 @@ pub(super) struct ProposedBytes {
 
 impl ProposedBytes {
     fn add(&mut self, last: Zxid, bytes: u64) {
+        debug_assert!(
+            self.marks.back().is_none_or(|(mark, _)| *mark <= last),
+            "`at` needs the marks in order"
+        );
         self.total += bytes;
         if self.total - self.marks.back().map_or(self.dropped, |(_, total)| *total) >= MARK_BYTES {
             self.marks.push_back((last, self.total));

@@ -129,6 +129,9 @@ impl InFlight {
     }
 
     fn drop_finished(&mut self) {
+        debug_assert!(self.acknowledged <= self.durable, "a proposal is acknowledged before it is durable");
+        debug_assert!(self.durable.max(self.committed) <= self.queue.len());
+        debug_assert!(self.committed_to <= self.last, "a commit has no proposal");
         let finished = self.committed.min(self.acknowledged);
         self.queue.drain(..finished);
         self.durable -= finished;
