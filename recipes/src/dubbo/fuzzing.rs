@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use super::Url;
 use super::frame::{Frame, Outcome, Splitter};
 use super::hessian::Decoder;
+use super::rules::check_router;
 
 #[derive(serde::Deserialize)]
 #[expect(dead_code, reason = "it is only filled")]
@@ -43,6 +45,18 @@ pub fn frames(input: &[u8], memory: usize) {
         if let Frame::Reply(_, reply) = frame {
             reply.error();
             drop(reply.hessian().and_then(|body| Outcome::read(&mut Decoder::with_memory(body, memory))));
+        }
+    }
+}
+
+/// Reads a URL as text and as a node's name. One that may be registered must read back as itself, except that
+/// its values are trimmed, as in Java.
+pub fn url(text: &str) {
+    for url in [text.parse(), Url::parse_node_name(text)].into_iter().flatten() {
+        drop((url.service_key(), url.methods(), url.to_string(), check_router(&url)));
+        if url.check_round_trip().is_ok() {
+            let read = Url::parse_node_name(&url.node_name()).expect("the name of a registered URL");
+            assert_eq!((read.node_name(), read.address()), (url.node_name(), url.address()));
         }
     }
 }

@@ -32,6 +32,9 @@
 mod client;
 mod error;
 mod format;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod master;
 mod store;
 mod worker;

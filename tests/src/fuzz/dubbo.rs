@@ -1,6 +1,6 @@
-//! What a Dubbo provider sends. The decoder gets a small memory limit, so that the targets test whether it keeps it.
+//! What Dubbo providers and operators write. The Hessian decoder gets a small memory limit, so that the targets test whether it keeps it.
 
-use zk_recipes::dubbo::fuzzing;
+use zk_recipes::dubbo::{check_rule, fuzzing};
 
 use super::{MIB, Target};
 
@@ -20,6 +20,36 @@ pub const FRAMES: Target = Target {
     fixed_bytes: 2 * MEMORY,
     run: |input| fuzzing::frames(input, MEMORY),
 };
+
+pub const URL: Target = Target {
+    name: "dubbo_url",
+    seeds: || URLS.map(Vec::from).into(),
+    fixed_bytes: 16 * MIB,
+    run: |input| fuzzing::url(&String::from_utf8_lossy(input)),
+};
+
+/// Aliases can expand a rule to its limit of 50,000 nodes.
+pub const RULE: Target = Target {
+    name: "dubbo_rule",
+    seeds: || RULES.map(Vec::from).into(),
+    fixed_bytes: 32 * MIB,
+    run: |input| drop(check_rule(&String::from_utf8_lossy(input))),
+};
+
+const URLS: [&str; 4] = [
+    "dubbo://user:secret@10.0.0.1:20880/context/shop.Cart?group=eu&version=1.0&methods=add,get&default.timeout=5",
+    "tri://[fe80::1%25eth0]:50051/shop.Cart?interface=shop.Caf%C3%A9",
+    "tri%3A%2F%2F10.0.0.1%3A1%2Fshop.Cart%3Fa%3Db%26c",
+    "condition://0.0.0.0/shop.Cart?category=routers&force=true&rule=method+%3D+get*+%3D%3E+host+%21%3D+10.0.0.1",
+];
+
+const RULES: [&str; 5] = [
+    "configVersion: v3.0\nforce: true\nconditions:\n- &a 'method = get*,a & arguments[0] = 1~9 => host != $host'\n- *a\n",
+    "configVersion: v3.1\nconditions:\n- from: {match: 'attachments[a] = b'}\n  to:\n  - {match: region=eu, weight: 1}\n",
+    "configVersion: v3.0\ntags:\n- name: gray\n  addresses: ['10.0.0.1:1']\n  match:\n  - {key: env, value: {regex: 'g[a-z]{2,3}'}}\n",
+    "configVersion: v3.0\nscope: service\nkey: eu/shop.Cart:1\nconfigs:\n- side: consumer\n  match: {address: {cird: 10.0.0.0/8}}\n  parameters: {timeout: 5, weight: -1}\n",
+    r#"["override://0.0.0.0/shop.Cart?disabled=true&priority=1"]"#,
+];
 
 /// Defines the class with this number, and writes an object of it.
 fn object(number: u8, class: &str, fields: &str, values: &[u8]) -> Vec<u8> {

@@ -5,6 +5,7 @@
 mod connection;
 mod disk;
 mod dubbo;
+mod jobs;
 pub mod mutate;
 mod proto;
 mod quorum;
@@ -58,6 +59,10 @@ pub const TARGETS: &[Target] = &[
     sasl::SASL,
     dubbo::HESSIAN,
     dubbo::FRAMES,
+    dubbo::URL,
+    dubbo::RULE,
+    jobs::RECORD,
+    jobs::SCHEDULE,
     quorum::ELECTION,
     quorum::LEARNER,
     quorum::LEADER,

@@ -1,0 +1,62 @@
+//! The private parsers, for the fuzz targets of this repository. Not part of the API.
+
+use zk_client::Stat;
+
+use super::format::catalog::{Entry, Summary, decode_entries, encode_entries};
+use super::format::context;
+use super::format::json::{from_json, to_json};
+use super::format::record::{Job, JobKind, Record};
+use super::format::schedule::ScheduleRecord;
+use super::{MissedPolicy, Schedule};
+
+/// An hour before summer time begins in Europe.
+const NOW_MS: i64 = 1_806_192_000_000;
+
+/// Reads the data as a job's record, its context and a page of the catalog. Whatever a record turns into must be readable.
+pub fn record(input: &[u8]) {
+    drop(context::decode(input));
+    let entries = decode_entries(input);
+    assert_eq!(decode_entries(&encode_entries(&entries)), entries);
+    assert_eq!(Summary::of(&entries).jobs(), entries.len() as u64);
+    let Ok((record, _)) = Record::decode(input) else { return };
+    let transitions = [
+        Record::clone,
+        Record::succeeded,
+        Record::cancelled,
+        Record::retried,
+        Record::timed_out,
+        Record::interrupted,
+        Record::declined_by_all,
+    ];
+    for transition in transitions {
+        let next = transition(&record);
+        for encoded in [to_json(&next), next.to_compact_json()] {
+            let (decoded, _) = Record::decode(&encoded).expect("a record that the library has written");
+            assert!(to_json(&decoded) == to_json(&next), "{next:?} became {decoded:?}");
+        }
+        let job = Job::new(
+            "a".into(),
+            next,
+            Stat { ctime: NOW_MS, mtime: NOW_MS, ..Stat::default() },
+            JobKind::Regular,
+        );
+        drop((job.due_ms(), job.record.attempt_history(), Entry::of(&job, NOW_MS)));
+    }
+}
+
+/// Reads a stored schedule or a cron expression, and checks that its occurrences advance.
+pub fn schedule(input: &[u8]) {
+    let from_cron = || {
+        let schedule = Schedule::cron(str::from_utf8(input).ok()?).ok()?.time_zone("Europe/Berlin").ok()?;
+        Some(ScheduleRecord::new(&schedule, Default::default(), None))
+    };
+    let Some(record) = from_json::<ScheduleRecord>(input).ok().or_else(from_cron) else { return };
+    let handled_ms = record.handled_ms.unwrap_or(NOW_MS);
+    if let Ok(timetable) = record.schedule.timetable() {
+        let now_ms = NOW_MS + 7_200_000;
+        let due = timetable.due(MissedPolicy::Skip, handled_ms, now_ms);
+        assert!(due.is_none_or(|due| handled_ms < due.time_ms && due.time_ms <= now_ms), "{due:?}");
+    }
+    let times = [vec![handled_ms], ScheduleRecord::status("a", Ok((record, NOW_MS))).upcoming_ms].concat();
+    assert!(times.is_sorted_by(|earlier, later| earlier < later), "{times:?}");
+}
