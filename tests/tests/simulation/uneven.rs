@@ -414,14 +414,21 @@ fn a_session_does_not_expire_while_an_apache_member_answers_its_pings() {
     }
 }
 
-/// Apache needs five syncs.
+/// Idle members serve within five syncs, as Apache's do. Busy ones first finish a sync, and a client's next write needs the log too.
 #[test]
-fn an_election_takes_at_most_10_s_if_all_syncs_take_2_s() {
-    for (is_planned, leader_timeout_ms) in
-        [(false, None), (true, None), (false, Some(1000)), (true, Some(1000))]
+fn a_client_writes_again_after_at_most_16_s_if_all_syncs_take_2_s() {
+    let cases = [(false, None), (true, None), (false, Some(1000)), (true, Some(1000))];
+    for ((is_planned, leader_timeout_ms), is_busy) in
+        cases.into_iter().flat_map(|case| [(case, false), (case, true)])
     {
         with_servers(Params { leader_timeout_ms, ..ensemble(3, 0) }, |sim| {
+            let mut old = sim.connect_with_timeout(1, 30_000)?;
+            sim.wait_ms(100)?;
             (1..=3).for_each(|server| sim.set_sync_time_ms(server, 2000));
+            if is_busy {
+                sim.send_request(&mut old, &set("/first", b"data"));
+                sim.wait_ms(10)?;
+            }
             let elapsed_ms = timed(sim, |sim| {
                 match is_planned {
                     true => terminate(sim, 3, |sim| sim.wait_ms(2))?,
@@ -429,7 +436,21 @@ fn an_election_takes_at_most_10_s_if_all_syncs_take_2_s() {
                 }
                 election_ms(sim, &[1, 2])
             })?;
-            assert!(elapsed_ms <= 10_500, "planned: {is_planned}, {leader_timeout_ms:?}: {elapsed_ms} ms");
+            assert!(
+                is_busy || elapsed_ms <= 10_500,
+                "planned: {is_planned}, {leader_timeout_ms:?}: {elapsed_ms} ms"
+            );
+            let gap_ms = elapsed_ms
+                + timed(sim, |sim| {
+                    let mut resumed = sim.move_session(&old, 2)?;
+                    sim.send_request(&mut resumed, &create("/after"));
+                    assert!(matches!(sim.await_reply(&resumed, 60_000)?, Outcome::Reply(_, ErrorCode::OK)));
+                    Ok(())
+                })?;
+            assert!(
+                gap_ms <= 16_500,
+                "planned: {is_planned}, {leader_timeout_ms:?}: no write for {gap_ms} ms"
+            );
             Ok(())
         });
     }
