@@ -133,7 +133,7 @@ need_jars() { # version
 build_programs() {
     [ -z "${ZK_INTEROP_PREBUILT:-}" ] || return 0
     cargo build -q --profile "$profile" --locked --workspace --manifest-path "$repo/Cargo.toml" \
-        --bin zk-server --bin zk --bin recipe_peer --bin lease_holders
+        --bin zk-server --bin zk --bin recipe_peer --bin lease_holders --bin soak_client
 }
 
 # Installs the reference Apache release, with Curator 5.9.0. Sets `newest`.
