@@ -19,8 +19,8 @@ jobs:
     container:
       # A new compiler brings new warnings, which are errors here. Update all workflows and the Dockerfile together.
       image: rust:1.95.0-bookworm
-      # The supervision tests need a process 1 that reaps orphans.
-      options: --init
+      # The supervision tests need a process 1 that reaps orphans, and create namespaces.
+      options: --init --privileged
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4

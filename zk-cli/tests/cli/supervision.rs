@@ -212,22 +212,23 @@ fn stopping_the_source_of_a_pipeline_is_a_failure() {
     assert!(sandbox.read("log").contains("may be incomplete"));
 }
 
-/// Runs `script` as process 1 of a new PID namespace that keeps the outer /proc. Returns `None` where that is forbidden.
-fn in_pid_namespace(sandbox: &Sandbox, script: &str) -> Option<Started> {
+/// Runs `script` as process 1 of a new PID namespace that keeps the outer /proc.
+fn in_pid_namespace(sandbox: &Sandbox, script: &str) -> Started {
     let unshare = |program: &str| {
         let mut command = sandbox.command("unshare");
         command.args(["--map-root-user", "--mount", "--pid", "--kill-child", program]);
         command
     };
-    if !unshare("true").status().is_ok_and(|status| status.success()) {
-        eprintln!("skipped: this user cannot create namespaces");
-        return None;
-    }
+    assert!(
+        unshare("true").status().is_ok_and(|status| status.success()),
+        "this user cannot create namespaces"
+    );
     sandbox.script("init", script);
-    Some(Started(unshare("./init").spawn().unwrap()))
+    Started(unshare("./init").spawn().unwrap())
 }
 
 #[test]
+#[ignore = "needs the right to create namespaces; .ci/run runs it"]
 fn descendants_end_in_a_pid_namespace_with_an_outer_proc_or_none() {
     const HIDE_PROC: &str = "mount -t tmpfs none /proc";
     let run = |setup: &str, verb: &str, signal: &str| {
@@ -244,7 +245,7 @@ fn descendants_end_in_a_pid_namespace_with_an_outer_proc_or_none() {
             await started; kill -{signal} $zk; wait $zk
             kill -0 $bystander && ! kill -0 $(<pid) 2>/dev/null"#
         );
-        let Some(mut init) = in_pid_namespace(&sandbox, &script) else { return };
+        let mut init = in_pid_namespace(&sandbox, &script);
         assert!(init.exit_status().success(), "{setup} {verb}: {}", sandbox.read("log"));
         assert_eq!(sandbox.read("out"), "stopped\n", "{setup} {verb}");
     };
@@ -257,12 +258,13 @@ fn descendants_end_in_a_pid_namespace_with_an_outer_proc_or_none() {
 }
 
 #[test]
+#[ignore = "needs the right to create namespaces; .ci/run runs it"]
 fn a_slow_filter_finishes_in_a_pid_namespace_with_an_outer_proc_or_none() {
     let run = |setup: &str| {
         let sandbox = Sandbox::new();
         sandbox.executable("main", "#!/bin/sh\necho result | (sleep 2.5; cat) &");
         let script = format!(r#"{setup} "$ZK" job work --connect "$SERVER" --grace 1h -- ./main 2>log"#);
-        let Some(_init) = in_pid_namespace(&sandbox, &script) else { return };
+        let _init = in_pid_namespace(&sandbox, &script);
         assert_eq!(sandbox.zk.run(&["job", "submit", "x", "--wait"]), "result\n", "{setup}");
     };
     std::thread::scope(|scope| {
