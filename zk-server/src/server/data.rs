@@ -165,9 +165,7 @@ fn finish_recovery(recovered: Recovered<TreeLoader>, dirs: &DataDirs) -> Result<
         return Ok(loader.finish());
     }
     // Without a session that can expire, such ephemeral nodes would hold their locks forever.
-    let tree = loader.tree();
-    let orphans: Vec<i64> =
-        tree.all_ephemerals().map(|(owner, _)| owner).filter(|&owner| !tree.has_session(owner)).collect();
+    let orphans: Vec<i64> = loader.tree().orphan_owners().collect();
     orphans.into_iter().for_each(|owner| loader.session(owner, ORPHAN_TIMEOUT_MS));
     write_tree(loader.finish(), dirs)
 }
@@ -191,23 +189,47 @@ mod tests {
     use crate::Server;
     use crate::model::format::NodeStat;
 
+    fn tree_with(ephemeral_owner: i64) -> Tree {
+        let mut loader = TreeLoader::new(0);
+        for (path, ephemeral_owner) in [("", 0), ("/zookeeper", 0), ("/ttl", ephemeral_owner)] {
+            loader.node(path, None, -1, &NodeStat { ephemeral_owner, ..NodeStat::default() }).unwrap();
+        }
+        loader.finish()
+    }
+
+    /// Such a node can also arrive from a leader or a backup.
+    #[test]
+    fn a_legacy_ttl_node_is_not_deleted_as_an_orphan() {
+        for (owner, is_kept) in [(i64::MIN | 1000, true), (1000, false), (-1 << 60, false)] {
+            let mut tree = tree_with(owner);
+            assert_eq!(tree.orphan_owners().next().is_none(), is_kept);
+            crate::disk::backup::start_new_history(&mut tree, Zxid(1));
+            assert_eq!(tree.ephemerals_count() == 1, is_kept);
+        }
+    }
+
     #[test]
     fn the_ttl_emulation_stops_the_start_only_if_a_node_needs_it() {
         let start = |ephemeral_owner| {
-            let (dir, mut loader) = (tempfile::tempdir().unwrap(), TreeLoader::new(0));
-            for (path, ephemeral_owner) in [("", 0), ("/zookeeper", 0), ("/ttl", ephemeral_owner)] {
-                loader.node(path, None, -1, &NodeStat { ephemeral_owner, ..NodeStat::default() }).unwrap();
-            }
-            write_tree(loader.finish(), &DataDirs::open(Arc::new(RealFs), dir.path(), None, true).unwrap())
-                .unwrap();
+            let dir = tempfile::tempdir().unwrap();
+            write_tree(
+                tree_with(ephemeral_owner),
+                &DataDirs::open(Arc::new(RealFs), dir.path(), None, true).unwrap(),
+            )
+            .unwrap();
             let text = format!(
-                "dataDir={}\nclientPort=0\nclientPortAddress=127.0.0.1\nadmin.enableServer=false\nemulate353TTLNodes=true",
+                "dataDir={}\nclientPort=1\nclientPortAddress=127.0.0.1\nadmin.enableServer=false\nemulate353TTLNodes=true",
                 dir.path().display()
             );
-            let (config, _) =
-                ServerConfig::from_bytes("zoo.cfg".as_ref(), text.as_bytes(), &Default::default(), false)
-                    .unwrap();
-            Server::builder().server_config(config).start().map(drop)
+            let (config, _) = ServerConfig::from_bytes(
+                "zoo.cfg".as_ref(),
+                text.as_bytes(),
+                &Default::default(),
+                false,
+                &|_| Ok(None),
+            )
+            .unwrap();
+            Server::builder().server_config(config).client_port(0).start().map(drop)
         };
         start(crate::engine::tree::owner::ttl(1000)).unwrap();
         let refused = start(i64::MIN | 1000);

@@ -284,8 +284,7 @@ pub fn restore(mut tree: Tree, epoch: u32, data: &Path, log: Option<&Path>) -> R
 /// Advances a restored tree to `zxid`, clears its membership and closes its sessions. A surviving session could
 /// otherwise go on using a lock that it acquired after the backup and that no longer exists.
 pub(crate) fn start_new_history(tree: &mut Tree, zxid: Zxid) {
-    let owners = tree.all_ephemerals().map(|(owner, _)| owner);
-    let sessions: BTreeSet<i64> = tree.sessions().map(|(id, _)| id).chain(owners).collect();
+    let sessions: BTreeSet<i64> = tree.sessions().map(|(id, _)| id).chain(tree.orphan_owners()).collect();
     for client_id in sessions {
         let header = RecordHeader { client_id, cxid: 0, zxid, time_ms: 0, kind: kind::CLOSE_SESSION };
         tree.apply(&header, &Txn::CloseSession { paths: None }, None, &mut Ignore, None);

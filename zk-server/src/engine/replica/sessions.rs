@@ -155,7 +155,7 @@ pub(super) fn all_sessions(tree: &Tree, tick_ms: u64, now: Now) -> SessionTracke
     }
     // Trees from Apache can contain ephemerals whose session is gone. Let that session expire at once, so that a
     // transaction deletes them on all servers.
-    for (owner, _) in tree.all_ephemerals().filter(|(owner, _)| !tree.has_session(*owner)) {
+    for owner in tree.orphan_owners() {
         if !sessions.is_tracked(SessionId(owner)) {
             sessions.add(SessionId(owner), 1, session::NO_OWNER, now.mono_ms);
         }

@@ -413,6 +413,12 @@ impl Tree {
         Some(self.path(node))
     }
 
+    /// The owner of each ephemeral node whose session is gone, as in some trees from Apache.
+    pub(crate) fn orphan_owners(&self) -> impl Iterator<Item = i64> + '_ {
+        let owners = self.all_ephemerals().map(|(owner, _)| owner);
+        owners.filter(|&owner| !self.has_session(owner) && !owner::may_be_legacy_ttl(owner))
+    }
+
     /// Number of ephemeral nodes.
     pub fn ephemerals_count(&self) -> usize {
         self.ephemerals.len()

@@ -38,6 +38,11 @@ pub fn ttl(ms: i64) -> i64 {
     (TTL_MARK | (ms as u64 & TTL_BITS)) as i64
 }
 
+/// Whether Apache 3.5.3 could have marked a TTL node so. Some sessions of the server with the ID 128 look the same.
+pub(super) fn may_be_legacy_ttl(raw: i64) -> bool {
+    raw as u64 & !TTL_BITS == CONTAINER as u64
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
