@@ -69,8 +69,9 @@ class Soak(ExitStack):
         client.send_signal(signal.SIGSTOP)
         time.sleep(2)
         leader = self.ensemble.leader()
-        until(PATIENCE, "the session expires", lambda: f"{session:#x}" not in leader.word("dump"))
+        until(PATIENCE, "the session expires", lambda: (dump := leader.word("dump")) and f"{session:#x}" not in dump)
         client.send_signal(signal.SIGCONT)
+        until(PATIENCE, "the application has a new session", lambda: ask(client)["session"] not in (0, session))
 
     def leader_failure(self):
         leader = self.ensemble.leader()
@@ -143,7 +144,7 @@ def main():
         soak.check_growth()
         for client in soak.clients:
             counts.update(ask(client)["done"])
-        print(f"nothing grew in {MINUTES:g} minutes: {len(soak.sessions)} sessions,", ", ".join(f"{n} {name}" for name, n in counts.items()))
+        print(f"nothing grew beyond its allowance in {MINUTES:g} minutes: {len(soak.sessions)} sessions,", ", ".join(f"{n} {name}" for name, n in counts.items()))
 
 
 run(main)
