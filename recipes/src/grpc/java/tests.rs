@@ -156,7 +156,7 @@ fn only_arguments_that_a_generic_invocation_could_change_need_a_direct_call() {
         ("java.util.List<java.lang.Short>,java.lang.Short", json!([[1], 1]), true),
         ("java.util.Set<java.lang.Long>", json!([[1]]), true),
     ] {
-        let call = invoke(Some(""), &format!("m({types})"), arguments).unwrap();
+        let call = invoke(Some(DECLARATIONS), &format!("m({types})"), arguments).unwrap();
         assert_eq!(call.needs_direct_call, is_direct, "{types}");
     }
 }
