@@ -202,7 +202,7 @@ impl Directory {
         if call.now_ms == 0 {
             call.now_ms = self.clock.now_ms();
         }
-        if !call.key.is_empty() {
+        if call.key.is_some() {
             call.hash_nodes =
                 self.setting(None, call.method, "hash.nodes").and_then(|nodes| nodes.parse().ok());
         }

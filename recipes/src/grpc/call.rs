@@ -12,7 +12,7 @@ use super::failure::{Failure, is_rejection};
 use super::replay::Replay;
 use super::source::{arguments, attachments, call_of, invocation};
 use super::{Shared, deadline, response, throttle};
-use crate::discovery::balance::Tried;
+use crate::discovery::balance::{Call, Tried};
 
 /// How often a call is sent again that no provider has processed. This stops a call that every provider refuses.
 const UNPROCESSED_RETRIES: u32 = 16;
@@ -49,7 +49,7 @@ async fn attempts(
     let (attachments, arguments) = (attachments(head), arguments(head));
     let (source, is_java) = (pool.source(), invocation(head).is_some());
     let key = source.hash_key(head);
-    let call = call_of(head, &attachments, &arguments).key(&key);
+    let call = Call { key: key.as_deref(), ..call_of(head, &attachments, &arguments) };
     let is_unary = is_java || (policy.is_unary)(call.method);
     let body = Replay::new(body, policy.replay_limit);
     let mut tried = Tried::default();

@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderValue};
 use tokio::time::Instant;
 use tonic::Status;
 
-const HEADER: &str = "grpc-timeout";
+pub(super) const HEADER: &str = "grpc-timeout";
 /// A timeout has at most eight digits.
 const VALUE_MAX: u128 = 99_999_999;
 /// The units, with their length in nanoseconds.

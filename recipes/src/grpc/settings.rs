@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::java::Argument;
 use crate::discovery::balance::{
     Call, ConsistentHash, LeastActive, LoadBalance, Random, RoundRobin, ShortestResponse,
 };
@@ -26,14 +27,14 @@ pub(super) fn retries(directory: &Directory, provider: &Url, method: &str) -> Op
 }
 
 /// The arguments that `hash.arguments` selects, joined as in Java.
-pub(super) fn hash_key(directory: &Directory, method: &str, arguments: &[Option<String>]) -> String {
+pub(super) fn hash_key(directory: &Directory, method: &str, arguments: &[Argument]) -> Option<String> {
     let indexes = directory.setting(None, method, "hash.arguments");
     let selected = indexes
         .as_deref()
         .unwrap_or("0")
         .split(',')
         .filter_map(|index| arguments.get(index.trim().parse::<usize>().ok()?));
-    selected.map(|text| text.as_deref().unwrap_or("null")).collect()
+    Argument::hash_key(selected)
 }
 
 /// The balancers that `loadbalance` can name.
@@ -57,7 +58,7 @@ impl Balancers {
             Some("leastactive") => &self.least_active,
             Some("shortestresponse") => &self.shortest_response,
             // Calls without a key would all go to one provider.
-            Some("consistenthash" | "consistenthashing") if !call.key.is_empty() => &self.consistent_hash,
+            Some("consistenthash" | "consistenthashing") if call.key.is_some() => &self.consistent_hash,
             _ => &self.random,
         }
     }

@@ -10,7 +10,7 @@ use http::{HeaderValue, Uri};
 use tonic::Status;
 
 use super::HashKey;
-use super::java::Invocation;
+use super::java::{Argument, Invocation};
 use super::settings::{self, Balancers};
 use super::target::{Entry, Protocol, Target};
 use crate::discovery::balance::{Call, Candidates};
@@ -43,11 +43,7 @@ pub(super) fn attachments(head: &Parts) -> Vec<(&str, &str)> {
 
 /// The arguments that conditions see. Only a Java call has any.
 pub(super) fn arguments(head: &Parts) -> Vec<&str> {
-    invocation(head)
-        .iter()
-        .flat_map(|call| &call.arguments)
-        .map(|text| text.as_deref().unwrap_or_default())
-        .collect()
+    invocation(head).iter().flat_map(|call| &call.arguments).map(Argument::text).collect()
 }
 
 /// The routing inputs of a request.
@@ -111,12 +107,12 @@ impl Source {
     }
 
     /// The key for consistent hashing.
-    pub fn hash_key(&self, head: &Parts) -> String {
+    pub fn hash_key(&self, head: &Parts) -> Option<String> {
         match (self, invocation(head)) {
             (Source::Dubbo(directory, _), Some(call)) => {
                 settings::hash_key(directory, &call.method, &call.arguments)
             }
-            _ => head.extensions.get::<HashKey>().map(|key| key.0.clone()).unwrap_or_default(),
+            _ => head.extensions.get::<HashKey>().map(|key| key.0.clone()).filter(|key| !key.is_empty()),
         }
     }
 

@@ -103,6 +103,7 @@ def fixed_values(s):
             (call(rust, "repeated", 100, 60_000), "256 MiB"),
             (call(rust, "attach", "traceId", attachments=["traceId=7"]), "'traceId': '7!'"),
             (refusal, "'exception': 'shop.Desk$Refusal', 'message': 'né'" + ", 'code': 409" * is_direct),
+            (call(rust, "port", "", attachments=["grpc-timeout=1H"]), "reserved"),
             (call(rust, "missing"), "missing"),
             (call(rust, "unserializable"), "dubbo status 50" if protocol == "dubbo" else "error"),
         ]
@@ -134,6 +135,7 @@ def consistent_hashing(s):
     java, rust, keys = s.java_client(), s.client(), range(300)
     until("both consumers know both providers", lambda: set(java("ports", *keys)) == set(rust("ports", *keys)) == ports, TIMEOUT)
     equal(rust("ports", *keys), java("ports", *keys), "the provider of each key")
+    equal(len({call(rust, "port", "")["value"] for _ in range(30)}), 1, "the providers of the empty key")
 
 
 def slow_providers(s):

@@ -64,7 +64,7 @@ impl LoadBalance for ConsistentHash {
         if points.is_empty() {
             *points = Self::points(from, nodes);
         }
-        let point = little_endian(&Md5::digest(call.key)[..4]);
+        let point = little_endian(&Md5::digest(call.key.unwrap_or_default())[..4]);
         let next = points.partition_point(|(at, _)| *at < point);
         points.get(next).or(points.first()).map(|(_, at)| *at).filter(|at| *at < from.len())
     }

@@ -28,7 +28,7 @@ pub const DEFAULT_WEIGHT: u32 = 100;
 #[must_use]
 pub struct Call<'a> {
     pub(crate) method: &'a str,
-    pub(crate) key: &'a str,
+    pub(crate) key: Option<&'a str>,
     /// Dubbo's `hash.nodes`.
     pub(crate) hash_nodes: Option<u32>,
     pub(crate) now_ms: i64,
@@ -46,7 +46,7 @@ impl<'a> Call<'a> {
 
     /// Sets the key for [`ConsistentHash`]: calls with the same key go to the same candidate.
     pub fn key(mut self, key: &'a str) -> Self {
-        self.key = key;
+        self.key = Some(key);
         self
     }
 

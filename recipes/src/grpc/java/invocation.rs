@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::argument::Argument;
 use super::data::Data;
 use super::declarations::{Declarations, Parameters};
 use super::types::{OBJECT, Parser, Type};
@@ -14,8 +15,7 @@ use crate::dubbo::triple::RequestWrapper;
 /// Travels through the channel as a request extension, in an `Arc`.
 pub(in crate::grpc) struct Invocation {
     pub method: String,
-    /// For routing: `None` for null, and empty for a list or an object.
-    pub arguments: Vec<Option<String>>,
+    pub arguments: Vec<Argument>,
     /// The names and values as the caller wrote them, by their lower-case header names.
     pub attachments: BTreeMap<String, (String, String)>,
     pub reply_limit: usize,
@@ -54,10 +54,7 @@ impl Invocation {
         {
             return Err(format!("{signature:?} is neither `name` nor `name(type,…)`"));
         }
-        let texts = arguments
-            .iter()
-            .map(|it| (!matches!(it, Data::Null)).then(|| it.to_text().unwrap_or_default()))
-            .collect();
+        let texts = arguments.iter().map(Argument::of).collect();
         let nothing = Declarations::default();
         let declarations = service.declarations.or(signature.contains('<').then_some(&nothing));
         let (parameters, values) = match declarations {

@@ -3,6 +3,7 @@
 //! A call whose Java types are known is the request that Java's consumer sends. Any other is Dubbo's generic invocation: the
 //! provider converts untyped arguments to its own classes. In both cases it replies with the Hessian data that Java gets.
 
+mod argument;
 mod data;
 mod declarations;
 mod invocation;
@@ -28,6 +29,7 @@ use tonic::metadata::AsciiMetadataKey;
 use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+pub(super) use self::argument::Argument;
 use self::data::Data;
 use self::declarations::Declarations;
 pub(super) use self::invocation::Invocation;
@@ -157,6 +159,9 @@ impl<R> JavaCall<R> {
     pub fn attachment(mut self, name: &str, value: &str) -> Self {
         self.request = self.request.and_then(|mut request| {
             match (name.parse::<AsciiMetadataKey>(), value.parse().ok().filter(|_| value.is_ascii())) {
+                (Ok(name), _) if name == super::deadline::HEADER => {
+                    return Err(format!("the attachment {name:?} is reserved; use `timeout`"));
+                }
                 (Ok(name), Some(value)) => drop(request.metadata_mut().insert(name, value)),
                 _ => return Err(format!("the attachment {name:?} is not a valid ASCII header")),
             }
