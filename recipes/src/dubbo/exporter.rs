@@ -16,7 +16,7 @@ use super::inputs::Inputs;
 use super::matching::{is_extra, parse_names};
 use super::metadata::{Endpoint, match_key};
 use super::rules::{Override, Rules, Side};
-use super::{MetadataInfo, Registration, Registry, Url};
+use super::{MetadataInfo, Registration, Registry, Url, revisions};
 use crate::discovery::{self, Instance, ServiceDiscovery};
 use crate::error::{RecipeError, Result};
 use crate::internal::retry::reconnected;
@@ -294,7 +294,7 @@ impl Exporter {
         let write = async |path: &Option<String>, json: String, is_ephemeral: bool| {
             let Some(path) = path else { return Ok(()) };
             loop {
-                let create = client.create(path, json.clone()).parents(Parents::Persistent);
+                let create = client.create(path, json.clone() + revisions::MARK).parents(Parents::Persistent);
                 match if is_ephemeral { create.ephemeral() } else { create }.or_set().await {
                     Ok(_) => return Ok::<_, RecipeError>(()),
                     Err(error) if error.is_no_node() => {}
@@ -348,6 +348,10 @@ impl Exporter {
         self.unregister_urls(outdated).await?;
         // Consumers that see the instance expect its metadata.
         let mut instance = self.instance(&plan.urls, plan.metadata.revision())?;
+        let is_new_revision = nodes
+            .instance
+            .as_ref()
+            .is_none_or(|old| old.instance().metadata(REVISION) != instance.metadata(REVISION));
         match &nodes.instance {
             Some(registered) if registered.instance().payload == instance.payload => {}
             Some(registered) => {
@@ -361,6 +365,11 @@ impl Exporter {
                 }
                 nodes.instance = Some(ServiceDiscovery::new(client, root).register(instance).await?);
             }
+        }
+        // Restoring a node starts no clean-up, so that registries that cannot see each other's instances come to rest.
+        if is_new_revision {
+            let written = plan.missing_metadata.into_iter().chain(plan.missing_go_metadata);
+            revisions::delete_old(registry, application, written.collect());
         }
         let mut outdated = nodes.placeholders.clone();
         outdated.retain(|path| !path.ends_with(plan.metadata.revision()));

@@ -21,8 +21,11 @@ pub(super) type Values = BTreeMap<String, Vec<String>>;
 
 /// Key prefix of the instances of an application.
 pub(super) const INSTANCES: &str = "instances:";
-/// The prefix of the metadata that providers have served.
-pub(super) const FETCHED: &str = "fetched:";
+
+/// The key of a node's data.
+pub(super) fn node_key(path: &str) -> String {
+    format!("node:{path}")
+}
 
 /// Holds the latest value of one input.
 #[derive(Clone)]
@@ -74,12 +77,12 @@ impl Inputs {
 
     /// The data of a node; empty if it is missing.
     pub fn text(&mut self, path: &str) -> String {
-        self.watched(&format!("node:{path}"), path, Content::Data, false).pop().unwrap_or_default()
+        self.watched(&node_key(path), path, Content::Data, false).pop().unwrap_or_default()
     }
 
     /// Whether [`text`](Self::text) has returned the node's real content in this pass.
     pub fn is_loaded(&self, path: &str) -> bool {
-        self.values.contains_key(&format!("node:{path}"))
+        self.values.contains_key(&node_key(path))
     }
 
     /// The JSON of each instance in an application's directory.

@@ -10,11 +10,11 @@ use tokio::time::timeout;
 
 use super::application::{REVISION, SERVICE_PARAMS, STORAGE_TYPE};
 use super::center::split;
-use super::inputs::{FETCHED, Inputs, Slot};
+use super::inputs::{Inputs, Slot, Values};
 use super::matching::{ANY, PREFERRED_PROTOCOL, is_extra, list_contains, offers_protocol};
 use super::metadata::{addresses, url_host};
 use super::restarts::{identity, retain_newest, with_newest_tokens};
-use super::{MetadataInfo, MetadataSource, Registry, Url, go};
+use super::{MetadataInfo, MetadataSource, Registry, Url, go, retained};
 use crate::discovery::Instance;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,6 +62,8 @@ pub(super) struct InstanceResolver {
     pub max_fetch_wait: Option<Duration>,
     /// The last metadata of each process. It bridges the time until a new revision is available.
     known: BTreeMap<Process, Arc<MetadataInfo>>,
+    /// The processes for which the last pass has used `known`.
+    bridged: BTreeSet<Process>,
     /// A result of the last pass.
     pub unresolved: Vec<UnresolvedInstance>,
     /// A result of the last pass: the providers of other groups, versions and protocols.
@@ -69,6 +71,28 @@ pub(super) struct InstanceResolver {
 }
 
 impl InstanceResolver {
+    /// Adds the metadata that the inputs of the last pass lack.
+    pub fn save(&self, values: &mut Values) {
+        let mut groups: Vec<(&Arc<MetadataInfo>, Vec<&Process>)> = Vec::new();
+        for (process, metadata) in self.known.iter().filter(|(process, _)| self.bridged.contains(*process)) {
+            match groups.iter_mut().find(|(other, _)| *other == metadata) {
+                Some((_, processes)) => processes.push(process),
+                None => groups.push((metadata, vec![process])),
+            }
+        }
+        let groups = groups.into_iter().map(|(metadata, processes)| (&**metadata, processes));
+        retained::save(values, retained::METADATA, groups);
+    }
+
+    pub fn restore(&mut self, values: &Values) {
+        for (metadata, processes) in
+            retained::load::<(MetadataInfo, Vec<Process>)>(values, retained::METADATA)
+        {
+            let metadata = Arc::new(metadata);
+            self.known.extend(processes.into_iter().map(|process| (process, metadata.clone())));
+        }
+    }
+
     /// Returns the consumer's application-level providers, or nothing if no metadata names one.
     ///
     /// An instance without available metadata is represented by its URLs in `interface_level`. Otherwise one provider
@@ -90,6 +114,7 @@ impl InstanceResolver {
         self.fetches.retain(|_, instances| !instances.is_closed());
         let (mut resolved, mut substitutes) = (Vec::new(), Vec::new());
         let mut known = BTreeMap::new();
+        self.bridged.clear();
         for application in split(applications.as_bytes()) {
             let dir = format!("{}/{application}", registry.instances_root());
             let revisions = by_revision(&inputs.instances(&dir));
@@ -102,6 +127,7 @@ impl InstanceResolver {
                     match current.as_ref().or_else(|reason| self.known.get(&process).ok_or(reason)) {
                         Ok(metadata) => {
                             resolved.extend(preferred(consumer, metadata.urls(&interface, instance)));
+                            self.bridged.extend(current.is_err().then(|| process.clone()));
                             known.insert(process, metadata.clone());
                         }
                         Err(reason) if instance.is_in_service() => {
@@ -169,7 +195,7 @@ impl InstanceResolver {
             }
             json
         } else {
-            let key = format!("{FETCHED}{application}/{revision}{process}");
+            let key = format!("fetched:{application}/{revision}{process}");
             let targets = self.fetches.entry(key.clone()).or_default();
             targets.send_replace(instances.to_vec());
             let fetched = inputs.read(&key, |_, slot| {

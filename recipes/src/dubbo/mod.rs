@@ -32,6 +32,8 @@ mod registration;
 mod registry;
 mod report;
 mod restarts;
+mod retained;
+mod revisions;
 mod rules;
 mod saved;
 mod services;

@@ -1,6 +1,8 @@
 //! The cache file that lets a consumer start without a server.
+//!
+//! An entry is the whole state of one subscription, and each update replaces it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
@@ -9,65 +11,78 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::inputs::{FETCHED, INSTANCES, Values};
+use super::inputs::Values;
 
-/// Largest file that is read, in bytes.
-const LEN_MAX: u64 = 64 << 20;
+/// Largest file, in bytes.
+const LEN_MAX: usize = 64 << 20;
 
 /// How long a subscription tries to read the registry before it falls back on the file.
 pub(super) const REGISTRY_WAIT: Duration = Duration::from_secs(3);
 
-/// The input that names an entry's registry. Releases before 0.1.3 did not write it.
+/// The value that holds an entry's [`Owner::name`]. Releases before 0.1.3 did not write it.
 const OWNER: &str = "registry";
 
 /// Registries can share a file, even by different paths, so each update reads it again under this lock.
 static UPDATING: Mutex<()> = Mutex::new(());
 
 /// What was last written to each path that is in use.
-static WRITTEN: Mutex<BTreeMap<PathBuf, Weak<Mutex<Entries>>>> = Mutex::new(BTreeMap::new());
+static WRITTEN: Mutex<BTreeMap<PathBuf, Weak<Mutex<Written>>>> = Mutex::new(BTreeMap::new());
 
 type Entries = BTreeMap<String, Values>;
 
-/// A JSON file with the inputs of each subscription, by service key.
+#[derive(Debug, Default)]
+struct Written {
+    /// These repair a file that has been lost or damaged since.
+    entries: Entries,
+    /// The keys that this process has updated.
+    in_use: BTreeSet<String>,
+}
+
+/// A JSON file with an entry for each subscription.
 #[derive(Debug)]
 pub(super) struct CacheFile {
     path: Arc<PathBuf>,
-    /// The updates that wait to be written, in their order.
-    pending: Arc<Mutex<Vec<Update>>>,
-    written: Arc<Mutex<Entries>>,
+    /// The updates that wait to be written.
+    pending: Arc<Mutex<BTreeMap<Owner, Update>>>,
+    written: Arc<Mutex<Written>>,
     /// Whether the last subscription has waited for the registry in vain.
     pub has_timed_out: AtomicBool,
 }
 
-/// All settings of a registry and a consumer that decide what a subscription saves, apart from its service and categories.
-#[derive(Debug, Clone, PartialEq)]
+/// Identifies the subscriptions that have the same state.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Owner {
+    pub service: String,
+    /// All other settings of the registry and the consumer that decide what is saved.
+    pub name: String,
     /// Relative to the chroot, like the paths in an entry.
     pub root: String,
-    pub name: String,
+    /// The category without which an entry is of no use.
+    pub category: String,
 }
 
 impl Owner {
+    /// The key of this owner's entry while another has the service key, which is the one that earlier releases read.
+    fn long_key(&self) -> String {
+        format!("{} {}", self.name, self.service)
+    }
+
     /// An entry of an earlier release names no owner, but the paths of its nodes show its group.
     fn may_use(&self, entry: &Values) -> bool {
-        let mut nodes = entry.keys().filter_map(|key| key.strip_prefix("node:")).peekable();
-        match entry.get(OWNER) {
-            Some(owner) => *owner == [&*self.name],
-            None => {
-                nodes.peek().is_none()
-                    || nodes
-                        .any(|path| path.strip_prefix(&self.root).is_some_and(|rest| rest.starts_with('/')))
-            }
+        if let Some(owner) = entry.get(OWNER) {
+            return *owner == [&*self.name];
         }
+        let mut nodes = entry.keys().filter_map(|key| key.strip_prefix("node:")).peekable();
+        let is_own = |path: &str| path.strip_prefix(&self.root).is_some_and(|rest| rest.starts_with('/'));
+        entry.contains_key(&self.category) && (nodes.peek().is_none() || nodes.any(is_own))
     }
 }
 
 #[derive(Debug, Clone)]
-struct Update {
-    owner: Owner,
-    service: String,
-    values: Values,
-    keep_last: bool,
+pub(super) struct Update {
+    pub values: Values,
+    /// Whether the registry lists a provider. Until then, an entry without an owner is likely another registry's.
+    pub has_providers: bool,
 }
 
 impl CacheFile {
@@ -79,8 +94,8 @@ impl CacheFile {
         CacheFile { path: Arc::new(path), pending: Arc::default(), written, has_timed_out: false.into() }
     }
 
-    /// Returns the saved inputs of a service.
-    pub async fn load(&self, owner: &Owner, service: &str) -> Option<Values> {
+    /// Returns the saved state of a subscription.
+    pub async fn load(&self, owner: &Owner) -> Option<Values> {
         let path = self.path.clone();
         let mut entries = tokio::task::spawn_blocking(move || read(&path))
             .await
@@ -89,136 +104,112 @@ impl CacheFile {
                 tracing::warn!(path = %self.path.display(), %error, "dubbo: failed to read the cache file");
             })
             .ok()?;
-        let mut values = entries.remove(&key(&entries, owner, service))?;
-        values.remove(OWNER);
-        Some(values)
+        entries
+            .remove(&owner.long_key())
+            .or_else(|| entries.remove(&owner.service).filter(|entry| owner.may_use(entry)))
     }
 
-    /// Saves the inputs in the background. With `keep_last`, an empty provider list does not replace a saved one.
-    pub fn store(&self, owner: &Owner, service: &str, values: Values, keep_last: bool) {
-        let mut waiting = self.pending.lock();
-        waiting.retain(|old| {
-            (&old.owner, &*old.service, old.keep_last) != (owner, service, keep_last)
-                || !categories(&old.values).eq(categories(&values))
-        });
-        waiting.push(Update { owner: owner.clone(), service: service.into(), values, keep_last });
+    /// Saves the state of a subscription in the background.
+    pub fn store(&self, owner: Owner, update: Update) {
+        self.pending.lock().insert(owner, update);
         let (path, pending, written) = (self.path.clone(), self.pending.clone(), self.written.clone());
         drop(tokio::task::spawn_blocking(move || {
             let _updating = UPDATING.lock();
-            let updates = std::mem::take(&mut *pending.lock());
+            let mut updates = std::mem::take(&mut *pending.lock());
             if !updates.is_empty()
-                && let Err(error) = update(&path, &mut written.lock(), updates.clone())
+                && let Err(error) = written.lock().update(&path, updates.clone(), LEN_MAX)
             {
-                // The next update tries again.
-                pending.lock().splice(..0, updates);
                 tracing::error!(path = %path.display(), %error, "dubbo: failed to write the cache file");
+                // The next update tries again.
+                let mut newer = pending.lock();
+                updates.append(&mut newer);
+                *newer = updates;
             }
         }));
     }
 }
 
-/// Subscriptions of one service can differ in these.
-fn categories(values: &Values) -> impl Iterator<Item = &String> {
-    values.keys().filter(|key| !key.contains(':'))
+impl Written {
+    fn update(&mut self, path: &Path, updates: BTreeMap<Owner, Update>, limit: usize) -> io::Result<()> {
+        use io::ErrorKind::{InvalidData, PermissionDenied, UnexpectedEof};
+        match read(path) {
+            Err(error) if matches!(error.kind(), InvalidData | UnexpectedEof | PermissionDenied) => {}
+            stored => self.entries.extend(stored?),
+        }
+        for (owner, Update { mut values, has_providers }) in updates {
+            let is_free = |entry| owner.may_use(entry) && (has_providers || entry.contains_key(OWNER));
+            let key = match self.entries.get(&owner.service) {
+                Some(entry) if !is_free(entry) => owner.long_key(),
+                _ => owner.service.clone(),
+            };
+            self.entries.remove(&owner.long_key());
+            values.insert(OWNER.into(), vec![owner.name]);
+            self.in_use.insert(key.clone());
+            self.entries.insert(key, values);
+        }
+        let mut json = serde_json::to_vec_pretty(&self.entries)?;
+        if json.len() > limit {
+            self.entries.retain(|key, _| self.in_use.contains(key));
+            json = serde_json::to_vec_pretty(&self.entries)?;
+        }
+        if json.len() > limit { Err(too_large()) } else { write(path, &json) }
+    }
 }
 
-/// The service key, with the owner as a prefix if another registry has taken it.
-fn key(entries: &Entries, owner: &Owner, service: &str) -> String {
-    let prefixed = format!("{} {service}", owner.name);
-    let is_free = entries.get(service).is_none_or(|entry| owner.may_use(entry));
-    if is_free && !entries.contains_key(&prefixed) { service.to_owned() } else { prefixed }
-}
-
-/// `entries` is what was written last, which repairs a file that has been lost or damaged since.
-fn update(path: &Path, entries: &mut Entries, updates: Vec<Update>) -> io::Result<()> {
-    use io::ErrorKind::{InvalidData, PermissionDenied, UnexpectedEof};
-    match read(path) {
-        Err(error) if matches!(error.kind(), InvalidData | UnexpectedEof | PermissionDenied) => {}
-        stored => entries.extend(stored?),
-    }
-    for Update { owner, service, values: names, keep_last } in updates {
-        let known = entries.entry(key(entries, &owner, &service)).or_default();
-        // Providers that this registry has not read itself may be another's.
-        if known.is_empty() || (!keep_last && names.contains_key("providers")) {
-            known.insert(OWNER.into(), vec![owner.name]);
-        }
-        if !keep_last && names.contains_key("providers") {
-            // Forget old revisions and rules. Plain categories may belong to another subscription.
-            known.retain(|key, _| !key.contains(':') || names.contains_key(key));
-        }
-        let is_owned = known.contains_key(OWNER);
-        for (key, names) in names.into_iter().filter(|(key, _)| is_owned || !key.contains(':')) {
-            let lists_providers = key == "providers" || key.starts_with(INSTANCES);
-            // The metadata of a revision never changes, so a failure to read it again does not replace it.
-            let is_metadata =
-                key.starts_with(FETCHED) || key.starts_with(&format!("node:{}/metadata/", owner.root));
-            if is_metadata && !matches!(&names[..], [json] if !json.is_empty()) {
-                known.entry(key).or_insert(names);
-            } else if !(keep_last && lists_providers && names.is_empty()) {
-                known.insert(key, names);
-            }
-        }
-    }
-    write(path, entries)
+fn too_large() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("file exceeds {} MiB", LEN_MAX >> 20))
 }
 
 fn read(path: &Path) -> io::Result<Entries> {
     match std::fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Entries::new()),
-        Ok(file) if file.len() > LEN_MAX => {
-            Err(io::Error::new(io::ErrorKind::InvalidData, "file exceeds 64 MiB"))
-        }
+        Ok(file) if file.len() > LEN_MAX as u64 => Err(too_large()),
         _ => Ok(serde_json::from_slice(&std::fs::read(path)?)?),
     }
 }
 
 /// Replaces the file atomically.
-fn write(path: &Path, entries: &Entries) -> io::Result<()> {
+fn write(path: &Path, json: &[u8]) -> io::Result<()> {
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
-    std::fs::write(&part, serde_json::to_vec_pretty(entries)?)?;
+    std::fs::write(&part, json)?;
     std::fs::rename(&part, path)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
-    fn values(json: serde_json::Value) -> Values {
-        serde_json::from_value(json).unwrap()
-    }
-
-    fn owner() -> Owner {
-        Owner { root: "/dubbo".into(), name: "default".into() }
+    fn owner(service: &str) -> Owner {
+        Owner {
+            service: service.into(),
+            root: "/dubbo".into(),
+            name: "default".into(),
+            category: "providers".into(),
+        }
     }
 
     #[test]
-    fn an_unfinished_fetch_keeps_the_metadata_of_its_revision() {
-        let (dir, mut entries) = (tempfile::tempdir().unwrap(), Entries::new());
-        let updates = [
-            json!({"providers": [], "fetched:a/1": ["one"], "fetched:a/2": ["two"]}),
-            json!({"providers": [], "fetched:a/2": []}),
-            json!({"providers": [], "fetched:a/2": ["connection refused", ""]}),
-        ]
-        .map(|json| Update {
-            owner: owner(),
-            service: "s".into(),
-            values: values(json),
-            keep_last: false,
-        });
-        update(&dir.path().join("file"), &mut entries, updates.into()).unwrap();
-        assert_eq!(
-            entries["s"],
-            values(json!({"providers": [], "fetched:a/2": ["two"], OWNER: ["default"]}))
-        );
+    fn a_full_file_loses_the_entries_of_earlier_runs() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let save = |process: &mut Written, service| {
+            let values = [("providers".into(), vec!["x".repeat(1000)])].into();
+            let updates = [(owner(service), Update { values, has_providers: true })].into();
+            let result = process.update(file.path(), updates, 2500);
+            (result.is_ok(), read(file.path()).unwrap().into_keys().collect::<String>())
+        };
+        save(&mut Written::default(), "a");
+        let mut process = Written::default();
+        assert_eq!(save(&mut process, "b"), (true, "ab".into()));
+        assert_eq!(save(&mut process, "c"), (true, "bc".into()));
+        assert_eq!(save(&mut process, "d"), (false, "bc".into()));
     }
 
     #[test]
     fn an_old_entry_without_rules_belongs_to_the_group_of_its_mapping() {
-        assert!(owner().may_use(&values(json!({"node:/dubbo/mapping/s": []}))));
-        assert!(!owner().may_use(&values(json!({"node:/other/mapping/s": []}))));
+        let entry = |node| ["providers", node].map(|key| (key.into(), Vec::new())).into();
+        assert!(owner("s").may_use(&entry("node:/dubbo/mapping/s")));
+        assert!(!owner("s").may_use(&entry("node:/other/mapping/s")));
     }
 }

@@ -10,8 +10,9 @@ use tokio::sync::watch;
 use super::inputs::{Inputs, Values};
 use super::instances::{InstanceResolver, UnresolvedInstance};
 use super::matching::{ANY, effective_url, is_drained, is_match, parse_names};
+use super::retained::{self, UrlParts};
 use super::rules::{Override, Router, Rules, Side};
-use super::saved::{Owner, REGISTRY_WAIT};
+use super::saved::{Owner, REGISTRY_WAIT, Update};
 use super::{DiscoveryLevel, Providers, Registry, Url, go, restarts};
 use crate::error::{RecipeError, Result};
 
@@ -63,20 +64,45 @@ impl Subscription {
         let paths = [registry.client.root(), root, registry.instances_root()].join(",");
         let selection = ["application", "provided-by", "protocol", "classifier"]
             .map(|key| self.consumer.get(key).unwrap_or_default());
+        let categories: Vec<&str> = self.dirs.iter().map(|(category, _)| &**category).collect();
         Owner {
+            service: self.consumer.service_key(),
+            name: format!(
+                "{paths},{level},{},{},{}",
+                registry.keep_last,
+                selection.join("&"),
+                categories.join("&")
+            ),
             root: root.to_owned(),
-            name: format!("{paths},{level},{},{}", registry.keep_last, selection.join("&")),
+            category: if categories.contains(&"providers") { "providers" } else { categories[0] }.to_owned(),
         }
     }
 
-    /// The view that the cache file describes, if it has this service.
+    /// Restores what [`save`](Self::save) has written, if the cache file has this subscription.
     pub async fn saved_view(&mut self) -> Option<View> {
-        let values = self.registry.saved.as_ref()?.load(&self.owner(), &self.consumer.service_key()).await?;
-        (!values.is_empty()).then(|| {
-            // A provider that is slow to serve its metadata must not make the registry look unreadable.
-            self.instances.max_fetch_wait = Some(REGISTRY_WAIT / 2);
-            self.resolve(&mut Inputs::replay(values), &View::default())
-        })
+        let values = self.registry.saved.as_ref()?.load(&self.owner()).await?;
+        // A provider that is slow to serve its metadata must not make the registry look unreadable.
+        self.instances.max_fetch_wait = Some(REGISTRY_WAIT / 2);
+        self.instances.restore(&values);
+        let candidates = retained::load(&values, retained::PROVIDERS).map(UrlParts::into_url).collect();
+        let mut view = self.resolve(&mut Inputs::replay(values), &View { candidates, ..View::default() });
+        // What is registered by now is unknown, so the last list stands in for it.
+        if view.nothing_registered {
+            view.providers = view.usable.clone();
+        }
+        Some(view)
+    }
+
+    /// Saves all that `view` was computed from: the inputs, and what earlier passes have left.
+    fn save(&self, inputs: &Values, view: &View) {
+        let Some(file) = &self.registry.saved else { return };
+        let mut values = inputs.clone();
+        self.rules.save(&mut values);
+        self.instances.save(&mut values);
+        if view.nothing_registered {
+            retained::save(&mut values, retained::PROVIDERS, view.candidates.iter().map(UrlParts::of));
+        }
+        file.store(self.owner(), Update { values, has_providers: !view.nothing_registered });
     }
 
     /// Publishes a view after every change. Returns only on a permanent error.
@@ -87,10 +113,7 @@ impl Subscription {
             let previous = views.borrow().clone();
             let view = self.resolve(&mut inputs, &previous);
             if let Some(values) = inputs.end_pass()?.filter(|values| *values != published) {
-                if let Some(saved) = &self.registry.saved {
-                    let keep_providers = view.nothing_registered && self.registry.keep_last;
-                    saved.store(&self.owner(), &self.consumer.service_key(), values.clone(), keep_providers);
-                }
+                self.save(&values, &view);
                 for instance in view.unresolved.iter().filter(|new| !previous.unresolved.contains(new)) {
                     instance.log(&self.consumer);
                 }

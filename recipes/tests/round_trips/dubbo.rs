@@ -79,6 +79,32 @@ async fn a_report_reads_the_inputs_of_a_pass_together() {
     assert_eq!(report.providers.len(), 30);
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_export_deletes_old_revisions_that_are_its_own_and_unused() {
+    let server = server();
+    let (zk, _) = connect(&server).await;
+    let registry = Registry::new(&zk);
+    let on_port = |port| [services("10.0.0.1", 1).remove(0).with_port(port)];
+    let _lasting = registry.export("shop", &on_port(1)).await.unwrap();
+    let dirs = ["/dubbo/metadata/shop", "/dubbo/shop"];
+    let path = format!("{}/{}", dirs[0], zk.children(dirs[0]).await.unwrap().0[0]);
+    let lasting = zk.get(&path).await.unwrap();
+    // As Java writes it. Its instance can return after a session expiry, and does not restore the node.
+    let foreign = format!("{}/{}", dirs[0], "a".repeat(32));
+    zk.create(&foreign, serde_json::json!(MetadataInfo::new("shop", &on_port(2))).to_string()).await.unwrap();
+    for port in 3..60 {
+        registry.export("shop", &on_port(port)).await.unwrap().unregister().await.unwrap();
+    }
+    let cleaned_up = || tokio::time::sleep(std::time::Duration::from_secs(1));
+    cleaned_up().await;
+    let _last = registry.export("shop", &on_port(60)).await.unwrap();
+    cleaned_up().await;
+    assert_eq!(zk.children(dirs[0]).await.unwrap().0.len(), 16 + 3);
+    assert_eq!(zk.children(dirs[1]).await.unwrap().0.len(), 16 + 2);
+    assert_eq!(zk.get(&path).await.unwrap(), lasting);
+    zk.get(&foreign).await.unwrap();
+}
+
 struct Frozen;
 
 #[zk_recipes::async_trait]

@@ -1,5 +1,6 @@
 //! Sequential round trips of operations on many nodes, which must not grow with their number. Time is virtual.
 
+mod cache_file;
 mod client;
 mod dubbo;
 mod recipes;

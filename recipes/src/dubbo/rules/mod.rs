@@ -23,7 +23,7 @@ use tags::{TagRouter, TagRule};
 use yaml::Warnings;
 pub(super) use yaml::from_yaml;
 
-use super::inputs::Inputs;
+use super::inputs::{Inputs, Values, node_key};
 use super::{Registry, Url};
 
 /// Positions in the router chain, on the scale of the `priority` of a `routers` URL.
@@ -147,6 +147,13 @@ impl Rules {
         self.conditions.end_pass(inputs);
     }
 
+    /// Replaces the text of each invalid rule with that of the rule in effect.
+    pub fn save(&self, values: &mut Values) {
+        self.overrides.save(values);
+        self.tags.save(values);
+        self.conditions.save(values);
+    }
+
     fn path(&self, key: &str, kind: &str) -> Option<String> {
         self.registry.config_path("", &format!("{key}.{kind}")).ok().filter(|_| !key.is_empty())
     }
@@ -168,6 +175,8 @@ struct Cache<T>(BTreeMap<String, Entry<T>>);
 struct Entry<T> {
     text: String,
     rule: T,
+    /// What `rule` was parsed from.
+    valid_text: String,
     used: bool,
 }
 
@@ -179,7 +188,7 @@ impl<T: Default> Cache<T> {
         let entry = self.0.entry(path.to_owned()).or_default();
         if !std::mem::replace(&mut entry.used, true) {
             let text = inputs.text(path);
-            if text != entry.text {
+            if text != entry.text && inputs.is_loaded(path) {
                 let body = text.trim_start_matches('\u{feff}');
                 let mut warnings = Warnings::new();
                 match if body.trim().is_empty() { Ok(T::default()) } else { parse(body, &mut warnings) } {
@@ -187,7 +196,7 @@ impl<T: Default> Cache<T> {
                         for problem in warnings {
                             tracing::warn!(path, problem, "dubbo: likely mistake in a rule");
                         }
-                        entry.rule = rule;
+                        (entry.rule, entry.valid_text) = (rule, text.clone());
                     }
                     Err(error) => {
                         tracing::warn!(path, error, "dubbo: invalid rule; the previous one stays in effect")
@@ -197,6 +206,11 @@ impl<T: Default> Cache<T> {
             }
         }
         &entry.rule
+    }
+
+    fn save(&self, values: &mut Values) {
+        let invalid = self.0.iter().filter(|(_, entry)| entry.text != entry.valid_text);
+        values.extend(invalid.map(|(path, entry)| (node_key(path), vec![entry.valid_text.clone()])));
     }
 
     fn end_pass(&mut self, inputs: &Inputs) {
