@@ -48,7 +48,7 @@ impl Candidates for List {
 
 const CALL: Call<'static> = Call {
     method: "m",
-    key: "",
+    key: None,
     hash_nodes: None,
     now_ms: 0,
     tag: "",
