@@ -109,6 +109,10 @@ pub use ops::{
     MultiResult, Node, OneShot, Parents, ReadResult, Reconfig, Set, Watch, WatchBuilder,
 };
 pub use retry::RetryPolicy;
+// For the `zk` program only.
+#[cfg(feature = "sasl")]
+#[doc(hidden)]
+pub use sasl::NO_SASL_ON_SERVER;
 pub use session::Cleanup;
 pub use settings::ClientConfig;
 pub use state::{SessionState, SessionStates, SessionTicket};

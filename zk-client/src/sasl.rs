@@ -14,6 +14,9 @@ use crate::transport::Transport;
 /// DIGEST-MD5 needs two round trips, and Kerberos three.
 const ROUND_TRIPS_MAX: i32 = 5;
 
+/// A cause in `Error::Connect`, which has it only as text.
+pub const NO_SASL_ON_SERVER: &str = "the server has no SASL configuration for these credentials";
+
 /// The server rejected the credentials, so trying other servers is pointless.
 #[derive(Debug, thiserror::Error)]
 #[error("the server rejected the SASL credentials: wrong user name, password or ticket")]
@@ -43,7 +46,7 @@ pub(crate) async fn log_in(
             Ok(None) => return Ok(()),
             Err(error) if reply.is_some() => return Err(io::Error::other(error)),
             Err(_) if xid == 1 => {
-                return Err(io::Error::other("the server has no SASL configuration for these credentials"));
+                return Err(io::Error::other(NO_SASL_ON_SERVER));
             }
             // With `allowSaslFailedClients`, a failure is a success reply without a token.
             Err(_) => return Err(io::Error::other(Denied)),

@@ -30,6 +30,8 @@ mod platform;
 mod program;
 mod runtime;
 mod server;
+#[doc(hidden)]
+pub mod tools;
 
 #[doc(hidden)]
 pub use compat::*;

@@ -54,5 +54,8 @@ pub use registration::Registration;
 pub use registry::{DiscoveryLevel, Registry};
 pub use report::{ConsumerReport, ProviderReport, ProviderState, RuleReport, ServiceReport};
 pub use rules::check_rule;
+// For the `zk` program only.
+#[doc(hidden)]
+pub use rules::validate_rule;
 pub use services::Services;
 pub use url::{Url, UrlError};

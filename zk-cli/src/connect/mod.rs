@@ -166,7 +166,7 @@ impl Common {
 /// The authentication error, if the last connection attempt failed because the server has no SASL. The client retries
 /// in that case, since another server may have it, and reports the cause only as text.
 fn sasl_unsupported(last_attempt: &str) -> Option<Error> {
-    last_attempt.contains("has no SASL configuration").then(|| {
+    last_attempt.contains(zk_client::NO_SASL_ON_SERVER).then(|| {
         Error::new(Exit::Denied, last_attempt)
             .with_hint("use digest:USER:PASSWORD, or configure SASL on the server")
     })

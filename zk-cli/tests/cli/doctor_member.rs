@@ -288,6 +288,16 @@ fn a_rollback_needs_a_trust_store_that_java_can_read() {
 }
 
 #[test]
+fn a_ttl_node_of_apache_3_5_3_is_reported() {
+    use zk_server::storage::{NodeStat, SnapshotSink};
+    let mut loader = zk_server::tree::TreeLoader::new(0);
+    for (path, ephemeral_owner) in [("", 0), ("/zookeeper", 0), ("/ttl", i64::MIN | 1 << 42)] {
+        loader.node(path, None, -1, &NodeStat { ephemeral_owner, ..NodeStat::default() }).unwrap();
+    }
+    Member::start(loader.finish()).doctor(&[]).expect("data", "error", "/ttl will never expire");
+}
+
+#[test]
 fn a_history_that_was_set_aside_is_reported_until_it_is_deleted() {
     let member = Member::start(Tree::new(0));
     let copy = member.dir.path().join("data/set-aside-100000005-1");

@@ -4,6 +4,6 @@
 pub mod backup;
 pub(crate) mod config_files;
 pub(crate) mod load;
-pub(crate) mod storage;
+pub mod storage;
 pub(crate) mod tree_file;
 pub(crate) mod worker;

@@ -200,9 +200,17 @@ mod tests {
     /// Such a node can also arrive from a leader or a backup.
     #[test]
     fn a_legacy_ttl_node_is_not_deleted_as_an_orphan() {
-        for (owner, is_kept) in [(i64::MIN | 1000, true), (1000, false), (-1 << 60, false)] {
+        for (owner, is_kept) in [
+            (i64::MIN | 1000, true),
+            (i64::MIN | 1 << 42, true),
+            (!(7 << 60), true),
+            (129 << 56, false),
+            (1000, false),
+            (-1 << 60, false),
+        ] {
             let mut tree = tree_with(owner);
             assert_eq!(tree.orphan_owners().next().is_none(), is_kept);
+            assert_eq!(tree.legacy_ttl_node().is_some(), is_kept);
             crate::disk::backup::start_new_history(&mut tree, Zxid(1));
             assert_eq!(tree.ephemerals_count() == 1, is_kept);
         }

@@ -16,6 +16,11 @@ use crate::dubbo::Url;
 /// assert_eq!(problems, ["unknown key `forse` is ignored"]);
 /// ```
 pub fn check_rule(text: &str) -> Vec<String> {
+    validate_rule(text).unwrap_or_else(|error| vec![error])
+}
+
+/// Like [`check_rule`], but fails if consumers reject the rule.
+pub fn validate_rule(text: &str) -> Result<Vec<String>, String> {
     #[derive(serde::Deserialize)]
     struct Kind {
         configs: Option<IgnoredAny>,
@@ -33,7 +38,7 @@ pub fn check_rule(text: &str) -> Vec<String> {
             _ => Err("it has no `configs`, `tags` or `conditions`".into()),
         })
     };
-    parsed.map_or_else(|error| vec![format!("invalid rule: {error}")], |()| warnings)
+    parsed.map(|()| warnings).map_err(|error| format!("invalid rule: {error}"))
 }
 
 /// Like [`check_rule`], for a `routers` URL.

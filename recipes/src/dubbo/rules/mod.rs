@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(super) use check::check_router;
-pub use check::check_rule;
+pub use check::{check_rule, validate_rule};
 use conditions::{Condition, ConditionRouter};
 pub(super) use overrides::{Override, Side};
 pub(super) use patterns::Flag;

@@ -83,7 +83,8 @@ impl AdminServer {
                 match self.get("snapshot?streaming=true").await {
                     // Earlier releases also reply this while they write a periodic snapshot.
                     Err(error)
-                        if error.exit == Exit::Unavailable && error.to_string().contains("not in sync") =>
+                        if error.exit == Exit::Unavailable
+                            && error.to_string().contains(zk_server::tools::NOT_IN_SYNC) =>
                     {
                         tokio::time::sleep(POLL_INTERVAL).await;
                     }

@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use clap::{ArgGroup, Args};
 use indicatif::HumanBytes;
 use serde_json::json;
-use zk_server::backup::{self, BackupError};
+use zk_server::tools::backup::{self, BackupError};
 
 use crate::error::{Result, corrupt};
 use crate::output::{escape, note, print_json, print_line};

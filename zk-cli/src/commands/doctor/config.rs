@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use zk_server::backup::Installation;
-use zk_server::cli::{self, Command, Environment};
 use zk_server::config::{ConfigError, Origin, Overrides, PropertySource, ServerConfig, Warning, keys};
+use zk_server::tools::backup::Installation;
+use zk_server::tools::cli::{self, Command, Environment};
 use zk_server::{StartError, diagnostics, exec_with_kerberos_environment};
 
 use super::DoctorArgs;

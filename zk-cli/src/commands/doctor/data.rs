@@ -4,10 +4,10 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use indicatif::HumanBytes;
-use zk_server::backup::{self, BackupError};
 use zk_server::config::ServerConfig;
-use zk_server::storage::{SnapshotName, VERSION_DIR};
-use zk_server::tree::Tree;
+use zk_server::tools::backup::{self, BackupError};
+use zk_server::tools::storage::{SnapshotName, VERSION_DIR};
+use zk_server::tools::tree::Tree;
 
 use super::config::LocalMember;
 use super::ensemble::{compare_digests, compare_membership};
@@ -237,7 +237,9 @@ impl LocalMember {
             );
         }
         if let Some(path) = &tree.legacy_ttl_node {
-            let message = format!("{path} is a TTL node of Apache 3.5.3, which zk-server does not support");
+            let message = format!(
+                "{path} will never expire: it is a TTL node of Apache 3.5.3, or has lost its session on server 128"
+            );
             report.error(
                 CHECK,
                 message,

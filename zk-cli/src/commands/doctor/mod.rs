@@ -22,7 +22,7 @@ use clap::{Args, ValueEnum};
 use serde_json::json;
 use zk_client::Host;
 use zk_server::config::HostPort;
-use zk_server::zab::ensemble::Ensemble;
+use zk_server::tools::zab::ensemble::Ensemble;
 
 use self::config::LocalMember;
 use self::report::{Check, Report, Status, list};

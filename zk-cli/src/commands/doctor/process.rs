@@ -6,8 +6,8 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System, UpdateKind};
-use zk_server::cli::{self, Command, ConfigSource, Environment};
 use zk_server::config::{CONFIG_BYTES_MAX, Overrides};
+use zk_server::tools::cli::{self, Command, ConfigSource, Environment};
 
 /// The simple names of Apache's main classes, and the end of the name of its executable jar.
 const APACHE_MAINS: [&str; 3] = [".QuorumPeerMain", ".ZooKeeperServerMain", "fatjar.jar"];

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use zk_client::rustls::ClientConfig;
 use zk_client::{Client, Host};
 use zk_server::config::ServerId;
-use zk_server::zab::ensemble::Ensemble;
+use zk_server::tools::zab::ensemble::Ensemble;
 
 use crate::commands::ensemble::status::{lag, listed_addresses};
 use crate::connect::Common;

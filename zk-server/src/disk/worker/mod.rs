@@ -8,7 +8,7 @@ use std::sync::Arc;
 use zk_proto::Zxid;
 
 use self::config_saver::ConfigSaver;
-use self::lineage::Lineage;
+use self::lineage::{Change, Lineage, Loss};
 use super::config_files::ConfigFiles;
 use crate::disk::load::load_on_own_thread;
 use crate::disk::storage::displace::{make_room_for_log, make_room_for_snapshot};
@@ -210,11 +210,13 @@ impl StorageWorker {
                 let last = pin.zxid;
                 let replaced = log.last();
                 log.close()?;
-                let unrelated =
-                    !pin.is_related() && self.lineage.is_lost_by_installing(&self.shared.tree.read());
-                if unrelated || pin.is_incomplete() || last < self.store.committed() {
-                    self.save_history(replaced, pin.encoded_size())?;
-                }
+                let committed = self.store.committed();
+                let loss = self.lineage.verdict(Change::Install {
+                    tree: &self.shared.tree.read(),
+                    pin: &pin,
+                    committed,
+                });
+                self.save_history(loss, replaced, pin.encoded_size())?;
                 if self.purges {
                     make_room_for_snapshot(&self.dirs, last, pin.encoded_size())?;
                 }
@@ -262,15 +264,16 @@ impl StorageWorker {
         Ok((log, Some(done)))
     }
 
-    /// Copies the history before the leader's, of this many bytes, replaces it. A failure is fatal, which leaves the
+    /// On a loss, copies the history before the leader's, of this many bytes, replaces it. A failure is fatal, which leaves the
     /// history in place.
-    fn save_history(&mut self, last: Zxid, bytes: u64) -> Result<(), IoError> {
-        if !self.saved && !self.damaged {
+    fn save_history(&mut self, loss: Option<Loss>, last: Zxid, bytes: u64) -> Result<(), IoError> {
+        if let Some(cause) = loss.filter(|_| !self.saved && !self.damaged) {
             let replacement = Replacement { bytes, purges: self.purges };
             let copy = set_aside(&self.dirs, last, replacement, &self.shared.budget.copy_awaits_room)?;
             self.saved = true;
             tracing::error!(
                 last_zxid = %last,
+                %cause,
                 copy = %copy.display(),
                 "possible data loss: the leader is replacing this server's history and may lack its data, as \
                  happens when empty servers form a quorum first. The history was set aside; see docs/operating/recovery.md#possible-data-loss"
@@ -300,9 +303,7 @@ impl StorageWorker {
     ) -> Result<(TxnLog, Result<Box<Recovered>, CannotTruncate>), DiskError> {
         let last = log.last();
         log.close()?;
-        if self.lineage.is_lost_by_truncation(zxid) {
-            self.save_history(last, 0)?;
-        }
+        self.save_history(self.lineage.verdict(Change::TruncateAfter(zxid)), last, 0)?;
         match self.store.truncate(zxid) {
             Ok(()) => {
                 let recovered = self.recover()?;

@@ -23,6 +23,7 @@ impl Member {
             PeerState::Looking => self.start_election(now, shell),
             PeerState::Leading => {
                 let mut out = Vec::new();
+                debug_assert!(!self.data.is_tree_released, "a leader would hand out an emptied tree");
                 let elected = Elected {
                     me: self.options.me,
                     epochs: self.epochs,
@@ -122,6 +123,7 @@ impl Member {
     }
 
     fn stopped(&mut self, now: Now, next: Next, shell: &mut dyn MemberShell) {
+        debug_assert!(!self.data.is_tree_released, "a role would begin with an emptied tree");
         match next {
             Next::Election => self.start_election(now, shell),
             Next::Become(state, leader) => {

@@ -134,6 +134,7 @@ impl Replica {
         session: SessionId,
         last_write: Option<Zxid>,
     ) {
+        debug_assert!(self.waiting.has(conn), "the barrier was not raised");
         let mut path = Vec::new();
         path.put_str("/");
         // Also sent for an idle session, because the leader may refuse the confirmation.

@@ -153,6 +153,12 @@ pub(super) fn all_sessions(tree: &Tree, tick_ms: u64, now: Now) -> SessionTracke
     for (id, timeout_ms) in tree.sessions() {
         sessions.add(SessionId(id), timeout_ms, session::NO_OWNER, now.mono_ms);
     }
+    if let Some(path) = tree.legacy_ttl_node() {
+        tracing::warn!(
+            ?path,
+            "this node never expires: it is a TTL node of Apache 3.5.3, or has lost its session on server 128"
+        );
+    }
     // Trees from Apache can contain ephemerals whose session is gone. Let that session expire at once, so that a
     // transaction deletes them on all servers.
     for owner in tree.orphan_owners() {

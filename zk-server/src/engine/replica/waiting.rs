@@ -115,6 +115,10 @@ impl WaitingRequests {
     /// sent.
     pub fn answer(&mut self, conn: ConnId, what: &PendingRequest, answer: Vec<u8>) -> Vec<Done> {
         let Some(queue) = self.conns.get_mut(&conn) else { return Vec::new() };
+        debug_assert!(
+            queue.front().is_some_and(|first| first.answer.is_none()),
+            "a reply that could be sent was held back"
+        );
         let Some(waiting) = queue.iter_mut().find(|w| w.answer.is_none() && w.what == *what) else {
             return Vec::new();
         };

@@ -60,6 +60,7 @@ impl AclTable {
         let list: AclList = acl.iter().cloned().map(Acl::into_owned).collect();
         let slot = match self.free.pop() {
             Some(slot) => {
+                debug_assert!(slot != OPEN && self.lists[slot as usize].is_none(), "a free slot is in use");
                 self.lists[slot as usize] = Some((list, 1));
                 slot
             }
@@ -70,6 +71,10 @@ impl AclTable {
         };
         self.encoded_bytes += 8 + key.len() as u64;
         self.by_list.insert(key, slot);
+        debug_assert!(
+            self.by_list.len() + self.free.len() + 1 == self.lists.len(),
+            "a slot is neither used nor free"
+        );
         self.bytes += size(acl);
         slot
     }
@@ -92,8 +97,13 @@ impl AclTable {
         self.dropped_bytes
     }
 
+    fn is_live(&self, slot: u32) -> bool {
+        slot == OPEN || matches!(self.lists.get(slot as usize), Some(Some(_)))
+    }
+
     /// Adds a reference to the slot.
     pub fn retain(&mut self, slot: u32) {
+        debug_assert!(self.is_live(slot));
         if let Some(Some((_, count))) = self.lists.get_mut(slot as usize) {
             *count += 1;
         }
@@ -101,6 +111,7 @@ impl AclTable {
 
     /// Drops a reference to the slot.
     pub fn release(&mut self, slot: u32) {
+        debug_assert!(self.is_live(slot));
         if slot == OPEN {
             return;
         }
@@ -120,6 +131,7 @@ impl AclTable {
 
     /// The list in a slot.
     pub fn get(&self, slot: u32) -> &AclList {
+        debug_assert!(self.is_live(slot), "a released ACL would read as the open one");
         match self.lists.get(slot as usize) {
             Some(Some((list, _))) => list,
             _ => &self.open,

@@ -67,6 +67,7 @@ impl ChildIndex {
 
     /// Adds a node. It must not be in the index.
     pub fn insert(&mut self, slab: &Slab, idx: NodeIdx) {
+        debug_assert!(self.find(slab, slab.parent(idx), slab.name(idx)).is_none(), "two nodes have one path");
         let hash = hash(&self.hasher, slab.parent(idx), slab.name(idx));
         let entry = Entry::new(hash, idx);
         let shard = self.shard(hash);
@@ -82,6 +83,7 @@ impl ChildIndex {
 
     /// Removes a node, whose name and parent are still in its slot.
     pub fn remove(&mut self, slab: &Slab, idx: NodeIdx) {
+        debug_assert!(self.find(slab, slab.parent(idx), slab.name(idx)) == Some(idx));
         let hash = hash(&self.hasher, slab.parent(idx), slab.name(idx));
         let is_node = |entry: &Entry| entry.idx() == idx;
         let shard = self.shard(hash);

@@ -409,7 +409,9 @@ impl Tree {
 
     /// The path of a TTL node of Apache 3.5.3, if there is one. Its negative owner reads as a session that does not exist.
     pub fn legacy_ttl_node(&self) -> Option<String> {
-        let (_, node) = self.all_ephemerals().find(|&(owner, _)| owner < 0 && !self.has_session(owner))?;
+        let (_, node) = self
+            .all_ephemerals()
+            .find(|&(owner, _)| owner::may_be_legacy_ttl(owner) && !self.has_session(owner))?;
         Some(self.path(node))
     }
 

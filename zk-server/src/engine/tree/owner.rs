@@ -38,9 +38,10 @@ pub fn ttl(ms: i64) -> i64 {
     (TTL_MARK | (ms as u64 & TTL_BITS)) as i64
 }
 
-/// Whether Apache 3.5.3 could have marked a TTL node so. Some sessions of the server with the ID 128 look the same.
+/// Whether Apache 3.5.3 has likely marked a TTL node so: the sign bit, and either up to two million years or its maximum.
+/// The sessions of the server with the ID 128 look the same, and the values in between are those of further servers.
 pub(super) fn may_be_legacy_ttl(raw: i64) -> bool {
-    raw as u64 & !TTL_BITS == CONTAINER as u64
+    raw as u64 >> 56 == 0x80 || raw as u64 == 0x8fff_ffff_ffff_ffff
 }
 
 #[cfg(test)]

@@ -33,6 +33,7 @@ impl Default for Repr {
 impl SortedSet {
     /// A set of two distinct elements. Callers store a single element inline instead.
     pub(super) fn pair(a: u32, b: u32) -> Self {
+        debug_assert!(a != b);
         SortedSet { repr: Repr::Run(vec![a.min(b), a.max(b)]) }
     }
 
@@ -176,6 +177,7 @@ impl Runs {
 
 /// Inserts a value, growing the capacity by half instead of doubling it.
 fn insert_tight(run: &mut Vec<u32>, at: usize, value: u32) {
+    debug_assert!(run.len() < RUN_MAX && run.binary_search(&value) == Err(at));
     if run.len() == run.capacity() {
         run.reserve_exact((run.len() / 2).max(2));
     }

@@ -21,8 +21,10 @@ pub(super) fn snapshot(state: &State, dirs: &DataDirs, request: &Request) -> Res
     if !state.config.serialize_last_processed_zxid {
         return Err(Rejection::internal("snapshot requires serializeLastProcessedZxid.enabled=true"));
     }
-    let reason = "the server is not in sync; retry later";
-    let (zxid, written) = state.core.snapshot_now(true).ok_or_else(|| Rejection::unavailable(reason))?;
+    let (zxid, written) = state
+        .core
+        .snapshot_now(true)
+        .ok_or_else(|| Rejection::unavailable(crate::ops::reports::NOT_IN_SYNC))?;
     if written.recv() != Ok(true) {
         return Err(Rejection::internal("failed to write the snapshot; see the server log"));
     }

@@ -27,6 +27,9 @@ use crate::ops::format::{
 use crate::platform;
 use crate::runtime::state::State;
 
+/// The AdminServer's error for a snapshot that is worth requesting again. Every release of `zk backup` waits on this text.
+pub const NOT_IN_SYNC: &str = "the server is not in sync; retry later";
+
 /// How long to wait for the I/O threads to list their connections.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 

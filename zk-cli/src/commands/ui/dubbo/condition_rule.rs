@@ -1,7 +1,7 @@
 //! A service's condition rule, and the conditions in it that drain a provider.
 
 use serde_json::{Value, json};
-use zk_recipes::dubbo::check_rule;
+use zk_recipes::dubbo::validate_rule;
 
 use super::rule_text;
 use crate::commands::inspect::cache::Reader;
@@ -190,8 +190,8 @@ impl ConditionRule {
 
     /// Fails if consumers reject the rule. They may still use an earlier version, which an edit would not change.
     fn ensure_valid(&self) -> Result<()> {
-        match check_rule(&self.text).into_iter().find(|problem| problem.starts_with("invalid rule")) {
-            Some(problem) if !self.text.is_empty() => {
+        match validate_rule(&self.text) {
+            Err(problem) if !self.text.is_empty() => {
                 Err(format!("fix {} first: {problem}", self.path).into())
             }
             _ => Ok(()),

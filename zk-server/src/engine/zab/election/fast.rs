@@ -181,6 +181,10 @@ impl FastElection {
 
     /// Moves to another server's round, and proposes its vote if that beats the opening vote.
     fn join_round(&mut self, m: &mut Member, now_ms: u64, round: i64, vote: Vote, out: &mut Vec<Output>) {
+        debug_assert!(
+            round > m.round || m.vote == Vote::NONE,
+            "a server with a candidate never returns to an earlier round"
+        );
         m.round = round;
         self.received.clear();
         let opening = m.opening_vote(round);
@@ -235,6 +239,7 @@ impl FastElection {
 
     /// Adopts `vote` and broadcasts it.
     fn propose(&mut self, m: &mut Member, now_ms: u64, vote: Vote, out: &mut Vec<Output>) {
+        debug_assert!(m.state == PeerState::Looking, "a decided vote is final");
         m.vote = vote;
         if m.votes() {
             self.received.insert(m.me, m.report(now_ms));

@@ -65,6 +65,10 @@ pub(super) struct Barrier {
 
 impl Barrier {
     pub(super) fn wait(&mut self, waiter: Waiter, zxid: Zxid) {
+        debug_assert!(
+            self.waiting.back().is_none_or(|last| last.zxid <= zxid),
+            "syncs are answered in the order of their zxids"
+        );
         self.waiting.push_back(Waiting { waiter, zxid, round: self.sent + 1 });
     }
 
@@ -189,6 +193,10 @@ impl Leader {
             LeaderNotice { timeout_ms, has_other_quorum, ..self.notice }
                 .encode_ping(zxid, link.outbox.tail());
             if link.up_to_date {
+                debug_assert!(
+                    link.pings.back().is_none_or(|last| *last <= round),
+                    "a reply confirms all earlier rounds"
+                );
                 link.pings.push_back(round);
             }
         }

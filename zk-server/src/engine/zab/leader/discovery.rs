@@ -87,6 +87,7 @@ impl Leader {
 
     /// Chooses the next epoch once a quorum has reported.
     pub(super) fn choose_epoch(&mut self, now_ms: u64, out: &mut Vec<Output>) {
+        debug_assert!(self.phase == Phase::Discovery, "a leader chooses one epoch");
         if !self.electorates.quorum(|sid| self.reported.contains(&sid)) {
             return;
         }
@@ -94,6 +95,7 @@ impl Leader {
             return self.step_down(StepDownReason::EpochsExhausted, out);
         }
         self.epoch = Epoch(self.highest.0 + 1);
+        debug_assert!(self.epoch > self.epochs.accepted, "the new epoch has been promised before");
         self.enter(Phase::EpochAcks, now_ms);
         out.push(Output::WriteAccepted(self.epoch));
         self.send_epoch(now_ms);
@@ -111,6 +113,7 @@ impl Leader {
 
     /// Sends LEADERINFO to the learners that wait for it.
     fn send_epoch(&mut self, now_ms: u64) {
+        debug_assert!(self.phase != Phase::Discovery, "the epoch is not chosen yet");
         let mut info = Vec::new();
         ToLearner::LeaderInfo { epoch: self.epoch }.encode(&mut info);
         let mut gaps = self.gaps.clone();
@@ -206,6 +209,8 @@ impl Leader {
 
     /// Starts synchronization once enough servers have accepted the epoch.
     fn count_epoch_acks(&mut self, now_ms: u64, history: &History, out: &mut Vec<Output>) {
+        debug_assert!(self.phase == Phase::EpochAcks, "synchronization starts once");
+        debug_assert!(self.empty.is_subset(&self.accepted) && self.overruled.is_subset(&self.ahead));
         if !self.can_begin_with(|sid| self.accepted.contains(&sid)) {
             return;
         }

@@ -231,6 +231,10 @@ impl Leader {
     pub(crate) fn mark_successor(&mut self, mark: &Proposal) {
         let Some(Handover { stage, .. }) = &mut self.handover else { return };
         let Stage::Draining { successor } = *stage else { return };
+        debug_assert!(
+            self.committed == self.proposed && mark.zxid > self.proposed,
+            "the mark must be the only uncommitted transaction"
+        );
         *stage = Stage::Marked { successor, zxid: mark.zxid };
         if let Some(link) = self.by_server.get(&successor).and_then(|conn| self.links.get_mut(conn)) {
             ToLearner::encode_proposal(mark, link.outbox.tail());

@@ -133,6 +133,7 @@ impl Leader {
         out: &mut Vec<Output>,
     ) {
         let Some(link) = self.links.get(&conn) else { return };
+        debug_assert!(link.step == Step::Waiting, "a learner gets one transfer");
         let view = View {
             avoid_snapshot: self.notice.records_moves
                 && link.current == Some(self.summary.0)
@@ -168,6 +169,10 @@ impl Leader {
                 self.queue_history(now_ms, conn, from, history);
             }
             Transfer::Trunc(common) => {
+                debug_assert!(
+                    common < link.last && common <= self.committed,
+                    "a truncation must end at a committed transaction"
+                );
                 ToLearner::Trunc(common).encode(link.outbox.tail());
                 self.queue_history(now_ms, conn, common, history);
             }
@@ -222,6 +227,11 @@ impl Leader {
     /// outbox must already cover everything up to `from`. Committed transactions are sent with their COMMIT;
     /// followers also get outstanding proposals.
     fn queue_history(&mut self, now_ms: u64, conn: PeerConn, from: Zxid, history: &History) {
+        debug_assert!(
+            matches!(self.phase, Phase::Synchronization | Phase::Broadcast),
+            "no quorum has accepted the epoch"
+        );
+        debug_assert!(from >= history.base(), "the learner's log would have a gap");
         let kind = self.links.get(&conn).and_then(|link| link.transfer);
         let in_flight = self.links.values().filter(|link| link.transfer == kind).count() as u64;
         let Some(link) = self.links.get_mut(&conn) else { return };
@@ -389,6 +399,10 @@ impl Leader {
 
     fn up_to_date(&mut self, now_ms: u64, conn: PeerConn) {
         let Some(link) = self.links.get_mut(&conn) else { return };
+        debug_assert!(
+            self.phase == Phase::Broadcast && link.step == Step::Synced,
+            "a learner would serve too early"
+        );
         ToLearner::UpToDate.encode(link.outbox.tail());
         link.outbox.append(std::mem::take(&mut link.held));
         link.up_to_date = true;

@@ -68,6 +68,7 @@ impl Learner {
     }
 
     fn propose(&mut self, proposal: Proposal, out: &mut Vec<Output>) {
+        debug_assert!(self.staged.is_empty(), "a proposal would overtake the staged ones");
         let Proposal { zxid, .. } = proposal;
         // The leader's first counter is configurable, but the epoch must be its own.
         match self.in_flight.propose(zxid, Some(self.epoch)) {
@@ -127,6 +128,7 @@ impl Learner {
 
     /// Sends one ACK per newly durable transaction, because Apache's ACKs are not cumulative.
     pub(super) fn acknowledge(&mut self, out: &mut Vec<Output>) {
+        debug_assert!(self.phase == Phase::Broadcast, "an ACK would pass for that of NEWLEADER");
         let mut acks = Vec::new();
         self.in_flight.take_acks(|zxid| acks.push(ToLeader::Ack(zxid)));
         if self.role != Role::Observer {

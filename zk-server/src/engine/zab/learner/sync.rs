@@ -72,6 +72,7 @@ impl Learner {
             self.phase = Phase::Syncing;
         } else {
             self.phase = Phase::Truncating;
+            debug_assert!(self.staged.is_empty() && !self.tree_ahead, "truncation precedes all transactions");
             out.push(Output::Truncate(target));
         }
     }
@@ -140,6 +141,10 @@ impl Learner {
         match self.in_flight.propose(proposal.zxid, None) {
             Ok(Proposed::Known) => {}
             Ok(Proposed::New) => {
+                debug_assert!(
+                    self.staged.back().is_none_or(|last| last.zxid < proposal.zxid),
+                    "staged out of order"
+                );
                 self.staged_bytes += proposal.payload.len() as u64;
                 self.staged.push_back(proposal);
             }
@@ -207,6 +212,11 @@ impl Learner {
 
     /// Writes the verified state to disk.
     fn persist(&mut self, now_ms: u64, out: &mut Vec<Output>) {
+        debug_assert!(matches!(self.phase, Phase::Syncing | Phase::Verifying));
+        debug_assert!(
+            self.staged.front().is_none_or(|next| next.zxid > self.in_flight.committed_to()),
+            "a committed transaction was not applied"
+        );
         self.phase = Phase::Persisting;
         // The queued write makes the disk match the tree even if this attempt ends.
         self.tree_ahead = false;
@@ -230,6 +240,7 @@ impl Learner {
             return;
         }
         self.heard_ms = now_ms;
+        debug_assert!(self.epochs.accepted == epoch, "an epoch is accepted before it becomes current");
         self.epochs.current = epoch;
         self.in_flight.settle(self.covered);
         self.retry_state.refused = 0;
@@ -243,6 +254,7 @@ impl Learner {
     }
 
     pub(super) fn up_to_date(&mut self, out: &mut Vec<Output>) {
+        debug_assert!(self.epochs.current == self.epoch, "a learner serves only a durable history");
         if let Some(ensemble) = self.announced.take().filter(|announced| !self.is_undecided(announced)) {
             self.activate(ensemble, None, out);
         }
