@@ -352,8 +352,16 @@ impl Exporter {
             .instance
             .as_ref()
             .is_none_or(|old| old.instance().metadata(REVISION) != instance.metadata(REVISION));
+        // dubbo-go reads missing metadata again only after a change among the instances.
+        let has_restored = !is_new_revision
+            && (plan.missing_metadata.is_some()
+                || plan.missing_go_metadata.is_some() && !registry.has_go_metadata_among_instances());
+        if has_restored {
+            self.started_ms += 1;
+            instance = instance.registered_at(self.started_ms);
+        }
         match &nodes.instance {
-            Some(registered) if registered.instance().payload == instance.payload => {}
+            Some(registered) if registered.instance().payload == instance.payload && !has_restored => {}
             Some(registered) => {
                 instance.id = registered.instance().id;
                 registered.update(instance).await?;

@@ -22,6 +22,8 @@ const FETCH_RETRY: Duration = Duration::from_secs(10);
 /// Instances that are asked before a fetch reports a failure and pauses.
 const FETCH_ATTEMPTS: usize = 3;
 
+/// The key prefix of the metadata that providers have served.
+const FETCHED: &str = "fetched:";
 const PENDING: &str = "its metadata is being fetched";
 
 /// A registered instance whose services are unknown, from [`Directory::unresolved`](super::Directory::unresolved).
@@ -62,6 +64,8 @@ pub(super) struct InstanceResolver {
     pub max_fetch_wait: Option<Duration>,
     /// The last metadata of each process. It bridges the time until a new revision is available.
     known: BTreeMap<Process, Arc<MetadataInfo>>,
+    /// Fetched metadata from the cache file, by input key. Each stands in until its first fetch succeeds.
+    saved: Values,
     /// The processes for which the last pass has used `known`.
     bridged: BTreeSet<Process>,
     /// A result of the last pass.
@@ -85,6 +89,8 @@ impl InstanceResolver {
     }
 
     pub fn restore(&mut self, values: &Values) {
+        self.saved = values.clone();
+        self.saved.retain(|key, value| key.starts_with(FETCHED) && value.len() == 1);
         for (metadata, processes) in
             retained::load::<(MetadataInfo, Vec<Process>)>(values, retained::METADATA)
         {
@@ -195,20 +201,21 @@ impl InstanceResolver {
             }
             json
         } else {
-            let key = format!("fetched:{application}/{revision}{process}");
+            let key = format!("{FETCHED}{application}/{revision}{process}");
             let targets = self.fetches.entry(key.clone()).or_default();
             targets.send_replace(instances.to_vec());
             let fetched = inputs.read(&key, |_, slot| {
                 let source = registry.metadata_source.clone();
-                let fetch = fetch(source, revision.clone(), targets.subscribe(), slot.clone());
+                let saved = self.saved.remove(&key);
+                let fetch = fetch(source, revision.clone(), targets.subscribe(), slot.clone(), saved.clone());
                 let max_wait = self.max_fetch_wait;
                 if max_wait == Some(Duration::ZERO) {
-                    slot.set(Ok(Vec::new()));
+                    slot.set(Ok(saved.clone().unwrap_or_default()));
                 }
                 Box::pin(async move {
                     let mut fetch = std::pin::pin!(fetch);
                     if timeout(max_wait.unwrap_or(Duration::MAX), &mut fetch).await.is_err() {
-                        slot.set_if_loading(Vec::new());
+                        slot.set_if_loading(saved.unwrap_or_default());
                         fetch.await;
                     }
                 })
@@ -270,8 +277,9 @@ async fn fetch(
     revision: String,
     mut instances: watch::Receiver<Vec<Instance>>,
     slot: Slot,
+    saved: Option<Vec<String>>,
 ) {
-    let fail = |reason: String| slot.set(Ok(vec![reason, String::new()]));
+    let fail = |reason: String| slot.set(Ok(saved.clone().unwrap_or_else(|| vec![reason, String::new()])));
     let mut attempts = 0;
     for turn in 0usize.. {
         let targets = instances.borrow_and_update().clone();

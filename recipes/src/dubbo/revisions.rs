@@ -7,8 +7,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::TryStreamExt;
-use zk_client::{Client, Result};
+use zk_client::{Client, Result, ServerCode, Stat};
 
 use super::application::REVISION;
 use super::{MetadataInfo, Registry, go};
@@ -19,8 +20,6 @@ use crate::internal::paths::list;
 pub(super) const MARK: &str = "\t\n";
 /// The newest unused revisions stay, because their instances may be about to register.
 const KEPT: usize = 16;
-/// The most nodes of a directory that one run deletes.
-const BATCH: usize = 64;
 /// A longer list of names would approach a client's default frame limit.
 const MAX_LISTED: i32 = 20_000;
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,7 +34,7 @@ pub(super) fn delete_old(registry: &Registry, application: &str, written: Vec<St
             written.iter().filter_map(|path| path.rsplit_once('/')).filter(|(dir, _)| *dir != instances)
         {
             if let Err(error) = clean(&client, dir, &instances).await {
-                tracing::info!(dir, %error, "dubbo: old revisions were not deleted");
+                tracing::warn!(dir, %error, "dubbo: old revisions were not deleted");
             }
         }
     }));
@@ -52,20 +51,26 @@ async fn clean(client: &Client, dir: &str, instances: &str) -> Result<()> {
     let mut names = list(client, dir).await?;
     let used = in_use(client, instances).await?;
     names.retain(|name| go::is_revision(name) && !used.contains(name));
-    let stats = names.into_iter().map(|name| async move {
+    let reads = names.into_iter().map(|name| async move {
         let path = format!("{dir}/{name}");
-        client.exists(&path).await.map(|stat| (Reverse(stat.map(|stat| stat.mzxid)), path))
+        let own = read(client, &path).await?.filter(|(json, _)| is_from_export(json));
+        Result::Ok(own.map(|(_, stat)| (Reverse(stat.mzxid), stat.version, path)))
     });
-    let newest_first: BTreeSet<_> = client.pipeline(stats).try_collect().await?;
-    let deletions = newest_first.into_iter().skip(KEPT).take(BATCH).map(|(_, path)| async move {
-        match client.get(&path).optional().await? {
-            Some((json, stat)) if is_from_export(&json) => {
-                client.delete(&path).version(stat.version).if_exists().await
-            }
-            _ => Ok(()),
-        }
-    });
+    let newest_first: BTreeSet<_> = client.pipeline(reads).try_collect().await?;
+    let deletions = newest_first
+        .into_iter()
+        .flatten()
+        .skip(KEPT)
+        .map(|(_, version, path)| async move { client.delete(&path).version(version).if_exists().await });
     client.pipeline(deletions).try_collect().await
+}
+
+/// Skips a node of a provider with other credentials.
+async fn read(client: &Client, path: &str) -> Result<Option<(Bytes, Stat)>> {
+    match client.get(path).optional().await {
+        Err(error) if error.code() == Some(ServerCode::NO_AUTH) => Ok(None),
+        result => result,
+    }
 }
 
 fn is_from_export(json: &[u8]) -> bool {
@@ -76,7 +81,7 @@ async fn in_use(client: &Client, dir: &str) -> Result<BTreeSet<String>> {
     let reads = list(client, dir)
         .await?
         .into_iter()
-        .map(|id| async move { client.get(&format!("{dir}/{id}")).optional().await });
+        .map(|id| async move { read(client, &format!("{dir}/{id}")).await });
     let nodes: Vec<_> = client.pipeline(reads).try_collect().await?;
     let instances = nodes.iter().flatten().filter_map(|(json, _)| Instance::decode(json).ok());
     Ok(instances.filter_map(|instance| instance.metadata(REVISION).map(str::to_owned)).collect())

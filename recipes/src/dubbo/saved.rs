@@ -57,8 +57,6 @@ pub(super) struct Owner {
     pub name: String,
     /// Relative to the chroot, like the paths in an entry.
     pub root: String,
-    /// The category without which an entry is of no use.
-    pub category: String,
 }
 
 impl Owner {
@@ -74,7 +72,7 @@ impl Owner {
         }
         let mut nodes = entry.keys().filter_map(|key| key.strip_prefix("node:")).peekable();
         let is_own = |path: &str| path.strip_prefix(&self.root).is_some_and(|rest| rest.starts_with('/'));
-        entry.contains_key(&self.category) && (nodes.peek().is_none() || nodes.any(is_own))
+        nodes.peek().is_none() || nodes.any(is_own)
     }
 }
 
@@ -182,12 +180,7 @@ mod tests {
     use super::*;
 
     fn owner(service: &str) -> Owner {
-        Owner {
-            service: service.into(),
-            root: "/dubbo".into(),
-            name: "default".into(),
-            category: "providers".into(),
-        }
+        Owner { service: service.into(), root: "/dubbo".into(), name: "default".into() }
     }
 
     #[test]

@@ -74,7 +74,6 @@ impl Subscription {
                 categories.join("&")
             ),
             root: root.to_owned(),
-            category: if categories.contains(&"providers") { "providers" } else { categories[0] }.to_owned(),
         }
     }
 

@@ -8,7 +8,7 @@ use serde_json::json;
 use zk_client::{Client, Parents};
 use zk_recipes::discovery::Instance;
 use zk_recipes::discovery::balance::{Call, RoundRobin};
-use zk_recipes::dubbo::{Directory, MetadataInfo, Registry, Url};
+use zk_recipes::dubbo::{ApplicationRegistry, Directory, MetadataInfo, Registry, Url};
 
 use crate::{connect, server};
 
@@ -138,4 +138,34 @@ async fn a_group_without_providers_leaves_an_entry_of_the_first_format_alone() {
     settle().await;
     let started = tokio::time::timeout(Duration::from_secs(9), registry(&offline).subscribe(&consumer)).await;
     assert_eq!(called(&started.unwrap().unwrap()).len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_old_entry_of_a_service_that_never_had_a_provider_opens() {
+    let (server, file) = (server(), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, json!({"a.B": {"configurators": [], "routers": []}}).to_string()).unwrap();
+    let registry = Registry::new(&offline(&server).await).cache_file(file.path());
+    let consumer = "consumer://h/a.B".parse().unwrap();
+    tokio::time::timeout(Duration::from_secs(9), registry.subscribe(&consumer)).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn saved_metadata_stands_in_until_a_provider_serves_its_revision() {
+    let (server, file) = (server(), tempfile::NamedTempFile::new().unwrap());
+    let ((zk, _), offline) = (connect(&server).await, offline(&server).await);
+    let metadata = json!(MetadataInfo::new("shop", &["tri://h:1/a.B".parse().unwrap()])).to_string();
+    std::fs::write(&file, json!({"a.B": {"fetched:shop/r": [metadata]}}).to_string()).unwrap();
+    let local = [("dubbo.metadata.revision".to_owned(), "r".to_owned())];
+    let _instance = ApplicationRegistry::new(&zk).register("shop", "h", 1, local).await.unwrap();
+    for zk in [zk, offline] {
+        let registry = Registry::new(&zk)
+            .metadata_source(crate::dubbo::Frozen)
+            .keep_last_when_empty(false)
+            .cache_file(file.path());
+        let directory =
+            registry.subscribe(&"consumer://h/a.B?provided-by=shop".parse().unwrap()).await.unwrap();
+        assert_eq!(called(&directory).len(), 1);
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        assert_eq!(called(&directory).len(), 1, "after the fetch has timed out");
+    }
 }

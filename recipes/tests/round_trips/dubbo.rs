@@ -92,6 +92,8 @@ async fn an_export_deletes_old_revisions_that_are_its_own_and_unused() {
     // As Java writes it. Its instance can return after a session expiry, and does not restore the node.
     let foreign = format!("{}/{}", dirs[0], "a".repeat(32));
     zk.create(&foreign, serde_json::json!(MetadataInfo::new("shop", &on_port(2))).to_string()).await.unwrap();
+    let unreadable = zk_client::Acl::new(zk_client::Perms::ADMIN, "world", "anyone");
+    zk.create(&format!("{}/{}", dirs[0], "b".repeat(32)), "").acl(vec![unreadable]).await.unwrap();
     for port in 3..60 {
         registry.export("shop", &on_port(port)).await.unwrap().unregister().await.unwrap();
     }
@@ -99,13 +101,22 @@ async fn an_export_deletes_old_revisions_that_are_its_own_and_unused() {
     cleaned_up().await;
     let _last = registry.export("shop", &on_port(60)).await.unwrap();
     cleaned_up().await;
-    assert_eq!(zk.children(dirs[0]).await.unwrap().0.len(), 16 + 3);
+    assert_eq!(zk.children(dirs[0]).await.unwrap().0.len(), 16 + 4);
     assert_eq!(zk.children(dirs[1]).await.unwrap().0.len(), 16 + 2);
     assert_eq!(zk.get(&path).await.unwrap(), lasting);
     zk.get(&foreign).await.unwrap();
+
+    // dubbo-go reads missing metadata again only when an instance changes.
+    for path in [path.replace("/metadata", ""), path] {
+        zk.delete(&path).await.unwrap();
+        cleaned_up().await;
+        assert!(
+            zk.get(&path).await.unwrap().1.czxid < zk.get("/services/shop/10.0.0.1:1").await.unwrap().1.mzxid
+        );
+    }
 }
 
-struct Frozen;
+pub struct Frozen;
 
 #[zk_recipes::async_trait]
 impl MetadataSource for Frozen {

@@ -51,8 +51,11 @@ async fn lead(zk: &Client, name: &str) -> Result {
 }
 
 /// Registers a provider, and waits until a new subscription has found it.
-async fn provide(registry: &Registry, consumer: &Url, url: Url) -> Result {
-    let mut directory = registry.subscribe(consumer).await?;
+async fn provide(registry: &Registry, consumer: &Url, url: Url, name: &str) -> Result {
+    // An interface's directories and mapping are permanent, as in Dubbo, so only consumers use ever new ones.
+    let _absent = registry.subscribe(&consumer.clone().with_path(name)).await?;
+    let url = url.with("version", name);
+    let mut directory = registry.subscribe(&consumer.clone().with("version", name)).await?;
     let export = registry.export("shop", std::slice::from_ref(&url)).await?;
     while !directory.providers().iter().any(|provider| provider.address() == url.address()) {
         directory.changed().await?;
@@ -72,7 +75,7 @@ async fn main() -> Result {
     let [connect, me] = &args[..] else { return Err("usage: soak_client CONNECT_STRING NUMBER".into()) };
     let zk = Client::connect(connect).session_timeout(Duration::from_secs(2)).await?;
     zk.ensure_path("/holder").await?;
-    let (registry, consumer) = (Registry::new(&zk), "consumer://127.0.0.1/shop.Cart".parse()?);
+    let (registry, consumer) = (Registry::new(&zk), "consumer://127.0.0.1/shop.Cart?version=*".parse()?);
     let provider = |port| Url::new("tri", format!("127.0.0.{me}")).with_port(port).with_path("shop.Cart");
     let queue = JobQueue::new(&zk, "/jobs")
         .options(JobOptions::default().retention(RETENTION).failed_retention(RETENTION));
@@ -113,7 +116,7 @@ async fn main() -> Result {
         end = worker => Ok(end?),
         end = repeat(&locks, async |round| lock(&zk, &name(round)).await) => end,
         end = repeat(&terms, async |round| lead(&zk, &name(round)).await) => end,
-        end = repeat(&registrations, async |round| provide(&registry, &consumer, provider((2 + round % 60_000) as u16)).await) => end,
+        end = repeat(&registrations, async |round| provide(&registry, &consumer, provider((2 + round % 60_000) as u16), &name(round)).await) => end,
         end = repeat(&jobs, async |round| run_job(&queue, &name(round), round).await) => end,
     }
 }
