@@ -53,6 +53,8 @@ struct Nodes {
     instance: Option<discovery::Registration>,
     /// The nodes with metadata for dubbo-go that this task has written among the instances.
     placeholders: BTreeSet<String>,
+    /// The persistent metadata nodes that were written after the instance was.
+    unannounced: BTreeSet<String>,
 }
 
 impl SharedInstance {
@@ -231,7 +233,7 @@ impl Exporter {
     }
 
     async fn unregister(&self) -> Result<()> {
-        let Nodes { urls, instance, placeholders } = std::mem::take(&mut *self.shared.nodes.lock().await);
+        let Nodes { urls, instance, placeholders, .. } = std::mem::take(&mut *self.shared.nodes.lock().await);
         // The instance goes last, or consumers would fall back to the URLs.
         self.unregister_urls(urls).await?;
         if let Some(instance) = instance {
@@ -296,7 +298,10 @@ impl Exporter {
             loop {
                 let create = client.create(path, json.clone() + revisions::MARK).parents(Parents::Persistent);
                 match if is_ephemeral { create.ephemeral() } else { create }.or_set().await {
-                    Ok(_) => return Ok::<_, RecipeError>(()),
+                    Ok(_) => {
+                        nodes.lock().await.unannounced.extend((!is_ephemeral).then(|| path.clone()));
+                        return Ok::<_, RecipeError>(());
+                    }
                     Err(error) if error.is_no_node() => {}
                     Err(error) => reconnected(client, error).await?,
                 }
@@ -353,9 +358,7 @@ impl Exporter {
             .as_ref()
             .is_none_or(|old| old.instance().metadata(REVISION) != instance.metadata(REVISION));
         // dubbo-go reads missing metadata again only after a change among the instances.
-        let has_restored = !is_new_revision
-            && (plan.missing_metadata.is_some()
-                || plan.missing_go_metadata.is_some() && !registry.has_go_metadata_among_instances());
+        let has_restored = !is_new_revision && !nodes.unannounced.is_empty();
         if has_restored {
             self.started_ms += 1;
             instance = instance.registered_at(self.started_ms);
@@ -374,10 +377,10 @@ impl Exporter {
                 nodes.instance = Some(ServiceDiscovery::new(client, root).register(instance).await?);
             }
         }
+        let written = std::mem::take(&mut nodes.unannounced);
         // Restoring a node starts no clean-up, so that registries that cannot see each other's instances come to rest.
         if is_new_revision {
-            let written = plan.missing_metadata.into_iter().chain(plan.missing_go_metadata);
-            revisions::delete_old(registry, application, written.collect());
+            revisions::delete_old(registry, application, written);
         }
         let mut outdated = nodes.placeholders.clone();
         outdated.retain(|path| !path.ends_with(plan.metadata.revision()));

@@ -7,9 +7,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::TryStreamExt;
-use zk_client::{Client, Result, ServerCode, Stat};
+use futures::{StreamExt, TryStreamExt, stream};
+use zk_client::{Client, Error, Result, ServerCode};
 
 use super::application::REVISION;
 use super::{MetadataInfo, Registry, go};
@@ -20,24 +19,27 @@ use crate::internal::paths::list;
 pub(super) const MARK: &str = "\t\n";
 /// The newest unused revisions stay, because their instances may be about to register.
 const KEPT: usize = 16;
+/// A run passes over at most this many nodes of other writers, which every later run would read again.
+const MAX_FOREIGN: usize = 16;
+/// The application's own requests wait behind these.
+const IN_FLIGHT: usize = 64;
 /// A longer list of names would approach a client's default frame limit.
 const MAX_LISTED: i32 = 20_000;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Cleans up in the background, in the directories of these new nodes. The next new revision makes up for a failure.
-pub(super) fn delete_old(registry: &Registry, application: &str, written: Vec<String>) {
+pub(super) fn delete_old(registry: &Registry, application: &str, written: BTreeSet<String>) {
     let (client, instances) =
         (registry.client.clone(), format!("{}/{application}", registry.instances_root()));
-    tokio::spawn(tokio::time::timeout(TIMEOUT, async move {
-        // Metadata among the instances is ephemeral.
-        for (dir, _) in
-            written.iter().filter_map(|path| path.rsplit_once('/')).filter(|(dir, _)| *dir != instances)
-        {
-            if let Err(error) = clean(&client, dir, &instances).await {
-                tracing::warn!(dir, %error, "dubbo: old revisions were not deleted");
+    tokio::spawn(async move {
+        for (dir, _) in written.iter().filter_map(|path| path.rsplit_once('/')) {
+            match tokio::time::timeout(TIMEOUT, clean(&client, dir, &instances)).await {
+                Ok(Ok(())) | Ok(Err(Error::Closed)) => {}
+                Ok(Err(error)) => tracing::warn!(dir, %error, "dubbo: failed to delete old revisions"),
+                Err(_) => tracing::warn!(dir, "dubbo: timed out deleting old revisions"),
             }
         }
-    }));
+    });
 }
 
 async fn clean(client: &Client, dir: &str, instances: &str) -> Result<()> {
@@ -51,23 +53,29 @@ async fn clean(client: &Client, dir: &str, instances: &str) -> Result<()> {
     let mut names = list(client, dir).await?;
     let used = in_use(client, instances).await?;
     names.retain(|name| go::is_revision(name) && !used.contains(name));
-    let reads = names.into_iter().map(|name| async move {
+    let stats = names.into_iter().map(|name| async move {
         let path = format!("{dir}/{name}");
-        let own = read(client, &path).await?.filter(|(json, _)| is_from_export(json));
-        Result::Ok(own.map(|(_, stat)| (Reverse(stat.mzxid), stat.version, path)))
+        readable(client.exists(&path).await).map(|stat| Some((Reverse(stat?.mzxid), path)))
     });
-    let newest_first: BTreeSet<_> = client.pipeline(reads).try_collect().await?;
-    let deletions = newest_first
-        .into_iter()
-        .flatten()
-        .skip(KEPT)
-        .map(|(_, version, path)| async move { client.delete(&path).version(version).if_exists().await });
-    client.pipeline(deletions).try_collect().await
+    let newest_first: BTreeSet<_> = stream::iter(stats).buffered(IN_FLIGHT).try_collect().await?;
+    let mut foreign = 0;
+    // Metadata can be large, so only one node is read at a time.
+    for (_, path) in newest_first.into_iter().flatten().skip(KEPT) {
+        match readable(client.get(&path).optional().await)? {
+            Some((json, stat)) if is_from_export(&json) => {
+                client.delete(&path).version(stat.version).if_exists().await?
+            }
+            Some(_) if foreign == MAX_FOREIGN => break,
+            Some(_) => foreign += 1,
+            None => {}
+        }
+    }
+    Ok(())
 }
 
 /// Skips a node of a provider with other credentials.
-async fn read(client: &Client, path: &str) -> Result<Option<(Bytes, Stat)>> {
-    match client.get(path).optional().await {
+fn readable<T>(result: Result<Option<T>>) -> Result<Option<T>> {
+    match result {
         Err(error) if error.code() == Some(ServerCode::NO_AUTH) => Ok(None),
         result => result,
     }
@@ -81,8 +89,8 @@ async fn in_use(client: &Client, dir: &str) -> Result<BTreeSet<String>> {
     let reads = list(client, dir)
         .await?
         .into_iter()
-        .map(|id| async move { read(client, &format!("{dir}/{id}")).await });
-    let nodes: Vec<_> = client.pipeline(reads).try_collect().await?;
+        .map(|id| async move { readable(client.get(&format!("{dir}/{id}")).optional().await) });
+    let nodes: Vec<_> = stream::iter(reads).buffered(IN_FLIGHT).try_collect().await?;
     let instances = nodes.iter().flatten().filter_map(|(json, _)| Instance::decode(json).ok());
     Ok(instances.filter_map(|instance| instance.metadata(REVISION).map(str::to_owned)).collect())
 }

@@ -116,6 +116,18 @@ async fn an_export_deletes_old_revisions_that_are_its_own_and_unused() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_search_for_old_revisions_ends_in_a_backlog_of_other_writers() {
+    let server = server();
+    let (zk, _) = connect(&server).await;
+    let (registry, dir) = (Registry::new(&zk), "/dubbo/metadata/shop");
+    registry.export("shop", &services("10.0.0.1", 1)).await.unwrap().unregister().await.unwrap();
+    crate::create_all(&zk, &numbered(&format!("{dir}/"), 40)).await;
+    let _export = registry.export("shop", &services("10.0.0.1", 2)).await.unwrap();
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    assert_eq!(zk.children(dir).await.unwrap().0.len(), 42);
+}
+
 pub struct Frozen;
 
 #[zk_recipes::async_trait]
