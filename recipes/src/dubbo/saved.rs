@@ -12,12 +12,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::inputs::Values;
+use crate::internal::task::AbortOnDrop;
 
 /// Largest file, in bytes.
 const LEN_MAX: usize = 64 << 20;
 
 /// How long a subscription tries to read the registry before it falls back on the file.
 pub(super) const REGISTRY_WAIT: Duration = Duration::from_secs(3);
+
+const RETRY_PERIOD: Duration = Duration::from_secs(60);
 
 /// The value that holds an entry's [`Owner::name`]. Releases before 0.1.3 did not write it.
 const OWNER: &str = "registry";
@@ -43,7 +46,8 @@ struct Written {
 pub(super) struct CacheFile {
     path: Arc<PathBuf>,
     /// The updates that wait to be written.
-    pending: Arc<Mutex<BTreeMap<Owner, Update>>>,
+    pending: Mutex<BTreeMap<Owner, Update>>,
+    retry: Mutex<Option<AbortOnDrop>>,
     written: Arc<Mutex<Written>>,
     /// Whether the last subscription has waited for the registry in vain.
     pub has_timed_out: AtomicBool,
@@ -89,7 +93,13 @@ impl CacheFile {
         files.retain(|_, written| written.strong_count() > 0);
         let written = files.get(&path).and_then(Weak::upgrade).unwrap_or_default();
         files.insert(path.clone(), Arc::downgrade(&written));
-        CacheFile { path: Arc::new(path), pending: Arc::default(), written, has_timed_out: false.into() }
+        CacheFile {
+            path: Arc::new(path),
+            pending: Mutex::default(),
+            retry: Mutex::default(),
+            written,
+            has_timed_out: false.into(),
+        }
     }
 
     /// Returns the saved state of a subscription.
@@ -108,20 +118,28 @@ impl CacheFile {
     }
 
     /// Saves the state of a subscription in the background.
-    pub fn store(&self, owner: Owner, update: Update) {
+    pub fn store(self: &Arc<Self>, owner: Owner, update: Update) {
         self.pending.lock().insert(owner, update);
-        let (path, pending, written) = (self.path.clone(), self.pending.clone(), self.written.clone());
+        self.clone().flush();
+    }
+
+    fn flush(self: Arc<Self>) {
         drop(tokio::task::spawn_blocking(move || {
             let _updating = UPDATING.lock();
-            let mut updates = std::mem::take(&mut *pending.lock());
+            let mut updates = std::mem::take(&mut *self.pending.lock());
             if !updates.is_empty()
-                && let Err(error) = written.lock().update(&path, updates.clone(), LEN_MAX)
+                && let Err(error) = self.written.lock().update(&self.path, updates.clone(), LEN_MAX)
             {
-                tracing::error!(path = %path.display(), %error, "dubbo: failed to write the cache file");
-                // The next update tries again.
-                let mut newer = pending.lock();
+                tracing::error!(path = %self.path.display(), %error, "dubbo: failed to write the cache file; retrying in a minute");
+                let mut newer = self.pending.lock();
                 updates.append(&mut newer);
                 *newer = updates;
+                let file = Arc::downgrade(&self);
+                let retry = tokio::spawn(async move {
+                    tokio::time::sleep(RETRY_PERIOD).await;
+                    file.upgrade().map(Self::flush)
+                });
+                *self.retry.lock() = Some(AbortOnDrop(retry.abort_handle()));
             }
         }));
     }
@@ -197,6 +215,19 @@ mod tests {
         assert_eq!(save(&mut process, "b"), (true, "ab".into()));
         assert_eq!(save(&mut process, "c"), (true, "bc".into()));
         assert_eq!(save(&mut process, "d"), (false, "bc".into()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_write_is_repeated_without_another_update() {
+        let obstacle = tempfile::NamedTempFile::new().unwrap();
+        let (dir, file) =
+            (obstacle.path().to_owned(), Arc::new(CacheFile::new(obstacle.path().join("cache"))));
+        file.store(owner("s"), Update { values: Values::new(), has_providers: false });
+        tokio::time::sleep(RETRY_PERIOD * 3 / 2).await;
+        drop(obstacle);
+        tokio::time::sleep(RETRY_PERIOD).await;
+        assert!(file.load(&owner("s")).await.is_some());
+        std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
