@@ -18,7 +18,6 @@ import (
 	"dubbo.apache.org/dubbo-go/v3/client"
 	"dubbo.apache.org/dubbo-go/v3/common"
 	"dubbo.apache.org/dubbo-go/v3/common/constant"
-	"dubbo.apache.org/dubbo-go/v3/config"
 	_ "dubbo.apache.org/dubbo-go/v3/imports"
 	"dubbo.apache.org/dubbo-go/v3/protocol"
 	triple "dubbo.apache.org/dubbo-go/v3/protocol/triple/triple_protocol"
@@ -52,24 +51,9 @@ func (*Desk) Rename(_ context.Context, item *Item, name string) (*Item, error) {
 	return &Item{item.Id, append(item.Names, name)}, nil
 }
 
-func providePlain(application, port, version string) {
+func providePlain(application, port string) {
 	hessian.RegisterPOJO(&Item{})
-	// The server API of this version cannot export a service without generated code.
-	if version == "3.3.0" {
-		config.SetProviderService(&Desk{})
-		service := config.NewServiceConfigBuilder().SetInterface("shop.Desk").Build()
-		service.Token = "secret"
-		must(0, config.Load(config.WithRootConfig(config.NewRootConfigBuilder().
-			SetApplication(config.NewApplicationConfigBuilder().SetName(application).Build()).
-			AddRegistry("zk", config.NewRegistryConfigBuilder().SetProtocol("zookeeper").SetAddress(os.Args[1]).Build()).
-			AddProtocol("dubbo", config.NewProtocolConfigBuilder().SetName("dubbo").SetPort(port).Build()).
-			SetProvider(config.NewProviderConfigBuilder().AddService("Desk", service).Build()).
-			Build())))
-		return
-	}
-	srv := must(instance(application, dubbo.WithProtocol(protocol.WithDubbo(), protocol.WithPort(must(strconv.Atoi(port))))).NewServer())
-	must(0, srv.Register(&Desk{}, nil, server.WithInterface("shop.Desk"), server.WithToken("secret")))
-	go func() { must(0, srv.Serve()) }()
+	exportDesk(application, port)
 }
 
 func must[T any](value T, err error) T {
@@ -178,7 +162,7 @@ func run(words []string) (reply map[string]any) {
 	case command[0] == "new" && command[1] == "provider":
 		provide(command[2], command[3])
 	case command[0] == "new" && command[1] == "plain":
-		providePlain(command[2], command[3], command[4])
+		providePlain(command[2], command[3])
 	case command[0] == "new" && command[1] == "consumer":
 		calling.client = must(instance(command[2]).NewClient())
 	case command[0] == "calls":

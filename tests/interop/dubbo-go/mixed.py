@@ -108,7 +108,7 @@ def rust_calls_go(s):
 
 
 def rust_calls_go_over_dubbo(s):
-    go_process(s).new("plain", "desk", free_ports(1), GO_VERSION)
+    go_process(s).new("plain", "desk", free_ports(1))
     declarations = Path("declarations.txt").absolute()
     declarations.write_text("interface shop.Desk { shop.Item Rename(shop.Item, java.lang.String); } class shop.Item { long id; java.lang.String[] names; }")
     item = ["struct", {"id": ["Long", str(2**62 + 1)], "names": ["seq", ["tea"]]}]
