@@ -1,6 +1,7 @@
 //! An application that uses locks, a latch, Dubbo registrations and jobs without end. Usage: `soak_client CONNECT_STRING NUMBER`
 //!
 //! It answers each line of the standard input with its measurements, as JSON. The line `disconnect` also breaks its connection.
+//! `pause` first lets the activities finish their rounds, and holds them until `resume`.
 //! Most names are used only once, so that anything that is kept per name grows.
 
 use std::error::Error;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use peak_alloc::PeakAlloc;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader, stdin};
+use tokio::sync::RwLock;
 use tokio::time::{sleep, timeout};
 use zk_recipes::dubbo::{Registry, Url};
 use zk_recipes::jobs::{JobOptions, JobQueue, Schedule};
@@ -17,6 +19,9 @@ use zk_recipes::{Client, DistributedLock, Held, LeaderLatch};
 
 #[global_allocator]
 static HEAP: PeakAlloc = PeakAlloc;
+
+/// Each round of an activity holds this for reading.
+static ROUNDS: RwLock<()> = RwLock::const_new(());
 
 type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 
@@ -27,11 +32,13 @@ const RETENTION: Duration = Duration::from_secs(3);
 async fn repeat(successes: &AtomicU64, action: impl AsyncFn(u64) -> Result) -> Result {
     for round in 0.. {
         let limit = if round % 10 == 9 { Duration::from_millis(round / 10 % 20) } else { Duration::MAX };
+        let running = ROUNDS.read().await;
         match timeout(limit, action(round)).await {
             Ok(Ok(())) => _ = successes.fetch_add(1, Ordering::Relaxed),
             Ok(Err(error)) => eprintln!("{error}"),
             Err(_) => {}
         }
+        drop(running);
         sleep(PAUSE).await;
     }
     Ok(())
@@ -89,10 +96,13 @@ async fn main() -> Result {
 
     let [locks, terms, registrations, jobs] = <[AtomicU64; 4]>::default();
     let report = async {
-        let mut lines = BufReader::new(stdin()).lines();
+        let (mut lines, mut paused) = (BufReader::new(stdin()).lines(), None);
         while let Some(line) = lines.next_line().await? {
-            if line == "disconnect" {
-                zk.testing().kill_connection();
+            match &*line {
+                "disconnect" => zk.testing().kill_connection(),
+                "pause" => paused = Some(timeout(Duration::from_secs(60), ROUNDS.write()).await?),
+                "resume" => drop(paused.take()),
+                _ => {}
             }
             let measurements = json!({
                 "session": zk.session_id().0,

@@ -23,7 +23,7 @@ SETTINGS = ["snapCount=1000", "preAllocSize=1024", "autopurge.purgeInterval=5s",
 SERVER_METRICS = {"nodes": "zk_znode_count", "watches": "zk_watch_count", "sessions": "zk_global_sessions"}
 PATIENCE = 60
 # How far the median of the last quarter may exceed that of the second, in addition to a tenth. The first quarter is the warm-up.
-NOISE = {"resident KiB": 1024, "heap KiB": 64, "disk KiB": 2048, "nodes": 100, "watches": 15, "tasks": 10, "files": 4}
+NOISE = {"resident KiB": 1024, "heap KiB": 32, "disk KiB": 512, "nodes": 60}
 
 
 def process_gauges(pid):
@@ -104,11 +104,19 @@ class Soak(ExitStack):
         until(PATIENCE, "the lasting latch has one leader", lambda: sum(ask(client)["is_leader"] for client in self.clients) == 1)
 
     def sample(self):
+        """Measures at rest, because what is in progress depends on the machine's load."""
+        for client in self.clients:
+            ask(client, "pause")
+        time.sleep(0.3)
         gauges = {f"server {server.sid}": server_gauges(server) for server in self.ensemble.servers}
+        # The clients take their watches from server to server.
+        gauges["ensemble"] = {"watches": sum(values.pop("watches") for values in gauges.values())}
         for number, client in enumerate(self.clients, 1):
             reply = ask(client)
             self.sessions.add(reply["session"])
             gauges[f"client {number}"] = process_gauges(client.pid) | reply["gauges"]
+        for client in self.clients:
+            ask(client, "resume")
         for process, values in gauges.items():
             for name, value in values.items():
                 self.samples[process, name].append(value)
