@@ -28,7 +28,7 @@ IGNORED = re.compile(r"^(java|jvm|jdk|sun|jetty|file|path|line|native|user|log4j
 NAMESPACES = re.compile(r"_(read|write)_per_namespace$")
 
 # Metrics that Apache lacks.
-ADDED = re.compile(r"_budget_|_disk_|^early_purges$")
+ADDED = re.compile(r"_budget_|_disk_|^early_purges$|^containers_sweep_backlog$")
 
 
 def get(url: str) -> str:
