@@ -143,7 +143,7 @@ def console(page: Page, flooder: str) -> None:
     expect(rows(page, "Watches")).to_have_count(10)
     expect(page.get_by_role("button", name="Close session…")).to_be_hidden()
     close = """id => fetch(`/api/sessions/close?id=${id}`,
-        { method: "POST", headers: { Authorization: `Bearer ${localStorage.token}` } }).then(reply => reply.status)"""
+        { method: "POST", headers: { Authorization: `Bearer ${localStorage[Object.keys(localStorage).find(key => key.includes("token"))]}` } }).then(reply => reply.status)"""
     assert page.evaluate(close, session) == 403
 
     open_console(page, "--write")

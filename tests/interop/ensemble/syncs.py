@@ -88,6 +88,8 @@ def deposed(ensemble, learner, name, kind):
     if ensemble.settle() is not learner:
         raise Failed("the learner should lead")
     write(client, f"{name}-led", 10)
+    # A session that resumes makes a transaction in the next epoch, after which our leader prefers a snapshot.
+    client.stop()
     only = connect(f"127.0.0.1:{learner.port}")
     second.pause()
     known = set(logged(learner))
@@ -103,13 +105,13 @@ def deposed(ensemble, learner, name, kind):
     leader = ensemble.settle()
     if kind == "snap":
         # History went on in another way: an end of the learner's log that Apache's leaders do not find in theirs.
+        client.start()
         write(client, f"{name}-after", 10)
-    if AGAIN(client.exists, f"/{name}-alone-0"):
-        raise Failed("a transaction that one server had came back")
     since = len(leader.log())
     learner.start()
     ensemble.settle()
     check_kind(learner, leader, kind, since)
+    client.start()
     if AGAIN(client.exists, f"/{name}-alone-0"):
         raise Failed("a transaction that one server had came back")
     client.stop()
