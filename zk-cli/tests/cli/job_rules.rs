@@ -85,7 +85,7 @@ fn each_attempt_keeps_the_end_of_its_stderr() {
     let sandbox = Sandbox::new();
     let script = r#"case $ZK_JOB_ID in
         crash) seq 1000 >&2; printf 'Error: boom %s\n    at f (a.js:1)\n\nNode.js v20\n' $ZK_JOB_ATTEMPT >&2; exit 1;;
-        hang) trap 'echo stuck in step 2 >&2; exit 1' TERM; await never;;
+        hang) trap 'echo stuck in step 2 >&2; echo error >&2; exit 1' TERM; await never;;
     esac"#;
     let (zk, _worker) = (&sandbox.zk, worker(&sandbox, script));
     zk.run(&job("submit p --id hang --max-attempts 1 --attempt-timeout 3s"));
@@ -101,6 +101,7 @@ fn each_attempt_keeps_the_end_of_its_stderr() {
     let error = zk.fail(&job("wait hang"));
     assert!(error.contains("timed out") && error.contains("stuck in step 2"), "{error}");
     assert_eq!(zk.json(&job("status hang"))["history"][0]["outcome"], "timed_out");
+    assert!(zk.run(&job("list --search hang")).contains("  attempt timed out after 3s"));
 }
 
 #[test]

@@ -96,6 +96,16 @@ pub struct JobStatus {
     pub after_shards: Option<u32>,
 }
 
+/// Starts the stored error of an attempt that has timed out.
+pub(super) const TIMED_OUT: &str = "attempt timed out";
+
+impl JobStatus {
+    /// Whether [`JobStatus::error`] reports that the attempt exceeded its time limit.
+    pub fn has_timed_out(&self) -> bool {
+        self.error.as_ref().is_some_and(|error| error.starts_with(TIMED_OUT))
+    }
+}
+
 /// The effect of [`JobQueue::submit_with`](crate::jobs::JobQueue::submit_with).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]

@@ -22,18 +22,20 @@ pub fn detail(job: &JobStatus) -> Option<String> {
         }),
     ];
     let rules = rules.into_iter().flatten().filter(|_| job.state == JobState::Pending);
+    let summarize = if job.has_timed_out() { first_line } else { summary };
     job.progress
         .clone()
-        .or(job.error.as_deref().map(summary))
+        .or(job.error.as_deref().map(summarize))
         .or(rules.reduce(|all, next| all + "; " + &next))
+}
+
+fn first_line(error: &str) -> String {
+    without_colors(error.lines().next().unwrap_or_default())
 }
 
 /// The line of an error that most likely names its cause. Stack traces end in frames, hints or version numbers.
 fn summary(error: &str) -> String {
     let error = &without_colors(error);
-    if error.starts_with("attempt timed out") {
-        return error.lines().next().unwrap_or_default().to_owned();
-    }
     let lines: Vec<_> = error.lines().filter(|line| !line.starts_with(char::is_whitespace)).collect();
     let names_cause = |line: &&str| {
         let line = line.to_ascii_lowercase();
@@ -80,7 +82,6 @@ mod tests {
             ("Traceback (most recent call last):\n  File \"a.py\"\nKeyError: 'x' (1)", "KeyError: 'x' (1)"),
             ("\x1b[1;31mError\x1b[0m: x\n\x1b[90m    at error (a.js)\x1b[m", "Error: x"),
             ("starting\ndisk full (1)", "disk full (1)"),
-            ("attempt timed out after 1s: a\nerror", "attempt timed out after 1s: a"),
         ];
         for (error, expected) in cases {
             assert_eq!(summary(error), expected);
