@@ -147,7 +147,7 @@ fn read(
 }
 
 fn check_legacy_ttl_nodes(config: &ServerConfig, tree: &Tree) -> Result<(), StartError> {
-    let found = config.may_have_legacy_ttl_nodes.then(|| tree.legacy_ttl_node()).flatten();
+    let found = config.may_have_legacy_ttl_nodes.then(|| tree.legacy_ttl_nodes().next()).flatten();
     found.map_or(Ok(()), |path| Err(StartError::LegacyTtlNode(path)))
 }
 
@@ -210,7 +210,7 @@ mod tests {
         ] {
             let mut tree = tree_with(owner);
             assert_eq!(tree.orphan_owners().next().is_none(), is_kept);
-            assert_eq!(tree.legacy_ttl_node().is_some(), is_kept);
+            assert_eq!(tree.legacy_ttl_nodes().next().is_some(), is_kept);
             crate::disk::backup::start_new_history(&mut tree, Zxid(1));
             assert_eq!(tree.ephemerals_count() == 1, is_kept);
         }

@@ -236,9 +236,10 @@ impl LocalMember {
                 "set extendedTypesEnabled=true",
             );
         }
-        if let Some(path) = &tree.legacy_ttl_node {
+        if let Some(path) = tree.legacy_ttl_nodes.first() {
             let message = format!(
-                "{path} will never expire: it is a TTL node of Apache 3.5.3, or has lost its session on server 128"
+                "{path} will never expire: it is a TTL node of Apache 3.5.3, or has lost its session on server 128 (such nodes: {})",
+                tree.legacy_ttl_nodes.len()
             );
             report.error(
                 CHECK,

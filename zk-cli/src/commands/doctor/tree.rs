@@ -74,8 +74,8 @@ pub struct TreeSummary {
     possible_queues: HashMap<String, [bool; 2]>,
     /// Known only from files.
     pub has_ttl_nodes: bool,
-    /// A TTL node of Apache 3.5.3.
-    pub legacy_ttl_node: Option<String>,
+    /// The TTL nodes of Apache 3.5.3.
+    pub legacy_ttl_nodes: Vec<String>,
     pub has_quotas: bool,
 }
 
@@ -83,7 +83,7 @@ impl TreeSummary {
     pub fn of(tree: &Tree) -> Self {
         let mut summary = TreeSummary {
             has_quotas: tree.has_quotas(),
-            legacy_ttl_node: tree.legacy_ttl_node(),
+            legacy_ttl_nodes: tree.legacy_ttl_nodes().collect(),
             ..TreeSummary::default()
         };
         let mut pending = vec![ROOT];

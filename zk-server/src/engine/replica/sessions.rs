@@ -153,9 +153,11 @@ pub(super) fn all_sessions(tree: &Tree, tick_ms: u64, now: Now) -> SessionTracke
     for (id, timeout_ms) in tree.sessions() {
         sessions.add(SessionId(id), timeout_ms, session::NO_OWNER, now.mono_ms);
     }
-    if let Some(path) = tree.legacy_ttl_node() {
+    let mut legacy = tree.legacy_ttl_nodes();
+    if let Some(path) = legacy.next() {
         tracing::warn!(
             ?path,
+            others = legacy.count(),
             "this node never expires: it is a TTL node of Apache 3.5.3, or has lost its session on server 128"
         );
     }

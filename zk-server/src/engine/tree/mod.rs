@@ -407,12 +407,11 @@ impl Tree {
         self.ephemerals.iter().copied()
     }
 
-    /// The path of a TTL node of Apache 3.5.3, if there is one. Its negative owner reads as a session that does not exist.
-    pub fn legacy_ttl_node(&self) -> Option<String> {
-        let (_, node) = self
-            .all_ephemerals()
-            .find(|&(owner, _)| owner::may_be_legacy_ttl(owner) && !self.has_session(owner))?;
-        Some(self.path(node))
+    /// The paths of the TTL nodes of Apache 3.5.3. Their negative owners read as sessions that do not exist.
+    pub fn legacy_ttl_nodes(&self) -> impl Iterator<Item = String> + '_ {
+        self.all_ephemerals()
+            .filter(|&(owner, _)| owner::may_be_legacy_ttl(owner) && !self.has_session(owner))
+            .map(|(_, node)| self.path(node))
     }
 
     /// The owner of each ephemeral node whose session is gone, as in some trees from Apache.
