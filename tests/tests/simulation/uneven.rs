@@ -533,13 +533,16 @@ fn a_delayed_write_through_an_observer_master_has_no_effect_after_its_session_ha
     for follower in [1, 2] {
         let params = Params { observer_masters: true, nodes_without_hold: vec![2], ..ensemble(3, 1) };
         with_servers(params, |sim| {
-            let mut old = sim.connect_to(4)?;
+            let (mut old, mut bystander) = (sim.connect_to(4)?, sim.connect_to(4)?);
             sim.stall_connection(&old, 1000);
             sim.send_request(&mut old, &create("/stale"));
             sim.move_session(&old, follower)?;
             sim.wait_ms(5000)?;
             assert!(!sim.has_znode(3, "/stale"), "the session moved to server {follower}");
-            sim.create_via(4, "/later").map(drop)
+            sim.send_request(&mut bystander, &create("/later"));
+            let outcome = sim.await_reply(&bystander, 1000)?;
+            assert!(matches!(outcome, Outcome::Reply(_, ErrorCode::OK)), "another client: {outcome:?}");
+            Ok(())
         });
     }
 }

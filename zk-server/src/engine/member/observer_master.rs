@@ -4,8 +4,9 @@ use super::{Member, MemberShell, Now, PeerConn, Phase};
 use crate::engine::replica::Upstream;
 use crate::engine::zab::leader::{Following, ObserverMaster, Output, RequestOrigin};
 use crate::engine::zab::learner::{Forward, Output as LearnerOutput};
-use crate::engine::zab::wire::{QuorumPacket, kind};
+use crate::engine::zab::wire::{MOVED_WRITE, QuorumPacket, kind};
 use crate::engine::zab::{Epoch, ServerId};
+use bytes::Bytes;
 use zk_proto::{OpCode, Zxid};
 
 /// Sent in INFORMANDACTIVATE when no leader was designated.
@@ -127,14 +128,20 @@ impl Member {
                     todo.extend(more);
                 }
                 Output::Request { conn, session, cxid, op, body, auth, .. } => {
-                    let mut closing = Vec::new();
+                    let mut request = Forward { session, cxid, op, body, auth };
                     if op == OpCode::Sync as i32 {
                         master.syncing(RequestOrigin::Observer(conn));
-                    } else if !master.admit_write(conn, session, &mut closing) {
-                        todo.extend(closing);
-                        continue;
+                    } else if master.has_moved(conn, session) {
+                        if !learner.notice().fails_moved_writes {
+                            let mut closing = Vec::new();
+                            master.drop_moved_write(conn, &mut closing);
+                            todo.extend(closing);
+                            continue;
+                        }
+                        request =
+                            Forward { op: MOVED_WRITE, body: Bytes::new(), auth: Vec::new(), ..request };
                     }
-                    learner.request(Forward { session, cxid, op, body, auth }, &mut forwarded);
+                    learner.request(request, &mut forwarded);
                 }
                 Output::Revalidate { conn, session, timeout_ms, .. } => {
                     self.metrics.revalidation_requested();

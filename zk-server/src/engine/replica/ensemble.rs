@@ -19,6 +19,7 @@ use crate::engine::session::{NO_OWNER, SessionTracker};
 use crate::engine::tree::{Observer, SnapshotPin, Tree};
 use crate::engine::txn::{self, kind};
 use crate::engine::zab::leader::ReconfigView;
+use crate::engine::zab::wire::MOVED_WRITE;
 use crate::engine::zab::{Epoch, Proposal, ServerId};
 
 /// The highest zxid counter in an epoch. Reaching it forces a new epoch (ZOOKEEPER-1277).
@@ -348,6 +349,9 @@ impl Replica {
                     Some(prepare.create_session(session.0, timeout_ms, now, out))
                 });
             }
+            MOVED_WRITE => self.push(Origin::Server, |prepare, out| {
+                Some(prepare.refuse(session.0, cxid, ErrorCode::SESSION_MOVED, now, out))
+            }),
             _ => {
                 let Some(op) = OpCode::from_i32(op) else { return };
                 let known = self.sessions.check_owner(session, owner);

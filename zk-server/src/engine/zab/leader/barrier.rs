@@ -190,7 +190,8 @@ impl Leader {
         for link in self.links.values_mut().filter(|link| link.forwards() && !link.streaming) {
             let is_other = |sid| Some(sid) != link.sid && served.contains(&sid);
             let has_other_quorum = link.extended && self.electorates.quorum(is_other);
-            LeaderNotice { timeout_ms, has_other_quorum, ..self.notice }
+            let fails_moved_writes = link.extended && link.follower;
+            LeaderNotice { timeout_ms, has_other_quorum, fails_moved_writes, ..self.notice }
                 .encode_ping(zxid, link.outbox.tail());
             if link.up_to_date {
                 debug_assert!(

@@ -192,19 +192,21 @@ impl ObserverMaster {
         origin
     }
 
-    /// Whether an observer's write may be forwarded. One that the session sent before it moved could otherwise take effect
-    /// after its later requests. Only the leader can fail a write, so the observer's connection is closed instead.
-    pub(crate) fn admit_write(&mut self, conn: PeerConn, session: SessionId, out: &mut Vec<Output>) -> bool {
+    /// Whether a session has left an observer. Its writes from there must not take effect after its later requests.
+    pub(crate) fn has_moved(&self, conn: PeerConn, session: SessionId) -> bool {
         // The move counts from its request, because the leader takes this server and its observers for one owner.
         let moving = self.revalidating.iter().rev().find(|(asked, _)| *asked == session);
         let owner = moving.map(|(_, origin)| origin).or(self.owners.get(&session));
-        let has_moved = owner.is_some_and(|owner| *owner != RequestOrigin::Observer(conn));
-        if has_moved && self.serves(conn) {
+        owner.is_some_and(|owner| *owner != RequestOrigin::Observer(conn))
+    }
+
+    /// Disconnects an observer whose write can get no reply. Apache's observers would wait for it forever.
+    pub(crate) fn drop_moved_write(&mut self, conn: PeerConn, out: &mut Vec<Output>) {
+        if self.serves(conn) {
             let reason =
                 CloseReason::Unexpected { what: "write of a session that has moved", step: "serving" };
             self.inner.close(conn, reason, out);
         }
-        !has_moved
     }
 
     /// Forgets the owners of sessions that have ended, whenever their number has doubled.

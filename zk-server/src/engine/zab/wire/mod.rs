@@ -32,8 +32,8 @@ mod tests;
 use zk_proto::DecodeError;
 
 pub(crate) use extension::{
-    DiskCredit, LeaderExtension, LearnerExtension, Shortage, append_revalidate, append_with_offer,
-    last_zxid_seen, offered_gaps, offers_extensions,
+    DiskCredit, LeaderExtension, LearnerExtension, MOVED_WRITE, Shortage, append_revalidate,
+    append_with_offer, last_zxid_seen, offered_gaps, offers_extensions,
 };
 pub use hello::{Hello, HelloForm};
 pub(crate) use notice::LeaderNotice;

@@ -11,6 +11,7 @@ const MAGIC: &[u8; 4] = b"ZKRS";
 const COMMITS_MOVES: u8 = 1;
 const RECORDS_MOVES: u8 = 2;
 const HAS_OTHER_QUORUM: u8 = 4;
+const FAILS_MOVED_WRITES: u8 = 8;
 
 /// The leader's optional behavior. The default is that of Apache's leader.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -21,6 +22,8 @@ pub(crate) struct LeaderNotice {
     pub(crate) commits_moves: bool,
     /// It has a quorum even without the receiver.
     pub(crate) has_other_quorum: bool,
+    /// It accepts the operation `MOVED_WRITE` from the receiver.
+    pub(crate) fails_moved_writes: bool,
     /// It sends several PINGs within this time, in ms, so a longer silence means that it has failed.
     pub(crate) timeout_ms: Option<u32>,
 }
@@ -33,6 +36,7 @@ impl LeaderNotice {
                 records_moves: flags & (COMMITS_MOVES | RECORDS_MOVES) != 0,
                 commits_moves: flags & COMMITS_MOVES != 0,
                 has_other_quorum: flags & HAS_OTHER_QUORUM != 0,
+                fails_moved_writes: flags & FAILS_MOVED_WRITES != 0,
                 timeout_ms: Some(u32::from_be_bytes([a, b, c, d])).filter(|ms| *ms > 0),
             },
             _ => LeaderNotice::default(),
@@ -46,7 +50,8 @@ impl LeaderNotice {
         }
         let [a, b, c, d] = self.timeout_ms.unwrap_or(0).to_be_bytes();
         let flags = (u8::from(self.records_moves) * RECORDS_MOVES)
-            | (u8::from(self.has_other_quorum) * HAS_OTHER_QUORUM);
+            | (u8::from(self.has_other_quorum) * HAS_OTHER_QUORUM)
+            | (u8::from(self.fails_moved_writes) * FAILS_MOVED_WRITES);
         put_data(out, kind::PING, zxid.0, MAGIC, &[flags, a, b, c, d]);
     }
 }
@@ -60,7 +65,13 @@ mod tests {
         for (records_moves, timeout_ms) in [(false, None), (true, None), (false, Some(1)), (true, Some(1000))]
         {
             let has_other_quorum = timeout_ms.is_some();
-            let notice = LeaderNotice { records_moves, commits_moves: false, has_other_quorum, timeout_ms };
+            let notice = LeaderNotice {
+                records_moves,
+                commits_moves: false,
+                has_other_quorum,
+                fails_moved_writes: records_moves != has_other_quorum,
+                timeout_ms,
+            };
             let mut bytes = Vec::new();
             notice.encode_ping(Zxid(7), &mut bytes);
             let ping = QuorumPacket::decode(&mut bytes.as_slice().into(), 64).unwrap().unwrap();
