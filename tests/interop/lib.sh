@@ -3,6 +3,7 @@
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 cache=${ZK_INTEROP_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/zk-interop}
+mkdir -p "$cache"
 work=$(mktemp -d "${TMPDIR:-/tmp}/zk-interop.XXXXXX")
 super_digest='super:D/InIHSb7yEEbrWz8b9l71RjZJU=' # super:test
 server_pids=()
