@@ -117,7 +117,9 @@ class Soak(ExitStack):
             gauges[f"client {number}"] = process_gauges(client.pid) | reply["gauges"]
         # The master of the job queue has more of these, and that role moves from client to client.
         clients = [gauges[f"client {number}"] for number in "123"]
-        gauges["all clients"] = {name: sum(values.pop(name) for values in clients) for name in ("heap KiB", "tasks", "watches")}
+        for name in ("heap KiB", "tasks", "watches"):
+            for rank, value in zip(("lowest", "middle", "highest"), sorted(values.pop(name) for values in clients), strict=True):
+                gauges.setdefault(f"{rank} client", {})[name] = value
         for client in self.clients:
             ask(client, "resume")
         for process, values in gauges.items():
@@ -129,7 +131,7 @@ class Soak(ExitStack):
         print("The median of each quarter of the run:")
         for (process, name), values in self.samples.items():
             quarters = [median(values[len(values) * n // 4:len(values) * (n + 1) // 4]) for n in range(4)]
-            print(f"{process:11} {name:18}", *(f"{value:8.0f}" for value in quarters))
+            print(f"{process:14} {name:18}", *(f"{value:8.0f}" for value in quarters))
             if quarters[3] > 1.1 * quarters[1] + NOISE.get(name, 2):
                 grown.append(f"{name} of {process}")
         if grown:
