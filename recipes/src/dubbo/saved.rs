@@ -28,8 +28,8 @@ const OWNER: &str = "registry";
 /// Registries can share a file, even by different paths, so each update reads it again under this lock.
 static UPDATING: Mutex<()> = Mutex::new(());
 
-/// What was last written to each path that is in use.
-static WRITTEN: Mutex<BTreeMap<PathBuf, Weak<Mutex<Written>>>> = Mutex::new(BTreeMap::new());
+/// Each path that is in use has one writer, so that a retry cannot overwrite another registry's later update.
+static WRITERS: Mutex<BTreeMap<PathBuf, Weak<Writer>>> = Mutex::new(BTreeMap::new());
 
 type Entries = BTreeMap<String, Values>;
 
@@ -41,14 +41,21 @@ struct Written {
     in_use: BTreeSet<String>,
 }
 
+#[derive(Debug, Default)]
+struct Writer {
+    path: PathBuf,
+    /// The updates that wait to be written.
+    pending: Mutex<BTreeMap<Owner, Update>>,
+    /// Held by the flush that has yet to take `pending`. One is enough, and more would each block a thread on a hung disk.
+    next_flush: Arc<tokio::sync::Mutex<()>>,
+    retry: Mutex<Option<AbortOnDrop>>,
+    written: Mutex<Written>,
+}
+
 /// A JSON file with an entry for each subscription.
 #[derive(Debug)]
 pub(super) struct CacheFile {
-    path: Arc<PathBuf>,
-    /// The updates that wait to be written.
-    pending: Mutex<BTreeMap<Owner, Update>>,
-    retry: Mutex<Option<AbortOnDrop>>,
-    written: Arc<Mutex<Written>>,
+    writer: Arc<Writer>,
     /// Whether the last subscription has waited for the registry in vain.
     pub has_timed_out: AtomicBool,
 }
@@ -89,27 +96,23 @@ pub(super) struct Update {
 
 impl CacheFile {
     pub fn new(path: PathBuf) -> Self {
-        let mut files = WRITTEN.lock();
-        files.retain(|_, written| written.strong_count() > 0);
-        let written = files.get(&path).and_then(Weak::upgrade).unwrap_or_default();
-        files.insert(path.clone(), Arc::downgrade(&written));
-        CacheFile {
-            path: Arc::new(path),
-            pending: Mutex::default(),
-            retry: Mutex::default(),
-            written,
-            has_timed_out: false.into(),
-        }
+        let path = std::path::absolute(&path).unwrap_or(path);
+        let mut writers = WRITERS.lock();
+        writers.retain(|_, writer| writer.strong_count() > 0);
+        let shared = writers.get(&path).and_then(Weak::upgrade);
+        let writer = shared.unwrap_or_else(|| Arc::new(Writer { path: path.clone(), ..Writer::default() }));
+        writers.insert(path, Arc::downgrade(&writer));
+        CacheFile { writer, has_timed_out: false.into() }
     }
 
     /// Returns the saved state of a subscription.
     pub async fn load(&self, owner: &Owner) -> Option<Values> {
-        let path = self.path.clone();
+        let path = self.writer.path.clone();
         let mut entries = tokio::task::spawn_blocking(move || read(&path))
             .await
             .ok()?
             .inspect_err(|error| {
-                tracing::warn!(path = %self.path.display(), %error, "dubbo: failed to read the cache file");
+                tracing::warn!(path = %self.writer.path.display(), %error, "dubbo: failed to read the cache file");
             })
             .ok()?;
         entries
@@ -118,14 +121,18 @@ impl CacheFile {
     }
 
     /// Saves the state of a subscription in the background.
-    pub fn store(self: &Arc<Self>, owner: Owner, update: Update) {
-        self.pending.lock().insert(owner, update);
-        self.clone().flush();
+    pub fn store(&self, owner: Owner, update: Update) {
+        self.writer.pending.lock().insert(owner, update);
+        self.writer.clone().flush();
     }
+}
 
+impl Writer {
     fn flush(self: Arc<Self>) {
+        let Ok(next_flush) = self.next_flush.clone().try_lock_owned() else { return };
         drop(tokio::task::spawn_blocking(move || {
             let _updating = UPDATING.lock();
+            drop(next_flush);
             let mut updates = std::mem::take(&mut *self.pending.lock());
             if !updates.is_empty()
                 && let Err(error) = self.written.lock().update(&self.path, updates.clone(), LEN_MAX)
@@ -227,6 +234,21 @@ mod tests {
         drop(obstacle);
         tokio::time::sleep(RETRY_PERIOD).await;
         assert!(file.load(&owner("s")).await.is_some());
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_retry_keeps_the_later_update_of_another_registry() {
+        let obstacle = tempfile::NamedTempFile::new().unwrap();
+        let dir = obstacle.path().to_owned();
+        let [first, second] = [(); 2].map(|()| CacheFile::new(dir.join("cache")));
+        let update = |key: &str| Update { values: [(key.into(), Vec::new())].into(), has_providers: true };
+        first.store(owner("s"), update("old"));
+        tokio::time::sleep(RETRY_PERIOD / 2).await;
+        drop(obstacle);
+        second.store(owner("s"), update("new"));
+        tokio::time::sleep(RETRY_PERIOD).await;
+        assert!(first.load(&owner("s")).await.unwrap().contains_key("new"));
         std::fs::remove_dir_all(dir).unwrap();
     }
 

@@ -100,7 +100,7 @@ pub struct JobStatus {
 pub(super) const TIMED_OUT: &str = "attempt timed out";
 
 impl JobStatus {
-    /// Whether [`JobStatus::error`] reports that the attempt exceeded its time limit.
+    /// Whether [`JobStatus::error`] has the text for an attempt that exceeded its time limit.
     pub fn has_timed_out(&self) -> bool {
         self.error.as_ref().is_some_and(|error| error.starts_with(TIMED_OUT))
     }
