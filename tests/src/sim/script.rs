@@ -283,6 +283,14 @@ impl Simulation {
         self.start_handover(from - 1, to.map(|server| server - 1))
     }
 
+    /// Starts to resume a session on a new connection, and ignores the reply.
+    pub fn request_move(&mut self, old: &Connection, server: usize) {
+        let session = Some((old.session, old.passwd));
+        let Connection { last_zxid, timeout_ms, timeout_max_ms: max_ms, .. } = *old;
+        let link = self.link(SCRIPT_CLIENT, server - 1);
+        self.send_to_server(link, ToServer::Connect { session, last_zxid, timeout_ms, max_ms });
+    }
+
     fn handshake(
         &mut self,
         server: usize,

@@ -528,6 +528,27 @@ fn random_runs_on_uneven_hardware_make_progress() {
 
 /// Without records of moves, the observer never learns that its connection is stale.
 #[test]
+fn a_refused_move_to_the_observer_master_leaves_no_gap_in_the_writes_of_a_local_session() {
+    for follower in [1, 2] {
+        with_servers(Params { observer_masters: true, local_sessions: true, ..ensemble(3, 1) }, |sim| {
+            let mut client = sim.connect_to(4)?;
+            (1..=3).for_each(|server| sim.set_sync_time_ms(server, 100));
+            sim.set_paused(3, true);
+            sim.request_move(&client, follower);
+            sim.wait_ms(20)?;
+            sim.send_request(&mut client, &create("/first"));
+            sim.wait_ms(20)?;
+            sim.set_paused(3, false);
+            sim.wait_ms(50)?;
+            sim.send_request(&mut client, &create("/second"));
+            sim.wait_ms(5000)?;
+            assert!(sim.has_znode(3, "/first") || !sim.has_znode(3, "/second"), "server {follower}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn a_delayed_write_through_an_observer_master_has_no_effect_after_its_session_has_moved() {
     // One of the two followers is the observer's master.
     for follower in [1, 2] {

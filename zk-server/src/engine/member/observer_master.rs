@@ -132,7 +132,9 @@ impl Member {
                     if op == OpCode::Sync as i32 {
                         master.syncing(RequestOrigin::Observer(conn));
                     } else if master.has_moved(conn, session) {
-                        if !learner.notice().fails_moved_writes {
+                        // The leader refuses to move a local session, whose next write would then succeed without this one.
+                        let is_global = master.was_revalidated(session) || self.replica.is_open(session);
+                        if !(is_global && learner.notice().fails_moved_writes) {
                             let mut closing = Vec::new();
                             master.drop_moved_write(conn, &mut closing);
                             todo.extend(closing);

@@ -200,6 +200,11 @@ impl ObserverMaster {
         owner.is_some_and(|owner| *owner != RequestOrigin::Observer(conn))
     }
 
+    /// Whether the leader has revalidated a session, which is therefore global. It may have ended since.
+    pub(crate) fn was_revalidated(&self, session: SessionId) -> bool {
+        self.owners.contains_key(&session)
+    }
+
     /// Disconnects an observer whose write can get no reply. Apache's observers would wait for it forever.
     pub(crate) fn drop_moved_write(&mut self, conn: PeerConn, out: &mut Vec<Output>) {
         if self.serves(conn) {
