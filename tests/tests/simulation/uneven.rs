@@ -526,7 +526,6 @@ fn random_runs_on_uneven_hardware_make_progress() {
     assert!(faults >= 12, "only {faults} faults");
 }
 
-/// Without records of moves, the observer never learns that its connection is stale.
 #[test]
 fn a_refused_move_to_the_observer_master_leaves_no_gap_in_the_writes_of_a_local_session() {
     for follower in [1, 2] {
@@ -548,6 +547,7 @@ fn a_refused_move_to_the_observer_master_leaves_no_gap_in_the_writes_of_a_local_
     }
 }
 
+/// Without records of moves, the observer never learns that its connection is stale.
 #[test]
 fn a_delayed_write_through_an_observer_master_has_no_effect_after_its_session_has_moved() {
     // One of the two followers is the observer's master.
