@@ -535,13 +535,13 @@ fn a_refused_move_to_the_observer_master_leaves_no_gap_in_the_writes_of_a_local_
             sim.set_paused(3, true);
             sim.request_move(&client, follower);
             sim.wait_ms(20)?;
-            sim.send_request(&mut client, &create("/first"));
+            sim.send_request(&mut client, &create("/data"));
             sim.wait_ms(20)?;
             sim.set_paused(3, false);
             sim.wait_ms(50)?;
-            sim.send_request(&mut client, &create("/second"));
+            sim.send_request(&mut client, &create("/ready"));
             sim.wait_ms(5000)?;
-            assert!(sim.has_znode(3, "/first") || !sim.has_znode(3, "/second"), "server {follower}");
+            assert!(sim.has_znode(3, "/data") || !sim.has_znode(3, "/ready"), "server {follower}");
             Ok(())
         });
     }
