@@ -48,7 +48,6 @@ struct Writer {
     pending: Mutex<BTreeMap<Owner, Update>>,
     /// Held by the flush that has yet to take `pending`. One is enough, and more would each block a thread on a hung disk.
     next_flush: Arc<tokio::sync::Mutex<()>>,
-    retry: Mutex<Option<AbortOnDrop>>,
     written: Mutex<Written>,
 }
 
@@ -56,6 +55,8 @@ struct Writer {
 #[derive(Debug)]
 pub(super) struct CacheFile {
     writer: Arc<Writer>,
+    /// Each registry repeats failed writes, because another one's runtime may end.
+    retry: Mutex<Option<AbortOnDrop>>,
     /// Whether the last subscription has waited for the registry in vain.
     pub has_timed_out: AtomicBool,
 }
@@ -102,7 +103,7 @@ impl CacheFile {
         let shared = writers.get(&path).and_then(Weak::upgrade);
         let writer = shared.unwrap_or_else(|| Arc::new(Writer { path: path.clone(), ..Writer::default() }));
         writers.insert(path, Arc::downgrade(&writer));
-        CacheFile { writer, has_timed_out: false.into() }
+        CacheFile { writer, retry: Mutex::default(), has_timed_out: false.into() }
     }
 
     /// Returns the saved state of a subscription.
@@ -123,7 +124,17 @@ impl CacheFile {
     /// Saves the state of a subscription in the background.
     pub fn store(&self, owner: Owner, update: Update) {
         self.writer.pending.lock().insert(owner, update);
-        self.writer.clone().flush();
+        let writer = self.writer.clone();
+        writer.clone().flush();
+        let retry = tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(RETRY_PERIOD).await;
+                if !writer.pending.lock().is_empty() {
+                    writer.clone().flush();
+                }
+            }
+        });
+        *self.retry.lock() = Some(AbortOnDrop(retry.abort_handle()));
     }
 }
 
@@ -141,12 +152,6 @@ impl Writer {
                 let mut newer = self.pending.lock();
                 updates.append(&mut newer);
                 *newer = updates;
-                let file = Arc::downgrade(&self);
-                let retry = tokio::spawn(async move {
-                    tokio::time::sleep(RETRY_PERIOD).await;
-                    file.upgrade().map(Self::flush)
-                });
-                *self.retry.lock() = Some(AbortOnDrop(retry.abort_handle()));
             }
         }));
     }
@@ -231,6 +236,16 @@ mod tests {
             (obstacle.path().to_owned(), Arc::new(CacheFile::new(obstacle.path().join("cache"))));
         file.store(owner("s"), Update { values: Values::new(), has_providers: false });
         tokio::time::sleep(RETRY_PERIOD * 3 / 2).await;
+        let other = CacheFile::new(dir.join("cache"));
+        let on_another_runtime = move || {
+            let runtime =
+                tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+            runtime.unwrap().block_on(async {
+                other.store(owner("t"), Update { values: Values::new(), has_providers: false });
+                tokio::time::sleep(RETRY_PERIOD / 2).await;
+            })
+        };
+        std::thread::spawn(on_another_runtime).join().unwrap();
         drop(obstacle);
         tokio::time::sleep(RETRY_PERIOD).await;
         assert!(file.load(&owner("s")).await.is_some());
