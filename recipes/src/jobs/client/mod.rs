@@ -264,6 +264,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         let progress = assignment.map(|(data, _)| String::from_utf8_lossy(&data).into_owned());
         let Rules { key, after, shard, after_shards, .. } = record.rules().clone();
         Ok(JobStatus {
+            has_timed_out: record.has_timed_out(),
             id,
             state: record.state,
             attempts: record.attempts,

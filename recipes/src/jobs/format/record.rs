@@ -15,7 +15,6 @@ use crate::jobs::format::history;
 use crate::jobs::format::json::{is_default, object_without_nulls, to_json, without_defaults};
 use crate::jobs::format::options::{from_millis, to_millis};
 use crate::jobs::format::rules::{Rules, Sequence, Standing};
-use crate::jobs::format::status::TIMED_OUT;
 use crate::jobs::format::version::{self, FORMAT_WITH_RULES, LEGACY_GUARD};
 use crate::jobs::format::worker::Assignment;
 use crate::jobs::{AttemptInfo, AttemptOutcome, Failure, JobOptions, JobState, MAX_MESSAGE_BYTES};
@@ -366,7 +365,7 @@ impl Record {
 
     /// `detail` is the error that the handler returned when it was told to stop. Its end is retained.
     pub fn timed_out_with(&self, detail: Option<&str>) -> Self {
-        let mut error = format!("{TIMED_OUT} after {:?}", self.options.time_limit());
+        let mut error = format!("attempt timed out after {:?}", self.options.time_limit());
         if let Some(text) = detail.filter(|text| !text.is_empty()) {
             error.push_str(": ");
             let excess = (error.len() + text.len()).saturating_sub(MAX_MESSAGE_BYTES);
@@ -416,6 +415,12 @@ impl Record {
         let is_last =
             !matches!(self.state, JobState::Running | JobState::Succeeded) && self.returned.is_none();
         self.history.last().filter(|_| is_last).map(|attempt| attempt.outcome)
+    }
+
+    /// Whether the error is that of an attempt that exceeded its time limit.
+    pub fn has_timed_out(&self) -> bool {
+        let last = self.history.iter().rfind(|attempt| attempt.error.is_some());
+        last.is_some_and(|attempt| attempt.outcome == AttemptOutcome::TimedOut && attempt.error == self.error)
     }
 
     fn last_attempt(&self, outcome: AttemptOutcome) -> Option<AttemptInfo> {

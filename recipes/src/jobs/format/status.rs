@@ -94,16 +94,9 @@ pub struct JobStatus {
     /// For the [final job](crate::jobs::NewJob::final_job) of a fan-out, the number of shards.
     #[serde(skip_serializing_if = "is_default")]
     pub after_shards: Option<u32>,
-}
-
-/// Starts the stored error of an attempt that has timed out.
-pub(super) const TIMED_OUT: &str = "attempt timed out";
-
-impl JobStatus {
-    /// Whether [`JobStatus::error`] has the text for an attempt that exceeded its time limit.
-    pub fn has_timed_out(&self) -> bool {
-        self.error.as_ref().is_some_and(|error| error.starts_with(TIMED_OUT))
-    }
+    /// Whether `error` is that of an attempt that exceeded its time limit. Releases before 0.1.2 did not record this.
+    #[serde(skip)]
+    pub has_timed_out: bool,
 }
 
 /// The effect of [`JobQueue::submit_with`](crate::jobs::JobQueue::submit_with).

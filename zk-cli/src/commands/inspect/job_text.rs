@@ -22,7 +22,7 @@ pub fn detail(job: &JobStatus) -> Option<String> {
         }),
     ];
     let rules = rules.into_iter().flatten().filter(|_| job.state == JobState::Pending);
-    let summarize = if job.has_timed_out() { first_line } else { summary };
+    let summarize = if job.has_timed_out { first_line } else { summary };
     job.progress
         .clone()
         .or(job.error.as_deref().map(summarize))
