@@ -55,8 +55,6 @@ struct Writer {
 #[derive(Debug)]
 pub(super) struct CacheFile {
     writer: Arc<Writer>,
-    /// Each registry repeats failed writes, because another one's runtime may end.
-    retry: Mutex<Option<AbortOnDrop>>,
     /// Whether the last subscription has waited for the registry in vain.
     pub has_timed_out: AtomicBool,
 }
@@ -103,7 +101,7 @@ impl CacheFile {
         let shared = writers.get(&path).and_then(Weak::upgrade);
         let writer = shared.unwrap_or_else(|| Arc::new(Writer { path: path.clone(), ..Writer::default() }));
         writers.insert(path, Arc::downgrade(&writer));
-        CacheFile { writer, retry: Mutex::default(), has_timed_out: false.into() }
+        CacheFile { writer, has_timed_out: false.into() }
     }
 
     /// Returns the saved state of a subscription.
@@ -121,8 +119,9 @@ impl CacheFile {
             .or_else(|| entries.remove(&owner.service).filter(|entry| owner.may_use(entry)))
     }
 
-    /// Saves the state of a subscription in the background.
-    pub fn store(&self, owner: Owner, update: Update) {
+    /// Saves the state of a subscription in the background. A failed write is repeated until the result is dropped.
+    #[must_use]
+    pub fn store(&self, owner: Owner, update: Update) -> AbortOnDrop {
         self.writer.pending.lock().insert(owner, update);
         let writer = self.writer.clone();
         writer.clone().flush();
@@ -134,7 +133,7 @@ impl CacheFile {
                 }
             }
         });
-        *self.retry.lock() = Some(AbortOnDrop(retry.abort_handle()));
+        AbortOnDrop(retry.abort_handle())
     }
 }
 
@@ -234,14 +233,14 @@ mod tests {
         let obstacle = tempfile::NamedTempFile::new().unwrap();
         let (dir, file) =
             (obstacle.path().to_owned(), Arc::new(CacheFile::new(obstacle.path().join("cache"))));
-        file.store(owner("s"), Update { values: Values::new(), has_providers: false });
+        let _retry = file.store(owner("s"), Update { values: Values::new(), has_providers: false });
         tokio::time::sleep(RETRY_PERIOD * 3 / 2).await;
-        let other = CacheFile::new(dir.join("cache"));
+        let other = file.clone();
         let on_another_runtime = move || {
             let runtime =
                 tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
             runtime.unwrap().block_on(async {
-                other.store(owner("t"), Update { values: Values::new(), has_providers: false });
+                let _retry = other.store(owner("t"), Update { values: Values::new(), has_providers: false });
                 tokio::time::sleep(RETRY_PERIOD / 2).await;
             })
         };
@@ -258,10 +257,10 @@ mod tests {
         let dir = obstacle.path().to_owned();
         let [first, second] = [(); 2].map(|()| CacheFile::new(dir.join("cache")));
         let update = |key: &str| Update { values: [(key.into(), Vec::new())].into(), has_providers: true };
-        first.store(owner("s"), update("old"));
+        let _retry = first.store(owner("s"), update("old"));
         tokio::time::sleep(RETRY_PERIOD / 2).await;
         drop(obstacle);
-        second.store(owner("s"), update("new"));
+        let _retry = second.store(owner("s"), update("new"));
         tokio::time::sleep(RETRY_PERIOD).await;
         assert!(first.load(&owner("s")).await.unwrap().contains_key("new"));
         std::fs::remove_dir_all(dir).unwrap();

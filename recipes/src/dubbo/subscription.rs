@@ -15,6 +15,7 @@ use super::rules::{Override, Router, Rules, Side};
 use super::saved::{Owner, REGISTRY_WAIT, Update};
 use super::{DiscoveryLevel, Providers, Registry, Url, go, restarts};
 use crate::error::{RecipeError, Result};
+use crate::internal::task::AbortOnDrop;
 
 /// An immutable snapshot of a subscription.
 #[derive(Debug, Clone, Default)]
@@ -46,12 +47,14 @@ pub(super) struct Subscription {
     dirs: Vec<(String, String)>,
     instances: InstanceResolver,
     rules: Rules,
+    /// Repeats a failed write of the cache file.
+    saving: Option<AbortOnDrop>,
 }
 
 impl Subscription {
     pub fn new(registry: &Registry, consumer: Url, dirs: Vec<(String, String)>) -> Self {
         let (instances, rules) = (InstanceResolver::default(), Rules::new(registry));
-        Subscription { registry: registry.clone(), consumer, dirs, instances, rules }
+        Subscription { registry: registry.clone(), consumer, dirs, instances, rules, saving: None }
     }
 
     fn owner(&self) -> Owner {
@@ -93,7 +96,7 @@ impl Subscription {
     }
 
     /// Saves all that `view` was computed from: the inputs, and what earlier passes have left.
-    fn save(&self, inputs: &Values, view: &View) {
+    fn save(&mut self, inputs: &Values, view: &View) {
         let Some(file) = &self.registry.saved else { return };
         let mut values = inputs.clone();
         self.rules.save(&mut values);
@@ -101,7 +104,8 @@ impl Subscription {
         if view.nothing_registered {
             retained::save(&mut values, retained::PROVIDERS, view.candidates.iter().map(UrlParts::of));
         }
-        file.store(self.owner(), Update { values, has_providers: !view.nothing_registered });
+        self.saving =
+            Some(file.store(self.owner(), Update { values, has_providers: !view.nothing_registered }));
     }
 
     /// Publishes a view after every change. Returns only on a permanent error.
