@@ -527,6 +527,25 @@ fn random_runs_on_uneven_hardware_make_progress() {
 }
 
 #[test]
+fn an_observer_master_remembers_the_move_of_a_session_whose_upgrade_is_not_committed_yet() {
+    for follower in [1, 2] {
+        with_servers(Params { observer_masters: true, local_sessions: true, ..ensemble(3, 1) }, |sim| {
+            let mut old = sim.connect_to(4)?;
+            (1..=3).for_each(|server| sim.stall_disk_for_ms(server, 3000));
+            let Request::Create(node) = create("/ephemeral") else { unreachable!() };
+            sim.send_request(&mut old, &Request::Create(zk_proto::CreateRequest { flags: 1, ..node }));
+            sim.wait_ms(50)?;
+            sim.stall_connection(&old, 2000);
+            sim.send_request(&mut old, &create("/stale"));
+            sim.move_session(&old, follower)?;
+            sim.wait_ms(5000)?;
+            assert!(sim.has_znode(3, "/ephemeral") && !sim.has_znode(3, "/stale"), "server {follower}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn a_refused_move_to_the_observer_master_leaves_no_gap_in_the_writes_of_a_local_session() {
     for follower in [1, 2] {
         with_servers(Params { observer_masters: true, local_sessions: true, ..ensemble(3, 1) }, |sim| {

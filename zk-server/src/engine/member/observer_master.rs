@@ -77,7 +77,6 @@ impl Member {
         let mut out = Vec::new();
         master.snapshot_size(self.replica.snapshot_size());
         master.announce_write_rate(self.leader_write_rate);
-        master.prune_owners(|session| self.replica.is_open(session));
         for conn in self.links.conns() {
             master.backlog(now.mono_ms, conn, shell.backlog(conn), &mut out);
         }

@@ -316,22 +316,17 @@ impl Replica {
         code: ErrorCode,
         body: &[u8],
     ) {
-        // The error may be that of a write that an earlier connection resubmitted with the same xid, so the outcome of
+        // The error may be that of a write that an earlier connection sent with the same xid, so the outcome of
         // this one is unknown.
         if let PendingRequest::Write { session, .. } = what
-            && self.moves.are_recorded
             && has_moved(code, body)
         {
             return self.session_moved(session);
         }
-        if let PendingRequest::Write { session, cxid, close, .. } = what
+        if let PendingRequest::Write { cxid, close, .. } = what
             && let Some(then) = self.waiting.pop_if_first(conn, &what)
         {
             self.reply(conn, cxid, zxid, code, body, close);
-            // SessionMoved is the last reply on a connection.
-            if has_moved(code, body) {
-                self.send(conn, OutboundMessage::Close { conn, session });
-            }
             for deferred in then {
                 self.resolve(tree, deferred);
             }
@@ -352,16 +347,7 @@ impl Replica {
             // not decrease.
             stamp(&mut answer, tree.last_zxid());
             match what {
-                PendingRequest::Write { session, close, .. } => {
-                    // SessionMoved is the last reply on a connection.
-                    let code = answer.get(16..20).and_then(|code| code.try_into().ok());
-                    let code = ErrorCode(code.map_or(0, i32::from_be_bytes));
-                    let moved = has_moved(code, answer.get(20..).unwrap_or_default());
-                    self.reply_with(conn, &answer, close);
-                    if moved {
-                        self.send(conn, OutboundMessage::Close { conn, session });
-                    }
-                }
+                PendingRequest::Write { close, .. } => self.reply_with(conn, &answer, close),
                 PendingRequest::Sync { .. } => self.reply_with(conn, &answer, false),
                 PendingRequest::Connect { session, timeout_ms }
                 | PendingRequest::Resume { session, timeout_ms, .. } => {

@@ -10,14 +10,16 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use zk_proto::{SessionId, Zxid};
+use zk_proto::{Reader, SessionId, Zxid};
 
 use super::{
     CloseReason, Elected, Epoch, Epochs, History, Leader, LeaderOptions, LeaderStatus, Output, PeerConn,
     Phase, QuorumPacket, ServerId, ToLearner,
 };
+use crate::engine::txn::kind;
 use crate::engine::zab::ensemble::Ensemble;
 use crate::engine::zab::wire::{LeaderExtension, LearnerExtension};
+use crate::model::format::RecordHeader;
 
 /// The initial state of an observer master.
 #[derive(Debug, Clone)]
@@ -58,8 +60,6 @@ pub struct ObserverMaster {
     syncing: VecDeque<RequestOrigin>,
     /// Where each session last resumed, among this server and its observers.
     owners: BTreeMap<SessionId, RequestOrigin>,
-    /// The size of `owners` after it was last pruned.
-    owners_pruned: usize,
 }
 
 impl ObserverMaster {
@@ -79,7 +79,6 @@ impl ObserverMaster {
             revalidating: VecDeque::new(),
             syncing: VecDeque::new(),
             owners: BTreeMap::new(),
-            owners_pruned: 0,
         }
     }
 
@@ -142,6 +141,7 @@ impl ObserverMaster {
     /// transaction is a reconfiguration.
     pub fn committed(&mut self, end: Zxid, designated: Option<ServerId>, history: &History) {
         if end > self.inner.committed {
+            self.forget_closed_sessions(end, history);
             self.inner.publish(end, designated, history);
             self.inner.committed = end;
             self.inner.proposed = end;
@@ -200,7 +200,7 @@ impl ObserverMaster {
         owner.is_some_and(|owner| *owner != RequestOrigin::Observer(conn))
     }
 
-    /// Whether the leader has revalidated a session, which is therefore global. It may have ended since.
+    /// Whether the leader has revalidated a session, which is therefore global.
     pub(crate) fn was_revalidated(&self, session: SessionId) -> bool {
         self.owners.contains_key(&session)
     }
@@ -214,11 +214,14 @@ impl ObserverMaster {
         }
     }
 
-    /// Forgets the owners of sessions that have ended, whenever their number has doubled.
-    pub(crate) fn prune_owners(&mut self, is_open: impl Fn(SessionId) -> bool) {
-        if self.owners.len() > 2 * self.owners_pruned {
-            self.owners.retain(|session, _| is_open(*session));
-            self.owners_pruned = self.owners.len();
+    /// Forgets the sessions that the commits up to `end` close. A session that is missing from the tree may be yet to come.
+    fn forget_closed_sessions(&mut self, end: Zxid, history: &History) {
+        for txn in history.since(self.inner.committed).take_while(|txn| txn.zxid <= end) {
+            if let Ok(header) = RecordHeader::read(&mut Reader::new(&txn.payload))
+                && header.kind == kind::CLOSE_SESSION
+            {
+                self.owners.remove(&SessionId(header.client_id));
+            }
         }
     }
 

@@ -127,6 +127,19 @@ fn observer_ahead_of_the_master_waits_for_it_to_catch_up() {
 }
 
 #[test]
+fn the_owner_of_a_session_is_forgotten_when_its_close_commits() {
+    let mut fixture = Fixture::new();
+    fixture.master.revalidated(SESSION, true);
+    let mut payload = Vec::new();
+    RecordHeader { client_id: SESSION.0, cxid: 1, zxid: z(2, 2), time_ms: 0, kind: -11 }.encode(&mut payload);
+    fixture.history.push(Proposal { zxid: z(2, 2), payload: payload.into() });
+    for (end, is_known) in [(z(2, 1), true), (z(2, 2), false)] {
+        fixture.commit(end, None);
+        assert_eq!(fixture.master.has_moved(conn(8), SESSION), is_known);
+    }
+}
+
+#[test]
 fn followers_are_rejected() {
     let mut fixture = Fixture::new();
     fixture.connect(1, 1);
