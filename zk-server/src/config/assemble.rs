@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use super::ensemble::{ClientListener, ensemble};
 use super::error::{Problem, Warning};
-use super::four_letter::{FourLetterWord, parse_whitelist};
 use super::reader::Reader;
 use super::settings::{Settings, narrow};
+use super::whitelist::{FourLetterWord, parse_whitelist};
 use super::{
     AdminConfig, AuthScheme, Autopurge, Config, ConnectionThrottle, ContainerSweep, DigestAlg, MetricsConfig,
     RequestThrottle, SanitizedText, Secret, ServerId, SessionWeights, SnapshotCompression, keys,

@@ -32,7 +32,6 @@ mod assemble;
 mod builder;
 mod ensemble;
 mod error;
-mod four_letter;
 pub(crate) mod installation;
 mod jaas;
 mod java_properties;
@@ -51,6 +50,7 @@ mod settings;
 mod tests;
 mod tls;
 mod value;
+mod whitelist;
 mod written;
 
 pub use crate::model::membership::{HostPort, Membership, PeerAddress, PeerType, ServerId, ServerSpec};
@@ -58,12 +58,12 @@ pub use crate::model::properties;
 pub use crate::model::sanitized::SanitizedText;
 pub use builder::{ServerConfigBuilder, ServerTls};
 pub use error::{ConfigError, Origin, Problem, PropertySource, Warning};
-pub use four_letter::{FourLetterWhitelist, FourLetterWord};
 pub use overrides::{Overrides, Property};
 pub use quorum::QuorumConfig;
 pub use reader::{CONFIG_BYTES_MAX, Reader};
 pub use server_config::{AdminCommands, ServerConfig};
 pub use value::{Kind, Value};
+pub use whitelist::{FourLetterWhitelist, FourLetterWord};
 
 /// The former name of [`SanitizedText`].
 #[deprecated(note = "renamed to `SanitizedText`")]

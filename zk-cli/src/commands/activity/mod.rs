@@ -3,7 +3,7 @@
 //! A server knows only its own connections, so [`members`] queries all of them. [`report`] and [`sessions`] merge the
 //! replies into values that both the terminal and the console render.
 
-mod four_letter;
+mod fallback;
 pub mod members;
 pub mod replies;
 pub mod report;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::four_letter;
+use super::fallback;
 use super::members::{Member, Members, Reply};
 use super::replies::{Activity, Load, Measure, NamedRow};
 use crate::error::Result;
@@ -45,7 +45,7 @@ const DISABLED: &str = "only watches, because activity.enabled is false";
 /// The activity of a member, whether it is detailed, and what it lacks.
 async fn query(member: &Member, depth: u8) -> Result<(Activity, bool, Option<&'static str>)> {
     Ok(match member.call("activity", json!({ "depth": depth })).await? {
-        None => (four_letter::activity(member).await?, false, Some(ONLY_CONS)),
+        None => (fallback::activity(member).await?, false, Some(ONLY_CONS)),
         Some(Summary { enabled: false, mut activity, .. }) => {
             let rows = activity.hosts.iter_mut().chain(&mut activity.prefixes).map(|row| &mut row.load);
             let sessions = activity.sessions.iter_mut().map(|row| &mut row.load);

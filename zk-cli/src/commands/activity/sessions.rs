@@ -10,7 +10,7 @@ use serde_json::json;
 use zk_client::ServerCode;
 use zk_proto::SessionId;
 
-use super::four_letter;
+use super::fallback;
 use super::members::{Member, Members, Reply};
 use super::replies::{Connection, Session};
 use crate::error::{Error, Exit, Result};
@@ -114,7 +114,7 @@ async fn list_on(member: &Member) -> Result<(Vec<Session>, bool)> {
     loop {
         let after = all.last().map(|last| &last.session);
         let Some(page) = member.call::<Page>("session.list", json!({ "after": after })).await? else {
-            return Ok((four_letter::sessions(member).await?, true));
+            return Ok((fallback::sessions(member).await?, true));
         };
         all.extend(page.sessions);
         if !page.more {
@@ -161,8 +161,8 @@ async fn show_on(member: &Member, id: &str) -> Result<Option<Details>> {
 }
 
 async fn show_from_four_letter_words(member: &Member, id: &str) -> Result<Option<Details>> {
-    let connected = four_letter::sessions(member).await?.into_iter().find(|session| session.session == id);
-    let ephemerals = four_letter::ephemerals(member, id).await;
+    let connected = fallback::sessions(member).await?.into_iter().find(|session| session.session == id);
+    let ephemerals = fallback::ephemerals(member, id).await;
     if connected.is_none() && ephemerals.as_ref().is_none_or(Vec::is_empty) {
         return Ok(None);
     }
@@ -170,7 +170,7 @@ async fn show_from_four_letter_words(member: &Member, id: &str) -> Result<Option
     if let Some(session) = connected {
         let watch = |path| Watch { path, modes: vec!["data".into()] };
         details.watches =
-            four_letter::watches(member, id).await.map(|paths| paths.into_iter().map(watch).collect());
+            fallback::watches(member, id).await.map(|paths| paths.into_iter().map(watch).collect());
         details.session = session;
         let note = "the session's server lists ephemeral nodes only through `dump`, data watches only through \
                     `wchc`, and neither child watches nor identities";

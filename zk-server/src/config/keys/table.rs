@@ -196,7 +196,7 @@ pub(super) const ROWS: &[Row] = &[
         "Records a digest of the tree in transactions and snapshots, to detect diverging data."),
     used("extendedTypesEnabled", Bool, "false",
         "Enables TTL nodes. Server IDs must then be at most 254."),
-    later("emulate353TTLNodes", Bool, "false", "the expiry of TTL nodes from Apache 3.5.3 (with this key, the server does not start if it has one)"),
+    later("emulate353TTLNodes", Bool, "false", "the expiry of TTL nodes from Apache 3.5.3 (the start fails if the data has one)"),
     used("znode.container.checkIntervalMs", int(1, I32, MS), "60000",
         "Time between sweeps that delete empty containers and expired TTL nodes."),
     used("znode.container.maxPerMinute", int(1, I32, "nodes"), "10000",
