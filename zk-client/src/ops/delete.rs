@@ -1,5 +1,7 @@
 //! Deleting nodes.
 
+use std::collections::HashMap;
+
 use futures::{StreamExt, TryStreamExt};
 use zk_proto::OpCode;
 use zk_proto::jute::Writer;
@@ -82,7 +84,7 @@ impl<'a> Delete<'a> {
         let Delete { client, path, version, recursive, if_exists, idempotent } = self;
         let (client, path) = (client.clone(), path.to_owned());
         async move {
-            let (mut unknown, mut visits) = (false, 0);
+            let (mut unknown, mut visits, mut refilled) = (false, 0, HashMap::new());
             loop {
                 let deleted = client.delete(&path).version(version).await;
                 let Err(error) = deleted else { return Ok(()) };
@@ -92,7 +94,7 @@ impl<'a> Delete<'a> {
                 }
                 if error.is_not_empty() && recursive && visits < VISITS_MAX {
                     visits += 1;
-                    match client.delete_below(&path).await {
+                    match client.delete_below(&path, &mut refilled).await {
                         Err(error) if idempotent => client.wait_for_retry(error).await?,
                         below => below?,
                     }
@@ -143,12 +145,21 @@ struct Visit {
 impl Client {
     /// Deletes the descendants of `path`. Works depth first on batches of nodes, which bounds the paths in memory.
     /// Lists only nodes that refuse to be deleted, so leaves need not be readable.
-    async fn delete_below(&self, path: &str) -> Result<()> {
+    /// `refilled` keeps the visits of the paths that have needed several. A node that is created again continues that count,
+    /// because the limits of all levels would otherwise multiply.
+    async fn delete_below(&self, path: &str, refilled: &mut HashMap<String, usize>) -> Result<()> {
         let mut steps = vec![Step::Delete(self.children_to_delete(path).await?)];
         while let Some(step) = steps.last_mut() {
             match step {
                 Step::Delete(nodes) if !nodes.is_empty() => {
-                    let batch = nodes.split_off(nodes.len() - self.batch_len(nodes));
+                    let mut batch = nodes.split_off(nodes.len() - self.batch_len(nodes));
+                    for node in &mut batch {
+                        if node.count > 1 {
+                            refilled.insert(node.path.clone(), node.count);
+                        } else if let Some(count) = refilled.get(&node.path) {
+                            node.count = *count;
+                        }
+                    }
                     steps.push(Step::Empty(self.delete_leaves(batch).await?));
                 }
                 Step::Empty(parents) if !parents.is_empty() => {

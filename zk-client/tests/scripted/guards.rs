@@ -238,6 +238,37 @@ async fn a_recursive_delete_gives_up_if_children_keep_appearing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_attempts_of_a_recursive_delete_do_not_multiply_with_the_depth() {
+    let (zk, mut peer, _listener) = connected().await;
+    let delete = tokio::spawn(zk.delete("/l").recursive().send());
+    // Another client restores /l/a and its child, and loses that race only every 50th time.
+    let serve = async {
+        let mut attempts = 0;
+        while attempts < 200 {
+            let request = peer.next().await;
+            match request.request() {
+                Request::Delete { path, .. } => {
+                    attempts += usize::from(path == "/l/a");
+                    match path == "/l/a" && attempts % 50 == 0 {
+                        true => peer.reply_ok(&request).await,
+                        false => peer.reply_error(&request, ErrorCode::NOT_EMPTY).await,
+                    }
+                }
+                Request::GetChildren2 { path, .. } if path == "/l" => {
+                    let response = Response::Children2 { children: vec!["a".into()], stat: Stat::default() };
+                    peer.reply(&request, &response).await;
+                }
+                _ => peer.reply_ok(&request).await,
+            }
+        }
+    };
+    tokio::select! {
+        deleted = delete => assert!(deleted.unwrap().unwrap_err().is_not_empty()),
+        () = serve => panic!("the delete has not given up"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn background_deletes_are_retried_until_they_get_a_final_reply() {
     let (builder, listener) = script();
     let (zk, mut peer, mut listener) = connect(builder.max_in_flight(1), listener).await;
