@@ -95,6 +95,7 @@ pub struct JobStatus {
     #[serde(skip_serializing_if = "is_default")]
     pub after_shards: Option<u32>,
     /// Whether `error` is that of an attempt that exceeded its time limit. Releases before 0.1.2 did not record this.
+    /// Not serialized.
     #[serde(skip)]
     pub has_timed_out: bool,
 }
