@@ -59,7 +59,7 @@ async fn jobs() -> Result {
     use zk_recipes::{Client, jobs::JobQueue};
 
     let zk = Client::connect(&server.connect_string()).await?;
-    let queue = JobQueue::<u64, u64>::new(&zk, "/jobs");
+    let queue = JobQueue::<u64, u64>::new(&zk, "/squares");
     queue.submit("square-12", &12).await?;
 
     let worker = queue.worker("worker-1").run(|number, _attempt| async move { Ok(number * number) });
