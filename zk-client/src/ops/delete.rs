@@ -1,6 +1,7 @@
 //! Deleting nodes.
 
-use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::{StreamExt, TryStreamExt};
 use zk_proto::OpCode;
@@ -84,17 +85,20 @@ impl<'a> Delete<'a> {
         let Delete { client, path, version, recursive, if_exists, idempotent } = self;
         let (client, path) = (client.clone(), path.to_owned());
         async move {
-            let (mut unknown, mut visits, mut refilled) = (false, 0, HashMap::new());
+            let mut root = Visit { path, was_emptied: false, refills: None };
+            let (mut unknown, mut has_existed) = (false, false);
             loop {
-                let deleted = client.delete(&path).version(version).await;
+                let deleted = client.delete(&root.path).version(version).await;
                 let Err(error) = deleted else { return Ok(()) };
-                // After a visit, the node is known to have existed: another client has finished the job.
-                if error.is_no_node() && (if_exists || unknown || visits > 0) {
+                // If the node has existed, another client has finished the job.
+                if error.is_no_node() && (if_exists || unknown || has_existed) {
                     return Ok(());
                 }
-                if error.is_not_empty() && recursive && visits < VISITS_MAX {
-                    visits += 1;
-                    match client.delete_below(&path, &mut refilled).await {
+                if error.is_not_empty() && recursive && root.may_empty() {
+                    has_existed = true;
+                    let below = client.delete_below(&root).await;
+                    root.was_emptied = below.is_ok();
+                    match below {
                         Err(error) if idempotent => client.wait_for_retry(error).await?,
                         below => below?,
                     }
@@ -119,8 +123,8 @@ const LISTED_MAX: i64 = 65_536;
 /// is slowing down writes, so that pings still reach it.
 const BATCH_BYTES_MAX: usize = 32 << 10;
 
-/// How many times a recursive delete empties a node that keeps gaining children.
-const VISITS_MAX: usize = 100;
+/// How many times a recursive delete empties a node again, together with the nodes that have appeared below it.
+const REFILLS_MAX: usize = 100;
 
 fn decode_if_exists(reply: &Reply<'_>) -> Result<()> {
     match reply.code {
@@ -138,28 +142,33 @@ enum Step {
 
 struct Visit {
     path: String,
-    /// How many times the node was found to have children.
-    count: usize,
+    was_emptied: bool,
+    /// The refills of this node, from the first on. Nodes that appear below it share the count, because the limits of all
+    /// levels would otherwise multiply.
+    refills: Option<Arc<AtomicUsize>>,
+}
+
+impl Visit {
+    /// Whether to empty the node, which has children. Counts a refill if that was done before.
+    fn may_empty(&mut self) -> bool {
+        !self.was_emptied
+            || self.refills.get_or_insert_default().fetch_add(1, Ordering::Relaxed) < REFILLS_MAX
+    }
+
+    fn child(&self, name: &str) -> Visit {
+        Visit { path: join(&self.path, name), was_emptied: false, refills: self.refills.clone() }
+    }
 }
 
 impl Client {
-    /// Deletes the descendants of `path`. Works depth first on batches of nodes, which bounds the paths in memory.
+    /// Deletes the descendants of `root`. Works depth first on batches of nodes, which bounds the paths in memory.
     /// Lists only nodes that refuse to be deleted, so leaves need not be readable.
-    /// `refilled` keeps the visits of the paths that have needed several. A node that is created again continues that count,
-    /// because the limits of all levels would otherwise multiply.
-    async fn delete_below(&self, path: &str, refilled: &mut HashMap<String, usize>) -> Result<()> {
-        let mut steps = vec![Step::Delete(self.children_to_delete(path).await?)];
+    async fn delete_below(&self, root: &Visit) -> Result<()> {
+        let mut steps = vec![Step::Delete(self.children_to_delete(root).await?)];
         while let Some(step) = steps.last_mut() {
             match step {
                 Step::Delete(nodes) if !nodes.is_empty() => {
-                    let mut batch = nodes.split_off(nodes.len() - self.batch_len(nodes));
-                    for node in &mut batch {
-                        if node.count > 1 {
-                            refilled.insert(node.path.clone(), node.count);
-                        } else if let Some(count) = refilled.get(&node.path) {
-                            node.count = *count;
-                        }
-                    }
+                    let batch = nodes.split_off(nodes.len() - self.batch_len(nodes));
                     steps.push(Step::Empty(self.delete_leaves(batch).await?));
                 }
                 Step::Empty(parents) if !parents.is_empty() => {
@@ -170,8 +179,7 @@ impl Client {
                     });
                     let count = fitting.count().max(1);
                     let batch: Vec<_> = parents.drain(..count).map(|(parent, _)| parent).collect();
-                    let lists =
-                        self.pipeline(batch.iter().map(|parent| self.children_to_delete(&parent.path)));
+                    let lists = self.pipeline(batch.iter().map(|parent| self.children_to_delete(parent)));
                     let children = lists.try_concat().await?;
                     steps.extend([Step::Delete(batch), Step::Delete(children)]);
                 }
@@ -191,20 +199,20 @@ impl Client {
         fitting.count().max(1)
     }
 
-    async fn children_to_delete(&self, path: &str) -> Result<Vec<Visit>> {
-        match self.children(path).await {
+    async fn children_to_delete(&self, parent: &Visit) -> Result<Vec<Visit>> {
+        match self.children(&parent.path).await {
             Err(e) if e.is_no_node() => Ok(Vec::new()),
-            listed => Ok(listed?.0.iter().map(|name| Visit { path: join(path, name), count: 0 }).collect()),
+            listed => Ok(listed?.0.iter().map(|name| parent.child(name)).collect()),
         }
     }
 
     /// Deletes the nodes that have no children. Returns the others, each with its number of children.
     async fn delete_leaves(&self, nodes: Vec<Visit>) -> Result<Vec<(Visit, i32)>> {
-        let mut deletes = self.pipeline(nodes.into_iter().map(|node| async move {
+        let mut deletes = self.pipeline(nodes.into_iter().map(|mut node| async move {
             match self.delete(&node.path).if_exists().await {
-                Err(e) if e.is_not_empty() && node.count < VISITS_MAX => {
+                Err(e) if e.is_not_empty() && node.may_empty() => {
                     let children = self.exists(&node.path).await?.map_or(0, |stat| stat.num_children);
-                    Ok(Some((Visit { count: node.count + 1, ..node }, children)))
+                    Ok(Some((Visit { was_emptied: true, ..node }, children)))
                 }
                 deleted => deleted.map(|()| None),
             }

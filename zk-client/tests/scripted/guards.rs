@@ -1,5 +1,6 @@
 //! Primitives that the recipes build on: protected creates, the cleanup queue and pinned handles.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use zk_client::{Cleanup, Client, Error, OpCode, SessionId};
@@ -190,9 +191,10 @@ async fn an_idempotent_set_retries_its_verification_read_after_a_connection_loss
 #[tokio::test(start_paused = true)]
 async fn an_idempotent_recursive_delete_continues_after_a_reconnect() {
     let (zk, mut peer, mut listener) = connected().await;
-    let delete = tokio::spawn(zk.delete("/l").recursive().idempotent().send());
-    // The connection is lost first while listing the children, then while deleting them.
-    for lists in [true, false] {
+    // The task owns the client, so that an early end closes the connection.
+    let delete = tokio::spawn(async move { zk.delete("/l").recursive().idempotent().await });
+    // The connection is lost while listing the children, or while deleting them, more often than a node may be refilled.
+    for lists in [true, false].repeat(60) {
         let first = peer.expect(OpCode::Delete, "/l").await;
         peer.reply_error(&first, ErrorCode::NOT_EMPTY).await;
         if lists {
@@ -239,32 +241,66 @@ async fn a_recursive_delete_gives_up_if_children_keep_appearing() {
 
 #[tokio::test(start_paused = true)]
 async fn the_attempts_of_a_recursive_delete_do_not_multiply_with_the_depth() {
+    for has_new_names in [false, true] {
+        let (zk, mut peer, _listener) = connected().await;
+        let delete = tokio::spawn(zk.delete("/l").recursive().send());
+        // Another client restores a child of /l and that node's child, and loses that race only every 50th time.
+        let serve = async {
+            let mut attempts = 0;
+            while attempts < 200 {
+                let request = peer.next().await;
+                match request.request() {
+                    Request::Delete { path, .. } => {
+                        attempts += usize::from(path != "/l");
+                        match path != "/l" && attempts % 50 == 0 {
+                            true => peer.reply_ok(&request).await,
+                            false => peer.reply_error(&request, ErrorCode::NOT_EMPTY).await,
+                        }
+                    }
+                    Request::GetChildren2 { path, .. } if path == "/l" => {
+                        let name = if has_new_names { attempts.to_string() } else { "a".to_owned() };
+                        let (children, stat) = (vec![name.into()], Stat::default());
+                        peer.reply(&request, &Response::Children2 { children, stat }).await;
+                    }
+                    _ => peer.reply_ok(&request).await,
+                }
+            }
+        };
+        tokio::select! {
+            deleted = delete => assert!(deleted.unwrap().unwrap_err().is_not_empty()),
+            () = serve => panic!("the delete has not given up; new names: {has_new_names}"),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recursive_delete_outlasts_a_refill_of_every_node() {
     let (zk, mut peer, _listener) = connected().await;
     let delete = tokio::spawn(zk.delete("/l").recursive().send());
-    // Another client restores /l/a and its child, and loses that race only every 50th time.
     let serve = async {
-        let mut attempts = 0;
-        while attempts < 200 {
+        let mut attempts = HashMap::<String, usize>::new();
+        loop {
             let request = peer.next().await;
             match request.request() {
                 Request::Delete { path, .. } => {
-                    attempts += usize::from(path == "/l/a");
-                    match path == "/l/a" && attempts % 50 == 0 {
+                    let count = attempts.entry(path.to_string()).or_default();
+                    *count += 1;
+                    match *count > 2 {
                         true => peer.reply_ok(&request).await,
                         false => peer.reply_error(&request, ErrorCode::NOT_EMPTY).await,
                     }
                 }
                 Request::GetChildren2 { path, .. } if path == "/l" => {
-                    let response = Response::Children2 { children: vec!["a".into()], stat: Stat::default() };
-                    peer.reply(&request, &response).await;
+                    let children = (0..300).map(|name| name.to_string().into()).collect();
+                    peer.reply(&request, &Response::Children2 { children, stat: Stat::default() }).await;
                 }
                 _ => peer.reply_ok(&request).await,
             }
         }
     };
     tokio::select! {
-        deleted = delete => assert!(deleted.unwrap().unwrap_err().is_not_empty()),
-        () = serve => panic!("the delete has not given up"),
+        deleted = delete => deleted.unwrap().unwrap(),
+        () = serve => {}
     }
 }
 
