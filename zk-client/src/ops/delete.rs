@@ -1,8 +1,5 @@
 //! Deleting nodes.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-
 use futures::{StreamExt, TryStreamExt};
 use zk_proto::OpCode;
 use zk_proto::jute::Writer;
@@ -85,19 +82,21 @@ impl<'a> Delete<'a> {
         let Delete { client, path, version, recursive, if_exists, idempotent } = self;
         let (client, path) = (client.clone(), path.to_owned());
         async move {
-            let mut root = Visit { path, was_emptied: false, refills: None };
-            let (mut unknown, mut has_existed) = (false, false);
+            let (mut unknown, mut was_emptied, mut budget) = (false, false, None::<Budget>);
             loop {
-                let deleted = client.delete(&root.path).version(version).await;
+                let deleted = client.delete(&path).version(version).await;
                 let Err(error) = deleted else { return Ok(()) };
-                // If the node has existed, another client has finished the job.
-                if error.is_no_node() && (if_exists || unknown || has_existed) {
+                // With a budget, the node is known to have existed: another client has finished the job.
+                if error.is_no_node() && (if_exists || unknown || budget.is_some()) {
                     return Ok(());
                 }
-                if error.is_not_empty() && recursive && root.may_empty() {
-                    has_existed = true;
-                    let below = client.delete_below(&root).await;
-                    root.was_emptied = below.is_ok();
+                if error.is_not_empty() && recursive && budget.as_ref().is_none_or(|budget| budget.left > 0) {
+                    let budget = budget.get_or_insert_with(|| Budget {
+                        start_zxid: client.handle.shared.with(|session| session.identity.last_zxid),
+                        left: Budget::INITIAL,
+                    });
+                    let below = client.delete_below(&path, was_emptied, budget).await;
+                    was_emptied = below.is_ok();
                     match below {
                         Err(error) if idempotent => client.wait_for_retry(error).await?,
                         below => below?,
@@ -123,9 +122,6 @@ const LISTED_MAX: i64 = 65_536;
 /// is slowing down writes, so that pings still reach it.
 const BATCH_BYTES_MAX: usize = 32 << 10;
 
-/// How many times a recursive delete empties a node again, together with the nodes that have appeared below it.
-const REFILLS_MAX: usize = 100;
-
 fn decode_if_exists(reply: &Reply<'_>) -> Result<()> {
     match reply.code {
         ServerCode::NO_NODE => Ok(()),
@@ -133,55 +129,78 @@ fn decode_if_exists(reply: &Reply<'_>) -> Result<()> {
     }
 }
 
+/// Limits the work on nodes that appear during a recursive delete, so that it ends however fast they are created.
+///
+/// Work is counted in round trips: one for a listing, and one for each batch of the children in it.
+struct Budget {
+    /// Nodes that were created after this zxid have appeared during the delete.
+    start_zxid: i64,
+    left: usize,
+}
+
+impl Budget {
+    /// The round trips that are allowed even for the smallest subtree.
+    const INITIAL: usize = 100;
+    /// The further ones that are allowed for each that the original nodes take.
+    const FACTOR: usize = 10;
+    const CHILDREN_PER_ROUND_TRIP: usize = 500;
+
+    /// Accounts for a listing. It is original work if it was the first of a node that existed at the start.
+    fn count(&mut self, is_original: bool, children: usize) {
+        let work = 1 + children / Self::CHILDREN_PER_ROUND_TRIP;
+        self.left = match is_original {
+            true => self.left.saturating_add(Self::FACTOR * work),
+            false => self.left.saturating_sub(work),
+        };
+    }
+}
+
 /// The remaining work of a recursive delete. Nodes of one step are on the same level, and so independent of each other.
 enum Step {
-    /// Delete the children of these nodes, then the nodes. Each has its number of children.
-    Empty(Vec<(Visit, i32)>),
-    Delete(Vec<Visit>),
+    /// Delete the children of these nodes, then the nodes.
+    Empty(Vec<Parent>),
+    Delete {
+        paths: Vec<String>,
+        were_emptied: bool,
+    },
 }
 
-struct Visit {
+/// A node that has refused to be deleted.
+struct Parent {
     path: String,
-    was_emptied: bool,
-    /// The refills of this node, from the first on. Nodes that appear below it share the count, because the limits of all
-    /// levels would otherwise multiply.
-    refills: Option<Arc<AtomicUsize>>,
-}
-
-impl Visit {
-    /// Whether to empty the node, which has children. Counts a refill if that was done before.
-    fn may_empty(&mut self) -> bool {
-        !self.was_emptied
-            || self.refills.get_or_insert_default().fetch_add(1, Ordering::Relaxed) < REFILLS_MAX
-    }
-
-    fn child(&self, name: &str) -> Visit {
-        Visit { path: join(&self.path, name), was_emptied: false, refills: self.refills.clone() }
-    }
+    children: i32,
+    /// It existed at the start, and has not been emptied yet.
+    is_original: bool,
 }
 
 impl Client {
-    /// Deletes the descendants of `root`. Works depth first on batches of nodes, which bounds the paths in memory.
+    /// Deletes the descendants of `path`. Works depth first on batches of nodes, which bounds the paths in memory.
     /// Lists only nodes that refuse to be deleted, so leaves need not be readable.
-    async fn delete_below(&self, root: &Visit) -> Result<()> {
-        let mut steps = vec![Step::Delete(self.children_to_delete(root).await?)];
+    async fn delete_below(&self, path: &str, was_emptied: bool, budget: &mut Budget) -> Result<()> {
+        let paths = self.children_to_delete(path).await?;
+        budget.count(!was_emptied, paths.len());
+        let mut steps = vec![Step::Delete { paths, were_emptied: false }];
         while let Some(step) = steps.last_mut() {
             match step {
-                Step::Delete(nodes) if !nodes.is_empty() => {
-                    let batch = nodes.split_off(nodes.len() - self.batch_len(nodes));
-                    steps.push(Step::Empty(self.delete_leaves(batch).await?));
+                Step::Delete { paths, were_emptied } if !paths.is_empty() => {
+                    let batch = paths.split_off(paths.len() - self.batch_len(paths));
+                    let parents = self.delete_leaves(batch, *were_emptied, budget).await?;
+                    steps.push(Step::Empty(parents));
                 }
                 Step::Empty(parents) if !parents.is_empty() => {
                     let mut listed = 0;
-                    let fitting = parents.iter().take_while(|(_, children)| {
-                        listed += i64::from(*children);
+                    let fitting = parents.iter().take_while(|parent| {
+                        listed += i64::from(parent.children);
                         listed <= LISTED_MAX
                     });
                     let count = fitting.count().max(1);
-                    let batch: Vec<_> = parents.drain(..count).map(|(parent, _)| parent).collect();
-                    let lists = self.pipeline(batch.iter().map(|parent| self.children_to_delete(parent)));
+                    let is_original = parents[..count].iter().any(|parent| parent.is_original);
+                    let batch: Vec<_> = parents.drain(..count).map(|parent| parent.path).collect();
+                    let lists = self.pipeline(batch.iter().map(|path| self.children_to_delete(path)));
                     let children = lists.try_concat().await?;
-                    steps.extend([Step::Delete(batch), Step::Delete(children)]);
+                    budget.count(is_original, children.len());
+                    steps.push(Step::Delete { paths: batch, were_emptied: true });
+                    steps.push(Step::Delete { paths: children, were_emptied: false });
                 }
                 _ => drop(steps.pop()),
             }
@@ -189,30 +208,38 @@ impl Client {
         Ok(())
     }
 
-    /// How many of the last `nodes` to delete together.
-    fn batch_len(&self, nodes: &[Visit]) -> usize {
+    /// How many of the last `paths` to delete together.
+    fn batch_len(&self, paths: &[String]) -> usize {
         let mut bytes = 0;
-        let fitting = nodes.iter().rev().take(self.pipeline_window()).take_while(|node| {
-            bytes += self.root().len() + node.path.len();
+        let fitting = paths.iter().rev().take(self.pipeline_window()).take_while(|path| {
+            bytes += self.root().len() + path.len();
             bytes <= BATCH_BYTES_MAX
         });
         fitting.count().max(1)
     }
 
-    async fn children_to_delete(&self, parent: &Visit) -> Result<Vec<Visit>> {
-        match self.children(&parent.path).await {
+    async fn children_to_delete(&self, path: &str) -> Result<Vec<String>> {
+        match self.children(path).await {
             Err(e) if e.is_no_node() => Ok(Vec::new()),
-            listed => Ok(listed?.0.iter().map(|name| parent.child(name)).collect()),
+            listed => Ok(listed?.0.iter().map(|name| join(path, name)).collect()),
         }
     }
 
-    /// Deletes the nodes that have no children. Returns the others, each with its number of children.
-    async fn delete_leaves(&self, nodes: Vec<Visit>) -> Result<Vec<(Visit, i32)>> {
-        let mut deletes = self.pipeline(nodes.into_iter().map(|mut node| async move {
-            match self.delete(&node.path).if_exists().await {
-                Err(e) if e.is_not_empty() && node.may_empty() => {
-                    let children = self.exists(&node.path).await?.map_or(0, |stat| stat.num_children);
-                    Ok(Some((Visit { was_emptied: true, ..node }, children)))
+    /// Deletes the nodes that have no children, and returns the others. Once the budget is exhausted, those are an error.
+    async fn delete_leaves(
+        &self,
+        paths: Vec<String>,
+        were_emptied: bool,
+        budget: &Budget,
+    ) -> Result<Vec<Parent>> {
+        let mut deletes = self.pipeline(paths.into_iter().map(|path| async move {
+            match self.delete(&path).if_exists().await {
+                Err(e) if e.is_not_empty() && budget.left > 0 => {
+                    Ok(self.exists(&path).await?.map(|stat| Parent {
+                        path,
+                        children: stat.num_children,
+                        is_original: !were_emptied && stat.czxid <= budget.start_zxid,
+                    }))
                 }
                 deleted => deleted.map(|()| None),
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use zk_client::{Cleanup, Client, Error, OpCode, SessionId};
 use zk_proto::{ErrorCode, Request, Response, Stat};
 
-use crate::peer::{Peer, SESSION, SESSION_TIMEOUT, connect, connected, script};
+use crate::peer::{Peer, Received, SESSION, SESSION_TIMEOUT, connect, connected, script};
 
 fn owned_stat() -> Stat {
     Stat { ephemeral_owner: SESSION.0, ..Stat::default() }
@@ -262,6 +262,7 @@ async fn the_attempts_of_a_recursive_delete_do_not_multiply_with_the_depth() {
                         let (children, stat) = (vec![name.into()], Stat::default());
                         peer.reply(&request, &Response::Children2 { children, stat }).await;
                     }
+                    Request::Exists { .. } => reply_created_now(&mut peer, &request).await,
                     _ => peer.reply_ok(&request).await,
                 }
             }
@@ -269,6 +270,44 @@ async fn the_attempts_of_a_recursive_delete_do_not_multiply_with_the_depth() {
         tokio::select! {
             deleted = delete => assert!(deleted.unwrap().unwrap_err().is_not_empty()),
             () = serve => panic!("the delete has not given up; new names: {has_new_names}"),
+        }
+    }
+}
+
+/// Replies that the node is newer than everything that the client has seen.
+async fn reply_created_now(peer: &mut Peer, request: &Received) {
+    let stat = Stat { czxid: peer.zxid + 1, ..Stat::default() };
+    peer.reply(request, &Response::Stat(stat)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recursive_delete_gives_up_on_a_subtree_that_grows_faster_than_it_shrinks() {
+    // Another client extends a chain, or doubles the children of /l in each pass.
+    for (is_chain, deletes_max) in [(true, 200), (false, 140_000)] {
+        let (zk, mut peer, _listener) = connected().await;
+        let delete = tokio::spawn(zk.delete("/l").recursive().send());
+        let serve = async {
+            let (mut deletes, mut width) = (0, 1);
+            while deletes < deletes_max {
+                let request = peer.next().await;
+                deletes += usize::from(request.op == OpCode::Delete);
+                match request.request() {
+                    Request::Delete { path, .. } if is_chain || path == "/l" => {
+                        peer.reply_error(&request, ErrorCode::NOT_EMPTY).await;
+                    }
+                    Request::GetChildren2 { .. } => {
+                        let children = (0..width).map(|name| name.to_string().into()).collect();
+                        peer.reply(&request, &Response::Children2 { children, stat: Stat::default() }).await;
+                        width *= if is_chain { 1 } else { 2 };
+                    }
+                    Request::Exists { .. } => reply_created_now(&mut peer, &request).await,
+                    _ => peer.reply_ok(&request).await,
+                }
+            }
+        };
+        tokio::select! {
+            deleted = delete => assert!(deleted.unwrap().unwrap_err().is_not_empty()),
+            () = serve => panic!("the delete has not given up; chain: {is_chain}"),
         }
     }
 }
@@ -290,10 +329,12 @@ async fn a_recursive_delete_outlasts_a_refill_of_every_node() {
                         false => peer.reply_error(&request, ErrorCode::NOT_EMPTY).await,
                     }
                 }
-                Request::GetChildren2 { path, .. } if path == "/l" => {
+                // They appear after the first pass.
+                Request::GetChildren2 { path, .. } if path == "/l" && attempts["/l"] == 2 => {
                     let children = (0..300).map(|name| name.to_string().into()).collect();
                     peer.reply(&request, &Response::Children2 { children, stat: Stat::default() }).await;
                 }
+                Request::Exists { .. } => reply_created_now(&mut peer, &request).await,
                 _ => peer.reply_ok(&request).await,
             }
         }
