@@ -200,7 +200,11 @@ fn write(path: &Path, json: &[u8]) -> io::Result<()> {
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
-    std::fs::write(&part, json)?;
+    let mut file = std::fs::File::create(&part)?;
+    io::Write::write_all(&mut file, json)?;
+    // A power loss must not leave an empty file in place of the old one.
+    file.sync_data()?;
+    drop(file);
     std::fs::rename(&part, path)
 }
 
