@@ -271,6 +271,11 @@ impl Simulation {
         self.stall_link(connection.link, ms * MS);
     }
 
+    /// Delays whatever one server sends to another until `ms` have passed. Needs [`Params::hardware`].
+    pub fn stall_server_link(&mut self, from: usize, to: usize, ms: u64) {
+        self.net.occupy(from - 1, to - 1, self.now, ms * MS);
+    }
+
     /// Asks a server to hand over leadership. Returns its refusal, if any.
     ///
     /// # Errors

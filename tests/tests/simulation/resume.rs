@@ -195,3 +195,51 @@ fn the_next_leader_does_not_inherit_a_shorter_timeout() {
         assert_lasts_30_s(sim, &holder, 3)
     });
 }
+
+/// Moves the session to the leader, and closes it there.
+fn close_on_the_leader(sim: &mut Simulation, old: &Connection) -> Result<(), Violation> {
+    let mut new = sim.move_session(old, 3)?;
+    sim.send_request(&mut new, &Request::CloseSession);
+    sim.wait_until("the session is closed", |sim| !sim.has_session(3, old.session))
+}
+
+#[test]
+fn a_write_that_is_delayed_for_most_of_sync_limit_is_not_taken_for_that_of_a_local_session() {
+    let params = Params { local_sessions: true, tick_ms: 100, sync_limit: 300, ..ensemble(3, 0) };
+    with_servers(params, |sim| {
+        let mut old = sim.connect_to(1)?;
+        sim.send_request(&mut old, &ephemeral("/lock"));
+        sim.await_reply(&old, 1000)?;
+        sim.stall_server_link(1, 3, 25_000);
+        sim.send_request(&mut old, &create("/stale"));
+        sim.wait_ms(50)?;
+        close_on_the_leader(sim, &old)?;
+        sim.wait_ms(30_000)?;
+        assert!(!sim.has_znode(3, "/stale"));
+        Ok(())
+    });
+}
+
+#[test]
+fn without_local_sessions_a_late_write_of_a_closed_session_disconnects_no_observer() {
+    // One of the two followers is the observer's master.
+    for follower in [1, 2] {
+        with_servers(Params { observer_masters: true, ..ensemble(3, 1) }, |sim| {
+            let (mut old, mut bystander) = (sim.connect_to(4)?, sim.connect_to(4)?);
+            sim.stall_server_link(4, follower, 1000);
+            sim.send_request(&mut old, &create("/late"));
+            sim.wait_ms(50)?;
+            close_on_the_leader(sim, &old)?;
+            sim.wait_ms(100)?;
+            // The write arrives while the session's handshake waits for the leader.
+            sim.set_paused(3, true);
+            sim.request_move(&old, follower);
+            sim.wait_ms(1500)?;
+            sim.set_paused(3, false);
+            sim.send_request(&mut bystander, &create("/later"));
+            let outcome = sim.await_reply(&bystander, 1000)?;
+            assert!(matches!(outcome, Outcome::Reply(_, ErrorCode::OK)), "server {follower}: {outcome:?}");
+            Ok(())
+        });
+    }
+}

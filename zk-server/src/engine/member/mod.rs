@@ -182,7 +182,7 @@ impl Member {
     /// known to be committed. `damaged` means that acknowledged data is unreadable and the tree is empty.
     #[allow(clippy::too_many_arguments)] // each comes from somewhere else
     pub fn new(
-        replica: Replica,
+        mut replica: Replica,
         recent: Vec<crate::engine::zab::Proposal>,
         epochs: Epochs,
         mark: Zxid,
@@ -192,6 +192,7 @@ impl Member {
         options: MemberOptions,
     ) -> Self {
         let last = replica.last_zxid();
+        replica.remember_closed_sessions(options.leader.late_write_limit_ms());
         let mut member = Member {
             history: window(last, recent, options.history),
             epochs,
@@ -203,7 +204,10 @@ impl Member {
             data: lost_commits::DataState { damaged, ..Default::default() },
             handover: Default::default(),
             roll_call: Default::default(),
-            notice: LeaderNotice::default(),
+            notice: LeaderNotice {
+                accepts_local_sessions: replica.has_local_sessions(),
+                ..LeaderNotice::default()
+            },
             pauses: Default::default(),
             ticked_ms: 0,
             progress: Progress::new(mark, last),

@@ -82,6 +82,7 @@ impl Member {
         }
         if let Phase::Learning(learner) = &self.phase {
             master.announce_timeout(learner.notice().timeout_ms.map(|ms| self.pauses.timeout_ms(ms, 0)));
+            master.set_accepts_local_sessions(learner.notice().accepts_local_sessions);
         }
         master.tick(now.mono_ms, &mut out);
         self.run_master(now, out, shell);
@@ -133,7 +134,8 @@ impl Member {
                     } else if master.has_moved(conn, session) {
                         // The leader refuses to move a local session, whose next write would then succeed without this one.
                         let is_global = master.was_revalidated(session) || self.replica.is_open(session);
-                        if !(is_global && learner.notice().fails_moved_writes) {
+                        let notice = learner.notice();
+                        if !notice.fails_moved_writes || notice.accepts_local_sessions && !is_global {
                             let mut closing = Vec::new();
                             master.drop_moved_write(conn, &mut closing);
                             todo.extend(closing);

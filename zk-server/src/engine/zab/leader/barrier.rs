@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 
 use zk_proto::{SessionId, Zxid};
 
+use super::link::SentPing;
 use super::{Leader, LeaderNotice, Output, PeerConn, Phase, ToLearner};
 use crate::engine::zab::wire::LeaderExtension;
 
@@ -195,10 +196,10 @@ impl Leader {
                 .encode_ping(zxid, link.outbox.tail());
             if link.up_to_date {
                 debug_assert!(
-                    link.pings.back().is_none_or(|last| *last <= round),
+                    link.pings.back().is_none_or(|last| last.round <= round),
                     "a reply confirms all earlier rounds"
                 );
-                link.pings.push_back(round);
+                link.pings.push_back(SentPing { round, after_ms: self.ticked_ms });
             }
         }
     }

@@ -132,10 +132,18 @@ pub(super) struct Link {
     /// between the two (ZOOKEEPER-4394), resynchronizes and logs transactions twice; under load this can
     /// repeat for a long time.
     pub(super) held: Outbox,
-    /// The round of each unanswered PING. After UPTODATE, a learner answers every PING in order.
-    pub(super) pings: VecDeque<u64>,
+    /// The unanswered PINGs. After UPTODATE, a learner answers every PING in order.
+    pub(super) pings: VecDeque<SentPing>,
     /// The newest confirmation round that it has answered.
     pub(super) confirmed: u64,
+}
+
+/// A PING that awaits its reply.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SentPing {
+    pub(super) round: u64,
+    /// The time of the last tick before it.
+    pub(super) after_ms: u64,
 }
 
 impl Link {
@@ -200,7 +208,7 @@ impl Link {
 
     pub(super) fn ping_answered(&mut self, zxid: Zxid) {
         self.received = zxid;
-        if let Some(round) = self.pings.pop_front() {
+        if let Some(SentPing { round, .. }) = self.pings.pop_front() {
             self.confirmed = self.confirmed.max(round);
         }
     }

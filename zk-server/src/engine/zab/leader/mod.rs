@@ -113,6 +113,7 @@ pub struct Leader {
     phase: Phase,
     /// When this server was elected.
     started_ms: u64,
+    ticked_ms: u64,
     /// Deadline of the current phase.
     deadline_ms: u64,
     next_ping_ms: u64,
@@ -195,6 +196,7 @@ impl Leader {
             me,
             phase: Phase::Discovery,
             started_ms: now_ms,
+            ticked_ms: now_ms,
             deadline_ms: now_ms.saturating_add(options.init_limit_ms()),
             next_ping_ms: now_ms.saturating_add(options.tick_ms / 2),
             next_quorum_check_ms: now_ms.saturating_add(options.tick_ms),

@@ -12,6 +12,7 @@ const COMMITS_MOVES: u8 = 1;
 const RECORDS_MOVES: u8 = 2;
 const HAS_OTHER_QUORUM: u8 = 4;
 const FAILS_MOVED_WRITES: u8 = 8;
+const ACCEPTS_LOCAL_SESSIONS: u8 = 16;
 
 /// The leader's optional behavior. The default is that of Apache's leader.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -24,6 +25,8 @@ pub(crate) struct LeaderNotice {
     pub(crate) has_other_quorum: bool,
     /// It accepts the operation `MOVED_WRITE` from the receiver.
     pub(crate) fails_moved_writes: bool,
+    /// It takes an unknown session for a learner's local one, and accepts its writes.
+    pub(crate) accepts_local_sessions: bool,
     /// It sends several PINGs within this time, in ms, so a longer silence means that it has failed.
     pub(crate) timeout_ms: Option<u32>,
 }
@@ -37,6 +40,7 @@ impl LeaderNotice {
                 commits_moves: flags & COMMITS_MOVES != 0,
                 has_other_quorum: flags & HAS_OTHER_QUORUM != 0,
                 fails_moved_writes: flags & FAILS_MOVED_WRITES != 0,
+                accepts_local_sessions: flags & ACCEPTS_LOCAL_SESSIONS != 0,
                 timeout_ms: Some(u32::from_be_bytes([a, b, c, d])).filter(|ms| *ms > 0),
             },
             _ => LeaderNotice::default(),
@@ -51,7 +55,8 @@ impl LeaderNotice {
         let [a, b, c, d] = self.timeout_ms.unwrap_or(0).to_be_bytes();
         let flags = (u8::from(self.records_moves) * RECORDS_MOVES)
             | (u8::from(self.has_other_quorum) * HAS_OTHER_QUORUM)
-            | (u8::from(self.fails_moved_writes) * FAILS_MOVED_WRITES);
+            | (u8::from(self.fails_moved_writes) * FAILS_MOVED_WRITES)
+            | (u8::from(self.accepts_local_sessions) * ACCEPTS_LOCAL_SESSIONS);
         put_data(out, kind::PING, zxid.0, MAGIC, &[flags, a, b, c, d]);
     }
 }
@@ -70,6 +75,7 @@ mod tests {
                 commits_moves: false,
                 has_other_quorum,
                 fails_moved_writes: records_moves != has_other_quorum,
+                accepts_local_sessions: records_moves && has_other_quorum,
                 timeout_ms,
             };
             let mut bytes = Vec::new();
