@@ -52,6 +52,8 @@ final class Comparison {
             return "null";
         } else if (value instanceof Double number && FLOATS.contains(number.floatValue())) {
             return "Double " + number.floatValue();
+        } else if (value instanceof char[] chars) {
+            return "char[] " + new String(chars);
         }
         List<Object> parts = parts(value);
         if (parts == null) {
@@ -69,7 +71,7 @@ final class Comparison {
 
     /** Like `dump`, without the distinctions that Hessian lacks. */
     static String widened(Object value) throws Exception {
-        return dump(value).replace("Character ", "String ").replaceAll("(Byte|Short) ", "Integer ").replace("Float ", "Double ").replaceAll("-0\\.0\\b", "0.0");
+        return dump(value).replaceAll("(Character|char\\[]) ", "String ").replaceAll("(Byte|Short) ", "Integer ").replace("Float ", "Double ").replaceAll("-0\\.0\\b", "0.0");
     }
 
     /** Whether Rust has received what the manual promises for a value. */
