@@ -38,8 +38,8 @@ impl<'a> Delete<'a> {
         self
     }
 
-    /// Also deletes all descendants. Not atomic: concurrently created nodes are deleted too, but if they keep
-    /// appearing, this fails with `NotEmpty`. The version applies only to the node itself.
+    /// Also deletes all descendants. Not atomic: concurrently created nodes are deleted too, but once that has taken
+    /// 100 round trips more than ten times those of the original nodes, this fails with `NotEmpty`. The version applies only to the node itself.
     pub fn recursive(mut self) -> Self {
         self.recursive = true;
         self

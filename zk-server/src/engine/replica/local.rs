@@ -17,20 +17,10 @@ use crate::engine::session::{NO_OWNER, SessionTracker};
 use crate::engine::tree::Tree;
 use crate::engine::watch::ConnId;
 
-/// How many ticks a leader remembers a closed session, unless [`Replica::remember_closed_sessions`] is called.
+/// How many ticks the leader remembers a closed session. Longer than a follower can lag, which is `syncLimit`.
 pub(super) const CLOSED_KEPT_TICKS: u64 = 100;
 
 impl Replica {
-    /// Whether local sessions are enabled.
-    pub(crate) fn has_local_sessions(&self) -> bool {
-        self.options.local_sessions
-    }
-
-    /// Sets how long this server, as leader, rejects the writes of a closed session instead of taking it for a local one.
-    pub(crate) fn remember_closed_sessions(&mut self, ms: u64) {
-        self.closed_kept_ms = ms;
-    }
-
     /// Whether new sessions are local.
     pub(super) fn opens_local_sessions(&self) -> bool {
         self.options.local_sessions || self.role == Role::ReadOnly

@@ -127,7 +127,6 @@ pub struct Replica {
     sessions: SessionTracker,
     /// On a leader: closed global sessions whose requests may still be in flight.
     closed: RecentlyClosed,
-    closed_kept_ms: u64,
     /// Sessions that have ended, and whose transaction waits for memory.
     ended: VecDeque<SessionId>,
     pipeline: Pipeline,
@@ -179,7 +178,6 @@ impl Replica {
             prepare,
             sessions,
             closed: RecentlyClosed::default(),
-            closed_kept_ms: local::CLOSED_KEPT_TICKS * options.tick_ms,
             ended: VecDeque::new(),
             pipeline: Pipeline::new(last),
             waiting: WaitingRequests::default(),
@@ -514,7 +512,7 @@ impl Replica {
             self.expire(&tree, now, session);
         }
         if self.decides() {
-            self.closed.forget(now.mono_ms, self.closed_kept_ms);
+            self.closed.forget(now.mono_ms, local::CLOSED_KEPT_TICKS * self.options.tick_ms);
             self.scan_if_due(&tree, now);
         }
     }

@@ -12,7 +12,6 @@ const PINGS_PER_TIMEOUT: u64 = 5;
 impl Leader {
     /// Sends PINGs and checks timeouts. Call at least every half tick, or at [`Leader::next_deadline`].
     pub fn tick(&mut self, now_ms: u64, out: &mut Vec<Output>) {
-        self.ticked_ms = now_ms;
         let overdue = match self.phase {
             Phase::Discovery => Some(StepDownReason::EpochTimeout),
             Phase::EpochAcks => Some(StepDownReason::EpochAckTimeout),
@@ -147,13 +146,8 @@ impl Leader {
             true => self.options.log_lag_limit_ms(),
             false => self.options.sync_limit_ms(),
         };
-        // The leader would no longer recognize such a learner's writes as those of a closed session.
-        let is_far_behind = |link: &Link| {
-            let lag_ms = link.pings.front().map_or(0, |oldest| now_ms.saturating_sub(oldest.after_ms));
-            self.notice.accepts_local_sessions && lag_ms > self.options.ping_lag_limit_ms()
-        };
         let lagging = self.links.iter().filter_map(|(conn, link)| match link.acks.waiting(now_ms) {
-            _ if link.pings.len() > PINGS_MAX || is_far_behind(link) => {
+            _ if link.pings.len() > PINGS_MAX => {
                 Some((*conn, CloseReason::PingsUnanswered(link.pings.len())))
             }
             Some((zxid, waited_ms)) if waited_ms > limit_ms(link, zxid) => {

@@ -83,18 +83,6 @@ impl LeaderOptions {
         self.init_limit_ms().saturating_add(self.sync_limit_ms())
     }
 
-    /// With local sessions, how long a learner may take to answer a PING, however much else it sends.
-    pub(super) fn ping_lag_limit_ms(&self) -> u64 {
-        self.log_lag_limit_ms().saturating_add(self.tick_ms.saturating_mul(50))
-    }
-
-    /// With local sessions, how long after the proposal of a session's end one of its writes can still arrive. The
-    /// proposal must commit, the commit must reach an observer master, its observer may have lagged, and the write must
-    /// reach the leader. Each step is bounded by [`Self::ping_lag_limit_ms`], and the first by much less.
-    pub(crate) fn late_write_limit_ms(&self) -> u64 {
-        self.ping_lag_limit_ms().saturating_mul(4)
-    }
-
     pub(crate) fn sync_limit_ms(&self) -> u64 {
         self.tick_ms.saturating_mul(u64::from(self.sync_limit_ticks))
     }
@@ -271,7 +259,7 @@ pub enum CloseReason {
     /// It did not acknowledge a proposal in time.
     #[error("timed out waiting for the ACK of {0}")]
     AckOverdue(Zxid),
-    /// It sends packets, but answers PINGs too late or not at all.
+    /// It sends packets, but no answers to PINGs.
     #[error("{0} unanswered PINGs")]
     PingsUnanswered(usize),
     /// The pinned snapshot lies outside the history window.

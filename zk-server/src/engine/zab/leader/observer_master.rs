@@ -94,11 +94,6 @@ impl ObserverMaster {
         }
     }
 
-    /// Sets whether the real leader accepts local sessions, and so relies on the observers' lag being limited.
-    pub(crate) fn set_accepts_local_sessions(&mut self, accepts: bool) {
-        self.inner.notice.accepts_local_sessions = accepts;
-    }
-
     /// See [`Leader::extension`].
     pub(crate) fn extension(
         &mut self,

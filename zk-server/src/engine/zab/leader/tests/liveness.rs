@@ -237,22 +237,3 @@ fn leader_names_a_voter_that_would_complete_its_quorum_after_another_election() 
         assert_eq!(rig.leader.uncountable_voter(), None);
     }
 }
-
-#[test]
-fn with_local_sessions_a_learner_that_is_never_silent_may_lag_by_65_ticks() {
-    for accepts_local_sessions in [false, true] {
-        let mut rig = Rig::active(1, &[z(1, 1)]);
-        rig.leader.notice.accepts_local_sessions = accepts_local_sessions;
-        rig.follower_synced(2);
-        let mut closed_at = None;
-        // Server 2 answers every other PING, so its lag is half of the time that has passed.
-        for ping in 1..400 {
-            rig.tick(1500);
-            closed_at = closed_at.or(rig.closed().first().map(|(conn, _)| (*conn, ping / 20 * 10)));
-            for sid in 1..=2 - ping % 2 {
-                rig.deliver(sid, ToLeader::Ping { zxid: z(2, 0), touched: vec![] });
-            }
-        }
-        assert_eq!(closed_at, accepts_local_sessions.then_some((conn(2), 130)), "in ticks, rounded down");
-    }
-}
