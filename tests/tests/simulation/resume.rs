@@ -205,19 +205,33 @@ fn close_on_the_leader(sim: &mut Simulation, old: &Connection) -> Result<(), Vio
 
 #[test]
 fn a_write_that_is_delayed_for_most_of_sync_limit_is_not_taken_for_that_of_a_local_session() {
-    let params = Params { local_sessions: true, tick_ms: 100, sync_limit: 300, ..ensemble(3, 0) };
-    with_servers(params, |sim| {
-        let mut old = sim.connect_to(1)?;
-        sim.send_request(&mut old, &ephemeral("/lock"));
-        sim.await_reply(&old, 1000)?;
-        sim.stall_server_link(1, 3, 25_000);
-        sim.send_request(&mut old, &create("/stale"));
-        sim.wait_ms(50)?;
-        close_on_the_leader(sim, &old)?;
-        sim.wait_ms(30_000)?;
-        assert!(!sim.has_znode(3, "/stale"));
-        Ok(())
-    });
+    // One of the two followers is the observer's master. Through the other, the write is not delayed.
+    let mut delayed = 0;
+    for (from, to, observer_masters) in [(1, 3, false), (4, 3, false), (4, 1, true), (4, 2, true)] {
+        let params = Params {
+            local_sessions: true,
+            observer_masters,
+            tick_ms: 100,
+            sync_limit: 300,
+            ..ensemble(3, 1)
+        };
+        with_servers(params, |sim| {
+            let mut old = sim.connect_to(from)?;
+            sim.send_request(&mut old, &ephemeral("/lock"));
+            sim.await_reply(&old, 1000)?;
+            sim.stall_server_link(from, to, 25_000);
+            sim.send_request(&mut old, &create("/stale"));
+            sim.wait_ms(100)?;
+            if !sim.has_znode(3, "/stale") {
+                delayed += 1;
+                close_on_the_leader(sim, &old)?;
+                sim.wait_ms(26_000)?;
+                assert!(!sim.has_znode(3, "/stale"), "from {from} to {to}");
+            }
+            Ok(())
+        });
+    }
+    assert_eq!(delayed, 3);
 }
 
 #[test]
@@ -226,6 +240,9 @@ fn without_local_sessions_a_late_write_of_a_closed_session_disconnects_no_observ
     for follower in [1, 2] {
         with_servers(Params { observer_masters: true, ..ensemble(3, 1) }, |sim| {
             let (mut old, mut bystander) = (sim.connect_to(4)?, sim.connect_to(4)?);
+            // The checker needs the late write and the close to have different xids.
+            sim.send_request(&mut old, &get("/", false));
+            sim.await_reply(&old, 1000)?;
             sim.stall_server_link(4, follower, 1000);
             sim.send_request(&mut old, &create("/late"));
             sim.wait_ms(50)?;

@@ -182,7 +182,7 @@ impl Member {
     /// known to be committed. `damaged` means that acknowledged data is unreadable and the tree is empty.
     #[allow(clippy::too_many_arguments)] // each comes from somewhere else
     pub fn new(
-        mut replica: Replica,
+        replica: Replica,
         recent: Vec<crate::engine::zab::Proposal>,
         epochs: Epochs,
         mark: Zxid,
@@ -192,7 +192,6 @@ impl Member {
         options: MemberOptions,
     ) -> Self {
         let last = replica.last_zxid();
-        replica.remember_closed_sessions(options.leader.late_write_limit_ms());
         let mut member = Member {
             history: window(last, recent, options.history),
             epochs,
@@ -405,6 +404,11 @@ impl Member {
         let ticked_ms = std::mem::replace(&mut self.ticked_ms, now.mono_ms);
         let stalled = now.mono_ms > ticked_ms + STALL_MS;
         self.pauses.observe(now.mono_ms, (stalled && ticked_ms > 0).then(|| now.mono_ms - ticked_ms));
+        self.replica.set_learners_caught_up(match (&self.phase, &self.observers) {
+            (Phase::Leading(leader), _) => leader.caught_up_ms(),
+            (_, Some(master)) => master.caught_up_ms(),
+            _ => now.mono_ms,
+        });
         self.expire_held(now, shell);
         self.retry_waiting_packets(now, shell);
         self.check_room(now, shell);

@@ -12,6 +12,11 @@ use zk_proto::{OpCode, Zxid};
 /// Sent in INFORMANDACTIVATE when no leader was designated.
 const NO_DESIGNATED_LEADER: ServerId = ServerId(-1);
 
+/// A request that the leader fails with SessionMoved, in place of `write`.
+fn failing(write: Forward) -> Forward {
+    Forward { op: MOVED_WRITE, body: Bytes::new(), auth: Vec::new(), ..write }
+}
+
 impl Member {
     /// Starts serving observers, if configured and this server is a follower. The leader must be established.
     pub(super) fn start_observer_master(
@@ -82,7 +87,6 @@ impl Member {
         }
         if let Phase::Learning(learner) = &self.phase {
             master.announce_timeout(learner.notice().timeout_ms.map(|ms| self.pauses.timeout_ms(ms, 0)));
-            master.set_accepts_local_sessions(learner.notice().accepts_local_sessions);
         }
         master.tick(now.mono_ms, &mut out);
         self.run_master(now, out, shell);
@@ -131,6 +135,9 @@ impl Member {
                     let mut request = Forward { session, cxid, op, body, auth };
                     if op == OpCode::Sync as i32 {
                         master.syncing(RequestOrigin::Observer(conn));
+                    } else if learner.notice().fails_moved_writes && self.replica.has_closed(session) {
+                        // The leader waits only for this server before it forgets the session.
+                        request = failing(request);
                     } else if master.has_moved(conn, session) {
                         // The leader refuses to move a local session, whose next write would then succeed without this one.
                         let is_global = master.was_revalidated(session) || self.replica.is_open(session);
@@ -141,8 +148,7 @@ impl Member {
                             todo.extend(closing);
                             continue;
                         }
-                        request =
-                            Forward { op: MOVED_WRITE, body: Bytes::new(), auth: Vec::new(), ..request };
+                        request = failing(request);
                     }
                     learner.request(request, &mut forwarded);
                 }

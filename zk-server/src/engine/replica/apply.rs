@@ -171,7 +171,7 @@ impl Replica {
             if !answered {
                 self.close_owner(session, None);
             }
-            self.sessions.remove(session);
+            self.finish_close(session);
         }
         if let Some((conn, what)) = waiting {
             self.answer_waiting(tree, conn, what, zxid, code, &body);

@@ -373,7 +373,7 @@ impl Replica {
                             Some(prepare.refuse(session.0, cxid, code, now, out))
                         });
                     }
-                    self.begin_close(session);
+                    self.sessions.set_closing(session);
                 }
                 let shared = self.shared.clone();
                 let tree = shared.tree.read();

@@ -17,10 +17,26 @@ use crate::engine::session::{NO_OWNER, SessionTracker};
 use crate::engine::tree::Tree;
 use crate::engine::watch::ConnId;
 
-/// How many ticks the leader remembers a closed session. Longer than a follower can lag, which is `syncLimit`.
+/// How many ticks a closed session is remembered after the learners have received its end. This allows for Apache's learners,
+/// which apply it later, and for observers whose master does not remember it.
 pub(super) const CLOSED_KEPT_TICKS: u64 = 100;
 
 impl Replica {
+    /// Whether local sessions are enabled.
+    pub(crate) fn has_local_sessions(&self) -> bool {
+        self.options.local_sessions
+    }
+
+    /// Whether this is a closed global session whose writes may still arrive. Known only if local sessions are enabled.
+    pub(crate) fn has_closed(&self, session: SessionId) -> bool {
+        self.closed.contains(session)
+    }
+
+    /// Reports that the learners that this server leads or serves have received what it applied before this time.
+    pub(crate) fn set_learners_caught_up(&mut self, ms: u64) {
+        self.learners_caught_up_ms = ms;
+    }
+
     /// Whether new sessions are local.
     pub(super) fn opens_local_sessions(&self) -> bool {
         self.options.local_sessions || self.role == Role::ReadOnly
@@ -42,11 +58,10 @@ impl Replica {
         self.expiry.restart(now.mono_ms);
     }
 
-    /// Marks a session as closing.
-    pub(super) fn begin_close(&mut self, session: SessionId) {
-        self.sessions.set_closing(session);
-        let others_have_local_ones = self.options.local_sessions && self.role == Role::Leading;
-        if others_have_local_ones && self.sessions.is_tracked(session) && !self.sessions.is_local(session) {
+    /// Forgets a session whose closeSession transaction is applied, except that it must not be taken for a local one.
+    pub(super) fn finish_close(&mut self, session: SessionId) {
+        self.sessions.remove(session);
+        if self.options.local_sessions && matches!(self.role, Role::Leading | Role::Learning) {
             self.closed.insert(session);
         }
     }
@@ -67,7 +82,7 @@ impl Replica {
             return true;
         }
         if op == OpCode::CloseSession {
-            self.begin_close(session);
+            self.sessions.set_closing(session);
             let what = DeferredKind::EndSession { session, close_xid: Some(xid) };
             self.defer(tree, Deferred { conn, what });
             return true;

@@ -125,8 +125,9 @@ pub struct Replica {
     prepare: Prepare,
     /// All sessions on a leader and a standalone server, those of its own clients elsewhere.
     sessions: SessionTracker,
-    /// On a leader: closed global sessions whose requests may still be in flight.
+    /// On a member: closed global sessions whose requests may still be in flight.
     closed: RecentlyClosed,
+    learners_caught_up_ms: u64,
     /// Sessions that have ended, and whose transaction waits for memory.
     ended: VecDeque<SessionId>,
     pipeline: Pipeline,
@@ -178,6 +179,7 @@ impl Replica {
             prepare,
             sessions,
             closed: RecentlyClosed::default(),
+            learners_caught_up_ms: u64::MAX,
             ended: VecDeque::new(),
             pipeline: Pipeline::new(last),
             waiting: WaitingRequests::default(),
@@ -386,7 +388,7 @@ impl Replica {
         let closing = self.sessions.is_closing(session) || !self.sessions.is_tracked(session);
         let session_check = if closing { Err(ErrorCode::SESSION_EXPIRED) } else { Ok(()) };
         if op == OpCode::CloseSession {
-            self.begin_close(session);
+            self.sessions.set_closing(session);
         }
         let local = self.sessions.is_local(session);
         let ephemerals = if local { Err(ErrorCode::EPHEMERAL_ON_LOCAL_SESSION) } else { Ok(()) };
@@ -511,8 +513,9 @@ impl Replica {
             tracing::info!(%session, "session expired");
             self.expire(&tree, now, session);
         }
+        let keep_ms = local::CLOSED_KEPT_TICKS * self.options.tick_ms;
+        self.closed.forget_with_lag(now.mono_ms, self.learners_caught_up_ms, keep_ms);
         if self.decides() {
-            self.closed.forget(now.mono_ms, local::CLOSED_KEPT_TICKS * self.options.tick_ms);
             self.scan_if_due(&tree, now);
         }
     }

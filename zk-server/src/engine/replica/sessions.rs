@@ -127,7 +127,7 @@ impl Replica {
 
     pub(super) fn expire(&mut self, tree: &Tree, now: Now, session: SessionId) {
         self.stats.expired_sessions += 1;
-        self.begin_close(session);
+        self.sessions.set_closing(session);
         if self.sessions.is_local(session) {
             self.expire_locally(tree, session);
             return;

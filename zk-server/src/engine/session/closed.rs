@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use zk_proto::SessionId;
 
-/// Global sessions that the leader closed recently. Needed only with local sessions.
+/// Global sessions that were closed recently. Needed only with local sessions.
 ///
 /// The leader assumes that an unknown session is local to the learner that forwarded its request. But the
 /// learner may not have seen the closeSession yet. Such a request must be rejected: it would be applied after
@@ -29,7 +29,12 @@ impl RecentlyClosed {
 
     /// Drops old entries. Called regularly, it retains each for between `keep_ms` and twice that.
     pub fn forget(&mut self, now_ms: u64, keep_ms: u64) {
-        if now_ms.saturating_sub(self.rotated_ms) >= keep_ms {
+        self.forget_with_lag(now_ms, now_ms, keep_ms);
+    }
+
+    /// Like [`RecentlyClosed::forget`], but retains each entry until `caught_up_ms` is `keep_ms` later than its insertion.
+    pub(crate) fn forget_with_lag(&mut self, now_ms: u64, caught_up_ms: u64, keep_ms: u64) {
+        if caught_up_ms.min(now_ms).saturating_sub(self.rotated_ms) >= keep_ms {
             self.rotated_ms = now_ms;
             self.older = std::mem::take(&mut self.newer);
         }

@@ -136,6 +136,8 @@ pub(super) struct Link {
     pub(super) pings: VecDeque<SentPing>,
     /// The newest confirmation round that it has answered.
     pub(super) confirmed: u64,
+    /// The [`SentPing::after_ms`] of the last PING that it has answered.
+    pub(super) caught_up_ms: u64,
 }
 
 /// A PING that awaits its reply.
@@ -181,6 +183,7 @@ impl Link {
             held: Outbox::default(),
             pings: VecDeque::new(),
             confirmed: 0,
+            caught_up_ms: 0,
         }
     }
 
@@ -208,8 +211,9 @@ impl Link {
 
     pub(super) fn ping_answered(&mut self, zxid: Zxid) {
         self.received = zxid;
-        if let Some(SentPing { round, .. }) = self.pings.pop_front() {
+        if let Some(SentPing { round, after_ms }) = self.pings.pop_front() {
             self.confirmed = self.confirmed.max(round);
+            self.caught_up_ms = after_ms;
         }
     }
 

@@ -12,6 +12,7 @@ const PINGS_PER_TIMEOUT: u64 = 5;
 impl Leader {
     /// Sends PINGs and checks timeouts. Call at least every half tick, or at [`Leader::next_deadline`].
     pub fn tick(&mut self, now_ms: u64, out: &mut Vec<Output>) {
+        self.ticked_ms = now_ms;
         let overdue = match self.phase {
             Phase::Discovery => Some(StepDownReason::EpochTimeout),
             Phase::EpochAcks => Some(StepDownReason::EpochAckTimeout),
@@ -116,6 +117,13 @@ impl Leader {
     /// timed out are already disconnected.
     pub(super) fn quorum_is_connected(&self) -> bool {
         self.electorates.quorum(|sid| sid == self.me && !self.retired || self.by_server.contains_key(&sid))
+    }
+
+    /// A time after which every serving learner was sent a PING that it has answered. They have received what was committed
+    /// before that time, and the requests that they forwarded without knowing of it have arrived.
+    pub(crate) fn caught_up_ms(&self) -> u64 {
+        let serving = self.links.values().filter(|link| link.up_to_date);
+        serving.map(|link| link.caught_up_ms).fold(self.ticked_ms, u64::min)
     }
 
     fn close_timed_out(&mut self, now_ms: u64, out: &mut Vec<Output>) {

@@ -94,6 +94,11 @@ impl ObserverMaster {
         }
     }
 
+    /// See [`Leader::caught_up_ms`].
+    pub(crate) fn caught_up_ms(&self) -> u64 {
+        self.inner.caught_up_ms()
+    }
+
     /// See [`Leader::extension`].
     pub(crate) fn extension(
         &mut self,

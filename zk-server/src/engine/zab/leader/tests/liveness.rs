@@ -237,3 +237,20 @@ fn leader_names_a_voter_that_would_complete_its_quorum_after_another_election() 
         assert_eq!(rig.leader.uncountable_voter(), None);
     }
 }
+
+#[test]
+fn the_learners_have_caught_up_to_the_last_ping_that_the_slowest_has_answered() {
+    let mut rig = Rig::active(1, &[z(1, 1)]);
+    rig.follower_synced(2);
+    let answer = |rig: &mut Rig, sid| rig.deliver(sid, ToLeader::Ping { zxid: z(2, 0), touched: vec![] });
+    // Server 2 answers every other PING, so it lags by half of the time that has passed, but is never silent.
+    for ping in 1..=400 {
+        rig.tick(1500);
+        (1..=2 - ping % 2).for_each(|sid| answer(&mut rig, sid));
+    }
+    let lag_ms = |rig: &Rig| rig.now - rig.leader.caught_up_ms();
+    assert!((300_000..=306_000).contains(&lag_ms(&rig)), "{}", lag_ms(&rig));
+    assert_eq!(rig.closed(), [], "it must be able to catch up");
+    (0..210).for_each(|_| [1, 2].into_iter().for_each(|sid| answer(&mut rig, sid)));
+    assert_eq!(lag_ms(&rig), 0);
+}
