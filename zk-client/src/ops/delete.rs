@@ -39,7 +39,7 @@ impl<'a> Delete<'a> {
     }
 
     /// Also deletes all descendants. Not atomic: concurrently created nodes are deleted too, but once that has taken
-    /// 100 round trips more than ten times those of the original nodes, this fails with `NotEmpty`. The version applies only to the node itself.
+    /// 100 rounds of listings more than ten times those of the original nodes, this fails with `NotEmpty`. The version applies only to the node itself.
     pub fn recursive(mut self) -> Self {
         self.recursive = true;
         self
@@ -131,7 +131,7 @@ fn decode_if_exists(reply: &Reply<'_>) -> Result<()> {
 
 /// Limits the work on nodes that appear during a recursive delete, so that it ends however fast they are created.
 ///
-/// Work is counted in round trips: one for a listing, and one for each batch of the children in it.
+/// Work is counted in rounds: one for a batch of listings, and one for each batch of the children in them.
 struct Budget {
     /// Nodes that were created after this zxid have appeared during the delete.
     start_zxid: i64,
@@ -139,15 +139,15 @@ struct Budget {
 }
 
 impl Budget {
-    /// The round trips that are allowed even for the smallest subtree.
+    /// The rounds that are allowed even for the smallest subtree.
     const INITIAL: usize = 100;
     /// The further ones that are allowed for each that the original nodes take.
     const FACTOR: usize = 10;
-    const CHILDREN_PER_ROUND_TRIP: usize = 500;
+    const CHILDREN_PER_ROUND: usize = 500;
 
     /// Accounts for a listing. It is original work if it was the first of a node that existed at the start.
     fn count(&mut self, is_original: bool, children: usize) {
-        let work = 1 + children / Self::CHILDREN_PER_ROUND_TRIP;
+        let work = 1 + children / Self::CHILDREN_PER_ROUND;
         self.left = match is_original {
             true => self.left.saturating_add(Self::FACTOR * work),
             false => self.left.saturating_sub(work),

@@ -14,6 +14,8 @@ pub struct RecentlyClosed {
     newer: BTreeSet<SessionId>,
     older: BTreeSet<SessionId>,
     rotated_ms: u64,
+    /// When the learners were found to have received the ends of the `older` sessions. `u64::MAX` until then.
+    received_ms: u64,
 }
 
 impl RecentlyClosed {
@@ -32,11 +34,18 @@ impl RecentlyClosed {
         self.forget_with_lag(now_ms, now_ms, keep_ms);
     }
 
-    /// Like [`RecentlyClosed::forget`], but retains each entry until `caught_up_ms` is `keep_ms` later than its insertion.
+    /// Like [`RecentlyClosed::forget`], for learners that have answered a PING sent after `caught_up_ms`.
+    ///
+    /// An entry's `keep_ms` count from the reply that shows its receipt, because a learner may receive and answer a long series of
+    /// PINGs at once. It then stays until a later PING is answered, after any request that was forwarded meanwhile.
     pub(crate) fn forget_with_lag(&mut self, now_ms: u64, caught_up_ms: u64, keep_ms: u64) {
-        if caught_up_ms.min(now_ms).saturating_sub(self.rotated_ms) >= keep_ms {
-            self.rotated_ms = now_ms;
+        let caught_up_ms = caught_up_ms.min(now_ms);
+        if caught_up_ms.saturating_sub(self.received_ms) >= keep_ms {
+            (self.rotated_ms, self.received_ms) = (now_ms, u64::MAX);
             self.older = std::mem::take(&mut self.newer);
+        }
+        if caught_up_ms >= self.rotated_ms {
+            self.received_ms = self.received_ms.min(now_ms);
         }
     }
 }
@@ -62,5 +71,17 @@ mod tests {
         }
         closed.forget(3_000, 1_000);
         assert!(!closed.contains(first) && !closed.contains(second));
+    }
+
+    #[test]
+    fn the_time_counts_from_when_a_lagging_learner_has_caught_up() {
+        let mut closed = RecentlyClosed::default();
+        closed.insert(SessionId(1));
+        // The learner stalls after 1 s, and catches up at 9 s.
+        for ms in 1_500..=10_000 {
+            assert!(closed.contains(SessionId(1)), "{ms}");
+            closed.forget_with_lag(ms, if ms < 9_000 { 1_000 } else { ms }, 1_000);
+        }
+        assert!(!closed.contains(SessionId(1)));
     }
 }

@@ -136,7 +136,7 @@ pub(super) struct Link {
     pub(super) pings: VecDeque<SentPing>,
     /// The newest confirmation round that it has answered.
     pub(super) confirmed: u64,
-    /// The [`SentPing::after_ms`] of the last PING that it has answered.
+    /// The [`SentPing::after_ms`] of the last PING that it has answered, or before that, the time of UPTODATE.
     pub(super) caught_up_ms: u64,
 }
 

@@ -406,6 +406,7 @@ impl Leader {
         ToLearner::UpToDate.encode(link.outbox.tail());
         link.outbox.append(std::mem::take(&mut link.held));
         link.up_to_date = true;
+        link.caught_up_ms = self.ticked_ms;
         link.heard_ms = now_ms;
         if link.extended || self.notice != LeaderNotice::default() {
             // A learner resumes its held connections when it has answered a PING, and the others' notices may have changed.
