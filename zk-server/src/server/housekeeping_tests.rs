@@ -136,9 +136,14 @@ fn with_purging_off_nothing_is_deleted_and_growth_stops_until_there_is_space() {
     for _ in 0..100 {
         session.send(&set("/large", VALUE));
     }
-    let accepted = (0..100).filter(|_| session.reply().err == ErrorCode::OK).count();
+    let mut accepted = (0..100).filter(|_| session.reply().err == ErrorCode::OK).count();
+    // A measurement during a write counts that batch twice, so the last writes that fit may be refused until the next one.
+    wait_until("the disk is low", || {
+        let is_accepted = rewrite(&mut session);
+        accepted += usize::from(is_accepted);
+        !is_accepted && metric(&server, "log_disk_low") == 1
+    });
     assert!((30..40).contains(&accepted), "{accepted}");
-    wait_until("the disk is low", || !rewrite(&mut session) && metric(&server, "log_disk_low") == 1);
     assert!(metric(&server, "log_disk_free_bytes") < metric(&server, "log_disk_reserve_bytes"));
     assert_eq!(session.get("/large", false).data(), VALUE);
     session.delete("/other", -1).ok();
