@@ -63,7 +63,10 @@ async fn no_instance_has_two_ports_of_one_protocol_or_lacks_a_revision() {
     let (zk, registry) = setup().await;
     let urls = ["tri://h:1/a.B", "dubbo://h:2/a.B", "tri://h:3/a.C"].map(|url| url.parse().unwrap());
     let export = registry.export("shop", &urls).await.unwrap();
-    assert_eq!(children(&zk, "/services/shop").await, ["h:1", "h:3"]);
+    // The two instances are created concurrently, and a listing follows the order of creation.
+    let mut instances = children(&zk, "/services/shop").await;
+    instances.sort();
+    assert_eq!(instances, ["h:1", "h:3"]);
     let endpoints = &json_at(&zk, "/services/shop/h:3").await["payload"]["metadata"]["dubbo.endpoints"];
     assert_eq!(endpoints, r#"[{"port":3,"protocol":"tri"}]"#);
     export.unregister().await.unwrap();
