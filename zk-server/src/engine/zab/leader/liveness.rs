@@ -120,7 +120,8 @@ impl Leader {
     }
 
     /// A time after which every serving learner was sent a PING that it has answered. They have received what was committed
-    /// before that time, and the requests that they forwarded without knowing of it have arrived.
+    /// before that time. The requests that a zk-server learner forwarded without knowing of it have arrived; Apache's
+    /// learners answer a PING ahead of their queued requests.
     pub(crate) fn caught_up_ms(&self) -> u64 {
         let serving = self.links.values().filter(|link| link.up_to_date);
         serving.map(|link| link.caught_up_ms).fold(self.ticked_ms, u64::min)
