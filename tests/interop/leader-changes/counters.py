@@ -165,7 +165,8 @@ def await_leader(ensemble):
     def leader():
         servers = [server for server in ensemble.servers if server.process and not server.paused]
         leaders = [server for server in servers if server.mode() == "leader"]
-        synced = len(leaders) == 1 and leaders[0].monitor("zk_synced_followers") == str(len(servers) - 1)
+        followers = sum(not server.observer for server in servers) - 1
+        synced = len(leaders) == 1 and leaders[0].monitor("zk_synced_followers") == str(followers)
         return synced and all(server.mode() for server in servers) and leaders[0]
 
     return until(TIMEOUT, "all running servers follow one leader", leader)

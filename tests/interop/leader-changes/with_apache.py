@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import wire
-from clients import Load
+from clients import Load, connect
 from counters import (
     TIMEOUT,
     await_leader,
@@ -17,6 +17,8 @@ from counters import (
     terminate,
     transfer,
 )
+from kazoo.protocol.states import ZnodeStat
+from kazoo.security import OPEN_ACL_UNSAFE
 from servers import Failed, run, say, until
 
 # Apache warns about every lost connection. These lines would instead mean that it rejects a packet or a transaction.
@@ -125,8 +127,70 @@ def held(version):
     return "connections held for an Apache successor and closed after its death"
 
 
+def start_writes(client, root):
+    """Sends every kind of write without waiting: one that succeeds, one that fails, and both inside a multi."""
+    def multi(*operations):
+        transaction = client.transaction()
+        for name, path, *arguments in operations:
+            getattr(transaction, name)(root + path, *arguments)
+        return transaction.commit_async()
+
+    operations = [("create", "/m"), ("set_data", "/m", b"x"), ("check", "/m", 1), ("delete", "/m")]
+    replies = [multi(*operations)]
+    replies += [multi(*operations[:at], ("delete", "/missing"), *operations[at:]) for at in range(len(operations) + 1)]
+    for path in (f"{root}/a", f"{root}/missing/a"):
+        replies += [client.create_async(path), client.create_async(f"{path}-", include_data=True, sequence=True),
+                    client.set_async(path, b"x"), client.set_acls_async(path, OPEN_ACL_UNSAFE), client.delete_async(path)]
+    return [*replies, client.create_async(f"{root}/last")]
+
+
+def outcome(value, root):
+    """A reply without what differs between two runs of the same writes."""
+    if isinstance(value, ZnodeStat):
+        return value.version, value.aversion, value.dataLength
+    if isinstance(value, (list, tuple)):
+        return [outcome(part, root) for part in value]
+    return repr(value).replace(root, "")
+
+
+def outcomes(replies, root):
+    until(TIMEOUT, "every write has a reply", lambda: all(reply.ready() for reply in replies))
+    return [outcome(reply.value if reply.successful() else reply.exception, root) for reply in replies]
+
+
+def await_logged(server, text):
+    logs = Path(server.directory, "data/version-2")
+    until(TIMEOUT, f"{server} logs {text}", lambda: any(text.encode() in path.read_bytes() for path in logs.glob("log.*")))
+
+
+def replies_from_a_diff(version):
+    """Writes that an Apache successor has already applied when it sends them get the same replies as without a leader change."""
+    with running("diff", ["ours", version, "ours", "ours observer"]) as ensemble:
+        lead_with_server_3(ensemble)
+        client = connect(f"127.0.0.1:{ensemble[4].port}", timeout=120)
+        client.create("/calm")
+        client.create("/held")
+        expected = outcomes(start_writes(client, "/calm"), "/calm")
+        ensemble[1].pause()
+        ensemble[2].pause()
+        replies = start_writes(client, "/held")
+        await_logged(ensemble[3], "/held/last")
+        ensemble[3].pause()
+        ensemble[2].resume()
+        await_logged(ensemble[2], "/held/last")
+        ensemble[3].kill()
+        ensemble[1].resume()
+        if await_leader(ensemble) is not ensemble[2]:
+            raise Failed("Apache is not the successor")
+        for calm, after_change in zip(expected, outcomes(replies, "/held"), strict=True):
+            if calm != after_change:
+                raise Failed(f"a write returned {after_change} instead of {calm}")
+        client.stop()
+    return "the same replies from an Apache successor's DIFF"
+
+
 def main():
-    scenarios = {scenario.__name__: scenario for scenario in (transfer_to_apache, sigterm, held)}
+    scenarios = {scenario.__name__: scenario for scenario in (transfer_to_apache, sigterm, held, replies_from_a_diff)}
     version, *names = sys.argv[1:]
     results = [scenarios[name](version) for name in names or scenarios]
     say(f"with Apache {version}: {', '.join(results)}; all trees equal")

@@ -124,6 +124,9 @@ impl<'a> Txn<'a> {
                 Txn::CloseSession { paths: None }
             }
             CLOSE_SESSION if top => Txn::CloseSession { paths: r.vector(path)? },
+            // When Apache applies a failed multi, it gives the operations before the failure this type but keeps their
+            // bodies, which are longer than a code. Its DIFFs carry that form.
+            ERROR if !top && r.remaining() > size_of::<i32>() => Txn::Error(ErrorCode::OK),
             ERROR => Txn::Error(ErrorCode(r.i32()?)),
             MULTI if top => Txn::Multi(
                 r.vector(|r| {
@@ -296,6 +299,21 @@ mod tests {
                 assert_eq!(decode(&bytes).unwrap(), (header, txn.clone(), digest));
             }
         }
+    }
+
+    #[test]
+    fn operations_that_apache_has_rolled_back_have_no_error_code() {
+        let shortest = Txn::Delete { kind: kind::DELETE, path: "/".into() };
+        let check = Txn::Check { path: "/a/b".into(), version: 1 };
+        let errors = [ErrorCode::NO_NODE, ErrorCode::RUNTIME_INCONSISTENCY].map(Txn::Error);
+        let mut bytes = Vec::new();
+        bytes.put_len(4);
+        for operation in [shortest, check].iter().chain(&errors) {
+            bytes.put_int(kind::ERROR);
+            zk_proto::jute::frame(&mut bytes, |w| operation.encode(w));
+        }
+        let expected = [[ErrorCode::OK; 2].map(Txn::Error), errors].concat();
+        assert_eq!(Txn::decode(kind::MULTI, &mut Reader::new(&bytes)).unwrap(), Txn::Multi(expected));
     }
 
     #[test]
