@@ -9,7 +9,7 @@ use super::StartError;
 use super::data::Disk;
 use crate::config::{QuorumConfig, ServerConfig, ServerId, ServerSpec};
 use crate::disk::config_files::{ConfigFiles, starting_ensembles};
-use crate::disk::storage::{Base, EpochLinks};
+use crate::disk::storage::{Base, EpochLink, EpochLinks};
 use crate::disk::worker::{DiskError, StorageWorker};
 use crate::engine::member::Member;
 use crate::engine::replica::Replica;
@@ -143,15 +143,16 @@ impl MemberSetup {
 }
 
 /// The epoch changes of a history that has a snapshot installed at `base` and ends at `last`, from its log's links.
-fn gaps_of(links: impl Iterator<Item = (Zxid, Zxid, u32)>, base: Zxid, last: Zxid) -> Vec<EpochGap> {
-    let gap = |(first, previous, checksum): (Zxid, Zxid, u32)| EpochGap {
+fn gaps_of(links: impl Iterator<Item = EpochLink>, base: Zxid, last: Zxid) -> Vec<EpochGap> {
+    let gap = |EpochLink { first, previous, checksum, time_ms }| EpochGap {
         first,
         previous,
         // A link from before an installed snapshot may describe the history that it replaced.
         checksum: if first > base { checksum } else { 0 },
+        time_ms,
     };
     // Later links are left from a history that was truncated.
-    links.filter(|(first, ..)| *first <= last).map(gap).collect()
+    links.filter(|link| link.first <= last).map(gap).collect()
 }
 
 #[cfg(test)]
@@ -160,7 +161,7 @@ mod tests {
 
     #[test]
     fn links_beyond_the_log_prove_no_gap() {
-        let links = [(Zxid::new(2, 1), Zxid::ZERO, 7)];
+        let links = [EpochLink { first: Zxid::new(2, 1), previous: Zxid::ZERO, checksum: 7, time_ms: 0 }];
         let lacks_epoch_1 = |last: Zxid| {
             gaps_of(links.into_iter(), Zxid::ZERO, last).iter().any(|gap| gap.contains(Zxid::new(1, 1)))
         };

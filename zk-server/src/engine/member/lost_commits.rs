@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn an_uncommitted_change_may_be_lost() {
         let state = CommittedState::of(&tree(&["+/a +/a/b =/a"]), Zxid::new(1, 1));
-        let gap = EpochGap { first: Zxid::new(2, 1), previous: Zxid::new(1, 1), checksum: 0 };
+        let gap = EpochGap { first: Zxid::new(2, 1), previous: Zxid::new(1, 1), checksum: 0, time_ms: 0 };
         assert!(!state.is_missing_from(&tree(&["+/a", "+/other"]), &[gap]));
     }
 }

@@ -36,18 +36,26 @@ pub(crate) struct EpochGap {
     pub(crate) previous: Zxid,
     /// The checksum of `first`, or 0 if it is unknown. Members that have lost their data may use an epoch number again.
     pub(crate) checksum: u32,
+    /// The timestamp of `first`, or 0 if it is unknown. Unlike the checksum, it survives when Apache encodes the
+    /// transaction again.
+    pub(crate) time_ms: i64,
 }
 
 impl EpochGap {
+    /// Whether two epochs with the same number are the same one. `None` if the numbers differ, or if that is unknown.
+    fn is_same_epoch(self, other: EpochGap) -> Option<bool> {
+        (self.first == other.first && self.checksum.min(other.checksum) != 0)
+            .then_some(self.checksum == other.checksum || self.time_ms != 0 && self.time_ms == other.time_ms)
+    }
+
     /// Whether the two are different epochs with the same number.
     pub(crate) fn conflicts_with(self, other: EpochGap) -> bool {
-        self.first == other.first && self.checksum != other.checksum && self.checksum.min(other.checksum) != 0
+        self.is_same_epoch(other) == Some(false)
     }
 
     /// Whether a history with these gaps has this very epoch, and is not known to lack its transaction `last`.
     pub(crate) fn is_continued_by(self, last: Zxid, gaps: &[EpochGap]) -> bool {
-        self.checksum != 0
-            && gaps.iter().any(|gap| (gap.first, gap.checksum) == (self.first, self.checksum))
+        gaps.iter().any(|gap| self.is_same_epoch(*gap) == Some(true))
             && !gaps.iter().any(|gap| gap.contains(last))
     }
 
@@ -106,17 +114,19 @@ impl History {
     /// If it does not follow the last one, because a gap would spread to other servers' logs. Check
     /// transactions from peers with [`follows`] first.
     pub fn push(&mut self, txn: Proposal) {
+        let time_ms = RecordHeader::decode(&txn.payload).ok().map(|header| header.time_ms);
         if self.last().epoch() < txn.zxid.epoch() {
             self.add_gaps([EpochGap {
                 first: txn.zxid,
                 previous: self.last(),
                 checksum: checksum(&txn.payload),
+                time_ms: time_ms.unwrap_or(0),
             }]);
         }
         let last = self.last();
         assert!(follows(last, txn.zxid), "{} does not follow {last} in the history", txn.zxid);
         self.bytes += txn.payload.len();
-        self.times_ms.push_back(RecordHeader::decode(&txn.payload).ok().map(|header| header.time_ms));
+        self.times_ms.push_back(time_ms);
         self.txns.push_back(txn);
     }
 
@@ -311,8 +321,32 @@ mod tests {
     }
 
     #[test]
+    fn an_epoch_is_recognized_however_its_first_transaction_is_encoded() {
+        let zxid = Zxid::new(2, 1);
+        let gap = |time_ms, body| {
+            let mut payload = Vec::new();
+            RecordHeader { client_id: 1, cxid: 1, zxid, time_ms, kind: 14 }.encode(&mut payload);
+            payload.push(body);
+            let mut history = History::new(Zxid::new(1, 5), 1);
+            history.push(Proposal { zxid, payload: payload.into() });
+            history.gaps()[0]
+        };
+        let own = gap(10, 1);
+        let verdict = |other| (own.conflicts_with(other), own.is_continued_by(zxid, &[other]));
+        assert_eq!([gap(10, 2), gap(11, 1)].map(verdict), [(false, true), (true, false)]);
+        // Release 0.1.2 reports only the checksum.
+        let without_time = [own, gap(11, 1)].map(|gap| EpochGap { time_ms: 0, ..gap });
+        assert_eq!(without_time.map(verdict), [(false, true), (true, false)]);
+    }
+
+    #[test]
     fn a_history_continues_another_only_with_the_same_epoch_and_its_end() {
-        let gap = |epoch, previous, checksum| EpochGap { first: Zxid::new(epoch, 1), previous, checksum };
+        let gap = |epoch, previous, checksum| EpochGap {
+            first: Zxid::new(epoch, 1),
+            previous,
+            checksum,
+            time_ms: 0,
+        };
         let (own, last) = (gap(1, Zxid::ZERO, 7), Zxid::new(1, 9));
         assert!(own.is_continued_by(last, &[own, gap(2, last, 8)]));
         assert!(!own.is_continued_by(last, &[own, gap(2, Zxid::new(1, 8), 8)]));

@@ -21,15 +21,18 @@ const FILE: &str = ".zk-epoch-links";
 /// The oldest links are dropped beyond this number.
 const LINKS_MAX: usize = 1000;
 
-/// One line of the file: `link <first> <checksum> <previous>`, in hexadecimal.
+/// One line of the file: `link <first> <checksum> <previous> <time>`, in hexadecimal. Releases before 0.1.3 omit and
+/// ignore the time.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct EpochLink {
+pub(crate) struct EpochLink {
     /// The zxid of the log's first record.
-    pub(super) first: Zxid,
+    pub(crate) first: Zxid,
     /// That record's checksum.
-    pub(super) checksum: u32,
+    pub(crate) checksum: u32,
     /// The transaction before it.
-    pub(super) previous: Zxid,
+    pub(crate) previous: Zxid,
+    /// The record's timestamp, or 0 if it is unknown.
+    pub(crate) time_ms: i64,
 }
 
 impl EpochLink {
@@ -39,8 +42,10 @@ impl EpochLink {
         links.retain(|link| link.first != self.first);
         links.push(self);
         let mut text = String::new();
-        for EpochLink { first, checksum, previous } in &links[links.len().saturating_sub(LINKS_MAX)..] {
-            let _ = writeln!(text, "link {:x} {checksum:x} {:x}", first.0, previous.0);
+        for EpochLink { first, checksum, previous, time_ms } in
+            &links[links.len().saturating_sub(LINKS_MAX)..]
+        {
+            let _ = writeln!(text, "link {:x} {checksum:x} {:x} {time_ms:x}", first.0, previous.0);
         }
         replace(fs, dir, FILE, &seal(text))
     }
@@ -51,6 +56,7 @@ impl EpochLink {
             first: parse_zxid(fields.next()?)?,
             checksum: u32::from_str_radix(fields.next()?, 16).ok()?,
             previous: parse_zxid(fields.next()?)?,
+            time_ms: u64::from_str_radix(fields.next().unwrap_or("0"), 16).ok()? as i64,
         })
     }
 }
@@ -79,9 +85,9 @@ impl EpochLinks {
         Ok(())
     }
 
-    /// The first transaction of each epoch, its predecessor and its checksum.
-    pub(crate) fn changes(&self) -> impl Iterator<Item = (Zxid, Zxid, u32)> {
-        self.0.iter().map(|link| (link.first, link.previous, link.checksum))
+    /// The link of each epoch change.
+    pub(crate) fn changes(&self) -> impl Iterator<Item = EpochLink> {
+        self.0.iter().copied()
     }
 
     /// Whether transactions are known to lie between `last` and the record with zxid `next` and `payload`.

@@ -15,7 +15,7 @@ use super::padding::Padding;
 use super::watermark::WatermarkWriter;
 use crate::disk::storage::blocks::{BlockWriter, round_up};
 use crate::disk::storage::fs::{At, DiskFile, Fs};
-use crate::disk::storage::record::follows;
+use crate::disk::storage::record::{PREFIX, RecordHeader, follows};
 use crate::disk::storage::{DataDirs, IoError, LogName};
 
 /// How the log is written.
@@ -239,7 +239,10 @@ impl TxnLog {
         }
         // A frame starts with its checksum, widened to eight big-endian bytes.
         let checksum = records.iter().flatten().take(8).fold(0, |sum, &byte| sum << 8 | u32::from(byte));
-        EpochLink { first, checksum, previous: self.last }.save(&*self.fs, &self.dir)
+        let header: Vec<u8> =
+            records.iter().flatten().skip(PREFIX).take(RecordHeader::LEN).copied().collect();
+        let time_ms = RecordHeader::decode(&header).map_or(0, |header| header.time_ms);
+        EpochLink { first, checksum, previous: self.last, time_ms }.save(&*self.fs, &self.dir)
     }
 
     fn open(&self, first: Zxid) -> Result<Current, IoError> {

@@ -117,7 +117,8 @@ impl Leader {
         let mut info = Vec::new();
         ToLearner::LeaderInfo { epoch: self.epoch }.encode(&mut info);
         let mut gaps = self.gaps.clone();
-        let own = EpochGap { previous: self.summary.1, first: Zxid::new(self.epoch.0, 1), checksum: 0 };
+        let own =
+            EpochGap { previous: self.summary.1, first: Zxid::new(self.epoch.0, 1), checksum: 0, time_ms: 0 };
         let is_open = !self.relays && gaps.iter().all(|gap| gap.first != own.first);
         gaps.extend(is_open.then_some(own));
         for link in self.links.values_mut().filter(|link| link.step == Step::LeaderInfo) {

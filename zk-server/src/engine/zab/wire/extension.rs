@@ -38,20 +38,23 @@ pub(crate) fn offers_extensions(packet: &QuorumPacket) -> bool {
     packet.data_from(standard_bytes).starts_with(OFFER)
 }
 
-/// The gaps that a leader has appended to the offer in its LEADERINFO.
+/// The gaps that a leader has appended to the offer in its LEADERINFO. Their timestamps follow the list, since 0.1.3.
 pub(crate) fn offered_gaps(packet: &QuorumPacket) -> Vec<EpochGap> {
     let data = packet.data_from(4 + OFFER.len());
     let mut r = Reader::new(&data);
     let count = if offers_extensions(packet) { r.i32().unwrap_or(0) } else { 0 };
-    (0..count)
+    let mut gaps: Vec<_> = (0..count)
         .map_while(|_| {
             Some(EpochGap {
                 previous: Zxid(r.i64().ok()?),
                 first: Zxid(r.i64().ok()?),
                 checksum: r.i32().ok()? as u32,
+                time_ms: 0,
             })
         })
-        .collect()
+        .collect();
+    gaps.iter_mut().for_each(|gap| gap.time_ms = r.i64().unwrap_or(0));
+    gaps
 }
 
 /// Appends an encoded handshake packet, with the offer and any gaps in a leader's history.
@@ -64,6 +67,7 @@ pub(crate) fn append_with_offer(handshake: &[u8], gaps: &[EpochGap], out: &mut V
             offer.put_long(gap.first.0);
             offer.put_int(gap.checksum as i32);
         }
+        gaps.iter().for_each(|gap| offer.put_long(gap.time_ms));
     }
     if let Ok(Some(packet)) = QuorumPacket::decode(&mut BytesMut::from(handshake), usize::MAX) {
         put_data(out, packet.kind, packet.zxid, &packet.data_from(0), &offer);
@@ -238,6 +242,20 @@ mod tests {
         let mut bytes = Vec::new();
         encode(&mut bytes);
         QuorumPacket::decode(&mut bytes.as_slice().into(), 1024).unwrap().unwrap()
+    }
+
+    #[test]
+    fn the_gaps_of_release_0_1_2_have_no_time() {
+        let gap =
+            |epoch, time_ms| EpochGap { first: Zxid::new(epoch, 1), previous: Zxid(5), checksum: 7, time_ms };
+        let mut info = Vec::new();
+        put_data(&mut info, kind::LEADER_INFO, 0, &[0; 4], &[]);
+        let gaps = [gap(2, 20), gap(3, 30)];
+        let offer = packet(|out| append_with_offer(&info, &gaps, out));
+        assert_eq!(offered_gaps(&offer), gaps);
+        let data = offer.data_from(0);
+        let older = packet(|out| put_data(out, offer.kind, offer.zxid, &data[..data.len() - 16], &[]));
+        assert_eq!(offered_gaps(&older), [gap(2, 0), gap(3, 0)]);
     }
 
     #[test]
