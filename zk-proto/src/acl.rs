@@ -114,13 +114,14 @@ impl<'a> Acl<'a> {
         r.vector_of(Self::WIRE_LEN_MIN, Acl::decode)
     }
 
-    /// Appends a list, as a server writes it.
+    /// Appends a list, as replies carry it.
     pub fn encode_list(list: Option<&[Acl<'_>]>, w: &mut Vec<u8>) {
         put_list(list, w, |acl, w| acl.encode(w));
     }
 
-    /// Appends a list, as requests carry it; see [`Writer::put_utf8`].
-    pub(crate) fn encode_request_list(list: Option<&[Acl<'_>]>, w: &mut Vec<u8>) {
+    /// Appends a list in the form that Apache's servers can read, for requests, transactions and snapshots. See
+    /// [`Writer::put_utf8`].
+    pub fn encode_utf8_list(list: Option<&[Acl<'_>]>, w: &mut Vec<u8>) {
         put_list(list, w, |acl, w| {
             w.put_int(acl.perms.0);
             w.put_opt_utf8(acl.scheme.as_deref());

@@ -40,7 +40,7 @@ impl<'a> CreateRequest<'a> {
     pub fn encode(&self, w: &mut Vec<u8>) {
         w.put_utf8(&self.path);
         w.put_buffer(self.data);
-        Acl::encode_request_list(self.acl.as_deref(), w);
+        Acl::encode_utf8_list(self.acl.as_deref(), w);
         w.put_int(self.flags);
         if self.op == OpCode::CreateTtl {
             w.put_long(self.ttl_ms);

@@ -224,7 +224,7 @@ pub trait Writer {
     fn put_str(&mut self, v: &str);
     /// [`Writer::put_str`]; `None` is null.
     fn put_opt_str(&mut self, v: Option<&str>);
-    /// `ustring` in plain UTF-8. Requests use this form, because Apache servers cannot decode the surrogate
+    /// `ustring` in plain UTF-8. Requests and stored ACLs use this form, because Apache servers cannot decode the surrogate
     /// encoding that they write.
     fn put_utf8(&mut self, v: &str);
     /// [`Writer::put_utf8`]; `None` is null.

@@ -266,7 +266,7 @@ impl<'a> Request<'a> {
             }
             Request::SetAcl { path, acl, version } => {
                 w.put_utf8(path);
-                Acl::encode_request_list(acl.as_deref(), w);
+                Acl::encode_utf8_list(acl.as_deref(), w);
                 w.put_int(*version);
             }
             Request::Sync { path } => w.put_opt_utf8(path.as_deref()),

@@ -2,12 +2,15 @@
 
 Usage: with_apache.py VERSION [SCENARIO...]"""
 
+import os
 import re
+import shutil
+import subprocess
 import sys
 from pathlib import Path
 
 import wire
-from clients import Load, connect
+from clients import Load, connect, equal_trees
 from counters import (
     TIMEOUT,
     await_leader,
@@ -17,6 +20,7 @@ from counters import (
     terminate,
     transfer,
 )
+from kazoo.protocol.serialization import GetACL
 from kazoo.protocol.states import ZnodeStat
 from kazoo.security import OPEN_ACL_UNSAFE
 from servers import Failed, run, say, until
@@ -128,7 +132,7 @@ def held(version):
 
 
 def start_writes(client, root):
-    """Sends every kind of write without waiting: one that succeeds, one that fails, and both inside a multi."""
+    """Sends writes that succeed and writes that fail, alone and at each position of a multi, without waiting."""
     def multi(*operations):
         transaction = client.transaction()
         for name, path, *arguments in operations:
@@ -163,6 +167,11 @@ def await_logged(server, text):
     until(TIMEOUT, f"{server} logs {text}", lambda: any(text.encode() in path.read_bytes() for path in logs.glob("log.*")))
 
 
+def assert_sound(ensemble):
+    equal_trees(ensemble)
+    ensemble.check_logs()
+
+
 def replies_from_a_diff(version):
     """Writes that an Apache successor has already applied when it sends them get the same replies as without a leader change."""
     with running("diff", ["ours", version, "ours", "ours observer"]) as ensemble:
@@ -185,12 +194,74 @@ def replies_from_a_diff(version):
         for calm, after_change in zip(expected, outcomes(replies, "/held"), strict=True):
             if calm != after_change:
                 raise Failed(f"a write returned {after_change} instead of {calm}")
+        if (counts := hold_metrics(ensemble[4])) != {"resumed": 1}:
+            raise Failed(f"the replies did not come from a DIFF: {counts}")
         client.stop()
+        assert_sound(ensemble)
     return "the same replies from an Apache successor's DIFF"
 
 
+def failed_multi_starts_an_epoch(version):
+    """Apache's DIFF has other bytes for a failed multi than its proposal. Members with either form share one history."""
+    with running("first", ["ours", version, "ours"]) as ensemble:
+        lead_with_server_3(ensemble)
+        session = wire.Session(ensemble[1].port, 120_000, socket_timeout=TIMEOUT)
+        session.call([wire.create("/before")])
+        for server in ensemble.servers:
+            await_logged(server, "/before")
+        ensemble[3].pause()
+        session.send([wire.multi(wire.create("/m"), wire.delete("/missing"))])
+        ensemble[3].kill()
+        zxid = session.reply()[1]
+        if await_leader(ensemble) is not ensemble[2] or zxid & 0xFFFFFFFF != 1:
+            raise Failed(f"the multi with zxid {zxid:#x} does not start an epoch of Apache")
+        ensemble[3].start()
+        await_leader(ensemble)
+        # The next start reads the epoch from the disk.
+        ensemble[3].stop()
+        ensemble[3].start()
+        await_leader(ensemble)
+        ensemble[2].kill()
+        if "mode=SNAP" in await_leader(ensemble).log() or any("possible data loss" in ensemble[sid].log() for sid in (1, 3)):
+            raise Failed("two members take one epoch for two")
+        assert_sound(ensemble)
+    return "an epoch that starts with a failed multi"
+
+
+def acl_beyond_the_bmp(version):
+    """Apache can read such an ACL id from a proposal, a snapshot and a request of zk-client."""
+    with running("acl", ["ours", version, "ours"]) as ensemble:
+        apache = ensemble[2]
+
+        def set_acl(path):
+            for command in (["create", path], ["acl", "set", "--force", path, "digest:\U0001F600:x:r,world:anyone:ra"]):
+                subprocess.run([os.environ["ZK_INTEROP_CLI"], "--connect", f"127.0.0.1:{apache.port}", *command], check=True, timeout=TIMEOUT)
+
+        def assert_intact(path, origin):
+            # kazoo cannot decode the surrogate pair in Apache's reply.
+            ((_, reply),) = wire.Session(apache.port, 60_000).call([(GetACL.type, wire.text(path))])
+            if "\ud83d\ude00:x".encode(errors="surrogatepass") not in reply:
+                raise Failed(f"Apache reads {reply} from {origin}")
+
+        lead_with_server_3(ensemble)
+        set_acl("/proposed")
+        assert_intact("/proposed", "a proposal")
+        apache.kill()
+        shutil.rmtree(f"{apache.directory}/data/version-2")
+        apache.start()
+        await_leader(ensemble)
+        assert_intact("/proposed", "a snapshot")
+        transfer(ensemble, apache)
+        set_acl("/requested")
+        assert_intact("/requested", "a request of zk-client")
+        wire.Session(apache.port, 60_000).call([wire.delete("/proposed"), wire.delete("/requested")])
+        assert_sound(ensemble)
+    return "an ACL id beyond the BMP"
+
+
 def main():
-    scenarios = {scenario.__name__: scenario for scenario in (transfer_to_apache, sigterm, held, replies_from_a_diff)}
+    functions = (transfer_to_apache, sigterm, held, replies_from_a_diff, failed_multi_starts_an_epoch, acl_beyond_the_bmp)
+    scenarios = {scenario.__name__: scenario for scenario in functions}
     version, *names = sys.argv[1:]
     results = [scenarios[name](version) for name in names or scenarios]
     say(f"with Apache {version}: {', '.join(results)}; all trees equal")

@@ -23,7 +23,7 @@ impl Client {
         check_path(OpCode::SetAcl, path)?;
         Call::submit(Plan::new(self, OpCode::SetAcl, path, decode_stat), |w, _| {
             self.root.put(w, path);
-            Acl::encode_list(Some(acl), w);
+            Acl::encode_utf8_list(Some(acl), w);
             w.put_int(version.unwrap_or(-1));
         })?
         .await

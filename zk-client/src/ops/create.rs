@@ -243,7 +243,7 @@ impl WireCreate {
             _ => root.put(w, path),
         }
         w.put_buffer(Some(data));
-        Acl::encode_list(Some(acl), w);
+        Acl::encode_utf8_list(Some(acl), w);
         w.put_int(self.flags.flags());
         if self.op == OpCode::CreateTtl {
             w.put_long(self.ttl_ms);

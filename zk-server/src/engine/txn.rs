@@ -159,7 +159,7 @@ impl<'a> Txn<'a> {
             Txn::Create { path, data, acl, node, parent_cversion, .. } => {
                 w.put_str(path);
                 w.put_buffer(*data);
-                Acl::encode_list(Some(acl), w);
+                Acl::encode_utf8_list(Some(acl), w);
                 match node {
                     NodeKind::Persistent => w.put_bool(false),
                     NodeKind::Ephemeral => w.put_bool(true),
@@ -178,7 +178,7 @@ impl<'a> Txn<'a> {
             }
             Txn::SetAcl { path, acl, version } => {
                 w.put_str(path);
-                Acl::encode_list(Some(acl), w);
+                Acl::encode_utf8_list(Some(acl), w);
                 w.put_int(*version);
             }
             Txn::Check { path, version } => {

@@ -17,7 +17,7 @@ pub(crate) fn put_session(out: &mut Vec<u8>, id: i64, timeout_ms: i32) {
 /// Appends an entry of the ACL table. The caller writes the entry count first.
 pub(crate) fn put_acl(out: &mut Vec<u8>, id: i64, acl: &[Acl<'_>]) {
     out.put_long(id);
-    Acl::encode_list(Some(acl), out);
+    Acl::encode_utf8_list(Some(acl), out);
 }
 
 /// Appends a node. The root comes first, with the empty path; parents come before their children.
