@@ -22,7 +22,7 @@ from counters import (
 )
 from kazoo.protocol.serialization import GetACL
 from kazoo.protocol.states import ZnodeStat
-from kazoo.security import OPEN_ACL_UNSAFE
+from kazoo.security import OPEN_ACL_UNSAFE, make_acl
 from servers import Failed, run, say, until
 
 # Apache warns about every lost connection. These lines would instead mean that it rejects a packet or a transaction.
@@ -229,7 +229,7 @@ def failed_multi_starts_an_epoch(version):
 
 
 def acl_beyond_the_bmp(version):
-    """Apache can read such an ACL id from a proposal, a snapshot and a request of zk-client."""
+    """Apache can read such an ACL id from a proposal, a snapshot, a request of zk-client and a forwarded identity."""
     with running("acl", ["ours", version, "ours"]) as ensemble:
         apache = ensemble[2]
 
@@ -239,8 +239,8 @@ def acl_beyond_the_bmp(version):
 
         def assert_intact(path, origin):
             # kazoo cannot decode the surrogate pair in Apache's reply.
-            ((_, reply),) = wire.Session(apache.port, 60_000).call([(GetACL.type, wire.text(path))])
-            if "\ud83d\ude00:x".encode(errors="surrogatepass") not in reply:
+            ((_, reply),) = wire.Session(apache.port, 60_000).call([wire.digest_auth("super:test"), (GetACL.type, wire.text(path))])[1:]
+            if "\ud83d\ude00:".encode(errors="surrogatepass") not in reply:
                 raise Failed(f"Apache reads {reply} from {origin}")
 
         lead_with_server_3(ensemble)
@@ -254,7 +254,13 @@ def acl_beyond_the_bmp(version):
         transfer(ensemble, apache)
         set_acl("/requested")
         assert_intact("/requested", "a request of zk-client")
-        wire.Session(apache.port, 60_000).call([wire.delete("/proposed"), wire.delete("/requested")])
+        client = connect(f"127.0.0.1:{ensemble[1].port}")
+        client.add_auth("digest", "\U0001F600:secret")
+        client.create("/forwarded", acl=[make_acl("auth", "", all=True)])
+        assert_intact("/forwarded", "a forwarded identity")
+        for path in ("/proposed", "/requested", "/forwarded"):
+            client.delete(path)
+        client.stop()
         assert_sound(ensemble)
     return "an ACL id beyond the BMP"
 

@@ -286,7 +286,10 @@ impl Prepare {
     ) -> Result<Vec<Acl<'static>>, ErrorCode> {
         let sent = acl.as_deref().map_or(0, acl_bytes);
         let fixed = auth::fix_acl_with_x509(acl, req.auth, &self.options.providers, self.x509_acls)?;
-        self.acl_growth += acl_bytes(&fixed).saturating_sub(sent);
+        // Apache members log a character beyond the BMP in six bytes instead of four.
+        let ids = fixed.iter().filter_map(|entry| entry.id.as_deref());
+        let surrogate_pairs = ids.flat_map(str::chars).filter(|c| c.len_utf16() == 2).count();
+        self.acl_growth += (acl_bytes(&fixed) + 2 * surrogate_pairs).saturating_sub(sent);
         let fits = self.acl_growth == 0 || self.fits_record(scope, req.body.len() + self.acl_growth);
         if fits { Ok(fixed) } else { Err(ErrorCode::MARSHALLING_ERROR) }
     }

@@ -49,6 +49,18 @@ fn acl_expansion_cannot_make_a_multi_exceed_the_record_limit() {
 }
 
 #[test]
+fn an_acl_id_counts_as_apache_encodes_it() {
+    for (text, fits) in [("four", true), ("\u{1f600}", false)] {
+        let mut fixture =
+            Fixture::with_options(Tree::new(1), |options| options.prepare.record_bytes_max = 100_000);
+        let session = fixture.open(1);
+        let acl = vec![Acl::new(zk_proto::Perms::ALL, "digest", format!("{}:hash", text.repeat(20_000)))];
+        send(&mut fixture, session, 1, &Request::Create(CreateRequest { acl: Some(acl), ..create("/a", 0) }));
+        assert_eq!(fixture.shared.tree.read().find("/a").is_some(), fits, "{text}");
+    }
+}
+
+#[test]
 fn the_configured_record_limit_applies() {
     for (max, fits) in [(4000, false), (1 << 20, true)] {
         let mut fixture =

@@ -168,8 +168,8 @@ pub(super) fn put_identities(out: &mut Vec<u8>, auth: Option<&[Identity]>) {
     let Some(auth) = auth else { return out.put_int(-1) };
     out.put_len(auth.len());
     for Identity { scheme, id } in auth {
-        out.put_str(scheme);
-        out.put_str(id);
+        out.put_utf8(scheme);
+        out.put_utf8(id);
     }
 }
 
