@@ -95,8 +95,8 @@ pub struct Prepare {
     /// Zxid of the last reconfiguration.
     last_reconfig: i64,
     reconfigured: Vec<Arc<Ensemble>>,
-    /// Bytes added to the current request by expanding its `auth` ACL entries.
-    acl_growth: usize,
+    /// The size of the current request's ACLs in the log, with their `auth` entries expanded. Open ACLs do not count.
+    acl_len: usize,
     /// The data that the operations of the current request write to the log.
     data_len: usize,
     quota_warnings: growth::WarningLimiter,
@@ -130,7 +130,7 @@ impl Prepare {
             reconfig_view: None,
             last_reconfig: 0,
             reconfigured: Vec::new(),
-            acl_growth: 0,
+            acl_len: 0,
             data_len: 0,
             quota_warnings: Default::default(),
             ephemeral_warnings: Default::default(),
@@ -171,7 +171,7 @@ impl Prepare {
     /// Prepares a client's write and appends the transaction's payload to `out`.
     pub fn request(&mut self, tree: &Tree, now: Now, req: &WriteRequest<'_>, out: &mut Vec<u8>) -> Zxid {
         let zxid = self.next();
-        (self.acl_growth, self.data_len) = (0, 0);
+        (self.acl_len, self.data_len) = (0, 0);
         let scope = Scope { tree, zxid: zxid.0, time: now.wall_ms, in_multi: false };
         let config;
         let prepared = match Request::decode(req.op, &mut Reader::new(req.body)) {
@@ -370,8 +370,8 @@ impl Prepare {
             txns[at] = Txn::Error(self.refuse_growth(&scope, req.session, &path, cause));
         }
         let txn = Txn::Multi(txns);
-        let too_long = req.body.len() + self.acl_growth > self.options.record_bytes_max / 4 && {
-            let mut encoded = Vec::with_capacity(req.body.len() + self.acl_growth);
+        let too_long = req.body.len() + self.acl_len > self.options.record_bytes_max / 4 && {
+            let mut encoded = Vec::with_capacity(req.body.len() + self.acl_len);
             txn.encode(&mut encoded);
             !self.fits_record(&scope, encoded.len())
         };

@@ -33,7 +33,7 @@ impl Prepare {
         };
         let acl = match acl {
             Some(acl) if is_open(&acl) => acl,
-            acl => self.fixed_acl(scope, req, acl)?,
+            acl => self.fixed_acl(scope, req, acl, path.len() + data.map_or(0, <[u8]>::len))?,
         };
         let parent_path = if slash == 0 { "/" } else { &path[..slash] };
         let parent_place = self.changes.lookup_parent(scope.tree, scope.zxid, parent_path);
@@ -242,7 +242,7 @@ impl Prepare {
         if paths::validate(&path).is_err() {
             return Err(ErrorCode::BAD_ARGUMENTS);
         }
-        let acl = self.fixed_acl(scope, req, acl)?;
+        let acl = self.fixed_acl(scope, req, acl, path.len())?;
         let place = self.changes.lookup(scope.tree, &path);
         let mut node = self.changes.node(scope.tree, place).ok_or(ErrorCode::NO_NODE)?;
         self.permit(&node, Perms::ADMIN, req.auth)?;
@@ -276,21 +276,22 @@ impl Prepare {
         Ok(Txn::Check { path, version: next_version(node.stat.version) })
     }
 
-    /// Validates an ACL and expands its `auth` entries. Fails if the expansions of the whole request exceed the
-    /// record size limit.
+    /// Validates an ACL and expands its `auth` entries. Fails if the request's ACLs so far and the operation's
+    /// `other_bytes` have outgrown both the request and a record. Decoding can lengthen an ACL too.
     fn fixed_acl(
         &mut self,
         scope: &Scope<'_>,
         req: &WriteRequest<'_>,
         acl: Option<Vec<Acl<'_>>>,
+        other_bytes: usize,
     ) -> Result<Vec<Acl<'static>>, ErrorCode> {
-        let sent = acl.as_deref().map_or(0, acl_bytes);
         let fixed = auth::fix_acl_with_x509(acl, req.auth, &self.options.providers, self.x509_acls)?;
         // Apache members log a character beyond the BMP in six bytes instead of four.
         let ids = fixed.iter().filter_map(|entry| entry.id.as_deref());
         let surrogate_pairs = ids.flat_map(str::chars).filter(|c| c.len_utf16() == 2).count();
-        self.acl_growth += (acl_bytes(&fixed) + 2 * surrogate_pairs).saturating_sub(sent);
-        let fits = self.acl_growth == 0 || self.fits_record(scope, req.body.len() + self.acl_growth);
+        self.acl_len += acl_bytes(&fixed) + 2 * surrogate_pairs;
+        let bytes = self.acl_len + other_bytes;
+        let fits = bytes <= req.body.len() || self.fits_record(scope, bytes);
         if fits { Ok(fixed) } else { Err(ErrorCode::MARSHALLING_ERROR) }
     }
 

@@ -20,7 +20,11 @@ fn auth_entries(count: i32) -> Vec<Acl<'static>> {
 fn send(fixture: &mut Fixture, session: SessionId, xid: i32, request: &Request<'_>) {
     let mut bytes = Vec::new();
     request.encode(&mut bytes);
-    let (op, body, auth) = (request.op(), 0..bytes.len() as u32, Arc::new(many_identities()));
+    send_encoded(fixture, session, xid, request.op(), bytes);
+}
+
+fn send_encoded(fixture: &mut Fixture, session: SessionId, xid: i32, op: zk_proto::OpCode, bytes: Vec<u8>) {
+    let (body, auth) = (0..bytes.len() as u32, Arc::new(many_identities()));
     let kind = ItemKind::Write { session, xid, op, body, auth };
     fixture.step(Input::Submit(Submission { bytes, items: vec![Item { conn: conn_id(0, 1), kind }] }));
     fixture.flush();
@@ -49,14 +53,33 @@ fn acl_expansion_cannot_make_a_multi_exceed_the_record_limit() {
 }
 
 #[test]
-fn an_acl_id_counts_as_apache_encodes_it() {
-    for (text, fits) in [("four", true), ("\u{1f600}", false)] {
-        let mut fixture =
-            Fixture::with_options(Tree::new(1), |options| options.prepare.record_bytes_max = 100_000);
-        let session = fixture.open(1);
-        let acl = vec![Acl::new(zk_proto::Perms::ALL, "digest", format!("{}:hash", text.repeat(20_000)))];
-        send(&mut fixture, session, 1, &Request::Create(CreateRequest { acl: Some(acl), ..create("/a", 0) }));
-        assert_eq!(fixture.shared.tree.read().find("/a").is_some(), fits, "{text}");
+fn an_acl_id_counts_as_any_member_logs_it() {
+    let (plain, surrogate_pair) = ("\u{1f600}".as_bytes(), b"\xed\xa0\xbd\xed\xb8\x80");
+    for (text, logged) in [(&b"x"[..], 1), (b"\xff", 3), (plain, 6), (surrogate_pair, 6)] {
+        for (count, fits) in [(99_000 / logged, true), (101_000 / logged, false)] {
+            // A request beyond the record limit is stopped by the smaller frame limit.
+            if !fits && text.len() == logged {
+                continue;
+            }
+            let placeholder = "?".repeat(count * text.len());
+            let acl = Some(vec![Acl::new(zk_proto::Perms::ALL, "digest", format!("{placeholder}:hash"))]);
+            let requests = [
+                Request::Create(CreateRequest { acl: acl.clone(), ..create("/a", 0) }),
+                Request::Multi(vec![MultiOp::Create(CreateRequest { acl: acl.clone(), ..create("/a", 0) })]),
+                Request::SetAcl { path: "/".into(), acl, version: -1 },
+            ];
+            for request in requests {
+                let mut fixture =
+                    Fixture::with_options(Tree::new(1), |options| options.prepare.record_bytes_max = 100_000);
+                let (session, mut bytes) = (fixture.open(1), Vec::new());
+                request.encode(&mut bytes);
+                let at = bytes.windows(8).position(|window| window == b"????????").unwrap();
+                bytes[at..at + placeholder.len()].copy_from_slice(&text.repeat(count));
+                send_encoded(&mut fixture, session, 1, request.op(), bytes);
+                let is_logged = fixture.shell.log.iter().any(|record| record.len() > count);
+                assert_eq!(is_logged, fits, "{:?} with {count} times {text:x?}", request.op());
+            }
+        }
     }
 }
 
