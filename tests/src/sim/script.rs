@@ -9,6 +9,7 @@ use zk_proto::{
     SessionId, Zxid,
 };
 use zk_server::member::{PeerPort, Serving};
+use zk_server::txn::{self, Txn};
 use zk_server::zab::leader::HandoverRefusal;
 
 use super::client_port::{ToClient, ToServer};
@@ -200,6 +201,16 @@ impl Simulation {
     pub fn has_local_session(&self, server: usize, session: SessionId) -> bool {
         let process = self.nodes[server - 1].process.as_ref();
         process.is_some_and(|process| process.member.replica().sessions().is_local(session))
+    }
+
+    /// The code of the newest committed transaction that is an error.
+    pub fn last_committed_error(&self) -> Option<ErrorCode> {
+        (0..self.checker.committed()).rev().find_map(|index| {
+            match txn::decode(&self.checker.entry(index)?.payload) {
+                Ok((_, Txn::Error(code), _)) => Some(code),
+                _ => None,
+            }
+        })
     }
 
     /// Number of epochs that have had an established leader.

@@ -227,6 +227,11 @@ fn a_write_that_is_delayed_for_most_of_sync_limit_is_not_taken_for_that_of_a_loc
                 close_on_the_leader(sim, &old)?;
                 sim.wait_ms(26_000)?;
                 assert!(!sim.has_znode(3, "/stale"), "from {from} to {to}");
+                assert_eq!(
+                    sim.last_committed_error(),
+                    Some(ErrorCode::SESSION_EXPIRED),
+                    "from {from} to {to}"
+                );
             }
             Ok(())
         });

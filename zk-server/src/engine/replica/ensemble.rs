@@ -349,9 +349,13 @@ impl Replica {
                     Some(prepare.create_session(session.0, timeout_ms, now, out))
                 });
             }
-            MOVED_WRITE => self.push(Origin::Server, |prepare, out| {
-                Some(prepare.refuse(session.0, cxid, ErrorCode::SESSION_MOVED, now, out))
-            }),
+            MOVED_WRITE => {
+                let is_open = self.sessions.owner(session).is_some() && !self.sessions.is_closing(session);
+                let code = if is_open { ErrorCode::SESSION_MOVED } else { ErrorCode::SESSION_EXPIRED };
+                self.push(Origin::Server, |prepare, out| {
+                    Some(prepare.refuse(session.0, cxid, code, now, out))
+                });
+            }
             _ => {
                 let Some(op) = OpCode::from_i32(op) else { return };
                 let known = self.sessions.check_owner(session, owner);

@@ -24,8 +24,8 @@ const SHORTAGE: i32 = 0x5a4b_0007;
 const WRITE_RATE: i32 = 0x5a4b_0008;
 const REPLACE_HISTORY: i32 = 0x5a4b_0009;
 
-/// The operation of a REQUEST that an observer master sends in place of a write whose session has moved. The leader fails it
-/// with SessionMoved, if its notice says so.
+/// The operation of a REQUEST that an observer master sends in place of a write whose session has moved or closed. The
+/// leader fails it with SessionMoved or SessionExpired, if its notice says so.
 pub(crate) const MOVED_WRITE: i32 = 0x5a4b_000a;
 
 /// Whether a handshake packet offers the extensions.
