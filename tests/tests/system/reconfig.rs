@@ -354,6 +354,8 @@ async fn reconfig_requests_are_validated_in_the_same_order_as_in_apache() {
         assert_eq!(refused(harmless.clone()).await, ErrorCode::NO_AUTH);
         assert_eq!(refused(Reconfig::default()).await, ErrorCode::NO_AUTH);
         zk.authenticate(Auth::digest("super", "test")).await.unwrap();
+        let long = format!("server.9=127.0.0.1:1:2:observer;{}:3", "a".repeat(600_000));
+        assert_eq!(refused(joining(&long)).await, ErrorCode::BAD_ARGUMENTS, "it would not fit in a vote");
         let (text, _) = zk.reconfig(&harmless).await.unwrap();
         assert_config_active(&ensemble, std::str::from_utf8(&text).unwrap());
     }

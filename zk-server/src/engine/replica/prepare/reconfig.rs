@@ -13,6 +13,9 @@ use crate::model::membership::{Membership, ServerId, ServerSpec};
 /// The node that holds the active configuration.
 pub(in super::super) const CONFIG_NODE: &str = "/zookeeper/config";
 
+/// Election notifications carry the configuration, and are limited to twice this size.
+const CONFIG_BYTES_MAX: usize = 256 << 10;
+
 impl Prepare {
     /// Supplies the leader's view of the ensemble. Call it before preparing a reconfig request.
     pub fn set_reconfig_view(&mut self, view: ReconfigView) {
@@ -55,6 +58,13 @@ impl Prepare {
         let mut node = self.changes.node(scope.tree, place).ok_or(ErrorCode::NO_NODE)?;
         self.permit(&node, Perms::WRITE, req.auth)?;
         let text = ensemble.to_text();
+        if text.len() > CONFIG_BYTES_MAX.min(self.record_capacity()) {
+            tracing::warn!(
+                bytes = text.len(),
+                "rejected a reconfiguration: the configuration would be too long"
+            );
+            return Err(ErrorCode::BAD_ARGUMENTS);
+        }
         node.stat.version = -1;
         node.stat.mzxid = scope.zxid;
         node.stat.mtime = scope.time;
