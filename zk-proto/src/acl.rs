@@ -121,6 +121,7 @@ impl<'a> Acl<'a> {
 
     /// Appends a list in the form that Apache's servers can read, for requests, transactions and snapshots. See
     /// [`Writer::put_utf8`].
+    #[doc(hidden)]
     pub fn encode_utf8_list(list: Option<&[Acl<'_>]>, w: &mut Vec<u8>) {
         put_list(list, w, |acl, w| {
             w.put_int(acl.perms.0);

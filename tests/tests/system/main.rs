@@ -9,4 +9,5 @@ mod local_sessions;
 mod master_worker;
 mod observer_masters;
 mod reconfig;
+mod reused_epochs;
 mod stored_data;

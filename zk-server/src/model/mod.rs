@@ -5,6 +5,7 @@ pub mod audit;
 pub(crate) mod budget;
 pub(crate) mod connection;
 pub(crate) mod disk_error;
+pub(crate) mod epoch_gap;
 pub(crate) mod format;
 pub(crate) mod log_limit;
 pub(crate) mod membership;

@@ -9,12 +9,12 @@ use super::StartError;
 use super::data::Disk;
 use crate::config::{QuorumConfig, ServerConfig, ServerId, ServerSpec};
 use crate::disk::config_files::{ConfigFiles, starting_ensembles};
-use crate::disk::storage::{Base, EpochLink, EpochLinks};
+use crate::disk::storage::{Base, EpochLinks};
 use crate::disk::worker::{DiskError, StorageWorker};
 use crate::engine::member::Member;
 use crate::engine::replica::Replica;
 use crate::engine::zab::ensemble::Ensemble;
-use crate::engine::zab::history::EpochGap;
+use crate::model::epoch_gap::EpochGap;
 use crate::net::peer::{PeerNet, PeerOptions};
 use crate::runtime::core::peers::{self, PeerParts};
 use crate::runtime::descriptors::ConnectionBudget;
@@ -143,13 +143,11 @@ impl MemberSetup {
 }
 
 /// The epoch changes of a history that has a snapshot installed at `base` and ends at `last`, from its log's links.
-fn gaps_of(links: impl Iterator<Item = EpochLink>, base: Zxid, last: Zxid) -> Vec<EpochGap> {
-    let gap = |EpochLink { first, previous, checksum, time_ms }| EpochGap {
-        first,
-        previous,
-        // A link from before an installed snapshot may describe the history that it replaced.
-        checksum: if first > base { checksum } else { 0 },
-        time_ms,
+fn gaps_of(links: impl Iterator<Item = EpochGap>, base: Zxid, last: Zxid) -> Vec<EpochGap> {
+    // Releases before 0.1.3, whose links have no time, kept those of a history that a snapshot replaced.
+    let gap = |link: EpochGap| match link.time_ms == 0 && link.first <= base {
+        true => EpochGap { checksum: 0, ..link },
+        false => link,
     };
     // Later links are left from a history that was truncated.
     links.filter(|link| link.first <= last).map(gap).collect()
@@ -161,7 +159,7 @@ mod tests {
 
     #[test]
     fn links_beyond_the_log_prove_no_gap() {
-        let links = [EpochLink { first: Zxid::new(2, 1), previous: Zxid::ZERO, checksum: 7, time_ms: 0 }];
+        let links = [EpochGap { first: Zxid::new(2, 1), previous: Zxid::ZERO, checksum: 7, time_ms: 0 }];
         let lacks_epoch_1 = |last: Zxid| {
             gaps_of(links.into_iter(), Zxid::ZERO, last).iter().any(|gap| gap.contains(Zxid::new(1, 1)))
         };

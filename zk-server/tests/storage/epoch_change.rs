@@ -84,3 +84,59 @@ fn foreign_corrupt_or_missing_links_are_ignored() {
     disk.remove(&links).unwrap();
     assert_eq!(recover_from(&disk).unwrap().replayed, 9);
 }
+
+/// The first zxid and the previous one of each link.
+fn links(disk: &SimDisk) -> Vec<String> {
+    let text = String::from_utf8(disk.content(&path(disk, LINKS)).unwrap_or_default()).unwrap();
+    let fields = text.lines().filter_map(|line| line.strip_prefix("link ")).map(|line| line.split(' '));
+    fields.map(|fields| fields.step_by(2).collect::<Vec<_>>().join(" ")).collect()
+}
+
+/// Writes 1.1, and then epochs 2 and 3 in one batch, to a log that stays open.
+fn one_log() -> (SimDisk, History, TxnLog) {
+    let (disk, mut history) = (SimDisk::new(), History::new());
+    let dirs = open(&disk);
+    write_snapshot(&dirs, history.last()).unwrap();
+    let mut log = TxnLog::new(dirs.fs().clone(), dirs.log(), LogOptions::default(), Zxid::ZERO);
+    for batch in [&[(1, 1)][..], &[(1, 2), (2, 1), (2, 2), (3, 1)]] {
+        let zxids: Vec<_> = batch.iter().map(|&(epoch, counter)| Zxid::new(epoch, counter)).collect();
+        let records: Vec<_> = zxids.iter().map(|&zxid| history.next_at(zxid, b"data")).collect();
+        log.append(&records, zxids[0], zxids[zxids.len() - 1]).unwrap();
+        log.sync().unwrap();
+    }
+    (disk, history, log)
+}
+
+#[test]
+fn epochs_inside_a_log_are_linked_when_it_is_closed_or_recovered() {
+    let (disk, history, log) = one_log();
+    assert_eq!(links(&disk), ["100000001 0"], "a leader change must not wait for a link");
+    write_snapshot(&open(&disk), history.last()).unwrap();
+    let crashed = disk.after_kill();
+    recover_from(&crashed).unwrap();
+    assert_eq!(links(&crashed), ["100000001 0", "200000001 100000002", "300000001 200000002"]);
+    log.close().unwrap();
+    assert_eq!(disk.content(&path(&disk, LINKS)), crashed.content(&path(&crashed, LINKS)));
+}
+
+#[test]
+fn recovery_links_no_epoch_across_a_snapshot() {
+    let (disk, ..) = one_log();
+    let mut leaders = History::new();
+    (1..=3).for_each(|counter| drop(leaders.next_at(Zxid::new(1, counter), b"data")));
+    write_snapshot(&open(&disk), leaders.last()).unwrap();
+    recover_from(&disk).unwrap();
+    assert_eq!(links(&disk), ["100000001 0", "300000001 200000002"]);
+}
+
+#[test]
+fn a_link_to_the_start_of_an_epoch_proves_no_gap() {
+    let (disk, mut history, log) = one_log();
+    log.close().unwrap();
+    let (dirs, first) = (open(&disk), Zxid::new(4, 1));
+    let mut log = TxnLog::new(dirs.fs().clone(), dirs.log(), LogOptions::default(), Zxid::new(4, 0));
+    log.append(&[history.next_at(first, b"data")], first, first).unwrap();
+    log.close().unwrap();
+    assert_eq!(links(&disk).last().unwrap(), "400000001 400000000");
+    assert_eq!(recover_from(&disk).unwrap().last_zxid, first);
+}

@@ -46,7 +46,7 @@ pub(crate) use fs::At;
 pub use fs::{BLOCK, DiskFile, DiskSpace, FileEntry, Fs, RealFs};
 pub(crate) use inventory::Inventory;
 pub(crate) use log::read::LogReader;
-pub(crate) use log::{DurableZxid, EpochLink, EpochLinks};
+pub(crate) use log::{DurableZxid, EpochLinks};
 pub use log::{FlushHandle, LogMetrics, LogOptions, LogThread, TxnLog, abort_process};
 pub(crate) use log::{FlushStats, GroupCommit};
 pub use outcome::{Base, RecoveryError};

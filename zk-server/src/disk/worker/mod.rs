@@ -15,7 +15,8 @@ use crate::disk::storage::displace::{make_room_for_log, make_room_for_snapshot};
 use crate::disk::storage::member::{CannotTruncate, EpochError, MemberStore, TruncateError};
 use crate::disk::storage::set_aside::{Replacement, set_aside};
 use crate::disk::storage::{
-    Base, DataDirs, IoError, LogOptions, RecoveryError, RecoveryOptions, SnapshotError, TxnLog, recover,
+    Base, DataDirs, EpochLinks, IoError, LogOptions, RecoveryError, RecoveryOptions, SnapshotError, TxnLog,
+    recover,
 };
 use crate::disk::tree_file::write_pinned;
 use crate::engine::member::{DiskDone, DiskOp, Recovered};
@@ -227,6 +228,7 @@ impl StorageWorker {
                 {
                     tracing::error!(%error, "purge failed");
                 }
+                EpochLinks::add(&**self.dirs.fs(), self.dirs.log(), &pin.gaps())?;
                 self.damaged = false;
                 log = self.open_log(last);
                 DiskDone::Synced { last, epoch }

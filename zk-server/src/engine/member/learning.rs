@@ -269,6 +269,7 @@ impl Member {
                     drop(self.replica.end_staging());
                     let pin = self.replica.pin();
                     pin.mark_as_related();
+                    pin.set_gaps(self.history.gaps());
                     shell.disk(DiskOp::Install { pin, epoch });
                 }
                 Output::CommitSync(epoch) => {
@@ -286,7 +287,8 @@ impl Member {
                     if self.loses_commits(&gaps, has_diverged) {
                         pin.mark_as_incomplete();
                     }
-                    self.history.add_gaps(gaps);
+                    self.history.adopt_gaps(&gaps);
+                    pin.set_gaps(self.history.gaps());
                     shell.disk(DiskOp::Install { pin, epoch });
                 }
                 Output::Propose(proposal) => {

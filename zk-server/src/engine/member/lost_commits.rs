@@ -11,7 +11,7 @@ use zk_proto::{Zxid, path};
 use super::Member;
 use crate::engine::tree::{NodeStat, Tree};
 use crate::engine::zab::ServerId;
-use crate::engine::zab::history::EpochGap;
+use crate::model::epoch_gap::EpochGap;
 
 /// Number of recently changed nodes that are compared.
 const SAMPLES_MAX: usize = 256;

@@ -13,6 +13,7 @@ use zk_proto::Zxid;
 
 use super::node::{NodeIdx, NodeStat, ROOT};
 use super::{AclList, Tree, acl};
+use crate::model::epoch_gap::EpochGap;
 
 /// The ACL id that files use for `world:anyone` with all permissions.
 const OPEN_ACL_ID: i64 = -1;
@@ -38,6 +39,7 @@ pub struct SnapshotPin {
     walk: Mutex<Walk>,
     is_incomplete: AtomicBool,
     is_related: AtomicBool,
+    gaps: Mutex<Vec<EpochGap>>,
 }
 
 #[derive(Debug, Default)]
@@ -76,6 +78,7 @@ impl SnapshotPin {
             walk: Mutex::default(),
             is_incomplete: AtomicBool::new(false),
             is_related: AtomicBool::new(false),
+            gaps: Mutex::default(),
         }
     }
 
@@ -100,6 +103,16 @@ impl SnapshotPin {
 
     pub(crate) fn is_related(&self) -> bool {
         self.is_related.load(Ordering::Relaxed)
+    }
+
+    /// Records the epoch changes that have led to this tree. Later ones are dropped.
+    pub(crate) fn set_gaps(&self, mut gaps: Vec<EpochGap>) {
+        gaps.retain(|gap| gap.first <= self.zxid);
+        *self.gaps.lock() = gaps;
+    }
+
+    pub(crate) fn gaps(&self) -> Vec<EpochGap> {
+        self.gaps.lock().clone()
     }
 
     /// Emits the nodes (path, data, ACL ID, stat) in the next `max` slots and returns whether more follow. The

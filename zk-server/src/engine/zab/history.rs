@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 use zk_proto::Zxid;
 
 use super::Proposal;
-use crate::model::format::record::{RecordHeader, checksum};
+use crate::model::epoch_gap::EpochGap;
+use crate::model::format::record::RecordHeader;
 
 /// Default size limit for retaining applied transactions, in addition to the count limit.
 const FINISHED_BYTES_MAX: usize = 64 << 20;
@@ -26,43 +27,6 @@ pub fn follows(previous: Zxid, next: Zxid) -> bool {
 
 /// Number of epoch changes that a history remembers.
 const GAPS_MAX: usize = 64;
-
-/// An epoch change in a history, which therefore has no transaction between the two zxids.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct EpochGap {
-    /// The first transaction of the new epoch.
-    pub(crate) first: Zxid,
-    /// The transaction before it.
-    pub(crate) previous: Zxid,
-    /// The checksum of `first`, or 0 if it is unknown. Members that have lost their data may use an epoch number again.
-    pub(crate) checksum: u32,
-    /// The timestamp of `first`, or 0 if it is unknown. Unlike the checksum, it survives when Apache encodes the
-    /// transaction again.
-    pub(crate) time_ms: i64,
-}
-
-impl EpochGap {
-    /// Whether two epochs with the same number are the same one. `None` if the numbers differ, or if that is unknown.
-    fn is_same_epoch(self, other: EpochGap) -> Option<bool> {
-        (self.first == other.first && self.checksum.min(other.checksum) != 0)
-            .then_some(self.checksum == other.checksum || self.time_ms != 0 && self.time_ms == other.time_ms)
-    }
-
-    /// Whether the two are different epochs with the same number.
-    pub(crate) fn conflicts_with(self, other: EpochGap) -> bool {
-        self.is_same_epoch(other) == Some(false)
-    }
-
-    /// Whether a history with these gaps has this very epoch, and is not known to lack its transaction `last`.
-    pub(crate) fn is_continued_by(self, last: Zxid, gaps: &[EpochGap]) -> bool {
-        gaps.iter().any(|gap| self.is_same_epoch(*gap) == Some(true))
-            && !gaps.iter().any(|gap| gap.contains(last))
-    }
-
-    pub(crate) fn contains(self, zxid: Zxid) -> bool {
-        self.previous < zxid && zxid.epoch() < self.first.epoch()
-    }
-}
 
 /// The gap-free tail of the local log: all unapplied transactions and some applied ones.
 #[derive(Debug)]
@@ -108,6 +72,12 @@ impl History {
         }
     }
 
+    /// Replaces the gaps before the window with those of the leader whose snapshot it follows.
+    pub(crate) fn adopt_gaps(&mut self, gaps: &[EpochGap]) {
+        self.gaps.retain(|&first, _| self.txns.binary_search_by_key(&first, |txn| txn.zxid).is_ok());
+        self.add_gaps(gaps.iter().copied());
+    }
+
     /// Adds a transaction that was just appended to the local log.
     ///
     /// # Panics
@@ -115,15 +85,16 @@ impl History {
     /// transactions from peers with [`follows`] first.
     pub fn push(&mut self, txn: Proposal) {
         let time_ms = RecordHeader::decode(&txn.payload).ok().map(|header| header.time_ms);
-        if self.last().epoch() < txn.zxid.epoch() {
-            self.add_gaps([EpochGap {
-                first: txn.zxid,
-                previous: self.last(),
-                checksum: checksum(&txn.payload),
-                time_ms: time_ms.unwrap_or(0),
-            }]);
-        }
         let last = self.last();
+        // A leader that was never established has announced an epoch that no history has.
+        if let Some(announced) = self.gaps.last_entry().filter(|gap| gap.get().contains(txn.zxid)) {
+            announced.remove();
+        }
+        if let Some(gap) = EpochGap::before(last, txn.zxid, &txn.payload) {
+            // After a snapshot at the start of an epoch, only its leader knows the transaction before it.
+            let announced = self.gaps.get(&gap.first).filter(|_| last.counter() == 0);
+            self.add_gaps([EpochGap { previous: announced.map_or(last, |gap| gap.previous), ..gap }]);
+        }
         assert!(follows(last, txn.zxid), "{} does not follow {last} in the history", txn.zxid);
         self.bytes += txn.payload.len();
         self.times_ms.push_back(time_ms);
@@ -162,7 +133,9 @@ impl History {
 
     /// Restarts the window after `base`, when a snapshot has replaced the state.
     pub fn reset(&mut self, base: Zxid) {
-        *self = History { bytes_max: self.bytes_max, ..History::new(base, self.keep) };
+        // The gaps describe the files, to which the member returns if the synchronization fails.
+        let gaps = std::mem::take(&mut self.gaps);
+        *self = History { bytes_max: self.bytes_max, gaps, ..History::new(base, self.keep) };
     }
 
     /// The zxid before the first transaction of the window.
@@ -337,6 +310,39 @@ mod tests {
         // Release 0.1.2 reports only the checksum.
         let without_time = [own, gap(11, 1)].map(|gap| EpochGap { time_ms: 0, ..gap });
         assert_eq!(without_time.map(verdict), [(false, true), (true, false)]);
+    }
+
+    fn known(first: Zxid, previous: Zxid) -> EpochGap {
+        EpochGap { first, previous, checksum: 7, time_ms: 7 }
+    }
+
+    #[test]
+    fn gaps_last_until_a_snapshot_is_installed() {
+        let (own, leaders) =
+            (known(Zxid::new(2, 1), Zxid::new(1, 5)), known(Zxid::new(3, 1), Zxid::new(1, 9)));
+        let mut history = History::new(Zxid::new(2, 4), 1);
+        history.add_gaps([own]);
+        history.reset(Zxid::new(3, 8));
+        assert_eq!(history.gaps(), [own]);
+        history.push(Proposal { zxid: Zxid::new(4, 1), payload: "staged".into() });
+        history.adopt_gaps(&[leaders]);
+        assert_eq!(history.gaps().iter().map(|gap| gap.first.epoch()).collect::<Vec<_>>(), [3, 4]);
+    }
+
+    #[test]
+    fn an_announced_epoch_is_completed_or_refuted_by_the_next_transaction() {
+        let announced = EpochGap { checksum: 0, time_ms: 0, ..known(Zxid::new(2, 1), Zxid::new(1, 5)) };
+        let gaps_after = |base, zxid| {
+            let mut history = History::new(base, 1);
+            history.adopt_gaps(&[announced]);
+            history.push(Proposal { zxid, payload: "Wikipedia".into() });
+            history.gaps()
+        };
+        assert_eq!(
+            gaps_after(Zxid::new(2, 0), announced.first),
+            [EpochGap { checksum: 0x11e6_0398, ..announced }]
+        );
+        assert_eq!(gaps_after(announced.previous, Zxid::new(1, 6)), []);
     }
 
     #[test]

@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use zk_proto::Zxid;
 
-use super::read::decode_prefix;
-use crate::model::format::record::{FRAME_OVERHEAD, PREFIX, RecordHeader};
+use super::read::frames;
 
 /// Group commit settings. By default a sync starts at once and takes everything that is queued.
 #[derive(Debug, Clone, Copy)]
@@ -74,23 +73,13 @@ impl Batch {
         if self.txns <= txns {
             return None;
         }
-        let ((_, last), (offset, first)) = {
+        let (last, offset, first) = {
             let mut frames = frames(&self.records).skip(txns as usize - 1);
-            (frames.next()?, frames.next()?)
+            let (kept, next) = (frames.next()?, frames.next()?);
+            (kept.zxid, next.offset, next.zxid)
         };
         let rest = Batch { records: self.records.split_off(offset), first, txns: self.txns - txns, ..*self };
         (self.last, self.txns) = (last, txns);
         Some(rest)
     }
-}
-
-/// The offset and zxid of each record.
-fn frames(records: &[u8]) -> impl Iterator<Item = (usize, Zxid)> {
-    let mut next = 0;
-    std::iter::from_fn(move || {
-        let offset = next;
-        let zxid = RecordHeader::decode(records.get(offset + PREFIX..)?).ok()?.zxid;
-        next += usize::try_from(decode_prefix(&records[offset..]).1).ok()? + FRAME_OVERHEAD;
-        Some((offset, zxid))
-    })
 }

@@ -20,7 +20,7 @@ mod watermark;
 
 pub(super) use closed::ClosedLog;
 pub(crate) use durable::DurableZxid;
-pub(crate) use epoch_links::{EpochLink, EpochLinks};
+pub(crate) use epoch_links::EpochLinks;
 pub(crate) use group_commit::{FlushStats, GroupCommit};
 pub(super) use read::first_needed;
 pub use thread::{FlushHandle, LogMetrics, LogThread, abort_process};

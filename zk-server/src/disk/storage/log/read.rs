@@ -58,6 +58,25 @@ pub(crate) fn decode_prefix(prefix: &[u8]) -> (i64, i32) {
     (i64::from_be_bytes(checksum), i32::from_be_bytes(length))
 }
 
+/// A record that this server has framed.
+pub(super) struct Frame<'a> {
+    pub(super) offset: usize,
+    pub(super) zxid: Zxid,
+    pub(super) payload: &'a [u8],
+}
+
+/// The records of a batch that is about to be written. Their checksums are not verified.
+pub(super) fn frames(records: &[u8]) -> impl Iterator<Item = Frame<'_>> {
+    let mut next = 0;
+    std::iter::from_fn(move || {
+        let offset = next;
+        let rest = records.get(offset + PREFIX..)?;
+        let payload = rest.get(..usize::try_from(decode_prefix(&records[offset..]).1).ok()?)?;
+        next += payload.len() + FRAME_OVERHEAD;
+        Some(Frame { offset, zxid: RecordHeader::decode(payload).ok()?.zxid, payload })
+    })
+}
+
 /// The result of [`parse_record`].
 pub(crate) enum Found {
     /// An intact record with a payload of `len` bytes.

@@ -10,13 +10,15 @@ use zk_proto::Zxid;
 
 use super::HEADER;
 use super::durable::DurableZxidWriter;
-use super::epoch_links::EpochLink;
+use super::epoch_links::EpochLinks;
 use super::padding::Padding;
+use super::read::{Frame, frames};
 use super::watermark::WatermarkWriter;
 use crate::disk::storage::blocks::{BlockWriter, round_up};
 use crate::disk::storage::fs::{At, DiskFile, Fs};
-use crate::disk::storage::record::{PREFIX, RecordHeader, follows};
+use crate::disk::storage::record::follows;
 use crate::disk::storage::{DataDirs, IoError, LogName};
+use crate::model::epoch_gap::EpochGap;
 
 /// How the log is written.
 #[derive(Debug, Clone)]
@@ -59,6 +61,8 @@ pub struct TxnLog {
     /// The last zxid before the current file.
     closed_end: Arc<Mutex<Zxid>>,
     current: Option<Current>,
+    /// The epochs that have begun inside the current file.
+    unlinked: Vec<EpochGap>,
     padding: Padding,
     durable: Option<DurableZxidWriter>,
     failed: bool,
@@ -91,6 +95,7 @@ impl TxnLog {
             last,
             closed_end: Arc::new(Mutex::new(last)),
             current: None,
+            unlinked: Vec::new(),
             durable: None,
             failed: false,
         }
@@ -157,7 +162,7 @@ impl TxnLog {
                 "log records {first} to {last} do not follow {}",
                 log.last
             );
-            log.write(records, first)?;
+            log.write(records, first, last)?;
             log.last = last;
             Ok(())
         })
@@ -198,15 +203,20 @@ impl TxnLog {
         result
     }
 
-    fn write(&mut self, records: &[Bytes], first: Zxid) -> Result<(), IoError> {
+    fn write(&mut self, records: &[Bytes], first: Zxid, last: Zxid) -> Result<(), IoError> {
         let bytes: u64 = records.iter().map(|r| r.len() as u64).sum();
         if self.exceeds_size_limit() {
             self.finish_file()?;
         }
+        if EpochGap::lies_between(self.last, last) {
+            self.note_epochs(records);
+        }
         let current = match &mut self.current {
             Some(current) => current,
             None => {
-                self.link_epoch(records, first)?;
+                if EpochGap::lies_between(self.last, first) {
+                    self.link_epochs()?;
+                }
                 let opened = self.open(first)?;
                 self.current.insert(opened)
             }
@@ -231,18 +241,17 @@ impl TxnLog {
         self.options.file_bytes_max.is_some_and(|max| end > max)
     }
 
-    /// Records the predecessor of a new file that starts an epoch.
-    fn link_epoch(&self, records: &[Bytes], first: Zxid) -> Result<(), IoError> {
-        // Counter 0 marks the start of an epoch and is not a transaction. A history's first link identifies it.
-        if first.epoch() == self.last.epoch() || self.last.counter() == 0 && self.last != Zxid::ZERO {
-            return Ok(());
+    /// Notes the epochs that begin in `records`.
+    fn note_epochs(&mut self, records: &[Bytes]) {
+        let mut previous = self.last;
+        for Frame { zxid, payload, .. } in frames(&records.concat()) {
+            self.unlinked.extend(EpochGap::before(previous, zxid, payload));
+            previous = zxid;
         }
-        // A frame starts with its checksum, widened to eight big-endian bytes.
-        let checksum = records.iter().flatten().take(8).fold(0, |sum, &byte| sum << 8 | u32::from(byte));
-        let header: Vec<u8> =
-            records.iter().flatten().skip(PREFIX).take(RecordHeader::LEN).copied().collect();
-        let time_ms = RecordHeader::decode(&header).map_or(0, |header| header.time_ms);
-        EpochLink { first, checksum, previous: self.last, time_ms }.save(&*self.fs, &self.dir)
+    }
+
+    fn link_epochs(&mut self) -> Result<(), IoError> {
+        EpochLinks::add(&*self.fs, &self.dir, &std::mem::take(&mut self.unlinked))
     }
 
     fn open(&self, first: Zxid) -> Result<Current, IoError> {
@@ -286,6 +295,7 @@ impl TxnLog {
             tracing::warn!("failed to trim the padding of {}: {e}", current.path.display());
         }
         drop(current);
+        self.link_epochs()?;
         *self.closed_end.lock() = self.last;
         Ok(())
     }

@@ -5,7 +5,7 @@
 //!    discards the snapshot before it, and completes the installation after it.
 //! 3. Remove `.zk-durable`. Write the epoch to `currentEpoch.tmp`, in case Apache starts here after a crash.
 //! 4. Move logs newer than the snapshot to `retired/`, newest first, and truncate the log that spans it.
-//! 5. Rename the snapshot into place. Retire the other snapshots, then the other logs.
+//! 5. Rename the snapshot into place. Retire the other snapshots, then the other logs, and remove their epoch links.
 //! 6. Set the commit watermark, rename `currentEpoch.tmp`, and mark `.zk-base` as done.
 //!
 //! Each step is durable before the next. At any moment Apache would find the old history, a prefix of it, or
@@ -22,7 +22,7 @@ use crate::disk::storage::files::{DataFile, FileList, RETIRED_DIR, copy_if_room,
 use crate::disk::storage::fs::At;
 use crate::disk::storage::log::cut;
 use crate::disk::storage::log::read::LogReader;
-use crate::disk::storage::{Compression, DataDirs, DurableZxid, IoError, SnapshotName};
+use crate::disk::storage::{Compression, DataDirs, DurableZxid, EpochLinks, IoError, SnapshotName};
 use crate::model::format::Epoch;
 
 /// The snapshot's name until it is installed. Apache ignores it.
@@ -129,6 +129,7 @@ fn execute(dirs: &DataDirs, base: BaseFile) -> Result<CommitWatermark, IoError> 
         }
         sync_retired(dirs)?;
     }
+    EpochLinks::remove(fs, dirs.log())?;
 
     // The snapshot of a leader that is not established yet may contain transactions that are never committed.
     let known = CommitWatermark::open(dirs, Zxid::ZERO, zxid)?.zxid();

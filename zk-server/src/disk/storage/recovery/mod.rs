@@ -18,11 +18,12 @@ use super::dirs::RecoveryTimes;
 use super::fs::{At, Fs};
 use super::log::SyncWatermark;
 use super::{
-    DataDirs, DurableZxid, IoError, LogName, RecoveryError, Replay, RestoreMarker, SnapshotError,
-    SnapshotInfo, SnapshotName, SnapshotSink, member, read_snapshot,
+    DataDirs, DurableZxid, EpochLinks, IoError, LogName, RecoveryError, Replay, RestoreMarker, SnapshotError,
+    SnapshotInfo, SnapshotName, SnapshotSink, is_full, member, read_snapshot,
 };
 use crate::disk::storage::files::{COPY_BUFFER, copy_if_room};
 use crate::disk::storage::outcome::Base;
+use crate::model::epoch_gap::EpochGap;
 use crate::model::format::Proposal;
 use replay::{LogEnd, TornTail, replay_logs};
 pub(crate) use scan::scan_log;
@@ -152,6 +153,7 @@ pub fn recover<S: SnapshotSink + Replay>(
         dirs.fs.open(&path).and_then(|file| file.sync()).at("sync", &path)?;
     }
     clean_up(dirs, &files, &end, &mut recovered.incidents)?;
+    link_inner_epochs(dirs, &files, end.inner_epochs)?;
     for warning in &recovered.incidents {
         tracing::warn!("recovery: {warning}");
     }
@@ -405,6 +407,22 @@ fn clean_up(
         fs.sync_dir(dir).at("sync", dir)?;
     }
     Ok(())
+}
+
+/// Links the epochs that begin inside the last log, in case a crash has left it open.
+fn link_inner_epochs(dirs: &DataDirs, files: &Files, mut epochs: Vec<EpochGap>) -> Result<(), IoError> {
+    // After a leader's snapshot, Apache continues its log without the transactions in between.
+    let skips =
+        |gap: &EpochGap, snapshot: &SnapshotName| gap.previous < snapshot.zxid && snapshot.zxid < gap.first;
+    epochs.retain(|gap| !files.snapshots.iter().any(|snapshot| skips(gap, snapshot)));
+    match EpochLinks::add(&*dirs.fs, dirs.log(), &epochs) {
+        // The server must start in order to free space.
+        Err(error) if is_full(&error) => {
+            tracing::warn!("recovery: {error}");
+            Ok(())
+        }
+        result => result,
+    }
 }
 
 /// Makes the end of the log durable. After a kill it may exist only in the page cache. After a failed sync

@@ -15,6 +15,7 @@ use super::super::record::follows;
 use super::super::{DataDirs, DurableZxid, LogName, Replay};
 use super::tail::{Tail, classify, starts_unwritten};
 use super::{RecoveryError, RecoveryOptions, RecoveryWarning};
+use crate::model::epoch_gap::EpochGap;
 use crate::model::format::Proposal;
 
 /// Maximum chunks of read-ahead.
@@ -38,6 +39,8 @@ pub(super) struct LogEnd {
     pub(super) torn_inside: Vec<RecoveryWarning>,
     /// The newest log, if its creation never completed.
     pub(super) incomplete: Option<PathBuf>,
+    /// The epochs that begin inside `last_log`.
+    pub(super) inner_epochs: Vec<EpochGap>,
     /// The last records applied.
     pub(super) recent: VecDeque<Proposal>,
 }
@@ -142,13 +145,17 @@ fn read_file(
         }
         Head::Invalid => return Err(RecoveryError::NotALog { log: path, reason: "wrong magic number" }),
     }
-    let mut first = true;
+    let mut previous = None;
     loop {
         match log.next_chunk()? {
             Ok(chunk) => {
                 for (header, offset, payload) in chunk.iter() {
-                    if std::mem::take(&mut first) && header.zxid != name.0 {
-                        return Err(RecoveryError::Misnamed { log: path, found: header.zxid });
+                    match previous.replace(header.zxid) {
+                        Some(previous) => {
+                            chain.inner_epochs.extend(EpochGap::before(previous, header.zxid, payload))
+                        }
+                        None if header.zxid == name.0 => chain.inner_epochs.clear(),
+                        None => return Err(RecoveryError::Misnamed { log: path, found: header.zxid }),
                     }
                     chain.link(&path, offset, header.zxid, payload)?;
                 }
@@ -187,6 +194,7 @@ struct Chain<'a> {
     defect: Option<InvalidTail>,
     torn_inside: Vec<RecoveryWarning>,
     last_log: Option<(PathBuf, u64)>,
+    inner_epochs: Vec<EpochGap>,
     incomplete: Option<PathBuf>,
 }
 
@@ -215,6 +223,7 @@ impl<'a> Chain<'a> {
             defect: None,
             torn_inside,
             last_log,
+            inner_epochs: Vec::new(),
             incomplete,
         }
     }
@@ -296,8 +305,17 @@ impl<'a> Chain<'a> {
             }
             Some(broken) => return Err(broken.into_error(last)),
         };
-        let Chain { last_log, torn_inside, incomplete, .. } = self;
-        Ok(LogEnd { last, replayed: 0, last_log, torn, torn_inside, incomplete, recent: VecDeque::new() })
+        let Chain { last_log, inner_epochs, torn_inside, incomplete, .. } = self;
+        Ok(LogEnd {
+            last,
+            replayed: 0,
+            last_log,
+            inner_epochs,
+            torn,
+            torn_inside,
+            incomplete,
+            recent: VecDeque::new(),
+        })
     }
 }
 

@@ -11,8 +11,8 @@ use super::{
     CloseReason, Epoch, History, Leader, Output, PeerConn, Phase, ServerId, StepDownReason, ToLearner,
 };
 use crate::engine::zab::ensemble::list;
-use crate::engine::zab::history::EpochGap;
 use crate::engine::zab::wire::{LearnerInfo, PROTOCOL_VERSION, append_with_offer};
+use crate::model::epoch_gap::EpochGap;
 
 /// How far a learner's accepted epoch may exceed the leader's. Even a hundred bogus claims within this limit
 /// cannot exhaust the 31-bit epoch space.

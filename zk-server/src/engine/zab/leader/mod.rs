@@ -53,9 +53,10 @@ use std::sync::Arc;
 use zk_proto::{SessionId, Zxid};
 
 use super::ensemble::Ensemble;
-use super::history::{EpochGap, History};
+use super::history::History;
 use super::wire::{LeaderNotice, QuorumPacket, ToLeader, ToLearner, kind, last_zxid_seen, offers_extensions};
 use super::{Epoch, Epochs, PeerConn, Proposal, ServerId};
+use crate::model::epoch_gap::EpochGap;
 
 pub use message::{
     BrokenChain, CloseReason, LeaderOptions, LeaderStatus, LearnerStatus, Output, ReconfigRefusal,

@@ -3,13 +3,14 @@
 use zk_proto::{SessionId, Zxid};
 
 use super::{Learner, Output, Phase, Reason};
-use crate::engine::zab::history::{EpochGap, History};
+use crate::engine::zab::history::History;
 use crate::engine::zab::wire::{
     DiskCredit, LeaderExtension, LeaderNotice, LearnerExtension, QuorumPacket, Shortage, append_revalidate,
     kind, offered_gaps, offers_extensions,
 };
 use crate::engine::zab::{PeerConn, PeerState, ServerId};
 use crate::model::budget::WriteRates;
+use crate::model::epoch_gap::EpochGap;
 
 /// Interval of the heartbeats during synchronization, when the leader's timeout may not be known yet.
 const SYNC_HEARTBEAT_MS: u64 = 100;

@@ -45,9 +45,9 @@ use std::sync::Arc;
 use zk_proto::{SessionId, Zxid};
 
 use crate::engine::zab::ensemble::Ensemble;
-use crate::engine::zab::history::EpochGap;
 use crate::engine::zab::wire::{LeaderNotice, LearnerExtension, ToLeader, ToLearner, WireError};
 use crate::engine::zab::{Epoch, Epochs, PeerConn, Proposal, ServerId};
+use crate::model::epoch_gap::EpochGap;
 
 use in_flight::InFlight;
 use sync::Transfer;

@@ -8,8 +8,8 @@ use zk_proto::{DecodeError, Reader, SessionId, Zxid};
 use super::packet::{kind, put_data};
 use super::{QuorumPacket, WireError};
 use crate::engine::zab::ServerId;
-use crate::engine::zab::history::EpochGap;
 use crate::model::budget::WriteRates;
+use crate::model::epoch_gap::EpochGap;
 
 /// Later versions may append fields.
 const OFFER: &[u8; 4] = b"ZKRS";
