@@ -20,6 +20,7 @@ use crate::config::{ServerId, rewrite};
 use crate::disk::storage::files::read_small;
 use crate::disk::storage::{At, DataDirs, Fs, IoError, RealFs};
 use crate::engine::zab::ensemble::Ensemble;
+use crate::model::properties;
 
 const COMMITTED: &str = "config.dynamic";
 const NEXT: &str = "config.dynamic.next";
@@ -181,7 +182,7 @@ fn text_of(ensemble: &Ensemble, with_version: bool) -> String {
     let mut lines: Vec<&str> =
         text.lines().filter(|line| with_version || !line.starts_with("version=")).collect();
     lines.sort_unstable();
-    lines.join("\n")
+    properties::to_ascii(&lines.join("\n"))
 }
 
 /// Selects the committed configuration and any newer proposed one at startup.
@@ -253,6 +254,13 @@ mod tests {
         files.write_in_force(&ensemble(0x1_0000_0008, &members[..1])).unwrap();
         assert_eq!(text(&at("")).unwrap(), expected.replace("100000007", "100000008"));
         assert_eq!(text(&at(".bak")).unwrap(), original);
+    }
+
+    #[test]
+    fn a_host_outside_ascii_is_read_as_it_was_written() {
+        let line = "server.2=zk\u{2013}ü\u{200b}😀:1:2:participant";
+        let entries = properties::parse(text_of(&ensemble(1, &[line]), false).as_bytes()).unwrap();
+        assert_eq!(format!("{}={}", entries[0].key, entries[0].value), line);
     }
 
     #[test]

@@ -201,6 +201,15 @@ fn is_separator(byte: u8) -> bool {
     matches!(byte, b'=' | b':')
 }
 
+/// Escapes all characters outside ASCII, whose UTF-8 would be read as ISO-8859-1.
+pub(crate) fn to_ascii(text: &str) -> String {
+    let escape = |unit: u16| match u8::try_from(unit) {
+        Ok(byte) if byte.is_ascii() => char::from(byte).to_string(),
+        _ => format!("\\u{unit:04x}"),
+    };
+    text.encode_utf16().map(escape).collect()
+}
+
 /// Resolves escapes and decodes ISO-8859-1.
 fn unescape(raw: &[u8], line: usize) -> Result<String, PropertiesError> {
     let mut units = Vec::with_capacity(raw.len());

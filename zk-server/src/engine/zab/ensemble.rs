@@ -49,17 +49,7 @@ impl Ensemble {
     /// participant; a server is in two groups; or groups or weights are used and a participant is in no
     /// group.
     pub fn parse(text: &str) -> Result<Ensemble, BadEnsemble> {
-        // The grammar's bytes are ISO-8859-1; only escapes can name other characters.
-        let mut bytes = Vec::with_capacity(text.len());
-        let mut units = [0; 2];
-        for c in text.chars() {
-            match u8::try_from(c) {
-                Ok(byte) if c.is_ascii() => bytes.push(byte),
-                _ => c.encode_utf16(&mut units).iter().for_each(|unit| {
-                    bytes.extend_from_slice(format!("\\u{unit:04x}").as_bytes());
-                }),
-            }
-        }
+        let bytes = properties::to_ascii(text).into_bytes();
         let entries = properties::parse(&bytes).map_err(|error| BadEnsemble(error.to_string()))?;
         let mut ensemble = Ensemble { version: 0, membership: Membership::default() };
         for entry in entries {
