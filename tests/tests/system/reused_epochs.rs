@@ -18,6 +18,7 @@ const MANY: usize = 520;
 enum Arrival {
     InTheMiddleOfALog,
     InASnapshot,
+    FromAnObserverMaster,
 }
 
 fn session(ensemble: &Ensemble, index: usize) -> Session {
@@ -48,9 +49,11 @@ fn assert_histories_stay_apart(arrival: Arrival) {
     let dir = |index: usize| root.path().join((index + 1).to_string());
     // The digest would reveal the mixture too, and a DIFF from the log would replace the snapshots.
     let settings = builder().setting("digest.enabled", "false").setting("snapshotSizeFactor", "-1");
+    let observes = arrival == Arrival::FromAnObserverMaster;
+    let settings = if observes { settings.voters(2).observers(1).observer_masters() } else { settings };
     let mut ensemble = settings.setting("snapCount", "100").data_dir(root.path()).start().unwrap();
     write(&ensemble, 0, "/first", 1);
-    let member = (ensemble.leader().unwrap() + 1) % 3;
+    let member = if observes { 2 } else { (ensemble.leader().unwrap() + 1) % 3 };
     let others = [(member + 1) % 3, (member + 2) % 3];
     let last_zxid = |ensemble: &Ensemble| ensemble.server(others[0]).unwrap().last_zxid();
 
@@ -96,4 +99,9 @@ fn an_epoch_that_began_in_the_middle_of_a_log() {
 #[test]
 fn an_epoch_whose_start_came_in_a_snapshot() {
     assert_histories_stay_apart(Arrival::InASnapshot);
+}
+
+#[test]
+fn an_epoch_that_came_from_an_observer_master() {
+    assert_histories_stay_apart(Arrival::FromAnObserverMaster);
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use zk_proto::Zxid;
 use zk_server::storage::member::{Broken, MemberStore};
-use zk_server::storage::sim::SimDisk;
+use zk_server::storage::sim::{Fault, SimDisk};
 use zk_server::storage::{Fs, LogOptions, RecoveryError, TxnLog};
 
 use crate::history::{History, assert_at, open, recover_from, write_snapshot};
@@ -139,4 +139,31 @@ fn a_link_to_the_start_of_an_epoch_proves_no_gap() {
     log.close().unwrap();
     assert_eq!(links(&disk).last().unwrap(), "400000001 400000000");
     assert_eq!(recover_from(&disk).unwrap().last_zxid, first);
+}
+
+#[test]
+fn a_full_disk_postpones_a_link() {
+    let (disk, mut history, mut log) = one_log();
+    disk.inject(disk.operations(), Fault::Full);
+    log.roll().unwrap();
+    assert_eq!(links(&disk).len(), 1);
+    disk.free_space();
+    let next = Zxid::new(3, 2);
+    log.append(&[history.next_at(next, b"data")], next, next).unwrap();
+    log.close().unwrap();
+    assert_eq!(links(&disk).len(), 3);
+}
+
+#[test]
+fn only_confirmed_links_outlast_a_change_by_another_program() {
+    let (disk, history, _) = three_epochs(3, b"data");
+    let dirs = open(&disk);
+    write_snapshot(&dirs, history.at(Zxid::new(2, 2))).unwrap();
+    drop(TxnLog::in_dirs(&dirs, LogOptions::default(), Zxid::new(3, 3)));
+    recover_from(&disk).unwrap();
+    assert_eq!(links(&disk).len(), 3);
+    // Apache has followed a later leader.
+    disk.put(&dirs.data().join("currentEpoch"), b"4".to_vec());
+    recover_from(&disk).unwrap();
+    assert_eq!(links(&disk), ["200000001 100000003", "300000001 200000003"]);
 }

@@ -2,6 +2,8 @@
 
 mod config_saver;
 mod lineage;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 
@@ -222,13 +224,13 @@ impl StorageWorker {
                     make_room_for_snapshot(&self.dirs, last, pin.encoded_size())?;
                 }
                 self.write_install(&pin)?;
+                EpochLinks::stage(&**self.dirs.fs(), self.dirs.log(), &pin.gaps())?;
                 self.store.install(last, epoch)?;
                 if self.purges
                     && let Err(error) = make_room_for_log(&self.dirs, pin.encoded_size())
                 {
                     tracing::error!(%error, "purge failed");
                 }
-                EpochLinks::add(&**self.dirs.fs(), self.dirs.log(), &pin.gaps())?;
                 self.damaged = false;
                 log = self.open_log(last);
                 DiskDone::Synced { last, epoch }

@@ -66,9 +66,6 @@ impl Member {
             }
             self.refresh_reconfig_view(op == Some(OpCode::Reconfig));
             let Phase::Leading(leader) = &mut self.phase else { return };
-            if matches!(packet.kind, kind::FOLLOWER_INFO | kind::OBSERVER_INFO) {
-                leader.set_gaps(&self.history);
-            }
             leader.packet(now.mono_ms, conn, packet, &self.history, &mut out);
             self.run_leader(now, out, shell);
         }

@@ -9,19 +9,24 @@
 //!
 //! An epoch that starts a log is linked before that file is created. One that starts inside a log is evident from it, so its
 //! link adds no sync to a leader change: it is saved when the log is closed, or by the recovery after a crash. An installed
-//! snapshot replaces all links with the leader's.
+//! snapshot replaces all links with the leader's. After another program has changed the history, recovery keeps only the links
+//! that the records it reads confirm.
 
 use std::fmt::Write as _;
+use std::io::IoSlice;
 use std::path::Path;
 
 use zk_proto::Zxid;
 
-use crate::disk::storage::files::{parse_zxid, read_small, remove_if_exists, replace, seal, unseal, value};
+use crate::disk::storage::files::{
+    parse_zxid, read_small, remove_if_exists, replace, seal, unseal, value, write_synced,
+};
 use crate::disk::storage::fs::{At, Fs};
-use crate::disk::storage::{IoError, record};
+use crate::disk::storage::{IoError, is_full, record};
 use crate::model::epoch_gap::EpochGap;
 
 const FILE: &str = ".zk-epoch-links";
+const STAGED: &str = ".tmp-install-links";
 
 /// The oldest links are dropped beyond this number.
 const LINKS_MAX: usize = 1000;
@@ -38,7 +43,7 @@ fn parse(line: &str) -> Option<EpochGap> {
 }
 
 /// The links of a log directory, oldest first.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 pub(crate) struct EpochLinks(Vec<EpochGap>);
 
 impl EpochLinks {
@@ -53,26 +58,69 @@ impl EpochLinks {
         Ok(Self(links.unwrap_or_default()))
     }
 
-    /// Durably adds links to the file in `dir`, unless it has them.
-    pub(crate) fn add(fs: &dyn Fs, dir: &Path, new: &[EpochGap]) -> Result<(), IoError> {
-        if new.is_empty() {
-            return Ok(());
+    /// Durably adds links to the file in `dir`.
+    pub(super) fn add(fs: &dyn Fs, dir: &Path, new: &[EpochGap]) -> Result<(), IoError> {
+        replace(fs, dir, FILE, &Self::read(fs, dir)?.with(new).encode())
+    }
+
+    /// These links and the `new` ones, which take precedence.
+    pub(crate) fn with(mut self, new: &[EpochGap]) -> Self {
+        for link in new {
+            match self.0.iter_mut().find(|old| old.first == link.first) {
+                Some(old) => *old = *link,
+                None => self.0.push(*link),
+            }
         }
-        let EpochLinks(mut links) = Self::read(fs, dir)?;
-        if new.iter().all(|link| links.contains(link)) {
-            return Ok(());
+        self
+    }
+
+    /// Durably replaces the file in `dir`, if it has other links. A full disk only causes a warning, because the server may
+    /// be about to free space. Returns whether the file has these links.
+    pub(crate) fn save_if_room(&self, fs: &dyn Fs, dir: &Path) -> Result<bool, IoError> {
+        if Self::read(fs, dir)? == *self {
+            return Ok(true);
         }
-        links.retain(|old| new.iter().all(|link| link.first != old.first));
-        links.extend(new);
+        let (temporary, path) = (dir.join(format!(".tmp-{FILE}")), dir.join(FILE));
+        let saved = fs.create(&temporary).and_then(|file| {
+            file.write_if_room(&[IoSlice::new(&self.encode())], 0)?;
+            file.sync()?;
+            fs.rename(&temporary, &path)
+        });
+        match saved.at("write", &path) {
+            Ok(()) => fs.sync_dir(dir).at("sync", dir).map(|()| true),
+            Err(error) if is_full(&error) => {
+                tracing::warn!("an epoch number that is used again may go undetected: {error}");
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Writes the links of a snapshot that is about to be installed. If it never is, recovery removes them.
+    pub(crate) fn stage(fs: &dyn Fs, dir: &Path, links: &[EpochGap]) -> Result<(), IoError> {
+        write_synced(fs, &dir.join(STAGED), &EpochLinks(links.to_vec()).encode())
+    }
+
+    /// Replaces the file with the staged one, if that exists. The caller syncs `dir`.
+    pub(in super::super) fn publish_staged(fs: &dyn Fs, dir: &Path) -> Result<(), IoError> {
+        let (staged, path) = (dir.join(STAGED), dir.join(FILE));
+        if fs.exists(&staged).at("access", &staged)? {
+            fs.rename(&staged, &path).at("rename to", &path)?;
+        }
+        Ok(())
+    }
+
+    fn encode(&self) -> Vec<u8> {
         let mut text = String::new();
-        for EpochGap { first, checksum, previous, time_ms } in &links[links.len().saturating_sub(LINKS_MAX)..]
+        for EpochGap { first, checksum, previous, time_ms } in
+            &self.0[self.0.len().saturating_sub(LINKS_MAX)..]
         {
             let _ = writeln!(text, "link {:x} {checksum:x} {:x} {time_ms:x}", first.0, previous.0);
         }
-        replace(fs, dir, FILE, &seal(text))
+        seal(text)
     }
 
-    /// Removes the file from a directory whose history was reset or replaced.
+    /// Removes the file from a directory without a history, where it has outlived a reset.
     pub(crate) fn remove(fs: &dyn Fs, dir: &Path) -> Result<(), IoError> {
         if remove_if_exists(fs, &dir.join(FILE))? {
             fs.sync_dir(dir).at("sync", dir)?;
@@ -100,10 +148,13 @@ impl EpochLinks {
         if last.epoch() >= next.epoch() {
             return None;
         }
-        let describes_record =
-            |link: &&EpochGap| link.first == next && link.checksum == record::checksum(payload);
         // A snapshot at the start of an epoch says nothing about the transaction before it.
         let is_transaction = |previous: &Zxid| previous.counter() > 0 || *previous == Zxid::ZERO;
-        self.0.iter().find(describes_record).map(|link| link.previous).filter(is_transaction)
+        self.of_record(next, payload).map(|link| link.previous).filter(is_transaction)
+    }
+
+    /// The link of the epoch that this record begins.
+    pub(crate) fn of_record(&self, zxid: Zxid, payload: &[u8]) -> Option<EpochGap> {
+        self.changes().find(|link| link.first == zxid && link.checksum == record::checksum(payload))
     }
 }

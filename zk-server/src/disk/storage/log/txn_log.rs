@@ -61,7 +61,7 @@ pub struct TxnLog {
     /// The last zxid before the current file.
     closed_end: Arc<Mutex<Zxid>>,
     current: Option<Current>,
-    /// The epochs that have begun inside the current file.
+    /// The epochs that have begun inside a file, and whose links are not saved yet.
     unlinked: Vec<EpochGap>,
     padding: Padding,
     durable: Option<DurableZxidWriter>,
@@ -215,7 +215,7 @@ impl TxnLog {
             Some(current) => current,
             None => {
                 if EpochGap::lies_between(self.last, first) {
-                    self.link_epochs()?;
+                    EpochLinks::add(&*self.fs, &self.dir, &std::mem::take(&mut self.unlinked))?;
                 }
                 let opened = self.open(first)?;
                 self.current.insert(opened)
@@ -248,10 +248,6 @@ impl TxnLog {
             self.unlinked.extend(EpochGap::before(previous, zxid, payload));
             previous = zxid;
         }
-    }
-
-    fn link_epochs(&mut self) -> Result<(), IoError> {
-        EpochLinks::add(&*self.fs, &self.dir, &std::mem::take(&mut self.unlinked))
     }
 
     fn open(&self, first: Zxid) -> Result<Current, IoError> {
@@ -295,7 +291,12 @@ impl TxnLog {
             tracing::warn!("failed to trim the padding of {}: {e}", current.path.display());
         }
         drop(current);
-        self.link_epochs()?;
+        let (fs, dir) = (&*self.fs, &self.dir);
+        if !self.unlinked.is_empty()
+            && EpochLinks::read(fs, dir)?.with(&self.unlinked).save_if_room(fs, dir)?
+        {
+            self.unlinked.clear();
+        }
         *self.closed_end.lock() = self.last;
         Ok(())
     }

@@ -1,11 +1,11 @@
 //! Atomically replaces the history with a snapshot from the leader.
 //!
-//! 1. Write and sync `.install-snapshot`.
+//! 1. Write and sync `.install-snapshot`, and the epoch links of its history.
 //! 2. Record the installation and the replaced files in `.zk-base`. This is the commit point: recovery
 //!    discards the snapshot before it, and completes the installation after it.
 //! 3. Remove `.zk-durable`. Write the epoch to `currentEpoch.tmp`, in case Apache starts here after a crash.
 //! 4. Move logs newer than the snapshot to `retired/`, newest first, and truncate the log that spans it.
-//! 5. Rename the snapshot into place. Retire the other snapshots, then the other logs, and remove their epoch links.
+//! 5. Rename the snapshot into place. Retire the other snapshots, then the other logs. The new epoch links replace theirs.
 //! 6. Set the commit watermark, rename `currentEpoch.tmp`, and mark `.zk-base` as done.
 //!
 //! Each step is durable before the next. At any moment Apache would find the old history, a prefix of it, or
@@ -123,13 +123,13 @@ fn execute(dirs: &DataDirs, base: BaseFile) -> Result<CommitWatermark, IoError> 
         fs.rename(&received, &path).at("rename to", &path)?;
         fs.sync_dir(dirs.data()).at("sync", dirs.data())?;
     }
+    EpochLinks::publish_staged(fs, dirs.log())?;
     for logs in [false, true] {
         for file in replaced.files().filter(|file| file.is_log() == logs) {
             retire(dirs, file)?;
         }
         sync_retired(dirs)?;
     }
-    EpochLinks::remove(fs, dirs.log())?;
 
     // The snapshot of a leader that is not established yet may contain transactions that are never committed.
     let known = CommitWatermark::open(dirs, Zxid::ZERO, zxid)?.zxid();

@@ -19,7 +19,7 @@ use super::fs::{At, Fs};
 use super::log::SyncWatermark;
 use super::{
     DataDirs, DurableZxid, EpochLinks, IoError, LogName, RecoveryError, Replay, RestoreMarker, SnapshotError,
-    SnapshotInfo, SnapshotName, SnapshotSink, is_full, member, read_snapshot,
+    SnapshotInfo, SnapshotName, SnapshotSink, member, read_snapshot,
 };
 use crate::disk::storage::files::{COPY_BUFFER, copy_if_room};
 use crate::disk::storage::outcome::Base;
@@ -144,7 +144,8 @@ pub fn recover<S: SnapshotSink + Replay>(
     member::finish_interrupted(dirs)?;
     let files = Files::scan(dirs)?;
     let (mut recovered, end) = load(dirs, &files, options, make_sink)?;
-    if !check_durable(dirs, &files, options, &mut recovered)? {
+    let is_unchanged = check_durable(dirs, &files, options, &mut recovered)?;
+    if !is_unchanged {
         DurableZxid::withdraw(dirs, recovered.last_zxid)?;
     }
     if let Base::Snapshot(name) = recovered.base {
@@ -153,7 +154,7 @@ pub fn recover<S: SnapshotSink + Replay>(
         dirs.fs.open(&path).and_then(|file| file.sync()).at("sync", &path)?;
     }
     clean_up(dirs, &files, &end, &mut recovered.incidents)?;
-    link_inner_epochs(dirs, &files, end.inner_epochs)?;
+    update_links(dirs, &files, &end, is_unchanged)?;
     for warning in &recovered.incidents {
         tracing::warn!("recovery: {warning}");
     }
@@ -409,20 +410,19 @@ fn clean_up(
     Ok(())
 }
 
-/// Links the epochs that begin inside the last log, in case a crash has left it open.
-fn link_inner_epochs(dirs: &DataDirs, files: &Files, mut epochs: Vec<EpochGap>) -> Result<(), IoError> {
+/// Links the epochs that begin inside the last log, in case a crash has left it open. If another program has changed the
+/// history, older links may be those of a different one.
+fn update_links(dirs: &DataDirs, files: &Files, end: &LogEnd, is_unchanged: bool) -> Result<(), IoError> {
+    let (fs, dir) = (&*dirs.fs, dirs.log());
     // After a leader's snapshot, Apache continues its log without the transactions in between.
-    let skips =
-        |gap: &EpochGap, snapshot: &SnapshotName| gap.previous < snapshot.zxid && snapshot.zxid < gap.first;
-    epochs.retain(|gap| !files.snapshots.iter().any(|snapshot| skips(gap, snapshot)));
-    match EpochLinks::add(&*dirs.fs, dirs.log(), &epochs) {
-        // The server must start in order to free space.
-        Err(error) if is_full(&error) => {
-            tracing::warn!("recovery: {error}");
-            Ok(())
-        }
-        result => result,
-    }
+    let skips_snapshot =
+        |gap: &EpochGap| files.snapshots.iter().any(|name| gap.previous < name.zxid && name.zxid < gap.first);
+    let inner: Vec<_> = end.inner_epochs.iter().copied().filter(|gap| !skips_snapshot(gap)).collect();
+    let kept = match is_unchanged {
+        true => EpochLinks::read(fs, dir)?,
+        false => EpochLinks::default().with(&end.confirmed_links),
+    };
+    kept.with(&inner).save_if_room(fs, dir).map(drop)
 }
 
 /// Makes the end of the log durable. After a kill it may exist only in the page cache. After a failed sync

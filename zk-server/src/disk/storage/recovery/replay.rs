@@ -41,6 +41,8 @@ pub(super) struct LogEnd {
     pub(super) incomplete: Option<PathBuf>,
     /// The epochs that begin inside `last_log`.
     pub(super) inner_epochs: Vec<EpochGap>,
+    /// The saved links whose records were read.
+    pub(super) confirmed_links: Vec<EpochGap>,
     /// The last records applied.
     pub(super) recent: VecDeque<Proposal>,
 }
@@ -195,6 +197,7 @@ struct Chain<'a> {
     torn_inside: Vec<RecoveryWarning>,
     last_log: Option<(PathBuf, u64)>,
     inner_epochs: Vec<EpochGap>,
+    confirmed_links: Vec<EpochGap>,
     incomplete: Option<PathBuf>,
 }
 
@@ -224,6 +227,7 @@ impl<'a> Chain<'a> {
             torn_inside,
             last_log,
             inner_epochs: Vec::new(),
+            confirmed_links: Vec::new(),
             incomplete,
         }
     }
@@ -254,7 +258,9 @@ impl<'a> Chain<'a> {
         {
             return Err(RecoveryError::Fork { log: log.to_owned(), previous, last });
         }
-        self.seen = Some(zxid);
+        if self.seen.replace(zxid).is_none_or(|seen| EpochGap::lies_between(seen, zxid)) {
+            self.confirmed_links.extend(self.epoch_links.of_record(zxid, payload));
+        }
         Ok(())
     }
 
@@ -305,12 +311,13 @@ impl<'a> Chain<'a> {
             }
             Some(broken) => return Err(broken.into_error(last)),
         };
-        let Chain { last_log, inner_epochs, torn_inside, incomplete, .. } = self;
+        let Chain { last_log, inner_epochs, confirmed_links, torn_inside, incomplete, .. } = self;
         Ok(LogEnd {
             last,
             replayed: 0,
             last_log,
             inner_epochs,
+            confirmed_links,
             torn,
             torn_inside,
             incomplete,

@@ -11,8 +11,7 @@ use super::{
     CloseReason, Epoch, History, Leader, Output, PeerConn, Phase, ServerId, StepDownReason, ToLearner,
 };
 use crate::engine::zab::ensemble::list;
-use crate::engine::zab::wire::{LearnerInfo, PROTOCOL_VERSION, append_with_offer};
-use crate::model::epoch_gap::EpochGap;
+use crate::engine::zab::wire::{LearnerInfo, PROTOCOL_VERSION};
 
 /// How far a learner's accepted epoch may exceed the leader's. Even a hundred bogus claims within this limit
 /// cannot exhaust the 31-bit epoch space.
@@ -114,18 +113,9 @@ impl Leader {
     /// Sends LEADERINFO to the learners that wait for it.
     fn send_epoch(&mut self, now_ms: u64) {
         debug_assert!(self.phase != Phase::Discovery, "the epoch is not chosen yet");
-        let mut info = Vec::new();
-        ToLearner::LeaderInfo { epoch: self.epoch }.encode(&mut info);
-        let mut gaps = self.gaps.clone();
-        let own =
-            EpochGap { previous: self.summary.1, first: Zxid::new(self.epoch.0, 1), checksum: 0, time_ms: 0 };
-        let is_open = !self.relays && gaps.iter().all(|gap| gap.first != own.first);
-        gaps.extend(is_open.then_some(own));
+        let gaps = self.offered_gaps();
         for link in self.links.values_mut().filter(|link| link.step == Step::LeaderInfo) {
-            match link.extended {
-                true => append_with_offer(&info, &gaps, link.outbox.tail()),
-                false => link.outbox.tail().extend_from_slice(&info),
-            }
+            link.send_with_offer(&ToLearner::LeaderInfo { epoch: self.epoch }, &gaps);
             link.step = Step::AckEpoch;
             link.heard_ms = now_ms;
         }

@@ -4,8 +4,8 @@ use zk_proto::{SessionId, Zxid};
 
 use super::link::{Link, Step};
 use super::{CloseReason, Leader, Output, PeerConn, Phase};
-use crate::engine::zab::history::History;
 use crate::engine::zab::wire::{LeaderExtension, LearnerExtension, QuorumPacket};
+use crate::model::epoch_gap::EpochGap;
 
 impl Leader {
     /// Takes an extension packet. Returns it if the caller must act on it, and any other packet as the error.
@@ -44,9 +44,14 @@ impl Leader {
         }
     }
 
-    /// Tells the learners which zxids this server's history lacks.
-    pub(crate) fn set_gaps(&mut self, history: &History) {
-        self.gaps = history.gaps();
+    /// The epoch changes that learners are told of: those of the history, and the one that this leader is making.
+    pub(super) fn offered_gaps(&self) -> Vec<EpochGap> {
+        let mut gaps = self.gaps.clone();
+        let own =
+            EpochGap { previous: self.summary.1, first: Zxid::new(self.epoch.0, 1), checksum: 0, time_ms: 0 };
+        let is_open = !self.relays && gaps.iter().all(|gap| gap.first != own.first);
+        gaps.extend(is_open.then_some(own));
+        gaps
     }
 
     /// Gives a learner that makes progress another `initLimit`, and also this server if it is waiting for its quorum.

@@ -7,8 +7,9 @@ use zk_proto::Zxid;
 use super::outbox::Outbox;
 use super::{Epoch, Proposal, ServerId, ToLeader};
 use crate::engine::zab::ack_timer::AckTimer;
-use crate::engine::zab::wire::Shortage;
+use crate::engine::zab::wire::{Shortage, ToLearner, append_with_offer};
 use crate::model::budget::{UNLIMITED, WriteRates};
+use crate::model::epoch_gap::EpochGap;
 
 /// Maximum number of unidentified connections. Further ones are closed immediately.
 pub(super) const UNIDENTIFIED_MAX: usize = 256;
@@ -228,6 +229,16 @@ impl Link {
     pub(super) fn take_ack(&mut self, zxid: Zxid, now_ms: u64) {
         self.acked = self.acked.max(zxid);
         self.expect_ack(now_ms);
+    }
+
+    /// Queues LEADERINFO or SNAP. A learner with the extensions also gets the leader's `gaps`.
+    pub(super) fn send_with_offer(&mut self, packet: &ToLearner, gaps: &[EpochGap]) {
+        let mut bytes = Vec::new();
+        packet.encode(&mut bytes);
+        match self.extended {
+            true => append_with_offer(&bytes, gaps, self.outbox.tail()),
+            false => self.outbox.tail().extend_from_slice(&bytes),
+        }
     }
 }
 

@@ -268,6 +268,7 @@ impl Leader {
         link.heard_ms = now_ms;
         if link.step == Step::Info {
             link.extended = self.accepts_extensions && offers_extensions(&packet);
+            self.gaps = history.gaps();
         } else if packet.kind == kind::REVALIDATE {
             link.last_zxid_seen = last_zxid_seen(&packet).filter(|_| link.extended);
         }

@@ -314,11 +314,14 @@ impl Leader {
         history: &History,
         out: &mut Vec<Output>,
     ) {
+        // The epoch may have had its first transaction since LEADERINFO.
+        self.gaps = history.gaps();
+        let gaps = self.offered_gaps();
         let Some(link) = self.links.get_mut(&conn).filter(|link| link.step == Step::Pinning) else { return };
         if zxid < history.base() || zxid > self.committed {
             return self.close(conn, CloseReason::Snapshot(zxid), out);
         }
-        ToLearner::Snap(zxid).encode(link.outbox.tail());
+        link.send_with_offer(&ToLearner::Snap(zxid), &gaps);
         out.extend(link.outbox.take().map(|bytes| Output::Send { conn, bytes }));
         out.push(Output::StreamSnapshot { conn });
         link.streaming = true;

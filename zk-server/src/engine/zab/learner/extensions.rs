@@ -48,6 +48,7 @@ impl Learner {
                     (self.retry_state.diverged, self.retry_state.ask_snapshot) = (true, true);
                 }
             }
+            kind::SNAP if offers_extensions(packet) => self.leader_gaps = offered_gaps(packet),
             kind::PING => self.notice = LeaderNotice::of(packet),
             _ if self.is_extended && self.is_established() => {
                 let decoded = LeaderExtension::of(packet)?;

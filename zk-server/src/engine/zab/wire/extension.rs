@@ -1,7 +1,7 @@
 //! Packets that Apache's protocol lacks. They are sent only to a server that has offered them: it appends [`OFFER`] to the
 //! data of its FOLLOWERINFO, OBSERVERINFO or LEADERINFO, where other servers ignore it.
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use zk_proto::jute::Writer;
 use zk_proto::{DecodeError, Reader, SessionId, Zxid};
 
@@ -30,19 +30,26 @@ pub(crate) const MOVED_WRITE: i32 = 0x5a4b_000a;
 
 /// Whether a handshake packet offers the extensions.
 pub(crate) fn offers_extensions(packet: &QuorumPacket) -> bool {
+    after_offer(packet).is_some()
+}
+
+fn after_offer(packet: &QuorumPacket) -> Option<Bytes> {
     let standard_bytes = match packet.kind {
         kind::FOLLOWER_INFO | kind::OBSERVER_INFO => 8 + 4 + 8,
         kind::LEADER_INFO => 4,
-        _ => return false,
+        kind::SNAP => 0,
+        _ => return None,
     };
-    packet.data_from(standard_bytes).starts_with(OFFER)
+    let data = packet.data_from(standard_bytes);
+    data.starts_with(OFFER).then(|| data.slice(OFFER.len()..))
 }
 
-/// The gaps that a leader has appended to the offer in its LEADERINFO. Their timestamps follow the list, since 0.1.3.
+/// The gaps that a leader has appended to the offer in its LEADERINFO. Since 0.1.3, their timestamps follow the list, and
+/// SNAP has them too.
 pub(crate) fn offered_gaps(packet: &QuorumPacket) -> Vec<EpochGap> {
-    let data = packet.data_from(4 + OFFER.len());
+    let data = after_offer(packet).unwrap_or_default();
     let mut r = Reader::new(&data);
-    let count = if offers_extensions(packet) { r.i32().unwrap_or(0) } else { 0 };
+    let count = r.i32().unwrap_or(0);
     let mut gaps: Vec<_> = (0..count)
         .map_while(|_| {
             Some(EpochGap {

@@ -314,3 +314,18 @@ fn only_observers_are_throttled() {
     rig.join(9, z(1, 1), Some(1));
     assert_eq!(rig.closed(), [], "the first sync has finished");
 }
+
+#[test]
+fn a_snapshot_identifies_the_epoch_that_has_begun_since_leaderinfo() {
+    let mut rig = window();
+    rig.info(2, 0);
+    rig.leader.links.get_mut(&conn(2)).unwrap().extended = true;
+    let first = rig.propose(1);
+    rig.clear();
+    rig.leader.options.force_snapshot = true;
+    rig.ack_epoch(2, Zxid::ZERO, Some(0));
+    let snap = QuorumPacket::decode(rig.sent.get_mut(&conn(2)).unwrap(), 1 << 20).unwrap().unwrap();
+    assert_eq!(ToLearner::try_from(snap.clone()).unwrap(), ToLearner::Snap(z(2, 1)));
+    let gap = crate::engine::zab::wire::offered_gaps(&snap).pop().unwrap();
+    assert_eq!((gap.previous, gap.first, gap.time_ms), (z(2, 1), first, 3));
+}

@@ -195,3 +195,21 @@ fn second_consecutive_sync_failure_starts_an_election() {
     assert_eq!(ended.reason, Reason::NoSnapshot("DIFF"));
     assert!(!ended.redial && ended.memory == RetryState::default());
 }
+
+#[test]
+fn the_gaps_of_a_snapshot_replace_those_of_leaderinfo() {
+    use crate::engine::zab::wire::append_with_offer;
+    use crate::model::epoch_gap::EpochGap;
+
+    let gaps = [EpochGap { first: z(2, 1), previous: z(1, 4), checksum: 7, time_ms: 8 }];
+    let (mut bare, mut offering) = (Vec::new(), Vec::new());
+    ToLearner::Snap(z(2, 1)).encode(&mut bare);
+    append_with_offer(&bare, &gaps, &mut offering);
+    let mut learner = Fixture::at_transfer(start(), World::default()).learner;
+    // Release 0.1.2 sends a bare SNAP, which changes nothing.
+    for bytes in [offering, bare] {
+        let packet = QuorumPacket::decode(&mut BytesMut::from(&bytes[..]), 1 << 20).unwrap().unwrap();
+        learner.extension(0, CONN, &packet, &mut Vec::new());
+        assert_eq!(learner.leader_gaps(), gaps);
+    }
+}

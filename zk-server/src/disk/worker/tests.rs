@@ -1,0 +1,49 @@
+use super::*;
+use crate::disk::storage::sim::{Fault, SimDisk};
+use crate::model::epoch_gap::EpochGap;
+use fastrand::Rng;
+
+fn open(disk: &SimDisk) -> DataDirs {
+    DataDirs::open(Arc::new(disk.clone()), "/data".as_ref(), None, true).unwrap()
+}
+
+#[test]
+fn a_snapshot_and_its_epoch_links_are_installed_together() {
+    let (options, zxid) = (RecoveryOptions::default(), Zxid::new(2, 9));
+    let gap =
+        |epoch| EpochGap { first: Zxid::new(epoch, 1), previous: Zxid::new(1, 4), checksum: 7, time_ms: 8 };
+    for step in 0.. {
+        let disk = SimDisk::new();
+        let dirs = open(&disk);
+        let mut opened = StorageWorker::open(&dirs, &options, 0).unwrap();
+        opened.store.write_accepted(Epoch(3)).unwrap();
+        let shared = Arc::new(Shared::new(opened.recovered.tree));
+        shared.tree.write().set_last_zxid(zxid);
+        let pin = shared.tree.write().pin();
+        // The leader's own epoch may never have a transaction.
+        pin.set_gaps(vec![gap(2), gap(3)]);
+        let mut worker = StorageWorker::new(
+            dirs,
+            opened.store,
+            options.clone(),
+            LogOptions::default(),
+            shared,
+            true,
+            0,
+            false,
+        );
+        let log = worker.open_log(Zxid::ZERO);
+        disk.inject(disk.operations() + step, Fault::PowerLoss);
+        let is_complete = worker.run(DiskOp::Install { pin, epoch: Epoch(3) }, log).is_ok();
+
+        let dirs = open(&disk.restart(&mut Rng::with_seed(step)));
+        let is_installed =
+            StorageWorker::open(&dirs, &options, 0).unwrap().recovered.tree.last_zxid() == zxid;
+        let links: Vec<_> = EpochLinks::read(&**dirs.fs(), dirs.log()).unwrap().changes().collect();
+        assert_eq!(links, Vec::from_iter(is_installed.then_some(gap(2))), "power loss at step {step}");
+        if is_complete {
+            assert!(is_installed);
+            break;
+        }
+    }
+}
