@@ -76,7 +76,7 @@ impl MemberSetup {
             EpochLinks::remove(&**disk.dirs.fs(), disk.dirs.log())?;
         }
         let links = EpochLinks::read(&**disk.dirs.fs(), disk.dirs.log())?;
-        let gaps = gaps_of(links.changes(), store.base(), replica.last_zxid());
+        let gaps = gaps_of(links.changes(), replica.last_zxid());
         let (recent, ensemble, last_seen) =
             (std::mem::take(&mut disk.recent), Arc::new(ensemble), last_seen.map(Arc::new));
         Ok(Member::new(
@@ -142,13 +142,11 @@ impl MemberSetup {
     }
 }
 
-/// The epoch changes of a history that has a snapshot installed at `base` and ends at `last`, from its log's links.
-fn gaps_of(links: impl Iterator<Item = EpochGap>, base: Zxid, last: Zxid) -> Vec<EpochGap> {
-    // Releases before 0.1.3, whose links have no time, kept those of a history that a snapshot replaced.
-    let gap = |link: EpochGap| match link.time_ms == 0 && link.first <= base {
-        true => EpochGap { checksum: 0, ..link },
-        false => link,
-    };
+/// The epoch changes of a history that ends at `last`, from its log's links.
+fn gaps_of(links: impl Iterator<Item = EpochGap>, last: Zxid) -> Vec<EpochGap> {
+    // A link without a time may be that of another history: it is unverified, or from a release before 0.1.3.
+    let gap =
+        |link: EpochGap| EpochGap { checksum: if link.time_ms == 0 { 0 } else { link.checksum }, ..link };
     // Later links are left from a history that was truncated.
     links.filter(|link| link.first <= last).map(gap).collect()
 }
@@ -160,10 +158,16 @@ mod tests {
     #[test]
     fn links_beyond_the_log_prove_no_gap() {
         let links = [EpochGap { first: Zxid::new(2, 1), previous: Zxid::ZERO, checksum: 7, time_ms: 0 }];
-        let lacks_epoch_1 = |last: Zxid| {
-            gaps_of(links.into_iter(), Zxid::ZERO, last).iter().any(|gap| gap.contains(Zxid::new(1, 1)))
-        };
+        let lacks_epoch_1 =
+            |last: Zxid| gaps_of(links.into_iter(), last).iter().any(|gap| gap.contains(Zxid::new(1, 1)));
         assert_eq!([Zxid::new(1, 9), Zxid::new(2, 1)].map(lacks_epoch_1), [false, true]);
+    }
+
+    #[test]
+    fn only_a_link_with_a_time_identifies_its_epoch() {
+        let link = |time_ms| EpochGap { first: Zxid::new(2, 1), previous: Zxid::ZERO, checksum: 7, time_ms };
+        let gaps = gaps_of([link(0), link(5)].into_iter(), Zxid::new(2, 1));
+        assert_eq!([gaps[0].checksum, gaps[1].checksum], [0, 7]);
     }
 
     #[test]

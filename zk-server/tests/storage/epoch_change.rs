@@ -1,6 +1,6 @@
 //! Transactions lost at the end of an epoch, where the next zxid does not reveal the gap.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use zk_proto::Zxid;
 use zk_server::storage::member::{Broken, MemberStore};
@@ -155,15 +155,31 @@ fn a_full_disk_postpones_a_link() {
 }
 
 #[test]
-fn only_confirmed_links_outlast_a_change_by_another_program() {
-    let (disk, history, _) = three_epochs(3, b"data");
-    let dirs = open(&disk);
-    write_snapshot(&dirs, history.at(Zxid::new(2, 2))).unwrap();
-    drop(TxnLog::in_dirs(&dirs, LogOptions::default(), Zxid::new(3, 3)));
-    recover_from(&disk).unwrap();
-    assert_eq!(links(&disk).len(), 3);
-    // Apache has followed a later leader.
-    disk.put(&dirs.data().join("currentEpoch"), b"4".to_vec());
-    recover_from(&disk).unwrap();
-    assert_eq!(links(&disk), ["200000001 100000003", "300000001 200000003"]);
+fn links_identify_no_unread_epoch_after_the_files_were_replaced() {
+    let identified_after = |change: &dyn Fn(&SimDisk, &Path)| {
+        let (disk, history, _) = three_epochs(3, b"data");
+        let dirs = open(&disk);
+        write_snapshot(&dirs, history.at(Zxid::new(2, 2))).unwrap();
+        drop(TxnLog::in_dirs(&dirs, LogOptions::default(), Zxid::new(3, 3)));
+        change(&disk, dirs.data());
+        recover_from(&disk).unwrap();
+        assert_eq!(links(&disk).len(), 3);
+        let text = String::from_utf8(disk.content(&path(&disk, LINKS)).unwrap()).unwrap();
+        text.lines().filter(|line| line.starts_with("link") && !line.ends_with(" 0")).count()
+    };
+    let remove = |disk: &SimDisk, dir: &Path, name: &str| disk.remove(&dir.join(name)).unwrap();
+    // Power losses after a leader change and during a truncation.
+    assert_eq!(identified_after(&|disk, dir| disk.put(&dir.join("currentEpoch"), b"4".to_vec())), 3);
+    assert_eq!(identified_after(&|disk, dir| remove(disk, dir, ".zk-durable")), 3);
+    let copy_snapshots = |disk: &SimDisk, dir: &Path| {
+        for name in ["snapshot.0", "snapshot.200000002"] {
+            let content = disk.content(&dir.join(name)).unwrap();
+            remove(disk, dir, name);
+            disk.put(&dir.join(name), content);
+        }
+    };
+    assert_eq!(identified_after(&copy_snapshots), 2);
+    let omit_hidden_files =
+        |disk: &SimDisk, dir: &Path| [".zk-durable", ".zk-base"].map(|name| remove(disk, dir, name));
+    assert_eq!(identified_after(&|disk, dir| _ = omit_hidden_files(disk, dir)), 2);
 }

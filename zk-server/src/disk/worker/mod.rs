@@ -224,13 +224,15 @@ impl StorageWorker {
                     make_room_for_snapshot(&self.dirs, last, pin.encoded_size())?;
                 }
                 self.write_install(&pin)?;
-                EpochLinks::stage(&**self.dirs.fs(), self.dirs.log(), &pin.gaps())?;
+                let links = EpochLinks::default().with(&pin.gaps());
+                links.stage(&**self.dirs.fs(), self.dirs.log())?;
                 self.store.install(last, epoch)?;
                 if self.purges
                     && let Err(error) = make_room_for_log(&self.dirs, pin.encoded_size())
                 {
                     tracing::error!(%error, "purge failed");
                 }
+                links.save_if_room(&**self.dirs.fs(), self.dirs.log())?;
                 self.damaged = false;
                 log = self.open_log(last);
                 DiskDone::Synced { last, epoch }

@@ -47,3 +47,15 @@ fn a_snapshot_and_its_epoch_links_are_installed_together() {
         }
     }
 }
+
+#[test]
+fn links_that_do_not_fit_leave_none_of_the_replaced_history() {
+    let disk = SimDisk::new();
+    let dirs = open(&disk);
+    let (fs, dir) = (&**dirs.fs(), dirs.log());
+    let gap = EpochGap { first: Zxid::new(2, 1), previous: Zxid::new(1, 4), checksum: 7, time_ms: 8 };
+    assert!(EpochLinks::default().with(&[gap]).save_if_room(fs, dir).unwrap());
+    disk.inject(disk.operations(), Fault::Full);
+    EpochLinks::default().with(&[EpochGap { time_ms: 9, ..gap }]).stage(fs, dir).unwrap();
+    assert_eq!(fs.list(dir).unwrap().len(), 0);
+}

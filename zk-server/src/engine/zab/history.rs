@@ -87,7 +87,7 @@ impl History {
         let time_ms = RecordHeader::decode(&txn.payload).ok().map(|header| header.time_ms);
         let last = self.last();
         // A leader that was never established has announced an epoch that no history has.
-        if let Some(announced) = self.gaps.last_entry().filter(|gap| gap.get().contains(txn.zxid)) {
+        while let Some(announced) = self.gaps.last_entry().filter(|gap| gap.get().contains(txn.zxid)) {
             announced.remove();
         }
         if let Some(gap) = EpochGap::before(last, txn.zxid, &txn.payload) {

@@ -89,7 +89,7 @@ impl DurableZxid {
 
     /// Whether the record describes these files, rather than ones that were replaced on purpose.
     pub(crate) fn applies(&self, dirs: &DataDirs) -> Result<bool, IoError> {
-        let Fingerprint { holder, snapshots, has_watermark, has_log_dir, .. } = self.directory;
+        let Fingerprint { holder, has_watermark, has_log_dir, .. } = self.directory;
         let (files, epoch) = (FileList::scan(dirs)?, current_epoch(dirs)?.unwrap_or_default());
         let watermark = SyncWatermark::path(dirs.log());
         // A dataLogDir that was wiped, not mounted or not configured takes the watermark with it.
@@ -109,7 +109,13 @@ impl DurableZxid {
         if log_dir_lost && holder.is_log() && !log_dir_emptied {
             return Ok(true);
         }
-        Ok(snapshot_identities(dirs, &files).any(|found| found.is_some() && snapshots.contains(&found)))
+        Ok(self.has_original_snapshot(dirs, &files))
+    }
+
+    /// Whether one of the recorded snapshots is still the same file.
+    pub(in super::super) fn has_original_snapshot(&self, dirs: &DataDirs, files: &FileList) -> bool {
+        snapshot_identities(dirs, files)
+            .any(|found| found.is_some() && self.directory.snapshots.contains(&found))
     }
 
     /// Checks a history that was replayed from the snapshot at `base` up to `last`. Returns the loss, if there is one.

@@ -9,8 +9,8 @@
 //!
 //! An epoch that starts a log is linked before that file is created. One that starts inside a log is evident from it, so its
 //! link adds no sync to a leader change: it is saved when the log is closed, or by the recovery after a crash. An installed
-//! snapshot replaces all links with the leader's. After another program has changed the history, recovery keeps only the links
-//! that the records it reads confirm.
+//! snapshot replaces all links with the leader's. If the data files were replaced, a link may be that of another
+//! history. Recovery then clears its timestamp, unless it reads its record.
 
 use std::fmt::Write as _;
 use std::io::IoSlice;
@@ -18,15 +18,13 @@ use std::path::Path;
 
 use zk_proto::Zxid;
 
-use crate::disk::storage::files::{
-    parse_zxid, read_small, remove_if_exists, replace, seal, unseal, value, write_synced,
-};
+use crate::disk::storage::files::{parse_zxid, read_small, remove_if_exists, replace, seal, unseal, value};
 use crate::disk::storage::fs::{At, Fs};
 use crate::disk::storage::{IoError, is_full, record};
 use crate::model::epoch_gap::EpochGap;
 
 const FILE: &str = ".zk-epoch-links";
-const STAGED: &str = ".tmp-install-links";
+const STAGED: &str = ".tmp-epoch-links";
 
 /// The oldest links are dropped beyond this number.
 const LINKS_MAX: usize = 1000;
@@ -74,31 +72,44 @@ impl EpochLinks {
         self
     }
 
-    /// Durably replaces the file in `dir`, if it has other links. A full disk only causes a warning, because the server may
-    /// be about to free space. Returns whether the file has these links.
+    /// These links without their times. They still prove gaps, but no longer identify an epoch.
+    pub(crate) fn unverified(self) -> Self {
+        EpochLinks(self.changes().map(|link| EpochGap { time_ms: 0, ..link }).collect())
+    }
+
+    /// Durably replaces the file in `dir`, if it has other links and there is room. Returns whether it has these.
     pub(crate) fn save_if_room(&self, fs: &dyn Fs, dir: &Path) -> Result<bool, IoError> {
         if Self::read(fs, dir)? == *self {
             return Ok(true);
         }
-        let (temporary, path) = (dir.join(format!(".tmp-{FILE}")), dir.join(FILE));
-        let saved = fs.create(&temporary).and_then(|file| {
-            file.write_if_room(&[IoSlice::new(&self.encode())], 0)?;
-            file.sync()?;
-            fs.rename(&temporary, &path)
-        });
-        match saved.at("write", &path) {
-            Ok(()) => fs.sync_dir(dir).at("sync", dir).map(|()| true),
-            Err(error) if is_full(&error) => {
-                tracing::warn!("an epoch number that is used again may go undetected: {error}");
-                Ok(false)
-            }
-            Err(error) => Err(error),
+        let has_room = self.write_if_room(fs, dir)?;
+        if has_room {
+            Self::publish_staged(fs, dir)?;
+            fs.sync_dir(dir).at("sync", dir)?;
         }
+        Ok(has_room)
     }
 
-    /// Writes the links of a snapshot that is about to be installed. If it never is, recovery removes them.
-    pub(crate) fn stage(fs: &dyn Fs, dir: &Path, links: &[EpochGap]) -> Result<(), IoError> {
-        write_synced(fs, &dir.join(STAGED), &EpochLinks(links.to_vec()).encode())
+    /// Writes the links of a snapshot that is about to be installed; if it never is, recovery removes them. Without room for
+    /// them, the present ones are removed instead.
+    pub(crate) fn stage(&self, fs: &dyn Fs, dir: &Path) -> Result<(), IoError> {
+        if self.write_if_room(fs, dir)? { Ok(()) } else { Self::remove(fs, dir) }
+    }
+
+    /// Writes the staged file. It never waits for space, because the server may be about to free some.
+    fn write_if_room(&self, fs: &dyn Fs, dir: &Path) -> Result<bool, IoError> {
+        let path = dir.join(STAGED);
+        let written = fs.create(&path).and_then(|file| {
+            file.write_if_room(&[IoSlice::new(&self.encode())], 0)?;
+            file.sync()
+        });
+        match written.at("write", &path) {
+            Err(error) if is_full(&error) => {
+                tracing::warn!("an epoch number that is used again may go undetected: {error}");
+                remove_if_exists(fs, &path).map(|_| false)
+            }
+            result => result.map(|()| true),
+        }
     }
 
     /// Replaces the file with the staged one, if that exists. The caller syncs `dir`.
@@ -120,7 +131,7 @@ impl EpochLinks {
         seal(text)
     }
 
-    /// Removes the file from a directory without a history, where it has outlived a reset.
+    /// Removes the file from a directory whose history it does not describe.
     pub(crate) fn remove(fs: &dyn Fs, dir: &Path) -> Result<(), IoError> {
         if remove_if_exists(fs, &dir.join(FILE))? {
             fs.sync_dir(dir).at("sync", dir)?;

@@ -203,6 +203,11 @@ impl MemberStore {
 /// a much longer torn write for corruption.
 const BATCH_BYTES: usize = 8 << 20;
 
+/// Whether a member of this product has used the data directory.
+pub(super) fn has_run(dirs: &DataDirs) -> Result<bool, IoError> {
+    Ok(base::BaseFile::read(dirs)?.is_some())
+}
+
 /// Completes an installation or truncation that a crash interrupted. Must run before any data is read.
 pub(super) fn finish_interrupted(dirs: &DataDirs) -> Result<(), IoError> {
     install::finish_installation(dirs)?;

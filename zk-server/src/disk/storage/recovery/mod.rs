@@ -15,6 +15,7 @@ use std::time::Instant;
 use zk_proto::Zxid;
 
 use super::dirs::RecoveryTimes;
+use super::files::{FileList, remove_if_exists};
 use super::fs::{At, Fs};
 use super::log::SyncWatermark;
 use super::{
@@ -144,8 +145,9 @@ pub fn recover<S: SnapshotSink + Replay>(
     member::finish_interrupted(dirs)?;
     let files = Files::scan(dirs)?;
     let (mut recovered, end) = load(dirs, &files, options, make_sink)?;
-    let is_unchanged = check_durable(dirs, &files, options, &mut recovered)?;
-    if !is_unchanged {
+    let is_durable_valid = check_durable(dirs, &files, options, &mut recovered)?;
+    update_links(dirs, &files, &end)?;
+    if !is_durable_valid {
         DurableZxid::withdraw(dirs, recovered.last_zxid)?;
     }
     if let Base::Snapshot(name) = recovered.base {
@@ -154,7 +156,6 @@ pub fn recover<S: SnapshotSink + Replay>(
         dirs.fs.open(&path).and_then(|file| file.sync()).at("sync", &path)?;
     }
     clean_up(dirs, &files, &end, &mut recovered.incidents)?;
-    update_links(dirs, &files, &end, is_unchanged)?;
     for warning in &recovered.incidents {
         tracing::warn!("recovery: {warning}");
     }
@@ -395,7 +396,7 @@ fn clean_up(
     let mut removed: Vec<PathBuf> = recordless.chain(strays.into_iter().cloned()).collect();
     removed.extend(incomplete.filter(|path| !removed.contains(path)).collect::<Vec<_>>());
     for path in removed {
-        fs.remove(&path).at("remove", &path)?;
+        remove_if_exists(fs, &path)?;
         // Do not warn about this server's own temporary files.
         if !path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".")) {
             incidents.push(RecoveryWarning::Removed(path));
@@ -410,19 +411,25 @@ fn clean_up(
     Ok(())
 }
 
-/// Links the epochs that begin inside the last log, in case a crash has left it open. If another program has changed the
-/// history, older links may be those of a different one.
-fn update_links(dirs: &DataDirs, files: &Files, end: &LogEnd, is_unchanged: bool) -> Result<(), IoError> {
+/// Links the epochs that begin inside the last log, in case a crash has left it open. If the data files were
+/// replaced, the links that no record confirms may be those of another history.
+fn update_links(dirs: &DataDirs, files: &Files, end: &LogEnd) -> Result<(), IoError> {
     let (fs, dir) = (&*dirs.fs, dirs.log());
     // After a leader's snapshot, Apache continues its log without the transactions in between.
     let skips_snapshot =
         |gap: &EpochGap| files.snapshots.iter().any(|name| gap.previous < name.zxid && name.zxid < gap.first);
     let inner: Vec<_> = end.inner_epochs.iter().copied().filter(|gap| !skips_snapshot(gap)).collect();
-    let kept = match is_unchanged {
-        true => EpochLinks::read(fs, dir)?,
-        false => EpochLinks::default().with(&end.confirmed_links),
+    let are_files_original = match files.durable {
+        Some(durable) => durable.has_original_snapshot(dirs, &FileList::scan(dirs)?),
+        // A member withdraws that record while it changes its history, but keeps the rest of its directory.
+        None => member::has_run(dirs)?,
     };
-    kept.with(&inner).save_if_room(fs, dir).map(drop)
+    let saved = EpochLinks::read(fs, dir)?;
+    let links = if are_files_original { saved } else { saved.unverified() };
+    if !links.with(&end.confirmed_links).with(&inner).save_if_room(fs, dir)? && !are_files_original {
+        EpochLinks::remove(fs, dir)?;
+    }
+    Ok(())
 }
 
 /// Makes the end of the log durable. After a kill it may exist only in the page cache. After a failed sync

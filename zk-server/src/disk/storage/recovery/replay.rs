@@ -41,7 +41,7 @@ pub(super) struct LogEnd {
     pub(super) incomplete: Option<PathBuf>,
     /// The epochs that begin inside `last_log`.
     pub(super) inner_epochs: Vec<EpochGap>,
-    /// The saved links whose records were read.
+    /// The saved links whose records were read, with the times of those.
     pub(super) confirmed_links: Vec<EpochGap>,
     /// The last records applied.
     pub(super) recent: VecDeque<Proposal>,
@@ -259,7 +259,8 @@ impl<'a> Chain<'a> {
             return Err(RecoveryError::Fork { log: log.to_owned(), previous, last });
         }
         if self.seen.replace(zxid).is_none_or(|seen| EpochGap::lies_between(seen, zxid)) {
-            self.confirmed_links.extend(self.epoch_links.of_record(zxid, payload));
+            let link = self.epoch_links.of_record(zxid, payload);
+            self.confirmed_links.extend(link.and_then(|link| EpochGap::before(link.previous, zxid, payload)));
         }
         Ok(())
     }
