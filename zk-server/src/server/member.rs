@@ -145,10 +145,8 @@ impl MemberSetup {
 /// The epoch changes of a history that ends at `last`, from its log's links.
 fn gaps_of(links: impl Iterator<Item = EpochGap>, last: Zxid) -> Vec<EpochGap> {
     // A link without a time may be that of another history: it is unverified, or from a release before 0.1.3.
-    let gap =
-        |link: EpochGap| EpochGap { checksum: if link.time_ms == 0 { 0 } else { link.checksum }, ..link };
     // Later links are left from a history that was truncated.
-    links.filter(|link| link.first <= last).map(gap).collect()
+    links.filter(|link| link.time_ms != 0 && link.first <= last).collect()
 }
 
 #[cfg(test)]
@@ -157,17 +155,17 @@ mod tests {
 
     #[test]
     fn links_beyond_the_log_prove_no_gap() {
-        let links = [EpochGap { first: Zxid::new(2, 1), previous: Zxid::ZERO, checksum: 7, time_ms: 0 }];
+        let links = [EpochGap { first: Zxid::new(2, 1), previous: Zxid::ZERO, checksum: 7, time_ms: 5 }];
         let lacks_epoch_1 =
             |last: Zxid| gaps_of(links.into_iter(), last).iter().any(|gap| gap.contains(Zxid::new(1, 1)));
         assert_eq!([Zxid::new(1, 9), Zxid::new(2, 1)].map(lacks_epoch_1), [false, true]);
     }
 
     #[test]
-    fn only_a_link_with_a_time_identifies_its_epoch() {
+    fn only_a_link_with_a_time_is_known_to_be_of_this_history() {
         let link = |time_ms| EpochGap { first: Zxid::new(2, 1), previous: Zxid::ZERO, checksum: 7, time_ms };
         let gaps = gaps_of([link(0), link(5)].into_iter(), Zxid::new(2, 1));
-        assert_eq!([gaps[0].checksum, gaps[1].checksum], [0, 7]);
+        assert_eq!(gaps, [link(5)]);
     }
 
     #[test]

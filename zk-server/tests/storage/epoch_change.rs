@@ -171,6 +171,7 @@ fn links_identify_no_unread_epoch_after_the_files_were_replaced() {
     // Power losses after a leader change and during a truncation.
     assert_eq!(identified_after(&|disk, dir| disk.put(&dir.join("currentEpoch"), b"4".to_vec())), 3);
     assert_eq!(identified_after(&|disk, dir| remove(disk, dir, ".zk-durable")), 3);
+    assert_eq!(identified_after(&|disk, dir| remove(disk, dir, ".zk-synced")), 2);
     let copy_snapshots = |disk: &SimDisk, dir: &Path| {
         for name in ["snapshot.0", "snapshot.200000002"] {
             let content = disk.content(&dir.join(name)).unwrap();

@@ -112,8 +112,14 @@ impl DurableZxid {
         Ok(self.has_original_snapshot(dirs, &files))
     }
 
-    /// Whether one of the recorded snapshots is still the same file.
-    pub(in super::super) fn has_original_snapshot(&self, dirs: &DataDirs, files: &FileList) -> bool {
+    /// Whether the snapshots and the watermark are the recorded ones, whatever the epoch is now.
+    pub(in super::super) fn has_original_files(&self, dirs: &DataDirs) -> Result<bool, IoError> {
+        let watermark = SyncWatermark::path(dirs.log());
+        let revoked = self.directory.has_watermark && !dirs.fs.exists(&watermark).at("access", &watermark)?;
+        Ok(!revoked && self.has_original_snapshot(dirs, &FileList::scan(dirs)?))
+    }
+
+    fn has_original_snapshot(&self, dirs: &DataDirs, files: &FileList) -> bool {
         snapshot_identities(dirs, files)
             .any(|found| found.is_some() && self.directory.snapshots.contains(&found))
     }

@@ -72,7 +72,7 @@ impl EpochLinks {
         self
     }
 
-    /// These links without their times. They still prove gaps, but no longer identify an epoch.
+    /// These links without their times. They still apply to the records with their checksums, but are not told to other servers.
     pub(crate) fn unverified(self) -> Self {
         EpochLinks(self.changes().map(|link| EpochGap { time_ms: 0, ..link }).collect())
     }

@@ -15,7 +15,7 @@ use std::time::Instant;
 use zk_proto::Zxid;
 
 use super::dirs::RecoveryTimes;
-use super::files::{FileList, remove_if_exists};
+use super::files::remove_if_exists;
 use super::fs::{At, Fs};
 use super::log::SyncWatermark;
 use super::{
@@ -420,7 +420,7 @@ fn update_links(dirs: &DataDirs, files: &Files, end: &LogEnd) -> Result<(), IoEr
         |gap: &EpochGap| files.snapshots.iter().any(|name| gap.previous < name.zxid && name.zxid < gap.first);
     let inner: Vec<_> = end.inner_epochs.iter().copied().filter(|gap| !skips_snapshot(gap)).collect();
     let are_files_original = match files.durable {
-        Some(durable) => durable.has_original_snapshot(dirs, &FileList::scan(dirs)?),
+        Some(durable) => durable.has_original_files(dirs)?,
         // A member withdraws that record while it changes its history, but keeps the rest of its directory.
         None => member::has_run(dirs)?,
     };
