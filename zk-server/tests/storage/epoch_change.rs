@@ -172,6 +172,9 @@ fn links_identify_no_unread_epoch_after_the_files_were_replaced() {
     assert_eq!(identified_after(&|disk, dir| disk.put(&dir.join("currentEpoch"), b"4".to_vec())), 3);
     assert_eq!(identified_after(&|disk, dir| remove(disk, dir, ".zk-durable")), 3);
     assert_eq!(identified_after(&|disk, dir| remove(disk, dir, ".zk-synced")), 2);
+    let shorten =
+        |disk: &SimDisk, dir: &Path| [".zk-durable", "log.300000001"].map(|name| remove(disk, dir, name));
+    assert_eq!(identified_after(&|disk, dir| _ = shorten(disk, dir)), 2);
     let copy_snapshots = |disk: &SimDisk, dir: &Path| {
         for name in ["snapshot.0", "snapshot.200000002"] {
             let content = disk.content(&dir.join(name)).unwrap();

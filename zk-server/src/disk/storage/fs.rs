@@ -85,6 +85,11 @@ pub trait Fs: fmt::Debug + Send + Sync {
     fn lock_dir(&self, _dir: &Path) -> Option<File> {
         None
     }
+    /// The file system underneath, if this one waits on a full disk.
+    #[doc(hidden)]
+    fn without_waiting(&self) -> Option<&dyn Fs> {
+        None
+    }
     /// Whether the operating system's own calls may be used on these files.
     #[doc(hidden)]
     fn is_native(&self) -> bool {

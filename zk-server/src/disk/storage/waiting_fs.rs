@@ -137,6 +137,10 @@ impl Fs for WaitingFs {
         self.inner.space(dir)
     }
 
+    fn without_waiting(&self) -> Option<&dyn Fs> {
+        Some(&*self.inner)
+    }
+
     fn freed_by_removing(&self, path: &Path) -> Option<u64> {
         self.inner.freed_by_removing(path)
     }

@@ -1,4 +1,5 @@
 use super::*;
+use crate::disk::storage::Patience;
 use crate::disk::storage::sim::{Fault, SimDisk};
 use crate::model::epoch_gap::EpochGap;
 use fastrand::Rng;
@@ -51,11 +52,22 @@ fn a_snapshot_and_its_epoch_links_are_installed_together() {
 #[test]
 fn links_that_do_not_fit_leave_none_of_the_replaced_history() {
     let disk = SimDisk::new();
-    let dirs = open(&disk);
+    let patience = Patience { gives_up: Arc::default(), activity: Arc::default() };
+    let dirs = open(&disk).waiting_for_space(patience.clone());
     let (fs, dir) = (&**dirs.fs(), dirs.log());
     let gap = EpochGap { first: Zxid::new(2, 1), previous: Zxid::new(1, 4), checksum: 7, time_ms: 8 };
     assert!(EpochLinks::default().with(&[gap]).save_if_room(fs, dir).unwrap());
     disk.inject(disk.operations(), Fault::Full);
-    EpochLinks::default().with(&[EpochGap { time_ms: 9, ..gap }]).stage(fs, dir).unwrap();
+    let links = EpochLinks::default().with(&[EpochGap { time_ms: 9, ..gap }]);
+    let has_waited = std::thread::scope(|scope| {
+        let staging = scope.spawn(|| links.stage(fs, dir).unwrap());
+        zk_test_support::wait_until("staging ends or waits", || {
+            staging.is_finished() || patience.activity.awaits_room.get()
+        });
+        let has_waited = !staging.is_finished();
+        disk.free_space();
+        has_waited
+    });
+    assert!(!has_waited);
     assert_eq!(fs.list(dir).unwrap().len(), 0);
 }

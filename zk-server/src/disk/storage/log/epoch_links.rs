@@ -13,12 +13,13 @@
 //! history. Recovery then clears its timestamp, unless it reads its record.
 
 use std::fmt::Write as _;
-use std::io::IoSlice;
 use std::path::Path;
 
 use zk_proto::Zxid;
 
-use crate::disk::storage::files::{parse_zxid, read_small, remove_if_exists, replace, seal, unseal, value};
+use crate::disk::storage::files::{
+    parse_zxid, read_small, remove_if_exists, replace, seal, unseal, value, write_synced,
+};
 use crate::disk::storage::fs::{At, Fs};
 use crate::disk::storage::{IoError, is_full, record};
 use crate::model::epoch_gap::EpochGap;
@@ -72,9 +73,10 @@ impl EpochLinks {
         self
     }
 
-    /// These links without their times. They still apply to the records with their checksums, but are not told to other servers.
-    pub(crate) fn unverified(self) -> Self {
-        EpochLinks(self.changes().map(|link| EpochGap { time_ms: 0, ..link }).collect())
+    /// Clears the times of the links after `zxid`. They still apply to the records with their checksums, but are not told to other servers.
+    pub(crate) fn unverified_after(mut self, zxid: Zxid) -> Self {
+        self.0.iter_mut().filter(|link| link.first > zxid).for_each(|link| link.time_ms = 0);
+        self
     }
 
     /// Durably replaces the file in `dir`, if it has other links and there is room. Returns whether it has these.
@@ -82,9 +84,8 @@ impl EpochLinks {
         if Self::read(fs, dir)? == *self {
             return Ok(true);
         }
-        let has_room = self.write_if_room(fs, dir)?;
+        let has_room = self.stage_if_room(fs, dir, |fs| Self::publish_staged(fs, dir))?;
         if has_room {
-            Self::publish_staged(fs, dir)?;
             fs.sync_dir(dir).at("sync", dir)?;
         }
         Ok(has_room)
@@ -93,17 +94,18 @@ impl EpochLinks {
     /// Writes the links of a snapshot that is about to be installed; if it never is, recovery removes them. Without room for
     /// them, the present ones are removed instead.
     pub(crate) fn stage(&self, fs: &dyn Fs, dir: &Path) -> Result<(), IoError> {
-        if self.write_if_room(fs, dir)? { Ok(()) } else { Self::remove(fs, dir) }
+        if self.stage_if_room(fs, dir, |_| Ok(()))? { Ok(()) } else { Self::remove(fs, dir) }
     }
 
-    /// Writes the staged file. It never waits for space, because the server may be about to free some.
-    fn write_if_room(&self, fs: &dyn Fs, dir: &Path) -> Result<bool, IoError> {
-        let path = dir.join(STAGED);
-        let written = fs.create(&path).and_then(|file| {
-            file.write_if_room(&[IoSlice::new(&self.encode())], 0)?;
-            file.sync()
-        });
-        match written.at("write", &path) {
+    /// Writes the staged file, and then calls `finish`. Neither waits for space, because the server may be about to free some.
+    fn stage_if_room(
+        &self,
+        fs: &dyn Fs,
+        dir: &Path,
+        finish: impl FnOnce(&dyn Fs) -> Result<(), IoError>,
+    ) -> Result<bool, IoError> {
+        let (fs, path) = (fs.without_waiting().unwrap_or(fs), dir.join(STAGED));
+        match write_synced(fs, &path, &self.encode()).and_then(|()| finish(fs)) {
             Err(error) if is_full(&error) => {
                 tracing::warn!("an epoch number that is used again may go undetected: {error}");
                 remove_if_exists(fs, &path).map(|_| false)

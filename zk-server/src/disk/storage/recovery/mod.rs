@@ -424,8 +424,9 @@ fn update_links(dirs: &DataDirs, files: &Files, end: &LogEnd) -> Result<(), IoEr
         // A member withdraws that record while it changes its history, but keeps the rest of its directory.
         None => member::has_run(dirs)?,
     };
-    let saved = EpochLinks::read(fs, dir)?;
-    let links = if are_files_original { saved } else { saved.unverified() };
+    // A history that was shortened may pass a later link's zxid without having that epoch.
+    let links =
+        EpochLinks::read(fs, dir)?.unverified_after(if are_files_original { end.last } else { Zxid::ZERO });
     if !links.with(&end.confirmed_links).with(&inner).save_if_room(fs, dir)? && !are_files_original {
         EpochLinks::remove(fs, dir)?;
     }
