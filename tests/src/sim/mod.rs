@@ -307,7 +307,7 @@ impl Simulation {
             proposed: Default::default(),
             checker: StateChecker::new(
                 EnsembleConfig::initial(params.voters, params.observers, params.groups),
-                (params.clients > 0).then(|| Oracle::new(params.local_sessions)),
+                (params.clients > 0).then(|| Oracle::new(params.local_sessions, params.observer_masters)),
             ),
             progress: None,
             trace: Trace::new(tracing),

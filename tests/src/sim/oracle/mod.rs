@@ -72,6 +72,7 @@ pub(super) struct Oracle {
     closed_sessions: BTreeSet<i64>,
     /// Whether local sessions are enabled. Only its own server knows of such a session.
     local_sessions: bool,
+    observer_masters: bool,
     /// For each session, until when a server that the client abandoned may still claim it.
     contested_until: BTreeMap<i64, Micros>,
     ephemerals: BTreeMap<i64, BTreeSet<String>>,
@@ -86,12 +87,13 @@ pub(super) struct Oracle {
 }
 
 impl Oracle {
-    pub fn new(local_sessions: bool) -> Self {
+    pub fn new(local_sessions: bool, observer_masters: bool) -> Self {
         Oracle {
             tree: History::new(),
             sessions: BTreeSet::new(),
             closed_sessions: BTreeSet::new(),
             local_sessions,
+            observer_masters,
             contested_until: BTreeMap::new(),
             ephemerals: BTreeMap::new(),
             quota: Quota::default(),
@@ -253,6 +255,13 @@ impl Oracle {
             reports_expired: txn == Some(&Txn::Error(ErrorCode::SESSION_EXPIRED)),
         };
         if let Request::Multi(parts) = request {
+            // An observer master replaces the whole write of a session that has moved or closed.
+            if let Txn::Error(code) = *actual
+                && self.observer_masters
+                && self.require_open_session(write(false, Some(actual))) == Err(code)
+            {
+                return Ok(Err(code));
+            }
             let Txn::Multi(txns) = actual else { return Err(violation(&"a multi")) };
             let (mut expected_txns, mut results, mut failed): (Vec<Txn<'_>>, _, _) =
                 (Vec::new(), Vec::new(), None);

@@ -77,7 +77,7 @@ impl Oracle {
         Ok(self.close_session_txn(write.session))
     }
 
-    fn require_open_session(&self, write: Write<'_>) -> Result<(), ErrorCode> {
+    pub(super) fn require_open_session(&self, write: Write<'_>) -> Result<(), ErrorCode> {
         let open = self.sessions.contains(&write.session);
         let local = self.is_local(write.session) && !write.reports_expired;
         require(open || local, ErrorCode::SESSION_EXPIRED)?;
