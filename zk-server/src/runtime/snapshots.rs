@@ -8,7 +8,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use super::space::{SnapshotInProgress, SpaceMonitor};
-use crate::disk::storage::{DataDirs, SnapshotName, SnapshotOptions};
+use crate::disk::storage::{DataDirs, FlushHandle, SnapshotName, SnapshotOptions};
 use crate::disk::tree_file::{Written, write_snapshot_if};
 use crate::engine::replica::Shared;
 use crate::engine::tree::SnapshotPin;
@@ -135,6 +135,7 @@ pub(crate) struct Snapshots {
     pub(crate) digest: bool,
     pub(crate) space: Arc<SpaceMonitor>,
     pub(crate) purging: Arc<dyn Purging>,
+    pub(crate) log: FlushHandle,
     pub(crate) recorder: Recorder,
     pub(crate) stopping: Arc<AtomicBool>,
     pub(crate) gate: Arc<SnapshotGate>,
@@ -193,6 +194,7 @@ impl Snapshots {
                 self.space.calibrate(pin.encoded_size());
                 // This may wait for a purge, which a synchronization must not.
                 drop(writing);
+                self.log.note_snapshot();
                 self.purging
                     .note_written(SnapshotName { zxid: pin.zxid, compression: self.options.compression });
                 Some(true)

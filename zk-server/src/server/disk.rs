@@ -112,7 +112,9 @@ impl DiskThreads {
             }
             housekeeping.logged(stats.bytes, stats.is_new_file);
         };
-        state.core.set_log(Log::Disk(LogThread::spawn_with(log, group_commit(config), on_flush, on_fatal)?));
+        let log_thread = LogThread::spawn_with(log, group_commit(config), on_flush, on_fatal)?;
+        let log = log_thread.starter();
+        state.core.set_log(Log::Disk(log_thread));
 
         let snapshots = Snapshots {
             shared: shared.clone(),
@@ -121,6 +123,7 @@ impl DiskThreads {
             digest: config.digest_enabled,
             space,
             purging,
+            log,
             recorder: state.metrics.recorder(),
             stopping,
             gate,

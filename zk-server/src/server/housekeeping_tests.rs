@@ -17,7 +17,8 @@ use crate::disk::storage::member::discard_history;
 use crate::disk::storage::set_aside::{Replacement, set_aside};
 use crate::disk::storage::sim::{Fault, SimDisk};
 use crate::disk::storage::{
-    Compression, DataDirs, Fs, Inventory, LogName, Patience, Purger, SnapshotName, TxnLog, is_full,
+    Compression, DataDirs, DurableZxid, Fs, Inventory, LogName, Patience, Purger, SnapshotName, TxnLog,
+    is_full,
 };
 use crate::disk::worker::StorageWorker;
 use crate::model::budget::{DISK_ALLOWANCE_BYTES, Flag};
@@ -98,6 +99,18 @@ fn with_history(snapshots: usize) -> SimDisk {
 fn leave_free(disk: &SimDisk, bytes: u64) {
     let space = disk.space(Path::new("/")).unwrap();
     disk.set_capacity(space.total - space.free + bytes);
+}
+
+#[test]
+fn a_purge_down_to_the_newest_snapshot_does_not_look_like_a_restore() {
+    let disk = volume(1024 * MIB);
+    let server = start_on(&disk, PURGING_OFF).unwrap();
+    Session::open(server.local_addr()).create("/node", b"", 0);
+    take_snapshot(&server).unwrap();
+    server.shutdown_blocking();
+    let dirs = dirs(&disk);
+    disk.remove(&dirs.data().join("snapshot.0")).unwrap();
+    assert!(DurableZxid::read(&dirs).unwrap().unwrap().applies(&dirs).unwrap());
 }
 
 #[test]

@@ -127,6 +127,12 @@ fn recovery_links_no_epoch_across_a_snapshot() {
     write_snapshot(&open(&disk), leaders.last()).unwrap();
     recover_from(&disk).unwrap();
     assert_eq!(links(&disk), ["100000001 0", "300000001 200000002"]);
+
+    let (disk, history, _log) = one_log();
+    write_snapshot(&open(&disk), history.at(Zxid::new(2, 2))).unwrap();
+    disk.remove(&path(&disk, "snapshot.0")).unwrap();
+    recover_from(&disk).unwrap();
+    assert_eq!(links(&disk), ["100000001 0", "300000001 200000002"], "the snapshot may have been purged");
 }
 
 #[test]

@@ -61,6 +61,14 @@ struct Shared {
     metrics: LogMetrics,
 }
 
+impl Shared {
+    fn push_operation(&self, operation: Operation) {
+        let mut queue = self.queue.lock();
+        queue.operations += 1;
+        queue.items.push_back(Item::Operation(operation));
+    }
+}
+
 #[derive(Default)]
 struct Queue {
     items: VecDeque<Item>,
@@ -154,9 +162,7 @@ impl LogThread {
     /// ones are written. It returns the log to continue with, which it must reopen if it changed the files. An
     /// error is fatal.
     pub fn run(&self, operation: impl FnOnce(TxnLog) -> Result<TxnLog, IoError> + Send + 'static) {
-        let mut queue = self.shared.queue.lock();
-        queue.operations += 1;
-        queue.items.push_back(Item::Operation(Box::new(operation)));
+        self.shared.push_operation(Box::new(operation));
     }
 
     /// Runs `operation` between two syncs, ahead of the queue, so that it never splits a group commit. It replaces an
@@ -195,6 +201,15 @@ impl FlushHandle {
     pub fn wake(&self) {
         // Costs one load when the thread is awake.
         self.0.arrived.notify_one();
+    }
+
+    /// Has the thread record a new snapshot in `.zk-durable`, so that a purge of the older ones does not look like a restore.
+    pub(crate) fn note_snapshot(&self) {
+        self.0.push_operation(Box::new(|mut log| {
+            log.directory_changed();
+            Ok(log)
+        }));
+        self.wake();
     }
 }
 

@@ -110,8 +110,8 @@ impl TxnLog {
         log
     }
 
-    /// Updates the record of the last durable zxid after `currentEpoch` has changed.
-    pub(in super::super) fn epoch_changed(&mut self) {
+    /// Updates the record of the last durable zxid after `currentEpoch` or the snapshots have changed.
+    pub(in super::super) fn directory_changed(&mut self) {
         if let Some(durable) = &mut self.durable {
             durable.rewrite(false);
         }

@@ -148,7 +148,7 @@ impl MemberStore {
         }
         log.sync()?;
         self.epochs.write_current(epoch)?;
-        log.epoch_changed();
+        log.directory_changed();
         Ok(())
     }
 

@@ -415,10 +415,13 @@ fn clean_up(
 /// replaced, the links that no record confirms may be those of another history.
 fn update_links(dirs: &DataDirs, files: &Files, end: &LogEnd) -> Result<(), IoError> {
     let (fs, dir) = (&*dirs.fs, dirs.log());
-    // After a leader's snapshot, Apache continues its log without the transactions in between.
-    let skips_snapshot =
-        |gap: &EpochGap| files.snapshots.iter().any(|name| gap.previous < name.zxid && name.zxid < gap.first);
-    let inner: Vec<_> = end.inner_epochs.iter().copied().filter(|gap| !skips_snapshot(gap)).collect();
+    // After a leader's snapshot, Apache continues its log without the transactions in between. If that snapshot has been
+    // purged, so have all older ones.
+    let is_proven = |gap: &EpochGap| {
+        let mut snapshots = files.snapshots.iter().map(|name| name.zxid);
+        snapshots.find(|&zxid| zxid < gap.first).is_some_and(|zxid| zxid <= gap.previous)
+    };
+    let inner: Vec<_> = end.inner_epochs.iter().copied().filter(is_proven).collect();
     let are_files_original = match files.durable {
         Some(durable) => durable.has_original_files(dirs)?,
         // A member withdraws that record while it changes its history, but keeps the rest of its directory.
@@ -427,7 +430,8 @@ fn update_links(dirs: &DataDirs, files: &Files, end: &LogEnd) -> Result<(), IoEr
     // A history that was shortened may pass a later link's zxid without having that epoch.
     let links =
         EpochLinks::read(fs, dir)?.unverified_after(if are_files_original { end.last } else { Zxid::ZERO });
-    if !links.with(&end.confirmed_links).with(&inner).save_if_room(fs, dir)? && !are_files_original {
+    let has_stale_links = links != EpochLinks::read(fs, dir)?;
+    if !links.with(&end.confirmed_links).with(&inner).save_if_room(fs, dir)? && has_stale_links {
         EpochLinks::remove(fs, dir)?;
     }
     Ok(())
