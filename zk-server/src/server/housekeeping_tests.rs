@@ -17,11 +17,13 @@ use crate::disk::storage::member::discard_history;
 use crate::disk::storage::set_aside::{Replacement, set_aside};
 use crate::disk::storage::sim::{Fault, SimDisk};
 use crate::disk::storage::{
-    Compression, DataDirs, DurableZxid, Fs, Inventory, LogName, Patience, Purger, SnapshotName, TxnLog,
-    is_full,
+    Compression, DataDirs, DurableZxid, EpochLinks, Fs, Inventory, LogName, Patience, Purger, SnapshotName,
+    TxnLog, is_full, recover,
 };
 use crate::disk::worker::StorageWorker;
+use crate::engine::tree::TreeLoader;
 use crate::model::budget::{DISK_ALLOWANCE_BYTES, Flag};
+use crate::model::format::record::{RecordHeader, frame};
 use crate::runtime::housekeeping::{Housekeeper, Housekeeping, LOG_CHAIN_MAX, SnapshotFailure};
 use crate::runtime::retention::Retention;
 use crate::runtime::snapshots::Purging;
@@ -111,6 +113,40 @@ fn a_purge_down_to_the_newest_snapshot_does_not_look_like_a_restore() {
     let dirs = dirs(&disk);
     disk.remove(&dirs.data().join("snapshot.0")).unwrap();
     assert!(DurableZxid::read(&dirs).unwrap().unwrap().applies(&dirs).unwrap());
+}
+
+#[test]
+fn the_durable_zxid_names_the_log_that_continues_after_a_snapshot() {
+    let disk = volume(1024 * MIB);
+    let server = start_on(&disk, PURGING_OFF).unwrap();
+    let record = || String::from_utf8(disk.content(&DurableZxid::path(&dirs(&disk))).unwrap()).unwrap();
+    let mut session = Session::open(server.local_addr());
+    server.state.core.snapshot_now(false).unwrap();
+    wait_until("the snapshot is recorded", || record().contains("file snapshot.1"));
+    session.create("/node", b"", 0);
+    assert!(record().contains("file log.1"), "{}", record());
+}
+
+#[test]
+fn recovery_links_epochs_with_the_space_of_a_partial_snapshot() {
+    let disk = volume(8 * MIB);
+    start_on(&disk, PURGING_OFF).unwrap().shutdown_blocking();
+    let dirs = dirs(&disk);
+    let mut log = TxnLog::new(dirs.fs().clone(), dirs.log(), Default::default(), Zxid::ZERO);
+    for zxid in [Zxid::new(1, 1), Zxid::new(2, 1)] {
+        let header = RecordHeader { client_id: 1, cxid: 1, zxid, time_ms: 1, kind: -1 };
+        let mut record = Vec::new();
+        frame(&mut record, |out| {
+            header.encode(out);
+            out.extend(ErrorCode::NO_NODE.0.to_be_bytes());
+        });
+        log.append(&[record.into()], zxid, zxid).unwrap();
+    }
+    log.sync().unwrap();
+    let free = disk.space(dirs.data()).unwrap().free;
+    disk.put(&dirs.data().join(".tmp-snapshot.5"), vec![0; free as usize]);
+    recover(&dirs, &Default::default(), || TreeLoader::new(0)).unwrap();
+    assert_eq!(EpochLinks::read(&disk, dirs.log()).unwrap().changes().count(), 2);
 }
 
 #[test]

@@ -266,10 +266,13 @@ impl DurableZxidWriter {
     pub(super) fn synced(&mut self, zxid: Zxid, new_file: bool) {
         (self.zxid, self.up_to_date) = (zxid, false);
         self.syncs += 1;
-        if new_file {
+        // The same log may continue after a snapshot that has held the recorded transaction.
+        let has_moved =
+            new_file || self.open.as_ref().is_some_and(|(_, directory)| !directory.holder.is_log());
+        if has_moved {
             self.open = None;
         }
-        if new_file || self.syncs >= SYNCS_PER_UPDATE {
+        if has_moved || self.syncs >= SYNCS_PER_UPDATE {
             self.update(false);
         }
     }

@@ -146,6 +146,7 @@ pub fn recover<S: SnapshotSink + Replay>(
     let files = Files::scan(dirs)?;
     let (mut recovered, end) = load(dirs, &files, options, make_sink)?;
     let is_durable_valid = check_durable(dirs, &files, options, &mut recovered)?;
+    remove_partial_snapshots(dirs, &files)?;
     update_links(dirs, &files, &end)?;
     if !is_durable_valid {
         DurableZxid::withdraw(dirs, recovered.last_zxid)?;
@@ -368,6 +369,18 @@ fn check_durable<S>(
     Ok(valid && missing.is_none())
 }
 
+/// A crash on a full disk often leaves a partial snapshot, whose space the next steps may need.
+fn remove_partial_snapshots(dirs: &DataDirs, files: &Files) -> Result<(), IoError> {
+    let is_partial_snapshot = |path: &&PathBuf| {
+        path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".tmp-snapshot"))
+    };
+    files
+        .strays
+        .iter()
+        .filter(is_partial_snapshot)
+        .try_for_each(|path| dirs.fs.remove(path).at("remove", path))
+}
+
 /// Removes crash leftovers and makes the recovered data durable.
 fn clean_up(
     dirs: &DataDirs,
@@ -376,12 +389,6 @@ fn clean_up(
     incidents: &mut Vec<RecoveryWarning>,
 ) -> Result<(), IoError> {
     let fs = &*dirs.fs;
-    // A crash on a full disk often leaves a partial snapshot, whose space the next steps may need.
-    let is_partial_snapshot = |path: &&PathBuf| {
-        path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".tmp-snapshot"))
-    };
-    let (partial, strays): (Vec<_>, Vec<_>) = files.strays.iter().partition(is_partial_snapshot);
-    partial.into_iter().try_for_each(|path| fs.remove(path).at("remove", path))?;
     if let Some(torn) = &end.torn {
         incidents.push(truncate_tail(fs, dirs.log(), torn)?);
     }
@@ -393,7 +400,7 @@ fn clean_up(
     // older file.
     let recordless = files.logs.iter().rev().filter(|log| log.0 > end.last).map(|log| log.path(dirs));
     let incomplete = end.incomplete.iter().cloned();
-    let mut removed: Vec<PathBuf> = recordless.chain(strays.into_iter().cloned()).collect();
+    let mut removed: Vec<PathBuf> = recordless.chain(files.strays.iter().cloned()).collect();
     removed.extend(incomplete.filter(|path| !removed.contains(path)).collect::<Vec<_>>());
     for path in removed {
         remove_if_exists(fs, &path)?;
@@ -430,8 +437,7 @@ fn update_links(dirs: &DataDirs, files: &Files, end: &LogEnd) -> Result<(), IoEr
     // A history that was shortened may pass a later link's zxid without having that epoch.
     let links =
         EpochLinks::read(fs, dir)?.unverified_after(if are_files_original { end.last } else { Zxid::ZERO });
-    let has_stale_links = links != EpochLinks::read(fs, dir)?;
-    if !links.with(&end.confirmed_links).with(&inner).save_if_room(fs, dir)? && has_stale_links {
+    if !links.with(&end.confirmed_links).with(&inner).save_if_room(fs, dir)? && !are_files_original {
         EpochLinks::remove(fs, dir)?;
     }
     Ok(())
