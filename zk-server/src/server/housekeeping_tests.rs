@@ -17,8 +17,8 @@ use crate::disk::storage::member::discard_history;
 use crate::disk::storage::set_aside::{Replacement, set_aside};
 use crate::disk::storage::sim::{Fault, SimDisk};
 use crate::disk::storage::{
-    Compression, DataDirs, DurableZxid, EpochLinks, Fs, Inventory, LogName, Patience, Purger, SnapshotName,
-    TxnLog, is_full, recover,
+    Compression, DataDirs, DurableZxid, EpochLinks, Fs, Inventory, LogName, LogThread, Patience, Purger,
+    SnapshotName, TxnLog, is_full, recover,
 };
 use crate::disk::worker::StorageWorker;
 use crate::engine::tree::TreeLoader;
@@ -127,11 +127,10 @@ fn the_durable_zxid_names_the_log_that_continues_after_a_snapshot() {
     assert!(record().contains("file log.1"), "{}", record());
 }
 
-#[test]
-fn recovery_links_epochs_with_the_space_of_a_partial_snapshot() {
-    let disk = volume(8 * MIB);
-    start_on(&disk, PURGING_OFF).unwrap().shutdown_blocking();
-    let dirs = dirs(&disk);
+/// An open log in which a second epoch has begun.
+fn log_of_two_epochs(disk: &SimDisk) -> TxnLog {
+    start_on(disk, PURGING_OFF).unwrap().shutdown_blocking();
+    let dirs = dirs(disk);
     let mut log = TxnLog::new(dirs.fs().clone(), dirs.log(), Default::default(), Zxid::ZERO);
     for zxid in [Zxid::new(1, 1), Zxid::new(2, 1)] {
         let header = RecordHeader { client_id: 1, cxid: 1, zxid, time_ms: 1, kind: -1 };
@@ -143,6 +142,22 @@ fn recovery_links_epochs_with_the_space_of_a_partial_snapshot() {
         log.append(&[record.into()], zxid, zxid).unwrap();
     }
     log.sync().unwrap();
+    log
+}
+
+#[test]
+fn a_snapshot_links_the_epochs_of_the_open_log() {
+    let disk = volume(8 * MIB);
+    let log = LogThread::spawn(log_of_two_epochs(&disk), |_| {}, |error| panic!("{error}")).unwrap();
+    log.starter().note_snapshot();
+    let links = || EpochLinks::read(&disk, dirs(&disk).log()).unwrap().changes().count();
+    wait_until("both epochs are linked", || links() == 2);
+}
+
+#[test]
+fn recovery_links_epochs_with_the_space_of_a_partial_snapshot() {
+    let disk = volume(8 * MIB);
+    let (_log, dirs) = (log_of_two_epochs(&disk), dirs(&disk));
     let free = disk.space(dirs.data()).unwrap().free;
     disk.put(&dirs.data().join(".tmp-snapshot.5"), vec![0; free as usize]);
     recover(&dirs, &Default::default(), || TreeLoader::new(0)).unwrap();

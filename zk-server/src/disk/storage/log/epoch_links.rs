@@ -8,7 +8,7 @@
 //! applying to the files of another ensemble. With its timestamp, it also tells the epoch from another of the same number.
 //!
 //! An epoch that starts a log is linked before that file is created. One that starts inside a log is evident from it, so its
-//! link adds no sync to a leader change: it is saved when the log is closed, or by the recovery after a crash. An installed
+//! link adds no sync to a leader change: it is saved after a snapshot, when the log is closed, or by the recovery after a crash. An installed
 //! snapshot replaces all links with the leader's. If the data files were replaced, a link may be that of another
 //! history. Recovery then clears its timestamp, unless it reads its record.
 

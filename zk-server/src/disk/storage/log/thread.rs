@@ -205,10 +205,7 @@ impl FlushHandle {
 
     /// Has the thread record a new snapshot in `.zk-durable`, so that a purge of the older ones does not look like a restore.
     pub(crate) fn note_snapshot(&self) {
-        self.0.push_operation(Box::new(|mut log| {
-            log.directory_changed();
-            Ok(log)
-        }));
+        self.0.push_operation(Box::new(|mut log| log.snapshot_written().map(|()| log)));
         self.wake();
     }
 }

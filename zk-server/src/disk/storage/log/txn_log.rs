@@ -117,6 +117,12 @@ impl TxnLog {
         }
     }
 
+    /// Saves what a purge of the files before a new snapshot would leave unproven.
+    pub(super) fn snapshot_written(&mut self) -> Result<(), IoError> {
+        self.directory_changed();
+        self.guarded(TxnLog::link_inner_epochs)
+    }
+
     /// Zxid of the last record appended.
     pub fn last(&self) -> Zxid {
         self.last
@@ -250,6 +256,16 @@ impl TxnLog {
         }
     }
 
+    fn link_inner_epochs(&mut self) -> Result<(), IoError> {
+        let (fs, dir) = (&*self.fs, &self.dir);
+        if !self.unlinked.is_empty()
+            && EpochLinks::read(fs, dir)?.with(&self.unlinked).save_if_room(fs, dir)?
+        {
+            self.unlinked.clear();
+        }
+        Ok(())
+    }
+
     fn open(&self, first: Zxid) -> Result<Current, IoError> {
         let temporary = self.dir.join(format!(".tmp-{}", LogName(first)));
         let file = self.fs.create_in_blocks(&temporary).at("create", &temporary)?;
@@ -291,12 +307,7 @@ impl TxnLog {
             tracing::warn!("failed to trim the padding of {}: {e}", current.path.display());
         }
         drop(current);
-        let (fs, dir) = (&*self.fs, &self.dir);
-        if !self.unlinked.is_empty()
-            && EpochLinks::read(fs, dir)?.with(&self.unlinked).save_if_room(fs, dir)?
-        {
-            self.unlinked.clear();
-        }
+        self.link_inner_epochs()?;
         *self.closed_end.lock() = self.last;
         Ok(())
     }
