@@ -17,21 +17,18 @@ use crate::disk::storage::member::discard_history;
 use crate::disk::storage::set_aside::{Replacement, set_aside};
 use crate::disk::storage::sim::{Fault, SimDisk};
 use crate::disk::storage::{
-    Compression, DataDirs, DurableZxid, EpochLinks, Fs, Inventory, LogName, LogThread, Patience, Purger,
-    SnapshotName, TxnLog, is_full, recover,
+    Compression, DataDirs, Fs, Inventory, LogName, Patience, Purger, SnapshotName, TxnLog, is_full,
 };
 use crate::disk::worker::StorageWorker;
-use crate::engine::tree::TreeLoader;
 use crate::model::budget::{DISK_ALLOWANCE_BYTES, Flag};
-use crate::model::format::record::{RecordHeader, frame};
 use crate::runtime::housekeeping::{Housekeeper, Housekeeping, LOG_CHAIN_MAX, SnapshotFailure};
 use crate::runtime::retention::Retention;
 use crate::runtime::snapshots::Purging;
 use crate::runtime::space::{Pressure, SpaceMonitor};
 
-const MIB: u64 = 1 << 20;
+pub(super) const MIB: u64 = 1 << 20;
 const VALUE: &[u8] = &[7; 200_000];
-const PURGING_OFF: &[(&str, &str)] = &[("autopurge.purgeInterval", "0")];
+pub(super) const PURGING_OFF: &[(&str, &str)] = &[("autopurge.purgeInterval", "0")];
 
 fn config(settings: &[(&str, &str)]) -> ServerConfig {
     let base = ServerConfig::builder().data_dir("/data").client_port(2181).listen_address("127.0.0.1");
@@ -42,17 +39,17 @@ fn config(settings: &[(&str, &str)]) -> ServerConfig {
     config
 }
 
-fn start_on(disk: &SimDisk, settings: &[(&str, &str)]) -> Result<Server, StartError> {
+pub(super) fn start_on(disk: &SimDisk, settings: &[(&str, &str)]) -> Result<Server, StartError> {
     start(config(settings), Storage::Fs(Arc::new(disk.clone())), Some(1), Arc::new(|_| {}))
 }
 
-fn volume(bytes: u64) -> SimDisk {
+pub(super) fn volume(bytes: u64) -> SimDisk {
     let disk = SimDisk::new();
     disk.set_capacity(bytes);
     disk
 }
 
-fn dirs(disk: &SimDisk) -> DataDirs {
+pub(super) fn dirs(disk: &SimDisk) -> DataDirs {
     DataDirs::open(Arc::new(disk.clone()), Path::new("/data"), None, true).unwrap()
 }
 
@@ -64,7 +61,7 @@ fn housekeeping(server: &Server) -> &Housekeeping {
     server.state.housekeeping.as_ref().unwrap()
 }
 
-fn take_snapshot(server: &Server) -> Result<Zxid, SnapshotFailure> {
+pub(super) fn take_snapshot(server: &Server) -> Result<Zxid, SnapshotFailure> {
     let ticket = housekeeping(server).request_snapshot();
     wait_until("the request is served", || housekeeping(server).snapshot_outcome(ticket).is_some());
     housekeeping(server).snapshot_outcome(ticket).unwrap()
@@ -101,67 +98,6 @@ fn with_history(snapshots: usize) -> SimDisk {
 fn leave_free(disk: &SimDisk, bytes: u64) {
     let space = disk.space(Path::new("/")).unwrap();
     disk.set_capacity(space.total - space.free + bytes);
-}
-
-#[test]
-fn a_purge_down_to_the_newest_snapshot_does_not_look_like_a_restore() {
-    let disk = volume(1024 * MIB);
-    let server = start_on(&disk, PURGING_OFF).unwrap();
-    Session::open(server.local_addr()).create("/node", b"", 0);
-    take_snapshot(&server).unwrap();
-    server.shutdown_blocking();
-    let dirs = dirs(&disk);
-    disk.remove(&dirs.data().join("snapshot.0")).unwrap();
-    assert!(DurableZxid::read(&dirs).unwrap().unwrap().applies(&dirs).unwrap());
-}
-
-#[test]
-fn the_durable_zxid_names_the_log_that_continues_after_a_snapshot() {
-    let disk = volume(1024 * MIB);
-    let server = start_on(&disk, PURGING_OFF).unwrap();
-    let record = || String::from_utf8(disk.content(&DurableZxid::path(&dirs(&disk))).unwrap()).unwrap();
-    let mut session = Session::open(server.local_addr());
-    server.state.core.snapshot_now(false).unwrap();
-    wait_until("the snapshot is recorded", || record().contains("file snapshot.1"));
-    session.create("/node", b"", 0);
-    assert!(record().contains("file log.1"), "{}", record());
-}
-
-/// An open log in which a second epoch has begun.
-fn log_of_two_epochs(disk: &SimDisk) -> TxnLog {
-    start_on(disk, PURGING_OFF).unwrap().shutdown_blocking();
-    let dirs = dirs(disk);
-    let mut log = TxnLog::new(dirs.fs().clone(), dirs.log(), Default::default(), Zxid::ZERO);
-    for zxid in [Zxid::new(1, 1), Zxid::new(2, 1)] {
-        let header = RecordHeader { client_id: 1, cxid: 1, zxid, time_ms: 1, kind: -1 };
-        let mut record = Vec::new();
-        frame(&mut record, |out| {
-            header.encode(out);
-            out.extend(ErrorCode::NO_NODE.0.to_be_bytes());
-        });
-        log.append(&[record.into()], zxid, zxid).unwrap();
-    }
-    log.sync().unwrap();
-    log
-}
-
-#[test]
-fn a_snapshot_links_the_epochs_of_the_open_log() {
-    let disk = volume(8 * MIB);
-    let log = LogThread::spawn(log_of_two_epochs(&disk), |_| {}, |error| panic!("{error}")).unwrap();
-    log.starter().note_snapshot();
-    let links = || EpochLinks::read(&disk, dirs(&disk).log()).unwrap().changes().count();
-    wait_until("both epochs are linked", || links() == 2);
-}
-
-#[test]
-fn recovery_links_epochs_with_the_space_of_a_partial_snapshot() {
-    let disk = volume(8 * MIB);
-    let (_log, dirs) = (log_of_two_epochs(&disk), dirs(&disk));
-    let free = disk.space(dirs.data()).unwrap().free;
-    disk.put(&dirs.data().join(".tmp-snapshot.5"), vec![0; free as usize]);
-    recover(&dirs, &Default::default(), || TreeLoader::new(0)).unwrap();
-    assert_eq!(EpochLinks::read(&disk, dirs.log()).unwrap().changes().count(), 2);
 }
 
 #[test]

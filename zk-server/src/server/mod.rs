@@ -25,6 +25,8 @@ mod data;
 mod disk;
 mod ensemble;
 mod error;
+#[cfg(test)]
+mod evidence_tests;
 mod full_disk;
 #[cfg(test)]
 mod housekeeping_tests;
