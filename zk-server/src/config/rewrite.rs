@@ -41,7 +41,7 @@ pub(crate) fn point_to_dynamic(
             }
         }
     }
-    let line = format!("{POINTER}={}\n", escaped(dynamic));
+    let line = format!("{POINTER}={}\n", properties::escape_value(dynamic));
     let mut out = Vec::with_capacity(text.len() + line.len());
     for (at, text) in lines.iter().enumerate() {
         if keep[at] {
@@ -91,20 +91,6 @@ fn is_continued(line: &[u8]) -> bool {
     let line = line.strip_suffix(b"\n").unwrap_or(line);
     let line = line.strip_suffix(b"\r").unwrap_or(line);
     line.iter().rev().take_while(|byte| **byte == b'\\').count() % 2 == 1
-}
-
-/// Escapes a value for a properties file.
-fn escaped(value: &str) -> String {
-    let mut out = String::new();
-    let mut units = [0; 2];
-    for c in value.chars() {
-        match c {
-            '\\' => out.push_str("\\\\"),
-            ' '..='~' => out.push(c),
-            _ => c.encode_utf16(&mut units).iter().for_each(|unit| out.push_str(&format!("\\u{unit:04x}"))),
-        }
-    }
-    out
 }
 
 #[cfg(test)]

@@ -203,8 +203,17 @@ fn is_separator(byte: u8) -> bool {
 
 /// Escapes all characters outside ASCII, whose UTF-8 would be read as ISO-8859-1.
 pub(crate) fn to_ascii(text: &str) -> String {
+    escape_unless(text, |byte| byte.is_ascii())
+}
+
+/// Escapes backslashes, and all characters outside printable ASCII.
+pub(crate) fn escape_value(value: &str) -> String {
+    escape_unless(&value.replace('\\', "\\\\"), |byte| matches!(byte, b' '..=b'~'))
+}
+
+fn escape_unless(text: &str, is_literal: fn(u8) -> bool) -> String {
     let escape = |unit: u16| match u8::try_from(unit) {
-        Ok(byte) if byte.is_ascii() => char::from(byte).to_string(),
+        Ok(byte) if is_literal(byte) => char::from(byte).to_string(),
         _ => format!("\\u{unit:04x}"),
     };
     text.encode_utf16().map(escape).collect()
