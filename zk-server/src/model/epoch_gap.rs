@@ -4,7 +4,8 @@ use zk_proto::Zxid;
 
 use super::format::record::{RecordHeader, checksum};
 
-/// An epoch change in a history, which therefore has no transaction between the two zxids.
+/// An epoch change in a history, which therefore has no transaction between the two zxids. Its record in
+/// `.zk-epoch-links` is called a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EpochGap {
     /// The first transaction of the new epoch.
