@@ -9,6 +9,7 @@ at least as many as were acknowledged, at most as many as were sent. That number
 restart must show the same nodes with the same Stat.
 """
 
+import os
 import pickle
 import random
 import subprocess
@@ -201,7 +202,7 @@ def run(rounds, port, state, command):
 
 def main():
     if sys.argv[1] == "run":
-        seed = random.randrange(1 << 32)
+        seed = int(os.environ.get("ZK_SEED") or random.randrange(1 << 32))
         print("seed", seed, flush=True)
         random.seed(seed)
         run(int(sys.argv[2]), int(sys.argv[3]), sys.argv[4], sys.argv[5:])
