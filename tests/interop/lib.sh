@@ -64,6 +64,8 @@ need_venv() {
 need_kazoo() {
     need_venv || return 1
     if ! "$python" -c 'import kazoo, pytest, puresasl' 2>/dev/null; then
+        # pyjks needs twofish, which is compiled.
+        need_packages python3-dev || return 1
         "$python" -m pip install -q kazoo==2.11.0 pytest 'pyopenssl==24.2.1' pyjks objgraph pure-sasl >&2 || return 1
     fi
 }
@@ -135,6 +137,11 @@ build_programs() {
     [ -z "${ZK_INTEROP_PREBUILT:-}" ] || return 0
     cargo build -q --profile "$profile" --locked --workspace --manifest-path "$repo/Cargo.toml" \
         --bin zk-server --bin zk --bin recipe_peer --bin lease_holders --bin soak_client
+}
+
+# Follows the long builds of a check, on a line of its own. `run` first executes the check up to here, without a timeout.
+end_preparation() {
+    [ -z "${ZK_INTEROP_PREPARE:-}" ] || exit 0
 }
 
 # Installs the reference Apache release, with Curator 5.9.0. Sets `newest`.
