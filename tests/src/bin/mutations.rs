@@ -17,12 +17,15 @@ const NEED_CONTESTED_ELECTIONS: [&str; 1] = ["WinnersDeposeEachOther"];
 fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let mut all_found = true;
-    println!("| bug | seeds | detected as |\n|---|---|---|");
     let only = std::env::args().nth(1);
-    for mutation in Mutation::ALL {
-        if only.as_ref().is_some_and(|only| *only != format!("{mutation:?}")) {
-            continue;
-        }
+    let mut selected = Mutation::ALL.to_vec();
+    selected.retain(|mutation| only.as_ref().is_none_or(|only| *only == format!("{mutation:?}")));
+    if selected.is_empty() {
+        eprintln!("unknown bug; choose from: {:?}", Mutation::ALL);
+        return ExitCode::FAILURE;
+    }
+    println!("| bug | seeds | detected as |\n|---|---|---|");
+    for mutation in selected {
         let needs_elections = NEED_CONTESTED_ELECTIONS.contains(&&*format!("{mutation:?}"));
         let params = if needs_elections { Params::with_contested_elections } else { Params::from_seed };
         let violation = |seed| run(params(seed), Tracing::Off).violation.map(|text| (seed, text));
