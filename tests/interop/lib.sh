@@ -139,7 +139,7 @@ build_programs() {
         --bin zk-server --bin zk --bin recipe_peer --bin lease_holders --bin soak_client
 }
 
-# Follows the long builds of a check, on a line of its own. `run` first executes the check up to here, without a timeout.
+# Follows the long builds of a check, on a line of its own. `run` first executes the check up to here, outside its timeout.
 end_preparation() {
     [ -z "${ZK_INTEROP_PREPARE:-}" ] || exit 0
 }
