@@ -88,7 +88,7 @@ class Worker(threading.Thread):
         elif step % 2:
             self.tried += 1
             path = f"{self.base}/n{self.tried}"
-            data = f"{self.name} {self.tried}".encode() * random.randrange(1, 20)
+            data = f"{self.name} {self.tried}".encode() * (1 + self.tried % 19)
             _, stat = self.client.create(path, data, include_data=True)
             self.created[path] = (data, stat.czxid)
             if self.tried % 5 == 0:
