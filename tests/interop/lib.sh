@@ -31,6 +31,14 @@ clean_up() {
     [ -n "${ZK_INTEROP_KEEP:-}" ] || rm -rf "$work"
 }
 
+# Runs a command in new network and PID namespaces, whose processes all end with the check. `unshare` ignores SIGTERM, so
+# `clean_up` kills it. `env` restores the signals that the shell ignores for a background command.
+in_namespaces() { # command...
+    env --default-signal=INT,QUIT unshare --net --pid --fork --kill-child --mount-proc "$@" &
+    server_pids+=($!)
+    wait $!
+}
+
 # Installs missing Debian packages.
 need_packages() {
     local missing=() package
