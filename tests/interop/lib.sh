@@ -31,6 +31,14 @@ clean_up() {
     [ -n "${ZK_INTEROP_KEEP:-}" ] || rm -rf "$work"
 }
 
+# Ends the given child, and exits. `timeout` sends its signal twice, and the second would abort the EXIT trap.
+exit_interrupted() { # [pid]
+    trap '' INT TERM
+    [ $# = 0 ] || { kill "$1" 2>/dev/null; wait "$1"; }
+    exit 130
+}
+trap exit_interrupted INT TERM
+
 # Runs a command in new network and PID namespaces, whose processes all end with the check. `unshare` ignores SIGTERM, so
 # `clean_up` kills it. `env` restores the signals that the shell ignores for a background command.
 in_namespaces() { # command...

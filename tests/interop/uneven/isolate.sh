@@ -13,6 +13,5 @@ run_isolated() { # program argument...
     JAVA_TOOL_OPTIONS=-XX:-UsePerfData PYTHONPATH+=:$interop/ensemble:$interop/uneven "${unshare[@]}" \
         sh -c 'mount -t tmpfs tmpfs /run && ip link set lo up && exec python3 "$@"' sh "$@" &
     server_pids+=($!)
-    trap 'exit 130' INT TERM
     wait $!
 }

@@ -43,7 +43,7 @@ run_driver() { # program argument...
     export ZK_INTEROP_WORK=$work ZK_INTEROP_COMMANDS="{\"ours\": [\"$zk_server\"]}"
     PYTHONPATH=$PYTHONPATH:$repo/tests/interop/recipes:$repo/tests/interop/ensemble "${isolation[@]}" "$python" "$@" 2>"$work/peers.log" &
     driver=$!
-    trap 'kill "$driver" 2>/dev/null; wait "$driver"; exit 130' INT TERM
+    trap 'exit_interrupted "$driver"' INT TERM
     wait "$driver" || {
         grep -av '^\s*at ' "$work/peers.log" | tail -n 30 | cut -c -500
         return 1
