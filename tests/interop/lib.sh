@@ -27,6 +27,7 @@ stop_all() {
 }
 
 clean_up() {
+    trap '' INT TERM
     stop_all
     [ -n "${ZK_INTEROP_KEEP:-}" ] || rm -rf "$work"
 }
@@ -39,10 +40,17 @@ exit_interrupted() { # [pid]
 }
 trap exit_interrupted INT TERM
 
-# Runs a command in new network and PID namespaces, whose processes all end with the check. `unshare` ignores SIGTERM, so
-# `clean_up` kills it. `env` restores the signals that the shell ignores for a background command.
+need_namespaces() {
+    unshare --net --pid --fork --mount-proc true || { say "needs the right to create namespaces"; return "$skipped"; }
+    need_packages iproute2
+}
+
+# Runs a command with its own loopback network, mounts and PIDs. All its processes end with the check: `unshare` ignores
+# SIGTERM, so `clean_up` kills it. `env` restores the signals that a background command ignores, and `sh` stays to reap orphans.
 in_namespaces() { # command...
-    env --default-signal=INT,QUIT unshare --net --pid --fork --kill-child --mount-proc "$@" &
+    # JVMs in different PID namespaces would overwrite each other's performance data in /tmp.
+    JAVA_TOOL_OPTIONS="-XX:-UsePerfData ${JAVA_TOOL_OPTIONS:-}" env --default-signal=INT,QUIT \
+        unshare --net --pid --fork --kill-child --mount-proc sh -c 'ip link set lo up && "$@"; exit $?' sh "$@" &
     server_pids+=($!)
     wait $!
 }

@@ -22,7 +22,7 @@ await_line() { # pattern file
 
 # Runs Apache's zkCli against the server on `port`.
 java_cli() { # version command...
-    timeout 120 "${quiet_java[@]}" -cp "$(classpath "$1")" org.apache.zookeeper.ZooKeeperMain -server "localhost:$port" "${@:2}" 2>&1
+    timeout --foreground 120 "${quiet_java[@]}" -cp "$(classpath "$1")" org.apache.zookeeper.ZooKeeperMain -server "localhost:$port" "${@:2}" 2>&1
 }
 
 # Three processes increment a counter under a lock. Without mutual exclusion they would lose an update.
@@ -31,7 +31,7 @@ check_lock() { # zk-binary options...
     echo 0 >"$work/counter"
     for _ in 1 2 3; do
         # shellcheck disable=SC2016
-        timeout 120 "$1" lock /lock "${@:2}" -- sh -c 'n=$(cat "$0"); sleep 0.5; echo $((n + 1)) >"$0"' "$work/counter" &
+        timeout --foreground 120 "$1" lock /lock "${@:2}" -- sh -c 'n=$(cat "$0"); sleep 0.5; echo $((n + 1)) >"$0"' "$work/counter" &
         pids+=($!)
     done
     for contender in "${pids[@]}"; do wait "$contender" || fail "zk lock failed"; done

@@ -2,7 +2,6 @@
 
 import base64
 import logging
-import random
 import socket
 import struct
 import threading
@@ -211,7 +210,7 @@ class Load:
         if wrong:
             raise Failed("; ".join(wrong))
         admin = connect(ensemble.hosts())
-        last = b"last %d" % random.randrange(1 << 30)
+        last = b"last %d" % admin.exists("/watched").version
         admin.set("/watched", last)
         for worker in self.workers:
             until(20, f"the watch of {worker.name} at its server sees the last change", lambda w=worker: w.seen == last)

@@ -57,7 +57,6 @@ class Cluster:
             del os.environ[name]
         os.environ |= {"HOME": str(work), "KUBECONFIG": str(work / "kubeconfig")}
         shell(f"""cd {shlex.quote(str(work))}
-            ip link set lo up
             ip link add name pods up address 02:00:00:00:00:01 type bridge
             ip address add {NETWORK}.0.1/16 dev pods
             openssl genrsa -out accounts.key 2048
