@@ -41,7 +41,7 @@ exit_interrupted() { # [pid]
 trap exit_interrupted INT TERM
 
 need_namespaces() {
-    unshare --net --pid --fork --mount-proc true || { say "needs the right to create namespaces"; return "$skipped"; }
+    unshare --net --ipc --pid --fork --mount-proc true || { say "needs the right to create namespaces"; return "$skipped"; }
     need_packages iproute2
 }
 
@@ -49,8 +49,8 @@ need_namespaces() {
 # SIGTERM, so `clean_up` kills it. `env` restores the signals that a background command ignores, and `sh` stays to reap orphans.
 in_namespaces() { # command...
     # JVMs in different PID namespaces would overwrite each other's performance data in /tmp.
-    JAVA_TOOL_OPTIONS="-XX:-UsePerfData ${JAVA_TOOL_OPTIONS:-}" env --default-signal=INT,QUIT \
-        unshare --net --pid --fork --kill-child --mount-proc sh -c 'ip link set lo up && "$@"; exit $?' sh "$@" &
+    JAVA_TOOL_OPTIONS=-XX:-UsePerfData env --default-signal=INT,QUIT \
+        unshare --net --ipc --pid --fork --kill-child --mount-proc sh -c 'ip link set lo up && "$@"; exit $?' sh "$@" &
     server_pids+=($!)
     wait $!
 }

@@ -39,7 +39,7 @@ def patroni(name: str, port: int, ensemble: Ensemble) -> AbstractContextManager[
             "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}},
             "pg_hba": ["host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust"],
             "basebackup": {"checkpoint": "fast"},
-            "parameters": {"unix_socket_directories": "", "fsync": "off"},
+            "parameters": {"unix_socket_directories": "", "fsync": "off", "dynamic_shared_memory_type": "mmap"},
         },
     }))
     environment = {"PYTHONPATH": PACKAGES, "HOME": str(home), "PATH": os.defpath}
