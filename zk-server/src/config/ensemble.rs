@@ -264,7 +264,7 @@ fn check(quorum: &QuorumConfig, settings: &mut Settings, file: &str) {
         (
             "initLimit",
             quorum.init_limit_ticks,
-            "an ensemble needs it: ticks that a learner may take to connect and synchronise; \
+            "an ensemble needs it: ticks that a learner may go without progress as it joins; \
              write initLimit=10",
         ),
         (

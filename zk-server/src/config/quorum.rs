@@ -20,7 +20,7 @@ pub struct QuorumConfig {
     pub reconfig_enabled: bool,
     /// The main file, which reconfigurations change. `None` if the configuration is not from a file.
     pub config_file: Option<PathBuf>,
-    /// `initLimit`: time for a learner to connect and synchronise, in ticks.
+    /// `initLimit`: ticks that a learner may go without progress while it connects and synchronises.
     pub init_limit_ticks: u32,
     /// `syncLimit`: longest silence between leader and learner, in ticks.
     pub sync_limit_ticks: u32,

@@ -293,7 +293,7 @@ pub(super) const ROWS: &[Row] = &[
     used("reconfigEnabled", Bool, "false",
         "Allows membership changes with `reconfig`."),
     used("initLimit", int(0, I32, "ticks"), "0",
-        "Time that a follower or observer may take to connect to the leader and synchronize. Required in an ensemble."),
+        "Time that a follower or observer may go without progress while it connects to the leader and synchronizes. Required in an ensemble."),
     used("syncLimit", int(0, I32, "ticks"), "0",
         "Longest silence after which a leader and a learner disconnect. A disk may stall for `initLimit` longer. Required in an ensemble."),
     used("leaderTimeout", int(0, I32, MS), "",

@@ -139,7 +139,7 @@ fn invalid_ensemble_settings_are_reported() {
     let missing = |key, why: &str| {
         format!("zoo.cfg: `{key}` is missing: an ensemble needs it: ticks that a learner may {why}")
     };
-    let init = missing("initLimit", "take to connect and synchronise; write initLimit=10");
+    let init = missing("initLimit", "go without progress as it joins; write initLimit=10");
     let sync = missing("syncLimit", "stay silent; write syncLimit=5");
     let my_id = "zoo.cfg: `myid` is missing: a member of an ensemble needs the file dataDir/myid with the N of its server.N line";
     let base = "dataDir=/d\nclientPort=1\n";
