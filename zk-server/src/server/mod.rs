@@ -38,6 +38,8 @@ mod serving_tests;
 #[cfg(test)]
 mod shortage_tests;
 mod start;
+#[cfg(test)]
+mod stop_tests;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -163,7 +165,7 @@ impl Server {
     }
 
     /// Shuts down gracefully: hands over leadership, stops accepting and reading, replies to the requests already read,
-    /// syncs the log and closes all connections. Sessions persist in the data directory and can be resumed after a
+    /// closes all connections and syncs the log. Sessions persist in the data directory and can be resumed after a
     /// restart.
     ///
     /// Completes when all threads have exited. The server stops even if the future is dropped.
@@ -259,12 +261,13 @@ fn stop(state: &State, threads: Threads, drain: bool) {
     };
     io.into_iter().for_each(join);
     *state.upstream.words.lock() = None;
-    // Writes and syncs what was appended.
-    if let Log::Disk(log) = state.core.close() {
-        log.shutdown();
-    }
+    let log = state.core.close();
+    // A closed core sends nothing. The other members must see that it has left, however long the log's last syncs take.
     if let Some(peers) = peers {
         peers.shutdown();
+    }
+    if let Log::Disk(log) = log {
+        log.shutdown();
     }
     state.housekeeping.iter().for_each(|housekeeping| housekeeping.wake());
     disk.into_iter().chain(words).for_each(join);
