@@ -343,6 +343,29 @@ def slow_election(stop_signal):
         expect_elections(ensemble, epoch, 1)
 
 
+def slow_drain():
+    """A stopping leader that finds no successor keeps its followers until it has answered its own clients."""
+    with serving(THREE, LEADER_TIMEOUT, "request_throttler.shutdownTimeout=60000") as ensemble:
+        leader, *followers = ensemble.roles()
+        epoch, session = ensemble.epoch(), leader.session()
+        with writing(followers, **STEADY) as writers:
+            ensemble.delay_syncs(HUNG)
+            session.send([wire.create("/pending")])
+            time.sleep(0.5)
+            leader.process.terminate()
+            # Longer than the followers wait for a silent leader, and than they can hold their connections.
+            time.sleep(12)
+            ensemble.repair()
+            error = session.reply()[2]
+            expect(error == 0, f"error code of the pending write: {error}")
+            until(TIMEOUT, f"{leader} exits", lambda: not leader.alive())
+            leader.kill()
+            for writer in writers:
+                writer.await_progress()
+            expect_connected(writers)
+        expect_elections(ensemble, epoch, 1)
+
+
 def expect_leader_soon(member, begin, condition):
     def opens_session():
         with contextlib.suppress(wire.Gone):
@@ -472,6 +495,7 @@ SCENARIOS = {
     "frozen-apache-voter": [frozen_leader, [APACHE, *["ours"] * 4]],
     "slow-election-sigkill": [slow_election, signal.SIGKILL],
     "slow-election-sigterm": [slow_election, signal.SIGTERM],
+    "slow-drain": [slow_drain],
     "silent-winner-of-five": [silent_winner, 5],
     "silent-winner-of-three": [silent_winner, 3],
     "silent-successor": [silent_successor],

@@ -30,8 +30,12 @@ fn a_leader_that_stops_without_a_handover_is_replaced_before_its_log_is_closed()
         ensemble.server(leader).unwrap().state.core.with_log(|log| log.run(hang)).unwrap();
         let stopping = scope.spawn(|| ensemble.kill(leader));
 
-        wait_until("another member leads", || next_leader().is_some());
-        Session::open(next_leader().unwrap().1).create("/after", b"", 0).ok();
+        let mut elected = None;
+        wait_until("another member leads", || {
+            elected = next_leader();
+            elected.is_some()
+        });
+        Session::open(elected.unwrap().1).create("/after", b"", 0).ok();
         assert!(!stopping.is_finished(), "the old leader must still wait for its log");
     });
 }

@@ -181,8 +181,11 @@ impl<'a> IoThread<'a> {
         self.take_outbound();
         self.fan_out_some();
         self.run_commands();
-        let taken = events.iter().count();
-        self.heartbeats.end_round(self.clock.ms, (taken >= EVENTS).then_some(taken), self.slots.open());
+        // A draining thread leaves its clients' pings unread.
+        if self.stop_at_ms.is_none() {
+            let taken = events.iter().count();
+            self.heartbeats.end_round(self.clock.ms, (taken >= EVENTS).then_some(taken), self.slots.open());
+        }
         self.run_timers();
         Ok(())
     }

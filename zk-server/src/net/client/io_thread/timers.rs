@@ -45,13 +45,19 @@ impl Clock {
 }
 
 impl IoThread<'_> {
+    /// A member must run its timers for as long as any thread waits for it. One thread is enough until they begin to
+    /// drain, when any of them may be the last.
+    fn ticks_replica(&self) -> bool {
+        self.acceptor.is_some() || self.stop_at_ms.is_some()
+    }
+
     /// How long the thread may sleep.
     pub(super) fn until_next_timer(&self) -> Duration {
         let mut due_ms = self.timers.report_ms.min(self.pauses.next_end_ms().unwrap_or(u64::MAX));
         if !self.waiting.is_empty() {
             due_ms = due_ms.min(self.clock.ms + WAITING_POLL_MS);
         }
-        if self.acceptor.is_some() {
+        if self.ticks_replica() {
             due_ms = due_ms.min(self.timers.tick_ms);
         }
         Duration::from_millis(due_ms.saturating_sub(self.clock.ms)).max(Duration::from_millis(1))
@@ -67,8 +73,7 @@ impl IoThread<'_> {
             self.sweep(report_every_ms);
             self.shed_stalled();
         }
-        // Only one thread needs to tick the replica.
-        if self.acceptor.is_some() && self.clock.ms >= self.timers.tick_ms {
+        if self.ticks_replica() && self.clock.ms >= self.timers.tick_ms {
             self.timers.tick_ms = self.clock.ms + self.net.options.tick_every.as_millis() as u64;
             self.net.upstream.submit(Input::Tick);
         }

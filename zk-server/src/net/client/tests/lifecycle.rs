@@ -21,6 +21,30 @@ fn only_complete_frames_are_heartbeats() {
     assert_eq!(*h.recorded.heartbeats.lock(), [(SESSION, 12_000)]);
 }
 
+/// The accepting thread may be the first to finish, so the others must tick too.
+#[test]
+fn every_draining_thread_ticks_the_replica() {
+    for accepts in [true, false] {
+        let mut h = Harness::new("", |options| options.tick_every = Duration::from_millis(50));
+        h.thread.acceptor.take_if(|_| !accepts);
+        h.net.inboxes[0].command(Command::Stop { drain: true });
+        h.round();
+        *h.recorded.ticks.lock() = 0;
+        (0..10).for_each(|_| h.advance(25));
+        assert_eq!(*h.recorded.ticks.lock(), 5);
+    }
+}
+
+#[test]
+fn no_session_can_expire_while_a_draining_thread_leaves_its_pings_unread() {
+    let mut h = Harness::new("", |_| {});
+    h.advance(1000);
+    h.net.inboxes[0].command(Command::Stop { drain: true });
+    h.round();
+    h.advance(5000);
+    assert_eq!(*h.recorded.read_until_ms.lock(), 999);
+}
+
 #[test]
 fn a_trickled_connect_request_times_out_but_a_session_stays() {
     let mut h = Harness::new("nio.sessionlessCnxnTimeout=400", |_| {});

@@ -30,6 +30,8 @@ const SESSION_TIMEOUT_MS: i32 = 30_000;
 struct Recorded {
     items: Mutex<Vec<Item>>,
     heartbeats: Mutex<Vec<(SessionId, u64)>>,
+    read_until_ms: Mutex<u64>,
+    ticks: Mutex<u32>,
     words: Mutex<Vec<FourLetterRequest>>,
 }
 
@@ -37,7 +39,11 @@ impl Upstream for Recorded {
     fn submit(&self, input: Input) {
         match input {
             Input::Submit(submission) => self.items.lock().extend(submission.items),
-            Input::Touch { sessions, .. } => self.heartbeats.lock().extend(sessions),
+            Input::Touch { sessions, until_ms, .. } => {
+                self.heartbeats.lock().extend(sessions);
+                *self.read_until_ms.lock() = until_ms;
+            }
+            Input::Tick => *self.ticks.lock() += 1,
             _ => {}
         }
     }
