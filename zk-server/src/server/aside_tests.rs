@@ -21,17 +21,24 @@ fn with_follower_on(volume: &SimDisk) -> (Ensemble, usize, Session) {
     start_with_follower_on(Ensemble::builder(), volume)
 }
 
-pub(super) fn start(builder: EnsembleBuilder) -> Ensemble {
+fn configure(builder: EnsembleBuilder) -> EnsembleBuilder {
     let builder = builder.tick_time(Duration::from_millis(100)).setting("syncLimit", "100");
     let builder = builder.setting("minSessionTimeout", "600000").setting("maxSessionTimeout", "600000");
-    builder.setting("maxTreeBytes", "0").start().unwrap()
+    builder.setting("maxTreeBytes", "0")
+}
+
+pub(super) fn start(builder: EnsembleBuilder) -> Ensemble {
+    configure(builder).start().unwrap()
 }
 
 pub(super) fn start_with_follower_on(
     builder: EnsembleBuilder,
     volume: &SimDisk,
 ) -> (Ensemble, usize, Session) {
-    let mut ensemble = start(builder);
+    move_follower_to(start(builder), volume)
+}
+
+fn move_follower_to(mut ensemble: Ensemble, volume: &SimDisk) -> (Ensemble, usize, Session) {
     let leader = ensemble.leader().unwrap();
     let follower = (leader + 1) % 3;
     ensemble.kill(follower);
@@ -345,7 +352,9 @@ fn a_follower_does_not_log_a_diff_that_takes_little_space_but_too_much_memory() 
 #[test]
 fn a_follower_whose_disk_stalls_queues_no_more_than_fits() {
     let volume = volume(24 * MIB);
-    let (ensemble, small, mut session) = with_follower_on(&volume);
+    // A follower that has not read from its leader for `syncLimit` closes its connections too.
+    let builder = configure(Ensemble::builder()).setting("syncLimit", "6000");
+    let (ensemble, small, mut session) = move_follower_to(builder.start().unwrap(), &volume);
     let mut local = Session::open(ensemble.server(small).unwrap().local_addr());
     session.create("/large", b"", 0).ok();
     let _stall = volume.stall.lock();
