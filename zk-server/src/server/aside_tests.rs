@@ -271,7 +271,8 @@ fn a_follower_without_purging_takes_a_last_snapshot_so_that_a_purge_brings_it_ba
     });
     await_attempts(server);
     assert_eq!(stays_out(server).as_deref(), Some("disk"));
-    Purger::new(dirs, 1).purge_to(1).unwrap();
+    // The server reloads its files between attempts. `zk purge` waits for that through a lock that this volume lacks.
+    server.state.core.hold_snapshots(|| _ = Purger::new(dirs, 1).purge_to(1).unwrap());
     wait_until("it is back", || ensemble.all_serve());
 }
 
