@@ -115,6 +115,31 @@ fn a_disk_too_full_for_padding_still_accepts_records() {
     assert_at(&recovered, &server.history, "full disk");
 }
 
+#[cfg(unix)]
+#[test]
+fn a_purge_by_another_process_waits_until_a_recovery_has_ended() {
+    let dir = tempfile::tempdir().unwrap();
+    let dirs = real_dirs(dir.path());
+    let mut server = Standalone::new(&dirs);
+    for _ in 0..3 {
+        server.write(1, 10);
+        write_snapshot(&dirs, server.history.last()).unwrap();
+    }
+    let obsolete = dirs.data().join("snapshot.0");
+    // Like another process, it shares no mutex with `dirs`.
+    let mut purger = Some(Purger::new(real_dirs(dir.path()), 3));
+    let mut purge = None;
+    let recovered = recover(&dirs, &RecoveryOptions::default(), || {
+        let mut purger = purger.take().unwrap();
+        purge = Some(std::thread::spawn(move || purger.purge().unwrap()));
+        std::thread::sleep(std::time::Duration::from_millis(500));
+        assert!(obsolete.exists(), "a file was purged during the recovery");
+        Model::new()
+    });
+    assert_eq!(recovered.unwrap().last_zxid, Zxid(3));
+    assert_eq!(purge.unwrap().join().unwrap(), [obsolete]);
+}
+
 #[test]
 fn a_fuzzy_snapshot_without_logs_opens_only_on_request() {
     let dir = tempfile::tempdir().unwrap();
