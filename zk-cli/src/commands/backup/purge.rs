@@ -44,7 +44,7 @@ pub(super) fn run(args: &PurgeArgs) -> Result<()> {
     let retain = args.retain.or(configured).unwrap_or(RETAIN_DEFAULT);
     let dirs = backup::open_dirs(&location.data, location.log.as_deref())?;
     let progress = spinner("Verifying the retained snapshots and logs");
-    // This also catches the log directory of another server.
+    // This also catches the log directory of another history, but not that of another member.
     match (!args.force).then(|| backup::last_logged(&dirs)) {
         None | Some(Ok(_)) => {}
         Some(Err(error @ BackupError::NoData(_))) => return Err(error.into()),
