@@ -130,6 +130,8 @@ fn a_purge_by_another_process_waits_until_a_recovery_has_ended() {
     let mut purger = Some(Purger::new(real_dirs(dir.path()), 3));
     let mut purge = None;
     let recovered = recover(&dirs, &RecoveryOptions::default(), || {
+        let attempt = fs::File::open(dirs.data()).unwrap().try_lock();
+        assert!(matches!(attempt, Err(fs::TryLockError::WouldBlock)), "{attempt:?}");
         let mut purger = purger.take().unwrap();
         purge = Some(std::thread::spawn(move || purger.purge().unwrap()));
         std::thread::sleep(std::time::Duration::from_millis(500));
