@@ -4,6 +4,7 @@
 mod admin;
 mod create;
 mod dump;
+mod owner;
 mod purge;
 mod restore;
 mod snapshot;

@@ -7,6 +7,7 @@ use indicatif::HumanBytes;
 use serde_json::json;
 use zk_server::tools::backup::{self, BackupError};
 
+use super::owner::reject_different_owners;
 use crate::error::{Result, corrupt};
 use crate::output::{escape, note, print_json, print_line};
 use crate::progress::spinner;
@@ -40,11 +41,15 @@ fn parse_retain(text: &str) -> Result<NonZeroUsize, &'static str> {
 
 pub(super) fn run(args: &PurgeArgs) -> Result<()> {
     let location = args.dirs.locate()?;
-    let configured = location.installation.and_then(|server| NonZeroUsize::new(server.snap_retain_count?));
+    let configured =
+        location.installation.as_ref().and_then(|server| NonZeroUsize::new(server.snap_retain_count?));
     let retain = args.retain.or(configured).unwrap_or(RETAIN_DEFAULT);
     let dirs = backup::open_dirs(&location.data, location.log.as_deref())?;
+    // Members share a history, so the check below can pass on one's snapshots and another's logs.
+    if location.installation.is_none() {
+        reject_different_owners(&dirs)?;
+    }
     let progress = spinner("Verifying the retained snapshots and logs");
-    // This also catches the log directory of another history, but not that of another member.
     match (!args.force).then(|| backup::last_logged(&dirs)) {
         None | Some(Ok(_)) => {}
         Some(Err(error @ BackupError::NoData(_))) => return Err(error.into()),

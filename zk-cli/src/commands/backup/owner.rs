@@ -1,0 +1,75 @@
+//! Whether two directories belong to the same server, as far as the locks of running servers tell.
+
+use std::fmt::{self, Display};
+use std::fs::{File, TryLockError};
+use std::io::{self, ErrorKind, Read};
+use std::path::Path;
+
+use zk_server::tools::storage::DataDirs;
+
+use crate::error::{Error, Result};
+
+/// A zk-server locks this file in both of its directories for as long as it runs, and writes its process ID into it.
+const LOCK_FILE: &str = ".zk-lock";
+const MAX_LOCK_FILE_BYTES: u64 = 32;
+
+#[derive(Clone, Copy)]
+enum Lock {
+    Free,
+    /// The ID is missing if the holder could not write it.
+    Held(Option<u32>),
+}
+
+impl Lock {
+    fn probe(dir: &Path) -> io::Result<Lock> {
+        let file = match File::open(dir.join(LOCK_FILE)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Lock::Free),
+            file => file?,
+        };
+        // Shared, so that two probes do not take each other for a server. It is released on return.
+        match file.try_lock_shared() {
+            Ok(()) => Ok(Lock::Free),
+            Err(TryLockError::WouldBlock) => {
+                let text = io::read_to_string(file.take(MAX_LOCK_FILE_BYTES));
+                Ok(Lock::Held(text.ok().and_then(|text| text.trim().parse().ok())))
+            }
+            Err(TryLockError::Error(error)) => Err(error),
+        }
+    }
+
+    fn contradicts(self, other: Lock) -> bool {
+        match (self, other) {
+            (Lock::Held(Some(one)), Lock::Held(Some(other))) => one != other,
+            (Lock::Held(_), Lock::Held(_)) | (Lock::Free, Lock::Free) => false,
+            (Lock::Held(_), Lock::Free) | (Lock::Free, Lock::Held(_)) => true,
+        }
+    }
+}
+
+impl Display for Lock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Lock::Free => f.write_str("not locked"),
+            Lock::Held(Some(pid)) => write!(f, "locked by process {pid}"),
+            Lock::Held(None) => f.write_str("locked by a server"),
+        }
+    }
+}
+
+/// Fails if a running zk-server uses only one of the directories. Success does not prove that they belong together.
+pub(super) fn reject_different_owners(dirs: &DataDirs) -> Result<()> {
+    let (data, log) = (dirs.data(), dirs.log());
+    if data == log {
+        return Ok(());
+    }
+    match (Lock::probe(data), Lock::probe(log)) {
+        (Ok(data_lock), Ok(log_lock)) if data_lock.contradicts(log_lock) => Err(Error::from(format!(
+            "the directories seem to belong to different servers: {} is {data_lock}, but {} is {log_lock}",
+            data.display(),
+            log.display()
+        ))
+        .with_hint("nothing was deleted; pass the server's zoo.cfg with --config instead")),
+        // A lock that cannot be probed is no evidence, and a purge must work on such file systems too.
+        _ => Ok(()),
+    }
+}
