@@ -35,7 +35,7 @@ pub fn snapshot(server: &Server) -> String {
     serde_json::from_str::<Value>(&stdout).unwrap()["zxid"].as_str().unwrap().to_owned()
 }
 
-fn config(dir: &Path) -> ServerConfig {
+pub fn config(dir: &Path) -> ServerConfig {
     let config = ServerConfig::builder().data_dir(dir).client_port(2181).listen_address("127.0.0.1");
     config.set(SUPER_DIGEST.0, SUPER_DIGEST.1).set("autopurge.purgeInterval", 0).build().unwrap()
 }
@@ -116,76 +116,4 @@ fn a_damaged_history_is_purged_only_by_force() {
     assert_eq!(data_files(&dir, "snapshot.").len(), 1);
     fs::create_dir(root.join("empty")).unwrap();
     assert!(zk(root, "purge --data-dir empty", 1).contains("no snapshot"));
-}
-
-/// Starts a server with the directories `data` and `log` in `home`.
-fn start_with_log_dir(home: &Path) -> Fixture {
-    let mut config = config(&home.join("data"));
-    config.data_log_dir = home.join("log");
-    Fixture { server: Server::builder().server_config(config).client_port(0).start().unwrap() }
-}
-
-/// Copies the directories of [`start_with_log_dir`], and so gives a second server the same history.
-fn copy_home(from: &Path, to: &Path) {
-    for dir in ["data/version-2", "log/version-2"] {
-        fs::create_dir_all(to.join(dir)).unwrap();
-        for file in fs::read_dir(from.join(dir)).unwrap().map(Result::unwrap) {
-            fs::copy(file.path(), to.join(dir).join(file.file_name())).unwrap();
-        }
-    }
-}
-
-#[test]
-fn a_purge_refuses_one_directory_of_a_running_server_with_that_of_another() {
-    let root = tempfile::tempdir().unwrap();
-    let root = root.path();
-    let first = start_with_log_dir(&root.join("first"));
-    for name in ["/a", "/b", "/c"] {
-        first.run(&["create", name, ""]);
-        snapshot(&first.server);
-    }
-    first.server.kill();
-    for copy in ["running", "other", "stopped"] {
-        copy_home(&root.join("first"), &root.join(copy));
-    }
-    let _servers = ["running", "other"].map(|home| start_with_log_dir(&root.join(home)));
-    let lock = |dir: &str| root.join(dir).join("version-2/.zk-lock");
-    // Both servers run in this process, so one must claim to be another.
-    for dir in ["other/data", "other/log"] {
-        assert_eq!(fs::read_to_string(lock(dir)).unwrap(), format!("{}\n", std::process::id()));
-        fs::write(lock(dir), "0\n").unwrap();
-    }
-    let logs = |home: &str| data_files(&root.join(home).join("log/version-2"), "log.").len();
-    let purge = |data: &str, log: &str, flags: &str, code| {
-        let before = logs(log);
-        let output =
-            zk(root, &format!("purge --data-dir {data}/data --data-log-dir {log}/log {flags}"), code);
-        assert_eq!(logs(log) < before, code == 0, "{output}");
-        output
-    };
-    let refused = |data, log, cause| {
-        for flags in ["--retain 1", "--retain 1 --force", "--retain 1 --dry-run"] {
-            let error = purge(data, log, flags, 1);
-            assert!(error.contains(cause) && error.contains("--config"), "{error}");
-        }
-    };
-    refused("running", "other", "log/version-2 is locked by process 0");
-    refused("running", "stopped", "log/version-2 is not locked");
-    refused("stopped", "running", "data/version-2 is not locked");
-
-    // Neither the ID of a past holder nor the lack of an ID, as on a full volume, shows a mismatch.
-    fs::write(lock("stopped/log"), "0\n").unwrap();
-    purge("stopped", "stopped", "--retain 2", 0);
-    fs::write(lock("other/log"), "").unwrap();
-    purge("other", "other", "--retain 2", 0);
-    purge("running", "running", "--retain 3", 0);
-
-    // Apache's directories have no lock file. If somebody deletes one, --config still works.
-    fs::remove_file(lock("stopped/log")).unwrap();
-    refused("running", "stopped", "log/version-2 is not locked");
-    fs::remove_file(lock("running/log")).unwrap();
-    fs::write(root.join("zoo.cfg"), "dataDir=running/data\ndataLogDir=running/log\n").unwrap();
-    let before = logs("running");
-    zk(root, "purge --config zoo.cfg --retain 1", 0);
-    assert!(logs("running") < before);
 }

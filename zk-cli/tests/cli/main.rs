@@ -21,6 +21,7 @@ mod job_rules;
 mod nodes;
 mod pipes;
 mod processes;
+mod purge_owner;
 mod released_files;
 mod remedies;
 mod renumber;

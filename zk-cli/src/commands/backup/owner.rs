@@ -2,21 +2,20 @@
 
 use std::fmt::{self, Display};
 use std::fs::{File, TryLockError};
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use zk_server::tools::storage::DataDirs;
 
 use crate::error::{Error, Result};
 
-/// A zk-server locks this file in both of its directories for as long as it runs, and writes its process ID into it.
+/// A zk-server locks this file in both of its directories for as long as it runs, and tries to write its process ID into it.
 const LOCK_FILE: &str = ".zk-lock";
-const MAX_LOCK_FILE_BYTES: u64 = 32;
 
 #[derive(Clone, Copy)]
 enum Lock {
     Free,
-    /// The ID is missing if the holder could not write it.
+    /// With the holder's process ID, if that is certain.
     Held(Option<u32>),
 }
 
@@ -29,10 +28,7 @@ impl Lock {
         // Shared, so that two probes do not take each other for a server. It is released on return.
         match file.try_lock_shared() {
             Ok(()) => Ok(Lock::Free),
-            Err(TryLockError::WouldBlock) => {
-                let text = io::read_to_string(file.take(MAX_LOCK_FILE_BYTES));
-                Ok(Lock::Held(text.ok().and_then(|text| text.trim().parse().ok())))
-            }
+            Err(TryLockError::WouldBlock) => Ok(Lock::Held(holder(&file))),
             Err(TryLockError::Error(error)) => Err(error),
         }
     }
@@ -56,7 +52,29 @@ impl Display for Lock {
     }
 }
 
-/// Fails if a running zk-server uses only one of the directories. Success does not prove that they belong together.
+/// The process that `file` names, if that has the file open: on a full volume, it can still name an earlier holder.
+#[cfg(target_os = "linux")]
+fn holder(file: &File) -> Option<u32> {
+    use std::fs;
+    use std::io::Read;
+    use std::os::unix::fs::MetadataExt;
+
+    const MAX_BYTES: u64 = 32;
+    let pid = io::read_to_string(file.take(MAX_BYTES)).ok()?.trim().parse().ok()?;
+    let identity = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
+    let wanted = identity(file.metadata().ok()?);
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.map_while(io::Result::ok);
+    let mut open_files = descriptors.filter_map(|fd| fs::metadata(fd.path()).ok()).map(identity);
+    // This process has the file open too, and its ID may be that of a server in another container.
+    (pid != std::process::id() && open_files.any(|open| open == wanted)).then_some(pid)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn holder(_: &File) -> Option<u32> {
+    None
+}
+
+/// Fails if the locks show that a server uses only one of the directories. Success does not prove that they belong together.
 pub(super) fn reject_different_owners(dirs: &DataDirs) -> Result<()> {
     let (data, log) = (dirs.data(), dirs.log());
     if data == log {
