@@ -111,6 +111,18 @@ fn a_server_that_could_not_write_its_id_on_a_full_volume_can_be_purged() {
     }
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn an_earlier_id_that_now_belongs_to_a_thread_of_the_server_does_not_prevent_a_purge() {
+    let in_a_thread = || {
+        let twins = Twins::new();
+        let thread = fs::read_link("/proc/thread-self").unwrap();
+        fs::write(twins.lock_file("running/log"), thread.file_name().unwrap().as_encoded_bytes()).unwrap();
+        twins.assert_purges("running");
+    };
+    std::thread::spawn(in_a_thread).join().unwrap();
+}
+
 #[test]
 fn the_directories_in_a_configuration_are_purged_although_a_lock_file_was_deleted() {
     let twins = Twins::new();

@@ -52,7 +52,9 @@ impl Display for Lock {
     }
 }
 
-/// The process that `file` names, if that has the file open: on a full volume, it can still name an earlier holder.
+/// The process that has locked `file`, according to the kernel.
+///
+/// The ID in the file only says where to look. On a full volume it can be an earlier holder's, and since reused.
 #[cfg(target_os = "linux")]
 fn holder(file: &File) -> Option<u32> {
     use std::fs;
@@ -60,13 +62,20 @@ fn holder(file: &File) -> Option<u32> {
     use std::os::unix::fs::MetadataExt;
 
     const MAX_BYTES: u64 = 32;
-    let pid = io::read_to_string(file.take(MAX_BYTES)).ok()?.trim().parse().ok()?;
+    let candidate: u32 = io::read_to_string(file.take(MAX_BYTES)).ok()?.trim().parse().ok()?;
+    let process = Path::new("/proc").join(candidate.to_string());
     let identity = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
     let wanted = identity(file.metadata().ok()?);
-    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.map_while(io::Result::ok);
-    let mut open_files = descriptors.filter_map(|fd| fs::metadata(fd.path()).ok()).map(identity);
-    // This process has the file open too, and its ID may be that of a server in another container.
-    (pid != std::process::id() && open_files.any(|open| open == wanted)).then_some(pid)
+    let descriptors = fs::read_dir(process.join("fd")).ok()?.map_while(io::Result::ok);
+    descriptors.filter(|fd| fs::metadata(fd.path()).map(identity).is_ok_and(|open| open == wanted)).find_map(
+        |fd| {
+            let info = fs::read_to_string(process.join("fdinfo").join(fd.file_name())).ok()?;
+            info.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+                ["lock:", _, "FLOCK", _, "WRITE", pid, ..] => pid.parse().ok(),
+                _ => None,
+            })
+        },
+    )
 }
 
 #[cfg(not(target_os = "linux"))]
