@@ -4,6 +4,8 @@ use std::fmt::{self, Display};
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::Path;
+use std::thread;
+use std::time::Duration;
 
 use zk_server::tools::storage::DataDirs;
 
@@ -11,6 +13,7 @@ use crate::error::{Error, Result};
 
 /// A zk-server locks this file in both of its directories for as long as it runs, and tries to write its process ID into it.
 const LOCK_FILE: &str = ".zk-lock";
+const SETTLING_TIME: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy)]
 enum Lock {
@@ -89,14 +92,43 @@ pub(super) fn reject_different_owners(dirs: &DataDirs) -> Result<()> {
     if data == log {
         return Ok(());
     }
-    match (Lock::probe(data), Lock::probe(log)) {
-        (Ok(data_lock), Ok(log_lock)) if data_lock.contradicts(log_lock) => Err(Error::from(format!(
-            "the directories seem to belong to different servers: {} is {data_lock}, but {} is {log_lock}",
-            data.display(),
-            log.display()
-        ))
-        .with_hint("nothing was deleted; pass the server's zoo.cfg with --config instead")),
-        // A lock that cannot be probed is no evidence, and a purge must work on such file systems too.
-        _ => Ok(()),
+    // A lock that cannot be probed is no evidence, and a purge must work on such file systems too.
+    let probe = || Lock::probe(data).ok().zip(Lock::probe(log).ok());
+    let Some((data_lock, log_lock)) = lasting_mismatch(probe, || thread::sleep(SETTLING_TIME)) else {
+        return Ok(());
+    };
+    Err(Error::from(format!(
+        "the directories seem to belong to different servers: {} is {data_lock}, but {} is {log_lock}",
+        data.display(),
+        log.display()
+    ))
+    .with_hint("nothing was deleted; pass the server's zoo.cfg with --config instead"))
+}
+
+/// A server that starts or stops holds only one of its locks for a moment, so a mismatch must be seen twice.
+fn lasting_mismatch(
+    mut probe: impl FnMut() -> Option<(Lock, Lock)>,
+    pause: impl FnOnce(),
+) -> Option<(Lock, Lock)> {
+    let mut mismatch = || probe().filter(|(data, log)| data.contradicts(*log));
+    mismatch()?;
+    pause();
+    mismatch()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn a_server_between_its_two_locks_is_no_mismatch() {
+        let held = Lock::Held(Some(7));
+        for (later, is_mismatch) in [(held, false), (Lock::Free, true)] {
+            let log = Cell::new(Lock::Free);
+            let found = lasting_mismatch(|| Some((held, log.get())), || log.set(later));
+            assert_eq!(found.is_some(), is_mismatch, "{later}");
+        }
     }
 }
