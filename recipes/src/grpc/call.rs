@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::body::Body;
 use tonic::{Code, Status, TimeoutExpired};
 
-use super::failure::{Failure, is_rejection};
+use super::failure::{Failure, is_rejection, lacks_service};
 use super::replay::Replay;
 use super::source::{arguments, attachments, call_of, invocation};
 use super::{Shared, deadline, response, throttle};
@@ -119,7 +119,11 @@ async fn attempts(
                         budget.deposit();
                     }
                     let is_in_time = |delay: &_| deadline.is_none_or(|at| Instant::now() + *delay < at);
-                    let delay = (code == Some(Code::Unavailable) && *retries > 0)
+                    let is_transient = match code {
+                        Some(Code::Unimplemented) => lacks_service(response.headers()),
+                        _ => code == Some(Code::Unavailable),
+                    };
+                    let delay = (is_transient && *retries > 0)
                         .then(|| throttle::pushback(response.headers()).filter(is_in_time));
                     let Some(delay) = delay.flatten().filter(|_| body.rewind().is_some()) else {
                         body.commit();

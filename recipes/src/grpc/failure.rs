@@ -1,6 +1,6 @@
 //! How an attempt can fail.
 
-use http::Response;
+use http::{HeaderMap, Response};
 use tonic::body::Body;
 use tonic::{Code, Status, TimeoutExpired, transport};
 
@@ -8,6 +8,8 @@ use super::causes;
 
 /// What precedes the token at the end of the message with which Java rejects it.
 const WRONG_TOKEN: &str = ", consumer incorrect token is ";
+/// How Dubbo 3.3 and 3.2 begin the message for an unknown service on Triple.
+const NO_SERVICE: [&str; 2] = ["Invoker for gRPC not found", "Service not found:"];
 
 /// The response to an attempt, or why there is none.
 pub(super) type Attempt = Result<Response<Body>, (Failure, String)>;
@@ -33,6 +35,14 @@ pub(super) fn is_rejection(response: &Response<Body>, token: Option<String>) -> 
         || status
             .zip(token)
             .is_some_and(|(status, token)| status.message().ends_with(&format!("{WRONG_TOKEN}{token}")))
+}
+
+/// Whether an `UNIMPLEMENTED` says that a Java provider on Triple lacks the service, as it does for a moment when it starts or stops.
+///
+/// The method may have run nevertheless, because it can pass on this status from a call of its own.
+pub(super) fn lacks_service(headers: &HeaderMap) -> bool {
+    Status::from_header_map(headers)
+        .is_some_and(|status| NO_SERVICE.iter().any(|it| status.message().starts_with(it)))
 }
 
 /// Why an attempt got no response.

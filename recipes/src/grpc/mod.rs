@@ -174,7 +174,8 @@ impl ChannelBuilder {
     }
 
     /// Declares the methods that may run more than once, by their name in the `.proto` file. Their calls are also
-    /// retried if the connection fails before the response begins, or if the provider replies only `UNAVAILABLE`.
+    /// retried if the connection fails before the response begins, if the provider replies only `UNAVAILABLE`, or if
+    /// a Java provider lacks the service.
     pub fn idempotent(mut self, is_idempotent: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
         self.policy.is_idempotent = Box::new(is_idempotent);
         self

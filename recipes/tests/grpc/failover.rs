@@ -132,6 +132,30 @@ async fn a_call_that_may_have_run_is_retried_only_if_it_is_idempotent() {
 }
 
 #[tokio::test]
+async fn an_idempotent_call_leaves_a_java_provider_that_has_removed_the_service() {
+    for (message, method, is_retried) in [
+        ("Invoker for gRPC not found", "Get", true),
+        ("Service not found:test.Echo", "Get", true),
+        // A method that has run may pass on this status from a call of its own.
+        ("Invoker for gRPC not found", "Put", false),
+        ("not supported yet", "Get", false),
+    ] {
+        let fault = |first: &mut Provider| first.fail(Code::Unimplemented, message);
+        let (result, repeated) = after_fault(|channel| channel, (method, 10), fault).await;
+        assert_eq!((result.is_ok(), repeated), (is_retried, is_retried.into()), "{message}: {result:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_service_that_no_provider_has_fails_with_their_status_after_the_retries() {
+    let fixture = Fixture::new().await;
+    let (provider, _registration) = fixture.provider("").await;
+    provider.fail(Code::Unimplemented, "Invoker for gRPC not found");
+    assert_fails(call(&fixture.channel().idempotent(|_| true).build()).await, Code::Unimplemented, "Invoker");
+    assert_eq!(provider.calls(), 3);
+}
+
+#[tokio::test]
 async fn an_application_error_is_never_retried() {
     let (result, repeated) =
         after_fault(|channel| channel, ("Get", 10), |first| first.reply(Code::Internal)).await;

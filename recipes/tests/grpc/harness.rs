@@ -144,11 +144,18 @@ impl Provider {
         self.state.reply.send_replace(Some(code));
     }
 
+    /// Fails held and future calls.
+    pub fn fail(&self, code: Code, message: &str) {
+        *self.state.message.lock() = message.into();
+        self.reply(code);
+    }
+
     /// Fails calls as Java's filter does if they have this token.
     pub fn reject_token(&self, token: &str) {
-        *self.state.message.lock() =
-            format!("Forbid invoke remote service, consumer incorrect token is {token}");
-        self.reply(Code::PermissionDenied);
+        self.fail(
+            Code::PermissionDenied,
+            &format!("Forbid invoke remote service, consumer incorrect token is {token}"),
+        );
     }
 
     /// Sets `grpc-retry-pushback-ms` for failures.
