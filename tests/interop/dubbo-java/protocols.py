@@ -209,7 +209,8 @@ def restarts(s):
     for caller in callers:
         answer(caller)
     print("; ".join(f"{name}: {count['failed']} of {count.total()} failed" for name, count in counts.items()))
-    equal(counts["Rust"]["failed"], 0, "failed calls")
+    errors = re.findall("call failed: (.*)", DECLARATIONS.with_name("peers.log").read_text(errors="replace"))
+    equal(counts["Rust"]["failed"], 0, f"failed calls (the errors of both Rust consumers are {errors})")
 
 
 def benchmark(s):
