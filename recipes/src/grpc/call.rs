@@ -130,7 +130,7 @@ async fn attempts(
                         return Ok(response::track(response, target.address, in_flight, limit));
                     };
                     *retries -= 1;
-                    overload = Some(Status::unavailable(format!("{address} is overloaded")));
+                    overload = is_overloaded.then(|| Status::unavailable(format!("{address} is overloaded")));
                     in_doubt = Some(Ok(response.map(|_| Body::empty())));
                     drop(in_flight);
                     if !delay.is_zero() {

@@ -15,7 +15,7 @@ use super::http2::{self, Connector};
 use super::replay::Replay;
 use super::source::{Source, invocation};
 use super::target::{Protocol, Target};
-use super::{deadline, dubbo};
+use super::{deadline, dubbo, unary};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -100,7 +100,10 @@ impl Connection {
                 source.address_request(target, &mut head)?;
                 // tonic enforces this header.
                 deadline::propagate(limit, &mut head.headers);
-                connection.send(http::Request::from_parts(head, body.body())).await
+                match (connection.send(http::Request::from_parts(head, body.body())).await, call) {
+                    (Ok(response), Some(call)) => unary::complete(response, call.reply_limit, limit).await,
+                    (attempt, _) => attempt,
+                }
             }
             Transport::Dubbo(connection) => match dubbo::request(source, target, head, limit) {
                 Ok(request) => dubbo::attempt(connection, request, body, limit).await,

@@ -29,6 +29,7 @@ mod settings;
 mod source;
 mod target;
 mod throttle;
+mod unary;
 
 use std::fmt;
 use std::sync::Arc;
@@ -174,8 +175,8 @@ impl ChannelBuilder {
     }
 
     /// Declares the methods that may run more than once, by their name in the `.proto` file. Their calls are also
-    /// retried if the connection fails before the response begins, if the provider replies only `UNAVAILABLE`, or if
-    /// a Java provider lacks the service.
+    /// retried if the connection fails before the response begins (for a [`JavaClient`], before it ends), if the
+    /// provider replies only `UNAVAILABLE`, or if a Java provider lacks the service.
     pub fn idempotent(mut self, is_idempotent: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
         self.policy.is_idempotent = Box::new(is_idempotent);
         self

@@ -18,6 +18,11 @@ pub(super) fn code(headers: &HeaderMap) -> Option<Code> {
     headers.get("grpc-status").map(|code| Code::from_bytes(code.as_bytes()))
 }
 
+/// The cause of an error in a response body.
+pub(super) fn why_broken(status: &Status) -> String {
+    std::error::Error::source(status).map_or_else(|| status.message().into(), describe)
+}
+
 pub(super) fn track(
     response: http::Response<Body>,
     address: String,
@@ -68,7 +73,7 @@ impl http_body::Body for Tracked {
                     Code::Unknown => Status::unavailable(format!(
                         "the response of {} broke off: {}",
                         this.address,
-                        std::error::Error::source(&status).map_or_else(|| status.message().into(), describe)
+                        why_broken(&status)
                     )),
                     _ => status,
                 })

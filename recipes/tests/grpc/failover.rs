@@ -156,6 +156,22 @@ async fn a_service_that_no_provider_has_fails_with_their_status_after_the_retrie
 }
 
 #[tokio::test]
+async fn a_retry_from_a_provider_that_lacks_the_service_needs_no_budget() {
+    let fixture = Fixture::new().await;
+    let (stopping, _stopping) = fixture.provider("weight=10000").await;
+    let (busy, _busy) = fixture.provider("weight=1").await;
+    stopping.fail(Code::Unimplemented, "Invoker for gRPC not found");
+    busy.reply(Code::Unavailable);
+    let channel = fixture.channel().idempotent(|_| true).retries(1).build();
+    eventually(async || call(&channel).await.is_err() && busy.calls() > 0).await;
+    let before = busy.calls();
+    for _ in 0..30 {
+        call(&channel).await.unwrap_err();
+    }
+    assert_eq!(busy.calls() - before, 30);
+}
+
+#[tokio::test]
 async fn an_application_error_is_never_retried() {
     let (result, repeated) =
         after_fault(|channel| channel, ("Get", 10), |first| first.reply(Code::Internal)).await;

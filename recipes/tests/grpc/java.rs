@@ -1,15 +1,23 @@
 //! `JavaClient` against canned replies. `tests/interop/dubbo-java/plain.py` runs it against Java.
 
 use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
+use bytes::Bytes;
+use http::HeaderMap;
+use prost::Message;
+use tokio::net::TcpListener;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 use tower::service_fn;
+use zk_recipes::dubbo::Registration;
 use zk_recipes::grpc::{JavaClient, JavaError};
+use zk_test_support::soon;
 
-use crate::harness::Fixture;
+use crate::harness::{Fixture, assert_fails};
 
 #[derive(prost::Message)]
 struct Wrapper {
@@ -82,4 +90,100 @@ async fn results_exceptions_and_invalid_calls_are_told_apart() {
     ] {
         assert!(matches!(invalid.await, Err(JavaError::Request(_))));
     }
+}
+
+/// What a provider does in place of the trailers of its first reply.
+#[derive(Debug, Clone, Copy)]
+enum Fault {
+    Close,
+    Reset(h2::Reason),
+    Stall,
+}
+
+/// The gRPC message of a reply whose value is `true`.
+fn true_reply() -> Vec<u8> {
+    let message = Wrapper { serialization: "hessian4".into(), data: vec![b"T".into()] }.encode_to_vec();
+    [&[0, 0, 0, 0, message.len().try_into().unwrap()], &message[..]].concat()
+}
+
+/// Sends every reply byte by byte, and applies `fault` to the first.
+async fn serve(listener: TcpListener, fault: Option<Fault>, calls: Arc<AtomicUsize>) {
+    loop {
+        let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
+        let mut pings = connection.ping_pong().unwrap();
+        let mut stalled = Vec::new();
+        while let Some(Ok((request, mut responder))) = connection.accept().await {
+            let mut reply = responder.send_response(http::Response::new(()), false).unwrap();
+            for byte in true_reply() {
+                reply.send_data(Bytes::from(vec![byte]), false).unwrap();
+            }
+            // The first ping can overtake the reply. After the second, the client has received all of it.
+            for _ in 0..2 {
+                tokio::select! {
+                    _ = pings.ping(h2::Ping::opaque()) => {}
+                    _ = std::future::poll_fn(|cx| connection.poll_closed(cx)) => {}
+                }
+            }
+            match fault.filter(|_| calls.fetch_add(1, SeqCst) == 0) {
+                Some(Fault::Close) => break,
+                Some(Fault::Reset(reason)) => reply.send_reset(reason),
+                Some(Fault::Stall) => stalled.push((request, reply)),
+                None => {
+                    let status = ("grpc-status".parse().unwrap(), 0.into());
+                    drop(reply.send_trailers(HeaderMap::from_iter([status])));
+                }
+            }
+        }
+    }
+}
+
+/// Returns a client of such a provider for which only `get` is idempotent, and the number of calls if there is a fault.
+async fn client_of(fixture: &Fixture, fault: Option<Fault>) -> (JavaClient, Arc<AtomicUsize>, Registration) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let timeout = if matches!(fault, Some(Fault::Stall)) { 2_000 } else { 60_000 };
+    let port = listener.local_addr().unwrap().port();
+    let calls = Arc::<AtomicUsize>::default();
+    tokio::spawn(serve(listener, fault, calls.clone()));
+    let registration = fixture.register(port, &format!("timeout={timeout}")).await;
+    (JavaClient::new(fixture.channel().idempotent(|method| method == "get").build()), calls, registration)
+}
+
+fn status_of<T>(result: Result<T, JavaError>) -> Result<T, Status> {
+    result.map_err(|error| match error {
+        JavaError::Status(status) => status,
+        other => panic!("{other:?}"),
+    })
+}
+
+#[tokio::test]
+async fn a_reply_that_does_not_end_is_retried_only_if_the_call_is_idempotent() {
+    for (fault, code, text) in [
+        (Fault::Close, Code::Unavailable, "broke off"),
+        (Fault::Reset(h2::Reason::CANCEL), Code::Unavailable, "broke off"),
+        (Fault::Reset(h2::Reason::NO_ERROR), Code::Unavailable, "broke off"),
+        // After a part of the reply, this claim that nothing has run is false.
+        (Fault::Reset(h2::Reason::REFUSED_STREAM), Code::Unavailable, "broke off"),
+        (Fault::Stall, Code::DeadlineExceeded, ""),
+    ] {
+        let fixture = Fixture::new().await;
+        let (client, calls, registration) = client_of(&fixture, Some(fault)).await;
+        let result = soon(client.call::<bool>("get", ()).into_future()).await;
+        assert!(matches!(result, Ok(true)), "{fault:?}: {result:?}");
+        assert!(calls.load(SeqCst) > 1, "{fault:?}");
+        fixture.unregister(registration).await;
+
+        let (client, calls, _registration) = client_of(&fixture, Some(fault)).await;
+        assert_fails(status_of(soon(client.call::<bool>("put", ()).into_future()).await), code, text);
+        assert!(calls.load(SeqCst) <= 1, "{fault:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_reply_limit_is_exact_for_a_reply_in_pieces() {
+    let fixture = Fixture::new().await;
+    let (client, _, _registration) = client_of(&fixture, None).await;
+    let call = |limit| soon(client.clone().reply_limit(limit).call::<bool>("get", ()).into_future());
+    let size = true_reply().len() - 5;
+    assert!(call(size).await.unwrap());
+    assert_fails(status_of(call(size - 1).await), Code::OutOfRange, "reply_limit");
 }
