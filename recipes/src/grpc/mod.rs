@@ -205,7 +205,8 @@ impl ChannelBuilder {
     }
 
     /// Adjusts the endpoint of each new connection: its connect timeout (3 s by default), pings, windows and limits.
-    /// [`Endpoint::timeout`] limits each attempt. TCP options have no effect, and TLS must be set with `tls`.
+    /// [`Endpoint::timeout`] limits each attempt until the response headers. TCP options have no effect, and TLS must
+    /// be set with `tls`.
     pub fn endpoint(mut self, adjust: impl Fn(Endpoint) -> Endpoint + Send + Sync + 'static) -> Self {
         self.connector.adjust = Box::new(adjust);
         self

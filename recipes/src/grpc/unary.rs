@@ -16,9 +16,6 @@ use tonic::{Status, TimeoutExpired};
 use super::failure::{Attempt, Failure};
 use super::response::{code, why_broken};
 
-/// The flag and the length before a gRPC message.
-const PREFIX_BYTES: usize = 5;
-
 /// Returns the response once all of it has arrived. The attempt ends at `limit`.
 pub(super) async fn complete(
     response: Response<Body>,
@@ -30,9 +27,9 @@ pub(super) async fn complete(
     }
     let whole = read(response, reply_limit);
     match limit {
-        Some(at) => timeout_at(at, whole)
-            .await
-            .unwrap_or_else(|_| Err((Failure::Timeout, TimeoutExpired(()).to_string()))),
+        Some(at) => timeout_at(at, whole).await.unwrap_or_else(|_| {
+            Err((Failure::Timeout, format!("{} during the response", TimeoutExpired(()))))
+        }),
         None => whole.await,
     }
 }
@@ -46,15 +43,22 @@ async fn read(response: Response<Body>, reply_limit: usize) -> Attempt {
         let frame = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await;
         let frame = frame.ok_or_else(|| broken("it has no trailers"))?;
         match frame.map_err(|status| broken(&why_broken(&status)))?.into_data() {
-            Ok(more) if (data.len() + more.len()).saturating_sub(PREFIX_BYTES) > reply_limit => {
-                let message = format!("the reply exceeds the reply_limit of {reply_limit}");
-                return Ok(Status::out_of_range(message).into_http());
-            }
             Ok(more) => data.extend_from_slice(&more),
             Err(trailers) => break trailers,
         }
+        let size = message_size(&data);
+        if size > reply_limit {
+            let message = format!("the reply of {size} bytes exceeds the reply_limit of {reply_limit}");
+            return Ok(Status::out_of_range(message).into_http());
+        }
     };
     Ok(Response::from_parts(head, Body::new(Received([Frame::data(data.freeze()), trailers].into()))))
+}
+
+/// The length in the prefix of a gRPC message, or of what follows the prefix if that is more.
+fn message_size(data: &[u8]) -> usize {
+    let Some((&[_compressed, length @ ..], rest)) = data.split_first_chunk::<5>() else { return 0 };
+    rest.len().max(u32::from_be_bytes(length) as usize)
 }
 
 struct Received(VecDeque<Frame<Bytes>>);

@@ -163,7 +163,7 @@ async fn a_retry_from_a_provider_that_lacks_the_service_needs_no_budget() {
     stopping.fail(Code::Unimplemented, "Invoker for gRPC not found");
     busy.reply(Code::Unavailable);
     let channel = fixture.channel().idempotent(|_| true).retries(1).build();
-    eventually(async || call(&channel).await.is_err() && busy.calls() > 0).await;
+    eventually(async || call(&channel).await.is_err() && busy.calls() > 0 && stopping.calls() > 0).await;
     let before = busy.calls();
     for _ in 0..30 {
         call(&channel).await.unwrap_err();

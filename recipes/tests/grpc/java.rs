@@ -163,7 +163,7 @@ async fn a_reply_that_does_not_end_is_retried_only_if_the_call_is_idempotent() {
         (Fault::Reset(h2::Reason::NO_ERROR), Code::Unavailable, "broke off"),
         // After a part of the reply, this claim that nothing has run is false.
         (Fault::Reset(h2::Reason::REFUSED_STREAM), Code::Unavailable, "broke off"),
-        (Fault::Stall, Code::DeadlineExceeded, ""),
+        (Fault::Stall, Code::DeadlineExceeded, "Timeout expired"),
     ] {
         let fixture = Fixture::new().await;
         let (client, calls, registration) = client_of(&fixture, Some(fault)).await;
@@ -185,5 +185,7 @@ async fn the_reply_limit_is_exact_for_a_reply_in_pieces() {
     let call = |limit| soon(client.clone().reply_limit(limit).call::<bool>("get", ()).into_future());
     let size = true_reply().len() - 5;
     assert!(call(size).await.unwrap());
-    assert_fails(status_of(call(size - 1).await), Code::OutOfRange, "reply_limit");
+    for limit in [size - 1, 1] {
+        assert_fails(status_of(call(limit).await), Code::OutOfRange, &format!("the reply of {size} bytes"));
+    }
 }
