@@ -70,7 +70,11 @@ def generated_values(s):
         java = provider.new("consumer", provider.urls[protocol] + "&prefer.serialization=hessian2")
         rust = s.client(f"protocol={protocol}", "shop.Generated")
         verdicts = Counter()
-        for case in range(seed, seed + count):
+        # Java's own call fails with some types, such as Deque on 2.7, and the seed decides how common they are.
+        # If Rust delivers such a value intact, another case takes its place in the count.
+        for case in range(seed, seed + 2 * count):
+            if verdicts.total() - verdicts["only Java failed"] == count:
+                break
             method, java_type, arguments = java("generate", case)
             verdict = java("compare", as_word(call(rust, method, *arguments)))
             if ":" in verdict or "instead of" in verdict:
@@ -78,7 +82,7 @@ def generated_values(s):
             verdicts[verdict] += 1
         print(f"seed {seed} over {protocol}: {dict(verdicts)}", flush=True)
         if verdicts["equal"] < 0.9 * count:
-            differences[protocol] = f"too few values were compared over {protocol}"
+            differences[protocol] = f"too few values were compared with Java's own call over {protocol}"
     check(not differences, "\n".join(differences[name] for name in sorted(differences, key=len)[:25]))
 
 
