@@ -1,6 +1,7 @@
 import check.LinePeer;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.google.common.reflect.TypeToken;
+import java.io.IOException;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
 import java.util.*;
@@ -20,7 +21,9 @@ import shop.Generated;
 public class ProtocolPeer implements LinePeer.Handle {
     private final Object service;
     /** What Java's own call of the current case has sent, delivered and returned. */
-    private Object sent, received, result;
+    private Object[] sent;
+    private Object received, result;
+    private Class<?> type;
     private Throwable failure;
 
     public static void main(String[] args) throws Exception {
@@ -87,6 +90,7 @@ public class ProtocolPeer implements LinePeer.Handle {
         var value = generator.value(TypeToken.of(method.getGenericReturnType()), true);
         Object[] arguments = {other.java(), value.java()};
         sent = arguments;
+        type = method.getReturnType();
         // After some failures, Java's Triple consumer has no connection for a while.
         while (!invoke(method, arguments) && failure.toString().contains("No provider available")) {
             Thread.sleep(100);
@@ -106,7 +110,7 @@ public class ProtocolPeer implements LinePeer.Handle {
         return failure == null;
     }
 
-    /** Where Java's own call fails or changes the value, Rust's may do the same, or deliver the value intact. */
+    /** Where Java's own call fails or changes the value, Rust's may do the same, or deliver the value as intact as Hessian allows. */
     private String compare(JsonNode reply) throws Exception {
         if (!reply.has("value")) {
             return failure != null ? "both failed" : "only Rust failed: " + reply;
@@ -116,6 +120,19 @@ public class ProtocolPeer implements LinePeer.Handle {
         if (failure != null || !java.equals(rust) && !Comparison.widened(received).equals(Comparison.widened(sent))) {
             java = Comparison.widened(sent);
             rust = Comparison.widened(delivered);
+            if (failure != null && !java.equals(rust)) {
+                // Java's failure hides what else Hessian would have done to the value.
+                Object decoded;
+                try {
+                    decoded = RoundTrip.of(sent[1], type);
+                } catch (IOException error) {
+                    return "the provider did not get the value intact, and Hessian's round trip fails: " + error;
+                }
+                java = Comparison.widened(new Object[] {sent[0], decoded});
+                if (decoded == null && java.equals(rust)) {
+                    return "both failed";
+                }
+            }
             result = delivered[1];
             failure = failure != null ? failure : new AssertionError("the value has changed");
         }

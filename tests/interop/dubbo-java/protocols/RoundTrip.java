@@ -1,0 +1,45 @@
+import com.alibaba.com.caucho.hessian.io.Hessian2Input;
+import com.alibaba.com.caucho.hessian.io.Hessian2Output;
+import java.io.*;
+
+/** Stands in for a call that Java's consumer cannot make, to tell what the provider's Hessian does to a value whoever sends it. */
+final class RoundTrip {
+    /** Shorter lists have a compact form. Before 3.3, Hessian ignores the class in it, so that a Deque, for one, becomes an ArrayList. */
+    private static final int LONG_LIST = 8;
+
+    /** Null for a value with a date that Hessian cannot decode, because Dubbo 2.7 then passes null to the method. */
+    static Object of(Object value, Class<?> type) throws IOException {
+        try {
+            return new Hessian2Input(new ByteArrayInputStream(encode(value))).readObject(type);
+        } catch (IOException error) {
+            // Hessian takes Long.MIN_VALUE for a missing field.
+            if (error.toString().matches("(?s).*java\\.sql\\.\\w+ expects name.*")) {
+                return null;
+            }
+            throw error;
+        }
+    }
+
+    private static byte[] encode(Object value) throws IOException {
+        ByteArrayOutputStream bytes = new ByteArrayOutputStream();
+        Hessian2Output output = new Hessian2Output(bytes) {
+            @Override
+            public boolean writeListBegin(int length, String name) throws IOException {
+                if (name == null || length < 0) {
+                    return super.writeListBegin(length, name);
+                }
+                // The header of a long list ends with its length, here in one byte, which the true length replaces.
+                boolean needsEnd = super.writeListBegin(LONG_LIST, name);
+                flush();
+                byte[] written = bytes.toByteArray();
+                bytes.reset();
+                bytes.write(written, 0, written.length - 1);
+                writeInt(length);
+                return needsEnd;
+            }
+        };
+        output.writeObject(value);
+        output.flush();
+        return bytes.toByteArray();
+    }
+}
