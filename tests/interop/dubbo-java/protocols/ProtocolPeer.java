@@ -8,6 +8,7 @@ import java.util.*;
 import java.util.concurrent.*;
 import java.util.stream.LongStream;
 import org.apache.dubbo.common.URL;
+import org.apache.dubbo.common.Version;
 import org.apache.dubbo.config.*;
 import org.apache.dubbo.config.bootstrap.DubboBootstrap;
 import org.apache.dubbo.rpc.RpcException;
@@ -112,25 +113,26 @@ public class ProtocolPeer implements LinePeer.Handle {
 
     /** Where Java's own call fails or changes the value, Rust's may do the same, or deliver the value as intact as Hessian allows. */
     private String compare(JsonNode reply) throws Exception {
+        boolean isUndecodable = RoundTrip.hasUndecodableDate(sent[1], type);
         if (!reply.has("value")) {
-            return failure != null ? "both failed" : "only Rust failed: " + reply;
+            return failure != null || isUndecodable ? "both failed" : "only Rust failed: " + reply;
         }
         Object[] delivered = (Object[]) Desk.RECEIVED.get();
         String java = Comparison.dump(received), rust = Comparison.dump(delivered);
+        if (isUndecodable) {
+            // Dubbo 2.7 either fails the call or passes null, depending on the bytes that follow the date.
+            boolean gotNull = rust.equals(Comparison.dump(new Object[] {sent[0], null})) && reply.get("value").isNull();
+            return gotNull && Version.getVersion().startsWith("2.") ? "both failed" : "Rust got a result for an undecodable value: " + reply;
+        }
         if (failure != null || !java.equals(rust) && !Comparison.widened(received).equals(Comparison.widened(sent))) {
             java = Comparison.widened(sent);
             rust = Comparison.widened(delivered);
-            if (failure != null && !java.equals(rust)) {
-                // Java's failure hides what else Hessian would have done to the value.
-                Object decoded;
+            if (!java.equals(rust)) {
+                // A fault of Java's consumer hides what else Hessian would have done to the value.
                 try {
-                    decoded = RoundTrip.of(sent[1], type);
-                } catch (IOException error) {
+                    java = Comparison.widened(new Object[] {sent[0], RoundTrip.of(sent[1], type)});
+                } catch (IOException | RuntimeException error) {
                     return "the provider did not get the value intact, and Hessian's round trip fails: " + error;
-                }
-                java = Comparison.widened(new Object[] {sent[0], decoded});
-                if (decoded == null && java.equals(rust)) {
-                    return "both failed";
                 }
             }
             result = delivered[1];

@@ -7,16 +7,17 @@ final class RoundTrip {
     /** Shorter lists have a compact form. Before 3.3, Hessian ignores the class in it, so that a Deque, for one, becomes an ArrayList. */
     private static final int LONG_LIST = 8;
 
-    /** Null for a value with a date that Hessian cannot decode, because Dubbo 2.7 then passes null to the method. */
     static Object of(Object value, Class<?> type) throws IOException {
+        return new Hessian2Input(new ByteArrayInputStream(encode(value))).readObject(type);
+    }
+
+    /** Whether the value contains a `java.sql` date of Long.MIN_VALUE, which Hessian takes for a missing field. */
+    static boolean hasUndecodableDate(Object value, Class<?> type) {
         try {
-            return new Hessian2Input(new ByteArrayInputStream(encode(value))).readObject(type);
-        } catch (IOException error) {
-            // Hessian takes Long.MIN_VALUE for a missing field.
-            if (error.toString().matches("(?s).*java\\.sql\\.\\w+ expects name.*")) {
-                return null;
-            }
-            throw error;
+            of(value, type);
+            return false;
+        } catch (IOException | RuntimeException error) {
+            return error.toString().matches("(?s).*java\\.sql\\.\\w+ expects name.*");
         }
     }
 
