@@ -46,6 +46,9 @@ async fn read(response: Response<Body>, reply_limit: usize) -> Attempt {
             Ok(more) => data.extend_from_slice(&more),
             Err(trailers) => break trailers,
         }
+        if data.first().is_some_and(|&compressed_flag| compressed_flag > 1) {
+            return Err((Failure::Other, "the response is not a gRPC message".to_owned()));
+        }
         let size = message_size(&data);
         if size > reply_limit {
             let message = format!("the reply of {size} bytes exceeds the reply_limit of {reply_limit}");

@@ -92,12 +92,13 @@ async fn results_exceptions_and_invalid_calls_are_told_apart() {
     }
 }
 
-/// What a provider does in place of the trailers of its first reply.
+/// What a provider does in place of completing its first reply.
 #[derive(Debug, Clone, Copy)]
 enum Fault {
     Close,
     Reset(h2::Reason),
     Stall,
+    WebPage,
 }
 
 /// The gRPC message of a reply whose value is `true`.
@@ -113,8 +114,10 @@ async fn serve(listener: TcpListener, fault: Option<Fault>, calls: Arc<AtomicUsi
         let mut pings = connection.ping_pong().unwrap();
         let mut stalled = Vec::new();
         while let Some(Ok((request, mut responder))) = connection.accept().await {
+            let fault = fault.filter(|_| calls.fetch_add(1, SeqCst) == 0);
+            let body = if matches!(fault, Some(Fault::WebPage)) { b"<html>".into() } else { true_reply() };
             let mut reply = responder.send_response(http::Response::new(()), false).unwrap();
-            for byte in true_reply() {
+            for byte in body {
                 reply.send_data(Bytes::from(vec![byte]), false).unwrap();
             }
             // The first ping can overtake the reply. After the second, the client has received all of it.
@@ -124,10 +127,10 @@ async fn serve(listener: TcpListener, fault: Option<Fault>, calls: Arc<AtomicUsi
                     _ = std::future::poll_fn(|cx| connection.poll_closed(cx)) => {}
                 }
             }
-            match fault.filter(|_| calls.fetch_add(1, SeqCst) == 0) {
+            match fault {
                 Some(Fault::Close) => break,
                 Some(Fault::Reset(reason)) => reply.send_reset(reason),
-                Some(Fault::Stall) => stalled.push((request, reply)),
+                Some(Fault::Stall | Fault::WebPage) => stalled.push((request, reply)),
                 None => {
                     let status = ("grpc-status".parse().unwrap(), 0.into());
                     drop(reply.send_trailers(HeaderMap::from_iter([status])));
@@ -164,6 +167,7 @@ async fn a_reply_that_does_not_end_is_retried_only_if_the_call_is_idempotent() {
         // After a part of the reply, this claim that nothing has run is false.
         (Fault::Reset(h2::Reason::REFUSED_STREAM), Code::Unavailable, "broke off"),
         (Fault::Stall, Code::DeadlineExceeded, "Timeout expired"),
+        (Fault::WebPage, Code::Unavailable, "not a gRPC message"),
     ] {
         let fixture = Fixture::new().await;
         let (client, calls, registration) = client_of(&fixture, Some(fault)).await;
@@ -174,7 +178,7 @@ async fn a_reply_that_does_not_end_is_retried_only_if_the_call_is_idempotent() {
 
         let (client, calls, _registration) = client_of(&fixture, Some(fault)).await;
         assert_fails(status_of(soon(client.call::<bool>("put", ()).into_future()).await), code, text);
-        assert!(calls.load(SeqCst) <= 1, "{fault:?}");
+        assert_eq!(calls.load(SeqCst), 1, "{fault:?}");
     }
 }
 
