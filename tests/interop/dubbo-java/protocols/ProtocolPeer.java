@@ -1,7 +1,6 @@
 import check.LinePeer;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.google.common.reflect.TypeToken;
-import java.io.IOException;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
 import java.util.*;
@@ -97,6 +96,9 @@ public class ProtocolPeer implements LinePeer.Handle {
             Thread.sleep(100);
         }
         received = Desk.RECEIVED.getAndSet(null);
+        if (failure == null && sent[1] != null && ((Object[]) received)[1] == null) {
+            failure = new AssertionError("the provider got null");
+        }
         return List.of(method.getName(), method.getGenericReturnType().getTypeName(), Arrays.asList(other.rust(), value.rust()));
     }
 
@@ -111,11 +113,13 @@ public class ProtocolPeer implements LinePeer.Handle {
         return failure == null;
     }
 
-    /** Where Java's own call fails or changes the value, Rust's may do the same, or deliver the value as intact as Hessian allows. */
+    /** Where Java's own call fails, Rust's must deliver the value as intact as Hessian allows. Where it changes the value, Rust's may do either. */
     private String compare(JsonNode reply) throws Exception {
-        boolean isUndecodable = RoundTrip.hasUndecodableDate(sent[1], type);
+        Optional<String> hessianError = RoundTrip.error(sent[1], type);
+        // Hessian takes a `java.sql` date of Long.MIN_VALUE for a missing field.
+        boolean isUndecodable = hessianError.orElse("").matches("(?s).*java\\.sql\\.\\w+ expects name.*");
         if (!reply.has("value")) {
-            return failure != null || isUndecodable ? "both failed" : "only Rust failed: " + reply;
+            return isUndecodable || failure != null && hessianError.isPresent() ? "both failed" : "only Rust failed: " + reply;
         }
         Object[] delivered = (Object[]) Desk.RECEIVED.get();
         String java = Comparison.dump(received), rust = Comparison.dump(delivered);
@@ -127,13 +131,9 @@ public class ProtocolPeer implements LinePeer.Handle {
         if (failure != null || !java.equals(rust) && !Comparison.widened(received).equals(Comparison.widened(sent))) {
             java = Comparison.widened(sent);
             rust = Comparison.widened(delivered);
-            if (!java.equals(rust)) {
+            if (!java.equals(rust) && hessianError.isEmpty()) {
                 // A fault of Java's consumer hides what else Hessian would have done to the value.
-                try {
-                    java = Comparison.widened(new Object[] {sent[0], RoundTrip.of(sent[1], type)});
-                } catch (IOException | RuntimeException error) {
-                    return "the provider did not get the value intact, and Hessian's round trip fails: " + error;
-                }
+                java = Comparison.widened(new Object[] {sent[0], RoundTrip.of(sent[1], type)});
             }
             result = delivered[1];
             failure = failure != null ? failure : new AssertionError("the value has changed");

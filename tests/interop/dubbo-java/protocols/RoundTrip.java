@@ -1,6 +1,7 @@
 import com.alibaba.com.caucho.hessian.io.Hessian2Input;
 import com.alibaba.com.caucho.hessian.io.Hessian2Output;
 import java.io.*;
+import java.util.Optional;
 
 /** Stands in for a call that Java's consumer cannot make, to tell what the provider's Hessian does to a value whoever sends it. */
 final class RoundTrip {
@@ -11,13 +12,13 @@ final class RoundTrip {
         return new Hessian2Input(new ByteArrayInputStream(encode(value))).readObject(type);
     }
 
-    /** Whether the value contains a `java.sql` date of Long.MIN_VALUE, which Hessian takes for a missing field. */
-    static boolean hasUndecodableDate(Object value, Class<?> type) {
+    /** Why Hessian cannot carry the value, if it cannot. */
+    static Optional<String> error(Object value, Class<?> type) {
         try {
             of(value, type);
-            return false;
+            return Optional.empty();
         } catch (IOException | RuntimeException error) {
-            return error.toString().matches("(?s).*java\\.sql\\.\\w+ expects name.*");
+            return Optional.of(error.toString());
         }
     }
 
