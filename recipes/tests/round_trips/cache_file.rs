@@ -169,3 +169,16 @@ async fn saved_metadata_stands_in_until_a_provider_serves_its_revision() {
         assert_eq!(called(&directory).len(), 1, "after the fetch has timed out");
     }
 }
+
+/// Release 0.1.3 wrote the file from the first values of [`nodes`], without the tag rule. The others exclude two providers.
+#[tokio::test(start_paused = true)]
+async fn a_consumer_starts_from_the_file_of_format_5() {
+    let (server, dir) = (server(), tempfile::tempdir().unwrap());
+    let file = dir.path().join("cache");
+    std::fs::write(&file, include_str!("../../../tests/compat/format-5/dubbo-cache.json")).unwrap();
+    let consumer = "consumer://10.0.1.1/a.B?application=web&version=1".parse().unwrap();
+    let directory =
+        Registry::new(&offline(&server).await).cache_file(file).subscribe(&consumer).await.unwrap();
+    let called = Vec::from_iter(called(&directory));
+    assert!(matches!(&called[..], [only] if only.starts_with("10.0.0.3:1 ")), "{called:?}");
+}

@@ -1,7 +1,8 @@
 //! Data directories written by released servers open with exactly the tree that those servers served.
 //!
 //! `tests/compat/record.py` recorded `format-1` with the server of commit 19589a4, `format-2` with that of dc99f09,
-//! `format-3` with that of eee549c (0.1.1), and `format-4` with that of 3b23804 (0.1.2).
+//! `format-3` with that of eee549c (0.1.1), `format-4` with that of 3b23804 (0.1.2), and `format-5` with that of
+//! 1872ee5 (0.1.3).
 
 use std::fs;
 use std::path::Path;
@@ -107,13 +108,33 @@ fn format_4_ensemble_with_two_epochs() {
     assert_ensemble_opens("format-4/ensemble");
 }
 
-/// `tests/compat/record-job-rules` wrote this queue.
+#[test]
+fn format_5_standalone() {
+    assert_standalone_opens("format-5/standalone");
+}
+
+#[test]
+fn format_5_ensemble_with_two_epochs() {
+    assert_ensemble_opens("format-5/ensemble");
+}
+
 #[tokio::test]
 async fn format_4_jobs_keep_their_keys_dependencies_shards_history_and_context() {
-    let directory = fixture("format-4/job-rules");
+    assert_queue_continues("format-4/job-rules", None).await;
+}
+
+#[tokio::test]
+async fn format_5_jobs_continue_from_their_catalog_and_keep_their_retention_limit() {
+    assert_queue_continues("format-5/job-rules", Some(64 << 20)).await;
+}
+
+/// `tests/compat/record-job-rules` wrote this queue.
+async fn assert_queue_continues(name: &str, retained_bytes: Option<u64>) {
+    let directory = fixture(name);
     let server = Server::builder().data_dir(directory.path()).start().unwrap();
     let zk = Client::connect(&server.connect_string()).await.unwrap();
     let queue = JobQueue::<u64, u64>::new(&zk, "/jobs");
+    assert_eq!(queue.settings().await.unwrap().retention.bytes, retained_bytes);
     assert_eq!(queue.wait("succeeded").await.unwrap(), 1);
     let failed = queue.details("failed").await.unwrap();
     assert_eq!((failed.status.state, failed.failures, failed.history.len()), (JobState::Failed, 2, 2));
