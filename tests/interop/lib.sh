@@ -6,7 +6,7 @@ cache=${ZK_INTEROP_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/zk-interop}
 mkdir -p "$cache"
 work=$(mktemp -d "${TMPDIR:-/tmp}/zk-interop.XXXXXX")
 super_digest='super:D/InIHSb7yEEbrWz8b9l71RjZJU=' # super:test
-server_pids=()
+server_pids=() cgroups=()
 skipped=77 # exit status of a check that cannot run here
 profile=${ZK_INTEROP_PROFILE:-release} # the Cargo profile of the programs under test
 bin=${CARGO_TARGET_DIR:-$repo/target}/${profile/#dev/debug}
@@ -53,6 +53,26 @@ in_namespaces() { # command...
         unshare --net --ipc --pid --fork --kill-child --mount-proc sh -c 'ip link set lo up && "$@"; exit $?' sh "$@" &
     server_pids+=($!)
     wait $!
+}
+
+# Creates a cgroup below this process's own, and appends it to `cgroups`. Only version 1 of the hierarchy lets a group that
+# has processes give limits to groups below it.
+add_cgroup() { # controller
+    local own group
+    own=$(awk -F : -v controller="$1" '$2 ~ "(^|,)" controller "(,|$)" { print $3 }' /proc/self/cgroup)
+    [ -n "$own" ] && group=$(mktemp -d "/sys/fs/cgroup/$1$own/zk-interop.XXXXXX" 2>/dev/null) && cgroups+=("$group")
+}
+
+remove_cgroups() {
+    local group
+    for group in "${cgroups[@]}"; do
+        # The kernel needs a moment to end the processes in it.
+        for _ in $(seq 50); do
+            find "$group" -depth -type d -delete 2>/dev/null && continue 2
+            sleep 0.1
+        done
+        say "failed to remove $group"
+    done
 }
 
 # Installs missing Debian packages.
@@ -160,7 +180,7 @@ need_jars() { # version
 build_programs() {
     [ -z "${ZK_INTEROP_PREBUILT:-}" ] || return 0
     cargo build -q --profile "$profile" --locked --workspace --manifest-path "$repo/Cargo.toml" \
-        --bin zk-server --bin zk --bin recipe_peer --bin lease_holders --bin soak_client
+        --bin zk-server --bin zk --bin recipe_peer --bin lease_holders --bin soak_client --bin fleet_clients
 }
 
 # Follows the long builds of a check, on a line of its own. `run` first executes the check up to here, outside its timeout.

@@ -138,7 +138,7 @@ def restarts() -> None:
 def file_of_an_earlier_image() -> None:
     new_container()
     earlier = [
-        "dataDir=/data", "dataLogDir=/datalog", "tickTime=1500", "initLimit=5", "syncLimit=2", "leaderTimeout=1000",
+        "dataDir=/data", "dataLogDir=/datalog", "tickTime=1500", "initLimit=5", "syncLimit=2", "leaderTimeout=2500",
         "maxClientCnxns=60", "autopurge.snapRetainCount=3", "autopurge.purgeInterval=0", "standaloneEnabled=true",
         "admin.enableServer=true", "server.1=localhost:2888:3888;2181", "snapCount=500", "admin.serverAddress=0.0.0.0",
     ]

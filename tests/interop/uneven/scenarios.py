@@ -413,7 +413,7 @@ def deaf_leader():
 
 
 def distant_observer():
-    """An observer joins although its round trip is longer than the default leaderTimeout."""
+    """An observer joins although its round trip is longer than the interval between its attempts to connect."""
     with Machines([*THREE, "ours observer"]) as ensemble:
         *voters, observer = ensemble.servers
         ensemble.shape_links_of(observer, delay_ms=600)
