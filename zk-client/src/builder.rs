@@ -24,8 +24,6 @@ pub struct ConnectBuilder {
     hosts: String,
     chroot: Option<String>,
     config: Config,
-    /// Whether the connector is the one for plain TCP.
-    plain: bool,
     #[cfg(feature = "tls")]
     tls: Option<crate::tls::Source>,
 }
@@ -40,13 +38,13 @@ impl Client {
         ConnectBuilder {
             hosts: hosts.to_owned(),
             chroot: None,
-            plain: true,
             #[cfg(feature = "tls")]
             tls: None,
             config: Config {
                 hosts: Vec::new(),
                 host_provider: None,
                 connector: Arc::new(RotatingTcp::default()),
+                has_default_connector: true,
                 tls: false,
                 session_timeout: Duration::from_secs(10),
                 connect_timeout: None,
@@ -83,7 +81,7 @@ impl ConnectBuilder {
     }
 
     /// Sets the timeout for connecting to one server. Default: the session timeout divided by the number of
-    /// servers.
+    /// servers, but at least by three, and less while the session is about to expire.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.config.connect_timeout = Some(timeout);
         self
@@ -220,9 +218,11 @@ impl ConnectBuilder {
     }
 
     /// Replaces TCP with a custom transport. With [`tls`](ConnectBuilder#method.tls), TLS runs on top of it.
+    ///
+    /// Such a client runs only on the application's runtime, so it loses its session if that is blocked for a timeout.
     pub fn connector(mut self, connector: impl Connector) -> Self {
         self.config.connector = Arc::new(connector);
-        self.plain = false;
+        self.config.has_default_connector = false;
         self
     }
 
@@ -294,7 +294,7 @@ impl ConnectBuilder {
         if let Some(tls) = &self.tls {
             return Ok(Arc::new(crate::tls::TlsConnector::new(connector, tls.clone())?));
         }
-        match hosts.iter().find(|host| host.tls && self.plain) {
+        match hosts.iter().find(|host| host.tls && self.config.has_default_connector) {
             Some(host) => Err(Error::InvalidArgument(format!(
                 "tcp+tls://{host}: the client was given no TLS (ConnectBuilder::tls, feature `tls`)"
             ))),
@@ -305,7 +305,7 @@ impl ConnectBuilder {
 
 fn start(config: Config, root: Root) -> Client {
     let shared = Shared::new(config);
-    tokio::spawn(crate::driver::run(shared.clone()));
+    crate::driver::spawn(&shared);
     let default_acl = shared.config.default_acl.clone();
     Client { handle: Arc::new(Handle { shared }), root, pin: None, linearizable: false, default_acl }
 }

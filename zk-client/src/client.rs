@@ -193,8 +193,8 @@ impl Client {
     /// Closes the session, which deletes its ephemeral nodes. Its lease, and with it every lock and leadership, ends at once.
     /// The client then waits for outstanding requests and background deletions. Later calls on any clone fail with `Closed`.
     ///
-    /// Fails with `Timeout` if no server confirms within the [close timeout](crate::ConnectBuilder::close_timeout);
-    /// the session then expires on its own. Dropping the future does not cancel the close.
+    /// Fails with `Timeout` if no server confirms within the [close timeout](crate::ConnectBuilder::close_timeout),
+    /// and with the server's error if it refuses. The session then expires on its own. Dropping the future does not cancel the close.
     pub async fn close(self) -> Result<()> {
         self.end(CloseKind::Close).await
     }

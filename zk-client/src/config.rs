@@ -113,6 +113,8 @@ pub(crate) struct Config {
     /// Whether `connector` wraps every connection in TLS.
     pub tls: bool,
     pub session_timeout: Duration,
+    /// Whether the application has left the connector below TLS as it is.
+    pub has_default_connector: bool,
     pub connect_timeout: Option<Duration>,
     pub initial_connect_timeout: Duration,
     pub request_timeout: Option<Duration>,

@@ -66,6 +66,8 @@
 //!
 //! Implement [`Connector`] to use another transport.
 
+#[cfg(any(feature = "tls", feature = "sasl"))]
+mod blocking;
 mod builder;
 mod call;
 mod client;
@@ -80,6 +82,7 @@ mod hosts;
 mod metrics;
 mod ops;
 mod platform;
+mod resolver;
 mod retry;
 mod root;
 #[cfg(feature = "sasl")]

@@ -33,7 +33,7 @@ pub(crate) async fn log_in(
     let started = if auth.is_kerberos() {
         let (initiator, host) =
             (Initiator::Kerberos { principal: None, service_principal: text }, host.to_owned());
-        tokio::task::spawn_blocking(move || initiator.start(CLIENTS, &host)).await?
+        crate::blocking::run(move || initiator.start(CLIENTS, &host)).await?
     } else {
         let (user, password) = text.split_once(':').unwrap_or((&text, ""));
         Initiator::Digest { user: user.to_owned(), password: Password::new(password) }.start(CLIENTS, host)

@@ -4,17 +4,25 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::time::sleep;
 
 use crate::hosts::Host;
+use crate::resolver;
+
+/// How long a TCP handshake may take before another starts beside it, and how many run at once.
+const TRY_INTERVAL: Duration = Duration::from_millis(250);
+const TRIES_MAX: usize = 16;
 
 /// A byte stream to a server.
 pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -30,7 +38,8 @@ pub trait Connector: Send + Sync + 'static {
     async fn connect(&self, host: &Host, timeout: Duration) -> io::Result<Box<dyn Transport>>;
 }
 
-/// TCP with `TCP_NODELAY`. If a name resolves to several addresses, they are tried in random order.
+/// TCP with `TCP_NODELAY`. If a name resolves to several addresses, they are tried in random order. While DNS is slow
+/// or down, the last addresses that this process has seen are used.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TcpConnector;
 
@@ -75,25 +84,49 @@ impl Connector for RotatingTcp {
         if host.tls {
             return Err(io::Error::new(io::ErrorKind::Unsupported, "TLS is not configured for this client"));
         }
-        let mut addresses: Vec<_> = tokio::net::lookup_host((host.name.as_str(), host.port)).await?.collect();
+        let mut addresses = resolver::SYSTEM.resolve(host, timeout).await?;
         self.sort(&mut addresses);
-        let share = timeout / u32::try_from(addresses.len()).unwrap_or(u32::MAX).max(1);
-        let mut last = io::Error::new(io::ErrorKind::NotFound, "host name resolved to no address");
-        for address in addresses {
+        let connect = |address| {
             self.note_used(address);
-            match tokio::time::timeout(share, TcpStream::connect(address)).await {
-                Ok(Ok(stream)) => {
-                    stream.set_nodelay(true)?;
-                    return Ok(Box::new(Tcp(stream)));
-                }
-                Ok(Err(e)) => last = io::Error::new(e.kind(), format!("{address}: {e}")),
-                Err(_) => {
-                    last = io::Error::new(io::ErrorKind::TimedOut, format!("{address}: connect timed out"))
-                }
-            }
-        }
-        Err(last)
+            TcpStream::connect(address)
+        };
+        let (address, stream) = first_connection(addresses.into(), timeout, connect).await?;
+        self.note_used(address);
+        stream.set_nodelay(true)?;
+        Ok(Box::new(Tcp(stream)))
     }
+}
+
+/// Tries the addresses in turn, and again those that stay silent, without giving up the earlier tries. A load balancer picks
+/// a server for each try, and keeps picking a dead one until it notices.
+async fn first_connection<S, F: Future<Output = io::Result<S>>>(
+    mut addresses: VecDeque<SocketAddr>,
+    timeout: Duration,
+    mut connect: impl FnMut(SocketAddr) -> F,
+) -> io::Result<(SocketAddr, S)> {
+    let (mut tries, mut expiry) = (FuturesUnordered::new(), pin!(sleep(timeout)));
+    let mut last = io::Error::new(io::ErrorKind::NotFound, "host name resolved to no address");
+    while let Some(&address) = addresses.front() {
+        if tries.len() < TRIES_MAX {
+            addresses.rotate_left(1);
+            tries.push(connect(address).map(move |result| (address, result)));
+        }
+        tokio::select! {
+            biased;
+            Some((address, result)) = tries.next() => match result {
+                Ok(stream) => return Ok((address, stream)),
+                Err(e) => {
+                    addresses.retain(|other| *other != address);
+                    last = io::Error::new(e.kind(), format!("{address}: {e}"));
+                }
+            },
+            () = &mut expiry => {
+                return Err(io::Error::new(io::ErrorKind::TimedOut, format!("{address}: connect timed out")));
+            }
+            () = sleep(TRY_INTERVAL.min(timeout / 3)) => {}
+        }
+    }
+    Err(last)
 }
 
 thread_local! {
@@ -187,5 +220,18 @@ mod tests {
             used.push(addresses[0]);
         }
         assert!(used.windows(3).all(|last| last[2] != last[1] && last[2] != last[0]), "{used:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_address_is_tried_again_and_a_slow_try_can_still_win() {
+        for (delays_ms, winner) in [([9000, 9000, 1], 2), ([600, 9000, 9000], 0)] {
+            let mut tries = delays_ms.into_iter().enumerate();
+            let connect = |_| {
+                let (number, ms) = tries.next().unwrap();
+                sleep(Duration::from_millis(ms)).map(move |()| Ok(number))
+            };
+            let addresses = [SocketAddr::from(([127, 0, 0, 1], 1))].into();
+            assert_eq!(first_connection(addresses, Duration::from_secs(3), connect).await.unwrap().1, winner);
+        }
     }
 }

@@ -15,8 +15,8 @@ fn the_client_is_layered() {
     let client = Crate::read("zk-client/src/lib.rs");
     assert_none(client.cycles());
     assert_none(client.upward_uses(&[
-        &["error", "root", "platform"],
-        &["config", "tls", "transport", "hosts", "retry", "metrics", "state"],
+        &["error", "root", "platform", "blocking"],
+        &["config", "tls", "transport", "resolver", "hosts", "retry", "metrics", "state"],
         &["shared", "session", "watch", "ensemble", "gate"],
         &["driver", "sasl", "frames"],
         &["ops", "call", "client"],

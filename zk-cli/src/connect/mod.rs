@@ -49,17 +49,13 @@ pub struct Common {
 impl Common {
     /// A client builder with these options applied.
     pub fn builder(&self) -> Result<ConnectBuilder> {
-        let servers = self.servers()?;
+        self.servers()?;
         let session_timeout = self.session_timeout.unwrap_or(DEFAULT_SESSION_TIMEOUT);
-        let mut builder = Client::connect(&self.connect)
+        let builder = Client::connect(&self.connect)
             .initial_connect_timeout(self.connect_timeout)
             .session_timeout(session_timeout)
             .max_request_bytes(self.max_request_bytes)
             .max_reply_bytes(self.max_request_bytes + 1 + REPLY_ALLOWANCE_BYTES);
-        // By default each server gets a share of the session timeout, so a stalled one could use up all the time.
-        if self.connect_timeout < session_timeout {
-            builder = builder.connect_timeout(self.connect_timeout / servers.hosts.len().max(1) as u32);
-        }
         self.security.apply(builder)
     }
 

@@ -17,6 +17,7 @@ use crate::error::Failure;
 use crate::error::{DialError, HistoryReset, TlsError};
 use crate::frames::{Frames, next_frame, round_trip};
 use crate::hosts::Host;
+use crate::resolver;
 #[cfg(feature = "sasl")]
 use crate::sasl::Denied;
 use crate::session::{Handshake, HandshakeOutcome};
@@ -41,7 +42,7 @@ pub(crate) struct Dialer {
     delays: Box<dyn Iterator<Item = Duration> + Send>,
     attached_at: Option<Instant>,
     /// How long the last successful attempt took.
-    last_handshake: Duration,
+    last_handshake: Option<Duration>,
     /// Whether `hosts` comes from the ensemble's configuration, and may lack the connect string's servers.
     is_tracked: bool,
 }
@@ -56,7 +57,7 @@ impl Dialer {
             tried: 0,
             delays: Box::new(shared.config.reconnect.waits()),
             attached_at: None,
-            last_handshake: Duration::ZERO,
+            last_handshake: None,
             is_tracked: false,
         }
     }
@@ -73,6 +74,7 @@ impl Dialer {
         if let Some(delay) = flapping_delay(shared, lived).filter(|_| served) {
             sleep(delay).await;
         }
+        self.prefetch(&shared.config);
         let started = Instant::now();
         let mut attempts_since_expiry = 0;
         loop {
@@ -85,14 +87,7 @@ impl Dialer {
             if self.tried >= self.hosts.len() {
                 self.tried = 0;
                 let delay = self.delays.next()?;
-                // A holder cannot afford to back off, unless the application has limited its attempts.
-                let is_holder =
-                    shared.config.reconnect.max_attempts.is_none() && lease_at_stake(shared).is_some();
-                let delay = if is_holder {
-                    delay.min(shared.with(|session| session.shortest_timeout()) / 64)
-                } else {
-                    delay
-                };
+                let delay = delay.min(longest_delay(shared).unwrap_or(delay));
                 if shared.config.reconnect.max_elapsed.is_some_and(|max| started.elapsed() + delay > max) {
                     return None;
                 }
@@ -114,7 +109,7 @@ impl Dialer {
             }
             self.next = self.next.wrapping_add(1);
             self.tried += 1;
-            let (wait, began) = (self.connect_timeout(shared), Instant::now());
+            let (wait, began) = (self.connect_timeout(shared, started.elapsed()), Instant::now());
             let span = tracing::debug_span!("zk.connect", %host, attempt = self.tried);
             attempts_since_expiry +=
                 usize::from(shared.with(|session| session.may_start_afresh(Instant::now())));
@@ -125,7 +120,7 @@ impl Dialer {
                     let now = Instant::now();
                     match shared.with(|session| session.handshake(handshake, now)) {
                         HandshakeOutcome::Attached => {
-                            (self.attached_at, self.last_handshake) = (Some(now), now - began);
+                            (self.attached_at, self.last_handshake) = (Some(now), Some(now - began));
                             let timeout = shared.with(|session| session.shortest_timeout());
                             return Some(Connection::new(host.to_string(), stream, frames, timeout, now));
                         }
@@ -153,15 +148,30 @@ impl Dialer {
         }
     }
 
-    /// The time for one attempt. A frozen server accepts connections and never answers, so a holder spends only half of what
-    /// is left of its lease. A single name may be a load balancer that leads there again, and gets a third.
-    fn connect_timeout(&self, shared: &Shared) -> Duration {
+    /// The time for one attempt. A frozen server accepts connections and never answers, so a client spends only half of the
+    /// time that its session has left. A single name may be a load balancer that leads there again, and gets a third.
+    fn connect_timeout(&self, shared: &Shared, elapsed: Duration) -> Duration {
         shared.config.connect_timeout.unwrap_or_else(|| {
             let hosts = u32::try_from(self.pass_length(&shared.config)).unwrap_or(u32::MAX).max(1);
-            let timeout = shared.with(|session| session.shortest_timeout());
-            let share = lease_at_stake(shared).map_or(timeout, |left| left / if hosts == 1 { 3 } else { 2 });
-            share.max(timeout / 48).max(2 * self.last_handshake).min(timeout / hosts)
+            let (mut timeout, left) =
+                shared.with(|session| (session.shortest_timeout(), session.time_left(Instant::now())));
+            if self.last_handshake.is_none() && elapsed < shared.config.initial_connect_timeout {
+                timeout = timeout.min(shared.config.initial_connect_timeout);
+            }
+            let share = match left {
+                Some(left) => left / if hosts == 1 { 3 } else { 2 },
+                // After that long, the servers may simply be slow.
+                None if elapsed >= timeout => timeout,
+                None => timeout / 3,
+            };
+            share.max(timeout / 48).max(2 * self.last_handshake.unwrap_or_default()).min(timeout / hosts)
         })
+    }
+
+    fn prefetch(&self, config: &Config) {
+        if config.has_default_connector {
+            resolver::SYSTEM.prefetch(&self.hosts);
+        }
     }
 
     /// The number of servers in a pass, including the connect string's, which follow a tracked list.
@@ -231,8 +241,15 @@ fn flapping_delay(shared: &Shared, was_stable: bool) -> Option<Duration> {
     })
 }
 
-fn lease_at_stake(shared: &Shared) -> Option<Duration> {
-    shared.with(|session| session.lease_at_stake(Instant::now()))
+/// A client cannot afford to back off while its session runs out, and a holder least of all. `None` if nothing is at stake, or
+/// the application has limited its attempts.
+fn longest_delay(shared: &Shared) -> Option<Duration> {
+    shared.with(|session| {
+        let left =
+            session.time_left(Instant::now()).filter(|_| shared.config.reconnect.max_attempts.is_none())?;
+        let of_holder = session.shortest_timeout() / 64;
+        Some(if session.is_holding() { of_holder } else { of_holder.max(left / 8) })
+    })
 }
 
 /// The server closed the connection without a connect response: it is not serving, or its last zxid is lower

@@ -5,6 +5,7 @@ mod connection;
 mod dial;
 mod probe;
 mod shutdown;
+mod standby;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -29,8 +30,18 @@ impl Drop for EndGuard {
     }
 }
 
+/// Starts a client's task on the current runtime.
+pub(crate) fn spawn(shared: &Arc<Shared>) {
+    let driver = run(shared.clone());
+    // A custom transport may depend on its runtime.
+    match shared.config.has_default_connector {
+        true => tokio::spawn(standby::with_standby(shared.clone(), driver)),
+        false => tokio::spawn(driver),
+    };
+}
+
 /// Runs a client until it terminates.
-pub(crate) async fn run(shared: Arc<Shared>) {
+async fn run(shared: Arc<Shared>) {
     let guard = EndGuard(shared);
     let shared = &*guard.0;
     let mut dialer = Dialer::new(shared);

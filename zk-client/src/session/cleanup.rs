@@ -1,7 +1,7 @@
 //! The queue of background deletions, for nodes of dropped guards and of creates with an unknown outcome.
 //! Deletions start in order and are retried across reconnects for the life of the session.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -107,7 +107,10 @@ pub(crate) struct Item {
 
 #[derive(Debug, Default)]
 pub(crate) struct CleanupQueue {
+    /// In the order of their IDs.
     items: VecDeque<Item>,
+    /// The path and ID of each item.
+    by_path: BTreeSet<(Arc<str>, u64)>,
     next_id: u64,
     reported_len: usize,
 }
@@ -122,14 +125,16 @@ impl CleanupQueue {
     ) -> oneshot::Receiver<Result<()>> {
         let (done, receiver) = oneshot::channel();
         // Merge duplicates. If two deletions both saw the node, the second could delete its successor.
-        let same = |item: &&mut Item| item.session == session && item.job == job;
-        if matches!(job, Job::Delete { .. })
-            && let Some(item) = self.items.iter_mut().find(same)
-        {
-            item.done.push(done);
-            return receiver;
+        if matches!(job, Job::Delete { .. }) {
+            for id in self.ids_at(job.path()) {
+                if let Some(item) = self.item(id).filter(|item| item.session == session && item.job == job) {
+                    item.done.push(done);
+                    return receiver;
+                }
+            }
         }
         self.next_id += 1;
+        self.by_path.insert((job.path().clone(), self.next_id));
         self.items.push_back(Item {
             id: self.next_id,
             job,
@@ -149,16 +154,24 @@ impl CleanupQueue {
     /// Receivers for the items at or below `path`.
     pub(crate) fn subscribe_under(&mut self, path: &str) -> Vec<oneshot::Receiver<Result<()>>> {
         let path = path.trim_end_matches('/');
-        let is_under = |item: &&mut Item| {
-            item.job.path().strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-        };
-        let subscribe = |item: &mut Item| {
-            let (done, receiver) = oneshot::channel();
+        // '0' is the character after '/'.
+        let below = self.by_path.range((format!("{path}/").into(), 0)..(format!("{path}0").into(), 0));
+        let ids: Vec<_> = self.ids_at(&path.into()).into_iter().chain(below.map(|(_, id)| *id)).collect();
+        let subscribe = |id| {
+            let (item, (done, receiver)) = (self.item(id)?, oneshot::channel());
             item.done.retain(|done| !done.is_closed());
             item.done.push(done);
-            receiver
+            Some(receiver)
         };
-        self.items.iter_mut().filter(is_under).map(subscribe).collect()
+        ids.into_iter().filter_map(subscribe).collect()
+    }
+
+    fn ids_at(&self, path: &Arc<str>) -> Vec<u64> {
+        self.by_path.range((path.clone(), 0)..=(path.clone(), u64::MAX)).map(|(_, id)| *id).collect()
+    }
+
+    fn position(&self, id: u64) -> Option<usize> {
+        self.items.binary_search_by_key(&id, |item| item.id).ok()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -176,8 +189,7 @@ impl CleanupQueue {
     }
 
     pub(crate) fn item(&mut self, id: u64) -> Option<&mut Item> {
-        // Items complete roughly in order, so this search is short.
-        self.items.iter_mut().find(|item| item.id == id)
+        self.position(id).map(|at| &mut self.items[at])
     }
 
     /// Marks the next eligible item as started and returns it. `has_passed` reports whether the outbox has
@@ -217,7 +229,7 @@ impl CleanupQueue {
 
     /// Records a completed request of item `id`. The last one completes the item or schedules a retry.
     pub(crate) fn step_done(&mut self, id: u64, now: Instant) {
-        let Some(at) = self.items.iter().position(|item| item.id == id) else { return };
+        let Some(at) = self.position(id) else { return };
         let item = &mut self.items[at];
         item.outstanding = item.outstanding.saturating_sub(1);
         if item.outstanding > 0 {
@@ -229,6 +241,7 @@ impl CleanupQueue {
             return;
         }
         if let Some(item) = self.items.remove(at) {
+            self.by_path.remove(&item.key());
             item.finish();
         }
     }
@@ -243,7 +256,8 @@ impl CleanupQueue {
         self.items.retain_mut(|item| {
             let keep = item.session.is_some() || item.attempts < ATTEMPTS_MAX;
             if !keep {
-                tracing::error!(path = item.job.path(), "background deletion failed: attempts exhausted");
+                self.by_path.remove(&item.key());
+                tracing::error!(path = &**item.job.path(), "background deletion failed: attempts exhausted");
             }
             keep
         });
@@ -254,6 +268,7 @@ impl CleanupQueue {
         self.connection_lost();
         let (gone, kept) = std::mem::take(&mut self.items).into_iter().partition(|i| i.session.is_some());
         self.items = kept;
+        self.by_path = self.items.iter().map(Item::key).collect();
         let gone: VecDeque<Item> = gone;
         gone.into_iter().for_each(Item::finish);
     }
@@ -261,14 +276,19 @@ impl CleanupQueue {
     /// Discards all deletions, on termination or detach.
     pub(crate) fn clear(&mut self) {
         self.items.clear();
+        self.by_path.clear();
     }
 }
 
 impl Item {
+    fn key(&self) -> (Arc<str>, u64) {
+        (self.job.path().clone(), self.id)
+    }
+
     fn finish(self) {
         let result = match self.failed {
             Some(error) => {
-                tracing::error!(path = self.job.path(), %error, "background deletion failed");
+                tracing::error!(path = &**self.job.path(), %error, "background deletion failed");
                 Err(error)
             }
             None => Ok(()),
@@ -280,7 +300,7 @@ impl Item {
 }
 
 impl Job {
-    fn path(&self) -> &str {
+    fn path(&self) -> &Arc<str> {
         match self {
             Job::Delete { path, .. } | Job::ByPrefix { dir: path, .. } => path,
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use zk_proto::jute::{Writer, frame};
-use zk_proto::{OpCode, RequestHeader};
+use zk_proto::{ErrorCode, OpCode, RequestHeader};
 
 use super::outbox::Target;
 use super::slots::Completion;
@@ -143,6 +143,19 @@ impl Session {
             (CloseKind::Detach, Phase::Up) if self.outbox.is_idle() => self.finish(Failure::Closed, 0),
             _ => {}
         }
+    }
+
+    /// Handles the reply to closeSession.
+    pub(super) fn on_close_reply(&mut self, code: ErrorCode) {
+        match (code, &mut self.closing) {
+            // The request is repeated on the next connection.
+            (ErrorCode::SESSION_MOVED, _) => return,
+            (ErrorCode::OK | ErrorCode::SESSION_EXPIRED, _) | (_, None) => {}
+            (_, Some(closing)) => {
+                closing.failed = Some(Error::Server { op: "close", path: String::new(), code })
+            }
+        }
+        self.finish(Failure::Closed, 0);
     }
 
     /// Handles a connection loss during shutdown. The next handshake reveals whether closeSession was

@@ -1,5 +1,6 @@
 //! Tracks the held nodes for which the lease must be renewed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use zk_proto::SessionId;
@@ -7,13 +8,12 @@ use zk_proto::SessionId;
 /// The live [`LeaseHold`](crate::LeaseHold)s of a client.
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
-    entries: Vec<Hold>,
+    entries: BTreeMap<u64, Hold>,
     last_id: u64,
 }
 
 #[derive(Debug)]
 struct Hold {
-    id: u64,
     session: SessionId,
     path: Arc<str>,
 }
@@ -21,16 +21,16 @@ struct Hold {
 impl Holds {
     pub(super) fn add(&mut self, path: Arc<str>, session: SessionId) -> u64 {
         self.last_id += 1;
-        self.entries.push(Hold { id: self.last_id, session, path });
+        self.entries.insert(self.last_id, Hold { session, path });
         self.last_id
     }
 
     pub(super) fn remove(&mut self, id: u64) {
-        self.entries.retain(|hold| hold.id != id);
+        self.entries.remove(&id);
     }
 
     pub(super) fn remove_session(&mut self, session: SessionId) {
-        self.entries.retain(|hold| hold.session != session);
+        self.entries.retain(|_, hold| hold.session != session);
     }
 
     pub(super) fn clear(&mut self) {
@@ -43,6 +43,6 @@ impl Holds {
 
     /// A node held by `session`, for the renewal write to check.
     pub(super) fn any_path(&self, session: SessionId) -> Option<&Arc<str>> {
-        self.entries.iter().find(|hold| hold.session == session).map(|hold| &hold.path)
+        self.entries.values().find(|hold| hold.session == session).map(|hold| &hold.path)
     }
 }

@@ -102,9 +102,9 @@ impl Renewals {
         self.stalled_since.get_or_insert(now);
     }
 
-    /// Records that a write of this connection has committed.
-    pub(super) fn committed(&mut self) {
-        self.stalled_since = None;
+    /// Records that a write of this connection has committed. One that was `sent` before the renewal is merely in its way.
+    pub(super) fn committed(&mut self, sent: Instant) {
+        self.stalled_since.take_if(|since| sent >= *since);
     }
 
     /// When to try another server, unless a proof arrives first. While data arrives, the proof may merely be queued behind

@@ -77,7 +77,7 @@ impl Session {
             self.lease.answered(sent, now, committed);
         }
         if committed {
-            self.renewals.committed();
+            self.renewals.committed(sent);
         }
     }
 
@@ -136,7 +136,7 @@ impl Session {
             }
             Target::Lease | Target::Discarded => {}
             Target::Ensemble => self.on_ensemble(code, &body),
-            Target::CloseSession => self.finish(Failure::Closed, 0),
+            Target::CloseSession => self.on_close_reply(code),
         }
     }
 

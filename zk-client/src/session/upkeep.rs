@@ -64,10 +64,13 @@ impl Session {
         }
     }
 
-    /// The rest of the lease, if a hold depends on it.
-    pub(crate) fn lease_at_stake(&self, now: Instant) -> Option<Duration> {
-        self.holds.any_path(self.identity.id)?;
-        self.lease.deadline()?.checked_duration_since(now)
+    /// The rest of a holder's lease, or else the time for which the session should survive without a connection.
+    pub(crate) fn time_left(&self, now: Instant) -> Option<Duration> {
+        self.effective_lease_deadline()?.checked_duration_since(now)
+    }
+
+    pub(crate) fn is_holding(&self) -> bool {
+        !self.holds.is_empty()
     }
 
     /// Keeps the session alive on an idle connection. Earlier pings may be unanswered, because the server holds back the

@@ -53,7 +53,7 @@ impl TlsConnector {
             Loaded::Given(config) => Ok(config.clone()),
             Loaded::Files(credentials) => {
                 let shared = credentials.clone();
-                tokio::task::spawn_blocking(move || shared.reload_if_changed()).await?;
+                crate::blocking::run(move || shared.reload_if_changed()).await?;
                 Ok(credentials.current())
             }
         }

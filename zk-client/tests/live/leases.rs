@@ -115,3 +115,25 @@ async fn a_holder_writes_only_while_the_server_does_not_confirm() {
     }
     assert_eq!(transactions(zk).await, 0);
 }
+
+#[test]
+fn a_client_reconnects_and_renews_while_its_runtime_and_blocking_pool_are_stuck() {
+    let timeout = Duration::from_secs(30);
+    let server =
+        Server::builder().memory().client_port(0).session_timeouts(timeout, timeout).start().unwrap();
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build().unwrap();
+    let name = format!("localhost:{}", server.local_addr().port());
+    let zk = runtime.block_on(async { Client::connect(&name).await.unwrap() });
+    let _hold = runtime.block_on(hold(&zk));
+    let (_release, stuck) = std::sync::mpsc::channel::<()>();
+    runtime.spawn_blocking(move || stuck.recv());
+    // Nothing runs the runtime from here on.
+    let session = zk.session_id();
+    for _ in 0..2 {
+        let deadline = zk.lease_deadline();
+        zk_test_support::wait_until("the lease is renewed", || zk.lease_deadline() > deadline);
+        zk.testing().kill_connection();
+    }
+    assert_eq!(zk.session_id(), session);
+}

@@ -338,3 +338,29 @@ async fn background_deletes_are_not_sent_to_a_read_only_server() {
         request = peer.next() => panic!("{request:?}"),
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn close_fails_if_the_server_refuses_it() {
+    for (code, is_ok) in [(ErrorCode::SYSTEM_ERROR, false), (ErrorCode::SESSION_EXPIRED, true)] {
+        let (zk, mut peer, _listener) = connected().await;
+        let close = tokio::spawn(zk.close());
+        let request = peer.next().await;
+        peer.reply_error(&request, code).await;
+        assert_eq!(close.await.unwrap().is_ok(), is_ok, "{code}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_address_gets_several_attempts_within_a_timeout() {
+    let (builder, mut listener) = script_of("balancer", 1 << 16);
+    let (_zk, started) = (builder.lazy().unwrap(), Instant::now());
+    let mut silent = vec![listener.accept().await, listener.accept().await];
+    let mut peer = listener.accept().await;
+    assert!(started.elapsed() < SESSION_TIMEOUT);
+    peer.accept_new_session(SESSION).await;
+    let frozen = Instant::now();
+    for _ in 0..5 {
+        silent.push(listener.accept().await);
+    }
+    assert!(frozen.elapsed() < SESSION_TIMEOUT, "{:?}", frozen.elapsed());
+}

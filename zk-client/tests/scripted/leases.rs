@@ -454,3 +454,24 @@ async fn a_holder_keeps_its_reads_back_while_a_write_is_stalled() {
         assert!(read.await.unwrap().is_none());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_leaves_in_time_if_its_renewals_are_stuck_behind_slow_writes() {
+    let (zk, mut peer, mut listener) = connected().await;
+    let (_hold, deadline) = (zk.hold_lease("/held"), zk.lease_deadline());
+    for zk in vec![zk.clone(); 64] {
+        tokio::spawn(async move { zk.delete("/a").await });
+    }
+    let slow_server = async {
+        loop {
+            sleep(T / 30).await;
+            peer.serve().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = listener.accept() => {}
+        () = sleep_until(deadline) => panic!("the lease has run out"),
+        () = slow_server => {}
+    }
+}

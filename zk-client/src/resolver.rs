@@ -1,0 +1,149 @@
+//! Resolves host names so that a reconnect does not depend on DNS.
+//!
+//! A lookup runs on a thread of its own, and finishes even if the attempt that began it does not. The process remembers each
+//! name's last addresses, and uses them while a lookup is slow or gets no answer.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::hosts::Host;
+
+/// How long an attempt waits for a lookup if it has earlier addresses.
+const LOOKUP_WAIT: Duration = Duration::from_millis(100);
+
+/// Beyond this many names, all are forgotten.
+const NAMES_MAX: usize = 4096;
+
+pub(crate) static SYSTEM: Resolver = Resolver::new(system_lookup);
+
+/// Fails with `NotFound` only if the name is known to have no address.
+type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
+
+#[derive(Debug, Default)]
+struct Name {
+    addresses: Vec<SocketAddr>,
+    /// Why the last lookup failed.
+    error: Option<io::Error>,
+    is_refreshing: bool,
+}
+
+pub(crate) struct Resolver {
+    lookup: Lookup,
+    names: Mutex<BTreeMap<String, watch::Sender<Name>>>,
+}
+
+impl Resolver {
+    const fn new(lookup: Lookup) -> Self {
+        Resolver { lookup, names: Mutex::new(BTreeMap::new()) }
+    }
+
+    /// Returns the addresses of `host`, early enough that the caller's `timeout` does not hide a slow lookup.
+    pub(crate) async fn resolve(&self, host: &Host, timeout: Duration) -> io::Result<Vec<SocketAddr>> {
+        if let Ok(ip) = host.name.parse::<IpAddr>() {
+            return Ok(vec![SocketAddr::new(ip, host.port)]);
+        }
+        let mut name = self.refresh(&host.name);
+        let wait =
+            if name.borrow().addresses.is_empty() { timeout / 8 * 7 } else { LOOKUP_WAIT.min(timeout / 4) };
+        let _ = tokio::time::timeout(wait, name.wait_for(|name| !name.is_refreshing)).await;
+        let name = name.borrow();
+        if name.addresses.is_empty() {
+            let cause =
+                name.error.as_ref().map_or("DNS has not answered yet".to_owned(), io::Error::to_string);
+            return Err(io::Error::other(format!("cannot resolve the host name: {cause}")));
+        }
+        let mut addresses = name.addresses.clone();
+        addresses.iter_mut().for_each(|address| address.set_port(host.port));
+        Ok(addresses)
+    }
+
+    /// Looks up names in the background, so that their addresses are known when they are needed.
+    pub(crate) fn prefetch(&self, hosts: &[Host]) {
+        let names = hosts.iter().filter(|host| host.name.parse::<IpAddr>().is_err());
+        names.for_each(|host| drop(self.refresh(&host.name)));
+    }
+
+    /// Starts a lookup, unless one is running.
+    fn refresh(&self, host: &str) -> watch::Receiver<Name> {
+        let mut names = self.names.lock();
+        if names.len() >= NAMES_MAX {
+            names.clear();
+        }
+        let name = names.entry(host.to_owned()).or_default().clone();
+        drop(names);
+        if name.send_if_modified(|name| !std::mem::replace(&mut name.is_refreshing, true)) {
+            let (sender, host, lookup) = (name.clone(), host.to_owned(), self.lookup);
+            let thread = std::thread::Builder::new().name("zk-resolve".into());
+            if let Err(error) = thread.spawn(move || record(&sender, lookup(&host))) {
+                record(&name, Err(error));
+            }
+        }
+        name.subscribe()
+    }
+}
+
+fn record(name: &watch::Sender<Name>, result: io::Result<Vec<SocketAddr>>) {
+    name.send_modify(|name| match result {
+        Ok(addresses) => *name = Name { addresses, ..Name::default() },
+        // The old addresses may belong to another ensemble by now.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            *name = Name { error: Some(error), ..Name::default() }
+        }
+        Err(error) => (name.error, name.is_refreshing) = (Some(error), false),
+    });
+}
+
+fn system_lookup(host: &str) -> io::Result<Vec<SocketAddr>> {
+    let hints = AddrInfoHints { socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
+    let found =
+        dns_lookup::getaddrinfo(Some(host), None, Some(hints)).map_err(|error| match error.kind() {
+            LookupErrorKind::NoName | LookupErrorKind::NoData => {
+                io::Error::new(io::ErrorKind::NotFound, io::Error::from(error))
+            }
+            _ => error.into(),
+        })?;
+    found.map(|info| Ok(info?.sockaddr)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    static ANSWER: Mutex<Option<io::Result<Vec<SocketAddr>>>> = Mutex::new(None);
+
+    fn scripted_lookup(_: &str) -> io::Result<Vec<SocketAddr>> {
+        loop {
+            if let Some(answer) = ANSWER.lock().take() {
+                return answer;
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_lookup_outlives_its_attempt_and_its_addresses_outlive_dns() {
+        let (resolver, host) = (Resolver::new(scripted_lookup), Host::new("zk", 2181));
+        let resolve =
+            async || resolver.resolve(&host, Duration::from_millis(8)).await.map_err(|e| e.to_string());
+        let answer = async |result| {
+            let mut name = resolver.refresh("zk");
+            *ANSWER.lock() = Some(result);
+            name.wait_for(|name| !name.is_refreshing).await.unwrap();
+        };
+        let at = |port| vec![SocketAddr::from(([127, 0, 0, 9], port))];
+        assert!(resolve().await.unwrap_err().ends_with("DNS has not answered yet"));
+        answer(Ok(at(0))).await;
+        assert_eq!(resolve().await, Ok(at(2181)));
+        answer(Err(io::ErrorKind::TimedOut.into())).await;
+        assert_eq!(resolve().await, Ok(at(2181)));
+        answer(Err(io::Error::new(io::ErrorKind::NotFound, "gone"))).await;
+        assert!(resolve().await.unwrap_err().ends_with("gone"));
+        answer(Ok(at(0))).await;
+    }
+}
