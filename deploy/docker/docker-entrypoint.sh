@@ -16,7 +16,7 @@ fail() {
 }
 
 # The variable, the key and the default of each setting.
-variables=(TICK_TIME:tickTime:2000 INIT_LIMIT:initLimit:5 SYNC_LIMIT:syncLimit:2 LEADER_TIMEOUT:leaderTimeout:1000
+variables=(TICK_TIME:tickTime:2000 INIT_LIMIT:initLimit:5 SYNC_LIMIT:syncLimit:2 LEADER_TIMEOUT:leaderTimeout:2500
     MAX_CLIENT_CNXNS:maxClientCnxns:60 AUTOPURGE_SNAPRETAINCOUNT:autopurge.snapRetainCount:3
     AUTOPURGE_PURGEINTERVAL:autopurge.purgeInterval:0 STANDALONE_ENABLED:standaloneEnabled:true
     ADMINSERVER_ENABLED:admin.enableServer:true 4LW_COMMANDS_WHITELIST:4lw.commands.whitelist:)

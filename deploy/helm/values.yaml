@@ -1,4 +1,4 @@
-# Required: an image built from deploy/docker/Dockerfile, such as registry.example.com/zk-server:0.1.3.
+# Required: an image built from deploy/docker/Dockerfile, such as registry.example.com/zk-server:0.1.4.
 image: ""
 imagePullSecrets: []
 # Names the objects instead of the release name, as a subchart needs. Cannot be changed after the installation.
@@ -15,7 +15,7 @@ config:
   tickTime: 2000
   initLimit: 10
   syncLimit: 5
-  leaderTimeout: 1000
+  leaderTimeout: 2500
   maxClientCnxns: 60
   autopurge.purgeInterval: 1
   autopurge.snapRetainCount: 5

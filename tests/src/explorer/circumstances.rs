@@ -4,10 +4,10 @@
 
 use fastrand::Rng;
 use zk_proto::{Acl, Perms};
-use zk_server::config::ServerConfig;
 
 use super::models::Recipe;
 use super::plan::{FaultRates, Plan};
+use crate::sim::script::default_leader_timeout_ms;
 use crate::sim::{Faults as ServerFaults, SECOND};
 
 /// What surrounds a directory whose sequence numbers run out.
@@ -109,15 +109,6 @@ fn survivable(mut plan: Plan) -> Plan {
     (servers.tick_ms, servers.init_limit, servers.sync_limit) = (TICK_MS, 10, 5);
     servers.leader_timeout_ms = default_leader_timeout_ms(TICK_MS);
     plan
-}
-
-fn default_leader_timeout_ms(tick_ms: u64) -> Option<u32> {
-    let config = ServerConfig::builder().data_dir("unused").server_id(1).set("tickTime", tick_ms);
-    let config = config.set("initLimit", 10).set("syncLimit", 5);
-    let config = (1..=3).fold(config, |config, id| {
-        config.set(&format!("server.{id}"), format!("10.0.0.{id}:2888:3888;2181"))
-    });
-    config.build().expect("a valid configuration").leader_timeout_ms
 }
 
 impl Recipe {

@@ -300,6 +300,7 @@ impl Simulation {
         let now = self.nodes[node].clock(self.now);
         let options = self.replica_options(node, now);
         let mut replica = Replica::new(shared.clone(), options, now);
+        replica.set_closes_one_at_a_time(self.params.closes_one_at_a_time);
         replica.set_tree_limit(self.params.max_tree_bytes);
         shared.watches.lock().set_session_limit(self.params.watch_bytes_per_session);
         let (mut ensemble, mut last_seen) = (self.initial_ensemble(), None);

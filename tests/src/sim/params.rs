@@ -206,6 +206,8 @@ pub struct Params {
     pub reconfig_enabled: bool,
     /// The nodes with `holdConnections=false`. As leaders they record no session moves, like Apache's servers.
     pub nodes_without_hold: Vec<usize>,
+    /// Sessions are closed in the smallest possible steps.
+    pub closes_one_at_a_time: bool,
     /// `leaderTimeout`.
     pub leader_timeout_ms: Option<u32>,
     /// `safeBootstrap`.
@@ -268,6 +270,7 @@ impl Params {
             groups: false,
             reconfig_enabled: false,
             nodes_without_hold: Vec::new(),
+            closes_one_at_a_time: false,
             leader_timeout_ms: None,
             safe_bootstrap: false,
             max_tree_bytes: None,
@@ -341,6 +344,8 @@ impl Params {
             params.nodes_without_hold = (0..params.servers()).filter(|_| rng.bool()).collect();
         }
         params.leader_timeout_ms = (rng.u8(0..3) == 0).then_some(1000);
+        // This draws nothing, so that the regression seeds keep their meaning.
+        params.closes_one_at_a_time = rng.get_seed().is_multiple_of(3);
         match rng.u8(0..5) {
             0 => params.into_uneven(rng),
             1 | 2 => Params { hardware: Some(Hardware::random(params.servers(), rng)), ..params },

@@ -5,6 +5,8 @@
 //! COMMIT, INFORM and SYNC against its head only. This module keeps such a queue for every quorum connection.
 //! A reply that is missing or out of order leaves its request in the queue, where the next SYNC or the check
 //! at the end of the run finds it.
+//!
+//! A closeSession that waits for its turn is answered later, but only to a learner that is not Apache's.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,12 +28,21 @@ pub(super) struct ReplyOrder {
     /// The request that each uncommitted proposal answers, by zxid.
     proposed: BTreeMap<i64, Forwarded>,
     buffer: BytesMut,
+    /// The closeSession requests, if they may be answered in any order.
+    closes: Option<Vec<Forwarded>>,
 }
 
 impl ReplyOrder {
+    pub fn new(closes_may_wait: bool) -> Self {
+        ReplyOrder { closes: closes_may_wait.then(Vec::new), ..ReplyOrder::default() }
+    }
+
     pub fn learner_sent(&mut self, packet: QuorumPacket) {
         if let Ok(ToLeader::Request { session, cxid, op, .. }) = ToLeader::try_from(packet) {
             let write = Forwarded::Write { session: session.0, cxid };
+            if let Some(closes) = self.closes.as_mut().filter(|_| op == OpCode::CloseSession as i32) {
+                return closes.push(write);
+            }
             self.queue.push_back(if op == OpCode::Sync as i32 { Forwarded::Sync } else { write });
         }
     }
@@ -53,6 +64,7 @@ impl ReplyOrder {
                 ToLearner::Sync => Some(Forwarded::Sync),
                 _ => continue,
             };
+            self.closes.iter_mut().for_each(|closes| closes.retain(|close| Some(*close) != reply));
             if self.queue.front() == reply.as_ref() {
                 self.queue.pop_front();
             } else if reply == Some(Forwarded::Sync) {
@@ -64,7 +76,11 @@ impl ReplyOrder {
 
     /// Fails if a request is still waiting for its reply.
     pub fn check_all_replied(&self) -> Result<(), String> {
-        self.queue.front().map_or(Ok(()), |request| Err(format!("reply order: no reply to {request:?}")))
+        self.queue
+            .iter()
+            .chain(self.closes.iter().flatten())
+            .next()
+            .map_or(Ok(()), |request| Err(format!("reply order: no reply to {request:?}")))
     }
 }
 

@@ -467,3 +467,14 @@ pub fn create(path: &str) -> Request<'static> {
         ttl_ms: 0,
     })
 }
+
+/// The `leaderTimeout` of a configuration that does not set it.
+pub fn default_leader_timeout_ms(tick_ms: u64) -> Option<u32> {
+    let config =
+        zk_server::config::ServerConfig::builder().data_dir("unused").server_id(1).set("tickTime", tick_ms);
+    let config = config.set("initLimit", 10).set("syncLimit", 5);
+    let config = (1..=3).fold(config, |config, id| {
+        config.set(&format!("server.{id}"), format!("10.0.0.{id}:2888:3888;2181"))
+    });
+    config.build().expect("a valid configuration").leader_timeout_ms
+}

@@ -6,7 +6,7 @@ use zk_proto::{ErrorCode, Request};
 use zk_server::member::PeerPort;
 use zk_server::zab::ServerId;
 use zk_server::zab::leader::HandoverRefusal;
-use zk_tests::sim::script::{Connection, Outcome, create, leave, scripted};
+use zk_tests::sim::script::{Connection, Outcome, create, default_leader_timeout_ms, leave, scripted};
 use zk_tests::sim::{Faults, Params, Quirk, SECOND, Simulation, Tracing, Violation, run};
 
 use crate::scenarios::{assert_nodes, run_scenario};
@@ -539,5 +539,56 @@ fn a_winner_that_yields_does_not_stand_against_the_better_one() {
         assert_eq!(sim.leader_server(), None, "server 3 has won again");
         hold_votes(sim, 4, &[1, 2], false);
         sim.wait_until("server 4 leads", |sim| sim.is_leader(4))
+    });
+}
+
+fn with_defaults() -> Params {
+    Params { leader_timeout_ms: default_leader_timeout_ms(2000), ..with_leader_timeout() }
+}
+
+#[test]
+fn pauses_of_two_seconds_cause_no_election_while_one_member_is_down() {
+    for paused in [2, 3] {
+        with_three_servers(with_defaults(), |sim| {
+            sim.kill(&[1]);
+            for phase_ms in (0..500).step_by(50) {
+                sim.wait_ms(1000 + phase_ms)?;
+                sim.set_paused(paused, true);
+                sim.wait_ms(2000)?;
+                sim.set_paused(paused, false);
+            }
+            sim.start_servers(&[1])?;
+            assert_eq!(sim.epochs(), 1);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn the_connection_of_a_10_s_session_is_held_while_a_frozen_leader_is_replaced() {
+    with_three_servers(with_defaults(), |sim| {
+        let mut connection = sim.connect_with_timeout(1, 10_000)?;
+        sim.set_paused(3, true);
+        sim.send_request(&mut connection, &create("/a"));
+        assert_eq!(reply(sim, &connection)?, Some(ErrorCode::OK));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_leader_that_was_replaced_during_a_pause_keeps_its_clients() {
+    with_three_servers(with_defaults(), |sim| {
+        let mut connections = [sim.connect_to(3)?, sim.connect_to(1)?];
+        sim.set_paused(3, true);
+        for (connection, path) in connections.iter_mut().zip(["/own", "/forwarded"]) {
+            sim.send_request(connection, &create(path));
+        }
+        sim.wait_ms(3500)?;
+        sim.set_paused(3, false);
+        for connection in &connections {
+            assert_eq!(reply(sim, connection)?, Some(ErrorCode::OK));
+        }
+        assert_eq!(sim.epochs(), 2);
+        Ok(())
     });
 }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use zk_proto::{ErrorCode, Request};
 use zk_server::member::PeerPort;
 use zk_test_support::wire::{Reply, set};
-use zk_tests::sim::script::{Connection, Outcome, create, scripted};
+use zk_tests::sim::script::{Connection, Outcome, create, default_leader_timeout_ms, scripted};
 use zk_tests::sim::{Hardware, MS, Micros, Params, Quirk, SECOND, Simulation, Tracing, Violation, run};
 
 use crate::scenarios::run_scenario;
@@ -260,7 +260,7 @@ fn a_follower_applies_at_most_64_mib_that_its_log_lacks_and_then_catches_up() {
 
 #[test]
 fn a_short_pause_of_the_leader_causes_no_election_while_all_disks_hang() {
-    with_servers(with_leader_timeout(ensemble(3, 0)), |sim| {
+    with_servers(Params { leader_timeout_ms: default_leader_timeout_ms(2000), ..ensemble(3, 0) }, |sim| {
         let (mut client, epochs) = (sim.connect_with_timeout(1, 30_000)?, sim.epochs());
         (1..=3).for_each(|server| sim.stall_disk_for_ms(server, 6000));
         sim.send_request(&mut client, &create("/pending"));

@@ -43,6 +43,9 @@ pub enum Broken {
     /// The logs cannot be read.
     #[error(transparent)]
     Io(#[from] IoError),
+    /// Finding the zxid would delay the writes to the log for too long.
+    #[error("zxid {0} is too far from a known position in the log")]
+    TooFar(Zxid),
 }
 
 /// Why the history cannot be truncated. Nothing was changed; the member needs a snapshot from its leader.

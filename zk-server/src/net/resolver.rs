@@ -1,9 +1,11 @@
 //! Host name resolution. A lookup can block for seconds, so event loops use [`Resolver::resolve_in_background`].
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
+
+use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType};
 
 type LookupFn = dyn Fn(&str, u16) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
@@ -23,15 +25,22 @@ impl Resolver {
     /// # Errors
     /// `NotFound`, with a message that names the host and the cause.
     pub(crate) fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        self.look_up(host, port).map_err(|error| io::Error::new(io::ErrorKind::NotFound, error.to_string()))
+    }
+
+    /// Like [`Resolver::resolve`], but the error is `NotFound` only if the name is known to have no address.
+    pub(super) fn look_up(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         if let Ok(ip) = host.parse::<IpAddr>() {
             return Ok(vec![SocketAddr::new(ip, port)]);
         }
-        let failed = |cause: String| {
-            io::Error::new(io::ErrorKind::NotFound, format!("cannot resolve {host}: {cause}"))
-        };
-        let mut addresses = (self.0)(host, port).map_err(|error| failed(error.to_string()))?;
+        let failed = |kind, cause: String| io::Error::new(kind, format!("cannot resolve {host}: {cause}"));
+        let mut addresses = (self.0)(host, port).map_err(|error| failed(error.kind(), error.to_string()))?;
         addresses.sort_by_key(SocketAddr::is_ipv6);
-        if addresses.is_empty() { Err(failed("the name has no address".into())) } else { Ok(addresses) }
+        if addresses.is_empty() {
+            Err(failed(io::ErrorKind::NotFound, "the name has no address".into()))
+        } else {
+            Ok(addresses)
+        }
     }
 
     /// Runs [`Resolver::resolve`] without blocking. The channel disconnects if no thread can be started.
@@ -55,7 +64,16 @@ impl Resolver {
 
 impl Default for Resolver {
     fn default() -> Self {
-        Resolver::new(|host, port| Ok((host, port).to_socket_addrs()?.collect()))
+        Resolver::new(|host, port| {
+            let hints = AddrInfoHints { socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
+            match dns_lookup::getaddrinfo(Some(host), Some(&port.to_string()), Some(hints)) {
+                Ok(found) => found.map(|info| Ok(info?.sockaddr)).collect(),
+                Err(error) if matches!(error.kind(), LookupErrorKind::NoName | LookupErrorKind::NoData) => {
+                    Err(io::Error::new(io::ErrorKind::NotFound, io::Error::from(error)))
+                }
+                Err(error) => Err(error.into()),
+            }
+        })
     }
 }
 

@@ -12,7 +12,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use socket2::Socket;
 
-use super::{HostInfo, ProcessUsage};
+use super::{HostInfo, ProcessUsage, cgroup};
 
 /// The most buffers that the kernel accepts in one call.
 const IOV_MAX: usize = 1024;
@@ -57,6 +57,11 @@ pub(crate) fn disable_direct_io(file: &File) -> io::Result<()> {
 /// Fails the connection when sent data stays unacknowledged for `timeout`.
 pub(crate) fn set_dead_peer_timeout(socket: &Socket, timeout: Duration) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(timeout))
+}
+
+/// Makes writes block once this many bytes wait for the peer's window. Bytes in flight do not count.
+pub(crate) fn limit_unsent_bytes(socket: &Socket, bytes: u32) -> io::Result<()> {
+    socket.set_tcp_notsent_lowat(bytes)
 }
 
 /// Allocates 2 MiB that are never freed, as one transparent huge page if the kernel has one.
@@ -133,12 +138,11 @@ pub(crate) fn host_info() -> HostInfo {
 /// The memory that this process may use: the least of the machine's, its cgroups' limits and its resource limits.
 pub(crate) fn memory_limit() -> Option<u64> {
     use rustix::process::{Resource, getrlimit};
-    let read = |path: &Path| std::fs::read_to_string(path).ok();
-    let machine = size_field(&read(Path::new("/proc/meminfo")).unwrap_or_default(), "MemTotal:");
+    let machine = size_field(&read_text(Path::new("/proc/meminfo")).unwrap_or_default(), "MemTotal:");
     // These count address space, of which thread stacks and the allocator reserve this much without using it.
     let usable = |limit: u64| limit - (160 << 20).min(limit / 4 * 3);
     let limits = [Resource::As, Resource::Data].map(|resource| getrlimit(resource).current.map(usable));
-    [machine, cgroup_memory_limit(read)].into_iter().chain(limits).flatten().min()
+    [machine, cgroup::memory_limit(read_text)].into_iter().chain(limits).flatten().min()
 }
 
 /// Restarts the program with one arena of the C library's allocator if its address space is limited. Each thread would
@@ -153,23 +157,13 @@ pub(crate) fn exec_with_one_malloc_arena() -> std::io::Result<()> {
     Err(super::exec(command.args(std::env::args_os().skip(1)).env(VARIABLE, "1")))
 }
 
-/// The lowest limit of this process's cgroup and its ancestors, in either version of the hierarchy. In a container,
-/// the process's own group may be mounted as the root.
-pub(super) fn cgroup_memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let groups = read(Path::new("/proc/self/cgroup"))?;
-    let limits = groups.lines().filter_map(|line| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let (mount, file) = match controllers {
-            "" => ("/sys/fs/cgroup", "memory.max"),
-            _ if controllers.split(',').any(|name| name == "memory") => {
-                ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
-            }
-            _ => return None,
-        };
-        let groups = Path::new(group.trim_start_matches('/')).ancestors();
-        groups.filter_map(|group| read(&Path::new(mount).join(group).join(file))?.trim().parse().ok()).min()
-    });
-    limits.min()
+/// The kernel's memory that counts against the limit of this process's cgroup.
+pub(crate) fn kernel_memory() -> u64 {
+    cgroup::kernel_memory(read_text).unwrap_or(0)
+}
+
+fn read_text(path: &Path) -> Option<String> {
+    std::fs::read_to_string(path).ok()
 }
 
 /// The value in bytes of a line such as `VmRSS:  12 kB`.

@@ -13,6 +13,8 @@ use std::time::Duration;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod anonymous_file;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
+mod cgroup;
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;
 pub(crate) mod logging;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]

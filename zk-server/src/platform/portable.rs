@@ -134,6 +134,18 @@ pub(crate) fn memory_limit() -> Option<u64> {
     Some(host_info().total_memory_bytes).filter(|bytes| *bytes > 0)
 }
 
+/// Only cgroups charge it to a process.
+#[cfg_attr(test, allow(dead_code))]
+pub(crate) fn kernel_memory() -> u64 {
+    0
+}
+
+/// Only cgroups need it.
+#[cfg_attr(test, allow(dead_code))]
+pub(crate) fn limit_unsent_bytes(_: &Socket, _: u32) -> io::Result<()> {
+    Ok(())
+}
+
 /// Only the C library of Linux needs it.
 #[cfg_attr(test, allow(dead_code))]
 pub(crate) fn exec_with_one_malloc_arena() -> std::io::Result<()> {

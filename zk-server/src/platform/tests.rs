@@ -107,23 +107,3 @@ fn ctrl_c_is_delivered() {
     signal_hook::low_level::raise(signal).unwrap();
     assert_eq!((active.next(), fallback.next()), (Some(signal), Some(signal)));
 }
-
-#[cfg(all(target_os = "linux", not(feature = "portable")))]
-#[test]
-fn the_memory_limit_is_the_lowest_of_the_enclosing_cgroups() {
-    let limit = |groups: &str, files: &[(&str, &str)]| {
-        super::linux::cgroup_memory_limit(|path| {
-            let files = files.iter().copied().chain([("/proc/self/cgroup", groups)]);
-            files
-                .into_iter()
-                .find(|(name, _)| path == std::path::Path::new(name))
-                .map(|(_, text)| text.to_owned())
-        })
-    };
-    let nested = [("/sys/fs/cgroup/a/b/memory.max", "max\n"), ("/sys/fs/cgroup/a/memory.max", "4096\n")];
-    assert_eq!(limit("0::/a/b\n", &nested), Some(4096));
-    assert_eq!(limit("0::/other\n", &nested), None);
-    assert_eq!(limit("0::/\n", &[("/sys/fs/cgroup/memory.max", "8192\n")]), Some(8192));
-    let own_group_as_root = [("/sys/fs/cgroup/memory/memory.limit_in_bytes", "1024\n")];
-    assert_eq!(limit("5:cpu:/x\n4:memory:/docker/abc\n0::/\n", &own_group_as_root), Some(1024));
-}

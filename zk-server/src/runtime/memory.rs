@@ -1,4 +1,4 @@
-//! Divides the process's memory: fixed limits for the data, and whatever the data leaves for the buffers.
+//! Divides the process's memory: limits for the data, and whatever the data leaves for the buffers.
 
 use std::sync::Arc;
 
@@ -11,8 +11,9 @@ use crate::platform;
 /// Memory that the data leaves for buffers and the program itself, but at most half of all memory.
 const WORKING_BYTES: u64 = 192 << 20;
 
-/// The tree's default share of the memory for data.
+/// The default shares of the memory for data.
 const TREE_PERCENT: u64 = 70;
+const WATCH_PERCENT: u64 = 15;
 
 /// The time between two measurements of the process.
 const MEASURE_INTERVAL_MS: u64 = 20;
@@ -21,7 +22,7 @@ const MEASURE_INTERVAL_MS: u64 = 20;
 const CONNECTION_BYTES: u64 = 2 << 10;
 const TLS_CONNECTION_BYTES: u64 = 16 << 10;
 
-/// The limits that do not change while the server runs. `None` means no limit.
+/// The limits that follow from the memory and the settings. `None` means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MemoryLimits {
     /// What the process may use.
@@ -37,10 +38,16 @@ pub(crate) struct MemoryLimits {
 impl MemoryLimits {
     /// `memory` is `None` if the system does not report it.
     pub(crate) fn new(config: &ServerConfig, memory: Option<u64>) -> Self {
+        Self::beside_tree(config, memory, u64::MAX)
+    }
+
+    /// The limits while the tree takes `tree_bytes`. By default, the watches may borrow half of what it leaves of its share.
+    pub(crate) fn beside_tree(config: &ServerConfig, memory: Option<u64>, tree_bytes: u64) -> Self {
         let share = |percent: u64| memory.map(|all| (all - working_bytes(all)) / 100 * percent);
         let limit =
             |setting: Option<u64>, default: Option<u64>| setting.or(default).filter(|bytes| *bytes > 0);
-        let server = limit(config.max_watch_bytes, share(15));
+        let borrowed = share(TREE_PERCENT).unwrap_or(0).saturating_sub(tree_bytes) / 2;
+        let server = limit(config.max_watch_bytes, share(WATCH_PERCENT).map(|own| own + borrowed));
         let session = limit(config.max_session_watch_bytes, server.map(|bytes| bytes / 2));
         let tree = limit(config.max_tree_bytes, share(TREE_PERCENT));
         MemoryLimits {
@@ -103,18 +110,24 @@ fn headroom(total: u64) -> u64 {
 pub(crate) struct MemoryMonitor {
     shared: Arc<Shared>,
     limits: MemoryLimits,
+    /// What the kernel holds for this process, and charges to the same limit.
+    kernel_bytes: u64,
     next_ms: u64,
 }
 
 impl MemoryMonitor {
-    pub(crate) fn new(shared: Arc<Shared>, limits: MemoryLimits) -> Self {
-        MemoryMonitor { shared, limits, next_ms: 0 }
+    pub(crate) fn new(shared: Arc<Shared>, limits: MemoryLimits, kernel_bytes: u64) -> Self {
+        MemoryMonitor { shared, limits, kernel_bytes, next_ms: 0 }
+    }
+
+    pub(crate) fn total(&self) -> Option<u64> {
+        self.limits.total
     }
 
     pub(crate) fn measure_if_due(&mut self, now_ms: u64) {
         if let Some(total) = self.limits.total.filter(|_| now_ms >= self.next_ms) {
             self.next_ms = now_ms + MEASURE_INTERVAL_MS;
-            let used = platform::memory_in_use().unwrap_or(0);
+            let used = platform::memory_in_use().unwrap_or(0) + self.kernel_bytes;
             divide(&self.shared.budget, total, self.limits.history as u64, used);
         }
     }
@@ -161,6 +174,13 @@ mod tests {
         for tree in [7, 224, 7000] {
             assert_eq!(limits(Some(memory_for_tree(tree * MIB).div_ceil(MIB)), &[])[0], Some(tree));
         }
+    }
+
+    #[test]
+    fn watches_borrow_from_a_small_tree() {
+        let config = ServerConfig::builder().data_dir("data").client_port(0).build().unwrap();
+        let limits = |tree_mib| MemoryLimits::beside_tree(&config, Some(512 * MIB), tree_mib * MIB);
+        assert_eq!([0, 124, 300].map(|mib| limits(mib).watches.server.unwrap().div_ceil(MIB)), [160, 98, 48]);
     }
 
     #[test]

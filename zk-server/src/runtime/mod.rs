@@ -2,6 +2,7 @@
 
 pub(crate) mod core;
 pub(crate) mod descriptors;
+pub(crate) mod engine_thread;
 pub(crate) mod housekeeping;
 pub(crate) mod memory;
 pub(crate) mod options;

@@ -10,6 +10,7 @@ use crate::config::{
 use crate::disk::storage::{Compression, LogOptions, RecoveryOptions, SnapshotOptions};
 use crate::engine::auth::{self, Providers, SuperDigest};
 use crate::engine::member::MemberOptions;
+use crate::engine::member::RETRY_MAX_MS;
 use crate::engine::replica::ReplicaOptions;
 use crate::engine::replica::prepare::PrepareOptions;
 use crate::engine::session::{Passwords, SessionIdGenerator, TimeoutLimits};
@@ -314,7 +315,7 @@ pub(crate) fn peers(
         stream: StreamOptions { data_bytes_max, node_bytes_max: data_bytes_max, tree_seed: seed },
         keep_alive: quorum.election_tcp_keep_alive,
         silence_ms: u64::from(quorum.election_read_timeout_ms),
-        retry_after: config.leader_timeout_ms.map(|ms| Duration::from_millis(ms.into())),
+        retry_after: config.leader_timeout_ms.map(|ms| Duration::from_millis(ms.min(RETRY_MAX_MS).into())),
         tls,
         sasl: config.sasl.quorum.as_ref().map(|sasl| PeerSasl {
             config: sasl.clone(),

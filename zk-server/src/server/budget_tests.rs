@@ -4,7 +4,7 @@ use std::io::Write;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use zk_proto::{AddWatchMode, ErrorCode, MultiOp, OpCode, Request, xid};
+use zk_proto::{AddWatchMode, ErrorCode, MultiOp, OpCode, Request, confirmation, xid};
 use zk_test_support::wait_until;
 use zk_test_support::wire::{Session, Wire, auth, body, encode, encode_connect, get, new_session, set};
 
@@ -252,4 +252,27 @@ fn writes_that_are_slowed_down_do_not_keep_the_session_of_a_silent_client() {
     bystander.set("/small", b"", -1).ok();
     frozen.wire.pipeline(&vec![set("/small", b""); 1000]);
     wait_until("the session expires", || bystander.exists("/lock", false).err == ErrorCode::NO_NODE);
+}
+
+#[test]
+fn a_lease_is_confirmed_while_the_writes_before_its_ping_are_slowed_down() {
+    let (server, mut holder) = server(8 * MIB);
+    budget(&server).disk_rate.set(100);
+    wait_until("writes are slowed down", || budget(&server).write_rate.get() == 100);
+    holder.wire.pipeline(&vec![set("/small", &[0; 3000]); 64]);
+    let mut ping = Vec::new();
+    confirmation::encode_request(1, &mut ping);
+    holder.wire.send_raw(&encode(xid::PING, OpCode::Ping, &ping));
+    let written = (0..5).position(|_| holder.wire.reply().xid == confirmation::XID).expect("a confirmation");
+    budget(&server).disk_rate.set(u64::MAX);
+    (written..64).for_each(|_| _ = holder.wire.reply().ok());
+    assert_eq!(holder.wire.reply().xid, xid::PING);
+}
+
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+#[test]
+fn unread_replies_wait_in_the_budget_and_not_in_the_kernel() {
+    let (server, mut reader) = server(8 * MIB);
+    reader.wire.pipeline(&[get("/large", false)]);
+    wait_until("the reply is charged", || server.state.net.buffers.total() > MIB / 2);
 }

@@ -18,7 +18,6 @@ use crate::model::epoch_gap::EpochGap;
 use crate::net::peer::{PeerNet, PeerOptions};
 use crate::runtime::core::peers::{self, PeerParts};
 use crate::runtime::descriptors::ConnectionBudget;
-use crate::runtime::memory::MemoryLimits;
 use crate::runtime::options;
 use crate::runtime::snapshots::SnapshotGate;
 use crate::runtime::state::State;
@@ -54,12 +53,10 @@ impl MemberSetup {
         config: &ServerConfig,
         replica: Replica,
         disk: &mut Disk,
-        memory: MemoryLimits,
         seed: u64,
     ) -> Result<Member, DiskError> {
         let store = disk.store.as_ref().expect("recovery opens the store of a member");
-        let mut options = options::member(config, &self.quorum, self.me, &self.this, seed);
-        options.leader.backlog_bytes_max = memory.backlog;
+        let options = options::member(config, &self.quorum, self.me, &self.this, seed);
         let (mut ensemble, mut last_seen) = (Ensemble::from(self.quorum.membership.clone()), None);
         if self.quorum.reconfig_enabled {
             let files = self.files.insert(match &self.quorum.config_file {
@@ -91,7 +88,6 @@ impl MemberSetup {
         )
         .with_held_connections(config.hold_connections)
         .with_leader_timeout(config.leader_timeout_ms)
-        .with_buffer_limit(memory.history)
         .with_safe_bootstrap(config.safe_bootstrap)
         .with_gaps(gaps))
     }

@@ -85,6 +85,7 @@ pub struct Server {
 /// The threads and locks to release at shutdown.
 #[derive(Debug, Default)]
 struct Threads {
+    engine: Option<JoinHandle<()>>,
     io: Vec<JoinHandle<()>>,
     /// The snapshot and housekeeping threads.
     disk: Vec<JoinHandle<()>>,
@@ -246,7 +247,7 @@ impl Drop for Server {
 
 /// Stops and joins all threads. Idempotent.
 fn stop(state: &State, threads: Threads, drain: bool) {
-    let Threads { io, disk, words, http, peers, lock } = threads;
+    let Threads { io, engine, disk, words, http, peers, lock } = threads;
     if drain && !io.is_empty() {
         handover::before_shutdown(state);
     }
@@ -270,6 +271,6 @@ fn stop(state: &State, threads: Threads, drain: bool) {
         log.shutdown();
     }
     state.housekeeping.iter().for_each(|housekeeping| housekeeping.wake());
-    disk.into_iter().chain(words).for_each(join);
+    disk.into_iter().chain(words).chain(engine).for_each(join);
     drop((http, lock));
 }

@@ -33,7 +33,8 @@ use crate::ops::http_ports;
 use crate::platform::{self, supervisor::Supervisor};
 use crate::runtime::core::{self, Core, Node};
 use crate::runtime::descriptors::ConnectionBudget;
-use crate::runtime::memory::{MemoryLimits, MemoryMonitor};
+use crate::runtime::engine_thread;
+use crate::runtime::memory::MemoryLimits;
 use crate::runtime::options;
 use crate::runtime::snapshots::SnapshotQueue;
 use crate::runtime::state::{State, ToCore};
@@ -117,7 +118,7 @@ fn start_threads(
     let replica = parts.replica(&config, &shared, &providers, disk.as_ref());
     let node = match (&mut member, &mut disk) {
         (Some(setup), Some(disk)) => {
-            let member = setup.build(&config, replica, disk, parts.memory, parts.seed)?;
+            let member = setup.build(&config, replica, disk, parts.seed)?;
             Node::Member(Box::new(member.with_recorder(parts.metrics.recorder())))
         }
         _ => Node::Standalone(Box::new(replica)),
@@ -125,7 +126,8 @@ fn start_threads(
     let (words, word_requests) = sync_channel(WORDS_WAITING_MAX);
     let inboxes: Arc<[Inbox]> = inboxes.into();
     let core = parts.core(node, &inboxes, snapshots.unwrap_or_else(SnapshotQueue::none), on_failure);
-    core.set_memory(MemoryMonitor::new(shared.clone(), parts.memory));
+    let limits = MemoryLimits::beside_tree(&config, parts.available_memory, shared.tree.read().size());
+    core.set_memory(limits, 0);
     let busy_reply = commands::encode(Err(commands::Refusal::busy()));
     let upstream =
         Arc::new(ToCore { core: core.clone(), inboxes, words: Mutex::new(Some(words)), busy_reply });
@@ -161,6 +163,7 @@ fn start_threads(
         server.threads.io.push(state.supervisor.spawn(&format!("zk-io-{index}"), run)?);
     }
     state.core.begin();
+    server.threads.engine = Some(engine_thread::spawn(state.clone(), parts.available_memory)?);
     server.threads.http.attach(&state);
     tracing::info!(
         address = %addresses.0,
@@ -170,7 +173,7 @@ fn start_threads(
         max_connections = state.net.options.max_connections,
         open_file_limit = platform::open_file_limit(),
         max_tree_bytes = parts.memory.tree,
-        max_watch_bytes = parts.memory.watches.server,
+        max_watch_bytes = limits.watches.server,
         ms = started.elapsed().as_millis() as u64,
         "server started"
     );
@@ -200,6 +203,7 @@ struct Startup {
     started: Instant,
     seed: u64,
     io_threads: usize,
+    available_memory: Option<u64>,
     memory: MemoryLimits,
     connections: ConnectionBudget,
     metrics: Metrics,
@@ -210,11 +214,13 @@ impl Startup {
     fn new(config: &ServerConfig, started: Instant, io_threads: Option<usize>) -> Self {
         let io_threads =
             io_threads.or(config.io_threads).unwrap_or_else(spare_cores).clamp(1, IO_THREADS_MAX);
+        let available_memory = platform::memory_limit();
         Startup {
             started,
             seed: RandomState::new().hash_one(()),
             io_threads,
-            memory: MemoryLimits::new(config, platform::memory_limit()),
+            available_memory,
+            memory: MemoryLimits::new(config, available_memory),
             connections: ConnectionBudget::new(
                 platform::open_file_limit(),
                 io_threads,
@@ -232,13 +238,11 @@ impl Startup {
         providers: &Providers,
         disk: Option<&Disk>,
     ) -> Replica {
-        *shared.watches.lock() = WatchTable::with_hash_seed(self.seed).with_limits(self.memory.watches);
+        *shared.watches.lock() = WatchTable::with_hash_seed(self.seed);
         let now = core::now(self.started);
         let options = options::replica(config, providers, self.io_threads, now.wall_ms, self.seed);
         let mut replica = Replica::new(shared.clone(), options, now);
         replica.set_x509_acls(config.x509_in_acls);
-        replica.set_tree_limit(self.memory.tree);
-        shared.budget.tree_capacity.bytes.set(self.memory.tree_capacity().unwrap_or(u64::MAX));
         replica.set_reports_quota(config.refuse_with_quota_exceeded);
         if let Some(Disk { base, replayed, damaged: false, .. }) = disk {
             // Logs without a snapshot are trusted only once, so force a snapshot.

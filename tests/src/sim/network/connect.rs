@@ -88,7 +88,8 @@ impl Simulation {
             Endpoint::new(from, attempt.generation, decoders.0),
             Endpoint::new(to, self.nodes[to].generation, decoders.1),
         ];
-        let conn = self.net.add(Conn { port, ends, replies: ReplyOrder::default() });
+        let replies = ReplyOrder::new(self.params.closes_one_at_a_time && !self.params.observer_masters);
+        let conn = self.net.add(Conn { port, ends, replies });
         self.schedule(0, Event::Arrive { conn, side: Side::Acceptor });
         self.schedule(delay, Event::Dialed { attempt, conn: Some(conn), error: "" });
         Ok(())

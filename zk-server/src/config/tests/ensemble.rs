@@ -298,8 +298,8 @@ fn the_dynamic_file_is_loaded_and_validated() {
 }
 
 #[test]
-fn leader_timeout_defaults_to_half_a_tick_and_at_least_a_second() {
-    for (tick_ms, timeout_ms) in [(100, 1000), (2000, 1000), (6000, 3000)] {
+fn leader_timeout_defaults_to_half_a_tick_and_outlasts_a_pause_of_two_seconds() {
+    for (tick_ms, timeout_ms) in [(100, 2500), (2000, 2500), (6000, 3000)] {
         let fixture = member(&format!("{THREE}tickTime={tick_ms}\n"));
         assert_eq!(fixture.config().leader_timeout_ms, Some(timeout_ms));
         assert_eq!(fixture.warnings(), Vec::<String>::new());

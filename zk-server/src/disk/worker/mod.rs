@@ -251,7 +251,7 @@ impl StorageWorker {
             DiskOp::Barrier(ticket) => DiskDone::Barrier(ticket),
             DiskOp::ReadChain { conn, from, to, bytes_max } => {
                 let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-                DiskDone::Chain { conn, result: self.store.read_chain(from, to, bytes_max) }
+                DiskDone::Chain { conn, result: self.store.read_chain_step(&log, from, to, bytes_max) }
             }
             DiskOp::NoteCommitted(zxid) => {
                 self.store.note_committed(zxid.min(log.last()))?;

@@ -71,3 +71,32 @@ fn links_that_do_not_fit_leave_none_of_the_replaced_history() {
     assert!(!has_waited);
     assert_eq!(fs.list(dir).unwrap().len(), 0);
 }
+
+#[test]
+fn a_diff_is_read_in_bounded_steps_from_anywhere_in_a_long_log() {
+    use crate::disk::storage::member::Broken;
+    use crate::disk::storage::{RecordHeader, record};
+    let dirs = open(&SimDisk::new());
+    let store = StorageWorker::open(&dirs, &RecoveryOptions::default(), 0).unwrap().store;
+    let open_log = |last| TxnLog::in_dirs(&dirs, LogOptions::default(), last);
+    let mut log = open_log(Zxid::ZERO);
+    for zxid in (1..=50).map(Zxid) {
+        let mut bytes = Vec::new();
+        record::frame(&mut bytes, |out| {
+            RecordHeader { client_id: 1, cxid: 1, zxid, time_ms: 1, kind: 5 }.encode(out);
+            out.extend_from_slice(&vec![7; 900_000]);
+        });
+        log.append(&[bytes.into()], zxid, zxid).unwrap();
+    }
+    log.sync().unwrap();
+    let step = |log: &TxnLog, from| {
+        let read = store.read_chain_step(log, Zxid(from), Zxid(50), usize::MAX);
+        read.map(|txns| txns.iter().map(|txn| txn.zxid.0).collect::<Vec<_>>())
+    };
+    assert_eq!(step(&log, 42).unwrap(), [43, 44, 45, 46, 47]);
+    assert_eq!(step(&log, 47).unwrap(), [48, 49, 50]);
+    log.close().unwrap();
+    let restarted = open_log(Zxid(50));
+    assert_eq!(step(&restarted, 2).unwrap(), [3, 4, 5, 6, 7]);
+    assert!(matches!(step(&restarted, 42), Err(Broken::TooFar(_))));
+}

@@ -44,6 +44,9 @@ impl Member {
         {
             self.metrics.ack_received(now, server, Zxid(ack.zxid), &self.history);
         }
+        // An observer master may relay the requests of Apache's observers.
+        let is_extended = matches!(&self.phase, Phase::Leading(leader) if leader.is_extended(conn));
+        self.replica.set_replies_in_order(!is_extended || self.options.observer_master_port.is_some());
         let requests = packets.iter().filter(|packet| packet.kind == kind::REQUEST);
         self.replica.reserve(requests.filter_map(|request| Some(request.data.as_ref()?.len())));
         for packet in packets {

@@ -95,7 +95,7 @@ impl Member {
             return;
         };
         let until_ms = since_ms + REDIAL_TICKS * self.options.leader.tick_ms;
-        let pause_ms = u64::from(timeout_ms) / 4;
+        let pause_ms = u64::from(timeout_ms.min(super::RETRY_MAX_MS)) / 4;
         if (self.voting.redial_ms.max(since_ms + pause_ms)..until_ms).contains(&now.mono_ms) {
             self.voting.redial_ms = now.mono_ms + pause_ms;
             self.drive_connections(now, shell, ConnTable::redial);

@@ -18,7 +18,7 @@
 //! | `succession` | connecting to that voter in advance |
 //! | `confirmations` | proofs of session leases |
 //! | `handover` | passing leadership to another voter |
-//! | `roll_call` | which followers a reconfiguration may rely on |
+//! | `roll_call` | which followers are alive, before a reconfiguration and after a pause |
 //! | `room` | shortages of memory and disk space |
 //! | `aside` | leaving an ensemble whose data does not fit |
 //! | `purge_wait` | holding a leader's packets until a purge has made room |
@@ -54,7 +54,6 @@ mod lost_commits;
 mod metrics;
 mod observer_master;
 mod options;
-mod pauses;
 mod progress;
 mod purge_wait;
 mod roll_call;
@@ -98,6 +97,9 @@ use crate::model::metrics::Recorder;
 /// A longer gap between two ticks is a stall of this process. `leaderTimeout` is then suspended for as long again, so
 /// that what has arrived meanwhile is read first.
 const STALL_MS: u64 = 100;
+
+/// With `leaderTimeout`, attempts to reach the other voters are repeated after that time, or this if it is shorter.
+pub(crate) const RETRY_MAX_MS: u32 = 1000;
 
 /// The member's current role.
 #[derive(Debug)]
@@ -150,7 +152,6 @@ pub struct Member {
     roll_call: roll_call::RollCall,
     /// What this server announces as leader.
     notice: LeaderNotice,
-    pauses: pauses::Pauses,
     ticked_ms: u64,
     progress: Progress,
     /// The latency of the local log.
@@ -207,7 +208,6 @@ impl Member {
                 accepts_local_sessions: replica.has_local_sessions(),
                 ..LeaderNotice::default()
             },
-            pauses: Default::default(),
             ticked_ms: 0,
             progress: Progress::new(mark, last),
             log_timer: AckTimer::default(),
@@ -239,11 +239,12 @@ impl Member {
         self
     }
 
-    /// Limits the bytes of recent transactions that are kept for learners, and of those that wait for the log.
-    pub(crate) fn with_buffer_limit(mut self, bytes: usize) -> Self {
-        self.history.bytes_max = bytes;
-        self.replica.set_log_lag_limit(bytes);
-        self
+    /// Limits the bytes of recent transactions that are kept for learners, and of those that wait for the log. The limit on
+    /// each learner's `backlog` applies from this server's next term.
+    pub(crate) fn set_buffer_limits(&mut self, history: usize, backlog: usize) {
+        self.history.bytes_max = history;
+        self.replica.set_log_lag_limit(history);
+        self.options.leader.backlog_bytes_max = backlog;
     }
 
     /// Starts the first election.
@@ -364,7 +365,11 @@ impl Member {
         self.refresh_reconfig_view(reconfig || self.replica.has_backlog());
         let was_log_full = self.replica.is_log_full();
         // Elections need a finer clock than sessions.
-        if !tick || now.mono_ms >= self.next_replica_tick_ms || self.replica.has_backlog() {
+        if !tick
+            || now.mono_ms >= self.next_replica_tick_ms
+            || self.replica.has_backlog()
+            || self.replica.has_ended_sessions()
+        {
             self.replica.step(now, input, shell);
         }
         if tick && now.mono_ms >= self.next_replica_tick_ms {
@@ -401,9 +406,7 @@ impl Member {
 
     fn tick(&mut self, now: Now, shell: &mut dyn MemberShell) {
         self.metrics.count_digest_mismatches(self.replica.digest_mismatches());
-        let ticked_ms = std::mem::replace(&mut self.ticked_ms, now.mono_ms);
-        let stalled = now.mono_ms > ticked_ms + STALL_MS;
-        self.pauses.observe(now.mono_ms, (stalled && ticked_ms > 0).then(|| now.mono_ms - ticked_ms));
+        let stalled = now.mono_ms > std::mem::replace(&mut self.ticked_ms, now.mono_ms) + STALL_MS;
         self.replica.set_learners_caught_up(match (&self.phase, &self.observers) {
             (Phase::Leading(leader), _) => leader.caught_up_ms(),
             (_, Some(master)) => master.caught_up_ms(),
@@ -429,11 +432,6 @@ impl Member {
                 if stalled {
                     leader.excuse_silence(now.mono_ms + STALL_MS);
                 }
-                let sync_ms = leader.election_sync_ms(now.mono_ms);
-                leader.set_timeout(
-                    now.mono_ms,
-                    self.notice.timeout_ms.map(|ms| self.pauses.timeout_ms(ms, sync_ms)),
-                );
                 leader.tick(now.mono_ms, &mut out);
                 self.run_leader(now, out, shell);
                 self.hand_over_if_needed(now, shell);

@@ -86,7 +86,7 @@ impl Member {
             master.backlog(now.mono_ms, conn, shell.backlog(conn), &mut out);
         }
         if let Phase::Learning(learner) = &self.phase {
-            master.announce_timeout(learner.notice().timeout_ms.map(|ms| self.pauses.timeout_ms(ms, 0)));
+            master.announce_timeout(learner.notice().timeout_ms);
         }
         master.tick(now.mono_ms, &mut out);
         self.run_master(now, out, shell);

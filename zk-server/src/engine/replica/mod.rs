@@ -128,8 +128,11 @@ pub struct Replica {
     /// On a member: closed global sessions whose requests may still be in flight.
     closed: RecentlyClosed,
     learners_caught_up_ms: u64,
-    /// Sessions that have ended, and whose transaction waits for memory.
-    ended: VecDeque<SessionId>,
+    /// Sessions that have ended, and whose transaction waits for its turn. Each has the xid of its closeSession request, if
+    /// that waits too.
+    ended: VecDeque<(SessionId, Option<i32>)>,
+    /// A learner may be Apache's, which expects all replies in the order of its requests.
+    replies_in_order: bool,
     pipeline: Pipeline,
     /// Requests whose outcome depends on other servers.
     waiting: WaitingRequests,
@@ -181,6 +184,7 @@ impl Replica {
             closed: RecentlyClosed::default(),
             learners_caught_up_ms: u64::MAX,
             ended: VecDeque::new(),
+            replies_in_order: true,
             pipeline: Pipeline::new(last),
             waiting: WaitingRequests::default(),
             exchange: Default::default(),
@@ -299,6 +303,10 @@ impl Replica {
                     self.sync(conn, session, xid, bytes(&body));
                 }
                 ItemKind::Read { op: OpCode::CreateSession, body, .. } => preamble = Some(bytes(&body)),
+                // A ping that an I/O thread has found by reading ahead. It is answered in its turn.
+                ItemKind::Read { session, op: OpCode::Check, body, .. } => {
+                    self.request_confirmation(now, conn, session, bytes(&body));
+                }
                 ItemKind::Read { session, xid, op, body, auth } => {
                     if op == OpCode::Sync {
                         // Complete after all earlier writes on any connection. A client that reconnects can then
@@ -351,7 +359,7 @@ impl Replica {
         }
         let (close, with_stat) = (op == OpCode::CloseSession, with_stat(op, body));
         let request = self.admit_write(session, xid, op, body, auth);
-        let origin = if self.waiting.has(conn) {
+        let origin = if self.waiting.has(conn) || close && self.prepare.closes.delays(tree, session.0) {
             let after = self.prepare.last_zxid();
             self.waiting.push(conn, PendingRequest::Write { session, cxid: xid, close, with_stat, after });
             Origin::LookUp
@@ -364,9 +372,12 @@ impl Replica {
     /// Prepares a client's write.
     fn push_write(&mut self, origin: Origin, tree: &Tree, now: Now, request: &WriteRequest<'_>) {
         let WriteRequest { session, cxid, op, .. } = *request;
-        if op == OpCode::CloseSession && self.prepare.closes.refuses(tree, session) {
-            // The reply cannot wait, because an Apache learner expects all replies in the order of its requests.
-            self.ended.push_back(SessionId(session));
+        let is_delayed = op == OpCode::CloseSession && self.prepare.closes.delays(tree, session);
+        let is_forwarded = matches!(origin, Origin::Server);
+        if is_delayed && !(is_forwarded && self.replies_in_order) {
+            return self.ended.push_back((SessionId(session), Some(cxid)));
+        } else if is_delayed && self.prepare.closes.exceeds_limit() {
+            self.ended.push_back((SessionId(session), None));
             self.push(origin, |prepare, out| {
                 Some(prepare.refuse(session, cxid, prepare.refusal(), now, out))
             });
@@ -507,6 +518,7 @@ impl Replica {
         }
         let shared = self.shared.clone();
         let tree = shared.tree.read();
+        self.expiry.learners_reported(self.learners_caught_up_ms, now.mono_ms, self.options.tick_ms);
         let until = self.expiry.tick(now.mono_ms, self.options.tick_ms, self.role == Role::Leading);
         self.touch_waiting_handshakes(now);
         for session in self.sessions.expire_until(until) {

@@ -143,6 +143,7 @@ impl Prepare {
     pub(super) fn restart(&mut self, tree: &Tree) {
         let old = std::mem::replace(self, Prepare::new(self.options.clone(), tree));
         (self.x509_acls, self.closes.limit) = (old.x509_acls, old.closes.limit);
+        self.closes.one_at_a_time = old.closes.one_at_a_time;
         self.limit = old.limit.restarted();
     }
 
@@ -220,10 +221,22 @@ impl Prepare {
 
     /// Closes a session that has expired.
     pub fn expire_session(&mut self, tree: &Tree, session: i64, now: Now, out: &mut Vec<u8>) -> Zxid {
+        self.end_session(tree, session, 0, now, out)
+    }
+
+    /// Closes a session, in reply to the request `cxid`.
+    pub(super) fn end_session(
+        &mut self,
+        tree: &Tree,
+        session: i64,
+        cxid: i32,
+        now: Now,
+        out: &mut Vec<u8>,
+    ) -> Zxid {
         let zxid = self.next();
         let scope = Scope { tree, zxid: zxid.0, time: now.wall_ms, in_multi: false };
         let txn = self.close_session(&scope, session);
-        self.finish(&scope, session, 0, Ok(txn), out);
+        self.finish(&scope, session, cxid, Ok(txn), out);
         zxid
     }
 

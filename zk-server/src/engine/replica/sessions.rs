@@ -132,17 +132,34 @@ impl Replica {
             self.expire_locally(tree, session);
             return;
         }
-        self.ended.push_back(session);
+        self.ended.push_back((session, None));
         self.close_ended(tree, now);
     }
 
-    /// Prepares the transactions of the sessions that have ended, as far as memory allows.
+    /// Makes every session wait for a turn to be closed, for the simulator.
+    #[doc(hidden)]
+    pub fn set_closes_one_at_a_time(&mut self, enabled: bool) {
+        self.prepare.closes.one_at_a_time = enabled;
+    }
+
+    /// Whether sessions wait for their turn to be closed.
+    pub(crate) fn has_ended_sessions(&self) -> bool {
+        !self.ended.is_empty()
+    }
+
+    /// Sets whether the requests that are forwarded next must be answered in their order, even across sessions.
+    pub(crate) fn set_replies_in_order(&mut self, in_order: bool) {
+        self.replies_in_order = in_order;
+    }
+
+    /// Prepares the transactions of the ended sessions whose turn has come.
     pub(super) fn close_ended(&mut self, tree: &Tree, now: Now) {
         while self.decides()
             && !self.prepare.closes.is_full()
-            && let Some(session) = self.ended.pop_front()
+            && let Some((session, cxid)) = self.ended.pop_front()
         {
-            self.push(Origin::Server, |prepare, out| Some(prepare.expire_session(tree, session.0, now, out)));
+            let (origin, cxid) = cxid.map_or((Origin::Server, 0), |cxid| (Origin::LookUp, cxid));
+            self.push(origin, |prepare, out| Some(prepare.end_session(tree, session.0, cxid, now, out)));
         }
     }
 }

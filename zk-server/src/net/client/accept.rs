@@ -15,7 +15,7 @@ use socket2::SockRef;
 use super::Net;
 use super::client_limits::ClientHost;
 use super::fault::FaultLog;
-use super::limits::ACCEPTS_PER_ROUND;
+use super::limits::{ACCEPTS_PER_ROUND, SOCKET_UNSENT_BYTES};
 use super::ports::{ClientPort, ClientPorts, Listeners};
 use crate::model::metrics::{Counter, Recorder};
 use crate::net::listener::{ACCEPT_BACKOFF_MS, is_connection_error};
@@ -72,6 +72,8 @@ impl Acceptor {
                     // The client has already reset the connection.
                     continue;
                 }
+                // A kernel without the option merely buffers more.
+                let _ = crate::platform::limit_unsent_bytes(&SockRef::from(&socket), SOCKET_UNSENT_BYTES);
                 let max_total = net.options.connection_limit(&net.shared.budget);
                 match net.clients.acquire(remote, net.options.max_per_address, max_total) {
                     Ok(host) => accepted.push((

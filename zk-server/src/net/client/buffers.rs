@@ -53,6 +53,12 @@ impl ClientBuffers {
         budget.for_clients().saturating_sub(self.total.get()).saturating_sub(host.charged.load(Relaxed))
     }
 
+    /// The bytes that a connection from `host` may take without need, and without making memory tight.
+    pub(super) fn spare(&self, host: &ClientHost, budget: &Budget) -> usize {
+        usize::try_from(self.room(host, budget).saturating_sub(budget.for_clients() / 4) / 4)
+            .unwrap_or(usize::MAX)
+    }
+
     /// The bytes that this connection may take now. One that has waited too long may exceed the limit, which makes the
     /// largest ones give way.
     #[inline]

@@ -10,7 +10,8 @@ use super::ServingGeneration;
 use super::charge::Charge;
 use super::client_limits::ClientHost;
 use super::limits::{
-    OUTPUT_PAUSE_BYTES, PENDING_COST_MAX, UPKEEP_PENDING_MAX, UPKEEP_PING_BYTES, WRITE_TURN_BYTES,
+    OUTPUT_PAUSE_BYTES, OUTPUT_SENT_BYTES_MAX, PENDING_COST_MAX, UPKEEP_PENDING_MAX, UPKEEP_PING_BYTES,
+    WRITE_TURN_BYTES,
 };
 use super::pending::PendingRequests;
 use super::strain::Strain;
@@ -65,6 +66,8 @@ pub(super) struct Conn {
     pub(super) linger: bool,
     /// Arrived on `secureClientPort`.
     pub(super) secure: bool,
+    /// It has requested a session confirmation.
+    pub(super) renews_lease: bool,
     /// Present while it has a charge, waits or is slowed down.
     strain: Option<Box<Strain>>,
     /// The memory of the identities that it has added.
@@ -195,6 +198,7 @@ impl Conn {
             pending_replies: 0,
             pending_cost: 0,
             largest_write: 0,
+            renews_lease: false,
             strain: None,
             identity_bytes: 0,
             pending_write_bytes: 0,
@@ -333,7 +337,7 @@ impl Conn {
 
     /// Appends output, to be sent by [`Conn::flush`].
     pub(super) fn push(&mut self, bytes: &[u8]) {
-        if self.sent > OUTPUT_PAUSE_BYTES && !bytes.is_empty() {
+        if self.sent > self.unsent().min(OUTPUT_SENT_BYTES_MAX) && !bytes.is_empty() {
             self.output.drain(..self.sent);
             // Only the length is charged.
             self.output.shrink_to(2 * (self.output.len() + bytes.len()));

@@ -53,15 +53,17 @@ pub(super) enum Fault {
         "its requests are held back for lack of disk space or memory, and nothing more has arrived for a session timeout; see docs/reference/limits.md#disconnected-clients"
     )]
     Silent,
-    #[error("memory is short, and its buffers take {bytes} bytes; see docs/reference/limits.md#memory")]
-    Memory { bytes: u64 },
+    #[error(
+        "memory is short, and its buffers take {bytes} bytes of the {limit} for all clients; see docs/reference/limits.md#memory"
+    )]
+    Memory { bytes: u64, limit: u64 },
     #[error("a request of {bytes} bytes does not fit into the server's memory")]
     RequestTooLarge { bytes: u64 },
     #[error(
-        "{setting} is reached, and the watches of session {session} take {bytes} bytes. It expires unless another server \
+        "{setting} is reached at {limit} bytes, and the watches of session {session} take {bytes} bytes. It expires unless another server \
          has room; see docs/reference/limits.md#memory"
     )]
-    Watches { session: SessionId, setting: &'static str, bytes: u64 },
+    Watches { session: SessionId, setting: &'static str, limit: u64, bytes: u64 },
     #[error("session {0} had too many watches for this server")]
     Barred(SessionId),
     #[error("this address opens too many sessions while memory or disk space is short")]

@@ -63,8 +63,15 @@ pub(super) const INLINE_REPLY_BYTES: usize = 256 * 1024;
 /// Bytes written to a connection before the others get a turn.
 pub(super) const WRITE_TURN_BYTES: usize = 2 * INLINE_REPLY_BYTES;
 
-/// A connection's requests are not processed while it has this much unsent output.
-pub(super) const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
+/// A connection's requests are not processed while it has this much unsent output. Its socket is full then, so more
+/// would only take memory.
+pub(super) const OUTPUT_PAUSE_BYTES: usize = 128 << 10;
+
+/// The most output that stays in a connection's buffer after it was sent, to save moving the rest.
+pub(super) const OUTPUT_SENT_BYTES_MAX: usize = 1 << 20;
+
+/// What may wait in a socket for a client that does not read. The kernel would take 4 MiB, and charge them to the cgroup.
+pub(super) const SOCKET_UNSENT_BYTES: u32 = 32 << 10;
 
 /// A connection is closed if another event is due while this many bytes of events are unsent. Replies do not count,
 /// because flow control bounds them.

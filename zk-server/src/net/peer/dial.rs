@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use mio::net::TcpStream;
 
+use super::PeerEvent;
 use super::shared::{Command, Connected, Dial, Shared};
-use super::{PeerEvent, PeerOptions};
 
 /// Maximum number of concurrent dials.
 const DIALS_MAX: usize = 32;
@@ -61,7 +61,7 @@ fn run(shared: &Arc<Shared>, first: Dial) {
 
 /// Connects and starts SASL, which may block on the KDC.
 fn establish(shared: &Shared, dial: &Dial) -> Result<Connected, String> {
-    let (stream, host, remote) = connect(dial, &shared.options)?;
+    let (stream, host, remote) = connect(dial, shared)?;
     let host = dial.name.clone().unwrap_or(host);
     let login = shared.options.sasl.as_ref().map_or(Ok(None), |sasl| sasl.initiate(&host));
     let login = login.map_err(|error| format!("{remote}: {error}"))?;
@@ -73,10 +73,10 @@ fn failed(shared: &Shared, token: u64, reason: String) {
 }
 
 /// Returns the first successful connection with its host name and address, or the error of each address.
-fn connect(dial: &Dial, options: &PeerOptions) -> Result<(TcpStream, String, SocketAddr), String> {
-    let mut failures = Vec::new();
+fn connect(dial: &Dial, shared: &Shared) -> Result<(TcpStream, String, SocketAddr), String> {
+    let (options, mut failures) = (&shared.options, Vec::new());
     for host in &dial.addresses {
-        let addresses = match options.resolver.resolve(&host.host, host.port) {
+        let addresses = match shared.addresses.resolve(&options.resolver, &host.host, host.port) {
             Ok(addresses) => addresses,
             Err(error) => {
                 failures.push(error.to_string());

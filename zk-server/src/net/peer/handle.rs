@@ -48,6 +48,7 @@ impl PeerNet {
             options,
             sockets: Mutex::default(),
             listeners: Mutex::default(),
+            addresses: Default::default(),
             dialer: Mutex::default(),
             stopped: AtomicBool::new(false),
             commands: Mutex::default(),

@@ -15,6 +15,7 @@
 //!
 //! [`transport`] hides TLS, and [`login`] completes SASL before any packet is delivered.
 
+mod addresses;
 mod dial;
 mod event_loop;
 mod handle;
@@ -139,7 +140,7 @@ pub struct PeerOptions {
     pub(crate) tree_capacity: Arc<TreeCapacity>,
     /// A connection fails if sent data stays unacknowledged for this long.
     pub silence_ms: u64,
-    /// `leaderTimeout`. Also limits the silence of an election connection, and the time for one attempt to connect. TCP's
+    /// Set with `leaderTimeout`. Limits the silence of an election connection, and the time for one attempt to connect. TCP's
     /// backoff would otherwise keep the members apart for as long again as a network outage has lasted.
     pub(crate) retry_after: Option<Duration>,
     /// TCP keep-alive, `tcpKeepAlive`.

@@ -25,6 +25,7 @@ pub(super) struct Shared {
     pub(super) options: PeerOptions,
     pub(super) sockets: Mutex<HashMap<PeerConn, Arc<PeerSocket>>>,
     pub(super) listeners: Mutex<Vec<Listener>>,
+    pub(super) addresses: super::addresses::KnownAddresses,
     pub(super) dialer: Mutex<Dialer>,
     pub(super) stopped: AtomicBool,
     pub(super) commands: Mutex<VecDeque<Command>>,

@@ -19,7 +19,7 @@ const DEFAULTS: [(&str, &str); 6] = [
     ("tickTime", "2000"),
     ("initLimit", "20"),
     ("syncLimit", "5"),
-    ("leaderTimeout", "1000"),
+    ("leaderTimeout", "2500"),
     ("maxClientCnxns", "0"),
     ("ioThreads", "1"),
 ];

@@ -1,32 +1,36 @@
 //! Runs the replica and carries out its outputs.
 //!
-//! The replica has no thread of its own. Inputs are queued, and the thread that acquires the replica lock drains the
+//! Inputs are queued, and the thread that acquires the replica lock drains the
 //! queue (flat combining): usually the submitting I/O thread, or the log thread after a sync. A thread that fails to
 //! acquire the lock just returns, because the holder checks the queue again after unlocking.
+//!
+//! Those threads have other duties, so after a [`TURN`] they leave the rest to the [engine thread](super::engine_thread).
 
 pub(crate) mod peers;
+mod shell;
 
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::mpsc::Receiver;
+use std::sync::{Arc, OnceLock};
+use std::thread::Thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use zk_proto::Zxid;
 
+pub(crate) use self::shell::Log;
+use self::shell::ServerShell;
 use super::core::peers::Peers;
-use super::memory::MemoryMonitor;
+use super::memory::{MemoryLimits, MemoryMonitor};
 use super::snapshots::SnapshotQueue;
 use super::space::SpaceMonitor;
-use crate::config::{HostPort, ServerSpec};
-use crate::disk::storage::{FlushHandle, LogThread};
-use crate::engine::member::{self, Dial, DiskOp, Member, MemberShell, Serving};
-use crate::engine::replica::messages::{Input, IoThread, Now, OutboundBatch, Shell, thread_of};
-use crate::engine::replica::{Replica, Shared};
+use crate::disk::storage::LogThread;
+use crate::engine::member::{self, Member, MemberShell, Serving};
+use crate::engine::replica::Replica;
+use crate::engine::replica::messages::{Input, Now, Shell, thread_of};
 use crate::engine::tree::SnapshotPin;
 use crate::engine::zab::PeerConn;
 use crate::model::budget::UNLIMITED;
@@ -37,6 +41,12 @@ use crate::platform::supervisor::Supervisor;
 /// How long a requested snapshot waits for the log to catch up with the tree.
 const SNAPSHOT_LOG_WAIT_MAX: Duration = Duration::from_secs(30);
 
+/// How long a thread processes inputs before it carries out their effects, and lets go.
+const TURN: Duration = Duration::from_millis(10);
+
+/// The peer thread stops reading while this many bytes of its packets are queued.
+const QUEUED_PACKET_BYTES_MAX: usize = 8 << 20;
+
 /// The replica, its lock and its input queue.
 pub(crate) struct Core {
     queue: Mutex<Vec<Event>>,
@@ -44,6 +54,12 @@ pub(crate) struct Core {
     inboxes: Arc<[Inbox]>,
     /// The I/O thread that submitted the latest requests.
     last_submitter: AtomicUsize,
+    engine_thread: OnceLock<Thread>,
+    queued_packet_bytes: AtomicUsize,
+    /// When the last tick was queued.
+    ticked_ms: AtomicU64,
+    /// The server has stopped, or the replica has panicked.
+    closed: AtomicBool,
     standalone: bool,
     started: Instant,
     supervisor: Supervisor,
@@ -75,6 +91,16 @@ enum Event {
     Requests(Input, Instant),
     Member(member::Input),
     Begin,
+}
+
+impl Event {
+    fn packet_bytes(&self) -> usize {
+        let Event::Member(member::Input::Packets { packets, .. }) = self else { return 0 };
+        packets
+            .iter()
+            .map(|packet| size_of_val(packet) + packet.data.as_ref().map_or(0, |data| data.len()))
+            .sum()
+    }
 }
 
 impl Node {
@@ -124,41 +150,6 @@ impl Node {
     }
 }
 
-/// The transaction log.
-pub(crate) enum Log {
-    /// No log: transactions count as durable immediately.
-    Memory,
-    /// On disk.
-    Disk(LogThread),
-    /// The server has stopped.
-    Closed,
-}
-
-/// Carries out the replica's outputs: log writes, replies, snapshots and peer traffic.
-struct ServerShell {
-    shared: Arc<Shared>,
-    log: Log,
-    inboxes: Arc<[Inbox]>,
-    snapshots: SnapshotQueue,
-    space: Option<Arc<SpaceMonitor>>,
-    /// Work for the log thread, in order. Submitted after each batch of inputs.
-    log_work: Vec<LogWork>,
-    /// Work has been submitted, but the log thread has not been woken yet.
-    log_needs_wake: bool,
-    /// The last zxid appended to [`Log::Memory`] that is not yet reported as durable.
-    durable: Option<Zxid>,
-    /// I/O threads to wake after unlocking.
-    to_wake: Vec<IoThread>,
-    /// The other members of the ensemble.
-    peers: Option<Peers>,
-}
-
-enum LogWork {
-    Append { records: Bytes, first: Zxid, last: Zxid },
-    Roll,
-    Disk(DiskOp),
-}
-
 impl Core {
     /// A panic of the replica is reported to `supervisor`.
     pub(crate) fn new(
@@ -185,6 +176,10 @@ impl Core {
             queue: Mutex::default(),
             inboxes,
             last_submitter: AtomicUsize::new(0),
+            engine_thread: OnceLock::new(),
+            queued_packet_bytes: AtomicUsize::new(0),
+            ticked_ms: AtomicU64::new(0),
+            closed: AtomicBool::new(false),
             standalone: matches!(node, Node::Standalone(_)),
             running: Mutex::new(Running {
                 broken: false,
@@ -210,9 +205,38 @@ impl Core {
         self.running.lock().shell.space = Some(space);
     }
 
-    /// Sets the monitor of the process's memory, before [`Core::begin`].
-    pub(crate) fn set_memory(&self, memory: MemoryMonitor) {
-        self.running.lock().memory = Some(memory);
+    /// Applies the limits on memory, of which the kernel takes `kernel_bytes`.
+    pub(crate) fn set_memory(&self, limits: MemoryLimits, kernel_bytes: u64) {
+        let Running { node, shell, memory, .. } = &mut *self.running.lock();
+        let shared = &shell.shared;
+        if memory.as_ref().is_none_or(|memory| memory.total() != limits.total) {
+            node.replica_mut().set_tree_limit(limits.tree);
+            shared.budget.tree_capacity.bytes.set(limits.tree_capacity().unwrap_or(UNLIMITED));
+            if let Node::Member(member) = node {
+                member.set_buffer_limits(limits.history, limits.backlog);
+            }
+        }
+        *memory = Some(MemoryMonitor::new(shared.clone(), limits, kernel_bytes));
+        let mut watches = shared.watches.lock();
+        let refusals = watches.refusals();
+        watches.set_limits(limits.watches);
+        shared.evictions.change(refusals, watches.refusals());
+    }
+
+    /// Makes the calling thread the one that is unparked for the inputs that others leave.
+    pub(crate) fn adopt_current_thread(&self) {
+        self.engine_thread.get_or_init(std::thread::current);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.load(Relaxed)
+    }
+
+    /// Queues a tick for a member that has had none for this long.
+    pub(crate) fn tick_if_overdue(&self, now_ms: u64, interval_ms: u64) {
+        if !self.standalone && now_ms >= self.ticked_ms.load(Relaxed) + interval_ms {
+            self.submit(Input::Tick);
+        }
     }
 
     /// Sets the peer connections, before [`Core::begin`].
@@ -230,6 +254,8 @@ impl Core {
     /// Detaches the log, after which no further write is acknowledged. Shut the returned log down without holding a
     /// lock.
     pub(crate) fn close(&self) -> Log {
+        self.closed.store(true, Relaxed);
+        self.engine_thread.get().into_iter().for_each(Thread::unpark);
         let mut running = self.running.lock();
         running.shell.snapshots.close();
         running.shell.peers = None;
@@ -328,6 +354,10 @@ impl Core {
                 }
                 Event::Requests(input, Instant::now())
             }
+            Input::Tick => {
+                self.ticked_ms.store(self.started.elapsed().as_millis() as u64, Relaxed);
+                Event::Replica(input)
+            }
             _ => Event::Replica(input),
         };
         self.queue.lock().push(event);
@@ -352,8 +382,16 @@ impl Core {
 
     /// Submits network or disk events to an ensemble member.
     pub(crate) fn submit_member(&self, inputs: impl IntoIterator<Item = member::Input>) {
-        self.queue.lock().extend(inputs.into_iter().map(Event::Member));
+        let count = |event: &Event| _ = self.queued_packet_bytes.fetch_add(event.packet_bytes(), Relaxed);
+        self.queue.lock().extend(inputs.into_iter().map(Event::Member).inspect(count));
         self.work();
+    }
+
+    /// Blocks while the member is far behind with the packets of other servers.
+    pub(crate) fn await_room_for_packets(&self) {
+        while self.queued_packet_bytes.load(Relaxed) > QUEUED_PACKET_BYTES_MAX && !self.is_closed() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// Inspects the ensemble member; `None` for a standalone server.
@@ -409,16 +447,23 @@ impl Core {
         self.submit(Input::Tick);
     }
 
-    /// Drains the queue, unless another thread holds the lock and will do so.
+    /// Drains the queue for one turn, unless another thread holds the lock and will do so.
     pub(crate) fn work(&self) {
+        let mut began = None;
         while !self.queue.lock().is_empty() {
+            let now = Instant::now();
+            if let Some(thread) = self.engine_thread.get().filter(|_| now >= *began.get_or_insert(now) + TURN)
+            {
+                return thread.unpark();
+            }
             let Some(mut running) =
                 self.running.try_lock().filter(|running| running.begun && !running.broken)
             else {
                 return;
             };
-            if catch_unwind(AssertUnwindSafe(|| running.work(self))).is_err() {
+            if catch_unwind(AssertUnwindSafe(|| running.work(self, now + TURN))).is_err() {
                 running.broken = true;
+                self.closed.store(true, Relaxed);
                 drop(running);
                 return self.supervisor.fail("the replica panicked");
             }
@@ -449,16 +494,21 @@ impl Running {
         settled && !self.broken && self.node.replica().may_snapshot() && self.shell.snapshots.is_ready()
     }
 
-    fn work(&mut self, core: &Core) {
+    fn work(&mut self, core: &Core, until: Instant) {
         let Running { node, shell, inputs, memory, recorder, .. } = self;
         std::mem::swap(inputs, &mut *core.queue.lock());
         let now = core.now();
         memory.iter_mut().for_each(|memory| memory.measure_if_due(now.mono_ms));
         recorder.summary(Summary::PrepProcessorQueueSize, inputs.len() as u64);
-        for event in inputs.drain(..) {
+        let mut events = inputs.drain(..);
+        while let Some(event) = events.next() {
+            core.queued_packet_bytes.fetch_sub(event.packet_bytes(), Relaxed);
             node.timed_step(now, event, shell, recorder);
             while let Some(zxid) = shell.durable.take() {
                 node.timed_step(now, Event::Replica(Input::Durable(zxid)), shell, recorder);
+            }
+            if events.len() > 0 && Instant::now() >= until {
+                core.queue.lock().splice(..0, &mut events);
             }
         }
         // Send proposals before starting the local log write, so that the two overlap.
@@ -466,196 +516,6 @@ impl Running {
             peers.handle().flush();
         }
         shell.hand_over_log_work();
-    }
-}
-
-impl ServerShell {
-    fn take_waiting_log(&mut self) -> Option<FlushHandle> {
-        match &self.log {
-            Log::Disk(log) if std::mem::take(&mut self.log_needs_wake) => Some(log.starter()),
-            _ => None,
-        }
-    }
-
-    fn hand_over_log_work(&mut self) {
-        self.log_needs_wake |= !self.log_work.is_empty();
-        for work in self.log_work.drain(..) {
-            match (&self.log, work) {
-                (Log::Disk(log), LogWork::Append { records, first, last }) => {
-                    log.submit(records, first, last)
-                }
-                (Log::Disk(log), LogWork::Roll) => log.roll(),
-                (Log::Disk(log), LogWork::Disk(op)) => {
-                    let Some(peers) = &self.peers else { continue };
-                    let space = self.space.clone();
-                    match op {
-                        DiskOp::NoteCommitted(_) => log.run_between_syncs(peers.disk_operation(op, space)),
-                        _ => log.run(peers.disk_operation(op, space)),
-                    }
-                }
-                (Log::Memory | Log::Closed, _) => {}
-            }
-        }
-    }
-}
-
-impl Shell for ServerShell {
-    fn append(&mut self, records: Bytes, first: Zxid, last: Zxid) {
-        if let Some(space) = &self.space {
-            space.appended(records.len());
-        }
-        match self.log {
-            Log::Memory => self.durable = Some(last),
-            Log::Disk(_) => self.log_work.push(LogWork::Append { records, first, last }),
-            // These transactions never become durable, so they are never acknowledged.
-            Log::Closed => {}
-        }
-    }
-
-    fn deliver(&mut self, thread: IoThread, outbound: &mut OutboundBatch) {
-        let Some(inbox) = self.inboxes.get(thread) else { return };
-        self.shared.budget.undelivered_bytes.change(0, outbound.bytes.len() as u64);
-        self.shared.budget.recipient_bytes.change(0, outbound.recipient_bytes());
-        inbox.deliver(outbound);
-        if !self.to_wake.contains(&thread) {
-            self.to_wake.push(thread);
-        }
-    }
-
-    fn disk_is_low(&self) -> bool {
-        self.space.as_ref().is_some_and(|space| space.is_low())
-    }
-
-    fn takes_snapshot(&self) -> bool {
-        matches!(self.log, Log::Disk(_)) && self.snapshots.is_ready() && self.snapshots.waiting == 0
-    }
-
-    fn roll_log(&mut self) {
-        self.log_work.push(LogWork::Roll);
-    }
-
-    fn snapshot(&mut self, pin: Arc<SnapshotPin>) {
-        if matches!(self.log, Log::Disk(_)) {
-            self.snapshots.request(pin);
-        }
-    }
-}
-
-impl MemberShell for ServerShell {
-    fn can_connect(&self) -> bool {
-        self.peers.as_ref().is_some_and(|peers| !peers.has_expired_certificate())
-    }
-
-    fn fits_log(&self, bytes: u64) -> bool {
-        self.space.as_ref().is_none_or(|space| space.fits_log(bytes))
-    }
-
-    fn claim_for_log(&self, bytes: u64) -> bool {
-        self.space.as_ref().is_none_or(|space| space.claim_for_log(bytes))
-    }
-
-    fn log_capacity(&self) -> u64 {
-        self.space.as_ref().map_or(UNLIMITED, |space| space.log_capacity())
-    }
-
-    fn disk_credit(&self, tree_bytes: u64) -> u64 {
-        self.space.as_ref().map_or(UNLIMITED, |space| space.credit(tree_bytes))
-    }
-
-    fn fits_snapshot(&self, bytes: u64) -> bool {
-        self.space.as_ref().is_none_or(|space| space.fits_leaders_snapshot(bytes))
-    }
-
-    fn prefers_snapshot(&self, diff_bytes: u64, snapshot_bytes: u64) -> bool {
-        self.space.as_ref().is_some_and(|space| space.prefers_snapshot(diff_bytes, snapshot_bytes))
-    }
-
-    fn disk(&mut self, op: DiskOp) {
-        self.log_work.push(LogWork::Disk(op));
-    }
-
-    fn dial(&mut self, dial: Dial, addresses: Vec<HostPort>) {
-        if let Some(peers) = &mut self.peers {
-            peers.dial(dial, addresses, None);
-        }
-    }
-
-    fn dial_verified(&mut self, dial: Dial, addresses: Vec<HostPort>, host: String) {
-        if let Some(peers) = &mut self.peers {
-            peers.dial(dial, addresses, Some(host));
-        }
-    }
-
-    fn send(&mut self, conn: PeerConn, bytes: Vec<u8>) {
-        if let Some(peers) = &self.peers {
-            peers.handle().send(conn, bytes);
-        }
-    }
-
-    fn flush(&mut self) {
-        // `Running::work` flushes once per batch of inputs.
-    }
-
-    fn close(&mut self, conn: PeerConn, reason: &str) {
-        if let Some(peers) = &self.peers {
-            tracing::debug!(conn = conn.0, reason, "closing a peer connection");
-            peers.handle().close_after_flush(conn);
-        }
-    }
-
-    fn reject(&mut self, conn: PeerConn, reason: &str) {
-        if let Some(peers) = &self.peers {
-            peers.handle().reject(conn, reason);
-        }
-    }
-
-    fn stream_snapshot(&mut self, conn: PeerConn, pin: Arc<SnapshotPin>) {
-        if let Some(peers) = &self.peers {
-            peers.stream_snapshot(conn, pin);
-        }
-    }
-
-    fn listen(&mut self, open: bool) {
-        if let Some(peers) = &mut self.peers {
-            peers.listen(open);
-        }
-    }
-
-    fn listen_to_observers(&mut self, open: bool) {
-        if let Some(peers) = &mut self.peers {
-            peers.listen_to_observers(open);
-        }
-    }
-
-    fn backlog(&self, conn: PeerConn) -> usize {
-        self.peers.as_ref().map_or(0, |peers| peers.handle().backlog(conn))
-    }
-
-    fn pause(&mut self, conn: PeerConn, paused: bool) {
-        if let Some(peers) = &self.peers {
-            match paused {
-                true => peers.handle().pause(conn),
-                false => peers.handle().resume(conn),
-            }
-        }
-    }
-
-    fn moved(&mut self, from: Option<&ServerSpec>, to: &ServerSpec) {
-        if let Some(peers) = &mut self.peers {
-            peers.moved(from, to);
-        }
-    }
-
-    fn serve(&mut self, serving: Serving) {
-        if let Some(peers) = &self.peers {
-            peers.serve(serving);
-        }
-    }
-
-    fn hold_clients(&mut self) {
-        if let Some(peers) = &self.peers {
-            peers.hold_clients();
-        }
     }
 }
 

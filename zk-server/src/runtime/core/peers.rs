@@ -74,6 +74,7 @@ pub(crate) fn start(parts: PeerParts<'_>) -> io::Result<(PeerNet, Peers)> {
         move |events: Vec<PeerEvent>| {
             if let Some(core) = core.upgrade() {
                 core.submit_member(events.into_iter().filter_map(|event| input(event, &dials)));
+                core.await_room_for_packets();
             }
         }
     };

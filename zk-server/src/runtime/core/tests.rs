@@ -69,3 +69,27 @@ fn a_stalled_io_thread_delays_applying_by_at_most_one_sync() {
     core.report_durable(Zxid(2), true);
     assert_eq!(applied(&core), Zxid(2));
 }
+
+#[test]
+fn inputs_that_do_not_fit_into_a_turn_stay_queued_in_order() {
+    let core = awaiting_syncs();
+    core.queue.lock().extend([1, 2].map(|zxid| Event::Replica(Input::Durable(Zxid(zxid)))));
+    for zxid in [1, 2] {
+        core.running.lock().work(&core, Instant::now());
+        assert_eq!(applied(&core), Zxid(zxid));
+    }
+}
+
+#[test]
+fn the_limits_follow_a_change_of_the_memory() {
+    let (core, config) = (
+        standalone(),
+        crate::config::ServerConfig::builder().data_dir("unused").client_port(0).build().unwrap(),
+    );
+    for (memory_mib, expected_mib) in [(512, [224, 48]), (1024, [583, 125]), (512, [224, 48])] {
+        core.set_memory(MemoryLimits::new(&config, Some(memory_mib << 20)), 0);
+        let limits = core
+            .with(|replica| [replica.tree_limit(), replica.shared().watches.lock().usage().limits.server]);
+        assert_eq!(limits.map(|bytes| bytes.unwrap().div_ceil(1 << 20)), expected_mib);
+    }
+}

@@ -11,6 +11,7 @@ use zk_proto::Zxid;
 use super::HEADER;
 use super::durable::DurableZxidWriter;
 use super::epoch_links::EpochLinks;
+use super::index::LogIndex;
 use super::padding::Padding;
 use super::read::{Frame, frames};
 use super::watermark::WatermarkWriter;
@@ -64,6 +65,7 @@ pub struct TxnLog {
     /// The epochs that have begun inside a file, and whose links are not saved yet.
     unlinked: Vec<EpochGap>,
     padding: Padding,
+    pub(in super::super) index: LogIndex,
     durable: Option<DurableZxidWriter>,
     failed: bool,
 }
@@ -95,6 +97,7 @@ impl TxnLog {
             last,
             closed_end: Arc::new(Mutex::new(last)),
             current: None,
+            index: LogIndex::default(),
             unlinked: Vec::new(),
             durable: None,
             failed: false,
@@ -229,6 +232,7 @@ impl TxnLog {
         };
         let started = Instant::now();
         current.synced = false;
+        self.index.note(first, &current.path, current.writer.end());
         current.writer.append(&*current.file, records).at("write", &current.path)?;
         let end = current.writer.end();
         self.padding.record_batch(bytes);

@@ -13,28 +13,35 @@ use zk_proto::Zxid;
 
 use crate::disk::storage::files::{DataFile, FileList};
 use crate::disk::storage::log::read::{Head, LogReader};
-use crate::disk::storage::log::{EpochLinks, first_needed};
+use crate::disk::storage::log::{EpochLinks, LogIndex, first_needed};
 use crate::disk::storage::record::follows;
 use crate::disk::storage::{DataDirs, RecordHeader};
 use crate::model::disk_error::Broken;
 use crate::model::format::Proposal;
 
+/// Commits may wait for the thread that reads a step. A step therefore ends after this many bytes of payload.
+const STEP_BYTES: usize = 4 << 20;
+
+/// A step fails rather than pass over more than this to reach its first record. That happens in the files of earlier runs.
+const SKIPPED_BYTES_MAX: u64 = 32 << 20;
+
 /// Reads the records after `from` up to and including `to`, with at most `bytes_max` bytes of payload. The
-/// logs are trusted from `base` onward.
+/// logs are trusted from `base` onward. With an `index`, it reads only one step of them.
 pub(super) fn read_chain(
     dirs: &DataDirs,
     base: Zxid,
     from: Zxid,
     to: Zxid,
     bytes_max: usize,
+    index: Option<&LogIndex>,
 ) -> Result<Vec<Proposal>, Broken> {
     if from < base {
         return Err(Broken::NotContained(from));
     }
     let (mut proposals, mut bytes) = (Vec::new(), 0);
-    let mut last = from;
+    let (mut last, mut to) = (from, to);
     if from < to {
-        last = walk(dirs, from, |header, payload| {
+        last = walk_with(dirs, from, index, |header, payload| {
             if header.zxid > to {
                 return ControlFlow::Break(());
             }
@@ -44,6 +51,9 @@ pub(super) fn read_chain(
             }
             let payload = Bytes::copy_from_slice(payload);
             proposals.push(Proposal { zxid: header.zxid, payload });
+            if index.is_some() && bytes >= STEP_BYTES {
+                to = header.zxid;
+            }
             if header.zxid == to { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
     }
@@ -61,6 +71,15 @@ pub(super) fn read_chain(
 pub(crate) fn walk(
     dirs: &DataDirs,
     from: Zxid,
+    visit: impl FnMut(&RecordHeader, &[u8]) -> ControlFlow<()>,
+) -> Result<Zxid, Broken> {
+    walk_with(dirs, from, None, visit)
+}
+
+fn walk_with(
+    dirs: &DataDirs,
+    from: Zxid,
+    index: Option<&LogIndex>,
     mut visit: impl FnMut(&RecordHeader, &[u8]) -> ControlFlow<()>,
 ) -> Result<Zxid, Broken> {
     let fs = &*dirs.fs;
@@ -78,6 +97,8 @@ pub(crate) fn walk(
             links.clean = false;
             continue;
         }
+        let start = index.and_then(|index| index.offset_before(from, &path)).unwrap_or(log.offset);
+        log.offset = start;
         while let Ok(chunk) = log.next_chunk()? {
             for (header, _, payload) in chunk.iter().filter(|(header, ..)| header.zxid >= from) {
                 if header.zxid == from {
@@ -88,6 +109,9 @@ pub(crate) fn walk(
                 if visit(header, payload).is_break() {
                     return Ok(links.last);
                 }
+            }
+            if index.is_some() && links.last == from && log.offset > start + SKIPPED_BYTES_MAX {
+                return Err(Broken::TooFar(from));
             }
         }
         links.clean &= log.end_of_content(log.offset)? == log.offset;

@@ -195,7 +195,18 @@ impl MemberStore {
     /// Reads the transactions after `from` up to and including `to`. Fails if they exceed `bytes_max` bytes
     /// or the logs cannot prove that none is missing.
     pub fn read_chain(&self, from: Zxid, to: Zxid, bytes_max: usize) -> Result<Vec<Proposal>, Broken> {
-        chain::read_chain(&self.dirs, self.base, from, to, bytes_max)
+        chain::read_chain(&self.dirs, self.base, from, to, bytes_max, None)
+    }
+
+    /// Like [`MemberStore::read_chain`] in bounded time, so it may return only the first transactions.
+    pub(crate) fn read_chain_step(
+        &self,
+        log: &TxnLog,
+        from: Zxid,
+        to: Zxid,
+        bytes_max: usize,
+    ) -> Result<Vec<Proposal>, Broken> {
+        chain::read_chain(&self.dirs, self.base, from, to, bytes_max, Some(&log.index))
     }
 }
 

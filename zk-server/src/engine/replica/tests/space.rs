@@ -244,15 +244,30 @@ fn sessions_with_many_ephemeral_nodes_end_one_after_another() {
         });
         let errors: Vec<_> = fixture.shell.replies.iter().map(|reply| ErrorCode(reply.3)).collect();
         match is_requested {
-            true => assert_eq!(
-                (remaining, &errors[..]),
-                ([1998, 999, 0], &[ErrorCode::OK, REFUSED, REFUSED, ErrorCode::OK][..])
-            ),
+            true => assert_eq!((remaining, &errors[..]), ([1998, 999, 0], &[ErrorCode::OK; 4][..])),
             false => assert_eq!(remaining, [2001, 1002, 3]),
         }
         fixture.flush();
         assert_eq!(fixture.shared.tree.read().session_count(), 2);
     }
+}
+
+#[test]
+fn a_mass_expiry_takes_many_steps_however_much_memory_there_is() {
+    let mut fixture = Server::new(None, &[]).fixture;
+    let sessions: Vec<_> = (2..42).map(|slot| (slot, fixture.open(slot))).collect();
+    for &(slot, session) in &sessions {
+        for path in (0..100).map(|n| format!("/{slot}-{n:01000}")) {
+            fixture.send(slot, session, 1, &Request::Create(create(&path, EPHEMERAL)));
+        }
+    }
+    fixture.flush();
+    sessions.iter().for_each(|(_, session)| fixture.step(Input::Expire(*session)));
+    let remaining = [(); 4].map(|()| {
+        fixture.flush();
+        fixture.shared.tree.read().ephemerals_count()
+    });
+    assert_eq!(remaining, [2700, 1400, 100, 0]);
 }
 
 #[test]

@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use super::WatchTable;
 use super::leaks::Leaks;
 use crate::engine::watch::{ConnId, Target};
+use crate::model::relocation::Relocatable;
 
 /// The charge for one connection's watches on a node, including room for the hash tables to grow.
 const WATCH_BYTES: u64 = 32;
 
-/// The additional charge for a watch on a missing node, besides the path.
+/// The charge for a watched path without a node, besides its length. The server pays it once, however many watch it.
 const PATH_BYTES: u64 = 96;
 
 /// Limits in bytes.
@@ -48,8 +49,9 @@ pub(crate) enum Admission {
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     limits: WatchLimits,
-    bytes: u64,
-    /// What watches on missing nodes add to a connection's [`WATCH_BYTES`]. Most connections have none.
+    /// Pairs of a connection and a target.
+    watches: u64,
+    /// The charge for the paths that each connection watches, as if it were their only watcher.
     path_bytes: BTreeMap<ConnId, u64>,
     /// The connections that must be closed, and the setting that they have reached.
     evicted: BTreeMap<ConnId, &'static str>,
@@ -59,14 +61,14 @@ pub(super) struct Budget {
 
 impl Budget {
     pub(super) fn charge(&mut self, conn: ConnId, target: Target<'_>) {
-        self.bytes += cost(target);
+        self.watches += 1;
         if let Target::Path(_) = target {
             *self.path_bytes.entry(conn).or_default() += cost(target) - WATCH_BYTES;
         }
     }
 
     pub(super) fn refund(&mut self, conn: ConnId, target: Target<'_>) {
-        self.bytes -= cost(target);
+        self.watches -= 1;
         if let Target::Path(_) = target
             && let Some(bytes) = self.path_bytes.get_mut(&conn)
         {
@@ -76,8 +78,7 @@ impl Budget {
 
     /// Returns all `bytes` of a closed connection.
     pub(super) fn forget(&mut self, conn: ConnId, bytes: u64) {
-        self.bytes -= bytes;
-        self.path_bytes.remove(&conn);
+        self.watches -= (bytes - self.path_bytes.remove(&conn).unwrap_or(0)) / WATCH_BYTES;
         self.evicted.remove(&conn);
         self.leaks.forget(conn, bytes);
     }
@@ -91,10 +92,33 @@ fn cost(target: Target<'_>) -> u64 {
     }
 }
 
+fn exceeds(limit: Option<u64>, bytes: u64, restored: bool) -> bool {
+    limit.is_some_and(|limit| bytes > limit + if restored { limit / 4 } else { 0 })
+}
+
 impl WatchTable {
+    #[cfg(test)]
     pub(crate) fn with_limits(mut self, limits: WatchLimits) -> Self {
-        self.budget.limits = limits;
+        self.set_limits(limits);
         self
+    }
+
+    /// Changes the limits. While the table is far above the server's, each call evicts a connection.
+    pub(crate) fn set_limits(&mut self, limits: WatchLimits) {
+        self.budget.limits = limits;
+        if self.is_full(0, true)
+            && let Some(conn) = self.conns.keys().filter(|conn| !self.budget.evicted.contains_key(conn)).min()
+        {
+            self.budget.evicted.insert(self.victim(*conn, 0), "maxWatchBytes");
+            self.budget.refusals += 1;
+        }
+    }
+
+    /// Whether this many more bytes would exceed the server's limit, even after the evicted connections have left.
+    fn is_full(&self, added: u64, restored: bool) -> bool {
+        let exceeds = |bytes| exceeds(self.budget.limits.server, bytes + added, restored);
+        let leaving = || self.evicted().map(|conn| self.bytes_of(conn)).sum();
+        exceeds(self.bytes()) && exceeds(self.bytes().saturating_sub(leaving()))
     }
 
     /// Sets `maxWatchBytesPerSession` with `refuseWithQuotaExceeded`, for the simulator.
@@ -106,14 +130,10 @@ impl WatchTable {
     /// Makes room for a watch. Watches that are `restored` from an earlier connection were admitted once, and may exceed
     /// the limits by a quarter.
     pub(crate) fn admit(&mut self, target: Target<'_>, conn: ConnId, restored: bool) -> Admission {
-        if self
-            .budget
-            .limits
-            .server
-            .is_some_and(|limit| self.budget.leaks.is_census_due(self.budget.bytes, limit))
-        {
+        let bytes = self.bytes();
+        if self.budget.limits.server.is_some_and(|limit| self.budget.leaks.is_census_due(bytes, limit)) {
             let sizes: Vec<_> = self.conns.keys().map(|conn| (*conn, self.bytes_of(*conn))).collect();
-            self.budget.leaks.take_census(&sizes);
+            self.budget.leaks.take_census(bytes, &sizes);
         }
         self.make_room(conn, Some(target), restored)
     }
@@ -124,16 +144,12 @@ impl WatchTable {
     }
 
     fn make_room(&mut self, conn: ConnId, new: Option<Target<'_>>, restored: bool) -> Admission {
-        let (Budget { limits, bytes, evicted, .. }, added) = (&self.budget, new.map_or(0, cost));
+        let (Budget { limits, evicted, .. }, added) = (&self.budget, new.map_or(0, cost));
         if evicted.contains_key(&conn) {
             return Admission::Evicted;
         }
-        let exceeds = |limit: Option<u64>, bytes: u64| {
-            limit.is_some_and(|limit| bytes + added > limit + if restored { limit / 4 } else { 0 })
-        };
-        let exceeds_own = exceeds(limits.session, self.bytes_of(conn));
-        let leaving = || evicted.keys().map(|conn| self.bytes_of(*conn)).sum::<u64>();
-        let exceeds_all = exceeds(limits.server, *bytes) && exceeds(limits.server, bytes - leaving());
+        let exceeds_own = exceeds(limits.session, self.bytes_of(conn) + added, restored);
+        let exceeds_all = self.is_full(added, restored);
         let is_set =
             || new.and_then(|new| self.target_id(new)).is_some_and(|target| self.flags(target, conn) != 0);
         if !exceeds_own && !exceeds_all || is_set() {
@@ -173,14 +189,16 @@ impl WatchTable {
         self.budget.evicted.keys().copied()
     }
 
-    /// The setting for which a connection was evicted, and the charge for its watches.
-    pub(crate) fn eviction(&self, conn: ConnId) -> Option<(&'static str, u64)> {
-        self.budget.evicted.get(&conn).map(|setting| (*setting, self.bytes_of(conn)))
+    /// The setting for which a connection was evicted, its value, and the charge for the connection's watches.
+    pub(crate) fn eviction(&self, conn: ConnId) -> Option<(&'static str, u64, u64)> {
+        let (setting, limits) = (*self.budget.evicted.get(&conn)?, self.budget.limits);
+        let limit = if setting == "maxWatchBytes" { limits.server } else { limits.session };
+        Some((setting, limit.unwrap_or(0), self.bytes_of(conn)))
     }
 
     /// The charge for all watches.
     pub(crate) fn bytes(&self) -> u64 {
-        self.budget.bytes
+        self.budget.watches * WATCH_BYTES + self.paths.len() as u64 * PATH_BYTES + self.paths.total_bytes()
     }
 
     /// The charge for all watches of a connection.
@@ -190,9 +208,9 @@ impl WatchTable {
     }
 
     pub(crate) fn usage(&self) -> WatchUsage {
-        let Budget { limits, bytes, refusals, .. } = self.budget;
+        let Budget { limits, refusals, .. } = self.budget;
         let largest_bytes = self.conns.keys().map(|conn| self.bytes_of(*conn)).max().unwrap_or(0);
-        WatchUsage { limits, bytes, largest_bytes, refusals }
+        WatchUsage { limits, bytes: self.bytes(), largest_bytes, refusals }
     }
 }
 
@@ -233,7 +251,30 @@ mod tests {
         table.connection_closed(ConnId(1));
         assert_eq!(add(&mut table, 1, 110, false), (110, Admission::Admitted));
         assert_eq!(add(&mut table, 2, 400, false), (390, Admission::Evicted));
-        assert_eq!(table.eviction(ConnId(2)), Some(("maxWatchBytes", 390 * WATCH_BYTES)));
+        assert_eq!(table.eviction(ConnId(2)), Some(("maxWatchBytes", 800 * WATCH_BYTES, 390 * WATCH_BYTES)));
+    }
+
+    #[test]
+    fn a_shared_path_is_charged_once() {
+        let (mut table, rule) = (table(false), Target::Path("/dubbo/config/rule"));
+        for conn in (0..700).map(ConnId) {
+            assert_eq!(table.admit(rule, conn, false), Admission::Admitted);
+            table.add(rule, conn, WatchMode::Data);
+        }
+        assert_eq!(table.bytes(), cost(rule) + 699 * WATCH_BYTES);
+        (0..700).for_each(|conn| table.connection_closed(ConnId(conn)));
+        assert_eq!(table.bytes(), 0);
+    }
+
+    #[test]
+    fn a_lower_limit_takes_memory_back_from_the_largest_connection() {
+        let mut table = table(false);
+        add(&mut table, 1, 100, false);
+        add(&mut table, 2, 400, false);
+        for (watches, evicted) in [(400, vec![]), (200, vec![ConnId(2)]), (200, vec![ConnId(2)])] {
+            table.set_limits(WatchLimits { server: Some(watches * WATCH_BYTES), ..WatchLimits::default() });
+            assert_eq!(table.evicted().collect::<Vec<_>>(), evicted);
+        }
     }
 
     #[test]

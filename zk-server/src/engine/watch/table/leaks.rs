@@ -29,9 +29,9 @@ impl Leaks {
         bytes - self.base > limit / PARTS
     }
 
-    /// `sizes` has the bytes of every connection.
-    pub(super) fn take_census(&mut self, sizes: &[(ConnId, u64)]) {
-        self.base = sizes.iter().map(|(_, bytes)| bytes).sum();
+    /// The table takes `total` bytes, and `sizes` has those of every connection.
+    pub(super) fn take_census(&mut self, total: u64, sizes: &[(ConnId, u64)]) {
+        self.base = total;
         for &(conn, bytes) in sizes {
             let (count, before) = self.growths.entry(conn).or_default();
             if bytes > *before + *before / 8 {

@@ -99,7 +99,7 @@ impl Leader {
         }
     }
 
-    fn is_extended(&self, conn: PeerConn) -> bool {
+    pub(crate) fn is_extended(&self, conn: PeerConn) -> bool {
         self.links.get(&conn).is_some_and(|link| link.extended)
     }
 

@@ -72,6 +72,9 @@ pub(crate) struct StartedTransfer {
 pub(super) struct Reading {
     pub(super) records: Vec<Proposal>,
     pub(super) attempts: u32,
+    /// Where the current attempt ends, and how many more bytes it may read.
+    pub(super) to: Zxid,
+    pub(super) bytes_max: u64,
 }
 
 /// One learner's connection.

@@ -9,6 +9,9 @@ const PINGS_MAX: usize = 1 << 20;
 /// PINGs per `leaderTimeout`.
 const PINGS_PER_TIMEOUT: u64 = 5;
 
+/// With `leaderTimeout`, the longest interval between PINGs. A pause can appear this much longer than it is.
+const PING_INTERVAL_MAX_MS: u64 = 200;
+
 impl Leader {
     /// Sends PINGs and checks timeouts. Call at least every half tick, or at [`Leader::next_deadline`].
     pub fn tick(&mut self, now_ms: u64, out: &mut Vec<Output>) {
@@ -34,7 +37,7 @@ impl Leader {
         if let Some(timeout_ms) = self.timeout_ms().filter(|_| self.phase == Phase::Broadcast)
             && !self.relays
             && !self.electorates.quorum(|sid| sid == self.me)
-            && now_ms >= self.excused_until_ms.max(self.quorum_heard_ms() + self.own_timeout_ms(timeout_ms))
+            && now_ms >= self.excused_until_ms.max(self.quorum_heard_ms() + u64::from(timeout_ms))
         {
             return self.step_down(StepDownReason::LostQuorum, out);
         }
@@ -61,34 +64,9 @@ impl Leader {
         self.notice.timeout_ms.filter(|_| self.plain_learners().next().is_none())
     }
 
-    /// Sets the `leaderTimeout` that the next PINGs announce.
-    pub(crate) fn set_timeout(&mut self, now_ms: u64, timeout_ms: Option<u32>) {
-        // A follower that is heard after twice the old timeout has not given up, so it has received a newer PING.
-        let heard_ms = self.quorum_heard_ms();
-        self.shorter_timeout.take_if(|(old_ms, since_ms)| heard_ms >= *since_ms + 2 * u64::from(*old_ms));
-        if let Some(old_ms) = self.notice.timeout_ms.filter(|old_ms| timeout_ms > Some(*old_ms)) {
-            let shortest_ms = self.shorter_timeout.map_or(old_ms, |(earlier_ms, _)| earlier_ms.min(old_ms));
-            self.shorter_timeout = Some((shortest_ms, now_ms));
-        }
-        if let (Some(old_ms), Some(new_ms)) = (self.notice.timeout_ms, timeout_ms)
-            && new_ms < old_ms
-        {
-            // The PINGs so far were too far apart for the new timeout.
-            let until_ms = (now_ms + u64::from(new_ms)).min(heard_ms + self.own_timeout_ms(old_ms));
-            (self.next_ping_ms, self.excused_until_ms) = (now_ms, self.excused_until_ms.max(until_ms));
-        }
-        self.notice.timeout_ms = timeout_ms;
-    }
-
-    /// The shortest timeout that the followers may be using.
-    fn own_timeout_ms(&self, announced_ms: u32) -> u64 {
-        self.shorter_timeout.map_or(announced_ms, |(old_ms, _)| old_ms.min(announced_ms)).into()
-    }
-
-    pub(super) fn ping_interval_ms(&self) -> u64 {
-        let announced_ms =
-            self.notice.timeout_ms.map_or(u64::MAX, |ms| self.own_timeout_ms(ms) / PINGS_PER_TIMEOUT);
-        announced_ms.min(self.options.tick_ms / 2)
+    pub(crate) fn ping_interval_ms(&self) -> u64 {
+        let for_timeout = |ms| (u64::from(ms) / PINGS_PER_TIMEOUT).min(PING_INTERVAL_MAX_MS);
+        self.notice.timeout_ms.map_or(u64::MAX, for_timeout).min(self.options.tick_ms / 2)
     }
 
     /// The latest time since which a quorum has been heard, in ms.
@@ -115,7 +93,7 @@ impl Leader {
 
     /// Whether this server and its connected learners form a quorum of every configuration. Learners that
     /// timed out are already disconnected.
-    pub(super) fn quorum_is_connected(&self) -> bool {
+    pub(crate) fn quorum_is_connected(&self) -> bool {
         self.electorates.quorum(|sid| sid == self.me && !self.retired || self.by_server.contains_key(&sid))
     }
 

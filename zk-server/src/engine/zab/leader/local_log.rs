@@ -44,22 +44,16 @@ impl Leader {
     }
 
     /// The latency of the logs of the fastest followers that form a quorum without this server, if any do.
-    fn others_latency_ms(&self, latency_ms: impl Fn(&AckTimer) -> u64) -> Option<u64> {
+    fn others_latency_ms(&self, now_ms: u64) -> Option<u64> {
         let follower = |sid| self.link_of(sid).filter(|link| link.follower && link.up_to_date);
-        let others = self.electorates.reached(|sid| Some(Reverse(latency_ms(&follower(sid)?.acks))));
+        let others = self.electorates.reached(|sid| Some(Reverse(follower(sid)?.acks.latency_ms(now_ms))));
         others.map(|Reverse(others_ms)| others_ms)
-    }
-
-    /// How long each sync of an election without this server would take now, as far as that is known.
-    pub(crate) fn election_sync_ms(&self, now_ms: u64) -> u64 {
-        self.others_latency_ms(|acks| acks.current_latency_ms(now_ms)).unwrap_or(0)
     }
 
     pub(super) fn measure_log(&mut self, now_ms: u64) {
         let Some(took_ms) = self.log.timer.update(now_ms, self.proposed, self.durable) else { return };
-        let is_slow = self
-            .others_latency_ms(|acks| acks.latency_ms(now_ms))
-            .is_some_and(|others_ms| is_much_slower(took_ms, others_ms));
+        let is_slow =
+            self.others_latency_ms(now_ms).is_some_and(|others_ms| is_much_slower(took_ms, others_ms));
         if is_slow {
             self.log.window.get_or_insert(Window { since_ms: now_ms, samples: 0, slow: 0 });
         }
@@ -87,8 +81,11 @@ impl Leader {
     /// quorum without this one.
     pub(super) fn log_overdue(&self, now_ms: u64) -> Option<Zxid> {
         let (due, waited_ms) = self.log.timer.waiting(now_ms)?;
-        let late =
-            waited_ms > self.options.log_lag_limit_ms() || self.log.is_full && self.is_log_stalled(now_ms);
+        // A full log stops the commits. It gets as long as a silent leader, because a pause of the process looks the same.
+        let patience_ms =
+            self.notice.timeout_ms.map_or(u64::MAX, u64::from).min(self.options.sync_limit_ms());
+        let late = waited_ms > self.options.log_lag_limit_ms()
+            || self.log.is_full && self.log.timer.stalled_ms(now_ms) >= patience_ms;
         // A learner whose DIFF is being read is blocked by this same disk.
         let able = |link: &Link| link.step == Step::Reading || link.counted_ack() >= Some(due);
         let others = |sid| sid != self.me && self.link_of(sid).is_some_and(able);

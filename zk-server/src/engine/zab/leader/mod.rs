@@ -168,8 +168,6 @@ pub struct Leader {
     roll_call: u64,
     /// Sent with every PING.
     notice: LeaderNotice,
-    /// The notice's previous timeout and when it was lengthened, in ms, until a quorum is known to use the new one.
-    shorter_timeout: Option<(u32, u64)>,
     /// The epoch changes in this server's history.
     gaps: Vec<EpochGap>,
     /// Whether learners that offer the extension packets get them.
@@ -228,7 +226,6 @@ impl Leader {
             barrier: Barrier::default(),
             roll_call: 0,
             notice: LeaderNotice::default(),
-            shorter_timeout: None,
             gaps: Vec::new(),
             accepts_extensions: false,
             quorum_heard_ms: now_ms,

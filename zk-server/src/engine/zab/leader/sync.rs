@@ -178,6 +178,7 @@ impl Leader {
             }
             Transfer::Log { from, bytes_max } => {
                 link.step = Step::Reading;
+                (link.reading.to, link.reading.bytes_max) = (to, bytes_max);
                 out.push(Output::ReadChain { conn, from, to, bytes_max });
             }
             Transfer::Snapshot => {
@@ -269,7 +270,7 @@ impl Leader {
         history: &History,
         out: &mut Vec<Output>,
     ) {
-        let committed = self.committed;
+        let (committed, read_bytes_max) = (self.committed, self.read_bytes_max());
         let Some(link) = self.links.get_mut(&conn).filter(|link| link.step == Step::Reading) else { return };
         let end = |records: &[Proposal], otherwise| records.last().map_or(otherwise, |txn| txn.zxid);
         let mut last = end(&link.reading.records, link.last);
@@ -281,8 +282,9 @@ impl Leader {
                 last = txn.zxid;
                 proven
             });
+        let bytes = records.iter().map(|txn| txn.payload.len() as u64).sum();
+        link.reading.bytes_max = link.reading.bytes_max.saturating_sub(bytes);
         link.reading.records.extend(records);
-        link.reading.attempts += 1;
         if proven && history.covers(last) {
             ToLearner::Diff(committed).encode(link.outbox.tail());
             for txn in &link.reading.records {
@@ -291,9 +293,13 @@ impl Leader {
             }
             return self.queue_history(now_ms, conn, last, history);
         }
-        if proven && link.reading.attempts < READ_ATTEMPTS {
+        if last >= link.reading.to {
             // The window advanced during the read. The remaining range is shorter.
-            let (to, bytes_max) = (committed.min(self.durable), self.read_bytes_max());
+            link.reading.attempts += 1;
+            (link.reading.to, link.reading.bytes_max) = (committed.min(self.durable), read_bytes_max);
+        }
+        if proven && link.reading.attempts < READ_ATTEMPTS {
+            let (to, bytes_max) = (link.reading.to, link.reading.bytes_max);
             out.push(Output::ReadChain { conn, from: last, to, bytes_max });
             return;
         }

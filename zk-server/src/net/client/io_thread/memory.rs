@@ -149,7 +149,7 @@ impl IoThread<'_> {
         while let Some((_, bytes, slot)) = large.pop() {
             if self.slots.get(slot).is_some_and(|conn| selected(conn)) {
                 buffers.shed.fetch_add(1, Relaxed);
-                self.reject(slot, Fault::Memory { bytes });
+                self.reject(slot, Fault::Memory { bytes, limit: self.net.shared.budget.for_clients() });
             }
         }
     }
@@ -174,12 +174,12 @@ impl IoThread<'_> {
         let id = self.id(slot);
         let Some(conn) = self.slots.get(slot).filter(|conn| conn.session != SessionId::NONE) else { return };
         let mut watches = self.net.shared.watches.lock();
-        let Some((setting, bytes)) = watches.eviction(id) else { return };
+        let Some((setting, limit, bytes)) = watches.eviction(id) else { return };
         watches.connection_closed(id);
         drop(watches);
         self.net.admission.lock().bar(conn.session, conn.timeout_ms.unsigned_abs().into(), self.clock.ms);
         self.faults.log(
-            Fault::Watches { session: conn.session, setting, bytes },
+            Fault::Watches { session: conn.session, setting, limit, bytes },
             conn.remote(),
             self.clock.ms,
         );

@@ -6,11 +6,12 @@ mod deliver;
 mod fan_out;
 mod memory;
 mod pacing;
+mod read_ahead;
 mod requests;
 mod serve;
 mod timers;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -69,6 +70,8 @@ pub(crate) struct IoThread<'a> {
     pub(super) replied: Vec<u32>,
     /// Connections that wait for room, the longest waiting first.
     waiting: VecDeque<u32>,
+    /// Connections whose input may hide a lease renewal.
+    held_back: BTreeSet<u32>,
     /// The charges for the pending writes of closed connections.
     unreleased: HashMap<u32, (Arc<ClientHost>, Charge)>,
     /// The earliest time for the next search for connections to close.
@@ -125,6 +128,7 @@ impl<'a> IoThread<'a> {
             queue: VecDeque::new(),
             replied: Vec::new(),
             waiting: VecDeque::new(),
+            held_back: BTreeSet::new(),
             unreleased: HashMap::new(),
             next_shedding_ms: 0,
             evictions_seen: 0,

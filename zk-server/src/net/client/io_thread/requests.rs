@@ -205,6 +205,9 @@ impl<'a> IoThread<'a> {
         }
         // Only the replica (in an ensemble, the leader's) knows which writes a sync must wait for.
         let confirms = op == OpCode::Ping && zk_proto::confirmation::decode_request(body).is_some();
+        if confirms && let Some(conn) = self.slots.get(slot) {
+            conn.renews_lease = true;
+        }
         if op == OpCode::Sync || confirms || !self.lock_for_reply(slot, tree) {
             return self.defer_read(slot, xid, op, body, tree.as_deref());
         }

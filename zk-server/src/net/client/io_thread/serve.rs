@@ -44,11 +44,11 @@ impl IoThread<'_> {
         self.send_inline_replies(slot);
         self.settle(slot);
         let accepts_requests = self.accepts_requests(slot);
-        if let Some(conn) = self.slots.get(slot)
-            && accepts_requests
-            && (conn.readable || conn.has_backlog)
-        {
-            self.enqueue(slot);
+        if self.slots.get(slot).is_some_and(|conn| conn.readable || conn.has_backlog) {
+            match accepts_requests {
+                true => self.enqueue(slot),
+                false => self.note_held_back(slot),
+            }
         }
     }
 

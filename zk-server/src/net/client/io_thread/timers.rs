@@ -72,6 +72,7 @@ impl IoThread<'_> {
             self.net.upstream.submit(self.heartbeats.take_report(self.index, &mut self.slots));
             self.sweep(report_every_ms);
             self.shed_stalled();
+            self.renew_held_back();
         }
         if self.ticks_replica() && self.clock.ms >= self.timers.tick_ms {
             self.timers.tick_ms = self.clock.ms + self.net.options.tick_every.as_millis() as u64;

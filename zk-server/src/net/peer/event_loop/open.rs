@@ -52,6 +52,9 @@ impl EventLoop {
                 }
             }
         }
+        if !accepted.is_empty() {
+            self.shared.addresses.refresh_all(&self.shared.options.resolver);
+        }
         for (port, stream, address) in accepted {
             self.admit(port, stream, address);
         }
