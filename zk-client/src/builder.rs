@@ -81,7 +81,7 @@ impl ConnectBuilder {
     }
 
     /// Sets the timeout for connecting to one server. Default: the session timeout divided by the number of
-    /// servers, but at least by three, and less while the session is about to expire.
+    /// servers, and less while the session is about to expire.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.config.connect_timeout = Some(timeout);
         self

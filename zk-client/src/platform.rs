@@ -1,4 +1,4 @@
-//! Measures time spent in system suspend, which `Instant` does not count on Linux and macOS.
+//! What differs between systems. Above all, `Instant` does not count a system suspend on Linux and macOS.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -28,3 +28,9 @@ fn continuous_time() -> Duration {
 fn continuous_time() -> Duration {
     std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
+
+/// Keeps a write to a closed connection from raising SIGPIPE. Apple's systems have a socket option instead, which tokio sets.
+#[cfg(any(target_os = "linux", target_os = "android"))]
+pub(crate) const SEND_FLAGS: i32 = rustix::net::SendFlags::NOSIGNAL.bits() as i32;
+#[cfg(not(any(target_os = "linux", target_os = "android")))]
+pub(crate) const SEND_FLAGS: i32 = 0;

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::VecDeque;
-use std::io::{self, IoSlice, Read, Write};
+use std::io::{self, IoSlice, Read};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
@@ -12,12 +12,13 @@ use async_trait::async_trait;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
-use socket2::SockRef;
+use socket2::{SockRef, Socket};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 use crate::hosts::Host;
+use crate::platform::SEND_FLAGS;
 use crate::resolver;
 
 /// How long a TCP handshake may take before another starts beside it, and how many run at once.
@@ -145,18 +146,11 @@ pub(crate) fn without_reactor<T>(poll: impl FnOnce() -> T) -> (T, bool) {
 struct Tcp(TcpStream);
 
 impl Tcp {
-    /// Runs `call` on a non-blocking duplicate of the socket. Returns `None` outside [`without_reactor`].
-    fn bypass(
-        &self,
-        call: impl FnOnce(std::net::TcpStream) -> io::Result<usize>,
-    ) -> Option<Poll<io::Result<usize>>> {
+    /// Runs `call` on the socket, which does not block. Returns `None` outside [`without_reactor`].
+    fn bypass(&self, call: impl FnOnce(&Socket) -> io::Result<usize>) -> Option<Poll<io::Result<usize>>> {
         BYPASSED.get()?;
         BYPASSED.set(Some(true));
-        let result = SockRef::from(&self.0).try_clone().and_then(|socket| {
-            socket.set_nonblocking(true)?;
-            call(socket.into())
-        });
-        Some(match result {
+        Some(match call(&SockRef::from(&self.0)) {
             Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
                 Poll::Pending
             }
@@ -180,7 +174,7 @@ impl AsyncRead for Tcp {
 
 impl AsyncWrite for Tcp {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.bypass(|mut socket| socket.write(buf))
+        self.bypass(|socket| socket.send_with_flags(buf, SEND_FLAGS))
             .unwrap_or_else(|| Pin::new(&mut self.0).poll_write(cx, buf))
     }
 
@@ -189,7 +183,7 @@ impl AsyncWrite for Tcp {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.bypass(|mut socket| socket.write_vectored(bufs))
+        self.bypass(|socket| socket.send_vectored_with_flags(bufs, SEND_FLAGS))
             .unwrap_or_else(|| Pin::new(&mut self.0).poll_write_vectored(cx, bufs))
     }
 

@@ -46,6 +46,8 @@ def rolling_restart(fleet: Fleet, *members: Member) -> None:
     for member in reversed(members):
         fleet.stop(member)
         member.start()
+        # Apache takes longer than this. A faster rollout would change the leader before the crashed holder has expired.
+        fleet.wait(7)
         fleet.settle()
 
 

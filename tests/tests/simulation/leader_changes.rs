@@ -592,3 +592,19 @@ fn a_leader_that_was_replaced_during_a_pause_keeps_its_clients() {
         Ok(())
     });
 }
+
+#[test]
+fn a_dead_session_expires_although_a_needed_follower_keeps_pausing_for_a_low_leader_timeout() {
+    with_three_servers(with_leader_timeout(), |sim| {
+        sim.kill(&[1]);
+        let dead = sim.connect_with_timeout(3, 10_000)?;
+        for _ in 0..3 {
+            sim.set_paused(2, true);
+            sim.wait_ms(1400)?;
+            sim.set_paused(2, false);
+            sim.wait_ms(5600)?;
+        }
+        assert_eq!((sim.epochs(), sim.has_session(3, dead.session)), (2, false));
+        sim.start_servers(&[1])
+    });
+}

@@ -3,10 +3,11 @@
 use std::io;
 use std::time::Duration;
 
+use futures::future::select_all;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument;
-use zk_proto::{AuthPacket, ConnectResponse, ErrorCode, Reader, Request, xid};
+use zk_proto::{AuthPacket, ConnectResponse, ErrorCode, Reader, Request, SessionId, xid};
 
 use super::connection::Connection;
 use super::probe::find_read_write;
@@ -33,6 +34,10 @@ const HANDSHAKE_BYTES_MAX: usize = 1024;
 /// Short-lived connections in a row after which reconnects are delayed, even if the server answered requests.
 const FLAPPING_AFTER: u32 = 8;
 
+/// Attempts that share the time of one if the only server may be a load balancer, and is either frozen or slow. Attempts to resume
+/// a session do not overlap, because the later would take it from the earlier.
+const OVERLAPPING_ATTEMPTS: u32 = 3;
+
 /// Round-robin state. It lives as long as the client, so each pass continues where the previous one stopped.
 pub(crate) struct Dialer {
     hosts: Vec<Host>,
@@ -40,6 +45,7 @@ pub(crate) struct Dialer {
     /// Attempts in this round.
     tried: usize,
     delays: Box<dyn Iterator<Item = Duration> + Send>,
+    created: Instant,
     attached_at: Option<Instant>,
     /// How long the last successful attempt took.
     last_handshake: Option<Duration>,
@@ -56,6 +62,7 @@ impl Dialer {
             next: 0,
             tried: 0,
             delays: Box::new(shared.config.reconnect.waits()),
+            created: Instant::now(),
             attached_at: None,
             last_handshake: None,
             is_tracked: false,
@@ -109,13 +116,16 @@ impl Dialer {
             }
             self.next = self.next.wrapping_add(1);
             self.tried += 1;
-            let (wait, began) = (self.connect_timeout(shared, started.elapsed()), Instant::now());
+            let (wait, began) = (self.connect_timeout(shared), Instant::now());
             let span = tracing::debug_span!("zk.connect", %host, attempt = self.tried);
             attempts_since_expiry +=
                 usize::from(shared.with(|session| session.may_start_afresh(Instant::now())));
             // Every server gets a chance to accept the old zxid first.
             let may_reset = attempts_since_expiry >= self.hosts.len();
-            match resume_or_start_afresh(shared, &host, wait, may_reset).instrument(span).await {
+            let attempt = |wait| resume_or_start_afresh(shared, &host, wait, may_reset);
+            let is_sessionless = shared.with(|session| session.id() == SessionId::NONE);
+            let attempts = if is_sessionless && self.hosts.len() == 1 { OVERLAPPING_ATTEMPTS } else { 1 };
+            match overlap(attempts, wait, attempt).instrument(span).await {
                 Ok((stream, frames, handshake)) => {
                     let now = Instant::now();
                     match shared.with(|session| session.handshake(handshake, now)) {
@@ -150,20 +160,16 @@ impl Dialer {
 
     /// The time for one attempt. A frozen server accepts connections and never answers, so a client spends only half of the
     /// time that its session has left. A single name may be a load balancer that leads there again, and gets a third.
-    fn connect_timeout(&self, shared: &Shared, elapsed: Duration) -> Duration {
+    fn connect_timeout(&self, shared: &Shared) -> Duration {
         shared.config.connect_timeout.unwrap_or_else(|| {
             let hosts = u32::try_from(self.pass_length(&shared.config)).unwrap_or(u32::MAX).max(1);
             let (mut timeout, left) =
                 shared.with(|session| (session.shortest_timeout(), session.time_left(Instant::now())));
-            if self.last_handshake.is_none() && elapsed < shared.config.initial_connect_timeout {
+            if self.last_handshake.is_none() && self.created.elapsed() < shared.config.initial_connect_timeout
+            {
                 timeout = timeout.min(shared.config.initial_connect_timeout);
             }
-            let share = match left {
-                Some(left) => left / if hosts == 1 { 3 } else { 2 },
-                // After that long, the servers may simply be slow.
-                None if elapsed >= timeout => timeout,
-                None => timeout / 3,
-            };
+            let share = left.map_or(timeout, |left| left / if hosts == 1 { 3 } else { 2 });
             share.max(timeout / 48).max(2 * self.last_handshake.unwrap_or_default()).min(timeout / hosts)
         })
     }
@@ -207,6 +213,18 @@ impl Dialer {
             self.next = 0;
         }
     }
+}
+
+/// Starts up to `count` attempts at even intervals, each with the rest of `wait`. Returns the first outcome.
+async fn overlap<F: Future>(count: u32, wait: Duration, attempt: impl Fn(Duration) -> F) -> F::Output {
+    let attempt = &attempt;
+    let start_after = |delay: Duration| async move {
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
+        attempt(wait - delay).await
+    };
+    select_all((0..count).map(|number| Box::pin(start_after(wait / count * number)))).await.0
 }
 
 /// Records a failed attempt for the error that a connect timeout returns.

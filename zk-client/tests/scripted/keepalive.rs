@@ -364,3 +364,13 @@ async fn a_single_address_gets_several_attempts_within_a_timeout() {
     }
     assert!(frozen.elapsed() < SESSION_TIMEOUT, "{:?}", frozen.elapsed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn later_attempts_do_not_cut_a_slow_first_handshake_short() {
+    let (builder, mut listener) = script_of("balancer", 1 << 16);
+    let zk = builder.lazy().unwrap();
+    let mut peer = listener.accept().await;
+    sleep(SESSION_TIMEOUT * 4 / 5).await;
+    peer.accept_new_session(SESSION).await;
+    assert_eq!(zk.connected().await.unwrap(), SESSION);
+}

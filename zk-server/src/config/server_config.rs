@@ -18,8 +18,7 @@ use super::{Config, SanitizedText};
 
 /// A member runs its timers every 20 ms, and must send several PINGs within the timeout.
 const LEADER_TIMEOUT_MIN_MS: u32 = 200;
-/// Longer than a pause of 2 s, and short enough that the connections of 10 s sessions are held through the election.
-const LEADER_TIMEOUT_RECOMMENDED_MS: u32 = 2500;
+const LEADER_TIMEOUT_RECOMMENDED_MS: u32 = crate::engine::member::DEFAULT_LEADER_TIMEOUT_MS;
 
 /// The configuration of a server.
 ///

@@ -157,6 +157,12 @@ impl Budget {
         self.buffer_bytes.get() / 2
     }
 
+    /// What they may take before some are disconnected. It includes half of the memory that was measured to be free.
+    pub(crate) fn for_clients_max(&self) -> u64 {
+        let measured = Some(self.free_bytes.get()).filter(|free| *free != UNLIMITED);
+        self.for_clients() + measured.unwrap_or(0) / 2
+    }
+
     /// What is left for the events that no I/O thread has taken yet.
     #[inline]
     pub(crate) fn for_events(&self) -> u64 {

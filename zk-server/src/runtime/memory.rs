@@ -66,6 +66,14 @@ impl MemoryLimits {
         u32::try_from(self.total? / 8 / each).ok()
     }
 
+    /// The receive buffer of a client's socket, which Linux doubles. The kernel would grow each to megabytes, within a limit
+    /// that suits the whole machine but not a container.
+    pub(crate) fn receive_buffer(&self, machine_bytes: u64) -> Option<usize> {
+        self.total
+            .filter(|total| *total < machine_bytes / 2)
+            .map(|total| (total / 8192).max(64 << 10) as usize)
+    }
+
     /// The largest tree that fits, without much else.
     pub(crate) fn fitting_tree(&self) -> Option<u64> {
         self.total.map(|total| total.saturating_sub(2 * headroom(total) + self.history as u64) / 9 * 8)
@@ -181,6 +189,23 @@ mod tests {
         let config = ServerConfig::builder().data_dir("data").client_port(0).build().unwrap();
         let limits = |tree_mib| MemoryLimits::beside_tree(&config, Some(512 * MIB), tree_mib * MIB);
         assert_eq!([0, 124, 300].map(|mib| limits(mib).watches.server.unwrap().div_ceil(MIB)), [160, 98, 48]);
+    }
+
+    #[test]
+    fn receive_buffers_are_fixed_only_in_a_container() {
+        let config = ServerConfig::builder().data_dir("data").client_port(0).build().unwrap();
+        let buffer = |mib| MemoryLimits::new(&config, Some(mib * MIB)).receive_buffer(8192 * MIB);
+        assert_eq!([512, 1024, 8192].map(buffer), [Some(64 << 10), Some(128 << 10), None]);
+    }
+
+    #[test]
+    fn clients_are_disconnected_only_once_the_process_really_uses_its_memory() {
+        let budget = Budget::default();
+        let limits_mib = |used_mib| {
+            divide(&budget, 512 * MIB, 32 * MIB, used_mib * MIB);
+            [budget.for_clients() / MIB, budget.for_clients_max() / MIB]
+        };
+        assert_eq!([180, 488].map(limits_mib), [[162, 316], [16, 16]]);
     }
 
     #[test]

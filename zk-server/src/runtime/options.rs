@@ -103,6 +103,7 @@ pub(crate) fn net(config: &ServerConfig) -> NetOptions {
         max_per_address: config.max_client_cnxns,
         max_connections: config.max_cnxns,
         max_connections_if_short: None,
+        receive_buffer_bytes: None,
         sessionless_ms: u64::from(config.sessionless_cnxn_timeout_ms),
         outstanding_max: i64::from(outstanding_max),
         drop_stale: config.request_throttle.max_requests.is_some()

@@ -265,7 +265,7 @@ fn a_lease_is_confirmed_while_the_writes_before_its_ping_are_slowed_down() {
     holder.wire.send_raw(&encode(xid::PING, OpCode::Ping, &ping));
     let written = (0..5).position(|_| holder.wire.reply().xid == confirmation::XID).expect("a confirmation");
     budget(&server).disk_rate.set(u64::MAX);
-    (written..64).for_each(|_| _ = holder.wire.reply().ok());
+    (written..64).for_each(|_| assert_eq!(holder.wire.reply().err, ErrorCode::OK));
     assert_eq!(holder.wire.reply().xid, xid::PING);
 }
 
@@ -275,4 +275,14 @@ fn unread_replies_wait_in_the_budget_and_not_in_the_kernel() {
     let (server, mut reader) = server(8 * MIB);
     reader.wire.pipeline(&[get("/large", false)]);
     wait_until("the reply is charged", || server.state.net.buffers.total() > MIB / 2);
+}
+
+/// kazoo reads nothing while it writes a request.
+#[test]
+fn requests_are_read_behind_megabytes_of_unread_replies_while_memory_is_plentiful() {
+    let (server, mut bystander) = server(160 * MIB);
+    let mut client = Session::open(server.local_addr());
+    client.wire.pipeline(&vec![get("/large", false); 5]);
+    client.wire.pipeline(&[set("/small", b"done")]);
+    wait_until("the write is applied", || bystander.get("/small", false).data() == b"done");
 }

@@ -280,6 +280,7 @@ impl Startup {
         let mut options = options::net(config);
         options.max_connections = Some(self.connections.clients.min(config.max_cnxns.unwrap_or(u32::MAX)));
         options.max_connections_if_short = self.memory.connections(security.client_tls.is_some());
+        options.receive_buffer_bytes = self.memory.receive_buffer(platform::host_info().total_memory_bytes);
         Net {
             options,
             shared,

@@ -70,9 +70,10 @@ fn with_quota_exceeded_a_watch_leak_is_refused() {
 fn the_session_with_the_most_watches_gives_way_to_the_others() {
     let server = server_with(&[("maxWatchBytes", "65536"), ("maxWatchBytesPerSession", "0")]);
     let (mut leaker, mut other) = (Session::open(server.local_addr()), Session::open(server.local_addr()));
-    assert_eq!([leak_watches(&mut leaker, 60), leak_watches(&mut other, 30)], [60, 30]);
+    assert_eq!(leak_watches(&mut leaker, 60), 60);
+    (60..90).for_each(|number| assert_eq!(other.exists(&missing(number), true).err, ErrorCode::NO_NODE));
     leaker.wire.assert_closed();
-    other.create(&missing(29), b"", 0).ok();
+    other.create(&missing(89), b"", 0).ok();
     assert_eq!(other.take_events().len(), 1);
 }
 

@@ -227,6 +227,9 @@ impl Member {
                 Output::StepDown(reason) => {
                     tracing::warn!(%reason, "stepping down as leader");
                     self.metrics.stepped_down(&reason);
+                    if reason == StepDownReason::LostQuorum {
+                        self.backoff.start(now.mono_ms);
+                    }
                     if let StepDownReason::NewerPromise(_, epoch) = reason {
                         self.promised = self.promised.max(epoch);
                     }

@@ -8,6 +8,7 @@
 //! | `looking` | drives the election and its connections |
 //! | `candidates` | which voters have been heard, and which elected leaders were unreachable |
 //! | `impasse` | when an elected leader starts another election for the sake of a voter |
+//! | `backoff` | when a low `leaderTimeout` gives way to the default |
 //! | `bootstrap` | whether a member without data may vote |
 //! | `lost_commits` | whether a leader's snapshot lacks committed transactions |
 //! | `leading` | executes the outputs of [`Leader`] |
@@ -36,6 +37,7 @@
 
 mod absence;
 mod aside;
+mod backoff;
 mod bootstrap;
 mod candidates;
 mod clients;
@@ -70,6 +72,7 @@ use std::sync::Arc;
 use zk_proto::{OpCode, Zxid};
 
 pub(crate) use self::absence::Absence;
+pub(crate) use self::backoff::DEFAULT_LEADER_TIMEOUT_MS;
 use self::configurations::Configurations;
 use self::connector::Connector;
 pub use self::counts::MemberCounts;
@@ -152,6 +155,7 @@ pub struct Member {
     roll_call: roll_call::RollCall,
     /// What this server announces as leader.
     notice: LeaderNotice,
+    backoff: backoff::Backoff,
     ticked_ms: u64,
     progress: Progress,
     /// The latency of the local log.
@@ -208,6 +212,7 @@ impl Member {
                 accepts_local_sessions: replica.has_local_sessions(),
                 ..LeaderNotice::default()
             },
+            backoff: Default::default(),
             ticked_ms: 0,
             progress: Progress::new(mark, last),
             log_timer: AckTimer::default(),
@@ -406,7 +411,12 @@ impl Member {
 
     fn tick(&mut self, now: Now, shell: &mut dyn MemberShell) {
         self.metrics.count_digest_mismatches(self.replica.digest_mismatches());
-        let stalled = now.mono_ms > std::mem::replace(&mut self.ticked_ms, now.mono_ms) + STALL_MS;
+        let ticked_ms = std::mem::replace(&mut self.ticked_ms, now.mono_ms);
+        let stalled = now.mono_ms > ticked_ms + STALL_MS;
+        if ticked_ms > 0 && self.notice.timeout_ms.is_some_and(|ms| now.mono_ms >= ticked_ms + u64::from(ms))
+        {
+            self.backoff.start(now.mono_ms);
+        }
         self.replica.set_learners_caught_up(match (&self.phase, &self.observers) {
             (Phase::Leading(leader), _) => leader.caught_up_ms(),
             (_, Some(master)) => master.caught_up_ms(),
@@ -432,6 +442,8 @@ impl Member {
                 if stalled {
                     leader.excuse_silence(now.mono_ms + STALL_MS);
                 }
+                leader
+                    .lower_timeout(now.mono_ms, self.backoff.timeout_ms(self.notice.timeout_ms, now.mono_ms));
                 leader.tick(now.mono_ms, &mut out);
                 self.run_leader(now, out, shell);
                 self.hand_over_if_needed(now, shell);

@@ -5,6 +5,7 @@ use crate::engine::replica::Upstream;
 use crate::engine::zab::ack_timer::STALL_MS;
 use crate::engine::zab::leader::{Elected, Leader};
 use crate::engine::zab::learner::{self, Learner, RetryState};
+use crate::engine::zab::wire::LeaderNotice;
 use crate::engine::zab::{PeerState, ServerId};
 use crate::model::budget::UNLIMITED;
 
@@ -33,7 +34,8 @@ impl Member {
                     last_seen: self.configs.last_seen(),
                 };
                 let leader = Leader::new(elected, self.options.leader.clone(), now.mono_ms, &mut out);
-                let leader = leader.with_extensions(self.notice);
+                let timeout_ms = self.backoff.timeout_ms(self.notice.timeout_ms, now.mono_ms);
+                let leader = leader.with_extensions(LeaderNotice { timeout_ms, ..self.notice });
                 self.phase = Phase::Leading(Box::new(leader));
                 if !self.complete_succession(self.options.me) {
                     self.abandon_succession(shell);

@@ -339,6 +339,9 @@ impl Replica {
     pub fn remote_request(&mut self, now: Now, request: &RemoteRequest<'_>) {
         let RemoteRequest { from, session, cxid, op, body, auth } = *request;
         let owner = owner_of(from);
+        if self.has_ended_sessions() {
+            self.close_before_write(&self.shared.clone().tree.read(), now, session);
+        }
         match op {
             kind::CREATE_SESSION => {
                 let Some(timeout_ms) = body.first_chunk().map(|b| i32::from_be_bytes(*b)) else { return };

@@ -357,6 +357,7 @@ impl Replica {
             self.send(conn, OutboundMessage::Close { conn, session });
             return;
         }
+        self.close_before_write(tree, now, session);
         let (close, with_stat) = (op == OpCode::CloseSession, with_stat(op, body));
         let request = self.admit_write(session, xid, op, body, auth);
         let origin = if self.waiting.has(conn) || close && self.prepare.closes.delays(tree, session.0) {

@@ -156,11 +156,26 @@ impl Replica {
     pub(super) fn close_ended(&mut self, tree: &Tree, now: Now) {
         while self.decides()
             && !self.prepare.closes.is_full()
-            && let Some((session, cxid)) = self.ended.pop_front()
+            && let Some(ended) = self.ended.pop_front()
         {
-            let (origin, cxid) = cxid.map_or((Origin::Server, 0), |cxid| (Origin::LookUp, cxid));
-            self.push(origin, |prepare, out| Some(prepare.end_session(tree, session.0, cxid, now, out)));
+            self.push_close(tree, now, ended);
         }
+    }
+
+    /// Closes an ended session before its turn. A write must not fail as expired while a new leader could revive its session.
+    pub(super) fn close_before_write(&mut self, tree: &Tree, now: Now, session: SessionId) {
+        if self.has_ended_sessions()
+            && self.sessions.is_closing(session)
+            && let Some(at) = self.ended.iter().position(|(ended, _)| *ended == session)
+            && let Some(ended) = self.ended.remove(at)
+        {
+            self.push_close(tree, now, ended);
+        }
+    }
+
+    fn push_close(&mut self, tree: &Tree, now: Now, (session, cxid): (SessionId, Option<i32>)) {
+        let (origin, cxid) = cxid.map_or((Origin::Server, 0), |cxid| (Origin::LookUp, cxid));
+        self.push(origin, |prepare, out| Some(prepare.end_session(tree, session.0, cxid, now, out)));
     }
 }
 

@@ -72,8 +72,11 @@ impl Acceptor {
                     // The client has already reset the connection.
                     continue;
                 }
-                // A kernel without the option merely buffers more.
+                // A kernel that refuses these merely buffers more.
                 let _ = crate::platform::limit_unsent_bytes(&SockRef::from(&socket), SOCKET_UNSENT_BYTES);
+                if let Some(bytes) = net.options.receive_buffer_bytes {
+                    let _ = SockRef::from(&socket).set_recv_buffer_size(bytes);
+                }
                 let max_total = net.options.connection_limit(&net.shared.budget);
                 match net.clients.acquire(remote, net.options.max_per_address, max_total) {
                     Ok(host) => accepted.push((

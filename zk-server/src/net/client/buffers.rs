@@ -59,11 +59,11 @@ impl ClientBuffers {
             .unwrap_or(usize::MAX)
     }
 
-    /// The bytes that this connection may take now. One that has waited too long may exceed the limit, which makes the
-    /// largest ones give way.
+    /// The bytes that this connection may take now. One that has waited too long may exceed the limit, and if the memory is
+    /// really used, the largest ones give way.
     #[inline]
     pub(super) fn room_for(&self, conn: &Conn, budget: &Budget, now_ms: u64) -> u64 {
-        match is_overdue(conn, now_ms) && self.total.get() <= budget.for_clients() {
+        match is_overdue(conn, now_ms) && self.total.get() <= budget.for_clients_max() {
             true => budget.reply_max(),
             false => self.room(&conn.host, budget),
         }
@@ -93,6 +93,11 @@ impl ClientBuffers {
     #[inline]
     pub(super) fn is_tight(&self, host: &ClientHost, budget: &Budget) -> bool {
         self.room(host, budget) < budget.for_clients() / 4
+    }
+
+    /// Whether the connections from `host` may have replies built that their sockets cannot take yet.
+    pub(super) fn is_plentiful(&self, host: &ClientHost, budget: &Budget) -> bool {
+        self.room(host, budget) > budget.for_clients() / 4 * 3
     }
 
     /// Whether further writes must wait for the unanswered ones.

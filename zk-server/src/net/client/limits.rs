@@ -17,6 +17,8 @@ pub(crate) struct NetOptions {
     pub(crate) max_connections: Option<u32>,
     /// A further limit while the process is short of memory.
     pub(crate) max_connections_if_short: Option<u32>,
+    /// The size of each socket's receive buffer, unless the kernel may choose it.
+    pub(crate) receive_buffer_bytes: Option<usize>,
     /// A connection that has no session after this long is closed.
     pub(crate) sessionless_ms: u64,
     /// Above this many outstanding requests, connections with pending replies are not read.
@@ -63,9 +65,9 @@ pub(super) const INLINE_REPLY_BYTES: usize = 256 * 1024;
 /// Bytes written to a connection before the others get a turn.
 pub(super) const WRITE_TURN_BYTES: usize = 2 * INLINE_REPLY_BYTES;
 
-/// A connection's requests are not processed while it has this much unsent output. Its socket is full then, so more
-/// would only take memory.
-pub(super) const OUTPUT_PAUSE_BYTES: usize = 128 << 10;
+/// A connection's requests are not processed while it has this much unsent output. It is generous, because kazoo reads nothing
+/// while it writes, but applies only while memory is plentiful.
+pub(super) const OUTPUT_PAUSE_BYTES: usize = 6 << 20;
 
 /// The most output that stays in a connection's buffer after it was sent, to save moving the rest.
 pub(super) const OUTPUT_SENT_BYTES_MAX: usize = 1 << 20;

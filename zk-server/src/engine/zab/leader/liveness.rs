@@ -64,6 +64,15 @@ impl Leader {
         self.notice.timeout_ms.filter(|_| self.plain_learners().next().is_none())
     }
 
+    /// Announces this `leaderTimeout` if it is shorter. It never grows within a term, because a follower could miss that.
+    pub(crate) fn lower_timeout(&mut self, now_ms: u64, timeout_ms: Option<u32>) {
+        if timeout_ms < self.notice.timeout_ms {
+            // The PINGs so far may have been too far apart for it.
+            self.excused_until_ms = now_ms + PING_INTERVAL_MAX_MS;
+            (self.notice.timeout_ms, self.next_ping_ms) = (timeout_ms, now_ms);
+        }
+    }
+
     pub(crate) fn ping_interval_ms(&self) -> u64 {
         let for_timeout = |ms| (u64::from(ms) / PINGS_PER_TIMEOUT).min(PING_INTERVAL_MAX_MS);
         self.notice.timeout_ms.map_or(u64::MAX, for_timeout).min(self.options.tick_ms / 2)

@@ -19,6 +19,9 @@ const SLOW_FOR_MS: u64 = 10_000;
 const VERY_SLOW_MS: u64 = 300;
 const VERY_SLOW_FOR_MS: u64 = 60_000;
 
+/// How long a stalled log may stop the commits. A pause of the whole process looks the same, and can take 2 s.
+const FULL_STALL_MS: u64 = 2500;
+
 #[derive(Debug, Default)]
 pub(super) struct LocalLog {
     timer: AckTimer,
@@ -81,11 +84,8 @@ impl Leader {
     /// quorum without this one.
     pub(super) fn log_overdue(&self, now_ms: u64) -> Option<Zxid> {
         let (due, waited_ms) = self.log.timer.waiting(now_ms)?;
-        // A full log stops the commits. It gets as long as a silent leader, because a pause of the process looks the same.
-        let patience_ms =
-            self.notice.timeout_ms.map_or(u64::MAX, u64::from).min(self.options.sync_limit_ms());
         let late = waited_ms > self.options.log_lag_limit_ms()
-            || self.log.is_full && self.log.timer.stalled_ms(now_ms) >= patience_ms;
+            || self.log.is_full && self.log.timer.stalled_ms(now_ms) >= FULL_STALL_MS;
         // A learner whose DIFF is being read is blocked by this same disk.
         let able = |link: &Link| link.step == Step::Reading || link.counted_ack() >= Some(due);
         let others = |sid| sid != self.me && self.link_of(sid).is_some_and(able);

@@ -117,7 +117,7 @@ impl IoThread<'_> {
 
     /// Closes connections while all together take more than their limit.
     pub(super) fn shed_excess(&mut self) {
-        let (buffers, limit) = (&self.net.buffers, self.net.shared.budget.for_clients());
+        let (buffers, limit) = (&self.net.buffers, self.net.shared.budget.for_clients_max());
         // If the largest are on another thread, looking again at once would find none either.
         if buffers.total() > limit && self.clock.ms >= self.next_shedding_ms {
             self.shed(|_| buffers.total() > limit / 8 * 7);

@@ -28,7 +28,7 @@ use crate::model::metrics::{Counter, Summary};
 use crate::model::reads::may_be_long;
 use crate::net::client::audit::Write;
 use crate::net::client::batch::reply;
-use crate::net::client::charge::write_bytes;
+use crate::net::client::charge::{pending_bytes, write_bytes};
 use crate::net::client::conn::Phase;
 use crate::net::client::fault::Fault;
 use crate::net::client::limits::{DEFERRED_PING_COST, DEFERRED_READ_COST, PENDING_COST_MAX};
@@ -318,7 +318,7 @@ impl<'a> IoThread<'a> {
         }
         let body = self.batch.copy(body);
         conn.largest_write = conn.largest_write.max(body.len() as u32);
-        conn.pending_write_bytes = conn.pending_write_bytes.saturating_add(cost);
+        conn.pending_write_bytes = conn.pending_write_bytes.saturating_add(pending_bytes(op, cost));
         self.submit_item(slot, ItemKind::Write { session, xid, op, body, auth }, cost, large_bytes);
         self.pace(slot, cost as usize);
         if cost as usize > SMALL_MESSAGE_BYTES {

@@ -60,12 +60,12 @@ impl IoThread<'_> {
             && !self.must_drain(slot)
     }
 
-    /// Whether a connection must take its output before it gets more, because memory is tight.
+    /// Whether a connection must take its output before it gets more, to leave the memory to others.
     #[inline]
     fn must_drain(&mut self, slot: u32) -> bool {
         let (buffers, budget) = (&self.net.buffers, &self.net.shared.budget);
         let is_behind = |conn: &&mut Conn| conn.unsent() > SMALL_MESSAGE_BYTES && conn.phase == Phase::Open;
-        self.slots.get(slot).filter(is_behind).is_some_and(|conn| buffers.is_tight(&conn.host, budget))
+        self.slots.get(slot).filter(is_behind).is_some_and(|conn| !buffers.is_plentiful(&conn.host, budget))
     }
 
     /// Whether a limit on the outstanding requests is exceeded.

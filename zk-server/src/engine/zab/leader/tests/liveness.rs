@@ -101,7 +101,7 @@ fn leader_with_a_full_log_commits_nothing_and_steps_down_if_the_log_is_stalled()
     rig.tick(900);
     assert_eq!(rig.outputs(), []);
     rig.durable(z(2, 1));
-    rig.tick(900);
+    rig.tick(2400);
     assert_eq!(rig.outputs(), [Output::Commit(z(2, 1))]);
     rig.tick(100);
     assert_eq!(rig.ended(), Some(StepDownReason::Shutdown));
