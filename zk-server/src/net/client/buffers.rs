@@ -74,7 +74,7 @@ impl ClientBuffers {
         // An address that holds little does not queue behind those that have filled the memory.
         let exceeds = |pending: &Gauge, limit: u64, bytes: u64| {
             pending.get() > limit * if bytes <= MODEST_BYTES || is_overdue(conn, now_ms) { 3 } else { 1 }
-                && conn.host.charged.load(Relaxed) > limit / 32
+                && conn.host.charged.load(Relaxed).max(bytes) > limit / 32
         };
         // One that can no longer fit at all is served to be refused.
         let lacks_room = |bytes| bytes > self.room_for(conn, budget, now_ms) && bytes <= budget.reply_max();

@@ -305,7 +305,7 @@ impl<'a> IoThread<'a> {
             return;
         }
         let cost = write_bytes(op, body, self.slots.get(slot).map_or(0, |conn| conn.identity_bytes));
-        if self.waits_for(slot, Wait::Write(cost.into())) {
+        if self.waits_for(slot, Wait::Write(pending_bytes(op, cost).into())) {
             return;
         }
         let Some(large_bytes) = self.reserve_large_request(body.len() as u32) else {
