@@ -1,12 +1,13 @@
 //! Resolves host names so that a reconnect does not depend on DNS.
 //!
 //! A lookup runs on a thread of its own, and finishes even if the attempt that began it does not. The process remembers each
-//! name's last addresses, and uses them while a lookup is slow or gets no answer.
+//! name's last addresses, and uses them while a lookup is slow or gets no answer. They may belong to another ensemble by
+//! then, so only a session that exists may be resumed there until [`Resolver::verify`] succeeds.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType};
 use parking_lot::Mutex;
@@ -14,8 +15,11 @@ use tokio::sync::watch;
 
 use crate::hosts::Host;
 
-/// How long an attempt waits for a lookup if it has earlier addresses.
+/// A lookup that takes longer is slow.
 const LOOKUP_WAIT: Duration = Duration::from_millis(100);
+
+/// How long an answer counts as current, as in the JVM's cache.
+const ANSWER_LIFETIME: Duration = Duration::from_secs(30);
 
 /// Beyond this many names, all are forgotten.
 const NAMES_MAX: usize = 4096;
@@ -30,7 +34,25 @@ struct Name {
     addresses: Vec<SocketAddr>,
     /// Why the last lookup failed.
     error: Option<io::Error>,
-    is_refreshing: bool,
+    resolved_at: Option<Instant>,
+    /// When the running lookup began.
+    refreshing_since: Option<Instant>,
+}
+
+impl Name {
+    fn is_settled(&self) -> bool {
+        self.refreshing_since.is_none()
+    }
+
+    /// The time until the running lookup counts as slow.
+    fn until_slow(&self) -> Duration {
+        self.refreshing_since.map_or(Duration::ZERO, |since| LOOKUP_WAIT.saturating_sub(since.elapsed()))
+    }
+
+    fn failure(&self) -> io::Error {
+        let cause = self.error.as_ref().map_or("DNS has not answered yet".to_owned(), io::Error::to_string);
+        io::Error::other(format!("cannot resolve the host name: {cause}"))
+    }
 }
 
 pub(crate) struct Resolver {
@@ -49,18 +71,39 @@ impl Resolver {
             return Ok(vec![SocketAddr::new(ip, host.port)]);
         }
         let mut name = self.refresh(&host.name);
-        let wait =
-            if name.borrow().addresses.is_empty() { timeout / 8 * 7 } else { LOOKUP_WAIT.min(timeout / 4) };
-        let _ = tokio::time::timeout(wait, name.wait_for(|name| !name.is_refreshing)).await;
+        let wait = match &*name.borrow() {
+            name if name.addresses.is_empty() => timeout / 8 * 7,
+            name => name.until_slow().min(timeout / 4),
+        };
+        let _ = tokio::time::timeout(wait, name.wait_for(Name::is_settled)).await;
         let name = name.borrow();
         if name.addresses.is_empty() {
-            let cause =
-                name.error.as_ref().map_or("DNS has not answered yet".to_owned(), io::Error::to_string);
-            return Err(io::Error::other(format!("cannot resolve the host name: {cause}")));
+            return Err(name.failure());
         }
         let mut addresses = name.addresses.clone();
         addresses.iter_mut().for_each(|address| address.set_port(host.port));
         Ok(addresses)
+    }
+
+    /// Succeeds if DNS has answered for `host` recently, and not before `since`. Without a `timeout`, it does not wait for a
+    /// slow lookup.
+    pub(crate) async fn verify(
+        &self,
+        host: &Host,
+        since: Option<Instant>,
+        timeout: Option<Duration>,
+    ) -> io::Result<()> {
+        if host.name.parse::<IpAddr>().is_ok() {
+            return Ok(());
+        }
+        let is_current = |name: &Name| {
+            name.resolved_at >= since && name.resolved_at.is_some_and(|at| at.elapsed() < ANSWER_LIFETIME)
+        };
+        let mut name = self.refresh(&host.name);
+        let wait = timeout.map_or(name.borrow().until_slow(), |timeout| timeout / 8 * 7);
+        let _ = tokio::time::timeout(wait, name.wait_for(|name| is_current(name) || name.is_settled())).await;
+        let name = name.borrow();
+        if is_current(&name) { Ok(()) } else { Err(name.failure()) }
     }
 
     /// Looks up names in the background, so that their addresses are known when they are needed.
@@ -77,7 +120,9 @@ impl Resolver {
         }
         let name = names.entry(host.to_owned()).or_default().clone();
         drop(names);
-        if name.send_if_modified(|name| !std::mem::replace(&mut name.is_refreshing, true)) {
+        if name.send_if_modified(|name| {
+            name.is_settled() && name.refreshing_since.replace(Instant::now()).is_none()
+        }) {
             let (sender, host, lookup) = (name.clone(), host.to_owned(), self.lookup);
             let thread = std::thread::Builder::new().name("zk-resolve".into());
             if let Err(error) = thread.spawn(move || record(&sender, lookup(&host))) {
@@ -90,12 +135,12 @@ impl Resolver {
 
 fn record(name: &watch::Sender<Name>, result: io::Result<Vec<SocketAddr>>) {
     name.send_modify(|name| match result {
-        Ok(addresses) => *name = Name { addresses, ..Name::default() },
+        Ok(addresses) => *name = Name { addresses, resolved_at: Some(Instant::now()), ..Name::default() },
         // The old addresses may belong to another ensemble by now.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             *name = Name { error: Some(error), ..Name::default() }
         }
-        Err(error) => (name.error, name.is_refreshing) = (Some(error), false),
+        Err(error) => (name.error, name.refreshing_since) = (Some(error), None),
     });
 }
 
@@ -134,13 +179,16 @@ mod tests {
         let answer = async |result| {
             let mut name = resolver.refresh("zk");
             *ANSWER.lock() = Some(result);
-            name.wait_for(|name| !name.is_refreshing).await.unwrap();
+            name.wait_for(Name::is_settled).await.unwrap();
         };
         let at = |port| vec![SocketAddr::from(([127, 0, 0, 9], port))];
         assert!(resolve().await.unwrap_err().ends_with("DNS has not answered yet"));
         answer(Ok(at(0))).await;
         assert_eq!(resolve().await, Ok(at(2181)));
+        assert!(resolver.verify(&host, None, None).await.is_ok());
+        let disconnected = Some(Instant::now());
         answer(Err(io::ErrorKind::TimedOut.into())).await;
+        assert!(resolver.verify(&host, disconnected, None).await.is_err());
         assert_eq!(resolve().await, Ok(at(2181)));
         answer(Err(io::Error::new(io::ErrorKind::NotFound, "gone"))).await;
         assert!(resolve().await.unwrap_err().ends_with("gone"));

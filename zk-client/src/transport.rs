@@ -40,13 +40,16 @@ pub trait Connector: Send + Sync + 'static {
 }
 
 /// TCP with `TCP_NODELAY`. If a name resolves to several addresses, they are tried in random order. While DNS is slow
-/// or down, the last addresses that this process has seen are used.
+/// or down, addresses that this process has looked up in the last 30 s are used.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TcpConnector;
 
 #[async_trait]
 impl Connector for TcpConnector {
     async fn connect(&self, host: &Host, timeout: Duration) -> io::Result<Box<dyn Transport>> {
+        if !host.tls {
+            resolver::SYSTEM.verify(host, None, Some(timeout)).await?;
+        }
         RotatingTcp::default().connect(host, timeout).await
     }
 }

@@ -81,6 +81,7 @@ impl Dialer {
         if let Some(delay) = flapping_delay(shared, lived).filter(|_| served) {
             sleep(delay).await;
         }
+        let looked_up_since = Some(std::time::Instant::now());
         self.prefetch(&shared.config);
         let started = Instant::now();
         let mut attempts_since_expiry = 0;
@@ -116,16 +117,32 @@ impl Dialer {
             }
             self.next = self.next.wrapping_add(1);
             self.tried += 1;
-            let (wait, began) = (self.connect_timeout(shared), Instant::now());
+            let wait = self.connect_timeout(shared);
+            let is_sessionless = shared.with(|session| session.id() == SessionId::NONE);
+            // An old address may lead to another ensemble, which must neither grant a session nor end ours.
+            let unverified = match shared.config.has_default_connector {
+                true => resolver::SYSTEM
+                    .verify(&host, looked_up_since, is_sessionless.then_some(wait))
+                    .await
+                    .err(),
+                false => None,
+            };
+            if let Some(error) = unverified.as_ref().filter(|_| is_sessionless) {
+                note(shared, &host, error);
+                continue;
+            }
+            let began = Instant::now();
             let span = tracing::debug_span!("zk.connect", %host, attempt = self.tried);
             attempts_since_expiry +=
                 usize::from(shared.with(|session| session.may_start_afresh(Instant::now())));
             // Every server gets a chance to accept the old zxid first.
-            let may_reset = attempts_since_expiry >= self.hosts.len();
+            let may_reset = attempts_since_expiry >= self.hosts.len() && unverified.is_none();
             let attempt = |wait| resume_or_start_afresh(shared, &host, wait, may_reset);
-            let is_sessionless = shared.with(|session| session.id() == SessionId::NONE);
             let attempts = if is_sessionless && self.hosts.len() == 1 { OVERLAPPING_ATTEMPTS } else { 1 };
-            match overlap(attempts, wait, attempt).instrument(span).await {
+            let outcome = overlap(attempts, wait, attempt).instrument(span).await;
+            match outcome.and_then(|attached| {
+                unverified.filter(|_| !has_resumed(&attached.2)).map_or(Ok(attached), Err)
+            }) {
                 Ok((stream, frames, handshake)) => {
                     let now = Instant::now();
                     match shared.with(|session| session.handshake(handshake, now)) {
@@ -213,6 +230,11 @@ impl Dialer {
             self.next = 0;
         }
     }
+}
+
+/// Whether the server knows the session, which proves that it is a member of the right ensemble.
+fn has_resumed(handshake: &Handshake) -> bool {
+    handshake.session == handshake.requested && !handshake.timeout.is_zero() && !handshake.read_only
 }
 
 /// Starts up to `count` attempts at even intervals, each with the rest of `wait`. Returns the first outcome.

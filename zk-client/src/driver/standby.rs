@@ -21,6 +21,9 @@ use crate::transport::without_reactor;
 const CHECKS_PER_TIMEOUT: u32 = 16;
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
+/// A runtime that is blocked for this many session timeouts has hung, and others should get its locks.
+const TIMEOUTS_MAX: u32 = 2;
+
 /// How long the task may take to run after it was woken.
 const RESPONSE_TIME: Duration = Duration::from_millis(50);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -98,11 +101,11 @@ pub(super) fn with_standby(
 
 /// A driver that is locked is running, and needs no help.
 async fn stand_by(shared: Arc<Shared>, driver: Arc<Mutex<Driver>>) {
-    let mut is_neglected = false;
+    let (mut is_neglected, mut last_run) = (false, Instant::now());
     loop {
-        let interval = shared.with(|session| session.shortest_timeout()) / CHECKS_PER_TIMEOUT;
-        let next_check = Instant::now() + interval.min(CHECK_INTERVAL_MAX);
-        while is_neglected && Instant::now() < next_check {
+        let timeout = shared.with(|session| session.shortest_timeout());
+        let next_check = Instant::now() + (timeout / CHECKS_PER_TIMEOUT).min(CHECK_INTERVAL_MAX);
+        while is_neglected && Instant::now() < next_check.min(last_run + TIMEOUTS_MAX * timeout) {
             if let Some(mut driver) = driver.try_lock() {
                 // The task must register its interest in the socket again, or end.
                 driver.waker.wake_by_ref();
@@ -114,7 +117,9 @@ async fn stand_by(shared: Arc<Shared>, driver: Arc<Mutex<Driver>>) {
         }
         tokio::time::sleep_until(next_check).await;
         if let Some(mut driver) = driver.try_lock() {
-            driver.has_run = false;
+            if std::mem::take(&mut driver.has_run) {
+                last_run = Instant::now();
+            }
             driver.waker.wake_by_ref();
         }
         sleep(RESPONSE_TIME).await;

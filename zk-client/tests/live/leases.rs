@@ -137,3 +137,24 @@ fn a_client_reconnects_and_renews_while_its_runtime_and_blocking_pool_are_stuck(
     }
     assert_eq!(zk.session_id(), session);
 }
+
+#[test]
+fn a_runtime_that_hangs_loses_its_session() {
+    let server = Server::builder()
+        .memory()
+        .client_port(0)
+        .session_timeouts(Duration::from_secs(2), Duration::from_secs(30))
+        .start()
+        .unwrap();
+    let [(hung, holder), (running, observer)] = [2, 30].map(|seconds| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let builder =
+            Client::connect(&server.local_addr().to_string()).session_timeout(Duration::from_secs(seconds));
+        let zk = runtime.block_on(async { builder.await.unwrap() });
+        (runtime, zk)
+    });
+    hung.block_on(async { holder.create("/held", "").ephemeral().await.unwrap() });
+    zk_test_support::wait_until("the session expires", || {
+        running.block_on(async { observer.exists("/held").await.unwrap().is_none() })
+    });
+}
