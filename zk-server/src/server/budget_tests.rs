@@ -279,10 +279,10 @@ fn unread_replies_wait_in_the_budget_and_not_in_the_kernel() {
 
 /// kazoo reads nothing while it writes a request.
 #[test]
-fn requests_are_read_behind_megabytes_of_unread_replies_while_memory_is_plentiful() {
-    let (server, mut bystander) = server(160 * MIB);
+fn a_client_can_write_megabytes_before_it_reads_its_replies() {
+    let (server, _bystander) = server(160 * MIB);
     let mut client = Session::open(server.local_addr());
-    client.wire.pipeline(&vec![get("/large", false); 5]);
-    client.wire.pipeline(&[set("/small", b"done")]);
-    wait_until("the write is applied", || bystander.get("/small", false).data() == b"done");
+    client.wire.socket.set_write_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
+    client.wire.pipeline(&[vec![get("/large", false); 20], vec![set("/large", VALUE); 10]].concat());
+    (0..30).for_each(|_| _ = client.reply().ok());
 }

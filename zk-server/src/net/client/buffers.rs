@@ -55,7 +55,7 @@ impl ClientBuffers {
 
     /// The bytes that a connection from `host` may take without need, and without making memory tight.
     pub(super) fn spare(&self, host: &ClientHost, budget: &Budget) -> usize {
-        usize::try_from(self.room(host, budget).saturating_sub(budget.for_clients() / 4) / 4)
+        usize::try_from(self.room(host, budget).saturating_sub(budget.for_clients() / 4) / 2)
             .unwrap_or(usize::MAX)
     }
 
@@ -93,11 +93,6 @@ impl ClientBuffers {
     #[inline]
     pub(super) fn is_tight(&self, host: &ClientHost, budget: &Budget) -> bool {
         self.room(host, budget) < budget.for_clients() / 4
-    }
-
-    /// Whether the connections from `host` may have replies built that their sockets cannot take yet.
-    pub(super) fn is_plentiful(&self, host: &ClientHost, budget: &Budget) -> bool {
-        self.room(host, budget) > budget.for_clients() / 4 * 3
     }
 
     /// Whether further writes must wait for the unanswered ones.

@@ -65,9 +65,8 @@ pub(super) const INLINE_REPLY_BYTES: usize = 256 * 1024;
 /// Bytes written to a connection before the others get a turn.
 pub(super) const WRITE_TURN_BYTES: usize = 2 * INLINE_REPLY_BYTES;
 
-/// A connection's requests are not processed while it has this much unsent output. It is generous, because kazoo reads nothing
-/// while it writes, but applies only while memory is plentiful.
-pub(super) const OUTPUT_PAUSE_BYTES: usize = 6 << 20;
+/// A connection's requests are not processed while it has this much unsent output.
+pub(super) const OUTPUT_PAUSE_BYTES: usize = 128 << 10;
 
 /// The most output that stays in a connection's buffer after it was sent, to save moving the rest.
 pub(super) const OUTPUT_SENT_BYTES_MAX: usize = 1 << 20;

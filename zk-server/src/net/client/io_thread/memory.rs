@@ -127,10 +127,10 @@ impl IoThread<'_> {
         }
     }
 
-    /// Closes the connections that hold memory without using it, if others wait for it.
+    /// Closes the connections that hold memory without using it, if others wait for it and it is really short.
     pub(super) fn shed_stalled(&mut self) {
-        let now_ms = self.clock.ms;
-        if self.net.buffers.waiting.get() > 0 {
+        let (now_ms, buffers, budget) = (self.clock.ms, &self.net.buffers, &self.net.shared.budget);
+        if buffers.waiting.get() > 0 && buffers.total() + budget.reply_max() > budget.for_clients_max() {
             self.shed(|conn| conn.awaits_client() && now_ms >= conn.strain().moved_ms + STALLED_MS);
         }
     }
@@ -149,7 +149,7 @@ impl IoThread<'_> {
         while let Some((_, bytes, slot)) = large.pop() {
             if self.slots.get(slot).is_some_and(|conn| selected(conn)) {
                 buffers.shed.fetch_add(1, Relaxed);
-                self.reject(slot, Fault::Memory { bytes, limit: self.net.shared.budget.for_clients() });
+                self.reject(slot, Fault::Memory { bytes, limit: self.net.shared.budget.for_clients_max() });
             }
         }
     }

@@ -1,7 +1,7 @@
-//! Finds a holder's lease renewals behind the requests that flow control is holding back.
+//! Reads requests that flow control is holding back, for the two kinds of client that cannot wait.
 //!
-//! A confirmation is sent out of order anyway. So the ping that requests one need not wait until its connection's earlier
-//! writes are admitted, which can take longer than the lease lasts.
+//! A holder's lease renewal may be behind them. A confirmation is sent out of order anyway, so the ping that requests one need
+//! not wait until the earlier writes are admitted. And kazoo reads no replies until it has written its request.
 
 use zk_proto::{OpCode, Reader, RequestHeader, confirmation};
 
@@ -12,25 +12,27 @@ use crate::net::client::conn::{Conn, Phase};
 use crate::net::client::frame::{Frame, first_frame};
 use crate::net::secure::Received;
 
-/// How far a holder's connection is read ahead. It is a little more than the client has in flight.
-const HOLDER_BYTES: usize = 10 << 20;
+/// How far a connection is read ahead. It is a little more than the Rust client has in flight.
+const READ_AHEAD_BYTES: usize = 10 << 20;
 
 /// The same for a connection that is being paced. Its hold may have begun only just before.
 const PACED_BYTES: usize = 512 << 10;
 
 fn read_ahead_bytes(conn: &Conn) -> usize {
     match conn.phase {
-        Phase::Open if conn.renews_lease => HOLDER_BYTES,
+        Phase::Open if conn.renews_lease || conn.unsent() > 0 => READ_AHEAD_BYTES,
         Phase::Open if conn.admitted && conn.strain().is_paused => PACED_BYTES,
         _ => 0,
     }
 }
 
 impl IoThread<'_> {
-    /// Notes a connection that has input which it may not process yet.
+    /// Reads ahead on a connection that has input which it may not process yet, and notes it for the timer.
     pub(super) fn note_held_back(&mut self, slot: u32) {
         if self.slots.get(slot).is_some_and(|conn| read_ahead_bytes(conn) > 0) {
             self.held_back.insert(slot);
+            self.read_ahead(slot);
+            self.settle(slot);
         }
     }
 
@@ -38,16 +40,19 @@ impl IoThread<'_> {
     pub(super) fn renew_held_back(&mut self) {
         for slot in std::mem::take(&mut self.held_back) {
             if self.stop_at_ms.is_none() && !self.accepts_requests(slot) {
-                self.read_ahead(slot);
-                self.settle(slot);
+                // A socket that was left unread for lack of memory raises no further event.
+                if self.slots.get(slot).is_some_and(|conn| conn.readable) {
+                    self.note_held_back(slot);
+                }
+                self.pass_on_renewals(slot);
             }
         }
         self.submit();
     }
 
     fn read_ahead(&mut self, slot: u32) {
-        let (id, buffers, budget) = (self.id(slot), &self.net.buffers, &self.net.shared.budget);
-        let Some(conn) = self.slots.get(slot).filter(|conn| read_ahead_bytes(conn) > 0) else { return };
+        let (buffers, budget) = (&self.net.buffers, &self.net.shared.budget);
+        let Some(conn) = self.slots.get(slot) else { return };
         let limit = read_ahead_bytes(conn).min(buffers.spare(&conn.host, budget));
         // An end or an error is met again once the connection is served.
         while conn.readable
@@ -60,7 +65,15 @@ impl IoThread<'_> {
         }
         let frame_max = self.net.options.frame_max;
         conn.has_backlog |= !matches!(first_frame(&conn.input, frame_max), Frame::Incomplete(_));
-        if let Some(token) = take_renewals(&mut conn.input, frame_max) {
+    }
+
+    fn pass_on_renewals(&mut self, slot: u32) {
+        let id = self.id(slot);
+        let Some(conn) = self.slots.get(slot).filter(|conn| conn.phase == Phase::Open && conn.admitted)
+        else {
+            return;
+        };
+        if let Some(token) = take_renewals(&mut conn.input, self.net.options.frame_max) {
             conn.renews_lease = true;
             let body = self.batch.append(|out| confirmation::encode_request(token, out));
             let (session, auth) = (conn.session, conn.auth.clone());

@@ -65,7 +65,7 @@ impl IoThread<'_> {
     fn must_drain(&mut self, slot: u32) -> bool {
         let (buffers, budget) = (&self.net.buffers, &self.net.shared.budget);
         let is_behind = |conn: &&mut Conn| conn.unsent() > SMALL_MESSAGE_BYTES && conn.phase == Phase::Open;
-        self.slots.get(slot).filter(is_behind).is_some_and(|conn| !buffers.is_plentiful(&conn.host, budget))
+        self.slots.get(slot).filter(is_behind).is_some_and(|conn| buffers.is_tight(&conn.host, budget))
     }
 
     /// Whether a limit on the outstanding requests is exceeded.
