@@ -312,7 +312,7 @@ pub(super) const ROWS: &[Row] = &[
         "Timeout for the handshake on an election connection, and for unacknowledged data to a peer. 0 or -1 means `syncLimit`."),
     used("fastleader.minNotificationInterval", int(1, I32, MS), "200",
         "Initial delay before a vote is resent during an election."),
-    used("fastleader.maxNotificationInterval", int(1, I32, MS), "60000",
+    used("fastleader.maxNotificationInterval", int(1, I32, MS), "5000",
         "Maximum to which that delay grows."),
     used("electionPortBindRetry", int(0, I32, "attempts"), "3",
         "Attempts to bind the election port before the server gives up. 0 means no limit."),

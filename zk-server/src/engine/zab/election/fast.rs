@@ -76,7 +76,7 @@ impl FastElection {
             return m.decide(vote.vote, out);
         }
         let round_ms = NEWCOMER_ROUND_INTERVALS * m.options.notification_interval_min_ms;
-        if self.interval_ms >= round_ms
+        if self.interval_ms >= round_ms.min(m.options.notification_interval_max_ms)
             && (m.is_newcomer() || self.backs_lost_newcomer(m, now_ms, 2 * round_ms))
         {
             return self.begin(m, now_ms, out);
