@@ -69,7 +69,7 @@ class Fleet:
                 memory = member.memory()
                 self.peak_memory = max(self.peak_memory, memory)
                 if member.process and (not member.alive() or memory > MEMORY):
-                    say(f"  {member} has crashed, with {memory >> 20} MiB")
+                    say(f"  {member} has crashed, with {memory >> 20} MiB and exit status {member.process.poll()}")
                     self.crashes += 1
                     member.kill()
                     member.start()
