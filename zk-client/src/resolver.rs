@@ -18,8 +18,8 @@ use crate::hosts::Host;
 /// A lookup that takes longer is slow.
 const LOOKUP_WAIT: Duration = Duration::from_millis(100);
 
-/// How long an answer counts as current, as in the JVM's cache.
-const ANSWER_LIFETIME: Duration = Duration::from_secs(30);
+/// How long an answer counts as current. Names that were looked up together can be tried in turn meanwhile.
+const ANSWER_LIFETIME: Duration = Duration::from_secs(1);
 
 /// Beyond this many names, all are forgotten.
 const NAMES_MAX: usize = 4096;
@@ -35,6 +35,8 @@ struct Name {
     /// Why the last lookup failed.
     error: Option<io::Error>,
     resolved_at: Option<Instant>,
+    /// How long the lookup of the addresses took.
+    latency: Duration,
     /// When the running lookup began.
     refreshing_since: Option<Instant>,
 }
@@ -42,6 +44,10 @@ struct Name {
 impl Name {
     fn is_settled(&self) -> bool {
         self.refreshing_since.is_none()
+    }
+
+    fn is_current(&self) -> bool {
+        self.resolved_at.is_some_and(|at| at.elapsed() < ANSWER_LIFETIME)
     }
 
     /// The time until the running lookup counts as slow.
@@ -85,25 +91,21 @@ impl Resolver {
         Ok(addresses)
     }
 
-    /// Succeeds if DNS has answered for `host` recently, and not before `since`. Without a `timeout`, it does not wait for a
-    /// slow lookup.
-    pub(crate) async fn verify(
-        &self,
-        host: &Host,
-        since: Option<Instant>,
-        timeout: Option<Duration>,
-    ) -> io::Result<()> {
+    /// Succeeds if DNS has just answered for `host`. Without a `timeout`, it does not wait for a slow lookup. It exceeds the
+    /// timeout if lookups are known to take longer.
+    pub(crate) async fn verify(&self, host: &Host, timeout: Option<Duration>) -> io::Result<()> {
         if host.name.parse::<IpAddr>().is_ok() {
             return Ok(());
         }
-        let is_current = |name: &Name| {
-            name.resolved_at >= since && name.resolved_at.is_some_and(|at| at.elapsed() < ANSWER_LIFETIME)
-        };
         let mut name = self.refresh(&host.name);
-        let wait = timeout.map_or(name.borrow().until_slow(), |timeout| timeout / 8 * 7);
-        let _ = tokio::time::timeout(wait, name.wait_for(|name| is_current(name) || name.is_settled())).await;
+        let wait = match timeout {
+            Some(timeout) => (timeout / 8 * 7).max(2 * name.borrow().latency),
+            None => name.borrow().until_slow(),
+        };
+        let _ =
+            tokio::time::timeout(wait, name.wait_for(|name| name.is_current() || name.is_settled())).await;
         let name = name.borrow();
-        if is_current(&name) { Ok(()) } else { Err(name.failure()) }
+        if name.is_current() { Ok(()) } else { Err(name.failure()) }
     }
 
     /// Looks up names in the background, so that their addresses are known when they are needed.
@@ -135,7 +137,10 @@ impl Resolver {
 
 fn record(name: &watch::Sender<Name>, result: io::Result<Vec<SocketAddr>>) {
     name.send_modify(|name| match result {
-        Ok(addresses) => *name = Name { addresses, resolved_at: Some(Instant::now()), ..Name::default() },
+        Ok(addresses) => {
+            let latency = name.refreshing_since.map(|since| since.elapsed()).unwrap_or_default();
+            *name = Name { addresses, resolved_at: Some(Instant::now()), latency, ..Name::default() }
+        }
         // The old addresses may belong to another ensemble by now.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             *name = Name { error: Some(error), ..Name::default() }
@@ -185,13 +190,30 @@ mod tests {
         assert!(resolve().await.unwrap_err().ends_with("DNS has not answered yet"));
         answer(Ok(at(0))).await;
         assert_eq!(resolve().await, Ok(at(2181)));
-        assert!(resolver.verify(&host, None, None).await.is_ok());
-        let disconnected = Some(Instant::now());
         answer(Err(io::ErrorKind::TimedOut.into())).await;
-        assert!(resolver.verify(&host, disconnected, None).await.is_err());
         assert_eq!(resolve().await, Ok(at(2181)));
         answer(Err(io::Error::new(io::ErrorKind::NotFound, "gone"))).await;
         assert!(resolve().await.unwrap_err().ends_with("gone"));
         answer(Ok(at(0))).await;
+    }
+
+    #[tokio::test]
+    async fn an_old_address_can_resume_a_session_but_neither_open_nor_end_one() {
+        // Its lookup never ends.
+        let earlier = Instant::now().checked_sub(2 * ANSWER_LIFETIME);
+        let addresses = vec![SocketAddr::from(([127, 0, 0, 1], 0))];
+        let name = Name { addresses, resolved_at: earlier, refreshing_since: earlier, ..Name::default() };
+        SYSTEM.names.lock().insert("old.test".into(), watch::Sender::new(name));
+        let server = zk_server::Server::builder().memory().client_port(0).start().unwrap();
+        let connect = |name: &str| crate::Client::connect(&format!("{name}:{}", server.local_addr().port()));
+        let ticket = connect("127.0.0.1").await.unwrap().detach().await.unwrap();
+        let resumed = connect("old.test").resume(ticket.clone()).await.unwrap();
+        assert_eq!(resumed.session_id(), ticket.id());
+        resumed.close().await.unwrap();
+
+        let new = connect("old.test").connect_timeout(Duration::from_millis(200)).lazy().unwrap();
+        let unknown = connect("old.test").resume(ticket.clone()).lazy().unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!([new.session_id(), unknown.session_id()], [zk_proto::SessionId::NONE, ticket.id()]);
     }
 }

@@ -39,8 +39,7 @@ pub trait Connector: Send + Sync + 'static {
     async fn connect(&self, host: &Host, timeout: Duration) -> io::Result<Box<dyn Transport>>;
 }
 
-/// TCP with `TCP_NODELAY`. If a name resolves to several addresses, they are tried in random order. While DNS is slow
-/// or down, addresses that this process has looked up in the last 30 s are used.
+/// TCP with `TCP_NODELAY`. If a name resolves to several addresses, they are tried in random order.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TcpConnector;
 
@@ -48,14 +47,15 @@ pub struct TcpConnector;
 impl Connector for TcpConnector {
     async fn connect(&self, host: &Host, timeout: Duration) -> io::Result<Box<dyn Transport>> {
         if !host.tls {
-            resolver::SYSTEM.verify(host, None, Some(timeout)).await?;
+            resolver::SYSTEM.verify(host, Some(timeout)).await?;
         }
         RotatingTcp::default().connect(host, timeout).await
     }
 }
 
 /// The default connector: like [`TcpConnector`], but it tries the addresses that it has used most recently last. A client
-/// with one name for all members then leaves a frozen one as it would with a list.
+/// with one name for all members then leaves a frozen one as it would with a list. It also uses a name's last addresses
+/// while DNS is slow or down.
 #[derive(Debug, Default)]
 pub(crate) struct RotatingTcp {
     /// Oldest first.

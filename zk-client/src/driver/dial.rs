@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use futures::future::select_all;
+use futures::future::{join, ready, select_all};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument;
@@ -81,10 +81,9 @@ impl Dialer {
         if let Some(delay) = flapping_delay(shared, lived).filter(|_| served) {
             sleep(delay).await;
         }
-        let looked_up_since = Some(std::time::Instant::now());
         self.prefetch(&shared.config);
         let started = Instant::now();
-        let mut attempts_since_expiry = 0;
+        let (mut attempts_since_expiry, mut needs_dns) = (0, false);
         loop {
             if self.tried >= self.hosts.len() && std::mem::take(&mut self.is_tracked) {
                 // The published addresses may be unreachable from here, for example behind NAT. Continue the
@@ -119,30 +118,33 @@ impl Dialer {
             self.tried += 1;
             let wait = self.connect_timeout(shared);
             let is_sessionless = shared.with(|session| session.id() == SessionId::NONE);
+            needs_dns |= is_sessionless || attempts_since_expiry > 0;
             // An old address may lead to another ensemble, which must neither grant a session nor end ours.
             let unverified = match shared.config.has_default_connector {
-                true => resolver::SYSTEM
-                    .verify(&host, looked_up_since, is_sessionless.then_some(wait))
-                    .await
-                    .err(),
+                true => resolver::SYSTEM.verify(&host, needs_dns.then_some(wait)).await.err(),
                 false => None,
             };
             if let Some(error) = unverified.as_ref().filter(|_| is_sessionless) {
                 note(shared, &host, error);
                 continue;
             }
-            let began = Instant::now();
             let span = tracing::debug_span!("zk.connect", %host, attempt = self.tried);
             attempts_since_expiry +=
                 usize::from(shared.with(|session| session.may_start_afresh(Instant::now())));
             // Every server gets a chance to accept the old zxid first.
             let may_reset = attempts_since_expiry >= self.hosts.len() && unverified.is_none();
-            let attempt = |wait| resume_or_start_afresh(shared, &host, wait, may_reset);
+            let attempt =
+                |wait| join(ready(Instant::now()), resume_or_start_afresh(shared, &host, wait, may_reset));
             let attempts = if is_sessionless && self.hosts.len() == 1 { OVERLAPPING_ATTEMPTS } else { 1 };
-            let outcome = overlap(attempts, wait, attempt).instrument(span).await;
-            match outcome.and_then(|attached| {
-                unverified.filter(|_| !has_resumed(&attached.2)).map_or(Ok(attached), Err)
-            }) {
+            let (began, outcome) = overlap(attempts, wait, attempt).instrument(span).await;
+            if let Some(error) = unverified
+                && outcome.as_ref().is_ok_and(|(.., handshake)| !has_resumed(handshake))
+            {
+                note(shared, &host, &error);
+                needs_dns = true;
+                continue;
+            }
+            match outcome {
                 Ok((stream, frames, handshake)) => {
                     let now = Instant::now();
                     match shared.with(|session| session.handshake(handshake, now)) {
