@@ -283,6 +283,7 @@ fn a_client_can_write_megabytes_before_it_reads_its_replies() {
     let (server, _bystander) = server(160 * MIB);
     let mut client = Session::open(server.local_addr());
     client.wire.socket.set_write_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
-    client.wire.pipeline(&[vec![get("/large", false); 20], vec![set("/large", VALUE); 10]].concat());
+    (0..20).for_each(|_| _ = client.send(&get("/large", false)));
+    (0..10).for_each(|_| _ = client.send(&set("/large", VALUE)));
     (0..30).for_each(|_| _ = client.reply().ok());
 }

@@ -59,11 +59,18 @@ impl ClientBuffers {
             .unwrap_or(usize::MAX)
     }
 
-    /// The bytes that this connection may take now. One that has waited too long may exceed the limit, and if the memory is
-    /// really used, the largest ones give way.
+    /// Whether the largest reply would not fit, even into the memory that was measured to be free.
+    #[inline]
+    pub(super) fn is_short(&self, budget: &Budget) -> bool {
+        self.total.get() + budget.reply_max() > budget.for_clients_max()
+    }
+
+    /// The bytes that this connection may take now. One that has taken all its replies may use free memory. One that has waited
+    /// too long may exceed the limit, and if the memory is really used, the largest ones give way.
     #[inline]
     pub(super) fn room_for(&self, conn: &Conn, budget: &Budget, now_ms: u64) -> u64 {
-        match is_overdue(conn, now_ms) && self.total.get() <= budget.for_clients_max() {
+        let may_borrow = conn.unsent() == 0 && conn.pending_replies == 0 && !self.is_short(budget);
+        match may_borrow || is_overdue(conn, now_ms) && self.total.get() <= budget.for_clients_max() {
             true => budget.reply_max(),
             false => self.room(&conn.host, budget),
         }

@@ -130,7 +130,7 @@ impl IoThread<'_> {
     /// Closes the connections that hold memory without using it, if others wait for it and it is really short.
     pub(super) fn shed_stalled(&mut self) {
         let (now_ms, buffers, budget) = (self.clock.ms, &self.net.buffers, &self.net.shared.budget);
-        if buffers.waiting.get() > 0 && buffers.total() + budget.reply_max() > budget.for_clients_max() {
+        if buffers.waiting.get() > 0 && buffers.is_short(budget) {
             self.shed(|conn| conn.awaits_client() && now_ms >= conn.strain().moved_ms + STALLED_MS);
         }
     }
