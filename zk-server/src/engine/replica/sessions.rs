@@ -132,7 +132,11 @@ impl Replica {
             self.expire_locally(tree, session);
             return;
         }
-        self.ended.push_back((session, None));
+        // A dead holder's lock does not wait for the large sessions that a deployment closes.
+        match self.prepare.closes.delays(tree, session.0) {
+            true => self.ended.push_back((session, None)),
+            false => self.ended.push_front((session, None)),
+        }
         self.close_ended(tree, now);
     }
 

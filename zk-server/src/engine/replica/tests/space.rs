@@ -245,7 +245,7 @@ fn sessions_with_many_ephemeral_nodes_end_one_after_another() {
         let errors: Vec<_> = fixture.shell.replies.iter().map(|reply| ErrorCode(reply.3)).collect();
         match is_requested {
             true => assert_eq!((remaining, &errors[..]), ([1998, 999, 0], &[ErrorCode::OK; 4][..])),
-            false => assert_eq!(remaining, [2001, 1002, 3]),
+            false => assert_eq!(remaining, [2001, 999, 0], "the small one goes first"),
         }
         fixture.flush();
         assert_eq!(fixture.shared.tree.read().session_count(), 2);
