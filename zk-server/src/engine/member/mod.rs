@@ -8,7 +8,7 @@
 //! | `looking` | drives the election and its connections |
 //! | `candidates` | which voters have been heard, and which elected leaders were unreachable |
 //! | `impasse` | when an elected leader starts another election for the sake of a voter |
-//! | `backoff` | when a low `leaderTimeout` gives way to the default |
+//! | `timeout_backoff` | when a low `leaderTimeout` gives way to the default |
 //! | `bootstrap` | whether a member without data may vote |
 //! | `lost_commits` | whether a leader's snapshot lacks committed transactions |
 //! | `leading` | executes the outputs of [`Leader`] |
@@ -37,7 +37,6 @@
 
 mod absence;
 mod aside;
-mod backoff;
 mod bootstrap;
 mod candidates;
 mod clients;
@@ -63,6 +62,7 @@ mod room;
 mod shell;
 mod status;
 mod succession;
+mod timeout_backoff;
 mod transition;
 mod warnings;
 
@@ -72,7 +72,6 @@ use std::sync::Arc;
 use zk_proto::{OpCode, Zxid};
 
 pub(crate) use self::absence::Absence;
-pub(crate) use self::backoff::DEFAULT_LEADER_TIMEOUT_MS;
 use self::configurations::Configurations;
 use self::connector::Connector;
 pub use self::counts::MemberCounts;
@@ -84,6 +83,7 @@ pub use self::options::MemberOptions;
 use self::progress::Progress;
 pub use self::shell::{Dial, DiskDone, DiskOp, MemberShell, PeerPort, Recovered, Serving};
 pub use self::status::MemberStatus;
+pub(crate) use self::timeout_backoff::DEFAULT_LEADER_TIMEOUT_MS;
 use crate::engine::replica::messages::{Input as ReplicaInput, Now};
 use crate::engine::replica::{HoldOutcome, Replica, Role};
 use crate::engine::tree::Tree;
@@ -155,7 +155,7 @@ pub struct Member {
     roll_call: roll_call::RollCall,
     /// What this server announces as leader.
     notice: LeaderNotice,
-    backoff: backoff::Backoff,
+    backoff: timeout_backoff::Backoff,
     ticked_ms: u64,
     progress: Progress,
     /// The latency of the local log.
