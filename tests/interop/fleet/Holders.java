@@ -20,6 +20,7 @@ public class Holders {
 
     public static void main(String[] args) throws Exception {
         AtomicInteger lost = new AtomicInteger();
+        List<CuratorFramework> clients = new ArrayList<>();
         List<LeaderLatch> latches = new ArrayList<>();
         for (int number = 0; number < HOLDERS; number++) {
             CuratorFramework client = CuratorFrameworkFactory.builder()
@@ -35,6 +36,7 @@ public class Holders {
                 }
             });
             client.start();
+            clients.add(client);
             LeaderLatch latch = new LeaderLatch(client, "/curator/" + number);
             latch.start();
             latches.add(latch);
@@ -44,6 +46,8 @@ public class Holders {
                 lost.set(0);
             }
             long busy = latches.stream().filter(latch -> !latch.hasLeadership()).count();
+            // A disconnected client still leads. Its loss must not count for the next event.
+            busy += clients.stream().filter(client -> !client.getZookeeperClient().isConnected()).count();
             System.out.printf("{\"busy\": %d, \"lost\": %d}%n", busy, lost.get());
         }
         System.exit(0);
