@@ -18,9 +18,6 @@ use crate::hosts::Host;
 /// A lookup that takes longer is slow.
 const LOOKUP_WAIT: Duration = Duration::from_millis(100);
 
-/// How long an answer counts as current. Names that were looked up together can be tried in turn meanwhile.
-const ANSWER_LIFETIME: Duration = Duration::from_secs(1);
-
 /// Beyond this many names, all are forgotten.
 const NAMES_MAX: usize = 4096;
 
@@ -44,10 +41,6 @@ struct Name {
 impl Name {
     fn is_settled(&self) -> bool {
         self.refreshing_since.is_none()
-    }
-
-    fn is_current(&self) -> bool {
-        self.resolved_at.is_some_and(|at| at.elapsed() < ANSWER_LIFETIME)
     }
 
     /// The time until the running lookup counts as slow.
@@ -91,21 +84,27 @@ impl Resolver {
         Ok(addresses)
     }
 
-    /// Succeeds if DNS has just answered for `host`. Without a `timeout`, it does not wait for a slow lookup. It exceeds the
-    /// timeout if lookups are known to take longer.
-    pub(crate) async fn verify(&self, host: &Host, timeout: Option<Duration>) -> io::Result<()> {
+    /// Succeeds if DNS answers for `host` now, or has within `max_age`. Without a `timeout`, it does not wait for a slow lookup.
+    /// It exceeds the timeout if lookups are known to take longer.
+    pub(crate) async fn verify(
+        &self,
+        host: &Host,
+        max_age: Duration,
+        timeout: Option<Duration>,
+    ) -> io::Result<()> {
         if host.name.parse::<IpAddr>().is_ok() {
             return Ok(());
         }
+        let asked_at = Instant::now();
+        let is_current = |name: &Name| name.resolved_at.is_some_and(|at| at + max_age >= asked_at);
         let mut name = self.refresh(&host.name);
         let wait = match timeout {
             Some(timeout) => (timeout / 8 * 7).max(2 * name.borrow().latency),
             None => name.borrow().until_slow(),
         };
-        let _ =
-            tokio::time::timeout(wait, name.wait_for(|name| name.is_current() || name.is_settled())).await;
+        let _ = tokio::time::timeout(wait, name.wait_for(|name| is_current(name) || name.is_settled())).await;
         let name = name.borrow();
-        if name.is_current() { Ok(()) } else { Err(name.failure()) }
+        if is_current(&name) { Ok(()) } else { Err(name.failure()) }
     }
 
     /// Looks up names in the background, so that their addresses are known when they are needed.
@@ -200,7 +199,7 @@ mod tests {
     #[tokio::test]
     async fn an_old_address_can_resume_a_session_but_neither_open_nor_end_one() {
         // Its lookup never ends.
-        let earlier = Instant::now().checked_sub(2 * ANSWER_LIFETIME);
+        let earlier = Some(Instant::now());
         let addresses = vec![SocketAddr::from(([127, 0, 0, 1], 0))];
         let name = Name { addresses, resolved_at: earlier, refreshing_since: earlier, ..Name::default() };
         SYSTEM.names.lock().insert("old.test".into(), watch::Sender::new(name));

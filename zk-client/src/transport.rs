@@ -47,7 +47,7 @@ pub struct TcpConnector;
 impl Connector for TcpConnector {
     async fn connect(&self, host: &Host, timeout: Duration) -> io::Result<Box<dyn Transport>> {
         if !host.tls {
-            resolver::SYSTEM.verify(host, Some(timeout)).await?;
+            resolver::SYSTEM.verify(host, Duration::ZERO, Some(timeout)).await?;
         }
         RotatingTcp::default().connect(host, timeout).await
     }

@@ -38,6 +38,8 @@ const FLAPPING_AFTER: u32 = 8;
 /// a session do not overlap, because the later would take it from the earlier.
 const OVERLAPPING_ATTEMPTS: u32 = 3;
 
+const FIRST_ANSWERS_LIFETIME: Duration = Duration::from_secs(1);
+
 /// Round-robin state. It lives as long as the client, so each pass continues where the previous one stopped.
 pub(crate) struct Dialer {
     hosts: Vec<Host>,
@@ -121,7 +123,10 @@ impl Dialer {
             needs_dns |= is_sessionless || attempts_since_expiry > 0;
             // An old address may lead to another ensemble, which must neither grant a session nor end ours.
             let unverified = match shared.config.has_default_connector {
-                true => resolver::SYSTEM.verify(&host, needs_dns.then_some(wait)).await.err(),
+                true => resolver::SYSTEM
+                    .verify(&host, self.answer_age_max(), needs_dns.then_some(wait))
+                    .await
+                    .err(),
                 false => None,
             };
             if let Some(error) = unverified.as_ref().filter(|_| is_sessionless) {
@@ -191,6 +196,14 @@ impl Dialer {
             let share = left.map_or(timeout, |left| left / if hosts == 1 { 3 } else { 2 });
             share.max(timeout / 48).max(2 * self.last_handshake.unwrap_or_default()).min(timeout / hosts)
         })
+    }
+
+    /// A new client looks up all names together, and may try them in turn on those answers.
+    fn answer_age_max(&self) -> Duration {
+        match self.last_handshake {
+            None => self.created.elapsed().min(FIRST_ANSWERS_LIFETIME),
+            Some(_) => Duration::ZERO,
+        }
     }
 
     fn prefetch(&self, config: &Config) {
