@@ -8,11 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use super::charge::Charge;
 use super::client_limits::ClientHost;
 use super::conn::Conn;
-use super::strain::Wait;
 use crate::model::budget::{Budget, Gauge};
 
-/// A write or reply up to this size may exceed the limit on the pending ones, so that its connection's pings are read.
+/// A reply up to this size may exceed the limit on the pending ones, so that its connection's pings are read.
 const MODEST_BYTES: u64 = 64 << 10;
+
+/// The limit on the unanswered writes, however much memory there is. Every commit and lease confirmation queues behind them, and
+/// this much takes a member about 100 ms of CPU time. It is two syncs of the log, which keeps the disk busy.
+const PENDING_WRITE_BYTES_MAX: u64 = 8 << 20;
 
 /// The charges of all connections of a server.
 #[derive(Debug, Default)]
@@ -76,24 +79,17 @@ impl ClientBuffers {
         }
     }
 
-    /// Whether the connection's next frame, which needs this, must wait.
-    pub(super) fn must_wait(&self, conn: &Conn, need: Wait, budget: &Budget, now_ms: u64) -> bool {
+    /// Whether the connection must wait for this much memory. One that can no longer fit at all is served to be refused.
+    pub(super) fn lacks_room(&self, conn: &Conn, bytes: u64, budget: &Budget, now_ms: u64) -> bool {
+        bytes > self.room_for(conn, budget, now_ms) && bytes <= budget.reply_max()
+    }
+
+    /// Whether a read with a reply of this size must wait for the replies that already follow unanswered writes.
+    pub(super) fn has_too_many_replies(&self, conn: &Conn, bytes: u64, budget: &Budget, now_ms: u64) -> bool {
+        let limit = budget.for_pending_replies();
         // An address that holds little does not queue behind those that have filled the memory.
-        let exceeds = |pending: &Gauge, limit: u64, bytes: u64| {
-            pending.get() > limit * if bytes <= MODEST_BYTES || is_overdue(conn, now_ms) { 3 } else { 1 }
-                && conn.host.charged.load(Relaxed).max(bytes) > limit / 32
-        };
-        // One that can no longer fit at all is served to be refused.
-        let lacks_room = |bytes| bytes > self.room_for(conn, budget, now_ms) && bytes <= budget.reply_max();
-        match need {
-            Wait::Memory(bytes) => lacks_room(bytes),
-            Wait::Write(bytes) => {
-                budget.disk_is_exhausted.get() || exceeds(&self.writes, budget.for_pending_writes(), bytes)
-            }
-            Wait::Reply(bytes) => {
-                lacks_room(bytes) || exceeds(&self.replies, budget.for_pending_replies(), bytes)
-            }
-        }
+        self.replies.get() > limit * if bytes <= MODEST_BYTES || is_overdue(conn, now_ms) { 3 } else { 1 }
+            && conn.host.charged.load(Relaxed).max(bytes) > limit / 32
     }
 
     /// Whether the connections from `host` must take no more than they need to go on.
@@ -105,7 +101,7 @@ impl ClientBuffers {
     /// Whether further writes must wait for the unanswered ones.
     #[inline]
     pub(super) fn has_too_many_writes(&self, budget: &Budget) -> bool {
-        self.writes.get() > budget.for_pending_writes()
+        self.writes.get() > pending_write_limit(budget)
     }
 
     /// Whether the address takes at least as much as the average one, and the connection as much as that address's.
@@ -114,6 +110,12 @@ impl ClientBuffers {
         of_host.saturating_mul(self.hosts.load(Relaxed)) >= self.total.get()
             && charge.total().saturating_mul(host.connections().into()) >= of_host
     }
+}
+
+/// The charge for unanswered writes beyond which large ones wait.
+#[inline]
+pub(super) fn pending_write_limit(budget: &Budget) -> u64 {
+    budget.for_pending_writes().min(PENDING_WRITE_BYTES_MAX)
 }
 
 #[inline]

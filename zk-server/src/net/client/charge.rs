@@ -11,9 +11,6 @@ const UNIT_BYTES: u64 = 4 << 10;
 /// The most that identities add to the charge of a write. A transaction has no room for more by default.
 const IDENTITIES_MAX: usize = 2 << 20;
 
-/// A larger multi can have thousands of operations.
-const BULK_MULTI_BYTES: u32 = 64 << 10;
-
 /// What one connection is charged.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Charge {
@@ -40,11 +37,11 @@ impl Charge {
     }
 }
 
-/// The charge for an unanswered write of this size. A bulk multi takes several times its size once it is prepared, and far more
+/// The charge for an unanswered write of this size. A large multi takes several times its size once it is prepared, and far more
 /// time than other writes, so fewer of them may be ahead of everyone else's.
 #[inline]
 pub(super) fn pending_bytes(op: OpCode, bytes: u32) -> u32 {
-    if op == OpCode::Multi && bytes > BULK_MULTI_BYTES {
+    if op == OpCode::Multi && bytes as usize > SMALL_MESSAGE_BYTES {
         bytes.saturating_add(4 * bytes.min(1 << 20))
     } else {
         bytes

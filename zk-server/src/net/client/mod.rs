@@ -38,6 +38,7 @@ mod strain;
 mod tests;
 mod throttle;
 mod transport;
+mod wait_queue;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

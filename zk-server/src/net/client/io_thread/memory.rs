@@ -10,6 +10,7 @@ use zk_proto::SessionId;
 use crate::engine::replica::messages::slot_of;
 use crate::model::budget::SMALL_MESSAGE_BYTES;
 use crate::net::client::IoThread;
+use crate::net::client::buffers::pending_write_limit;
 use crate::net::client::charge::Charge;
 use crate::net::client::conn::Conn;
 use crate::net::client::fault::Fault;
@@ -36,6 +37,7 @@ impl IoThread<'_> {
             conn.moved(self.clock.ms);
         }
         self.net.buffers.change(&conn.host, old, charge);
+        self.pending_write_bytes = self.pending_write_bytes + charge.writes - old.writes;
         if charge.own > old.own {
             self.shed_excess();
         }
@@ -50,7 +52,7 @@ impl IoThread<'_> {
             self.unreleased.insert(slot, (conn.host.clone(), remaining));
         }
         if wait.is_some() {
-            self.waiting.retain(|waiting| *waiting != slot);
+            self.waiting.remove(slot);
             self.count_waiting(wait, None);
         }
     }
@@ -58,6 +60,7 @@ impl IoThread<'_> {
     pub(super) fn discharge_released(&mut self, slot: u32) {
         if let Some((host, charge)) = self.unreleased.remove(&slot) {
             self.net.buffers.change(&host, charge, Charge::default());
+            self.pending_write_bytes -= charge.writes;
         }
     }
 
@@ -69,7 +72,7 @@ impl IoThread<'_> {
             let strain = conn.strain_mut();
             (strain.wait, strain.overdue_ms) = (Some(wait), strain.overdue_ms.or(Some(overdue_ms)));
             strain.silent_since_ms.get_or_insert(self.clock.ms);
-            self.waiting.push_back(slot);
+            self.waiting.push(slot, if let Wait::Write(bytes) = wait { bytes } else { 0 });
             self.count_waiting(None, Some(wait));
         }
     }
@@ -78,13 +81,36 @@ impl IoThread<'_> {
     #[inline]
     pub(super) fn waits_for(&mut self, slot: u32, need: Wait) -> bool {
         let (Wait::Memory(bytes) | Wait::Write(bytes) | Wait::Reply(bytes)) = need;
-        let (buffers, budget) = (&self.net.buffers, &self.net.shared.budget);
-        let must_wait = bytes > SMALL_MESSAGE_BYTES as u64
-            && self.slots.get(slot).is_some_and(|conn| buffers.must_wait(conn, need, budget, self.clock.ms));
-        if must_wait {
-            self.wait_for(slot, need);
+        if bytes <= SMALL_MESSAGE_BYTES as u64 {
+            return false;
+        }
+        let must_wait = self.must_wait(slot, need);
+        match need {
+            _ if must_wait => self.wait_for(slot, need),
+            Wait::Write(bytes) => self.waiting.admitted(bytes),
+            Wait::Memory(_) | Wait::Reply(_) => {}
         }
         must_wait
+    }
+
+    /// Whether a connection's next frame, which needs this, must wait.
+    fn must_wait(&mut self, slot: u32, need: Wait) -> bool {
+        let (buffers, budget, now_ms) = (&self.net.buffers, &self.net.shared.budget, self.clock.ms);
+        let Some(conn) = self.slots.get(slot) else { return false };
+        match need {
+            Wait::Memory(bytes) => buffers.lacks_room(conn, bytes, budget, now_ms),
+            Wait::Reply(bytes) => {
+                buffers.lacks_room(conn, bytes, budget, now_ms)
+                    || buffers.has_too_many_replies(conn, bytes, budget, now_ms)
+            }
+            // A thread refills the room that its replies free before the others notice, so each is assured of its share.
+            Wait::Write(_) => {
+                budget.disk_is_exhausted.get()
+                    || buffers.has_too_many_writes(budget)
+                        && self.pending_write_bytes
+                            > pending_write_limit(budget) / self.net.inboxes.len() as u64
+            }
+        }
     }
 
     fn count_waiting(&self, old: Option<Wait>, new: Option<Wait>) {
@@ -92,16 +118,22 @@ impl IoThread<'_> {
         self.net.buffers.waiting.change(count(old), count(new));
     }
 
-    /// Serves the waiting connections for which there is room now, the longest waiting first.
+    /// Serves the waiting connections for which there is room now, in their turn.
     pub(super) fn resume_waiting(&mut self) {
-        let (buffers, budget) = (&self.net.buffers, &self.net.shared.budget);
+        let mut passed_over = 0;
         for _ in 0..self.waiting.len() {
-            let Some(slot) = self.waiting.pop_front() else { return };
-            let Some(conn) = self.slots.get(slot) else { continue };
-            if conn.strain().wait.is_none_or(|need| !buffers.must_wait(conn, need, budget, self.clock.ms)) {
-                let wait = conn.strain_mut().wait.take();
+            let Some(slot) = self.waiting.get(passed_over) else { return };
+            let need = self.slots.get(slot).and_then(|conn| conn.strain().wait);
+            let must_wait = need.is_some_and(|need| self.must_wait(slot, need));
+            let Some(conn) = self.slots.get(slot) else {
+                self.waiting.remove(slot);
+                continue;
+            };
+            if !must_wait {
+                conn.strain_mut().wait = None;
                 conn.moved(self.clock.ms);
-                self.count_waiting(wait, None);
+                self.waiting.remove(slot);
+                self.count_waiting(need, None);
                 self.serve(slot);
             } else if conn.read_closed {
                 self.close(slot, "closed by the client");
@@ -110,7 +142,7 @@ impl IoThread<'_> {
             } else {
                 // Its pings are not read meanwhile.
                 self.record_heartbeat(slot);
-                self.waiting.push_back(slot);
+                passed_over += 1;
             }
         }
     }

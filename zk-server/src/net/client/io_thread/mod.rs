@@ -37,6 +37,7 @@ use super::limits::RECEIVE_BYTES;
 use super::ports::{LISTENER, Listeners, SECURE_LISTENER};
 use super::slots::Slots;
 use super::transport::Transport;
+use super::wait_queue::WaitQueue;
 use super::{Command, ConnReport, Inbox, Net, ServingGeneration};
 use crate::engine::replica::messages::{Input, ItemKind, OutboundBatch, conn_id};
 use crate::engine::watch::ConnId;
@@ -68,8 +69,10 @@ pub(crate) struct IoThread<'a> {
     pub(super) queue: VecDeque<u32>,
     /// Connections to flush because the replica produced output for them.
     pub(super) replied: Vec<u32>,
-    /// Connections that wait for room, the longest waiting first.
-    waiting: VecDeque<u32>,
+    /// Connections that wait for room.
+    waiting: WaitQueue,
+    /// This thread's part of the charge for unanswered writes.
+    pending_write_bytes: u64,
     /// Connections whose input may hide a lease renewal.
     held_back: BTreeSet<u32>,
     /// The charges for the pending writes of closed connections.
@@ -127,7 +130,8 @@ impl<'a> IoThread<'a> {
             fan_outs: VecDeque::new(),
             queue: VecDeque::new(),
             replied: Vec::new(),
-            waiting: VecDeque::new(),
+            waiting: WaitQueue::default(),
+            pending_write_bytes: 0,
             held_back: BTreeSet::new(),
             unreleased: HashMap::new(),
             next_shedding_ms: 0,

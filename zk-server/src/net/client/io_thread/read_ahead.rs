@@ -10,18 +10,25 @@ use crate::model::metrics::Counter;
 use crate::net::client::IoThread;
 use crate::net::client::conn::{Conn, Phase};
 use crate::net::client::frame::{Frame, first_frame};
+use crate::net::client::strain::{Strain, Wait};
 use crate::net::secure::Received;
 
 /// How far a connection is read ahead. It is a little more than the Rust client has in flight.
 const READ_AHEAD_BYTES: usize = 10 << 20;
 
-/// The same for a connection that is being paced. Its hold may have begun only just before.
-const PACED_BYTES: usize = 512 << 10;
+/// The same behind a write that is paced or waits for its turn. The connection's hold may have begun only just before.
+const BEHIND_WRITE_BYTES: usize = 512 << 10;
 
 fn read_ahead_bytes(conn: &Conn) -> usize {
+    let Strain { wait, is_paused, .. } = conn.strain();
     match conn.phase {
         Phase::Open if conn.renews_lease || conn.unsent() > 0 => READ_AHEAD_BYTES,
-        Phase::Open if conn.admitted && conn.strain().is_paused => PACED_BYTES,
+        Phase::Open if conn.admitted && (is_paused || matches!(wait, Some(Wait::Write(_)))) => {
+            match first_frame(&conn.input, usize::MAX) {
+                Frame::Whole(frame) => frame.len() + BEHIND_WRITE_BYTES,
+                Frame::Incomplete(_) | Frame::Invalid(_) => BEHIND_WRITE_BYTES,
+            }
+        }
         _ => 0,
     }
 }

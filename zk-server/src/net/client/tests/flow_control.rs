@@ -1,8 +1,10 @@
 //! Limits on pending requests and on the replies they can produce.
 
-use zk_proto::MultiOp;
+use zk_proto::{MultiOp, OpCode, confirmation, xid};
 
 use super::*;
+use crate::engine::replica::messages::slot_of;
+use crate::net::client::charge::Charge;
 
 const LARGE_NODE: &str = "/zookeeper/config";
 
@@ -87,4 +89,63 @@ fn a_request_older_than_the_session_timeout_closes_its_connection() {
     let (mut h, socket) = backlogged(settings, SESSION_TIMEOUT_MS as u64 + 1);
     assert_eq!(h.receive(&socket, 1), b"");
     assert_eq!((h.count(Counter::StaleRequests), h.count(Counter::StaleRequestsDropped)), (1, 1));
+}
+
+/// Sends a multi of 60 KB on each of 40 connections. Returns the sockets, and the connections whose multi was submitted.
+fn send_batches(h: &mut Harness) -> (Vec<TcpStream>, Vec<ConnId>) {
+    let update = MultiOp::SetData { path: "/".into(), data: Some(&[0; 78]), version: -1 };
+    let batch = encode(&Request::Multi(vec![update; 600]));
+    let sockets: Vec<_> = (0..40).map(|_| h.session().0).collect();
+    sockets.iter().for_each(|socket| h.send(socket, &batch));
+    (sockets, h.take_items().iter().map(|item| item.conn).collect())
+}
+
+#[test]
+fn few_multis_are_unanswered_at_once_however_much_memory_there_is() {
+    let mut h = Harness::new("maxTreeBytes=0", |_| {});
+    let (_sockets, mut unanswered) = send_batches(&mut h);
+    assert_eq!(unanswered.len(), 28);
+    for _ in 28..40 {
+        h.complete(unanswered.remove(0));
+        unanswered.extend(h.take_items().iter().map(|item| item.conn));
+        assert_eq!(unanswered.len(), 28);
+    }
+}
+
+#[test]
+fn a_smaller_write_overtakes_the_multis_that_wait() {
+    let mut h = Harness::new("maxTreeBytes=0", |_| {});
+    let (bystander, conn) = h.session();
+    let (_sockets, unanswered) = send_batches(&mut h);
+    h.send(&bystander, &set(3000));
+    assert!(h.take_items().is_empty());
+    h.complete(unanswered[0]);
+    assert_eq!(h.take_items()[0].conn, conn);
+}
+
+#[test]
+fn the_first_lease_renewal_passes_a_write_that_waits() {
+    let mut h = Harness::new("maxTreeBytes=0", |_| {});
+    let (holder, _) = h.session();
+    let _batches = send_batches(&mut h);
+    h.send(&holder, &set(1_000_000));
+    let mut renewal = Vec::new();
+    frame(&mut renewal, |out| {
+        RequestHeader { xid: xid::PING, op: OpCode::Ping as i32 }.encode(out);
+        confirmation::encode_request(1, out);
+    });
+    h.send(&holder, &renewal);
+    h.advance(1000);
+    let items = h.take_items();
+    assert!(matches!(items[..], [Item { kind: ItemKind::Read { op: OpCode::Check, .. }, .. }]));
+}
+
+#[test]
+fn the_writes_of_other_threads_do_not_starve_this_one() {
+    let mut h = Harness::new("maxTreeBytes=0", |_| {});
+    let (socket, conn) = h.session();
+    let host = h.thread.slots.get(slot_of(conn)).unwrap().host.clone();
+    h.net.buffers.change(&host, Charge::default(), Charge { writes: 100 << 20, ..Charge::default() });
+    h.send(&socket, &set(100_000));
+    assert_eq!(h.take_items().len(), 1);
 }
