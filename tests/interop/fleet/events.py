@@ -4,11 +4,12 @@ Usage: events.py SERVER PERCENT SEED FILE [EVENT...]
 """
 
 import json
+import re
 import sys
 
 import network
 from fleet import POPULATION, Fleet
-from members import Member
+from members import MEMORY, Member
 from servers import Failed, run, say
 
 
@@ -30,8 +31,10 @@ def throttle_coarsely(fleet: Fleet) -> None:
 
 def mass_expiry(fleet: Fleet, *_: Member) -> None:
     """Half of the providers die together, and start again once their nodes are gone."""
-    throttle_coarsely(fleet)
     count = fleet.scaled(POPULATION["provider"]) // 2
+    # They were all busy until then, so their sessions end in the same tick.
+    fleet.order("ping", "provider", 0, count)
+    fleet.wait(0.2)
     fleet.order("kill", "provider", 0, count)
     fleet.settle(lambda: fleet.simulated.request("report")["freed"])
     fleet.wait(4)
@@ -110,6 +113,35 @@ def bulk_multis(fleet: Fleet, *_: Member) -> None:
     visit(fleet, "importer", fleet.scaled(120))
 
 
+def batched_multis(fleet: Fleet, *_: Member) -> None:
+    """The same import, in multis of 60 KB."""
+    visit(fleet, "batcher", fleet.scaled(120))
+
+
+def large_members(fleet: Fleet, *_: Member) -> None:
+    """The bulk multis meet members whose memory was raised in place."""
+    for member in fleet.members:
+        member.limit_memory(8 * MEMORY)
+    fleet.wait(1)
+    visit(fleet, "importer", fleet.scaled(120))
+
+
+def busy_rejoin(fleet: Fleet, _leader: Member, follower: Member, _other: Member) -> None:
+    """A follower returns during heavy writes, and is slow to store the leader's snapshot. zk-server paces the writers."""
+    count = fleet.scaled(300)
+    fleet.stop(follower)
+    fleet.order("start", "streamer", 0, count)
+    fleet.rust.request({"writers": 4})
+    fleet.wait(3)
+    follower.start()
+    fleet.wait(8, lambda: re.search("(receiving|Getting) a snapshot", follower.log()))
+    follower.limit_disk_writes(1_500_000)
+    fleet.wait(12)
+    follower.limit_disk_writes(None)
+    fleet.rust.request({"writers": 0})
+    fleet.order("close", "streamer", 0, count)
+
+
 def paused_readers(fleet: Fleet, *_: Member) -> None:
     visit(fleet, "reader", fleet.scaled(300))
 
@@ -150,7 +182,8 @@ def busy_runtime(fleet: Fleet, *_: Member) -> None:
 
 EVENTS = {event.__name__.replace("_", "-"): event for event in (
     deployment, mass_expiry, mass_reconnect, rolling_restart, full_restart, dead_leader, dead_follower, leader_pauses,
-    follower_pauses, bulk_multis, paused_readers, long_log, slow_dns, no_dns, busy_runtime)}
+    follower_pauses, bulk_multis, batched_multis, large_members, busy_rejoin, paused_readers, long_log, slow_dns, no_dns,
+    busy_runtime)}
 
 
 def main() -> None:

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 
 import network
-from members import MEMORY, Member
+from members import Member
 from servers import Failed, say
 
 # At the full size, these have about 5,000 sessions, 1,000,000 watches and 200,000 ephemeral nodes.
@@ -68,7 +68,7 @@ class Fleet:
             for member in self.members:
                 memory = member.memory()
                 self.peak_memory = max(self.peak_memory, memory)
-                if member.process and (not member.alive() or memory > MEMORY):
+                if member.process and (not member.alive() or memory > member.memory_limit):
                     say(f"  {member} has crashed, with {memory >> 20} MiB and exit status {member.process.poll()}")
                     self.crashes += 1
                     member.kill()
@@ -107,6 +107,7 @@ class Fleet:
             raise Failed(f"the fleet has not recovered: {self.unserved()} clients are not served")
         for member in self.members:
             member.limit_cpu()
+            member.limit_memory()
 
     def stop(self, member: Member) -> None:
         self.stopped.add(member)
@@ -149,5 +150,6 @@ class Fleet:
             "defences": last_defences - defences + simulated["refusals"],
             "failures": self.crashes + self.is_late,
             "rust": rust["expired"] + rust["lost"],
+            "lease": round(rust["lease"] or 0, 1),
             "memory": self.peak_memory >> 20,
         }

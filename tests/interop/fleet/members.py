@@ -34,17 +34,24 @@ class Member(Server):
         self.configure(directory, network.PORT, [*SETTINGS, *own, *peers])
         for group in CGROUPS.values():
             (group / str(sid)).mkdir()
-        self.control("memory.limit_in_bytes").write_text(str(MEMORY))
+        self.limit_memory()
         self.control("memory.swappiness").write_text("0")
         # Any limit makes version 1 count the socket buffers.
         self.control("memory.kmem.tcp.limit_in_bytes").write_text(str(8 * MEMORY))
         device = os.stat(WORK).st_dev
         disk = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve()
-        number = ((disk.parent if (disk / "partition").exists() else disk) / "dev").read_text().strip()
-        self.control("blkio.throttle.read_bps_device").write_text(f"{number} {READ_BYTES_PER_SECOND}")
+        self.disk = ((disk.parent if (disk / "partition").exists() else disk) / "dev").read_text().strip()
+        self.control("blkio.throttle.read_bps_device").write_text(f"{self.disk} {READ_BYTES_PER_SECOND}")
 
     def control(self, name: str) -> Path:
         return CGROUPS[name.split(".")[0]] / str(self.sid) / name
+
+    def limit_memory(self, limit: int = MEMORY) -> None:
+        self.memory_limit = limit
+        self.control("memory.limit_in_bytes").write_text(str(limit))
+
+    def limit_disk_writes(self, bytes_per_second: int | None) -> None:
+        self.control("blkio.throttle.write_bps_device").write_text(f"{self.disk} {bytes_per_second or 0}")
 
     def limit_cpu(self, cores: float | None = CORES, period_us: int = 100_000) -> None:
         self.control("cpu.cfs_period_us").write_text(str(period_us))

@@ -7,7 +7,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, BufReader, stdin};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use zk_client::Client;
 use zk_recipes::{DistributedLock, Held, LockGuard};
 
@@ -15,7 +15,9 @@ use crate::Result;
 
 const HOLDERS: usize = 8;
 const BALANCED_SESSIONS: usize = 60;
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Shorter than the few seconds for which zk-server paces the writers while a follower catches up.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(4);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -24,6 +26,8 @@ enum Command {
     Block(u64),
     /// Opens one more session. A failure counts as an expired session.
     Connect(String),
+    /// Sets the number of further holders, which write bursts and have short sessions.
+    Writers(usize),
     Reset,
     Report,
 }
@@ -35,6 +39,8 @@ struct Report {
     expired: u64,
     /// How often a client has lost any of its locks.
     lost: u64,
+    /// The least time that was left of a holder's lease, in seconds.
+    lease: Option<f64>,
 }
 
 pub async fn run(names: &str, balancer: &str, locks: usize) -> Result<()> {
@@ -50,6 +56,7 @@ pub async fn run(names: &str, balancer: &str, locks: usize) -> Result<()> {
         let locks = usize::from(number < 2 * HOLDERS);
         tokio::spawn(hold(Client::connect(balancer).lazy()?, number, locks, report.clone()));
     }
+    let mut writers = JoinSet::new();
     let mut lines = BufReader::new(stdin()).lines();
     while let Some(line) = lines.next_line().await? {
         match serde_json::from_str(&line)? {
@@ -59,9 +66,16 @@ pub async fn run(names: &str, balancer: &str, locks: usize) -> Result<()> {
                     Client::connect(&names).initial_connect_timeout(Duration::from_secs(15)).await;
                 report.lock().expired += u64::from(connected.is_err());
             }
+            Command::Writers(count) => {
+                writers.shutdown().await;
+                for number in 0..count {
+                    let zk = Client::connect(names).session_timeout(WRITER_TIMEOUT).lazy()?;
+                    writers.spawn(write_while_holding(zk, number, report.clone()));
+                }
+            }
             Command::Reset => {
                 let mut report = report.lock();
-                (report.expired, report.lost) = (0, 0);
+                (report.expired, report.lost, report.lease) = (0, 0, None);
             }
             Command::Report => {}
         }
@@ -84,6 +98,11 @@ async fn hold(zk: Client, number: usize, mut locks: usize, report: Arc<Mutex<Rep
             report.lock().busy -= 1;
             // The holds of a client share its lease.
             while zk.session_id() == session && guards.first().is_none_or(LockGuard::is_held) {
+                if locks > 0 {
+                    let left = zk.lease_deadline().saturating_duration_since(Instant::now()).as_secs_f64();
+                    let least = &mut report.lock().lease;
+                    *least = Some(least.map_or(left, |least| least.min(left)));
+                }
                 sleep(CHECK_INTERVAL).await;
             }
             let mut report = report.lock();
@@ -95,6 +114,17 @@ async fn hold(zk: Client, number: usize, mut locks: usize, report: Arc<Mutex<Rep
         let previous = std::mem::replace(&mut session, zk.connected().await?);
         report.lock().expired += u64::from(previous != session);
     }
+}
+
+/// Ends when it has lost its lock, or could not acquire it.
+async fn write_while_holding(zk: Client, number: usize, report: Arc<Mutex<Report>>) {
+    if let Ok(guard) = DistributedLock::new(&zk, &format!("/rust/writer-{number}")).acquire().await {
+        tokio::select! {
+            _ = guard.lost() => {}
+            () = write_bursts(zk) => {}
+        }
+    }
+    report.lock().lost += 1;
 }
 
 async fn write_bursts(zk: Client) {

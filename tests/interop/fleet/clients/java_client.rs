@@ -41,6 +41,8 @@ pub struct Observations {
 pub enum Order {
     Close,
     Reconnect,
+    /// Sends a ping at once.
+    Ping,
 }
 
 pub struct JavaClient {
@@ -91,7 +93,7 @@ impl JavaClient {
         match self.workload.kind {
             Kind::Probe => order.rotate_left(self.workload.index % self.members.len()),
             // They share a member, as clients do after a rolling restart.
-            Kind::Reader => {}
+            Kind::Reader | Kind::Streamer => {}
             _ => self.random.shuffle(&mut order),
         }
         let (mut session, mut failures) = (Session::default(), 0);
@@ -101,7 +103,7 @@ impl JavaClient {
                 failures = 0;
                 match self.serve(stream, &mut session).await {
                     Ok(Order::Close) => return,
-                    Ok(Order::Reconnect) => {}
+                    Ok(_) => {}
                     Err(_) => self.observations.lock().disconnects[member] += 1,
                 }
                 *self.is_ready.lock() = false;
@@ -190,6 +192,7 @@ impl JavaClient {
                 Some(order) = self.orders.recv() => match order {
                     Order::Close => outbox.push(&(OpCode::CloseSession, Vec::new())),
                     Order::Reconnect => return Ok(order),
+                    Order::Ping => outbox.push(&(OpCode::Ping, Vec::new())),
                 },
                 () = sleep_until(next_write), if recurring.is_some() && outbox.pending.is_empty() => {
                     let Some((interval, write)) = &recurring else { continue };

@@ -22,6 +22,7 @@ enum Command {
     Start(Kind, Range<usize>),
     Close(Kind, Range<usize>),
     Kill(Kind, Range<usize>),
+    Ping(Kind, Range<usize>),
     Reconnect,
     Reset,
     Report,
@@ -69,6 +70,9 @@ pub async fn run(seed: u64, services: usize, members: Arc<[SocketAddr]>) -> Resu
                     .filter_map(|index| clients.remove(&(kind, index)))
                     .for_each(|client| client.task.abort());
             }
+            Command::Ping(kind, indexes) => indexes
+                .filter_map(|index| clients.get(&(kind, index)))
+                .try_for_each(|client| client.orders.send(Order::Ping))?,
             Command::Reconnect => {
                 clients.values().try_for_each(|client| client.orders.send(Order::Reconnect))?
             }

@@ -14,7 +14,9 @@ const EXPORTS: usize = 490;
 const CONTENDERS_PER_LOCK: usize = 3;
 const BULK_NODES: usize = 1000;
 const BULK_BYTES: usize = 965_000;
+const BATCHES: usize = 16;
 const STATE_BYTES: usize = 500_000;
+const STREAM_BYTES: usize = 5000;
 const BLOB_BYTES: usize = 100_000;
 
 /// An operation and its body.
@@ -45,6 +47,10 @@ pub enum Kind {
     Reader,
     /// Writes 10 MB.
     Filler,
+    /// Pipelines the updates of an importer as several multis.
+    Batcher,
+    /// Rewrites a node of 5 KB ten times a second.
+    Streamer,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -65,7 +71,8 @@ impl Workload {
         let Workload { kind, index, services } = self;
         match kind {
             Kind::Installer => {
-                let roots = ["/dubbo", "/consumers", "/locks", "/bulk", "/state", "/blob", "/probe"];
+                let roots =
+                    ["/dubbo", "/consumers", "/locks", "/bulk", "/state", "/blob", "/probe", "/stream"];
                 let paths = (roots.map(String::from).into_iter())
                     .chain((0..services).map(service))
                     .chain((0..BULK_NODES).map(bulk_node));
@@ -84,13 +91,11 @@ impl Workload {
             }
             Kind::Contender => vec![create(&format!("/locks/{index}"), true)],
             Kind::Victim => vec![create(&victim_node(index), true)],
-            Kind::Importer => {
-                let update = |n| set(&bulk_node(n % BULK_NODES), 8);
-                vec![multi((0..BULK_BYTES / (update(0).1.len() + 9)).map(update))]
-            }
+            Kind::Importer => vec![bulk_update(BULK_BYTES)],
+            Kind::Batcher => vec![bulk_update(BULK_BYTES / BATCHES); BATCHES],
             Kind::Reader => vec![read(OpCode::GetData, "/blob", false); 50],
             Kind::Filler => vec![set("/blob", BLOB_BYTES); 100],
-            Kind::Controller | Kind::Spectator | Kind::Probe => Vec::new(),
+            Kind::Controller | Kind::Spectator | Kind::Probe | Kind::Streamer => Vec::new(),
         }
     }
 
@@ -99,6 +104,7 @@ impl Workload {
         match self.kind {
             Kind::Controller => Some((Duration::from_millis(500), set("/state", STATE_BYTES))),
             Kind::Probe => Some((Duration::from_millis(100), set("/probe", 8))),
+            Kind::Streamer => Some((Duration::from_millis(100), set("/stream", STREAM_BYTES))),
             _ => None,
         }
     }
@@ -143,6 +149,12 @@ fn service(number: usize) -> String {
 
 fn bulk_node(number: usize) -> String {
     format!("/bulk/{number:04}")
+}
+
+/// A multi of about this size that rewrites small nodes.
+fn bulk_update(bytes: usize) -> Request {
+    let update = |n| set(&bulk_node(n % BULK_NODES), 8);
+    multi((0..bytes / (update(0).1.len() + 9)).map(update))
 }
 
 pub fn victim_node(index: usize) -> String {
