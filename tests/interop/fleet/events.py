@@ -29,16 +29,25 @@ def throttle_coarsely(fleet: Fleet) -> None:
         member.limit_cpu(period_us=1_000_000)
 
 
-def mass_expiry(fleet: Fleet, *_: Member) -> None:
+def crash_providers(fleet: Fleet) -> None:
     """Half of the providers die together, and start again once their nodes are gone."""
     count = fleet.scaled(POPULATION["provider"]) // 2
-    # They were all busy until then, so their sessions end in the same tick.
-    fleet.order("ping", "provider", 0, count)
-    fleet.wait(0.2)
     fleet.order("kill", "provider", 0, count)
     fleet.settle(lambda: fleet.simulated.request("report")["freed"])
     fleet.wait(4)
     fleet.order("start", "provider", 0, count)
+
+
+def mass_expiry(fleet: Fleet, *_: Member) -> None:
+    throttle_coarsely(fleet)
+    crash_providers(fleet)
+
+
+def expiry_in_one_tick(fleet: Fleet, *_: Member) -> None:
+    """The providers were all busy until they died."""
+    fleet.order("ping", "provider", 0, fleet.scaled(POPULATION["provider"]) // 2)
+    fleet.wait(0.2)
+    crash_providers(fleet)
 
 
 def mass_reconnect(fleet: Fleet, *_: Member) -> None:
@@ -119,7 +128,7 @@ def batched_multis(fleet: Fleet, *_: Member) -> None:
 
 
 def large_members(fleet: Fleet, *_: Member) -> None:
-    """The bulk multis meet members whose memory was raised in place."""
+    """The bulk multis meet members whose memory was raised in place. Apache's heap cannot follow."""
     for member in fleet.members:
         member.limit_memory(8 * MEMORY)
     fleet.wait(1)
@@ -181,9 +190,9 @@ def busy_runtime(fleet: Fleet, *_: Member) -> None:
 
 
 EVENTS = {event.__name__.replace("_", "-"): event for event in (
-    deployment, mass_expiry, mass_reconnect, rolling_restart, full_restart, dead_leader, dead_follower, leader_pauses,
-    follower_pauses, bulk_multis, batched_multis, large_members, busy_rejoin, paused_readers, long_log, slow_dns, no_dns,
-    busy_runtime)}
+    deployment, mass_expiry, expiry_in_one_tick, mass_reconnect, rolling_restart, full_restart, dead_leader, dead_follower,
+    leader_pauses, follower_pauses, bulk_multis, batched_multis, large_members, busy_rejoin, paused_readers, long_log,
+    slow_dns, no_dns, busy_runtime)}
 
 
 def main() -> None:

@@ -13,15 +13,16 @@ use crate::model::budget::{Budget, Gauge};
 /// A reply up to this size may exceed the limit on the pending ones, so that its connection's pings are read.
 const MODEST_BYTES: u64 = 64 << 10;
 
-/// The limit on the unanswered writes, however much memory there is. Every commit and lease confirmation queues behind them, and
+/// The limit on the unanswered large writes, however much memory there is. Every commit and lease confirmation queues behind them, and
 /// this much takes a member about 100 ms of CPU time. It is two syncs of the log, which keeps the disk busy.
-const PENDING_WRITE_BYTES_MAX: u64 = 8 << 20;
+pub(super) const LARGE_WRITE_BYTES_MAX: u64 = 8 << 20;
 
 /// The charges of all connections of a server.
 #[derive(Debug, Default)]
 pub(crate) struct ClientBuffers {
     total: Gauge,
-    writes: Gauge,
+    small_writes: Gauge,
+    large_writes: Gauge,
     replies: Gauge,
     /// The addresses that have a charge.
     hosts: AtomicU64,
@@ -39,7 +40,8 @@ impl ClientBuffers {
     /// Replaces the charge of a connection from `host`.
     pub(super) fn change(&self, host: &ClientHost, old: Charge, new: Charge) {
         self.total.change(old.total(), new.total());
-        self.writes.change(old.writes, new.writes);
+        self.small_writes.change(old.small_writes, new.small_writes);
+        self.large_writes.change(old.large_writes, new.large_writes);
         self.replies.change(old.replies, new.replies);
         let difference = new.total().wrapping_sub(old.total());
         let before = host.charged.fetch_add(difference, Relaxed);
@@ -98,10 +100,19 @@ impl ClientBuffers {
         self.room(host, budget) < budget.for_clients() / 4
     }
 
-    /// Whether further writes must wait for the unanswered ones.
+    /// Whether the connections that have unanswered requests must wait for the replies.
     #[inline]
-    pub(super) fn has_too_many_writes(&self, budget: &Budget) -> bool {
-        self.writes.get() > pending_write_limit(budget)
+    pub(super) fn has_too_many_small_writes(&self, budget: &Budget) -> bool {
+        self.small_writes.get() > budget.for_pending_writes()
+    }
+
+    /// Whether one of `threads` I/O threads may submit a large write, if its unanswered ones are charged `own_bytes`.
+    ///
+    /// A thread refills the room that its replies free before the others notice, so each is assured of its share.
+    pub(super) fn admits_large_write(&self, own_bytes: u64, threads: usize, budget: &Budget) -> bool {
+        let limit = budget.for_pending_writes().min(LARGE_WRITE_BYTES_MAX);
+        !budget.disk_is_exhausted.get()
+            && (self.large_writes.get() <= limit || own_bytes <= limit / threads as u64)
     }
 
     /// Whether the address takes at least as much as the average one, and the connection as much as that address's.
@@ -110,12 +121,6 @@ impl ClientBuffers {
         of_host.saturating_mul(self.hosts.load(Relaxed)) >= self.total.get()
             && charge.total().saturating_mul(host.connections().into()) >= of_host
     }
-}
-
-/// The charge for unanswered writes beyond which large ones wait.
-#[inline]
-pub(super) fn pending_write_limit(budget: &Budget) -> u64 {
-    budget.for_pending_writes().min(PENDING_WRITE_BYTES_MAX)
 }
 
 #[inline]

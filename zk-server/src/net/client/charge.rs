@@ -16,8 +16,10 @@ const IDENTITIES_MAX: usize = 2 << 20;
 pub(super) struct Charge {
     /// For its buffers and identities, which closing it frees.
     pub(super) own: u64,
-    /// For its writes that the replica has not answered.
-    pub(super) writes: u64,
+    /// For its writes of up to [`SMALL_MESSAGE_BYTES`], until the replica has answered all its requests.
+    pub(super) small_writes: u64,
+    /// For its other writes, until each is answered.
+    pub(super) large_writes: u64,
     /// For the expected replies to the reads that follow them.
     pub(super) replies: u64,
 }
@@ -29,22 +31,27 @@ impl Charge {
         let round = |bytes: u64| {
             if bytes <= SMALL_MESSAGE_BYTES as u64 { 0 } else { bytes.next_multiple_of(UNIT_BYTES) }
         };
-        Charge { own: round(self.own), writes: round(self.writes), replies: round(self.replies) }
+        Charge {
+            own: round(self.own),
+            small_writes: round(self.small_writes),
+            replies: round(self.replies),
+            ..self
+        }
     }
 
     pub(super) fn total(self) -> u64 {
-        self.own + self.writes + self.replies
+        self.own + self.small_writes + self.large_writes + self.replies
     }
 }
 
-/// The charge for an unanswered write of this size. A large multi takes several times its size once it is prepared, and far more
-/// time than other writes, so fewer of them may be ahead of everyone else's.
+/// The charge for an unanswered write of this size, or 0 if it is small. A multi takes several times its size once it is
+/// prepared, and far more time than other writes, so fewer of them may be ahead of everyone else's.
 #[inline]
-pub(super) fn pending_bytes(op: OpCode, bytes: u32) -> u32 {
-    if op == OpCode::Multi && bytes as usize > SMALL_MESSAGE_BYTES {
-        bytes.saturating_add(4 * bytes.min(1 << 20))
-    } else {
-        bytes
+pub(super) fn large_write_charge(op: OpCode, bytes: u32) -> u32 {
+    match op {
+        _ if bytes as usize <= SMALL_MESSAGE_BYTES => 0,
+        OpCode::Multi => bytes.saturating_add(4 * bytes.min(1 << 20)),
+        _ => bytes,
     }
 }
 

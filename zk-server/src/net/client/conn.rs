@@ -72,10 +72,12 @@ pub(super) struct Conn {
     strain: Option<Box<Strain>>,
     /// The memory of the identities that it has added.
     pub(super) identity_bytes: u32,
-    /// The bytes of its pending writes, and of the replies that the reads after them are expected to have. Reset once all
-    /// are answered.
-    pub(super) pending_write_bytes: u32,
+    /// The bytes of its pending small writes, and of the replies that the reads after its writes are expected to have. Reset
+    /// once all are answered.
+    pub(super) small_write_bytes: u32,
     pub(super) pending_reply_bytes: u32,
+    /// The sum of [`PendingRequest::charge`](super::pending::PendingRequest::charge).
+    pub(super) large_write_bytes: u32,
     /// Counts against the limit on TLS handshakes in progress.
     pub(super) handshake_counted: bool,
     port: u16,
@@ -201,7 +203,8 @@ impl Conn {
             renews_lease: false,
             strain: None,
             identity_bytes: 0,
-            pending_write_bytes: 0,
+            small_write_bytes: 0,
+            large_write_bytes: 0,
             pending_reply_bytes: 0,
             handshake_counted: false,
             backlog_since_us: None,
@@ -310,7 +313,8 @@ impl Conn {
     pub(super) fn usage(&self) -> Charge {
         Charge {
             own: (self.input.capacity() + self.output.len()) as u64 + u64::from(self.identity_bytes),
-            writes: self.pending_write_bytes.into(),
+            small_writes: self.small_write_bytes.into(),
+            large_writes: self.large_write_bytes.into(),
             replies: self.pending_reply_bytes.into(),
         }
     }

@@ -9,6 +9,8 @@ pub(super) struct PendingRequest {
     pub(super) write: bool,
     /// Bytes charged against `largeRequestMaxBytes`.
     pub(super) large_bytes: u32,
+    /// What it adds to the charge for unanswered large writes.
+    pub(super) charge: u32,
 }
 
 /// Run-length encoded queue of requests in reply order. A client with one request in flight causes no allocation.
@@ -65,8 +67,14 @@ mod tests {
     #[test]
     fn requests_are_dequeued_in_order_and_free_their_memory() {
         let requests =
-            [(1, true, 7), (1, true, 7), (1, false, 0), (2, false, 0), (2, false, 0), (3, true, 9)]
-                .map(|(arrived_us, write, large_bytes)| PendingRequest { arrived_us, write, large_bytes });
+            [(1, true, 7), (1, true, 7), (1, false, 0), (2, false, 0), (2, false, 0), (3, true, 9)].map(
+                |(arrived_us, write, large_bytes)| PendingRequest {
+                    arrived_us,
+                    write,
+                    large_bytes,
+                    charge: large_bytes,
+                },
+            );
         let mut pending = PendingRequests::default();
         for round in 0..2 {
             requests.into_iter().for_each(|request| pending.push(request));
@@ -82,7 +90,7 @@ mod tests {
     fn one_request_at_a_time_does_not_allocate() {
         let mut pending = PendingRequests::default();
         for arrived_us in 0..3 {
-            let request = PendingRequest { arrived_us, write: true, large_bytes: 0 };
+            let request = PendingRequest { arrived_us, write: true, ..PendingRequest::default() };
             pending.push(request);
             assert!(pending.newer.is_none());
             assert_eq!(pending.pop(), Some(request));

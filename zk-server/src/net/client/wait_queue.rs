@@ -1,48 +1,67 @@
-//! The order in which the connections of an I/O thread get room for their next request.
+//! The connections of an I/O thread that wait for room, and the order in which large writes take turns.
 //!
-//! Writers take turns by size, as in weighted fair queueing: each gets an equal share of the admitted bytes. A small write
-//! therefore overtakes a bulk import, and a large one is not starved by a stream of small ones.
+//! Half of the bytes go to the writes that have waited longest, and half to the smallest. A small write therefore overtakes
+//! a bulk import, and none waits much more than twice as long as it would in order of arrival.
 
 use std::collections::VecDeque;
 
+use super::strain::Wait;
+
 #[derive(Debug, Default)]
 pub(super) struct WaitQueue {
-    /// Each slot with the `share` at which its turn comes, in that order.
-    turns: VecDeque<(u64, u32)>,
-    /// The bytes that a connection would have written by now, had it always been waiting.
-    share: u64,
+    /// Slots and what they wait for, the longest waiting first.
+    entries: VecDeque<(u32, Wait)>,
+    writers: usize,
+    /// How many more bytes may overtake the write that has waited longest.
+    overtaking_bytes: i64,
 }
 
 impl WaitQueue {
-    /// Adds a connection that waits to write this many bytes. With 0, it waits for something else, in order of arrival.
-    pub(super) fn push(&mut self, slot: u32, write_bytes: u64) {
-        let turn = self.share + write_bytes;
-        self.turns.insert(self.turns.partition_point(|(earlier, _)| *earlier <= turn), (turn, slot));
-    }
-
-    /// Records that a write of any connection was admitted.
-    #[inline]
-    pub(super) fn admitted(&mut self, write_bytes: u64) {
-        self.share += write_bytes / (self.turns.len() as u64 + 1);
+    pub(super) fn push(&mut self, slot: u32, wait: Wait) {
+        self.entries.push_back((slot, wait));
+        self.writers += usize::from(matches!(wait, Wait::Write(_)));
     }
 
     pub(super) fn remove(&mut self, slot: u32) {
-        if let Some(position) = self.turns.iter().position(|(_, waiting)| *waiting == slot) {
-            self.turns.remove(position);
+        let position = self.entries.iter().position(|(waiting, _)| *waiting == slot);
+        if let Some((_, Wait::Write(_))) = position.and_then(|position| self.entries.remove(position)) {
+            self.writers -= 1;
         }
     }
 
-    /// The slot that has this many others before it.
-    pub(super) fn get(&self, position: usize) -> Option<u32> {
-        self.turns.get(position).map(|(_, slot)| *slot)
+    /// The entry that has this many others before it.
+    pub(super) fn get(&self, position: usize) -> Option<(u32, Wait)> {
+        self.entries.get(position).copied()
     }
 
     pub(super) fn len(&self) -> usize {
-        self.turns.len()
+        self.entries.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.turns.is_empty()
+        self.entries.is_empty()
+    }
+
+    pub(super) fn has_writers(&self) -> bool {
+        self.writers > 0
+    }
+
+    /// Chooses the slot whose write goes next, and returns it with the write's size. The caller removes it.
+    pub(super) fn next_writer(&mut self) -> Option<(u32, u64)> {
+        let mut writers = self.entries.iter().filter_map(|(slot, wait)| match wait {
+            Wait::Write(bytes) => Some((*slot, *bytes)),
+            Wait::Memory(_) | Wait::Reply(_) => None,
+        });
+        let oldest = writers.next()?;
+        if self.overtaking_bytes > 0
+            && let Some(smallest) =
+                writers.min_by_key(|(_, bytes)| *bytes).filter(|(_, bytes)| *bytes < oldest.1)
+        {
+            self.overtaking_bytes -= smallest.1 as i64;
+            return Some(smallest);
+        }
+        self.overtaking_bytes = self.overtaking_bytes.min(0) + oldest.1 as i64;
+        Some(oldest)
     }
 }
 
@@ -50,32 +69,35 @@ impl WaitQueue {
 mod tests {
     use super::*;
 
-    #[test]
-    fn writers_of_any_size_get_equal_shares() {
-        let sizes = [3000, 3000, 50_000, 1_000_000, 1_000_000];
-        let (mut queue, mut written) = (WaitQueue::default(), [0; 5]);
-        (0..).zip(sizes).for_each(|(slot, bytes)| queue.push(slot, bytes));
-        while written.iter().sum::<u64>() < 500_000_000 {
-            let slot = queue.get(0).unwrap();
-            let bytes = sizes[slot as usize];
+    /// The bytes that are admitted before a write of `own` bytes, which arrives among 300 writers that never stop.
+    fn bytes_before(own: u64, others: impl Fn(u32) -> u64) -> u64 {
+        let (mut queue, mut total) = (WaitQueue::default(), 0);
+        (0..300).for_each(|slot| queue.push(slot, Wait::Write(others(slot))));
+        for turn in 0.. {
+            if turn == 1000 {
+                queue.push(300, Wait::Write(own));
+                total = 0;
+            }
+            let (slot, bytes) = queue.next_writer().unwrap();
+            if slot == 300 {
+                break;
+            }
             queue.remove(slot);
-            queue.admitted(bytes);
-            queue.push(slot, bytes);
-            written[slot as usize] += bytes;
+            queue.push(slot, Wait::Write(bytes));
+            total += bytes;
         }
-        assert!(written.iter().all(|bytes| (70_000_000..130_000_000).contains(bytes)), "{written:?}");
+        total
     }
 
     #[test]
-    fn a_small_write_overtakes_large_ones_that_have_waited_for_long() {
-        let mut queue = WaitQueue::default();
-        (0..100).for_each(|slot| queue.push(slot, 1_000_000));
-        for slot in 0..50 {
-            assert_eq!(queue.get(0), Some(slot));
-            queue.remove(slot);
-            queue.admitted(1_000_000);
-        }
-        queue.push(100, 50_000);
-        assert_eq!(queue.get(0), Some(100));
+    fn a_large_write_waits_about_twice_as_long_as_in_order_of_arrival() {
+        let sizes = |slot| 3000 + 100 * u64::from(slot);
+        let in_order: u64 = (0..300).map(sizes).sum();
+        assert!(bytes_before(5_000_000, sizes) <= 2 * in_order + sizes(299));
+    }
+
+    #[test]
+    fn a_small_write_waits_for_at_most_two_large_ones() {
+        assert!(bytes_before(3000, |slot| 1_000_000 - u64::from(slot)) <= 2_000_000);
     }
 }

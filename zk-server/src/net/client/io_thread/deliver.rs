@@ -136,7 +136,7 @@ impl<'a> IoThread<'a> {
         if conn.pending_replies == 0 {
             conn.pending_cost = 0;
             conn.largest_write = 0;
-            (conn.pending_write_bytes, conn.pending_reply_bytes) = (0, 0);
+            (conn.small_write_bytes, conn.pending_reply_bytes) = (0, 0);
         }
         if frame.is_empty() {
             // The barrier of a resumed session is passed.
@@ -148,7 +148,8 @@ impl<'a> IoThread<'a> {
         if let Some(zxid) = frame.get(8..16).and_then(|bytes| bytes.first_chunk::<8>()) {
             conn.counters.last_zxid = i64::from_be_bytes(*zxid);
         }
-        if let Some(PendingRequest { arrived_us, write, large_bytes }) = conn.pending.pop() {
+        if let Some(PendingRequest { arrived_us, write, large_bytes, charge }) = conn.pending.pop() {
+            conn.large_write_bytes -= charge;
             if large_bytes > 0 {
                 self.net.large_bytes.fetch_sub(i64::from(large_bytes), Ordering::Relaxed);
             }

@@ -10,7 +10,7 @@ use zk_proto::SessionId;
 use crate::engine::replica::messages::slot_of;
 use crate::model::budget::SMALL_MESSAGE_BYTES;
 use crate::net::client::IoThread;
-use crate::net::client::buffers::pending_write_limit;
+use crate::net::client::buffers::LARGE_WRITE_BYTES_MAX;
 use crate::net::client::charge::Charge;
 use crate::net::client::conn::Conn;
 use crate::net::client::fault::Fault;
@@ -37,7 +37,7 @@ impl IoThread<'_> {
             conn.moved(self.clock.ms);
         }
         self.net.buffers.change(&conn.host, old, charge);
-        self.pending_write_bytes = self.pending_write_bytes + charge.writes - old.writes;
+        self.large_write_bytes = self.large_write_bytes + charge.large_writes - old.large_writes;
         if charge.own > old.own {
             self.shed_excess();
         }
@@ -46,9 +46,9 @@ impl IoThread<'_> {
     /// Removes the charge of a closed connection. That for its writes stays until the replica releases the slot.
     pub(super) fn discharge(&mut self, slot: u32, conn: &Conn) {
         let Strain { charge, wait, .. } = conn.strain();
-        let remaining = Charge { writes: charge.writes, ..Charge::default() };
+        let remaining = Charge { own: 0, replies: 0, ..charge };
         self.net.buffers.change(&conn.host, charge, remaining);
-        if remaining.writes > 0 {
+        if remaining.total() > 0 {
             self.unreleased.insert(slot, (conn.host.clone(), remaining));
         }
         if wait.is_some() {
@@ -60,7 +60,7 @@ impl IoThread<'_> {
     pub(super) fn discharge_released(&mut self, slot: u32) {
         if let Some((host, charge)) = self.unreleased.remove(&slot) {
             self.net.buffers.change(&host, charge, Charge::default());
-            self.pending_write_bytes -= charge.writes;
+            self.large_write_bytes -= charge.large_writes;
         }
     }
 
@@ -72,7 +72,7 @@ impl IoThread<'_> {
             let strain = conn.strain_mut();
             (strain.wait, strain.overdue_ms) = (Some(wait), strain.overdue_ms.or(Some(overdue_ms)));
             strain.silent_since_ms.get_or_insert(self.clock.ms);
-            self.waiting.push(slot, if let Wait::Write(bytes) = wait { bytes } else { 0 });
+            self.waiting.push(slot, wait);
             self.count_waiting(None, Some(wait));
         }
     }
@@ -81,14 +81,9 @@ impl IoThread<'_> {
     #[inline]
     pub(super) fn waits_for(&mut self, slot: u32, need: Wait) -> bool {
         let (Wait::Memory(bytes) | Wait::Write(bytes) | Wait::Reply(bytes)) = need;
-        if bytes <= SMALL_MESSAGE_BYTES as u64 {
-            return false;
-        }
-        let must_wait = self.must_wait(slot, need);
-        match need {
-            _ if must_wait => self.wait_for(slot, need),
-            Wait::Write(bytes) => self.waiting.admitted(bytes),
-            Wait::Memory(_) | Wait::Reply(_) => {}
+        let must_wait = bytes > SMALL_MESSAGE_BYTES as u64 && self.must_wait(slot, need);
+        if must_wait {
+            self.wait_for(slot, need);
         }
         must_wait
     }
@@ -103,14 +98,20 @@ impl IoThread<'_> {
                 buffers.lacks_room(conn, bytes, budget, now_ms)
                     || buffers.has_too_many_replies(conn, bytes, budget, now_ms)
             }
-            // A thread refills the room that its replies free before the others notice, so each is assured of its share.
+            // A turn admits one write.
             Wait::Write(_) => {
-                budget.disk_is_exhausted.get()
-                    || buffers.has_too_many_writes(budget)
-                        && self.pending_write_bytes
-                            > pending_write_limit(budget) / self.net.inboxes.len() as u64
+                self.turn.take_if(|turn| *turn == slot).is_none()
+                    && (self.waiting.has_writers() || !self.admits_large_write())
             }
         }
+    }
+
+    fn admits_large_write(&self) -> bool {
+        self.net.buffers.admits_large_write(
+            self.large_write_bytes,
+            self.net.inboxes.len(),
+            &self.net.shared.budget,
+        )
     }
 
     fn count_waiting(&self, old: Option<Wait>, new: Option<Wait>) {
@@ -118,32 +119,44 @@ impl IoThread<'_> {
         self.net.buffers.waiting.change(count(old), count(new));
     }
 
-    /// Serves the waiting connections for which there is room now, in their turn.
+    /// Serves the waiting connections for which there is room now, and keeps the sessions of the others alive.
     pub(super) fn resume_waiting(&mut self) {
+        // Replies can free room meanwhile, so that alone would not end the round.
+        let mut left_bytes = LARGE_WRITE_BYTES_MAX;
+        while left_bytes > 0
+            && self.waiting.has_writers()
+            && self.admits_large_write()
+            && let Some((slot, bytes)) = self.waiting.next_writer()
+        {
+            left_bytes = left_bytes.saturating_sub(bytes);
+            self.turn = Some(slot);
+            self.resume(slot, Wait::Write(bytes));
+            self.turn = None;
+        }
         let mut passed_over = 0;
         for _ in 0..self.waiting.len() {
-            let Some(slot) = self.waiting.get(passed_over) else { return };
-            let need = self.slots.get(slot).and_then(|conn| conn.strain().wait);
-            let must_wait = need.is_some_and(|need| self.must_wait(slot, need));
-            let Some(conn) = self.slots.get(slot) else {
-                self.waiting.remove(slot);
-                continue;
-            };
-            if !must_wait {
-                conn.strain_mut().wait = None;
-                conn.moved(self.clock.ms);
-                self.waiting.remove(slot);
-                self.count_waiting(need, None);
-                self.serve(slot);
-            } else if conn.read_closed {
-                self.close(slot, "closed by the client");
-            } else if conn.has_fallen_silent(self.clock.ms) {
-                self.reject(slot, Fault::Silent);
-            } else {
-                // Its pings are not read meanwhile.
-                self.record_heartbeat(slot);
-                passed_over += 1;
+            let Some((slot, need)) = self.waiting.get(passed_over) else { return };
+            let must_wait = self.must_wait(slot, need);
+            match self.slots.get(slot).filter(|_| must_wait) {
+                None => self.resume(slot, need),
+                Some(conn) if conn.read_closed => self.close(slot, "closed by the client"),
+                Some(conn) if conn.has_fallen_silent(self.clock.ms) => self.reject(slot, Fault::Silent),
+                Some(_) => {
+                    // Its pings are not read meanwhile.
+                    self.record_heartbeat(slot);
+                    passed_over += 1;
+                }
             }
+        }
+    }
+
+    fn resume(&mut self, slot: u32, need: Wait) {
+        self.waiting.remove(slot);
+        self.count_waiting(Some(need), None);
+        if let Some(conn) = self.slots.get(slot) {
+            conn.strain_mut().wait = None;
+            conn.moved(self.clock.ms);
+            self.serve(slot);
         }
     }
 

@@ -71,8 +71,10 @@ pub(crate) struct IoThread<'a> {
     pub(super) replied: Vec<u32>,
     /// Connections that wait for room.
     waiting: WaitQueue,
-    /// This thread's part of the charge for unanswered writes.
-    pending_write_bytes: u64,
+    /// The connection that is being served because its large write has its turn.
+    turn: Option<u32>,
+    /// This thread's part of the charge for unanswered large writes.
+    large_write_bytes: u64,
     /// Connections whose input may hide a lease renewal.
     held_back: BTreeSet<u32>,
     /// The charges for the pending writes of closed connections.
@@ -131,7 +133,8 @@ impl<'a> IoThread<'a> {
             queue: VecDeque::new(),
             replied: Vec::new(),
             waiting: WaitQueue::default(),
-            pending_write_bytes: 0,
+            turn: None,
+            large_write_bytes: 0,
             held_back: BTreeSet::new(),
             unreleased: HashMap::new(),
             next_shedding_ms: 0,

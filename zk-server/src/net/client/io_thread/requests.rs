@@ -23,12 +23,11 @@ use crate::engine::replica::messages::ItemKind;
 use crate::engine::replica::read::{Answer, ReadEnv, ReadRequest, ReplyRoom, try_answer};
 use crate::engine::tree::{NodeIdx, Tree};
 use crate::engine::watch::ConnId;
-use crate::model::budget::SMALL_MESSAGE_BYTES;
 use crate::model::metrics::{Counter, Summary};
 use crate::model::reads::may_be_long;
 use crate::net::client::audit::Write;
 use crate::net::client::batch::reply;
-use crate::net::client::charge::{pending_bytes, write_bytes};
+use crate::net::client::charge::{large_write_charge, write_bytes};
 use crate::net::client::conn::Phase;
 use crate::net::client::fault::Fault;
 use crate::net::client::limits::{DEFERRED_PING_COST, DEFERRED_READ_COST, PENDING_COST_MAX};
@@ -246,7 +245,7 @@ impl<'a> IoThread<'a> {
     /// client is reading, so its memory is reserved now.
     fn defer_read(&mut self, slot: u32, xid: i32, op: OpCode, body: &[u8], locked: Option<&Tree>) {
         let Some(conn) = self.slots.get(slot) else { return };
-        let pending = (conn.largest_write, conn.pending_write_bytes);
+        let pending = (conn.largest_write, conn.small_write_bytes.saturating_add(conn.large_write_bytes));
         let (expected, bytes_below) = self.expected_reply_bytes(op, body, pending, locked);
         // A larger reply is an error.
         let reserved = if u64::from(expected) > self.net.shared.budget.reply_max() { 0 } else { expected };
@@ -305,7 +304,8 @@ impl<'a> IoThread<'a> {
             return;
         }
         let cost = write_bytes(op, body, self.slots.get(slot).map_or(0, |conn| conn.identity_bytes));
-        if self.waits_for(slot, Wait::Write(pending_bytes(op, cost).into())) {
+        let charge = large_write_charge(op, cost);
+        if self.waits_for(slot, Wait::Write(charge.into())) {
             return;
         }
         let Some(large_bytes) = self.reserve_large_request(body.len() as u32) else {
@@ -318,10 +318,12 @@ impl<'a> IoThread<'a> {
         }
         let body = self.batch.copy(body);
         conn.largest_write = conn.largest_write.max(body.len() as u32);
-        conn.pending_write_bytes = conn.pending_write_bytes.saturating_add(pending_bytes(op, cost));
+        if charge == 0 {
+            conn.small_write_bytes = conn.small_write_bytes.saturating_add(cost);
+        }
         self.submit_item(slot, ItemKind::Write { session, xid, op, body, auth }, cost, large_bytes);
         self.pace(slot, cost as usize);
-        if cost as usize > SMALL_MESSAGE_BYTES {
+        if charge > 0 {
             self.settle(slot);
         }
     }
@@ -410,7 +412,9 @@ impl<'a> IoThread<'a> {
         let now_us = self.clock.us;
         let Some(conn) = self.slots.get(slot) else { return };
         let write = matches!(kind, ItemKind::Write { .. });
-        conn.pending.push(PendingRequest { arrived_us: now_us, write, large_bytes });
+        let charge = if let ItemKind::Write { op, .. } = kind { large_write_charge(op, cost) } else { 0 };
+        conn.large_write_bytes += charge;
+        conn.pending.push(PendingRequest { arrived_us: now_us, write, large_bytes, charge });
         if let Some(activity) = &mut self.activity
             && let ItemKind::Write { xid, op, body, .. } | ItemKind::Read { xid, op, body, .. } = &kind
         {

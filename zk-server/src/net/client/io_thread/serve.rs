@@ -72,7 +72,7 @@ impl IoThread<'_> {
     pub(super) fn is_overloaded(&self) -> bool {
         self.net.outstanding.load(Ordering::Relaxed) + self.batch.pending_replies()
             > self.net.options.outstanding_max
-            || self.net.buffers.has_too_many_writes(&self.net.shared.budget)
+            || self.net.buffers.has_too_many_small_writes(&self.net.shared.budget)
     }
 
     fn serve_backlog(&mut self, slot: u32) {

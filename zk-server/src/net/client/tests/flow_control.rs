@@ -124,6 +124,35 @@ fn a_smaller_write_overtakes_the_multis_that_wait() {
 }
 
 #[test]
+fn small_writes_are_pipelined_while_large_ones_wait() {
+    let mut h = Harness::new("maxTreeBytes=0", |_| {});
+    let (bystander, _) = h.session();
+    let _batches = send_batches(&mut h);
+    h.send(&bystander, &set(100).repeat(490));
+    assert_eq!(h.take_items().len(), 490);
+}
+
+#[test]
+fn a_large_write_stops_counting_when_it_is_answered_although_later_requests_are_not() {
+    let mut h = Harness::new("maxTreeBytes=0", |_| {});
+    let (socket, conn) = h.session();
+    h.send(&socket, &[set(100_000), set(0)].concat());
+    h.complete(conn);
+    assert_eq!(h.net.buffers.total(), 0);
+}
+
+#[test]
+fn a_turn_admits_one_write_of_a_pipeline() {
+    let mut h = Harness::new("maxTreeBytes=0", |_| {});
+    let [(first, a), (second, b)] = [(); 2].map(|()| h.session());
+    h.net.shared.budget.disk_is_exhausted.set(true);
+    [&first, &second].into_iter().for_each(|socket| h.send(socket, &set(3000).repeat(3)));
+    h.net.shared.budget.disk_is_exhausted.set(false);
+    h.round();
+    assert_eq!(h.take_items().iter().map(|item| item.conn).collect::<Vec<_>>(), [a, b, a, b, a, b]);
+}
+
+#[test]
 fn the_first_lease_renewal_passes_a_write_that_waits() {
     let mut h = Harness::new("maxTreeBytes=0", |_| {});
     let (holder, _) = h.session();
@@ -145,7 +174,7 @@ fn the_writes_of_other_threads_do_not_starve_this_one() {
     let mut h = Harness::new("maxTreeBytes=0", |_| {});
     let (socket, conn) = h.session();
     let host = h.thread.slots.get(slot_of(conn)).unwrap().host.clone();
-    h.net.buffers.change(&host, Charge::default(), Charge { writes: 100 << 20, ..Charge::default() });
+    h.net.buffers.change(&host, Charge::default(), Charge { large_writes: 100 << 20, ..Charge::default() });
     h.send(&socket, &set(100_000));
     assert_eq!(h.take_items().len(), 1);
 }
