@@ -8,21 +8,18 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use super::charge::Charge;
 use super::client_limits::ClientHost;
 use super::conn::Conn;
+use super::write_turns::WriteTurns;
 use crate::model::budget::{Budget, Gauge};
 
 /// A reply up to this size may exceed the limit on the pending ones, so that its connection's pings are read.
 const MODEST_BYTES: u64 = 64 << 10;
-
-/// The limit on the unanswered large writes, however much memory there is. Every commit and lease confirmation queues behind them, and
-/// this much takes a member about 100 ms of CPU time. It is two syncs of the log, which keeps the disk busy.
-pub(super) const LARGE_WRITE_BYTES_MAX: u64 = 8 << 20;
 
 /// The charges of all connections of a server.
 #[derive(Debug, Default)]
 pub(crate) struct ClientBuffers {
     total: Gauge,
     small_writes: Gauge,
-    large_writes: Gauge,
+    pub(super) large_writes: WriteTurns,
     replies: Gauge,
     /// The addresses that have a charge.
     hosts: AtomicU64,
@@ -41,7 +38,7 @@ impl ClientBuffers {
     pub(super) fn change(&self, host: &ClientHost, old: Charge, new: Charge) {
         self.total.change(old.total(), new.total());
         self.small_writes.change(old.small_writes, new.small_writes);
-        self.large_writes.change(old.large_writes, new.large_writes);
+        self.large_writes.charged.change(old.large_writes, new.large_writes);
         self.replies.change(old.replies, new.replies);
         let difference = new.total().wrapping_sub(old.total());
         let before = host.charged.fetch_add(difference, Relaxed);
@@ -104,15 +101,6 @@ impl ClientBuffers {
     #[inline]
     pub(super) fn has_too_many_small_writes(&self, budget: &Budget) -> bool {
         self.small_writes.get() > budget.for_pending_writes()
-    }
-
-    /// Whether one of `threads` I/O threads may submit a large write, if its unanswered ones are charged `own_bytes`.
-    ///
-    /// A thread refills the room that its replies free before the others notice, so each is assured of its share.
-    pub(super) fn admits_large_write(&self, own_bytes: u64, threads: usize, budget: &Budget) -> bool {
-        let limit = budget.for_pending_writes().min(LARGE_WRITE_BYTES_MAX);
-        !budget.disk_is_exhausted.get()
-            && (self.large_writes.get() <= limit || own_bytes <= limit / threads as u64)
     }
 
     /// Whether the address takes at least as much as the average one, and the connection as much as that address's.

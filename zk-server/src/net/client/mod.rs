@@ -38,7 +38,7 @@ mod strain;
 mod tests;
 mod throttle;
 mod transport;
-mod wait_queue;
+mod write_turns;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -10,7 +10,6 @@ use zk_proto::SessionId;
 use crate::engine::replica::messages::slot_of;
 use crate::model::budget::SMALL_MESSAGE_BYTES;
 use crate::net::client::IoThread;
-use crate::net::client::buffers::LARGE_WRITE_BYTES_MAX;
 use crate::net::client::charge::Charge;
 use crate::net::client::conn::Conn;
 use crate::net::client::fault::Fault;
@@ -37,7 +36,6 @@ impl IoThread<'_> {
             conn.moved(self.clock.ms);
         }
         self.net.buffers.change(&conn.host, old, charge);
-        self.large_write_bytes = self.large_write_bytes + charge.large_writes - old.large_writes;
         if charge.own > old.own {
             self.shed_excess();
         }
@@ -52,7 +50,8 @@ impl IoThread<'_> {
             self.unreleased.insert(slot, (conn.host.clone(), remaining));
         }
         if wait.is_some() {
-            self.waiting.remove(slot);
+            self.waiting.retain(|waiting| *waiting != slot);
+            self.net.buffers.large_writes.cancel(self.id(slot));
             self.count_waiting(wait, None);
         }
     }
@@ -60,7 +59,6 @@ impl IoThread<'_> {
     pub(super) fn discharge_released(&mut self, slot: u32) {
         if let Some((host, charge)) = self.unreleased.remove(&slot) {
             self.net.buffers.change(&host, charge, Charge::default());
-            self.large_write_bytes -= charge.large_writes;
         }
     }
 
@@ -72,7 +70,7 @@ impl IoThread<'_> {
             let strain = conn.strain_mut();
             (strain.wait, strain.overdue_ms) = (Some(wait), strain.overdue_ms.or(Some(overdue_ms)));
             strain.silent_since_ms.get_or_insert(self.clock.ms);
-            self.waiting.push(slot, wait);
+            self.waiting.push_back(slot);
             self.count_waiting(None, Some(wait));
         }
     }
@@ -81,7 +79,13 @@ impl IoThread<'_> {
     #[inline]
     pub(super) fn waits_for(&mut self, slot: u32, need: Wait) -> bool {
         let (Wait::Memory(bytes) | Wait::Write(bytes) | Wait::Reply(bytes)) = need;
-        let must_wait = bytes > SMALL_MESSAGE_BYTES as u64 && self.must_wait(slot, need);
+        if bytes <= SMALL_MESSAGE_BYTES as u64 {
+            return false;
+        } else if matches!(need, Wait::Write(_)) && bytes <= self.turn_bytes {
+            self.turn_bytes -= bytes;
+            return false;
+        }
+        let must_wait = self.must_wait(slot, need);
         if must_wait {
             self.wait_for(slot, need);
         }
@@ -98,20 +102,8 @@ impl IoThread<'_> {
                 buffers.lacks_room(conn, bytes, budget, now_ms)
                     || buffers.has_too_many_replies(conn, bytes, budget, now_ms)
             }
-            // A turn admits one write.
-            Wait::Write(_) => {
-                self.turn.take_if(|turn| *turn == slot).is_none()
-                    && (self.waiting.has_writers() || !self.admits_large_write())
-            }
+            Wait::Write(_) => !buffers.large_writes.is_open(budget),
         }
-    }
-
-    fn admits_large_write(&self) -> bool {
-        self.net.buffers.admits_large_write(
-            self.large_write_bytes,
-            self.net.inboxes.len(),
-            &self.net.shared.budget,
-        )
     }
 
     fn count_waiting(&self, old: Option<Wait>, new: Option<Wait>) {
@@ -121,43 +113,49 @@ impl IoThread<'_> {
 
     /// Serves the waiting connections for which there is room now, and keeps the sessions of the others alive.
     pub(super) fn resume_waiting(&mut self) {
-        // Replies can free room meanwhile, so that alone would not end the round.
-        let mut left_bytes = LARGE_WRITE_BYTES_MAX;
-        while left_bytes > 0
-            && self.waiting.has_writers()
-            && self.admits_large_write()
-            && let Some((slot, bytes)) = self.waiting.next_writer()
-        {
-            left_bytes = left_bytes.saturating_sub(bytes);
-            self.turn = Some(slot);
-            self.resume(slot, Wait::Write(bytes));
-            self.turn = None;
+        if !self.waiting.is_empty() {
+            self.take_write_turns();
         }
-        let mut passed_over = 0;
         for _ in 0..self.waiting.len() {
-            let Some((slot, need)) = self.waiting.get(passed_over) else { return };
-            let must_wait = self.must_wait(slot, need);
+            let Some(slot) = self.waiting.pop_front() else { return };
+            let Some(need) = self.slots.get(slot).and_then(|conn| conn.strain().wait) else { continue };
+            let must_wait = matches!(need, Wait::Write(_)) || self.must_wait(slot, need);
             match self.slots.get(slot).filter(|_| must_wait) {
-                None => self.resume(slot, need),
+                None => self.resume(slot),
                 Some(conn) if conn.read_closed => self.close(slot, "closed by the client"),
                 Some(conn) if conn.has_fallen_silent(self.clock.ms) => self.reject(slot, Fault::Silent),
                 Some(_) => {
                     // Its pings are not read meanwhile.
                     self.record_heartbeat(slot);
-                    passed_over += 1;
+                    self.waiting.push_back(slot);
                 }
             }
         }
     }
 
-    fn resume(&mut self, slot: u32, need: Wait) {
-        self.waiting.remove(slot);
-        self.count_waiting(Some(need), None);
-        if let Some(conn) = self.slots.get(slot) {
-            conn.strain_mut().wait = None;
-            conn.moved(self.clock.ms);
-            self.serve(slot);
+    fn take_write_turns(&mut self) {
+        let turns = &self.net.buffers.large_writes;
+        let (own, other_threads) = turns.grant(self.index, &self.net.shared.budget);
+        other_threads.into_iter().for_each(|thread| self.net.inboxes[thread].wake());
+        for turn in own {
+            let slot = slot_of(turn.conn);
+            if let Some(position) = self.waiting.iter().position(|waiting| *waiting == slot) {
+                self.waiting.remove(position);
+                self.turn_bytes = turn.bytes;
+                self.resume(slot);
+                self.turn_bytes = 0;
+            }
+            turns.end(turn);
         }
+    }
+
+    /// Ends the wait of a connection that has left `waiting`.
+    fn resume(&mut self, slot: u32) {
+        let Some(conn) = self.slots.get(slot) else { return };
+        let wait = conn.strain_mut().wait.take();
+        conn.moved(self.clock.ms);
+        self.count_waiting(wait, None);
+        self.serve(slot);
     }
 
     /// Closes connections while all together take more than their limit.

@@ -37,7 +37,6 @@ use super::limits::RECEIVE_BYTES;
 use super::ports::{LISTENER, Listeners, SECURE_LISTENER};
 use super::slots::Slots;
 use super::transport::Transport;
-use super::wait_queue::WaitQueue;
 use super::{Command, ConnReport, Inbox, Net, ServingGeneration};
 use crate::engine::replica::messages::{Input, ItemKind, OutboundBatch, conn_id};
 use crate::engine::watch::ConnId;
@@ -69,12 +68,10 @@ pub(crate) struct IoThread<'a> {
     pub(super) queue: VecDeque<u32>,
     /// Connections to flush because the replica produced output for them.
     pub(super) replied: Vec<u32>,
-    /// Connections that wait for room.
-    waiting: WaitQueue,
-    /// The connection that is being served because its large write has its turn.
-    turn: Option<u32>,
-    /// This thread's part of the charge for unanswered large writes.
-    large_write_bytes: u64,
+    /// Connections that wait for room, the longest waiting first.
+    waiting: VecDeque<u32>,
+    /// What is left of the turn of the connection that is being served.
+    turn_bytes: u64,
     /// Connections whose input may hide a lease renewal.
     held_back: BTreeSet<u32>,
     /// The charges for the pending writes of closed connections.
@@ -132,9 +129,8 @@ impl<'a> IoThread<'a> {
             fan_outs: VecDeque::new(),
             queue: VecDeque::new(),
             replied: Vec::new(),
-            waiting: WaitQueue::default(),
-            turn: None,
-            large_write_bytes: 0,
+            waiting: VecDeque::new(),
+            turn_bytes: 0,
             held_back: BTreeSet::new(),
             unreleased: HashMap::new(),
             next_shedding_ms: 0,

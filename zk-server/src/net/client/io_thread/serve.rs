@@ -13,6 +13,7 @@ use crate::net::client::fault::Fault;
 use crate::net::client::frame::{Frame, first_frame};
 use crate::net::client::limits::{CLOCK_CHECK_FRAMES, INLINE_REPLY_BYTES, TREE_LOCK_MAX_US};
 use crate::net::client::strain::Wait;
+use crate::net::client::write_turns::Turn;
 use crate::net::client::{IoThread, Serving};
 use crate::net::secure::Received;
 
@@ -240,6 +241,10 @@ impl IoThread<'_> {
                         Some(conn) if conn.strain().wait.is_some() => {
                             conn.counters.received -= 1;
                             conn.has_backlog = true;
+                            if let Some(Wait::Write(charge)) = conn.strain().wait {
+                                let turn = Turn::new(self.id(slot), charge, rest.len() / frame.len());
+                                self.net.buffers.large_writes.request(turn);
+                            }
                             return used;
                         }
                         conn => conn.into_iter().for_each(Conn::proceeded),

@@ -3,8 +3,6 @@
 use zk_proto::{MultiOp, OpCode, confirmation, xid};
 
 use super::*;
-use crate::engine::replica::messages::slot_of;
-use crate::net::client::charge::Charge;
 
 const LARGE_NODE: &str = "/zookeeper/config";
 
@@ -142,14 +140,17 @@ fn a_large_write_stops_counting_when_it_is_answered_although_later_requests_are_
 }
 
 #[test]
-fn a_turn_admits_one_write_of_a_pipeline() {
+fn a_turn_takes_a_part_of_a_pipeline() {
     let mut h = Harness::new("maxTreeBytes=0", |_| {});
-    let [(first, a), (second, b)] = [(); 2].map(|()| h.session());
-    h.net.shared.budget.disk_is_exhausted.set(true);
-    [&first, &second].into_iter().for_each(|socket| h.send(socket, &set(3000).repeat(3)));
-    h.net.shared.budget.disk_is_exhausted.set(false);
-    h.round();
-    assert_eq!(h.take_items().iter().map(|item| item.conn).collect::<Vec<_>>(), [a, b, a, b, a, b]);
+    let (writer, conn) = h.session();
+    let (_sockets, unanswered) = send_batches(&mut h);
+    h.send(&writer, &set(10_000).repeat(50));
+    // Its first turn is for the writes of its first read.
+    let turns = unanswered.into_iter().map(|other| {
+        h.complete(other);
+        h.take_items().iter().filter(|item| item.conn == conn).count()
+    });
+    assert_eq!(turns.filter(|writes| *writes > 0).nth(1), Some(26));
 }
 
 #[test]
@@ -167,14 +168,4 @@ fn the_first_lease_renewal_passes_a_write_that_waits() {
     h.advance(1000);
     let items = h.take_items();
     assert!(matches!(items[..], [Item { kind: ItemKind::Read { op: OpCode::Check, .. }, .. }]));
-}
-
-#[test]
-fn the_writes_of_other_threads_do_not_starve_this_one() {
-    let mut h = Harness::new("maxTreeBytes=0", |_| {});
-    let (socket, conn) = h.session();
-    let host = h.thread.slots.get(slot_of(conn)).unwrap().host.clone();
-    h.net.buffers.change(&host, Charge::default(), Charge { large_writes: 100 << 20, ..Charge::default() });
-    h.send(&socket, &set(100_000));
-    assert_eq!(h.take_items().len(), 1);
 }
