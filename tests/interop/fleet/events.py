@@ -193,6 +193,8 @@ EVENTS = {event.__name__.replace("_", "-"): event for event in (
     deployment, mass_expiry, expiry_in_one_tick, mass_reconnect, rolling_restart, full_restart, dead_leader, dead_follower,
     leader_pauses, follower_pauses, bulk_multis, batched_multis, large_members, busy_rejoin, paused_readers, long_log,
     slow_dns, no_dns, busy_runtime)}
+# These come last, because each later restart would replay their logs.
+LAST = ("busy-rejoin", "long-log", "batched-multis", "large-members")
 
 
 def main() -> None:
@@ -207,8 +209,7 @@ def main() -> None:
     network.set_up()
     fleet = Fleet(server, int(percent), int(seed))
     fleet.random.shuffle(names)
-    # Each later restart would replay its log.
-    for name in sorted(names, key=lambda name: name == "long-log"):
+    for name in sorted(names, key=lambda name: LAST.index(name) if name in LAST else -1):
         figures = fleet.measure(EVENTS[name])
         say(*key.values(), name, *(f"{column}={value}" for column, value in figures.items()))
         with open(results, "a") as file:

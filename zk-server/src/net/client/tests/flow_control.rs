@@ -117,8 +117,9 @@ fn a_smaller_write_overtakes_the_multis_that_wait() {
     let (_sockets, unanswered) = send_batches(&mut h);
     h.send(&bystander, &set(3000));
     assert!(h.take_items().is_empty());
-    h.complete(unanswered[0]);
-    assert_eq!(h.take_items()[0].conn, conn);
+    unanswered[..2].iter().for_each(|other| h.complete(*other));
+    // The first turn goes to the longest waiting.
+    assert_eq!(h.take_items()[1].conn, conn);
 }
 
 #[test]
