@@ -81,6 +81,11 @@ impl ProgressChecker {
             + ELECTION_ROUND_TRIPS * self.hardware.slowest_round_trip()
             + ELECTION_TIMERS
     }
+
+    /// When a node has logged what was queued during a stall of its disk.
+    fn caught_up_at(&self, node: NodeId, stalled_until: Micros) -> Micros {
+        stalled_until + WRITE_SYNCS * self.hardware.sync_time(node)
+    }
 }
 
 impl Simulation {
@@ -125,8 +130,7 @@ impl Simulation {
 
     /// Whether a node runs, and has been neither excused nor catching up with a stalled disk from `since` on.
     fn is_healthy(&self, progress: &ProgressChecker, node: NodeId, since: Micros) -> bool {
-        let caught_up_at =
-            self.nodes[node].disk_stalled_until + WRITE_SYNCS * progress.hardware.sync_time(node);
+        let caught_up_at = progress.caught_up_at(node, self.nodes[node].disk_stalled_until);
         self.nodes[node].process.is_some() && since >= caught_up_at.max(progress.excuses[node].late_until)
     }
 
@@ -138,11 +142,12 @@ impl Simulation {
         }
     }
 
-    /// Gives a node the time to find a leader and synchronize with it, once its disk responds.
+    /// Gives a node the time to find a leader and synchronize with it, once its disk has caught up. It cannot vote before.
     pub(super) fn excuse_absence(&mut self, node: NodeId) {
         let Some(progress) = &mut self.progress else { return };
         let backoff = if node < self.params.voters { 0 } else { OBSERVER_BACKOFF };
-        let until = self.now.max(self.nodes[node].disk_stalled_until) + progress.election_time() + backoff;
+        let caught_up_at = progress.caught_up_at(node, self.nodes[node].disk_stalled_until);
+        let until = self.now.max(caught_up_at) + progress.election_time() + backoff;
         progress.excuses[node].absent_until = until;
         self.excuse_delay(node, until);
     }
