@@ -76,8 +76,6 @@ pub(super) struct Conn {
     /// once all are answered.
     pub(super) small_write_bytes: u32,
     pub(super) pending_reply_bytes: u32,
-    /// The sum of [`PendingRequest::charge`](super::pending::PendingRequest::charge).
-    pub(super) large_write_bytes: u32,
     /// Counts against the limit on TLS handshakes in progress.
     pub(super) handshake_counted: bool,
     port: u16,
@@ -204,7 +202,6 @@ impl Conn {
             strain: None,
             identity_bytes: 0,
             small_write_bytes: 0,
-            large_write_bytes: 0,
             pending_reply_bytes: 0,
             handshake_counted: false,
             backlog_since_us: None,
@@ -314,7 +311,7 @@ impl Conn {
         Charge {
             own: (self.input.capacity() + self.output.len()) as u64 + u64::from(self.identity_bytes),
             small_writes: self.small_write_bytes.into(),
-            large_writes: self.large_write_bytes.into(),
+            large_writes: self.strain().large_write_bytes.into(),
             replies: self.pending_reply_bytes.into(),
         }
     }

@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 
-/// A request that awaits its reply.
+/// A request that awaits its reply. It is packed because every connection has room for one.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+#[repr(Rust, packed(4))]
 pub(super) struct PendingRequest {
     pub(super) arrived_us: u64,
     pub(super) write: bool,

@@ -18,6 +18,8 @@ pub(super) enum Wait {
 pub(super) struct Strain {
     /// What [`ClientBuffers`](super::buffers::ClientBuffers) counts for it.
     pub(super) charge: Charge,
+    /// The charge for its unanswered large writes.
+    pub(super) large_write_bytes: u32,
     /// When its buffers last gained or lost data (monotonic ms).
     pub(super) moved_ms: u64,
     pub(super) wait: Option<Wait>,
@@ -35,7 +37,7 @@ impl Strain {
     /// Whether nothing is left of it.
     #[inline]
     pub(super) fn is_over(&self, now_us: u64) -> bool {
-        (self.charge, self.wait, self.overdue_ms) == Default::default()
+        (self.charge, self.large_write_bytes, self.wait, self.overdue_ms) == Default::default()
             && !self.is_paused
             && self.paced_until_us <= now_us
     }

@@ -149,7 +149,9 @@ impl<'a> IoThread<'a> {
             conn.counters.last_zxid = i64::from_be_bytes(*zxid);
         }
         if let Some(PendingRequest { arrived_us, write, large_bytes, charge }) = conn.pending.pop() {
-            conn.large_write_bytes -= charge;
+            if charge > 0 {
+                conn.strain_mut().large_write_bytes -= charge;
+            }
             if large_bytes > 0 {
                 self.net.large_bytes.fetch_sub(i64::from(large_bytes), Ordering::Relaxed);
             }

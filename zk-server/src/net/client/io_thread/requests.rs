@@ -245,7 +245,8 @@ impl<'a> IoThread<'a> {
     /// client is reading, so its memory is reserved now.
     fn defer_read(&mut self, slot: u32, xid: i32, op: OpCode, body: &[u8], locked: Option<&Tree>) {
         let Some(conn) = self.slots.get(slot) else { return };
-        let pending = (conn.largest_write, conn.small_write_bytes.saturating_add(conn.large_write_bytes));
+        let write_bytes = conn.small_write_bytes.saturating_add(conn.strain().large_write_bytes);
+        let pending = (conn.largest_write, write_bytes);
         let (expected, bytes_below) = self.expected_reply_bytes(op, body, pending, locked);
         // A larger reply is an error.
         let reserved = if u64::from(expected) > self.net.shared.budget.reply_max() { 0 } else { expected };
@@ -413,7 +414,9 @@ impl<'a> IoThread<'a> {
         let Some(conn) = self.slots.get(slot) else { return };
         let write = matches!(kind, ItemKind::Write { .. });
         let charge = if let ItemKind::Write { op, .. } = kind { large_write_charge(op, cost) } else { 0 };
-        conn.large_write_bytes += charge;
+        if charge > 0 {
+            conn.strain_mut().large_write_bytes += charge;
+        }
         conn.pending.push(PendingRequest { arrived_us: now_us, write, large_bytes, charge });
         if let Some(activity) = &mut self.activity
             && let ItemKind::Write { xid, op, body, .. } | ItemKind::Read { xid, op, body, .. } = &kind
