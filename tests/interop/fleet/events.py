@@ -122,6 +122,18 @@ def bulk_multis(fleet: Fleet, *_: Member) -> None:
     visit(fleet, "importer", fleet.scaled(120))
 
 
+def hesitant_disk(fleet: Fleet, leader: Member, *_: Member) -> None:
+    """Members without a CPU limit get bulk multis, just as the leader's log waits for 2 s, as on a busy machine."""
+    for member in fleet.members:
+        member.limit_cpu(None)
+    leader.limit_disk_writes(100_000)
+    fleet.order("start", "uploader", 0, fleet.scaled(120))
+    fleet.wait(2)
+    leader.limit_disk_writes(None)
+    fleet.settle()
+    fleet.order("close", "uploader", 0, fleet.scaled(120))
+
+
 def batched_multis(fleet: Fleet, *_: Member) -> None:
     """The same import, in multis of 60 KB."""
     visit(fleet, "batcher", fleet.scaled(120))
@@ -191,10 +203,10 @@ def busy_runtime(fleet: Fleet, *_: Member) -> None:
 
 EVENTS = {event.__name__.replace("_", "-"): event for event in (
     deployment, mass_expiry, expiry_in_one_tick, mass_reconnect, rolling_restart, full_restart, dead_leader, dead_follower,
-    leader_pauses, follower_pauses, bulk_multis, batched_multis, large_members, busy_rejoin, paused_readers, long_log,
-    slow_dns, no_dns, busy_runtime)}
+    leader_pauses, follower_pauses, bulk_multis, batched_multis, large_members, hesitant_disk, busy_rejoin, paused_readers,
+    long_log, slow_dns, no_dns, busy_runtime)}
 # These come last, because each later restart would replay their logs.
-LAST = ("busy-rejoin", "long-log", "batched-multis", "large-members")
+LAST = ("hesitant-disk", "busy-rejoin", "long-log", "batched-multis", "large-members")
 
 
 def main() -> None:

@@ -49,6 +49,8 @@ pub enum Kind {
     Filler,
     /// Pipelines the updates of an importer as several multis.
     Batcher,
+    /// Sends a multi of an importer's size that has few, large values.
+    Uploader,
     /// Rewrites a node of 5 KB ten times a second.
     Streamer,
 }
@@ -93,6 +95,7 @@ impl Workload {
             Kind::Victim => vec![create(&victim_node(index), true)],
             Kind::Importer => vec![bulk_update(BULK_BYTES)],
             Kind::Batcher => vec![bulk_update(BULK_BYTES / BATCHES); BATCHES],
+            Kind::Uploader => vec![multi((0..10).map(|_| set("/blob", BULK_BYTES / 10)))],
             Kind::Reader => vec![read(OpCode::GetData, "/blob", false); 50],
             Kind::Filler => vec![set("/blob", BLOB_BYTES); 100],
             Kind::Controller | Kind::Spectator | Kind::Probe | Kind::Streamer => Vec::new(),

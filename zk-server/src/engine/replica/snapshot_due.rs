@@ -48,9 +48,13 @@ impl SnapshotDue {
         self.bytes += bytes as u64;
     }
 
-    /// Counts the transactions replayed during recovery.
+    /// Counts the transactions replayed during recovery. The threshold is drawn from the range above them. Otherwise, after a
+    /// full restart, most members would write a snapshot together, just as their clients return.
     pub fn replayed(&mut self, txns: u64) {
         self.txns = txns;
+        if (self.txns_max / 2..self.txns_max).contains(&txns) {
+            self.txns_due = self.draw_above(txns, self.txns_max - txns);
+        }
     }
 
     /// Makes the next snapshot due after one transaction.
@@ -73,8 +77,28 @@ impl SnapshotDue {
     /// A random point between half and all of the limit, so that the members of an ensemble do not all write
     /// snapshots at the same time.
     fn draw(&mut self, limit: u64) -> u64 {
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let half = (limit / 2).max(1);
-        half.saturating_add((self.random >> 33) % half)
+        self.draw_above(half, half)
+    }
+
+    fn draw_above(&mut self, least: u64, range: u64) -> u64 {
+        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        least.saturating_add((self.random >> 33) % range)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replay_makes_a_snapshot_due_only_beyond_the_limit() {
+        for (seed, replayed) in (0..1100).enumerate() {
+            let mut due = SnapshotDue::new(1000, u64::MAX, seed as u64);
+            due.replayed(replayed);
+            assert!(replayed >= 1000 || !due.is_reached(), "{replayed}");
+            (replayed..1000).for_each(|_| due.count(1));
+            assert!(due.is_reached(), "{replayed}");
+        }
     }
 }
