@@ -36,11 +36,21 @@ struct Args {
     /// Cause many elections among distant servers, and delay their votes
     #[arg(long, conflicts_with = "lost_volumes")]
     elections: bool,
+    /// Damage files and running trees in ways that only the tree digest reveals
+    #[arg(long, conflicts_with_all = ["lost_volumes", "elections"])]
+    silent_damage: bool,
 }
 
 fn main() -> ExitCode {
-    let Args { seeds, reply_counts: print_reply_counts, servers, uneven, lost_volumes, elections } =
-        Args::parse();
+    let Args {
+        seeds,
+        reply_counts: print_reply_counts,
+        servers,
+        uneven,
+        lost_volumes,
+        elections,
+        silent_damage,
+    } = Args::parse();
     let tracing = if seeds.trace { Tracing::On } else { Tracing::Off };
     if tracing == Tracing::Off {
         std::panic::set_hook(Box::new(|_| {}));
@@ -51,6 +61,8 @@ fn main() -> ExitCode {
         (Params::with_lost_volumes, " --lost-volumes")
     } else if elections {
         (Params::with_contested_elections, " --elections")
+    } else if silent_damage {
+        (Params::with_silent_damage, " --silent-damage")
     } else {
         (Params::from_seed, "")
     };

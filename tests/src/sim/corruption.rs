@@ -52,11 +52,16 @@ impl Simulation {
     /// Whether the other intact servers form a quorum, so that this node's history may be destroyed. Zab
     /// cannot recover data that a majority has lost.
     pub(super) fn has_quorum_without_node(&self, node: NodeId) -> bool {
-        let is_intact = |node: &Node| !node.damaged && !node.has_corruption() && !self.awaits_data(node);
-        let intact: Vec<bool> = self.nodes.iter().map(is_intact).collect();
+        let intact: Vec<bool> = self.nodes.iter().map(|node| self.is_intact(node)).collect();
         let has_quorum_without =
             |config: &EnsembleConfig| config.is_quorum(|other| other != node && intact[other]);
         !self.nodes[node].damaged && self.possibly_active_configs().iter().all(has_quorum_without)
+    }
+
+    /// Whether a node has all its data, and no reason to doubt that.
+    pub(super) fn is_intact(&self, node: &Node) -> bool {
+        let is_damaged = node.damaged || node.has_corruption() || node.has_flipped_bit;
+        !is_damaged && !self.awaits_data(node) && !self.may_log_false_digests
     }
 
     /// Whether `safeBootstrap` may keep a node from voting.

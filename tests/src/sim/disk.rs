@@ -237,15 +237,21 @@ impl Simulation {
         let last = process.log.as_ref().map_or(Zxid::ZERO, |log| log.last());
         self.counts.truncations +=
             u64::from(matches!(done, Completion::Operation(DiskDone::Truncated(Ok(_)))));
+        let is_installed = self.nodes[node].model.is_installing();
         self.nodes[node].model.on_completed(&done, last, epochs)?;
         if matches!(done, Completion::Operation(DiskDone::Synced { .. })) {
             self.counts.repaired_histories += u64::from(std::mem::take(&mut self.nodes[node].damaged));
+            self.nodes[node].lacks_transactions &= !is_installed;
             self.check_nothing_is_set_aside(node)?;
         }
+        let is_tree_replaced = matches!(done, Completion::Operation(DiskDone::Rebuilt(..)));
         match done {
             Completion::Appended(zxid) => self.step(node, Input::Replica(ReplicaInput::Durable(zxid)))?,
             Completion::Operation(done) => self.step(node, Input::Disk(done))?,
             Completion::Nothing => {}
+        }
+        if is_tree_replaced || is_installed {
+            self.forget_flip_if_gone(node);
         }
         self.schedule_disk(node);
         Ok(())

@@ -203,7 +203,10 @@ pub(super) fn preset_tree(params: &Params) -> Result<Tree, String> {
     copy.map_err(|e| e.to_string())?;
     for (path, cversion) in &params.preset {
         let stat = NodeStat { cversion: *cversion, ..NodeStat::default() };
-        loader.node(path, Some(b""), acl_of(path).unwrap_or(-1), &stat).map_err(|e| e.to_string())?;
+        let value = if path == super::silent_damage::CANARY { path } else { "" };
+        loader
+            .node(path, Some(value.as_bytes()), acl_of(path).unwrap_or(-1), &stat)
+            .map_err(|e| e.to_string())?;
     }
     loader.snapshot_loaded(Zxid::ZERO, None);
     Ok(loader.finish())

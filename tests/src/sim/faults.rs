@@ -51,6 +51,7 @@ enum Kind {
     Handover,
     StallClient,
     LostVolume,
+    SilentDamage,
 }
 
 impl Simulation {
@@ -79,6 +80,7 @@ impl Simulation {
             (f.handover, Kind::Handover),
             (f.stall_client, Kind::StallClient),
             (f.lost_volume, Kind::LostVolume),
+            (f.silent_damage, Kind::SilentDamage),
         ];
         let mut at = self.rng.f64() * f.total();
         for (rate, kind) in rates {
@@ -169,6 +171,7 @@ impl Simulation {
             Kind::Handover => return self.hand_over_at_random(),
             Kind::StallClient => self.stall_client(),
             Kind::LostVolume => self.lose_volume_if_tolerable(node),
+            Kind::SilentDamage => self.damage_silently(node),
         }
         Ok(())
     }
@@ -335,6 +338,7 @@ impl Simulation {
         for fault in active {
             self.end_fault(fault);
         }
+        self.restart_nodes_with_flipped_bits();
         for node in 0..self.nodes.len() {
             self.nodes[node].crash_in_operation = None;
             self.nodes[node].disk_error = false;

@@ -32,6 +32,7 @@
 //! | `contested_elections` | the faults of a run with many elections whose votes arrive late |
 //! | `corruption` | bit flips and lost sectors |
 //! | `file_accidents` | deleted, truncated or replaced files |
+//! | `silent_damage` | damage that only the tree digest reveals, and the reference tree that checks for it |
 //! | `membership` | an administrator client that reconfigures the ensemble |
 //! | `state_checker` | holds the global history of committed transactions, and checks it after every step |
 //! | `applied_log_checker` | compares the transactions that a server has applied with that history |
@@ -70,6 +71,7 @@ mod read_only_client;
 mod reply_order;
 pub mod script;
 mod server_options;
+mod silent_damage;
 mod state_checker;
 mod storage_model;
 mod sync_counter;
@@ -165,6 +167,8 @@ pub struct Counts {
     pub damaged_starts: u64,
     /// Files that were deleted, truncated or replaced.
     pub accidents: u64,
+    /// Files and running trees that were damaged without a trace in any file checksum.
+    pub silent_damages: u64,
     /// Disks that were replaced by empty ones.
     pub lost_volumes: u64,
     /// Replies from servers in read-only mode.
@@ -279,6 +283,8 @@ pub struct Simulation {
     external_inbox: Vec<(usize, ToClient)>,
     /// The faults destroyed more data than Zab tolerates, so the run ends without a verdict.
     inconclusive: bool,
+    /// A server's digest may be wrong although its data is right, and so may the digests in any log.
+    may_log_false_digests: bool,
     /// Fault injection has stopped.
     healing: bool,
     /// When fault injection stopped.
@@ -317,11 +323,16 @@ impl Simulation {
             script_inbox: Vec::new(),
             external_inbox: Vec::new(),
             inconclusive: false,
+            may_log_false_digests: false,
             healing: false,
             healed_at: None,
             draining: false,
             params,
         };
+        if sim.params.has_reference_tree {
+            let tree = external_client::preset_tree(&sim.params).expect("the preset znodes form a tree");
+            sim.checker.reference = Some(silent_damage::Reference::new(tree));
+        }
         for node in 0..nodes {
             let drift = sim.params.clock_drift_ppm;
             sim.nodes[node].randomize_drift(drift, &mut sim.rng);

@@ -67,6 +67,10 @@ pub(super) struct Node {
     pub disk_stalled_until: Micros,
     /// Recovery found the history damaged, so the server must fetch a leader's.
     pub damaged: bool,
+    /// The log has a gap that only a digest reveals.
+    pub lacks_transactions: bool,
+    /// A bit may have flipped in the running server's tree.
+    pub has_flipped_bit: bool,
     /// The volume was lost while a change of members was on its way, so the leader may have counted on it.
     pub is_lost_during_change: bool,
     /// A configuration that only this server had saved as committed when it lost its volume.
@@ -137,6 +141,8 @@ impl Node {
             disk_factor: 1,
             disk_stalled_until: 0,
             damaged: false,
+            lacks_transactions: false,
+            has_flipped_bit: false,
             is_lost_during_change: false,
             lost_config: None,
             votes_if_empty: false,
@@ -153,7 +159,9 @@ impl Node {
 
     /// Whether the disk still holds injected corruption or the result of an accident.
     pub fn has_corruption(&self) -> bool {
-        self.accident.is_some() || self.corrupt_files.iter().any(|file| self.disk.has_damaged(file))
+        self.accident.is_some()
+            || self.lacks_transactions
+            || self.corrupt_files.iter().any(|file| self.disk.has_damaged(file))
     }
 
     /// Whether a given file holds injected corruption or the result of an accident.
@@ -412,6 +420,7 @@ impl Simulation {
             Crash::PowerLoss => machine.disk.restart(&mut self.rng),
         };
         machine.process = None;
+        machine.has_flipped_bit = false;
         machine.paused = None;
         machine.generation += 1;
         machine.powered = crash == Crash::Kill;

@@ -54,6 +54,8 @@ pub struct Faults {
     pub stall_client: f64,
     /// A server restarts with an empty disk.
     pub lost_volume: f64,
+    /// A file or a running tree changes in a way that only the tree digest reveals.
+    pub silent_damage: f64,
 }
 
 impl Faults {
@@ -89,6 +91,7 @@ impl Faults {
             + self.handover
             + self.stall_client
             + self.lost_volume
+            + self.silent_damage
     }
 
     fn random(rng: &mut Rng) -> Faults {
@@ -122,6 +125,7 @@ impl Faults {
             handover: 0.0,
             stall_client: 0.0,
             lost_volume: 0.0,
+            silent_damage: 0.0,
         }
     }
 }
@@ -214,6 +218,8 @@ pub struct Params {
     pub safe_bootstrap: bool,
     /// `maxTreeBytes`. The workload fits into the reserve, so the limit only makes servers free a tree before they replace it.
     pub max_tree_bytes: Option<u64>,
+    /// Whether trees are compared with one that applies the committed history, rather than with the digests in it.
+    pub has_reference_tree: bool,
     /// Whether all servers start automatically. Scripts start them explicitly.
     pub autostart: bool,
     /// Znodes that exist from the start, each with the number of children ever created under it.
@@ -274,6 +280,7 @@ impl Params {
             leader_timeout_ms: None,
             safe_bootstrap: false,
             max_tree_bytes: None,
+            has_reference_tree: false,
             autostart: true,
             preset: Vec::new(),
             preset_acls: Vec::new(),
@@ -356,14 +363,34 @@ impl Params {
     /// Like [`Params::from_seed`], with `safeBootstrap`, servers that lose their disks, and sometimes little memory.
     pub fn with_lost_volumes(seed: u64) -> Params {
         let mut rng = Rng::with_seed(seed);
-        let mut params = loop {
-            match Params::from_seed(rng.u64(..)) {
-                params if params.voters >= 3 && !params.checks_progress => break params,
-                _ => {}
-            }
-        };
+        let mut params = Params::with_spare_voter(&mut rng);
         params.faults.lost_volume = *rng.choice(&[2.0, 6.0, 20.0]).unwrap_or(&2.0);
         Params { seed, safe_bootstrap: true, max_tree_bytes: rng.bool().then_some(2048), ..params }
+    }
+
+    /// Like [`Params::from_seed`], with damage that only the tree digest reveals.
+    pub fn with_silent_damage(seed: u64) -> Params {
+        let mut rng = Rng::with_seed(seed);
+        let mut params = Params::with_spare_voter(&mut rng);
+        params.faults.silent_damage = *rng.choice(&[4.0, 12.0, 30.0]).unwrap_or(&4.0);
+        Params {
+            seed,
+            duration_us: params.duration_us.min(100 * SECOND),
+            has_reference_tree: true,
+            preset: vec![(super::silent_damage::CANARY.into(), 0)],
+            max_tree_bytes: rng.bool().then_some(2048),
+            ..params
+        }
+    }
+
+    /// Random parameters with random faults, for an ensemble that can do without one of its voters.
+    fn with_spare_voter(rng: &mut Rng) -> Params {
+        loop {
+            match Params::from_seed(rng.u64(..)) {
+                params if params.voters >= 3 && !params.checks_progress => return params,
+                _ => {}
+            }
+        }
     }
 
     /// A run with few writes and many elections among distant servers.

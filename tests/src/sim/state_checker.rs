@@ -24,6 +24,7 @@ use zk_server::zab::ensemble::Ensemble;
 use super::hold_checker::WriteOrder;
 use super::membership::EnsembleConfig;
 use super::oracle::Oracle;
+use super::silent_damage::Reference;
 use super::storage_model::Entry;
 use super::{MS, Micros, NodeId, Simulation, Violation};
 
@@ -58,6 +59,8 @@ pub(super) struct StateChecker {
     sequence_numbers: BTreeMap<i64, Zxid>,
     /// The reference model of all operations. Present only if the run has workload clients.
     pub oracle: Option<Oracle>,
+    /// Present in runs with silent damage, in which a logged digest can be false.
+    pub reference: Option<Reference>,
     /// Checks that each session's writes commit in the order sent. Used only together with the oracle, because
     /// other clients may reuse xids.
     pub write_order: WriteOrder,
@@ -76,6 +79,7 @@ impl StateChecker {
     pub fn new(config: EnsembleConfig, oracle: Option<Oracle>) -> Self {
         StateChecker {
             oracle,
+            reference: None,
             write_order: WriteOrder::default(),
             configs: BTreeMap::from([(0, config)]),
             history: Vec::new(),
@@ -310,6 +314,9 @@ impl StateChecker {
         if let Some(oracle) = &mut self.oracle {
             oracle.commit(&entry.payload, now)?;
         }
+        if let Some(reference) = &mut self.reference {
+            reference.apply(&entry)?;
+        }
         if let Some(config) = entry.config {
             self.configs.insert(entry.zxid.0, config);
         }
@@ -347,10 +354,12 @@ impl Simulation {
             let tree = process.shared.tree.read();
             (tree.last_zxid(), tree.digest(), tree.digest_mismatches())
         };
-        if mismatches > 0 {
+        if self.checker.reference.is_some() {
+            self.check_applied_log(node, last)?;
+            self.check_digest_is_true(node, last, digest)?;
+        } else if mismatches > 0 {
             return Err(Violation(format!("node {}: the tree digest differs from the leader's", node + 1)));
-        }
-        if self.check_applied_log(node, last)? {
+        } else if self.check_applied_log(node, last)? {
             let (seen, by) = *self.checker.digests.entry(last.0).or_insert((digest, node));
             if seen != digest {
                 return Err(Violation(format!(

@@ -152,6 +152,11 @@ impl StorageModel {
         Ok(())
     }
 
+    /// Whether a leader's snapshot is about to replace the history.
+    pub fn is_installing(&self) -> bool {
+        self.previous_log.is_some() && self.history_position.is_none()
+    }
+
     /// Records a completed disk operation. `last` is the end of the real log.
     pub fn on_completed(&mut self, done: &Completion, last: Zxid, epochs: Epochs) -> Result<(), Violation> {
         match done {

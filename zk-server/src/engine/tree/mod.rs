@@ -458,6 +458,18 @@ impl Tree {
         self.quotas.find(self, path)
     }
 
+    /// For tests: flips a bit of a node's value, or of its stored checksum, as bad memory would. Returns `false` if the
+    /// node is missing or empty.
+    #[doc(hidden)]
+    pub fn flip_bit(&mut self, path: &str, in_checksum: bool) -> bool {
+        let Some(idx) = self.find(path) else { return false };
+        let mut data = self.slab.data(idx).unwrap_or_default().to_vec();
+        let Some(first) = data.first_mut() else { return false };
+        *first ^= u8::from(!in_checksum);
+        self.slab.set_data(idx, Some(&data), self.slab.prefix_crc(idx) ^ u32::from(in_checksum));
+        true
+    }
+
     /// Pins the current state for a snapshot.
     pub fn pin(&mut self) -> Arc<SnapshotPin> {
         let pin = Arc::new(SnapshotPin::new(self));
