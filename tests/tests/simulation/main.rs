@@ -26,7 +26,7 @@ use zk_tests::sim::{Faults, Params, ReplyCounts, Report, SECOND, Tracing, run, r
 
 /// Seeds that once found a bug. A seed's schedule changes with the simulator, so each bug also has a test of
 /// its own next to the fixed code.
-const REGRESSIONS: [(u64, &str); 24] = [
+const REGRESSIONS: [(u64, &str); 25] = [
     (75, "two winners of elections kept deposing each other before a distant voter had settled"),
     (12, "a sync reply had a newer zxid than the write that followed it"),
     (30, "the same, on a server that receives commits late"),
@@ -51,6 +51,7 @@ const REGRESSIONS: [(u64, &str); 24] = [
     (1798839128, "a closed session's write through an observer master failed with SessionMoved"),
     (1798850235, "the oracle did not know that an observer master fails a moved session's multi as a whole"),
     (1799030549, "the checker gave a stalled member no time to write its log before it rejoined"),
+    (1799037796, "a resubmitted write failed as expired before its session's close was logged"),
 ];
 
 fn number_from_environment(name: &str) -> Option<u64> {

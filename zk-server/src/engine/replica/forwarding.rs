@@ -128,7 +128,7 @@ impl Replica {
         if self.role == Role::Learning {
             return self.send_write(session, cxid, write);
         }
-        let request = self.admit_write(session, cxid, write.op, &write.body, &write.auth);
+        let request = self.admit_write(tree, now, session, (cxid, write.op), &write.body, &write.auth);
         self.push_write(Origin::LookUp, tree, now, &request);
     }
 

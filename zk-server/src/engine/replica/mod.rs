@@ -357,9 +357,8 @@ impl Replica {
             self.send(conn, OutboundMessage::Close { conn, session });
             return;
         }
-        self.close_before_write(tree, now, session);
         let (close, with_stat) = (op == OpCode::CloseSession, with_stat(op, body));
-        let request = self.admit_write(session, xid, op, body, auth);
+        let request = self.admit_write(tree, now, session, (xid, op), body, auth);
         let origin = if self.waiting.has(conn) || close && self.prepare.closes.delays(tree, session.0) {
             let after = self.prepare.last_zxid();
             self.waiting.push(conn, PendingRequest::Write { session, cxid: xid, close, with_stat, after });
@@ -391,12 +390,14 @@ impl Replica {
     /// Checks the session of a local client's write, which the caller must then prepare.
     fn admit_write<'a>(
         &mut self,
+        tree: &Tree,
+        now: Now,
         session: SessionId,
-        cxid: i32,
-        op: OpCode,
+        (cxid, op): (i32, OpCode),
         body: &'a [u8],
         auth: &'a ConnAuth,
     ) -> WriteRequest<'a> {
+        self.close_before_write(tree, now, session);
         let closing = self.sessions.is_closing(session) || !self.sessions.is_tracked(session);
         let session_check = if closing { Err(ErrorCode::SESSION_EXPIRED) } else { Ok(()) };
         if op == OpCode::CloseSession {
