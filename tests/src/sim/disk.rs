@@ -258,9 +258,11 @@ impl Simulation {
     }
 
     /// A server keeps a copy of its history if the leader seems to lack a part of it. Here that is a false alarm, unless an
-    /// Apache quirk or an accident has really made the histories differ.
+    /// Apache quirk, an accident or damage has really made the histories differ.
     fn check_nothing_is_set_aside(&self, node: NodeId) -> Result<(), Violation> {
-        let may_differ = self.nodes.iter().any(|node| node.quirk.is_some()) || self.counts.accidents > 0;
+        let may_differ = self.nodes.iter().any(|node| node.quirk.is_some())
+            || self.counts.accidents > 0
+            || self.nodes[node].is_consistently_wrong;
         let mut dirs = self.nodes[node].disk.directories().into_iter();
         match dirs.find(|dir| dir.to_string_lossy().contains("set-aside") && !may_differ) {
             Some(dir) => Err(Violation(format!("node {} reports data loss in {}", node + 1, dir.display()))),

@@ -69,6 +69,8 @@ pub(super) struct Node {
     pub damaged: bool,
     /// The log has a gap that only a digest reveals.
     pub lacks_transactions: bool,
+    /// Its snapshot was changed together with its digest.
+    pub is_consistently_wrong: bool,
     /// A bit may have flipped in the running server's tree.
     pub has_flipped_bit: bool,
     /// The volume was lost while a change of members was on its way, so the leader may have counted on it.
@@ -142,6 +144,7 @@ impl Node {
             disk_stalled_until: 0,
             damaged: false,
             lacks_transactions: false,
+            is_consistently_wrong: false,
             has_flipped_bit: false,
             is_lost_during_change: false,
             lost_config: None,

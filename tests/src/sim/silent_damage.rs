@@ -161,6 +161,7 @@ impl Simulation {
             let end = content.len() - SEALS[1];
             content[end - 8..end].copy_from_slice(&tree.digest().to_be_bytes());
             reseal(&mut content);
+            machine.is_consistently_wrong = true;
         }
         machine.corrupt_files.extend(machine.disk.damage(&path, |bytes| bytes.copy_from_slice(&content)));
         self.trace.log(|| format!("{znode} changes in {} of node {server}", path.display()));

@@ -19,6 +19,7 @@ mod promotion;
 mod resume;
 mod rival_leaders;
 mod scenarios;
+mod silent_damage;
 mod uneven;
 
 use zk_proto::{ErrorCode, OpCode};

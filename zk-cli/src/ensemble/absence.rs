@@ -8,14 +8,17 @@ pub enum Absence {
     PossibleDataLoss,
     Memory,
     Disk,
+    /// With the zxid since which it does.
+    TreeDiffers(#[serde(skip)] u64),
 }
 
 impl Absence {
-    pub fn parse(word: &str) -> Option<Self> {
+    pub fn parse(word: &str, differs_since: Option<u64>) -> Option<Self> {
         match word {
             "possible_data_loss" => Some(Self::PossibleDataLoss),
             "memory" => Some(Self::Memory),
             "disk" => Some(Self::Disk),
+            "tree_differs" => differs_since.map(Self::TreeDiffers),
             _ => None,
         }
     }
@@ -27,6 +30,9 @@ impl Absence {
             }
             Self::Memory => format!("{member} stays out, because the data does not fit in its memory"),
             Self::Disk => format!("{member} stays out, because its disk is too full"),
+            Self::TreeDiffers(since) => {
+                format!("{member} stays out, because its tree has differed since zxid {since:#x}")
+            }
         }
     }
 
@@ -47,6 +53,11 @@ impl Absence {
                 "enlarge its volume, free space there, or delete nodes if the ensemble still serves. If purging is off, run \
                  `zk purge --config FILE --retain 1`, and if that frees too little, restart it with purging on; \
                  see docs/operating/recovery.md#a-member-that-is-too-small"
+            }
+            Self::TreeDiffers(_) => {
+                "start all other members, and their leader repairs it. If they elect none, choose a member's data, save it with \
+                 `zk backup FILE --offline --ignore-digests --config zoo.cfg`, and restore that on all; \
+                 see docs/operating/recovery.md#a-tree-that-differs"
             }
         }
     }

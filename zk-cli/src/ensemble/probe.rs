@@ -40,6 +40,8 @@ pub struct Report {
     /// Whether a zk-server serves a tree that its memory cannot safely hold.
     pub tree_exceeds_memory: bool,
     pub stays_out: Option<Absence>,
+    /// The zxid, in hexadecimal, since which a tree that keeps its server out has differed.
+    pub differs_since: Option<String>,
     /// The end of a slow log.
     #[serde(skip)]
     pub log_zxid: Option<u64>,
@@ -123,7 +125,9 @@ impl Report {
             low_disk: field("Disk bytes free/needed").and_then(LowDisk::parse),
             refuses_growth: field("Refuses growth").map(str::to_owned),
             tree_exceeds_memory: field("Tree exceeds") == Some("memory"),
-            stays_out: field("Stays out").and_then(Absence::parse),
+            stays_out: field("Stays out")
+                .and_then(|word| Absence::parse(word, field("Differs since").and_then(parse_zxid))),
+            differs_since: field("Differs since").map(str::to_owned),
             log_zxid: field("Log zxid").and_then(parse_zxid),
             max_proposal_bytes: field("Proposal sizes last/min/max")
                 .and_then(|sizes| sizes.rsplit('/').next()?.parse().ok()),

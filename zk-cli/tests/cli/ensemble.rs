@@ -217,6 +217,30 @@ fn a_member_that_stays_out_is_not_taken_for_a_lost_quorum() {
 }
 
 #[test]
+fn the_status_names_a_member_that_stays_behind_or_whose_tree_differs() {
+    fn reply(mut stream: &TcpStream, text: &str) -> std::io::Result<()> {
+        stream.read_exact(&mut [0; 4])?;
+        stream.write_all(text.as_bytes())?;
+        stream.shutdown(Shutdown::Write)
+    }
+    let mock = crate::errors::mock_server;
+    let leader = mock(|stream| reply(stream, "Mode: leader\nZxid: 0x1000001b0\n"));
+    let behind = mock(|stream| reply(stream, "Mode: follower\nZxid: 0x100000001\n"));
+    let differs = mock(|stream| {
+        reply(stream, "not currently serving\nStays out: tree_differs\nDiffers since: 0x100000007\n")
+    });
+    let args = ["status", "--probe-timeout", "500ms", "--connect", &format!("{leader},{behind},{differs}")];
+    // On a busy machine, the reply to `srvr` can miss the deadline.
+    wait_until("both are named", || {
+        let output = crate::support::outcome(crate::support::zk_command().args(args)).1;
+        output.contains(&format!("{behind} lags by 431 transactions"))
+            && output.contains(&format!(
+                "{differs} stays out, because its tree has differed since zxid 0x100000007"
+            ))
+    });
+}
+
+#[test]
 fn the_status_shows_the_sizes_of_a_low_disk_and_says_when_full_ones_block_writes() {
     fn reply(mut stream: &TcpStream, text: &str) -> std::io::Result<()> {
         stream.read_exact(&mut [0; 4])?;

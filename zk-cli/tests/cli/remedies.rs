@@ -153,10 +153,20 @@ fn write_fuzzy_snapshot(dir: &Path) {
     writer.finish(Zxid(zxid + 20), Some(1)).unwrap();
 }
 
+/// Changes a value in the newest snapshot, whose checksums stay right.
+fn change_value(dir: &Path) {
+    edit(&data_files(dir, "snapshot.").pop().unwrap(), |snapshot| {
+        let at = snapshot.windows(3000).position(|value| value == [1; 3000]).unwrap();
+        // Adler-32 does not notice this change.
+        snapshot[at..at + 3].copy_from_slice(&[0, 3, 0]);
+    });
+}
+
 /// A part of the message, the accident, and the nodes that remain when its loss is accepted.
 type Damage = (&'static str, fn(&Path), usize);
 
-const DAMAGE: [Damage; 10] = [
+const DAMAGE: [Damage; 11] = [
+    ("does not match the digests", change_value, NODES),
     ("missing in between", |dir| remove([log(dir, 1)]), NODES - 4),
     ("is damaged at byte", |dir| edit(&log(dir, 1), |log| log[1000] ^= 1), NODES - 4),
     ("is damaged at byte", |dir| edit(&log(dir, 0), |log| log[4000] ^= 1), NODES - 1),
@@ -227,6 +237,21 @@ fn any_other_member_gets_its_data_from_a_leader_even_with_the_flag() {
         damage(&dir);
         assert_eq!(deployment.serves(FLAG), NODES, "{problem}");
     }
+}
+
+#[test]
+fn a_snapshot_that_no_transaction_follows_is_checked_against_its_own_digest() {
+    let deployment = Deployment::new(Role::Standalone);
+    let (root, dir) = (deployment.root.path(), deployment.dir());
+    zk(root, "backup file --offline --data-dir 1", 0);
+    fs::rename(&dir, root.join("old")).unwrap();
+    zk(root, "restore file --data-dir 1", 0);
+    change_value(&dir);
+    let snapshot = data_files(&dir, "snapshot.").pop().unwrap();
+    for path in [&dir, &snapshot] {
+        assert!(zk(root, &format!("verify {}", path.display()), 3).contains("digest"));
+    }
+    zk(root, "backup changed --offline --data-dir 1 --snapshot-only", 3);
 }
 
 fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {

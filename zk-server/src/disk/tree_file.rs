@@ -74,7 +74,7 @@ pub(crate) fn write_tree(mut tree: Tree, dirs: &DataDirs) -> Result<Tree, Snapsh
 /// replaced.
 ///
 /// # Errors
-/// The writer failed.
+/// The writer failed, or the nodes do not match the digest.
 pub(crate) fn write_pinned(
     shared: &Shared,
     pin: &SnapshotPin,
@@ -87,7 +87,9 @@ pub(crate) fn write_pinned(
     loop {
         let more = {
             let tree = shared.tree.read();
-            if !tree.has_pin(pin) {
+            if tree.is_corrupt() {
+                return Err(SnapshotError::ChangedInMemory);
+            } else if !tree.has_pin(pin) {
                 return Ok(false);
             }
             let Ok(more) =

@@ -15,3 +15,4 @@ pub mod properties;
 pub(crate) mod reads;
 pub(crate) mod relocation;
 pub(crate) mod sanitized;
+pub(crate) mod zxid_digest;

@@ -1,5 +1,6 @@
 //! The thread that writes snapshots.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
@@ -8,7 +9,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use super::space::{SnapshotInProgress, SpaceMonitor};
-use crate::disk::storage::{DataDirs, FlushHandle, SnapshotName, SnapshotOptions};
+use crate::disk::storage::{DataDirs, FlushHandle, SnapshotError, SnapshotName, SnapshotOptions};
 use crate::disk::tree_file::{Written, write_snapshot_if};
 use crate::engine::replica::Shared;
 use crate::engine::tree::SnapshotPin;
@@ -133,6 +134,8 @@ pub(crate) struct Snapshots {
     pub(crate) options: SnapshotOptions,
     /// Whether snapshots carry the tree's digest.
     pub(crate) digest: bool,
+    /// Whether the engine reloads a tree that has changed in memory, as a member's does.
+    pub(crate) reloads_tree: bool,
     pub(crate) space: Arc<SpaceMonitor>,
     pub(crate) purging: Arc<dyn Purging>,
     pub(crate) log: FlushHandle,
@@ -142,8 +145,8 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
-    /// Runs until every [`SnapshotQueue`] is closed or dropped.
-    pub(crate) fn run(self, requests: &Receiver<Request>) {
+    /// Runs until every [`SnapshotQueue`] is closed or dropped, or only a restart can repair the tree.
+    pub(crate) fn run(self, requests: &Receiver<Request>) -> io::Result<()> {
         for Request { pin, history, notify, _busy: busy } in requests {
             let begin = || self.purging.repays_snapshot().then(|| self.space.begin_snapshot()).flatten();
             let space = begin().or_else(|| {
@@ -172,7 +175,11 @@ impl Snapshots {
                 // The requester may have gone.
                 let _ = notify.send(exists);
             }
+            if !self.reloads_tree && self.shared.tree.read().is_corrupt() {
+                return Err(io::Error::other(SnapshotError::ChangedInMemory));
+            }
         }
+        Ok(())
     }
 
     /// Returns whether the snapshot exists now, or `None` if it was cancelled.

@@ -121,10 +121,11 @@ fn read(
     let (base, replayed, recent) =
         (recovered.base, recovered.replayed, std::mem::take(&mut recovered.recent));
     check_legacy_ttl_nodes(config, recovered.sink.tree())?;
-    let tree = finish_recovery(recovered, &dirs)?;
-    let verified = member || tree.digest_mismatches() == 0;
+    let mut tree = finish_recovery(recovered, &dirs)?;
+    let verified = !tree.differs();
     if !verified {
         check_digest_mismatch(config, &dirs, tree.last_zxid())?;
+        tree.accept_difference();
     }
     let store = member.then(|| MemberStore::open(&log_dirs, base, tree.last_zxid()));
     let store = store.transpose().map_err(DiskError::from)?;
@@ -170,15 +171,18 @@ fn finish_recovery(recovered: Recovered<TreeLoader>, dirs: &DataDirs) -> Result<
     write_tree(loader.finish(), dirs)
 }
 
-/// Handles a digest mismatch in the recovered history of a standalone server. In a history that this server wrote, it
-/// proves that a file was replaced. Apache's own histories can have mismatches, which it only logs.
+/// Handles a tree that differs from the last digest in its files, on a server that no leader can repair. In a history that
+/// this server wrote, that proves damage. Apache's own histories can end with a false digest.
 fn check_digest_mismatch(config: &ServerConfig, dirs: &DataDirs, last: Zxid) -> Result<(), StartError> {
     if let Some(durable) = DurableZxid::read(dirs).map_err(RecoveryError::Io)?
-        && durable.is_standalone_history(dirs).map_err(RecoveryError::Io)?
+        && (config.is_distributed() || durable.is_standalone_history(dirs).map_err(RecoveryError::Io)?)
         && !config.cut_damaged_log
     {
         return Err(StartError::DigestMismatch(config.data_dir.display().to_string()));
     }
+    tracing::error!(
+        "serving a tree that does not match the last digest in its files; see docs/operating/recovery.md#a-tree-that-differs"
+    );
     // The next start may replay the same mismatch, and must accept it too.
     Ok(DurableZxid::withdraw(dirs, last).map_err(RecoveryError::Io)?)
 }

@@ -121,6 +121,7 @@ impl DiskThreads {
             dirs: dirs.clone(),
             options: snapshot_options,
             digest: config.digest_enabled,
+            reloads_tree: config.is_distributed(),
             space,
             purging,
             log,
@@ -128,10 +129,7 @@ impl DiskThreads {
             stopping,
             gate,
         };
-        let snapshots = state.supervisor.spawn("zk-snapshot", move || {
-            snapshots.run(&requests);
-            Ok(())
-        })?;
+        let snapshots = state.supervisor.spawn("zk-snapshot", move || snapshots.run(&requests))?;
         let core = state.core.clone();
         let housekeeper = state.supervisor.spawn("zk-housekeeping", move || {
             housekeeper.run(&core);

@@ -59,8 +59,8 @@ pub enum StartError {
     Uninitialized(String),
     /// The replayed tree differs from the one that this server had when it wrote the log.
     #[error(
-        "the tree replayed from {0} does not match the digests in the log: a snapshot or log belongs to another \
-         server. Restore the original files. To serve this tree anyway, start once with --truncate-corrupt-log"
+        "the tree replayed from {0} does not match the digests in its files: a snapshot or log has changed, or \
+         belongs to another server. Restore the original files. To serve this tree anyway, start once with --truncate-corrupt-log"
     )]
     DigestMismatch(String),
     /// The disk is full, and purging is off or frees nothing.

@@ -36,9 +36,12 @@ pub struct BackupArgs {
     /// Save the newest snapshot alone, without the writes that were logged after it.
     #[arg(long, requires = "offline", conflicts_with = "point")]
     snapshot_only: bool,
+    /// Save the tree even if it does not match the digests in its files, and so may be damaged.
+    #[arg(long, requires = "offline", conflicts_with_all = ["point", "snapshot_only"])]
+    ignore_digests: bool,
     /// Download a snapshot from this admin server, such as `http://zk1:8080`.
     #[arg(long, value_name = "URL", value_parser = parse_url)]
-    #[arg(conflicts_with_all = ["data_log_dir", "offline", "point"])]
+    #[arg(conflicts_with_all = ["data_log_dir", "offline", "point", "ignore_digests"])]
     admin: Option<hyper::Uri>,
     /// Credentials for --admin, such as `digest:super:password`. The default is $ZK_ADMIN_AUTH.
     #[arg(long, value_name = "SCHEME:TOKEN", conflicts_with_all = ["data_dir", "config"])]
@@ -103,7 +106,8 @@ fn read_directories(args: &BackupArgs) -> Result<Tree> {
     if args.files.offline {
         source.require_logs("To save the newest snapshot alone, pass --snapshot-only")?;
         let _progress = spinner("Reading the snapshot and logs");
-        let (tree, warnings) = backup::load_dirs(&source.dirs).map_err(corrupt)?;
+        let load = if args.ignore_digests { backup::load_dirs_ignoring_digests } else { backup::load_dirs };
+        let (tree, warnings) = load(&source.dirs).map_err(corrupt)?;
         warnings.iter().for_each(|warning| output::note(&warning.to_string()));
         return Ok(tree);
     }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde_json::json;
-use zk_server::tools::storage::{DataDirs, LogName};
+use zk_server::tools::storage::{DataDirs, LogName, SnapshotName};
 use zk_server::tools::{backup, txn};
 
 use super::{FileKind, Report, identify, load};
@@ -66,7 +66,12 @@ fn verify(path: &Path, log_dir: Option<&Path>) -> Result<(Report, Vec<String>)> 
         return verify_log(path);
     }
     let (tree, exact) = load(path)?;
+    let name = path.file_name().and_then(|name| SnapshotName::parse(name.to_str()?));
     let warnings = match exact {
+        // No transaction was applied while it was written.
+        Some(false) if name.is_some_and(|name| name.zxid == tree.last_zxid()) => {
+            return Err("the nodes do not match the snapshot's own digest".into());
+        }
         Some(true) => vec![],
         Some(false) => vec!["fuzzy: consistent only together with its logs".into()],
         None => vec!["no digest: may be fuzzy".into()],

@@ -327,7 +327,7 @@ fn digests(survey: &Survey, report: &mut Report) {
                 CHECK,
                 format!("the tree of {member} differs from that of {other} at zxid {zxid:#x}"),
                 "do not stop any member yet. Compare `zk export` of each, then let the wrong one resynchronize \
-                 from an empty data directory",
+                 from an empty data directory; see docs/operating/recovery.md#a-tree-that-differs",
             ),
             None => {}
         }

@@ -2,12 +2,14 @@
 
 use std::collections::HashSet;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use futures::future::{join_all, select_ok};
 use serde::Serialize;
 use serde_json::json;
+use zk_client::rustls::ClientConfig;
 use zk_client::{Client, Host};
 
 use crate::connect::identity::is_foreign;
@@ -17,12 +19,13 @@ use crate::ensemble::disks::DiskProblem;
 use crate::ensemble::probe::{Report, probe};
 use crate::error::{Error, Exit, Result};
 use crate::output::{escape, print_json, print_line, table};
+use crate::source::POLL_INTERVAL;
 
 const FILLING_DISK: &str = "docs/operating/incidents.md#the-disk-is-filling";
 
 #[derive(Args)]
 pub struct StatusCommand {
-    /// How long a member may take to reply, and to open a session. At most --connect-timeout.
+    /// How long a member may take to reply, to open a session, and to catch up with the leader. At most --connect-timeout.
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_nonzero_timeout)]
     probe_timeout: Duration,
     #[command(flatten)]
@@ -34,7 +37,7 @@ pub struct StatusArgs {
     /// Query only the servers in --connect, for when the ensemble's own addresses are not reachable from here.
     #[arg(long)]
     pub no_discover: bool,
-    /// A member that trails the leader by more transactions than this is unhealthy.
+    /// A member that trails the leader by more transactions than this is unhealthy, even if it catches up in time.
     #[arg(long, value_name = "COUNT", default_value_t = 10_000)]
     max_lag: u64,
     #[command(flatten)]
@@ -296,11 +299,18 @@ impl StatusArgs {
         }
         let leader_zxid = leaders().filter_map(Report::last_zxid).max();
         let disks: Vec<_> = reports.iter().map(|report| DiskProblem::of(report, reports.iter())).collect();
+        let followers = targets.iter().zip(&reports);
+        let are_stuck =
+            join_all(followers.map(|((_, host), report)| is_stuck(host, report, leader_zxid, &tls, timeout)))
+                .await;
         let (mut members, mut warnings) = (Vec::new(), Vec::new());
-        for (((id, host), report), disk) in targets.into_iter().zip(reports).zip(disks) {
+        for ((((id, host), report), disk), is_stuck) in
+            targets.into_iter().zip(reports).zip(disks).zip(are_stuck)
+        {
             let lag = leader_zxid.zip(report.last_zxid()).map(|(leader, member)| lag(leader, member));
             let mut problem = report.problem(&host).or_else(|| {
-                lag.filter(|&lag| lag > self.max_lag).map(|lag| format!("{host} lags by {lag} transactions"))
+                lag.filter(|&lag| is_stuck || lag > self.max_lag)
+                    .map(|lag| format!("{host} lags by {lag} transactions"))
             });
             let name = id.map_or(host.to_string(), |id| format!("server {id} ({host})"));
             warnings.extend(report.refuses_growth.as_deref().map(|lacking| {
@@ -342,6 +352,25 @@ impl StatusArgs {
         };
         Ok(Status { health, problems, warnings, members })
     }
+}
+
+/// Whether a member that was behind the leader's zxid in its `report` is still behind it after `timeout`.
+async fn is_stuck(
+    host: &Host,
+    report: &Report,
+    leader_zxid: Option<u64>,
+    tls: &Option<Arc<ClientConfig>>,
+    timeout: Duration,
+) -> bool {
+    let lags = |report: &Report| {
+        leader_zxid.is_some_and(|leader| report.last_zxid().is_none_or(|member| lag(leader, member) > 0))
+    };
+    let catch_up = async {
+        while lags(&probe(host, tls.clone(), timeout).await) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    report.is_serving() && lags(report) && tokio::time::timeout(timeout, catch_up).await.is_err()
 }
 
 /// Like [`listed_addresses`], for a membership that one of the `given` servers has reported. A member may list itself

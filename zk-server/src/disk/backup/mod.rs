@@ -18,8 +18,8 @@ pub use crate::config::installation::Installation;
 use crate::disk::storage::member::{Broken, EpochError, check_epochs, walk};
 use crate::disk::storage::{
     At, Base, Compression, DataDirs, DirError, DirLock, Fs, IoError, LogName, PurgeError, Purger, RealFs,
-    RecordHeader, RecoveryError, RecoveryWarning, Replay, ReplayError, RestoreMarker, SnapshotError,
-    SnapshotInfo, SnapshotName, VERSION_DIR, read_snapshot, recover_read_only, scan_log,
+    RecordHeader, RecoveryError, RecoveryWarning, Replay, ReplayError, RestoreMarker, SnapshotDigest,
+    SnapshotError, SnapshotInfo, SnapshotName, VERSION_DIR, read_snapshot, recover_read_only, scan_log,
 };
 use crate::disk::tree_file::write_tree;
 use crate::engine::tree::{Ignore, Tree, TreeLoader};
@@ -47,7 +47,9 @@ pub enum BackupError {
     NoData(PathBuf),
     #[error("{} is truncated: it does not end with its zxid. (A snapshot of ZooKeeper before 3.9 must keep its name, snapshot.<zxid>.)", .0.display())]
     Truncated(PathBuf),
-    #[error("the replayed tree does not match the digests in the log")]
+    #[error(
+        "the replayed tree does not match the last digest in its files; see docs/operating/recovery.md#a-tree-that-differs"
+    )]
     DigestMismatch,
     #[error("refusing to overwrite data: {} exists. Move its directory away, including hidden files", .0.display())]
     NotEmpty(PathBuf),
@@ -140,11 +142,17 @@ pub fn purge(
 
 /// Loads the directories of a stopped server without modifying them.
 pub fn load_dirs(dirs: &DataDirs) -> Result<(Tree, Vec<RecoveryWarning>), BackupError> {
+    let (tree, warnings) = load_dirs_ignoring_digests(dirs)?;
+    if tree.differs() { Err(BackupError::DigestMismatch) } else { Ok((tree, warnings)) }
+}
+
+/// Like [`load_dirs`], but also returns a tree that does not match the last digest in its files.
+pub fn load_dirs_ignoring_digests(dirs: &DataDirs) -> Result<(Tree, Vec<RecoveryWarning>), BackupError> {
     let recovered = recover_read_only(dirs, new_loader)?;
     if !matches!(recovered.base, Base::Snapshot(_)) {
         return Err(BackupError::NoData(dirs.data().to_owned()));
     }
-    Ok((finish(recovered.sink)?, recovered.incidents))
+    Ok((recovered.sink.finish(), recovered.incidents))
 }
 
 /// Like [`load_dirs`], but also checks the epoch files. Succeeds if a server would start and vote with these files.
@@ -229,8 +237,10 @@ pub fn load_file(path: &Path, compression: Compression) -> Result<(Tree, Option<
         .ok_or_else(|| BackupError::Truncated(path.to_owned()))?;
     loader.snapshot_loaded(info.digest.map_or(zxid, |digest| digest.zxid.max(zxid)), None);
     let tree = loader.finish();
+    // Apache can write a digest that is older than the snapshot. If that one differs, it proves nothing.
+    let is_equal = |digest: SnapshotDigest| digest.digest as u64 == tree.digest();
     let digest = info.digest.filter(|digest| digest.version == DIGEST_VERSION);
-    let exact = digest.map(|digest| digest.digest as u64 == tree.digest());
+    let exact = digest.filter(|digest| digest.zxid >= zxid || is_equal(*digest)).map(is_equal);
     Ok((tree, exact))
 }
 
@@ -299,5 +309,5 @@ fn new_loader() -> TreeLoader {
 
 fn finish(loader: TreeLoader) -> Result<Tree, BackupError> {
     let tree = loader.finish();
-    if tree.digest_mismatches() > 0 { Err(BackupError::DigestMismatch) } else { Ok(tree) }
+    if tree.differs() { Err(BackupError::DigestMismatch) } else { Ok(tree) }
 }

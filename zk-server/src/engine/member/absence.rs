@@ -1,5 +1,7 @@
 //! Why a member stays out of an ensemble that has a leader, if that will not end without an operator.
 
+use zk_proto::Zxid;
+
 use super::configurations::config_of;
 use super::{Member, Now, Serving};
 use crate::engine::zab::learner::Reason;
@@ -21,6 +23,8 @@ pub(crate) enum Absence {
     DataLoss,
     /// The leader's data does not fit.
     Lacks(Shortage),
+    /// This server's tree has differed since this transaction, and no leader has repaired it yet.
+    Differs(Zxid),
 }
 
 /// What this server knows of a leader whose history or configuration is older than its own.
@@ -39,7 +43,9 @@ impl Member {
                 self.aside.cause.or(self.aside.is_disk_full.then_some(Shortage::Disk)).map(Absence::Lacks)
             }
         };
-        absence.filter(|_| self.clients.serving != Serving::Yes)
+        absence
+            .or_else(|| self.differs_since().map(Absence::Differs))
+            .filter(|_| self.clients.serving != Serving::Yes)
     }
 
     /// The bytes for which this server lacks the disk space, while it stays out for that.

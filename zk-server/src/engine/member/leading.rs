@@ -75,6 +75,7 @@ impl Member {
         self.replica.continue_cleanup(now);
         // Requests from one socket read are logged and proposed as one batch.
         self.replica.flush(shell);
+        self.yield_if_outvoted(now, shell);
     }
 
     /// Handles an extension packet on a leader or an observer master.
@@ -175,6 +176,7 @@ impl Member {
                     tracing::info!(%epoch, last_zxid = %self.replica.last_zxid(), "LEADING: a quorum has synchronized with this server");
                     assert!(epoch >= self.epochs.accepted, "leading epoch {epoch} after {:?}", self.epochs);
                     self.voting.election.refresh(epoch);
+                    self.began_to_lead(epoch);
                     self.replica.lead(epoch, now);
                     self.grant_room(shell);
                     self.committed_up_to(now, self.replica.last_zxid(), shell);
@@ -191,7 +193,11 @@ impl Member {
                 Output::Commit(zxid) => {
                     self.metrics.committed(self.progress.committed(), zxid);
                     if !self.committed_up_to(now, zxid, shell) {
-                        tracing::error!(%zxid, "digest mismatch: the leader's tree differs from the state it prepared");
+                        return self.reload_tree(
+                            now,
+                            "the tree does not match the digest that was prepared for it",
+                            shell,
+                        );
                     }
                 }
                 Output::Request { sid, session, cxid, op, body, auth, .. } => {

@@ -11,6 +11,7 @@ use crate::engine::zab::Proposal;
 use crate::engine::zab::leader::RequestOrigin;
 use crate::engine::zab::learner::{Ended, Forward, Output, Reason};
 use crate::engine::zab::wire::{LeaderExtension, QuorumPacket, ToLearner, kind};
+use crate::model::zxid_digest::ZxidDigest;
 
 impl Member {
     pub(super) fn packets(
@@ -247,17 +248,28 @@ impl Member {
                     // Digests are not checked after a snapshot.
                     let diff_bytes =
                         if check_digests { txns.iter().map(|txn| txn.payload.len() as u64).sum() } else { 0 };
-                    let staged = self.stage(&txns, check_digests, diff_bytes, shell);
+                    let offered = learner.leader_digest().filter(|_| check_digests);
+                    let staged = self.stage(&txns, check_digests, offered, diff_bytes, shell);
                     let has_memory = self.has_memory_for(diff_bytes);
                     let bytes = if check_digests { diff_bytes } else { self.replica.snapshot_size() };
-                    storage = self.choose_storage(check_digests.then_some(diff_bytes), shell);
+                    let needs_room = !txns.is_empty();
+                    storage = needs_room
+                        .then(|| self.choose_storage(check_digests.then_some(diff_bytes), shell))
+                        .flatten();
                     let Phase::Learning(learner) = &mut self.phase else { return };
                     match staged {
-                        Ok(_) if !has_memory => self.step_aside(now, Lack::Memory, &mut more),
-                        Ok(_) if storage.is_none() => self.step_aside(now, Lack::Disk(bytes), &mut more),
-                        Ok(first_mismatch) => {
-                            self.aside.cause = None;
-                            learner.staged(now.mono_ms, first_mismatch.map_or(Ok(()), Err), &mut more)
+                        Ok(_) if needs_room && !has_memory => self.step_aside(now, Lack::Memory, &mut more),
+                        Ok(_) if needs_room && storage.is_none() => {
+                            self.step_aside(now, Lack::Disk(bytes), &mut more)
+                        }
+                        Ok(Some(own)) if learner.leader_digest().is_some() => self.dissent(own, &mut more),
+                        Ok(difference) => {
+                            self.aside.cause.take_if(|_| needs_room);
+                            learner.staged(
+                                now.mono_ms,
+                                difference.map_or(Ok(()), |at| Err(at.zxid)),
+                                &mut more,
+                            )
                         }
                         Err(zxid) => learner.unreadable(zxid, &mut more),
                     }
@@ -287,6 +299,7 @@ impl Member {
                     if self.loses_commits(&gaps, has_diverged) {
                         pin.mark_as_incomplete();
                     }
+                    self.integrity.outvoted_at = None;
                     self.history.adopt_gaps(&gaps);
                     pin.set_gaps(self.history.gaps());
                     shell.disk(DiskOp::Install { pin, epoch });
@@ -306,10 +319,8 @@ impl Member {
                     self.metrics.commit_received(self.progress.committed(), zxid);
                     self.flush_learned(shell);
                     self.inform_observers(zxid, todo.front());
-                    if !self.committed_up_to(now, zxid, shell)
-                        && let Phase::Learning(learner) = &mut self.phase
-                    {
-                        learner.diverged(zxid, &mut more);
+                    if !self.committed_up_to(now, zxid, shell) {
+                        self.learner_mismatched(now, zxid, &mut more, shell);
                     }
                 }
                 Output::Ready { epoch, committed } => {
@@ -425,22 +436,23 @@ impl Member {
         }
     }
 
-    /// Applies transactions received during synchronization, before they are durable. Returns the first zxid
-    /// with a digest mismatch, but applies the rest, because the learner may tolerate it. Fails with the zxid
+    /// Applies transactions received during synchronization, before they are durable. Returns this server's digest
+    /// where it differs from the one that the leader has `offered`, or else from the last ones in the history. Fails with the zxid
     /// of an undecodable transaction and applies nothing after that. Stops as soon as the memory no longer
     /// holds the tree and `diff_bytes`, which the caller must check.
     fn stage(
         &mut self,
         txns: &[Proposal],
         check_digests: bool,
+        offered: Option<ZxidDigest>,
         diff_bytes: u64,
         shell: &mut dyn MemberShell,
-    ) -> Result<Option<Zxid>, Zxid> {
+    ) -> Result<Option<ZxidDigest>, Zxid> {
         debug_assert!(!is_serving(self.replica.role()));
         if let Some(last) = txns.last().filter(|_| !check_digests) {
             self.replica.set_digests_hold_behind(last.zxid);
         }
-        let mut first_mismatch = None;
+        let mut dissent = self.compare_with_leader(offered);
         for txn in txns {
             if !self.has_memory_for(diff_bytes) {
                 break;
@@ -450,11 +462,10 @@ impl Member {
                 txn.zxid
             })?;
             self.flush_learned(shell);
-            if !self.replica.commit(txn.zxid, shell) {
-                first_mismatch = first_mismatch.or(Some(txn.zxid));
-            }
+            self.replica.commit(txn.zxid, shell);
+            dissent = dissent.or_else(|| self.compare_with_leader(offered));
         }
-        Ok(first_mismatch)
+        Ok(dissent.or(self.replica.tree().suspicion()))
     }
 }
 

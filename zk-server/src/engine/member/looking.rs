@@ -67,11 +67,12 @@ impl Member {
         tracing::info!(myid = %self.options.me, epoch = %self.epochs.current, last_zxid = %self.replica.last_zxid(), "LOOKING: starting leader election");
         self.update_election_connections(now, shell);
         self.end_bootstrap_wait();
-        self.voting.warnings.heard(self.options.me, !self.data.damaged);
+        self.review_suspicion();
+        self.voting.warnings.heard(self.options.me, !self.abstains());
         self.voting.election.set_empty(self.data.empty_voters.is_some());
         let start = election::Start {
             // In Apache's protocol, zxid -1 marks a vote that must not count.
-            last_zxid: if self.data.damaged { Zxid(-1) } else { self.replica.last_zxid() },
+            last_zxid: if self.abstains() { Zxid(-1) } else { self.replica.last_zxid() },
             current_epoch: self.epochs.current,
             committed: self.configs.committed().clone(),
             last_seen: self.configs.last_seen(),
@@ -133,6 +134,7 @@ impl Member {
         for output in out {
             match output {
                 election::Output::Send { to, notification } => {
+                    self.voting.connections.set_difference(self.replica.tree().last_difference());
                     self.drive_connections(now, shell, |table, out| table.send(to, &notification, out));
                 }
                 election::Output::Decided { leader, state } => {
@@ -155,7 +157,7 @@ impl Member {
                         self.voting.candidates.await_answer(dial_ms, leader, self.notice.timeout_ms);
                     }
                     self.retry_state = self.retry_state.after_election();
-                    self.retry_state.ask_snapshot |= self.data.damaged || self.aside.wants_snapshot;
+                    self.retry_state.ask_snapshot |= self.aside.wants_snapshot;
                     self.aside.end_wait();
                     self.enter_role(now, state, leader, shell);
                 }
@@ -230,7 +232,7 @@ impl Member {
                 }
                 ConnOutput::Deliver { from, notification } => {
                     self.note_challenger(from, &notification);
-                    if self.end_impasse(now, shell) {
+                    if !self.note_difference(now, from, shell) || self.end_impasse(now, shell) {
                         self.voting.deferred.insert(from, notification);
                         continue;
                     }

@@ -22,12 +22,17 @@ pub(super) struct CommittedState {
     last: Zxid,
     /// Nodes that have not changed after `last`.
     samples: Vec<(String, NodeStat)>,
+    /// Other servers have another tree, although this one matches its own history.
+    is_contradicted: bool,
 }
 
 impl CommittedState {
     pub(super) fn of(tree: &Tree, last: Zxid) -> Self {
-        let nodes = tree.last_changed(last, SAMPLES_MAX).map(|node| (tree.path(node), tree.node_stat(node)));
-        CommittedState { last, samples: nodes.filter(|(path, _)| path != "/zookeeper/config").collect() }
+        // The nodes of a suspect are no evidence against the leader.
+        let count = if tree.suspicion().is_some() { 0 } else { SAMPLES_MAX };
+        let nodes = tree.last_changed(last, count).map(|node| (tree.path(node), tree.node_stat(node)));
+        let samples = nodes.filter(|(path, _)| path != "/zookeeper/config").collect();
+        CommittedState { last, samples, is_contradicted: false }
     }
 
     /// Whether the history of `tree`, which has these gaps, provably lacks a part of this state.
@@ -80,15 +85,16 @@ impl Member {
     pub(super) fn remember_committed_state(&mut self) {
         let committed = self.progress.committed().min(self.replica.last_zxid());
         let last = self.history.at_or_before(committed).unwrap_or(committed);
-        self.data.replaced = (!self.data.damaged).then(|| CommittedState::of(&self.replica.tree(), last));
+        let is_contradicted = self.is_contradicted();
+        self.data.replaced = (!self.data.damaged)
+            .then(|| CommittedState { is_contradicted, ..CommittedState::of(&self.replica.tree(), last) });
     }
 
     /// Whether installing the tree, which came from a leader with these gaps, may lose committed transactions.
     pub(super) fn loses_commits(&mut self, gaps: &[EpochGap], has_diverged: bool) -> bool {
-        self.data
-            .replaced
-            .take()
-            .is_some_and(|replaced| has_diverged || replaced.is_missing_from(&self.replica.tree(), gaps))
+        self.data.replaced.take().is_some_and(|replaced| {
+            has_diverged || replaced.is_contradicted || replaced.is_missing_from(&self.replica.tree(), gaps)
+        })
     }
 }
 

@@ -10,6 +10,7 @@
 //! | `impasse` | when an elected leader starts another election for the sake of a voter |
 //! | `timeout_backoff` | when a low `leaderTimeout` gives way to the default |
 //! | `bootstrap` | whether a member without data may vote |
+//! | `integrity` | what a member does when digests differ |
 //! | `lost_commits` | whether a leader's snapshot lacks committed transactions |
 //! | `leading` | executes the outputs of [`Leader`] |
 //! | `learning` | executes the outputs of [`Learner`] |
@@ -47,6 +48,7 @@ mod counts;
 mod handover;
 mod impasse;
 mod input;
+mod integrity;
 mod leading;
 mod learning;
 mod links;
@@ -151,6 +153,7 @@ pub struct Member {
     phase: Phase,
     clients: clients::Clients,
     data: lost_commits::DataState,
+    integrity: integrity::Integrity,
     handover: handover::Handover,
     roll_call: roll_call::RollCall,
     /// What this server announces as leader.
@@ -206,6 +209,7 @@ impl Member {
             phase: Phase::New,
             clients: clients::Clients { serving: Serving::No, may_hold: false, are_held: false },
             data: lost_commits::DataState { damaged, ..Default::default() },
+            integrity: Default::default(),
             handover: Default::default(),
             roll_call: Default::default(),
             notice: LeaderNotice {
@@ -422,6 +426,7 @@ impl Member {
             (_, Some(master)) => master.caught_up_ms(),
             _ => now.mono_ms,
         });
+        self.check_memory(now, shell);
         self.expire_held(now, shell);
         self.retry_waiting_packets(now, shell);
         self.check_room(now, shell);
@@ -479,8 +484,8 @@ impl Member {
                     warnings.no_quorum(waited_ms, self.options.me, &self.configs, connections, awaited);
                 }
                 let waited = self.options.read_only_after_ms.is_some_and(|after_ms| waited_ms >= after_ms);
-                // A damaged member has an empty tree, which clients must not see.
-                if waited && !self.data.damaged {
+                // The tree of a member that abstains is empty or in doubt, so clients must not see it.
+                if waited && !self.abstains() {
                     self.close_held(HoldOutcome::NotServing, shell);
                     self.replica.read_only(now);
                     self.serve(Serving::ReadOnly, shell);

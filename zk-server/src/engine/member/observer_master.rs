@@ -42,7 +42,7 @@ impl Member {
         options.backlog_bytes_max = self.options.observer_backlog_bytes_max;
         let master = self.observers.insert(Box::new(ObserverMaster::new(start, options, now.mono_ms)));
         if learner.is_extended() {
-            master.accept_extensions();
+            master.accept_extensions(learner.leader_digest());
         }
         shell.listen_to_observers(true);
     }

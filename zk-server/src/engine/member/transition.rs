@@ -22,6 +22,8 @@ impl Member {
         let last = self.replica.last_zxid();
         match state {
             PeerState::Looking => self.start_election(now, shell),
+            // The end of the log can make a designated successor a suspect.
+            PeerState::Leading if self.abstains() => self.start_election(now, shell),
             PeerState::Leading => {
                 let mut out = Vec::new();
                 debug_assert!(!self.data.is_tree_released, "a leader would hand out an emptied tree");
@@ -36,7 +38,7 @@ impl Member {
                 let leader = Leader::new(elected, self.options.leader.clone(), now.mono_ms, &mut out);
                 let timeout_ms = self.backoff.timeout_ms(self.notice.timeout_ms, now.mono_ms);
                 let leader = leader.with_extensions(LeaderNotice { timeout_ms, ..self.notice });
-                self.phase = Phase::Leading(Box::new(leader));
+                self.phase = Phase::Leading(Box::new(leader.with_digest(self.own_digest())));
                 if !self.complete_succession(self.options.me) {
                     self.abandon_succession(shell);
                     shell.listen(true);
@@ -52,22 +54,27 @@ impl Member {
                 self.configs.await_confirmation();
                 self.aside.initial_tree_bytes = self.replica.tree().size();
                 let mut out = Vec::new();
+                let is_in_doubt = self.abstains() || self.integrity.dissent.is_some();
                 let start = learner::Start {
                     me: self.options.me,
                     role,
                     leader,
                     epochs: self.epochs,
                     last,
-                    damaged: self.data.damaged,
+                    damaged: is_in_doubt,
                     committed: self.progress.committed(),
                     ensemble: self.configs.presented_to(leader),
                     last_seen: self.configs.last_seen(),
-                    memory: self.retry_state,
+                    memory: RetryState {
+                        ask_snapshot: self.retry_state.ask_snapshot || is_in_doubt,
+                        ..self.retry_state
+                    },
                 };
                 let mut options = self.options.learner.clone();
                 options.dial_delay_ms =
                     options.dial_delay_ms.max(self.connector.backoff_ms(leader, &options));
-                let learner = Learner::new(start, options, now.mono_ms, &mut out).with_extensions();
+                let learner = Learner::new(start, options, now.mono_ms, &mut out)
+                    .with_extensions(self.integrity.dissent);
                 self.phase = Phase::Learning(Box::new(learner.with_history(&self.history)));
                 self.run_learner(now, out, shell);
             }
@@ -160,6 +167,7 @@ impl Member {
                 (self.data.damaged, self.data.empty_voters) = (false, None);
                 (self.aside.wants_snapshot, self.aside.cause) = (false, None);
                 self.leader_behind = Default::default();
+                self.tree_confirmed();
                 self.replica_input(now, ReplicaInput::Durable(last), shell);
                 self.report_first_credit(shell, &mut learn);
                 match &mut self.phase {
@@ -186,6 +194,7 @@ impl Member {
                     && ticket == done
                 {
                     self.adopt_recovered(*recovered, now.wall_ms);
+                    self.tolerate_last_digests(true);
                     self.stopped(now, next, shell);
                 }
             }
@@ -194,6 +203,7 @@ impl Member {
                     && ticket == done
                 {
                     self.replica.apply_log(shell);
+                    self.tolerate_last_digests(false);
                     self.stopped(now, next, shell);
                 }
             }

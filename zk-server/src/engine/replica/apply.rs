@@ -70,6 +70,10 @@ impl Replica {
 
     #[inline]
     fn take_due_pins(&mut self, tree: &mut Tree) {
+        // A member is about to react to the mismatch, and a snapshot would erase the evidence of it.
+        if tree.suspicion().is_some() && self.role != Role::Standalone {
+            return;
+        }
         if let SnapshotStage::Rolled(position) = self.snapshot_due.stage
             && self.has_applied(position)
             && self.may_snapshot()

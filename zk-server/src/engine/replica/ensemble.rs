@@ -311,13 +311,19 @@ impl Replica {
     }
 
     /// Commits and applies all transactions up to `zxid`, even before they are durable on this server. Returns `false` if
-    /// one had a digest mismatch.
+    /// the last digest among them is not the tree's.
     pub fn commit(&mut self, zxid: Zxid, shell: &mut dyn Shell) -> bool {
         self.pipeline.commit(zxid);
         let before = self.digest_mismatches();
         self.apply_ready(shell);
         self.deliver(shell);
-        self.digest_mismatches() == before
+        let tree = self.tree();
+        tree.digest_mismatches() == before || !tree.differs()
+    }
+
+    /// See [`Tree::accept_difference`].
+    pub(crate) fn accept_difference(&mut self) {
+        self.shared.tree.write().accept_difference();
     }
 
     /// Bytes of the transactions that are applied and not yet durable on this server.

@@ -43,22 +43,8 @@ impl Tree {
         self.complete_digest();
         self.last_zxid = self.last_zxid.max(header.zxid);
         self.record_digest();
-        if let Some(digest) = digest
-            && header.zxid > self.verify_digests_after
-            && digest.version == DIGEST_VERSION
-            && digest.value != self.digest
-        {
-            self.digest_mismatches += 1;
-            if self.digest_mismatches == 1 {
-                tracing::error!(
-                    zxid = %header.zxid,
-                    kind = header.kind,
-                    recorded = digest.value,
-                    computed = self.digest,
-                    "tree digest mismatch: this server's data differs from the data that the transaction was prepared on"
-                );
-            }
-        }
+        let recorded = digest.filter(|digest| digest.version == DIGEST_VERSION);
+        self.verify_digest(header.zxid, recorded.map(|digest| digest.value));
         code
     }
 

@@ -10,6 +10,7 @@ use crate::engine::txn::{self, DIGEST_VERSION};
 use crate::model::format::{
     Content, LoadError, NodeSums, RecordHeader, Replay, ReplayError, SnapshotDigest, SnapshotSink,
 };
+use crate::model::zxid_digest::ZxidDigest;
 
 /// A tree being recovered: feed it a snapshot and the later transactions, then call [`TreeLoader::finish`].
 #[derive(Debug)]
@@ -150,10 +151,11 @@ impl Replay for TreeLoader {
         }
         self.tree.last_zxid = zxid;
         self.tree.rebuild_quotas();
-        self.tree.set_digests_hold_behind(match digest {
-            Some(digest) if digest.version == DIGEST_VERSION => digest.zxid.max(zxid),
-            _ => zxid,
-        });
+        let digest = digest.filter(|digest| digest.version == DIGEST_VERSION && digest.zxid >= zxid);
+        self.tree.set_digests_hold_behind(digest.map_or(zxid, |digest| digest.zxid));
+        if let Some(SnapshotDigest { zxid, digest, .. }) = digest {
+            self.tree.expect_digest(ZxidDigest { zxid, digest: digest.cast_unsigned() });
+        }
     }
 
     fn apply(&mut self, header: &RecordHeader, payload: &[u8]) -> Result<(), ReplayError> {

@@ -15,6 +15,7 @@ pub mod owner;
 mod quota;
 mod size;
 mod snapshot;
+mod verification;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
@@ -56,8 +57,9 @@ pub struct Tree {
     digest: u64,
     /// The node temporarily excluded from `digest`; see [`Tree::update_stat`].
     digest_excluded: Option<NodeIdx>,
-    digest_mismatches: u64,
-    verify_digests_after: Zxid,
+    verification: verification::Verification,
+    /// Above `last_zxid` while the tree has nodes of a fuzzy snapshot that the log has not reached.
+    newest_czxid: i64,
     recorded_digests: VecDeque<(Zxid, u64)>,
     /// The nodes whose counter has reached [`HIGH_SEQUENCE`].
     high_sequences: BTreeSet<NodeIdx>,
@@ -114,8 +116,8 @@ impl Tree {
             pins: Vec::new(),
             digest: 0,
             digest_excluded: None,
-            digest_mismatches: 0,
-            verify_digests_after: Zxid::ZERO,
+            verification: Default::default(),
+            newest_czxid: 0,
             recorded_digests: VecDeque::new(),
             last_zxid: Zxid::ZERO,
             bytes: 0,
@@ -203,9 +205,10 @@ impl Tree {
         self.last_zxid = zxid;
     }
 
-    /// Whether `pin` belongs to this tree rather than to one that it replaced, and has not been abandoned.
+    /// Whether `pin` belongs to this tree rather than to one that it replaced, has not been abandoned, and can be
+    /// completed.
     pub fn has_pin(&self, pin: &SnapshotPin) -> bool {
-        self.pins.iter().any(|known| std::ptr::eq(known.as_ptr(), pin))
+        !self.is_corrupt() && self.pins.iter().any(|known| std::ptr::eq(known.as_ptr(), pin))
     }
 
     /// The path of a node.
@@ -345,17 +348,6 @@ impl Tree {
     /// Sum of the nodes' digests.
     pub fn digest(&self) -> u64 {
         self.digest
-    }
-
-    /// Transactions whose recorded digest was not the tree's.
-    pub fn digest_mismatches(&self) -> u64 {
-        self.digest_mismatches
-    }
-
-    /// Skips digest verification up to `zxid`. A fuzzy snapshot becomes consistent only once that transaction is
-    /// applied.
-    pub fn set_digests_hold_behind(&mut self, zxid: Zxid) {
-        self.verify_digests_after = zxid;
     }
 
     /// Digests of the recent past, oldest first: one for each 128 transactions, 1024 at most.
@@ -512,6 +504,7 @@ impl Tree {
             self.digest = self.digest.wrapping_add(sums.whole.into());
         }
         self.bytes += (path.len() + data_len) as u64;
+        self.newest_czxid = self.newest_czxid.max(stat.czxid);
         self.note_sequence(idx, stat.cversion);
         match owner::classify(stat.ephemeral_owner) {
             Owner::None => {}

@@ -3,6 +3,8 @@
 //! A pin fixes the zxid. A background thread walks the slots in order, a few at a time under the tree's read lock.
 //! Before a write changes a node that the walk has not reached, it saves the old state in the pin. Children's slots
 //! come after their parents', so the walk visits parents first. A pin whose old values take too much memory is abandoned.
+//!
+//! The walk also computes the digest anew from the nodes' contents, so that a change in memory reaches no file or learner.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -12,7 +14,7 @@ use parking_lot::Mutex;
 use zk_proto::Zxid;
 
 use super::node::{NodeIdx, NodeStat, ROOT};
-use super::{AclList, Tree, acl};
+use super::{AclList, Tree, acl, digest};
 use crate::model::epoch_gap::EpochGap;
 
 /// The ACL id that files use for `world:anyone` with all permissions.
@@ -32,6 +34,8 @@ pub struct SnapshotPin {
     pub sessions: Vec<(i64, i32)>,
     /// The ACL table: ids and lists.
     pub acls: Vec<(i64, AclList)>,
+    /// The tree has nodes that were created after `zxid`. The walk omits them, so it cannot arrive at `digest`.
+    is_fuzzy: bool,
     slots: u32,
     encoded_size: u64,
     /// The ACL table's size and its `dropped_bytes` when the tree was pinned.
@@ -47,6 +51,8 @@ struct Walk {
     cursor: NodeIdx,
     saved: BTreeMap<NodeIdx, SavedNode>,
     saved_bytes: u64,
+    /// Of the nodes so far.
+    digest: u64,
 }
 
 #[derive(Debug)]
@@ -72,6 +78,7 @@ impl SnapshotPin {
             digest: tree.digest,
             sessions: tree.sessions().collect(),
             acls: tree.acls.iter().map(|(slot, list)| (i64::from(slot), list.clone())).collect(),
+            is_fuzzy: tree.newest_czxid > tree.last_zxid.0,
             slots: tree.slab.slots(),
             encoded_size: tree.encoded_size(),
             acl_bytes: (tree.acls.bytes(), tree.acls.dropped_bytes()),
@@ -118,6 +125,8 @@ impl SnapshotPin {
     /// Emits the nodes (path, data, ACL ID, stat) in the next `max` slots and returns whether more follow. The
     /// root's path is empty, as in snapshot files. Hold the tree's read lock during the call and release it between
     /// calls. It stops early after about 1 MiB of data.
+    ///
+    /// If the nodes turn out not to match the digest, the walk never ends, and [`Tree::has_pin`] becomes `false`.
     pub fn next_nodes<E>(
         &self,
         tree: &Tree,
@@ -126,9 +135,12 @@ impl SnapshotPin {
     ) -> Result<bool, E> {
         let mut walk = self.walk.lock();
         let mut end = self.slots.min(walk.cursor.saturating_add(max));
-        let bytes = Cell::new(0);
+        let (bytes, mut sum) = (Cell::new(0), walk.digest);
         let mut emit = |path: &str, data: Option<&[u8]>, acl_id, stat: &NodeStat| {
             bytes.set(bytes.get() + path.len() + data.map_or(0, <[u8]>::len));
+            if digest::counts(path) {
+                sum = sum.wrapping_add(digest::sums(path, data, stat).whole.into());
+            }
             emit(path, data, acl_id, stat)
         };
         let (mut path, mut parent, mut parent_len) = (String::new(), None, 0);
@@ -161,8 +173,12 @@ impl SnapshotPin {
             let stat = tree.slab.stat(idx);
             emit(&path, tree.slab.data(idx), acl_id(tree.slab.acl(idx)), &stat)?;
         }
-        walk.cursor = end;
-        Ok(end < self.slots)
+        (walk.cursor, walk.digest) = (end, sum);
+        let is_corrupt = end == self.slots && sum != self.digest && !self.is_fuzzy;
+        if is_corrupt && tree.has_pin(self) {
+            tree.mark_as_corrupt();
+        }
+        Ok(end < self.slots || is_corrupt)
     }
 }
 
@@ -243,6 +259,21 @@ mod tests {
         assert_eq!([tree.has_pin(&older), tree.has_pin(&newer)], [false, true]);
         while newer.next_nodes(&tree, 128, |_, _, _, _| Ok::<(), ()>(())).unwrap() {}
         assert_eq!(tree.old_values(), 0);
+    }
+
+    #[test]
+    fn a_walk_does_not_end_if_a_value_has_changed_in_memory() {
+        for (is_flipped, is_rewritten) in [(false, true), (true, false), (true, true)] {
+            let mut tree = Tree::new(1);
+            let node = tree.add("/a", Some(ROOT), Some(b"value"), &NodeStat::default(), acl::OPEN);
+            assert!(!is_flipped || tree.flip_bit("/a", false));
+            let pin = tree.pin();
+            if is_rewritten {
+                tree.save_for_snapshots(node);
+            }
+            let more = pin.next_nodes(&tree, u32::MAX, |_, _, _, _| Ok::<(), ()>(())).unwrap();
+            assert_eq!([more, tree.is_corrupt(), !tree.has_pin(&pin)], [is_flipped; 3]);
+        }
     }
 
     #[test]

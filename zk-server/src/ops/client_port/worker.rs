@@ -82,6 +82,9 @@ fn problem_lines(state: &State, least_log_ms: u64) -> String {
     match state.core.with_member(Member::absence).flatten() {
         Some(Absence::DataLoss) => lines + "Stays out: possible_data_loss\n",
         Some(Absence::Lacks(shortage)) => format!("{lines}Stays out: {}\n", word(shortage)),
+        Some(Absence::Differs(zxid)) => {
+            format!("{lines}Stays out: tree_differs\nDiffers since: {:#x}\n", zxid.0)
+        }
         None => lines,
     }
 }

@@ -69,6 +69,7 @@ impl Monitoring {
                         "not serving: the data does not fit in memory\n"
                     }
                     Some(Absence::Lacks(Shortage::Disk)) => DISK_FULL,
+                    Some(Absence::Differs(_)) => "not serving: the tree differs; see the server log\n",
                     None if awaits_room => DISK_FULL,
                     None => "not serving: electing a leader, synchronizing or restoring\n",
                 })

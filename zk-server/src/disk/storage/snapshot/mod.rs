@@ -90,6 +90,9 @@ pub enum SnapshotError {
         /// The limit in bytes.
         limit: u64,
     },
+    /// The nodes do not add up to the tree's digest.
+    #[error("data has changed in memory, which may be faulty; no snapshot of it was written")]
+    ChangedInMemory,
 }
 
 impl SnapshotError {
@@ -99,7 +102,7 @@ impl SnapshotError {
         match self {
             SnapshotError::Damaged { .. } | SnapshotError::Refused { .. } => true,
             SnapshotError::Io(error) => is_unreadable(error),
-            SnapshotError::TooLarge { .. } => false,
+            SnapshotError::TooLarge { .. } | SnapshotError::ChangedInMemory => false,
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::engine::zab::ensemble::Ensemble;
 use crate::engine::zab::wire::{Hello, HelloForm, Notification, WireError, next_frame};
 use crate::engine::zab::{Membership, PeerConn, ServerId};
 use crate::model::membership::{HostPort, PeerAddress};
+use crate::model::zxid_digest::ZxidDigest;
 
 /// Maximum number of accepted connections that have not sent a hello.
 const UNIDENTIFIED_MAX: usize = 64;
@@ -121,6 +122,8 @@ pub struct ConnTable {
     electorate: Electorate,
     conns: BTreeMap<PeerConn, Conn>,
     peers: BTreeMap<ServerId, Peer>,
+    /// Sent with each notification.
+    difference: Option<ZxidDigest>,
 }
 
 #[derive(Debug)]
@@ -152,13 +155,25 @@ struct Peer {
     waiting: Option<Bytes>,
     /// The last message. It is resent on a new connection, because the old one may have lost it.
     last: Option<Bytes>,
+    /// What came with its last notification.
+    difference: Option<ZxidDigest>,
 }
 
 impl ConnTable {
     /// Creates an empty table.
     pub fn new(options: ConnOptions) -> Self {
         let electorate = Electorate::new(Arc::new(Membership::default().into()), None);
-        ConnTable { options, electorate, conns: BTreeMap::new(), peers: BTreeMap::new() }
+        ConnTable { options, electorate, conns: BTreeMap::new(), peers: BTreeMap::new(), difference: None }
+    }
+
+    /// Sets this server's digest where its tree last began to differ from its history, for the next notifications.
+    pub(crate) fn set_difference(&mut self, difference: Option<ZxidDigest>) {
+        self.difference = difference;
+    }
+
+    /// The difference that a server has reported.
+    pub(crate) fn difference_of(&self, server: ServerId) -> Option<ZxidDigest> {
+        self.peers.get(&server)?.difference
     }
 
     /// Sets the membership, and closes connections to servers whose addresses changed.
@@ -195,7 +210,7 @@ impl ConnTable {
         }
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let mut frame = Vec::new();
-        notification.encode(&mut frame);
+        notification.encode_with(self.difference, &mut frame);
         let frame = Bytes::from(frame);
         peer.last = Some(frame.clone());
         peer.waiting = Some(frame);
@@ -417,7 +432,12 @@ impl ConnTable {
             match next_frame(&mut state.buffer) {
                 Ok(None) => return,
                 Ok(Some(frame)) => match Notification::decode(&frame) {
-                    Ok(notification) => out.push(ConnOutput::Deliver { from, notification }),
+                    Ok(notification) => {
+                        self.peers
+                            .entry(from)
+                            .and_modify(|peer| peer.difference = notification.difference_in(&frame));
+                        out.push(ConnOutput::Deliver { from, notification });
+                    }
                     // Apache's servers keep the connection, too.
                     Err(error) => {
                         if !std::mem::replace(&mut state.logged_malformed, true) {

@@ -113,9 +113,9 @@ impl Leader {
     /// Sends LEADERINFO to the learners that wait for it.
     fn send_epoch(&mut self, now_ms: u64) {
         debug_assert!(self.phase != Phase::Discovery, "the epoch is not chosen yet");
-        let gaps = self.offered_gaps();
+        let offer = self.offer();
         for link in self.links.values_mut().filter(|link| link.step == Step::LeaderInfo) {
-            link.send_with_offer(&ToLearner::LeaderInfo { epoch: self.epoch }, &gaps);
+            link.send_with_offer(&ToLearner::LeaderInfo { epoch: self.epoch }, &offer);
             link.step = Step::AckEpoch;
             link.heard_ms = now_ms;
         }

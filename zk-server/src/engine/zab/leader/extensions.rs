@@ -4,8 +4,9 @@ use zk_proto::{SessionId, Zxid};
 
 use super::link::{Link, Step};
 use super::{CloseReason, Leader, Output, PeerConn, Phase};
-use crate::engine::zab::wire::{LeaderExtension, LearnerExtension, QuorumPacket};
+use crate::engine::zab::wire::{LeaderExtension, LearnerExtension, Offer, QuorumPacket};
 use crate::model::epoch_gap::EpochGap;
+use crate::model::zxid_digest::ZxidDigest;
 
 impl Leader {
     /// Takes an extension packet. Returns it if the caller must act on it, and any other packet as the error.
@@ -44,14 +45,29 @@ impl Leader {
         }
     }
 
-    /// The epoch changes that learners are told of: those of the history, and the one that this leader is making.
-    pub(super) fn offered_gaps(&self) -> Vec<EpochGap> {
+    /// Lets the learners compare their trees with the one that this server was elected with.
+    pub(crate) fn with_digest(mut self, digest: ZxidDigest) -> Self {
+        debug_assert!(digest.zxid == self.summary.1);
+        self.digest = Some(digest);
+        self
+    }
+
+    /// Whether a quorum of the learners has one tree, and this server, which is not established, has another.
+    pub(crate) fn is_outvoted_on_digest(&self) -> bool {
+        let Some(own) = self.digest.filter(|_| self.phase < Phase::Broadcast) else { return false };
+        let dissent_of = |sid| self.link_of(sid)?.dissent.filter(|of| of.zxid == own.zxid && *of != own);
+        let mut dissents = self.by_server.keys().filter_map(|sid| dissent_of(*sid));
+        dissents.any(|dissent| self.electorates.quorum(|sid| dissent_of(sid) == Some(dissent)))
+    }
+
+    /// Its gaps are the epoch changes of the history, and the one that this leader is making.
+    pub(super) fn offer(&self) -> Offer {
         let mut gaps = self.gaps.clone();
         let own =
             EpochGap { previous: self.summary.1, first: Zxid::new(self.epoch.0, 1), checksum: 0, time_ms: 0 };
         let is_open = !self.relays && gaps.iter().all(|gap| gap.first != own.first);
         gaps.extend(is_open.then_some(own));
-        gaps
+        Offer::new(gaps, self.digest)
     }
 
     /// Gives a learner that makes progress another `initLimit`, and also this server if it is waiting for its quorum.

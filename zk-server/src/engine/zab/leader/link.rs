@@ -7,9 +7,9 @@ use zk_proto::Zxid;
 use super::outbox::Outbox;
 use super::{Epoch, Proposal, ServerId, ToLeader};
 use crate::engine::zab::ack_timer::AckTimer;
-use crate::engine::zab::wire::{Shortage, ToLearner, append_with_offer};
+use crate::engine::zab::wire::{Offer, Shortage, ToLearner};
 use crate::model::budget::{UNLIMITED, WriteRates};
-use crate::model::epoch_gap::EpochGap;
+use crate::model::zxid_digest::ZxidDigest;
 
 /// Maximum number of unidentified connections. Further ones are closed immediately.
 pub(super) const UNIDENTIFIED_MAX: usize = 256;
@@ -86,6 +86,8 @@ pub(super) struct Link {
     pub(super) follower: bool,
     /// Both sides use the extension packets.
     pub(super) extended: bool,
+    /// The digest with which it has ended its previous synchronization.
+    pub(super) dissent: Option<ZxidDigest>,
     /// What it has appended to its latest REVALIDATE.
     pub(super) last_zxid_seen: Option<Zxid>,
     /// What the learner has reported that it lacks.
@@ -159,6 +161,7 @@ impl Link {
             sid: None,
             follower: false,
             extended: false,
+            dissent: None,
             last_zxid_seen: None,
             shortage: None,
             replaces_history: false,
@@ -234,12 +237,12 @@ impl Link {
         self.expect_ack(now_ms);
     }
 
-    /// Queues LEADERINFO or SNAP. A learner with the extensions also gets the leader's `gaps`.
-    pub(super) fn send_with_offer(&mut self, packet: &ToLearner, gaps: &[EpochGap]) {
+    /// Queues LEADERINFO or SNAP. A learner with the extensions also gets the `offer`.
+    pub(super) fn send_with_offer(&mut self, packet: &ToLearner, offer: &Offer) {
         let mut bytes = Vec::new();
         packet.encode(&mut bytes);
         match self.extended {
-            true => append_with_offer(&bytes, gaps, self.outbox.tail()),
+            true => offer.append_with(&bytes, self.outbox.tail()),
             false => self.outbox.tail().extend_from_slice(&bytes),
         }
     }

@@ -54,9 +54,10 @@ use zk_proto::{SessionId, Zxid};
 
 use super::ensemble::Ensemble;
 use super::history::History;
-use super::wire::{LeaderNotice, QuorumPacket, ToLeader, ToLearner, kind, last_zxid_seen, offers_extensions};
+use super::wire::{LeaderNotice, Offer, QuorumPacket, ToLeader, ToLearner, kind, last_zxid_seen};
 use super::{Epoch, Epochs, PeerConn, Proposal, ServerId};
 use crate::model::epoch_gap::EpochGap;
+use crate::model::zxid_digest::ZxidDigest;
 
 pub use message::{
     BrokenChain, CloseReason, LeaderOptions, LeaderStatus, LearnerStatus, Output, ReconfigRefusal,
@@ -170,6 +171,8 @@ pub struct Leader {
     notice: LeaderNotice,
     /// The epoch changes in this server's history.
     gaps: Vec<EpochGap>,
+    /// The digest of the tree at the start of the epoch.
+    digest: Option<ZxidDigest>,
     /// Whether learners that offer the extension packets get them.
     accepts_extensions: bool,
     /// The latest time since which a quorum has been heard.
@@ -227,6 +230,7 @@ impl Leader {
             roll_call: 0,
             notice: LeaderNotice::default(),
             gaps: Vec::new(),
+            digest: None,
             accepts_extensions: false,
             quorum_heard_ms: now_ms,
             excused_until_ms: 0,
@@ -264,7 +268,8 @@ impl Leader {
         let Some(link) = self.links.get_mut(&conn) else { return };
         link.heard_ms = now_ms;
         if link.step == Step::Info {
-            link.extended = self.accepts_extensions && offers_extensions(&packet);
+            let offer = Offer::of(&packet).filter(|_| self.accepts_extensions);
+            (link.extended, link.dissent) = (offer.is_some(), offer.and_then(|offer| offer.digest));
             self.gaps = history.gaps();
         } else if packet.kind == kind::REVALIDATE {
             link.last_zxid_seen = last_zxid_seen(&packet).filter(|_| link.extended);

@@ -20,6 +20,7 @@ use crate::engine::txn::kind;
 use crate::engine::zab::ensemble::Ensemble;
 use crate::engine::zab::wire::{LeaderExtension, LearnerExtension};
 use crate::model::format::RecordHeader;
+use crate::model::zxid_digest::ZxidDigest;
 
 /// The initial state of an observer master.
 #[derive(Debug, Clone)]
@@ -82,9 +83,9 @@ impl ObserverMaster {
         }
     }
 
-    /// Accepts the extension packets. The real leader must have accepted them too.
-    pub(crate) fn accept_extensions(&mut self) {
-        self.inner.accepts_extensions = true;
+    /// Accepts the extension packets. The real leader must have accepted them too, and offered this `digest`.
+    pub(crate) fn accept_extensions(&mut self, digest: Option<ZxidDigest>) {
+        (self.inner.accepts_extensions, self.inner.digest) = (true, digest);
     }
 
     /// Sets the silence after which the observers look for another master.

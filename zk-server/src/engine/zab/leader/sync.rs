@@ -134,6 +134,10 @@ impl Leader {
     ) {
         let Some(link) = self.links.get(&conn) else { return };
         debug_assert!(link.step == Step::Waiting, "a learner gets one transfer");
+        // A learner whose tree is in doubt may still have the right one. Others must first agree with this server's.
+        if link.extended && link.last.0 < 0 && self.phase != Phase::Broadcast {
+            return;
+        }
         let view = View {
             avoid_snapshot: self.notice.records_moves
                 && link.current == Some(self.summary.0)
@@ -322,12 +326,12 @@ impl Leader {
     ) {
         // The epoch may have had its first transaction since LEADERINFO.
         self.gaps = history.gaps();
-        let gaps = self.offered_gaps();
+        let offer = self.offer();
         let Some(link) = self.links.get_mut(&conn).filter(|link| link.step == Step::Pinning) else { return };
         if zxid < history.base() || zxid > self.committed {
             return self.close(conn, CloseReason::Snapshot(zxid), out);
         }
-        link.send_with_offer(&ToLearner::Snap(zxid), &gaps);
+        link.send_with_offer(&ToLearner::Snap(zxid), &offer);
         out.extend(link.outbox.take().map(|bytes| Output::Send { conn, bytes }));
         out.push(Output::StreamSnapshot { conn });
         link.streaming = true;

@@ -5,26 +5,32 @@ use zk_proto::{SessionId, Zxid};
 use super::{Learner, Output, Phase, Reason};
 use crate::engine::zab::history::History;
 use crate::engine::zab::wire::{
-    DiskCredit, LeaderExtension, LeaderNotice, LearnerExtension, QuorumPacket, Shortage, append_revalidate,
-    kind, offered_gaps, offers_extensions,
+    DiskCredit, LeaderExtension, LeaderNotice, LearnerExtension, Offer, QuorumPacket, Shortage,
+    append_revalidate, kind,
 };
 use crate::engine::zab::{PeerConn, PeerState, ServerId};
 use crate::model::budget::WriteRates;
 use crate::model::epoch_gap::EpochGap;
+use crate::model::zxid_digest::ZxidDigest;
 
 /// Interval of the heartbeats during synchronization, when the leader's timeout may not be known yet.
 const SYNC_HEARTBEAT_MS: u64 = 100;
 
 impl Learner {
-    /// Offers the extensions to the leader.
-    pub(crate) fn with_extensions(mut self) -> Self {
-        self.offers_extensions = true;
+    /// Offers the extensions to the leader, and tells it the digest with which the previous attempt has ended.
+    pub(crate) fn with_extensions(mut self, dissent: Option<ZxidDigest>) -> Self {
+        self.offer = Some(Offer::new(Vec::new(), dissent));
         self
     }
 
     /// Whether the leader has accepted the offer.
     pub(crate) fn is_extended(&self) -> bool {
-        self.is_extended
+        self.leader_offer.is_some()
+    }
+
+    /// The digest of the leader's tree at the start of its epoch. Only a leader whose digests are exact offers it.
+    pub(crate) fn leader_digest(&self) -> Option<ZxidDigest> {
+        self.leader_offer.as_ref()?.digest
     }
 
     /// Inspects a packet before it is decoded. Returns it if it is an extension packet for an established learner.
@@ -40,17 +46,18 @@ impl Learner {
         }
         match packet.kind {
             kind::LEADER_INFO => {
-                self.is_extended = self.offers_extensions && offers_extensions(packet);
-                self.leader_gaps = offered_gaps(packet);
-                if self.last_gap.is_some_and(|own| self.leader_gaps.iter().any(|gap| gap.conflicts_with(own)))
+                self.leader_offer = Offer::of(packet).filter(|_| self.offer.is_some());
+                if self
+                    .last_gap
+                    .is_some_and(|own| self.leader_gaps().iter().any(|gap| gap.conflicts_with(own)))
                 {
                     // Equal zxids name different transactions, so a DIFF would mix the two histories.
                     (self.retry_state.diverged, self.retry_state.ask_snapshot) = (true, true);
                 }
             }
-            kind::SNAP if offers_extensions(packet) => self.leader_gaps = offered_gaps(packet),
+            kind::SNAP => self.leader_offer = Offer::of(packet).or(self.leader_offer.take()),
             kind::PING => self.notice = LeaderNotice::of(packet),
-            _ if self.is_extended && self.is_established() => {
+            _ if self.is_extended() && self.is_established() => {
                 let decoded = LeaderExtension::of(packet)?;
                 self.heard_ms = now_ms;
                 return decoded.map_err(|error| self.undecodable(conn, error, out)).ok();
@@ -61,9 +68,9 @@ impl Learner {
     }
 
     pub(crate) fn send_extension(&self, extension: &LearnerExtension, out: &mut Vec<Output>) {
-        if let Some(conn) = self.conn.filter(|_| self.is_extended) {
+        if let (Some(conn), Some(offer)) = (self.conn, &self.leader_offer) {
             let mut bytes = Vec::new();
-            extension.encode(&mut bytes);
+            extension.encode(offer.version, &mut bytes);
             out.push(Output::Send { conn, bytes });
         }
     }
@@ -77,7 +84,7 @@ impl Learner {
         out: &mut Vec<Output>,
     ) {
         match (self.conn, last_zxid_seen) {
-            (Some(conn), Some(seen)) if self.is_extended && self.is_established() => {
+            (Some(conn), Some(seen)) if self.is_extended() && self.is_established() => {
                 let mut bytes = Vec::new();
                 append_revalidate(session, timeout_ms, seen, &mut bytes);
                 out.push(Output::Send { conn, bytes });
@@ -99,12 +106,12 @@ impl Learner {
 
     /// Whether the leader's history is known to have the epoch in which this server's ends, and not to lack that end.
     pub(crate) fn shares_last_epoch(&self) -> bool {
-        self.last_gap.is_some_and(|own| own.is_continued_by(self.last, &self.leader_gaps))
+        self.last_gap.is_some_and(|own| own.is_continued_by(self.last, self.leader_gaps()))
     }
 
     /// The zxids that the leader's history is known to lack.
     pub(crate) fn leader_gaps(&self) -> &[EpochGap] {
-        &self.leader_gaps
+        self.leader_offer.as_ref().map_or(&[], |offer| &offer.gaps)
     }
 
     /// Tells the leader what this server lacks and how fast and how much it can write, if that has changed.
@@ -139,7 +146,7 @@ impl Learner {
             }
             _ => now_ms >= self.reported_ms + SYNC_HEARTBEAT_MS,
         };
-        if is_due && self.is_extended {
+        if is_due && self.is_extended() {
             let has_received =
                 matches!(self.phase, Phase::Receiving | Phase::Syncing) && self.heard_ms > self.reported_ms;
             self.reported_ms = now_ms;

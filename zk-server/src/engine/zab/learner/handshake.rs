@@ -3,7 +3,7 @@
 use zk_proto::Zxid;
 
 use super::{Learner, Output, Phase, Reason, Role};
-use crate::engine::zab::wire::{LearnerInfo, ToLeader, ToLearner, append_with_offer};
+use crate::engine::zab::wire::{LearnerInfo, ToLeader, ToLearner};
 use crate::engine::zab::{Epoch, PeerConn};
 
 /// The last zxid reported by a server that has lost its data.
@@ -24,10 +24,10 @@ impl Learner {
             Role::Follower | Role::NonVoting => ToLeader::FollowerInfo(info),
             Role::Observer => ToLeader::ObserverInfo(info),
         };
-        if self.offers_extensions {
+        if let Some(offer) = &self.offer {
             let (mut plain, mut bytes) = (Vec::new(), Vec::new());
             hello.encode(&mut plain);
-            append_with_offer(&plain, &[], &mut bytes);
+            offer.append_with(&plain, &mut bytes);
             out.push(Output::Send { conn, bytes });
         } else {
             self.send([hello], out);

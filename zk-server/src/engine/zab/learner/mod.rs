@@ -45,7 +45,7 @@ use std::sync::Arc;
 use zk_proto::{SessionId, Zxid};
 
 use crate::engine::zab::ensemble::Ensemble;
-use crate::engine::zab::wire::{LeaderNotice, LearnerExtension, ToLeader, ToLearner, WireError};
+use crate::engine::zab::wire::{LeaderNotice, LearnerExtension, Offer, ToLeader, ToLearner, WireError};
 use crate::engine::zab::{Epoch, Epochs, PeerConn, Proposal, ServerId};
 use crate::model::epoch_gap::EpochGap;
 
@@ -212,9 +212,9 @@ pub struct Learner {
     heard_ms: u64,
     /// When this server last replied to a PING or sent a heartbeat.
     reported_ms: u64,
-    offers_extensions: bool,
-    /// Both sides use the extension packets.
-    is_extended: bool,
+    offer: Option<Offer>,
+    /// Present if both sides use the extension packets.
+    leader_offer: Option<Offer>,
     /// From the leader's last PING.
     notice: LeaderNotice,
     /// The notice's timeout does not apply before this time, because this process has been stalled.
@@ -242,7 +242,6 @@ pub struct Learner {
     /// Sessions active since the last PING, with their timeouts.
     touched: BTreeMap<SessionId, i32>,
     diverged_alarmed: bool,
-    leader_gaps: Vec<EpochGap>,
     /// The beginning of the epoch in which the local log ends.
     last_gap: Option<EpochGap>,
     /// The disk's count of completed operations, and whether it has changed since the last heartbeat.
@@ -271,8 +270,8 @@ impl Learner {
             dial: timing::Dial::new(now_ms, options.dial_delay_ms),
             heard_ms: now_ms,
             reported_ms: now_ms,
-            offers_extensions: false,
-            is_extended: false,
+            offer: None,
+            leader_offer: None,
             notice: LeaderNotice::default(),
             excused_until_ms: 0,
             epoch: Epoch::default(),
@@ -289,7 +288,6 @@ impl Learner {
             pending_configs: BTreeMap::new(),
             touched: BTreeMap::new(),
             diverged_alarmed: false,
-            leader_gaps: Vec::new(),
             last_gap: None,
             disk_operations: 0,
             has_progressed: false,

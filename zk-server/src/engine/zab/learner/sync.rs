@@ -182,10 +182,11 @@ impl Learner {
             self.tree_ahead = true;
             out.push(Output::AdoptSnapshot { zxid });
         }
-        if self.covered == 0 {
+        // An empty DIFF leaves the tree to be compared with the leader's.
+        if self.covered == 0 && (snapshot.is_some() || self.leader_digest().is_none()) {
             return self.persist(now_ms, out);
         }
-        self.tree_ahead = true;
+        self.tree_ahead |= self.covered > 0;
         self.phase = Phase::Verifying;
         let txns = self.staged.drain(..self.covered).collect();
         out.push(Output::StageCommit { txns, check_digests: snapshot.is_none() });
@@ -198,8 +199,8 @@ impl Learner {
         }
     }
 
-    /// Completes [`Output::StageCommit`] after all transactions were applied. The error is the first zxid
-    /// with a digest mismatch.
+    /// Completes [`Output::StageCommit`] after all transactions were applied. The error is the zxid
+    /// since which the digests differ.
     pub fn staged(&mut self, now_ms: u64, result: Result<(), Zxid>, out: &mut Vec<Output>) {
         if self.phase != Phase::Verifying {
             return;

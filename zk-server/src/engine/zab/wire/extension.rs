@@ -1,18 +1,12 @@
-//! Packets that Apache's protocol lacks. They are sent only to a server that has offered them: it appends [`OFFER`] to the
-//! data of its FOLLOWERINFO, OBSERVERINFO or LEADERINFO, where other servers ignore it.
+//! Packets that Apache's protocol lacks. They are sent only to a server that has [offered](super::Offer) them.
 
-use bytes::{Bytes, BytesMut};
 use zk_proto::jute::Writer;
 use zk_proto::{DecodeError, Reader, SessionId, Zxid};
 
 use super::packet::{kind, put_data};
-use super::{QuorumPacket, WireError};
+use super::{OfferVersion, QuorumPacket, WireError};
 use crate::engine::zab::ServerId;
 use crate::model::budget::WriteRates;
-use crate::model::epoch_gap::EpochGap;
-
-/// Later versions may append fields.
-const OFFER: &[u8; 4] = b"ZKRS";
 
 const HEARTBEAT: i32 = 0x5a4b_0001;
 const CONFIRM: i32 = 0x5a4b_0002;
@@ -23,63 +17,12 @@ const SUCCESSOR: i32 = 0x5a4b_0006;
 const SHORTAGE: i32 = 0x5a4b_0007;
 const WRITE_RATE: i32 = 0x5a4b_0008;
 const REPLACE_HISTORY: i32 = 0x5a4b_0009;
+const PROGRESS: i32 = 0x5a4b_000b;
+const HISTORY_TOO_LARGE: i32 = 0x5a4b_000c;
 
 /// The operation of a REQUEST that an observer master sends in place of a write whose session has moved or closed. The
 /// leader fails it with SessionMoved or SessionExpired, if its notice says so.
 pub(crate) const MOVED_WRITE: i32 = 0x5a4b_000a;
-
-/// Whether a handshake packet offers the extensions.
-pub(crate) fn offers_extensions(packet: &QuorumPacket) -> bool {
-    after_offer(packet).is_some()
-}
-
-fn after_offer(packet: &QuorumPacket) -> Option<Bytes> {
-    let standard_bytes = match packet.kind {
-        kind::FOLLOWER_INFO | kind::OBSERVER_INFO => 8 + 4 + 8,
-        kind::LEADER_INFO => 4,
-        kind::SNAP => 0,
-        _ => return None,
-    };
-    let data = packet.data_from(standard_bytes);
-    data.starts_with(OFFER).then(|| data.slice(OFFER.len()..))
-}
-
-/// The gaps that a leader has appended to the offer in its LEADERINFO. Since 0.1.3, their timestamps follow the list, and
-/// SNAP has them too.
-pub(crate) fn offered_gaps(packet: &QuorumPacket) -> Vec<EpochGap> {
-    let data = after_offer(packet).unwrap_or_default();
-    let mut r = Reader::new(&data);
-    let count = r.i32().unwrap_or(0);
-    let mut gaps: Vec<_> = (0..count)
-        .map_while(|_| {
-            Some(EpochGap {
-                previous: Zxid(r.i64().ok()?),
-                first: Zxid(r.i64().ok()?),
-                checksum: r.i32().ok()? as u32,
-                time_ms: 0,
-            })
-        })
-        .collect();
-    gaps.iter_mut().for_each(|gap| gap.time_ms = r.i64().unwrap_or(0));
-    gaps
-}
-
-/// Appends an encoded handshake packet, with the offer and any gaps in a leader's history.
-pub(crate) fn append_with_offer(handshake: &[u8], gaps: &[EpochGap], out: &mut Vec<u8>) {
-    let mut offer = OFFER.to_vec();
-    if !gaps.is_empty() {
-        offer.put_len(gaps.len());
-        for gap in gaps {
-            offer.put_long(gap.previous.0);
-            offer.put_long(gap.first.0);
-            offer.put_int(gap.checksum as i32);
-        }
-        gaps.iter().for_each(|gap| offer.put_long(gap.time_ms));
-    }
-    if let Ok(Some(packet)) = QuorumPacket::decode(&mut BytesMut::from(handshake), usize::MAX) {
-        put_data(out, packet.kind, packet.zxid, &packet.data_from(0), &offer);
-    }
-}
 
 /// Appends a REVALIDATE, with the last zxid that the client has seen. Releases before 0.1.3 ignore that.
 pub(crate) fn append_revalidate(session: SessionId, timeout_ms: i32, seen: Zxid, out: &mut Vec<u8>) {
@@ -114,9 +57,9 @@ pub(crate) struct DiskCredit {
 pub(crate) enum LearnerExtension {
     /// The learner is alive, but has had no PING to reply to. Lists its active sessions.
     Heartbeat(Vec<SessionId>),
-    /// A synchronizing learner has received more, or its disk has completed more. Release 0.1.2 takes this for a heartbeat.
+    /// A synchronizing learner has received more, or its disk has completed more.
     Progress,
-    /// A follower asks for [`LeaderExtension::ReplaceHistory`]. Release 0.1.2 takes this for a heartbeat.
+    /// A follower asks for [`LeaderExtension::ReplaceHistory`].
     HistoryTooLarge,
     /// Asks the leader to restart the timeouts of these sessions, and then to confirm its leadership with a quorum.
     Confirm(Vec<SessionId>),
@@ -152,6 +95,8 @@ impl LearnerExtension {
     /// `None` for any other packet.
     pub(crate) fn of(packet: &QuorumPacket) -> Option<Result<Self, WireError>> {
         match packet.kind {
+            PROGRESS => Some(Ok(Self::Progress)),
+            HISTORY_TOO_LARGE => Some(Ok(Self::HistoryTooLarge)),
             HEARTBEAT if packet.zxid == 0 => Some(Ok(Self::Progress)),
             HEARTBEAT if packet.zxid == 1 => Some(Ok(Self::HistoryTooLarge)),
             HEARTBEAT => Some(packet.read(sessions).map(Self::Heartbeat)),
@@ -173,11 +118,16 @@ impl LearnerExtension {
         }
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    /// Appends the packet in the form that a leader of this `version` understands.
+    pub(crate) fn encode(&self, version: OfferVersion, out: &mut Vec<u8>) {
+        // Release 0.1.3 cannot be told from 0.1.2, which takes these two forms for heartbeats.
+        let is_old = version == OfferVersion::Unnumbered;
         match self {
             Self::Heartbeat(sessions) => put_sessions(out, HEARTBEAT, sessions),
-            Self::Progress => put_data(out, HEARTBEAT, 0, &[], &[]),
-            Self::HistoryTooLarge => put_data(out, HEARTBEAT, 1, &[], &[]),
+            Self::Progress if is_old => put_data(out, HEARTBEAT, 0, &[], &[]),
+            Self::HistoryTooLarge if is_old => put_data(out, HEARTBEAT, 1, &[], &[]),
+            Self::Progress => put_data(out, PROGRESS, -1, &[], &[]),
+            Self::HistoryTooLarge => put_data(out, HISTORY_TOO_LARGE, -1, &[], &[]),
             Self::Confirm(sessions) => put_sessions(out, CONFIRM, sessions),
             Self::Shortage(of, rates, credit) => {
                 assert!(rates.is_some() || credit.is_none(), "a credit follows the rates");
@@ -242,39 +192,12 @@ fn put_sessions(out: &mut Vec<u8>, kind: i32, sessions: &[SessionId]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::zab::Epoch;
-    use crate::engine::zab::wire::{LearnerInfo, ToLeader, ToLearner};
+    use crate::engine::zab::wire::ToLeader;
 
     fn packet(encode: impl FnOnce(&mut Vec<u8>)) -> QuorumPacket {
         let mut bytes = Vec::new();
         encode(&mut bytes);
         QuorumPacket::decode(&mut bytes.as_slice().into(), 1024).unwrap().unwrap()
-    }
-
-    #[test]
-    fn the_gaps_of_release_0_1_2_have_no_time() {
-        let gap =
-            |epoch, time_ms| EpochGap { first: Zxid::new(epoch, 1), previous: Zxid(5), checksum: 7, time_ms };
-        let mut info = Vec::new();
-        put_data(&mut info, kind::LEADER_INFO, 0, &[0; 4], &[]);
-        let gaps = [gap(2, 20), gap(3, 30)];
-        let offer = packet(|out| append_with_offer(&info, &gaps, out));
-        assert_eq!(offered_gaps(&offer), gaps);
-        let data = offer.data_from(0);
-        let older = packet(|out| put_data(out, offer.kind, offer.zxid, &data[..data.len() - 16], &[]));
-        assert_eq!(offered_gaps(&older), [gap(2, 0), gap(3, 0)]);
-    }
-
-    #[test]
-    fn an_offer_does_not_change_the_meaning_of_a_handshake_packet() {
-        let hello = ToLeader::FollowerInfo(LearnerInfo::new(Epoch(3), ServerId(2), 7));
-        let plain = packet(|out| hello.encode(out));
-        let mut bytes = Vec::new();
-        plain.encode(&mut bytes);
-        let offered = packet(|out| append_with_offer(&bytes, &[], out));
-        assert!(offers_extensions(&offered) && !offers_extensions(&plain));
-        assert_eq!(ToLeader::try_from(offered), Ok(hello));
-        assert!(!offers_extensions(&packet(|out| ToLearner::LeaderInfo { epoch: Epoch(4) }.encode(out))));
     }
 
     #[test]
@@ -297,8 +220,13 @@ mod tests {
             LearnerExtension::Shortage(Some(Shortage::Disk), rates, None),
         ];
         let others = [LearnerExtension::Heartbeat(Vec::new()), LearnerExtension::Confirm(sessions.clone())];
-        for sent in others.into_iter().chain(shortages) {
-            assert_eq!(LearnerExtension::of(&packet(|out| sent.encode(out))), Some(Ok(sent)));
+        let bare = [LearnerExtension::Progress, LearnerExtension::HistoryTooLarge];
+        for sent in others.into_iter().chain(shortages).chain(bare) {
+            for version in [OfferVersion::Unnumbered, OfferVersion::Digests] {
+                let packet = packet(|out| sent.encode(version, out));
+                assert_eq!(LearnerExtension::of(&packet), Some(Ok(sent.clone())));
+                assert!(version == OfferVersion::Digests || packet.kind < PROGRESS, "{sent:?}");
+            }
         }
         let moved =
             |last_write| LeaderExtension::Moved { session: SessionId(9), record: Zxid(7), last_write };

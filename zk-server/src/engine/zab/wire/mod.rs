@@ -20,6 +20,7 @@ mod extension;
 mod hello;
 mod notice;
 mod notification;
+mod offer;
 mod packet;
 mod sasl;
 mod snap_stream;
@@ -32,12 +33,12 @@ mod tests;
 use zk_proto::DecodeError;
 
 pub(crate) use extension::{
-    DiskCredit, LeaderExtension, LearnerExtension, MOVED_WRITE, Shortage, append_revalidate,
-    append_with_offer, last_zxid_seen, offered_gaps, offers_extensions,
+    DiskCredit, LeaderExtension, LearnerExtension, MOVED_WRITE, Shortage, append_revalidate, last_zxid_seen,
 };
 pub use hello::{Hello, HelloForm};
 pub(crate) use notice::LeaderNotice;
 pub use notification::{Notification, next_frame};
+pub(crate) use offer::{Offer, OfferVersion};
 pub use packet::{QuorumPacket, kind};
 pub use sasl::{QuorumAuth, SaslStatus};
 pub(crate) use snap_stream::SIGNATURE;

@@ -6,13 +6,14 @@
 //! ```
 //!
 //! Old servers send 28 bytes (the peer epoch is taken from the zxid) or, in 3.4, 40 bytes (the last 4 are
-//! unused).
+//! unused). A zk-server whose tree has differed from a recorded digest appends `"ZKRS"`, that zxid and its own digest.
 
 use bytes::{Buf, Bytes, BytesMut};
 use zk_proto::jute::{Reader, Writer, frame};
 
 use super::WireError;
 use crate::engine::zab::PeerState;
+use crate::model::zxid_digest::ZxidDigest;
 
 const FRAME_BYTES_MAX: usize = 512 << 10;
 /// The notification of servers before 3.4.
@@ -21,6 +22,9 @@ const LEN_28: usize = 28;
 const LEN_40: usize = 40;
 /// The first version that includes a configuration.
 const VERSION_WITH_CONFIG: i32 = 2;
+/// Where the configuration begins.
+const CONFIG_OFFSET: usize = 44;
+const DIFFERENCE_MAGIC: &[u8; 4] = b"ZKRS";
 
 /// A server's state and vote. Fields use their wire types, because observers send `i64::MIN` for "no vote".
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,6 +83,17 @@ impl Notification {
 
     /// Appends the frame, in the newest form.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_with(None, out);
+    }
+
+    /// The difference that follows this notification in its `frame`.
+    pub(crate) fn difference_in(&self, frame: &[u8]) -> Option<ZxidDigest> {
+        let rest = frame.get(CONFIG_OFFSET + self.config.len()..)?.strip_prefix(DIFFERENCE_MAGIC)?;
+        ZxidDigest::read(&mut Reader::new(rest))
+    }
+
+    /// Appends the frame, with the sender's digest where its tree last began to differ from its history.
+    pub(crate) fn encode_with(&self, difference: Option<ZxidDigest>, out: &mut Vec<u8>) {
         frame(out, |out| {
             out.put_int(self.state.to_i32());
             out.put_long(self.leader);
@@ -87,6 +102,10 @@ impl Notification {
             out.put_long(self.peer_epoch);
             out.put_int(self.version);
             out.put_buffer(Some(&self.config));
+            if let Some(difference) = difference {
+                out.extend_from_slice(DIFFERENCE_MAGIC);
+                difference.encode(out);
+            }
         });
     }
 }

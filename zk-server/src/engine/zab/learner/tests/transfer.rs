@@ -198,13 +198,13 @@ fn second_consecutive_sync_failure_starts_an_election() {
 
 #[test]
 fn the_gaps_of_a_snapshot_replace_those_of_leaderinfo() {
-    use crate::engine::zab::wire::append_with_offer;
+    use crate::engine::zab::wire::Offer;
     use crate::model::epoch_gap::EpochGap;
 
     let gaps = [EpochGap { first: z(2, 1), previous: z(1, 4), checksum: 7, time_ms: 8 }];
     let (mut bare, mut offering) = (Vec::new(), Vec::new());
     ToLearner::Snap(z(2, 1)).encode(&mut bare);
-    append_with_offer(&bare, &gaps, &mut offering);
+    Offer::new(gaps.to_vec(), None).append_with(&bare, &mut offering);
     let mut learner = Fixture::at_transfer(start(), World::default()).learner;
     // Release 0.1.2 sends a bare SNAP, which changes nothing.
     for bytes in [offering, bare] {

@@ -1,0 +1,199 @@
+//! Keeps a member whose tree may be wrong from passing it on.
+//!
+//! | finding | consequence |
+//! |---|---|
+//! | The running tree fails a check. | The member reloads it from its files. |
+//! | The tree from the files differs from their last digest. | The member is a *suspect*. It abstains, like a damaged one, until an established leader has replaced its tree. |
+//! | So many voters have the same difference that the others are no quorum. | The digest is false, and those voters are cleared. Each has derived that difference from its own files. |
+//! | A learner's tree differs from that of its elected leader. | It does not count for that leader, and gets its snapshot only once others have established it. |
+//! | A quorum of such learners has the same digest. | The leader is outvoted, and abstains like a suspect. |
+//!
+//! Apache's leaders, and ours before 0.1.4, offer no digest to compare, and Apache's log false ones. Under them, a learner
+//! tolerates a mismatch for a tick, and then takes the leader's tree.
+
+use zk_proto::Zxid;
+
+use super::{Member, MemberShell, Next, Now, Phase, is_serving};
+use crate::engine::zab::learner::{Output, Reason};
+use crate::engine::zab::{Epoch, PeerState, ServerId};
+use crate::model::zxid_digest::ZxidDigest;
+
+const MANUAL: &str = "docs/operating/recovery.md#a-tree-that-differs";
+
+#[derive(Debug, Default)]
+pub(super) struct Integrity {
+    /// The digest with which this server has contradicted its leader, until the next election.
+    pub dissent: Option<ZxidDigest>,
+    /// The zxid at which a quorum has contradicted this server.
+    pub outvoted_at: Option<Zxid>,
+    /// The last epoch whose digests this tree has produced.
+    led: Option<Epoch>,
+    /// The last leader offered no digest.
+    doubts_digests: bool,
+    /// The difference from such a leader's digests, and when it began, in ms.
+    tolerated: Option<(ZxidDigest, u64)>,
+    /// The suspicion that was logged last.
+    reported: Option<ZxidDigest>,
+}
+
+impl Member {
+    /// Whether this server must not vote, lead or serve until a leader has replaced its tree.
+    pub(super) fn abstains(&self) -> bool {
+        self.data.damaged || self.integrity.outvoted_at.is_some() || self.replica.tree().suspicion().is_some()
+    }
+
+    /// Whether this server's files agree with themselves, but not with other servers. They may then be the only right ones.
+    pub(super) fn is_contradicted(&self) -> bool {
+        let has_conflict = self.integrity.dissent.is_some() || self.integrity.outvoted_at.is_some();
+        has_conflict && self.replica.tree().suspicion().is_none()
+    }
+
+    /// The zxid since which this server's tree is known to differ, while that keeps it out.
+    pub(super) fn differs_since(&self) -> Option<Zxid> {
+        let difference = self.replica.tree().suspicion().or(self.integrity.dissent);
+        difference.map(|at| at.zxid).or(self.integrity.outvoted_at)
+    }
+
+    pub(super) fn own_digest(&self) -> ZxidDigest {
+        let tree = self.replica.tree();
+        ZxidDigest { zxid: tree.last_zxid(), digest: tree.digest() }
+    }
+
+    /// Leaves the current role, and replaces the tree with the one in the files.
+    pub(super) fn reload_tree(&mut self, now: Now, cause: &str, shell: &mut dyn MemberShell) {
+        tracing::error!(zxid = %self.replica.last_zxid(), "{cause}; reloading the tree from this server's files");
+        if matches!(self.phase, Phase::Looking(_)) {
+            // Ends the election. A leader that is stopping answers no votes.
+            self.voting.election.appointed(self.options.me, PeerState::Leading, self.replica.last_zxid());
+        }
+        self.integrity.led = None;
+        self.stop(now, Next::Election, true, self.retry_state.after_election(), shell);
+        self.release_tree();
+    }
+
+    /// Runs on each tick. During a synchronization, the disk may be using the tree.
+    pub(super) fn check_memory(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        let may_reload = is_serving(self.replica.role()) || matches!(self.phase, Phase::Looking(_));
+        if may_reload && self.replica.tree().is_corrupt() {
+            self.reload_tree(now, "data has changed in memory, which may be faulty", shell);
+        }
+    }
+
+    /// Runs before each election.
+    pub(super) fn review_suspicion(&mut self) {
+        self.integrity.dissent = None;
+        self.clear_suspicion_if_shared();
+        let suspicion = self.replica.tree().suspicion();
+        if std::mem::replace(&mut self.integrity.reported, suspicion) != suspicion
+            && let Some(ZxidDigest { zxid: since, .. }) = suspicion
+        {
+            tracing::error!(%since, "this server's tree differs from the digests in its files. It does not vote until a leader has repaired it, so start all other members; see {MANUAL}");
+        }
+    }
+
+    /// Returns whether this server was a suspect, and is none now.
+    fn clear_suspicion_if_shared(&mut self) -> bool {
+        let (me, Some(own)) = (self.options.me, self.replica.tree().suspicion()) else { return false };
+        let shares =
+            |voter: &ServerId| *voter == me || self.voting.connections.difference_of(*voter) == Some(own);
+        let is_alone = self.configs.committed().is_quorum(&[me].into());
+        let has_witness =
+            self.configs.all().flat_map(|config| config.voters()).any(|of| of != me && shares(&of));
+        let is_needed = self
+            .configs
+            .all()
+            .any(|config| !config.is_quorum(&config.voters().filter(|of| !shares(of)).collect()));
+        let is_cleared = is_alone || has_witness && is_needed;
+        if is_cleared {
+            tracing::info!(since = %own.zxid, "the other voters have this server's tree, so the recorded digest is false");
+            self.replica.accept_difference();
+        }
+        is_cleared
+    }
+
+    /// Runs for each notification. Returns `false` if it has ended the election.
+    pub(super) fn note_difference(&mut self, now: Now, from: ServerId, shell: &mut dyn MemberShell) -> bool {
+        let (Phase::Looking(_), Some(theirs)) = (&self.phase, self.voting.connections.difference_of(from))
+        else {
+            return true;
+        };
+        if self.integrity.led == Some(Epoch::of(theirs.zxid)) {
+            self.reload_tree(now, "another server does not match a digest that this one has logged", shell);
+            return false;
+        }
+        if self.clear_suspicion_if_shared() {
+            self.start_election(now, shell);
+        }
+        true
+    }
+
+    /// Steps down if a quorum has another tree than this elected leader.
+    pub(super) fn yield_if_outvoted(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        if matches!(&self.phase, Phase::Leading(leader) if leader.is_outvoted_on_digest()) {
+            let zxid = self.replica.last_zxid();
+            tracing::error!(%zxid, "a quorum has another tree than this server. It does not vote until a leader has repaired it; see {MANUAL}");
+            self.integrity.outvoted_at = Some(zxid);
+            self.stop_for_election(now, shell);
+        }
+    }
+
+    /// Returns this server's digest if its tree is at the zxid of the leader's, and differs.
+    pub(super) fn compare_with_leader(&mut self, offered: Option<ZxidDigest>) -> Option<ZxidDigest> {
+        let own = self.own_digest();
+        if offered == Some(own) {
+            self.replica.accept_difference();
+        }
+        offered.filter(|offered| offered.zxid == own.zxid && *offered != own).map(|_| own)
+    }
+
+    /// Ends a synchronization that has produced another tree than the leader's.
+    pub(super) fn dissent(&mut self, own: ZxidDigest, out: &mut Vec<Output>) {
+        let Phase::Learning(learner) = &mut self.phase else { return };
+        tracing::error!(leader = %learner.leader(), since = %own.zxid, "this server's tree differs from the leader's. It takes the leader's only if a quorum agrees with that; see {MANUAL}");
+        self.integrity.dissent = Some(own);
+        learner.refuse(Reason::Diverged(own.zxid), out);
+    }
+
+    /// Handles a commit after which a learner's tree does not match the leader's digest.
+    pub(super) fn learner_mismatched(
+        &mut self,
+        now: Now,
+        zxid: Zxid,
+        out: &mut Vec<Output>,
+        shell: &mut dyn MemberShell,
+    ) {
+        let Phase::Learning(learner) = &mut self.phase else { return };
+        if learner.leader_digest().is_some() {
+            return self.reload_tree(now, "the tree does not match the leader's digest", shell);
+        }
+        let Some(difference) = self.replica.tree().last_difference() else { return };
+        self.replica.accept_difference();
+        self.integrity.tolerated.take_if(|(earlier, _)| *earlier != difference);
+        let (_, since_ms) = *self.integrity.tolerated.get_or_insert((difference, now.mono_ms));
+        if now.mono_ms >= since_ms + self.options.learner.tick_ms {
+            learner.diverged(zxid, out);
+        }
+    }
+
+    /// Runs between two roles, when the tree has the whole log. Its end may have false digests too, but a tree that was
+    /// rebuilt may have come from damaged files.
+    pub(super) fn tolerate_last_digests(&mut self, is_rebuilt: bool) {
+        if std::mem::take(&mut self.integrity.doubts_digests) && !is_rebuilt {
+            self.replica.accept_difference();
+        }
+    }
+
+    /// Runs when a learner has stored the history of its leader.
+    pub(super) fn tree_confirmed(&mut self) {
+        if let Phase::Learning(learner) = &self.phase {
+            self.integrity =
+                Integrity { doubts_digests: learner.leader_digest().is_none(), ..Integrity::default() };
+            self.replica.accept_difference();
+        }
+    }
+
+    pub(super) fn began_to_lead(&mut self, epoch: Epoch) {
+        debug_assert!(!self.abstains(), "a suspect leads");
+        self.integrity = Integrity { led: Some(epoch), ..Integrity::default() };
+    }
+}

@@ -1,0 +1,130 @@
+//! The offer of the extension packets. A member appends it to the data of its FOLLOWERINFO, OBSERVERINFO, LEADERINFO or SNAP,
+//! where Apache ignores it.
+//!
+//! ```text
+//! "ZKRS" | count i32 | gaps (previous i64, first i64, checksum i32) | their times i64 | version i32 | zxid i64, digest i64
+//! ```
+//!
+//! Release 0.1.2 ends before the times, and 0.1.3 before the version. Both omit a count of 0. Later versions may append fields.
+
+use bytes::BytesMut;
+use zk_proto::jute::Writer;
+use zk_proto::{Reader, Zxid};
+
+use super::QuorumPacket;
+use super::packet::{kind, put_data};
+use crate::model::epoch_gap::EpochGap;
+use crate::model::zxid_digest::ZxidDigest;
+
+const MAGIC: &[u8; 4] = b"ZKRS";
+
+/// The extensions that a server understands. Each version includes the earlier ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum OfferVersion {
+    /// Releases 0.1.2 and 0.1.3.
+    Unnumbered = 0,
+    /// Since 0.1.4: digests, and packet types of their own for progress and for a history that is too large.
+    Digests = 1,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Offer {
+    pub(crate) version: OfferVersion,
+    /// The epoch changes in a leader's history.
+    pub(crate) gaps: Vec<EpochGap>,
+    /// A leader's digest at the start of its epoch, or the one with which a learner contradicts the leader.
+    pub(crate) digest: Option<ZxidDigest>,
+}
+
+impl Offer {
+    pub(crate) fn new(gaps: Vec<EpochGap>, digest: Option<ZxidDigest>) -> Self {
+        Offer { version: OfferVersion::Digests, gaps, digest }
+    }
+
+    /// The offer in a handshake packet, if it has one.
+    pub(crate) fn of(packet: &QuorumPacket) -> Option<Self> {
+        let standard_bytes = match packet.kind {
+            kind::FOLLOWER_INFO | kind::OBSERVER_INFO => 8 + 4 + 8,
+            kind::LEADER_INFO => 4,
+            kind::SNAP => 0,
+            _ => return None,
+        };
+        let data = packet.data_from(standard_bytes);
+        let mut r = Reader::new(data.strip_prefix(MAGIC)?);
+        let count = r.i32().unwrap_or(0);
+        let mut gaps: Vec<_> = (0..count)
+            .map_while(|_| {
+                Some(EpochGap {
+                    previous: Zxid(r.i64().ok()?),
+                    first: Zxid(r.i64().ok()?),
+                    checksum: r.i32().ok()? as u32,
+                    time_ms: 0,
+                })
+            })
+            .collect();
+        gaps.iter_mut().for_each(|gap| gap.time_ms = r.i64().unwrap_or(0));
+        let version = if r.i32().unwrap_or(0) > 0 { OfferVersion::Digests } else { OfferVersion::Unnumbered };
+        Some(Offer { version, gaps, digest: ZxidDigest::read(&mut r) })
+    }
+
+    /// Appends an encoded handshake packet with this offer.
+    pub(crate) fn append_with(&self, handshake: &[u8], out: &mut Vec<u8>) {
+        let mut offer = MAGIC.to_vec();
+        offer.put_len(self.gaps.len());
+        for gap in &self.gaps {
+            offer.put_long(gap.previous.0);
+            offer.put_long(gap.first.0);
+            offer.put_int(gap.checksum as i32);
+        }
+        self.gaps.iter().for_each(|gap| offer.put_long(gap.time_ms));
+        offer.put_int(self.version as i32);
+        self.digest.iter().for_each(|digest| digest.encode(&mut offer));
+        if let Ok(Some(packet)) = QuorumPacket::decode(&mut BytesMut::from(handshake), usize::MAX) {
+            put_data(out, packet.kind, packet.zxid, &packet.data_from(0), &offer);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::zab::wire::{LearnerInfo, ToLeader, ToLearner};
+    use crate::engine::zab::{Epoch, ServerId};
+
+    fn packet(encode: impl FnOnce(&mut Vec<u8>)) -> QuorumPacket {
+        let mut bytes = Vec::new();
+        encode(&mut bytes);
+        QuorumPacket::decode(&mut bytes.as_slice().into(), 1024).unwrap().unwrap()
+    }
+
+    #[test]
+    fn the_offer_of_each_release_is_a_prefix_of_the_next() {
+        let gap =
+            |epoch, time_ms| EpochGap { first: Zxid::new(epoch, 1), previous: Zxid(5), checksum: 7, time_ms };
+        let mut info = Vec::new();
+        put_data(&mut info, kind::LEADER_INFO, 0, &[0; 4], &[]);
+        let offer =
+            Offer::new(vec![gap(2, 20), gap(3, 30)], Some(ZxidDigest { zxid: Zxid(9), digest: u64::MAX }));
+        let data = packet(|out| offer.append_with(&info, out)).data_from(0);
+        let without = |bytes: usize| {
+            Offer::of(&packet(|out| put_data(out, kind::LEADER_INFO, 0, &data[..data.len() - bytes], &[])))
+        };
+        let older = |gaps| Some(Offer { version: OfferVersion::Unnumbered, gaps, digest: None });
+        assert_eq!(without(20), older(offer.gaps.clone()));
+        assert_eq!(without(20 + 16), older(vec![gap(2, 0), gap(3, 0)]));
+        assert_eq!(without(data.len() - 8), older(Vec::new()));
+        assert_eq!(without(0), Some(offer));
+    }
+
+    #[test]
+    fn an_offer_does_not_change_the_meaning_of_a_handshake_packet() {
+        let hello = ToLeader::FollowerInfo(LearnerInfo::new(Epoch(3), ServerId(2), 7));
+        let plain = packet(|out| hello.encode(out));
+        let (mut bytes, offer) = (Vec::new(), Offer::new(Vec::new(), None));
+        plain.encode(&mut bytes);
+        let offered = packet(|out| offer.append_with(&bytes, out));
+        assert_eq!([Offer::of(&offered), Offer::of(&plain)], [Some(offer), None]);
+        assert_eq!(ToLeader::try_from(offered), Ok(hello));
+        assert_eq!(Offer::of(&packet(|out| ToLearner::LeaderInfo { epoch: Epoch(4) }.encode(out))), None);
+    }
+}
