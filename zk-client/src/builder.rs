@@ -129,7 +129,8 @@ impl ConnectBuilder {
     }
 
     /// Sets the backoff between passes over the server list. Default: 100 ms doubling up to 5 s, with 50%
-    /// jitter and no attempt limit. The client closes when a limited policy is exhausted.
+    /// jitter and no attempt limit. The client closes when a limited policy is exhausted. Without a limit on the attempts,
+    /// a client that has a session waits for at most an eighth of its timeout.
     pub fn reconnect(mut self, policy: RetryPolicy) -> Self {
         self.config.reconnect = policy;
         self

@@ -32,7 +32,7 @@ const SYNC_WATERMARK: &str = "/data/version-2/.zk-synced";
 const SECTOR: usize = 512;
 
 impl Node {
-    fn has_saved_config(&self, version: Zxid) -> bool {
+    pub(super) fn has_saved_config(&self, version: Zxid) -> bool {
         let text = self.disk.content(Path::new(CONFIG)).unwrap_or_default();
         Ensemble::parse(&String::from_utf8_lossy(&text)).is_ok_and(|saved| saved.version == version.0)
     }

@@ -498,7 +498,9 @@ impl Simulation {
         if self.inconclusive {
             return Ok(());
         }
-        if self.counts.writes == before {
+        if self.counts.writes == before && self.silent_damage_leaves_no_quorum() {
+            return Ok(());
+        } else if self.counts.writes == before {
             return Err(Violation(format!(
                 "no write succeeded in {} s without faults\n{}",
                 self.params.healing_us / SECOND,

@@ -169,7 +169,7 @@ impl Simulation {
     }
 
     /// Removes the last transactions of an epoch from a server's log, and the links that would reveal that. It stops the
-    /// server. Returns `false`, and changes nothing, unless the loss changes the tree and only a digest shows it.
+    /// server. Returns `false`, and changes nothing, unless the loss changes the tree and only a later digest shows it.
     pub fn lose_end_of_epoch(&mut self, server: usize) -> bool {
         let node = server - 1;
         let disk = self.nodes[node].disk.after_kill();
@@ -199,7 +199,9 @@ impl Simulation {
         lose(&disk);
         let is_silent = recover_copy(&disk).zip(intact).is_some_and(|(damaged, intact)| {
             let is_as_long = damaged.last_zxid() == intact.last_zxid();
-            is_as_long && damaged.digest() != intact.digest() && damaged.digest_mismatches() > 0
+            is_as_long
+                && damaged.digest() != intact.digest()
+                && damaged.digest_mismatches() > intact.digest_mismatches()
         });
         if is_silent {
             self.crash(node, Crash::Kill);
@@ -267,6 +269,18 @@ impl Simulation {
                 self.crash_and_restart(node, Crash::Kill, MS);
             }
         }
+    }
+
+    /// Whether a change of members has left the damaged servers necessary for a quorum, so that only an operator can help.
+    /// The previous configuration counts while a voter has no record that the change was committed.
+    pub(super) fn silent_damage_leaves_no_quorum(&self) -> bool {
+        let (version, active) = self.checker.active_config();
+        let is_known = |node: NodeId| !active.is_voter(node) || self.nodes[node].has_saved_config(version);
+        let is_in_progress = version > Zxid::ZERO && !(0..self.nodes.len()).all(is_known);
+        let mut configs = self.possibly_active_configs();
+        configs.extend(is_in_progress.then(|| self.checker.config_before(version).1));
+        let has_data = |node: NodeId| !self.nodes[node].damaged && !self.nodes[node].has_corruption();
+        self.counts.silent_damages > 0 && !configs.iter().all(|config| config.is_quorum(has_data))
     }
 
     fn true_digest(&self, zxid: Zxid) -> Option<u64> {

@@ -296,14 +296,18 @@ fn flapping_delay(shared: &Shared, was_stable: bool) -> Option<Duration> {
     })
 }
 
-/// A client cannot afford to back off while its session runs out, and a holder least of all. `None` if nothing is at stake, or
+/// A client cannot afford to back off while its session runs out, and a holder least of all. `None` without a session, or if
 /// the application has limited its attempts.
 fn longest_delay(shared: &Shared) -> Option<Duration> {
     shared.with(|session| {
-        let left =
-            session.time_left(Instant::now()).filter(|_| shared.config.reconnect.max_attempts.is_none())?;
-        let of_holder = session.shortest_timeout() / 64;
-        Some(if session.is_holding() { of_holder } else { of_holder.max(left / 8) })
+        let is_at_stake = session.id() != SessionId::NONE && shared.config.reconnect.max_attempts.is_none();
+        let timeout = session.shortest_timeout();
+        is_at_stake.then(|| match session.time_left(Instant::now()) {
+            Some(_) if session.is_holding() => timeout / 64,
+            Some(left) => (timeout / 64).max(left / 8),
+            // After an outage, the servers give every session its whole timeout again.
+            None => timeout / 8,
+        })
     })
 }
 

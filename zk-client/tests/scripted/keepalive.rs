@@ -121,6 +121,21 @@ async fn exhausting_the_reconnect_policy_closes_the_client() {
     assert!(matches!(zk.connected().await, Err(Error::Closed)));
 }
 
+/// Servers that return from an outage give the session one more timeout.
+#[tokio::test(start_paused = true)]
+async fn a_client_with_a_session_keeps_retrying_often_after_its_timeout() {
+    let (builder, mut listener) = script();
+    let _zk = builder
+        .reconnect(RetryPolicy { max: 10 * SESSION_TIMEOUT, ..RetryPolicy::default() })
+        .lazy()
+        .unwrap();
+    listener.accept().await.accept_new_session(SESSION).await;
+    let start = Instant::now();
+    while start.elapsed() < 2 * SESSION_TIMEOUT {
+        drop(timeout(SESSION_TIMEOUT / 4, listener.accept()).await.expect("the client waits too long"));
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn close_waits_for_requests_in_flight() {
     let (zk, mut peer, _listener) = connected().await;

@@ -5,7 +5,7 @@
 //! | The running tree fails a check. | The member reloads it from its files. |
 //! | The tree from the files differs from their last digest. | The member is a *suspect*. It abstains, like a damaged one, until an established leader has replaced its tree. |
 //! | So many voters have the same difference that the others are no quorum. | The digest is false, and those voters are cleared. Each has derived that difference from its own files. |
-//! | A learner's tree differs from that of its elected leader. | It does not count for that leader, and gets its snapshot only once others have established it. |
+//! | A learner's tree differs from that of its elected leader, also after a reload. | It does not count for that leader, and gets its snapshot only once others have established it. |
 //! | A quorum of such learners has the same digest. | The leader is outvoted, and abstains like a suspect. |
 //!
 //! Apache's leaders, and ours before 0.1.4, offer no digest to compare, and Apache's log false ones. Under them, a learner
@@ -24,6 +24,8 @@ const MANUAL: &str = "docs/operating/recovery.md#a-tree-that-differs";
 pub(super) struct Integrity {
     /// The digest with which this server has contradicted its leader, until the next election.
     pub dissent: Option<ZxidDigest>,
+    /// A synchronization has failed, and the tree was reloaded for another.
+    has_reloaded: bool,
     /// The zxid at which a quorum has contradicted this server.
     pub outvoted_at: Option<Zxid>,
     /// The last epoch whose digests this tree has produced.
@@ -61,13 +63,21 @@ impl Member {
 
     /// Leaves the current role, and replaces the tree with the one in the files.
     pub(super) fn reload_tree(&mut self, now: Now, cause: &str, shell: &mut dyn MemberShell) {
-        tracing::error!(zxid = %self.replica.last_zxid(), "{cause}; reloading the tree from this server's files");
-        if matches!(self.phase, Phase::Looking(_)) {
-            // Ends the election. A leader that is stopping answers no votes.
-            self.voting.election.appointed(self.options.me, PeerState::Leading, self.replica.last_zxid());
-        }
+        tracing::error!(zxid = %self.replica.last_zxid(), "{cause}; reloading the tree from this server's files. See {MANUAL}");
+        let next = match &self.phase {
+            // The leader may be waiting for this server.
+            Phase::Learning(learner) if !learner.is_established() => {
+                Next::Become(self.configs.learner_state(self.options.me), learner.leader())
+            }
+            Phase::Looking(_) => {
+                // Ends the election. A leader that is stopping answers no votes.
+                self.voting.election.appointed(self.options.me, PeerState::Leading, self.replica.last_zxid());
+                Next::Election
+            }
+            _ => Next::Election,
+        };
         self.integrity.led = None;
-        self.stop(now, Next::Election, true, self.retry_state.after_election(), shell);
+        self.stop(now, next, true, self.retry_state.after_election(), shell);
         self.release_tree();
     }
 
@@ -130,10 +140,12 @@ impl Member {
     /// Steps down if a quorum has another tree than this elected leader.
     pub(super) fn yield_if_outvoted(&mut self, now: Now, shell: &mut dyn MemberShell) {
         if matches!(&self.phase, Phase::Leading(leader) if leader.is_outvoted_on_digest()) {
-            let zxid = self.replica.last_zxid();
-            tracing::error!(%zxid, "a quorum has another tree than this server. It does not vote until a leader has repaired it; see {MANUAL}");
-            self.integrity.outvoted_at = Some(zxid);
-            self.stop_for_election(now, shell);
+            self.integrity.outvoted_at = Some(self.replica.last_zxid());
+            self.reload_tree(
+                now,
+                "a quorum has another tree, so this server does not vote until a leader has repaired it",
+                shell,
+            );
         }
     }
 
@@ -147,7 +159,16 @@ impl Member {
     }
 
     /// Ends a synchronization that has produced another tree than the leader's.
-    pub(super) fn dissent(&mut self, own: ZxidDigest, out: &mut Vec<Output>) {
+    pub(super) fn dissent(
+        &mut self,
+        now: Now,
+        own: ZxidDigest,
+        out: &mut Vec<Output>,
+        shell: &mut dyn MemberShell,
+    ) {
+        if !std::mem::replace(&mut self.integrity.has_reloaded, true) {
+            return self.reload_tree(now, "the tree differs from the leader's", shell);
+        }
         let Phase::Learning(learner) = &mut self.phase else { return };
         tracing::error!(leader = %learner.leader(), since = %own.zxid, "this server's tree differs from the leader's. It takes the leader's only if a quorum agrees with that; see {MANUAL}");
         self.integrity.dissent = Some(own);

@@ -262,7 +262,9 @@ impl Member {
                         Ok(_) if needs_room && storage.is_none() => {
                             self.step_aside(now, Lack::Disk(bytes), &mut more)
                         }
-                        Ok(Some(own)) if learner.leader_digest().is_some() => self.dissent(own, &mut more),
+                        Ok(Some(own)) if learner.leader_digest().is_some() => {
+                            self.dissent(now, own, &mut more, shell)
+                        }
                         Ok(difference) => {
                             self.aside.cause.take_if(|_| needs_room);
                             learner.staged(
@@ -465,7 +467,11 @@ impl Member {
             self.replica.commit(txn.zxid, shell);
             dissent = dissent.or_else(|| self.compare_with_leader(offered));
         }
-        Ok(dissent.or(self.replica.tree().suspicion()))
+        // A leader's own digests are exact, unless its memory is faulty, which only its snapshot reveals.
+        let tree = self.replica.tree();
+        let is_leaders =
+            |at: &ZxidDigest| tree.differs() && offered.is_some_and(|start| at.zxid > start.zxid);
+        Ok(dissent.or(tree.suspicion()).or(tree.last_difference().filter(is_leaders)))
     }
 }
 

@@ -19,7 +19,7 @@ impl Rig {
     pub(super) fn extension(&mut self, sid: i64, extension: &LearnerExtension) {
         self.leader.links.get_mut(&conn(sid)).unwrap().extended = true;
         let mut bytes = Vec::new();
-        extension.encode(&mut bytes);
+        extension.encode(crate::engine::zab::wire::OfferVersion::Digests, &mut bytes);
         let packet = QuorumPacket::decode(&mut BytesMut::from(&bytes[..]), 1 << 20).unwrap().unwrap();
         self.step(|leader, now, _, out| assert!(leader.extension(now, conn(sid), packet, out).is_ok()));
     }
