@@ -49,9 +49,13 @@ def stop_when_equal(ensemble: Ensemble) -> None:
     ensemble.kill()
 
 
+def take_snapshot(server: Server) -> None:
+    zk(0, "snapshot", "--connect", f"127.0.0.1:{server.port}", "--auth", "digest:super:test")
+
+
 def change_value(ensemble: Ensemble) -> None:
     """Changes one bit in a snapshot and corrects the checksums, as bad memory would have."""
-    zk(0, "snapshot", "--connect", f"127.0.0.1:{ensemble[3].port}", "--auth", "digest:super:test")
+    take_snapshot(ensemble[3])
     stop_when_equal(ensemble)
     snapshot = files(ensemble[3], "snapshot")[-1]
     content = bytearray(snapshot.read_bytes())
@@ -78,9 +82,8 @@ def damaged_ensemble(name: str, damage: Callable[[Ensemble], None]) -> Ensemble:
     ENSEMBLES.append(ensemble)
     ensemble.start()
     call(ensemble[1], wire.create("/first"))
-    # Each start begins a new log.
-    stop_when_equal(ensemble)
-    ensemble.start()
+    # This begins a new log.
+    take_snapshot(ensemble[3])
     call(ensemble[1], wire.create("/value", VALUE))
     damage(ensemble)
     return ensemble
