@@ -8,6 +8,7 @@ import shutil
 import struct
 import subprocess
 import sys
+import time
 import zlib
 from collections.abc import Callable
 from pathlib import Path
@@ -53,17 +54,28 @@ def take_snapshot(server: Server) -> None:
     zk(0, "snapshot", "--connect", f"127.0.0.1:{server.port}", "--auth", "digest:super:test")
 
 
-def change_value(ensemble: Ensemble) -> None:
-    """Changes one bit in a snapshot and corrects the checksums, as bad memory would have."""
-    take_snapshot(ensemble[3])
-    stop_when_equal(ensemble)
-    snapshot = files(ensemble[3], "snapshot")[-1]
+def write_many(ensemble: Ensemble) -> None:
+    """Writes one at a time, so that each of Apache's snapshots is complete before the next is due."""
+    session = wire.Session(ensemble[1].port, 120_000)
+    for _ in range(100):
+        session.call([wire.set_data("/", "")])
+
+
+def flip_in_snapshot(server: Server) -> Path:
+    """Changes one bit in the newest snapshot and corrects the checksums, as bad memory would have."""
+    snapshot = files(server, "snapshot")[-1]
     content = bytearray(snapshot.read_bytes())
     content[content.index(VALUE.encode())] ^= 1
     for at in (len(content) - distance for distance in SEALS):
         content[at:at + 8] = struct.pack(">q", zlib.adler32(content[:at]))
     snapshot.write_bytes(content)
-    zk(3, "verify", snapshot)
+    return snapshot
+
+
+def change_value(ensemble: Ensemble) -> None:
+    take_snapshot(ensemble[3])
+    stop_when_equal(ensemble)
+    zk(3, "verify", flip_in_snapshot(ensemble[3]))
 
 
 def remove_log(ensemble: Ensemble) -> None:
@@ -105,14 +117,15 @@ def require_no_alarm(ensemble: Ensemble) -> None:
 def repair(damage: Callable[[Ensemble], None]) -> None:
     """With one intact member nobody serves, and both commands name the damaged one. With two, it is repaired."""
     ensemble = damaged_ensemble(damage.__name__, damage)
-    zk(3, "verify", f"{ensemble[3].directory}/data")
+    if "ends at zxid 0x" not in zk(3, "verify", f"{ensemble[3].directory}/data"):
+        raise Failed("zk verify does not name the zxid")
     ensemble[3].start()
     ensemble[2].start()
     verdict = f"127.0.0.1:{ensemble[3].port} stays out, because its tree has differed since zxid 0x"
     until(20, "server 3 stays out", lambda: "tree_differs" in ensemble[3].word("srvr"))
     for command in ("status", "doctor"):
         output = zk(69, command, "--connect", ensemble.hosts(), "--connect-timeout", "2s")
-        if verdict not in output or "--ignore-digests" not in output:
+        if verdict not in output or "`zk verify DIR`" not in output:
             raise Failed(f"zk {command} gives no verdict: {output}")
     ensemble[1].start()
     require_value(ensemble)
@@ -128,7 +141,8 @@ def override() -> None:
     backup = f"{ensemble.directory}/backup"
     source = ("--offline", "--config", f"{ensemble[3].directory}/zoo.cfg")
     zk(3, "backup", backup, *source)
-    zk(0, "backup", backup, *source, "--ignore-digests")
+    if "may be damaged" not in zk(0, "backup", backup, *source, "--ignore-digests"):
+        raise Failed("zk backup does not warn")
     for server in ensemble.servers:
         shutil.rmtree(f"{server.directory}/data/version-2")
         zk(0, "restore", backup, "--config", f"{server.directory}/zoo.cfg")
@@ -155,6 +169,8 @@ def false_digests(apache: str) -> None:
 
     session = wire.Session(ensemble[1].port, 120_000)
     session.call([container("/a"), *(wire.create(f"/a/{number}") for number in range(6))])
+    time.sleep(2 * ensemble.tick)
+    session.call([container("/later")])
     for request in (wire.create("/value", VALUE), wire.get("/value")):
         session.call([request])
     until(10, "the digests were false", lambda: ensemble[1].monitor("zk_digest_mismatches_count") != "0")
@@ -167,6 +183,43 @@ def false_digests(apache: str) -> None:
     ensemble[2].start()
     require_value(ensemble)
     require_no_alarm(ensemble)
+    ensemble.kill()
+
+
+def migrate_from_damaged_leader(apache: str, is_rolling: bool) -> None:
+    """Apache's followers keep the right value under a damaged leader, whose digests then fill their logs."""
+    # The members take their snapshots at different zxids.
+    ensemble = Ensemble(f"migration-{is_rolling}", [apache] * 3, ["snapCount=40"])
+    ENSEMBLES.append(ensemble)
+    ensemble.start()
+    call(ensemble[1], wire.create("/value", VALUE))
+    write_many(ensemble)
+    stop_when_equal(ensemble)
+    flip_in_snapshot(ensemble[3])
+    ensemble[3].start()
+    until(30, "server 3 has started", lambda: ensemble[3].word("ruok"))
+    ensemble[1].start()
+    ensemble[2].start()
+    if ensemble.settle() is not ensemble[3]:
+        raise Failed("the damaged server does not lead")
+    write_many(ensemble)
+    if is_rolling:
+        ensemble[1].kill()
+        ensemble[1].kind = "ours"
+        ensemble[1].start()
+        ensemble.settle()
+        if not list(Path(ensemble[1].directory, "data").glob("set-aside-*")):
+            raise Failed("the right data was replaced without a copy")
+    else:
+        # Its log ends a little earlier.
+        ensemble[1].kill()
+        call(ensemble[2], wire.create("/last"))
+        ensemble.kill()
+        for server in ensemble.servers:
+            server.kind = "ours"
+            server.start()
+        require_value(ensemble)
+    ensemble.kill()
 
 
 ENSEMBLES: list[Ensemble] = []
@@ -178,6 +231,8 @@ def main() -> None:
         repair(remove_log)
         override()
         false_digests(sys.argv[1])
+        for is_rolling in (False, True):
+            migrate_from_damaged_leader(sys.argv[1], is_rolling)
     finally:
         for ensemble in ENSEMBLES:
             ensemble.kill()

@@ -59,7 +59,7 @@ fn the_snapshot_of_a_leader_that_is_never_established_is_replaced_without_an_ala
         sim.wait_until_converged()?;
         log_on_leader_only_then_kill_all(sim, 5, &[1, 2, 3, 4], &create("/uncommitted"))?;
         // Servers 2 and 3 accept the epoch, and then hear no more. Only server 1 is synchronized.
-        sim.corrupt_history(1);
+        sim.lose_volume(1);
         sim.power_on(&[1, 2, 3, 5])?;
         [2, 3].into_iter().for_each(|server| sim.set_sync_time_ms(server, 500));
         sim.wait_ms(700)?;

@@ -55,9 +55,8 @@ impl Absence {
                  see docs/operating/recovery.md#a-member-that-is-too-small"
             }
             Self::TreeDiffers(_) => {
-                "start all other members, and their leader repairs it. If they elect none, choose a member's data, save it with \
-                 `zk backup FILE --offline --ignore-digests --config zoo.cfg`, and restore that on all; \
-                 see docs/operating/recovery.md#a-tree-that-differs"
+                "start all other members, and their leader repairs it. If they elect none, stop all members, wipe nothing, and run \
+                 `zk verify DIR` on each to choose the data to keep; see docs/operating/recovery.md#a-tree-that-differs"
             }
         }
     }

@@ -109,6 +109,11 @@ fn read_directories(args: &BackupArgs) -> Result<Tree> {
         let load = if args.ignore_digests { backup::load_dirs_ignoring_digests } else { backup::load_dirs };
         let (tree, warnings) = load(&source.dirs).map_err(corrupt)?;
         warnings.iter().for_each(|warning| output::note(&warning.to_string()));
+        if args.ignore_digests && tree.digest_mismatches() > 0 {
+            output::note(
+                "this tree may be damaged, and its backup will not show that; prefer a member that `zk verify` accepts",
+            );
+        }
         return Ok(tree);
     }
     let committed = source.confirm_with_ensemble(args.timeout)?;

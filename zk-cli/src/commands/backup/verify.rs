@@ -54,6 +54,11 @@ fn verify(path: &Path, log_dir: Option<&Path>) -> Result<(Report, Vec<String>)> 
         let dirs = backup::open_dirs(path, log_dir)?;
         let no_logs = (!has_logs(&dirs)?).then(|| NO_LOGS.to_owned());
         let (tree, warnings) = match backup::verify_dirs(&dirs) {
+            // The operator needs the zxid to choose among several directories.
+            Err(error @ backup::BackupError::DigestMismatch) => {
+                let last = backup::load_dirs_ignoring_digests(&dirs)?.0.last_zxid();
+                return Err(format!("the history ends at zxid {last}, but {error}").into());
+            }
             verified if no_logs.is_some() && log_dir.is_none() => verified.context(NO_LOGS)?,
             verified => verified?,
         };

@@ -4,21 +4,25 @@
 //! |---|---|
 //! | The running tree fails a check. | The member reloads it from its files. |
 //! | The tree from the files differs from their last digest. | The member is a *suspect*. It abstains, like a damaged one, until an established leader has replaced its tree. |
-//! | So many voters have the same difference that the others are no quorum. | The digest is false, and those voters are cleared. Each has derived that difference from its own files. |
+//! | So many voters have a suspect's tree that the others are no quorum. | The recorded digest counts as false, and the suspect is cleared. Each has derived that tree from its own files. |
 //! | A learner's tree differs from that of its elected leader, also after a reload. | It does not count for that leader, and gets its snapshot only once others have established it. |
 //! | A quorum of such learners has the same digest. | The leader is outvoted, and abstains like a suspect. |
 //!
 //! Apache's leaders, and ours before 0.1.4, offer no digest to compare, and Apache's log false ones. Under them, a learner
-//! tolerates a mismatch for a tick, and then takes the leader's tree.
+//! tolerates mismatches for a while, and then takes the leader's tree.
 
 use zk_proto::Zxid;
 
 use super::{Member, MemberShell, Next, Now, Phase, is_serving};
 use crate::engine::zab::learner::{Output, Reason};
 use crate::engine::zab::{Epoch, PeerState, ServerId};
-use crate::model::zxid_digest::ZxidDigest;
+use crate::model::zxid_digest::{DigestReport, ZxidDigest};
 
 const MANUAL: &str = "docs/operating/recovery.md#a-tree-that-differs";
+
+/// Apache's false digests last until its leader has no write outstanding. A learner tolerates this many, and any number
+/// within a tick.
+const FALSE_DIGESTS_MAX: usize = 32;
 
 #[derive(Debug, Default)]
 pub(super) struct Integrity {
@@ -44,10 +48,13 @@ impl Member {
         self.data.damaged || self.integrity.outvoted_at.is_some() || self.replica.tree().suspicion().is_some()
     }
 
-    /// Whether this server's files agree with themselves, but not with other servers. They may then be the only right ones.
-    pub(super) fn is_contradicted(&self) -> bool {
-        let has_conflict = self.integrity.dissent.is_some() || self.integrity.outvoted_at.is_some();
-        has_conflict && self.replica.tree().suspicion().is_none()
+    /// Whether this server may be right, although a leader is about to replace its tree. Either its files agree with
+    /// themselves, or nobody has verified the leader's.
+    pub(super) fn may_be_overruled_wrongly(&self) -> bool {
+        match self.replica.tree().suspicion() {
+            Some(_) => matches!(&self.phase, Phase::Learning(learner) if learner.leader_digest().is_none()),
+            None => self.integrity.dissent.is_some() || self.integrity.outvoted_at.is_some(),
+        }
     }
 
     /// The zxid since which this server's tree is known to differ, while that keeps it out.
@@ -56,9 +63,11 @@ impl Member {
         difference.map(|at| at.zxid).or(self.integrity.outvoted_at)
     }
 
-    pub(super) fn own_digest(&self) -> ZxidDigest {
+    /// What a notification to `server` says of this tree. It says nothing unless one of the two trees has differed.
+    pub(super) fn digest_report_for(&self, server: ServerId) -> Option<DigestReport> {
+        let is_asked = self.voting.connections.report_of(server).is_some_and(|of| !of.mismatches.is_empty());
         let tree = self.replica.tree();
-        ZxidDigest { zxid: tree.last_zxid(), digest: tree.digest() }
+        (is_asked || tree.last_difference().is_some()).then(|| tree.digest_report())
     }
 
     /// Leaves the current role, and replaces the tree with the one in the files.
@@ -103,9 +112,11 @@ impl Member {
 
     /// Returns whether this server was a suspect, and is none now.
     fn clear_suspicion_if_shared(&mut self) -> bool {
-        let (me, Some(own)) = (self.options.me, self.replica.tree().suspicion()) else { return false };
-        let shares =
-            |voter: &ServerId| *voter == me || self.voting.connections.difference_of(*voter) == Some(own);
+        let Some(ZxidDigest { zxid: since, .. }) = self.replica.tree().suspicion() else { return false };
+        let (me, own) = (self.options.me, self.replica.tree().digest_report());
+        let shares = |voter: &ServerId| {
+            *voter == me || self.voting.connections.report_of(*voter).is_some_and(|of| of.agrees_with(&own))
+        };
         let is_alone = self.configs.committed().is_quorum(&[me].into());
         let has_witness =
             self.configs.all().flat_map(|config| config.voters()).any(|of| of != me && shares(&of));
@@ -115,7 +126,7 @@ impl Member {
             .any(|config| !config.is_quorum(&config.voters().filter(|of| !shares(of)).collect()));
         let is_cleared = is_alone || has_witness && is_needed;
         if is_cleared {
-            tracing::info!(since = %own.zxid, "the other voters have this server's tree, so the recorded digest is false");
+            tracing::warn!(%since, "enough voters have this server's tree, so it counts as right although the recorded digests differ");
             self.replica.accept_difference();
         }
         is_cleared
@@ -123,11 +134,10 @@ impl Member {
 
     /// Runs for each notification. Returns `false` if it has ended the election.
     pub(super) fn note_difference(&mut self, now: Now, from: ServerId, shell: &mut dyn MemberShell) -> bool {
-        let (Phase::Looking(_), Some(theirs)) = (&self.phase, self.voting.connections.difference_of(from))
-        else {
+        let (Phase::Looking(_), Some(theirs)) = (&self.phase, self.voting.connections.report_of(from)) else {
             return true;
         };
-        if self.integrity.led == Some(Epoch::of(theirs.zxid)) {
+        if theirs.mismatches.first().is_some_and(|at| self.integrity.led == Some(Epoch::of(at.zxid))) {
             self.reload_tree(now, "another server does not match a digest that this one has logged", shell);
             return false;
         }
@@ -151,7 +161,7 @@ impl Member {
 
     /// Returns this server's digest if its tree is at the zxid of the leader's, and differs.
     pub(super) fn compare_with_leader(&mut self, offered: Option<ZxidDigest>) -> Option<ZxidDigest> {
-        let own = self.own_digest();
+        let own = self.replica.tree().current_digest();
         if offered == Some(own) {
             self.replica.accept_difference();
         }
@@ -191,7 +201,9 @@ impl Member {
         self.replica.accept_difference();
         self.integrity.tolerated.take_if(|(earlier, _)| *earlier != difference);
         let (_, since_ms) = *self.integrity.tolerated.get_or_insert((difference, now.mono_ms));
-        if now.mono_ms >= since_ms + self.options.learner.tick_ms {
+        if now.mono_ms >= since_ms + self.options.learner.tick_ms
+            && self.replica.tree().consecutive_mismatches() > FALSE_DIGESTS_MAX
+        {
             learner.diverged(zxid, out);
         }
     }
@@ -202,6 +214,7 @@ impl Member {
         if std::mem::take(&mut self.integrity.doubts_digests) && !is_rebuilt {
             self.replica.accept_difference();
         }
+        self.clear_suspicion_if_shared();
     }
 
     /// Runs when a learner has stored the history of its leader.

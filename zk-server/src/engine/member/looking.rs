@@ -134,8 +134,10 @@ impl Member {
         for output in out {
             match output {
                 election::Output::Send { to, notification } => {
-                    self.voting.connections.set_difference(self.replica.tree().last_difference());
-                    self.drive_connections(now, shell, |table, out| table.send(to, &notification, out));
+                    let report = self.digest_report_for(to);
+                    self.drive_connections(now, shell, |table, out| {
+                        table.send_with(to, &notification, report.as_ref(), out)
+                    });
                 }
                 election::Output::Decided { leader, state } => {
                     self.voting.connections.forget_votes();

@@ -12,6 +12,7 @@ use super::Member;
 use crate::engine::tree::{NodeStat, Tree};
 use crate::engine::zab::ServerId;
 use crate::model::epoch_gap::EpochGap;
+use crate::model::zxid_digest::ZxidDigest;
 
 /// Number of recently changed nodes that are compared.
 const SAMPLES_MAX: usize = 256;
@@ -22,8 +23,8 @@ pub(super) struct CommittedState {
     last: Zxid,
     /// Nodes that have not changed after `last`.
     samples: Vec<(String, NodeStat)>,
-    /// Other servers have another tree, although this one matches its own history.
-    is_contradicted: bool,
+    /// The digest of a tree that is in doubt, but may be the right one.
+    overruled: Option<ZxidDigest>,
 }
 
 impl CommittedState {
@@ -32,7 +33,7 @@ impl CommittedState {
         let count = if tree.suspicion().is_some() { 0 } else { SAMPLES_MAX };
         let nodes = tree.last_changed(last, count).map(|node| (tree.path(node), tree.node_stat(node)));
         let samples = nodes.filter(|(path, _)| path != "/zookeeper/config").collect();
-        CommittedState { last, samples, is_contradicted: false }
+        CommittedState { last, samples, overruled: None }
     }
 
     /// Whether the history of `tree`, which has these gaps, provably lacks a part of this state.
@@ -85,15 +86,18 @@ impl Member {
     pub(super) fn remember_committed_state(&mut self) {
         let committed = self.progress.committed().min(self.replica.last_zxid());
         let last = self.history.at_or_before(committed).unwrap_or(committed);
-        let is_contradicted = self.is_contradicted();
+        let overruled = self.may_be_overruled_wrongly().then(|| self.replica.tree().current_digest());
         self.data.replaced = (!self.data.damaged)
-            .then(|| CommittedState { is_contradicted, ..CommittedState::of(&self.replica.tree(), last) });
+            .then(|| CommittedState { overruled, ..CommittedState::of(&self.replica.tree(), last) });
     }
 
     /// Whether installing the tree, which came from a leader with these gaps, may lose committed transactions.
     pub(super) fn loses_commits(&mut self, gaps: &[EpochGap], has_diverged: bool) -> bool {
+        let tree = self.replica.tree();
         self.data.replaced.take().is_some_and(|replaced| {
-            has_diverged || replaced.is_contradicted || replaced.is_missing_from(&self.replica.tree(), gaps)
+            has_diverged
+                || replaced.overruled.is_some_and(|own| own != tree.current_digest())
+                || replaced.is_missing_from(&tree, gaps)
         })
     }
 }

@@ -38,7 +38,8 @@ impl Member {
                 let leader = Leader::new(elected, self.options.leader.clone(), now.mono_ms, &mut out);
                 let timeout_ms = self.backoff.timeout_ms(self.notice.timeout_ms, now.mono_ms);
                 let leader = leader.with_extensions(LeaderNotice { timeout_ms, ..self.notice });
-                self.phase = Phase::Leading(Box::new(leader.with_digest(self.own_digest())));
+                self.phase =
+                    Phase::Leading(Box::new(leader.with_digest(self.replica.tree().current_digest())));
                 if !self.complete_succession(self.options.me) {
                     self.abandon_succession(shell);
                     shell.listen(true);

@@ -3,12 +3,13 @@
 //! Only the last comparison counts. Apache logs false digests, after which an intact tree matches again, and a write can
 //! replace a damaged value.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use zk_proto::Zxid;
 
 use super::Tree;
-use crate::model::zxid_digest::ZxidDigest;
+use crate::model::zxid_digest::{DigestReport, ZxidDigest};
 
 #[derive(Debug, Default)]
 pub(super) struct Verification {
@@ -19,6 +20,8 @@ pub(super) struct Verification {
     awaited: Option<ZxidDigest>,
     /// The tree's own digest at the first of its latest consecutive mismatches.
     difference: Option<ZxidDigest>,
+    /// Its digests after the newest transactions from there until it matched again.
+    recent: VecDeque<ZxidDigest>,
     last: Outcome,
     is_corrupt: AtomicBool,
 }
@@ -56,14 +59,20 @@ impl Tree {
     pub(super) fn verify_digest(&mut self, zxid: Zxid, recorded: Option<u64>) {
         let of = &mut self.verification;
         let awaited = of.awaited.filter(|awaited| awaited.zxid == zxid).map(|awaited| awaited.digest);
-        let Some(recorded) = awaited.or(recorded.filter(|_| zxid > of.skipped)) else { return };
-        if recorded == self.digest {
+        let recorded = awaited.or(recorded.filter(|_| zxid > of.skipped));
+        if recorded.map_or(of.last == Outcome::Match, |recorded| recorded == self.digest) {
             of.last = Outcome::Match;
             return;
         }
+        let own = ZxidDigest { zxid, digest: self.digest };
         if of.last == Outcome::Match {
-            (of.last, of.difference) = (Outcome::Mismatch, Some(ZxidDigest { zxid, digest: self.digest }));
+            (of.last, of.difference) = (Outcome::Mismatch, Some(own));
+            of.recent.clear();
+        } else if of.recent.len() == DigestReport::MISMATCHES_MAX {
+            of.recent.pop_front();
         }
+        of.recent.push_back(own);
+        let Some(recorded) = recorded else { return };
         of.mismatches += 1;
         if of.mismatches == 1 {
             tracing::warn!(
@@ -83,6 +92,22 @@ impl Tree {
     /// The tree's own digest where it last began to differ, even if it has matched again since.
     pub(crate) fn last_difference(&self) -> Option<ZxidDigest> {
         self.verification.difference
+    }
+
+    /// How many transactions that difference has lasted for, up to [`DigestReport::MISMATCHES_MAX`].
+    pub(crate) fn consecutive_mismatches(&self) -> usize {
+        self.verification.recent.len()
+    }
+
+    pub(crate) fn current_digest(&self) -> ZxidDigest {
+        ZxidDigest { zxid: self.last_zxid, digest: self.digest }
+    }
+
+    pub(crate) fn digest_report(&self) -> DigestReport {
+        DigestReport {
+            current: self.current_digest(),
+            mismatches: self.verification.recent.iter().copied().collect(),
+        }
     }
 
     /// The last difference, if it persists and was not accepted.

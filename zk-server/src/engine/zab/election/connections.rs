@@ -14,7 +14,7 @@ use crate::engine::zab::ensemble::Ensemble;
 use crate::engine::zab::wire::{Hello, HelloForm, Notification, WireError, next_frame};
 use crate::engine::zab::{Membership, PeerConn, ServerId};
 use crate::model::membership::{HostPort, PeerAddress};
-use crate::model::zxid_digest::ZxidDigest;
+use crate::model::zxid_digest::DigestReport;
 
 /// Maximum number of accepted connections that have not sent a hello.
 const UNIDENTIFIED_MAX: usize = 64;
@@ -122,8 +122,6 @@ pub struct ConnTable {
     electorate: Electorate,
     conns: BTreeMap<PeerConn, Conn>,
     peers: BTreeMap<ServerId, Peer>,
-    /// Sent with each notification.
-    difference: Option<ZxidDigest>,
 }
 
 #[derive(Debug)]
@@ -156,24 +154,19 @@ struct Peer {
     /// The last message. It is resent on a new connection, because the old one may have lost it.
     last: Option<Bytes>,
     /// What came with its last notification.
-    difference: Option<ZxidDigest>,
+    report: Option<DigestReport>,
 }
 
 impl ConnTable {
     /// Creates an empty table.
     pub fn new(options: ConnOptions) -> Self {
         let electorate = Electorate::new(Arc::new(Membership::default().into()), None);
-        ConnTable { options, electorate, conns: BTreeMap::new(), peers: BTreeMap::new(), difference: None }
+        ConnTable { options, electorate, conns: BTreeMap::new(), peers: BTreeMap::new() }
     }
 
-    /// Sets this server's digest where its tree last began to differ from its history, for the next notifications.
-    pub(crate) fn set_difference(&mut self, difference: Option<ZxidDigest>) {
-        self.difference = difference;
-    }
-
-    /// The difference that a server has reported.
-    pub(crate) fn difference_of(&self, server: ServerId) -> Option<ZxidDigest> {
-        self.peers.get(&server)?.difference
+    /// The report that came with a server's last notification.
+    pub(crate) fn report_of(&self, server: ServerId) -> Option<&DigestReport> {
+        self.peers.get(&server)?.report.as_ref()
     }
 
     /// Sets the membership, and closes connections to servers whose addresses changed.
@@ -202,6 +195,17 @@ impl ConnTable {
     /// Sends a notification, dialing first if needed. Ignores a server that is neither configured nor
     /// connected.
     pub fn send(&mut self, to: ServerId, notification: &Notification, out: &mut Vec<ConnOutput>) {
+        self.send_with(to, notification, None, out);
+    }
+
+    /// Like [`ConnTable::send`], with a report of this server's digests.
+    pub(crate) fn send_with(
+        &mut self,
+        to: ServerId,
+        notification: &Notification,
+        report: Option<&DigestReport>,
+        out: &mut Vec<ConnOutput>,
+    ) {
         if to == self.options.me {
             return;
         }
@@ -210,7 +214,7 @@ impl ConnTable {
         }
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let mut frame = Vec::new();
-        notification.encode_with(self.difference, &mut frame);
+        notification.encode_with(report, &mut frame);
         let frame = Bytes::from(frame);
         peer.last = Some(frame.clone());
         peer.waiting = Some(frame);
@@ -435,7 +439,7 @@ impl ConnTable {
                     Ok(notification) => {
                         self.peers
                             .entry(from)
-                            .and_modify(|peer| peer.difference = notification.difference_in(&frame));
+                            .and_modify(|peer| peer.report = notification.report_in(&frame));
                         out.push(ConnOutput::Deliver { from, notification });
                     }
                     // Apache's servers keep the connection, too.

@@ -6,14 +6,15 @@
 //! ```
 //!
 //! Old servers send 28 bytes (the peer epoch is taken from the zxid) or, in 3.4, 40 bytes (the last 4 are
-//! unused). A zk-server whose tree has differed from a recorded digest appends `"ZKRS"`, that zxid and its own digest.
+//! unused). Once a zk-server's tree has differed from a recorded digest, it and those that answer it append `"ZKRS"` and a
+//! [`DigestReport`].
 
 use bytes::{Buf, Bytes, BytesMut};
 use zk_proto::jute::{Reader, Writer, frame};
 
 use super::WireError;
 use crate::engine::zab::PeerState;
-use crate::model::zxid_digest::ZxidDigest;
+use crate::model::zxid_digest::DigestReport;
 
 const FRAME_BYTES_MAX: usize = 512 << 10;
 /// The notification of servers before 3.4.
@@ -24,7 +25,7 @@ const LEN_40: usize = 40;
 const VERSION_WITH_CONFIG: i32 = 2;
 /// Where the configuration begins.
 const CONFIG_OFFSET: usize = 44;
-const DIFFERENCE_MAGIC: &[u8; 4] = b"ZKRS";
+const REPORT_MAGIC: &[u8; 4] = b"ZKRS";
 
 /// A server's state and vote. Fields use their wire types, because observers send `i64::MIN` for "no vote".
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,14 +87,13 @@ impl Notification {
         self.encode_with(None, out);
     }
 
-    /// The difference that follows this notification in its `frame`.
-    pub(crate) fn difference_in(&self, frame: &[u8]) -> Option<ZxidDigest> {
-        let rest = frame.get(CONFIG_OFFSET + self.config.len()..)?.strip_prefix(DIFFERENCE_MAGIC)?;
-        ZxidDigest::read(&mut Reader::new(rest))
+    /// The report that follows this notification in its `frame`.
+    pub(crate) fn report_in(&self, frame: &[u8]) -> Option<DigestReport> {
+        let rest = frame.get(CONFIG_OFFSET + self.config.len()..)?.strip_prefix(REPORT_MAGIC)?;
+        DigestReport::read(&mut Reader::new(rest))
     }
 
-    /// Appends the frame, with the sender's digest where its tree last began to differ from its history.
-    pub(crate) fn encode_with(&self, difference: Option<ZxidDigest>, out: &mut Vec<u8>) {
+    pub(crate) fn encode_with(&self, report: Option<&DigestReport>, out: &mut Vec<u8>) {
         frame(out, |out| {
             out.put_int(self.state.to_i32());
             out.put_long(self.leader);
@@ -102,9 +102,9 @@ impl Notification {
             out.put_long(self.peer_epoch);
             out.put_int(self.version);
             out.put_buffer(Some(&self.config));
-            if let Some(difference) = difference {
-                out.extend_from_slice(DIFFERENCE_MAGIC);
-                difference.encode(out);
+            if let Some(report) = report {
+                out.extend_from_slice(REPORT_MAGIC);
+                report.encode(out);
             }
         });
     }
