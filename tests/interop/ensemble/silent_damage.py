@@ -42,12 +42,12 @@ def files(server: Server, prefix: str) -> list[Path]:
     return sorted(Path(server.directory, "data/version-2").glob(f"{prefix}.*"), key=lambda path: int(path.suffix[1:], 16))
 
 
-def stop_when_equal(ensemble: Ensemble) -> None:
+def stop_when_equal(ensemble: Ensemble, only: Server | None = None) -> None:
     def is_logged() -> bool:
         return len({zk(0, "verify", files(server, "log")[-1]).split()[-1] for server in ensemble.servers}) == 1
 
     until(20, "all logs end with the same transaction", is_logged)
-    ensemble.kill()
+    (only or ensemble).kill()
 
 
 def take_snapshot(server: Server) -> None:
@@ -175,6 +175,14 @@ def false_digests(apache: str) -> None:
         session.call([request])
     until(10, "the digests were false", lambda: ensemble[1].monitor("zk_digest_mismatches_count") != "0")
     zk(0, "backup", f"{ensemble.directory}/backup", "--config", f"{ensemble[1].directory}/zoo.cfg")
+    # A member whose log ends with a false digest rejoins, both with and without later writes.
+    for number, later in enumerate(([], [wire.create("/meanwhile")])):
+        session.call([container(f"/before-restart-{number}")])
+        stop_when_equal(ensemble, ensemble[2])
+        session.call(later)
+        ensemble[2].start()
+        ensemble.settle()
+        require_no_alarm(ensemble)
     # Now the last digest of every log is false.
     session.call([container("/b")])
     require_no_alarm(ensemble)

@@ -9,7 +9,8 @@
 //! | A quorum of such learners has the same digest. | The leader is outvoted, and abstains like a suspect. |
 //!
 //! Apache's leaders, and ours before 0.1.4, offer no digest to compare, and Apache's log false ones. Under them, a learner
-//! tolerates mismatches for a while, and then takes the leader's tree.
+//! tolerates mismatches for a while, and then takes the leader's tree. A suspect takes it unless the transactions that it
+//! has missed end with a matching digest.
 
 use zk_proto::Zxid;
 
@@ -48,13 +49,16 @@ impl Member {
         self.data.damaged || self.integrity.outvoted_at.is_some() || self.replica.tree().suspicion().is_some()
     }
 
-    /// Whether this server may be right, although a leader is about to replace its tree. Either its files agree with
-    /// themselves, or nobody has verified the leader's.
+    /// Whether this server must ask any leader for a snapshot. A mere suspect may yet match a later digest.
+    pub(super) fn needs_snapshot(&self) -> bool {
+        self.data.damaged || self.integrity.dissent.is_some() || self.integrity.outvoted_at.is_some()
+    }
+
+    /// Whether this server may be right, although a leader is about to replace its tree. Either nobody has verified the
+    /// leader's, or this server's files agree with themselves.
     pub(super) fn may_be_overruled_wrongly(&self) -> bool {
-        match self.replica.tree().suspicion() {
-            Some(_) => matches!(&self.phase, Phase::Learning(learner) if learner.leader_digest().is_none()),
-            None => self.integrity.dissent.is_some() || self.integrity.outvoted_at.is_some(),
-        }
+        matches!(&self.phase, Phase::Learning(learner) if learner.has_diverged())
+            || self.needs_snapshot() && self.replica.tree().suspicion().is_none()
     }
 
     /// The zxid since which this server's tree is known to differ, while that keeps it out.
@@ -126,7 +130,7 @@ impl Member {
             .any(|config| !config.is_quorum(&config.voters().filter(|of| !shares(of)).collect()));
         let is_cleared = is_alone || has_witness && is_needed;
         if is_cleared {
-            tracing::warn!(%since, "enough voters have this server's tree, so it counts as right although the recorded digests differ");
+            tracing::warn!(%since, "enough voters have this server's tree, so it counts as right although the recorded digests differ. If the leader of that transaction had faulty memory, its last writes may be wrong");
             self.replica.accept_difference();
         }
         is_cleared

@@ -297,8 +297,7 @@ impl Member {
                     if learner.shares_last_epoch() {
                         pin.mark_as_related();
                     }
-                    let has_diverged = learner.has_diverged();
-                    if self.loses_commits(&gaps, has_diverged) {
+                    if self.loses_commits(&gaps) {
                         pin.mark_as_incomplete();
                     }
                     self.integrity.outvoted_at = None;

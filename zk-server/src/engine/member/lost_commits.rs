@@ -92,11 +92,10 @@ impl Member {
     }
 
     /// Whether installing the tree, which came from a leader with these gaps, may lose committed transactions.
-    pub(super) fn loses_commits(&mut self, gaps: &[EpochGap], has_diverged: bool) -> bool {
+    pub(super) fn loses_commits(&mut self, gaps: &[EpochGap]) -> bool {
         let tree = self.replica.tree();
         self.data.replaced.take().is_some_and(|replaced| {
-            has_diverged
-                || replaced.overruled.is_some_and(|own| own != tree.current_digest())
+            replaced.overruled.is_some_and(|own| own != tree.current_digest())
                 || replaced.is_missing_from(&tree, gaps)
         })
     }

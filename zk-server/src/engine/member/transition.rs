@@ -55,19 +55,20 @@ impl Member {
                 self.configs.await_confirmation();
                 self.aside.initial_tree_bytes = self.replica.tree().size();
                 let mut out = Vec::new();
-                let is_in_doubt = self.abstains() || self.integrity.dissent.is_some();
+                let (needs_snapshot, is_suspect) =
+                    (self.needs_snapshot(), self.replica.tree().suspicion().is_some());
                 let start = learner::Start {
                     me: self.options.me,
                     role,
                     leader,
                     epochs: self.epochs,
                     last,
-                    damaged: is_in_doubt,
+                    damaged: needs_snapshot,
                     committed: self.progress.committed(),
                     ensemble: self.configs.presented_to(leader),
                     last_seen: self.configs.last_seen(),
                     memory: RetryState {
-                        ask_snapshot: self.retry_state.ask_snapshot || is_in_doubt,
+                        ask_snapshot: self.retry_state.ask_snapshot || needs_snapshot,
                         ..self.retry_state
                     },
                 };
@@ -75,7 +76,7 @@ impl Member {
                 options.dial_delay_ms =
                     options.dial_delay_ms.max(self.connector.backoff_ms(leader, &options));
                 let learner = Learner::new(start, options, now.mono_ms, &mut out)
-                    .with_extensions(self.integrity.dissent);
+                    .with_extensions(self.integrity.dissent, is_suspect);
                 self.phase = Phase::Learning(Box::new(learner.with_history(&self.history)));
                 self.run_learner(now, out, shell);
             }

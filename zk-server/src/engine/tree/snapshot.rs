@@ -4,7 +4,7 @@
 //! Before a write changes a node that the walk has not reached, it saves the old state in the pin. Children's slots
 //! come after their parents', so the walk visits parents first. A pin whose old values take too much memory is abandoned.
 //!
-//! The walk also computes the digest anew from the nodes' contents, so that a change in memory reaches no file or learner.
+//! The walk also computes the digest anew from the nodes' contents, so that no snapshot passes on a change in memory.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

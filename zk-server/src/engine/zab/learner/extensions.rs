@@ -18,7 +18,8 @@ const SYNC_HEARTBEAT_MS: u64 = 100;
 
 impl Learner {
     /// Offers the extensions to the leader, and tells it the digest with which the previous attempt has ended.
-    pub(crate) fn with_extensions(mut self, dissent: Option<ZxidDigest>) -> Self {
+    pub(crate) fn with_extensions(mut self, dissent: Option<ZxidDigest>, is_suspect: bool) -> Self {
+        self.is_suspect = is_suspect;
         self.offer = Some(Offer::new(Vec::new(), dissent));
         self
     }
@@ -47,6 +48,9 @@ impl Learner {
         match packet.kind {
             kind::LEADER_INFO => {
                 self.leader_offer = Offer::of(packet).filter(|_| self.offer.is_some());
+                if self.is_suspect && self.leader_digest().is_some() {
+                    (self.damaged, self.retry_state.ask_snapshot) = (true, true);
+                }
                 if self
                     .last_gap
                     .is_some_and(|own| self.leader_gaps().iter().any(|gap| gap.conflicts_with(own)))

@@ -197,6 +197,8 @@ pub struct Learner {
     last: Zxid,
     /// See [`Start::damaged`].
     damaged: bool,
+    /// The tree does not match the last digest of the local history.
+    is_suspect: bool,
     /// Known committed before the attempt.
     committed_mark: Zxid,
     ensemble: Arc<Ensemble>,
@@ -260,6 +262,7 @@ impl Learner {
             epochs: start.epochs,
             last: start.last,
             damaged: start.damaged,
+            is_suspect: false,
             committed_mark: start.committed,
             ensemble: start.ensemble,
             unconfirmed: start.last_seen.as_ref().map(|seen| seen.version),

@@ -182,8 +182,8 @@ impl Learner {
             self.tree_ahead = true;
             out.push(Output::AdoptSnapshot { zxid });
         }
-        // An empty DIFF leaves the tree to be compared with the leader's.
-        if self.covered == 0 && (snapshot.is_some() || self.leader_digest().is_none()) {
+        // An empty DIFF leaves the tree to be judged.
+        if self.covered == 0 && (snapshot.is_some() || self.leader_digest().is_none() && !self.is_suspect) {
             return self.persist(now_ms, out);
         }
         self.tree_ahead |= self.covered > 0;
