@@ -54,13 +54,6 @@ def take_snapshot(server: Server) -> None:
     zk(0, "snapshot", "--connect", f"127.0.0.1:{server.port}", "--auth", "digest:super:test")
 
 
-def write_many(ensemble: Ensemble) -> None:
-    """Writes one at a time, so that each of Apache's snapshots is complete before the next is due."""
-    session = wire.Session(ensemble[1].port, 120_000)
-    for _ in range(100):
-        session.call([wire.set_data("/", "")])
-
-
 def flip_in_snapshot(server: Server) -> Path:
     """Changes one bit in the newest snapshot and corrects the checksums, as bad memory would have."""
     snapshot = files(server, "snapshot")[-1]
@@ -152,8 +145,32 @@ def override() -> None:
     ensemble.kill()
 
 
+def container(path: str) -> tuple[int, bytes]:
+    """A plain `create` with the flags of a container, after which Apache's leader logs false digests."""
+    return wire.CREATE, wire.create(path)[1][:-4] + CONTAINER_FLAGS
+
+
+def rejoin_without_witness(apache: str) -> None:
+    """The only zk-server restarts with a false last digest, both with and without later writes."""
+    ensemble = Ensemble("no-witness", ["ours", apache, apache])
+    ENSEMBLES.append(ensemble)
+    ensemble[2].start()
+    ensemble[3].start()
+    session = wire.Session(ensemble.settle().port, 120_000)
+    ensemble[1].start()
+    ensemble.settle()
+    for number, later in enumerate(([], [wire.create("/meanwhile")])):
+        session.call([container(f"/{number}")])
+        stop_when_equal(ensemble, ensemble[1])
+        session.call(later)
+        ensemble[1].start()
+        ensemble.settle()
+        require_no_alarm(ensemble)
+    ensemble.kill()
+
+
 def false_digests(apache: str) -> None:
-    """Apache's leader logs false digests after a plain `create` with the flags of a container."""
+    """False digests drop no client and stop no backup, and members that have them vouch for each other."""
     ensemble = Ensemble("false-digests", ["ours", "ours", apache])
     ENSEMBLES.append(ensemble)
     ensemble[3].start()
@@ -164,9 +181,6 @@ def false_digests(apache: str) -> None:
     ensemble[2].start()
     ensemble.settle()
 
-    def container(path: str) -> tuple[int, bytes]:
-        return wire.CREATE, wire.create(path)[1][:-4] + CONTAINER_FLAGS
-
     session = wire.Session(ensemble[1].port, 120_000)
     session.call([container("/a"), *(wire.create(f"/a/{number}") for number in range(6))])
     time.sleep(2 * ensemble.tick)
@@ -175,14 +189,6 @@ def false_digests(apache: str) -> None:
         session.call([request])
     until(10, "the digests were false", lambda: ensemble[1].monitor("zk_digest_mismatches_count") != "0")
     zk(0, "backup", f"{ensemble.directory}/backup", "--config", f"{ensemble[1].directory}/zoo.cfg")
-    # A member whose log ends with a false digest rejoins, both with and without later writes.
-    for number, later in enumerate(([], [wire.create("/meanwhile")])):
-        session.call([container(f"/before-restart-{number}")])
-        stop_when_equal(ensemble, ensemble[2])
-        session.call(later)
-        ensemble[2].start()
-        ensemble.settle()
-        require_no_alarm(ensemble)
     # Now the last digest of every log is false.
     session.call([container("/b")])
     require_no_alarm(ensemble)
@@ -196,12 +202,13 @@ def false_digests(apache: str) -> None:
 
 def migrate_from_damaged_leader(apache: str, is_rolling: bool) -> None:
     """Apache's followers keep the right value under a damaged leader, whose digests then fill their logs."""
-    # The members take their snapshots at different zxids.
-    ensemble = Ensemble(f"migration-{is_rolling}", [apache] * 3, ["snapCount=40"])
+    ensemble = Ensemble(f"migration-{is_rolling}", [apache] * 3)
     ENSEMBLES.append(ensemble)
     ensemble.start()
     call(ensemble[1], wire.create("/value", VALUE))
-    write_many(ensemble)
+    # Apache writes a snapshot at each start.
+    stop_when_equal(ensemble)
+    ensemble.start()
     stop_when_equal(ensemble)
     flip_in_snapshot(ensemble[3])
     ensemble[3].start()
@@ -210,7 +217,12 @@ def migrate_from_damaged_leader(apache: str, is_rolling: bool) -> None:
     ensemble[2].start()
     if ensemble.settle() is not ensemble[3]:
         raise Failed("the damaged server does not lead")
-    write_many(ensemble)
+    call(ensemble[1], wire.create("/before"))
+    # The followers' mismatches then begin at different zxids.
+    stop_when_equal(ensemble, ensemble[2])
+    ensemble[2].start()
+    ensemble.settle()
+    call(ensemble[1], wire.create("/after"))
     if is_rolling:
         ensemble[1].kill()
         ensemble[1].kind = "ours"
@@ -239,6 +251,7 @@ def main() -> None:
         repair(remove_log)
         override()
         false_digests(sys.argv[1])
+        rejoin_without_witness(sys.argv[1])
         for is_rolling in (False, True):
             migrate_from_damaged_leader(sys.argv[1], is_rolling)
     finally:

@@ -65,6 +65,19 @@ fn random_damage_never_spreads() {
 }
 
 #[test]
+fn regression_seeds() {
+    for (seed, fault) in [
+        (184, "followers that had vouched for each other returned to the leader with the false digests"),
+        (728, "an earlier period of false digests vouched for a later loss"),
+        (1799043376, "an observer's dissent outlasted the epoch, and raised an alarm"),
+        (1799043490, "a leader stayed outvoted although the reload had changed its digest"),
+        (1799044540, "a truncation loaded a changed snapshot, and no transaction followed"),
+    ] {
+        assert_eq!(run(Params::with_silent_damage(seed), Tracing::Off).violation, None, "{fault}");
+    }
+}
+
+#[test]
 fn a_changed_snapshot_is_repaired_from_the_quorum() {
     for corrects_digest in [false, true] {
         for (voters, damaged) in [(3, &[3][..]), (3, &[1]), (5, &[4, 5])] {

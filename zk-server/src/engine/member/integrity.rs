@@ -29,10 +29,12 @@ const FALSE_DIGESTS_MAX: usize = 32;
 pub(super) struct Integrity {
     /// The digest with which this server has contradicted its leader, until the next election.
     pub dissent: Option<ZxidDigest>,
+    /// That leader's epoch.
+    dissent_epoch: Epoch,
     /// A synchronization has failed, and the tree was reloaded for another.
     has_reloaded: bool,
-    /// The zxid at which a quorum has contradicted this server.
-    pub outvoted_at: Option<Zxid>,
+    /// The digest of this server that a quorum has contradicted.
+    pub outvoted_at: Option<ZxidDigest>,
     /// The last epoch whose digests this tree has produced.
     led: Option<Epoch>,
     /// The last leader offered no digest.
@@ -64,7 +66,7 @@ impl Member {
     /// The zxid since which this server's tree is known to differ, while that keeps it out.
     pub(super) fn differs_since(&self) -> Option<Zxid> {
         let difference = self.replica.tree().suspicion().or(self.integrity.dissent);
-        difference.map(|at| at.zxid).or(self.integrity.outvoted_at)
+        difference.or(self.integrity.outvoted_at).map(|at| at.zxid)
     }
 
     /// What a notification to `server` says of this tree. It says nothing unless one of the two trees has differed.
@@ -154,7 +156,7 @@ impl Member {
     /// Steps down if a quorum has another tree than this elected leader.
     pub(super) fn yield_if_outvoted(&mut self, now: Now, shell: &mut dyn MemberShell) {
         if matches!(&self.phase, Phase::Leading(leader) if leader.is_outvoted_on_digest()) {
-            self.integrity.outvoted_at = Some(self.replica.last_zxid());
+            self.integrity.outvoted_at = Some(self.replica.tree().current_digest());
             self.reload_tree(
                 now,
                 "a quorum has another tree, so this server does not vote until a leader has repaired it",
@@ -185,8 +187,19 @@ impl Member {
         }
         let Phase::Learning(learner) = &mut self.phase else { return };
         tracing::error!(leader = %learner.leader(), since = %own.zxid, "this server's tree differs from the leader's. It takes the leader's only if a quorum agrees with that; see {MANUAL}");
-        self.integrity.dissent = Some(own);
+        (self.integrity.dissent, self.integrity.dissent_epoch) = (Some(own), learner.epoch());
         learner.refuse(Reason::Diverged(own.zxid), out);
+    }
+
+    /// Declines a snapshot that was requested in an earlier epoch, because the leader may have reloaded its tree since.
+    pub(super) fn end_outdated_dissent(&mut self, zxid: Zxid, out: &mut Vec<Output>) {
+        let expected = self.integrity.dissent_epoch;
+        if let Phase::Learning(learner) = &mut self.phase
+            && self.integrity.dissent.is_some()
+            && learner.epoch() != expected
+        {
+            learner.leave(Reason::WrongEpoch { expected, found: zxid }, out);
+        }
     }
 
     /// Handles a commit after which a learner's tree does not match the leader's digest.
@@ -212,12 +225,14 @@ impl Member {
         }
     }
 
-    /// Runs between two roles, when the tree has the whole log. Its end may have false digests too, but a tree that was
-    /// rebuilt may have come from damaged files.
-    pub(super) fn tolerate_last_digests(&mut self, is_rebuilt: bool) {
+    /// Runs between two roles, when the tree has the whole log.
+    pub(super) fn review_tree(&mut self, is_rebuilt: bool) {
+        // The end of the log may have false digests too, but a tree that was rebuilt may come from damaged files.
         if std::mem::take(&mut self.integrity.doubts_digests) && !is_rebuilt {
             self.replica.accept_difference();
         }
+        // Only the tree in memory was wrong.
+        self.integrity.outvoted_at.take_if(|outvoted| *outvoted != self.replica.tree().current_digest());
         self.clear_suspicion_if_shared();
     }
 

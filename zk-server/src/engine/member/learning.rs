@@ -234,6 +234,7 @@ impl Member {
                     self.close_held(HoldOutcome::HistoryReplaced, shell);
                     self.remember_committed_state();
                     self.release_tree();
+                    self.end_outdated_dissent(zxid, &mut more);
                 }
                 Output::AdoptSnapshot { zxid } => {
                     if let Some(mut tree) = self.links.take_received_tree() {

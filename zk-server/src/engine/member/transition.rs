@@ -196,7 +196,7 @@ impl Member {
                     && ticket == done
                 {
                     self.adopt_recovered(*recovered, now.wall_ms);
-                    self.tolerate_last_digests(true);
+                    self.review_tree(true);
                     self.stopped(now, next, shell);
                 }
             }
@@ -205,7 +205,7 @@ impl Member {
                     && ticket == done
                 {
                     self.replica.apply_log(shell);
-                    self.tolerate_last_digests(false);
+                    self.review_tree(false);
                     self.stopped(now, next, shell);
                 }
             }

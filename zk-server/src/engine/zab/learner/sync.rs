@@ -183,7 +183,7 @@ impl Learner {
             out.push(Output::AdoptSnapshot { zxid });
         }
         // An empty DIFF leaves the tree to be judged.
-        if self.covered == 0 && (snapshot.is_some() || self.leader_digest().is_none() && !self.is_suspect) {
+        if self.covered == 0 && (snapshot.is_some() || self.offer.is_none()) {
             return self.persist(now_ms, out);
         }
         self.tree_ahead |= self.covered > 0;
