@@ -208,7 +208,7 @@ impl Simulation {
                 Ok(())
             }
             (Ok(_), None) if off => Err(Violation("the disk lost power, but no crash was injected".into())),
-            (Err(reason), None) if error || full || self.nodes[node].has_corruption() => {
+            (Err(reason), None) if error || full || self.nodes[node].explains_failure(&reason) => {
                 self.trace.log(|| format!("disk error: {reason}"));
                 let crash = if self.rng.bool() { Crash::PowerLoss } else { Crash::Kill };
                 self.crash_and_restart_soon(node, crash);

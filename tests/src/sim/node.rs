@@ -167,6 +167,12 @@ impl Node {
             || self.corrupt_files.iter().any(|file| self.disk.has_damaged(file))
     }
 
+    /// Whether injected damage is a cause for this failure of a disk operation. A server stops if a bit flips in a tree that it has
+    /// received, and that it must store before it goes on.
+    pub fn explains_failure(&self, reason: &str) -> bool {
+        self.has_corruption() || (self.has_flipped_bit && reason.contains("data has changed in memory"))
+    }
+
     /// Whether a given file holds injected corruption or the result of an accident.
     pub fn is_corrupt(&self, path: &Path) -> bool {
         self.accident.as_ref().is_some_and(|file| file.path == path)
