@@ -27,7 +27,7 @@ use zk_tests::sim::{Faults, Params, ReplyCounts, Report, SECOND, Tracing, run, r
 
 /// Seeds that once found a bug. A seed's schedule changes with the simulator, so each bug also has a test of
 /// its own next to the fixed code.
-const REGRESSIONS: [(u64, &str); 25] = [
+const REGRESSIONS: [(u64, &str); 26] = [
     (75, "two winners of elections kept deposing each other before a distant voter had settled"),
     (12, "a sync reply had a newer zxid than the write that followed it"),
     (30, "the same, on a server that receives commits late"),
@@ -53,6 +53,7 @@ const REGRESSIONS: [(u64, &str); 25] = [
     (1798850235, "the oracle did not know that an observer master fails a moved session's multi as a whole"),
     (1799030549, "the checker gave a stalled member no time to write its log before it rejoined"),
     (1799037796, "a resubmitted write failed as expired before its session's close was logged"),
+    (1799054265, "until its first tick, a sole voter sent a round of PINGs for each answer of its observers"),
 ];
 
 fn number_from_environment(name: &str) -> Option<u64> {

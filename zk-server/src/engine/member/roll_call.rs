@@ -27,6 +27,8 @@ pub(super) struct RollCall {
     /// The origins of those inputs; `None` is this server.
     origins: Vec<Option<PeerConn>>,
     follows_pause: bool,
+    /// When the last pause was noticed. Each gets one roll call, although that may end before the next tick.
+    resumed_ms: u64,
 }
 
 impl Member {
@@ -38,9 +40,9 @@ impl Member {
         if !leader.is_active() {
             return Some(input);
         }
-        let silent_ms = now.mono_ms.saturating_sub(self.ticked_ms) + leader.ping_interval_ms();
+        let silent_ms = now.mono_ms.saturating_sub(self.ticked_ms.max(call.resumed_ms)) + leader.ping_interval_ms();
         if !call.follows_pause && leader.timeout_ms().is_some_and(|ms| silent_ms >= u64::from(ms)) {
-            call.follows_pause = true;
+            (call.follows_pause, call.resumed_ms) = (true, now.mono_ms);
             call.origins = self.links.conns().map(Some).chain([None]).collect();
             call.pending = Some((leader.start_roll_call(), now.mono_ms + WAIT_MAX_MS));
         }
@@ -89,7 +91,8 @@ impl Member {
             Phase::Leading(leader) if now.mono_ms < deadline_ms && !leader.have_all_answered(round) => return,
             phase => matches!(phase, Phase::Leading(_)),
         };
-        for input in std::mem::take(&mut self.roll_call).inputs {
+        let ended = RollCall { resumed_ms: self.roll_call.resumed_ms, ..RollCall::default() };
+        for input in std::mem::replace(&mut self.roll_call, ended).inputs {
             // The connections of the former role are closed.
             if leads || !matches!(input, Input::Packets { .. }) {
                 self.process(now, input, shell);
