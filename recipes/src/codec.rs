@@ -15,6 +15,10 @@ pub trait Codec<T>: Send + Sync + 'static {
     fn encode(&self, value: &T) -> Result<Bytes, CodecError>;
     /// Deserializes a node's data.
     fn decode(&self, data: &[u8]) -> Result<T, CodecError>;
+    /// Whether two encodings stand for the same value. A repeated submission of a job is recognized by this.
+    fn same_value(&self, a: &[u8], b: &[u8]) -> bool {
+        a == b
+    }
 }
 
 /// JSON, as serde writes it. The default of typed recipes.
@@ -28,6 +32,19 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Json {
 
     fn decode(&self, data: &[u8]) -> Result<T, CodecError> {
         Ok(serde_json::from_slice(data)?)
+    }
+
+    /// Ignores the order of an object's members, which for a `HashMap` is random.
+    fn same_value(&self, a: &[u8], b: &[u8]) -> bool {
+        // A `Value` rounds long numbers, so their digits are compared too.
+        fn tokens(json: &[u8]) -> Vec<&[u8]> {
+            let mut tokens: Vec<_> =
+                json.split(|byte| b"{}[],:".contains(byte)).filter(|token| !token.is_empty()).collect();
+            tokens.sort_unstable();
+            tokens
+        }
+        let value = |json| serde_json::from_slice::<serde_json::Value>(json).ok();
+        a == b || (tokens(a) == tokens(b) && value(a).is_some_and(|a| Some(a) == value(b)))
     }
 }
 
@@ -62,6 +79,19 @@ impl Codec<String> for Utf8 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn json_values_are_the_same_in_any_order_of_their_members() {
+        for (a, b, is_same) in [
+            (r#"{"a":1,"b":{"c":[1,2],"d":"x,y"}}"#, r#"{"b":{"d":"x,y","c":[1,2]},"a":1}"#, true),
+            (r#"{"a":1,"b":2}"#, r#"{"a":2,"b":1}"#, false),
+            ("[1,2]", "[2,1]", false),
+            ("100000000000000000000000012", "100000000000000000000000021", false),
+            ("1,2", "2,1", false),
+        ] {
+            assert_eq!(Codec::<u8>::same_value(&Json, a.as_bytes(), b.as_bytes()), is_same, "{a} {b}");
+        }
+    }
 
     #[test]
     fn codecs_round_trip_and_reject_invalid_data() {

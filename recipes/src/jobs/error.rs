@@ -55,6 +55,31 @@ pub enum JobError {
     /// The encoded payload has this many bytes, more than [`MAX_DATA_BYTES`].
     #[error("payload of {0} bytes exceeds the limit of {MAX_DATA_BYTES} bytes")]
     PayloadTooLarge(usize),
+    /// The submission would exceed the queue's [limit](super::JobQueue::limit_unfinished). It can be repeated once jobs have finished.
+    #[error("the queue has {unfinished} unfinished jobs, and {jobs} more would exceed its limit of {limit}")]
+    #[non_exhaustive]
+    QueueFull {
+        /// The number of jobs that were to be created together.
+        jobs: u64,
+        /// The number of pending and running jobs.
+        unfinished: u64,
+        /// The queue's limit.
+        limit: u64,
+    },
+    /// The server has refused the queue's writes with QUOTA_EXCEEDED, and the master needs the room to run the accepted jobs.
+    #[error(
+        "the server is out of space (QUOTA_EXCEEDED), so the queue takes no job until its master has made room"
+    )]
+    OutOfSpace,
+    /// A long list of [`submit_many`](super::JobQueue::submit_many) was submitted only in part.
+    #[error("only the first {submitted} jobs of the list are known to be submitted: {cause}")]
+    #[non_exhaustive]
+    PartlySubmitted {
+        /// The index of the job with which to resume.
+        submitted: usize,
+        /// Why the next part has failed.
+        cause: Box<JobError>,
+    },
     /// A running job cannot be deleted.
     #[error("job {0:?} is running; cancel it first")]
     Running(String),

@@ -4,6 +4,7 @@ use zk_client::Stat;
 
 use super::format::catalog::{Entry, Summary, decode_entries, encode_entries};
 use super::format::context;
+use super::format::inbox::jobs_of;
 use super::format::json::{from_json, to_json};
 use super::format::record::{Job, JobKind, Record};
 use super::format::schedule::ScheduleRecord;
@@ -15,6 +16,7 @@ const NOW_MS: i64 = 1_806_192_000_000;
 /// Reads the data as a job's record, its context and a page of the catalog. Whatever a record turns into must be readable.
 pub fn record(input: &[u8]) {
     drop(context::decode(input));
+    assert!(jobs_of(&String::from_utf8_lossy(input)).count() > 0);
     let entries = decode_entries(input);
     assert_eq!(decode_entries(&encode_entries(&entries)), entries);
     assert_eq!(Summary::of(&entries).jobs(), entries.len() as u64);
@@ -26,6 +28,7 @@ pub fn record(input: &[u8]) {
         Record::retried,
         Record::timed_out,
         Record::interrupted,
+        Record::released,
         Record::declined_by_all,
     ];
     for transition in transitions {

@@ -67,6 +67,8 @@ pub const MAX_MESSAGE_BYTES: usize = 2048;
 pub const MAX_DEPENDENCIES: usize = 100;
 /// Maximum number of [shards](NewJob::shards) of a fan-out.
 pub const MAX_SHARDS: u32 = 1000;
+/// Maximum number of jobs that [`JobQueue::submit_many`] creates in one transaction.
+pub const MAX_ATOMIC_JOBS: usize = 1000;
 /// Maximum [concurrency of a key](NewJob::key_concurrency).
 pub const MAX_KEY_CONCURRENCY: u32 = 1000;
 /// Maximum number of unsuccessful attempts in a job's [history](JobDetails::history).

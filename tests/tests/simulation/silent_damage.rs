@@ -72,7 +72,10 @@ fn regression_seeds() {
         (1799043376, "an observer's dissent outlasted the epoch, and raised an alarm"),
         (1799043490, "a leader stayed outvoted although the reload had changed its digest"),
         (1799044540, "a truncation loaded a changed snapshot, and no transaction followed"),
-        (1799052233, "the checker took no flipped bit for a cause when a server refused to store a received tree"),
+        (
+            1799052233,
+            "the checker took no flipped bit for a cause when a server refused to store a received tree",
+        ),
     ] {
         assert_eq!(run(Params::with_silent_damage(seed), Tracing::Off).violation, None, "{fault}");
     }

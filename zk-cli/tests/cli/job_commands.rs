@@ -146,6 +146,55 @@ fn sighup_or_a_second_signal_stops_the_commands_gracefully_and_requeues_their_jo
 }
 
 #[test]
+fn the_drain_timeout_stops_the_commands_and_charges_no_job() {
+    let sandbox = Sandbox::new();
+    let mut first = worker(&sandbox, &["--grace", "1h", "--drain-timeout", "100ms"], GRACEFUL);
+    submit(&sandbox, "a", &["--max-interruptions", "1"]);
+    sandbox.pid("pid");
+    first.signal(SIGTERM);
+    sandbox.expect("out", "stopping");
+    sandbox.touch("go");
+    assert_eq!(first.exit_status().code(), Some(0));
+    let _second = worker(&sandbox, &[], "cat out");
+    assert_eq!(outcome(&sandbox, "a"), Ok("clean\n".to_owned()));
+}
+
+#[test]
+fn a_command_that_is_signalled_with_its_worker_is_not_charged() {
+    let sandbox = Sandbox::new();
+    let mut first = worker(&sandbox, &[], "echo $$ >pid; await go; kill $$");
+    submit(&sandbox, "a", &["--max-interruptions", "1"]);
+    sandbox.pid("pid");
+    first.signal(SIGTERM);
+    sandbox.expect("log", "finishing the running jobs");
+    sandbox.touch("go");
+    assert_eq!(first.exit_status().code(), Some(0));
+    let _second = worker(&sandbox, &[], "echo again");
+    assert_eq!(outcome(&sandbox, "a"), Ok("again\n".to_owned()));
+}
+
+#[test]
+fn isolation_is_shown_and_can_be_turned_off() {
+    let (sandbox, record) = (Sandbox::new(), r#"{"interruptions": 2}"#);
+    let zk = &sandbox.zk;
+    submit(&sandbox, "a", &[]);
+    zk.run(&["set", "/jobs/tasks/a", record]);
+    let script = "case $ZK_JOB_ID in a) echo $$ >pid; await never;; b) echo beside;; esac";
+    let _worker = worker(&sandbox, &["-j", "4"], script);
+    sandbox.pid("pid");
+    submit(&sandbox, "b", &[]);
+    assert!(zk.run(&["job", "status", "a"]).contains("isolated: it has lost 2 workers"));
+    assert!(zk.run(&["job", "stats"]).contains("slots: 4, of which isolated jobs block 3"));
+    assert!(zk.pipe(&["doctor"], "").1.contains("block 3 of 4 slots"));
+    assert_eq!(zk.json(&["job", "status", "b"])["state"], "pending");
+
+    assert!(zk.run(&["job", "limit", "--isolation", "off"]).contains("isolation off"));
+    assert_eq!(outcome(&sandbox, "b"), Ok("beside\n".to_owned()));
+    assert_eq!(zk.json(&["job", "stats"])["isolated_slots"], 0);
+    assert!(!zk.run(&["job", "status", "a"]).contains("isolated"));
+}
+
+#[test]
 fn an_unusable_command_is_detected_before_the_worker_registers() {
     let sandbox = Sandbox::new();
     sandbox.touch("plain");

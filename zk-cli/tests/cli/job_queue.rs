@@ -32,6 +32,20 @@ fn a_paused_queue_holds_its_jobs_and_waits_time_out() {
 }
 
 #[test]
+fn lines_are_accepted_up_to_the_limit_on_unfinished_jobs() {
+    let zk = Fixture::new();
+    assert!(zk.run(&["job", "limit", "--unfinished-jobs", "2"]).contains("accepts 2 unfinished jobs"));
+    let submit = || zk.pipe(&["job", "submit", "--lines", "--id", "n"], "a\nb\nc\n");
+    let (code, stdout, stderr) = submit();
+    assert!(
+        code != 0 && stdout == "n-1\nn-2\n" && stderr.contains("its limit of 2"),
+        "{code}: {stdout}{stderr}"
+    );
+    zk.run(&["job", "limit", "--unfinished-jobs", "none"]);
+    assert_eq!(submit().1, "n-1\nn-2\nn-3\n");
+}
+
+#[test]
 fn finished_jobs_are_reported_counted_and_deleted() {
     let zk = Fixture::new();
     let _worker = upper_case_worker(&zk, &[]);
@@ -101,7 +115,7 @@ fn bulk_commands_report_what_they_could_not_do() {
     assert_eq!(zk.pipe(&["job", "submit", "--lines", "--id", "n"], "a\n").0, 0);
     let (code, stdout, stderr) = zk.pipe(&["job", "submit", "--lines", "--id", "n"], "other\nb\nc\n");
     assert_eq!((code, stdout.as_str()), (1, "n-2\nn-3\n"));
-    assert!(stderr.contains("1 of the lines were not submitted; the others were"), "{stderr}");
+    assert!(stderr.contains("1 of the lines were not submitted; any others were"), "{stderr}");
 
     zk.run(&["job", "submit", "d", "--auth", "digest:ann:secret", "--acl", "auth::cdrwa"]);
     let (code, _, stderr) = zk.pipe(&["job", "cancel", "--all"], "");
@@ -327,17 +341,15 @@ fn an_import_of_the_catalog_makes_the_master_rebuild_it() {
 }
 
 #[test]
-fn lines_that_are_accepted_after_a_refused_one_are_named() {
+fn no_line_is_submitted_after_a_refused_one() {
     let zk = Fixture::with_tree_limit(1 << 20);
     let large = "x".repeat(600_000);
     assert_eq!(zk.pipe(&["job", "submit", "-"], &large).0, 0);
     let lines = format!("small\n{large}\nsmall\n");
     let (code, stdout, stderr) = zk.pipe(&["job", "submit", "--lines", "--id", "n"], &lines);
-    assert!(code != 0 && stdout == "n-1\nn-3\n", "{code}: {stdout}{stderr}");
-    assert!(
-        stderr.contains("from job \"n-2\" on") && stderr.contains("only [\"n-3\"] are known"),
-        "{stderr}"
-    );
+    assert!(code != 0 && stdout == "n-1\n", "{code}: {stdout}{stderr}");
+    assert!(stderr.contains("from job \"n-2\" on") && stderr.contains("none are known"), "{stderr}");
+    assert_eq!(zk.json(&["job", "list"]).as_array().unwrap().len(), 2);
 }
 
 #[test]

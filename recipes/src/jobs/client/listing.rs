@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use super::JobQueue;
 use crate::jobs::error::{Result, validate_name};
 use crate::jobs::format::catalog::{Entry, EntryKey, Summary};
-use crate::jobs::format::master_state::MasterState;
+use crate::jobs::format::master_state::{Backlog, MasterState};
 use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::format::rules::Sequence;
 use crate::jobs::store::catalog::Directory;
@@ -75,7 +75,10 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         state: Option<JobState>,
         matches: impl Fn(&JobStatus) -> bool,
     ) -> Result<Vec<JobStatus>> {
-        let mut directory = self.store.directory().await?;
+        let mut directory = match state {
+            Some(JobState::Running) => self.store.directory_of_running().await?,
+            _ => self.store.directory().await?,
+        };
         if let Some(state) = state {
             directory.pages = self.pages_with(directory.pages, state).await?;
         }
@@ -222,10 +225,19 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
 
     /// Counts the jobs by state. It reads the unfinished ones, and a summary for every few hundred others. A job that the master has
     /// deleted may be counted for five more seconds. Times are compared with this host's clock.
+    ///
+    /// With more than 10,000 unfinished jobs, it returns the master's count instead, which can be five seconds old.
     pub async fn stats(&self) -> Result<QueueStats> {
         let (store, now_ms) = (&self.store, Timestamp::now().as_millisecond());
-        let directory = store.directory().await?;
         let (mut stats, mut recent) = (QueueStats::default(), BTreeMap::new());
+        let directory = match store.backlog().await? {
+            Some(Backlog { delayed, pending, running, foreign: failed, longest_wait_ms }) => {
+                let longest_wait = Duration::from_millis(longest_wait_ms);
+                stats = QueueStats { delayed, pending, running, failed, longest_wait, ..stats };
+                Directory { pages: store.finished_pages().await?, ..Directory::default() }
+            }
+            None => store.directory().await?,
+        };
         for ids in Vec::from_iter(directory.unfinished.into_keys()).chunks(JOBS_PER_READ) {
             let mut jobs: Vec<_> = store.jobs(ids).await?.into_iter().flatten().collect();
             try_join_all(jobs.iter_mut().map(|job| store.measure(job)).collect::<Vec<_>>()).await?;

@@ -24,9 +24,11 @@ use crate::jobs::error::{Result, bad_data, validate_name};
 use crate::jobs::format::record::{Job, without_nonce};
 use crate::jobs::format::rules::Rules;
 use crate::jobs::format::version::{FORMAT_WITH_CATALOG, FORMAT_WITH_RULES, FORMAT_WITH_SETTINGS};
+use crate::jobs::store::batch::Submissions;
+use crate::jobs::store::combiner::{JobReads, JobWatches};
 use crate::jobs::store::{
     CONTEXT, JobInput, MASTER, NEEDED, Node, PAYLOAD, STATUS, Store, TASKS, WORKERS, context_from,
-    is_node_error, retrying,
+    is_node_error, or_default, retrying,
 };
 use crate::jobs::worker::executor::Codecs;
 use crate::jobs::{
@@ -50,6 +52,15 @@ pub struct JobQueue<P, R> {
     /// The encoded context of the jobs that this handle submits.
     context: Option<Bytes>,
     codecs: Arc<Codecs<P, R>>,
+    calls: Arc<Calls>,
+}
+
+/// The concurrent calls of a handle and its clones.
+#[derive(Default)]
+struct Calls {
+    submissions: Submissions,
+    watches: JobWatches,
+    outcomes: JobReads,
 }
 
 impl<P, R> Clone for JobQueue<P, R> {
@@ -59,6 +70,7 @@ impl<P, R> Clone for JobQueue<P, R> {
             options: self.options,
             context: self.context.clone(),
             codecs: self.codecs.clone(),
+            calls: self.calls.clone(),
         }
     }
 }
@@ -89,7 +101,8 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// The queue at `root`, with custom encodings.
     pub fn with_codecs(client: &Client, root: &str, payload: impl Codec<P>, result: impl Codec<R>) -> Self {
         let codecs = Arc::new(Codecs { payload: Box::new(payload), result: Box::new(result) });
-        JobQueue { store: Store::new(client, root), options: JobOptions::default(), context: None, codecs }
+        let (store, options) = (Store::new(client, root), JobOptions::default());
+        JobQueue { store, options, context: None, codecs, calls: Arc::default() }
     }
 
     /// Sets the options of the jobs that this handle submits.
@@ -126,7 +139,8 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     }
 
     /// Submits a job. Idempotent while the job is retained: repeating the call has no effect, and another
-    /// encoded payload under the same ID fails with [`JobError::Conflict`]. [`Client::guid`] makes a unique ID.
+    /// [payload](Codec::same_value) under the same ID fails with [`JobError::Conflict`]. [`Client::guid`] makes a unique ID.
+    /// Concurrent calls on a handle and its clones share transactions.
     pub async fn submit(&self, id: &str, payload: &P) -> Result<()> {
         self.submit_with(id, payload, self.options).await.map(drop)
     }
@@ -152,15 +166,17 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         validate_name(id)?;
         let (store, result_path) = (&self.store, self.store.result(id));
         // Most jobs are short, and this watch does not fire for their assignment.
-        let has_changed = match store.watch_children(&[TASKS, id]).await {
+        let has_changed = match self.calls.watches.watch_children(store, id).await {
             Ok((children, _, changed))
                 if children.iter().filter(|child| *child != CONTEXT && *child != NEEDED).eq([PAYLOAD]) =>
             {
                 tokio::time::timeout(QUICK_WAIT, changed).await.is_ok()
             }
-            _ => false,
+            Ok((children, ..)) => children.iter().any(|child| child == STATUS),
+            Err(_) => false,
         };
-        let read = if has_changed { Some(read_outcome(store, id).await?) } else { None };
+        let read =
+            if has_changed { Some(read_outcome(&self.calls.outcomes, store, id).await?) } else { None };
         let (job, mut result) = match read {
             Some((Some(job), result)) if job.record.state == JobState::Succeeded => (job, result),
             _ => Box::pin(self.finished(id)).await?,
@@ -191,8 +207,9 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// Follows a job's record until the job has finished.
     async fn finished(&self, id: &str) -> Result<(Job, Option<Node>)> {
         let store = &self.store;
-        let (mut read, not_found) =
-            (read_outcome(&store.synced(), id).await?, || JobError::NotFound(id.to_owned()));
+        let (mut read, not_found) = (read_outcome(&JobReads::default(), &store.synced(), id).await?, || {
+            JobError::NotFound(id.to_owned())
+        });
         loop {
             let job = read.0.ok_or_else(not_found)?;
             if job.record.state.is_finished() {
@@ -203,7 +220,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             if stat.is_some_and(|stat| stat.mzxid == job.stat.mzxid) {
                 changed.await;
             }
-            read = read_outcome(store, id).await?;
+            read = read_outcome(&self.calls.outcomes, store, id).await?;
         }
     }
 
@@ -232,6 +249,10 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         let workers = nodes.iter().map(async |node| {
             let (record, directory) = tokio::try_join!(store.worker(node), store.worker_directory(node))?;
             let Some(Ok(record)) = record else { return Ok(None) };
+            let only_job = match &directory.running[..] {
+                [node] if record.concurrency > 1 => or_default(store.job(without_nonce(node)).await)?,
+                _ => None,
+            };
             Ok::<_, JobError>(Some(WorkerInfo {
                 name: without_nonce(node).to_owned(),
                 concurrency: record.concurrency,
@@ -241,9 +262,16 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
                 supports_rules: record.format >= FORMAT_WITH_RULES,
                 supports_retention_limit: record.format >= FORMAT_WITH_CATALOG,
                 out_of_space: directory.condition.out_of_space,
+                isolated_job: only_job.filter(|job| job.record.runs_alone()).map(|job| job.id),
             }))
         });
-        Ok(try_join_all(workers).await?.into_iter().flatten().collect())
+        let mut workers: Vec<_> = try_join_all(workers).await?.into_iter().flatten().collect();
+        if workers.iter().any(|worker| worker.isolated_job.is_some())
+            && self.settings().await?.isolation_disabled
+        {
+            workers.iter_mut().for_each(|worker| worker.isolated_job = None);
+        }
+        Ok(workers)
     }
 
     pub(crate) async fn find(&self, id: &str) -> Result<Job> {
@@ -265,6 +293,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         let Rules { key, after, shard, after_shards, .. } = record.rules().clone();
         Ok(JobStatus {
             has_timed_out: record.has_timed_out(),
+            runs_alone: record.runs_alone() && !record.state.is_finished(),
             id,
             state: record.state,
             attempts: record.attempts,
@@ -285,7 +314,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
 }
 
 /// Reads a job and its result node in one request. A result that cannot be read is left out.
-async fn read_outcome(store: &Store, id: &str) -> Result<(Option<Job>, Option<Node>)> {
-    let (job, [result]) = store.job_with(id, [STATUS]).await?;
+async fn read_outcome(reads: &JobReads, store: &Store, id: &str) -> Result<(Option<Job>, Option<Node>)> {
+    let (job, [result]) = reads.job_with(store, id, [STATUS]).await?;
     Ok((job, result.unwrap_or_default()))
 }

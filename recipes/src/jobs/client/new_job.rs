@@ -1,12 +1,14 @@
-//! Submits a job, or a fan-out of jobs, in one transaction.
+//! Submits a job, a fan-out of jobs, or a list of jobs.
 
+use std::collections::HashSet;
 use std::fmt;
 
 use crate::jobs::error::{Result, validate_name};
 use crate::jobs::format::rules::Rules;
 use crate::jobs::store::JobInput;
+use crate::jobs::store::batch::{self, Item};
 use crate::jobs::store::submission::Plan;
-use crate::jobs::{JobOptions, JobQueue, Submission};
+use crate::jobs::{JobError, JobOptions, JobQueue, Submission};
 
 /// A job that is not submitted yet. Created by [`JobQueue::job`].
 ///
@@ -47,6 +49,42 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             shards: None,
             final_input: None,
         }
+    }
+
+    /// Submits [jobs](JobQueue::job) in this order, and returns the effect on each. Like [`submit`](JobQueue::submit), it leaves a job
+    /// alone that exists already.
+    ///
+    /// Up to [`MAX_ATOMIC_JOBS`](crate::jobs::MAX_ATOMIC_JOBS) jobs and 1,040,000 bytes are submitted all or not at all. Each job
+    /// counts with its payload, context and rules, and about 700 bytes. A longer list is submitted in parts of that size, one after the
+    /// other. If the call fails or is dropped, the earlier parts remain, and repeating it submits the rest, as well as any job that
+    /// has been deleted meanwhile. A full server deletes jobs early, so resume where [`JobError::PartlySubmitted`] says.
+    ///
+    /// Nothing is submitted if a job is invalid, is a fan-out, belongs to another queue, appears twice, or depends on one of the list.
+    ///
+    /// ```no_run
+    /// # async fn example(queue: zk_recipes::jobs::JobQueue<u32, u32>) -> Result<(), zk_recipes::jobs::JobError> {
+    /// queue.submit_many((0..5000).map(|n| queue.job(&format!("resize-{n}"), &n))).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn submit_many<'a>(
+        &self,
+        jobs: impl IntoIterator<Item = NewJob<'a, P, R>>,
+    ) -> impl Future<Output = Result<Vec<Submission>>> + Send + '_ {
+        self.submit_items(jobs.into_iter().map(|job| job.into_item(self)).collect())
+    }
+
+    async fn submit_items(&self, items: Result<Vec<Item>>) -> Result<Vec<Submission>> {
+        let (items, mut ids) = (items?, HashSet::new());
+        if let Some(Item { id, .. }) = items.iter().find(|item| !ids.insert(&item.id)) {
+            return Err(JobError::InvalidRules(format!("job {id:?} appears twice in the list")));
+        }
+        if let Some(id) = items.iter().flat_map(|item| &item.rules.after).find(|id| ids.contains(id)) {
+            return Err(JobError::InvalidRules(format!(
+                "a job depends on {id:?} of the same list; submit that first"
+            )));
+        }
+        Box::pin(batch::submit_many(&self.store, items, &|a, b| self.codecs.payload.same_value(a, b))).await
     }
 }
 
@@ -95,8 +133,47 @@ impl<P: 'static, R: 'static> NewJob<'_, P, R> {
         let NewJob { queue, id, input, options, rules, shards, final_input } = self;
         validate_name(&id)?;
         let (input, final_input) = (input?, final_input.transpose()?);
-        Plan { options, rules, input: &input, shards, final_input: final_input.as_ref() }
-            .submit(&queue.store, &id)
-            .await
+        let (store, plan) =
+            (&queue.store, Plan { options, rules, input: &input, shards, final_input: final_input.as_ref() });
+        plan.validate(&id)?;
+        let call = queue.calls.submissions.begin();
+        let item = (!call.is_alone && shards.is_none()).then(|| Item {
+            id: id.clone(),
+            options,
+            rules: plan.rules.clone(),
+            input: input.clone(),
+        });
+        let submission = match item.filter(Item::may_be_combined) {
+            Some(item) => queue
+                .calls
+                .submissions
+                .join(store, item, batch::submit_together)
+                .await
+                .map(|()| Submission::Created),
+            None => None,
+        };
+        let submission = match submission {
+            Some(submission) => submission,
+            None => Box::pin(plan.submit(store, &id, &|a, b| queue.codecs.payload.same_value(a, b))).await?,
+        };
+        if submission == Submission::Created {
+            tracing::debug!(queue = store.name(), job = id, "job submitted");
+        }
+        Ok(submission)
+    }
+
+    fn into_item(self, submitter: &JobQueue<P, R>) -> Result<Item> {
+        let NewJob { queue, id, input, options, rules, shards, final_input } = self;
+        validate_name(&id)?;
+        let invalid = |reason: &str| Err(JobError::InvalidRules(format!("job {id:?} {reason}")));
+        if shards.is_some() || final_input.is_some() {
+            return invalid("is a fan-out, which must be submitted alone");
+        } else if queue.store.name() != submitter.store.name() {
+            return invalid("belongs to another queue");
+        }
+        match rules.validate() {
+            Ok(()) => Ok(Item { input: input?, id, options, rules }),
+            Err(error) => invalid(&format!("is invalid: {error}")),
+        }
     }
 }

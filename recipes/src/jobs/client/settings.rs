@@ -9,8 +9,11 @@ use crate::internal::retry::is_conflict;
 use crate::jobs::error::{Result, bad_data};
 use crate::jobs::format::json::{from_json, to_json};
 use crate::jobs::format::version;
-use crate::jobs::store::{INBOX, Node, RETENTION, SETTINGS, TASKS, retrying};
+use crate::jobs::store::{INBOX, Node, RETENTION, SETTINGS, SETTINGS_EXT, TASKS, retrying};
 use crate::jobs::{JobQueue, QueueSettings, RateLimit, RetentionLimit};
+
+/// The nodes that hold the later settings.
+const CHILDREN: [&str; 2] = [RETENTION, SETTINGS_EXT];
 
 impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// Returns the queue's pause flag and limits.
@@ -47,20 +50,35 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         self.update_settings(|settings| settings.retention = limit).await
     }
 
+    /// Limits the pending and running jobs, or removes the limit. Beyond it, submissions fail with
+    /// [`JobError::QueueFull`](crate::jobs::JobError::QueueFull). Handles that submit at the same moment can each exceed it by one transaction.
+    /// It applies within a second, and not to schedules, retries, or the submitters of releases before 0.1.4.
+    pub async fn limit_unfinished(&self, jobs: Option<u64>) -> Result<()> {
+        self.update_settings(|settings| settings.max_unfinished = jobs).await
+    }
+
+    /// Whether a job that has lost two workers gets a whole one, because it may be what crashes them. Default `true`. Masters
+    /// before 0.1.4 always isolate such a job.
+    pub async fn set_isolation(&self, is_enabled: bool) -> Result<()> {
+        self.update_settings(|settings| settings.isolation_disabled = !is_enabled).await
+    }
+
     async fn read_settings(&self) -> Result<Stored> {
-        let (store, paths) =
-            (self.store.synced(), [self.store.path(&[SETTINGS]), self.store.path(&[SETTINGS, RETENTION])]);
-        let (node, retention) = tokio::try_join!(store.get(&paths[0]), store.get(&paths[1]))?;
-        let [version, retention_version] =
-            [&node, &retention].map(|node| node.as_ref().map(|(_, stat)| stat.version));
-        let settings = QueueSettings { retention: decode(&paths[1], retention)?, ..decode(&paths[0], node)? };
-        Ok(Stored { settings, version, retention_version })
+        let (store, path) = (self.store.synced(), self.store.path(&[SETTINGS]));
+        let paths = CHILDREN.map(|child| store.path(&[SETTINGS, child]));
+        let (node, retention, ext) =
+            tokio::try_join!(store.get(&path), store.get(&paths[0]), store.get(&paths[1]))?;
+        let version_of = |node: &Option<Node>| node.as_ref().map(|(_, stat)| stat.version);
+        let (version, child_versions) = (version_of(&node), [&retention, &ext].map(version_of));
+        let settings = decode::<QueueSettings>(&path, node)?
+            .joined(decode(&paths[0], retention)?, decode(&paths[1], ext)?);
+        Ok(Stored { settings, version, child_versions })
     }
 
     async fn update_settings(&self, update: impl Fn(&mut QueueSettings)) -> Result<()> {
         let (store, path) = (&self.store, self.store.path(&[SETTINGS]));
         loop {
-            let Stored { settings: old, version, retention_version } = self.read_settings().await?;
+            let Stored { settings: old, version, child_versions } = self.read_settings().await?;
             let Some(version) = version else {
                 store.ensure(&[TASKS, INBOX, SETTINGS]).await?;
                 continue;
@@ -71,19 +89,26 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
                 return Ok(());
             }
             store.refresh_acl(Duration::ZERO).await?;
-            let (child, retention) = (store.path(&[SETTINGS, RETENTION]), to_json(&settings.retention));
+            let [(_, old_children), (base, children)] = [old, settings]
+                .map(QueueSettings::split)
+                .map(|(base, retention, ext)| (base, [to_json(&retention), to_json(&ext)]));
             let write = || {
-                let others = QueueSettings { retention: RetentionLimit::default(), ..settings };
-                let multi = store.client.multi().set(&path, to_json(&others), Some(version));
-                match retention_version {
-                    _ if settings.retention == old.retention => multi,
-                    Some(_) => multi.set(&child, retention.clone(), retention_version),
-                    None => multi.create(&child, retention.clone(), Mode::Persistent),
-                }
+                let multi = store.client.multi().set(&path, to_json(&base), Some(version));
+                (0..CHILDREN.len()).filter(|index| children[*index] != old_children[*index]).fold(
+                    multi,
+                    |multi, index| {
+                        let (child, data) =
+                            (store.path(&[SETTINGS, CHILDREN[index]]), children[index].clone());
+                        match child_versions[index] {
+                            None => multi.create(&child, data, Mode::Persistent),
+                            version => multi.set(&child, data, version),
+                        }
+                    },
+                )
             };
             match retrying!(store, write().commit()) {
                 Err(error) if is_conflict(&error) => {}
-                result => return Ok(result.map(drop)?),
+                result => return Ok(result.map(|_| store.forget_intake())?),
             }
         }
     }
@@ -93,7 +118,8 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
 struct Stored {
     settings: QueueSettings,
     version: Option<i32>,
-    retention_version: Option<i32>,
+    /// Of the [`CHILDREN`].
+    child_versions: [Option<i32>; 2],
 }
 
 fn decode<T: DeserializeOwned>(path: &str, node: Option<Node>) -> Result<T> {

@@ -1,5 +1,6 @@
 //! Explains why a pending job has not been assigned.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use jiff::Timestamp;
@@ -12,7 +13,9 @@ use crate::jobs::format::record::{Job, without_nonce};
 use crate::jobs::format::rules::{Standing, admitted};
 use crate::jobs::format::version::FORMAT_WITH_RULES;
 use crate::jobs::store::{HOLD, MASTER, MASTER_STATE, SETTINGS, or_default};
-use crate::jobs::{JobQueue, JobState};
+use crate::jobs::{JobError, JobQueue, JobState, WorkerInfo};
+
+const JOBS_PER_READ: usize = 1000;
 
 /// Why a pending job waits, from [`JobQueue::waiting`]. Times are milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -61,6 +64,10 @@ pub enum Waiting {
     BulkAction,
     /// Its own attempt was cancelled, and has not stopped yet.
     Stopping,
+    /// It [runs alone](crate::jobs::JobStatus::runs_alone), so it needs a worker without jobs.
+    IdleWorker,
+    /// Workers are free, but it has failed before, and prefers one that has not tried it.
+    OtherWorker,
 }
 
 impl fmt::Display for Waiting {
@@ -85,6 +92,8 @@ impl fmt::Display for Waiting {
             ),
             Waiting::BulkAction => f.write_str("a client is changing many jobs, and the master waits for it"),
             Waiting::Stopping => f.write_str("its cancelled attempt is still stopping"),
+            Waiting::IdleWorker => f.write_str("it may have crashed its workers, so it waits for a whole one"),
+            Waiting::OtherWorker => f.write_str("it waits up to 5 min for a worker on which it has not failed"),
             Waiting::Turn => f.write_str("the workers are busy, or other jobs come first"),
         }
     }
@@ -92,7 +101,7 @@ impl fmt::Display for Waiting {
 
 impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// Returns the first reason why a job waits, or `None` if it is not pending. Not an atomic snapshot, and times
-    /// are compared with this host's clock. For a job with a key, it reads every unfinished job.
+    /// are compared with this host's clock.
     pub async fn waiting(&self, id: &str) -> Result<Option<Waiting>> {
         let job = self.find(id).await?;
         if job.record.state != JobState::Pending {
@@ -132,6 +141,9 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         let holds = or_default(self.store.list(&[SETTINGS]).await)?;
         let running: usize = workers.iter().map(|worker| worker.running).sum();
         let mut usable = workers.iter().filter(|worker| worker.supports_rules || !needs_rules);
+        let is_free = |worker: &WorkerInfo| {
+            !worker.draining && worker.isolated_job.is_none() && worker.running < worker.concurrency
+        };
         Ok(Some(if settings.paused {
             Waiting::Paused
         } else if master.is_none() {
@@ -146,6 +158,10 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             Waiting::ConcurrencyLimit
         } else if settings.rate.is_some_and(|limit| state.rate_log.available(limit, now_ms) == 0) {
             Waiting::RateLimit
+        } else if job.record.runs_alone() && !settings.isolation_disabled {
+            Waiting::IdleWorker
+        } else if !job.record.avoid.is_empty() && workers.iter().any(is_free) {
+            Waiting::OtherWorker
         } else {
             Waiting::Turn
         }))
@@ -154,26 +170,45 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// The first of the jobs that leave `job` no place in its key.
     async fn key_holder(&self, job: &Job) -> Result<Option<String>> {
         let (store, rules) = (&self.store, job.record.rules());
-        if rules.key.is_none() {
-            return Ok(None);
-        }
+        let Some(key) = &rules.key else { return Ok(None) };
+        let read = async |ids: &[String], state| {
+            let jobs = store.jobs(ids).await?.into_iter().flatten();
+            let jobs =
+                jobs.filter(|other| other.record.state == state && other.record.rules().key == rules.key);
+            Ok::<Vec<_>, JobError>(jobs.collect())
+        };
+        let order = |job: &Job| (job.sequence(), job.id.clone());
         let stopping = store.cancelled_attempts().await?;
         let stopping = stopping.iter().filter(|(_, attempt)| attempt.key == rules.key);
-        let mut jobs = store.unfinished_jobs(|id| id != job.id).await?;
-        jobs.retain(|other| other.record.rules().key == rules.key);
-        jobs.push(job.clone());
-        jobs.sort_by(|a, b| (a.sequence(), &a.id).cmp(&(b.sequence(), &b.id)));
-        let with_state = |state| {
-            let jobs = jobs.iter().filter(move |job| job.record.state == state);
-            jobs.map(|job| (job.id.as_str(), job.record.rules().key_limit()))
-        };
+        let mut running = read(
+            &Vec::from_iter(store.directory_of_running().await?.unfinished.into_keys()),
+            JobState::Running,
+        )
+        .await?;
+        running.sort_by_key(order);
         let active: Vec<_> = stopping
             .map(|(node, attempt)| (without_nonce(node), attempt.key_limit()))
-            .chain(with_state(JobState::Running))
+            .chain(running.iter().map(|job| (job.id.as_str(), job.record.rules().key_limit())))
             .collect();
-        let has_place = admitted(active.iter().map(|(_, limit)| *limit), with_state(JobState::Pending))
-            .any(|id| id == job.id);
-        let first = active.into_iter().chain(with_state(JobState::Pending)).next();
-        Ok(first.filter(|_| !has_place).map(|(id, _)| id.to_owned()))
+        let mut pending = BTreeMap::from([(order(job), rules.key_limit())]);
+        let has_place = |pending: &BTreeMap<(_, String), u32>| {
+            let pending = pending.iter().map(|((_, id), limit)| (id, *limit));
+            admitted(active.iter().map(|(_, limit)| *limit), pending).any(|id| *id == job.id)
+        };
+        // The backlog is searched only as far as it takes to find a holder.
+        let ids = if has_place(&pending) {
+            store.candidates_of_key(key, job.stat.czxid).await?
+        } else {
+            Vec::new()
+        };
+        for ids in ids.chunks(JOBS_PER_READ) {
+            let jobs = read(ids, JobState::Pending).await?;
+            pending.extend(jobs.iter().map(|job| (order(job), job.record.rules().key_limit())));
+            if !has_place(&pending) {
+                break;
+            }
+        }
+        let first = active.iter().map(|(id, _)| *id).chain(pending.keys().map(|(_, id)| id.as_str())).next();
+        Ok(first.filter(|_| !has_place(&pending)).map(str::to_owned))
     }
 }

@@ -17,12 +17,27 @@ pub(crate) const SMALL_QUEUE: usize = 1000;
 /// The most jobs that are listed in one request where the catalog would do. Their IDs fit a reply if they are UUIDs.
 pub(crate) const LISTING_MAX: usize = 1_500_000;
 /// What a node costs a server besides its name and data.
-const NODE_BYTES: u64 = 128;
+pub(crate) const NODE_BYTES: u64 = 128;
 /// The same for a job's three nodes with their names, and for its place in the catalog.
 const JOB_BYTES: u64 = 3 * NODE_BYTES + 80;
 
 /// The data of a page of unfinished jobs: their IDs and `czxid`s. Nodes that are not jobs are listed there too.
 pub(crate) type UnfinishedPage = Vec<(String, i64)>;
+
+/// What decides a job's turn: its priority, its position in its transaction, when it is due by the server's clock, and its key
+/// with that key's concurrency.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hint(pub i32, pub u16, pub i64, pub Option<(String, u16)>);
+
+impl Hint {
+    pub fn key(&self) -> Option<&str> {
+        self.3.as_ref().map(|(key, _)| key.as_str())
+    }
+}
+
+/// The hints for the jobs of a page, in their order. A job without one must be read. They have a node of their own, because
+/// release 0.1.3 accepts nothing else in a page.
+pub(crate) type Hints = Vec<Option<Hint>>;
 
 /// Identifies a finished job by the write that finished it. Each page is named after the lowest key that it can hold.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

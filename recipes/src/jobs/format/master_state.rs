@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::json::to_padded_json;
+use super::json::{is_default, to_padded_json};
 use super::rate::RateLog;
 
 /// The data of `master-ext/state`. A master drops the fields that its release does not know.
@@ -19,6 +19,29 @@ pub(crate) struct MasterState {
     pub catalog: Option<Stamp>,
     /// The server has refused the last assignment for lack of space.
     pub out_of_space: bool,
+    /// The master is making room after a shortage, so submitters must not add jobs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub refuses_jobs: bool,
+    /// The last count of the unfinished jobs, if there are more than [`LARGE_BACKLOG`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backlog: Option<Backlog>,
+    /// The number of finished jobs, while the queue limits its unfinished ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub finished_jobs: Option<u64>,
+}
+
+/// Clients count up to this many unfinished jobs themselves.
+pub(crate) const LARGE_BACKLOG: usize = 10_000;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Backlog {
+    pub delayed: u64,
+    pub pending: u64,
+    pub running: u64,
+    /// Nodes that are not jobs.
+    pub foreign: u64,
+    pub longest_wait_ms: u64,
 }
 
 impl MasterState {

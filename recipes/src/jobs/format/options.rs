@@ -65,7 +65,8 @@ impl JobOptions {
         JobOptions { timeout_ms: to_millis(timeout), ..self }
     }
 
-    /// Delay before the second attempt. It doubles with each failure, up to `max`. Default 1 s to 1 min.
+    /// Delay before the second attempt. It doubles with each failure, up to `max`. Default 1 s to 1 min. Each delay is
+    /// lengthened by up to a quarter, so that jobs that fail together are not retried together.
     pub fn backoff(self, initial: Duration, max: Duration) -> Self {
         JobOptions { backoff_ms: to_millis(initial), max_backoff_ms: to_millis(max.max(initial)), ..self }
     }

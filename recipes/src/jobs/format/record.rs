@@ -15,13 +15,13 @@ use crate::jobs::format::history;
 use crate::jobs::format::json::{is_default, object_without_nulls, to_json, without_defaults};
 use crate::jobs::format::options::{from_millis, to_millis};
 use crate::jobs::format::rules::{Rules, Sequence, Standing};
-use crate::jobs::format::version::{self, FORMAT_WITH_RULES, LEGACY_GUARD};
+use crate::jobs::format::version::{self, FORMAT_WITH_BATCHES, FORMAT_WITH_RULES, LEGACY_GUARD};
 use crate::jobs::format::worker::Assignment;
 use crate::jobs::{AttemptInfo, AttemptOutcome, Failure, JobOptions, JobState, MAX_MESSAGE_BYTES};
 
 /// The fields by which a [`Record`] is recognized.
 const FIELDS: &str = "state options attempts failures interruptions assignment avoid error tried declined returned \
-    duration_ms task_zxid bytes min_format";
+    duration_ms task_zxid bytes min_format position";
 /// Maximum number of workers that a job remembers to avoid.
 const MAX_AVOIDED: usize = 8;
 /// A job that this many workers have declined is treated as declined by all.
@@ -87,6 +87,9 @@ pub(crate) struct Record {
     pub task_zxid: Option<TaskZxid>,
     #[serde(skip_serializing_if = "is_default")]
     rules: Option<Box<Rules>>,
+    /// Orders a job without a key among those of its transaction.
+    #[serde(skip_serializing_if = "is_default")]
+    position: u16,
     /// Replaces the backoff until the next assignment.
     #[serde(skip_serializing_if = "is_default")]
     retry_delay_ms: Option<u64>,
@@ -113,9 +116,21 @@ pub(crate) enum Returned {
     Unsupported,
 }
 
+/// Why the master takes a job from its worker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Revocation {
+    /// The worker or the assignment is gone.
+    Orphaned,
+    /// The same, but the worker had been asked to stop.
+    Stopped,
+    /// `keeps_slot` is whether the worker knows how to confirm that the handler has stopped.
+    Overdue { keeps_slot: bool },
+}
+
 impl Job {
     pub fn new(id: String, mut record: Record, stat: Stat, kind: JobKind) -> Self {
         record.updated_ms = stat.mtime;
+        record.log_reported_failure();
         if let Some(attempt) = record.history.last_mut() {
             attempt.ended_ms.get_or_insert(stat.mtime);
         }
@@ -123,7 +138,7 @@ impl Job {
     }
 
     pub fn sequence(&self) -> Sequence {
-        (self.stat.czxid, self.record.rules().position())
+        (self.stat.czxid, self.record.position().into())
     }
 
     /// What `dependency`, which is the result of reading one of this job's dependencies, means for this job.
@@ -154,9 +169,21 @@ impl Job {
         self.record.options.start_ms(self.stat.ctime)
     }
 
+    /// Like [`Record::due_after`], and lengthens a backoff by up to a quarter. Every process derives the same amount.
+    pub fn due_after(&self) -> Duration {
+        let wait = self.record.due_after();
+        if self.record.state != JobState::Pending || self.record.retry_delay_ms.is_some() || wait.is_zero() {
+            return wait;
+        }
+        // Fibonacci hashing spreads IDs that differ only in their last characters.
+        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let share = (self.id.bytes().fold(self.record.attempts.into(), mix) >> 56) as u32;
+        wait + wait * share / 1024
+    }
+
     /// The end of a pending job's backoff, by the server's clock.
     pub fn backoff_end_ms(&self) -> Option<i64> {
-        let backoff_ms = to_millis(self.record.due_after());
+        let backoff_ms = to_millis(self.due_after());
         (self.record.state == JobState::Pending && backoff_ms > 0)
             .then(|| self.stat.mtime.saturating_add_unsigned(backoff_ms))
     }
@@ -192,6 +219,7 @@ impl Record {
             min_format: 0,
             task_zxid: None,
             rules: None,
+            position: 0,
             retry_delay_ms: None,
             history: Vec::new(),
             updated_ms: 0,
@@ -204,6 +232,19 @@ impl Record {
         }
         let task_zxid = Some(TaskZxid::LegacyGuard(LEGACY_GUARD.to_owned()));
         Record { rules: Some(Box::new(rules)), task_zxid, ..self }
+    }
+
+    /// Gives a new job a place among those of its transaction.
+    pub fn at_position(mut self, position: u16) -> Self {
+        match self.rules.as_mut().filter(|rules| rules.key.is_some()) {
+            Some(rules) => (rules.position, self.min_format) = (Some(position), FORMAT_WITH_BATCHES),
+            None => self.position = position,
+        }
+        self
+    }
+
+    pub fn position(&self) -> u16 {
+        self.rules().position().unwrap_or(self.position)
     }
 
     pub fn rules(&self) -> &Rules {
@@ -376,11 +417,48 @@ impl Record {
 
     /// Takes the job from its worker, which has not reported in time or is gone. `has_started` is whether the worker has
     /// written to the assignment.
-    pub fn revoked(&self, is_overdue: bool, has_started: bool) -> Self {
-        match (has_started || self.starts_eagerly(), is_overdue) {
-            (false, _) => self.unassigned(),
-            (true, true) => self.timed_out(),
-            (true, false) => self.interrupted(),
+    pub fn revoked(&self, cause: Revocation, has_started: bool) -> Self {
+        match cause {
+            _ if !has_started && !self.starts_eagerly() => self.unassigned(),
+            Revocation::Overdue { .. } => self.timed_out(),
+            Revocation::Orphaned => self.interrupted(),
+            Revocation::Stopped => self.released(),
+        }
+    }
+
+    /// Ends the attempt of a worker that was asked to stop. It counts towards no limit, and the job is due at once.
+    pub fn released(&self) -> Self {
+        let (state, error) = (JobState::Pending, Some("worker was stopped".to_owned()));
+        self.logged(
+            Record { state, error, retry_delay_ms: Some(0), ..self.clone() },
+            AttemptOutcome::Interrupted,
+        )
+    }
+
+    /// Shrinks the record of a pending job to the size that it had at its submission. The empty error keeps the backoff.
+    pub fn without_history(&self) -> Self {
+        Record {
+            assignment: None,
+            avoid: Vec::new(),
+            tried: Vec::new(),
+            history: Vec::new(),
+            error: self.error.as_ref().map(|_| String::new()),
+            duration_ms: None,
+            ..self.clone()
+        }
+    }
+
+    /// Adds a failed attempt to the history and to the workers that have tried the job, if its worker has only counted it.
+    fn log_reported_failure(&mut self) {
+        let has_failed = matches!(self.state, JobState::Pending | JobState::Failed)
+            && self.failures > 0
+            && self.returned.is_none()
+            && self.history.last().map_or(0, |attempt| attempt.number) < self.attempts;
+        let Some(error) = self.error.as_ref().filter(|_| has_failed) else { return };
+        *self = self.unsuccessful(error, self.state == JobState::Failed);
+        if let Some(attempt) = self.last_attempt(AttemptOutcome::Failed) {
+            let started_ms = self.updated_ms.saturating_sub_unsigned(self.duration_ms.unwrap_or(0));
+            history::append(&mut self.history, AttemptInfo { started_ms, ..attempt });
         }
     }
 

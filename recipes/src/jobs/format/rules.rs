@@ -31,12 +31,21 @@ pub(crate) struct Rules {
     /// For the final job of a fan-out, the number of shards.
     #[serde(skip_serializing_if = "is_default")]
     pub after_shards: Option<u32>,
+    /// Its place among the jobs of its key in one transaction. It is a rule so that no earlier release ignores it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub position: Option<u16>,
 }
 
 impl Rules {
-    pub const FIELDS: [&str; 5] = ["key", "key_concurrency", "after", "shard", "after_shards"];
-    pub const NONE: &'static Rules =
-        &Rules { key: None, key_concurrency: None, after: Vec::new(), shard: None, after_shards: None };
+    pub const FIELDS: [&str; 6] = ["key", "key_concurrency", "after", "shard", "after_shards", "position"];
+    pub const NONE: &'static Rules = &Rules {
+        key: None,
+        key_concurrency: None,
+        after: Vec::new(),
+        shard: None,
+        after_shards: None,
+        position: None,
+    };
 
     pub fn validate(&self) -> Result<(), String> {
         let in_range = |what: &str, value: Option<u32>, max: u32| match value {
@@ -69,6 +78,15 @@ impl Rules {
         self.key_concurrency.unwrap_or(1)
     }
 
+    /// Whether these are the rules of a job that was submitted with `wanted`.
+    pub fn matches(&self, wanted: &Rules) -> bool {
+        Rules { position: wanted.position, ..self.clone() } == *wanted
+    }
+
+    pub fn has_dependencies(&self) -> bool {
+        !self.after.is_empty() || self.after_shards.is_some()
+    }
+
     /// The jobs that must succeed before the job `id`.
     pub fn dependencies(&self, id: &str) -> Vec<String> {
         let shards = (0..self.after_shards.unwrap_or(0)).map(|index| shard_id(id, index));
@@ -83,8 +101,31 @@ impl Rules {
     }
 
     /// Orders the jobs of one transaction.
-    pub fn position(&self) -> u32 {
-        self.after_shards.or(self.shard.map(|shard| shard.index)).unwrap_or(0)
+    pub fn position(&self) -> Option<u16> {
+        let in_fan_out = self.after_shards.or(self.shard.map(|shard| shard.index));
+        in_fan_out.map(|position| position as u16).or(self.position)
+    }
+}
+
+/// The places of a key. The lowest [limit](Rules::key_limit) among those who hold one applies.
+pub(crate) struct Places {
+    taken: u32,
+    limit: u32,
+}
+
+impl Places {
+    pub fn new(active: impl IntoIterator<Item = u32>) -> Self {
+        let mut places = Places { taken: 0, limit: u32::MAX };
+        for limit in active {
+            places.take(limit);
+        }
+        places
+    }
+
+    /// Returns whether the next job, which has this limit, gets a place.
+    pub fn take(&mut self, limit: u32) -> bool {
+        (self.taken, self.limit) = (self.taken + 1, self.limit.min(limit));
+        self.taken <= self.limit
     }
 }
 
@@ -94,12 +135,8 @@ pub(crate) fn admitted<T>(
     active: impl IntoIterator<Item = u32>,
     pending: impl IntoIterator<Item = (T, u32)>,
 ) -> impl Iterator<Item = T> {
-    let (mut taken, mut limit) =
-        active.into_iter().fold((0, u32::MAX), |(taken, limit), own| (taken + 1, limit.min(own)));
-    pending.into_iter().map_while(move |(job, own)| {
-        (taken, limit) = (taken + 1, limit.min(own));
-        (taken <= limit).then_some(job)
-    })
+    let mut places = Places::new(active);
+    pending.into_iter().map_while(move |(job, limit)| places.take(limit).then_some(job))
 }
 
 /// What a dependency means for a job that names it.

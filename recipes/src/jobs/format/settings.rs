@@ -21,6 +21,34 @@ pub struct QueueSettings {
     /// How many finished jobs are retained.
     #[serde(skip_serializing_if = "is_default")]
     pub retention: RetentionLimit,
+    /// The number of pending and running jobs from which submissions are refused.
+    #[serde(skip_serializing_if = "is_default")]
+    pub max_unfinished: Option<u64>,
+    /// Whether a job that may have crashed its workers still shares one with other jobs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub isolation_disabled: bool,
+}
+
+/// The data of `job-settings/ext`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ExtSettings {
+    pub max_unfinished: Option<u64>,
+    pub isolation_disabled: bool,
+}
+
+impl QueueSettings {
+    /// Divides the settings among their nodes. Earlier releases would drop the later ones from the first.
+    pub(crate) fn split(self) -> (QueueSettings, RetentionLimit, ExtSettings) {
+        let QueueSettings { paused, concurrency, rate, retention, max_unfinished, isolation_disabled } = self;
+        let base = QueueSettings { paused, concurrency, rate, ..QueueSettings::default() };
+        (base, retention, ExtSettings { max_unfinished, isolation_disabled })
+    }
+
+    pub(crate) fn joined(self, retention: RetentionLimit, ext: ExtSettings) -> Self {
+        let ExtSettings { max_unfinished, isolation_disabled } = ext;
+        QueueSettings { retention, max_unfinished, isolation_disabled, ..self }
+    }
 }
 
 /// A limit on the finished jobs that a queue retains. Beyond it, the master deletes those that are closest to the end of their

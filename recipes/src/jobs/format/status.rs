@@ -94,6 +94,10 @@ pub struct JobStatus {
     /// For the [final job](crate::jobs::NewJob::final_job) of a fan-out, the number of shards.
     #[serde(skip_serializing_if = "is_default")]
     pub after_shards: Option<u32>,
+    /// Whether it is unfinished and has lost so many workers that it gets a whole one, unless the queue's
+    /// [isolation](crate::jobs::JobQueue::set_isolation) is off.
+    #[serde(skip_serializing_if = "is_default")]
+    pub runs_alone: bool,
     /// Whether `error` is that of an attempt that exceeded its time limit. Releases before 0.1.2 did not record this.
     /// Not serialized.
     #[serde(skip)]
@@ -133,4 +137,7 @@ pub struct WorkerInfo {
     /// Whether it has finished attempts whose outcomes the server refuses for lack of space. Their jobs stay running.
     #[serde(skip_serializing_if = "is_default")]
     pub out_of_space: bool,
+    /// The job that [runs alone](JobStatus::runs_alone) on it, and leaves its other slots unused.
+    #[serde(skip_serializing_if = "is_default")]
+    pub isolated_job: Option<String>,
 }

@@ -38,16 +38,18 @@ impl WorkerRecord {
 }
 
 /// The data of `assign/<worker>`.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct WorkerCondition {
     /// The worker has outcomes that the server refuses for lack of space.
     pub out_of_space: bool,
+    /// It was asked to stop, so the jobs that it leaves behind have not crashed it.
+    pub stopped: bool,
 }
 
 impl WorkerCondition {
     pub fn encode(self) -> Vec<u8> {
-        to_padded_json(&self, 32)
+        to_padded_json(&self, 40)
     }
 }
 

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use self::engine::{AUDIT_INTERVAL, Election, Engine};
 use crate::jobs::format::json::from_json;
 use crate::jobs::store::acl::ACL_MAX_AGE;
+use crate::jobs::store::reserve::{PIECES_FOR_JOBS, Room};
 use crate::jobs::store::{
     ASSIGN, Backoff, INBOX, MASTER, MASTER_EPOCH, MASTER_STATE, Store, TASKS, WORKERS, is_out_of_space,
     or_default,
@@ -32,6 +33,9 @@ pub(super) async fn run(store: &Store, name: &str) -> Result<()> {
             Err(RecipeError::Client(error)) if store.is_transient(&error) || error.is_no_node() => {}
             Err(RecipeError::Client(error)) if is_out_of_space(&error) => {
                 tracing::warn!(master = name, %error, "job master cannot create its nodes yet");
+                if store.release_reserve(PIECES_FOR_JOBS / 2).await? {
+                    continue;
+                }
             }
             Ok(()) | Err(RecipeError::Lost(_) | RecipeError::NodeDeleted) => {}
             Err(error) => return Err(error),
@@ -52,7 +56,9 @@ async fn run_term(store: &Store, lock: &SingleNodeLock, name: &str) -> Result<()
     store.client.gate("jobs: elected").await;
     let store = store.with_client(guard.client().clone());
     store.ensure(&[TASKS, INBOX, WORKERS, ASSIGN]).await?;
-    let engine = Engine::new(read_election(&store, &guard).await?, Instant::now());
+    // Submitters of other releases and languages make no reserve.
+    let (election, _) = tokio::join!(read_election(&store, &guard), store.restore_reserve(Room::ForJobToo));
+    let engine = Engine::new(election?, Instant::now());
     tokio::select! {
         result = driver::run(&store, &guard, engine).boxed() => result,
         _ = guard.lost() => Ok(()),

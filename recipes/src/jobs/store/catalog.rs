@@ -2,18 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::future::try_join_all;
 use zk_client::{Result, Stat};
 
 use super::{
-    ENTRIES, FINISHED, INBOX, MASTER_EPOCH, MASTER_EXT, MASTER_STATE, Store, TASKS, UNFINISHED, Unreadable,
-    or_default,
+    ASSIGN, ENTRIES, FINISHED, HINTS, INBOX, MASTER, MASTER_EPOCH, MASTER_EXT, MASTER_STATE, Store, TASKS,
+    UNFINISHED, Unreadable, or_default,
 };
 use crate::jobs::format::catalog::{
-    Entries, EntryKey, LISTING_MAX, SMALL_QUEUE, Summary, UnfinishedPage, decode_entries,
+    Entries, EntryKey, Hints, LISTING_MAX, SMALL_QUEUE, Summary, UnfinishedPage, decode_entries,
 };
 use crate::jobs::format::inbox;
-use crate::jobs::format::master_state::{MasterState, Stamp};
+use crate::jobs::format::master_state::{Backlog, MasterState, Stamp};
 use crate::jobs::format::record::{Job, without_nonce};
+
+/// Pages of unfinished jobs that a search reads in one round trip.
+const PAGES_PER_READ: usize = 100;
+
+/// A page of unfinished jobs with its number, and its hints if they were written with it.
+pub(crate) type StoredPage = (u64, UnfinishedPage, Option<Hints>);
 
 /// Where a client finds the jobs of a queue.
 #[derive(Default)]
@@ -66,11 +73,58 @@ impl Store {
     /// A job moves from the inbox to the unfinished pages, and then to the finished ones. Reading them in that order misses none.
     async fn read_directory(&self) -> Result<Directory> {
         let inbox = self.list(&[INBOX]).await?;
-        let mut unfinished: BTreeMap<_, _> =
-            self.unfinished_pages(Unreadable::Fails).await?.into_values().flatten().collect();
-        unfinished.extend(inbox.iter().map(|entry| (without_nonce(entry).to_owned(), i64::MAX)));
+        let mut unfinished: BTreeMap<_, _> = self.unfinished_pages().await?.into_values().flatten().collect();
+        unfinished
+            .extend(inbox.iter().flat_map(|entry| inbox::jobs_of(entry)).map(|id| (id.into(), i64::MAX)));
         let replaced = inbox.iter().filter_map(|entry| inbox::replaced(entry)).collect();
         Ok(Directory { unfinished, replaced, pages: self.finished_pages().await? })
+    }
+
+    /// The running jobs and some others, without a read of the backlog.
+    pub async fn directory_of_running(&self) -> Result<Directory> {
+        let tasks = self.synced().stat(&self.path(&[TASKS])).await?;
+        if tasks.is_none_or(|tasks| tasks.num_children.unsigned_abs() as usize <= SMALL_QUEUE) {
+            return self.directory().await;
+        }
+        let workers = self.list(&[ASSIGN]).await?;
+        let list = async |worker: &String| or_default(self.list(&[ASSIGN, worker]).await);
+        let nodes = try_join_all(workers.iter().map(list).collect::<Vec<_>>()).await?.into_iter().flatten();
+        let unfinished = nodes.map(|node| (without_nonce(&node).to_owned(), i64::MAX)).collect();
+        Ok(Directory { unfinished, ..Directory::default() })
+    }
+
+    /// The active master's count of a large backlog.
+    pub async fn backlog(&self) -> Result<Option<Backlog>> {
+        let reads = self
+            .synced()
+            .get_many(&[MASTER, MASTER_STATE].map(|node| self.path(&[node])), Unreadable::IsMissing)
+            .await?;
+        let [Some((_, master)), Some((state, saved))] = &reads[..] else { return Ok(None) };
+        let state: MasterState = serde_json::from_slice(state).unwrap_or_default();
+        Ok(state.backlog.filter(|_| master.czxid < saved.mzxid && state.catalog.is_some()))
+    }
+
+    /// The IDs of the unfinished jobs with a key that are no newer than `czxid`, and of some others, with the oldest first.
+    pub async fn candidates_of_key(&self, key: &str, czxid: i64) -> Result<Vec<String>> {
+        let mut jobs = Vec::new();
+        if self.backlog().await?.is_none() {
+            jobs.extend(self.directory().await?.unfinished.into_iter().map(|(id, czxid)| (czxid, id)));
+        } else {
+            let entries = self.list(&[INBOX]).await?;
+            jobs.extend(entries.iter().map(|entry| (i64::MAX, without_nonce(entry).to_owned())));
+            for numbers in self.page_numbers(UNFINISHED).await?.chunks(PAGES_PER_READ) {
+                for (_, names, hints) in self.stored_pages(numbers).await? {
+                    let mut hints = hints.into_iter().flatten();
+                    let names = names
+                        .into_iter()
+                        .filter(|_| hints.next().flatten().is_none_or(|hint| hint.key() == Some(key)));
+                    jobs.extend(names.map(|(id, czxid)| (czxid, id)));
+                }
+            }
+        }
+        jobs.retain(|(other, _)| *other <= czxid || *other == i64::MAX);
+        jobs.sort_unstable();
+        Ok(jobs.into_iter().map(|(_, id)| id).collect())
     }
 
     /// Reads the unfinished jobs whose IDs `is_wanted` accepts.
@@ -89,6 +143,10 @@ impl Store {
         self.path(&[UNFINISHED, &number.to_string()])
     }
 
+    pub fn page_hints(&self, number: u64) -> String {
+        self.path(&[HINTS, &number.to_string()])
+    }
+
     pub fn finished_page(&self, page: &EntryKey) -> String {
         self.path(&[FINISHED, &page.page_name()])
     }
@@ -97,16 +155,37 @@ impl Store {
         self.path(&[FINISHED, &page.page_name(), ENTRIES])
     }
 
+    /// Lists the pages of unfinished jobs, or their hints, in ascending order.
+    pub async fn page_numbers(&self, dir: &str) -> Result<Vec<u64>> {
+        let names = self.list(&[dir]).await?;
+        let numbers =
+            names.iter().filter_map(|name| name.parse().ok().filter(|n: &u64| n.to_string() == *name));
+        Ok(BTreeSet::from_iter(numbers).into_iter().collect())
+    }
+
+    /// A page that is missing or damaged is empty.
+    pub async fn stored_pages(&self, numbers: &[u64]) -> Result<Vec<StoredPage>> {
+        let paths =
+            numbers.iter().flat_map(|number| [self.unfinished_page(*number), self.page_hints(*number)]);
+        let nodes = self.get_many(&paths.collect::<Vec<_>>(), Unreadable::IsMissing).await?;
+        let pages = numbers.iter().zip(nodes.chunks(2)).map(|(number, nodes)| {
+            let Some((names, page)) = &nodes[0] else { return (*number, Vec::new(), None) };
+            // A master of 0.1.3 leaves hints behind, and can use their numbers again.
+            let hints = nodes[1].as_ref().filter(|(_, hints)| hints.mzxid == page.mzxid);
+            let hints = hints.and_then(|(hints, _)| serde_json::from_slice(hints).ok());
+            (*number, serde_json::from_slice(names).unwrap_or_default(), hints)
+        });
+        Ok(pages.collect())
+    }
+
     /// Reads all pages of unfinished jobs, by their numbers.
-    pub async fn unfinished_pages(&self, unreadable: Unreadable) -> Result<BTreeMap<u64, UnfinishedPage>> {
+    async fn unfinished_pages(&self) -> Result<BTreeMap<u64, UnfinishedPage>> {
         let mut pages = BTreeMap::new();
         loop {
-            let names = self.list(&[UNFINISHED]).await?;
-            let numbers =
-                names.iter().filter_map(|name| name.parse().ok().filter(|n: &u64| n.to_string() == *name));
-            let numbers: Vec<u64> = numbers.filter(|number| !pages.contains_key(number)).collect();
+            let mut numbers = self.page_numbers(UNFINISHED).await?;
+            numbers.retain(|number| !pages.contains_key(number));
             let paths: Vec<_> = numbers.iter().map(|number| self.unfinished_page(*number)).collect();
-            let nodes = self.get_many(&paths, unreadable).await?;
+            let nodes = self.get_many(&paths, Unreadable::Fails).await?;
             // The jobs of a page that has just been deleted may be on a new one.
             let is_complete = nodes.iter().all(Option::is_some);
             for (number, node) in numbers.into_iter().zip(nodes) {

@@ -6,6 +6,7 @@
 //! | `master-ext`, `master-ext/epoch` | written by each election; see `Stamp` |
 //! | `master-ext/state` | a `MasterState`; its `mtime` tells the master the server's time |
 //! | `master-ext/unfinished/<number>` | a page of the catalog: an `UnfinishedPage` |
+//! | `master-ext/hints/<number>` | the `Hints` for that page, if they were written in one transaction with it |
 //! | `master-ext/finished/<key>` | a page of the catalog: a `Summary`; its child `entries` has the `Entries` |
 //! | `workers/<name>@<nonce>` | ephemeral: a `WorkerRecord`; version 0 until the worker drains |
 //! | `tasks/<id>` | a `Record`, or the payload of a plain task |
@@ -21,7 +22,9 @@
 //! | `inbox/<id>@<nonce>` | empty: notifies the master that a client or worker changed the job |
 //! | `job-settings` | the `QueueSettings`; every assignment is conditional on their version |
 //! | `job-settings/retention` | the `RetentionLimit`, apart because earlier releases drop unknown settings |
+//! | `job-settings/ext` | the `ExtSettings`, for the same reason |
 //! | `job-settings/hold@<nonce>` | ephemeral: a bulk action is under way, and the master waits for its end |
+//! | `job-reserve/<number>` | filler: a piece of the [reserve] |
 //! | `job-schedules` | empty; written with each change to a schedule, to notify the master |
 //! | `job-schedules/<name>` | a `ScheduleRecord`; its children are the `payload` and `context` of its jobs |
 //!
@@ -30,7 +33,11 @@
 
 pub mod acl;
 pub mod arrivals;
+pub mod batch;
 pub mod catalog;
+pub mod combiner;
+pub mod intake;
+pub mod reserve;
 pub mod schedules;
 pub mod submission;
 
@@ -52,12 +59,14 @@ use crate::jobs::format::json::{from_json, to_json};
 use crate::jobs::format::record::{Job, JobKind, Record};
 use crate::jobs::format::worker::{Assignment, STOPPING, Stopping, WorkerCondition, WorkerRecord};
 use crate::jobs::store::acl::{ACL_MAX_AGE, InheritedAcl};
+use crate::jobs::store::intake::Intake;
 
 pub(crate) const MASTER: &str = "master";
 pub(crate) const MASTER_EXT: &str = "master-ext";
 pub(crate) const MASTER_EPOCH: &str = "master-ext/epoch";
 pub(crate) const MASTER_STATE: &str = "master-ext/state";
 pub(crate) const UNFINISHED: &str = "master-ext/unfinished";
+pub(crate) const HINTS: &str = "master-ext/hints";
 pub(crate) const FINISHED: &str = "master-ext/finished";
 pub(crate) const ENTRIES: &str = "entries";
 pub(crate) const WORKERS: &str = "workers";
@@ -67,6 +76,8 @@ pub(crate) const ASSIGN: &str = "assign";
 pub(crate) const INBOX: &str = "inbox";
 pub(crate) const SETTINGS: &str = "job-settings";
 pub(crate) const RETENTION: &str = "retention";
+pub(crate) const SETTINGS_EXT: &str = "ext";
+pub(crate) const RESERVE: &str = "job-reserve";
 pub(crate) const HOLD: &str = "hold";
 pub(crate) const SCHEDULES: &str = "job-schedules";
 pub(crate) const PAYLOAD: &str = "payload";
@@ -164,6 +175,7 @@ pub(crate) enum Unreadable {
 }
 
 /// The encoded children of a new job or of a schedule.
+#[derive(Clone)]
 pub(crate) struct JobInput {
     pub payload: Bytes,
     pub context: Option<Bytes>,
@@ -202,6 +214,7 @@ pub(crate) struct Store {
     acl: Option<InheritedAcl>,
     /// The next nonce. It starts at random, which saves a system call for each.
     nonce: Arc<AtomicU64>,
+    intake: Arc<Intake>,
 }
 
 impl Store {
@@ -212,11 +225,12 @@ impl Store {
         let client = acl.clone().map_or_else(|| client.clone(), |acl| client.with_default_acl(acl));
         let nonce = client.guid().rsplit('-').next().and_then(|bits| u64::from_str_radix(bits, 16).ok());
         let nonce = Arc::new(nonce.expect("a UUID ends in 48 random bits").into());
-        Store { client, root: root.into(), acl, nonce }
+        Store { client, root: root.into(), acl, nonce, intake: Arc::default() }
     }
 
     pub fn with_client(&self, client: Client) -> Self {
-        Store { client, root: self.root.clone(), acl: self.acl.clone(), nonce: self.nonce.clone() }
+        let (root, acl) = (self.root.clone(), self.acl.clone());
+        Store { client, root, acl, nonce: self.nonce.clone(), intake: self.intake.clone() }
     }
 
     /// The client with the application's own default ACL, for nodes outside the queue.
@@ -351,19 +365,6 @@ impl Store {
         Ok(nodes)
     }
 
-    /// Reads a job and some of its children in one request.
-    pub async fn job_with<const N: usize>(
-        &self,
-        id: &str,
-        children: [&str; N],
-    ) -> Result<(Option<Job>, [Result<Option<Node>>; N])> {
-        let mut paths = vec![self.task(id)];
-        paths.extend(children.map(|child| self.path(&[TASKS, id, child])));
-        let mut reads = self.get_all(&paths).await.into_iter();
-        let mut next = || reads.next().unwrap_or(Ok(None));
-        Ok((self.job_from(id, next()).await?, children.map(|_| next())))
-    }
-
     /// Lists a directory. A missing directory is empty.
     pub async fn list(&self, segments: &[&str]) -> Result<Vec<String>> {
         let path = self.path(segments);
@@ -420,7 +421,7 @@ impl Store {
             let mut others = Vec::new();
             for (read, id) in reads.into_iter().flatten().zip(batch) {
                 let (index, job) = (jobs.len(), recognize(id, &read));
-                if job.is_none() {
+                if job.is_none() && !matches!(read, Ok(None)) {
                     others.push(self.job_or_placeholder(id, read).map_ok(move |job| (index, job)));
                 }
                 jobs.push(job);

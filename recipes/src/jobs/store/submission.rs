@@ -13,13 +13,18 @@ use crate::jobs::format::json::{to_json, without_defaults};
 use crate::jobs::format::record::{JobKind, Record};
 use crate::jobs::format::rules::Rules;
 use crate::jobs::format::version::LEGACY_GUARD;
+use crate::jobs::store::intake::Admission;
 use crate::jobs::store::{
-    INBOX, JobInput, NEEDED, PAYLOAD, STATUS, Store, TASKS, failed_operation, or_default, retrying,
+    INBOX, JobInput, NEEDED, PAYLOAD, STATUS, Store, TASKS, failed_operation, is_out_of_space, or_default,
+    retrying,
 };
 use crate::jobs::{JobError, JobOptions, JobState, Shard, Submission, shard_id};
 
 /// Maximum size of the operations that create a fan-out. Leaves room for the rest of a 1 MiB request.
 pub(crate) const MAX_PLAN_BYTES: usize = 1_040_000;
+
+/// Whether two encoded payloads are the same.
+pub(crate) type SameValue<'a> = &'a (dyn Fn(&[u8], &[u8]) -> bool + Sync);
 
 /// The jobs of one submission.
 pub(crate) struct Plan<'a> {
@@ -92,51 +97,31 @@ impl Plan<'_> {
         })
     }
 
-    pub async fn submit(&self, store: &Store, id: &str) -> Result<Submission> {
-        self.validate(id)?;
-        let after = Vec::from_iter(BTreeSet::from_iter(&self.rules.after));
-        let read_marks = || try_join_all(after.iter().map(|dependency| Mark::read(store, dependency)));
-        let (mut marks, ()) = tokio::try_join!(read_marks(), store.refresh_acl(Duration::ZERO))?;
-        if let Some(count) = self.shards
-            && let size @ MAX_PLAN_BYTES.. = self.size(store, id)
-        {
-            return Err(JobError::InvalidRules(format!(
-                "{count} shards take at least {size} bytes, but a fan-out is limited to {MAX_PLAN_BYTES}; \
-                 use fewer shards or a smaller payload"
-            )));
+    /// The plan must be [valid](Plan::validate).
+    pub async fn submit(&self, store: &Store, id: &str, same: SameValue<'_>) -> Result<Submission> {
+        if let Some(count) = self.shards {
+            // The size depends on the ACL.
+            store.refresh_acl(Duration::ZERO).await?;
+            if let size @ MAX_PLAN_BYTES.. = self.size(store, id) {
+                return Err(JobError::InvalidRules(format!(
+                    "{count} shards take at least {size} bytes, but a fan-out is limited to {MAX_PLAN_BYTES}; \
+                     use fewer shards or a smaller payload"
+                )));
+            }
         }
-        store.client.gate("jobs: submit").await;
+        let after = Vec::from_iter(BTreeSet::from_iter(&self.rules.after));
+        let count = self.shards.unwrap_or(1) as usize + usize::from(self.final_input.is_some());
+        let jobs = |_: &Admission| self.creating(store, store.client.multi(), id);
         let mut rival = self.rival(id);
         loop {
-            // The jobs come first, so that a repeated submission is recognized after a dependency has expired.
-            let jobs = || self.creating(store, store.client.multi(), id);
-            let multi = || {
-                let multi =
-                    after.iter().zip(&marks).fold(jobs(), |multi, (id, mark)| mark.adding(store, multi, id));
-                // No operation checks that a node does not exist, but this pair does.
-                let paths = rival.iter().map(|rival| store.task(rival));
-                paths.fold(multi, |multi, path| multi.create(&path, "", Mode::Persistent).delete(&path, None))
-            };
-            let Err(error) = retrying!(store, multi().commit()) else {
-                tracing::debug!(queue = store.name(), job = id, "job submitted");
-                return Ok(Submission::Created);
-            };
-            match failed_operation(&error).and_then(|index| index.checked_sub(jobs().len())) {
-                None if error.is_no_node() => store.ensure(&[TASKS, INBOX]).await?,
-                None if error.is_node_exists() => return self.compare(store, id).await,
-                None => return Err(error.into()),
-                Some(index) if index >= marks.len() => {
-                    if let Some(rival) = rival.take().filter(|_| error.is_node_exists()) {
-                        self.refuse_rival(store, id, &rival).await?;
-                    }
+            match commit(store, count, &after, rival.as_deref(), jobs).await? {
+                Commit::Created => return Ok(Submission::Created),
+                // Jobs that have just been deleted may be this call's own, so they must not be submitted again.
+                Commit::Taken => {
+                    return Ok(self.compare(store, id, same).await?.unwrap_or(Submission::Created));
                 }
-                Some(index) if marks[index] == Mark::Check && error.is_no_node() => {
-                    return Err(JobError::NotFound(after[index].clone()));
-                }
-                Some(index) if marks[index] == Mark::Check => return Err(error.into()),
-                Some(_) if is_conflict(&error) => marks = read_marks().await?,
-                // The submitter may not change the dependency.
-                Some(index) => marks[index] = Mark::Check,
+                Commit::Refused(error) => return self.compare(store, id, same).await?.ok_or(error),
+                Commit::HasRival => self.refuse_rival(store, id, &rival.take().unwrap_or_default()).await?,
             }
         }
     }
@@ -158,8 +143,8 @@ impl Plan<'_> {
         }
     }
 
-    /// Decides whether the jobs that have this plan's IDs come from an earlier submission of it.
-    async fn compare(&self, store: &Store, id: &str) -> Result<Submission> {
+    /// Decides whether the jobs that have this plan's IDs come from an earlier submission of it. `None` if there are none.
+    async fn compare(&self, store: &Store, id: &str, same: SameValue<'_>) -> Result<Option<Submission>> {
         let planned = self.jobs(id);
         let existing = store.jobs(&self.ids(id)).await?;
         let found: Vec<_> = planned
@@ -167,16 +152,16 @@ impl Plan<'_> {
             .zip(&existing)
             .filter_map(|(planned, job)| Some((planned, job.as_ref()?)))
             .collect();
-        // The jobs have just been deleted. They may be this call's own, so they must not be submitted again.
-        let (Some(first), Some(last)) = (found.first(), found.last()) else { return Ok(Submission::Created) };
+        let (Some(first), Some(last)) = (found.first(), found.last()) else { return Ok(None) };
         let conflict = |id: &str| Err(JobError::Conflict(id.to_owned()));
         for ((id, rules, _), job) in &found {
-            if job.kind != JobKind::Regular || job.record.rules() != rules {
+            if job.kind != JobKind::Regular || !job.record.rules().matches(rules) {
                 return conflict(id);
             }
         }
         for ((id, _, input), _) in [first, last].into_iter().take(found.len()) {
-            if store.get(&store.payload(id)).await?.is_some_and(|(stored, _)| stored != input.payload) {
+            if store.get(&store.payload(id)).await?.is_some_and(|(stored, _)| !same(&stored, &input.payload))
+            {
                 return conflict(id);
             }
         }
@@ -189,7 +174,69 @@ impl Plan<'_> {
         }
         let states = || found.iter().map(|(_, job)| job.record.state);
         let state = final_state.or(states().filter(|state| !state.is_finished()).max()).or(states().max());
-        Ok(Submission::Existing(state.unwrap_or(last.1.record.state)))
+        Ok(Some(Submission::Existing(state.unwrap_or(last.1.record.state))))
+    }
+}
+
+pub(super) enum Commit {
+    Created,
+    /// One of the IDs is in use.
+    Taken,
+    HasRival,
+    /// The queue or the server has no room. The jobs may exist nevertheless.
+    Refused(JobError),
+}
+
+/// Commits the operations that create `count` jobs, provided that the jobs `after` exist and `rival` does not.
+pub(super) async fn commit<'a>(
+    store: &'a Store,
+    count: usize,
+    after: &[&String],
+    rival: Option<&str>,
+    jobs: impl Fn(&Admission) -> Multi<'a>,
+) -> Result<Commit> {
+    let read_marks = || try_join_all(after.iter().map(|dependency| Mark::read(store, dependency)));
+    let (marks, acl, admitted) =
+        tokio::join!(read_marks(), store.refresh_acl(Duration::ZERO), store.admit(count));
+    let (mut marks, (), mut admitted) = (marks?, acl?, admitted?);
+    store.client.gate("jobs: submit").await;
+    loop {
+        let admission = match &admitted {
+            Ok(admission) => admission,
+            Err(error) => return Ok(Commit::Refused(error.clone())),
+        };
+        // The jobs come first, so that a repeated submission is recognized after a dependency has expired.
+        let multi = || {
+            let multi = after
+                .iter()
+                .zip(&marks)
+                .fold(jobs(admission), |multi, (id, mark)| mark.adding(store, multi, id));
+            // No operation checks that a node does not exist, but this pair does.
+            let paths = rival.iter().map(|rival| store.task(rival));
+            let multi = paths
+                .fold(multi, |multi, path| multi.create(&path, "", Mode::Persistent).delete(&path, None));
+            admission.checking(store, multi)
+        };
+        let Err(error) = retrying!(store, multi().commit()) else { return Ok(Commit::Created) };
+        match failed_operation(&error).and_then(|index| index.checked_sub(jobs(admission).len())) {
+            None if error.is_no_node() => store.ensure(&[TASKS, INBOX]).await?,
+            None if error.is_node_exists() => return Ok(Commit::Taken),
+            None if is_out_of_space(&error) => return Ok(Commit::Refused(error.into())),
+            None => return Err(error.into()),
+            Some(index) if index >= marks.len() + 2 * rival.iter().len() => {
+                store.forget_intake();
+                drop(admitted);
+                admitted = store.admit(count).await?;
+            }
+            Some(index) if index >= marks.len() => return Ok(Commit::HasRival),
+            Some(index) if marks[index] == Mark::Check && error.is_no_node() => {
+                return Err(JobError::NotFound(after[index].clone()));
+            }
+            Some(index) if marks[index] == Mark::Check => return Err(error.into()),
+            Some(_) if is_conflict(&error) => marks = read_marks().await?,
+            // The submitter may not change the dependency.
+            Some(index) => marks[index] = Mark::Check,
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::Instrument;
@@ -22,14 +22,16 @@ use crate::jobs::format::options::to_millis;
 use crate::jobs::format::record::{Job, JobKind, Record, without_nonce};
 use crate::jobs::format::worker::Assignment;
 use crate::jobs::store::acl::ACL_MAX_AGE;
+use crate::jobs::store::combiner::JobReads;
+use crate::jobs::store::reserve::RESERVE_BYTES;
 use crate::jobs::store::{
     Backoff, CONTEXT, PAYLOAD, Store, context_from, is_node_error, is_out_of_space, or_default, retrying,
 };
 use crate::jobs::worker::attempt::{Slot, stop_requested};
 use crate::jobs::worker::blocking::warn_if_blocking;
+use crate::jobs::worker::condition::Condition;
 use crate::jobs::worker::reports::Reports;
-use crate::jobs::worker::shortage::Shortage;
-use crate::jobs::{Attempt, Failure, MAX_DATA_BYTES};
+use crate::jobs::{Attempt, AttemptOutcome, Failure, MAX_DATA_BYTES};
 
 /// How long an attempt waits for a slot before it is returned.
 const SLOT_WAIT: Duration = Duration::from_secs(1);
@@ -54,7 +56,10 @@ pub(crate) struct Executor {
     /// Enforces the concurrency even while a revoked handler is stopping, or blocks its thread.
     pub slots: Arc<Semaphore>,
     pub reports: Reports,
-    pub shortage: Shortage,
+    pub reads: JobReads,
+    pub condition: Condition,
+    /// Set when a drain has reached its deadline. `None` if it has none.
+    pub drain_ended: Option<watch::Sender<bool>>,
 }
 
 enum Outcome {
@@ -63,6 +68,8 @@ enum Outcome {
     TimedOut(Option<Failure>),
     /// The session may have expired.
     Interrupted,
+    /// The worker's drain has reached its deadline.
+    Stopped,
     /// The assignment was deleted, so there is nothing to report.
     Revoked,
 }
@@ -76,7 +83,7 @@ impl Outcome {
             }
             Outcome::Returned(Err(_)) => "failed",
             Outcome::TimedOut(_) => "timed_out",
-            Outcome::Interrupted => "interrupted",
+            Outcome::Interrupted | Outcome::Stopped => "interrupted",
             Outcome::Revoked => "revoked",
         }
     }
@@ -128,7 +135,8 @@ impl Executor {
     async fn run_job(&self, assignment: &Assignment, path: &str, slot: Option<Arc<Slot>>) -> Result<bool> {
         let (store, id) = (&self.store, without_nonce(&assignment.node));
         let read = async |path: String| retrying!(store, store.client.get(&path));
-        let (reads, ()) = tokio::join!(store.job_with(id, [PAYLOAD, CONTEXT]), store.prefetch_acl());
+        let (reads, ()) =
+            tokio::join!(self.reads.job_with(store, id, [PAYLOAD, CONTEXT]), store.prefetch_acl());
         let (job, [payload, context]) = reads?;
         let Some(mut job) =
             job.filter(|job| job.record.running() == Some(assignment) && !job.record.is_too_new())
@@ -210,6 +218,7 @@ impl Executor {
                 (job.record.timed_out_with(failure.as_ref().map(Failure::message)), Bytes::new())
             }
             Outcome::Interrupted => (job.record.interrupted(), Bytes::new()),
+            Outcome::Stopped => (job.record.released(), Bytes::new()),
             Outcome::Revoked => return Ok(false),
         };
         next.duration_ms = Some(to_millis(duration));
@@ -236,6 +245,8 @@ impl Executor {
     ) -> Outcome {
         if *stop.borrow() {
             return Outcome::Revoked;
+        } else if self.drain_ended.as_ref().is_some_and(|ended| *ended.borrow()) {
+            return Outcome::Stopped;
         }
         let deadline = Instant::now() + job.record.options.time_limit();
         let mut lease_expired = pin!(lease_expired(&self.store.client));
@@ -246,6 +257,7 @@ impl Executor {
             () = &mut lease_expired => return Outcome::Interrupted,
             result = &mut handler => return if *stop.borrow() { Outcome::Revoked } else { Outcome::Returned(result) },
             () = stop_requested(stop) => Outcome::Revoked,
+            Some(()) = OptionFuture::from(self.drain_ended.as_ref().map(stop_requested)) => Outcome::Stopped,
             () = sleep_until(deadline) => Outcome::TimedOut(None),
         };
         stop.send_replace(true);
@@ -268,6 +280,9 @@ impl Executor {
         match (&next.error, next.returned) {
             (Some(error), Some(_)) => {
                 tracing::warn!(job = job.id, error, "returned a job without running it")
+            }
+            (Some(error), None) if next.last_setback() == Some(AttemptOutcome::Interrupted) => {
+                tracing::warn!(job = job.id, attempt = next.attempts, error, "job attempt was interrupted")
             }
             (Some(error), None) => {
                 tracing::warn!(job = job.id, attempt = next.attempts, error, "job attempt failed")
@@ -293,9 +308,13 @@ impl Executor {
         };
         // Giving up would run the job again, or charge it for what is no fault of its own.
         tracing::error!(job = job.id, %error, "the server has no space for the outcome of a job; keeping it until there is");
-        self.shortage.note(store, true).await?;
+        self.condition.note_outcome(store, true).await?;
         let mut backoff = Backoff::default();
         let written = loop {
+            // The master needs a moment to delete a finished job, so each piece of the reserve gets one.
+            if result.len() <= RESERVE_BYTES {
+                store.release_reserve(0).await?;
+            }
             backoff.wait().await;
             match write().await {
                 Err(error) if is_out_of_space(&error) && or_default(store.stat(path).await)?.is_some() => {}
@@ -303,7 +322,7 @@ impl Executor {
                 written => break written.map(|()| true),
             }
         };
-        self.shortage.note(store, false).await.and(written)
+        self.condition.note_outcome(store, false).await.and(written)
     }
 }
 

@@ -2,10 +2,10 @@
 
 pub mod attempt;
 pub mod blocking;
+mod condition;
 pub mod executor;
 mod plain_tasks;
 mod reports;
-mod shortage;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,9 +26,10 @@ use crate::jobs::format::options::{from_millis, to_millis};
 use crate::jobs::format::version::FORMAT;
 use crate::jobs::format::worker::{Assignment, STOPPING, WorkerCondition, WorkerRecord};
 use crate::jobs::store::arrivals::Arrivals;
+use crate::jobs::store::reserve::PIECES_FOR_JOBS;
 use crate::jobs::store::{ASSIGN, Backoff, Store, WORKERS, is_node_error, is_out_of_space, retrying};
+use crate::jobs::worker::condition::Condition;
 use crate::jobs::worker::executor::{Codecs, Executor, Handler, lease_expired};
-use crate::jobs::worker::shortage::Shortage;
 use crate::jobs::{Attempt, Failure, JobError, JobOptions, master};
 
 const MAX_CONCURRENCY: usize = 1024;
@@ -44,6 +45,7 @@ pub struct Worker<P, R> {
     concurrency: usize,
     stand_for_master: bool,
     grace: Duration,
+    drain_timeout: Option<Duration>,
     plain_tasks: bool,
     /// For plain tasks.
     options: JobOptions,
@@ -65,6 +67,7 @@ impl<P, R> Worker<P, R> {
             concurrency: 1,
             stand_for_master: true,
             grace,
+            drain_timeout: None,
             plain_tasks: false,
             options,
         }
@@ -86,6 +89,12 @@ impl<P, R> Worker<P, R> {
         Worker { grace: from_millis(to_millis(grace)), ..self }
     }
 
+    /// How long a [drain](Worker::run_until) waits for the running jobs. Their handlers are then told to stop and get the
+    /// [grace period](Worker::grace), and the jobs go back to the queue without using an attempt. Default: no limit.
+    pub fn drain_timeout(self, timeout: Duration) -> Self {
+        Worker { drain_timeout: Some(from_millis(to_millis(timeout))), ..self }
+    }
+
     /// Whether other nodes in `tasks` become jobs, such as those of `create -s /tasks/task- "cmd"`. Default `false`.
     ///
     /// The node's data is the payload, and the job has the [options](crate::jobs::JobQueue::options) of this queue handle.
@@ -103,7 +112,7 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
     /// Each attempt runs in its own task. The handler's future is dropped when the job is cancelled or times out
     /// (after the [grace period](Worker::grace)), and when the session can no longer be proven alive. A panic fails only that attempt.
     /// A handler that blocks its thread needs [`blocking`](crate::jobs::blocking).
-    /// Dropping the returned future aborts the running attempts, which are then requeued.
+    /// Dropping the returned future aborts the running attempts, which are then requeued without charge.
     pub async fn run<F, Fut>(self, handler: F) -> Result<(), JobError>
     where
         F: Fn(P, Attempt) -> Fut + Send + Sync + 'static,
@@ -113,7 +122,8 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
     }
 
     /// Like [`run`](Worker::run), but drains once `shutdown` resolves: accepts no more jobs, finishes the assigned
-    /// ones, deregisters and returns. Stops waiting for unreachable servers when its session lease expires.
+    /// ones, deregisters and returns. Stops waiting for unreachable servers when its session lease expires. If the process is
+    /// killed meanwhile, its jobs are not charged with an interruption.
     pub async fn run_until<F, Fut>(
         self,
         shutdown: impl Future<Output = ()>,
@@ -123,15 +133,36 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
         F: Fn(P, Attempt) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<R, Failure>> + Send + 'static,
     {
-        let Worker { store, codecs, name, concurrency, stand_for_master, grace, plain_tasks, options } = self;
+        let Worker {
+            store,
+            codecs,
+            name,
+            concurrency,
+            stand_for_master,
+            grace,
+            drain_timeout,
+            plain_tasks,
+            options,
+        } = self;
+        let drain_ended = drain_timeout.map(|_| watch::Sender::new(false));
         let (drain, draining) = watch::channel(false);
         let (slots, handler) = (Arc::new(Semaphore::new(concurrency)), with_codecs(handler, codecs));
-        let runner = Runner { store, name, concurrency, grace, slots, handler, draining };
+        let runner = Runner { store, name, concurrency, grace, slots, handler, draining, drain_ended };
         let (store, name) = (&runner.store, runner.name.as_str());
         let abandoned = async {
             shutdown.await;
             drain.send_replace(true);
-            lease_expired(&store.client).await;
+            let deadline = async {
+                if let Some((timeout, ended)) = drain_timeout.zip(runner.drain_ended.as_ref()) {
+                    sleep(timeout).await;
+                    ended.send_replace(true);
+                }
+                pending().await
+            };
+            tokio::select! {
+                () = deadline => {}
+                () = lease_expired(&store.client) => {}
+            }
         };
         let run = async {
             validate_name(name)?;
@@ -180,17 +211,25 @@ struct Runner {
     slots: Arc<Semaphore>,
     handler: Handler,
     draining: watch::Receiver<bool>,
+    drain_ended: Option<watch::Sender<bool>>,
 }
 
 /// Deletes the worker's ephemeral node when dropped.
 struct Registration {
     store: Store,
-    path: String,
+    worker: String,
+    /// Dropping it now means that the application has dropped the worker.
+    is_working: bool,
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        drop(self.store.client.delete(&self.path).in_background());
+        let [path, dir] = [WORKERS, ASSIGN].map(|parent| self.store.path(&[parent, &self.worker]));
+        if self.is_working && !std::thread::panicking() {
+            let condition = WorkerCondition { stopped: true, ..WorkerCondition::default() };
+            drop(self.store.client.set(&dir, condition.encode()).send());
+        }
+        drop(self.store.client.delete(&path).in_background());
     }
 }
 
@@ -199,7 +238,7 @@ impl Runner {
         let mut backoff = Backoff::default();
         while !*self.draining.borrow() {
             let error = match self.register().await {
-                Ok((registration, worker)) => match self.work(&registration.store, &worker).await {
+                Ok(registration) => match self.work(registration).await {
                     Ok(()) => continue,
                     // The worker's own nodes were changed by hand. A new registration has new ones.
                     Err(error) if is_node_error(&error) || self.store.is_transient(&error) => error,
@@ -207,7 +246,9 @@ impl Runner {
                 },
                 Err(error) if is_out_of_space(&error) => {
                     tracing::warn!(worker = self.name, %error, "job worker cannot register yet");
-                    backoff.wait().await;
+                    if !self.store.release_reserve(PIECES_FOR_JOBS).await? {
+                        backoff.wait().await;
+                    }
                     continue;
                 }
                 Err(error) if error.is_no_node() || self.store.is_transient(&error) => error,
@@ -224,15 +265,14 @@ impl Runner {
         to_json(&WorkerRecord { concurrency, draining, grace_ms, format: FORMAT })
     }
 
-    /// Returns the registration and the name of its node.
-    async fn register(&self) -> Result<(Registration, String)> {
+    async fn register(&self) -> Result<Registration> {
         self.store.refresh_acl(Duration::ZERO).await?;
         self.store.ensure(&[WORKERS, ASSIGN]).await?;
         let store = self.store.with_client(self.store.client.pinned());
         // With a fresh nonce, a restarted worker need not wait for its previous session to expire.
         let worker = store.with_nonce(&self.name);
         let (path, dir) = (store.path(&[WORKERS, &worker]), store.path(&[ASSIGN, &worker]));
-        let registration = Registration { store: store.clone(), path: path.clone() };
+        let registration = Registration { store: store.clone(), worker: worker.clone(), is_working: false };
         let register = || {
             let multi = store.client.multi().create(&path, self.record(false), Mode::Ephemeral);
             multi.create(&dir, WorkerCondition::default().encode(), Mode::Persistent).commit()
@@ -241,14 +281,18 @@ impl Runner {
             Err(error) if !error.is_node_exists() => return Err(error),
             _ => tracing::info!(worker, "job worker registered"),
         }
-        Ok((registration, worker))
+        Ok(registration)
     }
 
     /// Works under one registration, until it is drained or lost.
-    async fn work(&self, store: &Store, worker: &str) -> Result<()> {
+    async fn work(&self, mut registration: Registration) -> Result<()> {
+        let Registration { store, worker, is_working } = &mut registration;
         let (path, dir) = (store.path(&[WORKERS, worker]), store.path(&[ASSIGN, worker]));
         let _lease = store.client.hold_lease(&path);
-        self.follow_assignments(store, worker).await?;
+        *is_working = true;
+        let followed = self.follow_assignments(store, worker).await;
+        *is_working = false;
+        followed?;
         match retrying!(store, store.client.multi().delete(&dir, None).delete(&path, None)) {
             // A job was cancelled as it finished. The master deletes the directory.
             Err(error) if error.is_not_empty() => retrying!(store, store.client.delete(&path).if_exists()),
@@ -266,7 +310,9 @@ impl Runner {
             grace: self.grace,
             slots: self.slots.clone(),
             reports: Default::default(),
-            shortage: Shortage::new(store.path(&[ASSIGN, worker])),
+            reads: Default::default(),
+            condition: Condition::new(store.path(&[ASSIGN, worker])),
+            drain_ended: self.drain_ended.clone(),
         });
         let mut drain_requested = self.draining.clone();
         // The master assigns only to version 0 of the registration. If someone else writes to it, the worker finishes
@@ -322,7 +368,8 @@ impl Runner {
                     result = &mut must_drain, if !draining => {
                         result?;
                         // No job arrives after this write, so the next listing is complete.
-                        retrying!(store, store.client.set(&path, self.record(true)))?;
+                        let drain = async { retrying!(store, store.client.set(&path, self.record(true))) };
+                        tokio::try_join!(executor.condition.note_stop(store), drain)?;
                         draining = true;
                         break;
                     }

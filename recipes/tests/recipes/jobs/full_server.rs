@@ -1,5 +1,6 @@
 //! A queue on a server whose tree is at its limit, or at a quota.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use zk_server::Server;
 use zk_server::config::ServerConfig;
 use zk_test_support::{eventually, soon};
 
-use super::{HOUR, Queue, double, options, start_master};
+use super::{HOUR, Queue, double, options, start_master, stop};
 use crate::fixtures::children;
 
 /// Submits ever smaller delayed jobs until none fits, and returns their IDs.
@@ -68,34 +69,54 @@ async fn a_full_tree_is_named_charges_no_job_and_lets_jobs_be_cancelled_and_dele
     eventually(async || !queue.is_out_of_space().await.unwrap()).await;
 }
 
-/// Submits jobs with long IDs until the server refuses one, and then runs them all.
-async fn drain_backlog(zk: &Client, shards: u32) {
-    let queue = Queue::new(zk, "/q").options(options().retention(Duration::ZERO));
+/// Submits jobs with long IDs until the server refuses one, and then runs them all, although they would be retained for a day and
+/// the submitter goes on. With `has_master`, the inbox is empty by then, and frees no space.
+async fn drain_backlog(zk: &Client, batch: u32, has_master: bool) {
+    let queue = Queue::new(zk, "/q").options(options());
+    let master = has_master.then(|| start_master(&queue));
     let mut submitted = 0;
-    for shards in [shards, 1] {
-        while queue.job(&format!("{submitted:0190}"), &1).shards(shards).submit().await.is_ok() {
-            submitted += shards;
+    for batch in [batch, 1] {
+        let jobs = |first: u32| (first..first + batch).map(|n| queue.job(&format!("{n:0190}"), &n));
+        while queue.submit_many(jobs(submitted)).await.is_ok() {
+            submitted += batch;
         }
     }
-    assert!(submitted > shards, "{submitted}");
-    // This makes room for the nodes of the worker and the master.
-    zk.delete("/q/spare").recursive().await.unwrap();
-    tokio::spawn(queue.worker("w").concurrency(50).run(double));
-    eventually(async || queue.count().await.unwrap() == 0).await;
-}
-
-async fn create_spare_nodes(zk: &Client) {
-    for n in 0..10 {
-        zk.create(&format!("/q/spare/{n}"), vec![0; 200]).parents(Parents::Persistent).await.unwrap();
+    assert!(submitted > batch, "{submitted}");
+    if let Some(master) = master {
+        stop(master).await;
+    }
+    while zk.create(&format!("/q/{}", &zk.guid()[..8]), "").await.is_ok() {}
+    let (finished, mut runs) = watch::channel(BTreeSet::new());
+    tokio::spawn(queue.worker("w").concurrency(50).run(move |n, attempt| {
+        finished.send_modify(|jobs| assert!(jobs.insert(n) || n == u32::MAX));
+        double(n / 2, attempt)
+    }));
+    let keep_submitting = async {
+        loop {
+            let _ = queue.submit(&zk.guid(), &u32::MAX).await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    // The queue starts slowly, and doubles its rate every few seconds.
+    let drain = async {
+        for share in [submitted / 20, submitted] {
+            soon(runs.wait_for(|jobs| jobs.range(..submitted).count() >= share as usize)).await.unwrap();
+        }
+    };
+    tokio::select! {
+        () = keep_submitting => {}
+        () = drain => {}
     }
 }
 
 #[tokio::test]
 async fn a_backlog_that_fills_the_tree_is_drained() {
-    let server = start_server(3 << 20);
-    let zk = Client::connect(&server.connect_string()).await.unwrap();
-    create_spare_nodes(&zk).await;
-    drain_backlog(&zk, 50).await;
+    let drain = async |has_master| {
+        let server = start_server(3 << 20);
+        let zk = Client::connect(&server.connect_string()).await.unwrap();
+        drain_backlog(&zk, 50, has_master).await;
+    };
+    tokio::join!(drain(false), drain(true));
 }
 
 /// Allows this many nodes in the queue, which must not exist yet.
@@ -112,8 +133,7 @@ async fn a_backlog_that_fills_a_quota_is_drained() {
     let server = start_server(0);
     let zk = Client::connect(&server.connect_string()).await.unwrap();
     set_quota(&zk, 300).await;
-    create_spare_nodes(&zk).await;
-    drain_backlog(&zk, 5).await;
+    drain_backlog(&zk, 5, false).await;
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use zk_server::config::ServerConfig;
 use zk_test_support::{eventually, soon};
 
 use super::{ManualWorker, Queue, double, error_of, new_queue, options};
-use crate::fixtures::{SESSION_TIMEOUT, children, connect, fresh_path, server};
+use crate::fixtures::{SESSION_TIMEOUT, children, connect, end_session, fresh_path, server};
 
 async fn submit_range(queue: &Queue, count: u32) {
     for n in 0..count {
@@ -46,7 +46,7 @@ async fn connect_as(user: &str) -> Client {
 
 #[tokio::test]
 async fn a_job_that_kills_its_worker_fails_alone() {
-    let (_, _, queue) = new_queue().await;
+    let (_, root, queue) = new_queue().await;
     let queue = queue.options(options().max_interruptions(4));
     queue.submit("killer", &100).await.unwrap();
     submit_range(&queue, 3).await;
@@ -54,25 +54,30 @@ async fn a_job_that_kills_its_worker_fails_alone() {
         loop {
             let (crash, runs_killer) = (Arc::new(Notify::new()), Arc::new(AtomicBool::new(false)));
             let (crashed, observer) = (crash.clone(), queue.clone());
-            let worker = queue.worker("w").concurrency(4).stand_for_master(false).run(move |n, _| {
-                let (crash, runs_killer, observer) = (crash.clone(), runs_killer.clone(), observer.clone());
-                async move {
-                    if n == 100 {
-                        runs_killer.store(true, Ordering::SeqCst);
-                        crash.notify_one();
+            let zk = connect().await;
+            let worker =
+                Queue::new(&zk, &root).worker("w").concurrency(4).stand_for_master(false).run(move |n, _| {
+                    let (crash, runs_killer, observer) =
+                        (crash.clone(), runs_killer.clone(), observer.clone());
+                    async move {
+                        if n == 100 {
+                            runs_killer.store(true, Ordering::SeqCst);
+                            crash.notify_one();
+                        }
+                        // A healthy job that shares the worker with the killer job is still running when the worker crashes.
+                        let killer = observer.status("killer").await?;
+                        if killer.state == JobState::Running || runs_killer.load(Ordering::SeqCst) {
+                            pending::<()>().await;
+                        }
+                        Ok(2 * n)
                     }
-                    // A healthy job that shares the worker with the killer job is still running when the worker crashes.
-                    let killer = observer.status("killer").await?;
-                    if killer.state == JobState::Running || runs_killer.load(Ordering::SeqCst) {
-                        pending::<()>().await;
-                    }
-                    Ok(2 * n)
-                }
-            });
+                });
+            let mut worker = Box::pin(worker);
             tokio::select! {
-                result = worker => panic!("{result:?}"),
+                result = &mut worker => panic!("{result:?}"),
                 () = crashed.notified() => {}
             }
+            end_session(&zk).await;
         }
     };
     let outcomes = async {

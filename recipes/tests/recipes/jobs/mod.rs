@@ -1,10 +1,12 @@
 //! The job system on a real server.
 
 mod attempts;
+mod batches;
 mod bulk;
 mod catalog;
 mod context;
 mod control;
+mod deployments;
 mod full_server;
 mod isolation;
 mod other_writers;

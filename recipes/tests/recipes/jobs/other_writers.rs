@@ -9,7 +9,7 @@ use zk_recipes::jobs::{
 };
 use zk_test_support::{eventually, soon};
 
-use super::{Queue, double, new_queue, options};
+use super::{ManualWorker, Queue, double, new_queue, options};
 use crate::fixtures::children;
 
 async fn create_job(zk: &Client, root: &str, id: &str, record: &'static str) {
@@ -183,4 +183,37 @@ async fn a_queue_in_format_3_keeps_its_options_schedules_and_settings() {
         assert_eq!(soon(queue.wait(id)).await.unwrap(), result);
     }
     assert_eq!(queue.status("delayed").await.unwrap().attempts, 0);
+}
+
+#[tokio::test]
+async fn a_broken_worker_that_only_counts_its_failures_is_avoided_and_leaves_a_history() {
+    let (zk, root, queue) = new_queue().await;
+    let mut good = ManualWorker::start(queue.worker("good"));
+    queue.submit("busy", &0).await.unwrap();
+    let (_, reply) = good.next().await;
+    let dir = format!("{root}/assign/broken@1");
+    let register =
+        zk.multi().create(&format!("{root}/workers/broken@1"), r#"{"concurrency":9}"#, Mode::Ephemeral);
+    register.create(&dir, "", Mode::Persistent).await.unwrap();
+    let fail = async |id: &str| {
+        queue.submit(id, &0).await.unwrap();
+        eventually(async || !children(&zk, &dir).await.is_empty()).await;
+        let (nodes, task) = (children(&zk, &dir).await, format!("{root}/tasks/{id}"));
+        assert!(nodes.len() == 1 && nodes[0].starts_with(id), "{nodes:?}");
+        let mut record: serde_json::Value = serde_json::from_slice(&zk.get(&task).await.unwrap().0).unwrap();
+        (record["state"], record["failures"], record["error"]) =
+            ("pending".into(), 1.into(), "broken".into());
+        let report =
+            zk.multi().delete(&format!("{dir}/{}", nodes[0]), None).set(&task, record.to_string(), None);
+        report.create(&format!("{root}/inbox/{id}@1"), "", Mode::Persistent).await.unwrap();
+    };
+    fail("first").await;
+    fail("second").await;
+    reply.send(Ok(0)).unwrap();
+    good.next().await.1.send(Ok(0)).unwrap();
+    soon(queue.wait("first")).await.unwrap();
+    let history = queue.details("first").await.unwrap().history;
+    let history: Vec<_> =
+        history.iter().map(|attempt| (&*attempt.worker, attempt.error.as_deref())).collect();
+    assert_eq!(history, [("broken", Some("broken")), ("good", None)]);
 }

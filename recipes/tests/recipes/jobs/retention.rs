@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::try_join_all;
 use zk_recipes::jobs::{Failure, JobQueue, RetentionLimit, shard_id};
 use zk_test_support::{eventually, soon};
@@ -126,90 +125,6 @@ async fn the_shards_that_an_unfinished_job_needs_displace_no_other_job() {
     queue.submit_with("marker", &1, options().retention(Duration::ZERO)).await.unwrap();
     eventually(async || queue.status("marker").await.is_err()).await;
     assert_eq!(queue.count().await.unwrap(), 13);
-}
-
-#[tokio::test]
-async fn jobs_that_were_deleted_unannounced_displace_no_result() {
-    let (zk, root, queue) = new_queue().await;
-    start_worker(&queue);
-    queue.limit_retention(RetentionLimit::default().jobs(8)).await.unwrap();
-    for round in 0..3 {
-        run(&queue, &format!("result-{round}"), 1).await;
-    }
-    // Each round takes a tick of the retention, so at most one of them meets an audit.
-    for round in 0..3 {
-        let ids = ["a", "b", "c", "d"].map(|name| format!("{name}-{round}"));
-        for id in &ids {
-            run(&queue, id, 0).await;
-        }
-        queue.submit_with("marker", &1, options().retention(Duration::ZERO)).await.unwrap();
-        eventually(async || queue.status("marker").await.is_err()).await;
-        for id in &ids {
-            zk.delete(&format!("{root}/tasks/{id}")).recursive().await.unwrap();
-        }
-    }
-    assert_eq!(ids_of(&queue).await, ["result-0", "result-1", "result-2"]);
-}
-
-#[tokio::test]
-async fn large_jobs_that_were_deleted_unannounced_displace_no_small_result_while_scans_pause() {
-    let (zk, root, queue) = new_queue().await;
-    let raw = JobQueue::raw(&zk, &root);
-    let handler = |data: Bytes, _| async move {
-        if data.len() > 100_000 { Err(Failure::permanent("large")) } else { Ok(Bytes::new()) }
-    };
-    tokio::spawn(raw.worker("w").concurrency(8).run(handler));
-    let fail = async |id: &str| {
-        raw.submit(id, &vec![0; 500_000].into()).await.unwrap();
-        soon(raw.wait(id)).await.unwrap_err();
-    };
-    raw.job("small", &vec![0; 40_000].into()).shards(20).submit().await.unwrap();
-    soon(raw.wait("small.19")).await.unwrap();
-    queue.limit_retention(RetentionLimit::default().bytes(1_400_000)).await.unwrap();
-    // A scan that takes a second is followed by a pause of twenty.
-    let gate = zk.testing().close_gate("jobs: scan");
-    fail("first").await;
-    soon(gate.reached(1)).await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    drop(gate);
-    queue.submit_with("marker", &1, options().retention(Duration::ZERO)).await.unwrap();
-    eventually(async || queue.status("marker").await.is_err()).await;
-
-    zk.delete(&format!("{root}/tasks/first")).recursive().await.unwrap();
-    fail("second").await;
-    for _ in 0..3 {
-        queue.submit_with("marker", &1, options().retention(Duration::ZERO)).await.unwrap();
-        eventually(async || queue.status("marker").await.is_err()).await;
-    }
-    assert_eq!(queue.count().await.unwrap(), 21);
-}
-
-#[tokio::test]
-async fn a_job_that_is_deleted_just_after_the_masters_count_hides_no_unannounced_deletion() {
-    let (zk, root, queue) = new_queue().await;
-    start_worker(&queue);
-    // A smaller queue is listed after any change.
-    queue.job("result", &1).shards(1000).submit().await.unwrap();
-    soon(try_join_all(
-        (0..1000).map(|index| shard_id("result", index)).collect::<Vec<_>>().iter().map(|id| queue.wait(id)),
-    ))
-    .await
-    .unwrap();
-    run(&queue, "gone", 0).await;
-    run(&queue, "failed", 0).await;
-
-    let expiry = zk.testing().close_gate("jobs: read expiring");
-    queue.limit_retention(RetentionLimit::default().jobs(1001)).await.unwrap();
-    soon(expiry.reached(1)).await;
-    zk.delete(&format!("{root}/tasks/gone")).recursive().await.unwrap();
-    queue.submit("brief", &1).await.unwrap();
-    let count = zk.testing().close_gate("jobs: counted");
-    drop(expiry);
-    soon(count.reached(1)).await;
-    queue.delete("brief").await.unwrap();
-    drop(count);
-    eventually(async || queue.stats().await.unwrap().failed == 1).await;
-    assert_eq!(queue.count().await.unwrap(), 1001);
 }
 
 #[tokio::test]

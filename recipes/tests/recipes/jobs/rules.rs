@@ -357,8 +357,8 @@ async fn rules_from_other_programs_run_only_if_they_are_valid_and_guarded() {
         (guarded(r#"{"key":"k","after":["first"]}"#), ""),
         (r#"{"rules":{"key":"k"}}"#.to_owned(), "needs \"min_format\": 4"),
         (
-            r#"{"min_format":6,"rules":"of a later release"}"#.to_owned(),
-            "needs job format 6, and this release knows only 5",
+            r#"{"min_format":7,"rules":"of a later release"}"#.to_owned(),
+            "needs job format 7, and this release knows only 6",
         ),
         (guarded(r#"{"kee":"k"}"#), "unknown field `kee`"),
         (guarded(r#"{"after_shards":4000000000}"#), "expected 1 to 1000"),
@@ -374,6 +374,17 @@ async fn rules_from_other_programs_run_only_if_they_are_valid_and_guarded() {
         let error = error_of(&queue, &id.to_string()).await;
         assert!(error.contains(cause), "{error}");
     }
+}
+
+#[tokio::test]
+async fn waiting_says_that_a_retry_avoids_a_failing_worker() {
+    let (_, _, queue) = new_queue().await;
+    let mut busy = ManualWorker::start(queue.worker("busy"));
+    queue.submit("long", &0).await.unwrap();
+    let _long = busy.next().await;
+    tokio::spawn(queue.worker("failing").concurrency(3).run(|_, _| async { Err("it is broken".into()) }));
+    queue.submit_many(["a", "b", "c"].map(|id| queue.job(id, &0))).await.unwrap();
+    eventually(async || queue.waiting("a").await.unwrap() == Some(Waiting::OtherWorker)).await;
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@
 //! of the episode, and the [structure of the queue](super::job_structure).
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +29,8 @@ const STUCK: u64 = u64::MAX;
 type Queue = JobQueue<u64, u64>;
 /// The jobs that fail for good when they run.
 type Poisoned = Arc<Mutex<BTreeSet<String>>>;
+/// The number of the last attempt of each job whose handler has succeeded.
+type Completed = Arc<Mutex<BTreeMap<String, u32>>>;
 
 #[derive(Debug, Clone, Copy)]
 enum Episode {
@@ -44,7 +46,7 @@ enum Episode {
     Stuck,
     /// A paused queue is copied as by an export and an import. The copy keeps keys and dependencies.
     Copy,
-    /// The server refuses new nodes for a while. No job is charged, and jobs can be cancelled and deleted.
+    /// The server refuses new nodes for a while. Every job runs and none is charged, and jobs can be cancelled and deleted.
     Full,
 }
 
@@ -53,17 +55,24 @@ pub(super) struct JobOperationsModel {
     episodes: Cell<u64>,
     operator: tokio::sync::Mutex<()>,
     poisoned: Poisoned,
+    completed: Completed,
 }
 
 fn options() -> JobOptions {
     JobOptions::default().max_attempts(1).max_interruptions(u32::MAX).retention(HOUR).failed_retention(HOUR)
 }
 
-async fn handle(poisoned: Poisoned, payload: u64, attempt: Attempt) -> Result<u64, Failure> {
+async fn handle(
+    poisoned: Poisoned,
+    completed: Completed,
+    payload: u64,
+    attempt: Attempt,
+) -> Result<u64, Failure> {
     if poisoned.lock().contains(attempt.job_id()) {
         return Err(Failure::permanent("poisoned"));
     }
     sleep(Duration::from_millis(if payload == STUCK { 8000 } else { payload })).await;
+    completed.lock().insert(attempt.job_id().to_owned(), attempt.number());
     Ok(attempt.token().0)
 }
 
@@ -120,6 +129,7 @@ impl JobOperationsModel {
             episodes: Cell::new(0),
             operator: Default::default(),
             poisoned: Arc::default(),
+            completed: Arc::default(),
         }
     }
 
@@ -129,9 +139,9 @@ impl JobOperationsModel {
         queue: &Queue,
         concurrency: usize,
     ) -> impl Future<Output = Result<(), JobError>> + use<> {
-        let poisoned = self.poisoned.clone();
+        let (poisoned, completed) = (self.poisoned.clone(), self.completed.clone());
         let worker = queue.worker(name).concurrency(concurrency).grace(Duration::from_secs(10));
-        worker.run(move |payload, attempt| handle(poisoned.clone(), payload, attempt))
+        worker.run(move |payload, attempt| handle(poisoned.clone(), completed.clone(), payload, attempt))
     }
 
     /// A crashed operator may have left its episode unfinished.
@@ -156,7 +166,7 @@ impl JobOperationsModel {
             Episode::Limit => self.limit(actor, queue, &name).await,
             Episode::Stuck => Self::stuck(actor, queue, &name, &ids).await,
             Episode::Copy => self.copy(actor, queue, &name, &ids).await,
-            Episode::Full => Self::full(actor, queue, &name, &ids).await,
+            Episode::Full => self.full(actor, queue, &name, &ids).await,
         }
     }
 
@@ -279,13 +289,19 @@ impl JobOperationsModel {
         }
     }
 
-    async fn full(actor: &Actor, queue: &Queue, name: &str, ids: &[String]) -> Result<(), JobError> {
+    async fn full(&self, actor: &Actor, queue: &Queue, name: &str, ids: &[String]) -> Result<(), JobError> {
         let delayed = ["cancelled", "deleted"].map(|fate| format!("{name}-{fate}"));
-        for id in &delayed {
-            queue.submit_with(id, &0, options().delay(HOUR)).await?;
-        }
-        for id in ids {
-            queue.submit(id, &actor.pick(&[0, 500, 1500])).await?;
+        let waiting = delayed.iter().map(|id| (id, 0, options().delay(HOUR)));
+        for (id, payload, options) in
+            waiting.chain(ids.iter().map(|id| (id, actor.pick(&[0, 500, 1500]), options())))
+        {
+            // The queue stays closed for a moment after the shortage of the last episode.
+            while let Err(error) = queue.submit_with(id, &payload, options).await {
+                if !matches!(error, JobError::OutOfSpace) || name == "e0" {
+                    return Err(error);
+                }
+                sleep(Duration::from_millis(500)).await;
+            }
         }
         let zk = actor.client();
         create(
@@ -302,8 +318,13 @@ impl JobOperationsModel {
         queue.delete(&delayed[1]).await?;
         answered(async || zk.delete(QUOTA).recursive().if_exists().await).await?;
         for id in ids {
-            queue.wait(id).await?;
-            let interruptions = queue.details(id).await?.interruptions;
+            let details = async { queue.wait(id).await.and(queue.details(id).await) }.await;
+            let completed = self.completed.lock().get(id).copied();
+            let interruptions = match (details, completed) {
+                // The master has deleted it to make room.
+                (Err(JobError::NotFound(_)), Some(attempt)) => attempt - 1,
+                (details, _) => details?.interruptions,
+            };
             if interruptions > 0 && actor.env.plan.is_fault_free() {
                 actor.violation(format!("{id} was charged {interruptions} interruptions"));
             }

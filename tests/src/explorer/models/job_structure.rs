@@ -31,6 +31,16 @@ fn is_damaged(env: &Env, root: &str) -> bool {
     env.operator_deletions.borrow().iter().any(|path| dirs.iter().any(|dir| path.starts_with(dir)))
 }
 
+/// The IDs that the inbox names. Those of the models need no escapes.
+pub(super) fn announced(env: &Env, root: &str) -> BTreeSet<String> {
+    let entries = env.children(&format!("{root}/inbox")).unwrap_or_default();
+    let entries = entries.iter().filter_map(|entry| name(entry).rsplit_once('@'));
+    entries
+        .flat_map(|(id, rest)| [id].into_iter().chain(rest.split(',').skip(1)))
+        .map(str::to_owned)
+        .collect()
+}
+
 /// While the catalog is marked as complete, it or the inbox names every job, and every unfinished one as such.
 pub(super) fn check_catalog(env: &Env, root: &str) -> Result<(), String> {
     if is_damaged(env, root) || json(env, &format!("{root}/master-ext/state"))["catalog"].is_null() {
@@ -41,10 +51,8 @@ pub(super) fn check_catalog(env: &Env, root: &str) -> Result<(), String> {
         let rows = json(env, &page).as_array().cloned().unwrap_or_default();
         rows.into_iter().filter_map(|row| Some(row[0].as_str()?.to_owned()))
     };
-    let announced =
-        children("inbox").into_iter().filter_map(|entry| Some(name(&entry).rsplit_once('@')?.0.to_owned()));
     let unfinished: BTreeSet<_> =
-        children("master-ext/unfinished").into_iter().flat_map(ids).chain(announced).collect();
+        children("master-ext/unfinished").into_iter().flat_map(ids).chain(announced(env, root)).collect();
     let finished: BTreeSet<_> =
         children("master-ext/finished").into_iter().flat_map(|page| ids(format!("{page}/entries"))).collect();
     for task in children("tasks").iter().filter(|task| !unfinished.contains(name(task))) {

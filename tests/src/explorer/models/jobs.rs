@@ -18,6 +18,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use zk_recipes::jobs::{
@@ -25,7 +26,7 @@ use zk_recipes::jobs::{
 };
 use zk_server::tree::Tree;
 
-use super::job_structure::{check_catalog, check_slots};
+use super::job_structure::{announced, check_catalog, check_slots};
 use super::{Actor, ActorFuture, Env, Model, Plan, check_no_descendants, check_no_ephemerals, descendants};
 
 const ROOT: &str = "/jobs";
@@ -54,6 +55,10 @@ type Inputs = Arc<Mutex<Vec<(String, u64)>>>;
 #[derive(Clone, Copy, PartialEq)]
 enum Shape {
     Independent,
+    /// They are submitted in one call, against the order of their IDs.
+    List,
+    /// Each has a call of its own, all at the same moment.
+    Concurrent,
     /// Each depends on the one before.
     Chain,
     /// Shards, and a final job.
@@ -151,6 +156,8 @@ impl JobsModel {
     async fn work(&self, actor: &Actor, queue: &Queue) -> Result<(), JobError> {
         let (attempts, inputs) = (self.attempts.clone(), self.inputs.clone());
         let worker = queue.worker(&actor.name()).concurrency(1 + actor.random_below(3) as usize);
+        let worker =
+            if actor.chance(0.5) { worker.drain_timeout(actor.random_duration(500)) } else { worker };
         let runs_until_drained = actor.is_healthy() || actor.is_finishing();
         let shutdown = async {
             actor.random_sleep(20_000).await;
@@ -186,33 +193,57 @@ impl JobsModel {
     async fn submit(&self, actor: &Actor, queue: &Queue) -> Result<(), JobError> {
         let id = format!("job-{}", self.next_id.replace(self.next_id.get() + 1));
         actor.set_status(format!("submitting {id}"));
-        let shape = actor.pick(&[Shape::Independent, Shape::Independent, Shape::Chain, Shape::FanOut]);
+        let shapes = [
+            Shape::Independent,
+            Shape::Independent,
+            Shape::List,
+            Shape::Concurrent,
+            Shape::Chain,
+            Shape::FanOut,
+        ];
+        let shape = actor.pick(&shapes);
         let key = actor.pick(&[None, None, Some(("one", 1)), Some(("two", 2))]);
         let earlier =
             if shape == Shape::Independent && key.is_none() { 0 } else { 1 + actor.random_below(2) as u32 };
         let ids: Vec<_> = (0..earlier).map(|index| shard_id(&id, index)).chain([id.clone()]).collect();
-        let first = if shape == Shape::FanOut { ids.len() - 1 } else { 0 };
+        let is_one_step = matches!(shape, Shape::FanOut | Shape::List | Shape::Concurrent);
+        let first = if is_one_step { ids.len() - 1 } else { 0 };
         for (index, own_id) in ids.iter().enumerate().skip(first) {
             let behaviour = actor.random_below(8);
             let delay = if actor.chance(0.2) { actor.random_duration(3000) } else { Duration::ZERO };
             let options = options().priority(actor.random_below(3) as i32 - 1).delay(delay);
             let previous = ids[..index].last().filter(|_| shape == Shape::Chain);
+            let job = |id: &String| {
+                let job = queue.job(id, &behaviour).options(options).after(previous);
+                key.into_iter().fold(job, |job, (key, limit)| job.key(key).key_concurrency(limit))
+            };
             let submit = || {
-                let job = queue.job(own_id, &behaviour).options(options).after(previous);
-                let job = key.into_iter().fold(job, |job, (key, limit)| job.key(key).key_concurrency(limit));
-                let job =
-                    if shape == Shape::FanOut { job.shards(earlier).final_job(&behaviour) } else { job };
-                Box::pin(job.submit())
+                Box::pin(async {
+                    match shape {
+                        Shape::FanOut => {
+                            job(own_id).shards(earlier).final_job(&behaviour).submit().await.map(drop)
+                        }
+                        Shape::List => queue.submit_many(ids.iter().map(job)).await.map(drop),
+                        Shape::Concurrent => {
+                            try_join_all(ids.iter().map(|id| job(id).submit())).await.map(drop)
+                        }
+                        Shape::Independent | Shape::Chain => job(own_id).submit().await.map(drop),
+                    }
+                })
             };
             actor.maybe_cancel(submit()).await.transpose()?;
             submit().await?;
-            let submitted = if shape == Shape::FanOut { &ids[..] } else { &ids[index..=index] };
+            let submitted = if is_one_step { &ids[..] } else { &ids[index..=index] };
             self.accepted.borrow_mut().extend(submitted.iter().cloned());
         }
         if !actor.is_healthy() && actor.chance(0.3) {
             actor.random_sleep(1000).await;
             let target = actor.pick(&ids);
-            let affected = if shape == Shape::Independent { vec![target.clone()] } else { ids.clone() };
+            let affected = if matches!(shape, Shape::Chain | Shape::FanOut) {
+                ids.clone()
+            } else {
+                vec![target.clone()]
+            };
             self.cancelled.borrow_mut().extend(affected.clone());
             actor.maybe_cancel(queue.cancel(&target)).await.transpose()?;
             if actor.chance(0.5) {
@@ -294,12 +325,12 @@ impl JobsModel {
             }
         }
         // The master deletes an inbox entry only after it has loaded the job. An operator can delete the inbox too.
-        let inbox = env.children(INBOX).unwrap_or_default();
+        let announced = announced(env, ROOT);
         for task in tasks.iter().filter(|task| !env.has_operator_faults() && is_untouched(task)) {
-            let (entry, record) = (format!("{INBOX}{}@", &task[TASKS.len()..]), json(env, task));
+            let record = json(env, task);
             if record["options"]["delay_ms"].is_null()
                 && record["rules"].is_null()
-                && !inbox.iter().any(|path| path.starts_with(&entry))
+                && !announced.contains(&task[TASKS.len() + 1..])
             {
                 assignable.insert(task.clone(), priority(&record));
             }
@@ -324,8 +355,9 @@ impl JobsModel {
             .filter_map(|path| Some((env.stat(path)??, &path[TASKS.len() + 1..], json(env, path))))
             .filter(|(_, _, record)| record["state"] == "pending" || record["state"] == "running")
             .collect();
-        jobs.sort_by_key(|(stat, _, record)| {
-            (stat.czxid, record["rules"]["shard"]["index"].as_u64().unwrap_or(u64::MAX))
+        jobs.sort_by_key(|(stat, id, _)| {
+            // The order in which the model has submitted them.
+            (stat.czxid, id.rsplit_once('.').and_then(|(_, index)| index.parse().ok()).unwrap_or(u32::MAX))
         });
         for (position, (stat, id, record)) in jobs.iter().enumerate() {
             let (rules, is_running) = (&record["rules"], record["state"] == "running");

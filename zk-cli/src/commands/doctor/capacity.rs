@@ -7,6 +7,7 @@ use super::ensemble::replies;
 use super::report::{Check, Report};
 use super::survey::{Member, Metrics, Survey};
 use crate::commands::inspect::jobs::while_connected;
+use crate::commands::job::report::isolated_slots;
 
 const CHECK: Check = Check::Capacity;
 
@@ -92,6 +93,15 @@ pub async fn check_job_queues(survey: &Survey, roots: &[String], report: &mut Re
                 HumanBytes(bytes)
             );
             report.warning(CHECK, message, step);
+        }
+        if let Some(job) = workers.iter().find_map(|worker| worker.isolated_job.as_ref()) {
+            let slots: usize = workers.iter().map(|worker| worker.concurrency).sum();
+            let unused = isolated_slots(&workers);
+            report.warning(
+                CHECK,
+                format!("in the job queue {root}, jobs that have lost their workers, such as {job:?}, run alone and block {unused} of {slots} slots"),
+                "find out why the workers died. If the jobs are not the cause, run `zk job limit --isolation off` for that queue",
+            );
         }
         if (master.is_none() || workers.is_empty()) && stats.pending + stats.running > 0 {
             let missing = if master.is_none() { "master" } else { "worker" };

@@ -5,7 +5,7 @@ mod log;
 mod manage;
 mod master;
 mod options;
-mod report;
+pub mod report;
 mod schedule;
 mod settings;
 mod status;

@@ -10,7 +10,7 @@ use indicatif::HumanBytes;
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::json;
-use zk_recipes::jobs::{JobState, JobStatus, QueueSettings, RetentionLimit, Waiting};
+use zk_recipes::jobs::{JobState, JobStatus, QueueSettings, RetentionLimit, Waiting, WorkerInfo};
 
 use super::{QueueArgs, job_error, warn_of_waiting_results};
 use crate::commands::inspect::job_text;
@@ -145,7 +145,15 @@ pub fn describe_limits(settings: QueueSettings) -> String {
     let retention = limits
         .reduce(|jobs, bytes| format!("{jobs} and {bytes}"))
         .map(|limit| format!("; retains at most {limit}"));
-    format!("{state}; concurrency limit {concurrency}; rate limit {rate}{}", retention.unwrap_or_default())
+    let unfinished = settings.max_unfinished.map(|jobs| format!("; accepts {jobs} unfinished jobs"));
+    let isolation = settings.isolation_disabled.then(|| "; isolation off".to_owned());
+    let others: String = [retention, unfinished, isolation].into_iter().flatten().collect();
+    format!("{state}; concurrency limit {concurrency}; rate limit {rate}{others}")
+}
+
+/// The slots that stay unused, because their workers run isolated jobs.
+pub fn isolated_slots(workers: &[WorkerInfo]) -> usize {
+    workers.iter().filter(|worker| worker.isolated_job.is_some()).map(|worker| worker.concurrency - 1).sum()
 }
 
 #[derive(Serialize)]
@@ -154,6 +162,8 @@ struct Stats {
     master: Option<String>,
     workers: usize,
     slots: usize,
+    /// The slots that stay unused, because their workers run isolated jobs.
+    isolated_slots: usize,
     jobs: BTreeMap<&'static str, u64>,
     retained_bytes: u64,
     out_of_space: bool,
@@ -178,6 +188,7 @@ pub fn stats(args: &StatsArgs) -> Result<()> {
             master,
             workers: workers.len(),
             slots: workers.iter().map(|worker| worker.concurrency).sum(),
+            isolated_slots: isolated_slots(&workers),
             jobs: STATES.into_iter().zip(counts).collect(),
             retained_bytes: stats.retained_bytes,
             out_of_space: stats.out_of_space,
@@ -200,7 +211,13 @@ impl Stats {
             self.duration_ms.iter().map(|(percent, millis)| format!("p{percent} {}", time(*millis)));
         let lines = [
             format!("{queue}: {}", describe_limits(self.settings)),
-            format!("workers: {}; slots: {}; master: {master}", self.workers, self.slots),
+            match self.isolated_slots {
+                0 => format!("workers: {}; slots: {}; master: {master}", self.workers, self.slots),
+                unused => format!(
+                    "workers: {}; slots: {}, of which isolated jobs block {unused}; master: {master}",
+                    self.workers, self.slots
+                ),
+            },
             format!("jobs: {}", STATES.map(|state| format!("{} {state}", self.jobs[state])).join(", ")),
             format!("finished jobs take: {}", HumanBytes(self.retained_bytes)),
             format!("longest wait: {}", time(self.oldest_waiting_ms / 1000 * 1000)),

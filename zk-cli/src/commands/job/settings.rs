@@ -1,6 +1,7 @@
 //! The `zk job` commands that change the queue's settings.
 
 use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde_json::json;
 use zk_recipes::jobs::{QueueSettings, RateLimit, RetentionLimit};
 
@@ -19,11 +20,17 @@ pub struct LimitArgs {
     #[arg(long, value_name = "N/TIME", value_parser = parse_rate)]
     rate: Option<Limit<RateLimit>>,
     /// Maximum number of finished jobs to retain, or `none`. Those closest to the end of their retention are deleted first.
-    #[arg(long, value_name = "N", value_parser = parse_retained_jobs)]
+    #[arg(long, value_name = "N", value_parser = parse_jobs)]
     retained_jobs: Option<Limit<u64>>,
     /// Maximum memory that finished jobs take on a server, such as `64MiB` and at least `1MiB`, or `none`.
     #[arg(long, value_name = "SIZE", value_parser = parse_retained_bytes)]
     retained_bytes: Option<Limit<u64>>,
+    /// Maximum number of pending and running jobs, or `none`. Beyond it, submissions fail.
+    #[arg(long, value_name = "N", value_parser = parse_jobs)]
+    unfinished_jobs: Option<Limit<u64>>,
+    /// Whether a job that has lost two workers gets a whole one, because it may be what crashes them.
+    #[arg(long, value_parser = PossibleValuesParser::new(["on", "off"]).map(|value| value == "on"), value_name = "on|off")]
+    isolation: Option<bool>,
     #[command(flatten)]
     queue: QueueArgs,
 }
@@ -62,7 +69,7 @@ fn parse_rate(text: &str) -> Result<Limit<RateLimit>, String> {
     Ok(Limit(Some(RateLimit::new(parse_count(jobs)?, period))))
 }
 
-fn parse_retained_jobs(text: &str) -> Result<Limit<u64>, &'static str> {
+fn parse_jobs(text: &str) -> Result<Limit<u64>, &'static str> {
     let jobs = text.trim().parse().ok().filter(|jobs| *jobs > 0);
     if text == "none" || jobs.is_some() {
         Ok(Limit(jobs))
@@ -93,7 +100,11 @@ pub fn set_paused(args: &QueueArgs, paused: bool) -> Result<()> {
 pub fn limit(args: &LimitArgs) -> Result<()> {
     let sets_limit = args.concurrency.is_some_and(Limit::restricts)
         || args.rate.is_some_and(Limit::restricts)
-        || [args.retained_jobs, args.retained_bytes].into_iter().flatten().any(Limit::restricts);
+        || args.isolation == Some(false)
+        || [args.retained_jobs, args.retained_bytes, args.unfinished_jobs]
+            .into_iter()
+            .flatten()
+            .any(Limit::restricts);
     args.queue.run(async |zk, queue| {
         match args.queue.require_queue(zk).await {
             // Setting a limit creates the queue, so that the limit can apply from the first job.
@@ -108,6 +119,12 @@ pub fn limit(args: &LimitArgs) -> Result<()> {
         }
         if let Some(Limit(rate)) = args.rate {
             queue.limit_rate(rate).await.map_err(job_error)?;
+        }
+        if let Some(Limit(jobs)) = args.unfinished_jobs {
+            queue.limit_unfinished(jobs).await.map_err(job_error)?;
+        }
+        if let Some(is_enabled) = args.isolation {
+            queue.set_isolation(is_enabled).await.map_err(job_error)?;
         }
         if args.retained_jobs.is_some() || args.retained_bytes.is_some() {
             let mut limit = queue.settings().await.map_err(job_error)?.retention;

@@ -16,7 +16,7 @@ const PAYLOAD_BYTES: usize = 2048;
 pub fn run(id: &str, args: &QueueArgs) -> Result<()> {
     args.run(async |_, queue| {
         let (job, context, waiting) = tokio::join!(queue.details(id), queue.context(id), queue.waiting(id));
-        let job = match job {
+        let mut job = match job {
             Ok(job) => job,
             Err(error) => return Err(fan_out::explain(&queue, id, error).await),
         };
@@ -31,6 +31,9 @@ pub fn run(id: &str, args: &QueueArgs) -> Result<()> {
         let waiting =
             waiting.inspect_err(|error| note(&format!("zk: cannot tell why the job waits: {error}")));
         let waiting = waiting.unwrap_or_default();
+        if job.status.runs_alone && queue.settings().await.is_ok_and(|settings| settings.isolation_disabled) {
+            job.status.runs_alone = false;
+        }
         if job.status.state == JobState::Running {
             warn_of_waiting_results(&queue).await;
         }
@@ -60,6 +63,12 @@ fn text(job: &JobDetails, waiting: Option<Waiting>, context: BTreeMap<String, St
     let limit = job.key_concurrency.filter(|jobs| *jobs > 1).map(|jobs| format!(", {jobs} at a time"));
     let facts = [
         waiting.map(|waiting| format!("waiting: {waiting}")),
+        status.runs_alone.then(|| {
+            format!(
+                "isolated: it has lost {} workers, so it gets a whole one; see `zk job limit --isolation`",
+                job.interruptions
+            )
+        }),
         status.key.as_ref().map(|key| format!("key: {key}{}", limit.unwrap_or_default())),
         status.shard.map(|shard| format!("shard: {} of {}", shard.index, shard.count)),
         status.after_shards.map(|count| format!("after: its {count} shards")),

@@ -6,13 +6,14 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use clap::Args;
-use futures::StreamExt;
+use futures::{StreamExt, stream};
 use jiff::Timestamp;
 use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
+use zk_client::Client;
 use zk_recipes::jobs::{
-    JobError, JobOptions, JobState, MAX_DATA_BYTES, MAX_KEY_CONCURRENCY, Submission, shard_id,
+    JobError, JobOptions, JobState, MAX_DATA_BYTES, MAX_KEY_CONCURRENCY, NewJob, Submission, shard_id,
 };
 
 use super::fan_out::{self, FanOutArgs};
@@ -24,7 +25,9 @@ use crate::output::{escape_multiline, note, print_json, write_stdout};
 
 const MAX_INPUT_BYTES: usize = 64 << 20;
 const MAX_LINES: usize = 100_000;
-const SUBMISSIONS_IN_FLIGHT: usize = 128;
+/// The lines of one transaction.
+const BATCH_LINES: usize = 250;
+const BATCH_BYTES: usize = 256 << 10;
 
 #[derive(Args)]
 pub struct SubmitArgs {
@@ -66,14 +69,17 @@ pub struct SubmitArgs {
     queue: QueueArgs,
 }
 
+/// A job's ID and payload.
+type Line = (String, Bytes);
+
 impl SubmitArgs {
-    async fn submit(
+    fn job<'a>(
         &self,
-        queue: &Queue,
+        queue: &'a Queue,
         id: &str,
         payload: &Bytes,
         options: JobOptions,
-    ) -> Result<Submission, JobError> {
+    ) -> NewJob<'a, Bytes, Bytes> {
         let final_payload = self.fan_out.final_payload();
         let mut job = queue.job(id, payload).options(options).after(self.after.iter().map(String::as_str));
         if let Some(key) = &self.key {
@@ -88,7 +94,29 @@ impl SubmitArgs {
         if let Some(payload) = &final_payload {
             job = job.final_job(payload);
         }
-        job.submit().await
+        job
+    }
+
+    /// Divides jobs into transactions. Those of a key get IDs in ascending order, which workers of every release can follow.
+    fn batches(&self, jobs: impl Iterator<Item = Line>) -> Vec<Vec<Line>> {
+        let (mut batches, mut bytes) = (Vec::<Vec<Line>>::new(), 0);
+        for job in jobs {
+            let has_room = |batch: &&mut Vec<Line>| {
+                let is_ascending = self.key.is_none() || batch.last().is_some_and(|(last, _)| *last < job.0);
+                batch.len() < BATCH_LINES && bytes + job.1.len() <= BATCH_BYTES && is_ascending
+            };
+            match batches.last_mut().filter(has_room) {
+                Some(batch) => {
+                    bytes += job.1.len();
+                    batch.push(job);
+                }
+                None => {
+                    bytes = job.1.len();
+                    batches.push(vec![job]);
+                }
+            }
+        }
+        batches
     }
 
     /// The jobs that hold the outcome of the submission `id`.
@@ -241,33 +269,59 @@ pub fn run(args: &SubmitArgs) -> Result<()> {
         }
         let prefix = args.id.clone().unwrap_or_else(|| zk.guid());
         let jobs = jobs.into_iter().map(|(suffix, payload)| (format!("{prefix}{suffix}"), payload));
-        submit_all(args, &queue, options, jobs).await
+        submit_all(args, zk, &queue, options, jobs).await
     })
+}
+
+/// Runs a request, or returns `None` once the deadline allows no more time.
+async fn within<T>(deadline: Option<Deadline>, request: impl Future<Output = T>) -> Option<T> {
+    match deadline {
+        Some(deadline) => timeout_at(deadline.for_request(), request).await.ok(),
+        None => Some(request.await),
+    }
 }
 
 async fn submit_all(
     args: &SubmitArgs,
+    zk: &Client,
     queue: &Queue,
     options: JobOptions,
-    jobs: impl Iterator<Item = (String, Bytes)>,
+    jobs: impl Iterator<Item = Line>,
 ) -> Result<()> {
     let deadline = Deadline::after(args.timeout, &args.queue);
-    let submit = async |(id, payload): (String, Bytes)| {
-        let submission = args.submit(queue, &id, &payload, options);
-        let submission = match deadline {
-            None => Ok(submission.await),
-            Some(deadline) => timeout_at(deadline.for_request(), submission).await,
-        };
-        let unknown =
-            |_| Error::new(Exit::Timeout, format!("timed out: job {id:?} may not have been submitted"));
-        (submission.map_err(unknown), id)
+    let unknown =
+        |id: &str| Error::new(Exit::Timeout, format!("timed out: job {id:?} may not have been submitted"));
+    let submit = async |batch: Vec<Line>| {
+        let job = |(id, payload): &Line| args.job(queue, id, payload, options);
+        if batch.len() > 1 {
+            match within(deadline, queue.submit_many(batch.iter().map(job))).await {
+                Some(Ok(submissions)) => {
+                    return submissions
+                        .into_iter()
+                        .zip(batch)
+                        .map(|(done, (id, _))| (Ok(Ok(done)), id))
+                        .collect();
+                }
+                None => return vec![(Err(unknown(&batch[0].0)), batch[0].0.clone())],
+                // One at a time, each line has its own outcome.
+                Some(Err(_)) => {}
+            }
+        }
+        let mut outcomes = Vec::new();
+        for line in batch {
+            let outcome = within(deadline, job(&line).submit()).await.ok_or_else(|| unknown(&line.0));
+            let may_continue = matches!(outcome, Ok(Ok(_) | Err(JobError::Conflict(_))));
+            outcomes.push((outcome, line.0));
+            if !may_continue {
+                break;
+            }
+        }
+        outcomes
     };
-    // A submission that is repeated after a connection loss must not fall behind later ones of its key.
-    let in_flight = if args.key.is_some() { 1 } else { SUBMISSIONS_IN_FLIGHT };
-    // After an error no submission starts, but those in flight are awaited, because they may succeed.
+    // After an error no submission starts, but the rest of its batch is reported.
     let failure = OnceLock::new();
-    let jobs = jobs.take_while(|_| failure.get().is_none());
-    let mut submitted = futures::stream::iter(jobs).map(submit).buffered(in_flight);
+    let batches = args.batches(jobs).into_iter().take_while(|_| failure.get().is_none());
+    let mut submitted = Box::pin(stream::iter(batches).then(submit).flat_map(stream::iter));
     let (mut waits, mut conflicts, mut after_failure) = (Vec::new(), 0, Vec::new());
     while let Some((submission, id)) = submitted.next().await {
         if let Ok(Err(error @ JobError::Conflict(_))) = &submission
@@ -315,13 +369,13 @@ async fn submit_all(
         return Err(if args.lines { incomplete(error, id, &after_failure) } else { error.clone() });
     }
     if conflicts > 0 && !args.wait {
-        return Err(format!("{conflicts} of the lines were not submitted; the others were").into());
+        return Err(format!("{conflicts} of the lines were not submitted; any others were").into());
     }
     let results = print_results(waits, vec![Exit::Failure; conflicts], args.lines, args.queue.common.json);
     tokio::select! {
         biased;
         result = results => result,
-        result = explain_wait(queue) => result,
+        result = explain_wait(zk, &args.queue.root, queue) => result,
     }
 }
 
@@ -333,8 +387,9 @@ fn incomplete(error: &Error, id: &str, later: &[String]) -> Error {
 }
 
 /// Says why no job will start, if so. Never returns.
-async fn explain_wait(queue: &Queue) -> Result<()> {
-    if queue.workers().await.is_ok_and(|workers| workers.is_empty()) {
+async fn explain_wait(zk: &Client, root: &str, queue: &Queue) -> Result<()> {
+    let workers = zk.exists(&format!("{}/workers", root.trim_end_matches('/'))).await;
+    if workers.is_ok_and(|stat| stat.is_none_or(|stat| stat.num_children == 0)) {
         note("zk: waiting for a worker; start one with `zk job work -- COMMAND`");
     } else if queue.settings().await.is_ok_and(|settings| settings.paused) {
         note("zk: waiting for `zk job resume`; the queue is paused");

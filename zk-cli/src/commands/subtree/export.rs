@@ -107,7 +107,13 @@ fn export_past(tree: &Tree, root: NodeIdx, no_acl: bool, out: impl Write) -> Res
         pending.extend(tree.children(node).filter(|&child| Some(child) != system_root));
         let children = &mut pending[first_child..];
         if children.len() > 1 && job_order::may_hold_jobs(&tree.path(node)) {
-            job_order::sort(children, |&child| (tree.name(child).to_owned(), tree.stat(child).czxid));
+            children.sort_by_cached_key(|&child| {
+                (
+                    tree.stat(child).czxid,
+                    job_order::position(tree.data(child).unwrap_or_default()),
+                    tree.name(child),
+                )
+            });
         } else {
             children.sort_by_key(|&child| tree.name(child));
         }

@@ -40,7 +40,8 @@ impl Member {
         if !leader.is_active() {
             return Some(input);
         }
-        let silent_ms = now.mono_ms.saturating_sub(self.ticked_ms.max(call.resumed_ms)) + leader.ping_interval_ms();
+        let silent_ms =
+            now.mono_ms.saturating_sub(self.ticked_ms.max(call.resumed_ms)) + leader.ping_interval_ms();
         if !call.follows_pause && leader.timeout_ms().is_some_and(|ms| silent_ms >= u64::from(ms)) {
             (call.follows_pause, call.resumed_ms) = (true, now.mono_ms);
             call.origins = self.links.conns().map(Some).chain([None]).collect();

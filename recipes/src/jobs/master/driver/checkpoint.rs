@@ -1,7 +1,7 @@
 //! Writes the catalog's pages, and deletes the inbox entries whose changes they have.
 //!
-//! A page is committed together with the deletions that follow it, and these come first in the transaction. They free more than the
-//! page takes, so a server at its limit or a quota accepts it.
+//! A page is committed together with the deletions that follow it, and these come first in the transaction. Unless they are of shared
+//! entries, they free more than the page takes, so a server at its limit or a quota accepts it.
 
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -9,8 +9,9 @@ use zk_client::{Mode, Multi};
 
 use super::Driver;
 use crate::Result;
+use crate::jobs::format::catalog::NODE_BYTES;
 use crate::jobs::master::engine::messages::{CatalogChange, Checkpointed, Outcome};
-use crate::jobs::store::{FINISHED, INBOX, Store, UNFINISHED, or_default, retrying};
+use crate::jobs::store::{FINISHED, HINTS, INBOX, Store, UNFINISHED, or_default, retrying};
 
 /// Nothing further joins a group or a transaction of this size.
 const TRANSACTION_BYTES: usize = 256 << 10;
@@ -36,10 +37,15 @@ struct Unit {
 impl Unit {
     fn new(store: &Store, change: CatalogChange) -> Self {
         let operations = match &change {
-            CatalogChange::WriteUnfinished(number, data) => vec![
-                (store.path(&[UNFINISHED]), Operation::Ensure),
-                (store.unfinished_page(*number), Operation::Create(data.clone())),
-            ],
+            CatalogChange::WriteUnfinished { number, jobs, hints } => {
+                let hints = hints.iter().map(|hints| (HINTS, store.page_hints(*number), hints));
+                let nodes = hints.chain([(UNFINISHED, store.unfinished_page(*number), jobs)]);
+                let operations = |(dir, path, data): (_, _, &Bytes)| {
+                    [(store.path(&[dir]), Operation::Ensure), (path, Operation::Create(data.clone()))]
+                };
+                nodes.flat_map(operations).collect()
+            }
+            CatalogChange::DeleteHints(number) => vec![(store.page_hints(*number), Operation::Delete)],
             CatalogChange::WriteFinished(page) => {
                 let write = if page.is_new { Operation::Create } else { Operation::Set };
                 vec![
@@ -63,7 +69,21 @@ impl Unit {
     }
 
     fn writes_page(&self) -> bool {
-        matches!(self.change, CatalogChange::WriteUnfinished(..) | CatalogChange::WriteFinished(_))
+        matches!(self.change, CatalogChange::WriteUnfinished { .. } | CatalogChange::WriteFinished(_))
+    }
+
+    /// About how much room it takes on the server.
+    fn growth(&self) -> i64 {
+        let growth = |(path, operation): &(String, Operation)| {
+            let node = NODE_BYTES as i64 + path.rsplit('/').next().map_or(0, str::len) as i64;
+            match operation {
+                Operation::Create(data) => node + data.len() as i64,
+                Operation::Set(data) => data.len() as i64,
+                Operation::Delete => -node,
+                Operation::Ensure => 0,
+            }
+        };
+        self.operations.iter().map(growth).sum()
     }
 
     fn bytes(&self) -> usize {
@@ -102,9 +122,16 @@ fn runs<T>(
 }
 
 impl Driver<'_> {
-    pub(super) async fn write_checkpoint(&self, changes: Vec<CatalogChange>) -> Result<Checkpointed> {
+    pub(super) async fn write_checkpoint(
+        &self,
+        changes: Vec<CatalogChange>,
+        may_grow: bool,
+    ) -> Result<Checkpointed> {
         let units = changes.into_iter().map(|change| Unit::new(self.store, change));
-        let groups: Vec<Group> = runs(units, Unit::bytes, Unit::writes_page);
+        let mut groups: Vec<Group> = runs(units, Unit::bytes, Unit::writes_page);
+        let grows = |group: &Group| group.iter().map(Unit::growth).sum::<i64>() > 0;
+        let first_refused = groups.iter().position(|group| !may_grow && grows(group));
+        groups.truncate(first_refused.unwrap_or(usize::MAX));
         let mut result =
             Checkpointed { applied: Vec::new(), undeletable: Vec::new(), outcome: Outcome::Applied };
         for groups in runs(groups, |group| group.iter().map(Unit::bytes).sum(), |_| false) {
@@ -122,7 +149,7 @@ impl Driver<'_> {
                 }
             }
         }
-        Ok(result)
+        Ok(Checkpointed { outcome: first_refused.map_or(result.outcome, |_| Outcome::OutOfSpace), ..result })
     }
 
     async fn commit_group(&self, mut group: Group, result: &mut Checkpointed) -> Result<()> {

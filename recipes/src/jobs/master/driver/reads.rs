@@ -16,8 +16,8 @@ use crate::jobs::master::engine::messages::{
 };
 use crate::jobs::store::schedules::read_schedule;
 use crate::jobs::store::{
-    ASSIGN, FINISHED, HOLD, INBOX, NEEDED, PLAIN_TASKS, RETENTION, SCHEDULES, SETTINGS, TASKS, UNFINISHED,
-    Unreadable, WORKERS, is_node_error, is_out_of_space, or_default, retrying,
+    ASSIGN, FINISHED, HINTS, HOLD, INBOX, NEEDED, PLAIN_TASKS, RETENTION, SCHEDULES, SETTINGS, SETTINGS_EXT,
+    TASKS, UNFINISHED, Unreadable, WORKERS, is_node_error, is_out_of_space, or_default, retrying,
 };
 use crate::{RecipeError, Result};
 
@@ -26,6 +26,7 @@ impl Driver<'_> {
         let store = self.store;
         Ok(match read {
             Read::Catalog => Box::pin(self.read_catalog()).await?,
+            Read::Unfinished(numbers) => Input::Unfinished(store.stored_pages(&numbers).await?),
             Read::Settings => Input::Settings(Box::pin(self.read_settings()).await?),
             Read::Schedules => Input::Schedules(Box::pin(self.read_schedules()).await?),
             Read::Workers => Input::Workers(Box::pin(self.read_workers()).await?),
@@ -46,13 +47,10 @@ impl Driver<'_> {
                 Input::Pages(pages.into_iter().zip(entries).collect())
             }
             Read::Expiring(keys) => Box::pin(self.read_expiring(keys)).await?,
-            Read::Tasks => {
-                store.client.gate("jobs: scan").await;
-                Input::Tasks(match store.list(&[TASKS]).await {
-                    Err(Error::ReplyTooLarge { .. }) => None,
-                    listed => Some(listed?),
-                })
-            }
+            Read::Tasks => Input::Tasks(match store.list(&[TASKS]).await {
+                Err(Error::ReplyTooLarge { .. }) => None,
+                listed => Some(listed?),
+            }),
         })
     }
 
@@ -76,10 +74,11 @@ impl Driver<'_> {
             let summaries = store.summaries(&pages, Unreadable::IsMissing).await?;
             Ok(pages.into_iter().zip(summaries).collect())
         };
-        let unfinished = async { Ok(store.unfinished_pages(Unreadable::IsMissing).await?) };
-        let (unfinished, finished, nodes) =
-            tokio::try_join!(unfinished, finished, self.count_catalog_nodes())?;
-        Ok(Input::Catalog { unfinished, finished, nodes })
+        let unfinished = async { Ok(store.page_numbers(UNFINISHED).await?) };
+        let hints = async { Ok(or_default(store.page_numbers(HINTS).await)?) };
+        let (unfinished, hints, finished, nodes) =
+            tokio::try_join!(unfinished, hints, finished, self.count_catalog_nodes())?;
+        Ok(Input::Catalog { unfinished, hints, finished, nodes })
     }
 
     async fn read_settings(&self) -> Result<SettingsRead> {
@@ -89,11 +88,11 @@ impl Driver<'_> {
         let read = async {
             store.ensure(&[SETTINGS]).await?;
             let node = retrying!(store, store.client.get(&path).watched())?;
-            let retention = store.path(&[SETTINGS, RETENTION]);
-            tokio::try_join!(store.watch_children(&[SETTINGS]), store.json(&retention))
+            let [retention, ext] = [RETENTION, SETTINGS_EXT].map(|child| store.path(&[SETTINGS, child]));
+            tokio::try_join!(store.watch_children(&[SETTINGS]), store.json(&retention), store.json(&ext))
                 .map(|children| (node, children))
         };
-        let ((data, stat, changed), ((children, _, children_changed), retention)) = match read.await {
+        let ((data, stat, changed), ((children, _, children_changed), retention, ext)) = match read.await {
             // A refused watch ends the term instead, because the settings that it hides may pause the queue.
             Err(error) if is_node_error(&error) && !is_out_of_space(&error) => {
                 warn(&error);
@@ -107,7 +106,7 @@ impl Driver<'_> {
             .is_err();
         let settings = from_json(&data).inspect_err(|error| warn(error)).ok();
         Ok(SettingsRead {
-            settings: settings.map(|settings| QueueSettings { retention, ..settings }),
+            settings: settings.map(|settings: QueueSettings| settings.joined(retention, ext)),
             version: Some(stat.version),
             is_held: children.iter().any(|child| without_nonce(child) == HOLD),
             is_too_new,
@@ -143,7 +142,8 @@ impl Driver<'_> {
         let store = self.store;
         // A worker creates its directory and its registration atomically. A directory that is listed first and has no
         // registration afterwards therefore belongs to a dead worker.
-        let (dead, ()) = tokio::join!(store.list(&[ASSIGN]), store.prefetch_acl());
+        let (dead, is_released, ()) =
+            tokio::join!(store.list(&[ASSIGN]), store.is_reserve_released(), store.prefetch_acl());
         let (mut dead, (names, _, changed)) = (dead?, store.watch_children(&[WORKERS]).await?);
         self.watch(Source::Workers, [changed]);
         let reads =
@@ -153,7 +153,12 @@ impl Driver<'_> {
             names.into_iter().zip(reads).filter_map(|(name, (record, dir))| Some((name, (record?, dir))));
         let registered: BTreeMap<_, _> = registered.collect();
         dead.retain(|dir| dir.contains('@') && !registered.contains_key(dir));
-        Ok(WorkersRead { registered, dead })
+        let directories = try_join_all(dead.iter().map(|name| store.worker_directory(name))).await?;
+        Ok(WorkersRead {
+            registered,
+            dead: dead.into_iter().zip(directories).collect(),
+            is_reserve_released: is_released?,
+        })
     }
 
     async fn list_inbox(&self) -> Result<(Vec<String>, Stat)> {
@@ -179,7 +184,6 @@ impl Driver<'_> {
         })?;
         let (before, after) = before.zip(after?).ok_or(RecipeError::NodeDeleted)?;
         let ((entries, stat), catalog_nodes) = (inbox?, catalog_nodes?);
-        self.store.client.gate("jobs: counted").await;
         let [tasks_before, tasks_after] =
             [before, after].map(|stat| stat.num_children.unsigned_abs() as usize);
         let census = Census { tasks_before, tasks_after, tasks_zxid: after.pzxid, catalog_nodes };
@@ -203,7 +207,6 @@ impl Driver<'_> {
 
     async fn read_expiring(&self, keys: Vec<EntryKey>) -> Result<Input> {
         let store = self.store;
-        store.client.gate("jobs: read expiring").await;
         let ids: Vec<_> = keys.iter().map(|key| key.id.clone()).collect();
         let marks: Vec<_> = ids.iter().map(|id| store.path(&[TASKS, id, NEEDED])).collect();
         let (jobs, marks) =

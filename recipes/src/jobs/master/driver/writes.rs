@@ -9,12 +9,14 @@ use super::Driver;
 use crate::Result;
 use crate::jobs::format::catalog::EntryKey;
 use crate::jobs::format::master_state::MasterState;
-use crate::jobs::format::record::{Job, JobKind, Record};
+use crate::jobs::format::record::{Job, JobKind, Record, Revocation};
 use crate::jobs::format::worker::Stopping;
-use crate::jobs::master::engine::messages::{Expiring, Input, Outcome, Revocation, Version, Write, Writes};
+use crate::jobs::master::engine::messages::{Expiring, Input, Outcome, Version, Write, Writes};
 use crate::jobs::store::acl::ACL_MAX_AGE;
+use crate::jobs::store::reserve::{PIECES, Room};
 use crate::jobs::store::{
-    ASSIGN, CONTEXT, MASTER_STATE, NEEDED, PAYLOAD, STATUS, TASKS, failed_operation, or_default, retrying,
+    ASSIGN, CONTEXT, MASTER_STATE, NEEDED, PAYLOAD, STATUS, TASKS, failed_operation, is_out_of_space,
+    or_default, retrying,
 };
 
 impl Driver<'_> {
@@ -34,7 +36,9 @@ impl Driver<'_> {
 
     async fn write_one(&self, write: Write, settings_version: Option<i32>) -> Result<Option<Input>> {
         Ok(Some(match write {
-            Write::Checkpoint(changes) => Input::Checkpointed(self.write_checkpoint(changes).await?),
+            Write::Checkpoint { changes, may_grow } => {
+                Input::Checkpointed(self.write_checkpoint(changes, may_grow).await?)
+            }
             Write::Assign(pairs) => Input::Assigned(self.assign(pairs, settings_version).await?),
             Write::Change { job, next, dependency } => Input::JobChanged(
                 job.id.clone(),
@@ -49,6 +53,16 @@ impl Driver<'_> {
             }
             Write::Schedule(due) => {
                 Input::ScheduleAdvanced(due.name.clone(), self.advance(&due, settings_version).await?)
+            }
+            Write::ReleaseReserve => {
+                for _ in 0..PIECES / 2 {
+                    self.store.release_reserve(0).await?;
+                }
+                return Ok(None);
+            }
+            Write::RestoreReserve => {
+                let restored = self.store.restore_reserve(Room::Any).await;
+                Input::ReserveRestored { lacks_room: restored.is_err_and(|error| is_out_of_space(&error)) }
             }
             Write::Metrics(gauges) => {
                 self.report(&gauges);
@@ -100,9 +114,10 @@ impl Driver<'_> {
             return Ok(Outcome::Refused);
         };
         let Some(stat) = or_default(store.stat(&path).await)? else {
-            return self.change(job, &record.interrupted(), None, None).await;
+            let next = if cause == Revocation::Stopped { record.released() } else { record.interrupted() };
+            return self.change(job, &next, None, None).await;
         };
-        let next = record.revoked(cause != Revocation::Orphaned, stat.version != 0);
+        let next = record.revoked(cause, stat.version != 0);
         // An attempt that is not charged must not start meanwhile.
         let version = (next.attempts < record.attempts).then_some(0);
         let begin = || match cause {

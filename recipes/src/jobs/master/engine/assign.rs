@@ -3,7 +3,12 @@
 use tokio::time::Instant;
 
 use super::Engine;
+use super::matching::Matches;
 use super::messages::{Assigned, Source, Write};
+
+/// The jobs that one cycle assigns, and those whose timers it ends.
+const ASSIGNMENTS_PER_CYCLE: usize = 4000;
+const TIMERS_PER_CYCLE: usize = 10_000;
 
 impl Engine {
     /// The number of jobs that may be assigned now.
@@ -13,22 +18,43 @@ impl Engine {
         let limits = [
             (settings.paused || self.stalled_until().is_some()).then_some(0),
             // One job shows whether there is space again.
-            self.refused_at.map(|_| 1),
+            self.space.refused_at.map(|_| 1),
+            self.space.lacks_reserve().then(|| usize::from(self.index.running_count() == 0)),
             settings.concurrency.map(|limit| limit.saturating_sub(active)),
             settings.rate.map(|limit| self.rate_log.available(limit, now_ms)),
         ];
-        limits.into_iter().flatten().min().unwrap_or(usize::MAX)
+        limits.into_iter().flatten().fold(ASSIGNMENTS_PER_CYCLE, usize::min)
     }
 
     /// When the rate limit next admits a waiting job.
     pub(super) fn next_rate_slot(&self) -> Option<Instant> {
-        let limit = self.settings.rate.filter(|_| self.index.has_ready())?;
+        let limit = self.settings.rate.filter(|_| self.index.queues.has_ready())?;
         Some(self.clock.instant(self.rate_log.next_expiry_ms(limit)?))
     }
 
     pub(super) fn assign_jobs(&mut self, writes: &mut Vec<Write>) {
+        // Jobs that become due together must be assigned by their rank.
+        if !self.index.queues.fire_timers(&mut self.index.table, self.index.now, TIMERS_PER_CYCLE) {
+            return;
+        }
         let capacity = self.capacity();
-        let pairs = self.index.take_assignments(&self.workers.candidates(self.now), capacity);
+        let Matches { assignments: pairs, declined, unread } = self.index.take_matches(capacity);
+        self.stale_jobs.extend(unread);
+        for job in declined {
+            let next = Box::new(job.record.declined_by_all());
+            writes.push(Write::Change { job: Box::new(job), next, dependency: None });
+        }
+        for (job, worker) in
+            pairs.iter().filter(|(job, _)| job.record.runs_alone() && self.index.pool.isolates())
+        {
+            tracing::warn!(
+                queue = self.queue,
+                job = job.id,
+                worker,
+                interruptions = job.record.interruptions,
+                "a job that may have crashed its workers gets a whole one; `zk job limit --isolation off` prevents that"
+            );
+        }
         if pairs.is_empty() {
             return;
         }
@@ -66,13 +92,13 @@ impl Engine {
                 }
                 Assigned::SettingsChanged(job) => (job, Source::Settings),
                 Assigned::WorkerUnavailable { job, worker } => {
-                    self.workers.suspend(&worker, self.now);
+                    self.workers.suspend(&worker, &mut self.index.pool, self.now);
                     (job, Source::Workers)
                 }
             };
             // An earlier try may have been applied, if its reply was lost.
             self.stale.extend([source, Source::Workers]);
-            self.index.postpone(&job, self.now);
+            self.index.postpone(&job, i64::MIN);
             self.stale_jobs.insert(job);
         }
     }

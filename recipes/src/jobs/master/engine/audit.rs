@@ -10,13 +10,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::checkpoint::Pages;
-use super::eviction::Size;
 use super::finished::PAGES_PER_READ;
 use super::messages::{Census, Read, Source};
 use super::{AUDIT_INTERVAL, Engine, WARNING_INTERVAL};
+use crate::jobs::RetentionLimit;
 use crate::jobs::format::catalog::{EntryKey, LISTING_MAX, SMALL_QUEUE};
 use crate::jobs::format::record::{Job, JobKind};
-use crate::jobs::{JobState, RetentionLimit};
 
 /// Interval at which the master reads the server's clock, and the nodes that it could not use. It is shorter early in a term.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
@@ -27,19 +26,18 @@ const UNLIMITED_WARNING_BYTES: u64 = 64 << 20;
 
 pub(super) struct Audit {
     is_running: bool,
-    pub wants_census: bool,
+    wants_census: bool,
     pub census: Option<Census>,
     /// Jobs that were found deleted since the census began, and that it may have counted.
     deletions: usize,
     /// The last census had fewer nodes than the master knew. A deletion that is not read yet explains that once.
-    pub had_surplus: bool,
+    had_surplus: bool,
     /// Nodes in the catalog's directories that are no pages.
     pub stray_nodes: usize,
     /// The `pzxid` of `tasks` at the last scan.
     scanned_zxid: Option<i64>,
     catalog: Catalog,
     scan: Option<Scan>,
-    has_listing_failed: bool,
     next_scan: Instant,
     next_size_warning: Instant,
 }
@@ -76,7 +74,6 @@ impl Audit {
             scanned_zxid: None,
             catalog: if is_catalog_complete { Catalog::Complete } else { Catalog::Unreliable },
             scan: None,
-            has_listing_failed: false,
             next_scan: now,
             next_size_warning: now,
         }
@@ -87,6 +84,11 @@ impl Audit {
             self.deletions = 0;
         }
         std::mem::take(&mut self.wants_census)
+    }
+
+    /// The retention has found an outdated entry. After a failover, that is a job which the last master has deleted.
+    pub fn postpone_scan(&mut self) {
+        self.had_surplus = false;
     }
 
     pub fn note_deletion(&mut self) {
@@ -130,15 +132,15 @@ impl Engine {
     pub(super) fn begin_audit(&mut self) {
         (self.audit.is_running, self.audit.wants_census) = (true, true);
         self.stale.extend([Source::Workers, Source::Inbox].iter().chain(&self.unwatched));
-        if self.refused_at.is_some_and(|time| self.now - time >= AUDIT_INTERVAL) {
+        if self.space.refused_at.is_some_and(|time| self.now - time >= AUDIT_INTERVAL) {
             // No job has needed space since.
             self.note_space(true);
         }
         if self.next_refresh <= self.now {
             self.next_refresh = self.now + (self.now - self.started).clamp(AUDIT_INTERVAL, REFRESH_INTERVAL);
             self.must_save_state = true;
-            self.reset_timers(|job| job.record.state == JobState::Pending && job.start_ms().is_some());
-            self.stale_jobs.extend(self.foreign.iter().chain(self.index.jobs_set_aside()).cloned());
+            self.stale_jobs
+                .extend(self.foreign.iter().cloned().chain(self.index.jobs_set_aside().map(str::to_owned)));
             self.release_kept_jobs(true);
             self.mark(Source::Schedules);
         }
@@ -150,6 +152,7 @@ impl Engine {
             return false;
         }
         self.next_audit = self.now + AUDIT_INTERVAL;
+        self.begin_tally();
         let (jobs, bytes) = self.finished.totals();
         let is_unlimited = self.settings.retention == RetentionLimit::default();
         if is_unlimited && bytes >= UNLIMITED_WARNING_BYTES && self.audit.next_size_warning <= self.now {
@@ -174,17 +177,7 @@ impl Engine {
     }
 
     fn judge(&mut self, census: Census) -> Option<Read> {
-        let known = self.index.len() + self.foreign.len() + self.finished.totals().0 as usize;
-        // Jobs come and go during a census, so it gives only bounds for the number of outdated entries.
-        let surplus = known.saturating_sub(census.tasks_after);
-        self.judge_tentative((known + self.audit.deletions).saturating_sub(census.tasks_before) as u64);
-        if surplus > 0
-            && self.audit.had_surplus
-            && (census.tasks_after > LISTING_MAX || self.audit.has_listing_failed)
-        {
-            let (jobs, bytes) = self.finished.totals();
-            self.confirm_excess(Size::of_jobs(surplus as u64, bytes / jobs.max(1)));
-        }
+        let known = self.index.table.len() + self.finished.totals().0 as usize;
         let audit = &mut self.audit;
         let pages = self.finished.stored_pages() + self.unfinished.stored_pages();
         if self.pages == Pages::Known && census.catalog_nodes != pages + audit.stray_nodes {
@@ -195,7 +188,8 @@ impl Engine {
             (audit.catalog, self.must_resign) = (Catalog::Unreliable, true);
             return None;
         }
-        let has_surplus = surplus > 0;
+        // Jobs come and go during a census, so it gives only bounds. The verification removes the catalog's outdated names.
+        let has_surplus = known > census.tasks_after && self.verification.is_done();
         let has_lasting_surplus = std::mem::replace(&mut audit.had_surplus, has_surplus) && has_surplus;
         let lacks_jobs = known + audit.deletions < census.tasks_before;
         let is_unreliable = audit.catalog == Catalog::Unreliable;
@@ -217,7 +211,6 @@ impl Engine {
     }
 
     pub(super) fn on_tasks(&mut self, ids: Option<Vec<String>>) {
-        self.audit.has_listing_failed = ids.is_none();
         let (Some(ids), Some(scan)) = (ids, &mut self.audit.scan) else {
             tracing::error!(
                 queue = self.queue,
@@ -226,8 +219,8 @@ impl Engine {
             return self.audit.end_scan(self.now + WARNING_INTERVAL);
         };
         let mut listed: HashMap<_, _> = ids.into_iter().map(|id| (id, None)).collect();
-        self.stale_jobs
-            .extend(self.unfinished.ids().filter(|id| listed.remove(*id).is_none()).map(str::to_owned));
+        let ids = self.index.table.iter().map(|(_, entry)| &*entry.id);
+        self.stale_jobs.extend(ids.filter(|id| listed.remove(*id).is_none()).map(str::to_owned));
         scan.listed = Some(listed);
         self.index.read_dependencies_again();
     }
@@ -238,7 +231,6 @@ impl Engine {
         let Some(listed) = &mut scan.listed else {
             let next_scan = self.now + SCAN_PAUSE * (self.now - scan.started);
             self.audit.end_scan(next_scan);
-            self.confirm_excess(Size::default());
             return None;
         };
         loop {

@@ -1,16 +1,17 @@
 //! Decides when the catalog is written, and in what order.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use super::Engine;
 use super::messages::{CatalogChange, Checkpointed, Outcome};
-use crate::jobs::format::inbox::replaced;
-use crate::jobs::format::record::without_nonce;
+use crate::jobs::format::inbox::{jobs_of, replaced};
 
-/// A checkpoint that shares its disk sync with other writes is worth it from this many handled inbox entries.
+/// A checkpoint that shares its disk sync with other writes is worth it from this weight of handled inbox entries.
 const SHARED_CHECKPOINT_ENTRIES: usize = 64;
 const CHECKPOINT_ENTRIES: usize = 256;
 const CHECKPOINT_PAGES: usize = 16;
+/// The jobs whose inbox entries one checkpoint deletes.
+const JOBS_PER_CHECKPOINT: usize = 20_000;
 
 /// What is known of the stored pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +27,8 @@ impl Engine {
     /// The changes of a checkpoint, if one is due.
     pub(super) fn checkpoint(&mut self, is_audit: bool, is_writing: bool) -> Option<Vec<CatalogChange>> {
         let entries = if is_writing { SHARED_CHECKPOINT_ENTRIES } else { CHECKPOINT_ENTRIES };
-        let is_due = self.inbox.handled_count() >= entries
+        let is_due = self.inbox.handled_weight() >= entries
+            || self.unfinished.is_far_behind()
             || self.finished.changed_pages() >= CHECKPOINT_PAGES
             || self.audit.awaits_checkpoint();
         if !is_audit && (!is_due || self.pages == Pages::Behind) {
@@ -47,44 +49,51 @@ impl Engine {
     /// Each inbox entry follows the page that names its job. Those of a backlog need no page of finished jobs, so they free their
     /// space even if the server has none for such a page.
     fn catalog_changes(&mut self) -> Vec<CatalogChange> {
-        self.unfinished.paginate();
-        let (finished, has_all) = self.finished.next_changes();
-        let mut positions = HashMap::new();
-        for (position, change) in finished.iter().enumerate() {
-            if let CatalogChange::WriteFinished(page) = change {
+        self.unfinished.paginate(&mut self.index);
+        let (finished, has_all_finished) = self.finished.next_changes();
+        // Each group is a write and the deletions that it allows. The first has no write.
+        let (mut groups, mut of_page, mut of_finished) = (vec![Vec::new()], HashMap::new(), HashMap::new());
+        for (ordinal, write) in self.unfinished.writes() {
+            of_page.insert(ordinal, groups.len());
+            groups.push(vec![write]);
+        }
+        for change in finished {
+            if let CatalogChange::WriteFinished(page) = &change {
                 let keys = self.finished.entries(&page.key).into_iter().flat_map(|entries| entries.keys());
-                positions.extend(keys.map(|key| (key.id.as_str(), position)));
+                of_finished.extend(keys.map(|key| (key.id.as_str(), groups.len())));
+            }
+            groups.push(vec![change]);
+        }
+        let last = groups.len();
+        if has_all_finished && !self.unfinished.has_new() {
+            groups.push(self.unfinished.deletions().collect());
+        }
+        let mut jobs = 0;
+        for entry in self.inbox.handled() {
+            let group_of = |id: &str| match self.index.table.entry(id).map(|entry| entry.page) {
+                Some(0) => last,
+                Some(page) => of_page.get(&page).copied().unwrap_or(0),
+                None => of_finished.get(id).copied().unwrap_or(last),
+            };
+            let group = jobs_of(entry).inspect(|_| jobs += 1).map(|id| group_of(&id)).max();
+            let group = group.filter(|_| replaced(entry).is_none()).unwrap_or(last);
+            groups
+                .get_mut(group)
+                .into_iter()
+                .for_each(|group| group.push(CatalogChange::DeleteInboxEntry(entry.to_owned())));
+            if jobs >= JOBS_PER_CHECKPOINT {
+                break;
             }
         }
-        let (mut by_page, mut others) = (BTreeMap::<u64, Vec<_>>::new(), Vec::new());
-        let mut finished: Vec<_> = finished.into_iter().map(|change| vec![change]).collect();
-        for entry in self.inbox.handled() {
-            let id = without_nonce(entry);
-            let changes = match (replaced(entry), self.unfinished.page_of(id), positions.get(id)) {
-                (None, Some(page), _) => by_page.entry(page).or_default(),
-                (None, None, Some(position)) => &mut finished[*position],
-                _ => &mut others,
-            };
-            changes.push(CatalogChange::DeleteInboxEntry(entry.clone()));
-        }
-        let mut new_pages = Vec::new();
-        for (number, data) in self.unfinished.unwritten_pages() {
-            new_pages.push(CatalogChange::WriteUnfinished(number, data));
-            new_pages.extend(by_page.remove(&number).into_iter().flatten());
-        }
-        let finished = finished.into_iter().flatten();
-        let mut changes: Vec<_> = by_page.into_values().flatten().chain(new_pages).chain(finished).collect();
-        if has_all {
-            changes.extend(self.unfinished.empty_pages().map(CatalogChange::DeleteUnfinished).chain(others));
-        }
-        changes
+        groups.into_iter().flatten().collect()
     }
 
     pub(super) fn on_checkpoint(&mut self, Checkpointed { applied, undeletable, outcome }: Checkpointed) {
         for change in applied {
             match change {
-                CatalogChange::WriteUnfinished(number, _) => self.unfinished.on_written(number),
+                CatalogChange::WriteUnfinished { number, .. } => self.unfinished.on_written(number),
                 CatalogChange::DeleteUnfinished(number) => self.unfinished.on_deleted(number),
+                CatalogChange::DeleteHints(number) => self.unfinished.on_hints_deleted(number),
                 CatalogChange::WriteFinished(page) => self.finished.on_written(&page.key),
                 CatalogChange::DeleteFinished(page) => self.finished.on_written(&page),
                 CatalogChange::DeleteInboxEntry(entry) => self.inbox.on_deleted(&entry),
@@ -94,7 +103,7 @@ impl Engine {
         self.finished.unload();
         if outcome != Outcome::Applied {
             self.pages = Pages::Behind;
-        } else if self.finished.changed_pages() == 0 {
+        } else if self.finished.changed_pages() == 0 && !self.unfinished.has_new() {
             self.pages = Pages::Known;
             self.must_save_state |= self.audit.on_catalog_written();
         } else if self.pages == Pages::Behind {

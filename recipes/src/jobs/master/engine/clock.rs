@@ -78,6 +78,11 @@ impl ServerClock {
         time_ms.abs_diff(self.time_at(now)) <= TOLERANCE_MS as u64
     }
 
+    /// Whether a timestamp is a step ahead of the estimate.
+    pub fn is_behind(&self, time_ms: i64, now: Instant) -> bool {
+        time_ms.saturating_sub(self.time_at(now)) > TOLERANCE_MS
+    }
+
     pub fn time_at(&self, now: Instant) -> i64 {
         self.time_ms.saturating_add((now - self.received).as_millis() as i64)
     }

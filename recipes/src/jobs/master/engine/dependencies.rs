@@ -27,7 +27,7 @@ struct Named {
 }
 
 #[derive(Clone, Copy)]
-struct Seen {
+pub(super) struct Seen {
     sequence: Sequence,
     state: JobState,
     kind: JobKind,
@@ -50,7 +50,12 @@ pub(super) enum Verdict {
 }
 
 impl Seen {
-    fn of(job: Option<&Job>) -> Option<Self> {
+    /// A job whose record is not in memory.
+    pub fn pending(sequence: Sequence) -> Self {
+        Seen { sequence, state: JobState::Pending, kind: JobKind::Regular, version: 0, bytes: 0 }
+    }
+
+    pub fn of(job: Option<&Job>) -> Option<Self> {
         let job = job.filter(|job| job.kind != JobKind::Foreign)?;
         Some(Seen {
             sequence: job.sequence(),
@@ -94,12 +99,12 @@ impl Waits {
 
 impl Dependencies {
     /// Adds a job. `find` knows the unfinished jobs. Any other dependency is read, unless it is known to have succeeded.
-    pub fn join<'a>(&mut self, job: &Job, find: impl Fn(&str) -> Option<&'a Job>) {
+    pub fn join(&mut self, job: &Job, find: impl Fn(&str) -> Option<Seen>) {
         for id in job.record.rules().dependencies(&job.id) {
             let named = self.named.entry(id.clone()).or_default();
             named.dependents.insert(job.id.clone(), job.sequence());
             match find(&id) {
-                Some(dependency) => named.seen = Seen::of(Some(dependency)),
+                Some(seen) => named.seen = Some(seen),
                 None if named.standing(job.sequence()) == Standing::Succeeded => {}
                 None => drop(self.unread.insert(id.clone())),
             }

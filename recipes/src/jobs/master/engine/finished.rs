@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use super::messages::{CatalogChange, FinishedPage, Read};
+use crate::jobs::JobState;
 use crate::jobs::format::catalog::{Entries, Entry, EntryKey, Summary, encode_entries};
 use crate::jobs::format::json::to_json;
 
@@ -49,6 +50,18 @@ pub(super) enum Kept {
         has_needs: bool,
     },
     Refused,
+}
+
+impl Page {
+    /// Whether it has succeeded jobs that are not known to be needed or undeletable.
+    pub fn has_expendable_jobs(&self) -> bool {
+        let is_pinned = |kept: &&Kept| match kept {
+            Kept::Needed(entry) => entry.state == JobState::Succeeded,
+            Kept::Recent { .. } => false,
+            Kept::Refused => true,
+        };
+        self.summary.succeeded as usize > self.kept.values().filter(is_pinned).count()
+    }
 }
 
 impl Finished {
@@ -108,6 +121,15 @@ impl Finished {
     pub fn deletable_entries(&self, page: &EntryKey) -> impl Iterator<Item = (&EntryKey, &Entry)> {
         let kept = &self.pages[page].kept;
         self.loaded[page].iter().filter(|(key, _)| !kept.contains_key(*key))
+    }
+
+    /// The succeeded jobs of a page in memory, without those that are known to be needed or undeletable.
+    pub fn expendable_entries(&self, page: &EntryKey) -> impl Iterator<Item = (&EntryKey, &Entry)> {
+        let kept = &self.pages[page].kept;
+        let is_free = |key| matches!(kept.get(key), None | Some(Kept::Recent { .. }));
+        self.loaded[page]
+            .iter()
+            .filter(move |(key, entry)| entry.state == JobState::Succeeded && is_free(*key))
     }
 
     pub fn insert(&mut self, key: EntryKey, entry: Entry) {

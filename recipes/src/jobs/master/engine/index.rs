@@ -1,54 +1,71 @@
-//! The unfinished jobs, each in the one place where the master will next look for it. A job that waits for its key or its
-//! dependencies is in no structure that an assignment visits.
+//! The unfinished jobs, each in the one place where the master will next look for it.
+//!
+//! The index holds the records of the running jobs, of those with dependencies or a fault, and a few thousand others. Every other
+//! job is only an entry of the table. A job that waits for its key or its dependencies is in no structure that an assignment visits.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use tokio::time::Instant;
+use foldhash::fast::FixedState;
 
-use super::dependencies::{Dependencies, Verdict};
+use super::dependencies::{Dependencies, Seen, Verdict};
 use super::keys::Keys;
 use super::messages::Version;
-use super::placement::{Candidate, Placement, STAGES, Slots};
+use super::pool::Pool;
+use super::queues::Queues;
+use super::table::{Due, Entry, JobRef, Kind, Now, Place, Table};
+use super::work;
 use crate::jobs::JobState;
-use crate::jobs::format::record::Job;
-use crate::jobs::format::rules::Sequence;
+use crate::jobs::format::catalog::Hint;
+use crate::jobs::format::inbox::BATCHED;
+use crate::jobs::format::record::{Job, nonce};
 use crate::jobs::format::schedule::schedule_of;
 use crate::jobs::format::worker::{Assignment, Stopping};
 
+/// How many of the records that were read last are kept in case their jobs are assigned, and as many of those that were read
+/// for that purpose.
+pub(super) const CACHED_RECORDS: usize = 2000;
+/// How many are read when a job's turn has come and its own is not in memory.
+const PREFETCHED_RECORDS: usize = 500;
+
 #[derive(Default)]
 pub(super) struct Index {
-    jobs: HashMap<String, Entry>,
+    pub table: Table,
+    pub pool: Pool,
+    pub queues: Queues,
+    pub now: Now,
+    records: HashMap<JobRef, Held, FixedState>,
+    /// The jobs whose records may be dropped, by their ages: those that were not `wanted`, and those that were.
+    cached: [BTreeMap<u64, JobRef>; 2],
+    records_read: u64,
+    /// The jobs whose records the next assignments need.
+    pub wanted: BTreeSet<JobRef>,
     /// Jobs whose place must be found again.
-    unplaced: Vec<String>,
-    timers: BTreeSet<(Instant, String)>,
-    /// Assignable jobs, grouped by the workers that they can go to. The grouping lets a backlog that waits for a busy
-    /// worker be skipped in one step.
-    ready: BTreeMap<Placement, BTreeSet<(Rank, String)>>,
-    running: BTreeMap<Assignment, String>,
+    unplaced: Vec<JobRef>,
+    /// When a job needs a write other than its assignment, or may be written again.
+    actions: BTreeSet<(i64, JobRef)>,
+    running: BTreeMap<Assignment, JobRef>,
+    by_nonce: HashMap<Box<str>, JobRef, FixedState>,
     /// The number of unfinished jobs of each schedule.
     scheduled: HashMap<String, usize>,
     keys: Keys,
     dependencies: Dependencies,
 }
 
-struct Entry {
+struct Held {
     job: Job,
-    /// When this version of the record was first read, and when its state requires an action.
-    seen: Instant,
-    due: Instant,
     access: Access,
-    timer: Option<Instant>,
-    /// Its group in `ready`.
-    placement: Option<Placement>,
+    /// Its time in `actions`.
+    action: Option<i64>,
+    /// Its key in `cached`.
+    age: u64,
 }
 
-/// When the master may write the record.
+/// When the master may write the record, in nanoseconds since the start of the term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Access {
-    From(Instant),
+    From(i64),
     /// The server has refused a write, or the record is unusable. The job takes no slot meanwhile.
-    SetAsideUntil(Instant),
+    SetAsideUntil(i64),
     /// A write is under way.
     Writing,
     /// The job needs a later release. It still has its place in its key, and its dependents wait for it.
@@ -56,7 +73,7 @@ enum Access {
 }
 
 /// What the master must do with a job, other than assign it.
-pub(super) enum Due {
+pub(super) enum Action {
     Doomed {
         error: String,
         dependency: Option<Version>,
@@ -66,186 +83,310 @@ pub(super) enum Due {
     LacksStatus,
 }
 
-/// Highest priority first, then submission order.
-type Rank = (Reverse<i32>, Sequence);
-
-fn rank(job: &Job) -> Rank {
-    (Reverse(job.record.options.priority), job.sequence())
-}
-
-impl Entry {
+impl Held {
     /// The assignment for which the job takes a slot.
     fn slot(&self) -> Option<&Assignment> {
         self.job.record.running().filter(|_| !matches!(self.access, Access::SetAsideUntil(_)))
     }
 
-    fn schedule(&self) -> Option<&str> {
-        schedule_of(&self.job.id).filter(|_| !self.job.record.state.is_finished())
+    /// Whether an entry, or a hint, says all that decides the job's turn.
+    fn is_plain(&self) -> bool {
+        !self.job.record.rules().has_dependencies() && self.access != Access::Never
     }
 }
 
+fn nonce_of(assignment: &Assignment) -> &str {
+    nonce(&assignment.node).trim_end_matches(BATCHED)
+}
+
 impl Index {
-    pub fn len(&self) -> usize {
-        self.jobs.len()
+    /// The record of a job, if it is in memory.
+    pub fn record(&self, job: JobRef) -> Option<&Job> {
+        work::visit();
+        self.records.get(&job).map(|held| &held.job)
     }
 
     pub fn get(&self, id: &str) -> Option<&Job> {
-        self.jobs.get(id).map(|entry| &entry.job)
+        self.record(self.table.find(id)?)
     }
 
-    /// All jobs, in no particular order.
-    pub fn jobs(&self) -> impl Iterator<Item = &Job> {
-        self.jobs.values().map(|entry| &entry.job)
+    pub fn state(&self, job: JobRef) -> JobState {
+        self.record(job).map_or(JobState::Pending, |job| job.record.state)
     }
 
-    /// The same, each with the time at which its record was first read.
-    pub fn jobs_with_times(&self) -> impl Iterator<Item = (&Job, Instant)> {
-        self.jobs.values().map(|entry| (&entry.job, entry.seen))
+    pub fn jobs_set_aside(&self) -> impl Iterator<Item = &str> {
+        let jobs = self.records.values().inspect(|_| work::visit());
+        jobs.filter(|held| matches!(held.access, Access::SetAsideUntil(_))).map(|held| held.job.id.as_str())
     }
 
-    pub fn jobs_set_aside(&self) -> impl Iterator<Item = &String> {
-        self.jobs
-            .iter()
-            .filter(|(_, entry)| matches!(entry.access, Access::SetAsideUntil(_)))
-            .map(|(id, _)| id)
+    /// What the next master needs to place a job without reading it.
+    pub fn hint(&self, job: JobRef) -> Option<Hint> {
+        let entry = &self.table[job];
+        // An outdated hint would make a schedule skip an occurrence.
+        let is_plain = entry.kind == Kind::Job
+            && schedule_of(&entry.id).is_none()
+            && self.records.get(&job).is_none_or(Held::is_plain);
+        let mut hint = is_plain.then(|| entry.hint(self.keys.name(entry), self.now))?;
+        // A hint is never rewritten, so it must not postpone a job that comes back.
+        if self.state(job) != JobState::Pending {
+            hint.2 = self.now.server_ms;
+        }
+        Some(hint)
     }
 
-    /// Adds or replaces a job.
-    pub fn insert(&mut self, job: Job, seen: Instant, due: Instant) {
-        let old = self.detach(&job.id);
+    /// Places a job that has not been read.
+    pub fn insert_hinted(&mut self, job: JobRef, Hint(priority, position, ms, key): Hint) {
+        self.detach(job);
+        let entry = &mut self.table[job];
+        (entry.priority, entry.position) = (priority, position);
+        self.attach(job, Due::Server { ms }, key.as_ref().map(|(key, limit)| (key.as_str(), *limit)));
+    }
+
+    /// Takes a new version of a job's record.
+    pub fn insert(&mut self, job: JobRef, read: Job, due: Due) {
+        let old = self.detach(job);
         if old
             .as_ref()
-            .is_none_or(|old| old.sequence() != job.sequence() || old.record.rules() != job.record.rules())
+            .is_none_or(|old| old.sequence() != read.sequence() || old.record.rules() != read.record.rules())
         {
             old.iter().for_each(|old| self.dependencies.leave(old));
-            self.dependencies.join(&job, |id| self.jobs.get(id).map(|entry| &entry.job));
+            self.dependencies.join(&read, |id| {
+                let other = self.table.find(id).filter(|other| self.table[*other].is_verified())?;
+                let held = self.records.get(&other);
+                held.map_or(Some(Seen::pending(self.table[other].sequence())), |held| {
+                    Seen::of(Some(&held.job))
+                })
+            });
         }
-        self.unplaced.extend(self.dependencies.note(&job.id, Some(&job)));
-        self.unplaced.push(job.id.clone());
-        self.keys.insert(&job);
-        let access = if job.record.is_too_new() { Access::Never } else { Access::From(seen) };
-        let entry = Entry { job, seen, due, access, timer: None, placement: None };
-        self.running.extend(entry.slot().map(|slot| (slot.clone(), entry.job.id.clone())));
-        if let Some(schedule) = entry.schedule() {
+        self.note(&read.id, Some(&read));
+        let (entry, rules) = (&mut self.table[job], read.record.rules());
+        (entry.mzxid, entry.priority) = (read.stat.mzxid, read.record.options.priority);
+        entry.position = read.record.position();
+        let key = rules.key.clone().map(|key| (key, rules.key_limit() as u16));
+        self.hold(job, read);
+        self.attach(job, due, key.as_ref().map(|(key, limit)| (key.as_str(), *limit)));
+    }
+
+    /// Takes a record that is known already. Its due time can differ after a step of the server's clock.
+    pub fn refresh(&mut self, job: JobRef, read: Job, due: Due) {
+        if !self.records.contains_key(&job) {
+            self.hold(job, read);
+        }
+        let (old, now) = (self.table[job].due(), self.now);
+        let is_correction = match due {
+            Due::Server { .. } => due != old && due.elapsed_ns(now).max(old.elapsed_ns(now)) > now.elapsed_ns,
+            // It counts from this read, and the old one from the first.
+            Due::Elapsed { ns } => ns < old.elapsed_ns(now) && old.elapsed_ns(now) > now.elapsed_ns,
+        };
+        if is_correction {
+            self.queues.remove(&mut self.table, job);
+            self.table[job].set_due(due);
+            self.unplaced.push(job);
+        }
+    }
+
+    fn hold(&mut self, job: JobRef, read: Job) {
+        let access = if read.record.is_too_new() { Access::Never } else { Access::From(i64::MIN) };
+        if read.record.state == JobState::Pending {
+            self.cached[usize::from(self.wanted.remove(&job))].insert(self.records_read, job);
+        }
+        self.records.insert(job, Held { job: read, access, action: None, age: self.records_read });
+        self.records_read += 1;
+        self.take_slot(job);
+    }
+
+    fn attach(&mut self, job: JobRef, due: Due, key: Option<(&str, u16)>) {
+        let (state, entry) = (self.state(job), &mut self.table[job]);
+        entry.kind = Kind::Job;
+        entry.set_due(due);
+        self.unplaced.push(job);
+        if state.is_finished() {
+            return;
+        }
+        if let Some(schedule) = schedule_of(&entry.id) {
             *self.scheduled.entry(schedule.to_owned()).or_default() += 1;
         }
-        self.jobs.insert(entry.job.id.clone(), entry);
-    }
-
-    /// Removes a job that is gone, or is `finished`.
-    pub fn remove(&mut self, id: &str, finished: Option<&Job>) {
-        if let Some(old) = self.detach(id) {
-            self.dependencies.leave(&old);
+        if let Some((key, limit)) = key {
+            self.keys.insert(&mut self.table, job, key, limit, state == JobState::Pending);
         }
-        self.unplaced.extend(self.dependencies.note(id, finished));
     }
 
-    /// Removes a job from everything but the dependencies.
-    fn detach(&mut self, id: &str) -> Option<Job> {
-        self.unplace(id)?;
-        let entry = self.jobs.remove(id)?;
-        entry.slot().map(|slot| self.running.remove(slot));
-        if let Some(schedule) = entry.schedule()
+    /// Removes a job from everything but the table and the dependencies.
+    fn detach(&mut self, job: JobRef) -> Option<Job> {
+        if std::mem::take(&mut self.table[job].kind) != Kind::Job {
+            return None;
+        }
+        self.unplace(job);
+        self.free_slot(job);
+        self.keys.remove(&mut self.table, job);
+        if let Some(schedule) = schedule_of(&self.table[job].id).filter(|_| !self.state(job).is_finished())
             && let Some(count) = self.scheduled.get_mut(schedule)
         {
             *count -= 1;
             (*count == 0).then(|| self.scheduled.remove(schedule));
         }
-        self.keys.remove(&entry.job);
-        Some(entry.job)
+        let held = self.records.remove(&job)?;
+        self.cached.iter_mut().find_map(|cached| cached.remove(&held.age));
+        Some(held.job)
     }
 
-    /// Clears a job's timer and placement.
-    fn unplace(&mut self, id: &str) -> Option<&mut Entry> {
-        let entry = self.jobs.get_mut(id)?;
-        if let Some(timer) = entry.timer.take() {
-            self.timers.remove(&(timer, id.to_owned()));
-        }
-        if let Some(group) = entry.placement.take().and_then(|placement| self.ready.get_mut(&placement)) {
-            group.remove(&(rank(&entry.job), id.to_owned()));
-        }
-        Some(entry)
+    /// Removes a job that is gone, or is `finished`.
+    pub fn remove(&mut self, id: &str, finished: Option<&Job>) -> Option<Entry> {
+        self.note(id, finished);
+        self.table.find(id).map(|job| self.remove_entry(job))
     }
 
-    /// The timer and placement that a job needs at `now`.
-    fn place_of(&self, entry: &Entry, now: Instant) -> (Option<Instant>, Option<Placement>) {
-        let (Access::From(writable) | Access::SetAsideUntil(writable)) = entry.access else {
-            return (None, None);
+    /// Removes a job without telling its dependents.
+    pub fn remove_entry(&mut self, job: JobRef) -> Entry {
+        self.detach(job).iter().for_each(|old| self.dependencies.leave(old));
+        self.table.remove(job)
+    }
+
+    fn note(&mut self, id: &str, job: Option<&Job>) {
+        self.unplaced.extend(self.dependencies.note(id, job).iter().filter_map(|id| self.table.find(id)));
+    }
+
+    fn take_slot(&mut self, job: JobRef) {
+        let Some(held) = self.records.get(&job) else { return };
+        // Records that were edited by hand can share an assignment.
+        let Some(slot) = held.slot().filter(|slot| !self.running.contains_key(*slot)) else { return };
+        self.running.insert(slot.clone(), job);
+        self.by_nonce.insert(nonce_of(slot).into(), job);
+        self.pool.change(&slot.worker, |slots| {
+            slots.running += 1;
+            slots.isolated += usize::from(held.job.record.runs_alone());
+        });
+    }
+
+    fn free_slot(&mut self, job: JobRef) {
+        let Some(held) = self.records.get(&job) else { return };
+        let Some(slot) = held.slot().filter(|slot| self.running.get(*slot) == Some(&job)) else { return };
+        self.running.remove(slot);
+        self.by_nonce.remove(nonce_of(slot));
+        self.pool.change(&slot.worker, |slots| {
+            slots.running -= 1;
+            slots.isolated -= usize::from(held.job.record.runs_alone());
+        });
+    }
+
+    fn set_action(&mut self, job: JobRef, action: Option<i64>) {
+        let Some(held) = self.records.get_mut(&job).filter(|held| held.action != action) else { return };
+        std::mem::replace(&mut held.action, action).map(|old| self.actions.remove(&(old, job)));
+        self.actions.extend(action.map(|time| (time, job)));
+    }
+
+    fn unplace(&mut self, job: JobRef) {
+        self.set_action(job, None);
+        self.queues.remove(&mut self.table, job);
+    }
+
+    /// The time of a job's next action, and whether it waits only for its time and a worker.
+    fn place_of(&self, job: JobRef) -> (Option<i64>, bool) {
+        let entry = &self.table[job];
+        let is_admitted = entry.place != Place::Key;
+        let Some(held) = self.records.get(&job) else { return (None, is_admitted) };
+        let (Access::From(writable) | Access::SetAsideUntil(writable)) = held.access else {
+            return (None, false);
         };
-        let (job, due) = (&entry.job, entry.due.max(writable));
-        match self.dependencies.verdict(&job.id) {
-            _ if job.record.state != JobState::Pending => (Some(due), None),
-            Verdict::Fail => (Some(writable), None),
-            Verdict::Run if self.keys.admits(job) && due > now => (Some(due), None),
-            Verdict::Run if self.keys.admits(job) => {
-                let placement = Placement::of(job, now - entry.due);
-                let mut stages = STAGES.into_iter().map(|wait| entry.due + wait);
-                (stages.find(|time| *time > now && placement.is_retry()), Some(placement))
+        match self.dependencies.verdict(&entry.id) {
+            _ if held.job.record.state != JobState::Pending => {
+                (Some(entry.due().elapsed_ns(self.now).max(writable)), false)
             }
-            Verdict::Run | Verdict::Wait => (None, None),
+            Verdict::Fail => (Some(writable), false),
+            Verdict::Run if writable > self.now.elapsed_ns => (Some(writable), false),
+            Verdict::Run => (None, is_admitted),
+            Verdict::Wait => (None, false),
         }
     }
 
-    fn place(&mut self, id: String, now: Instant) {
-        let Some(entry) = self.jobs.get(&id) else { return };
-        let (timer, placement) = self.place_of(entry, now);
-        if (timer, &placement) == (entry.timer, &entry.placement) {
+    fn place(&mut self, job: JobRef) {
+        if self.table.get(job).is_none_or(|entry| entry.kind != Kind::Job) {
             return;
         }
-        let Some(entry) = self.unplace(&id) else { return };
-        (entry.timer, entry.placement) = (timer, placement.clone());
-        let rank = rank(&entry.job);
-        if let Some(placement) = placement {
-            self.ready.entry(placement).or_default().insert((rank, id.clone()));
-        }
-        self.timers.extend(timer.map(|timer| (timer, id)));
-    }
-
-    /// Finds the places of the jobs that have changed, or whose keys or dependencies have.
-    pub fn settle(&mut self, now: Instant) {
-        for id in self.keys.settle().into_iter().chain(std::mem::take(&mut self.unplaced)) {
-            self.place(id, now);
+        let (action, is_queued) = self.place_of(job);
+        self.set_action(job, action);
+        match (is_queued, Queues::contains(&self.table[job])) {
+            (true, false) => self.queues.add(&mut self.table, job, self.now),
+            (false, true) => self.queues.remove(&mut self.table, job),
+            _ => {}
         }
     }
 
-    pub fn set_due(&mut self, id: &str, due: Instant) {
-        if let Some(entry) = self.jobs.get_mut(id) {
-            entry.due = due;
-            self.unplaced.push(id.to_owned());
+    /// Finds the places of the jobs that have changed, or whose keys or dependencies have, and drops the records beyond the cache.
+    pub fn settle(&mut self) {
+        let keyed = self.keys.settle(&mut self.table, &mut self.queues);
+        keyed.into_iter().chain(std::mem::take(&mut self.unplaced)).for_each(|job| self.place(job));
+        for cached in &mut self.cached {
+            while let Some((_, job)) = (cached.len() > CACHED_RECORDS).then(|| cached.pop_first()).flatten() {
+                let is_spare = |held: &Held| {
+                    let is_idle = matches!(held.access, Access::From(_)) && held.action.is_none();
+                    is_idle && held.is_plain() && held.job.record.state == JobState::Pending
+                };
+                self.records.get(&job).is_some_and(is_spare).then(|| self.records.remove(&job));
+            }
+        }
+    }
+
+    /// Adds the next jobs of the queue that `first` leads to those that are `wanted`. It ends early where most have their records.
+    pub fn want_leading(&mut self, first: JobRef) {
+        let mut lead = 0;
+        for job in self.queues.in_order(&self.table, first) {
+            lead += if self.records.contains_key(&job) { -1 } else { i32::from(self.wanted.insert(job)) };
+            if lead < 0 || self.wanted.len() >= PREFETCHED_RECORDS {
+                break;
+            }
         }
     }
 
     /// Returns the previous access.
-    fn set_access(&mut self, id: &str, access: Access) -> Option<Access> {
-        self.unplace(id)?;
-        let entry = self.jobs.get_mut(id).filter(|entry| entry.access != Access::Never)?;
-        entry.slot().map(|slot| self.running.remove(slot));
-        let previous = std::mem::replace(&mut entry.access, access);
-        self.running.extend(entry.slot().map(|slot| (slot.clone(), id.to_owned())));
-        self.unplaced.extend((access != Access::Writing).then(|| id.to_owned()));
+    fn set_access(&mut self, job: JobRef, access: Access) -> Option<Access> {
+        let previous = self.records.get(&job).map(|held| held.access).filter(|old| *old != Access::Never)?;
+        self.unplace(job);
+        let is_set_aside = [previous, access].iter().any(|access| matches!(access, Access::SetAsideUntil(_)));
+        is_set_aside.then(|| self.free_slot(job));
+        self.records.get_mut(&job)?.access = access;
+        is_set_aside.then(|| self.take_slot(job));
+        self.unplaced.extend((access != Access::Writing).then_some(job));
         Some(previous)
     }
 
-    /// Keeps a job out of every other write, until it is replaced, removed, postponed or set aside.
-    pub fn begin_write(&mut self, id: &str) {
-        let previous = self.set_access(id, Access::Writing);
-        assert!(
-            previous.is_some_and(|access| access != Access::Writing),
-            "one write at a time for job {id:?}"
-        );
+    /// Keeps a job out of every other write, until it is replaced, removed, postponed or set aside. Returns its record.
+    pub fn begin_write(&mut self, job: JobRef) -> Job {
+        let previous = self.set_access(job, Access::Writing);
+        assert!(previous.is_some_and(|access| access != Access::Writing), "one write at a time for each job");
+        self.records[&job].job.clone()
     }
 
-    pub fn is_writable(&self, id: &str, now: Instant) -> bool {
-        self.jobs.get(id).is_some_and(|entry| matches!(entry.access, Access::From(time) if time <= now))
+    pub fn is_writable(&self, job: JobRef) -> bool {
+        self.records
+            .get(&job)
+            .is_some_and(|held| matches!(held.access, Access::From(ns) if ns <= self.now.elapsed_ns))
     }
 
-    pub fn postpone(&mut self, id: &str, until: Instant) {
-        self.set_access(id, Access::From(until));
+    /// Whether nothing but a worker keeps a job from running.
+    pub fn may_run(&self, job: JobRef) -> bool {
+        self.place_of(job) == (None, true)
+            && self.table[job].due().elapsed_ns(self.now) <= self.now.elapsed_ns
+    }
+
+    pub fn postpone(&mut self, id: &str, until_ns: i64) {
+        self.table.find(id).map(|job| self.set_access(job, Access::From(until_ns)));
     }
 
     /// Returns whether the job was not set aside already.
-    pub fn set_aside(&mut self, id: &str, until: Instant) -> bool {
-        !matches!(self.set_access(id, Access::SetAsideUntil(until)), Some(Access::SetAsideUntil(_)))
+    pub fn set_aside(&mut self, id: &str, until_ns: i64) -> bool {
+        let previous =
+            self.table.find(id).and_then(|job| self.set_access(job, Access::SetAsideUntil(until_ns)));
+        !matches!(previous, Some(Access::SetAsideUntil(_)))
+    }
+
+    /// Stands in for the record of a job that has become unusable, so that the job can be set aside.
+    pub fn hold_unusable(&mut self, job: JobRef, mut node: Job) {
+        if !self.records.contains_key(&job) {
+            // No version of the record is known, so the next usable one replaces this, and no write succeeds.
+            (*node.record, node.stat.version, self.table[job].mzxid) = (Default::default(), i32::MIN, 0);
+            self.hold(job, node);
+        }
     }
 
     pub fn replace_stopping(&mut self, old: &BTreeMap<String, Stopping>, new: &BTreeMap<String, Stopping>) {
@@ -263,7 +404,8 @@ impl Index {
     }
 
     pub fn take_unread_dependencies(&mut self, limit: usize) -> Vec<String> {
-        self.dependencies.take_unread().filter(|id| !self.jobs.contains_key(id)).take(limit).collect()
+        let is_unknown = |id: &String| !self.table.entry(id).is_some_and(Entry::is_verified);
+        self.dependencies.take_unread().filter(is_unknown).take(limit).collect()
     }
 
     pub fn read_dependencies_again(&mut self) {
@@ -272,8 +414,8 @@ impl Index {
 
     /// Takes the record of a job that was read as a dependency.
     pub fn note_dependency(&mut self, id: &str, job: Option<&Job>) {
-        if !self.jobs.contains_key(id) {
-            self.unplaced.extend(self.dependencies.note(id, job));
+        if !self.table.entry(id).is_some_and(Entry::is_verified) {
+            self.note(id, job);
         }
     }
 
@@ -290,181 +432,83 @@ impl Index {
         self.scheduled.contains_key(schedule)
     }
 
-    pub fn running(&self) -> impl Iterator<Item = (&Assignment, &Job)> {
-        self.running.iter().filter_map(|(assignment, id)| Some((assignment, self.get(id)?)))
+    pub fn running(&self) -> impl Iterator<Item = (&Assignment, JobRef)> {
+        self.running.iter().inspect(|_| work::visit()).map(|(assignment, job)| (assignment, *job))
+    }
+
+    /// The ID of the job whose assignment has this nonce.
+    pub fn running_with_nonce(&self, nonce: &str) -> Option<&str> {
+        self.by_nonce.get(nonce).map(|job| &*self.table[*job].id)
     }
 
     pub fn running_count(&self) -> usize {
         self.running.len()
     }
 
-    pub fn has_ready(&self) -> bool {
-        self.ready.values().any(|group| !group.is_empty())
+    /// The time of the next timer or action.
+    pub fn next_due_ns(&self) -> Option<i64> {
+        let timer = self.queues.next_timer(&self.table, self.now);
+        timer.iter().chain(self.actions.first()).map(|(ns, _)| *ns).min()
     }
 
-    pub fn next_due(&self) -> Option<Instant> {
-        self.timers.first().map(|(due, _)| *due)
-    }
-
-    /// Makes due pending jobs assignable, and [begins a write](Index::begin_write) of up to `limit` other due jobs.
-    pub fn take_due(&mut self, now: Instant, limit: usize) -> Vec<(Job, Due)> {
-        let mut jobs = Vec::new();
-        while let Some((_, id)) =
-            self.timers.first().filter(|(time, _)| *time <= now && jobs.len() < limit).cloned()
+    /// [Begins a write](Index::begin_write) of up to `limit` jobs whose actions are due.
+    pub fn take_actions(&mut self, limit: usize) -> Vec<(Job, Action)> {
+        let (mut jobs, now_ns) = (Vec::new(), self.now.elapsed_ns);
+        while let Some(&(_, job)) = self.actions.first().filter(|(ns, _)| *ns <= now_ns && jobs.len() < limit)
         {
-            let job = &self.jobs[&id].job;
-            let due = match (job.record.state, job.record.running()) {
+            let read = &self.records[&job].job;
+            let action = match (read.record.state, read.record.running()) {
                 (JobState::Pending, _) => self
                     .dependencies
-                    .failure(job)
-                    .map(|(error, dependency)| Due::Doomed { error, dependency }),
-                (_, Some(assignment)) => Some(Due::Overdue(assignment.worker.clone())),
-                _ => Some(Due::LacksStatus),
+                    .failure(read)
+                    .map(|(error, dependency)| Action::Doomed { error, dependency }),
+                (_, Some(assignment)) => Some(Action::Overdue(assignment.worker.clone())),
+                _ => Some(Action::LacksStatus),
             };
-            match due {
-                Some(due) => {
-                    jobs.push((job.clone(), due));
-                    self.begin_write(&id);
-                }
-                None => self.place(id, now),
+            match action {
+                Some(action) => jobs.push((self.begin_write(job), action)),
+                None => self.place(job),
             }
         }
         jobs
     }
 
-    /// [Begins a write](Index::begin_write) of up to `limit` assignable jobs that every worker has declined.
-    pub fn take_declined(&mut self, workers: &[Candidate<'_>], limit: usize) -> Vec<Job> {
-        let groups = self.ready.iter().filter(|(placement, _)| placement.is_declined_by_all(workers));
-        let jobs: Vec<Job> = groups
-            .flat_map(|(_, group)| group)
-            .filter_map(|(_, id)| self.get(id).cloned())
-            .take(limit)
-            .collect();
-        jobs.iter().for_each(|job| self.begin_write(&job.id));
-        jobs
-    }
-
-    /// Pairs up to `limit` assignable jobs with free workers, best rank first, and [begins their writes](Index::begin_write).
-    pub fn take_assignments(&mut self, workers: &[Candidate<'_>], limit: usize) -> Vec<(Job, String)> {
-        self.ready.retain(|_, group| !group.is_empty());
-        if self.ready.is_empty() {
-            return Vec::new();
-        }
-        let mut slots: BTreeMap<&str, Slots<'_>> = workers
-            .iter()
-            .map(|&worker| (worker.node, Slots { worker, running: 0, reserved: false }))
-            .collect();
-        for (assignment, job) in self.running() {
-            if let Some(slots) = slots.get_mut(assignment.worker.as_str()) {
-                slots.running += 1;
-                slots.reserved |= job.record.runs_alone();
-            }
-        }
-        let mut slots: Vec<_> = slots.into_values().collect();
-        // A group reserves at most one busy worker, so that the others continue.
-        let mut groups: Vec<_> = self.ready.iter_mut().collect();
-        let mut assignments = Vec::new();
-        while assignments.len() < limit {
-            let choices = (groups.iter().enumerate()).filter_map(|(group, (placement, jobs))| {
-                Some((jobs.first()?.0, group, placement.choose(&slots)?))
-            });
-            let Some((_, group, worker)) = choices.min() else { break };
-            let (slots, (placement, jobs)) = (&mut slots[worker], &mut groups[group]);
-            slots.reserved = placement.alone;
-            if placement.alone && slots.running > 0 {
-                groups.swap_remove(group);
-            } else if let Some((_, id)) = jobs.pop_first() {
-                slots.running += 1;
-                assert!(slots.running <= slots.worker.concurrency, "job {id:?} gets a free slot");
-                assignments.push((self.jobs[&id].job.clone(), slots.worker.node.to_owned()));
-            }
-        }
-        for (job, _) in &assignments {
-            let is_allowed = self.keys.admits(job) && self.dependencies.verdict(&job.id) == Verdict::Run;
-            assert!(job.record.state == JobState::Pending && is_allowed, "job {:?} may run", job.id);
-            self.begin_write(&job.id);
-        }
-        assignments
+    /// [Begins a write](Index::begin_write) of up to `limit` jobs in memory that await a retry, and still describe their last attempt.
+    pub fn take_retries(&mut self, limit: usize) -> Vec<Job> {
+        let jobs = self.records.iter().filter(|(job, Held { job: read, .. })| {
+            read.record.state == JobState::Pending
+                && read.record.assignment.is_some()
+                && self.is_writable(**job)
+        });
+        let jobs: Vec<_> = jobs.map(|(job, _)| *job).take(limit).collect();
+        jobs.into_iter().map(|job| self.begin_write(job)).collect()
     }
 
     /// Panics unless every structure is what the jobs make it. Call it after [`settle`](Index::settle).
-    pub fn check_invariants(&self, now: Instant) {
-        self.keys.check_invariants(self.jobs());
-        self.dependencies.check_invariants(self.jobs());
-        let (mut timers, mut ready, mut running) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
-        let mut scheduled = HashMap::new();
-        for (id, entry) in &self.jobs {
-            if entry.timer.is_none_or(|timer| timer > now) {
-                assert_eq!(
-                    (entry.timer, entry.placement.clone()),
-                    self.place_of(entry, now),
-                    "the place of {id:?}"
-                );
+    pub fn check_invariants(&self) {
+        self.keys.check_invariants(&self.table, |job| self.state(job) == JobState::Pending);
+        self.queues.check_invariants(&self.table);
+        let verified = self.records.iter().filter(|(job, _)| self.table[**job].is_verified());
+        self.dependencies.check_invariants(verified.map(|(_, held)| &held.job));
+        let (mut actions, mut scheduled) = (BTreeSet::new(), HashMap::new());
+        for (job, entry) in self.table.iter().filter(|(_, entry)| entry.kind == Kind::Job) {
+            let action = self.records.get(&job).and_then(|held| held.action);
+            if action.is_none_or(|ns| ns > self.now.elapsed_ns) {
+                assert_eq!((action, Queues::contains(entry)), self.place_of(job), "the place of {entry:?}");
             }
-            timers.extend(entry.timer.map(|timer| (timer, id.clone())));
-            ready.extend(entry.placement.as_ref().map(|placement| (placement, rank(&entry.job), id)));
-            running.extend(entry.slot().map(|slot| (slot.clone(), id.clone())));
-            entry.schedule().into_iter().for_each(|name| *scheduled.entry(name.to_owned()).or_default() += 1);
+            actions.extend(action.map(|ns| (ns, job)));
+            let schedule = schedule_of(&entry.id).filter(|_| !self.state(job).is_finished());
+            schedule.into_iter().for_each(|name| *scheduled.entry(name.to_owned()).or_default() += 1);
         }
-        let groups = self
-            .ready
-            .iter()
-            .flat_map(|(placement, jobs)| jobs.iter().map(move |(rank, id)| (placement, *rank, id)));
-        assert_eq!((&self.timers, groups.collect(), &self.scheduled), (&timers, ready, &scheduled));
-        // Records that were edited by hand can share an assignment.
-        assert!(self.running.keys().all(|slot| running.contains_key(slot)));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use zk_client::Stat;
-
-    use super::*;
-    use crate::jobs::format::record::{JobKind, Record};
-    use crate::jobs::format::rules::Rules;
-    use crate::jobs::format::version::FORMAT;
-
-    const WORKER: [Candidate<'_>; 1] =
-        [Candidate { node: "w@1", concurrency: 9, suspended: false, suspect: false, format: FORMAT }];
-
-    fn job(czxid: i64, rules: Rules) -> Job {
-        let stat = Stat { czxid, mzxid: czxid, ..Stat::default() };
-        Job::new(czxid.to_string(), Record::default().with_rules(rules), stat, JobKind::Regular)
-    }
-
-    fn keyed(czxid: i64) -> Job {
-        job(czxid, Rules { key: Some("k".into()), ..Rules::default() })
-    }
-
-    fn assign(index: &mut Index, now: Instant) -> Vec<String> {
-        index.settle(now);
-        index.take_assignments(&WORKER, usize::MAX).into_iter().map(|(job, _)| job.id).collect()
-    }
-
-    #[test]
-    fn blocked_jobs_are_in_no_structure_that_an_assignment_visits() {
-        let (mut index, now) = (Index::default(), Instant::now());
-        (1..=50_000).for_each(|czxid| index.insert(keyed(czxid), now, now));
-        let dependent = |czxid| job(czxid, Rules { after: vec!["9".into()], ..Rules::default() });
-        (50_001..=100_000).for_each(|czxid| index.insert(dependent(czxid), now, now));
-        index.advance_horizon(100_000);
-        for czxid in 1..9 {
-            assert_eq!(assign(&mut index, now), [czxid.to_string()]);
-            assert!(index.timers.is_empty() && !index.has_ready());
-            index.remove(&czxid.to_string(), None);
-            index.unplaced.extend(index.keys.settle());
-            assert_eq!(index.unplaced.len(), 1);
+        assert_eq!((&self.actions, &self.scheduled), (&actions, &scheduled));
+        let mut loads = BTreeMap::<&str, usize>::new();
+        for (slot, job) in &self.running {
+            assert_eq!(self.records[job].slot(), Some(slot));
+            *loads.entry(&slot.worker).or_default() += 1;
         }
-    }
-
-    #[test]
-    fn a_key_waits_until_every_earlier_submission_is_loaded() {
-        let (mut index, now) = (Index::default(), Instant::now());
-        index.insert(keyed(2), now, now);
-        assert!(assign(&mut index, now).is_empty() && index.awaits_inbox());
-        index.insert(keyed(1), now, now);
-        index.advance_horizon(2);
-        assert_eq!(assign(&mut index, now), ["1"]);
+        let workers = self.pool.offers().map(|(worker, _)| &**worker).chain(loads.keys().copied());
+        for worker in workers {
+            assert_eq!(self.pool.slots(worker).running, loads.get(worker).copied().unwrap_or(0));
+        }
     }
 }

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use super::index::Due;
-use super::messages::{Gauges, Loaded, Outcome, Revocation, Source, Write};
-use super::{AUDIT_INTERVAL, Engine, TICK, clock};
+use super::index::Action;
+use super::messages::{Loaded, Outcome, Source, WorkersRead, Write};
+use super::table::{JobRef, Kind};
+use super::{AUDIT_INTERVAL, Engine, TICK};
+use crate::jobs::AttemptOutcome;
 use crate::jobs::format::catalog::{Entry, EntryKey};
-use crate::jobs::format::record::{Job, JobKind};
+use crate::jobs::format::record::{Job, JobKind, Revocation, without_nonce};
 use crate::jobs::format::version::{self, FORMAT_WITH_RULES};
 use crate::jobs::store::BATCH;
-use crate::jobs::{AttemptOutcome, JobState};
 
 /// Delay before a job is changed again after the server refused that.
 const REFUSAL_DELAY: Duration = Duration::from_secs(60);
@@ -22,11 +23,17 @@ impl Engine {
         let job = loaded.as_ref().map(|loaded| &loaded.job);
         self.inbox.note_write(job.map_or(0, |job| job.stat.mzxid));
         for entry in self.audit.disprove(&id, job) {
-            self.remove_outdated(entry);
+            self.finished.remove(entry);
         }
-        let known = self.index.get(&id).map(|known| known.stat);
+        let entry = self.index.table.find(&id);
+        let known = entry.map(|entry| &self.index.table[entry]).filter(|known| known.is_verified());
         let is_current = job.is_some_and(|job| known.is_some_and(|known| known.mzxid == job.stat.mzxid));
-        if self.workers.is_stopping(&id) || (!is_current && self.may_have_been_cancelled(&id, job)) {
+        let is_replaced = job.is_some_and(|job| known.is_some_and(|known| known.czxid != job.stat.czxid));
+        // A job that is gone may have been cancelled first.
+        let may_be_stopping =
+            is_replaced || job.is_none_or(|job| job.record.last_setback() == Some(AttemptOutcome::Cancelled));
+        let is_known = known.is_some();
+        if self.workers.is_stopping(&id) || (!is_current && may_be_stopping) {
             self.mark(Source::Workers);
         }
         let Some(Loaded { job, lacks_status }) = loaded else {
@@ -36,8 +43,8 @@ impl Engine {
         if job.kind == JobKind::Foreign {
             return self.on_foreign(job, has_plain_tasks);
         }
-        if !is_current && (known.is_some() || !job.record.state.is_finished()) {
-            self.workers.note_report(&job, self.now);
+        if !is_current && (is_known || !(job.record.state.is_finished() || self.is_inherited(&job))) {
+            self.workers.note_report(&job, &mut self.index.pool, self.now);
         }
         if job.record.state.is_finished() {
             let entry = Entry::of(&job, self.finished_ms(&job));
@@ -46,26 +53,51 @@ impl Engine {
                 return self.forget(&id, Some(&job));
             }
         }
-        if !is_current {
-            self.track(job);
+        match entry.filter(|_| is_current) {
+            Some(entry) => {
+                let due = self.due(&job);
+                self.index.refresh(entry, job, due);
+            }
+            None => self.track(job),
         }
     }
 
-    /// Whether an attempt may have begun to stop. A job that is gone may have been cancelled first.
-    fn may_have_been_cancelled(&self, id: &str, job: Option<&Job>) -> bool {
-        let is_replaced =
-            |job: &Job| self.index.get(id).is_some_and(|known| known.stat.czxid != job.stat.czxid);
-        job.is_none_or(|job| job.record.last_setback() == Some(AttemptOutcome::Cancelled) || is_replaced(job))
+    pub(super) fn on_workers(&mut self, read: WorkersRead) {
+        // No hint says that a job is running.
+        if !std::mem::replace(&mut self.has_read_workers, true) {
+            let nodes = read.directories().flat_map(|(_, directory)| &directory.running);
+            let unread = nodes.map(|node| without_nonce(node)).filter(|id| self.index.get(id).is_none());
+            self.stale_jobs.extend(unread.map(str::to_owned));
+        }
+        self.space.on_reserve_read(read.is_reserve_released);
+        self.workers.update(&self.queue, read, &mut self.index);
+    }
+
+    /// The entry of a node, which replaces that of an earlier node with its name.
+    fn entry_for(&mut self, node: &Job) -> JobRef {
+        match self.index.table.find(&node.id) {
+            Some(entry) if self.index.table[entry].czxid == node.stat.czxid => return entry,
+            Some(entry) => self.unfinished.remove(&self.index.remove_entry(entry)),
+            None => {}
+        }
+        let entry = self.index.table.add(node.id.as_str().into(), node.stat.czxid);
+        self.unfinished.insert(entry);
+        entry
     }
 
     fn on_foreign(&mut self, node: Job, has_plain_tasks: bool) {
         // A job that has become unusable keeps its place in its key. An unreadable node has no `czxid`.
-        let is_same = |known: &Job| [0, known.stat.czxid].contains(&node.stat.czxid);
-        let is_news = if self.index.get(&node.id).is_some_and(is_same) {
-            self.index.set_aside(&node.id, self.now + REFUSAL_DELAY)
+        let known = self.index.table.find(&node.id).filter(|known| {
+            let known = &self.index.table[*known];
+            known.kind == Kind::Job && [0, known.czxid].contains(&node.stat.czxid)
+        });
+        let is_news = if let Some(known) = known {
+            self.index.hold_unusable(known, node.clone());
+            self.index.set_aside(&node.id, self.elapsed_ns(REFUSAL_DELAY))
         } else {
-            self.index.remove(&node.id, None);
-            self.unfinished.insert(&node.id, node.stat.czxid);
+            let entry = self.entry_for(&node);
+            self.index.table[entry].kind = Kind::Foreign;
+            self.index.note_dependency(&node.id, None);
             self.foreign.insert(node.id.clone()) && !(has_plain_tasks && node.is_adoptable())
         };
         if is_news {
@@ -79,39 +111,38 @@ impl Engine {
             tracing::warn!(queue = self.queue, job = job.id, error, "leaving a job to a later master");
         }
         self.foreign.remove(&job.id);
-        self.unfinished.insert(&job.id, job.stat.czxid);
-        let due = self.due(&job, self.now);
-        self.index.insert(job, self.now, due);
+        let (entry, due) = (self.entry_for(&job), self.due(&job));
+        self.index.insert(entry, job, due);
     }
 
     /// Drops a job that is gone, or is `finished`.
     fn forget(&mut self, id: &str, finished: Option<&Job>) {
         self.foreign.remove(id);
-        self.unfinished.remove(id);
-        self.index.remove(id, finished);
+        self.index.remove(id, finished).iter().for_each(|entry| self.unfinished.remove(entry));
     }
 
     /// Requeues the running jobs whose assignments were missing when the workers were read.
     pub(super) fn revoke_orphans(&mut self, writes: &mut Vec<Write>) {
         let Some(assignments) = self.workers.take_assignments() else { return };
-        let orphans = (self.index.running()).filter(|(assignment, job)| {
-            !assignments.contains(*assignment) && self.index.is_writable(&job.id, self.now)
-        });
-        for job in orphans.map(|(_, job)| job.clone()).collect::<Vec<_>>() {
-            self.index.begin_write(&job.id);
-            writes.push(Write::Revoke { job: Box::new(job), cause: Revocation::Orphaned });
+        let orphans = (self.index.running())
+            .filter(|(assignment, job)| !assignments.contains(*assignment) && self.index.is_writable(*job));
+        let orphans =
+            orphans.map(|(assignment, job)| (job, self.workers.condition(&assignment.worker).stopped));
+        for (job, is_stopped) in orphans.collect::<Vec<_>>() {
+            let cause = if is_stopped { Revocation::Stopped } else { Revocation::Orphaned };
+            writes.push(Write::Revoke { job: Box::new(self.index.begin_write(job)), cause });
         }
     }
 
     /// Deletes the directories of dead workers, once no assignment in them decides what becomes of its job.
     pub(super) fn remove_dead_workers(&mut self, writes: &mut Vec<Write>) {
         let mut dead = self.workers.take_dead();
-        dead.retain(|worker| self.index.running().all(|(assignment, _)| assignment.worker != *worker));
+        dead.retain(|worker| self.index.pool.slots(worker).running == 0);
         writes.extend(dead.into_iter().map(Write::RemoveWorker));
     }
 
     pub(super) fn change_due_jobs(&mut self, writes: &mut Vec<Write>) {
-        let limit = match self.refused_at {
+        let limit = match self.space.refused_at {
             _ if self.stalled_until().is_some() => return,
             Some(_) => STALLED_CHANGES,
             None => BATCH,
@@ -121,18 +152,18 @@ impl Engine {
             next: Box::new(next),
             dependency,
         };
-        for (job, due) in self.index.take_due(self.now, limit) {
-            match due {
-                Due::Doomed { error, dependency } => {
+        for (job, action) in self.index.take_actions(limit) {
+            match action {
+                Action::Doomed { error, dependency } => {
                     let next = job.record.abandoned(&error);
                     writes.push(change(job, next, dependency));
                 }
-                Due::LacksStatus => writes.push(change(job.clone(), *job.record, None)),
+                Action::LacksStatus => writes.push(change(job.clone(), *job.record, None)),
                 // The attempt may have finished in time.
-                Due::Overdue(worker) if self.workers.is_out_of_space(&worker) => {
-                    self.index.postpone(&job.id, self.now + 2 * AUDIT_INTERVAL);
+                Action::Overdue(worker) if self.workers.condition(&worker).out_of_space => {
+                    self.index.postpone(&job.id, self.elapsed_ns(2 * AUDIT_INTERVAL));
                 }
-                Due::Overdue(worker) => {
+                Action::Overdue(worker) => {
                     let keeps_slot =
                         self.workers.record(&worker).is_some_and(|worker| worker.format >= FORMAT_WITH_RULES);
                     writes.push(Write::Revoke {
@@ -141,10 +172,6 @@ impl Engine {
                     });
                 }
             }
-        }
-        for job in self.index.take_declined(&self.workers.candidates(self.now), limit) {
-            let next = job.record.declined_by_all();
-            writes.push(change(job, next, None));
         }
     }
 
@@ -157,34 +184,12 @@ impl Engine {
             self.mark(Source::Workers);
         }
         match outcome {
-            Outcome::Refused => drop(self.index.set_aside(&id, self.now + REFUSAL_DELAY)),
-            _ => self.index.postpone(&id, self.now + TICK),
+            Outcome::Refused => drop(self.index.set_aside(&id, self.elapsed_ns(REFUSAL_DELAY))),
+            _ => self.index.postpone(&id, self.elapsed_ns(TICK)),
         }
         if matches!(outcome, Outcome::Applied | Outcome::OutOfSpace) {
             self.note_space(outcome == Outcome::Applied);
         }
         self.stale_jobs.insert(id);
-    }
-
-    pub(super) fn gauges(&self) -> Gauges {
-        let count =
-            |state| self.finished.summaries().map(|summary| summary.count(state)).sum::<u64>() as usize;
-        let (succeeded, failed, cancelled) =
-            (count(JobState::Succeeded), count(JobState::Failed), count(JobState::Cancelled));
-        let mut gauges = Gauges { succeeded, failed, cancelled, ..Gauges::default() };
-        let now_ms = self.now_ms();
-        for job in self.index.jobs() {
-            match (job.record.state, job.due_ms()) {
-                (JobState::Pending, Some(start_ms)) if start_ms > now_ms => gauges.delayed += 1,
-                (JobState::Pending, start_ms) => {
-                    let waited = clock::span(job.stat.mtime.max(start_ms.unwrap_or_default()), now_ms);
-                    gauges.longest_wait = gauges.longest_wait.max(waited);
-                    gauges.pending += 1;
-                }
-                (JobState::Running, _) => gauges.running += 1,
-                _ => gauges.cancelled += 1,
-            }
-        }
-        gauges
     }
 }

@@ -1,81 +1,148 @@
 //! Hands out the places of each key.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeMap;
 
-use crate::jobs::JobState;
-use crate::jobs::format::record::Job;
-use crate::jobs::format::rules::{Sequence, admitted};
+use hashbrown::HashTable;
+use slab::Slab;
+
+use super::heap::{Heap, Order};
+use super::queues::Queues;
+use super::table::{Entry, JobRef, Place, Table, hash};
+use crate::jobs::format::rules::{Places, admitted};
 use crate::jobs::format::worker::Stopping;
 
 #[derive(Default)]
 pub(super) struct Keys {
-    keys: HashMap<String, Key>,
+    keys: Slab<Key>,
+    by_name: HashTable<u32>,
     /// The keys whose places must be handed out again.
-    changed: Vec<String>,
+    changed: Vec<u32>,
     /// Every change up to this zxid is known. After it, an earlier job of a key may have been submitted or retried unnoticed.
     horizon: i64,
 }
 
-#[derive(Debug, Default, PartialEq)]
+#[derive(Default)]
 struct Key {
-    /// Each job's limit and `mzxid`.
-    pending: BTreeMap<(Sequence, String), (u32, i64)>,
-    /// The limits of running jobs by ID, and of stopping attempts by node.
-    running: BTreeMap<String, u32>,
-    stopping: BTreeMap<String, u32>,
-    /// The pending jobs that have a place.
-    admitted: BTreeSet<String>,
+    name: Box<str>,
+    /// The number of entries that name it.
+    jobs: u32,
+    /// The pending jobs without a place, and those with one in submission order.
+    waiting: Heap<Submission>,
+    admitted: Vec<JobRef>,
+    /// The limits of the running jobs and the stopping attempts.
+    active: Vec<u32>,
     /// It is in `changed`.
     is_changed: bool,
 }
 
+#[derive(Default)]
+struct Submission;
+
+impl Order for Submission {
+    fn precedes(a: &Entry, b: &Entry) -> bool {
+        (a.sequence(), &a.id) < (b.sequence(), &b.id)
+    }
+
+    fn slot(entry: &mut Entry) -> &mut u32 {
+        &mut entry.slot
+    }
+}
+
 impl Key {
-    /// The jobs that have a place, and whether one of them would but for the horizon.
-    fn places(&self, horizon: i64) -> (BTreeSet<String>, bool) {
-        let active = self.running.values().chain(self.stopping.values()).copied();
-        let pending = self.pending.iter().map(|((_, id), (limit, mzxid))| ((id, *mzxid), *limit));
-        let mut jobs = admitted(active, pending).peekable();
-        let known = std::iter::from_fn(|| jobs.next_if(|(_, mzxid)| *mzxid <= horizon));
-        (known.map(|(id, _)| id.clone()).collect(), jobs.peek().is_some())
+    fn wait(&mut self, table: &mut Table, job: JobRef) {
+        table[job].place = Place::Key;
+        self.waiting.push(table, job);
+    }
+
+    fn end_attempt(&mut self, limit: u32) {
+        let index = self.active.iter().position(|other| *other == limit);
+        self.active.swap_remove(index.expect("the attempt holds the key"));
+    }
+
+    /// Hands out the places again, and adds the jobs that gain one to `gained`. Returns the jobs that lose theirs, and whether a
+    /// job would have one but for the horizon.
+    fn settle(&mut self, table: &mut Table, horizon: i64, gained: &mut Vec<JobRef>) -> (Vec<JobRef>, bool) {
+        let mut former = std::mem::take(&mut self.admitted).into_iter().peekable();
+        let mut awaits_horizon = false;
+        let mut places = Places::new(self.active.iter().copied());
+        loop {
+            let candidates = former.peek().copied().into_iter().chain(self.waiting.first());
+            let next =
+                candidates.reduce(|a, b| if Submission::precedes(&table[a], &table[b]) { a } else { b });
+            let Some(job) = next.filter(|job| places.take(table[*job].key_limit.into())) else { break };
+            if table[job].mzxid > horizon {
+                awaits_horizon = true;
+                break;
+            }
+            if former.next_if_eq(&job).is_none() {
+                self.waiting.remove(table, job);
+                table[job].place = Place::None;
+                gained.push(job);
+            }
+            self.admitted.push(job);
+        }
+        (former.collect(), awaits_horizon)
     }
 }
 
 impl Keys {
-    pub fn insert(&mut self, job: &Job) {
-        let (rules, id) = (job.record.rules(), &job.id);
-        match (self.changed_key(&rules.key), job.record.state) {
-            (Some(key), JobState::Pending) => {
-                key.pending.insert((job.sequence(), id.clone()), (rules.key_limit(), job.stat.mzxid));
-            }
-            (Some(key), JobState::Running) => drop(key.running.insert(id.clone(), rules.key_limit())),
-            _ => {}
+    /// Finds or adds a key, and marks it as changed.
+    fn change(&mut self, name: &str) -> u32 {
+        let keys = &mut self.keys;
+        let found = self.by_name.find(hash(name), |key| &*keys[*key as usize].name == name).copied();
+        let key = found.unwrap_or_else(|| {
+            let key = keys.insert(Key { name: name.into(), ..Key::default() }) as u32;
+            *self.by_name.insert_unique(hash(name), key, |key| hash(&keys[*key as usize].name)).get()
+        });
+        self.mark(key);
+        key
+    }
+
+    fn mark(&mut self, number: u32) -> &mut Key {
+        let key = &mut self.keys[number as usize];
+        if !std::mem::replace(&mut key.is_changed, true) {
+            self.changed.push(number);
+        }
+        key
+    }
+
+    pub fn name(&self, entry: &Entry) -> Option<&str> {
+        (entry.key_limit > 0).then(|| &*self.keys[entry.key as usize].name)
+    }
+
+    /// Adds a job that is pending, or else running.
+    pub fn insert(&mut self, table: &mut Table, job: JobRef, name: &str, limit: u16, is_pending: bool) {
+        (table[job].key, table[job].key_limit) = (self.change(name), limit.max(1));
+        let key = &mut self.keys[table[job].key as usize];
+        key.jobs += 1;
+        match is_pending {
+            true => key.wait(table, job),
+            false => key.active.push(table[job].key_limit.into()),
         }
     }
 
-    pub fn remove(&mut self, job: &Job) {
-        if let Some(key) = self.changed_key(&job.record.rules().key) {
-            key.pending.remove(&(job.sequence(), job.id.clone()));
-            key.running.remove(&job.id);
-            key.admitted.remove(&job.id);
+    pub fn remove(&mut self, table: &mut Table, job: JobRef) {
+        let limit @ 1.. = std::mem::take(&mut table[job].key_limit) else { return };
+        let key = self.mark(table[job].key);
+        key.jobs -= 1;
+        if table[job].place == Place::Key {
+            key.waiting.remove(table, job);
+            table[job].place = Place::None;
+        } else if let Some(index) = key.admitted.iter().position(|other| *other == job) {
+            key.admitted.remove(index);
+        } else {
+            key.end_attempt(limit.into());
         }
     }
 
     pub fn replace_stopping(&mut self, old: &BTreeMap<String, Stopping>, new: &BTreeMap<String, Stopping>) {
-        for (node, attempt) in old {
-            self.changed_key(&attempt.key).map(|key| key.stopping.remove(node));
+        for (attempts, is_new) in [(old, false), (new, true)] {
+            for attempt in attempts.values() {
+                let Some(key) = attempt.key.as_ref().map(|name| self.change(name)) else { continue };
+                let (key, limit) = (&mut self.keys[key as usize], attempt.key_limit());
+                if is_new { key.active.push(limit) } else { key.end_attempt(limit) }
+            }
         }
-        for (node, attempt) in new {
-            self.changed_key(&attempt.key).map(|key| key.stopping.insert(node.clone(), attempt.key_limit()));
-        }
-    }
-
-    fn changed_key(&mut self, name: &Option<String>) -> Option<&mut Key> {
-        let name = name.as_ref()?;
-        let key = self.keys.entry(name.clone()).or_default();
-        if !std::mem::replace(&mut key.is_changed, true) {
-            self.changed.push(name.clone());
-        }
-        Some(key)
     }
 
     pub fn advance_horizon(&mut self, zxid: i64) {
@@ -88,41 +155,51 @@ impl Keys {
     }
 
     /// Hands out the places of the changed keys, and returns the jobs that have gained or lost one.
-    pub fn settle(&mut self) -> Vec<String> {
+    pub fn settle(&mut self, table: &mut Table, queues: &mut Queues) -> Vec<JobRef> {
         let mut jobs = Vec::new();
-        self.changed.retain(|name| {
-            let Some(key) = self.keys.get_mut(name) else { return false };
-            let (admitted, awaits_horizon) = key.places(self.horizon);
-            jobs.extend(admitted.symmetric_difference(&key.admitted).cloned());
-            (key.admitted, key.is_changed) = (admitted, awaits_horizon);
-            if *key == Key::default() {
-                self.keys.remove(name);
+        self.changed.retain(|number| {
+            let key = &mut self.keys[*number as usize];
+            let (lost, awaits_horizon) = key.settle(table, self.horizon, &mut jobs);
+            for job in lost {
+                queues.remove(table, job);
+                key.wait(table, job);
+                jobs.push(job);
+            }
+            key.is_changed = awaits_horizon;
+            if key.jobs == 0 && key.active.is_empty() {
+                let name = self.keys.remove(*number as usize).name;
+                self.by_name.find_entry(hash(&name), |key| key == number).expect("a key has a name").remove();
             }
             awaits_horizon
         });
         jobs
     }
 
-    /// Whether a pending job needs no place or has one, as of the last [`settle`](Keys::settle).
-    pub fn admits(&self, job: &Job) -> bool {
-        let has_place = |name| self.keys.get(name).is_some_and(|key: &Key| key.admitted.contains(&job.id));
-        job.record.rules().key.as_ref().is_none_or(has_place)
-    }
-
-    /// Panics unless the keys are what `jobs` make them.
-    pub fn check_invariants<'a>(&self, jobs: impl Iterator<Item = &'a Job>) {
-        let mut expected = Keys::default();
-        jobs.for_each(|job| expected.insert(job));
-        for (name, key) in &self.keys {
-            let Key { pending, running, .. } = expected.keys.remove(name).unwrap_or_default();
-            assert_eq!((&key.pending, &key.running), (&pending, &running), "the jobs of key {name:?}");
-            assert_eq!(key.admitted, key.places(self.horizon).0, "the places of key {name:?}");
-            assert_ne!(*key, Key::default(), "an idle key costs nothing");
+    /// Panics unless each key has admitted exactly its first pending jobs. `is_pending` knows a job's state.
+    pub fn check_invariants(&self, table: &Table, is_pending: impl Fn(JobRef) -> bool) {
+        let mut members = BTreeMap::<u32, Vec<JobRef>>::new();
+        for (job, entry) in table.iter().filter(|(_, entry)| entry.key_limit > 0) {
+            members.entry(entry.key).or_default().push(job);
         }
-        assert!(
-            expected.keys.values().all(|key| key.pending.is_empty() && key.running.is_empty()),
-            "a key is missing"
-        );
-        assert_eq!(self.changed.len(), self.keys.values().filter(|key| key.is_changed).count());
+        for (number, key) in &self.keys {
+            let mut jobs = members.remove(&(number as u32)).unwrap_or_default();
+            assert!(
+                jobs.len() == key.jobs as usize && jobs.len() + key.active.len() > 0,
+                "key {:?}",
+                key.name
+            );
+            jobs.retain(|job| is_pending(*job));
+            jobs.sort_by_key(|job| (table[*job].sequence(), &table[*job].id));
+            let pending = jobs.iter().map(|job| (*job, table[*job].key_limit.into()));
+            let places = admitted(key.active.iter().copied(), pending);
+            let known: Vec<_> = places.take_while(|job| table[*job].mzxid <= self.horizon).collect();
+            assert_eq!(key.admitted, known, "the places of key {:?}", key.name);
+            assert_eq!(key.waiting.len() + known.len(), jobs.len());
+            assert!(key.active.len() + jobs.len() >= key.jobs as usize, "a running job holds its key");
+            key.waiting
+                .check_invariants(table, |entry| (entry.place, entry.key) == (Place::Key, number as u32));
+        }
+        assert!(members.is_empty(), "a key is missing");
+        assert_eq!(self.changed.len(), self.keys.iter().filter(|(_, key)| key.is_changed).count());
     }
 }

@@ -8,12 +8,13 @@ use tokio::time::Instant;
 use zk_client::Stat;
 
 use crate::jobs::QueueSettings;
-use crate::jobs::format::catalog::{Entries, EntryKey, Summary, UnfinishedPage};
+use crate::jobs::format::catalog::{Entries, EntryKey, Summary};
 use crate::jobs::format::master_state::MasterState;
-use crate::jobs::format::record::{Job, JobKind, Record};
+use crate::jobs::format::record::{Job, JobKind, Record, Revocation};
 use crate::jobs::format::schedule::{Occurrence, ScheduleRecord, Timetable};
 use crate::jobs::format::worker::WorkerRecord;
 use crate::jobs::store::WorkerDirectory;
+use crate::jobs::store::catalog::StoredPage;
 
 /// A part of the queue that is read as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +38,8 @@ pub enum Step {
 
 pub enum Read {
     Catalog,
+    /// Pages of unfinished jobs, by their numbers.
+    Unfinished(Vec<u64>),
     Settings,
     Schedules,
     Workers,
@@ -62,7 +65,11 @@ pub struct Writes {
 
 pub enum Write {
     /// They are made in this order, which keeps every job named by something.
-    Checkpoint(Vec<CatalogChange>),
+    Checkpoint {
+        changes: Vec<CatalogChange>,
+        /// Otherwise it ends before the first page that takes more room than its inbox entries free.
+        may_grow: bool,
+    },
     /// Jobs with their workers.
     Assign(Vec<(Job, String)>),
     /// Conditional on the version of `dependency`, if there is one.
@@ -79,6 +86,9 @@ pub enum Write {
     /// Deletes the directory of a dead worker.
     RemoveWorker(String),
     Schedule(Box<DueSchedule>),
+    /// Deletes half of the reserve.
+    ReleaseReserve,
+    RestoreReserve,
     Metrics(Gauges),
 }
 
@@ -89,11 +99,14 @@ pub enum Input {
     Announced(BTreeSet<String>),
 
     Catalog {
-        unfinished: BTreeMap<u64, UnfinishedPage>,
+        /// The numbers of the pages of unfinished jobs in ascending order, and those of the hints.
+        unfinished: Vec<u64>,
+        hints: Vec<u64>,
         finished: Vec<(EntryKey, Summary)>,
         /// The number of nodes in the catalog's directories, pages or not.
         nodes: usize,
     },
+    Unfinished(Vec<StoredPage>),
     Settings(SettingsRead),
     /// `None` if they can be neither listed nor watched.
     Schedules(Option<Vec<ScheduleRead>>),
@@ -121,6 +134,9 @@ pub enum Input {
     JobChanged(String, Outcome),
     Expired(Vec<(EntryKey, Outcome)>),
     WorkerRemoved(String, Outcome),
+    ReserveRestored {
+        lacks_room: bool,
+    },
     ScheduleAdvanced(String, Result<(Box<ScheduleRecord>, Stat), Outcome>),
 }
 
@@ -156,7 +172,14 @@ pub struct WorkersRead {
     /// The children of `workers`. An error says why the node is no registration.
     pub registered: BTreeMap<String, (Result<WorkerRecord, String>, WorkerDirectory)>,
     /// The directories whose workers are gone.
-    pub dead: Vec<String>,
+    pub dead: BTreeMap<String, WorkerDirectory>,
+    pub is_reserve_released: bool,
+}
+
+impl WorkersRead {
+    pub fn directories(&self) -> impl Iterator<Item = (&String, &WorkerDirectory)> {
+        self.registered.iter().map(|(name, (_, directory))| (name, directory)).chain(&self.dead)
+    }
 }
 
 /// Counts that show changes which nobody has announced.
@@ -193,14 +216,6 @@ pub struct Version {
     pub number: i32,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Revocation {
-    /// The worker or the assignment is gone.
-    Orphaned,
-    /// `keeps_slot` is whether the worker knows how to confirm that the handler has stopped.
-    Overdue { keeps_slot: bool },
-}
-
 pub enum Assigned {
     Applied(Box<Job>),
     SettingsChanged(String),
@@ -213,10 +228,12 @@ pub enum Assigned {
 }
 
 /// A part of a checkpoint.
+#[derive(Clone)]
 pub enum CatalogChange {
-    WriteUnfinished(u64, Bytes),
+    WriteUnfinished { number: u64, jobs: Bytes, hints: Option<Bytes> },
     WriteFinished(FinishedPage),
     DeleteUnfinished(u64),
+    DeleteHints(u64),
     DeleteFinished(EntryKey),
     DeleteInboxEntry(String),
 }
@@ -230,6 +247,7 @@ pub struct Checkpointed {
 }
 
 /// An encoded page of finished jobs.
+#[derive(Clone)]
 pub struct FinishedPage {
     pub key: EntryKey,
     pub is_new: bool,

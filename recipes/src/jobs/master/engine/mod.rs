@@ -4,28 +4,39 @@
 //! There is one way to learn of a change: a watch, a timer or a failed write marks a [`Source`] or a job as stale. Watches
 //! are heard only between cycles, so a busy queue cannot keep a cycle from ending.
 //!
-//! The engine holds the unfinished jobs. Of the finished ones it holds a summary for every few hundred.
+//! The engine holds a small entry for each unfinished job, and a summary for every few hundred finished ones. Work that concerns
+//! all jobs is spread over several cycles.
 
 mod assign;
 mod audit;
 mod checkpoint;
 mod clock;
 mod dependencies;
-mod eviction;
 mod finished;
+mod heap;
 mod inbox;
 mod index;
 mod jobs;
 mod keys;
+mod loading;
+mod matching;
 pub mod messages;
 mod placement;
+mod pool;
+mod queues;
 mod retention;
 mod schedules;
+mod space;
+mod table;
+mod tally;
+#[cfg(test)]
+mod tests;
 mod timekeeping;
 mod unfinished;
+mod work;
 mod workers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -33,16 +44,19 @@ use tokio::time::Instant;
 use self::audit::Audit;
 use self::checkpoint::Pages;
 use self::clock::ServerClock;
-use self::eviction::Eviction;
 use self::finished::Finished;
 use self::inbox::Inbox;
 use self::index::Index;
-use self::messages::{Expiring, Input, Read, Source, Step, Write, Writes};
+use self::messages::{Input, Read, Source, Step, Write, Writes};
+use self::retention::Retention;
 use self::schedules::ActiveSchedule;
+use self::space::Space;
+use self::table::{Kind, Sweep};
+use self::tally::Tally;
 use self::unfinished::Unfinished;
 use self::workers::Workers;
 use crate::jobs::QueueSettings;
-use crate::jobs::format::master_state::{MasterState, Stamp};
+use crate::jobs::format::master_state::{Backlog, MasterState, Stamp};
 use crate::jobs::format::rate::RateLog;
 use crate::jobs::format::version::FORMAT;
 
@@ -53,7 +67,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// Interval of a warning whose cause lasts.
 const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 /// Jobs per read. The limit only bounds the memory of their records.
-const JOBS_PER_READ: usize = 4000;
+const JOBS_PER_READ: usize = 2000;
 /// Up to this many jobs, a debug build checks all invariants after every cycle. Otherwise it does so at each audit.
 const ALWAYS_CHECKED_JOBS: usize = 100;
 
@@ -99,18 +113,25 @@ pub struct Engine {
     foreign: BTreeSet<String>,
     unfinished: Unfinished,
     finished: Finished,
-    /// Finished jobs that this cycle has read in order to delete them. `None` until it has chosen them.
-    expiring: Option<Vec<Expiring>>,
-    eviction: Eviction,
+    /// The numbers of the catalog's pages that are yet to be loaded.
+    unread_pages: VecDeque<u64>,
+    /// Reads the jobs that are known only by their hints, or all jobs.
+    verification: Sweep,
+    verifies_all: bool,
+    /// This cycle has yet to continue the verification.
+    must_verify: bool,
+    has_read_workers: bool,
+    retention: Retention,
+    space: Space,
+    tally: Option<Tally>,
+    /// The figures in the stored state.
+    backlog: Option<Backlog>,
+    finished_jobs: Option<u64>,
     rate_log: RateLog,
     audit: Audit,
 
     next_audit: Instant,
     next_refresh: Instant,
-    next_retention: Instant,
-    /// When the server last refused to change a job for lack of space, unless it has accepted a change since.
-    refused_at: Option<Instant>,
-    next_eviction_warning: Instant,
     pages: Pages,
     must_resign: bool,
     must_save_state: bool,
@@ -142,19 +163,26 @@ impl Engine {
             foreign: BTreeSet::new(),
             unfinished: Unfinished::default(),
             finished: Finished::default(),
-            expiring: None,
-            eviction: Eviction::default(),
+            unread_pages: VecDeque::new(),
+            verification: Sweep::default(),
+            verifies_all: false,
+            must_verify: false,
+            has_read_workers: false,
+            retention: Retention::new(now),
+            space: Space::default(),
+            tally: None,
+            backlog: None,
+            finished_jobs: election.previous.as_ref().and_then(|(state, _)| state.finished_jobs),
             rate_log: RateLog::default(),
             audit: Audit::new(catalog == Some(*stamp), now),
             next_audit: now,
             next_refresh: now + AUDIT_INTERVAL,
-            next_retention: now + TICK,
-            refused_at: None,
-            next_eviction_warning: now,
             pages: Pages::Known,
             must_resign: false,
             must_save_state: true,
         };
+        // The first cycle lists the inbox before it writes.
+        engine.index.advance_horizon(*zxid);
         engine.inherit_time(election);
         engine
     }
@@ -165,12 +193,19 @@ impl Engine {
     }
 
     /// Takes the results of the previous step, and decides the next.
-    pub fn step(&mut self, now: Instant, inputs: Vec<Input>) -> Step {
+    pub fn step(&mut self, now: Instant, mut inputs: Vec<Input>) -> Step {
         assert!(now >= self.now, "time runs forward");
         self.now = now;
+        self.index.now = self.clocks();
+        // The result of a checkpoint comes first, while the catalog is still as it was written.
+        inputs.sort_by_key(|input| !matches!(input, Input::Checkpointed(_)));
         inputs.into_iter().for_each(|input| self.apply(input));
-        if !std::mem::replace(&mut self.is_reading, true) && self.next_audit <= now {
-            self.begin_audit();
+        self.index.settle();
+        if !std::mem::replace(&mut self.is_reading, true) {
+            self.must_verify = true;
+            if self.next_audit <= now {
+                self.begin_audit();
+            }
         }
         let reads = self.reads();
         if self.must_resign {
@@ -181,8 +216,8 @@ impl Engine {
         self.is_reading = false;
         let is_audit = self.end_audit();
         let writes = self.writes(is_audit);
-        if cfg!(debug_assertions) && (is_audit || self.index.len() <= ALWAYS_CHECKED_JOBS) {
-            self.check_invariants();
+        if cfg!(debug_assertions) && (is_audit || self.index.table.len() <= ALWAYS_CHECKED_JOBS) {
+            work::uncounted(|| self.check_invariants());
         }
         match (self.take_state(), writes) {
             (None, writes) if writes.is_empty() => Step::Wait(self.next_wake()),
@@ -194,13 +229,16 @@ impl Engine {
         match input {
             Input::Changed(source) => self.mark(source),
             Input::Announced(entries) => self.on_announced(entries),
-            Input::Catalog { unfinished, finished, nodes } => {
+            Input::Catalog { unfinished, hints, finished, nodes } => {
                 self.audit.stray_nodes = nodes.saturating_sub(unfinished.len() + finished.len());
-                (self.unfinished, self.finished) = (Unfinished::new(unfinished), Finished::new(finished));
-                self.stale_jobs.extend(self.unfinished.ids().map(str::to_owned));
+                (self.unfinished, self.finished) =
+                    (Unfinished::new(&unfinished, hints), Finished::new(finished));
+                self.unread_pages = unfinished.into();
             }
+            Input::Unfinished(pages) => self.on_pages(pages),
             Input::Settings(read) => {
                 self.settings = read.settings.unwrap_or(self.settings);
+                self.index.pool.ignore_isolation(self.settings.isolation_disabled);
                 (self.settings_version, self.is_held) = (read.version, read.is_held);
                 // A candidate of a later release may be waiting.
                 self.must_resign |= read.is_too_new;
@@ -209,7 +247,7 @@ impl Engine {
                 self.mark(Source::Inbox);
             }
             Input::Schedules(read) => self.on_schedules(read),
-            Input::Workers(read) => self.workers.update(&self.queue, read, &mut self.index),
+            Input::Workers(read) => self.on_workers(read),
             Input::Inbox { entries, stat, census } => {
                 self.on_inbox(entries, stat);
                 self.audit.census = census.or(self.audit.census);
@@ -233,6 +271,7 @@ impl Engine {
             Input::JobChanged(id, outcome) => self.on_job_changed(id, outcome),
             Input::Expired(outcomes) => self.on_expired(outcomes),
             Input::WorkerRemoved(worker, outcome) => self.workers.on_removed(worker, outcome),
+            Input::ReserveRestored { lacks_room } => self.space.on_reserve_restored(lacks_room),
             Input::ScheduleAdvanced(name, result) => self.on_schedule_advanced(&name, result),
         }
     }
@@ -252,10 +291,17 @@ impl Engine {
             if !reads.is_empty() {
                 return reads;
             }
+            if std::mem::take(&mut self.must_verify) {
+                self.continue_verification();
+                continue;
+            }
             let read = self.finished.apply_changes().or_else(|| self.audit_read());
             // The audit may have found jobs to read.
             if read.is_some() || self.stale_jobs.is_empty() || self.must_resign {
-                return read.or_else(|| self.retention_read()).into_iter().collect();
+                let read = read.or_else(|| self.retention_read());
+                if read.is_some() || self.stale.is_empty() || self.must_resign {
+                    return read.into_iter().collect();
+                }
             }
         }
     }
@@ -265,7 +311,15 @@ impl Engine {
         let dependencies = self.index.take_unread_dependencies(JOBS_PER_READ);
         let mut reads =
             Vec::from_iter((!dependencies.is_empty()).then_some(Read::Dependencies(dependencies)));
-        if !self.stale.contains(&Source::Catalog) && !self.stale_jobs.is_empty() {
+        // The catalog is loaded before any other source names jobs, which then replace its outdated names.
+        let is_loading = self.stale.contains(&Source::Catalog) || !self.unread_pages.is_empty();
+        if self.stale_jobs.is_empty() {
+            reads.extend(self.pages_read());
+        }
+        if !is_loading {
+            self.mark_announced_jobs();
+        }
+        if !self.stale_jobs.is_empty() {
             reads.push(Read::Jobs(
                 std::iter::from_fn(|| self.stale_jobs.pop_first()).take(JOBS_PER_READ).collect(),
             ));
@@ -277,6 +331,7 @@ impl Engine {
                 Source::Catalog => reads.push(Read::Catalog),
                 Source::Settings => reads.push(Read::Settings),
                 Source::Schedules => reads.push(Read::Schedules),
+                Source::Workers | Source::Inbox if is_loading => self.mark(source),
                 Source::Workers => reads.push(Read::Workers),
                 Source::Inbox if must_wait => self.mark(source),
                 Source::Inbox => {
@@ -290,9 +345,10 @@ impl Engine {
 
     fn writes(&mut self, is_audit: bool) -> Vec<Write> {
         assert!(self.stale.is_empty() && self.stale_jobs.is_empty(), "writes are decided on a current view");
-        let mut writes = Vec::from_iter(is_audit.then(|| Write::Metrics(self.gauges())));
-        let expiring = self.expiring.take().unwrap_or_default();
-        self.index.settle(self.now);
+        let mut writes = Vec::from_iter(self.continue_tally());
+        let expiring = self.retention.take_expiring();
+        self.workers.end_suspensions(&mut self.index.pool, self.now);
+        self.manage_reserve(&mut writes);
         self.revoke_orphans(&mut writes);
         self.remove_dead_workers(&mut writes);
         if !self.is_held {
@@ -301,12 +357,17 @@ impl Engine {
             self.assign_jobs(&mut writes);
             self.expire(expiring, &mut writes);
         }
-        self.index.settle(self.now);
-        // Its result comes first, while the catalog is still as it was written.
-        writes.splice(0..0, self.checkpoint(is_audit, !writes.is_empty()).map(Write::Checkpoint));
+        self.index.settle();
+        // It is sent last, so that it delays no assignment.
+        let (changes, may_grow) =
+            (self.checkpoint(is_audit, !writes.is_empty()), !self.space.lacks_reserve());
+        writes.extend(changes.map(|changes| Write::Checkpoint { changes, may_grow }));
         if self.index.awaits_inbox() {
             self.mark(Source::Inbox);
         }
+        // Submitters subtract it from the number of all jobs.
+        let finished_jobs = self.settings.max_unfinished.map(|_| self.finished.totals().0);
+        self.must_save_state |= std::mem::replace(&mut self.finished_jobs, finished_jobs) != finished_jobs;
         writes
     }
 
@@ -321,54 +382,38 @@ impl Engine {
             time_ms: Some(self.now_ms()),
             jumped_ms: self.clock.jumped_ms,
             catalog: self.audit.is_catalog_complete().then_some(self.stamp),
-            out_of_space: self.refused_at.is_some(),
+            out_of_space: self.space.refused_at.is_some(),
+            refuses_jobs: self.space.refuses_jobs,
+            backlog: self.backlog,
+            finished_jobs: self.finished_jobs,
         }
-    }
-
-    /// Notes whether the server has space for changes to jobs.
-    fn note_space(&mut self, has_space: bool) {
-        if has_space == self.refused_at.is_some() {
-            self.must_save_state = true;
-            match has_space {
-                true => tracing::info!(queue = self.queue, "the server no longer refuses changes to jobs"),
-                false => tracing::error!(
-                    queue = self.queue,
-                    "jobs cannot start, because the server is out of space (QUOTA_EXCEEDED); delete finished jobs, or \
-                     raise the server's limit or the quota"
-                ),
-            }
-        }
-        self.refused_at = (!has_space).then_some(self.now);
-    }
-
-    /// No job is changed before this time, because the server was out of space.
-    fn stalled_until(&self) -> Option<Instant> {
-        self.refused_at.map(|time| time + TICK).filter(|time| *time > self.now)
     }
 
     fn next_wake(&self) -> Instant {
-        if !self.stale.is_empty() {
+        if !self.stale.is_empty()
+            || !self.stale_jobs.is_empty()
+            || !self.verification.is_done()
+            || self.tally.is_some()
+        {
             return self.now;
         }
         let jobs = match self.stalled_until() {
             Some(time) => [Some(time), None, None],
-            None => [self.index.next_due(), self.workers.next_resumption(self.now), self.next_rate_slot()],
+            None => {
+                let due = self.index.next_due_ns().map(|ns| self.instant(ns));
+                [due, self.workers.next_resumption(), self.next_rate_slot()]
+            }
         };
-        let work = jobs.into_iter().chain([self.next_occurrence(), Some(self.next_retention)]);
+        let work = jobs.into_iter().chain([self.next_occurrence(), Some(self.retention.next)]);
         work.flatten().filter(|_| !self.is_held).fold(self.next_audit, Instant::min)
     }
 
     fn check_invariants(&self) {
-        self.index.check_invariants(self.now);
+        self.index.check_invariants();
         self.finished.check_invariants();
-        self.unfinished.check_invariants();
-        let known: BTreeSet<&str> = self
-            .index
-            .jobs()
-            .map(|job| job.id.as_str())
-            .chain(self.foreign.iter().map(String::as_str))
-            .collect();
-        assert_eq!(known.len(), self.index.len() + self.foreign.len(), "a node is either a job or foreign");
-        assert_eq!(known, self.unfinished.ids().collect(), "the catalog names every unfinished job");
+        self.unfinished.check_invariants(&self.index.table);
+        let others = self.index.table.iter().filter(|(_, entry)| entry.kind != Kind::Job);
+        let others: BTreeSet<_> = others.map(|(_, entry)| entry.id.to_string()).collect();
+        assert_eq!(others, self.foreign, "a node is either a job or foreign");
     }
 }

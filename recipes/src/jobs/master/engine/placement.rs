@@ -1,118 +1,91 @@
-//! Which worker gets a job.
+//! Which workers a job accepts.
 
 use std::time::Duration;
 
-use crate::jobs::format::record::{Job, MAX_DECLINED, nonce, without_nonce};
+use crate::jobs::format::record::{Record, nonce, without_nonce};
 
-/// How long a retry waits for a worker that has not tried it, before any other may take it.
+/// How long a retry waits for the best kind of worker, before any other may take it.
 const PREFER_UNTRIED: Duration = Duration::from_secs(5);
-/// The same, if the other worker is a [suspect](Candidate::suspect).
+/// The same, if the other worker is a suspect.
 const AVOID_SUSPECT: Duration = Duration::from_secs(300);
 
 /// The waits after which a retry accepts more workers.
 pub(super) const STAGES: [Duration; 2] = [PREFER_UNTRIED, AVOID_SUSPECT];
+
+/// What a worker has had to do with a job, from the best to the worst for another attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Past {
+    Untried,
+    /// Another worker with its name has tried it, which may be the same one before a restart.
+    SameName,
+    Tried,
+    TriedLast,
+}
 
 /// The fields of a record that restrict the choice of worker.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Placement {
     avoid: Vec<String>,
     tried: Vec<String>,
-    declined: Vec<String>,
+    /// Sorted.
+    pub declined: Vec<String>,
     pub alone: bool,
-    min_format: u32,
-    accepts_tried: bool,
-    accepts_suspect: bool,
-}
-
-/// A worker that accepts jobs.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Candidate<'a> {
-    pub node: &'a str,
-    /// Without the slots of stopping attempts.
-    pub concurrency: usize,
-    /// It gets no jobs for now, but may later.
-    pub suspended: bool,
-    /// Several jobs have failed on it since its last success.
-    pub suspect: bool,
-    pub format: u32,
-}
-
-pub(super) struct Slots<'a> {
-    pub worker: Candidate<'a>,
-    pub running: usize,
-    /// It runs a job that must run alone, or is being emptied for one.
-    pub reserved: bool,
-}
-
-impl Slots<'_> {
-    fn free(&self) -> usize {
-        if self.reserved { 0 } else { self.worker.concurrency.saturating_sub(self.running) }
-    }
+    pub min_format: u32,
+    /// How many of the [`STAGES`] have passed.
+    stage: u8,
 }
 
 impl Placement {
-    pub fn of(job: &Job, waited: Duration) -> Self {
-        let record = &job.record;
-        let (avoid, tried, declined) = (record.avoid.clone(), record.tried.clone(), record.declined.clone());
-        let is_retry = !avoid.is_empty();
+    pub fn of(record: &Record, waited: Duration) -> Self {
+        let (avoid, tried, mut declined) =
+            (record.avoid.clone(), record.tried.clone(), record.declined.clone());
+        declined.sort_unstable();
+        let stage = STAGES.iter().filter(|stage| avoid.is_empty() || waited >= **stage).count() as u8;
         Placement {
             avoid,
             tried,
             declined,
             alone: record.runs_alone(),
             min_format: record.min_format(),
-            accepts_tried: is_retry && waited >= PREFER_UNTRIED,
-            accepts_suspect: is_retry && waited >= AVOID_SUSPECT,
+            stage,
         }
     }
 
-    fn is_supported_by(&self, worker: &Candidate<'_>) -> bool {
-        worker.format >= self.min_format
-    }
-
-    fn is_declined_by(&self, node: &str) -> bool {
-        self.declined.iter().any(|declined| declined == nonce(node))
-    }
-
-    pub fn is_retry(&self) -> bool {
-        !self.avoid.is_empty()
-    }
-
-    pub fn is_declined_by_all(&self, workers: &[Candidate<'_>]) -> bool {
-        let mut workers = workers.iter().filter(|worker| self.is_supported_by(worker)).peekable();
-        let everyone = workers.peek().is_some() && workers.all(|worker| self.is_declined_by(worker.node));
-        everyone || self.declined.len() >= MAX_DECLINED
-    }
-
-    /// Chooses a worker that has not tried the job, or else the one that tried it longest ago. If those are busy the job
-    /// waits for a while: a broken worker fails fast, so it is always free and would use up every job's attempts.
-    ///
-    /// For a job that runs alone, the worker may still have to finish its other jobs.
-    pub fn choose(&self, workers: &[Slots<'_>]) -> Option<usize> {
-        let position = |list: &[String], item: &str| list.iter().position(|other| other == item);
-        let eligible = |(_, slots): &(usize, &Slots<'_>)| {
-            let worker = slots.worker;
-            let is_usable = !worker.suspended && worker.concurrency > 0 && self.is_supported_by(&worker);
-            is_usable && !self.is_declined_by(worker.node)
-        };
-        let preference = |(_, slots): &(usize, &Slots<'_>)| {
-            let node = slots.worker.node;
-            let history = (position(&self.tried, nonce(node)), position(&self.avoid, without_nonce(node)));
-            let load = if self.alone { slots.running } else { usize::MAX - slots.free() };
-            (history, slots.reserved, load)
-        };
-        let is_free =
-            |(_, slots): &(usize, &Slots<'_>)| if self.alone { !slots.reserved } else { slots.free() > 0 };
-        let eligible = || workers.iter().enumerate().filter(eligible);
-        let preferred = eligible().min_by_key(preference).filter(is_free);
-        if !self.accepts_tried {
-            return preferred.map(|(index, _)| index);
+    /// Forgets the order of the attempts before the last, which only decides between acceptable workers.
+    pub fn normalized(mut self) -> Self {
+        self.avoid.sort_unstable();
+        if let Some((_, earlier)) = self.tried.split_last_mut() {
+            earlier.sort_unstable();
         }
-        // A job that runs alone takes an idle worker before it has a busy one emptied.
-        let is_idle =
-            |worker: &(usize, &Slots<'_>)| is_free(worker) && (!self.alone || worker.1.running == 0);
-        let others = eligible().filter(|(_, slots)| self.accepts_suspect || !slots.worker.suspect);
-        let other = others.filter(is_idle).min_by_key(preference);
-        preferred.filter(is_idle).or(other).or(preferred).map(|(index, _)| index)
+        self
+    }
+
+    /// The index of the next of the [`STAGES`].
+    pub fn next_stage(&self) -> Option<u8> {
+        (usize::from(self.stage) < STAGES.len()).then_some(self.stage)
+    }
+
+    pub fn is_declined_by(&self, worker: &str) -> bool {
+        self.declined.binary_search_by(|other| other.as_str().cmp(nonce(worker))).is_ok()
+    }
+
+    pub fn avoids(&self, name: &str) -> bool {
+        self.avoid.iter().any(|other| other == name)
+    }
+
+    /// With the position of the worker's attempt, so that the one that tried longest ago sorts first.
+    pub fn past(&self, worker: &str) -> (Past, usize) {
+        match self.tried.iter().position(|other| other == nonce(worker)) {
+            Some(position) if position + 1 == self.tried.len() => (Past::TriedLast, position),
+            Some(position) => (Past::Tried, position),
+            None if self.avoids(without_nonce(worker)) => (Past::SameName, 0),
+            None => (Past::Untried, 0),
+        }
+    }
+
+    /// Whether the job has waited long enough to take a worse worker than the best. A broken worker fails fast, so it is always
+    /// free and would otherwise use up every job's attempts.
+    pub fn settles_for(&self, is_suspect: bool) -> bool {
+        self.stage > u8::from(is_suspect)
     }
 }

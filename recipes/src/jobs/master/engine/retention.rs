@@ -1,11 +1,13 @@
-//! Deletes finished jobs at the end of their retention, or earlier to keep the queue within its limit.
+//! Deletes finished jobs at the end of their retention, or earlier to keep the queue within its limit or to make room.
+//! The limit goes by the catalog's totals, which count a job that was deleted by hand until the audit notices.
 //!
 //! A job is read before it is deleted, and the inbox after that. A submission that depends on the job is therefore either known,
 //! or has since written the job's `needed` node, which makes the deletion fail.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 
-use super::eviction::{Eviction, Size};
+use tokio::time::Instant;
+
 use super::finished::Kept;
 use super::index::Index;
 use super::messages::{Expiring, Outcome, Read, Source, Write};
@@ -21,6 +23,64 @@ const PAGES_PER_CYCLE: usize = 4;
 /// part in this many of the limit, and be at most this many.
 const RECENT_SHARE: u64 = 4;
 const RECENT_JOBS_MAX: u64 = 10_000;
+
+pub(super) struct Retention {
+    pub next: Instant,
+    next_tick: Instant,
+    next_warning: Instant,
+    /// During a shortage of space, succeeded jobs up to this `mzxid` are deleted.
+    expendable_zxid: Option<i64>,
+    /// Finished jobs that this cycle has read in order to delete them. `None` until it has chosen them.
+    expiring: Option<Vec<Expiring>>,
+}
+
+impl Retention {
+    pub fn new(now: Instant) -> Self {
+        Retention {
+            next: now + TICK,
+            next_tick: now,
+            next_warning: now,
+            expendable_zxid: None,
+            expiring: None,
+        }
+    }
+
+    pub fn take_expiring(&mut self) -> Vec<Expiring> {
+        self.expiring.take().unwrap_or_default()
+    }
+}
+
+/// An amount of finished jobs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Size {
+    jobs: u64,
+    bytes: u64,
+}
+
+impl Size {
+    fn of_job(bytes: u64) -> Self {
+        Size { jobs: 1, bytes }
+    }
+
+    fn plus(self, other: Size) -> Self {
+        Size { jobs: self.jobs + other.jobs, bytes: self.bytes.saturating_add(other.bytes) }
+    }
+
+    fn minus(self, other: Size) -> Self {
+        Size { jobs: self.jobs.saturating_sub(other.jobs), bytes: self.bytes.saturating_sub(other.bytes) }
+    }
+
+    fn is_zero(self) -> bool {
+        self == Size::default()
+    }
+
+    /// Subtracts `other` if it fits, and returns whether it did.
+    fn take(&mut self, other: Size) -> bool {
+        let fits = other.minus(*self).is_zero();
+        *self = if fits { self.minus(other) } else { *self };
+        fits
+    }
+}
 
 /// The jobs that are kept only for failed or cancelled ones.
 #[derive(Default)]
@@ -53,16 +113,6 @@ impl<'a> Retained<'a> {
     }
 }
 
-/// The jobs that one cycle deletes.
-#[derive(Default)]
-struct Choice {
-    jobs: Vec<EntryKey>,
-    /// Those of them whose retention has not ended.
-    early: BTreeSet<EntryKey>,
-    has_early_failure: bool,
-    size: Size,
-}
-
 /// Which finished jobs are needed by others.
 struct Needs<'a> {
     index: &'a Index,
@@ -87,6 +137,21 @@ impl Needs<'_> {
 }
 
 impl Engine {
+    fn limit(&self) -> Size {
+        let limit = self.settings.retention;
+        Size { jobs: limit.jobs.unwrap_or(u64::MAX), bytes: limit.bytes.unwrap_or(u64::MAX) }
+    }
+
+    /// How far the jobs of the catalog are above the limit.
+    fn excess(&self) -> Size {
+        let (jobs, bytes) = self.finished.totals();
+        match (Size { jobs, bytes }).minus(self.limit()) {
+            size if size.is_zero() => size,
+            // What unfinished jobs need does not count, so that a large fan-out displaces nothing while it runs.
+            size => self.index.needed_bytes().map(Size::of_job).fold(size, Size::minus),
+        }
+    }
+
     fn needs(&self) -> Needs<'_> {
         let mut newest: HashMap<&str, i64> = HashMap::new();
         for (name, czxid) in self.finished.summaries().flat_map(|summary| &summary.needs) {
@@ -158,42 +223,78 @@ impl Engine {
 
     /// Chooses the jobs to delete in this cycle, and returns the next read that this takes.
     pub(super) fn retention_read(&mut self) -> Option<Read> {
-        if self.is_held || self.expiring.is_some() || self.next_retention > self.now {
+        if self.is_held || self.retention.expiring.is_some() || self.retention.next > self.now {
             return None;
         }
         self.release_kept_jobs(false);
-        let (now_ms, confirmed) = (self.now_ms(), self.eviction.confirmed);
-        let excess = if confirmed.is_zero() { self.excess() } else { self.excess().min(confirmed) };
+        if self.retention.next_tick <= self.now {
+            self.retention.next_tick = self.now + TICK;
+            self.retention.expendable_zxid = self.expendable_up_to();
+            self.must_watch_workers().then(|| self.mark(Source::Workers));
+        }
+        if let read @ Some(_) = self.read_for_space() {
+            return read;
+        }
+        let (now_ms, excess) = (self.now_ms(), self.excess());
         let pages = self.finished.pages().filter_map(|(key, page)| Some((page.next_ms?, key)));
         let mut pages: Vec<_> =
             pages.filter(|(next_ms, _)| *next_ms <= now_ms || !excess.is_zero()).collect();
         let following_ms =
             (pages.len() > PAGES_PER_CYCLE).then(|| pages.select_nth_unstable(PAGES_PER_CYCLE).1.0);
         let pages: Vec<_> = pages.into_iter().take(PAGES_PER_CYCLE).map(|(_, key)| key.clone()).collect();
-        let missing: Vec<_> =
-            pages.iter().filter(|key| self.finished.entries(key).is_none()).cloned().collect();
-        if !missing.is_empty() {
-            return Some(Read::Pages(missing));
+        if let read @ Some(_) = self.read_of_missing(&pages) {
+            return read;
         }
-        (self.expiring, self.next_retention) = (Some(Vec::new()), self.now + TICK);
-        let Choice { jobs, early, has_early_failure, size } =
-            if pages.is_empty() { Choice::default() } else { self.choose(&pages, excess, following_ms) };
-        self.eviction = Eviction {
-            confirmed: if self.next_retention == self.now { confirmed.minus(size) } else { Size::default() },
-            tentative: if confirmed.is_zero() { early } else { BTreeSet::new() },
-            is_disproved: false,
-            has_failure: has_early_failure,
-        };
+        (self.retention.expiring, self.retention.next) = (Some(Vec::new()), self.now + TICK);
+        let jobs = if pages.is_empty() { Vec::new() } else { self.choose(&pages, excess, following_ms) };
         (!jobs.is_empty()).then_some(Read::Expiring(jobs))
     }
 
+    fn read_of_missing(&self, pages: &[EntryKey]) -> Option<Read> {
+        let missing: Vec<_> =
+            pages.iter().filter(|key| self.finished.entries(key).is_none()).cloned().collect();
+        (!missing.is_empty()).then_some(Read::Pages(missing))
+    }
+
+    /// During a shortage, chooses the oldest succeeded jobs, once per tick.
+    fn read_for_space(&mut self) -> Option<Read> {
+        let zxid = self.retention.expendable_zxid?;
+        let mut excess =
+            self.finished.totals().1.checked_sub(self.space.retained_bytes?).filter(|bytes| *bytes > 0)?;
+        let pages = self.finished.pages().filter(|(_, page)| page.has_expendable_jobs());
+        let pages: Vec<_> = pages.take(PAGES_PER_CYCLE).map(|(key, _)| key.clone()).collect();
+        if let read @ Some(_) = self.read_of_missing(&pages) {
+            return read;
+        }
+        let (needs, mut jobs, mut kept) = (self.needs(), Vec::new(), Vec::new());
+        for (key, entry) in pages.iter().flat_map(|page| self.finished.expendable_entries(page)) {
+            match needs.contains(&key.id, entry.czxid) {
+                true => kept.push((key.clone(), Kept::Needed(entry.clone()))),
+                false if excess > 0 && key.mzxid <= zxid => {
+                    excess = excess.saturating_sub(entry.bytes);
+                    jobs.push(key.clone());
+                }
+                false => {}
+            }
+        }
+        self.finished.keep(kept);
+        self.retention.expendable_zxid = None;
+        if jobs.is_empty() {
+            return None;
+        }
+        self.warn_of_early_deletion();
+        self.retention.expiring = Some(Vec::new());
+        Some(Read::Expiring(jobs))
+    }
+
     /// Chooses among the jobs of `pages`, and keeps those that must wait. No job of another page expires before `following_ms`.
-    fn choose(&mut self, pages: &[EntryKey], mut excess: Size, following_ms: Option<i64>) -> Choice {
+    fn choose(&mut self, pages: &[EntryKey], mut excess: Size, following_ms: Option<i64>) -> Vec<EntryKey> {
         let (now_ms, needs, oldest_recent) = (self.now_ms(), self.needs(), self.oldest_recent());
         let mut entries: Vec<_> =
             pages.iter().flat_map(|page| self.finished.deletable_entries(page)).collect();
         entries.sort_unstable_by_key(|(key, entry)| (entry.expires_ms, *key));
-        let (mut chosen, mut kept, mut releases_jobs) = (Choice::default(), Vec::new(), false);
+        let (mut chosen, mut kept, mut releases_jobs) = (Vec::new(), Vec::new(), false);
+        let mut has_early_failure = false;
         let mut retained = Retained::default();
         if !excess.is_zero() {
             self.kept_for_finished().for_each(|(id, entry)| retained.add(id, entry));
@@ -217,14 +318,19 @@ impl Engine {
                 // The next cycle deletes the jobs that this one releases.
                 excess = excess.minus(Size::of_job(bytes)).minus(retained.release(entry, &needs));
                 releases_jobs |= has_needs;
-                chosen.has_early_failure |= is_early && entry.state == JobState::Failed;
-                chosen.jobs.push(key.clone());
-                chosen.early.extend(is_early.then(|| key.clone()));
-                chosen.size = chosen.size.plus(Size::of_job(bytes));
+                has_early_failure |= is_early && entry.state == JobState::Failed;
+                chosen.push(key.clone());
             }
         }
         if releases_jobs || following_ms.is_some_and(|time_ms| time_ms <= now_ms || !excess.is_zero()) {
-            self.next_retention = self.now;
+            self.retention.next = self.now;
+        }
+        if has_early_failure && self.retention.next_warning <= self.now {
+            self.retention.next_warning = self.now + WARNING_INTERVAL;
+            tracing::warn!(
+                queue = self.queue,
+                "the limit on retained jobs is deleting failed jobs; retry them, or raise it"
+            );
         }
         self.finished.keep(kept);
         chosen
@@ -237,33 +343,25 @@ impl Engine {
                 Some(read) if read.job.kind != JobKind::Foreign && EntryKey::of(&read.job) == key => {
                     match read.job.record.is_too_new() {
                         true => too_new.push((key, Kept::Refused)),
-                        false => self.expiring.get_or_insert_default().push(read),
+                        false => self.retention.expiring.get_or_insert_default().push(read),
                     }
                 }
                 // The job was changed without a word to this master.
                 _ => {
                     self.stale_jobs.insert(key.id.clone());
-                    self.remove_outdated(key);
+                    self.finished.remove(key);
+                    self.audit.postpone_scan();
+                    self.retention.next = self.now;
                 }
             }
         }
         self.finished.keep(too_new);
-        self.audit.wants_census |= !self.eviction.tentative.is_empty();
         self.mark(Source::Inbox);
     }
 
     pub(super) fn expire(&mut self, mut jobs: Vec<Expiring>, writes: &mut Vec<Write>) {
-        let unconfirmed = self.take_unconfirmed();
-        jobs.retain(|Expiring { job, .. }| !unconfirmed.contains(&EntryKey::of(job)));
         if jobs.is_empty() {
             return;
-        }
-        if unconfirmed.is_empty() && self.eviction.has_failure && self.next_eviction_warning <= self.now {
-            self.next_eviction_warning = self.now + WARNING_INTERVAL;
-            tracing::warn!(
-                queue = self.queue,
-                "the limit on retained jobs is deleting failed jobs; retry them, or raise it"
-            );
         }
         let needs = self.needs();
         jobs.retain(|Expiring { job, .. }| !needs.contains(&job.id, job.stat.czxid));
@@ -281,7 +379,7 @@ impl Engine {
                     self.finished.remove(key);
                 }
                 // The job is read again with the next tick.
-                Outcome::Conflict => self.next_retention = self.now + TICK,
+                Outcome::Conflict => self.retention.next = self.now + TICK,
                 Outcome::Refused | Outcome::OutOfSpace => refused.push((key, Kept::Refused)),
             }
         }

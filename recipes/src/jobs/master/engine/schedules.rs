@@ -144,9 +144,8 @@ impl Engine {
                 .take_while(|time_ms| *time_ms <= now_ms);
             occurrences.extend(later.map(|time_ms| Occurrence { time_ms, too_late: false }));
         }
-        let workers = self.workers.candidates(self.now);
-        let supports_keys =
-            !workers.is_empty() && workers.iter().all(|worker| worker.format >= FORMAT_WITH_RULES);
+        let oldest_format = self.index.pool.offers().map(|(_, offer)| offer.format).min();
+        let supports_keys = oldest_format >= Some(FORMAT_WITH_RULES);
         due(record, ScheduleAction::Submit { occurrences, supports_keys })
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::clock::{ServerClock, span};
+use super::table::{Due, Now};
 use super::{AUDIT_INTERVAL, Election, Engine};
 use crate::jobs::JobState;
 use crate::jobs::format::record::Job;
@@ -12,6 +13,20 @@ use crate::jobs::format::record::Job;
 impl Engine {
     pub(super) fn now_ms(&self) -> i64 {
         self.clock.time_at(self.now)
+    }
+
+    pub(super) fn clocks(&self) -> Now {
+        Now { elapsed_ns: self.elapsed_ns(Duration::ZERO), server_ms: self.now_ms() }
+    }
+
+    /// The time since the start of the term, after a delay from now.
+    pub(super) fn elapsed_ns(&self, delay: Duration) -> i64 {
+        (self.now - self.started + delay).as_nanos() as i64
+    }
+
+    /// The instant of such a time, or the start of the term if that is later.
+    pub(super) fn instant(&self, elapsed_ns: i64) -> Instant {
+        self.started + Duration::from_nanos(elapsed_ns.max(0) as u64)
     }
 
     /// Continues the previous master's clock and rate limit.
@@ -32,6 +47,7 @@ impl Engine {
     pub(super) fn observe_clock(&mut self, time_ms: i64) {
         let before = self.clock;
         let step_ms = self.clock.observe(time_ms, self.now);
+        self.index.now = self.clocks();
         if self.clock.jumped_ms.is_some() && before.jumped_ms.is_none() {
             self.warn_of_jump(time_ms);
         }
@@ -42,7 +58,7 @@ impl Engine {
             if !before.is_inherited {
                 self.rate_log.shift(step_ms);
             }
-            self.reset_timers(|_| true);
+            self.verify_all();
         }
         if step_ms != 0 || self.clock.jumped_ms.is_some() {
             self.next_refresh = self.next_refresh.min(self.now + AUDIT_INTERVAL);
@@ -57,33 +73,27 @@ impl Engine {
         );
     }
 
-    pub(super) fn reset_timers(&mut self, is_affected: impl Fn(&Job) -> bool) {
-        let jobs = self.index.jobs_with_times().filter(|(job, _)| is_affected(job));
-        for (id, due) in jobs.map(|(job, seen)| (job.id.clone(), self.due(job, seen))).collect::<Vec<_>>() {
-            self.index.set_due(&id, due);
-        }
-    }
-
-    fn is_inherited(&self, job: &Job) -> bool {
+    pub(super) fn is_inherited(&self, job: &Job) -> bool {
         job.stat.mzxid < self.elected_zxid
     }
 
-    /// When the state of a job requires an action. `seen` is when this version of its record was first read.
-    pub(super) fn due(&self, job: &Job, seen: Instant) -> Instant {
-        let age = if self.is_inherited(job) { span(job.stat.mtime, self.elected_ms) } else { Duration::ZERO };
+    /// When the state of a job requires an action, if this is the first read of its record in this term.
+    pub(super) fn due(&self, job: &Job) -> Due {
         let worker = job.record.running().and_then(|assignment| self.workers.record(&assignment.worker));
-        let wait = job.record.due_after() + worker.map(|worker| worker.report_delay()).unwrap_or_default();
-        let (due, options) = (seen + wait.saturating_sub(age), job.record.options);
-        match job.record.state {
-            JobState::Pending if job.record.attempts == 0 && job.start_ms().is_some() => {
-                // The clock may have been ahead at the submission, but that was no later than the job was seen.
-                let delay = options.start_delay();
-                let delayed = self.clock.instant(job.stat.ctime.saturating_add(delay.as_millis() as i64));
-                let run_at = options.run_at_ms.map(|time_ms| self.clock.instant(time_ms));
-                run_at.into_iter().fold(due.max(delayed.min(seen + delay)), Instant::max)
+        let wait = job.due_after() + worker.map(|worker| worker.report_delay()).unwrap_or_default();
+        match (job.record.state, job.start_ms().filter(|_| job.record.attempts == 0 && wait.is_zero())) {
+            // The clock was ahead at the submission, which was no later than now.
+            (JobState::Pending, Some(_)) if self.clock.is_behind(job.stat.ctime, self.now) => {
+                let delayed = Due::Elapsed { ns: self.elapsed_ns(job.record.options.start_delay()) };
+                let run_at = job.record.options.run_at_ms.filter(|ms| *ms > delayed.server_ms(self.clocks()));
+                run_at.map_or(delayed, |ms| Due::Server { ms })
             }
-            JobState::Pending | JobState::Running => due,
-            _ => seen,
+            (JobState::Pending, Some(ms)) if ms > job.stat.mtime || ms > self.now_ms() => Due::Server { ms },
+            (JobState::Pending | JobState::Running, _) if self.is_inherited(job) => Due::Elapsed {
+                ns: wait.as_nanos() as i64 - span(job.stat.mtime, self.elected_ms).as_nanos() as i64,
+            },
+            (JobState::Pending | JobState::Running, _) => Due::Elapsed { ns: self.elapsed_ns(wait) },
+            _ => Due::Elapsed { ns: self.elapsed_ns(Duration::ZERO) },
         }
     }
 

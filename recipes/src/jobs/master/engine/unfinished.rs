@@ -1,156 +1,214 @@
 //! The catalog's pages of unfinished jobs.
 //!
 //! A page is written once, and names its jobs even after they have finished. It is deleted when none is left, or replaced
-//! when most of all names are outdated. So each job is written a constant number of times on average.
+//! when an eighth of all names are outdated, because a new master may have to read those jobs before it can assign. So each job is written
+//! a constant number of times on average.
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use crate::jobs::format::catalog::UnfinishedPage;
+use super::index::Index;
+use super::messages::CatalogChange;
+use super::table::{Entry, JobRef, Table};
+use crate::jobs::format::catalog::SMALL_QUEUE;
 use crate::jobs::format::json::to_json;
 
-/// The size at which a page is full, and what a job takes besides its ID.
+/// The size at which a page is full, and what a job takes besides its ID and key.
 const PAGE_BYTES: usize = 32 << 10;
 const JOB_BYTES: usize = 24;
-/// Outdated names that are tolerated beyond one for each current name.
+/// One in this many names may be outdated, and a few more.
+const OUTDATED_SHARE: usize = 8;
 const SPARE_NAMES: usize = 256;
+/// The jobs that one checkpoint puts on pages, and the pages that it replaces.
+const JOBS_PER_CHECKPOINT: usize = 20_000;
+const COMPACTED_PAGES: usize = 16;
 
+/// Pages are known by an ordinal that counts from one in each term, because that fits an entry.
 #[derive(Default)]
 pub(super) struct Unfinished {
-    pages: BTreeMap<u64, Page>,
-    /// The page and `czxid` of each job that is on one.
-    places: HashMap<Arc<str>, (u64, i64)>,
-    /// The jobs that are on no page yet, with their `czxid`s.
-    new: BTreeMap<Arc<str>, i64>,
+    pages: BTreeMap<u32, Page>,
+    /// The pages with no current name, and those with more than their share of outdated ones.
+    empty: BTreeSet<u32>,
+    sparse: BTreeSet<u32>,
+    /// Their writes, until they are known to be stored. A repeated write must not drop a name, whose inbox entry may be gone.
+    unwritten: BTreeMap<u32, CatalogChange>,
+    ordinals: BTreeMap<u64, u32>,
+    /// The jobs that are on no page yet, and references that are outdated.
+    new: VecDeque<JobRef>,
+    /// The names on the pages that are not empty.
+    names: usize,
+    /// Hints that have no page, by their numbers.
+    stray_hints: BTreeSet<u64>,
     last_number: u64,
+    last_ordinal: u32,
 }
 
-#[derive(Default)]
 struct Page {
-    ids: Vec<Arc<str>>,
+    number: u64,
+    jobs: Vec<JobRef>,
     /// How many of them have their place here.
     current: usize,
-    /// Its data, until it is known to be stored. A repeated write must not drop a name, whose inbox entry may be gone.
-    unwritten: Option<Bytes>,
+    has_hints: bool,
 }
 
 impl Unfinished {
-    pub fn new(pages: BTreeMap<u64, UnfinishedPage>) -> Self {
-        let mut unfinished = Unfinished::default();
-        for (number, jobs) in pages {
-            unfinished.last_number = number;
-            unfinished.pages.insert(number, Page::default());
-            for (id, czxid) in jobs {
-                unfinished.remove(&id);
-                unfinished.add_to_last_page(id.into(), czxid);
-            }
-        }
-        unfinished
+    /// Takes the numbers of the stored pages and hints.
+    pub fn new(pages: &[u64], hints: Vec<u64>) -> Self {
+        let last_number = pages.iter().chain(&hints).copied().max().unwrap_or(0);
+        Unfinished { last_number, stray_hints: hints.into_iter().collect(), ..Unfinished::default() }
     }
 
-    fn add_to_last_page(&mut self, id: Arc<str>, czxid: i64) {
-        let page = self.pages.entry(self.last_number).or_default();
-        page.ids.push(id.clone());
-        page.current += 1;
-        self.places.insert(id, (self.last_number, czxid));
-    }
-
-    pub fn ids(&self) -> impl Iterator<Item = &str> {
-        self.places.keys().chain(self.new.keys()).map(|id| &**id)
+    /// Adds a page, which replaces the earlier ones of its jobs.
+    pub fn add_page(
+        &mut self,
+        table: &mut Table,
+        number: u64,
+        mut jobs: Vec<JobRef>,
+        has_hints: bool,
+    ) -> u32 {
+        self.last_ordinal = self.last_ordinal.checked_add(1).unwrap_or(1);
+        let ordinal = self.last_ordinal;
+        jobs.retain(|job| {
+            let old = std::mem::replace(&mut table[*job].page, ordinal);
+            (old != ordinal).then(|| self.leave(old)).is_some()
+        });
+        jobs.shrink_to_fit();
+        self.names += jobs.len();
+        self.empty.extend(jobs.is_empty().then_some(ordinal));
+        has_hints.then(|| self.stray_hints.remove(&number));
+        self.ordinals.insert(number, ordinal);
+        self.pages.insert(ordinal, Page { number, current: jobs.len(), jobs, has_hints });
+        ordinal
     }
 
     pub fn stored_pages(&self) -> usize {
-        self.pages.values().filter(|page| page.unwritten.is_none()).count()
+        self.pages.len() - self.unwritten.len()
     }
 
-    pub fn insert(&mut self, id: &str, czxid: i64) {
-        if self.places.get(id).map(|(_, known)| known).or(self.new.get(id)) != Some(&czxid) {
-            self.remove(id);
-            self.new.insert(id.into(), czxid);
+    /// Adds a job that has just got its entry.
+    pub fn insert(&mut self, job: JobRef) {
+        self.new.push_back(job);
+    }
+
+    pub fn remove(&mut self, entry: &Entry) {
+        self.leave(entry.page);
+    }
+
+    fn leave(&mut self, ordinal: u32) {
+        let Some(page) = self.pages.get_mut(&ordinal) else { return };
+        page.current -= 1;
+        if page.current == 0 {
+            self.names -= std::mem::take(&mut page.jobs).len();
+            self.sparse.remove(&ordinal);
+            self.empty.insert(ordinal);
+        } else if page.current < page.jobs.len() - page.jobs.len() / OUTDATED_SHARE {
+            self.sparse.insert(ordinal);
         }
     }
 
-    pub fn remove(&mut self, id: &str) {
-        self.new.remove(id);
-        if let Some(page) = self.places.remove(id).and_then(|(number, _)| self.pages.get_mut(&number)) {
-            page.current -= 1;
+    /// Moves the jobs of sparse pages to new ones, if too many names are outdated.
+    fn compact(&mut self, table: &mut Table) {
+        for _ in 0..COMPACTED_PAGES {
+            let is_wasteful = self.names - self.names / OUTDATED_SHARE > table.len() + SPARE_NAMES;
+            let Some(&ordinal) = self.sparse.first().filter(|_| is_wasteful) else { return };
+            for job in self.pages[&ordinal].jobs.clone() {
+                if table.get(job).is_some_and(|entry| entry.page == ordinal) {
+                    self.leave(std::mem::take(&mut table[job].page));
+                    self.new.push_back(job);
+                }
+            }
         }
     }
 
-    /// The jobs that have their place on a page, with their `czxid`s.
-    fn current(&self, number: u64) -> impl Iterator<Item = (&Arc<str>, i64)> {
-        self.pages[&number].ids.iter().filter_map(move |id| {
-            self.places.get(id).filter(|(place, _)| *place == number).map(|(_, czxid)| (id, *czxid))
-        })
-    }
-
-    /// Moves the jobs of sparse pages to new ones, if most names are outdated.
-    fn compact(&mut self) {
-        let names: usize =
-            self.pages.values().filter(|page| page.current > 0).map(|page| page.ids.len()).sum();
-        if names <= 2 * self.places.len() + SPARE_NAMES {
+    /// Puts the next jobs that are on no page on new ones.
+    pub fn paginate(&mut self, index: &mut Index) {
+        if self.unwritten.keys().any(|ordinal| !self.empty.contains(ordinal))
+            && self.new.len() > JOBS_PER_CHECKPOINT
+        {
             return;
         }
-        let sparse = self.pages.iter().filter(|(_, page)| 2 * page.current < page.ids.len());
-        let jobs =
-            sparse.flat_map(|(number, _)| self.current(*number)).map(|(id, czxid)| (id.clone(), czxid));
-        for (id, czxid) in jobs.collect::<Vec<_>>() {
-            self.remove(&id);
-            self.new.insert(id, czxid);
-        }
-    }
-
-    /// Puts the jobs that are on no page on new ones.
-    pub fn paginate(&mut self) {
-        self.compact();
-        let mut jobs = Vec::from_iter(std::mem::take(&mut self.new));
+        self.compact(&mut index.table);
+        let mut jobs: Vec<_> = self.new.drain(..self.new.len().min(JOBS_PER_CHECKPOINT)).collect();
+        self.new.shrink_to(2 * self.new.len() + JOBS_PER_CHECKPOINT);
+        jobs.retain(|job| index.table.get(*job).is_some_and(|entry| entry.page == 0));
         // Jobs tend to finish in submission order, which then empties whole pages.
-        jobs.sort_by_key(|(_, czxid)| *czxid);
+        jobs.sort_by_cached_key(|job| (index.table[*job].sequence(), *job));
+        jobs.dedup();
+        // A master reads a small queue whole.
+        let has_hints = index.table.len() > SMALL_QUEUE;
         let mut jobs = jobs.into_iter().peekable();
         while jobs.peek().is_some() {
-            self.last_number = self.last_number.wrapping_add(1);
-            let mut bytes = 0;
-            while let Some((id, czxid)) = jobs.next_if(|_| bytes < PAGE_BYTES) {
-                bytes += id.len() + JOB_BYTES;
-                self.add_to_last_page(id, czxid);
+            let (mut page, mut hints, mut bytes) = (Vec::new(), Vec::new(), 0);
+            while let Some(job) = jobs.next_if(|_| bytes < PAGE_BYTES) {
+                let hint = has_hints.then(|| index.hint(job)).flatten();
+                bytes += JOB_BYTES
+                    + index.table[job].id.len()
+                    + hint.as_ref().and_then(|hint| hint.key()).map_or(0, str::len);
+                page.push(job);
+                hints.push(hint);
             }
-            let data =
-                to_json(&Vec::from_iter(self.current(self.last_number).map(|(id, czxid)| (&**id, czxid))));
-            self.pages.entry(self.last_number).or_default().unwritten = Some(data.into());
+            self.last_number = self.last_number.wrapping_add(1);
+            let names: Vec<_> =
+                page.iter().map(|job| &index.table[*job]).map(|entry| (&entry.id, entry.czxid)).collect();
+            let (number, hints) = (self.last_number, has_hints.then(|| Bytes::from(to_json(&hints))));
+            let write = CatalogChange::WriteUnfinished { number, jobs: to_json(&names).into(), hints };
+            let ordinal = self.add_page(&mut index.table, number, page, has_hints);
+            self.unwritten.insert(ordinal, write);
         }
     }
 
-    pub fn page_of(&self, id: &str) -> Option<u64> {
-        self.places.get(id).map(|(number, _)| *number)
+    /// Whether some jobs are on no page.
+    pub fn has_new(&self) -> bool {
+        !self.new.is_empty()
     }
 
-    /// The pages that must be written, with their data.
-    pub fn unwritten_pages(&self) -> impl Iterator<Item = (u64, Bytes)> {
-        let needed = self.pages.iter().filter(|(_, page)| page.current > 0);
-        needed.filter_map(|(number, page)| Some((*number, page.unwritten.clone()?)))
+    pub fn is_far_behind(&self) -> bool {
+        self.new.len() >= JOBS_PER_CHECKPOINT
     }
 
-    pub fn empty_pages(&self) -> impl Iterator<Item = u64> {
-        self.pages.iter().filter(|(_, page)| page.current == 0).map(|(number, _)| *number)
+    /// The writes of the pages that are needed but not stored, by their ordinals.
+    pub fn writes(&self) -> impl Iterator<Item = (u32, CatalogChange)> {
+        let needed = self.unwritten.iter().filter(|(ordinal, _)| !self.empty.contains(ordinal));
+        needed.map(|(ordinal, write)| (*ordinal, write.clone()))
+    }
+
+    pub fn deletions(&self) -> impl Iterator<Item = CatalogChange> {
+        let pages = self.empty.iter().map(|ordinal| &self.pages[ordinal]);
+        let hints = pages.clone().filter(|page| page.has_hints).map(|page| page.number);
+        let hints = hints.chain(self.stray_hints.iter().copied()).map(CatalogChange::DeleteHints);
+        hints.chain(pages.map(|page| CatalogChange::DeleteUnfinished(page.number)))
     }
 
     pub fn on_written(&mut self, number: u64) {
-        self.pages.entry(number).or_default().unwritten = None;
+        self.unwritten.remove(&self.ordinals[&number]);
+    }
+
+    pub fn on_hints_deleted(&mut self, number: u64) {
+        self.stray_hints.remove(&number);
     }
 
     pub fn on_deleted(&mut self, number: u64) {
-        assert!(
-            self.pages.remove(&number).is_some_and(|page| page.current == 0),
-            "only an empty page is deleted"
-        );
+        let ordinal = self.ordinals.remove(&number).expect("the page is known");
+        assert!(self.empty.remove(&ordinal), "only an empty page is deleted");
+        self.pages.remove(&ordinal);
+        self.unwritten.remove(&ordinal);
     }
 
-    pub fn check_invariants(&self) {
-        let mut counts: BTreeMap<u64, usize> = self.pages.keys().map(|number| (*number, 0)).collect();
-        self.places.values().for_each(|(number, _)| *counts.entry(*number).or_default() += 1);
-        assert_eq!(counts, self.pages.iter().map(|(number, page)| (*number, page.current)).collect());
-        assert!(self.new.keys().all(|id| !self.places.contains_key(id)), "a job has one place");
+    pub fn check_invariants(&self, table: &Table) {
+        let mut counts: BTreeMap<u32, usize> = self.pages.keys().map(|ordinal| (*ordinal, 0)).collect();
+        let new: BTreeSet<_> = self.new.iter().collect();
+        for (job, entry) in table.iter() {
+            match entry.page {
+                0 => assert!(new.contains(&job), "the catalog will name {:?}", entry.id),
+                page => *counts.entry(page).or_default() += 1,
+            }
+        }
+        assert_eq!(counts, self.pages.iter().map(|(ordinal, page)| (*ordinal, page.current)).collect());
+        assert_eq!(
+            self.empty,
+            counts.into_iter().filter(|(_, count)| *count == 0).map(|(page, _)| page).collect()
+        );
+        assert_eq!(self.names, self.pages.values().map(|page| page.jobs.len()).sum::<usize>());
     }
 }

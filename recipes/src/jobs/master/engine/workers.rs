@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use super::index::Index;
 use super::messages::{Outcome, WorkersRead};
-use super::placement::Candidate;
+use super::pool::{Offer, Pool};
 use crate::jobs::format::record::{Job, Returned, without_nonce};
-use crate::jobs::format::worker::{Assignment, Stopping, WorkerRecord};
+use crate::jobs::format::worker::{Assignment, Stopping, WorkerCondition, WorkerRecord};
 use crate::jobs::{AttemptOutcome, JobState};
 
 const FIRST_SUSPENSION: Duration = Duration::from_secs(1);
@@ -28,6 +28,10 @@ pub(super) struct Workers {
     assignments: Option<BTreeSet<Assignment>>,
     /// The directories of dead workers. `true` if the server has refused to delete one.
     dead: BTreeMap<String, bool>,
+    /// The conditions that are not the default, of live and dead workers.
+    conditions: BTreeMap<String, WorkerCondition>,
+    /// The ends of the current suspensions.
+    resumptions: BTreeSet<(Instant, String)>,
 }
 
 #[derive(Default)]
@@ -36,15 +40,29 @@ struct Worker {
     record: Option<WorkerRecord>,
     /// Slots that stopping attempts hold.
     occupied: usize,
-    is_out_of_space: bool,
-    /// The end and length of its last suspension, if it has had a fault.
-    suspension: Option<(Instant, Duration)>,
+    is_suspended: bool,
+    /// The length of its last suspension, if it has had a fault since its last success.
+    suspension: Option<Duration>,
     /// Jobs that have failed on it since its last success.
     failures: BTreeSet<String>,
 }
 
+impl Worker {
+    fn offer(&self) -> Option<Offer> {
+        self.record.filter(|record| !record.draining).map(|record| Offer {
+            concurrency: record.concurrency.saturating_sub(self.occupied),
+            suspended: self.is_suspended,
+            suspect: self.failures.len() >= SUSPECT_AFTER,
+            format: record.format,
+        })
+    }
+}
+
 impl Workers {
     pub fn update(&mut self, queue: &str, read: WorkersRead, index: &mut Index) {
+        let conditions = read.directories().map(|(name, directory)| (name, directory.condition));
+        let conditions = conditions.filter(|(_, condition)| *condition != WorkerCondition::default());
+        self.conditions = conditions.map(|(name, condition)| (name.clone(), condition)).collect();
         let (mut previous, mut assignments) = (std::mem::take(&mut self.workers), BTreeSet::new());
         let was_stopping = std::mem::take(&mut self.stopping);
         for (name, (record, directory)) in read.registered {
@@ -54,41 +72,36 @@ impl Workers {
             {
                 tracing::warn!(queue, node = name, error, "skipping a node that is not a worker");
             }
-            let (occupied, is_out_of_space) = (directory.stopping.len(), directory.condition.out_of_space);
+            let worker = Worker {
+                record: record.ok(),
+                occupied: directory.stopping.len(),
+                ..known.unwrap_or_default()
+            };
             assignments
                 .extend(directory.running.into_iter().map(|node| Assignment { worker: name.clone(), node }));
             self.stopping.extend(directory.stopping);
-            self.workers.insert(
-                name,
-                Worker { record: record.ok(), occupied, is_out_of_space, ..known.unwrap_or_default() },
-            );
+            index.pool.change(&name, |slots| slots.offer = worker.offer());
+            self.workers.insert(name, worker);
         }
+        previous.keys().for_each(|name| index.pool.change(name, |slots| slots.offer = None));
         index.replace_stopping(&was_stopping, &self.stopping);
         self.assignments = Some(assignments);
         let is_undeletable = |dir: &String| self.dead.get(dir) == Some(&true);
-        self.dead = read.dead.into_iter().map(|dir| (dir.clone(), is_undeletable(&dir))).collect();
+        self.dead = read.dead.into_keys().map(|dir| (dir.clone(), is_undeletable(&dir))).collect();
     }
 
     pub fn record(&self, worker: &str) -> Option<&WorkerRecord> {
         self.workers.get(worker)?.record.as_ref()
     }
 
-    pub fn is_out_of_space(&self, worker: &str) -> bool {
-        self.workers.get(worker).is_some_and(|worker| worker.is_out_of_space)
+    pub fn condition(&self, worker: &str) -> WorkerCondition {
+        self.conditions.get(worker).copied().unwrap_or_default()
     }
 
-    pub fn candidates(&self, now: Instant) -> Vec<Candidate<'_>> {
-        let candidates = self.workers.iter().filter_map(|(node, worker)| {
-            let record = worker.record.filter(|record| !record.draining)?;
-            Some(Candidate {
-                node,
-                concurrency: record.concurrency.saturating_sub(worker.occupied),
-                suspended: worker.suspension.is_some_and(|(end, _)| end > now),
-                suspect: worker.failures.len() >= SUSPECT_AFTER,
-                format: record.format,
-            })
-        });
-        candidates.collect()
+    pub fn is_any_out_of_space(&self) -> bool {
+        self.conditions
+            .iter()
+            .any(|(name, condition)| condition.out_of_space && self.workers.contains_key(name))
     }
 
     /// The stopping attempts that count towards the queue's limits, by the IDs of their jobs.
@@ -121,34 +134,50 @@ impl Workers {
         }
     }
 
-    /// Stops assigning to a worker for a while. The time doubles until it completes a job.
-    pub fn suspend(&mut self, worker: &str, now: Instant) {
-        let Some(worker) = self.workers.get_mut(worker) else { return };
-        let length = match worker.suspension {
-            Some((end, _)) if end > now => return,
-            Some((_, length)) => LONGEST_SUSPENSION.min(2 * length),
-            None => FIRST_SUSPENSION,
-        };
-        worker.suspension = Some((now + length, length));
+    fn change(&mut self, name: &str, pool: &mut Pool, change: impl FnOnce(&mut Worker)) {
+        let Some(worker) = self.workers.get_mut(name) else { return };
+        let before = worker.offer();
+        change(worker);
+        if worker.offer() != before {
+            pool.change(name, |slots| slots.offer = worker.offer());
+        }
     }
 
-    pub fn next_resumption(&self, now: Instant) -> Option<Instant> {
-        self.workers.values().filter_map(|worker| Some(worker.suspension?.0)).filter(|end| *end > now).min()
+    /// Stops assigning to a worker for a while. The time doubles until it completes a job.
+    pub fn suspend(&mut self, name: &str, pool: &mut Pool, now: Instant) {
+        let Some(worker) = self.workers.get(name).filter(|worker| !worker.is_suspended) else { return };
+        let length = worker.suspension.map_or(FIRST_SUSPENSION, |length| LONGEST_SUSPENSION.min(2 * length));
+        self.resumptions.insert((now + length, name.to_owned()));
+        self.change(name, pool, |worker| (worker.is_suspended, worker.suspension) = (true, Some(length)));
+    }
+
+    pub fn next_resumption(&self) -> Option<Instant> {
+        self.resumptions.first().map(|(end, _)| *end)
+    }
+
+    pub fn end_suspensions(&mut self, pool: &mut Pool, now: Instant) {
+        while self.next_resumption().is_some_and(|end| end <= now) {
+            let Some((_, name)) = self.resumptions.pop_first() else { return };
+            self.change(&name, pool, |worker| worker.is_suspended = false);
+        }
     }
 
     /// Judges a worker by the record that it has written.
-    pub fn note_report(&mut self, Job { id, record, .. }: &Job, now: Instant) {
+    pub fn note_report(&mut self, Job { id, record, .. }: &Job, pool: &mut Pool, now: Instant) {
         let Some(name) = record.assignment.as_ref().map(|assignment| &assignment.worker) else { return };
         if record.returned == Some(Returned::WorkerFault) {
-            return self.suspend(name, now);
-        }
-        let Some(worker) = self.workers.get_mut(name) else { return };
-        if record.state == JobState::Succeeded {
-            (worker.suspension, worker.failures) = (None, BTreeSet::new());
-        } else if record.last_setback() == Some(AttemptOutcome::Failed)
-            && worker.failures.len() < SUSPECT_AFTER
-        {
-            worker.failures.insert(id.clone());
+            self.suspend(name, pool, now);
+        } else if record.state == JobState::Succeeded {
+            if self.workers.get(name).is_some_and(|worker| worker.is_suspended) {
+                self.resumptions.retain(|(_, other)| other != name);
+            }
+            self.change(name, pool, |worker| {
+                (worker.is_suspended, worker.suspension, worker.failures) = (false, None, BTreeSet::new());
+            });
+        } else if record.last_setback() == Some(AttemptOutcome::Failed) {
+            self.change(name, pool, |worker| {
+                worker.failures.extend((worker.failures.len() < SUSPECT_AFTER).then(|| id.clone()));
+            });
         }
     }
 }

@@ -19,7 +19,7 @@ use tokio::io::AsyncReadExt;
 use tokio::process::{ChildStderr, ChildStdout};
 use tokio::sync::{Notify, watch};
 use zk_client::Client;
-use zk_recipes::jobs::{Attempt, Failure, MAX_DATA_BYTES};
+use zk_recipes::jobs::{Attempt, Failure, MAX_DATA_BYTES, Worker};
 
 use super::{QueueArgs, job_error, log, process_name};
 use crate::connect::parse_timeout;
@@ -30,6 +30,10 @@ use crate::supervise::{DRAIN, Leftovers, StartFailure, Supervised, check_executa
 
 /// `EX_DATAERR` of sysexits.h: the payload is invalid, so another attempt is pointless.
 const EXIT_PERMANENT: i32 = 65;
+/// What a shell returns for a child that SIGTERM has ended.
+const EXIT_TERMINATED: i32 = 143;
+/// How long after a command's signal the worker's own may be noticed.
+const SIGNAL_SKEW: Duration = Duration::from_millis(500);
 /// This much fits into an empty pipe on every platform.
 const PIPE_BYTES: usize = 512;
 /// Time for killed processes to end, during which their attempt keeps its slot.
@@ -52,6 +56,9 @@ pub struct WorkArgs {
     /// Time between SIGTERM and SIGKILL when a command is stopped.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_timeout)]
     grace: Duration,
+    /// After SIGTERM or SIGINT, stop the commands that have not ended in this time, and requeue their jobs [default: wait for them].
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
+    drain_timeout: Option<Duration>,
     #[command(flatten)]
     queue: QueueArgs,
     /// The program and its arguments. No shell is involved.
@@ -70,6 +77,7 @@ pub fn run(args: &WorkArgs) -> Result<ExitCode> {
             command: args.command.clone(),
             grace: args.grace,
             drain: Notify::new(),
+            is_signalled: watch::Sender::new(false),
             fatal: OnceLock::new(),
             shutdown: watch::Sender::new(Shutdown::None),
         });
@@ -80,7 +88,7 @@ pub fn run(args: &WorkArgs) -> Result<ExitCode> {
         note(&format!("zk: worker {name} is taking jobs from {}", args.queue.root));
         tokio::spawn(log.clone().follow_connection(zk.states()));
         let worker = queue.worker(&name).concurrency(args.concurrency.into()).grace(args.grace + KILL_TIME);
-        let worker = worker
+        let worker = (args.drain_timeout.into_iter().fold(worker, Worker::drain_timeout))
             .plain_tasks(args.plain_tasks)
             .stand_for_master(!args.no_master)
             .run_until(runner.drain.notified(), handler);
@@ -108,6 +116,7 @@ struct Runner {
     command: Vec<OsString>,
     grace: Duration,
     drain: Notify,
+    is_signalled: watch::Sender<bool>,
     /// Why the command cannot run any more.
     fatal: OnceLock<Error>,
     /// Each attempt holds a receiver until its processes have ended.
@@ -118,6 +127,7 @@ impl Runner {
     /// Escalates with each signal. Returns once the commands have been stopped.
     async fn handle_signals(&self, signals: &mut Signals, log: &log::Log) -> Signal {
         let mut signal = signals.recv().await;
+        self.is_signalled.send_replace(true);
         self.drain.notify_one();
         if !signal.is_hangup() {
             log.print("finishing the running jobs; signal again to stop them");
@@ -133,6 +143,11 @@ impl Runner {
                 },
             }
         }
+    }
+
+    async fn is_signalled_too(&self) -> bool {
+        let mut is_signalled = self.is_signalled.subscribe();
+        tokio::time::timeout(SIGNAL_SKEW, is_signalled.wait_for(|signalled| *signalled)).await.is_ok()
     }
 
     async fn run(self: Arc<Self>, payload: Bytes, attempt: Attempt) -> Result<Bytes, Failure> {
@@ -178,7 +193,7 @@ impl Runner {
             }
             let result = result?;
             if leftovers.is_none() && *shutdown.borrow() != Shutdown::None {
-                // The worker exits next, and the master then requeues the job as interrupted.
+                // The worker exits next, and the master then requeues the job without charge.
                 drop(shutdown);
                 return std::future::pending().await;
             }
@@ -193,6 +208,10 @@ impl Runner {
             match status.code() {
                 Some(0) => complete_result(result, leftovers),
                 Some(EXIT_PERMANENT) => Err(Failure::permanent(status)),
+                // By default, systemd signals all processes of a service at once.
+                None | Some(EXIT_TERMINATED) if self.is_signalled_too().await => {
+                    Err(Failure::worker_fault(format!("it was stopped with its worker ({status})")))
+                }
                 _ => Err(status.into()),
             }
         };

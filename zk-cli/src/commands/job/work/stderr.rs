@@ -67,6 +67,7 @@ impl Tail {
         let message = self.explain(failure.message());
         match self.retry_after {
             _ if failure.is_permanent() => Failure::permanent(message),
+            _ if failure.is_worker_fault() => Failure::worker_fault(message),
             Some(delay) => Failure::from(message).retry_after(delay),
             None => message.into(),
         }

@@ -1,0 +1,114 @@
+//! Pairs ready jobs with free workers, best rank first.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use super::index::{CACHED_RECORDS, Index};
+use super::placement::Placement;
+use super::pool::{Choice, Node};
+use super::queues::waited;
+use crate::jobs::format::record::Job;
+use crate::jobs::format::rules::Sequence;
+
+/// The [writes](Index::begin_write) of these jobs have begun.
+#[derive(Default)]
+pub(super) struct Matches {
+    /// Jobs with their workers.
+    pub assignments: Vec<(Job, String)>,
+    /// Jobs that every worker has declined.
+    pub declined: Vec<Job>,
+    /// The jobs that must be read before they can be assigned.
+    pub unread: Vec<String>,
+}
+
+/// The rank of a group's first job, and the group.
+type Head = (Reverse<i32>, Sequence, Box<str>, u32);
+
+impl Index {
+    fn head(&self, group: u32) -> Option<Reverse<Head>> {
+        let (priority, sequence, id) = self.table[self.queues.group(group)?.1].rank();
+        Some(Reverse((priority, sequence, id.into(), group)))
+    }
+
+    /// Decides on up to `limit` jobs.
+    pub fn take_matches(&mut self, limit: usize) -> Matches {
+        let mut matches = Matches::default();
+        if limit == 0 || self.pool.free_total() == 0 {
+            return matches;
+        }
+        self.wanted.clear();
+        // Slots are only taken here, so a group that finds no worker is not asked again.
+        let mut heads: BinaryHeap<_> = self.queues.groups().filter_map(|group| self.head(group)).collect();
+        // Until the writes have succeeded, these slots are taken only for this call.
+        let mut taken: Vec<(Node, usize, usize)> = Vec::new();
+        let mut take = |index: &mut Index, worker: Node, running: usize, isolated: usize| {
+            index.pool.change(&worker, |slots| {
+                (slots.running, slots.isolated) = (slots.running + running, slots.isolated + isolated)
+            });
+            taken.push((worker, running, isolated));
+        };
+        // A job whose record must be read first keeps a slot free, so that no later job takes its turn.
+        let mut skipped = Vec::new();
+        while matches.assignments.len() + matches.declined.len() + skipped.len() < limit
+            && skipped.len() < self.pool.free_total().min(CACHED_RECORDS / 2)
+        {
+            let ready = self.queues.first_ready();
+            let is_ahead = |Reverse((priority, sequence, id, _)): &Reverse<Head>| {
+                ready.is_none_or(|ready| (*priority, *sequence, &**id) < self.table[ready].rank())
+            };
+            let group =
+                heads.peek().is_some_and(is_ahead).then(|| heads.pop()).flatten().map(|head| head.0.3);
+            let job = match group.and_then(|group| self.queues.group(group)) {
+                Some((placement, job)) => match self.pool.choose(placement) {
+                    Choice::Wait => continue,
+                    // A group empties at most one worker, so that the others continue.
+                    Choice::Empty(worker) => {
+                        take(self, worker, 0, 1);
+                        continue;
+                    }
+                    Choice::Worker(_) | Choice::DeclinedByAll => job,
+                },
+                None => match ready {
+                    Some(job) => job,
+                    None => break,
+                },
+            };
+            let Some(read) = self.record(job) else {
+                skipped.is_empty().then(|| self.want_leading(job));
+                self.queues.remove(&mut self.table, job);
+                skipped.push(job);
+                heads.extend(group.and_then(|group| self.head(group)));
+                continue;
+            };
+            let placement = Placement::of(&read.record, waited(&self.table[job], self.now));
+            match self.pool.choose(&placement) {
+                Choice::Worker(worker) => {
+                    assert!(self.may_run(job), "job {:?} may run", self.table[job].id);
+                    matches.assignments.push((self.begin_write(job), worker.to_string()));
+                    take(self, worker, 1, placement.alone.into());
+                }
+                Choice::DeclinedByAll => matches.declined.push(self.begin_write(job)),
+                choice => {
+                    if let (true, Choice::Empty(worker)) =
+                        (self.queues.park(&mut self.table, job, placement), choice)
+                    {
+                        take(self, worker, 0, 1);
+                    }
+                    continue;
+                }
+            }
+            heads.extend(group.and_then(|group| self.head(group)));
+        }
+        for (worker, running, isolated) in taken {
+            self.pool.change(&worker, |slots| {
+                (slots.running, slots.isolated) = (slots.running - running, slots.isolated - isolated)
+            });
+        }
+        for job in skipped {
+            self.queues.add(&mut self.table, job, self.now);
+            self.wanted.insert(job);
+        }
+        matches.unread = self.wanted.iter().map(|job| self.table[*job].id.to_string()).collect();
+        matches
+    }
+}

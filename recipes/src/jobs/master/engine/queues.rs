@@ -1,0 +1,192 @@
+//! The pending jobs that wait only for their time or for a worker.
+//!
+//! All ready jobs share one queue. A job that finds no free worker that it accepts is parked in a group with those that accept
+//! the same ones, so a backlog that waits for a busy worker is skipped in one step. Such a job comes first when another worker
+//! becomes free, so groups last only while the workers that they refuse are faster than all others. That keeps them few.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use slab::Slab;
+
+use super::heap::{Heap, Order};
+use super::placement::{Placement, STAGES};
+use super::table::{Due, Entry, JobRef, Now, Place, Table};
+
+#[derive(Default)]
+pub(super) struct Queues {
+    elapsed_timers: Heap<ByTime>,
+    server_timers: Heap<ByTime>,
+    ready: Heap<ByRank>,
+    groups: Slab<(Placement, Heap<ByRank>)>,
+    by_placement: BTreeMap<Placement, u32>,
+}
+
+#[derive(Default)]
+struct ByRank;
+
+impl Order for ByRank {
+    fn precedes(a: &Entry, b: &Entry) -> bool {
+        a.rank() < b.rank()
+    }
+
+    fn slot(entry: &mut Entry) -> &mut u32 {
+        &mut entry.slot
+    }
+}
+
+#[derive(Default)]
+struct ByTime;
+
+impl Order for ByTime {
+    fn precedes(a: &Entry, b: &Entry) -> bool {
+        let time = |entry| match timer_of(entry) {
+            Due::Elapsed { ns: time } | Due::Server { ms: time } => time,
+        };
+        time(a) < time(b)
+    }
+
+    fn slot(entry: &mut Entry) -> &mut u32 {
+        &mut entry.timer_slot
+    }
+}
+
+fn timer_of(entry: &Entry) -> Due {
+    match (entry.due(), entry.timer) {
+        (Due::Elapsed { ns }, stage @ 2..) => {
+            Due::Elapsed { ns: ns.saturating_add(STAGES[usize::from(stage) - 2].as_nanos() as i64) }
+        }
+        (due, _) => due,
+    }
+}
+
+/// How long a job has been due.
+pub(super) fn waited(entry: &Entry, now: Now) -> Duration {
+    Duration::from_nanos(now.elapsed_ns.saturating_sub(entry.due().elapsed_ns(now)).max(0) as u64)
+}
+
+impl Queues {
+    pub fn contains(entry: &Entry) -> bool {
+        entry.timer > 0 || matches!(entry.place, Place::Ready | Place::Parked)
+    }
+
+    fn timers(&mut self, entry: &Entry) -> &mut Heap<ByTime> {
+        match entry.due() {
+            Due::Elapsed { .. } => &mut self.elapsed_timers,
+            Due::Server { .. } => &mut self.server_timers,
+        }
+    }
+
+    pub fn add(&mut self, table: &mut Table, job: JobRef, now: Now) {
+        let entry = &mut table[job];
+        assert_eq!((entry.place, entry.timer), (Place::None, 0), "a job is in one queue");
+        let ns = entry.due().elapsed_ns(now);
+        if ns > now.elapsed_ns {
+            entry.timer = 1;
+            self.timers(entry).push(table, job);
+        } else {
+            entry.set_due(Due::Elapsed { ns });
+            entry.place = Place::Ready;
+            self.ready.push(table, job);
+        }
+    }
+
+    /// Does nothing if the job is not here.
+    pub fn remove(&mut self, table: &mut Table, job: JobRef) {
+        if table[job].timer > 0 {
+            self.timers(&table[job]).remove(table, job);
+            table[job].timer = 0;
+        }
+        match (table[job].place, table[job].group as usize) {
+            (Place::None | Place::Key, _) => return,
+            (Place::Ready, _) => self.ready.remove(table, job),
+            (Place::Parked, group) => {
+                self.groups[group].1.remove(table, job);
+                if self.groups[group].1.len() == 0 {
+                    self.by_placement.remove(&self.groups.remove(group).0);
+                }
+            }
+        }
+        table[job].place = Place::None;
+    }
+
+    /// Moves a ready job to the group of its placement, until its next stage. Returns whether the group is new.
+    pub fn park(&mut self, table: &mut Table, job: JobRef, placement: Placement) -> bool {
+        self.remove(table, job);
+        if let Some(stage) = placement.next_stage() {
+            table[job].timer = 2 + stage;
+            self.elapsed_timers.push(table, job);
+        }
+        let add = |placement: &Placement| self.groups.insert((placement.clone(), Heap::default())) as u32;
+        let group = *self.by_placement.entry(placement.normalized()).or_insert_with_key(add);
+        (table[job].place, table[job].group) = (Place::Parked, group);
+        let jobs = &mut self.groups[group as usize].1;
+        jobs.push(table, job);
+        jobs.len() == 1
+    }
+
+    /// The job with the next timer, and its time.
+    pub fn next_timer(&self, table: &Table, now: Now) -> Option<(i64, JobRef)> {
+        let jobs = self.elapsed_timers.first().into_iter().chain(self.server_timers.first());
+        jobs.map(|job| (timer_of(&table[job]).elapsed_ns(now), job)).min()
+    }
+
+    /// Makes up to `limit` jobs ready whose timers have ended. Returns whether those were all.
+    pub fn fire_timers(&mut self, table: &mut Table, now: Now, limit: usize) -> bool {
+        for _ in 0..limit {
+            match self.next_timer(table, now) {
+                Some((ns, job)) if ns <= now.elapsed_ns => {
+                    self.remove(table, job);
+                    self.add(table, job, now);
+                }
+                _ => return true,
+            }
+        }
+        false
+    }
+
+    pub fn has_ready(&self) -> bool {
+        self.ready.len() > 0 || !self.groups.is_empty()
+    }
+
+    pub fn first_ready(&self) -> Option<JobRef> {
+        self.ready.first()
+    }
+
+    pub fn groups(&self) -> impl Iterator<Item = u32> {
+        self.by_placement.values().copied()
+    }
+
+    /// The placement and the first job of a group, unless it has become empty.
+    pub fn group(&self, group: u32) -> Option<(&Placement, JobRef)> {
+        let (placement, jobs) = self.groups.get(group as usize)?;
+        Some((placement, jobs.first()?))
+    }
+
+    /// The jobs of the queue that `job` is in, best rank first.
+    pub fn in_order<'a>(&'a self, table: &'a Table, job: JobRef) -> impl Iterator<Item = JobRef> {
+        let jobs = match table[job].place {
+            Place::Parked => &self.groups[table[job].group as usize].1,
+            _ => &self.ready,
+        };
+        jobs.in_order(|job| table[job].rank())
+    }
+
+    pub fn check_invariants(&self, table: &Table) {
+        let has_timer = |entry: &Entry, by_server| {
+            entry.timer > 0 && matches!(entry.due(), Due::Server { .. }) == by_server
+        };
+        self.elapsed_timers.check_invariants(table, |entry| has_timer(entry, false));
+        self.server_timers.check_invariants(table, |entry| has_timer(entry, true));
+        self.ready.check_invariants(table, |entry| (entry.place, entry.timer) == (Place::Ready, 0));
+        for (group, (_, jobs)) in &self.groups {
+            jobs.check_invariants(table, |entry| (entry.place, entry.group) == (Place::Parked, group as u32));
+        }
+        let count =
+            |is_counted: fn(&Entry) -> bool| table.iter().filter(|(_, entry)| is_counted(entry)).count();
+        assert_eq!(count(|entry| entry.timer > 0), self.elapsed_timers.len() + self.server_timers.len());
+        assert_eq!(count(|entry| entry.place == Place::Ready), self.ready.len());
+        let parked: usize = self.groups.iter().map(|(_, (_, jobs))| jobs.len()).sum();
+        assert_eq!(count(|entry| entry.place == Place::Parked), parked);
+    }
+}

@@ -1,0 +1,6 @@
+//! Tests that drive the engine directly.
+
+mod model;
+mod rules;
+mod scale;
+mod world;
