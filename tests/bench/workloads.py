@@ -2,10 +2,13 @@
 
 A peer is a program that reads one command per line and replies with one line. It exits at the first wrong result.
 
-    work QUEUE CONCURRENCY          starts a worker                     ready
-    stop                            stops it                            HANDLER_CALLS
+    work QUEUE SLOTS WORKERS FAILURES MILLIS                            ready
+                                    starts workers, which fail the first attempts of each job, and are replaced after MILLIS unless it is 0
+    stop                            stops them                          HANDLER_CALLS
     jobs QUEUE IN_FLIGHT MILLIS     runs one job, then the timed ones   TIMED_JOBS MICROS MEDIAN_MICROS
     blocked QUEUE JOBS MILLIS       blocks JOBS jobs, then as `jobs`    TIMED_JOBS MICROS MEDIAN_MICROS
+    bulk QUEUE SIZE MILLIS          submits batches of SIZE jobs        TIMED_JOBS MICROS 0
+    storm QUEUE JOBS MILLIS         runs batches with a short backoff   TIMED_JOBS MICROS 0
     keys QUEUE KEYS MILLIS          runs batches of two jobs per key    TIMED_JOBS MICROS 0
     fan-out QUEUE SHARDS MILLIS     runs fan-outs with a final job      TIMED_JOBS MICROS 0
     locks NAME CONTENDERS MILLIS    contends for a lock                 TIMED_HANDOVERS MICROS ALL_HANDOVERS
@@ -35,6 +38,9 @@ class Row:
     command: str
     size: int
     is_latency: bool = False
+    workers: int = 1
+    failures: int = 0
+    lifetime_ms: int = 0
 
     def scaled(self, factor: float) -> "Row":
         size = max(round(self.size * factor), min(self.size, 2))
@@ -46,9 +52,12 @@ class Row:
 
 ROWS = {
     "jobs": Row("jobs per second", "jobs", 500),
+    "bulk": Row("jobs per second, submitted {:,} at a time", "bulk", 1000),
     "latency": Row("one job at a time, p50 in ms", "jobs", 1, is_latency=True),
     "keys": Row("jobs per second, {:,} keys", "keys", 10_000),
     "fan-out": Row("jobs per second, fan-outs of {:,}", "fan-out", 1000),
+    "storm": Row("jobs per second, {:,} that fail twice on 30 workers", "storm", 10_000, workers=30, failures=2),
+    "deployment": Row("jobs per second while 5 workers restart every 2 s", "jobs", 500, workers=5, lifetime_ms=2000),
     "blocked": Row("jobs per second beside {:,} blocked jobs", "blocked", 100_000),
     "locks-10": Row("lock handovers per second, {} contenders", "locks", 10),
     "locks-300": Row("lock handovers per second, {} contenders", "locks", 300),
@@ -100,13 +109,14 @@ class System:
         roles = ["client"] if row.command == "locks" else ["client", "worker"]
         os.sync()
         if "worker" in roles:
-            call(self.process("worker"), f"work {name} {WORKER_CONCURRENCY}")
+            fleet = f"{WORKER_CONCURRENCY // row.workers} {row.workers} {row.failures} {row.lifetime_ms}"
+            call(self.process("worker"), f"work {name} {fleet}")
         before = self.usage(roles)
         reply = call(self.process("client"), f"{row.command} {name} {row.size} {seconds * 1000:.0f}", seconds)
         after = self.usage(roles)
         count, micros, last = map(int, reply)
         total = count + 1 if "worker" in roles else last
-        if "worker" in roles and (calls := int(call(self.process("worker"), "stop")[0])) != total:
+        if "worker" in roles and (calls := int(call(self.process("worker"), "stop")[0])) != total * (row.failures + 1):
             sys.exit(f"{self.name} called the handler {calls} times for {total} jobs")
         value = last / 1000 if row.is_latency else count * 1e6 / micros
         costs = ", ".join(f"{(after[key] - before[key]) / total:.1f} {key}" for key in before)
@@ -157,7 +167,7 @@ def main() -> None:
     with ExitStack() as stack:
         ours = System(stack, *args.ours, warmup=1)
         bullmq: list[System] = []
-        peers = {"jobs": bullmq, "keys": bullmq, "fan-out": bullmq, "blocked": [], "locks": []}
+        peers = dict.fromkeys(["jobs", "bulk", "storm", "keys", "fan-out"], bullmq) | {"blocked": [], "locks": []}
         if args.bullmq:
             name, port, pid, command = args.bullmq
             for note, flag in ("", ""), (", auto-pipelining", " --pipelining"):

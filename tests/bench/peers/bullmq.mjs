@@ -3,45 +3,68 @@
 import process from "node:process";
 import { performance } from "node:perf_hooks";
 import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
 import { FlowProducer, Queue, QueueEvents, Worker } from "bullmq";
 
 const [host, port] = process.argv.at(-1).split(":");
 const connection = { host, port: Number(port), enableAutoPipelining: process.argv.includes("--pipelining") };
 const micros = (millis) => Math.round(millis * 1000);
 const IN_FLIGHT = 500;
-let worker;
+const BULK_JOBS = 1000;
+const RETRY_DELAY = 200;
+let stopWorkers;
+let workers;
 let calls;
 
-async function work(name, concurrency) {
+async function work(name, concurrency, count, failures, lifetime) {
   calls = 0;
   const handler = async (job) => {
     calls += 1;
+    if (job.attemptsMade < failures) throw new Error("the service is down");
     const results = job.name === "final" ? Object.values(await job.getChildrenValues()) : [];
     return results.reduce((sum, result) => sum + result, job.data + 1);
   };
-  worker = new Worker(name, handler, { connection, concurrency });
-  await worker.waitUntilReady();
+  const start = () => new Worker(name, handler, { connection, concurrency });
+  const stopped = new Promise((resolve) => {
+    stopWorkers = () => resolve(true);
+  });
+  const first = Array.from({ length: count }, start);
+  await Promise.all(first.map((worker) => worker.waitUntilReady()));
+  workers = first.map(async (worker, index) => {
+    for (let time = (lifetime * (index + 1)) / count; ; time = lifetime) {
+      const isStopped = await (lifetime ? Promise.race([stopped, sleep(time, false)]) : stopped);
+      await worker.close();
+      if (isStopped) return;
+      worker = start();
+      await worker.waitUntilReady();
+    }
+  });
   return "ready";
 }
 
 async function stop() {
-  await worker.close();
+  stopWorkers();
+  await Promise.all(workers);
   return calls;
 }
 
 /** Opens a queue, and runs one job on it. */
-async function open(name) {
+async function open(name, isRetried = false) {
   const queue = new Queue(name, { connection });
   const events = new QueueEvents(name, { connection });
   queue.setMaxListeners(0);
   await events.waitUntilReady();
-  const add = (number) => queue.add("job", number, { jobId: `job-${number}` });
+  const retries = isRetried ? { attempts: 3, backoff: { type: "fixed", delay: RETRY_DELAY } } : {};
+  const options = (number) => ({ jobId: `job-${number}`, ...retries });
+  const add = (number) => queue.add("job", number, options(number));
+  const addRange = (first, length) =>
+    queue.addBulk(Array.from({ length }, (_, index) => ({ name: "job", data: first + index, opts: options(first + index) })));
   const expect = async (job, expected) => {
     const result = await job.waitUntilFinished(events);
     if (result !== expected) throw new Error(`${job.id} returned ${result}`);
   };
   await expect(await add(0), 1);
-  return { queue, add, expect, close: () => Promise.all([events.close(), queue.close()]) };
+  return { queue, add, addRange, expect, close: () => Promise.all([events.close(), queue.close()]) };
 }
 
 async function jobs(name, inFlight, millis) {
@@ -65,8 +88,8 @@ async function jobs(name, inFlight, millis) {
 }
 
 /** Runs batches of jobs for some time. A batch gets its first number, and returns its number of jobs. */
-async function repeat(name, millis, batch) {
-  const opened = await open(name);
+async function repeat(name, millis, batch, isRetried = false) {
+  const opened = await open(name, isRetried);
   const start = performance.now();
   let count = 0;
   while (performance.now() - start < millis) count += await batch(opened, count + 1);
@@ -81,6 +104,36 @@ async function forEach(count, action) {
     while (next < count) await action(next++);
   };
   await Promise.all(Array.from({ length: IN_FLIGHT }, caller));
+}
+
+/** Submits batches, each once the last job of the one before the previous has finished. */
+async function bulk(name, size, millis) {
+  const { addRange, expect, close } = await open(name);
+  const start = performance.now();
+  let added = [];
+  let count = 0;
+  while (performance.now() - start < millis) {
+    const last = added.at(-1);
+    added = await addRange(count + 1, size);
+    if (last) await expect(last, count + 1);
+    count += size;
+  }
+  await forEach(size, (index) => expect(added[index], added[index].data + 1));
+  const elapsed = performance.now() - start;
+  await close();
+  return `${count} ${micros(elapsed)} 0`;
+}
+
+function storm(name, count, millis) {
+  const batch = async ({ addRange, expect }, first) => {
+    const added = [];
+    while (added.length < count) {
+      added.push(...(await addRange(first + added.length, Math.min(BULK_JOBS, count - added.length))));
+    }
+    await forEach(count, (index) => expect(added[index], first + index + 1));
+    return count;
+  };
+  return repeat(name, millis, batch, true);
 }
 
 /** Groups are part of BullMQ Pro, so these jobs have no order. */
@@ -109,7 +162,7 @@ async function fanOut(name, shards, millis) {
   return reply;
 }
 
-const commands = { work, stop, jobs, keys, "fan-out": fanOut };
+const commands = { work, stop, jobs, bulk, storm, keys, "fan-out": fanOut };
 for await (const line of createInterface({ input: process.stdin })) {
   const [command, name, ...numbers] = line.split(" ");
   process.stdout.write(`${await commands[command](name, ...numbers.map(Number))}\n`);

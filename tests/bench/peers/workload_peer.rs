@@ -1,24 +1,28 @@
 //! Runs the workloads of `tests/bench/workloads` with zk-recipes. `workloads.py` describes the commands, except `fill QUEUE
-//! JOBS`, which `tests/bench/retained` uses.
+//! JOBS` and `delay QUEUE JOBS`, which `tests/bench/retained` and `tests/bench/backlog` use.
 //!
 //! Usage: `workload_peer HOST:PORT`
 
 use std::collections::{HashMap, VecDeque};
 use std::error::Error;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::sync::oneshot;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 use zk_client::Client;
 use zk_recipes::DistributedLock;
-use zk_recipes::jobs::{Attempt, Failure, JobError, JobOptions, JobQueue, MAX_SHARDS, shard_id};
+use zk_recipes::jobs::{
+    Attempt, Failure, JobError, JobOptions, JobQueue, MAX_ATOMIC_JOBS, MAX_SHARDS, shard_id,
+};
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 const IN_FLIGHT: usize = 500;
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[tokio::main]
 async fn main() -> Result<()> {
@@ -29,8 +33,14 @@ async fn main() -> Result<()> {
     while let Some(line) = lines.next_line().await? {
         let millis = |text: &str| text.parse().map(Duration::from_millis);
         let reply = match line.split(' ').collect::<Vec<_>>()[..] {
-            ["work", name, concurrency] => {
-                worker = Some(Worker::start(&queue(&client, name), concurrency.parse()?));
+            ["work", name, concurrency, count, failures, lifetime] => {
+                let fleet = Fleet {
+                    workers: count.parse()?,
+                    concurrency: concurrency.parse()?,
+                    failures: failures.parse()?,
+                    lifetime: Some(millis(lifetime)?).filter(|time| !time.is_zero()),
+                };
+                worker = Some(Workers::start(&queue(&client, name), fleet));
                 "ready".to_owned()
             }
             ["stop"] => worker.take().ok_or("no worker is running")?.stop().await?.to_string(),
@@ -49,6 +59,15 @@ async fn main() -> Result<()> {
                 let (queue, shards) = (queue(&client, name), shards.parse()?);
                 repeat(&queue, millis(time)?, async |first| run_fan_out(&queue, first, shards).await).await?
             }
+            ["bulk", name, size, time] => {
+                run_bulk(&queue(&client, name), size.parse()?, millis(time)?).await?
+            }
+            ["storm", name, count, time] => {
+                let options = JobOptions::default().backoff(RETRY_DELAY, RETRY_DELAY);
+                let (queue, count) = (queue(&client, name).options(options), count.parse()?);
+                repeat(&queue, millis(time)?, async |first| run_storm(&queue, first, count).await).await?
+            }
+            ["delay", name, count] => delay(&client, name, count.parse()?).await?,
             ["fill", name, count] => fill(&client, name, count.parse()?).await?,
             ["locks", name, contenders, time] => {
                 contend(&address, &format!("/{name}"), contenders.parse()?, millis(time)?).await?
@@ -68,37 +87,60 @@ fn queue(client: &Client, name: &str) -> JobQueue<u64, u64> {
     JobQueue::new(client, &format!("/{name}"))
 }
 
-struct Worker {
-    calls: Arc<AtomicU64>,
-    shutdown: oneshot::Sender<()>,
-    task: JoinHandle<std::result::Result<(), JobError>>,
+#[derive(Clone, Copy)]
+struct Fleet {
+    workers: u32,
+    concurrency: usize,
+    /// How many attempts of each job fail.
+    failures: u32,
+    /// After this time, a worker drains and is replaced. They take turns.
+    lifetime: Option<Duration>,
 }
 
-impl Worker {
-    fn start(queue: &JobQueue<u64, u64>, concurrency: usize) -> Self {
+struct Workers {
+    calls: Arc<AtomicU64>,
+    shutdown: watch::Sender<bool>,
+    tasks: JoinSet<std::result::Result<(), JobError>>,
+}
+
+impl Workers {
+    fn start(queue: &JobQueue<u64, u64>, fleet: Fleet) -> Self {
         let calls = Arc::new(AtomicU64::new(0));
-        let counter = calls.clone();
-        let last_of_key = Mutex::new(HashMap::new());
+        let (counter, last_of_key) = (calls.clone(), Arc::new(Mutex::new(HashMap::new())));
         let handler = move |number: u64, attempt: Attempt| {
             counter.fetch_add(1, SeqCst);
             let last = attempt.key().and_then(|key| last_of_key.lock().ok()?.insert(key.to_owned(), number));
             async move {
                 if last >= Some(number) {
                     return Err(Failure::permanent("ran out of order"));
+                } else if attempt.number() <= fleet.failures {
+                    return Err("the service is down".into());
                 }
                 Ok(number + 1 + attempt.results::<u64>().await?.iter().sum::<u64>())
             }
         };
-        let (shutdown, stopped) = oneshot::channel();
-        let stopped = async { stopped.await.unwrap_or(()) };
-        let task = tokio::spawn(queue.worker("worker").concurrency(concurrency).run_until(stopped, handler));
-        Worker { calls, shutdown, task }
+        let (shutdown, mut tasks) = (watch::Sender::new(false), JoinSet::new());
+        for index in 0..fleet.workers {
+            let (queue, handler, mut stop) = (queue.clone(), handler.clone(), shutdown.subscribe());
+            tasks.spawn(async move {
+                let mut lifetime = fleet.lifetime.map(|time| time * (index + 1) / fleet.workers);
+                while !*stop.borrow() {
+                    let end =
+                        tokio::time::timeout(lifetime.unwrap_or(Duration::MAX), stop.wait_for(|stop| *stop));
+                    let worker = queue.worker(&format!("worker-{index}")).concurrency(fleet.concurrency);
+                    worker.run_until(async { drop(end.await) }, handler.clone()).await?;
+                    lifetime = fleet.lifetime;
+                }
+                Ok(())
+            });
+        }
+        Workers { calls, shutdown, tasks }
     }
 
     /// Returns the number of handler calls.
     async fn stop(self) -> Result<u64> {
-        drop(self.shutdown);
-        self.task.await??;
+        self.shutdown.send_replace(true);
+        self.tasks.join_all().await.into_iter().collect::<std::result::Result<(), _>>()?;
         Ok(self.calls.load(SeqCst))
     }
 }
@@ -139,6 +181,53 @@ async fn run_jobs(queue: JobQueue<u64, u64>, in_flight: usize, time: Duration) -
     latencies.sort_unstable();
     let median = latencies.get(latencies.len() / 2).ok_or("no job ran")?.as_micros();
     Ok(format!("{} {elapsed} {median}", latencies.len()))
+}
+
+async fn submit_range(queue: &JobQueue<u64, u64>, numbers: Range<u64>) -> Result<()> {
+    queue.submit_many(numbers.map(|number| queue.job(&format!("job-{number}"), &number))).await?;
+    Ok(())
+}
+
+async fn expect_range(queue: &JobQueue<u64, u64>, numbers: Range<u64>) -> Result<()> {
+    for_each(numbers, |number| {
+        let queue = queue.clone();
+        async move { expect(&queue, &format!("job-{number}"), number + 1).await }
+    })
+    .await
+}
+
+/// Submits batches, each once the last job of the one before the previous has finished.
+async fn run_bulk(queue: &JobQueue<u64, u64>, size: u64, time: Duration) -> Result<String> {
+    run_job(queue, 0).await?;
+    let (mut jobs, start) = (0, Instant::now());
+    while start.elapsed() < time {
+        submit_range(queue, jobs + 1..jobs + size + 1).await?;
+        expect_range(queue, jobs..jobs + 1).await?;
+        jobs += size;
+    }
+    expect_range(queue, jobs + 1 - size..jobs + 1).await?;
+    Ok(format!("{jobs} {} 0", start.elapsed().as_micros()))
+}
+
+async fn run_storm(queue: &JobQueue<u64, u64>, first: u64, count: u64) -> Result<u64> {
+    for start in (first..first + count).step_by(MAX_ATOMIC_JOBS) {
+        submit_range(queue, start..(first + count).min(start + MAX_ATOMIC_JOBS as u64)).await?;
+    }
+    expect_range(queue, first..first + count).await?;
+    Ok(count)
+}
+
+/// Submits jobs that are due tomorrow. Their IDs are UUIDs, and a job `last` waits behind one for its key.
+async fn delay(client: &Client, name: &str, count: usize) -> Result<String> {
+    let queue = queue(client, name).options(JobOptions::default().delay(Duration::from_secs(86_400)));
+    for first in (0..count).step_by(MAX_ATOMIC_JOBS) {
+        queue
+            .submit_many((first..count).take(MAX_ATOMIC_JOBS).map(|_| queue.job(&client.guid(), &0)))
+            .await?;
+    }
+    queue.job("first", &0).key("key").submit().await?;
+    queue.job("last", &0).key("key").options(JobOptions::default()).submit().await?;
+    Ok("delayed".to_owned())
 }
 
 /// Submits jobs that wait behind a delayed job with their key.
@@ -183,7 +272,7 @@ async fn repeat(
 }
 
 /// Calls `action` for each number, with [`IN_FLIGHT`] calls at a time.
-async fn for_each<F>(numbers: std::ops::Range<u64>, action: impl Fn(u64) -> F) -> Result<()>
+async fn for_each<F>(numbers: Range<u64>, action: impl Fn(u64) -> F) -> Result<()>
 where
     F: Future<Output = Result<()>> + Send + 'static,
 {
@@ -208,11 +297,7 @@ async fn run_keys(queue: &JobQueue<u64, u64>, first: u64, keys: u64) -> Result<u
         .await?;
     }
     queue.resume().await?;
-    for_each(first..first + 2 * keys, |number| {
-        let queue = queue.clone();
-        async move { expect(&queue, &format!("job-{number}"), number + 1).await }
-    })
-    .await?;
+    expect_range(queue, first..first + 2 * keys).await?;
     Ok(2 * keys)
 }
 
