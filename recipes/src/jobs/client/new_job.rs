@@ -55,7 +55,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// alone that exists already.
     ///
     /// Up to [`MAX_ATOMIC_JOBS`](crate::jobs::MAX_ATOMIC_JOBS) jobs and 1,040,000 bytes are submitted all or not at all. Each job
-    /// counts with its payload, context and rules, and about 700 bytes. A longer list is submitted in parts of that size, one after the
+    /// counts with its payload, context and rules, and about 750 bytes. A longer list is submitted in parts of that size, one after the
     /// other. If the call fails or is dropped, the earlier parts remain, and repeating it submits the rest, as well as any job that
     /// has been deleted meanwhile. A full server deletes jobs early, so resume where [`JobError::PartlySubmitted`] says.
     ///

@@ -15,8 +15,10 @@ use crate::jobs::format::record::Job;
 /// A call, and where its result goes. Dropping the sender makes the caller go on alone.
 pub(crate) type Call<T, R> = (T, oneshot::Sender<R>);
 
+type Calls<T, R> = Arc<Mutex<Vec<Call<T, R>>>>;
+
 pub(crate) struct Combiner<T, R> {
-    calls: Arc<Mutex<Vec<Call<T, R>>>>,
+    calls: Calls<T, R>,
     in_progress: AtomicUsize,
 }
 
@@ -27,7 +29,7 @@ impl<T, R> Default for Combiner<T, R> {
 }
 
 /// The calls that a task is going to take. If that task is dropped first, they go on alone.
-struct Collection<T, R>(Option<Arc<Mutex<Vec<Call<T, R>>>>>);
+struct Collection<T, R>(Option<Calls<T, R>>);
 
 impl<T, R> Collection<T, R> {
     fn take(&mut self) -> Vec<Call<T, R>> {

@@ -73,7 +73,7 @@ async fn a_long_list_is_submitted_in_order_and_can_be_repeated() {
     let (zk, root) = (connect().await, fresh_path("jobs"));
     let queue = JobQueue::raw(&zk, &root);
     let ids: Vec<_> = (0..MAX_ATOMIC_JOBS + 3).map(|_| zk.guid()).collect();
-    let payload = |index| Bytes::from(vec![0; if index < MAX_ATOMIC_JOBS { 300 } else { 600_000 }]);
+    let payload = |index| Bytes::from(vec![0; if index < MAX_ATOMIC_JOBS { 200 } else { 600_000 }]);
     let jobs = || ids.iter().enumerate().map(|(index, id)| queue.job(id, &payload(index)));
     let last = ids.last().unwrap();
     queue.submit(last, &Bytes::new()).await.unwrap();
