@@ -39,6 +39,9 @@ struct Args {
     /// Damage files and running trees in ways that only the tree digest reveals
     #[arg(long, conflicts_with_all = ["lost_volumes", "elections"])]
     silent_damage: bool,
+    /// Make servers short of memory and disk space
+    #[arg(long, conflicts_with_all = ["lost_volumes", "elections", "silent_damage"])]
+    shortages: bool,
 }
 
 fn main() -> ExitCode {
@@ -50,6 +53,7 @@ fn main() -> ExitCode {
         lost_volumes,
         elections,
         silent_damage,
+        shortages,
     } = Args::parse();
     let tracing = if seeds.trace { Tracing::On } else { Tracing::Off };
     if tracing == Tracing::Off {
@@ -63,6 +67,8 @@ fn main() -> ExitCode {
         (Params::with_contested_elections, " --elections")
     } else if silent_damage {
         (Params::with_silent_damage, " --silent-damage")
+    } else if shortages {
+        (Params::with_shortages, " --shortages")
     } else {
         (Params::from_seed, "")
     };

@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use fastrand::Rng;
 use zk_proto::{
-    ErrorCode, OpCode, Reader, ReplyHeader, Request, Response, SessionId, SetWatches, WatcherEvent, Zxid, xid,
+    ErrorCode, MultiResult, OpCode, Reader, ReplyHeader, Request, Response, SessionId, SetWatches,
+    WatcherEvent, Zxid, xid,
 };
 
 use super::client_port::{ToClient, ToServer, is_write};
@@ -498,8 +499,13 @@ impl Simulation {
             .check_reply(request_id, (principal, watches), &request, header.zxid, &reply)
             .map_err(violation)?;
         watches.on_reply(oracle, header.zxid, &request, header.err).map_err(violation)?;
+        let refusal = MultiResult::Error(ErrorCode::SYSTEM_ERROR);
+        let is_refused = header.err == ErrorCode::SYSTEM_ERROR
+            || matches!(&reply, Ok(Response::Multi(results)) if results.contains(&refusal));
         let response = reply.ok();
         match (pending.operation, response) {
+            // The oracle has checked that this is a refusal, which changes nothing.
+            (Operation::Setup | Operation::OwnSet { .. } | Operation::Multi { .. }, _) if is_refused => {}
             (Operation::Setup, _) => client.setup_done = true,
             (Operation::Set { register, value }, Some(Response::Stat(stat))) => {
                 if stat.mzxid != committed_at.0 {

@@ -32,6 +32,9 @@ pub(super) enum DiskItem {
 /// The duration of an operation without a sync.
 const UNSYNCED_OPERATION: Micros = 10;
 
+/// The log thread repeats a write to a full disk at this interval.
+const FULL_DISK_RETRY: Micros = 50 * MS;
+
 /// What a disk is working on.
 pub(super) enum DiskTurn {
     /// The front of the queue, with the appends queued up to `cutoff`. It is executed after `syncs`, which is 0 or 1.
@@ -164,6 +167,14 @@ impl Simulation {
             self.schedule_disk_event(node, stall);
             return Ok(());
         }
+        let writes = !matches!(
+            process.queue.front(),
+            Some(DiskItem::Op(DiskOp::Barrier(_) | DiskOp::ReadChain { .. }))
+        );
+        if machine.disk_full && writes && matches!(process.turn, Some(DiskTurn::Starting { .. })) {
+            self.schedule_disk_event(node, FULL_DISK_RETRY);
+            return Ok(());
+        }
         trace::set_node(node + 1);
         // The disk stays busy while the server handles the result.
         match process.turn.replace(DiskTurn::Starting { cutoff: self.now, syncs: 0 }) {
@@ -183,14 +194,11 @@ impl Simulation {
         let machine = &mut self.nodes[node];
         let crash = machine.crash_in_operation.take();
         let error = std::mem::take(&mut machine.disk_error);
-        let full = machine.disk_full;
         if crash.is_some() {
             machine.disk.inject(machine.disk.operations() + self.rng.u64(0..10), Fault::PowerLoss);
         } else if error {
             let at = machine.disk.operations() + self.rng.u64(0..4);
             machine.disk.inject(at, Fault::Fail(std::io::ErrorKind::Other));
-        } else if full {
-            machine.disk.inject(0, Fault::Full);
         }
         let machine = &mut self.nodes[node];
         let Some(process) = &mut machine.process else { return Ok(()) };
@@ -208,7 +216,7 @@ impl Simulation {
                 Ok(())
             }
             (Ok(_), None) if off => Err(Violation("the disk lost power, but no crash was injected".into())),
-            (Err(reason), None) if error || full || self.nodes[node].explains_failure(&reason) => {
+            (Err(reason), None) if error || self.nodes[node].explains_failure(&reason) => {
                 self.trace.log(|| format!("disk error: {reason}"));
                 let crash = if self.rng.bool() { Crash::PowerLoss } else { Crash::Kill };
                 self.crash_and_restart_soon(node, crash);
@@ -225,8 +233,8 @@ impl Simulation {
 
     /// Reports the result of an operation to the server once `syncs` more syncs have passed, and starts the next.
     fn complete_after(&mut self, node: NodeId, done: Completion, syncs: u64) -> Result<(), Violation> {
+        self.nodes[node].disk_operations += 1;
         let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
-        process.member.count_disk_operation();
         if let Some(syncs) = syncs.checked_sub(1) {
             process.turn = Some(DiskTurn::Finishing { done, syncs });
             let delay = self.draw_sync_time(node, 0);
@@ -242,6 +250,9 @@ impl Simulation {
         if matches!(done, Completion::Operation(DiskDone::Synced { .. })) {
             self.counts.repaired_histories += u64::from(std::mem::take(&mut self.nodes[node].damaged));
             self.nodes[node].lacks_transactions &= !is_installed;
+            if is_installed {
+                self.nodes[node].free_history();
+            }
             self.check_nothing_is_set_aside(node)?;
         }
         let is_tree_replaced = matches!(done, Completion::Operation(DiskDone::Rebuilt(..)));
@@ -308,8 +319,8 @@ impl Simulation {
         let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
         let Some(mut job) = process.snapshot.take() else { return Ok(()) };
         match job.write_chunk(&process.shared) {
-            // The tree was replaced, so abandon the snapshot. Any other error would be a disk error, and none
-            // is injected here.
+            // The tree was replaced, so abandon the snapshot. The same happens if the disk is full, or
+            // if the old values have outgrown their buffer.
             Err(_) => {}
             Ok(true) => {
                 process.snapshot = Some(job);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use zk_proto::Zxid;
 use zk_server::config::HostPort;
 use zk_server::member::{Dial, DiskOp, Input, Member, MemberShell, Serving};
-use zk_server::replica::messages::{IoThread, Now, OutboundBatch, Shell};
+use zk_server::replica::messages::{IoThread, Now, OutboundBatch, Room, Shell};
 use zk_server::tree::SnapshotPin;
 use zk_server::zab::PeerConn;
 
@@ -30,6 +30,7 @@ enum Effect {
     Serve(Serving),
     Hold,
     Roll,
+    LimitWrites(u64),
     Snapshot(Arc<SnapshotPin>),
     OutboundBatch(OutboundBatch),
 }
@@ -40,6 +41,7 @@ struct EffectCollector {
     effects: Vec<Effect>,
     /// Bytes in flight to each peer.
     backlog: Vec<(PeerConn, usize)>,
+    room: Room,
 }
 
 impl Shell for EffectCollector {
@@ -49,6 +51,14 @@ impl Shell for EffectCollector {
 
     fn deliver(&mut self, _: IoThread, outbound: &mut OutboundBatch) {
         self.effects.push(Effect::OutboundBatch(std::mem::take(outbound)));
+    }
+
+    fn room(&self) -> Room {
+        self.room
+    }
+
+    fn limit_writes(&mut self, bytes_per_second: u64) {
+        self.effects.push(Effect::LimitWrites(bytes_per_second));
     }
 
     fn roll_log(&mut self) {
@@ -130,12 +140,20 @@ impl Simulation {
         node: NodeId,
         work: impl FnOnce(&mut Member, Now, &mut dyn MemberShell),
     ) -> Result<(), Violation> {
-        let now = self.nodes[node].clock(self.now);
+        let machine = &self.nodes[node];
+        let (now, room) = (machine.clock(self.now), machine.room(self.params.slack_bytes));
+        let must_not_log = machine.is_learner_without_log_space();
         let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
         trace::set_node(node + 1);
         let mut collector =
-            EffectCollector { backlog: std::mem::take(&mut self.backlog), effects: Vec::new() };
+            EffectCollector { backlog: std::mem::take(&mut self.backlog), effects: Vec::new(), room };
         work(&mut process.member, now, &mut collector);
+        if must_not_log && collector.effects.iter().any(|effect| matches!(effect, Effect::Append { .. })) {
+            return Err(Violation(format!(
+                "node {} logs a leader's transaction without room for it",
+                node + 1
+            )));
+        }
         let resumes = collector.effects.iter().any(|effect| matches!(effect, Effect::Serve(Serving::Yes)));
         for effect in collector.effects {
             if let (Effect::OutboundBatch(outbound), Some(process)) = (&effect, &self.nodes[node].process)
@@ -153,6 +171,7 @@ impl Simulation {
         match effect {
             Effect::Append { records, first, last } => {
                 self.nodes[node].model.append(&records)?;
+                self.nodes[node].take_log_space(records.len());
                 self.enqueue(node, DiskItem::Append { records, first, last, queued_at: self.now });
             }
             Effect::Disk(op) => {
@@ -210,6 +229,10 @@ impl Simulation {
                 }
             }
             Effect::Hold => self.hold_clients(node),
+            Effect::LimitWrites(rate) => {
+                self.trace.log(|| format!("limits writes to {rate} bytes a second"));
+                self.nodes[node].process.iter_mut().for_each(|process| process.write_rate = rate);
+            }
             Effect::Roll => self.enqueue(node, DiskItem::Roll),
             Effect::Snapshot(pin) => self.begin_snapshot(node, pin),
             Effect::OutboundBatch(outbound) => self.outbound(node, outbound)?,

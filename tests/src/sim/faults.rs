@@ -11,6 +11,7 @@ use zk_server::zab::ServerId;
 use zk_server::zab::leader::HandoverRefusal;
 
 use super::node::Crash;
+use super::shortages::Shortage;
 use super::{Event, MS, Micros, NodeId, SECOND, Simulation, Violation};
 
 /// Slowdown of a stalled disk. It is large enough that timeouts expire before an operation completes.
@@ -21,7 +22,7 @@ const STALLED_DISK_FACTOR: u64 = 10_000;
 pub(super) enum ActiveFault {
     Partition(Vec<(NodeId, NodeId, PeerPort)>),
     SlowDisk(NodeId),
-    FullDisk(NodeId),
+    Shortage(NodeId),
     SlowNetwork,
     Mute(NodeId),
 }
@@ -52,6 +53,7 @@ enum Kind {
     StallClient,
     LostVolume,
     SilentDamage,
+    Shortage,
 }
 
 impl Simulation {
@@ -81,6 +83,7 @@ impl Simulation {
             (f.stall_client, Kind::StallClient),
             (f.lost_volume, Kind::LostVolume),
             (f.silent_damage, Kind::SilentDamage),
+            (f.shortage, Kind::Shortage),
         ];
         let mut at = self.rng.f64() * f.total();
         for (rate, kind) in rates {
@@ -125,9 +128,8 @@ impl Simulation {
             }
             Kind::DiskError => self.nodes[node].disk_error = true,
             Kind::DiskFull => {
-                self.trace.log(|| format!("the disk of node {} is full", node + 1));
-                self.nodes[node].disk_full = true;
-                self.schedule_fault_end(ActiveFault::FullDisk(node));
+                self.begin_shortage(node, Shortage::FullDisk);
+                self.schedule_fault_end(ActiveFault::Shortage(node));
             }
             Kind::BitRot => self.corrupt_random_file(node),
             Kind::Accident => self.random_accident(node),
@@ -172,6 +174,7 @@ impl Simulation {
             Kind::StallClient => self.stall_client(),
             Kind::LostVolume => self.lose_volume_if_tolerable(node),
             Kind::SilentDamage => self.damage_silently(node),
+            Kind::Shortage => self.inject_shortage(node),
         }
         Ok(())
     }
@@ -219,7 +222,7 @@ impl Simulation {
         Ok(refusal)
     }
 
-    fn schedule_fault_end(&mut self, fault: ActiveFault) {
+    pub(super) fn schedule_fault_end(&mut self, fault: ActiveFault) {
         let after = self.rng.u64(100..10_000) * MS;
         self.schedule(after, Event::EndFault(fault));
     }
@@ -300,10 +303,7 @@ impl Simulation {
                 }
             }
             ActiveFault::SlowDisk(node) => self.nodes[node].disk_factor = 1,
-            ActiveFault::FullDisk(node) => {
-                self.nodes[node].disk_full = false;
-                self.nodes[node].disk.free_space();
-            }
+            ActiveFault::Shortage(node) => self.end_shortage(node),
             ActiveFault::SlowNetwork => self.net.slow_factor = 1,
             ActiveFault::Mute(node) => {
                 self.net.mute = None;

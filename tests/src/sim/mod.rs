@@ -30,6 +30,7 @@
 //! | `faults` | injects faults and ends them |
 //! | `uneven_faults` | the faults of a run that checks progress |
 //! | `contested_elections` | the faults of a run with many elections whose votes arrive late |
+//! | `shortages` | shortages of memory and disk space, and what the servers must do about them |
 //! | `corruption` | bit flips and lost sectors |
 //! | `file_accidents` | deleted, truncated or replaced files |
 //! | `silent_damage` | damage that only the tree digest reveals, and the reference tree that checks for it |
@@ -71,6 +72,7 @@ mod read_only_client;
 mod reply_order;
 pub mod script;
 mod server_options;
+mod shortages;
 mod silent_damage;
 mod state_checker;
 mod storage_model;
@@ -171,6 +173,8 @@ pub struct Counts {
     pub silent_damages: u64,
     /// Disks that were replaced by empty ones.
     pub lost_volumes: u64,
+    /// Writes that were refused for lack of memory or disk space.
+    pub refusals: u64,
     /// Replies from servers in read-only mode.
     pub read_only_replies: u64,
     /// Committed reconfigurations.
@@ -475,6 +479,8 @@ impl Simulation {
             self.run_uneven_faults()?;
         } else if self.params.contests_elections {
             self.run_contested_elections()?;
+        } else if self.params.has_shortage_episodes {
+            self.run_shortage_episodes()?;
         } else {
             self.run_until(self.params.duration_us)?;
         }
@@ -492,6 +498,9 @@ impl Simulation {
         if !self.inconclusive {
             if self.counts.writes == before {
                 self.restart_needed_empty_member();
+            }
+            if self.counts.writes > before {
+                self.checker.oracle.iter_mut().for_each(|oracle| oracle.allow_refusals(false));
             }
             self.run_until(heal_start + self.params.healing_us)?;
         }
@@ -513,6 +522,7 @@ impl Simulation {
             self.run_until(self.now + SECOND)?;
             let converged = self
                 .check_converged()
+                .and_then(|()| self.check_none_is_slowed_down())
                 .and_then(|()| self.check_all_are_members())
                 .and_then(|()| self.check_expired_znodes_deleted());
             match converged.and_then(|()| self.net.check_all_replied()) {
@@ -535,6 +545,7 @@ impl Simulation {
 
     fn report(&mut self, violation: Option<String>) -> Report {
         self.counts.committed = self.checker.committed() as u64;
+        self.counts.refusals = self.refusals();
         self.counts.epochs = self.checker.epochs() as u64;
         self.counts.configs = self.checker.configs() as u64;
         self.counts.reaped_znodes = self.checker.oracle.as_ref().map_or(0, Oracle::reaped_znodes);

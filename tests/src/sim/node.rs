@@ -25,6 +25,7 @@ use super::corruption::CURRENT as CURRENT_EPOCH_FILE;
 use super::disk::{DiskItem, DiskTurn, SnapshotJob};
 use super::file_accidents::AffectedFile;
 use super::membership::EnsembleConfig;
+use super::shortages::Shortage;
 use super::storage_model::StorageModel;
 use super::sync_counter::SyncCounter;
 use super::{Event, MS, Micros, NodeId, Simulation, Violation, trace};
@@ -55,6 +56,9 @@ pub(super) struct Node {
     pub disk_error: bool,
     /// The disk is full.
     pub disk_full: bool,
+    pub shortage: Option<Shortage>,
+    /// Counts the completed disk operations.
+    pub disk_operations: u64,
     /// Corrupted files that the server has not yet detected.
     pub corrupt_files: Vec<DamagedFile>,
     /// The file that an accident has deleted, truncated or replaced.
@@ -113,6 +117,10 @@ pub(super) struct Process {
     pub snapshot: Option<SnapshotJob>,
     pub purger: Purger,
     pub serving: Serving,
+    /// The bytes per second to which the server has limited its writers.
+    pub write_rate: u64,
+    /// Counts the leaders' snapshots that did not fit in memory.
+    pub refused_snapshots: u64,
     /// The last epoch in which the state checker saw this process as leader.
     pub led_epoch: Option<Epoch>,
     /// The quorum port is open.
@@ -137,6 +145,8 @@ impl Node {
             crash_in_operation: None,
             disk_error: false,
             disk_full: false,
+            shortage: None,
+            disk_operations: 0,
             corrupt_files: Vec::new(),
             accident: None,
             older_disk: SimDisk::new(),
@@ -349,6 +359,8 @@ impl Simulation {
             syncs,
             snapshot: None,
             serving: Serving::No,
+            write_rate: u64::MAX,
+            refused_snapshots: 0,
             led_epoch: None,
             listening: false,
             listening_to_observers: false,

@@ -4,6 +4,7 @@
 //! faults. Tests that target one feature start from [`Params::fault_free`] and override fields.
 
 use fastrand::Rng;
+use zk_server::replica::messages::Room;
 
 use super::{Hardware, MS, Micros, Quirk, SECOND};
 
@@ -56,6 +57,8 @@ pub struct Faults {
     pub lost_volume: f64,
     /// A file or a running tree changes in a way that only the tree digest reveals.
     pub silent_damage: f64,
+    /// Servers are temporarily short of memory or disk space.
+    pub shortage: f64,
 }
 
 impl Faults {
@@ -92,6 +95,7 @@ impl Faults {
             + self.stall_client
             + self.lost_volume
             + self.silent_damage
+            + self.shortage
     }
 
     fn random(rng: &mut Rng) -> Faults {
@@ -126,6 +130,7 @@ impl Faults {
             stall_client: 0.0,
             lost_volume: 0.0,
             silent_damage: 0.0,
+            shortage: 0.0,
         }
     }
 }
@@ -172,6 +177,10 @@ pub struct Params {
     pub checks_progress: bool,
     /// Whether the run has one contested election after another, in place of `faults`.
     pub contests_elections: bool,
+    /// Whether it has one shortage after another, in place of `faults`.
+    pub has_shortage_episodes: bool,
+    /// What a tree may grow by during a shortage. The workload never uses up the server's own value.
+    pub slack_bytes: u64,
     /// The interval of the servers' timer. Production uses 20 ms; a longer one makes a run cheaper.
     pub timer_us: Micros,
     /// When an attempt to reach an unresponsive server fails. Production waits for `cnxTimeout`, by default 5 s.
@@ -257,6 +266,8 @@ impl Params {
             hardware: None,
             checks_progress: false,
             contests_elections: false,
+            has_shortage_episodes: false,
+            slack_bytes: Room::default().slack_bytes,
             timer_us: 50 * MS,
             connect_timeout_us: SECOND,
             commit_log_count: 500,
@@ -378,6 +389,38 @@ impl Params {
             duration_us: params.duration_us.min(100 * SECOND),
             has_reference_tree: true,
             preset: vec![(super::silent_damage::CANARY.into(), 0)],
+            max_tree_bytes: rng.bool().then_some(2048),
+            ..params
+        }
+    }
+
+    /// A run with shortages of memory and disk space: among the faults of [`Params::from_seed`], or one after another.
+    pub fn with_shortages(seed: u64) -> Params {
+        let rng = &mut Rng::with_seed(seed);
+        let mut params = loop {
+            match Params::from_seed(rng.u64(..)) {
+                params if !params.checks_progress => break params,
+                _ => {}
+            }
+        };
+        params.faults.shortage = [4.0, 12.0, 30.0][rng.usize(0..3)];
+        if rng.u8(0..3) == 0 {
+            params = Params {
+                voters: params.voters.max(3),
+                observers: params.observers,
+                has_shortage_episodes: true,
+                commit_log_count: params.commit_log_count,
+                snap_count: params.snap_count,
+                observer_masters: params.observer_masters,
+                local_sessions: params.local_sessions,
+                leader_timeout_ms: params.leader_timeout_ms,
+                ..Params::fault_free(seed)
+            };
+        }
+        Params {
+            seed,
+            duration_us: params.duration_us.min(100 * SECOND),
+            slack_bytes: [512, 2 << 10, 2 << 10, 64 << 10][rng.usize(0..4)],
             max_tree_bytes: rng.bool().then_some(2048),
             ..params
         }

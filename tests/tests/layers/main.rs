@@ -80,6 +80,32 @@ fn the_engine_is_deterministic() {
     }
 }
 
+/// The engine gets its room as one value per step. Other threads share only what they serve reads and snapshots from.
+#[test]
+fn the_engine_shares_no_other_mutable_state() {
+    let server = Crate::read("zk-server/src/lib.rs");
+    let locks =
+        ["parking_lot", "sync::Mutex", "sync::RwLock", "sync::atomic", "sync::mpsc", "OnceLock", "LazyLock"];
+    let owners = [
+        // The tree and the watches, and their locks.
+        "engine::replica::shared",
+        "engine::replica::read",
+        "engine::replica::hold",
+        "engine::replica::ensemble",
+        // What readers cache in the tree, and the pins of snapshots.
+        "engine::tree::child_lists",
+        "engine::tree::verification",
+        "engine::tree::snapshot",
+        "engine::replica::snapshot_due",
+        // It only records.
+        "engine::member::metrics",
+    ];
+    let mut uses = server.uses_of("engine", &locks);
+    uses.retain(|line| !owners.iter().any(|owner| line.starts_with(&format!("{owner} uses"))));
+    assert_none(uses);
+    assert_none(server.uses_of("engine", &["model::budget"]));
+}
+
 #[test]
 fn a_cycle_is_found_however_it_is_written() {
     let cycles = |b: &str| {

@@ -19,6 +19,7 @@ mod promotion;
 mod resume;
 mod rival_leaders;
 mod scenarios;
+mod shortages;
 mod silent_damage;
 mod uneven;
 

@@ -30,22 +30,9 @@ pub(crate) fn write_snapshot(
     pin: &SnapshotPin,
     cancelled: &dyn Fn() -> bool,
 ) -> Result<Written, SnapshotError> {
-    write_snapshot_if(shared, dirs, options, digest, pin, cancelled, &|| true)
-}
-
-/// Like [`write_snapshot`], but the verified file is kept only if `commit` returns true.
-pub(crate) fn write_snapshot_if(
-    shared: &Shared,
-    dirs: &DataDirs,
-    options: &SnapshotOptions,
-    digest: bool,
-    pin: &SnapshotPin,
-    cancelled: &dyn Fn() -> bool,
-    commit: &dyn Fn() -> bool,
-) -> Result<Written, SnapshotError> {
     let sessions = pin.sessions.iter().copied();
     let acls = pin.acls.iter().map(|(id, acl)| (*id, &acl[..]));
-    let (fs, bytes) = (dirs.fs().clone(), dirs.unfinished_bytes.clone());
+    let (fs, bytes) = (dirs.fs().clone(), dirs.snapshot_progress.clone());
     let writer = SnapshotWriter::create_measured(fs, dirs.data(), pin.zxid, options, bytes, sessions, acls)?;
     let Some(mut writer) = writer else {
         return Ok(Written::AlreadyExists);
@@ -56,8 +43,7 @@ pub(crate) fn write_snapshot_if(
     match writer.end_unless(pin.zxid, digest.then_some(pin.digest as i64), cancelled) {
         Err(SnapshotError::Refused { .. }) if cancelled() => Ok(Written::Cancelled),
         Err(error) => Err(error),
-        Ok(()) if commit() => writer.publish().map(|_| Written::New),
-        Ok(()) => Ok(Written::Cancelled),
+        Ok(()) => writer.publish().map(|_| Written::New),
     }
 }
 
@@ -171,11 +157,15 @@ mod tests {
         assert_eq!(files().count(), 0);
     }
 
-    /// Writes a snapshot of an empty tree.
-    fn write_if(dirs: &DataDirs, commit: &dyn Fn() -> bool) -> Written {
+    /// Writes a snapshot of an empty tree. Once that has some bytes, `is_kept` decides whether it goes on.
+    fn write_if(dirs: &DataDirs, is_kept: &dyn Fn() -> bool) -> Written {
         let mut tree = Tree::new(1);
-        let (pin, shared) = (tree.pin(), Shared::new(tree));
-        write_snapshot_if(&shared, dirs, &SnapshotOptions::default(), true, &pin, &|| false, commit).unwrap()
+        let (pin, shared, decision) = (tree.pin(), Shared::new(tree), std::cell::OnceCell::new());
+        let cancelled = || dirs.snapshot_progress.get() > 0 && !decision.get_or_init(is_kept);
+        let written =
+            write_snapshot(&shared, dirs, &SnapshotOptions::default(), true, &pin, &cancelled).unwrap();
+        assert!(decision.get().is_some());
+        written
     }
 
     #[cfg(all(target_os = "linux", not(feature = "portable")))]
@@ -190,11 +180,10 @@ mod tests {
         for (is_kept, expected) in [(false, &[][..]), (true, &["snapshot.0"])] {
             write_if(&dirs, &|| {
                 assert_eq!(names(), [""; 0]);
-                assert!(dirs.unfinished_bytes.get() > 0);
                 is_kept
             });
             assert_eq!(names(), expected);
-            assert_eq!(dirs.unfinished_bytes.get(), 0);
+            assert_eq!(dirs.snapshot_progress.get() > 0, is_kept);
         }
         let handle = open_files.remove(&dirs.data().join("snapshot.0")).unwrap();
         assert!(handle.is_some(), "a purge could not shrink it in steps");

@@ -14,5 +14,6 @@ pub mod mutation;
 pub mod properties;
 pub(crate) mod reads;
 pub(crate) mod relocation;
+pub(crate) mod room;
 pub(crate) mod sanitized;
 pub(crate) mod zxid_digest;

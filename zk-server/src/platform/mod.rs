@@ -78,10 +78,6 @@ impl OpenFiles {
 
     pub(crate) fn update(&mut self) {}
 
-    pub(crate) fn open_elsewhere(&mut self) -> Vec<std::path::PathBuf> {
-        match *self {}
-    }
-
     pub(crate) fn remove(&mut self, _: &std::path::Path) -> std::io::Result<Option<std::fs::File>> {
         match *self {}
     }

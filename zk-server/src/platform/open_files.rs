@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
@@ -13,41 +13,18 @@ use std::path::{Path, PathBuf};
 use rustix::fs::OFlags;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
-/// The open handles of one file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Handles {
-    Exactly(u32),
-    /// The file is older than the count, or events were lost.
-    AtLeast(u32),
-}
-
-impl Handles {
-    fn least(self) -> u32 {
-        let (Handles::Exactly(count) | Handles::AtLeast(count)) = self;
-        count
-    }
-
-    /// Returns `None` if the count would be negative, which proves it wrong.
-    fn add(self, change: i32) -> Option<Self> {
-        match self {
-            Handles::Exactly(count) => count.checked_add_signed(change).map(Handles::Exactly),
-            Handles::AtLeast(count) => count.checked_add_signed(change).map(Handles::AtLeast),
-        }
-    }
-}
-
 /// Counts the open handles of the files in some directories, whichever process holds them.
 #[derive(Debug)]
 pub(crate) struct OpenFiles {
     inotify: OwnedFd,
     dirs: HashMap<i32, PathBuf>,
     /// A file that is missing here has an unknown count.
-    handles: HashMap<PathBuf, Handles>,
+    handles: HashMap<PathBuf, u32>,
     /// A second watch on each file. The kernel merges identical events that are adjacent in the queue, and this one's keep
     /// them apart.
     separators: HashMap<PathBuf, i32>,
     /// The cookie and count of a file that is being renamed.
-    renaming: Option<(u32, Handles)>,
+    renaming: Option<(u32, u32)>,
     /// The file that was deleted last, if it had exactly one handle then.
     deleted_with_one_handle: Option<PathBuf>,
 }
@@ -87,22 +64,22 @@ impl OpenFiles {
             let path = dir.join(OsStr::from_bytes(name.to_bytes()));
             let before = self.handles.remove(&path);
             let after = if kind.contains(ReadFlags::CREATE) {
-                Some(Handles::Exactly(0))
+                Some(0)
             } else if kind.contains(ReadFlags::OPEN) {
-                before.unwrap_or(Handles::AtLeast(0)).add(1)
+                before.map(|count| count + 1)
             } else if kind.intersects(ReadFlags::CLOSE_WRITE | ReadFlags::CLOSE_NOWRITE) {
-                before.and_then(|count| count.add(-1))
+                before.and_then(|count| count.checked_sub(1))
             } else if kind.contains(ReadFlags::MOVED_FROM) {
                 self.renaming = before.map(|count| (event.cookie(), count));
                 None
             } else if kind.contains(ReadFlags::MOVED_TO) {
                 self.renaming.take().filter(|(cookie, _)| *cookie == event.cookie()).map(|(_, count)| count)
             } else if kind.contains(ReadFlags::DELETE) {
-                self.deleted_with_one_handle = (before == Some(Handles::Exactly(1))).then(|| path.clone());
+                self.deleted_with_one_handle = (before == Some(1)).then(|| path.clone());
                 None
             } else {
                 // A read without a known handle proves the count wrong.
-                before.filter(|count| count.least() > 0).or(Some(Handles::AtLeast(1)))
+                before.filter(|count| *count > 0)
             };
             if kind.intersects(ReadFlags::DELETE | ReadFlags::MOVED_FROM | ReadFlags::MOVED_TO) {
                 // This fails if the kernel has removed it already.
@@ -118,34 +95,12 @@ impl OpenFiles {
         }
     }
 
-    /// The files that have more handles than this process holds.
-    pub(crate) fn open_elsewhere(&mut self) -> Vec<PathBuf> {
-        self.open_beyond(own_files)
-    }
-
-    fn open_beyond(&mut self, own_files: impl FnOnce() -> Vec<FileId>) -> Vec<PathBuf> {
-        self.update();
-        let (before, own) = (self.handles.clone(), own_files());
-        // Other threads may have opened or closed a file meanwhile.
-        self.update();
-        let is_open_elsewhere = |path: &Path, before: Handles| {
-            let handles = self.handles.get(path).map_or(0, |after| after.least().min(before.least()));
-            identify(path)
-                .is_some_and(|file| own.iter().filter(|own| **own == file).count() < handles as usize)
-        };
-        before
-            .into_iter()
-            .filter(|(path, handles)| is_open_elsewhere(path, *handles))
-            .map(|(path, _)| path)
-            .collect()
-    }
-
     /// Removes a file. Returns a writable handle if that is known to be the only way left to its content.
     pub(crate) fn remove(&mut self, path: &Path) -> io::Result<Option<File>> {
         self.update();
         let open =
             || File::options().write(true).custom_flags(OFlags::NOFOLLOW.bits() as i32).open(path).ok();
-        let file = (self.handles.get(path) == Some(&Handles::Exactly(0))).then(open).flatten();
+        let file = (self.handles.get(path) == Some(&0)).then(open).flatten();
         std::fs::remove_file(path)?;
         self.update();
         let is_only_handle = self.deleted_with_one_handle.take().is_some_and(|deleted| deleted == path);
@@ -153,65 +108,9 @@ impl OpenFiles {
     }
 }
 
-/// A device and an inode.
-type FileId = (u64, u64);
-
-fn identify(path: &Path) -> Option<FileId> {
-    path.metadata().ok().filter(Metadata::is_file).map(|file| (file.dev(), file.ino()))
-}
-
-/// The file of each handle that this process holds.
-fn own_files() -> Vec<FileId> {
-    let descriptors = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    descriptors.filter_map(|descriptor| identify(&descriptor.path())).collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use std::io::Read;
-    use std::process::Command;
-
     use super::*;
-
-    #[test]
-    fn the_handles_of_other_processes_are_told_from_those_of_this_one() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = |name: &str| dir.path().join(name);
-        let hold = |file: File| Command::new("sleep").arg("600").stdin(file).spawn().unwrap();
-        ["older", "opened earlier"].iter().for_each(|name| std::fs::write(path(name), b"data").unwrap());
-        let mut earlier = File::open(path("opened earlier")).unwrap();
-        let mut files = OpenFiles::watch([dir.path()].into_iter()).unwrap();
-        let _own = ["shared", "own"].map(|name| File::create(path(name)).unwrap());
-        earlier.read_exact(&mut [0]).unwrap();
-        let held = [earlier, File::open(path("older")).unwrap(), File::open(path("shared")).unwrap()];
-        let holders = held.map(hold);
-        let mut found = files.open_elsewhere();
-        for mut holder in holders {
-            holder.kill().unwrap();
-            holder.wait().unwrap();
-        }
-        found.sort();
-        assert_eq!(found, ["older", "opened earlier", "shared"].map(path));
-        // A process that another test is starting may have inherited the handles for a moment.
-        zk_test_support::wait_until("all are closed", || files.open_elsewhere().is_empty());
-    }
-
-    #[test]
-    fn a_handle_that_this_process_opens_or_closes_during_the_check_is_not_another_programs() {
-        // A process that another test is starting may inherit the closed handle for a moment.
-        zk_test_support::wait_until("no file is reported", || {
-            let dir = tempfile::tempdir().unwrap();
-            let mut files = OpenFiles::watch([dir.path()].into_iter()).unwrap();
-            let mut log = File::create(dir.path().join("log.1")).ok();
-            let roll = || {
-                log = None;
-                let own = own_files();
-                log = File::create(dir.path().join("log.2")).ok();
-                own
-            };
-            files.open_beyond(roll).is_empty()
-        });
-    }
 
     #[test]
     fn handles_that_are_closed_together_are_all_counted() {
@@ -224,7 +123,10 @@ mod tests {
             File::open(&path).unwrap()
         });
         drop(readers);
-        zk_test_support::wait_until("all are closed", || files.open_elsewhere().is_empty());
+        zk_test_support::wait_until("all are closed", || {
+            files.update();
+            files.handles.get(&path) == Some(&0)
+        });
         files.remove(&path).unwrap();
         assert!(files.separators.is_empty());
     }

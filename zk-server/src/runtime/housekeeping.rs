@@ -10,11 +10,11 @@ use parking_lot::{Condvar, Mutex};
 use zk_proto::Zxid;
 
 use super::core::Core;
-use super::retention::{Retention, needs_last_snapshot};
+use super::retention::{Retention, needs_snapshot};
 use super::snapshots::Purging;
-use super::space::{MEASURE_INTERVAL, Pressure, SpaceMonitor};
+use super::space::{MEASURE_INTERVAL, SpaceMonitor};
 use crate::config::ServerConfig;
-use crate::disk::storage::{DataDirs, SnapshotName};
+use crate::disk::storage::DataDirs;
 
 /// Recovery needs at most this many logs for long. Cleanup scripts commonly retain three.
 pub(crate) const LOG_CHAIN_MAX: usize = 2;
@@ -22,8 +22,8 @@ pub(crate) const LOG_CHAIN_MAX: usize = 2;
 /// The wait after a failed snapshot or purge.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// The wait between two checks whether the history must be replaced.
-const REPLACEMENT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The time between two listings of the files while space is ample.
+const LISTING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What other threads share with the housekeeping thread.
 pub(crate) struct Housekeeping {
@@ -79,10 +79,6 @@ impl Housekeeping {
         self.retention.lock().iter_mut().for_each(Retention::purge_if_due);
     }
 
-    fn has_room_for_snapshot(&self) -> bool {
-        self.space.has_room_for_snapshot() && self.repays_snapshot()
-    }
-
     /// Reports a sync of the log.
     pub(crate) fn logged(&self, bytes: u64, is_new_file: bool) {
         if self.space.written(bytes) || is_new_file {
@@ -115,10 +111,6 @@ impl Housekeeping {
 }
 
 impl Purging for Housekeeping {
-    fn note_written(&self, snapshot: SnapshotName) {
-        self.retention.lock().iter_mut().for_each(|retention| retention.note_written(snapshot));
-    }
-
     fn make_room(&self) -> bool {
         match self.retention.lock().as_mut().map_or(Ok(0), Retention::make_room) {
             Ok(0) => {}
@@ -133,15 +125,6 @@ impl Purging for Housekeeping {
         }
         true
     }
-
-    fn repays_snapshot(&self) -> bool {
-        self.space.is_snapshot_repaid(|| {
-            let retention = self.retention.try_lock();
-            retention
-                .and_then(|mut retention| retention.as_mut().map(Retention::files_open_elsewhere))
-                .unwrap_or_default()
-        })
-    }
 }
 
 /// The state of the housekeeping thread.
@@ -153,7 +136,7 @@ pub(crate) struct Housekeeper {
     /// Set while the chain of logs may be too long, to the number of logs that are about to be created.
     check_chain: Option<usize>,
     failed_at: Option<Instant>,
-    replacement_checked_at: Option<Instant>,
+    listed_at: Instant,
 }
 
 impl Housekeeper {
@@ -161,14 +144,7 @@ impl Housekeeper {
         let full_log_bytes = config.txn_log_size_limit_kib.map_or(u64::MAX, |kib| kib.saturating_mul(1024));
         // Every start begins a new log.
         let (dirs, check_chain) = (dirs.clone(), Some(1));
-        Housekeeper {
-            shared,
-            dirs,
-            full_log_bytes,
-            check_chain,
-            failed_at: None,
-            replacement_checked_at: None,
-        }
+        Housekeeper { shared, dirs, full_log_bytes, check_chain, failed_at: None, listed_at: Instant::now() }
     }
 
     /// Runs until the server stops.
@@ -187,18 +163,18 @@ impl Housekeeper {
                 shared.inbox.lock().served = Some((ticket, outcome));
             }
             shared.purge_if_due();
-            let is_short = shared.space.pressure() >= Pressure::Short;
+            let is_short = shared.space.is_short();
+            if is_short || self.listed_at.elapsed() >= LISTING_INTERVAL {
+                shared.space.list_files();
+                self.listed_at = Instant::now();
+            }
             if !self.waits_after_failure() {
-                // A purge during a snapshot would take the snapshot's space for used.
+                // A snapshot in progress is followed by a purge anyway.
                 if is_short && !core.is_writing_snapshot() {
-                    // It may have come from a leader.
-                    shared.space.note_newest_snapshot();
                     if !shared.make_room() {
                         self.failed_at = Some(Instant::now());
                     } else if self.needs_snapshot(core) && self.snapshot(core, true).is_ok() {
                         continue;
-                    } else {
-                        self.replace_history_if_needed(core);
                     }
                 }
                 self.shorten_log_chain(core);
@@ -214,7 +190,7 @@ impl Housekeeper {
     }
 
     pub(crate) fn snapshot(&mut self, core: &Core, roll: bool) -> Result<Zxid, SnapshotFailure> {
-        if !self.shared.has_room_for_snapshot() {
+        if !self.shared.space.has_room_for_snapshot() {
             return Err(SnapshotFailure::NoRoom);
         }
         let (zxid, written) = core.snapshot_now(roll).ok_or(SnapshotFailure::NotInSync)?;
@@ -230,24 +206,10 @@ impl Housekeeper {
             Err(_) => Err(SnapshotFailure::Cancelled),
             Ok(false) => {
                 // One that ran out of space is tried again as soon as there is room.
-                self.failed_at = self.shared.has_room_for_snapshot().then(Instant::now);
+                self.failed_at = self.shared.space.has_room_for_snapshot().then(Instant::now);
                 Err(SnapshotFailure::Failed)
             }
         }
-    }
-
-    /// A follower's log can take the space of the next snapshot, and no purge frees it then. Only a synchronization may
-    /// delete the history first, because the leader does not count on it meanwhile.
-    fn replace_history_if_needed(&mut self, core: &Core) {
-        if self.replacement_checked_at.is_some_and(|at| at.elapsed() < REPLACEMENT_CHECK_INTERVAL) {
-            return;
-        }
-        if core.with_member(|member| member.may_ask_to_replace_history(core.now())) == Some(true)
-            && self.shared.retention.lock().as_mut().is_some_and(Retention::is_history_too_large)
-        {
-            core.change_member(|member, shell| member.ask_to_replace_history(core.now(), shell));
-        }
-        self.replacement_checked_at = Some(Instant::now());
     }
 
     /// Restarts and truncations begin new logs, but a quiet server may not reach `snapCount` for months.
@@ -264,11 +226,8 @@ impl Housekeeper {
     /// Whether a snapshot would let a purge free enough space.
     fn needs_snapshot(&self, core: &Core) -> bool {
         let Ok(files) = self.dirs.inventory() else { return false };
-        let (last_zxid, is_learner) = core.with(|replica| (replica.last_zxid(), !replica.decides()));
-        let is_needed = match &*self.shared.retention.lock() {
-            Some(retention) => retention.needs_snapshot(&files),
-            None => needs_last_snapshot(&self.shared.space, &files, is_learner),
-        };
-        is_needed && files.newest()[0] < Some(last_zxid)
+        let purges = self.shared.retention.lock().is_some();
+        self.shared.space.measure().iter().any(|volume| needs_snapshot(volume, &files, purges))
+            && files.newest()[0] < Some(core.with(|replica| replica.last_zxid()))
     }
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use crate::config::ServerConfig;
-use crate::engine::replica::Shared;
 use crate::engine::watch::WatchLimits;
 use crate::model::budget::Budget;
 use crate::platform;
@@ -116,7 +115,7 @@ fn headroom(total: u64) -> u64 {
 
 /// Keeps the [`Budget`] up to date with the memory that the process really uses.
 pub(crate) struct MemoryMonitor {
-    shared: Arc<Shared>,
+    budget: Arc<Budget>,
     limits: MemoryLimits,
     /// What the kernel holds for this process, and charges to the same limit.
     kernel_bytes: u64,
@@ -124,8 +123,8 @@ pub(crate) struct MemoryMonitor {
 }
 
 impl MemoryMonitor {
-    pub(crate) fn new(shared: Arc<Shared>, limits: MemoryLimits, kernel_bytes: u64) -> Self {
-        MemoryMonitor { shared, limits, kernel_bytes, next_ms: 0 }
+    pub(crate) fn new(budget: Arc<Budget>, limits: MemoryLimits, kernel_bytes: u64) -> Self {
+        MemoryMonitor { budget, limits, kernel_bytes, next_ms: 0 }
     }
 
     pub(crate) fn total(&self) -> Option<u64> {
@@ -136,7 +135,7 @@ impl MemoryMonitor {
         if let Some(total) = self.limits.total.filter(|_| now_ms >= self.next_ms) {
             self.next_ms = now_ms + MEASURE_INTERVAL_MS;
             let used = platform::memory_in_use().unwrap_or(0) + self.kernel_bytes;
-            divide(&self.shared.budget, total, self.limits.history as u64, used);
+            divide(&self.budget, total, self.limits.history as u64, used);
         }
     }
 }
@@ -203,7 +202,7 @@ mod tests {
         let budget = Budget::default();
         let limits_mib = |used_mib| {
             divide(&budget, 512 * MIB, 32 * MIB, used_mib * MIB);
-            [budget.for_clients() / MIB, budget.for_clients_max() / MIB]
+            [budget.buffers().for_clients() / MIB, budget.for_clients_max() / MIB]
         };
         assert_eq!([180, 488].map(limits_mib), [[162, 316], [16, 16]]);
     }

@@ -17,7 +17,7 @@ use crate::engine::session::{Passwords, SessionIdGenerator, TimeoutLimits};
 use crate::engine::zab::election::{Algorithm, ConnOptions, ElectionOptions};
 use crate::engine::zab::leader::LeaderOptions;
 use crate::engine::zab::learner;
-use crate::model::budget::UNLIMITED;
+use crate::model::room::UNLIMITED;
 use crate::net::peer::{PeerOptions, PeerSasl, PeerTls};
 use crate::net::tls::Credentials;
 use crate::net::tree_stream::StreamOptions;

@@ -8,9 +8,9 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use super::space::{SnapshotInProgress, SpaceMonitor};
-use crate::disk::storage::{DataDirs, FlushHandle, SnapshotError, SnapshotName, SnapshotOptions};
-use crate::disk::tree_file::{Written, write_snapshot_if};
+use super::space::SpaceMonitor;
+use crate::disk::storage::{DataDirs, FlushHandle, SnapshotError, SnapshotOptions};
+use crate::disk::tree_file::{Written, write_snapshot};
 use crate::engine::replica::Shared;
 use crate::engine::tree::SnapshotPin;
 use crate::model::metrics::{Counter, Recorder, Summary};
@@ -121,10 +121,6 @@ impl SnapshotGate {
 pub(crate) trait Purging: Send + Sync {
     /// Purges ahead of the schedule if space is short. Returns `false` if that fails.
     fn make_room(&self) -> bool;
-    /// See [`SpaceMonitor::is_snapshot_repaid`]. It never waits for a purge.
-    fn repays_snapshot(&self) -> bool;
-    /// Takes note of a snapshot that was just written, synced and verified.
-    fn note_written(&self, snapshot: SnapshotName);
 }
 
 /// The state of the snapshot thread.
@@ -148,13 +144,13 @@ impl Snapshots {
     /// Runs until every [`SnapshotQueue`] is closed or dropped, or only a restart can repair the tree.
     pub(crate) fn run(self, requests: &Receiver<Request>) -> io::Result<()> {
         for Request { pin, history, notify, _busy: busy } in requests {
-            let begin = || self.purging.repays_snapshot().then(|| self.space.begin_snapshot()).flatten();
+            let begin = || self.space.begin_snapshot();
             let space = begin().or_else(|| {
                 self.purging.make_room();
                 begin()
             });
             let exists = match &space {
-                Some(space) => self.write(&pin, history, space),
+                Some(_) => self.write(&pin, history),
                 None => {
                     tracing::error!(zxid = %pin.zxid, "snapshot skipped: the disk has no room for it");
                     Some(false)
@@ -163,10 +159,7 @@ impl Snapshots {
             drop(pin);
             match exists {
                 // What it has made obsolete refills the reserve.
-                Some(true) => {
-                    self.purging.make_room();
-                    space.iter().for_each(|space| space.await_purged_space(std::thread::sleep));
-                }
+                Some(true) => _ = self.purging.make_room(),
                 Some(false) => self.recorder.count(Counter::SnapshotErrorCount),
                 None => {}
             }
@@ -183,37 +176,24 @@ impl Snapshots {
     }
 
     /// Returns whether the snapshot exists now, or `None` if it was cancelled.
-    fn write(&self, pin: &SnapshotPin, history: u64, space: &SnapshotInProgress<'_>) -> Option<bool> {
+    fn write(&self, pin: &SnapshotPin, history: u64) -> Option<bool> {
         let begun = Instant::now();
         let writing = self.gate.writing.lock();
         if self.gate.history.load(Ordering::Relaxed) != history {
             return None;
         }
         let cancelled = || self.stopping.load(Ordering::Relaxed) || self.gate.cancel.load(Ordering::Relaxed);
-        let stops = || cancelled() || space.is_abandoned();
-        // A backup may have begun meanwhile.
-        let commit = || space.complete(self.purging.repays_snapshot());
-        match write_snapshot_if(&self.shared, &self.dirs, &self.options, self.digest, pin, &stops, &commit) {
+        match write_snapshot(&self.shared, &self.dirs, &self.options, self.digest, pin, &cancelled) {
             Ok(Written::New) => {
                 let took = begun.elapsed();
                 tracing::info!(zxid = %pin.zxid, ms = took.as_millis() as u64, "snapshot written");
                 self.recorder.summary(Summary::SnapshotTime, took.as_micros() as u64);
                 self.space.calibrate(pin.encoded_size());
-                // This may wait for a purge, which a synchronization must not.
                 drop(writing);
                 self.log.note_snapshot();
-                self.purging
-                    .note_written(SnapshotName { zxid: pin.zxid, compression: self.options.compression });
                 Some(true)
             }
-            Ok(Written::AlreadyExists) => {
-                space.complete(true);
-                Some(true)
-            }
-            Ok(Written::Cancelled) if space.is_abandoned() => {
-                tracing::error!(zxid = %pin.zxid, "snapshot abandoned: the log needs its disk space");
-                Some(false)
-            }
+            Ok(Written::AlreadyExists) => Some(true),
             Ok(Written::Cancelled) => None,
             Err(error) => {
                 // No data is lost: the log has every transaction, and the next snapshot may succeed.

@@ -10,6 +10,7 @@ use super::core::Core;
 use super::housekeeping::Housekeeping;
 use crate::config::ServerConfig;
 use crate::disk::storage::DataDirs;
+use crate::engine::member::{Member, StayOutReason};
 use crate::engine::replica::messages::Input;
 use crate::model::metrics::Metrics;
 use crate::net::tls::Credentials;
@@ -32,6 +33,16 @@ pub(crate) struct State {
     pub(crate) supervisor: Supervisor,
     /// The TLS key and trust stores for the quorum. Those for clients are in `net`.
     pub(crate) peer_tls: Option<Arc<Credentials>>,
+}
+
+impl State {
+    /// Why a member that does not serve stays out, if that will not end without an operator.
+    pub(crate) fn stay_out_reason(&self) -> Option<StayOutReason> {
+        match self.net.budget.log_activity.copy_awaits_room.get() {
+            true => Some(StayOutReason::DataLoss),
+            false => self.core.with_member(Member::stay_out_reason).flatten(),
+        }
+    }
 }
 
 impl std::fmt::Debug for State {

@@ -31,7 +31,7 @@ fn restart_beside_a_small_voter(algorithm: &str, restart: Restart) {
     ensemble.kill(other);
     if restart == Restart::Ahead {
         let core = ensemble.server(leader).unwrap().state.core.clone();
-        let next = core.with(|replica| replica.last_appended().next().unwrap());
+        let next = core.with(|replica| replica.last_zxid().next().unwrap());
         session.send(&set("/0", b""));
         let server = ensemble.server(leader).unwrap();
         wait_until("it has logged that, or given up", || {

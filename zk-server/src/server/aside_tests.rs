@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use zk_proto::{MultiOp, Request};
 use zk_test_support::wait_until;
-use zk_test_support::wire::{Session, Wire, create, set};
+use zk_test_support::wire::{Session, Wire, create};
 
 use super::{Ensemble, EnsembleBuilder, Server};
 use crate::disk::storage::sim::SimDisk;
@@ -117,94 +117,20 @@ fn a_follower_takes_a_snapshot_in_place_of_a_diff_that_does_not_fit() {
 }
 
 #[test]
-fn a_follower_whose_logs_leave_no_room_for_a_snapshot_replaces_them_if_that_restores_its_reserve() {
-    // The tree takes 4 MB, and so does the margin.
-    for (rewrites, replaces) in [(30, true), (0, false)] {
-        let volume = volume(1 << 40);
-        let builder = Ensemble::builder().setting("diskMarginBytes", "4000000");
-        let (ensemble, small, _session) = start_with_follower_on(builder, &volume);
-        let server = ensemble.server(small).unwrap();
-        let mut local = Session::open(server.local_addr());
-        (0..20).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
-        (0..rewrites).for_each(|_| _ = local.set("/0", VALUE, -1).ok());
-        leave_free(&volume, 3 * MIB);
-        if replaces {
-            wait_until("it has its reserve", || free(&volume) > 8_000_000 && serves(server));
-            local = Session::open(server.local_addr());
-        } else {
-            std::thread::sleep(Duration::from_secs(1));
-        }
-        assert_eq!(local.set("/0", b"", -1).stat().version, rewrites + 1);
-        assert!(!volume.directories().iter().any(|dir| dir.to_string_lossy().contains("set-aside")));
-    }
-}
-
-#[test]
-fn a_follower_keeps_its_history_until_the_others_have_a_quorum_with_room() {
-    let volumes = [volume(1 << 40), volume(1 << 40)];
-    let builder = Ensemble::builder().setting("diskMarginBytes", "4000000");
-    let (mut ensemble, first, mut session) = start_with_follower_on(builder, &volumes[0]);
-    let second = 3 - first - ensemble.leader().unwrap();
-    ensemble.kill(second);
-    ensemble.use_volume(second, &volumes[1]);
-    ensemble.restart(second).unwrap();
-    wait_until("all serve", || ensemble.all_serve());
-    (0..20).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
-    (0..30).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
-    let servers = [first, second].map(|index| ensemble.server(index).unwrap());
-    let mut locals = servers.map(|server| Session::open(server.local_addr()));
-    locals.iter_mut().for_each(|local| _ = local.set("/0", b"", -1).ok());
-    // The second is low but has room for a snapshot, which it cannot write yet.
-    servers[1].state.core.hold_snapshots(|| {
-        leave_free(&volumes[1], 7 * MIB);
-        wait_until("it is low", || servers[1].state.housekeeping.as_ref().unwrap().space.is_low());
-        // It reports that at its next tick.
-        std::thread::sleep(Duration::from_secs(1));
-        leave_free(&volumes[0], 3 * MIB);
-        assert!(locals[0].wire.is_silent_for(Duration::from_secs(2)), "it has left the leader");
-    });
-    wait_until("both have their reserves", || volumes.iter().all(|volume| free(volume) > 8_000_000));
-}
-
-#[test]
-fn a_leaders_permission_to_replace_a_history_ends_with_that_leader() {
+fn a_follower_whose_logs_leave_no_room_for_a_snapshot_steps_aside_and_replaces_them() {
     let volume = volume(1 << 40);
-    let mut ensemble = start(Ensemble::builder());
-    let leader = ensemble.leader().unwrap();
-    // The other follower has a higher id, so it wins the next election.
-    let small = usize::from(leader == 0);
-    ensemble.kill(small);
-    ensemble.use_volume(small, &volume);
-    ensemble.restart(small).unwrap();
-    wait_until("all serve", || ensemble.all_serve());
-    let _session = Session::open(ensemble.server(3 - leader - small).unwrap().local_addr());
-    let state = ensemble.server(small).unwrap().state.clone();
-    // A follower without any transaction gets a snapshot anyway.
-    wait_until("it has the session", || state.core.with(|replica| replica.last_zxid().counter() > 0));
-    let epoch = || state.core.with_member(|member| member.status().epochs.current);
-    let before = epoch();
-    let retired = state.config.data_dir.join("version-2/retired");
-    state.core.change_member(|member, shell| {
-        ensemble.kill(leader);
-        member.replace_history(state.core.now(), shell);
-    });
-    wait_until("it serves in a new epoch", || epoch() > before && serves(ensemble.server(small).unwrap()));
-    assert!(!volume.exists(&retired).unwrap(), "it has installed a snapshot");
-}
-
-#[test]
-fn an_observer_keeps_a_history_that_leaves_no_room_for_a_snapshot() {
-    let volume = volume(1 << 40);
-    let mut ensemble = start(Ensemble::builder().observers(1).setting("diskMarginBytes", "4000000"));
-    ensemble.kill(3);
-    ensemble.use_volume(3, &volume);
-    ensemble.restart(3).unwrap();
-    wait_until("all serve", || ensemble.all_serve());
-    let mut local = Session::open(ensemble.server(3).unwrap().local_addr());
+    let (ensemble, small, mut session) = with_follower_on(&volume);
+    let server = ensemble.server(small).unwrap();
+    let mut local = Session::open(server.local_addr());
     (0..20).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
     (0..30).for_each(|_| _ = local.set("/0", VALUE, -1).ok());
     leave_free(&volume, 3 * MIB);
-    assert!(local.wire.is_silent_for(Duration::from_secs(2)), "it has left the leader");
+    server.state.housekeeping.as_ref().unwrap().space.measure();
+    (0..10).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
+    assert!(local.try_reply().is_none(), "its clients must move");
+    wait_until("it has its space back", || free(&volume) > 8_000_000 && serves(server));
+    assert_eq!(Session::open(server.local_addr()).set("/0", b"", -1).stat().version, 41);
+    assert!(!volume.directories().iter().any(|dir| dir.to_string_lossy().contains("set-aside")));
 }
 
 #[test]
@@ -289,8 +215,8 @@ fn a_follower_without_purging_stays_away_until_its_last_snapshot_is_complete() {
     let dirs = DataDirs::open(Arc::new(volume.clone()), &server.state.config.data_dir, None, true).unwrap();
     let before = dirs.inventory().unwrap().newest()[0];
     server.state.core.hold_snapshots(|| {
-        leave_free(&volume, space.measure()[0].snapshot_bytes.unwrap() + 3 * MIB / 4);
-        wait_until("the snapshot has taken the space", || !space.fits_log(1));
+        leave_free(&volume, space.measure()[0].snapshots.unwrap().next + 3 * MIB / 4);
+        wait_until("the snapshot has begun", || server.state.core.is_writing_snapshot());
         session.set("/0", b"", -1).ok();
         wait_until("it steps aside", || !serves(server));
         let searches = || server.member_status().unwrap().counts.searches;
@@ -301,34 +227,6 @@ fn a_follower_without_purging_stays_away_until_its_last_snapshot_is_complete() {
     wait_until("the snapshot is complete", || dirs.inventory().unwrap().newest()[0] > before);
     leave_free(&volume, 4 * MIB);
     wait_until("it is back", || ensemble.all_serve());
-}
-
-#[test]
-fn a_follower_without_purging_takes_a_snapshot_in_place_of_a_diff_that_would_leave_no_room_for_one() {
-    // The tree takes 4 MB, and the DIFF 6 MB.
-    let cases = [(9, 0, "", true), (9, 0, "snappy", true), (16, 0, "", false), (9, 25, "", false)];
-    for (free_mib, new_nodes, compression, installs) in cases {
-        let volume = volume(1 << 40);
-        let builder =
-            Ensemble::builder().setting("autopurge.purgeInterval", "0").setting("diskMarginBytes", "2097152");
-        let builder = builder.setting("snapshot.compression.method", compression);
-        let (mut ensemble, small, mut session) = start_with_follower_on(builder, &volume);
-        let server = ensemble.server(small).unwrap();
-        let mut local = Session::open(server.local_addr());
-        (0..20).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
-        ensemble.kill(small);
-        (0..new_nodes).for_each(|number| _ = session.create(&format!("/new{number}"), VALUE, 0).ok());
-        (new_nodes..30).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
-        leave_free(&volume, free_mib * MIB);
-        ensemble.restart(small).unwrap();
-        wait_until("it is back", || ensemble.all_serve());
-        let retired = ensemble.server(small).unwrap().state.config.data_dir.join("version-2/retired");
-        assert_eq!(
-            volume.exists(&retired).unwrap(),
-            installs,
-            "{free_mib} MiB, {new_nodes} new nodes, {compression}"
-        );
-    }
 }
 
 #[test]
@@ -344,7 +242,7 @@ fn a_follower_does_not_log_a_diff_that_takes_little_space_but_too_much_memory() 
     let core = ensemble.server(leader).unwrap().state.core.clone();
     core.with(|_| {
         ensemble.restart(small).unwrap();
-        ensemble.server(small).unwrap().state.net.shared.budget.tree_capacity.bytes.set(8 * MIB);
+        ensemble.server(small).unwrap().state.net.budget.tree_capacity.bytes.set(8 * MIB);
     });
     await_attempts(ensemble.server(small).unwrap());
     assert!((1 << 40) - free(&volume) < MIB);
@@ -361,17 +259,16 @@ fn a_follower_whose_disk_stalls_queues_no_more_than_fits() {
     let _stall = volume.stall.lock();
     (0..130).for_each(|_| _ = session.set("/large", VALUE, -1).ok());
     let core = &ensemble.server(small).unwrap().state.core;
-    wait_until("it stops reading from the leader", || core.with(|replica| replica.is_log_full()));
-    assert!(local.wire.is_silent_for(Duration::from_millis(300)), "it has stepped aside");
-    assert!(core.with(|replica| replica.log_lag_bytes() as u64) < 16 * MIB);
+    assert!(local.try_reply().is_none(), "its clients must move");
+    assert!(core.with(|replica| replica.log_lag_bytes() as u64) < 22 * MIB);
 }
 
 #[test]
 fn a_follower_whose_memory_is_too_small_stays_away_until_the_tree_fits() {
     let (ensemble, small, mut session) = with_follower_on(&volume(1 << 40));
     let server = ensemble.server(small).unwrap();
-    let (shared, mut local) = (&server.state.net.shared, Session::open(server.local_addr()));
-    shared.budget.tree_capacity.bytes.set(10 * MIB);
+    let (budget, mut local) = (&server.state.net.budget, Session::open(server.local_addr()));
+    budget.tree_capacity.bytes.set(10 * MIB);
     (0..60).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
     assert!(local.try_reply().is_none(), "its clients must move");
     await_attempts(server);
@@ -386,7 +283,7 @@ fn a_follower_whose_memory_is_too_small_stays_away_until_the_tree_fits() {
 fn a_follower_leaves_if_writes_go_on_while_its_memory_is_exhausted() {
     let (ensemble, small, mut session) = with_follower_on(&volume(1 << 40));
     let server = ensemble.server(small).unwrap();
-    let (budget, mut local) = (&server.state.net.shared.budget, Session::open(server.local_addr()));
+    let (budget, mut local) = (&server.state.net.budget, Session::open(server.local_addr()));
     session.create("/large", b"", 0).ok();
     budget.memory_is_short.set(true);
     for (writes, is_exhausted) in [(8, true), (50, false), (8, true)] {
@@ -412,7 +309,7 @@ fn a_follower_takes_a_snapshot_in_place_of_a_diff_that_its_free_memory_does_not_
     let core = ensemble.server(leader).unwrap().state.core.clone();
     core.with(|_| {
         ensemble.restart(small).unwrap();
-        ensemble.server(small).unwrap().state.net.shared.budget.free_bytes.set(16 * MIB);
+        ensemble.server(small).unwrap().state.net.budget.free_bytes.set(16 * MIB);
     });
     wait_until("it is back", || ensemble.all_serve());
     assert!((1 << 40) - free(&volume) < 4 * MIB);
@@ -435,7 +332,7 @@ fn a_diff_that_takes_too_much_space_or_memory_does_not_delay_a_quorum() {
         core.with(|_| {
             ensemble.restart(small).unwrap();
             if lacks_memory {
-                ensemble.server(small).unwrap().state.net.shared.budget.free_bytes.set(16 * MIB);
+                ensemble.server(small).unwrap().state.net.budget.free_bytes.set(16 * MIB);
             }
         });
         wait_until("they form a quorum", || serves(ensemble.server(small).unwrap()));
@@ -477,7 +374,7 @@ fn a_follower_whose_memory_is_exhausted_stays_for_deletes() {
     let paths: Vec<String> = (0..60).map(|number| format!("/{number:050000}")).collect();
     paths.iter().for_each(|path| _ = session.create(path, b"", 0).ok());
     let mut local = Session::open(server.local_addr());
-    server.state.net.shared.budget.memory_is_exhausted.set(true);
+    server.state.net.budget.memory_is_exhausted.set(true);
     paths.iter().for_each(|path| _ = local.delete(path, -1).ok());
 }
 
@@ -496,10 +393,11 @@ fn a_follower_keeps_no_copy_of_top_level_nodes_that_clients_have_deleted() {
 
 #[test]
 fn a_follower_that_waits_for_its_log_sends_its_clients_away_but_keeps_its_leader() {
-    let volume = volume(24 * MIB);
+    let volume = volume(1 << 40);
     let builder = Ensemble::builder().setting("leaderTimeout", "3000");
     let (ensemble, small, mut session) = start_with_follower_on(builder, &volume);
     let server = ensemble.server(small).unwrap();
+    server.state.core.change_member(|member, _| member.set_buffer_limits(6 << 20, 64 << 20));
     let mut local = Session::open(server.local_addr());
     session.create("/large", b"", 0).ok();
     let searches = || server.member_status().unwrap().counts.searches;
@@ -537,153 +435,12 @@ fn a_member_without_a_quorum_reports_its_full_disk() {
 fn the_leader_slows_down_for_the_observer_of_a_follower() {
     let builder = Ensemble::builder().observers(1).observer_masters().setting("maxTreeBytes", "0");
     let ensemble = builder.start().unwrap();
-    let shared = |index: usize| &ensemble.server(index).unwrap().state.net.shared;
+    let net = |index: usize| &ensemble.server(index).unwrap().state.net;
     let leader = ensemble.leader().unwrap();
     let mut session = Session::open(ensemble.server(3).unwrap().local_addr());
     session.create("/large", VALUE, 0).ok();
-    shared(3).budget.buffer_bytes.set(6 * VALUE.len() as u64);
-    let _snapshot = shared(3).tree.write().pin();
+    net(3).budget.buffer_bytes.set(6 * VALUE.len() as u64);
+    let _snapshot = net(3).shared.tree.write().pin();
     Session::open(ensemble.server(leader).unwrap().local_addr()).set("/large", b"", -1).ok();
-    wait_until("writes are slowed down", || shared(leader).budget.write_rate.get() < u64::MAX);
-}
-
-#[test]
-fn a_follower_that_waits_for_its_snapshot_continues_when_the_quorum_needs_it() {
-    let volume = volume(1 << 40);
-    let builder = Ensemble::builder().setting("diskMarginBytes", "33554432");
-    let (mut ensemble, small, mut session) = start_with_follower_on(builder, &volume);
-    let (leader, state) = (ensemble.leader().unwrap(), ensemble.server(small).unwrap().state.clone());
-    let mut local = Session::open(ensemble.server(small).unwrap().local_addr());
-    (0..30).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
-    // A snapshot would free the log of these.
-    (0..30).for_each(|_| _ = local.set("/0", VALUE, -1).ok());
-    let space = &state.housekeeping.as_ref().unwrap().space;
-    state.core.hold_snapshots(|| {
-        leave_free(&volume, space.measure()[0].snapshot_bytes.unwrap() + 10 * MIB);
-        wait_until("its snapshot is at risk", || state.net.shared.budget.disk_is_exhausted.get());
-        // These take more than half of its room.
-        (0..35).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
-        let epoch = |index: usize, ensemble: &Ensemble| {
-            ensemble.server(index).unwrap().member_status().unwrap().epochs.current
-        };
-        let before = epoch(small, &ensemble);
-        ensemble.kill(leader);
-        wait_until("the other two serve in a new epoch", || {
-            let is_back = |index| serves(ensemble.server(index).unwrap()) && epoch(index, &ensemble) > before;
-            (0..3).filter(|index| *index != leader).all(is_back)
-        });
-    });
-}
-
-#[test]
-fn a_follower_stays_while_its_own_snapshot_takes_the_last_space_and_abandons_that_if_it_must() {
-    for (left, abandoned) in [(2 * MIB, 0), (MIB, 1)] {
-        let volume = volume(1 << 40);
-        let builder = Ensemble::builder().setting("diskMarginBytes", "8388608");
-        let (mut ensemble, small, mut session) = start_with_follower_on(builder, &volume);
-        ensemble.kill(3 - small - ensemble.leader().unwrap());
-        let server = ensemble.server(small).unwrap();
-        let mut local = Session::open(server.local_addr());
-        (0..30).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
-        (0..30).for_each(|_| _ = local.set("/0", VALUE, -1).ok());
-        let space = &server.state.housekeeping.as_ref().unwrap().space;
-        server.state.core.hold_snapshots(|| {
-            let free = space.measure()[0].snapshot_bytes.unwrap() + 2 * MIB;
-            leave_free(&volume, free);
-            wait_until("its snapshot begins", || server.state.net.shared.budget.disk_is_exhausted.get());
-            // As if the snapshot had taken the rest.
-            space.put_unfinished_snapshot(&volume, free - left);
-            wait_until("it has measured", || !space.fits_log(MIB));
-            (0..3).for_each(|_| _ = session.set("/0", &VALUE[..100], -1).ok());
-            space.put_unfinished_snapshot(&volume, 0);
-        });
-        wait_until("the snapshot has ended", || !server.state.core.is_writing_snapshot());
-        assert_eq!(local.set("/0", b"", -1).stat().version, 34);
-        let report = Wire::four_letter_word(server.local_addr(), "mntr");
-        assert!(report.contains(&format!("zk_snapshot_error_count\t{abandoned}\n")), "{report}");
-    }
-}
-
-#[test]
-fn a_follower_that_the_quorum_needs_waits_for_the_purge_after_its_snapshot_but_not_forever() {
-    for (frees_space, ends) in [(true, false), (false, true), (false, false)] {
-        let volume = volume(1 << 40);
-        let builder = Ensemble::builder().setting("leaderTimeout", "2000");
-        let (mut ensemble, small, mut session) = start_with_follower_on(builder, &volume);
-        ensemble.kill(3 - small - ensemble.leader().unwrap());
-        let server = ensemble.server(small).unwrap();
-        let mut local = Session::open(server.local_addr());
-        local.create("/large", VALUE, 0).ok();
-        let searches = || server.member_status().unwrap().counts.searches;
-        let (before, space) = (searches(), &server.state.housekeeping.as_ref().unwrap().space);
-        // Its log is too small for a real snapshot to begin beside this one.
-        let mut snapshot = space.begin_snapshot();
-        assert!(snapshot.as_ref().unwrap().complete(true));
-        leave_free(&volume, 642 << 10);
-        space.measure();
-        session.send(&set("/large", &VALUE[..3000]));
-        assert!(session.wire.is_silent_for(Duration::from_millis(300)));
-        drop(snapshot.take_if(|_| ends));
-        if frees_space {
-            // This one would fit.
-            session.send(&set("/large", b""));
-            assert!(session.wire.is_silent_for(Duration::from_secs(3)), "the leader has given up");
-            leave_free(&volume, 1 << 30);
-            assert_eq!([(); 2].map(|()| session.reply().stat().version), [1, 2]);
-            assert_eq!(local.set("/large", b"", -1).stat().version, 3);
-            assert_eq!(searches(), before);
-        } else {
-            wait_until("it leaves", || searches() > before);
-        }
-    }
-}
-
-#[test]
-fn a_follower_that_waits_for_a_purge_takes_the_leaders_notices() {
-    let volume = volume(1 << 40);
-    let (mut ensemble, small, mut session) = with_follower_on(&volume);
-    let server = ensemble.server(small).unwrap();
-    Session::open(server.local_addr()).create("/large", b"", 0).ok();
-    let state = server.state.clone();
-    let space = &state.housekeeping.as_ref().unwrap().space;
-    let snapshot = space.begin_snapshot().unwrap();
-    assert!(snapshot.complete(true));
-    leave_free(&volume, 700 << 10);
-    space.measure();
-    session.set("/large", VALUE, -1).ok();
-    let notice = || state.core.with_member(|member| member.notice_during_wait()).flatten();
-    wait_until("it waits", || notice().is_some_and(|notice| notice.has_other_quorum));
-    ensemble.kill(3 - small - ensemble.leader().unwrap());
-    wait_until("it knows that it is needed", || !notice().expect("it has left").has_other_quorum);
-}
-
-#[test]
-fn a_follower_keeps_no_snapshot_that_would_take_its_last_space_for_good() {
-    let volume = volume(1 << 40);
-    let builder = Ensemble::builder().setting("diskMarginBytes", "8388608");
-    let (ensemble, small, _session) = start_with_follower_on(builder, &volume);
-    let server = ensemble.server(small).unwrap();
-    let mut local = Session::open(server.local_addr());
-    (0..30).for_each(|number| _ = local.create(&format!("/{number}"), VALUE, 0).ok());
-    (0..30).for_each(|_| _ = local.set("/0", VALUE, -1).ok());
-    let (core, space) = (&server.state.core, &server.state.housekeeping.as_ref().unwrap().space);
-    let dirs = DataDirs::open(Arc::new(volume.clone()), &server.state.config.data_dir, None, true).unwrap();
-    let newest_snapshot = || dirs.inventory().unwrap().newest()[0];
-    let before = newest_snapshot();
-    // A backup links the files during the snapshot.
-    core.hold_snapshots(|| {
-        leave_free(&volume, space.measure()[0].snapshot_bytes.unwrap() + 2 * MIB);
-        wait_until("its snapshot begins", || server.state.net.shared.budget.disk_is_exhausted.get());
-        volume.set_linked(true);
-    });
-    wait_until("it has ended", || !core.is_writing_snapshot());
-    assert_eq!(newest_snapshot(), before);
-    core.hold_snapshots(|| {
-        std::thread::sleep(Duration::from_secs(1));
-        assert!(!core.is_writing_snapshot(), "it has begun another");
-    });
-    let (_, written) = core.snapshot_now(false).unwrap();
-    assert_eq!(written.recv(), Ok(false));
-    volume.set_linked(false);
-    wait_until("it frees its logs", || newest_snapshot() > before && free(&volume) > 12 * MIB);
+    wait_until("writes are slowed down", || net(leader).budget.write_rate.get() < u64::MAX);
 }

@@ -34,7 +34,11 @@ fn server(client_bytes: u64) -> (Server, Session) {
 }
 
 fn budget(server: &Server) -> &Budget {
-    &server.state.net.shared.budget
+    &server.state.net.budget
+}
+
+fn limit_writes(server: &Server, bytes_per_second: u64) {
+    server.state.core.with_standalone(|_, shell| shell.limit_writes(bytes_per_second));
 }
 
 fn sessions(server: &Server, count: usize) -> Vec<Session> {
@@ -45,7 +49,7 @@ fn sessions(server: &Server, count: usize) -> Vec<Session> {
 fn within_limit_until(server: &Server, what: &str, mut condition: impl FnMut() -> bool) {
     wait_until(what, || {
         let used = server.state.net.buffers.total();
-        assert!(used <= budget(server).for_clients() + 2 * MIB, "the buffers take {used} bytes");
+        assert!(used <= budget(server).buffers().for_clients() + 2 * MIB, "the buffers take {used} bytes");
         condition()
     });
 }
@@ -132,8 +136,7 @@ fn a_reply_that_can_never_fit_is_an_error() {
 #[test]
 fn writers_are_slowed_down_in_proportion_to_their_size() {
     let (server, mut session) = server(64 * MIB);
-    server.state.net.shared.budget.disk_rate.set(2 * MIB);
-    session.set("/small", b"", -1).ok();
+    limit_writes(&server, 2 * MIB);
     let started = Instant::now();
     (0..6).for_each(|_| _ = session.set("/large", &VALUE[..200_000], -1).ok());
     assert!(started.elapsed().as_millis() >= 5 * 90, "{:?}", started.elapsed());
@@ -226,7 +229,7 @@ fn a_client_does_not_wait_for_memory_until_its_session_expires() {
 fn a_session_is_kept_alive_while_its_write_waits_unless_its_client_falls_silent() {
     let (server, _) = server(8 * MIB);
     let [mut holder, mut frozen] = [(); 2].map(|()| Session::open_with_timeout(server.local_addr(), 1));
-    budget(&server).disk_is_exhausted.set(true);
+    server.state.net.buffers.large_writes.hold(true);
     holder.send(&set("/small", &VALUE[..3000]));
     frozen.send(&set("/small", &VALUE[..3000]));
     // These begin to wait for memory, which the waiting writes must not be closed for.
@@ -239,7 +242,7 @@ fn a_session_is_kept_alive_while_its_write_waits_unless_its_client_falls_silent(
         assert!(holder.wire.is_silent_for(timeout / 10));
     }
     frozen.wire.assert_closed();
-    budget(&server).disk_is_exhausted.set(false);
+    server.state.net.buffers.large_writes.hold(false);
     holder.reply().ok();
 }
 
@@ -248,7 +251,7 @@ fn writes_that_are_slowed_down_do_not_keep_the_session_of_a_silent_client() {
     let (server, mut bystander) = server(8 * MIB);
     let mut frozen = Session::open_with_timeout(server.local_addr(), 1);
     frozen.create("/lock", b"", 1).ok();
-    budget(&server).disk_rate.set(100);
+    limit_writes(&server, 100);
     bystander.set("/small", b"", -1).ok();
     frozen.wire.pipeline(&vec![set("/small", b""); 1000]);
     wait_until("the session expires", || bystander.exists("/lock", false).err == ErrorCode::NO_NODE);
@@ -257,14 +260,14 @@ fn writes_that_are_slowed_down_do_not_keep_the_session_of_a_silent_client() {
 #[test]
 fn a_lease_is_confirmed_while_the_writes_before_its_ping_are_slowed_down() {
     let (server, mut holder) = server(8 * MIB);
-    budget(&server).disk_rate.set(100);
+    limit_writes(&server, 100);
     wait_until("writes are slowed down", || budget(&server).write_rate.get() == 100);
     holder.wire.pipeline(&vec![set("/small", &[0; 3000]); 64]);
     let mut ping = Vec::new();
     confirmation::encode_request(1, &mut ping);
     holder.wire.send_raw(&encode(xid::PING, OpCode::Ping, &ping));
     let written = (0..5).position(|_| holder.wire.reply().xid == confirmation::XID).expect("a confirmation");
-    budget(&server).disk_rate.set(u64::MAX);
+    limit_writes(&server, u64::MAX);
     (written..64).for_each(|_| assert_eq!(holder.wire.reply().err, ErrorCode::OK));
     assert_eq!(holder.wire.reply().xid, xid::PING);
 }

@@ -24,7 +24,7 @@ use crate::runtime::housekeeping::{Housekeeper, Housekeeping};
 use crate::runtime::options;
 use crate::runtime::retention::Retention;
 use crate::runtime::snapshots::{Purging, Request, SnapshotGate, SnapshotQueue, Snapshots};
-use crate::runtime::space::{Pressure, SpaceMonitor, SpaceOptions};
+use crate::runtime::space::{SpaceMonitor, SpaceOptions};
 use crate::runtime::state::State;
 
 /// Apache's default `maxBatchSize`. It applies only with a `flushDelay`; otherwise the byte limit suffices.
@@ -48,10 +48,9 @@ impl DiskThreads {
         let options = SpaceOptions {
             margin: config.disk_margin_bytes,
             purges: config.autopurge.purge_interval_ms.is_some(),
-            compresses: options::snapshots(config).compression != Compression::None,
+            remedy: full_disk::remedy(config, true),
         };
-        let remedy = full_disk::remedy(config, true);
-        let space = Arc::new(SpaceMonitor::new(disk.dirs.clone(), shared.clone(), options, remedy));
+        let space = Arc::new(SpaceMonitor::new(disk.dirs.clone(), shared.clone(), options));
         let on_disk = disk.lock.is_some().then(|| stopping.clone());
         let retention = Retention::new(config, &disk.dirs, space.clone(), on_disk);
         let housekeeping = Arc::new(Housekeeping::new(space, retention, stopping.clone()));
@@ -74,8 +73,10 @@ impl DiskThreads {
             space.calibrate(first_pin.encoded_size());
         }
         let housekeeper = Housekeeper::new(config, dirs, housekeeping.clone());
-        if space.pressure() >= Pressure::Low {
+        space.warn_of_small_volumes();
+        if space.is_low() {
             housekeeping.make_room();
+            space.measure();
         }
         state.core.set_space(space.clone());
         if *base == Base::New {

@@ -16,15 +16,11 @@ use crate::disk::storage::displace::make_room_for_snapshot;
 use crate::disk::storage::member::discard_history;
 use crate::disk::storage::set_aside::{Replacement, set_aside};
 use crate::disk::storage::sim::{Fault, SimDisk};
-use crate::disk::storage::{
-    Compression, DataDirs, Fs, Inventory, LogName, Patience, Purger, SnapshotName, TxnLog, is_full,
-};
+use crate::disk::storage::{DataDirs, Fs, Inventory, Patience, Purger, is_full};
 use crate::disk::worker::StorageWorker;
-use crate::model::budget::{DISK_ALLOWANCE_BYTES, Flag};
 use crate::runtime::housekeeping::{Housekeeper, Housekeeping, LOG_CHAIN_MAX, SnapshotFailure};
 use crate::runtime::retention::Retention;
-use crate::runtime::snapshots::Purging;
-use crate::runtime::space::{Pressure, SpaceMonitor};
+use crate::runtime::space::SpaceMonitor;
 
 pub(super) const MIB: u64 = 1 << 20;
 const VALUE: &[u8] = &[7; 200_000];
@@ -234,184 +230,13 @@ fn a_server_without_purging_takes_a_last_snapshot_so_that_a_purge_frees_its_logs
 }
 
 #[test]
-fn without_purging_a_snapshot_counts_as_used_from_its_beginning() {
-    for (compression, during) in [("", (true, false)), ("snappy", (false, false))] {
-        let disk = volume(1 << 40);
-        let settings = [("diskMarginBytes", "4194304"), ("snapshot.compression.method", compression)];
-        let server = start_on(&disk, &[PURGING_OFF, &settings].concat()).unwrap();
-        let mut session = Session::open(server.local_addr());
-        (0..20).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
-        take_snapshot(&server).unwrap();
-        (0..20).for_each(|number| _ = session.set(&format!("/{number}"), VALUE, -1).ok());
-        leave_free(&disk, 11 * MIB);
-        let space = &housekeeping(&server).space;
-        let state = || (space.pressure() >= Pressure::Low, space.fits_log(6 * MIB));
-        assert_eq!(state(), (false, true));
-        let _snapshot = space.begin_snapshot().unwrap();
-        assert_eq!(state(), during, "{compression}");
-    }
-}
-
-#[test]
-fn the_log_counts_on_the_space_of_a_snapshot_only_while_that_can_be_cancelled() {
-    for (settings, is_complete, fits) in
-        [(&[][..], false, true), (&[], true, false), (PURGING_OFF, false, false)]
-    {
-        let disk = volume(1 << 40);
-        let server = start_on(&disk, settings).unwrap();
-        let mut session = Session::open(server.local_addr());
-        (0..20).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
-        let space = housekeeping(&server).space.clone();
-        server.kill();
-        leave_free(&disk, 6 * MIB);
-        let snapshot = space.begin_snapshot().unwrap();
-        space.put_unfinished_snapshot(&disk, 4 * MIB);
-        space.measure();
-        if is_complete {
-            assert!(snapshot.complete(true));
-        }
-        assert_eq!((space.claim_for_log(3 * MIB / 2), snapshot.is_abandoned()), (fits, fits), "{settings:?}");
-        assert!(!space.claim_for_log(5 * MIB));
-        assert_eq!(snapshot.complete(true), !fits, "the log has taken its space");
-    }
-}
-
-/// The monitor of a learner that has stopped. Its tree takes 4 MB, its logs 6 MB, and its margin 8 MiB.
-fn stopped_learner(disk: &SimDisk, compression: &str) -> Arc<SpaceMonitor> {
-    let settings = [("diskMarginBytes", "8388608"), ("snapshot.compression.method", compression)];
-    let server = start_on(disk, &settings).unwrap();
-    let mut session = Session::open(server.local_addr());
-    (0..20).for_each(|number| _ = session.create(&format!("/{number}"), VALUE, 0).ok());
-    (0..10).for_each(|_| _ = session.set("/0", VALUE, -1).ok());
-    let (space, shared) = (housekeeping(&server).space.clone(), server.state.net.shared.clone());
-    server.kill();
-    shared.budget.is_learner.set(true);
-    space
-}
-
-#[test]
-fn a_snapshot_is_abandoned_as_soon_as_the_log_takes_space_that_it_would_need() {
-    // What the snapshot would leave, and what the log may take of that, in KiB.
-    for (left, taken) in [(4096, 2304), (1280, 128)] {
-        let disk = volume(1 << 40);
-        let space = stopped_learner(&disk, "");
-        leave_free(&disk, space.measure()[0].least_snapshot_bytes.unwrap() + (left << 10) - 1);
-        let snapshot = space.begin_snapshot().unwrap();
-        assert!(space.claim_for_log((taken << 10) - 1) && !snapshot.is_abandoned(), "{left}");
-        assert!(space.claim_for_log((taken << 10) + 1) && snapshot.is_abandoned(), "{left}");
-    }
-}
-
-#[test]
-fn the_log_counts_on_no_space_that_another_program_has_taken_during_a_snapshot() {
-    for (unfinished_mib, is_linked, fits) in [(4, false, true), (0, false, false), (4, true, true)] {
-        let disk = volume(1 << 40);
-        let space = stopped_learner(&disk, "");
-        leave_free(&disk, 6 * MIB);
-        let snapshot = space.begin_snapshot().unwrap();
-        space.put_unfinished_snapshot(&disk, unfinished_mib * MIB);
-        disk.set_linked(is_linked);
-        leave_free(&disk, 2 * MIB);
-        space.measure();
-        assert_eq!((space.claim_for_log(MIB), snapshot.is_abandoned()), (fits, fits), "{unfinished_mib} MiB");
-    }
-}
-
-#[test]
-fn until_the_purge_after_a_snapshot_the_log_takes_the_leaders_allowance_but_leaves_room_for_a_start() {
-    let disk = volume(1 << 40);
-    let space = stopped_learner(&disk, "");
-    leave_free(&disk, 8 * MIB);
-    let snapshot = space.begin_snapshot().unwrap();
-    leave_free(&disk, 1792 << 10);
-    space.measure();
-    assert!(snapshot.complete(true));
-    assert!(space.claim_for_log(DISK_ALLOWANCE_BYTES) && !snapshot.is_abandoned());
-    assert!(!space.claim_for_log(1280 << 10));
-}
-
-#[test]
-fn a_learner_waits_up_to_a_second_for_the_file_system_to_free_what_was_purged() {
-    for (freed_after_ms, expected_ms) in [(30, 30), (5000, 1000)] {
-        let disk = volume(1 << 40);
-        let space = stopped_learner(&disk, "");
-        leave_free(&disk, 6 * MIB);
-        let snapshot = space.begin_snapshot().unwrap();
-        assert!(snapshot.complete(true));
+fn with_a_margin_of_zero_a_server_refuses_nothing_whatever_it_measures() {
+    for (margin, is_accepted) in [("0", true), ("1048576", false)] {
+        let disk = with_history(1);
         leave_free(&disk, MIB);
-        let mut waited_ms = 0;
-        snapshot.await_purged_space(|time| {
-            waited_ms += time.as_millis();
-            if waited_ms >= freed_after_ms {
-                leave_free(&disk, 7 * MIB);
-            }
-        });
-        assert_eq!(waited_ms, expected_ms);
+        let server = start_on(&disk, &[PURGING_OFF, &[("diskMarginBytes", margin)]].concat()).unwrap();
+        assert_eq!(rewrite(&mut Session::open(server.local_addr())), is_accepted, "{margin}");
     }
-}
-
-#[test]
-fn a_snapshot_that_may_compress_well_is_not_abandoned_by_its_estimate() {
-    let disk = volume(1 << 40);
-    let space = stopped_learner(&disk, "snappy");
-    leave_free(&disk, 6 * MIB);
-    let snapshot = space.begin_snapshot().unwrap();
-    assert!(space.claim_for_log(2 * MIB) && !snapshot.is_abandoned());
-}
-
-#[test]
-fn what_is_logged_during_a_snapshot_does_not_repay_it() {
-    for (logged, is_repaid) in [(0, true), (4 * MIB, false)] {
-        let disk = volume(1 << 40);
-        let space = stopped_learner(&disk, "");
-        leave_free(&disk, 6 * MIB + logged);
-        let _snapshot = space.begin_snapshot().unwrap();
-        // A backup holds all earlier files.
-        let (dir, Inventory { logs, .. }) = (dirs(&disk).log().to_owned(), files(&disk));
-        disk.put(&dir.join("log.ffff"), vec![1; 4 * MIB as usize]);
-        leave_free(&disk, 6 * MIB);
-        space.written(logged);
-        let held = || logs.iter().map(|(zxid, _)| dir.join(LogName(*zxid).to_string())).collect();
-        assert_eq!(space.is_snapshot_repaid(held), is_repaid, "{logged}");
-    }
-}
-
-#[test]
-fn a_purge_reads_a_new_snapshot_again_unless_space_is_scarce() {
-    for (free_mib, is_read) in [(1 << 10, true), (3, false)] {
-        let disk = volume(1 << 40);
-        let server = start_on(&disk, &[("diskMarginBytes", "2097152")]).unwrap();
-        let housekeeping = server.state.housekeeping.clone().unwrap();
-        let mut session = Session::open(server.local_addr());
-        session.create("/node", VALUE, 0).ok();
-        (0..10).for_each(|_| _ = session.set("/node", VALUE, -1).ok());
-        let name = SnapshotName { zxid: take_snapshot(&server).unwrap(), compression: Compression::None };
-        server.kill();
-        leave_free(&disk, free_mib * MIB);
-        housekeeping.note_written(name);
-        // Only a purge that reads it notices this.
-        disk.damage(&dirs(&disk).data().join(name.to_string()), |bytes| bytes[1000] ^= 1).unwrap();
-        leave_free(&disk, 3 * MIB);
-        assert!(housekeeping.make_room());
-        assert_eq!(files(&disk).snapshots.len(), 1 + usize::from(is_read));
-    }
-}
-
-#[test]
-fn an_early_purge_is_repeated_once_the_log_is_known_to_be_closed() {
-    let disk = volume(1 << 40);
-    let (space, dirs) = (stopped_learner(&disk, ""), dirs(&disk));
-    let tree = StorageWorker::open(&dirs, &Default::default(), 0).unwrap().recovered.tree;
-    let last = crate::disk::tree_file::write_tree(tree, &dirs).unwrap().last_zxid();
-    disk.put(&dirs.data().join("currentEpoch"), b"1".to_vec());
-    disk.remove(&dirs.log().join(".zk-synced")).unwrap();
-    leave_free(&disk, 2 * MIB);
-    let mut retention = Retention::new(&config(&[]), &dirs, space, None).unwrap();
-    retention.make_room().unwrap();
-    assert_eq!(files(&disk).logs.len(), 1);
-    let _log = TxnLog::in_dirs(&dirs, Default::default(), last);
-    retention.make_room().unwrap();
-    assert_eq!(files(&disk).logs.len(), 0);
 }
 
 #[test]
@@ -510,7 +335,7 @@ fn a_configured_purge_runs_at_startup_and_the_default_one_waits_for_an_interval(
     for (settings, remaining) in [(&[("autopurge.purgeInterval", "1")][..], 5), (&[], 8), (PURGING_OFF, 8)] {
         let disk = with_history(8);
         let tree = Arc::new(crate::engine::replica::Shared::new(crate::engine::tree::Tree::new(0)));
-        let space = Arc::new(SpaceMonitor::new(dirs(&disk), tree.clone(), Default::default(), String::new()));
+        let space = Arc::new(SpaceMonitor::new(dirs(&disk), tree.clone(), Default::default()));
         let retention = Retention::new(&config(settings), &dirs(&disk), space.clone(), None);
         let housekeeper = Housekeeping::new(space, retention, Arc::default());
         housekeeper.purge_if_due();
@@ -576,7 +401,7 @@ fn a_history_is_set_aside_only_once_the_copy_and_the_leaders_snapshot_fit() {
     let copy_bytes = {
         let disk = with_history(3);
         let before = free(&disk);
-        set_aside(&dirs(&disk), Zxid(1), Replacement { bytes: 0, purges: false }, &Flag::default()).unwrap();
+        set_aside(&dirs(&disk), Zxid(1), Replacement { bytes: 0, purges: false }).unwrap();
         before - free(&disk)
     };
     for (room, bytes, purges, fits) in [
@@ -587,18 +412,18 @@ fn a_history_is_set_aside_only_once_the_copy_and_the_leaders_snapshot_fit() {
     ] {
         let disk = with_history(3);
         leave_free(&disk, room);
-        let result = set_aside(&dirs(&disk), Zxid(1), Replacement { bytes, purges }, &Flag::default());
+        let result = set_aside(&dirs(&disk), Zxid(1), Replacement { bytes, purges });
         assert_eq!(result.is_ok(), fits, "{room}, {bytes}, {purges}");
         assert!(result.err().is_none_or(|error| is_full(&error) && free(&disk) >= room));
     }
 
     let disk = with_history(1);
     leave_free(&disk, MIB);
-    let dirs = dirs(&disk).waiting_for_space(Patience { gives_up: Arc::default(), activity: Arc::default() });
-    let is_waiting = Flag::default();
+    let patience = Patience { gives_up: Arc::default(), activity: Arc::default() };
+    let (dirs, is_waiting) =
+        (dirs(&disk).waiting_for_space(patience.clone()), &patience.activity.copy_awaits_room);
     std::thread::scope(|scope| {
-        let copying =
-            scope.spawn(|| set_aside(&dirs, Zxid(1), Replacement { bytes: 0, purges: true }, &is_waiting));
+        let copying = scope.spawn(|| set_aside(&dirs, Zxid(1), Replacement { bytes: 0, purges: true }));
         wait_until("it waits", || is_waiting.get() || copying.is_finished());
         let has_waited = !copying.is_finished() && free(&disk) >= MIB;
         leave_free(&disk, 20 * MIB);
@@ -612,7 +437,7 @@ fn a_history_is_set_aside_again_only_if_it_differs_from_the_copy() {
     let disk = with_history(3);
     let copy = |disk: &SimDisk| {
         StorageWorker::open(&dirs(disk), &Default::default(), 0).unwrap();
-        set_aside(&dirs(disk), Zxid(1), Replacement { bytes: 0, purges: false }, &Flag::default()).unwrap()
+        set_aside(&dirs(disk), Zxid(1), Replacement { bytes: 0, purges: false }).unwrap()
     };
     let first = copy(&disk);
     let disk = disk.after_kill();

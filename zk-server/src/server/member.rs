@@ -122,7 +122,7 @@ impl MemberSetup {
             options: PeerOptions {
                 supervisor: state.supervisor.clone(),
                 connections_max: connections.incoming_peers,
-                tree_capacity: shared.budget.tree_capacity.clone(),
+                tree_capacity: state.net.budget.tree_capacity.clone(),
                 ..options::peers(config, &self.quorum, state.peer_tls.clone(), seed)
             },
             client_backlog: config.client_listen_backlog,

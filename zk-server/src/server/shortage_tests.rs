@@ -1,12 +1,10 @@
 //! Ensembles in which too few voters have disk space for a quorum.
 
-use std::sync::Barrier;
-
 use zk_proto::ErrorCode;
 use zk_test_support::wait_until;
-use zk_test_support::wire::{Session, Wire, create};
+use zk_test_support::wire::{Session, Wire};
 
-use super::aside_tests::{free, leave_free, start, volume};
+use super::aside_tests::{leave_free, start, volume};
 use super::{Ensemble, EnsembleBuilder};
 use crate::disk::storage::sim::SimDisk;
 
@@ -62,39 +60,4 @@ fn a_restart_on_a_low_disk_admits_no_large_writes() {
     }
     wait_until("one leads", || ensemble.leader().is_some());
     assert_eq!(accepted_when_short(&ensemble), 0);
-}
-
-#[test]
-fn a_burst_of_large_creates_leaves_the_followers_room_for_a_snapshot() {
-    const CLIENTS: usize = 50;
-    const VALUE_BYTES: usize = 1_000_000;
-    let builder =
-        Ensemble::builder().setting("autopurge.purgeInterval", "0").setting("diskMarginBytes", "8388608");
-    let (ensemble, volumes) = start_on_volumes(builder, [1 << 40; 3]);
-    let leader = ensemble.leader().unwrap();
-    let followers = || (0..3).filter(|index| *index != leader).map(|index| &volumes[index]);
-    let address = ensemble.server(leader).unwrap().local_addr();
-    let mut session = Session::open(address);
-    // The followers have measured, and reported, once the leader has seen a shortage begin and end.
-    for (bytes, is_short) in [(4 << 20, true), (32 << 20, false)] {
-        followers().for_each(|volume| leave_free(volume, bytes));
-        wait_until("the leader knows", || {
-            session.set("/", b"", -1).ok();
-            Wire::four_letter_word(address, "srvr").contains("Refuses growth: disk") == is_short
-        });
-    }
-    let start = Barrier::new(CLIENTS);
-    let is_accepted = |client: usize| {
-        let (mut session, path, value) = (Session::open(address), format!("/{client}"), vec![7; VALUE_BYTES]);
-        start.wait();
-        session.call(&create(&path, &value, 0)).err == ErrorCode::OK
-    };
-    let accepted = std::thread::scope(|scope| {
-        let clients: Vec<_> = (0..CLIENTS).map(|client| scope.spawn(move || is_accepted(client))).collect();
-        clients.into_iter().map(|client| usize::from(client.join().unwrap())).sum::<usize>()
-    });
-    // Half of the 24 MiB above the reserve, and the allowance.
-    assert!((1..=14).contains(&accepted), "{accepted} were accepted");
-    assert!(followers().all(|volume| free(volume) > 2 << 20));
-    session.set("/", b"", -1).ok();
 }

@@ -24,6 +24,7 @@ use crate::engine::replica::{Replica, Shared};
 use crate::engine::tree::Tree;
 use crate::engine::watch::WatchTable;
 use crate::model::audit::{self, Outcome};
+use crate::model::budget::Budget;
 use crate::model::metrics::{Counter, Metrics, Summary};
 use crate::net::security::Security;
 use crate::net::{Command, Inbox, IoThread, Listeners, Net, Serving, ServingState, Throttle, bind, poller};
@@ -93,7 +94,7 @@ fn start_threads(
     }
     let dirs = data::open_directories(&config, storage)?;
     let (listeners, addresses) = listen(&config)?;
-    let parts = Startup::new(&config, started, io_threads);
+    let mut parts = Startup::new(&config, started, io_threads);
     let http = http_ports::HttpPorts::open(&config, &parts.supervisor)?;
     let (tree, mut disk) = match dirs {
         Some((dirs, lock)) => {
@@ -107,9 +108,9 @@ fn start_threads(
 
     let (last_zxid, nodes) = (tree.last_zxid(), tree.len());
     parts.memory.check_tree(tree.size());
-    let mut shared = Shared::new(tree);
-    shared.budget.log_activity = disk.as_ref().map(|disk| disk.patience.activity.clone()).unwrap_or_default();
-    let shared = Arc::new(shared);
+    let shared = Arc::new(Shared::new(tree));
+    let log_activity = disk.as_ref().map(|disk| disk.patience.activity.clone()).unwrap_or_default();
+    parts.budget = Arc::new(Budget { log_activity, ..Budget::default() });
     let (snapshots, disk_threads) =
         disk.as_ref().map(|disk| DiskThreads::new(&config, disk, &shared)).unzip();
     let (pollers, inboxes): (Vec<_>, Vec<_>) =
@@ -205,6 +206,7 @@ struct Startup {
     io_threads: usize,
     available_memory: Option<u64>,
     memory: MemoryLimits,
+    budget: Arc<Budget>,
     connections: ConnectionBudget,
     metrics: Metrics,
     supervisor: Supervisor,
@@ -221,6 +223,7 @@ impl Startup {
             io_threads,
             available_memory,
             memory: MemoryLimits::new(config, available_memory),
+            budget: Arc::default(),
             connections: ConnectionBudget::new(
                 platform::open_file_limit(),
                 io_threads,
@@ -265,7 +268,15 @@ impl Startup {
             on_failure(reason);
         });
         let (supervisor, recorder) = (self.supervisor.clone(), self.metrics.recorder());
-        Arc::new(Core::new(node, inboxes.clone(), snapshots, self.started, supervisor, recorder))
+        Arc::new(Core::new(
+            node,
+            self.budget.clone(),
+            inboxes.clone(),
+            snapshots,
+            self.started,
+            supervisor,
+            recorder,
+        ))
     }
 
     fn net(
@@ -284,6 +295,7 @@ impl Startup {
         Net {
             options,
             shared,
+            budget: self.budget.clone(),
             providers: Arc::new(providers),
             authenticator: security.authenticator,
             timeouts: options::timeouts(config),

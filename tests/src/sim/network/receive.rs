@@ -73,6 +73,15 @@ impl Simulation {
                     })?;
                     for input in inputs {
                         self.trace_input(from, &input);
+                        let capacity = self.nodes[node].room(self.params.slack_bytes).tree_capacity;
+                        if matches!(&input, Input::SnapshotReceived { tree, .. } if tree.encoded_size() > capacity) {
+                            self.nodes[node]
+                                .process
+                                .iter_mut()
+                                .for_each(|process| process.refused_snapshots += 1);
+                            self.close(peer_conn(conn, side));
+                            return self.step(node, Input::Closed { conn: peer_conn(conn, side) });
+                        }
                         self.step(node, input)?;
                     }
                 }

@@ -84,6 +84,9 @@ pub(super) struct Oracle {
     /// Whether the current transaction may have changed quota usage or limits.
     touched_quota: bool,
     reaped_znodes: u64,
+    /// Whether a server may have been short of memory or disk space when it prepared the next transactions.
+    may_refuse: bool,
+    refusals: u64,
 }
 
 impl Oracle {
@@ -102,12 +105,23 @@ impl Oracle {
             now: 0,
             touched_quota: false,
             reaped_znodes: 0,
+            may_refuse: false,
+            refusals: 0,
         }
     }
 
     /// Number of container and TTL znodes that the servers deleted automatically.
     pub fn reaped_znodes(&self) -> u64 {
         self.reaped_znodes
+    }
+
+    pub fn allow_refusals(&mut self, may_refuse: bool) {
+        self.may_refuse = may_refuse;
+    }
+
+    /// Number of writes that were refused for lack of memory or disk space.
+    pub fn refusals(&self) -> u64 {
+        self.refusals
     }
 
     /// Registers a write that a client has sent.
@@ -246,12 +260,16 @@ impl Oracle {
             .map_err(|e| Violation(format!("a client sent a malformed request: {e}")))?;
         let contested = self.contested_until.get(&header.client_id).is_some_and(|until| *until > self.now);
         let may_move = contested || !pending.awaited;
+        let (refusal, may_refuse) = (Txn::Error(ErrorCode::SYSTEM_ERROR), self.may_refuse);
+        self.refusals +=
+            u64::from(*actual == refusal || matches!(actual, Txn::Multi(txns) if txns.contains(&refusal)));
         let write = |in_multi, txn: Option<&Txn<'_>>| Write {
             principal: &pending.principal,
             session: header.client_id,
             in_multi,
             reports_quota_exceeded: txn == Some(&Txn::Error(ErrorCode::QUOTA_EXCEEDED)),
             reports_moved: may_move && txn == Some(&Txn::Error(ErrorCode::SESSION_MOVED)),
+            reports_refusal: may_refuse && txn == Some(&refusal),
             reports_expired: txn == Some(&Txn::Error(ErrorCode::SESSION_EXPIRED)),
         };
         if let Request::Multi(parts) = request {

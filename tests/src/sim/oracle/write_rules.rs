@@ -24,12 +24,14 @@ pub(super) struct Write<'a> {
     pub reports_moved: bool,
     /// The server reported SESSION_EXPIRED. For a local session, the model cannot know better.
     pub reports_expired: bool,
+    /// The server reported SYSTEM_ERROR, and may have been short of memory or disk space.
+    pub reports_refusal: bool,
 }
 
 impl Oracle {
     /// Predicts the transaction of any write other than multi and closeSession.
     pub(super) fn predict<'r>(&self, write: Write<'_>, request: Request<'r>) -> Result<Txn<'r>, ErrorCode> {
-        match request {
+        let txn = match request {
             Request::Create(create) => self.predict_create(write, create),
             Request::Delete { path, version } => self.predict_delete(write, path, version),
             Request::DeleteContainer { path } => {
@@ -45,7 +47,10 @@ impl Oracle {
                 self.predict_set_acl(write, path, acl.as_deref(), version)
             }
             _ => Err(ErrorCode::UNIMPLEMENTED),
-        }
+        }?;
+        // Only a write that would succeed is refused, and never a delete.
+        require(!write.reports_refusal || matches!(txn, Txn::Delete { .. }), ErrorCode::SYSTEM_ERROR)?;
+        Ok(txn)
     }
 
     /// Predicts the transaction of one operation in a multi.

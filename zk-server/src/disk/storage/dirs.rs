@@ -3,11 +3,10 @@
 use std::fs::{File, TryLockError};
 use std::io::{self, Seek, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use zk_proto::Zxid;
 
 use super::fs::{At, Fs};
 use super::waiting_fs::{Patience, WaitingFs};
@@ -24,12 +23,10 @@ pub struct DataDirs {
     pub(super) patience: Option<Patience>,
     /// See [`DataDirs::lock_files`].
     deleting: Arc<Mutex<()>>,
-    /// See [`DataDirs::end_of_closed_logs`].
-    closed_logs_end: Arc<Mutex<Weak<Mutex<Zxid>>>>,
     /// Timings of the latest recovery, for the startup metrics.
     pub(crate) recovery_times: Arc<Mutex<RecoveryTimes>>,
-    /// The size of the snapshot that is being written, which no listing may show.
-    pub(crate) unfinished_bytes: Arc<Gauge>,
+    /// What the latest snapshot has written so far. No listing may show that.
+    pub(crate) snapshot_progress: Arc<Gauge>,
 }
 
 /// Why the directories cannot be used.
@@ -89,9 +86,8 @@ impl DataDirs {
             log,
             patience: None,
             deleting: Arc::default(),
-            closed_logs_end: Arc::default(),
             recovery_times: Arc::default(),
-            unfinished_bytes: Arc::default(),
+            snapshot_progress: Arc::default(),
         };
         dirs.check_split()?;
         Ok(dirs)
@@ -122,17 +118,6 @@ impl DataDirs {
     /// stay valid. The lock on the directory extends this to `zk purge`.
     pub(super) fn lock_files(&self) -> (MutexGuard<'_, ()>, Option<File>) {
         (self.deleting.lock(), self.fs.lock_dir(&self.data))
-    }
-
-    /// Where this process last began or rolled its log. No file that begins at or before this zxid has or will get a later
-    /// record. `None` while no log is open, because the history may change then.
-    pub(crate) fn end_of_closed_logs(&self) -> Option<Zxid> {
-        self.closed_logs_end.lock().upgrade().map(|end| *end.lock())
-    }
-
-    /// Reports `end` as [`DataDirs::end_of_closed_logs`] until it is dropped.
-    pub(super) fn track_closed_logs(&self, end: &Arc<Mutex<Zxid>>) {
-        *self.closed_logs_end.lock() = Arc::downgrade(end);
     }
 
     /// The directories, without duplicates.

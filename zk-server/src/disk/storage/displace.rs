@@ -2,7 +2,7 @@
 //!
 //! A member that is not in sync cannot take a snapshot of its own, so nothing else would ever free that space.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use zk_proto::Zxid;
 
@@ -26,7 +26,7 @@ pub(crate) fn make_room_for_snapshot(dirs: &DataDirs, zxid: Zxid, bytes: u64) ->
     if missing == 0 || zxid == Zxid::ZERO {
         return Ok(());
     }
-    if displaceable_bytes(dirs, &[])? >= missing {
+    if displaceable_bytes(dirs)? >= missing {
         tracing::warn!(
             "deleting this server's history, because the snapshot that replaces it does not fit beside it"
         );
@@ -63,8 +63,8 @@ pub(super) fn purge_for(dirs: &DataDirs, bytes: u64) {
     }
 }
 
-/// The most that [`make_room_for_snapshot`] can free, apart from the `held` files.
-pub(crate) fn displaceable_bytes(dirs: &DataDirs, held: &[PathBuf]) -> Result<u64, IoError> {
+/// The most that [`make_room_for_snapshot`] can free.
+pub(crate) fn displaceable_bytes(dirs: &DataDirs) -> Result<u64, IoError> {
     let fs = &*dirs.fs;
     let volume = |dir: &Path| fs.space(dir).map(|space| space.volume);
     let is_on_volume = |dir: &Path| volume(dir) == volume(dirs.data());
@@ -77,7 +77,6 @@ pub(crate) fn displaceable_bytes(dirs: &DataDirs, held: &[PathBuf]) -> Result<u6
             files.extend(listed.into_iter().map(|file| (retired.join(file.name), file.len)));
         }
     }
-    files.retain(|(path, _)| !held.contains(path));
     Ok(files.iter().map(|(path, len)| fs.freed_by_removing(path).unwrap_or(*len)).sum())
 }
 
@@ -99,9 +98,8 @@ mod tests {
         std::fs::write(&snapshot, noise.collect::<Vec<u8>>()).unwrap();
         File::open(&snapshot).unwrap().sync_all().unwrap();
         File::create(dirs.log().join("log.2")).unwrap().set_len(64 << 20).unwrap();
-        assert!((1 << 19..2 << 20).contains(&displaceable_bytes(&dirs, &[]).unwrap()));
-        assert!(displaceable_bytes(&dirs, std::slice::from_ref(&snapshot)).unwrap() < 1 << 16);
+        assert!((1 << 19..2 << 20).contains(&displaceable_bytes(&dirs).unwrap()));
         std::fs::hard_link(&snapshot, root.path().join("backup")).unwrap();
-        assert!(displaceable_bytes(&dirs, &[]).unwrap() < 1 << 16);
+        assert!(displaceable_bytes(&dirs).unwrap() < 1 << 16);
     }
 }

@@ -36,3 +36,8 @@ impl Inventory {
         &self.logs[started.saturating_sub(1)..]
     }
 }
+
+/// The total size of some of an [`Inventory`]'s files.
+pub(crate) fn bytes_of(files: &[(Zxid, u64)]) -> u64 {
+    files.iter().map(|(_, bytes)| bytes).sum()
+}

@@ -44,7 +44,7 @@ pub use dirs::{DataDirs, DirError, DirLock};
 pub use file_name::{Compression, LogName, SnapshotName};
 pub(crate) use fs::At;
 pub use fs::{BLOCK, DiskFile, DiskSpace, FileEntry, Fs, RealFs};
-pub(crate) use inventory::Inventory;
+pub(crate) use inventory::{Inventory, bytes_of};
 pub(crate) use log::read::LogReader;
 pub(crate) use log::{DurableZxid, EpochLinks};
 pub use log::{FlushHandle, LogMetrics, LogOptions, LogThread, TxnLog, abort_process};

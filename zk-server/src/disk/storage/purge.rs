@@ -8,14 +8,12 @@ use std::time::{Duration, Instant};
 
 use zk_proto::Zxid;
 
-use super::epoch_file::current_epoch;
 use super::files::retired_files;
 use super::fs::At;
-use super::log::{ClosedLog, first_needed};
+use super::log::first_needed;
 use super::member::is_truncating;
 use super::snapshot::is_unreadable;
 use super::{DataDirs, IoError, LogName, SnapshotError, SnapshotName, verify_snapshot};
-use crate::model::format::Epoch;
 use crate::platform::OpenFiles;
 
 /// Apache's minimum of `autopurge.snapRetainCount`.
@@ -34,7 +32,6 @@ pub struct Purger {
     retain: usize,
     /// Name and size of intact, synced snapshots.
     verified: HashSet<(SnapshotName, u64)>,
-    closed_log: ClosedLog,
     gradual: Option<Gradual>,
 }
 
@@ -65,8 +62,7 @@ pub enum PurgeError {
 impl Purger {
     /// A purger that keeps `retain` snapshots, at least 3.
     pub fn new(dirs: DataDirs, retain: usize) -> Self {
-        let (verified, closed_log) = Default::default();
-        Purger { dirs, retain: retain.max(RETAIN_MIN), verified, closed_log, gradual: None }
+        Purger { dirs, retain: retain.max(RETAIN_MIN), verified: HashSet::new(), gradual: None }
     }
 
     /// Frees the blocks of large files in steps, unless `is_urgent`. This applies to files that are created from now on
@@ -81,16 +77,6 @@ impl Purger {
         if let Some(gradual) = &mut self.gradual {
             gradual.open_files.update();
         }
-    }
-
-    /// The files that another process is known to have open. Needs [`Purger::delete_gradually`].
-    pub(crate) fn files_open_elsewhere(&mut self) -> Vec<PathBuf> {
-        self.gradual.as_mut().map(|gradual| gradual.open_files.open_elsewhere()).unwrap_or_default()
-    }
-
-    /// Spares the next purge from reading a snapshot that the caller has just synced and verified.
-    pub(crate) fn note_verified(&mut self, name: SnapshotName) {
-        self.verified.extend(self.snapshots().into_iter().flatten().filter(|(listed, _)| *listed == name));
     }
 
     /// Deletes the snapshots and logs that the retained snapshots make obsolete, and returns their paths.
@@ -137,7 +123,7 @@ impl Purger {
         let Some(&oldest) = kept.last() else { return Ok(Vec::new()) };
         let mut obsolete = retired_files(&self.dirs)?;
         if kept.len() == retain && !is_truncating(&self.dirs)? {
-            obsolete.extend(self.obsolete(oldest, retain)?);
+            obsolete.extend(self.obsolete(oldest)?);
         }
         Ok(obsolete)
     }
@@ -226,7 +212,7 @@ impl Purger {
 
     /// Files to delete: snapshots before logs and oldest first, so that every remaining snapshot always has
     /// its logs.
-    fn obsolete(&mut self, oldest_kept: Zxid, retain: usize) -> Result<Vec<PathBuf>, PurgeError> {
+    fn obsolete(&self, oldest_kept: Zxid) -> Result<Vec<PathBuf>, PurgeError> {
         let fs = &**self.dirs.fs();
         let mut paths = Vec::new();
         let dir = self.dirs.data();
@@ -241,29 +227,9 @@ impl Purger {
         let files = fs.list(dir).at("list", dir)?;
         let mut logs: Vec<LogName> = files.iter().filter_map(|file| LogName::parse(&file.name)).collect();
         logs.sort();
-        let mut needed = first_needed(fs, dir, &logs, oldest_kept)?;
-        // The names do not show where the newest log ends, or the last one of an epoch. Finding out can take longer than
-        // retaining a snapshot less.
-        if retain == 1
-            && let Some(&first) = logs.get(needed).filter(|first| first.0 <= oldest_kept)
-            && files
-                .iter()
-                .any(|file| LogName::parse(&file.name) == Some(first) && self.blocks_member(file.len))
-            && self.closed_log.ends_at(&self.dirs, &logs[needed..], oldest_kept)?
-        {
-            needed += 1;
-        }
+        let needed = first_needed(fs, dir, &logs, oldest_kept)?;
         paths.extend(logs[..needed].iter().map(|name| dir.join(name.to_string())));
         Ok(paths)
-    }
-
-    /// Whether a log of this size may keep a member out, which then takes no later snapshot.
-    ///
-    /// Otherwise the log is not read, and stays even if it ends at the snapshot. The newest one also shows that a directory without
-    /// snapshots is not a new one. A member has its epoch files for that.
-    fn blocks_member(&self, log_bytes: u64) -> bool {
-        self.dirs.fs().space(self.dirs.log()).is_some_and(|space| space.free < log_bytes)
-            && current_epoch(&self.dirs).is_ok_and(|epoch| epoch > Some(Epoch(0)))
     }
 }
 

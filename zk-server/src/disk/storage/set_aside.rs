@@ -11,7 +11,6 @@ use crate::disk::storage::files::{DataFile, FileList, copy_range, remove_if_exis
 use crate::disk::storage::fs::At;
 use crate::disk::storage::log::first_needed;
 use crate::disk::storage::{DataDirs, IoError, VERSION_DIR, verify_snapshot};
-use crate::model::budget::Flag;
 
 /// Written last: a directory without it is an interrupted copy.
 const README: &str = "README";
@@ -33,14 +32,9 @@ pub(crate) struct Replacement {
 }
 
 /// Durably copies the newest intact snapshot and the logs after it to a new data directory inside dataDir, which
-/// purge never touches. `last` is the last zxid of the closed log. `is_waiting` is set while there is no room. Returns
+/// purge never touches. `last` is the last zxid of the closed log. Returns
 /// the directory.
-pub(crate) fn set_aside(
-    dirs: &DataDirs,
-    last: Zxid,
-    replacement: Replacement,
-    is_waiting: &Flag,
-) -> Result<PathBuf, IoError> {
+pub(crate) fn set_aside(dirs: &DataDirs, last: Zxid, replacement: Replacement) -> Result<PathBuf, IoError> {
     let fs = &*dirs.fs;
     let name = |number: u32| dirs.data().with_file_name(format!("set-aside-{:x}-{number}", last.0));
     let mut number = 1;
@@ -58,7 +52,7 @@ pub(crate) fn set_aside(
             remove_if_exists(fs, &target.join(interrupted.name))?;
         }
     }
-    await_room(dirs, replacement, is_waiting)?;
+    await_room(dirs, replacement)?;
 
     let _guard = dirs.lock_files();
     create_durably(fs, &target)?;
@@ -110,14 +104,14 @@ fn has_needed_files(dirs: &DataDirs, target: &Path) -> Result<bool, IoError> {
 
 /// Waits until the copy and the replacement fit. Nothing may delete a copy, so one that filled the volume would also
 /// prevent the next start.
-fn await_room(dirs: &DataDirs, replacement: Replacement, is_waiting: &Flag) -> Result<(), IoError> {
+fn await_room(dirs: &DataDirs, replacement: Replacement) -> Result<(), IoError> {
     let guard = dirs.lock_files();
     let mut bytes = needed_files(dirs)?.0.iter().map(|(_, bytes)| bytes).sum::<u64>() + SPARE_BYTES;
     drop(guard);
     let mut displaceable = 0;
     if replacement.purges {
         purge_for(dirs, bytes + replacement.bytes);
-        displaceable = displaceable_bytes(dirs, &[])?;
+        displaceable = displaceable_bytes(dirs)?;
     }
     bytes += replacement.bytes.saturating_sub(displaceable);
     let check = || match missing_bytes(dirs, bytes) {
@@ -133,7 +127,8 @@ fn await_room(dirs: &DataDirs, replacement: Replacement, is_waiting: &Flag) -> R
              this server, which may have the only copy; see docs/operating/recovery.md#possible-data-loss"
         );
     };
-    let result =
-        dirs.patience.as_ref().map_or_else(check, |patience| patience.retry_with(check, is_waiting, report));
+    let result = dirs.patience.as_ref().map_or_else(check, |patience| {
+        patience.retry_with(check, &patience.activity.copy_awaits_room, report)
+    });
     result.at("copy the history in", dirs.data())
 }

@@ -62,8 +62,6 @@ struct State {
     /// Unsynced directory changes, in order.
     unsynced_names: Vec<NameChange>,
     dirs: BTreeSet<OsString>,
-    /// Whether every file reports a second hard link.
-    is_linked: bool,
     operations: u64,
     fault: Option<(u64, Fault)>,
     full: bool,
@@ -239,10 +237,10 @@ impl SimDisk {
         self.state.lock().dirs.iter().map(PathBuf::from).collect()
     }
 
-    /// Makes every file report that removing it would free nothing, as with a second hard link.
-    #[cfg(test)]
-    pub(crate) fn set_linked(&self, is_linked: bool) {
-        self.state.lock().is_linked = is_linked;
+    /// Triggers [`Fault::Full`] now.
+    #[doc(hidden)]
+    pub fn fill(&self) {
+        self.state.lock().full = true;
     }
 
     /// Clears [`Fault::Full`].
@@ -482,10 +480,6 @@ impl Fs for SimDisk {
 
     fn space(&self, _: &Path) -> Option<DiskSpace> {
         self.state.lock().space()
-    }
-
-    fn freed_by_removing(&self, _: &Path) -> Option<u64> {
-        self.state.lock().is_linked.then_some(0)
     }
 }
 

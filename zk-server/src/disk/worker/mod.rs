@@ -275,7 +275,7 @@ impl StorageWorker {
     fn save_history(&mut self, loss: Option<Loss>, last: Zxid, bytes: u64) -> Result<(), IoError> {
         if let Some(cause) = loss.filter(|_| !self.saved && !self.damaged) {
             let replacement = Replacement { bytes, purges: self.purges };
-            let copy = set_aside(&self.dirs, last, replacement, &self.shared.budget.copy_awaits_room)?;
+            let copy = set_aside(&self.dirs, last, replacement)?;
             self.saved = true;
             tracing::error!(
                 last_zxid = %last,

@@ -8,11 +8,29 @@ use crate::engine::zab::Epoch;
 /// What this server does with client connections.
 #[derive(Debug)]
 pub(super) struct Clients {
-    pub serving: Serving,
+    serving: Serving,
     /// `holdConnections`.
-    pub may_hold: bool,
+    may_hold: bool,
     /// Client connections are being held. `serving` is then [`Serving::No`].
-    pub are_held: bool,
+    are_held: bool,
+}
+
+impl Clients {
+    pub fn new() -> Self {
+        Clients { serving: Serving::No, may_hold: false, are_held: false }
+    }
+
+    pub fn serving(&self) -> Serving {
+        self.serving
+    }
+
+    pub fn are_served(&self) -> bool {
+        self.serving == Serving::Yes
+    }
+
+    pub fn are_held(&self) -> bool {
+        self.are_held
+    }
 }
 
 impl Member {

@@ -151,7 +151,7 @@ impl Member {
     }
 
     fn configs_changed(&mut self, now: Now, shell: &mut dyn MemberShell) {
-        self.voting.election.set_ensembles(self.configs.committed.clone(), self.configs.last_seen());
+        self.voting.set_ensembles(&self.configs);
         if let Some(master) = &mut self.observers {
             master.set_ensembles(self.configs.committed.clone(), self.configs.last_seen());
         }

@@ -1,11 +1,13 @@
 //! Planned handover: executes the steps of [`Leader::advance_handover`](crate::engine::zab::leader::Leader).
 
+mod succession;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use zk_proto::{ErrorCode, Zxid};
 
-use super::succession::Succession;
-use super::{Input, Member, MemberShell, Next, Now, PeerPort, Phase, Serving};
+use self::succession::Succession;
+use super::{Input, Member, MemberShell, Next, Now, PeerPort, Phase};
 use crate::engine::txn::{self, Txn, TxnHeader, kind};
 use crate::engine::zab::election::Vote;
 use crate::engine::zab::leader::{HandoverRefusal, HandoverStep};
@@ -15,18 +17,49 @@ use crate::model::membership::HostPort;
 /// The least time between two handovers because of a slow log. It prevents flapping if the role itself makes a log slow.
 const SLOW_HANDOVER_INTERVAL_MS: u64 = 600_000;
 
+/// How long a leader's disk must be low before it hands over, and the time between two attempts.
+const LOW_DISK_DELAY_MS: u64 = 1000;
+
 /// This server's part in a change of leader without an election.
 #[derive(Debug, Default)]
 pub(super) struct Handover {
     /// When this server last started or took part in a handover because of a slow log.
-    pub last_slow_ms: Option<u64>,
+    last_slow_ms: Option<u64>,
     /// When this server, as a leader whose disk alone is low, hands over.
-    pub for_disk_ms: Option<u64>,
+    for_disk_ms: Option<u64>,
     /// The leader that a reconfiguration designated to replace this server.
-    pub designated: Option<ServerId>,
-    pub succession: Option<Succession>,
+    designated: Option<ServerId>,
+    succession: Option<Succession>,
     /// Inputs that waited for a succession, and are processed before the current step ends.
-    pub released: VecDeque<Input>,
+    released: VecDeque<Input>,
+}
+
+impl Handover {
+    /// Whether a leader that reports at each tick whether it alone `is_low` must hand over now.
+    pub(super) fn is_due_for_disk(&mut self, now_ms: u64, is_low: bool) -> bool {
+        self.for_disk_ms = is_low.then(|| self.for_disk_ms.unwrap_or(now_ms + LOW_DISK_DELAY_MS));
+        self.for_disk_ms.take_if(|due_ms| now_ms >= *due_ms).is_some()
+    }
+
+    pub(super) fn took_part_for_slow_log(&mut self, now_ms: u64) {
+        self.last_slow_ms = Some(now_ms);
+    }
+
+    pub(super) fn designate(&mut self, leader: Option<ServerId>) {
+        self.designated = leader;
+    }
+
+    pub(super) fn take_designated(&mut self) -> Option<ServerId> {
+        self.designated.take()
+    }
+
+    pub(super) fn next_released(&mut self) -> Option<Input> {
+        self.released.pop_front()
+    }
+
+    pub(super) fn role_ended(&mut self) {
+        self.for_disk_ms = None;
+    }
 }
 
 impl Member {
@@ -64,16 +97,14 @@ impl Member {
     pub fn is_needed_by_leader(&self) -> bool {
         let is_released =
             matches!(&self.phase, Phase::Learning(learner) if learner.notice().has_other_quorum);
-        !is_released && self.configs.committed().is_quorum(&self.voting.connections.connected().collect())
+        !is_released && self.configs.committed().is_quorum(&self.voting.connections().connected().collect())
     }
 
     /// How long a stopping leader stays in all while its successor needs it, in ms. A successor without the extensions
     /// never says that it has another quorum, so waiting long for it would delay every shutdown.
     pub fn longest_stay_ms(&self) -> u64 {
         match &self.phase {
-            Phase::Learning(learner) if learner.is_extended() && self.clients.serving == Serving::Yes => {
-                20_000
-            }
+            Phase::Learning(learner) if learner.is_extended() && self.clients.are_served() => 20_000,
             _ => 4_000,
         }
     }
@@ -133,7 +164,7 @@ impl Member {
                     tracing::info!(%successor, "handing over leadership");
                     let vote =
                         Vote { peer_epoch: i64::from(zxid.epoch()), zxid: zxid.0, leader: successor.0 };
-                    self.voting.election.prefer(vote);
+                    self.voting.prefer(vote);
                     self.stop_for_election(now, shell);
                 }
                 HandoverStep::StepDown(None) => {
@@ -150,11 +181,7 @@ impl Member {
         if successor == self.options.me {
             return PeerState::Leading;
         }
-        self.voting.candidates.await_answer(
-            now.mono_ms + self.options.learner.dial_delay_ms,
-            successor,
-            Some(0),
-        );
+        self.voting.await_successor(now.mono_ms + self.options.learner.dial_delay_ms, successor);
         self.configs.learner_state(self.options.me)
     }
 }

@@ -71,7 +71,8 @@ impl Member {
 
     /// What a notification to `server` says of this tree. It says nothing unless one of the two trees has differed.
     pub(super) fn digest_report_for(&self, server: ServerId) -> Option<DigestReport> {
-        let is_asked = self.voting.connections.report_of(server).is_some_and(|of| !of.mismatches.is_empty());
+        let is_asked =
+            self.voting.connections().report_of(server).is_some_and(|of| !of.mismatches.is_empty());
         let tree = self.replica.tree();
         (is_asked || tree.last_difference().is_some()).then(|| tree.digest_report())
     }
@@ -86,7 +87,7 @@ impl Member {
             }
             Phase::Looking(_) => {
                 // Ends the election. A leader that is stopping answers no votes.
-                self.voting.election.appointed(self.options.me, PeerState::Leading, self.replica.last_zxid());
+                self.voting.appointed(self.options.me, PeerState::Leading, self.replica.last_zxid());
                 Next::Election
             }
             _ => Next::Election,
@@ -121,7 +122,7 @@ impl Member {
         let Some(ZxidDigest { zxid: since, .. }) = self.replica.tree().suspicion() else { return false };
         let (me, own) = (self.options.me, self.replica.tree().digest_report());
         let shares = |voter: &ServerId| {
-            *voter == me || self.voting.connections.report_of(*voter).is_some_and(|of| of.agrees_with(&own))
+            *voter == me || self.voting.connections().report_of(*voter).is_some_and(|of| of.agrees_with(&own))
         };
         let is_alone = self.configs.committed().is_quorum(&[me].into());
         let has_witness =
@@ -140,7 +141,8 @@ impl Member {
 
     /// Runs for each notification. Returns `false` if it has ended the election.
     pub(super) fn note_difference(&mut self, now: Now, from: ServerId, shell: &mut dyn MemberShell) -> bool {
-        let (Phase::Looking(_), Some(theirs)) = (&self.phase, self.voting.connections.report_of(from)) else {
+        let (Phase::Looking(_), Some(theirs)) = (&self.phase, self.voting.connections().report_of(from))
+        else {
             return true;
         };
         if theirs.mismatches.first().is_some_and(|at| self.integrity.led == Some(Epoch::of(at.zxid))) {

@@ -97,15 +97,7 @@ impl Member {
             (Some(LearnerExtension::Heartbeat(sessions)), _) => {
                 sessions.into_iter().for_each(|session| self.replica.touch(session, now));
             }
-            (
-                None
-                | Some(
-                    LearnerExtension::Shortage(..)
-                    | LearnerExtension::Progress
-                    | LearnerExtension::HistoryTooLarge,
-                ),
-                _,
-            ) => {}
+            (None | Some(LearnerExtension::Shortage(..) | LearnerExtension::Progress), _) => {}
         }
     }
 
@@ -141,7 +133,7 @@ impl Member {
             leader.sync_local(self.next_ticket);
         }
         leader.set_log_full(self.replica.is_log_full());
-        leader.limit_backlogs(self.replica.budget().for_learners(), &mut out);
+        leader.limit_backlogs(self.replica.room().buffers().for_learners(), &mut out);
         leader.flush(now.mono_ms, &self.history, &mut out);
         let confirmed = leader.take_confirmed();
         leader.take_started_transfers().for_each(|started| self.metrics.transfer_started(started));
@@ -175,15 +167,13 @@ impl Member {
                 Output::Active { epoch } => {
                     tracing::info!(%epoch, last_zxid = %self.replica.last_zxid(), "LEADING: a quorum has synchronized with this server");
                     assert!(epoch >= self.epochs.accepted, "leading epoch {epoch} after {:?}", self.epochs);
-                    self.voting.election.refresh(epoch);
+                    self.voting.leader_established(epoch);
                     self.began_to_lead(epoch);
                     self.replica.lead(epoch, now);
-                    self.grant_room(shell);
+                    self.note_room_of_ensemble(shell);
                     self.committed_up_to(now, self.replica.last_zxid(), shell);
                     self.metrics.available(now, ActiveRole::Leader);
                     self.connector.established();
-                    self.voting.candidates.leader_established();
-                    self.voting.impasse.leader_established();
                     if self.options.leader_serves {
                         self.resume_clients(now, epoch, shell);
                     } else {
@@ -223,10 +213,9 @@ impl Member {
                 Output::SyncDone(_) => self.replica.sync_done(shell),
                 Output::ConfigSeen(ensemble) => self.config_seen(now, ensemble, shell),
                 Output::Activate { ensemble, designated, .. } => {
-                    self.handover.designated = None;
+                    self.handover.designate(Some(designated).filter(|leader| *leader != self.options.me));
                     if designated != self.options.me {
                         tracing::info!(leader = %designated, "reconfiguration designated another leader");
-                        self.handover.designated = Some(designated);
                     }
                     self.activate_config(now, ensemble, shell);
                 }
@@ -240,7 +229,7 @@ impl Member {
                         self.promised = self.promised.max(epoch);
                     }
                     let successor =
-                        self.handover.designated.take().filter(|_| reason == StepDownReason::NotDesignated);
+                        self.handover.take_designated().filter(|_| reason == StepDownReason::NotDesignated);
                     let next = successor
                         .map(|leader| Next::Become(self.configs.learner_state(self.options.me), leader));
                     self.stop(now, next.unwrap_or(Next::Election), false, self.retry_state, shell);

@@ -2,7 +2,7 @@
 
 use zk_proto::{SessionId, Zxid};
 
-use super::aside::{Lack, Storage};
+use super::aside::Storage;
 use super::metrics::ActiveRole;
 use super::{Dial, DiskOp, Member, MemberShell, Next, Now, PeerConn, Phase, Serving, is_serving};
 use crate::engine::replica::{HoldOutcome, Move, MoveRecord, Upstream};
@@ -10,7 +10,7 @@ use crate::engine::tree::Tree;
 use crate::engine::zab::Proposal;
 use crate::engine::zab::leader::RequestOrigin;
 use crate::engine::zab::learner::{Ended, Forward, Output, Reason};
-use crate::engine::zab::wire::{LeaderExtension, QuorumPacket, ToLearner, kind};
+use crate::engine::zab::wire::{LeaderExtension, QuorumPacket, Shortage, ToLearner, kind};
 use crate::model::zxid_digest::ZxidDigest;
 
 impl Member {
@@ -26,12 +26,15 @@ impl Member {
             Phase::Learning(_) if self.observers.as_ref().is_some_and(|master| master.serves(conn)) => {
                 self.master_packets(now, conn, packets, shell);
             }
-            Phase::Learning(_) => self.admit_packets(now, conn, packets, shell),
+            Phase::Learning(_) => match self.shortage_for(conn, &packets) {
+                Some((shortage, bytes)) => self.leave_leader(now, shortage, bytes, shell),
+                None => self.learn_packets(now, conn, packets, shell),
+            },
             Phase::New | Phase::Looking(_) | Phase::Stopping(_) => {}
         }
     }
 
-    pub(super) fn learn_packets(
+    fn learn_packets(
         &mut self,
         now: Now,
         conn: PeerConn,
@@ -53,7 +56,7 @@ impl Member {
             if packet.kind == kind::PING
                 && learner.conn() == Some(conn)
                 && learner.is_established()
-                && self.clients.serving != Serving::Yes
+                && !self.clients.are_served()
             {
                 self.run_learner(now, std::mem::take(&mut out), shell);
                 self.first_ping(now, conn, Zxid(packet.zxid), shell);
@@ -70,8 +73,7 @@ impl Member {
 
     fn leader_extension(&mut self, now: Now, extension: LeaderExtension, shell: &mut dyn MemberShell) {
         match extension {
-            LeaderExtension::WriteRate(rate) => self.leader_write_rate = rate,
-            LeaderExtension::ReplaceHistory => self.replace_history(now, shell),
+            LeaderExtension::WriteRate(_) => {}
             LeaderExtension::Confirmed(refused) => self.leader_confirmed(refused, shell),
             LeaderExtension::Moved { session, record, last_write } => {
                 self.revalidated(
@@ -85,7 +87,7 @@ impl Member {
             LeaderExtension::Prepare(successor) => self.prepare_succession(now, successor, shell),
             LeaderExtension::Successor { server: successor, for_slow_log } => {
                 if for_slow_log {
-                    self.handover.last_slow_ms = Some(now.mono_ms);
+                    self.handover.took_part_for_slow_log(now.mono_ms);
                 }
                 let (state, mut out) = (self.successor_appointed(now, successor), Vec::new());
                 if let Phase::Learning(learner) = &mut self.phase {
@@ -133,8 +135,7 @@ impl Member {
         if let Phase::Learning(learner) = &self.phase
             && let Some(conn) = learner.conn()
         {
-            let lacks_room = self.is_exhausted || self.purge_wait.is_full();
-            shell.pause(conn, !learner.wants_input() || self.replica.is_log_full() || lacks_room);
+            shell.pause(conn, !learner.wants_input() || self.replica.is_log_full() || self.aside.is_paused());
         }
     }
 
@@ -150,14 +151,12 @@ impl Member {
             return;
         }
         let bytes = tree.encoded_size();
-        if shell.fits_snapshot(bytes) {
+        if bytes <= self.replica.room().snapshot_bytes {
             self.links.hold_received_tree(tree);
             return learner.snapshot_received(now.mono_ms);
         }
         drop(tree);
-        let mut out = Vec::new();
-        self.step_aside(now, Lack::Disk(bytes), &mut out);
-        self.run_learner(now, out, shell);
+        self.leave_leader(now, Shortage::Disk, bytes, shell);
     }
 
     /// Forwards the requests of local clients to the leader.
@@ -254,20 +253,24 @@ impl Member {
                     let has_memory = self.has_memory_for(diff_bytes);
                     let bytes = if check_digests { diff_bytes } else { self.replica.snapshot_size() };
                     let needs_room = !txns.is_empty();
-                    storage = needs_room
-                        .then(|| self.choose_storage(check_digests.then_some(diff_bytes), shell))
-                        .flatten();
+                    let diff = check_digests.then_some(diff_bytes);
+                    storage = Storage::choose(self.replica.room(), diff, self.replica.snapshot_size())
+                        .filter(|_| needs_room);
                     let Phase::Learning(learner) = &mut self.phase else { return };
                     match staged {
-                        Ok(_) if needs_room && !has_memory => self.step_aside(now, Lack::Memory, &mut more),
+                        Ok(_) if needs_room && !has_memory => {
+                            self.step_aside(now, Shortage::Memory, bytes, &mut more)
+                        }
                         Ok(_) if needs_room && storage.is_none() => {
-                            self.step_aside(now, Lack::Disk(bytes), &mut more)
+                            self.step_aside(now, Shortage::Disk, bytes, &mut more)
                         }
                         Ok(Some(own)) if learner.leader_digest().is_some() => {
                             self.dissent(now, own, &mut more, shell)
                         }
                         Ok(difference) => {
-                            self.aside.cause.take_if(|_| needs_room);
+                            if needs_room {
+                                self.aside.data_fits();
+                            }
                             learner.staged(
                                 now.mono_ms,
                                 difference.map_or(Ok(()), |at| Err(at.zxid)),
@@ -336,18 +339,16 @@ impl Member {
                     assert!(epoch == self.epochs.current, "following epoch {epoch} with {:?}", self.epochs);
                     self.flush_learned(shell);
                     self.committed_up_to(now, committed, shell);
-                    self.voting.election.refresh(epoch);
+                    self.voting.leader_established(epoch);
                     self.discard_unconfirmed_config(now, shell);
                     self.replica.start_serving_as_learner(epoch, observes, now);
                     if observes && self.options.observer_master_port.is_some() {
                         self.replica.end_local_sessions_in_doubt();
                     }
-                    if !self.clients.are_held {
+                    if !self.clients.are_held() {
                         self.serve(Serving::Yes, shell);
                     }
                     self.connector.established();
-                    self.voting.candidates.leader_established();
-                    self.voting.impasse.leader_established();
                     self.metrics.available(now, role);
                     self.start_observer_master(now, epoch, committed, shell);
                 }
@@ -388,11 +389,8 @@ impl Member {
     fn learning_ended(&mut self, now: Now, ended: Ended, shell: &mut dyn MemberShell) {
         let Phase::Learning(learner) = &self.phase else { return };
         let leader = learner.leader();
-        if !learner.has_heard_leader() {
-            self.voting.candidates.unanswered(now.mono_ms, leader);
-        } else if ended.redial {
-            self.voting.candidates.answered();
-        }
+        let is_lost = ended.next.is_none() && !ended.redial && self.clients.are_served();
+        self.voting.attempt_ended(now.mono_ms, learner, ended.redial, is_lost);
         let dial_error = self.connector.attempt_ended(leader);
         match &ended.reason {
             reason @ Reason::HandedOver(_) => {
@@ -410,12 +408,10 @@ impl Member {
             None if ended.redial => Next::Become(self.configs.learner_state(self.options.me), leader),
             None => Next::Election,
         };
-        self.voting.lost_leader =
-            (next == Next::Election && self.clients.serving == Serving::Yes).then_some(leader);
         // Without a log, the disk still holds the state from the start of this attempt.
         let rebuild = ended.rebuild || !self.replica.keeps_log();
         // Otherwise the disk may still be installing this tree.
-        let is_unused = ended.rebuild || self.clients.serving == Serving::Yes;
+        let is_unused = ended.rebuild || self.clients.are_served();
         self.stop(now, next, rebuild, ended.memory, shell);
         if rebuild && is_unused {
             self.release_tree();

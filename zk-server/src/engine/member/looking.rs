@@ -5,55 +5,80 @@ use std::net::IpAddr;
 
 use zk_proto::Zxid;
 
-use super::candidates::Candidates;
-use super::impasse::Impasse;
+use super::configurations::Configurations;
 use super::warnings::ElectionWarnings;
 use super::{Dial, Member, MemberOptions, MemberShell, Now, PeerPort, Phase};
-use crate::engine::zab::election::{self, ConnOutput, ConnTable, Election, Vote};
+use crate::engine::zab::election::{
+    self, ConnOutput, ConnTable, Election, Liveness, Remedy, Situation, Standing, Vote,
+};
+use crate::engine::zab::leader::StepDownReason;
+use crate::engine::zab::learner::Learner;
 use crate::engine::zab::wire::Notification;
-use crate::engine::zab::{PeerConn, PeerState, ServerId};
+use crate::engine::zab::{Epoch, PeerConn, PeerState, ServerId};
 use crate::model::membership::HostPort;
-
-/// For how many ticks an election redials without backoff. By then, the longest session of the default limits has expired.
-const REDIAL_TICKS: u64 = 20;
-
-/// How often a leader without a quorum repeats that it leads.
-const ANNOUNCEMENT_INTERVAL_MS: u64 = 1000;
 
 /// The election, its connections, and what this server knows of the other voters.
 #[derive(Debug)]
 pub(super) struct Voting {
-    pub connections: ConnTable,
-    pub election: Election,
+    connections: ConnTable,
+    election: Election,
+    liveness: Liveness,
     /// The latest notification from each server that arrived while this server was stepping down.
-    pub deferred: BTreeMap<ServerId, Notification>,
-    pub candidates: Candidates,
-    pub impasse: Impasse,
+    deferred: BTreeMap<ServerId, Notification>,
     /// The leader that this server has just lost, whose vote the next election does not wait for.
-    pub lost_leader: Option<ServerId>,
-    pub warnings: ElectionWarnings,
-    /// The earliest time for the next [redial](Member::redial_voters).
-    redial_ms: u64,
-    /// When this server last [announced](Member::announce_leadership) that it leads.
-    announced_ms: u64,
+    lost_leader: Option<ServerId>,
+    warnings: ElectionWarnings,
 }
 
 impl Voting {
     pub fn new(options: &MemberOptions) -> Self {
-        let (deferred, candidates, lost_leader, warnings) = Default::default();
+        let (liveness, deferred, lost_leader, warnings) = Default::default();
         let connections = ConnTable::new(options.connections.clone());
         let election = Election::new(options.me, options.election.clone());
-        Voting {
-            connections,
-            election,
-            deferred,
-            candidates,
-            lost_leader,
-            warnings,
-            impasse: Impasse::default(),
-            redial_ms: 0,
-            announced_ms: 0,
+        Voting { connections, election, liveness, deferred, lost_leader, warnings }
+    }
+
+    pub fn connections(&self) -> &ConnTable {
+        &self.connections
+    }
+
+    pub fn set_ensembles(&mut self, configs: &Configurations) {
+        self.election.set_ensembles(configs.committed().clone(), configs.last_seen());
+    }
+
+    /// Opens the next election with this vote.
+    pub fn prefer(&mut self, vote: Vote) {
+        self.election.prefer(vote);
+    }
+
+    /// Starts the wait for the answer of a leader that needs no election, and is dialed at `dial_ms`.
+    pub fn await_successor(&mut self, dial_ms: u64, successor: ServerId) {
+        self.liveness.await_answer(dial_ms, successor, Some(0));
+    }
+
+    pub fn awaits(&self, leader: ServerId) -> bool {
+        self.liveness.awaits(leader)
+    }
+
+    /// Takes this role without an election.
+    pub fn appointed(&mut self, leader: ServerId, state: PeerState, last: Zxid) {
+        self.deferred.clear();
+        self.election.appointed(leader, state, last);
+    }
+
+    pub fn leader_established(&mut self, epoch: Epoch) {
+        self.election.refresh(epoch);
+        self.liveness.leader_established();
+    }
+
+    /// Records how a learner's attempt has ended. An election follows at once if it `lost` a leader that had served.
+    pub fn attempt_ended(&mut self, now_ms: u64, learner: &Learner, redials: bool, lost: bool) {
+        if !learner.has_heard_leader() {
+            self.liveness.unanswered(now_ms, learner.leader());
+        } else if redials {
+            self.liveness.answered();
         }
+        self.lost_leader = lost.then_some(learner.leader());
     }
 }
 
@@ -62,7 +87,7 @@ impl Member {
     pub(super) fn start_election(&mut self, now: Now, shell: &mut dyn MemberShell) {
         self.phase = Phase::Looking(now.mono_ms);
         self.abandon_succession(shell);
-        self.voting.candidates.election_started(now.mono_ms);
+        self.voting.liveness.election_started();
         self.metrics.election_started();
         tracing::info!(myid = %self.options.me, epoch = %self.epochs.current, last_zxid = %self.replica.last_zxid(), "LOOKING: starting leader election");
         self.update_election_connections(now, shell);
@@ -89,32 +114,92 @@ impl Member {
         }
     }
 
-    /// Restores the connections of an election sooner than the backoff of its votes would. With `leaderTimeout`, a short
-    /// network outage starts an election, which must end before the holders' leases do.
-    pub(super) fn redial_voters(&mut self, now: Now, shell: &mut dyn MemberShell) {
-        let (&Phase::Looking(since_ms), Some(timeout_ms)) = (&self.phase, self.notice.timeout_ms) else {
-            return;
-        };
-        let until_ms = since_ms + REDIAL_TICKS * self.options.leader.tick_ms;
-        let pause_ms = u64::from(timeout_ms.min(super::RETRY_MAX_MS)) / 4;
-        if (self.voting.redial_ms.max(since_ms + pause_ms)..until_ms).contains(&now.mono_ms) {
-            self.voting.redial_ms = now.mono_ms + pause_ms;
-            self.drive_connections(now, shell, ConnTable::redial);
-        }
-    }
-
-    /// Tells the other voters that this server leads.
-    pub(super) fn announce_leadership(&mut self, now: Now, shell: &mut dyn MemberShell) {
-        self.voting.announced_ms = now.mono_ms;
+    /// Tells the other voters that this server has won, once its quorum port is open.
+    pub(super) fn announce_victory(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        self.voting.liveness.won(now.mono_ms);
         self.drive_election(now, shell, |election, out| election.announce(out));
     }
 
-    /// A rival ignores an announcement while it counts on its own voters, and they may leave it at any time.
-    pub(super) fn repeat_announcement(&mut self, now: Now, shell: &mut dyn MemberShell) {
-        if matches!(&self.phase, Phase::Leading(leader) if leader.awaits_quorum())
-            && now.mono_ms >= self.voting.announced_ms + ANNOUNCEMENT_INTERVAL_MS
+    /// Runs at each tick.
+    pub(super) fn tick_election(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        self.drive_connections(now, shell, |table, out| table.tick(now.mono_ms, out));
+        self.drive_election(now, shell, |election, out| election.tick(now.mono_ms, out));
+        let (liveness, situation) = self.liveness(now);
+        if let Some(remedy) = liveness.tick(&situation) {
+            self.apply_remedy(now, remedy, shell);
+        }
+        if let Phase::Looking(since_ms) = self.phase
+            && let waited_ms = now.mono_ms.saturating_sub(since_ms)
+            && !self.aside.is_waiting()
+            && self.voting.warnings.is_no_quorum_due(now.mono_ms, waited_ms)
         {
-            self.announce_leadership(now, shell);
+            let awaited = self.awaited_voters().map(Iterator::collect);
+            self.voting.warnings.no_quorum(
+                waited_ms,
+                self.options.me,
+                &self.configs,
+                &self.voting.connections,
+                awaited,
+            );
+        }
+    }
+
+    fn liveness(&mut self, now: Now) -> (&mut Liveness, Situation<'_>) {
+        let standing = match &self.phase {
+            Phase::Looking(since_ms) => Standing::Voting { since_ms: *since_ms },
+            Phase::Learning(learner) if !learner.has_heard_leader() => Standing::Joining(learner.leader()),
+            Phase::Leading(leader) => leader.standing(),
+            Phase::New | Phase::Learning(_) | Phase::Stopping(_) => Standing::Other,
+        };
+        let situation = Situation {
+            now_ms: now.mono_ms,
+            me: self.options.me,
+            standing,
+            election: &self.voting.election,
+            connections: &self.voting.connections,
+            config: self.configs.committed(),
+            history: (self.epochs.current.0.into(), self.replica.last_zxid().0),
+            tick_ms: self.options.leader.tick_ms,
+            timeout_ms: self.notice.timeout_ms,
+        };
+        (&mut self.voting.liveness, situation)
+    }
+
+    fn apply_remedy(&mut self, now: Now, remedy: Remedy, shell: &mut dyn MemberShell) {
+        match (remedy, &mut self.phase) {
+            (Remedy::LeaveWinner, Phase::Learning(learner)) => {
+                let mut out = Vec::new();
+                learner.give_up(&mut out);
+                self.run_learner(now, out, shell);
+            }
+            (Remedy::VoteAgain(ignored), _) => {
+                if let Some(candidate) = ignored {
+                    tracing::warn!(%candidate, "the best candidate does not answer on its quorum port; electing another");
+                }
+                self.start_election(now, shell);
+            }
+            (Remedy::Announce, _) => self.drive_election(now, shell, |election, out| election.announce(out)),
+            (Remedy::YieldToRival(rival, vote), Phase::Leading(leader)) => {
+                vote.into_iter().for_each(|vote| self.voting.election.prefer(vote));
+                let mut out = Vec::new();
+                leader.step_down(StepDownReason::Abandoned(rival), &mut out);
+                self.run_leader(now, out, shell);
+            }
+            (Remedy::YieldToEqual(vote), _) => {
+                tracing::warn!(
+                    server = vote.leader,
+                    "no quorum has reached this server's quorum port; voting for a voter with the same history"
+                );
+                self.voting.election.prefer(vote);
+                self.stop_for_election(now, shell);
+            }
+            (Remedy::StepDownFor(server), Phase::Leading(leader)) => {
+                leader.report_missing_voters();
+                tracing::warn!(%server, "a voter is ahead of this leader, or had accepted its epoch before; starting another election");
+                self.stop_for_election(now, shell);
+            }
+            (Remedy::Redial, _) => self.drive_connections(now, shell, ConnTable::redial),
+            (remedy, _) => unreachable!("{remedy:?} does not fit this server's role"),
         }
     }
 
@@ -148,19 +233,15 @@ impl Member {
                             self.metrics.election_finished(took_ms);
                         }
                     }
-                    if state == PeerState::Following {
-                        self.voting.candidates.elected(now.mono_ms, leader);
-                    }
                     // An observer may have to try several observer masters.
                     let dials_leader = state == PeerState::Following
                         || state == PeerState::Observing && self.options.observer_master_port.is_none();
                     if dials_leader {
                         let dial_ms = now.mono_ms + self.options.learner.dial_delay_ms;
-                        self.voting.candidates.await_answer(dial_ms, leader, self.notice.timeout_ms);
+                        self.voting.liveness.await_answer(dial_ms, leader, self.notice.timeout_ms);
                     }
                     self.retry_state = self.retry_state.after_election();
-                    self.retry_state.ask_snapshot |= self.aside.wants_snapshot;
-                    self.aside.end_wait();
+                    self.retry_state.ask_snapshot |= self.aside.leader_elected();
                     self.enter_role(now, state, leader, shell);
                 }
                 election::Output::Gossip(ensemble) => self.activate_config(now, ensemble, shell),
@@ -219,111 +300,58 @@ impl Member {
                 {
                     self.voting.deferred.insert(from, notification);
                 }
-                ConnOutput::Deliver { from, notification }
-                    if self.should_yield_to(now, from, &notification) =>
-                {
-                    tracing::warn!(server = %from, "no quorum has reached this server's quorum port; voting for a voter with the same history");
-                    // A higher zxid outweighs the server IDs.
-                    self.voting.election.prefer(Vote {
-                        peer_epoch: notification.peer_epoch,
-                        zxid: notification.zxid + 1,
-                        leader: from.0,
-                    });
-                    self.voting.deferred.insert(from, notification);
-                    self.stop_for_election(now, shell);
-                }
-                ConnOutput::Deliver { from, notification } => {
-                    self.note_challenger(from, &notification);
-                    if !self.note_difference(now, from, shell) || self.end_impasse(now, shell) {
-                        self.voting.deferred.insert(from, notification);
-                        continue;
-                    }
-                    if self.configs.all().any(|config| config.is_voter(from)) {
-                        self.voting.warnings.heard(from, notification.zxid != -1);
-                    }
-                    self.note_empty_voter(now, from, &notification, shell);
-                    let is_voter = self.configs.committed().is_voter(from);
-                    if is_voter {
-                        self.note_voters_config(from, &notification);
-                    }
-                    if is_voter && notification.state == PeerState::Leading {
-                        self.leader_announced(now, from, &notification, shell);
-                    }
-                    if is_voter && notification.state == PeerState::Looking {
-                        self.snapshot_guard = Default::default();
-                        self.leave_looking_leader(now, from, &notification, shell);
-                    }
-                    let mut out = Vec::new();
-                    if is_voter && self.voting.candidates.heard(now.mono_ms, from, &notification) {
-                        self.voting.election.repeat_vote(from, &mut out);
-                    }
-                    let is_looking = matches!(self.phase, Phase::Looking(_));
-                    if is_looking && self.is_passed_over(now, ServerId(notification.leader)) {
-                        self.voting.election.withdraw(now.mono_ms, from, &mut out);
-                    } else if !(is_looking && self.aside.ignores(notification.state)) {
-                        self.voting.election.notification(now.mono_ms, from, notification, &mut out);
-                    }
-                    self.run_election(now, out, shell);
-                }
+                ConnOutput::Deliver { from, notification } => self.notified(now, from, notification, shell),
             }
         }
     }
 
-    /// Whether this server won an election but seems unreachable, and the sender is looking again and could lead as well.
-    /// This server would otherwise win every election for whose quorum it is needed.
-    fn should_yield_to(&self, now: Now, from: ServerId, vote: &Notification) -> bool {
-        let config = self.configs.committed();
-        matches!(&self.phase, Phase::Leading(leader) if leader.is_unreached(now.mono_ms))
-            && (vote.state, vote.leader) == (PeerState::Looking, from.0)
-            && (vote.peer_epoch, vote.zxid) == (i64::from(self.epochs.current.0), self.replica.last_zxid().0)
-            && config.is_voter(from)
-            && config.weight(from) > 0
-    }
-
-    /// Whether a candidate has failed to lead, and the other voters can do without it.
-    fn is_passed_over(&self, now: Now, candidate: ServerId) -> bool {
-        let has_failed = |server| self.voting.candidates.has_failed(now.mono_ms, server);
-        has_failed(candidate) && self.is_connected_to_quorum(|voter| !has_failed(voter))
-    }
-
-    /// Starts a new round if this server's vote is for a candidate that it now passes over, or if passing over has not
-    /// helped. The other voters then repeat the votes that were ignored.
-    pub(super) fn reconsider_failed_leaders(&mut self, now: Now, shell: &mut dyn MemberShell) {
-        let Phase::Looking(since_ms) = self.phase else { return };
-        let candidate = ServerId(self.voting.election.vote().leader);
-        if self.voting.candidates.is_stalled(now.mono_ms, since_ms) {
-            self.voting.candidates.give_another_chance();
-            self.start_election(now, shell);
-        } else if self.is_passed_over(now, candidate) {
-            tracing::warn!(%candidate, "the best candidate does not answer on its quorum port; electing another");
-            self.start_election(now, shell);
+    fn notified(
+        &mut self,
+        now: Now,
+        from: ServerId,
+        notification: Notification,
+        shell: &mut dyn MemberShell,
+    ) {
+        if !self.note_difference(now, from, shell) {
+            self.voting.deferred.insert(from, notification);
+            return;
         }
+        if self.configs.all().any(|config| config.is_voter(from)) {
+            self.voting.warnings.heard(from, notification.zxid != -1);
+        }
+        self.note_empty_voter(now, from, &notification, shell);
+        let mut out = Vec::new();
+        if self.configs.committed().is_voter(from) {
+            self.note_voters_config(from, &notification);
+            if notification.state == PeerState::Leading {
+                self.leader_announced(now, from, &notification, shell);
+            }
+            let (liveness, situation) = self.liveness(now);
+            if let Some(remedy) = liveness.judge(&situation, from, &notification) {
+                self.apply_remedy(now, remedy, shell);
+                if matches!(remedy, Remedy::YieldToEqual(_) | Remedy::StepDownFor(_)) {
+                    self.voting.deferred.insert(from, notification);
+                    return;
+                }
+            }
+            if self.voting.liveness.heard(now.mono_ms, from, &notification) {
+                self.voting.election.repeat_vote(from, &mut out);
+            }
+        }
+        let is_looking = matches!(self.phase, Phase::Looking(_));
+        let (liveness, situation) = self.liveness(now);
+        if is_looking && liveness.ignores(&situation, ServerId(notification.leader)) {
+            self.voting.election.withdraw(now.mono_ms, from, &mut out);
+        } else if !(is_looking && self.aside.ignores(notification.state)) {
+            self.voting.election.notification(now.mono_ms, from, notification, &mut out);
+        }
+        self.run_election(now, out, shell);
     }
 
     /// Whether this server and the `counted` voters with which it has an election connection form a quorum.
     pub(crate) fn is_connected_to_quorum(&self, counted: impl Fn(ServerId) -> bool) -> bool {
         let voters = self.voting.connections.connected().filter(|voter| counted(*voter));
         self.configs.committed().is_quorum(&voters.chain([self.options.me]).collect())
-    }
-
-    /// Stops waiting for an elected leader that has begun another election. All its voters do so at the same time. By their
-    /// own timers, each might pass it over only while the others wait for it.
-    fn leave_looking_leader(
-        &mut self,
-        now: Now,
-        from: ServerId,
-        vote: &Notification,
-        shell: &mut dyn MemberShell,
-    ) {
-        if let Phase::Learning(learner) = &mut self.phase
-            && learner.leader() == from
-            && !learner.has_heard_leader()
-            && self.voting.election.is_superseded_by(vote)
-        {
-            let mut out = Vec::new();
-            learner.give_up(&mut out);
-            self.run_learner(now, out, shell);
-        }
     }
 
     /// Reacts to a server that reports that it leads.
@@ -334,37 +362,12 @@ impl Member {
         announcement: &Notification,
         shell: &mut dyn MemberShell,
     ) {
-        let is_better = self.voting.election.is_outvoted_by(announcement);
-        let deserves_vote = is_better && !self.is_passed_over(now, from);
         match &mut self.phase {
             Phase::Looking(_) => self.check_leaders_config(now, from, announcement),
             Phase::Learning(learner) if learner.leader() == from => {
                 let mut out = Vec::new();
                 learner.leader_listens(now.mono_ms, &mut out);
                 self.run_learner(now, out, shell);
-            }
-            // The other voters have given up on this server's leader.
-            Phase::Learning(learner)
-                if !learner.has_heard_leader() && announcement.round > self.voting.election.round() =>
-            {
-                let mut out = Vec::new();
-                learner.give_up(&mut out);
-                self.run_learner(now, out, shell);
-            }
-            // A better candidate appeared just after this server had counted the votes, or its voters could not reach it.
-            // Or they have left it, and if they have restarted since, their rounds say nothing.
-            Phase::Leading(leader)
-                if is_better || leader.is_deserted() || announcement.round > self.voting.election.round() =>
-            {
-                let mut out = Vec::new();
-                leader.outvoted(from, &mut out);
-                // Voters that run Apache or an earlier release follow no winner whose quorum they cannot count.
-                // They would let a vote for itself win the next round, and the two would depose each other for ever.
-                if !out.is_empty() && deserves_vote {
-                    let &Notification { peer_epoch, zxid, leader, .. } = announcement;
-                    self.voting.election.prefer(Vote { peer_epoch, zxid, leader });
-                }
-                self.run_leader(now, out, shell);
             }
             _ => {}
         }

@@ -6,8 +6,6 @@
 //! | module | purpose |
 //! |---|---|
 //! | `looking` | drives the election and its connections |
-//! | `candidates` | which voters have been heard, and which elected leaders were unreachable |
-//! | `impasse` | when an elected leader starts another election for the sake of a voter |
 //! | `timeout_backoff` | when a low `leaderTimeout` gives way to the default |
 //! | `bootstrap` | whether a member without data may vote |
 //! | `integrity` | what a member does when digests differ |
@@ -17,14 +15,12 @@
 //! | `observer_master` | serves observers from a follower |
 //! | `transition` | role changes and completed disk operations |
 //! | `clients` | whether client connections are served, held or closed |
-//! | `succession` | connecting to that voter in advance |
 //! | `confirmations` | proofs of session leases |
 //! | `handover` | passing leadership to another voter |
 //! | `roll_call` | which followers are alive, before a reconfiguration and after a pause |
 //! | `room` | shortages of memory and disk space |
 //! | `aside` | leaving an ensemble whose data does not fit |
-//! | `purge_wait` | holding a leader's packets until a purge has made room |
-//! | `absence` | why a member stays out |
+//! | `staying_out` | why a member stays out |
 //! | `configurations` | the committed and proposed membership |
 //! | `progress` | commit and durability watermarks |
 //! | `links` | open quorum connections and their snapshot transfers |
@@ -36,17 +32,14 @@
 //! before it starts an election. The tree then equals what crash recovery would produce, which is the state
 //! that votes and acknowledgements must describe. A tree that may differ from the disk is rebuilt from it.
 
-mod absence;
 mod aside;
 mod bootstrap;
-mod candidates;
 mod clients;
 mod configurations;
 mod confirmations;
 mod connector;
 mod counts;
 mod handover;
-mod impasse;
 mod input;
 mod integrity;
 mod leading;
@@ -58,12 +51,11 @@ mod metrics;
 mod observer_master;
 mod options;
 mod progress;
-mod purge_wait;
 mod roll_call;
 mod room;
 mod shell;
 mod status;
-mod succession;
+mod staying_out;
 mod timeout_backoff;
 mod transition;
 mod warnings;
@@ -73,7 +65,6 @@ use std::sync::Arc;
 
 use zk_proto::{OpCode, Zxid};
 
-pub(crate) use self::absence::Absence;
 use self::configurations::Configurations;
 use self::connector::Connector;
 pub use self::counts::MemberCounts;
@@ -85,6 +76,7 @@ pub use self::options::MemberOptions;
 use self::progress::Progress;
 pub use self::shell::{Dial, DiskDone, DiskOp, MemberShell, PeerPort, Recovered, Serving};
 pub use self::status::MemberStatus;
+pub(crate) use self::staying_out::StayOutReason;
 pub(crate) use self::timeout_backoff::DEFAULT_LEADER_TIMEOUT_MS;
 use crate::engine::replica::messages::{Input as ReplicaInput, Now};
 use crate::engine::replica::{HoldOutcome, Replica, Role};
@@ -96,7 +88,6 @@ use crate::engine::zab::leader::{Leader, ObserverMaster};
 use crate::engine::zab::learner::{Learner, RetryState};
 use crate::engine::zab::wire::LeaderNotice;
 use crate::engine::zab::{Epoch, Epochs, PeerConn, PeerState, ServerId};
-use crate::model::budget::UNLIMITED;
 use crate::model::metrics::Recorder;
 
 /// A longer gap between two ticks is a stall of this process. `leaderTimeout` is then suspended for as long again, so
@@ -174,14 +165,8 @@ pub struct Member {
     links: QuorumLinks,
     next_ticket: u64,
     next_replica_tick_ms: u64,
-    /// The bytes per second that the current leader allows this server's clients to write.
-    leader_write_rate: u64,
-    /// This server lacks the memory or disk space to take more from a leader.
-    is_exhausted: bool,
-    snapshot_guard: room::SnapshotGuard,
-    purge_wait: purge_wait::PurgeWait,
     aside: aside::Aside,
-    leader_behind: absence::LeaderBehind,
+    leader_behind: staying_out::LeaderBehind,
     metrics: MemberMetrics,
 }
 
@@ -207,7 +192,7 @@ impl Member {
             configs: Configurations::new(ensemble, last_seen),
             voting: Voting::new(&options),
             phase: Phase::New,
-            clients: clients::Clients { serving: Serving::No, may_hold: false, are_held: false },
+            clients: clients::Clients::new(),
             data: lost_commits::DataState { damaged, ..Default::default() },
             integrity: Default::default(),
             handover: Default::default(),
@@ -228,10 +213,6 @@ impl Member {
             links: QuorumLinks::default(),
             next_ticket: 0,
             next_replica_tick_ms: 0,
-            leader_write_rate: UNLIMITED,
-            is_exhausted: false,
-            snapshot_guard: Default::default(),
-            purge_wait: Default::default(),
             aside: Default::default(),
             leader_behind: Default::default(),
             metrics: MemberMetrics::default(),
@@ -258,6 +239,7 @@ impl Member {
 
     /// Starts the first election.
     pub fn begin(&mut self, now: Now, shell: &mut dyn MemberShell) {
+        self.replica.set_room(shell.room());
         self.write_config_node(now.wall_ms);
         self.replica.idle(shell);
         self.metrics.unavailable(now);
@@ -276,6 +258,7 @@ impl Member {
 
     /// Processes one input. Never blocks.
     pub fn step(&mut self, now: Now, input: Input, shell: &mut dyn MemberShell) {
+        self.replica.set_room(shell.room());
         let mut next = self.defer_for_succession(now, input, shell);
         while let Some(input) = next {
             if let Some(input) = self.defer_for_roll_call(now, input) {
@@ -284,7 +267,7 @@ impl Member {
                 self.drain_upstream(now, shell);
             }
             self.finish_roll_call(now, shell);
-            next = self.handover.released.pop_front();
+            next = self.handover.next_released();
         }
         shell.flush();
     }
@@ -345,7 +328,7 @@ impl Member {
                 }
             }
             Input::Closed { conn } => {
-                if self.replica.budget().tree_capacity.was_exceeded.get() {
+                if self.aside.has_refused_snapshot(self.replica.room()) {
                     self.check_aside(now, shell);
                 }
                 self.closed(now, conn, shell);
@@ -379,7 +362,7 @@ impl Member {
             || self.replica.has_backlog()
             || self.replica.has_ended_sessions()
         {
-            self.replica.step(now, input, shell);
+            self.replica.process(now, input, shell);
         }
         if tick && now.mono_ms >= self.next_replica_tick_ms {
             self.next_replica_tick_ms = now.mono_ms + self.options.replica_tick_ms;
@@ -428,15 +411,9 @@ impl Member {
         });
         self.check_memory(now, shell);
         self.expire_held(now, shell);
-        self.retry_waiting_packets(now, shell);
         self.check_room(now, shell);
         self.check_aside(now, shell);
-        self.drive_connections(now, shell, |table, out| table.tick(now.mono_ms, out));
-        self.drive_election(now, shell, |election, out| election.tick(now.mono_ms, out));
-        self.reconsider_failed_leaders(now, shell);
-        self.redial_voters(now, shell);
-        self.end_impasse(now, shell);
-        self.repeat_announcement(now, shell);
+        self.tick_election(now, shell);
         match &mut self.phase {
             Phase::Leading(leader) => {
                 let mut out = Vec::new();
@@ -455,18 +432,17 @@ impl Member {
             }
             Phase::Learning(learner) => {
                 let mut out = Vec::new();
-                let is_paused = self.replica.is_log_full() || self.is_exhausted || self.purge_wait.is_full();
+                let is_paused = self.replica.is_log_full() || self.aside.is_paused();
                 if stalled || is_paused {
                     learner.excuse_silence(now.mono_ms + STALL_MS);
                 }
                 let is_in_doubt = is_paused && learner.misses_leader(now.mono_ms);
                 if !learner.has_heard_leader()
-                    && (self.voting.candidates.is_overdue(now.mono_ms, learner.leader())
-                        || self.connector.is_master_overdue(now.mono_ms, self.notice.timeout_ms))
+                    && self.connector.is_master_overdue(now.mono_ms, self.notice.timeout_ms)
                 {
                     learner.give_up(&mut out);
                 }
-                learner.disk_progress(self.replica.budget().log_activity.operations.get());
+                learner.disk_progress(self.replica.room().disk_operations);
                 learner.tick(now.mono_ms, &mut out);
                 self.run_learner(now, out, shell);
                 // A new synchronization might never catch up, so the link stays. But the leader may be gone, so clients
@@ -478,11 +454,6 @@ impl Member {
             }
             Phase::Looking(since_ms) => {
                 let waited_ms = now.mono_ms.saturating_sub(*since_ms);
-                if !self.aside.is_waiting() && self.voting.warnings.is_no_quorum_due(now.mono_ms, waited_ms) {
-                    let awaited = self.awaited_voters().map(Iterator::collect);
-                    let Voting { connections, warnings, .. } = &self.voting;
-                    warnings.no_quorum(waited_ms, self.options.me, &self.configs, connections, awaited);
-                }
                 let waited = self.options.read_only_after_ms.is_some_and(|after_ms| waited_ms >= after_ms);
                 // The tree of a member that abstains is empty or in doubt, so clients must not see it.
                 if waited && !self.abstains() {
@@ -494,7 +465,7 @@ impl Member {
             Phase::New | Phase::Stopping(_) => {}
         }
         self.request_confirmations(now, shell);
-        if self.clients.serving == Serving::Yes
+        if self.clients.are_served()
             && self.replica.keeps_log()
             && let Some(zxid) = self.progress.take_unsaved_commit()
         {

@@ -81,11 +81,11 @@ impl Member {
         let Some(master) = &mut self.observers else { return };
         let mut out = Vec::new();
         master.snapshot_size(self.replica.snapshot_size());
-        master.announce_write_rate(self.leader_write_rate);
         for conn in self.links.conns() {
             master.backlog(now.mono_ms, conn, shell.backlog(conn), &mut out);
         }
         if let Phase::Learning(learner) = &self.phase {
+            master.announce_write_rate(learner.write_rate());
             master.announce_timeout(learner.notice().timeout_ms);
         }
         master.tick(now.mono_ms, &mut out);
@@ -109,7 +109,7 @@ impl Member {
     pub(super) fn flush_master(&mut self, now: Now, shell: &mut dyn MemberShell) {
         let Some(master) = &mut self.observers else { return };
         let mut out = Vec::new();
-        master.limit_backlogs(self.replica.budget().for_learners(), &mut out);
+        master.limit_backlogs(self.replica.room().buffers().for_learners(), &mut out);
         master.flush(now.mono_ms, &self.history, &mut out);
         master.take_started_transfers().for_each(|started| self.metrics.transfer_started(started));
         self.run_master(now, out, shell);

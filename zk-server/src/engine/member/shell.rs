@@ -8,9 +8,9 @@ use crate::engine::replica::messages::Shell;
 use crate::engine::tree::{SnapshotPin, Tree};
 use crate::engine::zab::ensemble::Ensemble;
 use crate::engine::zab::{Epoch, PeerConn, Proposal, ServerId};
-use crate::model::budget::UNLIMITED;
 use crate::model::disk_error::{Broken, CannotTruncate};
 use crate::model::membership::{HostPort, ServerSpec};
+use crate::model::room::UNLIMITED;
 
 /// One of the two ports for other servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,37 +124,34 @@ pub trait MemberShell: Shell {
     fn can_connect(&self) -> bool {
         true
     }
-    /// Whether the log may take this many more bytes. Called often, so it must be cheap.
-    fn fits_log(&self, bytes: u64) -> bool {
-        let _ = bytes;
+    #[doc(hidden)]
+    #[deprecated(note = "the member no longer asks; implement `Shell::room`")]
+    fn fits_log(&self, _bytes: u64) -> bool {
         true
     }
-    /// Like [`fits_log`](Self::fits_log), but may cancel a snapshot in progress to make room.
     #[doc(hidden)]
-    fn claim_for_log(&self, bytes: u64) -> bool {
-        self.fits_log(bytes)
+    #[deprecated(note = "the member no longer asks; implement `Shell::room`")]
+    fn claim_for_log(&self, _bytes: u64) -> bool {
+        true
     }
-    /// The most bytes for which [`fits_log`](Self::fits_log) holds.
     #[doc(hidden)]
+    #[deprecated(note = "the member no longer asks; implement `Shell::room`")]
     fn log_capacity(&self) -> u64 {
         UNLIMITED
     }
-    /// The bytes of further transactions that the disk can take above its reserve, given the encoded size that the tree
-    /// may have after the queued ones.
     #[doc(hidden)]
-    fn disk_credit(&self, tree_bytes: u64) -> u64 {
-        let _ = tree_bytes;
+    #[deprecated(note = "the member no longer asks; implement `Shell::room`")]
+    fn disk_credit(&self, _tree_bytes: u64) -> u64 {
         UNLIMITED
     }
-    /// Whether a leader's snapshot of this size could be installed.
-    fn fits_snapshot(&self, bytes: u64) -> bool {
-        let _ = bytes;
+    #[doc(hidden)]
+    #[deprecated(note = "the member no longer asks; implement `Shell::room`")]
+    fn fits_snapshot(&self, _bytes: u64) -> bool {
         true
     }
-    /// Whether to store a DIFF as a snapshot although the log has room for it, given the sizes of both.
     #[doc(hidden)]
-    fn prefers_snapshot(&self, diff_bytes: u64, snapshot_bytes: u64) -> bool {
-        let _ = (diff_bytes, snapshot_bytes);
+    #[deprecated(note = "the member no longer asks; implement `Shell::room`")]
+    fn prefers_snapshot(&self, _diff_bytes: u64, _snapshot_bytes: u64) -> bool {
         false
     }
     /// Queues a disk operation, whose completion arrives as `Input::Disk`.

@@ -97,7 +97,7 @@ impl Member {
             me,
             state,
             leader,
-            serving: self.clients.serving,
+            serving: self.clients.serving(),
             voter: self.configs.committed().is_voter(me),
             epochs: self.epochs,
             committed: self.progress.committed(),

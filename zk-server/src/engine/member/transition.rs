@@ -7,7 +7,6 @@ use crate::engine::zab::leader::{Elected, Leader};
 use crate::engine::zab::learner::{self, Learner, RetryState};
 use crate::engine::zab::wire::LeaderNotice;
 use crate::engine::zab::{PeerState, ServerId};
-use crate::model::budget::UNLIMITED;
 
 impl Member {
     /// Enters the role that an election, a handover or a reconfiguration assigned.
@@ -44,8 +43,7 @@ impl Member {
                     self.abandon_succession(shell);
                     shell.listen(true);
                 }
-                self.voting.impasse.elected();
-                self.announce_leadership(now, shell);
+                self.announce_victory(now, shell);
                 self.run_leader(now, out, shell);
             }
             PeerState::Following | PeerState::Observing => {
@@ -53,7 +51,7 @@ impl Member {
                 self.replica
                     .begin_learning(role != learner::Role::Observer || self.options.observer_keeps_log);
                 self.configs.await_confirmation();
-                self.aside.initial_tree_bytes = self.replica.tree().size();
+                self.aside.attempt_began(self.replica.tree().size());
                 let mut out = Vec::new();
                 let (needs_snapshot, is_suspect) =
                     (self.needs_snapshot(), self.replica.tree().suspicion().is_some());
@@ -119,8 +117,7 @@ impl Member {
             shell.close(conn, "this server is changing its role");
         }
         self.confirmations = Default::default();
-        (self.leader_write_rate, self.handover.for_disk_ms) = (UNLIMITED, None);
-        self.snapshot_guard = Default::default();
+        self.handover.role_ended();
         self.metrics.unavailable(now);
         self.retry_state = retry_state;
         self.suspend_clients(now, rebuild, shell);
@@ -139,11 +136,10 @@ impl Member {
             Next::Election => self.start_election(now, shell),
             Next::Become(state, leader) => {
                 // The wait for this server's own disk does not count against the successor.
-                if self.voting.candidates.awaits(leader) {
+                if self.voting.awaits(leader) {
                     self.successor_appointed(now, leader);
                 }
-                self.voting.deferred.clear();
-                self.voting.election.appointed(leader, state, self.replica.last_zxid());
+                self.voting.appointed(leader, state, self.replica.last_zxid());
                 self.enter_role(now, state, leader, shell);
             }
         }
@@ -167,11 +163,10 @@ impl Member {
             DiskDone::Synced { last, epoch } => {
                 self.epochs.current = self.epochs.current.max(epoch);
                 (self.data.damaged, self.data.empty_voters) = (false, None);
-                (self.aside.wants_snapshot, self.aside.cause) = (false, None);
+                self.aside.synchronized();
                 self.leader_behind = Default::default();
                 self.tree_confirmed();
                 self.replica_input(now, ReplicaInput::Durable(last), shell);
-                self.report_first_credit(shell, &mut learn);
                 match &mut self.phase {
                     Phase::Leading(leader) => leader.history_durable(now.mono_ms, epoch, &mut lead),
                     Phase::Learning(learner) => learner.history_durable(now.mono_ms, epoch, &mut learn),

@@ -32,7 +32,7 @@ impl Replica {
                 }
                 self.apply_next(&mut tree);
                 self.take_due_pins(&mut tree);
-                tree.limit_old_values(shared.budget.for_old_values());
+                tree.limit_old_values(self.room.buffers().for_old_values());
                 if std::mem::take(&mut self.served_expensive_read) {
                     // Let readers take the lock.
                     break;
@@ -45,7 +45,7 @@ impl Replica {
         }
         if let Some(zxid) = applied {
             self.prepare.applied(zxid);
-            self.publish_usage();
+            self.report_usage(shell);
         }
         if let SnapshotStage::Pinned(pin) = &self.snapshot_due.stage
             && self.has_logged(pin.zxid)
@@ -151,14 +151,14 @@ impl Replica {
         let wanted = answered.then_some(&mut body);
         let code = {
             let mut watches = self.shared.watches.lock();
-            let (budget, refusals) = (&self.shared.budget, watches.refusals());
-            let room = budget.for_events().saturating_sub(self.recipient_bytes);
+            let refusals = watches.refusals();
+            let room = self.room.buffers().for_events().saturating_sub(self.room.recipient_bytes);
             let mut collector =
                 WatchCollector::new(&mut watches, &mut self.outbound, &self.shared.namespaces, zxid)
                     .with_room(room);
             let code = tree.apply(&header, &txn, digest, &mut collector, wanted);
-            self.recipient_bytes += room - collector.room();
-            self.shared.evictions.change(refusals, watches.refusals());
+            self.room.recipient_bytes += room - collector.room();
+            self.has_evicted |= refusals != watches.refusals();
             code
         };
         for path in gone {

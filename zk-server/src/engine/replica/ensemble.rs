@@ -80,7 +80,7 @@ impl Replica {
     pub(super) fn leave_role(&mut self) {
         self.role = Role::Idle;
         self.pause.frozen = false;
-        (self.prepare.limit.followers, self.prepare.limit.credit) = (None, None);
+        self.set_room_of_ensemble(None, false);
         self.pipeline.discard_open();
         self.exchange = Default::default();
         self.snapshot_due.stage = SnapshotStage::Counting;
@@ -333,7 +333,7 @@ impl Replica {
 
     /// Whether further commits must wait for the log.
     pub(crate) fn is_log_full(&self) -> bool {
-        self.log_lag_bytes() as u64 >= self.log_room.min(self.log_lag_bytes_max as u64)
+        self.log_lag_bytes() >= self.log_lag_bytes_max
     }
 
     /// Number of transactions after which the tree digest differed from the leader's.

@@ -12,6 +12,7 @@ use zk_proto::{Acl, OpCode, SessionId};
 
 use crate::engine::auth::ConnAuth;
 use crate::engine::watch::ConnId;
+pub use crate::model::room::{Room, Usage};
 
 /// Index of an I/O thread.
 pub type IoThread = usize;
@@ -262,10 +263,24 @@ pub trait Shell {
     fn takes_snapshot(&self) -> bool {
         true
     }
-    /// Whether the disk is nearly full, so that growth must be refused. Called often, so it must be cheap.
+    /// Whether the disk is nearly full. Only the default of [`room`](Self::room) asks.
     fn disk_is_low(&self) -> bool {
         false
     }
+    /// What the server has left of its memory and disk space. It is read once, at the start of each step, and must be cheap.
+    fn room(&self) -> Room {
+        Room { disk_is_low: self.disk_is_low(), ..Room::default() }
+    }
+    /// Reports what the data takes now.
+    fn report_usage(&mut self, usage: Usage) {
+        let _ = usage;
+    }
+    /// Slows down the writes of all this server's clients to this many bytes a second; `u64::MAX` ends that.
+    fn limit_writes(&mut self, bytes_per_second: u64) {
+        let _ = bytes_per_second;
+    }
+    /// Closes the connections that the watch table has evicted.
+    fn close_evicted(&mut self) {}
     /// Starts a new log file with the next record. The following snapshot includes all earlier records.
     fn roll_log(&mut self) {}
     /// Writes the pinned snapshot.

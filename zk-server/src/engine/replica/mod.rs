@@ -30,6 +30,7 @@ mod sweep;
 mod waiting;
 mod watching;
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -60,6 +61,7 @@ use crate::engine::session::{Passwords, RecentlyClosed, SessionIdGenerator, Sess
 use crate::engine::tree::Tree;
 use crate::engine::watch::ConnId;
 use crate::model::reads::may_be_long;
+use crate::model::room::{Room, UNLIMITED};
 
 /// Settings of the replica.
 #[derive(Debug, Clone)]
@@ -155,10 +157,12 @@ pub struct Replica {
     outbound: Vec<OutboundBatch>,
     /// Bytes of applied transactions that may wait for the log.
     log_lag_bytes_max: usize,
-    /// The same, as far as the disk has room for them. It changes only at a member's tick.
-    log_room: u64,
-    /// The charge for the recipients of the events in `outbound`.
-    recipient_bytes: u64,
+    /// The room at the start of this step, less what the step has taken for replies and events.
+    room: Room,
+    /// The bytes per second that this server's clients may write.
+    write_rate: u64,
+    /// The watch table has evicted a connection since the last delivery.
+    has_evicted: bool,
     snapshot_due: SnapshotDue,
     sweep: Sweep,
     stats: stats::ReplicaStats,
@@ -201,8 +205,9 @@ impl Replica {
             outbound: (0..threads).map(|_| OutboundBatch::default()).collect(),
             snapshot_due: SnapshotDue::new(options.snap_count, options.snap_size_bytes, options.seed),
             log_lag_bytes_max: ensemble::LOG_LAG_BYTES_MAX,
-            log_room: u64::MAX,
-            recipient_bytes: 0,
+            room: Room::default(),
+            write_rate: UNLIMITED,
+            has_evicted: false,
             sweep: Sweep::default(),
             stats: Default::default(),
             served_expensive_read: false,
@@ -233,7 +238,12 @@ impl Replica {
 
     /// Processes one input. Blocks only on the short-held locks of [`Shared`].
     pub fn step(&mut self, now: Now, input: Input, shell: &mut dyn Shell) {
-        self.observe_room(shell);
+        self.set_room(shell.room());
+        self.process(now, input, shell);
+    }
+
+    /// Processes an input within a step that has set the room already.
+    pub(crate) fn process(&mut self, now: Now, input: Input, shell: &mut dyn Shell) {
         match input {
             Input::Submit(submission) if self.is_postponing() || self.has_backlog() => {
                 self.postpone(submission)
@@ -255,7 +265,10 @@ impl Replica {
                 }
                 self.expiry.report(thread, until_ms);
             }
-            Input::Tick => self.tick(now),
+            Input::Tick => {
+                self.report_usage(shell);
+                self.tick(now);
+            }
             Input::Expire(session) => self.expire_on_request(now, session),
         }
         self.submit_backlog(now);
@@ -427,7 +440,6 @@ impl Replica {
         let Some(bytes) = prepared else { return };
         self.stats.count_prepared(self.prepare.exceeded_namespace.take(), self.prepare.refused_for.take());
         self.snapshot_due.count(bytes);
-        self.prepare.limit.spend(bytes);
         if let Some(conn) = conn {
             self.conn(conn).last_write = position;
         }
@@ -472,10 +484,9 @@ impl Replica {
                 let request = ReadRequest { conn, session, xid, op, body: &body, auth: &auth };
                 self.served_expensive_read |= may_be_long(op);
                 // The I/O thread has reserved room for the reply, but other clients may have enlarged it since.
-                let budget = &self.shared.budget;
-                let free =
-                    budget.for_clients().saturating_sub(budget.undelivered_bytes.get() + waiting as u64);
-                let room = ReplyRoom { free, max: budget.reply_max(), evictions: &self.shared.evictions };
+                let (buffers, has_evicted) = (self.room.buffers(), Cell::from_mut(&mut self.has_evicted));
+                let free = buffers.for_clients().saturating_sub(self.room.undelivered_bytes + waiting as u64);
+                let room = ReplyRoom { free, max: buffers.reply_max(), has_evicted };
                 match try_answer(env, &request, room, &mut outbound.bytes) {
                     Answer::Given => false,
                     Answer::GivenBeforeClosing => true,
@@ -514,7 +525,6 @@ impl Replica {
     }
 
     fn tick(&mut self, now: Now) {
-        self.publish_usage();
         if self.role == Role::Idle || self.pause.frozen {
             return;
         }

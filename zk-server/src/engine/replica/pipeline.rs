@@ -254,12 +254,6 @@ impl Pipeline {
         Some(self.batches.back()?.txns.back()?.zxid)
     }
 
-    /// The size of the transactions that are not applied.
-    pub fn unapplied_bytes(&self) -> usize {
-        let rest = |batch: &Batch| Some(batch.bytes.len() - batch.txns.front()?.payload.start);
-        self.open.len() + self.batches.iter().filter_map(rest).sum::<usize>()
-    }
-
     /// Takes the oldest transaction and its payload.
     pub fn pop(&mut self) -> Option<(Bytes, Appended)> {
         let batch = self.batches.front_mut()?;

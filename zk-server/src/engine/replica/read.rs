@@ -2,6 +2,7 @@
 //! queued after a write on the same connection.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 
 use parking_lot::Mutex;
 use zk_proto::jute::{Writer, frame};
@@ -13,8 +14,8 @@ use zk_proto::{
 use crate::engine::auth::{self, ConnAuth, Providers};
 use crate::engine::tree::{NodeIdx, Tree};
 use crate::engine::watch::{Admission, ConnId, Target, WatchMode, WatchTable};
-use crate::model::budget::{Gauge, SMALL_MESSAGE_BYTES, UNLIMITED};
 use crate::model::metrics::Namespaces;
+use crate::model::room::{SMALL_MESSAGE_BYTES, UNLIMITED};
 
 /// A request that changes nothing but watches.
 #[derive(Debug)]
@@ -65,8 +66,8 @@ pub(crate) struct ReplyRoom<'a> {
     /// For its reply now, and at any time.
     pub(crate) free: u64,
     pub(crate) max: u64,
-    /// Incremented when its watch evicts a connection.
-    pub(crate) evictions: &'a Gauge,
+    /// Set when its watch evicts another connection.
+    pub(crate) has_evicted: &'a Cell<bool>,
 }
 
 impl ReplyRoom<'_> {
@@ -106,7 +107,7 @@ impl From<DecodeError> for Failure {
 
 /// Appends the reply frame to `out`. For setWatches, the events that the client missed come first.
 pub fn answer(env: ReadEnv<'_>, req: &ReadRequest<'_>, out: &mut Vec<u8>) {
-    let room = ReplyRoom { free: UNLIMITED, max: UNLIMITED, evictions: &Gauge::default() };
+    let room = ReplyRoom { free: UNLIMITED, max: UNLIMITED, has_evicted: &Cell::new(false) };
     let _ = try_answer(env, req, room, out);
 }
 
@@ -346,7 +347,7 @@ fn arm(
     let admission = watches.admit(target, req.conn, restores_watches(req.op));
     match admission {
         Admission::Admitted => {}
-        Admission::OtherEvicted => room.evictions.change(0, 1),
+        Admission::OtherEvicted => room.has_evicted.set(true),
         Admission::Evicted => return Err(ErrorCode::CONNECTION_LOSS),
         Admission::Refused => return Err(ErrorCode::QUOTA_EXCEEDED),
     }

@@ -37,12 +37,15 @@ impl Replica {
         self.withhold();
         for (thread, outbound) in self.outbound.iter_mut().enumerate() {
             if !outbound.is_empty() {
+                self.room.undelivered_bytes += outbound.bytes.len() as u64;
                 shell.deliver(thread as IoThread, outbound);
                 outbound.bytes.clear();
                 outbound.letters.clear();
             }
         }
-        self.recipient_bytes = 0;
+        if std::mem::take(&mut self.has_evicted) {
+            shell.close_evicted();
+        }
     }
 }
 

@@ -7,7 +7,6 @@ use zk_proto::Zxid;
 
 use crate::engine::tree::Tree;
 use crate::engine::watch::WatchTable;
-use crate::model::budget::{Budget, Gauge};
 use crate::model::metrics::Namespaces;
 
 /// The state that reads are served from.
@@ -23,9 +22,6 @@ pub struct Shared {
     pub watches: Mutex<WatchTable>,
     /// Per-namespace metrics of the bytes that the replica writes and reads.
     pub namespaces: Namespaces,
-    pub(crate) budget: Budget,
-    /// Counts the connections that the watch table has evicted, for the I/O threads that must close them.
-    pub(crate) evictions: Gauge,
     last_zxid: AtomicI64,
 }
 
@@ -37,8 +33,6 @@ impl Shared {
             tree: RwLock::new(tree),
             watches: Mutex::new(WatchTable::new()),
             namespaces: Namespaces::default(),
-            budget: Budget::default(),
-            evictions: Gauge::default(),
             last_zxid,
         }
     }

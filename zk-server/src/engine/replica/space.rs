@@ -1,14 +1,12 @@
-//! The replica's limits on memory and disk space, and its part in the [`Budget`].
+//! The replica's limits on memory and disk space.
 
 use std::sync::Arc;
-
-use zk_proto::Zxid;
 
 use super::messages::Shell;
 use super::{Replica, Role, Shared};
 use crate::engine::tree::Tree;
 use crate::engine::zab::wire::Shortage;
-use crate::model::budget::{Budget, SESSION_BYTES, WriteRates, rate_for_buffer};
+use crate::model::room::{Room, SESSION_BYTES, Usage, WriteRates, rate_for_buffer};
 
 impl Replica {
     /// Sets the size of the tree at which growth is refused (`maxTreeBytes`).
@@ -29,19 +27,20 @@ impl Replica {
         self.prepare.limit.reports_quota = enabled;
     }
 
-    /// Takes note of the state of the disk and the memory.
-    pub(super) fn observe_room(&mut self, shell: &dyn Shell) {
-        self.prepare.closes.limit = self.shared.budget.for_closes();
-        self.prepare.limit.disk_is_low = shell.disk_is_low();
-        self.prepare.limit.memory_is_short = self.shared.budget.memory_is_short.get();
+    /// Begins a step.
+    pub(crate) fn set_room(&mut self, room: Room) {
+        self.room = room;
+        self.prepare.closes.limit = room.buffers().for_closes();
+        self.prepare.limit.set_room(&room);
     }
 
-    /// What this server lacks now.
-    pub(crate) fn check_space(&mut self, shell: &dyn Shell) -> Option<Shortage> {
-        self.observe_room(shell);
+    pub(crate) fn room(&self) -> &Room {
+        &self.room
+    }
+
+    /// What this server lacks now. A member asks at each tick.
+    pub(crate) fn check_shortage(&mut self) -> Option<Shortage> {
         self.prepare.limit.renew_allowance();
-        self.shared.budget.is_learner.set(!self.decides());
-        self.log_room = self.shared.budget.log_room.get();
         self.prepare.limit.shortage(self.shared.tree.read().size())
     }
 
@@ -50,59 +49,49 @@ impl Replica {
         self.prepare.limit.refuses_growth(self.shared.tree.read().size()).filter(|_| self.decides())
     }
 
-    /// Makes a leader refuse growth for a shortage of its followers, or once it has logged `credit` more bytes.
-    pub(crate) fn set_room_of_ensemble(&mut self, of_followers: Option<Shortage>, credit: u64) {
-        (self.prepare.limit.followers, self.prepare.limit.credit) = (of_followers, Some(credit));
-    }
-
-    /// The size of the transactions that are not in the tree yet.
-    pub(crate) fn unapplied_bytes(&self) -> u64 {
-        self.pipeline.unapplied_bytes() as u64
-    }
-
-    /// The last transaction that was passed to the log.
-    pub(crate) fn last_appended(&self) -> Zxid {
-        self.pipeline.newest().unwrap_or_else(|| self.last_zxid())
+    /// Makes a leader refuse growth for a shortage of its followers, but not for its own disk if it `can_hand_over`.
+    pub(crate) fn set_room_of_ensemble(&mut self, of_followers: Option<Shortage>, can_hand_over: bool) {
+        (self.prepare.limit.followers, self.prepare.limit.can_hand_over) = (of_followers, can_hand_over);
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.shared
     }
 
-    pub(crate) fn budget(&self) -> &Budget {
-        &self.shared.budget
-    }
-
     /// How fast this server can take writes for now.
     pub(crate) fn write_rates(&self) -> WriteRates {
-        let budget = &self.shared.budget;
-        let limit = budget.for_old_values();
-        let old_values = self.shared.tree.read().old_values();
-        WriteRates { disk: budget.disk_rate.get(), memory: rate_for_buffer(old_values, limit) }
+        let (old_values, limit) =
+            (self.shared.tree.read().old_values(), self.room.buffers().for_old_values());
+        WriteRates { disk: self.room.disk_rate, memory: rate_for_buffer(old_values, limit) }
+    }
+
+    pub(crate) fn limit_writes(&mut self, rate: u64, shell: &mut dyn Shell) {
+        if std::mem::replace(&mut self.write_rate, rate) != rate {
+            shell.limit_writes(rate);
+        }
     }
 
     /// Whether this server is about to run out of memory, and its snapshot or log will free some.
     pub(crate) fn needs_time(&self) -> bool {
         let has_buffers = || self.log_lag_bytes() > 0 || self.shared.tree.read().old_values() > 0;
-        self.shared.budget.memory_is_exhausted.get() && has_buffers()
+        self.room.memory_is_exhausted && has_buffers()
     }
 
-    /// Updates the budget after the tree, the sessions or the watches may have changed.
-    pub(super) fn publish_usage(&self) {
-        let (budget, tree) = (&self.shared.budget, self.shared.tree.read());
+    /// Runs after the tree, the sessions or the watches may have changed.
+    pub(super) fn report_usage(&mut self, shell: &mut dyn Shell) {
+        let tree = self.shared.tree.read();
         let sessions = tree.session_count().max(self.sessions.len()) as u64;
-        budget.sessions.set(sessions);
-        let watches = self.shared.watches.lock().bytes();
-        budget.data_bytes.set(tree.memory_bytes() + watches + sessions * SESSION_BYTES);
+        let data_bytes = tree.memory_bytes() + self.shared.watches.lock().bytes() + sessions * SESSION_BYTES;
         drop(tree);
+        shell.report_usage(Usage { data_bytes, sessions });
         if self.role == Role::Standalone {
-            budget.write_rate.set(self.write_rates().lowest());
+            self.limit_writes(self.write_rates().lowest(), shell);
         }
     }
 
     /// Empties a tree that is about to be replaced, if memory may not hold both. Returns whether it did.
     pub(crate) fn release_large_tree(&mut self) -> bool {
-        let is_large = self.shared.budget.memory_is_short.get()
+        let is_large = self.room.memory_is_short
             || self.tree_limit().is_some_and(|limit| self.shared.tree.read().size() > limit / 4);
         if is_large {
             let mut empty = Tree::new(self.options.seed);

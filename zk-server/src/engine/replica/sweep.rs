@@ -9,7 +9,7 @@ use super::Replica;
 use super::messages::Now;
 use super::pipeline::Origin;
 use crate::engine::tree::{NodeIdx, Tree};
-use crate::model::budget::UNLIMITED;
+use crate::model::room::UNLIMITED;
 
 /// The deletions that may be uncommitted. Clients' writes wait behind them.
 const DELETIONS_PENDING_MAX: u64 = 4096;
@@ -93,10 +93,10 @@ impl Replica {
         // Ticks are up to a quarter of `tickTime` apart, so one tick covers that much of the schedule.
         let until_us = (now.mono_ms + self.options.tick_ms / 4) * 1000;
         self.sweep.next_delete_us = self.sweep.next_delete_us.max(now.mono_ms * 1000);
-        let is_slowed = shared.budget.write_rate.get() != UNLIMITED;
+        let is_slowed = self.write_rate != UNLIMITED;
         let end = self.pipeline.next_position()
             + if is_slowed { DELETIONS_PENDING_SLOWED } else { DELETIONS_PENDING_MAX };
-        let mut bytes = shared.budget.for_pending_writes();
+        let mut bytes = self.room.buffers().for_pending_writes();
         while self.sweep.next_delete_us <= until_us
             && self.pipeline.next_position() < end
             && bytes > 0

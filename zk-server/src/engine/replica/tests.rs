@@ -34,7 +34,8 @@ struct FakeShell {
     pins: Vec<Arc<SnapshotPin>>,
     /// A snapshot is being written.
     writes_snapshot: bool,
-    disk_is_low: bool,
+    room: Room,
+    write_rate: Option<u64>,
 }
 
 impl Shell for FakeShell {
@@ -77,8 +78,12 @@ impl Shell for FakeShell {
         }
     }
 
-    fn disk_is_low(&self) -> bool {
-        self.disk_is_low
+    fn limit_writes(&mut self, bytes_per_second: u64) {
+        self.write_rate = Some(bytes_per_second).filter(|rate| *rate != UNLIMITED);
+    }
+
+    fn room(&self) -> Room {
+        self.room
     }
 
     fn takes_snapshot(&self) -> bool {

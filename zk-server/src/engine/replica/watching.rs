@@ -7,8 +7,8 @@ use zk_proto::{ErrorCode, EventType, ReplyHeader, WatcherEvent, Zxid, path, xid}
 use super::messages::{OutboundBatch, OutboundMessage, recipient_bytes, thread_of};
 use crate::engine::tree::{NodeIdx, Observer, Tree};
 use crate::engine::watch::{ConnId, Fired, Subject, WatchTable};
-use crate::model::budget::UNLIMITED;
 use crate::model::metrics::Namespaces;
+use crate::model::room::UNLIMITED;
 
 /// Collects the events of one transaction. Each is encoded once and queued for every I/O thread with watchers.
 pub struct WatchCollector<'a> {

@@ -5,9 +5,6 @@ use zk_proto::Zxid;
 /// A log is stalled if it completes no sync for this long.
 pub(crate) const STALL_MS: u64 = 1000;
 
-/// How long a measurement is taken for the current latency.
-const CURRENT_MS: u64 = 120_000;
-
 /// Times one proposal after another, from when it is sent to a log until that log acknowledges it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct AckTimer {
@@ -17,8 +14,6 @@ pub(crate) struct AckTimer {
     acked: (Zxid, u64),
     /// The last measurements, oldest first.
     recent_ms: [u64; 3],
-    /// When the last one was completed.
-    measured_ms: u64,
 }
 
 impl AckTimer {
@@ -34,7 +29,6 @@ impl AckTimer {
         }
         let took_ms = now_ms.saturating_sub(completed?.1);
         self.recent_ms = [self.recent_ms[1], self.recent_ms[2], took_ms];
-        self.measured_ms = now_ms;
         Some(took_ms)
     }
 
@@ -46,14 +40,6 @@ impl AckTimer {
     /// For how long the log has had work and acknowledged nothing, in ms.
     pub(crate) fn stalled_ms(&self, now_ms: u64) -> u64 {
         self.pending.map_or(0, |_| now_ms.saturating_sub(self.acked.1))
-    }
-
-    /// Like [`latency_ms`](Self::latency_ms), but without old measurements, because an idle log may have recovered.
-    pub(crate) fn current_latency_ms(&self, now_ms: u64) -> u64 {
-        match now_ms <= self.measured_ms + CURRENT_MS {
-            true => self.latency_ms(now_ms),
-            false => self.stalled_ms(now_ms),
-        }
     }
 
     /// The lowest recent latency, which a past stall does not raise, or the current wait if that is longer, in ms.

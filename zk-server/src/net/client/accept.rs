@@ -77,7 +77,7 @@ impl Acceptor {
                 if let Some(bytes) = net.options.receive_buffer_bytes {
                     let _ = SockRef::from(&socket).set_recv_buffer_size(bytes);
                 }
-                let max_total = net.options.connection_limit(&net.shared.budget);
+                let max_total = net.options.connection_limit(&net.budget);
                 match net.clients.acquire(remote, net.options.max_per_address, max_total) {
                     Ok(host) => accepted.push((
                         self.assign_thread(net),

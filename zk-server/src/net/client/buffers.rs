@@ -19,7 +19,7 @@ const MODEST_BYTES: u64 = 64 << 10;
 pub(crate) struct ClientBuffers {
     total: Gauge,
     small_writes: Gauge,
-    pub(super) large_writes: WriteTurns,
+    pub(crate) large_writes: WriteTurns,
     replies: Gauge,
     /// The addresses that have a charge.
     hosts: AtomicU64,
@@ -52,19 +52,23 @@ impl ClientBuffers {
     /// The bytes that the connections from `host` may take now.
     #[inline]
     fn room(&self, host: &ClientHost, budget: &Budget) -> u64 {
-        budget.for_clients().saturating_sub(self.total.get()).saturating_sub(host.charged.load(Relaxed))
+        budget
+            .buffers()
+            .for_clients()
+            .saturating_sub(self.total.get())
+            .saturating_sub(host.charged.load(Relaxed))
     }
 
     /// The bytes that a connection from `host` may take without need, and without making memory tight.
     pub(super) fn spare(&self, host: &ClientHost, budget: &Budget) -> usize {
-        usize::try_from(self.room(host, budget).saturating_sub(budget.for_clients() / 4) / 2)
+        usize::try_from(self.room(host, budget).saturating_sub(budget.buffers().for_clients() / 4) / 2)
             .unwrap_or(usize::MAX)
     }
 
     /// Whether the largest reply would not fit, even into the memory that was measured to be free.
     #[inline]
     pub(super) fn is_short(&self, budget: &Budget) -> bool {
-        self.total.get() + budget.reply_max() > budget.for_clients_max()
+        self.total.get() + budget.buffers().reply_max() > budget.for_clients_max()
     }
 
     /// The bytes that this connection may take now. One that has taken all its replies may use free memory. One that has waited
@@ -73,19 +77,19 @@ impl ClientBuffers {
     pub(super) fn room_for(&self, conn: &Conn, budget: &Budget, now_ms: u64) -> u64 {
         let may_borrow = conn.unsent() == 0 && conn.pending_replies == 0 && !self.is_short(budget);
         match may_borrow || is_overdue(conn, now_ms) && self.total.get() <= budget.for_clients_max() {
-            true => budget.reply_max(),
+            true => budget.buffers().reply_max(),
             false => self.room(&conn.host, budget),
         }
     }
 
     /// Whether the connection must wait for this much memory. One that can no longer fit at all is served to be refused.
     pub(super) fn lacks_room(&self, conn: &Conn, bytes: u64, budget: &Budget, now_ms: u64) -> bool {
-        bytes > self.room_for(conn, budget, now_ms) && bytes <= budget.reply_max()
+        bytes > self.room_for(conn, budget, now_ms) && bytes <= budget.buffers().reply_max()
     }
 
     /// Whether a read with a reply of this size must wait for the replies that already follow unanswered writes.
     pub(super) fn has_too_many_replies(&self, conn: &Conn, bytes: u64, budget: &Budget, now_ms: u64) -> bool {
-        let limit = budget.for_pending_replies();
+        let limit = budget.buffers().for_pending_replies();
         // An address that holds little does not queue behind those that have filled the memory.
         self.replies.get() > limit * if bytes <= MODEST_BYTES || is_overdue(conn, now_ms) { 3 } else { 1 }
             && conn.host.charged.load(Relaxed).max(bytes) > limit / 32
@@ -94,13 +98,13 @@ impl ClientBuffers {
     /// Whether the connections from `host` must take no more than they need to go on.
     #[inline]
     pub(super) fn is_tight(&self, host: &ClientHost, budget: &Budget) -> bool {
-        self.room(host, budget) < budget.for_clients() / 4
+        self.room(host, budget) < budget.buffers().for_clients() / 4
     }
 
     /// Whether the connections that have unanswered requests must wait for the replies.
     #[inline]
     pub(super) fn has_too_many_small_writes(&self, budget: &Budget) -> bool {
-        self.small_writes.get() > budget.for_pending_writes()
+        self.small_writes.get() > budget.buffers().for_pending_writes()
     }
 
     /// Whether the address takes at least as much as the average one, and the connection as much as that address's.

@@ -3,7 +3,7 @@
 use zk_proto::{Acl, MultiOp, OpCode, Reader, Request};
 
 use crate::engine::auth::scheme;
-use crate::model::budget::SMALL_MESSAGE_BYTES;
+use crate::model::room::SMALL_MESSAGE_BYTES;
 
 /// Charges are rounded up to this, so that most requests change no shared counter.
 const UNIT_BYTES: u64 = 4 << 10;

@@ -51,7 +51,7 @@ use crate::engine::auth::Providers;
 use crate::engine::replica::Shared;
 use crate::engine::replica::messages::Input;
 use crate::engine::session::TimeoutLimits;
-use crate::model::budget::Gauge;
+use crate::model::budget::{Budget, Gauge};
 use crate::net::security::Authenticator;
 use crate::net::tls::Credentials;
 pub(crate) use client_limits::ClientLimits;
@@ -79,6 +79,7 @@ pub(crate) trait Upstream: Send + Sync {
 pub(crate) struct Net {
     pub(crate) options: NetOptions,
     pub(crate) shared: Arc<Shared>,
+    pub(crate) budget: Arc<Budget>,
     pub(crate) providers: Arc<Providers>,
     pub(crate) authenticator: Authenticator,
     pub(crate) timeouts: TimeoutLimits,

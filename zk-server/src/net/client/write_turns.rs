@@ -33,7 +33,7 @@ impl Turn {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct WriteTurns {
+pub(crate) struct WriteTurns {
     /// The charge for the unanswered large writes, and for the turns that were granted and have not ended.
     pub(super) charged: Gauge,
     has_waiting: Flag,
@@ -46,9 +46,15 @@ impl WriteTurns {
         !self.has_waiting.get() && self.has_room(budget)
     }
 
+    /// Begins or ends an unanswered write that takes all the room.
+    #[cfg(test)]
+    pub(crate) fn hold(&self, is_held: bool) {
+        let [old, new] = [!is_held, is_held].map(|takes| u64::from(takes) * 2 * UNANSWERED_BYTES_MAX);
+        self.charged.change(old, new);
+    }
+
     fn has_room(&self, budget: &Budget) -> bool {
-        self.charged.get() <= budget.for_pending_writes().min(UNANSWERED_BYTES_MAX)
-            && !budget.disk_is_exhausted.get()
+        self.charged.get() <= budget.buffers().for_pending_writes().min(UNANSWERED_BYTES_MAX)
     }
 
     pub(super) fn request(&self, turn: Turn) {

@@ -67,7 +67,7 @@ impl Receiver {
                 let items = stream.push(bytes)?;
                 let max = options.tree_capacity.bytes.get();
                 if stream.partial_tree_bytes() > max {
-                    options.tree_capacity.was_exceeded.set(true);
+                    options.tree_capacity.refusals.change(0, 1);
                     return Err(WireError::TreeTooLarge { max });
                 }
                 let complete = !items.is_empty();

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::commands;
 use crate::config::FourLetterWord;
-use crate::engine::member::{Absence, Member};
+use crate::engine::member::{Member, StayOutReason};
 use crate::engine::zab::ack_timer::STALL_MS;
 use crate::engine::zab::wire::Shortage;
 use crate::net::FourLetterRequest;
@@ -69,7 +69,7 @@ fn problem_lines(state: &State, least_log_ms: u64) -> String {
     if let Some(log) = log.filter(|log| log.latency_ms >= least_log_ms) {
         lines += &format!("Log latency: {}\nLog zxid: {:#x}\n", log.latency_ms, log.durable.0);
     }
-    if state.net.shared.budget.log_activity.awaits_room.get() {
+    if state.net.budget.log_activity.awaits_room.get() {
         lines += "Log waits for: disk space\n";
     }
     let unwritten = state.core.with_member(Member::unwritten_bytes).flatten();
@@ -79,10 +79,10 @@ fn problem_lines(state: &State, least_log_ms: u64) -> String {
     if let Some(shortage) = state.core.with(|replica| replica.refuses_growth()) {
         lines += &format!("Refuses growth: {}\n", word(shortage));
     }
-    match state.core.with_member(Member::absence).flatten() {
-        Some(Absence::DataLoss) => lines + "Stays out: possible_data_loss\n",
-        Some(Absence::Lacks(shortage)) => format!("{lines}Stays out: {}\n", word(shortage)),
-        Some(Absence::Differs(zxid)) => {
+    match state.stay_out_reason() {
+        Some(StayOutReason::DataLoss) => lines + "Stays out: possible_data_loss\n",
+        Some(StayOutReason::Shortage(shortage)) => format!("{lines}Stays out: {}\n", word(shortage)),
+        Some(StayOutReason::Differs(zxid)) => {
             format!("{lines}Stays out: tree_differs\nDiffers since: {:#x}\n", zxid.0)
         }
         None => lines,
@@ -91,8 +91,7 @@ fn problem_lines(state: &State, least_log_ms: u64) -> String {
 
 /// What `srvr` adds while a server has more data than its memory can safely hold, as after a restart with a lower limit.
 fn oversized_tree_line(state: &State) -> &'static str {
-    let shared = &state.net.shared;
-    match shared.tree.read().size() > shared.budget.tree_capacity.bytes.get() {
+    match state.net.shared.tree.read().size() > state.net.budget.tree_capacity.bytes.get() {
         true => "Tree exceeds: memory\n",
         false => "",
     }

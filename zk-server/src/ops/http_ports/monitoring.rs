@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use hyper::{Method, StatusCode};
 
 use super::{Rejection, access};
-use crate::engine::member::{Absence, Member};
+use crate::engine::member::StayOutReason;
 use crate::engine::zab::wire::Shortage;
 use crate::net::Serving;
 use crate::net::tls::Credentials;
@@ -55,25 +55,23 @@ impl Monitoring {
     fn readiness(&self) -> Result<(), &'static str> {
         self.liveness()?;
         let state = self.state().ok_or("starting: loading data\n")?;
-        let awaits_room = state.net.shared.budget.log_activity.awaits_room.get();
+        let awaits_room = state.net.budget.log_activity.awaits_room.get();
         let is_stuck =
             awaits_room && state.core.with_member(|member| member.is_in_every_quorum()).unwrap_or(true);
         match state.net.serving.serving() {
             Serving::All if is_stuck => Err(DISK_FULL),
             Serving::All => Ok(()),
             Serving::ReadOnly => Err("read-only: no quorum\n"),
-            Serving::Closed | Serving::Holding => {
-                Err(match state.core.with_member(Member::absence).flatten() {
-                    Some(Absence::DataLoss) => "not serving: possible data loss; see the server log\n",
-                    Some(Absence::Lacks(Shortage::Memory)) => {
-                        "not serving: the data does not fit in memory\n"
-                    }
-                    Some(Absence::Lacks(Shortage::Disk)) => DISK_FULL,
-                    Some(Absence::Differs(_)) => "not serving: the tree differs; see the server log\n",
-                    None if awaits_room => DISK_FULL,
-                    None => "not serving: electing a leader, synchronizing or restoring\n",
-                })
-            }
+            Serving::Closed | Serving::Holding => Err(match state.stay_out_reason() {
+                Some(StayOutReason::DataLoss) => "not serving: possible data loss; see the server log\n",
+                Some(StayOutReason::Shortage(Shortage::Memory)) => {
+                    "not serving: the data does not fit in memory\n"
+                }
+                Some(StayOutReason::Shortage(Shortage::Disk)) => DISK_FULL,
+                Some(StayOutReason::Differs(_)) => "not serving: the tree differs; see the server log\n",
+                None if awaits_room => DISK_FULL,
+                None => "not serving: electing a leader, synchronizing or restoring\n",
+            }),
         }
     }
 

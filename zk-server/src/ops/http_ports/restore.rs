@@ -129,7 +129,7 @@ fn install(state: &Arc<State>, dirs: &DataDirs, mut tree: Tree) -> Result<Zxid, 
         let last = result.as_ref().map_or(previous, Tree::last_zxid);
         // The receiver is gone only if the handler panicked.
         let _ = sender.send(result);
-        let activity = server.net.shared.budget.log_activity.clone();
+        let activity = server.net.budget.log_activity.clone();
         let patience = |of: &Arc<Housekeeping>| Patience { gives_up: of.stopping.clone(), activity };
         let dirs =
             server.housekeeping.as_ref().map_or(dirs.clone(), |of| dirs.waiting_for_space(patience(of)));

@@ -12,15 +12,14 @@ use crate::engine::tree::Tree;
 use crate::engine::watch::{WatchTable, WatchTriggerStats};
 use crate::engine::zab::PeerState;
 use crate::engine::zab::leader::{LeaderStatus, LearnerStatus};
-use crate::model::budget::UNLIMITED;
 use crate::model::metrics::{Counter, LatencyValue, NamespaceSizes, Snapshot, Summary, SummaryValue};
+use crate::model::room::UNLIMITED;
 use crate::ops::format::mntr::{
     BUDGET_REFUSALS, Gauges, HELD_CONNECTIONS, HELD_WRITES, Keyed, KeyedValue, LeaderGauges, MntrReport,
     PURGES, QUOTA_EXCEEDED, QuorumGauges,
 };
 use crate::platform;
 use crate::runtime::housekeeping::Housekeeping;
-use crate::runtime::space::Pressure;
 
 /// Passes the metrics to `format`. Per-namespace metrics reveal znode names, so they need `with_namespaces`.
 pub(crate) fn monitor<T>(
@@ -118,12 +117,12 @@ fn budget_metrics(state: &State) -> impl Iterator<Item = Keyed<'static>> {
     let tree_bytes = state.net.shared.tree.read().size();
     let (tree_limit, refusals) = state.core.with(|replica| (replica.tree_limit(), replica.stats().refusals));
     let watches = state.net.shared.watches.lock().usage();
-    let (budget, buffers) = (&state.net.shared.budget, &state.net.buffers);
+    let (budget, buffers) = (&state.net.budget, &state.net.buffers);
     let limited = |limit: u64| if budget.buffer_bytes.get() == UNLIMITED { 0 } else { limit };
     let write_rate = Some(budget.write_rate.get()).filter(|rate| *rate != UNLIMITED);
     [
         ("buffers", USED, buffers.total()),
-        ("buffers", LIMIT, limited(budget.for_clients())),
+        ("buffers", LIMIT, limited(budget.buffers().for_clients())),
         ("buffers", BUDGET_REFUSALS, buffers.shed.load(Relaxed)),
         ("memory", "budget_short", budget.memory_is_short.get().into()),
         ("writes", "budget_bytes_per_second", write_rate.unwrap_or(0)),
@@ -155,14 +154,13 @@ fn hold_metrics(replica: &Replica) -> Vec<Keyed<'static>> {
 fn disk_metrics(housekeeping: &Housekeeping) -> Vec<Keyed<'static>> {
     let mut metrics = vec![("early", PURGES, housekeeping.early_purges.load(Relaxed))];
     for volume in housekeeping.space.measure() {
-        for key in
-            [volume.snapshot_bytes.map(|_| "data"), volume.has_logs.then_some("log")].into_iter().flatten()
+        for key in [volume.snapshots.map(|_| "data"), volume.has_logs.then_some("log")].into_iter().flatten()
         {
             metrics.extend([
                 (key, "disk_free_bytes", volume.space.free),
                 (key, "disk_total_bytes", volume.space.total),
-                (key, "disk_reserve_bytes", volume.reserve),
-                (key, "disk_low", u64::from(volume.pressure >= Pressure::Low)),
+                (key, "disk_reserve_bytes", volume.reserve()),
+                (key, "disk_low", u64::from(volume.is_low())),
             ]);
         }
     }

@@ -33,8 +33,9 @@ use crate::engine::replica::Replica;
 use crate::engine::replica::messages::{Input, Now, Shell, thread_of};
 use crate::engine::tree::SnapshotPin;
 use crate::engine::zab::PeerConn;
-use crate::model::budget::UNLIMITED;
+use crate::model::budget::Budget;
 use crate::model::metrics::{Latency, Recorder, Summary};
+use crate::model::room::UNLIMITED;
 use crate::net::Inbox;
 use crate::platform::supervisor::Supervisor;
 
@@ -154,6 +155,7 @@ impl Core {
     /// A panic of the replica is reported to `supervisor`.
     pub(crate) fn new(
         node: Node,
+        budget: Arc<Budget>,
         inboxes: Arc<[Inbox]>,
         snapshots: SnapshotQueue,
         started: Instant,
@@ -161,7 +163,7 @@ impl Core {
         recorder: Recorder,
     ) -> Self {
         let shell = ServerShell {
-            shared: node.replica().shared().clone(),
+            budget,
             log: Log::Memory,
             inboxes: inboxes.clone(),
             snapshots,
@@ -208,19 +210,19 @@ impl Core {
     /// Applies the limits on memory, of which the kernel takes `kernel_bytes`.
     pub(crate) fn set_memory(&self, limits: MemoryLimits, kernel_bytes: u64) {
         let Running { node, shell, memory, .. } = &mut *self.running.lock();
-        let shared = &shell.shared;
+        let budget = &shell.budget;
         if memory.as_ref().is_none_or(|memory| memory.total() != limits.total) {
             node.replica_mut().set_tree_limit(limits.tree);
-            shared.budget.tree_capacity.bytes.set(limits.tree_capacity().unwrap_or(UNLIMITED));
+            budget.tree_capacity.bytes.set(limits.tree_capacity().unwrap_or(UNLIMITED));
             if let Node::Member(member) = node {
                 member.set_buffer_limits(limits.history, limits.backlog);
             }
         }
-        *memory = Some(MemoryMonitor::new(shared.clone(), limits, kernel_bytes));
-        let mut watches = shared.watches.lock();
+        *memory = Some(MemoryMonitor::new(budget.clone(), limits, kernel_bytes));
+        let mut watches = node.replica().shared().watches.lock();
         let refusals = watches.refusals();
         watches.set_limits(limits.watches);
-        shared.evictions.change(refusals, watches.refusals());
+        budget.evictions.change(refusals, watches.refusals());
     }
 
     /// Makes the calling thread the one that is unparked for the inputs that others leave.

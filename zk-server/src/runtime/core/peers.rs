@@ -234,7 +234,8 @@ impl Peers {
                 other => IoError { action: "update", path: dir, source: io::Error::other(other) },
             })?;
             if let (Some(DiskDone::Synced { .. }), Some(space)) = (&done, space) {
-                // The member is about to report what the synchronization has left.
+                // The leader's next transactions must meet the space that the synchronization has left.
+                space.list_files();
                 space.measure();
             }
             if let (Some(done), Some(core)) = (done, core.upgrade()) {

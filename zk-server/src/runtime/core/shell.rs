@@ -9,11 +9,10 @@ use super::peers::Peers;
 use crate::config::{HostPort, ServerSpec};
 use crate::disk::storage::{FlushHandle, LogThread};
 use crate::engine::member::{Dial, DiskOp, MemberShell, Serving};
-use crate::engine::replica::Shared;
-use crate::engine::replica::messages::{IoThread, OutboundBatch, Shell};
+use crate::engine::replica::messages::{IoThread, OutboundBatch, Room, Shell, Usage};
 use crate::engine::tree::SnapshotPin;
 use crate::engine::zab::PeerConn;
-use crate::model::budget::UNLIMITED;
+use crate::model::budget::Budget;
 use crate::net::Inbox;
 use crate::runtime::snapshots::SnapshotQueue;
 use crate::runtime::space::SpaceMonitor;
@@ -30,7 +29,7 @@ pub(crate) enum Log {
 
 /// Carries out the replica's outputs: log writes, replies, snapshots and peer traffic.
 pub(super) struct ServerShell {
-    pub shared: Arc<Shared>,
+    pub budget: Arc<Budget>,
     pub log: Log,
     pub inboxes: Arc<[Inbox]>,
     pub snapshots: SnapshotQueue,
@@ -98,16 +97,31 @@ impl Shell for ServerShell {
 
     fn deliver(&mut self, thread: IoThread, outbound: &mut OutboundBatch) {
         let Some(inbox) = self.inboxes.get(thread) else { return };
-        self.shared.budget.undelivered_bytes.change(0, outbound.bytes.len() as u64);
-        self.shared.budget.recipient_bytes.change(0, outbound.recipient_bytes());
+        self.budget.undelivered_bytes.change(0, outbound.bytes.len() as u64);
+        self.budget.recipient_bytes.change(0, outbound.recipient_bytes());
         inbox.deliver(outbound);
         if !self.to_wake.contains(&thread) {
             self.to_wake.push(thread);
         }
     }
 
-    fn disk_is_low(&self) -> bool {
-        self.space.as_ref().is_some_and(|space| space.is_low())
+    fn room(&self) -> Room {
+        let mut room = self.budget.room();
+        self.space.iter().for_each(|space| space.describe(&mut room));
+        room
+    }
+
+    fn report_usage(&mut self, usage: Usage) {
+        self.budget.data_bytes.set(usage.data_bytes);
+        self.budget.sessions.set(usage.sessions);
+    }
+
+    fn limit_writes(&mut self, bytes_per_second: u64) {
+        self.budget.write_rate.set(bytes_per_second);
+    }
+
+    fn close_evicted(&mut self) {
+        self.budget.evictions.change(0, 1);
     }
 
     fn takes_snapshot(&self) -> bool {
@@ -128,30 +142,6 @@ impl Shell for ServerShell {
 impl MemberShell for ServerShell {
     fn can_connect(&self) -> bool {
         self.peers.as_ref().is_some_and(|peers| !peers.has_expired_certificate())
-    }
-
-    fn fits_log(&self, bytes: u64) -> bool {
-        self.space.as_ref().is_none_or(|space| space.fits_log(bytes))
-    }
-
-    fn claim_for_log(&self, bytes: u64) -> bool {
-        self.space.as_ref().is_none_or(|space| space.claim_for_log(bytes))
-    }
-
-    fn log_capacity(&self) -> u64 {
-        self.space.as_ref().map_or(UNLIMITED, |space| space.log_capacity())
-    }
-
-    fn disk_credit(&self, tree_bytes: u64) -> u64 {
-        self.space.as_ref().map_or(UNLIMITED, |space| space.credit(tree_bytes))
-    }
-
-    fn fits_snapshot(&self, bytes: u64) -> bool {
-        self.space.as_ref().is_none_or(|space| space.fits_leaders_snapshot(bytes))
-    }
-
-    fn prefers_snapshot(&self, diff_bytes: u64, snapshot_bytes: u64) -> bool {
-        self.space.as_ref().is_some_and(|space| space.prefers_snapshot(diff_bytes, snapshot_bytes))
     }
 
     fn disk(&mut self, op: DiskOp) {

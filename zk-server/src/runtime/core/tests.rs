@@ -12,6 +12,7 @@ fn standalone() -> Core {
     let replica = Replica::new(Arc::new(Shared::new(Tree::new(1))), options, Now::default());
     Core::new(
         Node::Standalone(Box::new(replica)),
+        Arc::default(),
         (0..2).map(|_| crate::net::poller().unwrap().1).collect(),
         SnapshotQueue::none(),
         Instant::now(),

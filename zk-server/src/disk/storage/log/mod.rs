@@ -8,7 +8,6 @@
 //! after its first zxid. The header is synced under a temporary name before the rename, so a crash never
 //! leaves a log that Apache cannot open.
 
-mod closed;
 mod durable;
 mod epoch_links;
 mod group_commit;
@@ -19,7 +18,6 @@ mod thread;
 mod txn_log;
 mod watermark;
 
-pub(super) use closed::ClosedLog;
 pub(crate) use durable::DurableZxid;
 pub(crate) use epoch_links::EpochLinks;
 pub(crate) use group_commit::{FlushStats, GroupCommit};

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use zk_proto::Zxid;
 
 use super::HEADER;
@@ -59,8 +58,6 @@ pub struct TxnLog {
     dir: PathBuf,
     options: LogOptions,
     last: Zxid,
-    /// The last zxid before the current file.
-    closed_end: Arc<Mutex<Zxid>>,
     current: Option<Current>,
     /// The epochs that have begun inside a file, and whose links are not saved yet.
     unlinked: Vec<EpochGap>,
@@ -95,7 +92,6 @@ impl TxnLog {
             padding: Padding::new(options.pre_alloc_bytes),
             options,
             last,
-            closed_end: Arc::new(Mutex::new(last)),
             current: None,
             index: LogIndex::default(),
             unlinked: Vec::new(),
@@ -109,7 +105,6 @@ impl TxnLog {
     pub fn in_dirs(dirs: &DataDirs, options: LogOptions, last: Zxid) -> Self {
         let durable = options.force_sync.then(|| DurableZxidWriter::new(dirs.clone(), last));
         let log = TxnLog { durable, ..TxnLog::new(dirs.fs().clone(), dirs.log(), options, last) };
-        dirs.track_closed_logs(&log.closed_end);
         log
     }
 
@@ -312,7 +307,6 @@ impl TxnLog {
         }
         drop(current);
         self.link_inner_epochs()?;
-        *self.closed_end.lock() = self.last;
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! The file of a snapshot that is not complete yet.
 //!
-//! The log may take its space at any time, so that space must return whatever a backup has opened or linked. The file is
+//! If it fails for lack of space, that space must return whatever a backup has opened or linked. The file is
 //! therefore anonymous where the system allows it, which also holds after a crash. Elsewhere it is truncated before it is removed.
 
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ pub(super) struct TemporaryFile {
     /// The final path, if it is another.
     target: Option<PathBuf>,
     anonymous: Option<AnonymousFile>,
-    /// Its size, including a write in progress; 0 once it is dropped.
+    /// Its size, including a write in progress; 0 once it is discarded.
     pub(super) bytes: Arc<Gauge>,
     is_published: bool,
 }
@@ -69,7 +69,7 @@ impl Drop for TemporaryFile {
             let _ = self.fs.open_write(&self.current_path()).and_then(|file| file.set_len(0));
             // If a named file stays, the next start removes it.
             let _ = self.fs.remove(&self.path);
+            self.bytes.set(0);
         }
-        self.bytes.set(0);
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use crate::engine::tree::Tree;
-use crate::model::budget::UNLIMITED;
+use crate::model::room::UNLIMITED;
 
 /// A request may close a session with this many nodes, and bytes of their paths, at any time.
 const FEW_NODES: usize = 16;

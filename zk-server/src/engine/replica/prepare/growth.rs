@@ -5,16 +5,17 @@ use zk_proto::SessionId;
 use super::reserve::{Growth, Reserve};
 use crate::engine::tree::Tree;
 use crate::engine::zab::wire::Shortage;
-use crate::model::budget::DISK_ALLOWANCE_BYTES;
+use crate::model::room::Room;
 
 /// The reserve above `maxTreeBytes` is a tenth of that limit, but at least this.
 const RESERVE_MIN_BYTES: u64 = 512 << 10;
 
-/// The reserve of any other shortage. Half of it counts as used.
-const OTHER_RESERVE_BYTES: u64 = 8 << 20;
+/// While the disk is low, a request may log this part of [`Room::slack_bytes`] in paths and data (4 KiB), or what it frees.
+const RECORD_PARTS: u64 = 2048;
 
-/// The paths and data that one request may log while the disk is short, unless it frees as much.
-const DISK_DATA_MAX: usize = 4 << 10;
+/// Larger requests may log this part (1 MiB) at the start of a member's shortage. That may end at once, because a follower's
+/// report can be out of date, and a new leader's followers synchronize one by one.
+const ALLOWANCE_PARTS: u64 = 8;
 
 /// Number of subtrees that a warning names.
 const NAMED_MAX: usize = 3;
@@ -26,15 +27,17 @@ pub(crate) struct GrowthLimit {
     pub(crate) max_bytes: Option<u64>,
     /// `refuseWithQuotaExceeded`.
     pub(crate) reports_quota: bool,
-    pub(crate) disk_is_low: bool,
-    pub(crate) memory_is_short: bool,
+    disk_is_low: bool,
+    memory_is_short: bool,
+    /// The reserve of a shortage other than `maxTreeBytes`. Half of it counts as used.
+    slack_bytes: u64,
     /// What the followers lack, if those that lack nothing form no quorum.
     pub(crate) followers: Option<Shortage>,
-    /// The bytes that a leader may still log before no quorum has disk space. It takes the place of `disk_is_low`.
-    pub(crate) credit: Option<u64>,
+    /// The other voters form a quorum that has room, so this leader may use its disk's reserve until it has handed over.
+    pub(crate) can_hand_over: bool,
     /// Present during a shortage.
     reserve: Option<Reserve>,
-    /// What is left of [`DISK_ALLOWANCE_BYTES`]. Neither a restart nor an election renews it while this server's disk is low.
+    /// What is left of the allowance for large requests. Neither a restart nor an election renews it while this server's disk is low.
     disk_allowance: u64,
     /// The size of the growth that was last refused, until it would fit.
     refused_bytes: u64,
@@ -44,7 +47,12 @@ pub(crate) struct GrowthLimit {
 impl GrowthLimit {
     /// The same limits, for a new tree or role.
     pub(super) fn restarted(self) -> Self {
-        GrowthLimit { followers: None, credit: None, reserve: None, ..self }
+        GrowthLimit { followers: None, can_hand_over: false, reserve: None, ..self }
+    }
+
+    pub(crate) fn set_room(&mut self, room: &Room) {
+        (self.disk_is_low, self.memory_is_short) = (room.disk_is_low, room.memory_is_short);
+        self.slack_bytes = room.slack_bytes;
     }
 
     /// What this server lacks for a tree of this size.
@@ -65,28 +73,22 @@ impl GrowthLimit {
     /// Why a tree must not grow to this size.
     fn cause(&self, size: u64) -> Option<Shortage> {
         let lacks_memory = self.memory_is_short || self.exceeded_limit(size).is_some();
-        let disk = self.credit.map_or(self.disk_is_low, |credit| credit == 0).then_some(Shortage::Disk);
+        let disk = (self.disk_is_low && !self.can_hand_over).then_some(Shortage::Disk);
         disk.max(lacks_memory.then_some(Shortage::Memory)).max(self.followers)
-    }
-
-    /// Counts a prepared transaction of this size against the credit.
-    pub(crate) fn spend(&mut self, bytes: usize) {
-        self.credit = self.credit.map(|credit| credit.saturating_sub(bytes as u64));
     }
 
     /// Renews the allowance for large requests, unless disk space is short.
     pub(crate) fn renew_allowance(&mut self) {
         if !self.disk_is_low && self.cause(0) != Some(Shortage::Disk) {
-            self.disk_allowance = DISK_ALLOWANCE_BYTES;
+            self.disk_allowance = self.slack_bytes / ALLOWANCE_PARTS;
         }
     }
 
     /// Whether a request that logs `len` bytes, and changes the tree's size by `growth`, would fill a disk that is short.
     /// If the allowance covers it, it counts against that.
     pub(super) fn refuses_record(&mut self, len: usize, growth: i64) -> bool {
-        let fits =
-            || self.credit.is_none_or(|credit| len as u64 <= credit) && self.cause(0) != Some(Shortage::Disk);
-        if len <= DISK_DATA_MAX || len as i64 <= -growth || fits() {
+        let is_small = len as u64 <= self.slack_bytes / RECORD_PARTS || len as i64 <= -growth;
+        if self.cause(0) != Some(Shortage::Disk) || is_small {
             return false;
         }
         let rest = self.disk_allowance.checked_sub(len as u64);
@@ -110,7 +112,7 @@ impl GrowthLimit {
         let limit = self.exceeded_limit(size + bytes);
         let reserve = self.reserve.get_or_insert_with(|| match limit {
             Some(limit) => Reserve::new(tree, size, limit, RESERVE_MIN_BYTES.max(limit / 10)),
-            None => Reserve::new(tree, size, 0, OTHER_RESERVE_BYTES),
+            None => Reserve::new(tree, size, 0, self.slack_bytes),
         });
         if reserve.admits(tree, size, growth) {
             return Ok(());
@@ -147,10 +149,7 @@ impl GrowthLimit {
         });
         let why = match cause {
             Shortage::Disk if self.disk_is_low => "this server's disk is nearly full",
-            Shortage::Disk if self.followers == Some(Shortage::Disk) => {
-                "the disks of too many followers are nearly full"
-            }
-            Shortage::Disk => "the writes in progress could fill the disks of too many members",
+            Shortage::Disk => "the disks of too many followers are nearly full",
             Shortage::Memory if self.memory_is_short => "this server's memory is nearly used up",
             Shortage::Memory if self.followers.is_some() && self.exceeded_limit(tree.size()).is_none() => {
                 "too many followers have reached their maxTreeBytes, or are short of memory"

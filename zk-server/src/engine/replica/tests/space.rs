@@ -198,19 +198,19 @@ fn a_failed_multi_returns_its_share_of_the_reserve() {
 fn growth_stops_while_the_process_is_short_of_memory() {
     let mut server = Server::new(None, &["/leak"]);
     server.create("/leak/first", 1_000_000, 0);
-    server.fixture.shared.budget.memory_is_short.set(true);
+    server.fixture.shell.room.memory_is_short = true;
     server.fixture.replica.set_reports_quota(true);
     assert!(server.leak("/leak/", 0) < 1000);
     assert_eq!(server.create("/leak/more", 10_000, 0), ErrorCode::QUOTA_EXCEEDED);
     server.assert_locks_work("/leak");
-    server.fixture.shared.budget.memory_is_short.set(false);
+    server.fixture.shell.room.memory_is_short = false;
     assert_eq!(server.create("/leak/more", 1_000_000, 0), ErrorCode::OK);
 }
 
 #[test]
 fn replies_that_have_grown_since_their_request_are_limited() {
     let mut server = Server::new(None, &["/config"]);
-    server.fixture.shared.budget.buffer_bytes.set(4 << 20);
+    server.fixture.shell.room.buffer_bytes = 4 << 20;
     let mut requests = vec![set("/config", &[0; 1_000_000])];
     requests.extend((0..4).map(|_| Request::GetData { path: "/config".into(), watch: false }));
     let errors = server.pipeline(0, &requests);
@@ -221,7 +221,7 @@ fn replies_that_have_grown_since_their_request_are_limited() {
 fn sessions_with_many_ephemeral_nodes_end_one_after_another() {
     for is_requested in [false, true] {
         let mut server = Server::new(None, &[]);
-        server.fixture.shared.budget.buffer_bytes.set(1 << 20);
+        server.fixture.shell.room.buffer_bytes = 1 << 20;
         let paths: Vec<String> = (0..3000).map(|n| format!("/{n}")).collect();
         let fixture = &mut server.fixture;
         let sessions = [2, 3, 4, 5].map(|slot| (slot, fixture.open(slot)));
@@ -290,11 +290,11 @@ fn a_snapshot_is_abandoned_before_its_old_values_exceed_their_share() {
     let paths: Vec<String> = (0..10).map(|n| format!("/{n}")).collect();
     paths.iter().for_each(|path| _ = server.create(path, 100_000, 0));
     let shared = server.fixture.shared.clone();
-    shared.budget.buffer_bytes.set(4 * 750_000);
+    server.fixture.shell.room.buffer_bytes = 4 * 750_000;
     let pin = server.fixture.replica.pin();
     let mut rewrite = |path: &String| {
         server.call(set(path, b""));
-        (shared.budget.write_rate.get() < u64::MAX, shared.tree.read().has_pin(&pin))
+        (server.fixture.shell.write_rate.is_some(), shared.tree.read().has_pin(&pin))
     };
     let mut states: Vec<_> = paths.iter().map(&mut rewrite).collect();
     states.dedup();
@@ -369,7 +369,7 @@ fn a_low_disk_refuses_growth_and_large_rewrites_without_logging_their_data() {
     let mut server = Server::new(None, &["/app"]);
     let large = vec![1; 200_000];
     server.create("/app/large", large.len(), 0);
-    server.fixture.shell.disk_is_low = true;
+    server.fixture.shell.room.disk_is_low = true;
     server.fixture.shell.log.clear();
     assert_eq!(server.call(set("/app/large", &large)), REFUSED);
     let rewrite = MultiOp::SetData { path: "/app/large".into(), data: Some(&large), version: -1 };
@@ -388,7 +388,7 @@ fn a_low_disk_refuses_growth_and_large_rewrites_without_logging_their_data() {
     server.assert_locks_work("/app");
     assert_eq!(server.call(set("/app/large", &large[..50_000])), ErrorCode::OK);
     assert_eq!(server.call(delete("/app/large")), ErrorCode::OK);
-    server.fixture.shell.disk_is_low = false;
+    server.fixture.shell.room.disk_is_low = false;
     assert_eq!(server.create("/app/large", large.len(), 0), ErrorCode::OK);
 }
 
@@ -397,23 +397,21 @@ fn only_the_end_of_a_shortage_renews_its_allowance_for_large_writes() {
     let mut server = Server::new(None, &["/app"]);
     let large = vec![1; 300_000];
     for (disk_is_low, accepted) in [(true, 0), (false, 3), (true, 0), (false, 3)] {
-        server.fixture.shell.disk_is_low = disk_is_low;
-        server.fixture.replica.check_space(&server.fixture.shell);
-        server.fixture.shell.disk_is_low = true;
+        server.fixture.shell.room.disk_is_low = disk_is_low;
+        server.fixture.replica.set_room(server.fixture.shell.room);
+        server.fixture.replica.check_shortage();
+        server.fixture.shell.room.disk_is_low = true;
         let replies = (0..5).map(|_| server.call(set("/app", &large)));
         assert_eq!(replies.filter(|error| *error != REFUSED).count(), accepted);
     }
 }
 
 #[test]
-fn a_leader_accepts_its_credit_and_the_allowance_whatever_its_own_disk_holds() {
-    for disk_is_low in [false, true] {
-        let mut server = Server::new(None, &["/app"]);
-        server.fixture.replica.check_space(&server.fixture.shell);
-        server.fixture.shell.disk_is_low = disk_is_low;
-        server.fixture.replica.set_room_of_ensemble(None, 2_000_000);
-        let replies = (0..20).map(|_| server.call(set("/app", &[1; 300_000])));
-        assert_eq!(replies.filter(|error| *error != REFUSED).count(), 6 + 3);
-        assert_eq!(server.fixture.replica.refuses_growth(), Some(crate::engine::zab::wire::Shortage::Disk));
+fn a_leader_that_can_hand_over_refuses_nothing_for_its_own_disk() {
+    let mut server = Server::new(None, &["/app"]);
+    server.fixture.shell.room.disk_is_low = true;
+    for (can_hand_over, expected) in [(true, ErrorCode::OK), (false, REFUSED)] {
+        server.fixture.replica.set_room_of_ensemble(None, can_hand_over);
+        assert_eq!(server.call(set("/app", &[1; 300_000])), expected);
     }
 }

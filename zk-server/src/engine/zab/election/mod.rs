@@ -10,6 +10,7 @@
 //! | `member` | local state shared by both algorithms |
 //! | `fast` | fast leader election (`electionAlg=3`), compatible with Apache |
 //! | `query` | query rounds (`electionAlg=0`), for ensembles without Apache servers |
+//! | `liveness` | ends attempts whose winner cannot lead |
 //! | `connections` | connection tie-breaking, hello, framing |
 //!
 //! **Safety does not depend on the election.** The discovery phase checks epochs and histories again, so a
@@ -18,6 +19,7 @@
 mod connections;
 mod electorate;
 mod fast;
+mod liveness;
 mod member;
 mod query;
 mod vote;
@@ -31,6 +33,7 @@ use zk_proto::Zxid;
 
 pub use connections::{CloseReason, ConnOptions, ConnOutput, ConnTable};
 use fast::FastElection;
+pub(crate) use liveness::{Liveness, Remedy, Situation, Standing};
 use member::Member;
 use query::QueryElection;
 pub use vote::Vote;
@@ -280,12 +283,12 @@ impl Election {
     }
 
     /// Whether a notification carries a better vote than this server's, from the same election or a later one.
-    pub(crate) fn is_outvoted_by(&self, n: &Notification) -> bool {
+    fn is_outvoted_by(&self, n: &Notification) -> bool {
         n.round >= self.member.round && self.member.electorate.better(&Vote::of(n), &self.member.vote)
     }
 
     /// Whether the sender is voting in a later election than this server's last one. Query rounds cannot tell.
-    pub(crate) fn is_superseded_by(&self, n: &Notification) -> bool {
+    fn is_superseded_by(&self, n: &Notification) -> bool {
         matches!(self.machine, Machine::Fast(_))
             && n.state == PeerState::Looking
             && n.round > self.member.round

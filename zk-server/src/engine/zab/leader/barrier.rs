@@ -199,7 +199,7 @@ impl Leader {
                     link.pings.back().is_none_or(|last| last.round <= round),
                     "a reply confirms all earlier rounds"
                 );
-                link.pings.push_back(SentPing { round, after_ms: self.ticked_ms });
+                link.pings.push_back(SentPing { round, after_ms: self.timers.ticked_ms() });
             }
         }
     }

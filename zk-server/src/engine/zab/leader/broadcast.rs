@@ -28,7 +28,6 @@ impl Leader {
         }
         self.proposed = last.zxid;
         debug_assert!(proposals.is_sorted_by(|a, b| a.zxid.0 + 1 == b.zxid.0), "a batch has a gap");
-        self.count_proposed(proposals);
         self.scratch.clear();
         for link in self.links.values_mut().filter(|link| link.forwards() && link.follower) {
             if self.scratch.is_empty() {

@@ -4,12 +4,15 @@
 //!
 //! The leader writes the epoch while its learners do. Like them, it counts only once its write is durable.
 
+use std::collections::BTreeSet;
+
 use zk_proto::Zxid;
 
 use super::link::{Link, Step};
 use super::{
     CloseReason, Epoch, History, Leader, Output, PeerConn, Phase, ServerId, StepDownReason, ToLearner,
 };
+use crate::engine::zab::election::Standing;
 use crate::engine::zab::ensemble::list;
 use crate::engine::zab::wire::{LearnerInfo, PROTOCOL_VERSION};
 
@@ -17,8 +20,30 @@ use crate::engine::zab::wire::{LearnerInfo, PROTOCOL_VERSION};
 /// cannot exhaust the 31-bit epoch space.
 const EPOCH_JUMP_MAX: u32 = 1 << 24;
 
-/// Voters that can reach a new leader's quorum port connect within this time.
-const UNREACHED_MS: u64 = 1000;
+/// What the servers have answered.
+#[derive(Debug, Default)]
+pub(super) struct Answers {
+    /// The highest epoch that a member has accepted.
+    highest: Epoch,
+    /// Servers that have reported their accepted epoch.
+    reported: BTreeSet<ServerId>,
+    /// Servers that accepted the new epoch. They still count after disconnecting, because the epoch is on
+    /// their disk.
+    accepted: BTreeSet<ServerId>,
+    /// Those of them that have never had a leader, or have forgotten it.
+    empty: BTreeSet<ServerId>,
+    /// Servers whose history is more recent.
+    ahead: BTreeSet<ServerId>,
+    /// Those of them that are being added as voters, and follow nevertheless.
+    overruled: BTreeSet<ServerId>,
+}
+
+impl Answers {
+    /// Begins with the leader's own.
+    pub(super) fn new(me: ServerId, accepted: Epoch) -> Self {
+        Answers { highest: accepted, reported: BTreeSet::from([me]), ..Answers::default() }
+    }
+}
 
 impl Leader {
     /// Handles FOLLOWERINFO or OBSERVERINFO.
@@ -73,8 +98,8 @@ impl Leader {
             Phase::Discovery => {
                 // Count members only: an unknown server must not raise the epoch.
                 if member {
-                    self.highest = self.highest.max(info.accepted);
-                    self.reported.insert(sid);
+                    self.answers.highest = self.answers.highest.max(info.accepted);
+                    self.answers.reported.insert(sid);
                     self.choose_epoch(now_ms, out);
                 }
             }
@@ -87,13 +112,13 @@ impl Leader {
     /// Chooses the next epoch once a quorum has reported.
     pub(super) fn choose_epoch(&mut self, now_ms: u64, out: &mut Vec<Output>) {
         debug_assert!(self.phase == Phase::Discovery, "a leader chooses one epoch");
-        if !self.electorates.quorum(|sid| self.reported.contains(&sid)) {
+        if !self.electorates.quorum(|sid| self.answers.reported.contains(&sid)) {
             return;
         }
-        if self.highest >= Epoch::MAX {
+        if self.answers.highest >= Epoch::MAX {
             return self.step_down(StepDownReason::EpochsExhausted, out);
         }
-        self.epoch = Epoch(self.highest.0 + 1);
+        self.epoch = Epoch(self.answers.highest.0 + 1);
         debug_assert!(self.epoch > self.epochs.accepted, "the new epoch has been promised before");
         self.enter(Phase::EpochAcks, now_ms);
         out.push(Output::WriteAccepted(self.epoch));
@@ -106,7 +131,7 @@ impl Leader {
             return;
         }
         self.epochs.accepted = epoch;
-        self.accepted.insert(self.me);
+        self.answers.accepted.insert(self.me);
         self.count_epoch_acks(now_ms, history, out);
     }
 
@@ -153,21 +178,21 @@ impl Leader {
         // A learner that had already accepted this epoch sends -1 and is neither compared nor counted.
         if let Some(current) = current {
             if (current, last) > self.summary {
-                self.ahead.insert(sid);
+                self.answers.ahead.insert(sid);
                 // A new voter may be unable to lead, so it waits for the others to show that nothing it has was committed.
                 if self.electorates.is_new_voter(sid) && acks_count {
-                    self.overruled.insert(sid);
+                    self.answers.overruled.insert(sid);
                 } else {
                     self.close(conn, CloseReason::Ahead { epoch: Some(current), last }, out);
                 }
-                if !self.can_begin_with(|sid| !self.ahead.contains(&sid)) {
+                if !self.can_begin_with(|sid| !self.answers.ahead.contains(&sid)) {
                     self.report_missing_voters();
                     return self.step_down(StepDownReason::NotMostRecent, out);
                 }
             } else if last.0 >= 0 {
-                self.accepted.insert(sid);
+                self.answers.accepted.insert(sid);
                 if current == Epoch::default() {
-                    self.empty.insert(sid);
+                    self.answers.empty.insert(sid);
                 }
             }
         }
@@ -177,35 +202,42 @@ impl Leader {
     /// Whether the servers that satisfy `has` are a quorum. The overruled ones count too if the others know of every commit.
     /// An empty server is no evidence of that, because it may have lost its volume.
     fn can_begin_with(&self, has: impl Fn(ServerId) -> bool) -> bool {
-        let may_overrule = self.electorates.covers(|sid| has(sid) && !self.empty.contains(&sid));
-        self.electorates.quorum(|sid| has(sid) || may_overrule && self.overruled.contains(&sid))
+        let may_overrule = self.electorates.covers(|sid| has(sid) && !self.answers.empty.contains(&sid));
+        self.electorates.quorum(|sid| has(sid) || may_overrule && self.answers.overruled.contains(&sid))
     }
 
     /// A voter whose answer would complete the quorum, but can count only after another election. Either it is ahead, or it
     /// had already accepted this epoch, as after a restart, so that its history was not compared.
-    pub(crate) fn uncountable_voter(&self) -> Option<ServerId> {
+    pub(super) fn uncountable_voter(&self) -> Option<ServerId> {
         if self.phase != Phase::EpochAcks {
             return None;
         }
         let repeats = |link: &Link| link.step == Step::Waiting && link.current.is_none() && link.last.0 >= 0;
         let is_uncountable = |sid| {
             self.electorates.is_voter(sid)
-                && !self.accepted.contains(&sid)
-                && !self.overruled.contains(&sid)
-                && (self.ahead.contains(&sid) || self.link_of(sid).is_some_and(repeats))
+                && !self.answers.accepted.contains(&sid)
+                && !self.answers.overruled.contains(&sid)
+                && (self.answers.ahead.contains(&sid) || self.link_of(sid).is_some_and(repeats))
         };
-        let voter = self.ahead.iter().chain(self.by_server.keys()).copied().find(|sid| is_uncountable(*sid));
-        voter.filter(|_| self.can_begin_with(|sid| self.accepted.contains(&sid) || is_uncountable(sid)))
+        let voter =
+            self.answers.ahead.iter().chain(self.by_server.keys()).copied().find(|sid| is_uncountable(*sid));
+        voter.filter(|_| {
+            self.can_begin_with(|sid| self.answers.accepted.contains(&sid) || is_uncountable(sid))
+        })
     }
 
     /// Starts synchronization once enough servers have accepted the epoch.
     fn count_epoch_acks(&mut self, now_ms: u64, history: &History, out: &mut Vec<Output>) {
         debug_assert!(self.phase == Phase::EpochAcks, "synchronization starts once");
-        debug_assert!(self.empty.is_subset(&self.accepted) && self.overruled.is_subset(&self.ahead));
-        if !self.can_begin_with(|sid| self.accepted.contains(&sid)) {
+        debug_assert!(
+            self.answers.empty.is_subset(&self.answers.accepted)
+                && self.answers.overruled.is_subset(&self.answers.ahead)
+        );
+        if !self.can_begin_with(|sid| self.answers.accepted.contains(&sid)) {
             return;
         }
-        for (server, link) in self.overruled.iter().filter_map(|sid| Some((sid, self.link_of(*sid)?))) {
+        for (server, link) in self.answers.overruled.iter().filter_map(|sid| Some((sid, self.link_of(*sid)?)))
+        {
             let (theirs, ours) = (link.last, self.summary.1);
             tracing::warn!(%server, %theirs, %ours, "a new voter must discard transactions that no quorum has");
         }
@@ -235,8 +267,8 @@ impl Leader {
     /// Names the voters that did not complete the current phase, for each configuration that needs a quorum.
     pub(crate) fn report_missing_voters(&self) {
         let done = match self.phase {
-            Phase::Discovery => &self.reported,
-            Phase::EpochAcks => &self.accepted,
+            Phase::Discovery => &self.answers.reported,
+            Phase::EpochAcks => &self.answers.accepted,
             _ => &self.synced,
         };
         for (electorate, state) in self.electorates.all().zip(["committed", "proposed"]) {
@@ -244,7 +276,7 @@ impl Leader {
             tracing::warn!(
                 voters = %list(ensemble.voters()),
                 waiting_for = %list(ensemble.voters().filter(|voter| !done.contains(voter))),
-                ahead = %list(ensemble.voters().filter(|voter| self.ahead.contains(voter))),
+                ahead = %list(ensemble.voters().filter(|voter| self.answers.ahead.contains(voter))),
                 configuration = %format_args!("{:x}", ensemble.version),
                 %state,
                 "elected, but no quorum has joined this leader"
@@ -252,26 +284,16 @@ impl Leader {
         }
     }
 
-    /// Whether no quorum has connected although this server has led for some time.
-    pub(crate) fn is_unreached(&self, now_ms: u64) -> bool {
-        self.phase == Phase::Discovery && now_ms >= self.started_ms + UNREACHED_MS
-    }
-
-    /// Whether the quorum that had connected has left again before this server was established, as voters do that have no
-    /// room for its data. They may go on to elect another server.
-    pub(crate) fn is_deserted(&self) -> bool {
-        matches!(self.phase, Phase::EpochAcks | Phase::Synchronization) && !self.quorum_is_connected()
-    }
-
-    /// Whether this server is not established, and no quorum is on its way to establish it.
-    pub(crate) fn awaits_quorum(&self) -> bool {
-        self.phase == Phase::Discovery || self.is_deserted()
-    }
-
-    /// Reports a rival that has precedence. Without a quorum, this server yields at once instead of waiting for `initLimit`.
-    pub(crate) fn outvoted(&mut self, voter: ServerId, out: &mut Vec<Output>) {
-        if self.awaits_quorum() && self.electorates.is_voter(voter) {
-            self.step_down(StepDownReason::Abandoned(voter), out);
+    /// What keeps this server from being established.
+    pub(crate) fn standing(&self) -> Standing {
+        match self.phase {
+            Phase::Discovery => Standing::Unreached,
+            Phase::EpochAcks | Phase::Synchronization => match self.uncountable_voter() {
+                _ if !self.quorum_is_connected() => Standing::Deserted,
+                Some(voter) => Standing::Needs(voter),
+                None => Standing::Other,
+            },
+            Phase::Broadcast | Phase::Down => Standing::Other,
         }
     }
 

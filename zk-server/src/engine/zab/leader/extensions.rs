@@ -24,17 +24,12 @@ impl Leader {
         let is_served =
             self.phase == Phase::Broadcast && self.links.get(&conn).is_some_and(|link| link.up_to_date);
         match decoded {
-            Ok(LearnerExtension::Shortage(shortage, rates, credit)) => {
-                self.note_credit(conn, credit);
+            Ok(LearnerExtension::Shortage(shortage, rates)) => {
                 self.links.entry(conn).and_modify(|link| (link.shortage, link.rates) = (shortage, rates));
                 Ok(None)
             }
             Ok(LearnerExtension::Progress) => {
                 self.extend_synchronization(now_ms, conn);
-                Ok(None)
-            }
-            Ok(LearnerExtension::HistoryTooLarge) => {
-                self.release_for_replacement(now_ms, conn);
                 Ok(None)
             }
             Ok(extension) => Ok(is_served.then_some(extension)),

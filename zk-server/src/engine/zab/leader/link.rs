@@ -8,7 +8,7 @@ use super::outbox::Outbox;
 use super::{Epoch, Proposal, ServerId, ToLeader};
 use crate::engine::zab::ack_timer::AckTimer;
 use crate::engine::zab::wire::{Offer, Shortage, ToLearner};
-use crate::model::budget::{UNLIMITED, WriteRates};
+use crate::model::room::{UNLIMITED, WriteRates};
 use crate::model::zxid_digest::ZxidDigest;
 
 /// Maximum number of unidentified connections. Further ones are closed immediately.
@@ -92,12 +92,8 @@ pub(super) struct Link {
     pub(super) last_zxid_seen: Option<Zxid>,
     /// What the learner has reported that it lacks.
     pub(super) shortage: Option<Shortage>,
-    /// It was told to leave and replace its history, which it may have to delete first.
-    pub(super) replaces_history: bool,
     /// How fast it can take writes, if it has reported that.
     pub(super) rates: Option<WriteRates>,
-    /// The total of the proposed bytes at which its disk reaches the reserve, if it has reported that.
-    pub(super) credit_end: Option<u64>,
     /// The rate that its clients were last allowed.
     pub(super) write_rate: u64,
     /// The bytes that its connection had not sent when that was last reported.
@@ -125,7 +121,6 @@ pub(super) struct Link {
     pub(super) received: Zxid,
     /// When its last heartbeat or partial packet arrived.
     pub(super) alive_ms: Option<u64>,
-    pub(super) connected_ms: u64,
     /// Start of the read timeout: when its last packet arrived, or when a reply became due.
     pub(super) heard_ms: u64,
     pub(super) up_to_date: bool,
@@ -164,9 +159,7 @@ impl Link {
             dissent: None,
             last_zxid_seen: None,
             shortage: None,
-            replaces_history: false,
             rates: None,
-            credit_end: None,
             write_rate: UNLIMITED,
             unsent: 0,
             accepted: Epoch::default(),
@@ -181,7 +174,6 @@ impl Link {
             acks: AckTimer::default(),
             received: Zxid::ZERO,
             alive_ms: None,
-            connected_ms: now_ms,
             heard_ms: now_ms,
             up_to_date: false,
             caught_up: false,

@@ -12,10 +12,46 @@ const PINGS_PER_TIMEOUT: u64 = 5;
 /// With `leaderTimeout`, the longest interval between PINGs. A pause can appear this much longer than it is.
 const PING_INTERVAL_MAX_MS: u64 = 200;
 
+/// The times of the periodic checks, in ms.
+#[derive(Debug)]
+pub(super) struct Timers {
+    ticked_ms: u64,
+    next_ping_ms: u64,
+    next_quorum_check_ms: u64,
+    /// The latest time since which a quorum was heard, when the last link was closed.
+    quorum_heard_ms: u64,
+    /// The notice's timeout does not apply before this time, because this process has been stalled.
+    excused_until_ms: u64,
+}
+
+impl Timers {
+    pub(super) fn new(now_ms: u64, tick_ms: u64) -> Self {
+        Timers {
+            ticked_ms: now_ms,
+            next_ping_ms: now_ms.saturating_add(tick_ms / 2),
+            next_quorum_check_ms: now_ms.saturating_add(tick_ms),
+            quorum_heard_ms: now_ms,
+            excused_until_ms: 0,
+        }
+    }
+
+    pub(super) fn ticked_ms(&self) -> u64 {
+        self.ticked_ms
+    }
+
+    pub(super) fn quorum_established(&mut self, now_ms: u64, tick_ms: u64) {
+        (self.quorum_heard_ms, self.next_quorum_check_ms) = (now_ms, now_ms.saturating_add(tick_ms));
+    }
+
+    pub(super) fn ping_at(&mut self, ms: u64) {
+        self.next_ping_ms = ms;
+    }
+}
+
 impl Leader {
     /// Sends PINGs and checks timeouts. Call at least every half tick, or at [`Leader::next_deadline`].
     pub fn tick(&mut self, now_ms: u64, out: &mut Vec<Output>) {
-        self.ticked_ms = now_ms;
+        self.timers.ticked_ms = now_ms;
         let overdue = match self.phase {
             Phase::Discovery => Some(StepDownReason::EpochTimeout),
             Phase::EpochAcks => Some(StepDownReason::EpochAckTimeout),
@@ -28,8 +64,8 @@ impl Leader {
             return self.step_down(reason, out);
         }
         self.close_timed_out(now_ms, out);
-        if now_ms >= self.next_ping_ms {
-            self.next_ping_ms = now_ms.saturating_add(self.ping_interval_ms());
+        if now_ms >= self.timers.next_ping_ms {
+            self.timers.next_ping_ms = now_ms.saturating_add(self.ping_interval_ms());
             self.close_lagging(now_ms, out);
             self.ping_all();
         }
@@ -37,7 +73,7 @@ impl Leader {
         if let Some(timeout_ms) = self.timeout_ms().filter(|_| self.phase == Phase::Broadcast)
             && !self.relays
             && !self.electorates.quorum(|sid| sid == self.me)
-            && now_ms >= self.excused_until_ms.max(self.quorum_heard_ms() + u64::from(timeout_ms))
+            && now_ms >= self.timers.excused_until_ms.max(self.quorum_heard_ms() + u64::from(timeout_ms))
         {
             return self.step_down(StepDownReason::LostQuorum, out);
         }
@@ -45,8 +81,8 @@ impl Leader {
             tracing::error!(%zxid, "the transaction log is stalled; giving up leadership");
             return self.step_down(StepDownReason::Shutdown, out);
         }
-        if self.phase == Phase::Broadcast && !self.relays && now_ms >= self.next_quorum_check_ms {
-            self.next_quorum_check_ms = now_ms.saturating_add(self.options.tick_ms);
+        if self.phase == Phase::Broadcast && !self.relays && now_ms >= self.timers.next_quorum_check_ms {
+            self.timers.next_quorum_check_ms = now_ms.saturating_add(self.options.tick_ms);
             if !self.quorum_is_connected() {
                 let reason =
                     if self.retired { StepDownReason::NotDesignated } else { StepDownReason::LostQuorum };
@@ -68,8 +104,8 @@ impl Leader {
     pub(crate) fn lower_timeout(&mut self, now_ms: u64, timeout_ms: Option<u32>) {
         if timeout_ms < self.notice.timeout_ms {
             // The PINGs so far may have been too far apart for it.
-            self.excused_until_ms = now_ms + PING_INTERVAL_MAX_MS;
-            (self.notice.timeout_ms, self.next_ping_ms) = (timeout_ms, now_ms);
+            self.timers.excused_until_ms = now_ms + PING_INTERVAL_MAX_MS;
+            (self.notice.timeout_ms, self.timers.next_ping_ms) = (timeout_ms, now_ms);
         }
     }
 
@@ -83,20 +119,25 @@ impl Leader {
         let of_link = |link: &Link| (link.step == Step::Synced).then_some(link.heard_ms).max(link.alive_ms);
         let heard_ms = |sid| if sid == self.me { Some(u64::MAX) } else { of_link(self.link_of(sid)?) };
         let reached = self.electorates.reached(heard_ms).filter(|ms| *ms < u64::MAX);
-        reached.unwrap_or(0).max(self.quorum_heard_ms)
+        reached.unwrap_or(0).max(self.timers.quorum_heard_ms)
+    }
+
+    /// Runs before links are forgotten.
+    pub(super) fn remember_quorum_heard(&mut self) {
+        self.timers.quorum_heard_ms = self.quorum_heard_ms();
     }
 
     /// Suspends `leaderTimeout`, because this process was stalled and has not read its sockets yet.
     pub(crate) fn excuse_silence(&mut self, until_ms: u64) {
-        self.excused_until_ms = until_ms;
+        self.timers.excused_until_ms = until_ms;
     }
 
     /// The latest time for the next [`Leader::tick`], in ms.
     pub fn next_deadline(&self) -> u64 {
         match self.phase {
             Phase::Down => u64::MAX,
-            Phase::Broadcast => self.next_ping_ms.min(self.next_quorum_check_ms),
-            _ => self.next_ping_ms.min(self.deadline_ms),
+            Phase::Broadcast => self.timers.next_ping_ms.min(self.timers.next_quorum_check_ms),
+            _ => self.timers.next_ping_ms.min(self.deadline_ms),
         }
     }
 
@@ -111,7 +152,7 @@ impl Leader {
     /// learners answer a PING ahead of their queued requests.
     pub(crate) fn caught_up_ms(&self) -> u64 {
         let serving = self.links.values().filter(|link| link.up_to_date);
-        serving.map(|link| link.caught_up_ms).fold(self.ticked_ms, u64::min)
+        serving.map(|link| link.caught_up_ms).fold(self.timers.ticked_ms, u64::min)
     }
 
     fn close_timed_out(&mut self, now_ms: u64, out: &mut Vec<Output>) {

@@ -29,7 +29,6 @@
 
 mod barrier;
 mod broadcast;
-mod credit;
 mod discovery;
 mod electorate;
 mod extensions;
@@ -115,11 +114,9 @@ pub struct Leader {
     phase: Phase,
     /// When this server was elected.
     started_ms: u64,
-    ticked_ms: u64,
     /// Deadline of the current phase.
     deadline_ms: u64,
-    next_ping_ms: u64,
-    next_quorum_check_ms: u64,
+    timers: liveness::Timers,
     /// The epochs stored on disk.
     epochs: Epochs,
     /// The current epoch and last zxid at election time. No server in the discovery quorum may be ahead of
@@ -127,19 +124,7 @@ pub struct Leader {
     summary: (Epoch, Zxid),
     /// The new epoch, from [`Phase::EpochAcks`] on.
     epoch: Epoch,
-    /// Discovery: the highest epoch that a member has accepted.
-    highest: Epoch,
-    /// Discovery: servers that have reported their accepted epoch.
-    reported: BTreeSet<ServerId>,
-    /// Servers that accepted the new epoch. They still count after disconnecting, because the epoch is on
-    /// their disk.
-    accepted: BTreeSet<ServerId>,
-    /// Those of them that have never had a leader, or have forgotten it.
-    empty: BTreeSet<ServerId>,
-    /// Servers whose history is more recent.
-    ahead: BTreeSet<ServerId>,
-    /// Those of them that are being added as voters, and follow nevertheless.
-    overruled: BTreeSet<ServerId>,
+    answers: discovery::Answers,
     /// Servers that acknowledged NEWLEADER. They still count after disconnecting.
     synced: BTreeSet<ServerId>,
     electorates: Electorates,
@@ -155,7 +140,6 @@ pub struct Leader {
     committed: Zxid,
     /// The last transaction that was proposed, or inherited.
     proposed: Zxid,
-    proposed_bytes: credit::ProposedBytes,
     /// The last durable zxid of the local log.
     durable: Zxid,
     log: local_log::LocalLog,
@@ -163,7 +147,6 @@ pub struct Leader {
     snapshot_bytes: u64,
     /// The memory for the backlogs of all learners.
     backlog_limit: u64,
-    failed_observers: BTreeMap<ServerId, room::FailedObserver>,
     barrier: Barrier,
     /// The round of PINGs that preceded the latest reconfig request.
     roll_call: u64,
@@ -175,10 +158,6 @@ pub struct Leader {
     digest: Option<ZxidDigest>,
     /// Whether learners that offer the extension packets get them.
     accepts_extensions: bool,
-    /// The latest time since which a quorum has been heard.
-    quorum_heard_ms: u64,
-    /// The notice's timeout does not apply before this time, because this process has been stalled.
-    excused_until_ms: u64,
     handover: Option<handover::Handover>,
     /// Encoded packets that go to several learners.
     scratch: Vec<u8>,
@@ -198,19 +177,12 @@ impl Leader {
             me,
             phase: Phase::Discovery,
             started_ms: now_ms,
-            ticked_ms: now_ms,
             deadline_ms: now_ms.saturating_add(options.init_limit_ms()),
-            next_ping_ms: now_ms.saturating_add(options.tick_ms / 2),
-            next_quorum_check_ms: now_ms.saturating_add(options.tick_ms),
+            timers: liveness::Timers::new(now_ms, options.tick_ms),
             epochs,
             summary: (epochs.current, last),
             epoch: Epoch::default(),
-            highest: epochs.accepted.max(promised),
-            reported: BTreeSet::from([me]),
-            accepted: BTreeSet::new(),
-            empty: BTreeSet::new(),
-            ahead: BTreeSet::new(),
-            overruled: BTreeSet::new(),
+            answers: discovery::Answers::new(me, epochs.accepted.max(promised)),
             synced: BTreeSet::new(),
             electorates: Electorates::new(committed, last_seen),
             reconfig: None,
@@ -224,16 +196,12 @@ impl Leader {
             log: Default::default(),
             snapshot_bytes: 0,
             backlog_limit: u64::MAX,
-            proposed_bytes: Default::default(),
-            failed_observers: BTreeMap::new(),
             barrier: Barrier::default(),
             roll_call: 0,
             notice: LeaderNotice::default(),
             gaps: Vec::new(),
             digest: None,
             accepts_extensions: false,
-            quorum_heard_ms: now_ms,
-            excused_until_ms: 0,
             handover: None,
             scratch: Vec::new(),
             options,
@@ -334,7 +302,7 @@ impl Leader {
 
     /// Reports that a connection was lost, or closed after a decoding error.
     pub fn closed(&mut self, conn: PeerConn, out: &mut Vec<Output>) {
-        self.quorum_heard_ms = self.quorum_heard_ms();
+        self.remember_quorum_heard();
         self.forget(conn);
         if self.retired && self.phase == Phase::Broadcast && !self.quorum_is_connected() {
             self.step_down(StepDownReason::NotDesignated, out);
@@ -409,7 +377,7 @@ impl Leader {
     /// Accepts the extension packets, sets what PINGs announce, and applies its timeout.
     pub(crate) fn with_extensions(mut self, notice: LeaderNotice) -> Self {
         (self.accepts_extensions, self.notice) = (true, notice);
-        self.next_ping_ms = self.started_ms.saturating_add(self.ping_interval_ms());
+        self.timers.ping_at(self.started_ms.saturating_add(self.ping_interval_ms()));
         self
     }
 
@@ -437,7 +405,7 @@ impl Leader {
     /// Steps down, for example on shutdown, a log failure or zxid exhaustion.
     pub fn step_down(&mut self, reason: StepDownReason, out: &mut Vec<Output>) {
         if self.phase != Phase::Down {
-            self.quorum_heard_ms = self.quorum_heard_ms();
+            self.remember_quorum_heard();
             self.phase = Phase::Down;
             self.links.clear();
             self.by_server.clear();
@@ -450,9 +418,6 @@ impl Leader {
             return;
         }
         let sid = self.links.get(&conn).and_then(|link| link.sid);
-        if matches!(reason, CloseReason::Backlog(bytes) if bytes as u64 > self.backlog_share()) {
-            self.note_failed_observer(conn);
-        }
         out.push(Output::Close { conn, sid, reason });
         self.closed(conn, out);
     }

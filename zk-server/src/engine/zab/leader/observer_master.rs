@@ -91,7 +91,7 @@ impl ObserverMaster {
     /// Sets the silence after which the observers look for another master.
     pub(crate) fn announce_timeout(&mut self, timeout_ms: Option<u32>) {
         if std::mem::replace(&mut self.inner.notice.timeout_ms, timeout_ms) != timeout_ms {
-            self.inner.next_ping_ms = 0;
+            self.inner.timers.ping_at(0);
         }
     }
 
@@ -290,11 +290,6 @@ impl ObserverMaster {
     /// See [`Leader::rate_of_learners`].
     pub(crate) fn rate_of_observers(&self, backlog_limit: u64) -> u64 {
         self.inner.rate_of_learners(backlog_limit)
-    }
-
-    /// See [`Leader::drop_failed_observers`].
-    pub(crate) fn drop_failed_observers(&mut self, out: &mut Vec<Output>) {
-        self.inner.drop_failed_observers(out);
     }
 
     /// See [`Leader::limit_backlogs`].

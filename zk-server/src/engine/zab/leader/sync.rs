@@ -401,8 +401,7 @@ impl Leader {
             return;
         }
         self.phase = Phase::Broadcast;
-        self.quorum_heard_ms = now_ms;
-        self.next_quorum_check_ms = now_ms.saturating_add(self.options.tick_ms);
+        self.timers.quorum_established(now_ms, self.options.tick_ms);
         self.activate_config(self.epoch.start(), out);
         out.push(Output::Active { epoch: self.epoch });
         let synced = self.links.iter().filter(|(_, link)| link.step == Step::Synced);
@@ -419,7 +418,7 @@ impl Leader {
         ToLearner::UpToDate.encode(link.outbox.tail());
         link.outbox.append(std::mem::take(&mut link.held));
         link.up_to_date = true;
-        link.caught_up_ms = self.ticked_ms;
+        link.caught_up_ms = self.timers.ticked_ms();
         link.heard_ms = now_ms;
         if link.extended || self.notice != LeaderNotice::default() {
             // A learner resumes its held connections when it has answered a PING, and the others' notices may have changed.

@@ -5,12 +5,11 @@ use zk_proto::{SessionId, Zxid};
 use super::{Learner, Output, Phase, Reason};
 use crate::engine::zab::history::History;
 use crate::engine::zab::wire::{
-    DiskCredit, LeaderExtension, LeaderNotice, LearnerExtension, Offer, QuorumPacket, Shortage,
-    append_revalidate, kind,
+    LeaderExtension, LeaderNotice, LearnerExtension, Offer, QuorumPacket, Shortage, append_revalidate, kind,
 };
 use crate::engine::zab::{PeerConn, PeerState, ServerId};
-use crate::model::budget::WriteRates;
 use crate::model::epoch_gap::EpochGap;
+use crate::model::room::WriteRates;
 use crate::model::zxid_digest::ZxidDigest;
 
 /// Interval of the heartbeats during synchronization, when the leader's timeout may not be known yet.
@@ -64,6 +63,9 @@ impl Learner {
             _ if self.is_extended() && self.is_established() => {
                 let decoded = LeaderExtension::of(packet)?;
                 self.heard_ms = now_ms;
+                if let Ok(LeaderExtension::WriteRate(rate)) = decoded {
+                    self.write_rate = rate;
+                }
                 return decoded.map_err(|error| self.undecodable(conn, error, out)).ok();
             }
             _ => {}
@@ -118,19 +120,23 @@ impl Learner {
         self.leader_offer.as_ref().map_or(&[], |offer| &offer.gaps)
     }
 
-    /// Tells the leader what this server lacks and how fast and how much it can write, if that has changed.
+    /// Tells the leader what this server lacks and how fast it can write, if that has changed.
     pub(crate) fn report_room(
         &mut self,
         shortage: Option<Shortage>,
         rates: WriteRates,
-        credit: Option<DiskCredit>,
         out: &mut Vec<Output>,
     ) {
-        let report = LearnerExtension::Shortage(shortage, Some(rates), credit);
+        let report = LearnerExtension::Shortage(shortage, Some(rates));
         if self.reported_room.as_ref() != Some(&report) {
             self.send_extension(&report, out);
             self.reported_room = Some(report);
         }
+    }
+
+    /// The bytes per second that the leader allows this server's clients to write.
+    pub(crate) fn write_rate(&self) -> u64 {
+        self.write_rate
     }
 
     /// Takes note of the number of operations that the disk has completed.

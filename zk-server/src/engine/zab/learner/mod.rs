@@ -250,6 +250,7 @@ pub struct Learner {
     disk_operations: u64,
     has_progressed: bool,
     reported_room: Option<LearnerExtension>,
+    write_rate: u64,
 }
 
 impl Learner {
@@ -295,6 +296,7 @@ impl Learner {
             disk_operations: 0,
             has_progressed: false,
             reported_room: None,
+            write_rate: u64::MAX,
             options,
         };
         learner.tick(now_ms, out);
@@ -399,11 +401,6 @@ impl Learner {
 
     pub(crate) fn notice(&self) -> LeaderNotice {
         self.notice
-    }
-
-    /// Takes the notice of a PING that has arrived, but waits behind other packets.
-    pub(crate) fn set_notice(&mut self, notice: LeaderNotice) {
-        self.notice = notice;
     }
 
     /// The connection to the leader.

@@ -255,7 +255,7 @@ pub enum Reason {
     /// The leader has named its successor.
     #[error("the leader handed over to server {0}")]
     HandedOver(ServerId),
-    /// Only the leader's snapshot can free the space of this server's history.
+    /// Not used any more. Only the leader's snapshot could free the space of this server's history.
     #[error("this server's history leaves no room for a snapshot, so it asks for the leader's")]
     HistoryTooLarge,
 }

@@ -6,7 +6,7 @@ use zk_proto::{DecodeError, Reader, SessionId, Zxid};
 use super::packet::{kind, put_data};
 use super::{OfferVersion, QuorumPacket, WireError};
 use crate::engine::zab::ServerId;
-use crate::model::budget::WriteRates;
+use crate::model::room::WriteRates;
 
 const HEARTBEAT: i32 = 0x5a4b_0001;
 const CONFIRM: i32 = 0x5a4b_0002;
@@ -16,9 +16,8 @@ const PREPARE: i32 = 0x5a4b_0005;
 const SUCCESSOR: i32 = 0x5a4b_0006;
 const SHORTAGE: i32 = 0x5a4b_0007;
 const WRITE_RATE: i32 = 0x5a4b_0008;
-const REPLACE_HISTORY: i32 = 0x5a4b_0009;
+// Release 0.1.3 uses 0x5a4b_0009, but only in reply to a request that later releases do not make.
 const PROGRESS: i32 = 0x5a4b_000b;
-const HISTORY_TOO_LARGE: i32 = 0x5a4b_000c;
 
 /// The operation of a REQUEST that an observer master sends in place of a write whose session has moved or closed. The
 /// leader fails it with SessionMoved or SessionExpired, if its notice says so.
@@ -44,14 +43,6 @@ pub(crate) enum Shortage {
     Disk = 2,
 }
 
-/// The bytes of transactions that a follower can take before its disk reaches the reserve.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct DiskCredit {
-    /// The last transaction that the follower has counted.
-    pub(crate) after: Zxid,
-    pub(crate) bytes: u64,
-}
-
 /// An extension packet from a learner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LearnerExtension {
@@ -59,13 +50,10 @@ pub(crate) enum LearnerExtension {
     Heartbeat(Vec<SessionId>),
     /// A synchronizing learner has received more, or its disk has completed more.
     Progress,
-    /// A follower asks for [`LeaderExtension::ReplaceHistory`].
-    HistoryTooLarge,
     /// Asks the leader to restart the timeouts of these sessions, and then to confirm its leadership with a quorum.
     Confirm(Vec<SessionId>),
-    /// What the learner lacks from now on. Since 0.1.3, the rates of writes that it can take follow, and after those a
-    /// follower's credit.
-    Shortage(Option<Shortage>, Option<WriteRates>, Option<DiskCredit>),
+    /// What the learner lacks from now on. Since 0.1.3, the rates of writes that it can take follow.
+    Shortage(Option<Shortage>, Option<WriteRates>),
 }
 
 /// An extension packet from a leader.
@@ -87,8 +75,6 @@ pub(crate) enum LeaderExtension {
     },
     /// The bytes per second that the learner's clients may write from now on. Sent only to one that has reported its rates.
     WriteRate(u64),
-    /// The leader no longer counts on this follower, which must leave and ask for a snapshot.
-    ReplaceHistory,
 }
 
 impl LearnerExtension {
@@ -96,9 +82,7 @@ impl LearnerExtension {
     pub(crate) fn of(packet: &QuorumPacket) -> Option<Result<Self, WireError>> {
         match packet.kind {
             PROGRESS => Some(Ok(Self::Progress)),
-            HISTORY_TOO_LARGE => Some(Ok(Self::HistoryTooLarge)),
             HEARTBEAT if packet.zxid == 0 => Some(Ok(Self::Progress)),
-            HEARTBEAT if packet.zxid == 1 => Some(Ok(Self::HistoryTooLarge)),
             HEARTBEAT => Some(packet.read(sessions).map(Self::Heartbeat)),
             CONFIRM => Some(packet.read(sessions).map(Self::Confirm)),
             SHORTAGE => Some(packet.read(|r| {
@@ -108,11 +92,9 @@ impl LearnerExtension {
                     0 => None,
                     _ => Some(WriteRates { disk: r.i64()? as u64, memory: r.i64()? as u64 }),
                 };
-                let credit = match r.remaining() {
-                    0 => None,
-                    _ => Some(DiskCredit { after: Zxid(r.i64()?), bytes: r.i64()? as u64 }),
-                };
-                Ok(Self::Shortage(shortage, rates, credit))
+                // Release 0.1.3 appends two more fields.
+                r.rest();
+                Ok(Self::Shortage(shortage, rates))
             })),
             _ => None,
         }
@@ -120,20 +102,16 @@ impl LearnerExtension {
 
     /// Appends the packet in the form that a leader of this `version` understands.
     pub(crate) fn encode(&self, version: OfferVersion, out: &mut Vec<u8>) {
-        // Release 0.1.3 cannot be told from 0.1.2, which takes these two forms for heartbeats.
+        // Release 0.1.3 cannot be told from 0.1.2, which takes this form for a heartbeat.
         let is_old = version == OfferVersion::Unnumbered;
         match self {
             Self::Heartbeat(sessions) => put_sessions(out, HEARTBEAT, sessions),
             Self::Progress if is_old => put_data(out, HEARTBEAT, 0, &[], &[]),
-            Self::HistoryTooLarge if is_old => put_data(out, HEARTBEAT, 1, &[], &[]),
             Self::Progress => put_data(out, PROGRESS, -1, &[], &[]),
-            Self::HistoryTooLarge => put_data(out, HISTORY_TOO_LARGE, -1, &[], &[]),
             Self::Confirm(sessions) => put_sessions(out, CONFIRM, sessions),
-            Self::Shortage(of, rates, credit) => {
-                assert!(rates.is_some() || credit.is_none(), "a credit follows the rates");
+            Self::Shortage(of, rates) => {
                 let rates = rates.iter().flat_map(|rates| [rates.disk, rates.memory]);
-                let credit = credit.iter().flat_map(|credit| [credit.after.0 as u64, credit.bytes]);
-                let fields: Vec<u8> = rates.chain(credit).flat_map(u64::to_be_bytes).collect();
+                let fields: Vec<u8> = rates.flat_map(u64::to_be_bytes).collect();
                 let code = of.map_or(0, |of| of as i32).to_be_bytes();
                 put_data(out, SHORTAGE, -1, &code, &fields)
             }
@@ -153,7 +131,6 @@ impl LeaderExtension {
                 Ok(Self::Moved { session, record, last_write })
             })),
             WRITE_RATE => Some(packet.read(|r| Ok(Self::WriteRate(r.i64()? as u64)))),
-            REPLACE_HISTORY => Some(Ok(Self::ReplaceHistory)),
             PREPARE => Some(packet.read(|r| Ok(Self::Prepare(ServerId(r.i64()?))))),
             SUCCESSOR => Some(
                 packet.read(|r| Ok(Self::Successor { server: ServerId(r.i64()?), for_slow_log: r.bool()? })),
@@ -170,7 +147,6 @@ impl LeaderExtension {
                 put_data(out, MOVED, record.0, &session.0.to_be_bytes(), last_write.as_slice().as_flattened())
             }
             Self::WriteRate(rate) => put_data(out, WRITE_RATE, -1, &rate.to_be_bytes(), &[]),
-            Self::ReplaceHistory => put_data(out, REPLACE_HISTORY, -1, &[], &[]),
             Self::Prepare(server) => put_data(out, PREPARE, -1, &server.0.to_be_bytes(), &[]),
             Self::Successor { server, for_slow_log } => {
                 put_data(out, SUCCESSOR, -1, &server.0.to_be_bytes(), &[u8::from(*for_slow_log)])
@@ -211,16 +187,29 @@ mod tests {
     }
 
     #[test]
+    fn what_only_release_0_1_3_reports_is_ignored() {
+        let read = |kind, zxid, data: &[u8]| {
+            LearnerExtension::of(&packet(|out| put_data(out, kind, zxid, data, &[])))
+        };
+        let with_credit =
+            [&2_i32.to_be_bytes()[..], &[7_u64, 8, 3, 4].map(u64::to_be_bytes).concat()].concat();
+        let report =
+            LearnerExtension::Shortage(Some(Shortage::Disk), Some(WriteRates { disk: 7, memory: 8 }));
+        assert_eq!(read(SHORTAGE, -1, &with_credit), Some(Ok(report)));
+        assert_eq!(read(HEARTBEAT, 1, &[]), Some(Ok(LearnerExtension::Heartbeat(Vec::new()))));
+    }
+
+    #[test]
     fn extension_packets_survive_encoding_and_truncated_ones_are_errors() {
         let sessions = vec![SessionId(1), SessionId(-5)];
         let rates = Some(WriteRates { disk: 7, ..WriteRates::default() });
         let shortages = [
-            LearnerExtension::Shortage(None, rates, Some(DiskCredit { after: Zxid(3), bytes: 4 })),
-            LearnerExtension::Shortage(Some(Shortage::Memory), None, None),
-            LearnerExtension::Shortage(Some(Shortage::Disk), rates, None),
+            LearnerExtension::Shortage(None, rates),
+            LearnerExtension::Shortage(Some(Shortage::Memory), None),
+            LearnerExtension::Shortage(Some(Shortage::Disk), rates),
         ];
         let others = [LearnerExtension::Heartbeat(Vec::new()), LearnerExtension::Confirm(sessions.clone())];
-        let bare = [LearnerExtension::Progress, LearnerExtension::HistoryTooLarge];
+        let bare = [LearnerExtension::Progress];
         for sent in others.into_iter().chain(shortages).chain(bare) {
             for version in [OfferVersion::Unnumbered, OfferVersion::Digests] {
                 let packet = packet(|out| sent.encode(version, out));

@@ -33,7 +33,7 @@ mod tests;
 use zk_proto::DecodeError;
 
 pub(crate) use extension::{
-    DiskCredit, LeaderExtension, LearnerExtension, MOVED_WRITE, Shortage, append_revalidate, last_zxid_seen,
+    LeaderExtension, LearnerExtension, MOVED_WRITE, Shortage, append_revalidate, last_zxid_seen,
 };
 pub use hello::{Hello, HelloForm};
 pub(crate) use notice::LeaderNotice;

@@ -23,7 +23,7 @@ const MAGIC: &[u8; 4] = b"ZKRS";
 pub(crate) enum OfferVersion {
     /// Releases 0.1.2 and 0.1.3.
     Unnumbered = 0,
-    /// Since 0.1.4: digests, and packet types of their own for progress and for a history that is too large.
+    /// Since 0.1.4: digests, and a packet type of its own for progress.
     Digests = 1,
 }
 

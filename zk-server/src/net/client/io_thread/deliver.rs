@@ -11,8 +11,8 @@ use super::fan_out::{FanOut, may_see};
 use crate::engine::replica::messages::{OutboundMessage, slot_of};
 use crate::engine::tree::Tree;
 use crate::engine::watch::ConnId;
-use crate::model::budget::SMALL_MESSAGE_BYTES;
 use crate::model::metrics::{Counter, Latency};
+use crate::model::room::SMALL_MESSAGE_BYTES;
 use crate::net::client::conn::Phase;
 use crate::net::client::fault::Fault;
 use crate::net::client::limits::{EVENTS_MAX_BYTES, FAN_OUTS_MAX, OUTBOUND_RETAINED_BYTES, SMALL_EVENT};
@@ -114,8 +114,8 @@ impl<'a> IoThread<'a> {
                 }
             }
         }
-        self.net.shared.budget.undelivered_bytes.change(outbound.bytes.len() as u64, 0);
-        self.net.shared.budget.recipient_bytes.change(recipient_bytes, 0);
+        self.net.budget.undelivered_bytes.change(outbound.bytes.len() as u64, 0);
+        self.net.budget.recipient_bytes.change(recipient_bytes, 0);
         outbound.bytes.clear();
         if outbound.bytes.capacity() > OUTBOUND_RETAINED_BYTES {
             outbound.bytes = Vec::new();
@@ -227,7 +227,7 @@ impl<'a> IoThread<'a> {
         // A burst must not count against a watcher that would read it, so it is sent in small parts.
         if conn.unsent() % SMALL_MESSAGE_BYTES < frame.len()
             && conn.unsent() > frame.len()
-            && self.net.buffers.is_tight(&conn.host, &self.net.shared.budget)
+            && self.net.buffers.is_tight(&conn.host, &self.net.budget)
         {
             let sent = conn.flush();
             return self.after_sending(slot, sent);

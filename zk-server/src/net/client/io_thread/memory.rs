@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use zk_proto::SessionId;
 
 use crate::engine::replica::messages::slot_of;
-use crate::model::budget::SMALL_MESSAGE_BYTES;
+use crate::model::room::SMALL_MESSAGE_BYTES;
 use crate::net::client::IoThread;
 use crate::net::client::charge::Charge;
 use crate::net::client::conn::Conn;
@@ -94,7 +94,7 @@ impl IoThread<'_> {
 
     /// Whether a connection's next frame, which needs this, must wait.
     fn must_wait(&mut self, slot: u32, need: Wait) -> bool {
-        let (buffers, budget, now_ms) = (&self.net.buffers, &self.net.shared.budget, self.clock.ms);
+        let (buffers, budget, now_ms) = (&self.net.buffers, &self.net.budget, self.clock.ms);
         let Some(conn) = self.slots.get(slot) else { return false };
         match need {
             Wait::Memory(bytes) => buffers.lacks_room(conn, bytes, budget, now_ms),
@@ -135,7 +135,7 @@ impl IoThread<'_> {
 
     fn take_write_turns(&mut self) {
         let turns = &self.net.buffers.large_writes;
-        let (own, other_threads) = turns.grant(self.index, &self.net.shared.budget);
+        let (own, other_threads) = turns.grant(self.index, &self.net.budget);
         other_threads.into_iter().for_each(|thread| self.net.inboxes[thread].wake());
         for turn in own {
             let slot = slot_of(turn.conn);
@@ -160,7 +160,7 @@ impl IoThread<'_> {
 
     /// Closes connections while all together take more than their limit.
     pub(super) fn shed_excess(&mut self) {
-        let (buffers, limit) = (&self.net.buffers, self.net.shared.budget.for_clients_max());
+        let (buffers, limit) = (&self.net.buffers, self.net.budget.for_clients_max());
         // If the largest are on another thread, looking again at once would find none either.
         if buffers.total() > limit && self.clock.ms >= self.next_shedding_ms {
             self.shed(|_| buffers.total() > limit / 8 * 7);
@@ -172,7 +172,7 @@ impl IoThread<'_> {
 
     /// Closes the connections that hold memory without using it, if others wait for it and it is really short.
     pub(super) fn shed_stalled(&mut self) {
-        let (now_ms, buffers, budget) = (self.clock.ms, &self.net.buffers, &self.net.shared.budget);
+        let (now_ms, buffers, budget) = (self.clock.ms, &self.net.buffers, &self.net.budget);
         if buffers.waiting.get() > 0 && buffers.is_short(budget) {
             self.shed(|conn| conn.awaits_client() && now_ms >= conn.strain().moved_ms + STALLED_MS);
         }
@@ -192,14 +192,14 @@ impl IoThread<'_> {
         while let Some((_, bytes, slot)) = large.pop() {
             if self.slots.get(slot).is_some_and(|conn| selected(conn)) {
                 buffers.shed.fetch_add(1, Relaxed);
-                self.reject(slot, Fault::Memory { bytes, limit: self.net.shared.budget.for_clients_max() });
+                self.reject(slot, Fault::Memory { bytes, limit: self.net.budget.for_clients_max() });
             }
         }
     }
 
     /// Closes this thread's connections that the watch table has evicted for the sake of others.
     pub(super) fn close_evicted(&mut self) {
-        let evictions = self.net.shared.evictions.get();
+        let evictions = self.net.budget.evictions.get();
         if std::mem::replace(&mut self.evictions_seen, evictions) == evictions {
             return;
         }

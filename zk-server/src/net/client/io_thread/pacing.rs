@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::budget::{SMALL_MESSAGE_BYTES, UNLIMITED};
+use crate::model::room::{SMALL_MESSAGE_BYTES, UNLIMITED};
 use crate::net::client::IoThread;
 use crate::net::client::fault::Fault;
 
@@ -28,7 +28,7 @@ impl Pauses {
 impl IoThread<'_> {
     /// Charges a connection for a write of this size.
     pub(super) fn pace(&mut self, slot: u32, bytes: usize) {
-        let rate = self.net.shared.budget.write_rate.get();
+        let rate = self.net.budget.write_rate.get();
         let Some(conn) = self.slots.get(slot).filter(|_| rate != UNLIMITED) else { return };
         let writers = self.net.paused.get() + 1;
         let cost_us = ((bytes as u64 + RECORD_BYTES) * 1_000_000 / rate.max(1)).saturating_mul(writers);
@@ -61,7 +61,7 @@ impl IoThread<'_> {
     }
 
     pub(super) fn end_pauses(&mut self) {
-        let is_over = self.net.shared.budget.write_rate.get() == UNLIMITED;
+        let is_over = self.net.budget.write_rate.get() == UNLIMITED;
         let due = self.pauses.0.iter().filter(|(_, until_ms)| is_over || **until_ms <= self.clock.ms);
         for slot in due.map(|(slot, _)| *slot).collect::<Vec<_>>() {
             self.pauses.0.remove(&slot);

@@ -58,7 +58,7 @@ impl IoThread<'_> {
     }
 
     fn read_ahead(&mut self, slot: u32) {
-        let (buffers, budget) = (&self.net.buffers, &self.net.shared.budget);
+        let (buffers, budget) = (&self.net.buffers, &self.net.budget);
         let Some(conn) = self.slots.get(slot) else { return };
         let limit = read_ahead_bytes(conn).min(buffers.spare(&conn.host, budget));
         // An end or an error is met again once the connection is served.

@@ -13,6 +13,7 @@
 //! While connections are held through an election, every reply passes through the replica. A resumed session starts with
 //! a pending request, which stands for the writes of its earlier connections.
 
+use std::cell::Cell;
 use std::sync::atomic::Ordering;
 
 use zk_proto::{ConnectRequest, ErrorCode, OpCode, Reader, Request, RequestHeader, SessionId, Zxid};
@@ -176,7 +177,7 @@ impl<'a> IoThread<'a> {
             return self.reject(slot, Fault::Barred(request.session_id));
         }
         if !renew
-            && self.net.shared.budget.rations_sessions()
+            && self.net.budget.rations_sessions()
             && let Some(conn) = self.slots.get(slot)
             && !self.net.admission.lock().takes_ration(conn.host.ip, self.clock.ms)
         {
@@ -221,10 +222,11 @@ impl<'a> IoThread<'a> {
         };
         let request = ReadRequest { conn: id, session: conn.session, xid, op, body, auth: &conn.auth };
         let start = self.replies.bytes().len();
-        let (budget, evictions) = (&self.net.shared.budget, &self.net.shared.evictions);
+        let (budget, has_evicted) = (&self.net.budget, &Cell::new(false));
         let free = self.net.buffers.room_for(conn, budget, self.clock.ms);
-        let room = ReplyRoom { free, max: budget.reply_max(), evictions };
+        let room = ReplyRoom { free, max: budget.buffers().reply_max(), has_evicted };
         let answer = try_answer(env, &request, room, self.replies.begin_reply());
+        budget.evictions.change(0, has_evicted.get().into());
         if let Answer::NeedsRoom(bytes) = answer {
             self.replies.cancel_reply();
             return self.wait_for(slot, Wait::Memory(bytes));
@@ -249,7 +251,7 @@ impl<'a> IoThread<'a> {
         let pending = (conn.largest_write, write_bytes);
         let (expected, bytes_below) = self.expected_reply_bytes(op, body, pending, locked);
         // A larger reply is an error.
-        let reserved = if u64::from(expected) > self.net.shared.budget.reply_max() { 0 } else { expected };
+        let reserved = if u64::from(expected) > self.net.budget.buffers().reply_max() { 0 } else { expected };
         let reserved = reserved.saturating_add(body.len() as u32);
         if self.waits_for(slot, Wait::Reply(reserved.into())) {
             return;

@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 
 use mio::Token;
 
-use crate::model::budget::SMALL_MESSAGE_BYTES;
 use crate::model::metrics::{Counter, Latency};
 use crate::model::reads::may_be_long;
+use crate::model::room::SMALL_MESSAGE_BYTES;
 use crate::net::client::conn::{Conn, Phase, Sent};
 use crate::net::client::fault::Fault;
 use crate::net::client::frame::{Frame, first_frame};
@@ -64,7 +64,7 @@ impl IoThread<'_> {
     /// Whether a connection must take its output before it gets more, to leave the memory to others.
     #[inline]
     fn must_drain(&mut self, slot: u32) -> bool {
-        let (buffers, budget) = (&self.net.buffers, &self.net.shared.budget);
+        let (buffers, budget) = (&self.net.buffers, &self.net.budget);
         let is_behind = |conn: &&mut Conn| conn.unsent() > SMALL_MESSAGE_BYTES && conn.phase == Phase::Open;
         self.slots.get(slot).filter(is_behind).is_some_and(|conn| buffers.is_tight(&conn.host, budget))
     }
@@ -73,7 +73,7 @@ impl IoThread<'_> {
     pub(super) fn is_overloaded(&self) -> bool {
         self.net.outstanding.load(Ordering::Relaxed) + self.batch.pending_replies()
             > self.net.options.outstanding_max
-            || self.net.buffers.has_too_many_small_writes(&self.net.shared.budget)
+            || self.net.buffers.has_too_many_small_writes(&self.net.budget)
     }
 
     fn serve_backlog(&mut self, slot: u32) {
@@ -100,7 +100,7 @@ impl IoThread<'_> {
 
     /// Reserves the memory for a large frame before the rest of it is read. Returns how much may be read now.
     fn readable_bytes(&mut self, slot: u32) -> Option<usize> {
-        let (buffers, budget) = (&self.net.buffers, &self.net.shared.budget);
+        let (buffers, budget) = (&self.net.buffers, &self.net.budget);
         let conn = self.slots.get(slot).filter(|conn| conn.readable && !conn.has_backlog)?;
         let missing = match first_frame(&conn.input, self.net.options.frame_max) {
             Frame::Incomplete(missing) => missing,
@@ -108,7 +108,7 @@ impl IoThread<'_> {
         };
         let bytes = conn.input.len() + missing;
         if bytes > SMALL_MESSAGE_BYTES.max(conn.input.capacity()) {
-            if bytes as u64 > budget.reply_max() {
+            if bytes as u64 > budget.buffers().reply_max() {
                 self.reject(slot, Fault::RequestTooLarge { bytes: bytes as u64 });
                 return None;
             } else if conn.input.len() < SMALL_MESSAGE_BYTES {

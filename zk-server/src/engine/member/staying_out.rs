@@ -3,7 +3,7 @@
 use zk_proto::Zxid;
 
 use super::configurations::config_of;
-use super::{Member, Now, Serving};
+use super::{Member, Now};
 use crate::engine::zab::learner::Reason;
 use crate::engine::zab::wire::{Notification, Shortage};
 use crate::engine::zab::{Epoch, ServerId};
@@ -18,11 +18,11 @@ const OLDER_CONFIG: &str = "the leader's configuration is older than this server
                             quorum first, or the leader has a static or outdated configuration file";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Absence {
+pub(crate) enum StayOutReason {
     /// The leader may lack this server's data.
     DataLoss,
     /// The leader's data does not fit.
-    Lacks(Shortage),
+    Shortage(Shortage),
     /// This server's tree has differed since this transaction, and no leader has repaired it yet.
     Differs(Zxid),
 }
@@ -36,21 +36,19 @@ pub(super) struct LeaderBehind {
 }
 
 impl Member {
-    pub(crate) fn absence(&self) -> Option<Absence> {
-        let absence = match self.leader_behind.is_reported || self.replica.budget().copy_awaits_room.get() {
-            true => Some(Absence::DataLoss),
-            false => {
-                self.aside.cause.or(self.aside.is_disk_full.then_some(Shortage::Disk)).map(Absence::Lacks)
-            }
-        };
-        absence
-            .or_else(|| self.differs_since().map(Absence::Differs))
-            .filter(|_| self.clients.serving != Serving::Yes)
+    pub(crate) fn stay_out_reason(&self) -> Option<StayOutReason> {
+        let cannot_log = self.replica.keeps_log() && self.replica.room().log_bytes == 0;
+        let shortage =
+            self.aside.cause().map(|(shortage, _)| shortage).or(cannot_log.then_some(Shortage::Disk));
+        (self.leader_behind.is_reported.then_some(StayOutReason::DataLoss))
+            .or(shortage.map(StayOutReason::Shortage))
+            .or_else(|| self.differs_since().map(StayOutReason::Differs))
+            .filter(|_| !self.clients.are_served())
     }
 
     /// The bytes for which this server lacks the disk space, while it stays out for that.
     pub(crate) fn unwritten_bytes(&self) -> Option<u64> {
-        self.aside.cause.and(self.aside.bytes_to_write)
+        self.aside.cause().filter(|(shortage, _)| *shortage == Shortage::Disk).map(|(_, bytes)| bytes)
     }
 
     /// Runs for each announcement of a leader during an election. One with an older configuration refuses this server, and

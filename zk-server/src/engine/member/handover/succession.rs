@@ -3,7 +3,7 @@
 //! The successor opens its quorum port and the other learners dial it, while all still follow the old leader. The
 //! inputs of those connections wait here until the roles have changed.
 
-use super::{Dial, Input, Member, MemberShell, Now, PeerConn, PeerPort};
+use crate::engine::member::{Dial, Input, Member, MemberShell, Now, PeerConn, PeerPort};
 use crate::engine::zab::ServerId;
 
 /// The connections are closed if the handover has not happened after this time.
@@ -22,7 +22,12 @@ pub(super) struct Succession {
 }
 
 impl Member {
-    pub(super) fn prepare_succession(&mut self, now: Now, successor: ServerId, shell: &mut dyn MemberShell) {
+    pub(in crate::engine::member) fn prepare_succession(
+        &mut self,
+        now: Now,
+        successor: ServerId,
+        shell: &mut dyn MemberShell,
+    ) {
         self.abandon_succession(shell);
         // The quorum port and the observer master port are never open together.
         if self.options.observer_master_port.is_some() {
@@ -38,7 +43,7 @@ impl Member {
     }
 
     /// Keeps an input that belongs to the next role, and returns any other.
-    pub(super) fn defer_for_succession(
+    pub(in crate::engine::member) fn defer_for_succession(
         &mut self,
         now: Now,
         input: Input,
@@ -63,12 +68,12 @@ impl Member {
 
     /// Releases the deferred inputs, once this server leads or dials as announced. Returns `false` if nothing was
     /// announced for `leader`.
-    pub(super) fn complete_succession(&mut self, leader: ServerId) -> bool {
+    pub(in crate::engine::member) fn complete_succession(&mut self, leader: ServerId) -> bool {
         let succession = self.handover.succession.take_if(|succession| succession.successor == leader);
         succession.map(|succession| self.handover.released.extend(succession.inputs)).is_some()
     }
 
-    pub(super) fn abandon_succession(&mut self, shell: &mut dyn MemberShell) {
+    pub(in crate::engine::member) fn abandon_succession(&mut self, shell: &mut dyn MemberShell) {
         let Some(Succession { successor, conns, .. }) = self.handover.succession.take() else { return };
         conns.into_iter().for_each(|conn| shell.close(conn, "the handover did not take place"));
         if successor == self.options.me {

@@ -1,0 +1,24 @@
+//! Runs in which servers are short of memory or disk space.
+
+use zk_tests::sim::{Params, Tracing, run};
+
+fn run_seeds(has_episodes: bool) {
+    let all = (0..).map(Params::with_shortages);
+    let mut refusals = 0;
+    for params in all.filter(|params| params.has_shortage_episodes == has_episodes).take(6) {
+        let report = run(params, Tracing::Off);
+        assert_eq!(report.violation, None, "seed {} of --shortages", report.seed);
+        refusals += report.counts.refusals;
+    }
+    assert!(refusals > 0, "no shortage has had an effect");
+}
+
+#[test]
+fn an_ensemble_goes_on_beside_a_short_minority_and_refuses_growth_with_a_low_majority() {
+    run_seeds(true);
+}
+
+#[test]
+fn shortages_among_other_faults_lose_nothing_and_leave_nothing_behind() {
+    run_seeds(false);
+}
