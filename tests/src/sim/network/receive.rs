@@ -74,7 +74,7 @@ impl Simulation {
                     for input in inputs {
                         self.trace_input(from, &input);
                         let capacity = self.nodes[node].room(self.params.slack_bytes).tree_capacity;
-                        if matches!(&input, Input::SnapshotReceived { tree, .. } if tree.encoded_size() > capacity) {
+                        if capacity == 0 && matches!(input, Input::SnapshotReceived { .. }) {
                             self.nodes[node]
                                 .process
                                 .iter_mut()

@@ -280,6 +280,10 @@ impl Oracle {
             {
                 return Ok(Err(code));
             }
+            // A low disk refuses a large record as a whole.
+            if may_refuse && *actual == refusal {
+                return Ok(Err(ErrorCode::SYSTEM_ERROR));
+            }
             let Txn::Multi(txns) = actual else { return Err(violation(&"a multi")) };
             let (mut expected_txns, mut results, mut failed): (Vec<Txn<'_>>, _, _) =
                 (Vec::new(), Vec::new(), None);

@@ -6,8 +6,9 @@ use crate::engine::zab::wire::{LeaderExtension, Shortage};
 use crate::model::room::{UNLIMITED, WriteRates, rate_for_buffer};
 
 impl Link {
-    fn has_room(&self) -> bool {
-        self.is_synced_follower() && self.shortage.is_none()
+    /// Whether this follower has neither this shortage nor a worse one.
+    fn is_free_of(&self, shortage: Shortage) -> bool {
+        self.is_synced_follower() && self.shortage < Some(shortage)
     }
 
     /// The bytes that wait for this learner.
@@ -17,18 +18,19 @@ impl Link {
 }
 
 impl Leader {
-    /// What the followers lack, if those that lack nothing form no quorum with this server.
+    /// The worst shortage that a follower has, and that every quorum with this server includes.
     pub(crate) fn shortage_of_followers(&self) -> Option<Shortage> {
-        let shortage =
-            self.links.values().filter(|link| link.follower).filter_map(|link| link.shortage).max()?;
-        let has_room = |server| server == self.me || self.link_of(server).is_some_and(Link::has_room);
-        (!self.electorates.quorum(has_room)).then_some(shortage)
+        let worst = self.links.values().filter(|link| link.follower).filter_map(|link| link.shortage).max()?;
+        [worst, Shortage::Memory].into_iter().find(|shortage| {
+            let is_free = |server| self.link_of(server).is_some_and(|link| link.is_free_of(*shortage));
+            !self.electorates.quorum(|server| server == self.me || is_free(server))
+        })
     }
 
-    /// A follower that could lead, if the followers that have room form a quorum without this server.
+    /// A follower that could lead, if the followers that have disk space form a quorum without this server.
     pub(crate) fn successor_with_room(&self) -> Option<ServerId> {
         // Apache reports no shortage, and as the leader would refuse nothing.
-        let is_known_to_have_room = |link: &Link| link.extended && link.has_room();
+        let is_known_to_have_room = |link: &Link| link.extended && link.is_free_of(Shortage::Disk);
         let has_room = |server| self.link_of(server).is_some_and(is_known_to_have_room);
         let successors = self.successors(None).filter(|(_, link)| is_known_to_have_room(link));
         let (successor, _) = successors.max_by_key(|(_, link)| link.acked)?;

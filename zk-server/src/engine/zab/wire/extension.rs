@@ -36,7 +36,7 @@ pub(crate) fn last_zxid_seen(packet: &QuorumPacket) -> Option<Zxid> {
     Reader::new(&packet.data_from(8 + 4)).i64().ok().map(Zxid)
 }
 
-/// What a server is running out of.
+/// What a server is running out of. A low disk is worse, because it also limits writes that do not grow the tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Shortage {
     Memory = 1,

@@ -49,6 +49,15 @@ fn a_short_disk_counts_only_if_the_quorum_needs_it() {
 }
 
 #[test]
+fn a_tree_at_its_limit_does_not_count_as_a_lack_of_disk_space() {
+    let mut rig = Rig::complete();
+    (1..=2).for_each(|sid| rig.report(sid, Some(Shortage::Memory), UNLIMITED, UNLIMITED));
+    assert!(rig.leader.successor_with_room().is_some());
+    rig.report(1, Some(Shortage::Disk), 100, UNLIMITED);
+    assert_eq!(rig.leader.shortage_of_followers(), Some(Shortage::Memory));
+}
+
+#[test]
 fn only_a_learner_that_has_reported_its_rates_is_told_the_write_rate() {
     let mut rig = Rig::complete();
     rig.extension(1, &LearnerExtension::Shortage(None, None));
