@@ -4,6 +4,9 @@ import threading
 
 from servers import say
 
+# What must not happen on a volume of any size.
+UNSAFE = ("member-died", "no-shutdown", "restart-failed", "internal-error")
+
 
 class Findings:
     """Keeps and prints the first finding of each kind."""
@@ -17,6 +20,9 @@ class Findings:
             if kind not in self.kinds:
                 self.kinds.append(kind)
                 say(f"FOUND {kind}: {detail}")
+
+    def violations(self, is_supported: bool) -> list[str]:
+        return [kind for kind in self.kinds if is_supported or kind in UNSAFE]
 
     def has(self, kind: str) -> bool:
         return kind in self.kinds

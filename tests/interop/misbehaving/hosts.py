@@ -39,6 +39,14 @@ class Host(Member):
             (self.cgroup / "memory.limit_in_bytes").write_text(str(MEMORY))
             (self.cgroup / "memory.swappiness").write_text("0")
 
+    def enlarge(self) -> None:
+        """Gives the volume of a stopped server 1 GiB more."""
+        image = Path(self.directory, "volume.img")
+        subprocess.run(["umount", self.volume], check=True)
+        subprocess.run(["truncate", "--size", "+1G", image], check=True)
+        subprocess.run(["resize2fs", "-f", image], check=True, capture_output=True)
+        subprocess.run(["mount", "-o", "loop", image, self.volume], check=True)
+
     def wipe(self) -> None:
         """Deletes the server's files."""
         for entry in self.volume.iterdir():

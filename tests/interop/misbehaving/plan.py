@@ -16,8 +16,9 @@ MEMORY = 512 * MIB
 UNBOUNDED = 4 * MEMORY
 # What a node is taken to cost besides its name, data and ACL.
 NODE_OVERHEAD = 128
-# The snapshots that docs/operating/deployment.md allows for with the default `autopurge.snapRetainCount`.
-DOCUMENTED_SNAPSHOTS = 5
+# The least volume that docs/operating/sizing.md supports, and the snapshots that it must hold.
+SUPPORTED_VOLUME_MIB = 1024
+SUPPORTED_SNAPSHOTS = 10
 SMALLEST_VOLUME_MIB = 384
 
 
@@ -142,6 +143,11 @@ class Plan:
     # The member on whose volume other files leave less than the tree needs, until the last round has ended.
     small_member: int | None = None
 
+    @property
+    def is_supported(self) -> bool:
+        """On smaller volumes, the members need only survive, keep their data, and restart once there is room."""
+        return self.volume_mib >= SUPPORTED_VOLUME_MIB
+
 
 def draw_grow(rng: random.Random) -> Grow:
     data_bytes = rng.choice([0, 200, 1000, 4000, 10_000, 60_000, 500_000])
@@ -232,7 +238,7 @@ def ordinary(rng: random.Random, tree_mib: int, volume_mib: int, free_mib: int |
 
 
 def misbehaving(rng: random.Random, fill: Grow, main: Callable[[random.Random], Workload],
-                events: Sequence[EventKind] = EVENTS, volumes: Sequence[int] = (768, 2048, 2048)) -> Plan:
+                events: Sequence[EventKind] = EVENTS, volumes: Sequence[int] = (SUPPORTED_VOLUME_MIB, 2048, 2048)) -> Plan:
     """Each round has a workload from `main`, and half of them have an unrelated one beside it."""
 
     def draw_round() -> Round:
@@ -245,8 +251,7 @@ def misbehaving(rng: random.Random, fill: Grow, main: Callable[[random.Random], 
 
 def documented_volume(rng: random.Random) -> Plan:
     tree_mib = rng.choice([16, 48, 96, 160])
-    # Beside the snapshots, the documented size leaves the amount of logs to the operator.
-    volume_mib = DOCUMENTED_SNAPSHOTS * tree_mib + 128
+    volume_mib = max(SUPPORTED_VOLUME_MIB, SUPPORTED_SNAPSHOTS * tree_mib)
     return ordinary(rng, tree_mib, volume_mib, None, rng.choice([5 * MIB, 20 * MIB]), ["none", "none", "restart", "snapshot"])
 
 
@@ -284,22 +289,22 @@ def watches(rng: random.Random) -> Plan:
 
 def logs(rng: random.Random) -> Plan:
     fill = draw_leak(rng, data_bytes=rng.choice([1000, 4000]), lifetime="persistent")
-    return misbehaving(rng, fill, draw_rewrite, volumes=[SMALLEST_VOLUME_MIB, 768])
+    return misbehaving(rng, fill, draw_rewrite, volumes=[SMALLEST_VOLUME_MIB, SUPPORTED_VOLUME_MIB])
 
 
 def anything(rng: random.Random) -> Plan:
-    return misbehaving(rng, draw_grow(rng), draw_workload, volumes=[SMALLEST_VOLUME_MIB, 768, 2048])
+    return misbehaving(rng, draw_grow(rng), draw_workload, volumes=[SMALLEST_VOLUME_MIB, SUPPORTED_VOLUME_MIB, 2048])
 
 
 def floods(rng: random.Random) -> Plan:
-    """One burst of writes exceeds the reserve of these volumes. Each event leaves a quorum with at least one small member."""
+    """One burst of writes exceeds the reserve of the small volumes. Each event leaves a quorum with at least one member of that size."""
 
     def draw_round() -> Round:
         flood = Flood(rng.choice(["create", "create", "data"]), sessions=rng.choice([10, 50, 100]),
                       data_bytes=rng.choice([200_000, 1_000_000, 1_000_000]))
         return Round((flood,), draw_event(rng, ["none", "restart", "kill", "slow-disk"]), seconds=10)
 
-    return Plan(ordinary=False, volume_mib=rng.choice([48, 64, 128]), free_mib=None, purging=True,
+    return Plan(ordinary=False, volume_mib=rng.choice([48, 64, 128, *[SUPPORTED_VOLUME_MIB] * 3]), free_mib=None, purging=True,
                 fill=Grow(total_bytes=MIB, data_bytes=1000), rounds=tuple(draw_round() for _ in range(3)),
                 large_member=rng.choice([None, 1, 2, 3]))
 
@@ -311,7 +316,7 @@ def small_member(rng: random.Random) -> Plan:
         event = replace(draw_event(rng, ["kill", "kill", "kill", "restart"]), down_ms=rng.choice([0, 300, 1000, 2000, 4000]))
         return Round((Rewrite("existing", 0, bytes_per_second=100 * KIB),), event, seconds=6)
 
-    return Plan(ordinary=False, volume_mib=768, free_mib=None, purging=True,
+    return Plan(ordinary=False, volume_mib=SUPPORTED_VOLUME_MIB, free_mib=None, purging=True,
                 fill=Grow(total_bytes=rng.choice([12, 24, 48]) * MIB, data_bytes=rng.choice([1000, 60_000]), layout="buckets"),
                 rounds=tuple(draw_round() for _ in range(8)), small_member=rng.choice([1, 2, 3]))
 

@@ -69,7 +69,8 @@ class Trial:
 
         if not self.wait(RECOVERY, all_serve, exit_means):
             away = next((host for host, mode in modes.items() if not mode), self.hosts[1])
-            self.findings.add("member-away", f"server {away.sid} does not serve after {RECOVERY} s: {away.log()[-600:]}")
+            kind = "restart-failed" if exit_means == "restart-failed" else "member-away"
+            self.findings.add(kind, f"server {away.sid} does not serve after {RECOVERY} s: {away.log()[-600:]}")
             self.check_printed_purge(away)
             raise MemberDown
         return next(host for host, mode in modes.items() if mode == "leader")
@@ -191,6 +192,8 @@ class Trial:
         say("restarting all members")
         self.hosts.kill()
         for host in self.hosts.servers:
+            if not self.plan.is_supported:
+                host.enlarge()
             host.start()
         self.await_serving("restart-failed")
         for host in self.hosts.servers:
@@ -234,8 +237,8 @@ def main() -> None:
     say(plan.describe(trial.seed))
     trial.run()
     say(f"most memory in use, in MiB: {[host.peak_bytes // plan.MIB for host in trial.hosts.servers]}")
-    if trial.findings.kinds:
-        raise Failed(f"seed {trial.seed} found: {', '.join(trial.findings.kinds)}")
+    if violations := trial.findings.violations(trial.plan.is_supported):
+        raise Failed(f"seed {trial.seed} found: {', '.join(violations)}")
 
 
 run(main)

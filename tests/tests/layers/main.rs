@@ -84,8 +84,7 @@ fn the_engine_is_deterministic() {
 #[test]
 fn the_engine_shares_no_other_mutable_state() {
     let server = Crate::read("zk-server/src/lib.rs");
-    let locks =
-        ["parking_lot", "sync::Mutex", "sync::RwLock", "sync::atomic", "sync::mpsc", "OnceLock"];
+    let locks = ["parking_lot", "sync::Mutex", "sync::RwLock", "sync::atomic", "sync::mpsc", "OnceLock"];
     let owners = [
         // The tree and the watches, and their locks.
         "engine::replica::shared",

@@ -19,6 +19,11 @@ fn an_ensemble_goes_on_beside_a_short_minority_and_refuses_growth_with_a_low_maj
 }
 
 #[test]
+fn a_follower_rejoins_although_what_it_has_missed_exceeds_the_leaders_buffers() {
+    assert_eq!(run(Params::with_shortages(234), Tracing::Off).violation, None);
+}
+
+#[test]
 fn shortages_among_other_faults_lose_nothing_and_leave_nothing_behind() {
     run_seeds(false);
 }

@@ -20,7 +20,8 @@ impl Link {
 impl Leader {
     /// The worst shortage that a follower has, and that every quorum with this server includes.
     pub(crate) fn shortage_of_followers(&self) -> Option<Shortage> {
-        let worst = self.links.values().filter(|link| link.follower).filter_map(|link| link.shortage).max()?;
+        let worst =
+            self.links.values().filter(|link| link.follower).filter_map(|link| link.shortage).max()?;
         [worst, Shortage::Memory].into_iter().find(|shortage| {
             let is_free = |server| self.link_of(server).is_some_and(|link| link.is_free_of(*shortage));
             !self.electorates.quorum(|server| server == self.me || is_free(server))

@@ -20,6 +20,9 @@ const READ_ATTEMPTS: u32 = 3;
 /// A learner of the previous epoch that joins within this time is probably holding client connections.
 const HOLDING_LIKELY_MS: u64 = 5000;
 
+/// What the headers of a transaction's PROPOSAL and COMMIT add to it.
+const PACKETS_BYTES: usize = 40;
+
 /// How a learner is brought up to date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Transfer {
@@ -60,6 +63,8 @@ struct View<'a> {
     snapshot_bytes: u64,
     /// The most log that is read for one DIFF.
     read_bytes_max: u64,
+    /// A larger DIFF would get the learner disconnected for its backlog, at every attempt.
+    diff_bytes_max: u64,
     /// On an observer master: the real leader's epoch.
     relayed: Option<Epoch>,
     /// A snapshot would close the learner's held connections, so even a DIFF that is larger is better.
@@ -94,7 +99,13 @@ impl View<'_> {
             return Transfer::Trunc(self.committed);
         }
         if history.covers(last) {
-            return Transfer::Diff(last);
+            let missed = history.since(last).take_while(|txn| txn.zxid <= self.committed);
+            let bytes: usize = missed.map(|txn| txn.payload.len() + PACKETS_BYTES).sum();
+            return if bytes as u64 > self.diff_bytes_max {
+                Transfer::Snapshot
+            } else {
+                Transfer::Diff(last)
+            };
         }
         if let Some(common) = history.at_or_before(last) {
             // The tail of its log was never committed, and the histories diverge after `common`.
@@ -149,6 +160,7 @@ impl Leader {
             is_log_stalled: self.is_log_stalled(now_ms),
             snapshot_bytes: self.snapshot_bytes,
             read_bytes_max: self.read_bytes_max(),
+            diff_bytes_max: self.backlog_limit / 2,
             relayed: self.relays.then_some(self.epoch),
         };
         let transfer = view.choose(link.last, link.current);
