@@ -185,10 +185,12 @@ fn a_follower_without_purging_takes_a_last_snapshot_so_that_a_purge_brings_it_ba
     let dirs = DataDirs::open(Arc::new(volume.clone()), &server.state.config.data_dir, None, true).unwrap();
     let newest_snapshot = || dirs.inventory().unwrap().newest()[0];
     let before = newest_snapshot();
-    // More than half of the margin.
     leave_free(&volume, 6 * MIB);
     wait_until("it takes a snapshot", || newest_snapshot() > before);
     wait_until("it is complete", || !server.state.core.is_writing_snapshot());
+    // A purge deletes a log only once there is a later one.
+    local.set("/large", b"", -1).ok();
+    wait_until("it has begun a log", || dirs.inventory().unwrap().newest()[1] > newest_snapshot());
     leave_free(&volume, 2 * MIB);
     server.state.housekeeping.as_ref().unwrap().space.measure();
     wait_until("it steps aside", || {
@@ -216,7 +218,9 @@ fn a_follower_without_purging_stays_away_until_its_last_snapshot_is_complete() {
     let before = dirs.inventory().unwrap().newest()[0];
     server.state.core.hold_snapshots(|| {
         leave_free(&volume, space.measure()[0].snapshots.unwrap().next + 3 * MIB / 4);
-        wait_until("the snapshot has begun", || server.state.core.is_writing_snapshot());
+        wait_until("the snapshot has claimed the space", || {
+            server.state.core.with(|replica| replica.room().log_bytes == 0)
+        });
         session.set("/0", b"", -1).ok();
         wait_until("it steps aside", || !serves(server));
         let searches = || server.member_status().unwrap().counts.searches;

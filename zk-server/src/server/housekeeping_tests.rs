@@ -20,7 +20,7 @@ use crate::disk::storage::{DataDirs, Fs, Inventory, Patience, Purger, is_full};
 use crate::disk::worker::StorageWorker;
 use crate::runtime::housekeeping::{Housekeeper, Housekeeping, LOG_CHAIN_MAX, SnapshotFailure};
 use crate::runtime::retention::Retention;
-use crate::runtime::space::SpaceMonitor;
+use crate::runtime::space::{SpaceMonitor, SpaceOptions};
 
 pub(super) const MIB: u64 = 1 << 20;
 const VALUE: &[u8] = &[7; 200_000];
@@ -105,9 +105,22 @@ fn a_client_that_rewrites_a_large_node_cannot_fill_the_disk() {
     (0..200).for_each(|_| assert!(rewrite(&mut session), "the writer is slowed down, not refused"));
     assert!(metric(&server, "early_purges") > 0);
     server.kill();
-    assert!(files(&disk).snapshots.len() >= 5, "snapRetainCount is kept while there is room for it");
     let server = start_on(&disk, &[]).unwrap();
     assert_eq!(Session::open(server.local_addr()).get("/large", false).stat().version, 200);
+}
+
+#[test]
+fn an_early_purge_retains_as_many_snapshots_as_there_is_room_for() {
+    // Each snapshot and its log take 1.2 MB, and twice the reserve is 10 MiB.
+    for (free_mib, retained) in [(12, 5), (8, 3)] {
+        let disk = with_history(5);
+        leave_free(&disk, free_mib * MIB);
+        let shared = Arc::new(crate::engine::replica::Shared::new(crate::engine::tree::Tree::new(0)));
+        let options = SpaceOptions { margin: Some(5 * MIB), purges: true, ..SpaceOptions::default() };
+        let space = Arc::new(SpaceMonitor::new(dirs(&disk), shared, options));
+        Retention::new(&config(&[]), &dirs(&disk), space, None).unwrap().make_room().unwrap();
+        assert_eq!(files(&disk).snapshots.len(), retained, "{free_mib} MiB");
+    }
 }
 
 #[test]
@@ -143,7 +156,7 @@ fn with_purging_off_nothing_is_deleted_and_growth_stops_until_there_is_space() {
     assert!(metric(&server, "log_disk_free_bytes") < metric(&server, "log_disk_reserve_bytes"));
     assert_eq!(session.get("/large", false).data(), VALUE);
     session.delete("/other", -1).ok();
-    assert_eq!(files(&disk).newest(), [Some(Zxid(0)), Some(Zxid(1))]);
+    assert_eq!([files(&disk).snapshots[0].0, files(&disk).logs[0].0], [Zxid(0), Zxid(1)]);
     take_snapshot(&server).expect("the reserve has room for a snapshot");
 
     disk.set_capacity(16 * MIB);

@@ -133,6 +133,7 @@ impl SpaceMonitor {
         self.has_room_for_snapshot().then(|| {
             self.dirs.snapshot_progress.set(0);
             self.state.lock().is_writing_snapshot = true;
+            self.measure();
             SnapshotInProgress(self)
         })
     }
