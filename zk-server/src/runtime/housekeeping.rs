@@ -114,10 +114,7 @@ impl Purging for Housekeeping {
     fn make_room(&self) -> bool {
         match self.retention.lock().as_mut().map_or(Ok(0), Retention::make_room) {
             Ok(0) => {}
-            Ok(files) => {
-                tracing::warn!(files, "purged early because the disk is almost full");
-                self.early_purges.fetch_add(1, Relaxed);
-            }
+            Ok(_) => _ = self.early_purges.fetch_add(1, Relaxed),
             Err(error) => {
                 tracing::error!(%error, "purge failed");
                 return false;

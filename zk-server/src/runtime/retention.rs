@@ -9,6 +9,7 @@ use zk_proto::Zxid;
 use super::space::{SpaceMonitor, Volume};
 use crate::config::ServerConfig;
 use crate::disk::storage::{DataDirs, Inventory, PurgeError, Purger, bytes_of};
+use crate::model::log_limit::LogLimiter;
 
 /// A smaller gain may be only the padding of the newest log.
 const GAIN_MIN: u64 = 512 << 10;
@@ -30,6 +31,8 @@ pub(crate) struct Retention {
     since: Option<Instant>,
     /// The last early purge.
     tried: Option<Attempt>,
+    started: Instant,
+    warnings: LogLimiter<60_000>,
 }
 
 impl Retention {
@@ -62,7 +65,17 @@ impl Retention {
         }
         let (since, interval) =
             ((!config.autopurge_explicit).then(Instant::now), Duration::from_millis(interval_ms));
-        Some(Retention { dirs: dirs.clone(), space, purger, retain, interval, since, tried: None })
+        Some(Retention {
+            dirs: dirs.clone(),
+            space,
+            purger,
+            retain,
+            interval,
+            since,
+            tried: None,
+            started: Instant::now(),
+            warnings: LogLimiter::default(),
+        })
     }
 
     pub(crate) fn purge_if_due(&mut self) {
@@ -91,7 +104,13 @@ impl Retention {
             if !self.has_surplus()? {
                 break;
             }
-            deleted += purge_below_count(&mut self.purger, retain)?;
+            deleted += self.purger.purge_to(retain)?.len();
+        }
+        if deleted > 0 && self.warnings.is_due(self.started.elapsed().as_millis() as u64) {
+            tracing::warn!(
+                snapshots = self.dirs.inventory()?.snapshots.len(),
+                "purged early, and as far below autopurge.snapRetainCount as needed, because disk space is short"
+            );
         }
         self.tried = Some(attempt);
         Ok(deleted)
@@ -114,19 +133,9 @@ pub(crate) fn needs_snapshot(volume: &Volume, files: &Inventory, purges: bool) -
     let logs = if volume.has_logs { bytes_of(files.needed_logs()) } else { 0 };
     let shrinkage = volume.snapshots.map_or(0, |sizes| sizes.stored.saturating_sub(sizes.next));
     match purges {
+        // Without a reserve, a volume may report no free space at all.
+        _ if volume.reserve() == 0 && volume.beyond_snapshot() == 0 => false,
         true => volume.is_short() && logs + shrinkage >= GAIN_MIN.max(volume.beyond_snapshot() / 4),
         false => volume.is_low() && logs > volume.beyond_snapshot(),
     }
-}
-
-/// Purges down to `retain` snapshots, which is fewer than configured. Returns the number of deleted files.
-pub(crate) fn purge_below_count(purger: &mut Purger, retain: usize) -> Result<usize, PurgeError> {
-    let deleted = purger.purge_to(retain)?.len();
-    if deleted > 0 {
-        tracing::warn!(
-            retain,
-            "the disk is almost full; retaining fewer snapshots than autopurge.snapRetainCount"
-        );
-    }
-    Ok(deleted)
 }

@@ -5,7 +5,6 @@ use std::io::IoSlice;
 use super::StartError;
 use crate::config::ServerConfig;
 use crate::disk::storage::{At, DataDirs, Purger, is_full};
-use crate::runtime::retention::purge_below_count;
 
 /// A server must be able to log this much, or it would stall at once.
 const START_BYTES: usize = 512 << 10;
@@ -53,13 +52,13 @@ pub(super) fn open_with_room<T>(
             let mut retain = configured.min(dirs.inventory()?.snapshots.len() + 1);
             while deleted == 0 && retain > 1 {
                 retain -= 1;
-                deleted = purge_below_count(&mut purger, retain)?;
+                deleted = purger.purge_to(retain)?.len();
             }
             Ok::<_, crate::disk::storage::PurgeError>(deleted)
         };
         match config.autopurge.purge_interval_ms.map(|_| purge()) {
             Some(Ok(1..)) => {
-                tracing::warn!(%cause, "purged at startup because the disk is full");
+                tracing::warn!(%cause, "purged at startup, and as far below autopurge.snapRetainCount as needed, because the disk is full");
                 continue;
             }
             Some(Err(error)) => tracing::error!(%error, "purge failed"),

@@ -19,7 +19,7 @@ use crate::disk::storage::sim::{Fault, SimDisk};
 use crate::disk::storage::{DataDirs, Fs, Inventory, Patience, Purger, is_full};
 use crate::disk::worker::StorageWorker;
 use crate::runtime::housekeeping::{Housekeeper, Housekeeping, LOG_CHAIN_MAX, SnapshotFailure};
-use crate::runtime::retention::Retention;
+use crate::runtime::retention::{Retention, needs_snapshot};
 use crate::runtime::space::{SpaceMonitor, SpaceOptions};
 
 pub(super) const MIB: u64 = 1 << 20;
@@ -249,6 +249,18 @@ fn with_a_margin_of_zero_a_server_refuses_nothing_whatever_it_measures() {
         leave_free(&disk, MIB);
         let server = start_on(&disk, &[PURGING_OFF, &[("diskMarginBytes", margin)]].concat()).unwrap();
         assert_eq!(rewrite(&mut Session::open(server.local_addr())), is_accepted, "{margin}");
+    }
+}
+
+#[test]
+fn with_a_margin_of_zero_a_volume_that_reports_no_space_causes_no_snapshots() {
+    for (free_kib, is_needed) in [(256, true), (0, false)] {
+        let disk = with_history(1);
+        leave_free(&disk, free_kib << 10);
+        let shared = Arc::new(crate::engine::replica::Shared::new(crate::engine::tree::Tree::new(0)));
+        let options = SpaceOptions { margin: Some(0), purges: true, ..SpaceOptions::default() };
+        let volume = SpaceMonitor::new(dirs(&disk), shared, options).measure()[0];
+        assert_eq!(needs_snapshot(&volume, &files(&disk), true), is_needed);
     }
 }
 

@@ -214,7 +214,7 @@ pub(super) const ROWS: &[Row] = &[
     used("refuseWithQuotaExceeded", Bool, "false",
         "Refuses growth, and watches beyond `maxWatchBytesPerSession`, with QUOTA_EXCEEDED. Older clients fail on that code."),
     used("diskMarginBytes", int(0, i64::MAX, "bytes"), "",
-        "Free space that is reserved besides one snapshot. Defaults to an eighth of the volume, up to 1 GiB, or up to 32 MiB if other files take more than half of it. At least 1048576, or 0 for no reserve at all."),
+        "Free space that is reserved besides one snapshot. Defaults to an eighth of the volume less half of what other files take, from 32 MiB (less on a volume under 256 MiB) to 1 GiB. At least 1048576, or 0 for no reserve at all."),
     // Authentication and authorization.
     used("DigestAuthenticationProvider.superDigest", Secret, "",
         "Digest identity that bypasses ACLs, as `zk digest super:PASSWORD` prints it."),

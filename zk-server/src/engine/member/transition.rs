@@ -109,7 +109,7 @@ impl Member {
         if stalled_ms >= STALL_MS {
             tracing::warn!(
                 stalled_ms,
-                "the disk has stalled; this server cannot rejoin or exit until it responds"
+                "the disk has stalled or is full; this server cannot rejoin or exit until it responds"
             );
         }
         self.stop_observer_master(shell);

@@ -7,12 +7,10 @@
 use crate::disk::storage::DiskSpace;
 use crate::model::room::UNLIMITED;
 
-/// The default margin is an eighth of the volume, up to this. On the smallest supported volume, that is twice the most that
-/// can wait for the log.
+/// The bounds of the default margin, which is an eighth of the volume. On the smallest supported one, that is twice the most
+/// that can wait for the log. Other files reduce it, because a large shared disk may stay nearly full for years.
+const MARGIN_MIN: u64 = 32 << 20;
 const MARGIN_MAX: u64 = 1 << 30;
-
-/// The same if other files take most of the volume. A large shared disk may stay nearly full for years.
-const SHARED_MARGIN_MAX: u64 = 32 << 20;
 
 /// The least supported volume: 1 GiB less what a file system takes, and this many snapshots.
 const SUPPORTED_BYTES: u64 = 900 << 20;
@@ -71,9 +69,9 @@ impl Volume {
     }
 
     fn margin(&self) -> u64 {
-        let DiskSpace { total, .. } = self.space;
-        let is_shared = self.available().saturating_add(self.own_bytes) < total / 2;
-        let default = (total / 8).min(if is_shared { SHARED_MARGIN_MAX } else { MARGIN_MAX });
+        let eighth = self.space.total / 8;
+        let others = self.space.total.saturating_sub(self.available().saturating_add(self.own_bytes));
+        let default = eighth.saturating_sub(others / 2).clamp(MARGIN_MIN.min(eighth), MARGIN_MAX);
         self.margin_setting.filter(|bytes| *bytes > 0).unwrap_or(default)
     }
 
@@ -125,7 +123,7 @@ impl Volume {
     /// Whether a snapshot leaves the log some space.
     pub(super) fn fits_snapshot(&self) -> bool {
         let next = self.sizes().next;
-        !self.is_enforced() || self.available() >= next + next.min(self.margin()) / 4
+        !self.is_enforced() || self.available() >= next + (next / 4).min(2 * LAST_BYTES)
     }
 
     /// What a learner may write if it deletes `freed` bytes first. On a volume that is full already, it tries, and waits
@@ -194,9 +192,13 @@ mod tests {
     }
 
     #[test]
-    fn the_margin_is_an_eighth_of_the_volume_unless_other_files_take_most_of_it() {
+    fn the_margin_is_an_eighth_of_the_volume_less_half_of_what_other_files_take() {
         assert_eq!([128, 1024, 102_400].map(|total| volume(total, 0).margin() / MIB), [16, 128, 1024]);
-        let shared = Volume { own_bytes: 20_000 * MIB, ..volume(102_400, 140) };
+        let beside = |others_mib: u64| {
+            Volume { own_bytes: (2048 - others_mib) * MIB, ..volume(2048, 0) }.margin() / MIB
+        };
+        assert_eq!([100, 400, 1000].map(beside), [206, 56, 32]);
+        let shared = Volume { own_bytes: 70_000 * MIB, ..volume(102_400, 140) };
         assert_eq!((shared.margin() / MIB, shared.is_low()), (32, false));
         assert_eq!(Volume { margin_setting: Some(MIB), ..shared }.reserve(), 101 * MIB);
     }
@@ -213,6 +215,7 @@ mod tests {
     #[test]
     fn a_snapshot_borrows_from_the_reserve_and_the_log_leaves_it_the_rest() {
         let half_written = |free| during_snapshot(60, volume(1024, free));
+        assert_eq!([104, 103].map(|free| volume(1024, free).fits_snapshot()), [true, false]);
         assert_eq!([168, 167].map(|free| half_written(free).is_low()), [false, true]);
         assert_eq!(half_written(50).log_capacity(), 8 * MIB);
     }

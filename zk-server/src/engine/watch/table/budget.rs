@@ -1,11 +1,12 @@
 //! Limits the memory of watches, per connection and in total.
 //!
 //! Clients ignore the errors of some requests that set watches, and would then miss events. So no watch is refused:
-//! the connection with the most is evicted instead.
+//! the connection with the most is evicted instead, of those that [leak](super::leaks) if they are the cause.
 
 use std::collections::BTreeMap;
 
 use super::WatchTable;
+use super::leaks::Leaks;
 use crate::engine::watch::{ConnId, Target};
 use crate::model::relocation::Relocatable;
 
@@ -55,6 +56,7 @@ pub(super) struct Budget {
     /// The connections that must be closed, and the setting that they have reached.
     evicted: BTreeMap<ConnId, &'static str>,
     refusals: u64,
+    leaks: Leaks,
 }
 
 impl Budget {
@@ -78,6 +80,7 @@ impl Budget {
     pub(super) fn forget(&mut self, conn: ConnId, bytes: u64) {
         self.watches -= (bytes - self.path_bytes.remove(&conn).unwrap_or(0)) / WATCH_BYTES;
         self.evicted.remove(&conn);
+        self.leaks.forget(conn, bytes);
     }
 }
 
@@ -127,6 +130,11 @@ impl WatchTable {
     /// Makes room for a watch. Watches that are `restored` from an earlier connection were admitted once, and may exceed
     /// the limits by a quarter.
     pub(crate) fn admit(&mut self, target: Target<'_>, conn: ConnId, restored: bool) -> Admission {
+        let bytes = self.bytes();
+        if self.budget.limits.server.is_some_and(|limit| self.budget.leaks.is_census_due(bytes, limit)) {
+            let sizes: Vec<_> = self.conns.keys().map(|conn| (*conn, self.bytes_of(*conn))).collect();
+            self.budget.leaks.take_census(bytes, &sizes);
+        }
         self.make_room(conn, Some(target), restored)
     }
 
@@ -161,11 +169,14 @@ impl WatchTable {
 
     /// The connection that gives way when `conn` adds this many bytes to a full table.
     fn victim(&self, conn: ConnId, added: u64) -> ConnId {
-        let evicted = &self.budget.evicted;
+        let Budget { limits, evicted, leaks, .. } = &self.budget;
         let others = self.conns.keys().filter(|other| **other != conn && !evicted.contains_key(other));
         let sizes =
             others.map(|other| (self.bytes_of(*other), *other)).chain([(self.bytes_of(conn) + added, conn)]);
-        sizes.max_by_key(|&(bytes, of)| (bytes, of == conn, of)).map_or(conn, |(_, victim)| victim)
+        let leaked: u64 = sizes.clone().filter(|(_, of)| leaks.contains(*of)).map(|(bytes, _)| bytes).sum();
+        let are_to_blame = leaked > limits.server.unwrap_or(0) / 4;
+        let rank = |&(bytes, of): &(u64, ConnId)| (are_to_blame && leaks.contains(of), bytes, of == conn, of);
+        sizes.max_by_key(rank).map_or(conn, |(_, victim)| victim)
     }
 
     /// Counts the refusals and evictions.
@@ -264,6 +275,30 @@ mod tests {
             table.set_limits(WatchLimits { server: Some(watches * WATCH_BYTES), ..WatchLimits::default() });
             assert_eq!(table.evicted().collect::<Vec<_>>(), evicted);
         }
+    }
+
+    #[test]
+    fn many_small_leaks_make_room_before_a_larger_steady_connection() {
+        let limits = WatchLimits { server: Some(16_000 * WATCH_BYTES), ..WatchLimits::default() };
+        let mut table = WatchTable::new().with_limits(limits);
+        add(&mut table, 100, 2000, false);
+        let (mut leaked, mut evictions) = ([0; 50], 0);
+        for round in 0..150 {
+            if round == 100 {
+                // One that arrives while the table is full.
+                while add(&mut table, 101, 2000, false).1 == Admission::OtherEvicted {}
+            }
+            for conn in 0..50 {
+                leaked[conn] += 10;
+                add(&mut table, conn as u32, leaked[conn], false);
+                for victim in table.evicted().collect::<Vec<_>>() {
+                    assert!(victim.0 < 50, "{victim:?} in round {round}");
+                    table.connection_closed(victim);
+                    (leaked[victim.0 as usize], evictions) = (0, evictions + 1);
+                }
+            }
+        }
+        assert!(evictions > 50 && table.bytes_of(ConnId(101)) == 2000 * WATCH_BYTES);
     }
 
     #[test]

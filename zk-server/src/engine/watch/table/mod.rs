@@ -1,6 +1,7 @@
 //! The watch table: adding and removing watches, and the indexes that triggering uses.
 
 pub(super) mod budget;
+mod leaks;
 mod paths;
 
 use foldhash::fast::FixedState;

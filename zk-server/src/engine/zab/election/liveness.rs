@@ -19,7 +19,8 @@
 //!
 //! - No attempt lasts: voters leave a winner by 1, and a winner gives up by 5 to 7. `initLimit` ends any other.
 //! - A winner that cannot lead stops winning. Its voters drop it by 2, and if they need its vote, it gives that by 6.
-//! - None is dropped for good (3), so one that was only slow gets another attempt.
+//! - Each attempt that fails adds a failed winner, until the others are no quorum (2) or elect nobody (3). One that was only slow
+//!   therefore gets another attempt.
 //! - Of two winners, one learns of the other by 4. Both compare the same votes, so only the worse one yields by 5.
 //! - The waits of 1 and 7 double until a leader is established, so in the end they outlast an attempt that can succeed.
 //!
@@ -60,8 +61,9 @@ pub(crate) enum Standing {
     Joining(ServerId),
     /// It has won, and no quorum has connected yet.
     Unreached,
-    /// Its quorum has left again before it was established, as voters do that have no room for its data.
-    Deserted,
+    /// Its quorum has left again before it was established, as voters do that have no room for its data. It may
+    /// need a voter too.
+    Deserted(Option<ServerId>),
     /// It has won, and its quorum is complete only with this voter, whose answer can count only after another election.
     Needs(ServerId),
     /// Its attempt is going well, or it is between two roles.
@@ -209,7 +211,7 @@ impl Liveness {
                 self.reconsider(now, since_ms).or_else(|| self.redial(now, since_ms))
             }
             Standing::Needs(_) => self.end_impasse(now),
-            Standing::Unreached | Standing::Deserted => self.end_impasse(now).or_else(|| {
+            Standing::Unreached | Standing::Deserted(_) => self.end_impasse(now).or_else(|| {
                 let is_due = now.now_ms >= self.term.announced_ms + REACH_MS;
                 is_due.then(|| self.term.announced_ms = now.now_ms).map(|()| Remedy::Announce)
             }),
@@ -244,10 +246,12 @@ impl Liveness {
             }
             // Voters that run Apache or an earlier release follow no winner whose quorum they cannot count. They would let
             // this server's vote for itself win the next round, and the two would depose each other for ever.
-            Standing::Unreached | Standing::Deserted if vote.state == PeerState::Leading && is_better => {
+            Standing::Unreached | Standing::Deserted(_) if vote.state == PeerState::Leading && is_better => {
                 Some(Remedy::YieldToRival(from, (!self.ignores(now, from)).then_some(theirs)))
             }
-            Standing::Deserted if vote.state == PeerState::Leading => Some(Remedy::YieldToRival(from, None)),
+            Standing::Deserted(_) if vote.state == PeerState::Leading => {
+                Some(Remedy::YieldToRival(from, None))
+            }
             _ => self.end_impasse(now),
         }
     }
@@ -260,7 +264,7 @@ impl Liveness {
     fn is_alone(&self, now: &Situation<'_>) -> bool {
         match now.standing {
             Standing::Unreached => now.now_ms >= self.term.won_ms + REACH_MS,
-            standing => matches!(standing, Standing::Deserted),
+            standing => matches!(standing, Standing::Deserted(_)),
         }
     }
 
@@ -289,9 +293,11 @@ impl Liveness {
 
     /// Case 7. Another election may not help, because the voter may be unable to lead, and the others may only be slow.
     fn end_impasse(&mut self, now: &Situation<'_>) -> Option<Remedy> {
-        let (voter, first_wait_ms) = match now.standing {
-            Standing::Needs(voter) => (voter, REACH_MS),
-            _ => (*self.term.challengers.first().filter(|_| self.is_alone(now))?, 0),
+        let challenger = self.term.challengers.first().filter(|_| self.is_alone(now));
+        let (voter, first_wait_ms) = match (challenger, now.standing) {
+            (Some(&voter), _) => (voter, 0),
+            (None, Standing::Needs(voter) | Standing::Deserted(Some(voter))) => (voter, REACH_MS),
+            (None, _) => return None,
         };
         let wait_ms = first_wait_ms + (REACH_MS << self.given_up.min(DOUBLINGS_MAX)) - REACH_MS;
         let is_due = now.now_ms >= *self.term.stuck_ms.get_or_insert(now.now_ms) + wait_ms;

@@ -289,7 +289,7 @@ impl Leader {
         match self.phase {
             Phase::Discovery => Standing::Unreached,
             Phase::EpochAcks | Phase::Synchronization => match self.uncountable_voter() {
-                _ if !self.quorum_is_connected() => Standing::Deserted,
+                voter if !self.quorum_is_connected() => Standing::Deserted(voter),
                 Some(voter) => Standing::Needs(voter),
                 None => Standing::Other,
             },

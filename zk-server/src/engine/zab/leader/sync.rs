@@ -63,7 +63,7 @@ struct View<'a> {
     snapshot_bytes: u64,
     /// The most log that is read for one DIFF.
     read_bytes_max: u64,
-    /// A larger DIFF would get the learner disconnected for its backlog, at every attempt.
+    /// Half of the memory for backlogs. A DIFF that exceeded that memory would get the learner disconnected at every attempt.
     diff_bytes_max: u64,
     /// On an observer master: the real leader's epoch.
     relayed: Option<Epoch>,
