@@ -8,8 +8,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use zk_client::rustls::ClientConfig;
 use zk_client::{Connector, Host, TcpConnector};
 
-use super::absence::Absence;
 use super::low_disk::LowDisk;
+use super::staying_out::StayOutReason;
 use crate::error::Result;
 
 const MAX_REPLY_BYTES: u64 = 4 << 20;
@@ -39,7 +39,7 @@ pub struct Report {
     pub refuses_growth: Option<String>,
     /// Whether a zk-server serves a tree that its memory cannot safely hold.
     pub tree_exceeds_memory: bool,
-    pub stays_out: Option<Absence>,
+    pub stays_out: Option<StayOutReason>,
     /// The zxid, in hexadecimal, since which a tree that keeps its server out has differed.
     pub differs_since: Option<String>,
     /// The end of a slow log.
@@ -61,7 +61,7 @@ impl Report {
 
     /// Whether it stays out with data that the leader may lack. Such a leader may not even list it as a member.
     pub fn may_have_only_copy(&self) -> bool {
-        self.stays_out == Some(Absence::PossibleDataLoss)
+        self.stays_out == Some(StayOutReason::PossibleDataLoss)
     }
 
     /// Why the server at `host` is not serving.
@@ -126,7 +126,7 @@ impl Report {
             refuses_growth: field("Refuses growth").map(str::to_owned),
             tree_exceeds_memory: field("Tree exceeds") == Some("memory"),
             stays_out: field("Stays out")
-                .and_then(|word| Absence::parse(word, field("Differs since").and_then(parse_zxid))),
+                .and_then(|word| StayOutReason::parse(word, field("Differs since").and_then(parse_zxid))),
             differs_since: field("Differs since").map(str::to_owned),
             log_zxid: field("Log zxid").and_then(parse_zxid),
             max_proposal_bytes: field("Proposal sizes last/min/max")

@@ -53,6 +53,12 @@ fn files(disk: &SimDisk) -> Inventory {
     dirs(disk).inventory().unwrap()
 }
 
+/// A monitor for an empty tree.
+fn monitor(disk: &SimDisk, options: SpaceOptions) -> SpaceMonitor {
+    let shared = crate::engine::replica::Shared::new(crate::engine::tree::Tree::new(0));
+    SpaceMonitor::new(dirs(disk), Arc::new(shared), options)
+}
+
 fn housekeeping(server: &Server) -> &Housekeeping {
     server.state.housekeeping.as_ref().unwrap()
 }
@@ -115,9 +121,8 @@ fn an_early_purge_retains_as_many_snapshots_as_there_is_room_for() {
     for (free_mib, retained) in [(12, 5), (8, 3)] {
         let disk = with_history(5);
         leave_free(&disk, free_mib * MIB);
-        let shared = Arc::new(crate::engine::replica::Shared::new(crate::engine::tree::Tree::new(0)));
         let options = SpaceOptions { margin: Some(5 * MIB), purges: true, ..SpaceOptions::default() };
-        let space = Arc::new(SpaceMonitor::new(dirs(&disk), shared, options));
+        let space = Arc::new(monitor(&disk, options));
         Retention::new(&config(&[]), &dirs(&disk), space, None).unwrap().make_room().unwrap();
         assert_eq!(files(&disk).snapshots.len(), retained, "{free_mib} MiB");
     }
@@ -257,11 +262,21 @@ fn with_a_margin_of_zero_a_volume_that_reports_no_space_causes_no_snapshots() {
     for (free_kib, is_needed) in [(256, true), (0, false)] {
         let disk = with_history(1);
         leave_free(&disk, free_kib << 10);
-        let shared = Arc::new(crate::engine::replica::Shared::new(crate::engine::tree::Tree::new(0)));
         let options = SpaceOptions { margin: Some(0), purges: true, ..SpaceOptions::default() };
-        let volume = SpaceMonitor::new(dirs(&disk), shared, options).measure()[0];
+        let volume = monitor(&disk, options).measure()[0];
         assert_eq!(needs_snapshot(&volume, &files(&disk), true), is_needed);
     }
+}
+
+#[test]
+fn a_replaced_history_does_not_count_as_another_programs_files() {
+    let reserves_mib = ["/data/version-2/retired", "/other"].map(|dir| {
+        let disk = volume(512 * MIB);
+        disk.create_dir_all(Path::new(dir)).unwrap();
+        disk.put(&Path::new(dir).join("log.1"), vec![0; 20 << 20]);
+        monitor(&disk, SpaceOptions::default()).measure()[0].reserve() / MIB
+    });
+    assert_eq!(reserves_mib, [64, 54]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use zk_proto::Zxid;
 
-use super::files::FileList;
+use super::files::{FileList, RETIRED_DIR};
 use super::{DataDirs, IoError};
 
 /// The zxid in the name and the size of each file, oldest first.
@@ -20,6 +20,13 @@ impl DataDirs {
             files.push((file.zxid(), bytes));
         }
         Ok(inventory)
+    }
+
+    /// What the replaced histories take in the snapshots' directory, and in that of the logs if it is another.
+    pub(crate) fn retired_bytes(&self) -> [u64; 2] {
+        let files = |dir: &std::path::Path| self.fs.list(&dir.join(RETIRED_DIR)).unwrap_or_default();
+        let mut sizes = self.distinct().map(|dir| files(dir).iter().map(|file| file.len).sum());
+        [(); 2].map(|()| sizes.next().unwrap_or(0))
     }
 }
 

@@ -149,11 +149,12 @@ impl SpaceMonitor {
     }
 
     pub(crate) fn warn_of_small_volumes(&self) {
-        for volume in self.measure().iter().filter(|volume| !volume.is_supported()) {
+        let tree_bytes = self.state.lock().tree_bytes;
+        for volume in self.measure().iter().filter(|volume| !volume.is_supported(tree_bytes)) {
             tracing::warn!(
                 dir = %self.dir_of(volume).display(),
                 total_bytes = volume.space.total,
-                snapshot_bytes = volume.snapshots.map(|sizes| sizes.next),
+                snapshot_bytes = volume.snapshots.map(|_| tree_bytes),
                 "the volume is smaller than 1 GiB or than ten snapshots. No data is at risk, but a burst of writes may stop \
                  this server from serving; see docs/reference/storage.md#disk-space"
             );
@@ -182,10 +183,11 @@ impl SpaceMonitor {
         // A purge or an installation reports a disk that cannot be read.
         let Ok(files) = self.dirs.inventory() else { return };
         let displaceable = self.options.purges.then(|| displaceable_bytes(&self.dirs).ok()).flatten();
+        let [retired_data, retired_logs] = self.dirs.retired_bytes();
         self.state.lock().files = Files {
-            snapshots: bytes_of(&files.snapshots),
+            snapshots: bytes_of(&files.snapshots) + retired_data,
             newest_snapshot: files.snapshots.last().map_or(0, |(_, bytes)| *bytes),
-            logs: bytes_of(&files.logs),
+            logs: bytes_of(&files.logs) + retired_logs,
             displaceable: displaceable.unwrap_or(0),
             written,
         };

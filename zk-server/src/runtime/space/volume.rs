@@ -106,8 +106,10 @@ impl Volume {
             && self.available() < if self.was_low { self.recovered_at() } else { self.wanted() }
     }
 
-    pub(super) fn is_supported(&self) -> bool {
-        self.space.total >= SUPPORTED_BYTES.max(SUPPORTED_SNAPSHOTS * self.sizes().next)
+    /// A leader's snapshot is stored without compression, so the tree's encoded size counts.
+    pub(super) fn is_supported(&self, tree_bytes: u64) -> bool {
+        self.space.total
+            >= SUPPORTED_BYTES.max(SUPPORTED_SNAPSHOTS * self.snapshots.map_or(0, |_| tree_bytes))
     }
 
     /// What the log may take before the volume is low.
@@ -120,10 +122,14 @@ impl Volume {
         self.available().saturating_sub(self.sizes().next)
     }
 
-    /// Whether a snapshot leaves the log some space.
-    pub(super) fn fits_snapshot(&self) -> bool {
+    /// What a snapshot needs to begin. It leaves the log some space.
+    fn snapshot_room(&self) -> u64 {
         let next = self.sizes().next;
-        !self.is_enforced() || self.available() >= next + (next / 4).min(2 * LAST_BYTES)
+        next + (next / 4).min(2 * LAST_BYTES)
+    }
+
+    pub(super) fn fits_snapshot(&self) -> bool {
+        !self.is_enforced() || self.available() >= self.snapshot_room()
     }
 
     /// What a learner may write if it deletes `freed` bytes first. On a volume that is full already, it tries, and waits
@@ -135,10 +141,10 @@ impl Volume {
         }
     }
 
-    /// What a learner may log without taking the space of the snapshot in progress.
+    /// What a learner may log so that the snapshot in progress can end, or begin again after a restart.
     pub(super) fn log_capacity(&self) -> u64 {
-        let SnapshotSizes { next, in_progress, .. } = self.sizes();
-        self.capacity(0).saturating_sub(in_progress.map_or(0, |taken| next.saturating_sub(taken)))
+        let rest = self.sizes().in_progress.map_or(0, |taken| self.snapshot_room().saturating_sub(taken));
+        self.capacity(0).saturating_sub(rest)
     }
 
     /// The bytes per second at which the space lasts until more is free, or else for long enough to call an operator.
@@ -217,7 +223,8 @@ mod tests {
         let half_written = |free| during_snapshot(60, volume(1024, free));
         assert_eq!([104, 103].map(|free| volume(1024, free).fits_snapshot()), [true, false]);
         assert_eq!([168, 167].map(|free| half_written(free).is_low()), [false, true]);
-        assert_eq!(half_written(50).log_capacity(), 8 * MIB);
+        assert_eq!(half_written(50).log_capacity(), 4 * MIB);
+        assert!(volume(1024, 50 + 60 - 4).fits_snapshot(), "after the log has taken that, and a restart");
     }
 
     #[test]
@@ -248,9 +255,9 @@ mod tests {
 
     #[test]
     fn a_supported_volume_has_a_gibibyte_and_ten_snapshots() {
-        assert_eq!([999, 1000].map(|total| volume(total, 0).is_supported()), [false, true]);
+        assert_eq!([999, 1000].map(|total| volume(total, 0).is_supported(100 * MIB)), [false, true]);
         assert_eq!(
-            [512, 974].map(|total| Volume { snapshots: None, ..volume(total, 0) }.is_supported()),
+            [512, 974].map(|total| Volume { snapshots: None, ..volume(total, 0) }.is_supported(100 * MIB)),
             [false, true]
         );
     }

@@ -41,7 +41,8 @@ impl Leader {
     /// The bytes per second that each member's clients may write, given this server's `own` rates and the memory for
     /// all backlogs.
     ///
-    /// A follower's disk counts only if the quorum needs it, because it may stay short.
+    /// A follower's low disk counts only if the quorum needs it, because it may stay low. Until then it always counts, so
+    /// that no burst of writes makes it low.
     pub(crate) fn write_rate(&self, own: WriteRates, backlog_limit: u64) -> u64 {
         let acknowledges = |link: &&Link| link.is_synced_follower();
         let disk = self.electorates.reached(|server| match server == self.me {
@@ -50,7 +51,10 @@ impl Leader {
                 self.link_of(server).filter(acknowledges).map(|link| link.rates.unwrap_or_default().disk)
             }
         });
-        own.lowest().min(disk.unwrap_or(UNLIMITED)).min(self.rate_of_learners(backlog_limit))
+        let short =
+            self.links.values().filter(|link| link.is_free_of(Shortage::Disk)).filter_map(|link| link.rates);
+        let own = short.map(|rates| rates.disk).fold(own.lowest(), u64::min);
+        own.min(disk.unwrap_or(UNLIMITED)).min(self.rate_of_learners(backlog_limit))
     }
 
     /// The write rate at which the learners can finish their snapshots and synchronizations. Those end, and might never

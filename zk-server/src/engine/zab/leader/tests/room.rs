@@ -33,7 +33,7 @@ impl Rig {
 }
 
 #[test]
-fn a_short_disk_counts_only_if_the_quorum_needs_it() {
+fn a_low_disk_counts_only_if_the_quorum_needs_it() {
     let mut rig = Rig::complete();
     let state =
         |rig: &Rig| (rig.write_rate(), rig.leader.shortage_of_followers(), rig.leader.successor_with_room());
@@ -46,6 +46,8 @@ fn a_short_disk_counts_only_if_the_quorum_needs_it() {
     assert_eq!(state(&rig), (200, Some(Shortage::Disk), None));
     rig.report(2, None, UNLIMITED, 300);
     assert_eq!(state(&rig), (300, None, None), "a snapshot of any follower slows down the writes");
+    rig.report(1, None, 100, UNLIMITED);
+    assert_eq!(rig.write_rate(), 100, "so does a disk that is not low yet");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Absence {
+pub enum StayOutReason {
     PossibleDataLoss,
     Memory,
     Disk,
@@ -12,7 +12,7 @@ pub enum Absence {
     TreeDiffers(#[serde(skip)] u64),
 }
 
-impl Absence {
+impl StayOutReason {
     pub fn parse(word: &str, differs_since: Option<u64>) -> Option<Self> {
         match word {
             "possible_data_loss" => Some(Self::PossibleDataLoss),
