@@ -217,7 +217,7 @@ fn a_follower_without_purging_stays_away_until_its_last_snapshot_is_complete() {
     let dirs = DataDirs::open(Arc::new(volume.clone()), &server.state.config.data_dir, None, true).unwrap();
     let before = dirs.inventory().unwrap().newest()[0];
     server.state.core.hold_snapshots(|| {
-        leave_free(&volume, space.measure()[0].snapshots.unwrap().next + 3 * MIB / 4);
+        leave_free(&volume, space.measure()[0].snapshots.unwrap().next + 7 * MIB / 4);
         wait_until("the snapshot has claimed the space", || {
             server.state.core.with(|replica| replica.room().log_bytes == 0)
         });
