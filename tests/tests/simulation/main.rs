@@ -4,7 +4,7 @@
 //! | variable | meaning |
 //! |---|---|
 //! | `ZK_SIM_SEED` | first seed of `seed_range` (default 1000) and of the interrupted promotions (0), and the seed of `replay` |
-//! | `ZK_SIM_SEEDS` | number of seeds in `seed_range` (default 8) and of the interrupted promotions (100) |
+//! | `ZK_SIM_SEEDS` | number of seeds in `seed_range` (default 8), of the interrupted promotions (100), and of the unreachable candidates (200) |
 //!
 //! `ZK_SIM_SEED=17 cargo test -p zk-tests --test simulation -- replay --nocapture` prints the trace of a
 //! seed. `cargo run --profile sim -p zk-tests --bin simulate -- --seed 17 --trace` does the same, faster.

@@ -158,7 +158,8 @@ fn voters_that_give_up_on_an_unreachable_leader_at_different_times_elect_another
 /// Generates the voters' starts and restarts, and which of the best candidates are unreachable and ahead.
 #[test]
 fn a_healthy_quorum_elects_a_leader_beside_unreachable_candidates() {
-    for seed in 0..200 {
+    // Some cases of `election/liveness.rs` matter in only one of a thousand seeds.
+    for seed in 0..crate::number_from_environment("ZK_SIM_SEEDS").unwrap_or(200) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let voters = [3, 5, 5, 7][rng.usize(..4)];
         let healthy = rng.usize(voters / 2 + 1..voters);

@@ -104,8 +104,7 @@ impl TxnLog {
     /// newest log. The history in `dirs` must be intact and durable, and end at `last`.
     pub fn in_dirs(dirs: &DataDirs, options: LogOptions, last: Zxid) -> Self {
         let durable = options.force_sync.then(|| DurableZxidWriter::new(dirs.clone(), last));
-        let log = TxnLog { durable, ..TxnLog::new(dirs.fs().clone(), dirs.log(), options, last) };
-        log
+        TxnLog { durable, ..TxnLog::new(dirs.fs().clone(), dirs.log(), options, last) }
     }
 
     /// Updates the record of the last durable zxid after `currentEpoch` or the snapshots have changed.
