@@ -250,7 +250,7 @@ fn a_server_without_purging_takes_a_last_snapshot_so_that_a_purge_frees_its_logs
 #[test]
 fn with_a_margin_of_zero_a_server_refuses_nothing_whatever_it_measures() {
     for (margin, is_accepted) in [("0", true), ("1048576", false)] {
-        let disk = with_history(1);
+        let disk = with_history(8);
         leave_free(&disk, MIB);
         let server = start_on(&disk, &[PURGING_OFF, &[("diskMarginBytes", margin)]].concat()).unwrap();
         assert_eq!(rewrite(&mut Session::open(server.local_addr())), is_accepted, "{margin}");
