@@ -10,6 +10,7 @@ use zk_proto::{
 };
 use zk_server::member::{PeerPort, Serving};
 use zk_server::txn::{self, Txn};
+use zk_server::zab::PeerState;
 use zk_server::zab::leader::HandoverRefusal;
 
 use super::client_port::{ToClient, ToServer};
@@ -163,6 +164,12 @@ impl Simulation {
     /// Whether a server serves clients.
     pub fn is_serving(&self, server: usize) -> bool {
         self.nodes[server - 1].process.as_ref().is_some_and(|process| process.serving == Serving::Yes)
+    }
+
+    /// Whether a server is in an election.
+    pub fn is_looking(&self, server: usize) -> bool {
+        let process = self.nodes[server - 1].process.as_ref();
+        process.is_some_and(|process| process.member.status().state == PeerState::Looking)
     }
 
     /// Whether a server is in read-only mode.

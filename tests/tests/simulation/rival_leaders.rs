@@ -2,9 +2,10 @@
 
 use zk_server::member::PeerPort;
 use zk_tests::sim::script::scripted;
-use zk_tests::sim::{Params, Simulation, Violation};
+use zk_tests::sim::{MS, Params, Simulation, Violation};
 
 use crate::scenarios::run_scenario;
+use crate::uneven::ensemble;
 
 fn block_votes(sim: &mut Simulation, one: usize, other: usize, blocked: bool) {
     sim.set_blocked(one, other, PeerPort::Election, blocked);
@@ -150,6 +151,64 @@ fn voters_that_give_up_on_an_unreachable_leader_at_different_times_elect_another
             block_votes(sim, 1, 2, false);
             sim.wait_ms(45_000)?;
             assert!(sim.is_leader(2) && sim.is_serving(1), "{late_ms}: {}", sim.describe());
+            Ok(())
+        });
+    }
+}
+
+/// Like a slow Apache server, the winner answers 3 s after each election.
+#[test]
+fn a_voter_waits_longer_each_time_for_a_slow_winner() {
+    run_scenario(Params { init_limit: 100, leader_timeout_ms: Some(1000), ..ensemble(3, 0) }, |sim| {
+        get_ahead(sim, &[1, 3])?;
+        sim.power_on(&[1, 3])?;
+        sim.set_blocked(1, 3, PeerPort::Quorum, true);
+        let mut waited_ms = 0;
+        for _ in 0..30_000 {
+            sim.wait_ms(1)?;
+            waited_ms = if sim.is_looking(1) { 0 } else { waited_ms + 1 };
+            if waited_ms == 3000 {
+                break;
+            }
+        }
+        assert_eq!(waited_ms, 3000, "server 1 never waits long enough");
+        sim.set_blocked(1, 3, PeerPort::Quorum, false);
+        sim.wait_ms(3000)?;
+        assert!(sim.is_leader(3) && sim.is_serving(1), "{}", sim.describe());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_failed_winner_that_the_quorum_needs_is_elected_again_at_once() {
+    with_server_3_ahead(|sim| {
+        sim.power_on(&[1, 3])?;
+        sim.set_blocked(1, 3, PeerPort::Quorum, true);
+        sim.wait_ms(2500)?;
+        sim.set_blocked(1, 3, PeerPort::Quorum, false);
+        sim.wait_ms(2300)?;
+        assert!(sim.is_leader(3) && sim.is_serving(1), "{}", sim.describe());
+        Ok(())
+    });
+}
+
+/// The voters' own repetitions back off, so the end of the outage falls at each point between two of them.
+#[test]
+fn an_election_ends_soon_after_a_network_outage() {
+    for outage_ms in (4000..16_000).step_by(1000) {
+        let params = Params { leader_timeout_ms: Some(1000), connect_timeout_us: 250 * MS, ..ensemble(3, 0) };
+        run_scenario(params, |sim| {
+            let block = |sim: &mut Simulation, blocked| {
+                [(1, 2), (1, 3), (2, 3)]
+                    .into_iter()
+                    .for_each(|(one, other)| block_votes(sim, one, other, blocked));
+            };
+            block(sim, true);
+            sim.power_on(&[1, 2, 3])?;
+            sim.wait_ms(outage_ms)?;
+            block(sim, false);
+            sim.wait_ms(1500)?;
+            assert!((1..=3).all(|server| sim.is_serving(server)), "{outage_ms}: {}", sim.describe());
             Ok(())
         });
     }

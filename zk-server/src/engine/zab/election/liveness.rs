@@ -112,9 +112,7 @@ pub(crate) struct Liveness {
     voted: BTreeSet<ServerId>,
     /// The winner that this server follows, and the deadline for its answer.
     awaited: Option<(ServerId, u64)>,
-    /// That winner, and when it first won.
-    elected: Option<(ServerId, u64)>,
-    /// The winners that have not answered, and from when votes for them are ignored.
+    /// The winners that have not answered, and when this server left them.
     failed: BTreeMap<ServerId, u64>,
     /// When each server first reported that it leads, unless it stopped within [`TERM_MIN_MS`].
     led: BTreeMap<ServerId, u64>,
@@ -156,8 +154,7 @@ impl Liveness {
     /// Starts the wait for a winner's answer. Without `timeout_ms`, only `initLimit` ends it.
     pub(crate) fn await_answer(&mut self, now_ms: u64, winner: ServerId, timeout_ms: Option<u32>) {
         let wait_ms = timeout_ms.map(|ms| ANSWER_MS.max(ms.into()) << self.unanswered.min(DOUBLINGS_MAX));
-        self.awaited = wait_ms.map(|wait_ms| (winner, now_ms + wait_ms));
-        self.elected = self.elected.filter(|(previous, _)| *previous == winner).or(Some((winner, now_ms)));
+        self.awaited = Some((winner, wait_ms.map_or(u64::MAX, |wait_ms| now_ms + wait_ms)));
     }
 
     pub(crate) fn awaits(&self, winner: ServerId) -> bool {
@@ -169,13 +166,11 @@ impl Liveness {
         self.awaited = None;
     }
 
-    /// Records that an attempt has ended without an answer. It may only have been early, so this has no effect until the
-    /// winner has had [`ANSWER_MS`].
+    /// Records that an attempt has ended without an answer.
     pub(crate) fn unanswered(&mut self, now_ms: u64, winner: ServerId) {
         self.unanswered += u32::from(self.is_overdue(now_ms, winner));
-        if let Some((_, since_ms)) = self.elected.filter(|(elected, _)| *elected == winner) {
-            let from_ms = self.failed.entry(winner).or_insert(since_ms + ANSWER_MS);
-            *from_ms = now_ms.max(*from_ms);
+        if self.awaits(winner) {
+            self.failed.insert(winner, now_ms);
         }
     }
 
@@ -189,7 +184,6 @@ impl Liveness {
         if notification.leader != from.0 && !self.led.contains_key(&from) {
             // It did not answer because it has voted for another server.
             self.failed.remove(&from);
-            self.elected.take_if(|(elected, _)| *elected == from);
         }
         self.heard.insert(from, notification.state);
         notification.state == PeerState::Looking && self.voted.insert(from)
@@ -197,7 +191,7 @@ impl Liveness {
 
     /// Case 2.
     pub(crate) fn ignores(&self, now: &Situation<'_>, candidate: ServerId) -> bool {
-        let has_failed = |server| self.failed.get(&server).is_some_and(|from_ms| now.now_ms >= *from_ms);
+        let has_failed = |server| self.failed.contains_key(&server);
         let others =
             || now.connections.connected().filter(|voter| !has_failed(*voter)).chain([now.me]).collect();
         has_failed(candidate) && now.config.is_quorum(&others())
@@ -278,7 +272,6 @@ impl Liveness {
         }
         let failures = self.failed.len();
         self.failed.retain(|server, _| self.heard.get(server) != Some(&PeerState::Leading));
-        self.elected = None;
         if self.failed.len() == failures {
             self.forget_failures();
         }
@@ -286,7 +279,6 @@ impl Liveness {
     }
 
     fn forget_failures(&mut self) {
-        self.elected = None;
         self.failed.clear();
         self.led.clear();
     }
