@@ -18,7 +18,7 @@ fn every_snippet_is_tested_verbatim() {
 #[tokio::test]
 async fn locks_and_leaders() -> Result {
     let server = Server::builder().memory().start()?;
-    use zk_recipes::{Client, DistributedLock, Held, LeaderLatch};
+    use zk_recipes::{Client, DistributedLock, Held, Singleton, TaskCtx};
 
     let zk = Client::connect(&server.connect_string()).await?;
     zk.ensure_path("/report").await?;
@@ -28,8 +28,13 @@ async fn locks_and_leaders() -> Result {
     guard.fenced().set("/report", report, None).commit().await?; // commits only while it is held
     guard.release().await?;
 
-    let term = LeaderLatch::start(&zk, "/leaders/scheduler", "node-1").await?.into_leadership().await?;
-    term.while_held(async { println!("leading with fencing token {}", term.token()) }).await?;
+    let schedule = async |ctx: TaskCtx| -> std::io::Result<()> {
+        println!("leading with fencing token {}", ctx.token()); // on exactly one replica
+        ctx.stop_requested().await;
+        Ok(())
+    };
+    let shutdown = tokio::time::sleep(std::time::Duration::from_millis(100)); // in a service: SIGTERM
+    Singleton::new(&zk, "/singletons/scheduler", "node-1").run_until(shutdown, schedule).await?;
     zk.close().await?;
     Ok(())
 }

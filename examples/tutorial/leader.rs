@@ -1,31 +1,25 @@
-//! Takes part in a leader election until Ctrl-C.
+//! Runs a task on exactly one replica, until Ctrl-C.
 
-use zk_recipes::{Client, Held, LeaderLatch};
+use tracing_subscriber::filter::LevelFilter;
+use zk_recipes::{Client, Singleton, TaskCtx};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let name = std::env::args().nth(1).ok_or("usage: leader NAME")?;
     let servers = std::env::var("ZK_CONNECT").unwrap_or("127.0.0.1:2181".into());
     let zk = Client::connect(&servers).await?;
+    tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).init(); // shows the task's errors
 
-    tokio::select! {
-        failed = campaign(&zk, &name) => failed?,
-        interrupted = tokio::signal::ctrl_c() => interrupted?,
-    }
+    println!("{name} is a candidate");
+    let ctrl_c = async { drop(tokio::signal::ctrl_c().await) };
+    Singleton::new(&zk, "/singletons/scheduler", &name)
+        .run_until(ctrl_c, async |ctx| lead(&name, ctx).await)
+        .await?;
     Ok(zk.close().await?)
 }
 
-async fn campaign(zk: &Client, name: &str) -> zk_recipes::Result<()> {
-    let latch = LeaderLatch::start(zk, "/leaders/scheduler", name).await?;
-    loop {
-        println!("{name} is a candidate");
-        let term = latch.await_leadership().await?;
-        let work = async {
-            println!("{name} leads");
-            std::future::pending::<()>().await // the leader's work goes here
-        };
-        if let Err(lost) = term.while_held(work).await {
-            println!("{name} stopped leading: {lost}");
-        }
-    }
+async fn lead(name: &str, ctx: TaskCtx) -> std::io::Result<()> {
+    println!("{name} leads");
+    ctx.stop_requested().await; // the leader's work goes here
+    Ok(())
 }

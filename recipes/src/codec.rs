@@ -31,7 +31,8 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Json {
     }
 
     fn decode(&self, data: &[u8]) -> Result<T, CodecError> {
-        Ok(serde_json::from_slice(data)?)
+        // Editors on Windows add a byte order mark.
+        Ok(serde_json::from_slice(data.strip_prefix("\u{feff}".as_bytes()).unwrap_or(data))?)
     }
 
     /// Ignores the order of an object's members, which for a `HashMap` is random.

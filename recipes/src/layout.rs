@@ -8,7 +8,7 @@ use crate::error::{RecipeError, Result};
 use crate::sequence::Sequence;
 
 /// Naming of contender nodes. Contenders in one directory must use one layout: those of different layouts do not
-/// see each other, except where [`Custom`](Layout::Custom) says so.
+/// see each other, except where a layout says so.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Layout {
@@ -37,6 +37,12 @@ pub enum Layout {
         /// The bases used by other libraries in the same directory.
         foreign: Vec<String>,
     },
+    /// Curator's, with a companion node `z<guid without dashes>__lock__<seq>`, which kazoo waits for and Curator
+    /// ignores. It excludes the locks of both libraries with their default options, but does not make those two
+    /// exclude each other.
+    ///
+    /// Contenders in the default layout can share the path from release 0.1.4. Not for durable or read-write locks.
+    CuratorAndKazoo,
 }
 
 /// The kind of contender, which determines the base of its name.
@@ -70,11 +76,28 @@ const fn any(base: &str) -> Pattern<'_> {
 
 /// `WriteLock` and `zkr_lock` have only a dash before the number, so the start of the name must match too.
 const APACHE_LOCK: Pattern<'_> = Pattern { start: "x-", base: "-" };
+const PAPER_LOCK: Pattern<'_> = Pattern { start: "lock-", base: "lock-" };
 const APACHE_ELECTION: Pattern<'_> = Pattern { start: "n_", base: "n_" };
+
+/// The companion of [`Layout::CuratorAndKazoo`]. Curator sorts it by its whole name, and so behind all numbers.
+const COMPANION: Pattern<'_> = Pattern { start: "z", base: "__lock__" };
+
+/// The name of a companion without its number, for a hyphenated GUID.
+pub(crate) fn companion_prefix(guid: &str) -> String {
+    format!("{}{}{}", COMPANION.start, guid.replace('-', ""), COMPANION.base)
+}
+
+/// Whether this is the second node of a contender.
+pub fn is_companion(name: &str) -> bool {
+    COMPANION.sequence(name).is_some()
+}
 
 /// The layout, kind and sequence number of a contender of any library that has a [`Layout`].
 pub fn recognise(name: &str) -> Option<(Layout, Kind, i32)> {
     use Kind::{Latch, Lease, Lock, Read, Write};
+    if is_companion(name) {
+        return None;
+    }
     let known: [(_, &[_]); 5] = [
         (Layout::Curator, &[Lock, Latch, Read, Write]),
         (Layout::Kazoo, &[Lock, Read]),
@@ -105,6 +128,7 @@ impl Layout {
 
     fn pattern(&self, kind: Kind) -> Pattern<'_> {
         match (self, kind) {
+            (Layout::CuratorAndKazoo, _) => Layout::Curator.pattern(kind),
             (Layout::Curator, Kind::Lock) | (Layout::GoZookeeper, _) => any("-lock-"),
             (Layout::Curator, Kind::Latch) => any("-latch-"),
             (Layout::Curator, Kind::Read) => any("-__READ__"),
@@ -134,7 +158,7 @@ impl Layout {
     pub(crate) fn prefix(&self, guid: &str, session: SessionId) -> String {
         let hex = guid.replace('-', "");
         match self {
-            Layout::Curator => format!("_c_{guid}"),
+            Layout::Curator | Layout::CuratorAndKazoo => format!("_c_{guid}"),
             Layout::GoZookeeper => format!("_c_{hex}"),
             Layout::Kazoo | Layout::Custom { .. } => hex,
             Layout::ApacheJava => format!("x-{}-{hex}", session.0),
@@ -164,6 +188,13 @@ impl Layout {
         Ok(queue)
     }
 
+    /// The children that end with a sequence number, and belong to no known layout.
+    pub(crate) fn strangers(&self, kind: Kind, children: &[String]) -> Vec<String> {
+        let is_known =
+            |name| self.is_contender(kind, name) || is_companion(name) || recognise(name).is_some();
+        children.iter().filter(|name| !is_known(name) && Sequence::at_end(name).is_some()).cloned().collect()
+    }
+
     /// Whether `name` is that of a contender in a queue of `kind`.
     pub(crate) fn is_contender(&self, kind: Kind, name: &str) -> bool {
         self.contender(kind, name).is_some()
@@ -191,10 +222,15 @@ impl Layout {
         let ours = kinds.iter().find_map(|&kind| Some((self.pattern(kind).sequence(name)?, kind)));
         ours.or_else(|| {
             let foreign = match self {
-                Layout::Custom { foreign, .. } => foreign.as_slice(),
-                _ => &[],
+                Layout::Custom { foreign, .. } => foreign.iter().find_map(|base| any(base).sequence(name)),
+                Layout::CuratorAndKazoo if !is_companion(name) => [Kind::Lock, Kind::Read]
+                    .iter()
+                    .find_map(|&kind| Layout::Kazoo.pattern(kind).sequence(name)),
+                _ => None,
             };
-            foreign.iter().find_map(|base| Some((any(base).sequence(name)?, kind)))
+            // Curator waits for the lock of the ZooKeeper paper.
+            let paper = || PAPER_LOCK.sequence(name).filter(|_| self.base(kind) == "-lock-");
+            Some((foreign.or_else(paper)?, kind))
         })
     }
 }

@@ -3,7 +3,7 @@
 //! public API of the re-exported [`client`], so they also work with Apache ZooKeeper.
 //!
 //! ```
-//! use zk_recipes::{Client, DistributedLock, Held};
+//! use zk_recipes::{Client, DistributedLock, Held, Singleton, TaskCtx};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -17,6 +17,15 @@
 //! guard.fenced().set("/report", report, None).commit().await?; // commits only while it is held
 //! guard.release().await?;
 //! assert_eq!(zk.get("/report").await?.0, "some work");
+//!
+//! // On exactly one replica, and on another when that one stops, dies or fails:
+//! let schedule = async |ctx: TaskCtx| -> std::io::Result<()> {
+//!     println!("leading with fencing token {}", ctx.token());
+//!     ctx.stop_requested().await;
+//!     Ok(())
+//! };
+//! let shutdown = tokio::time::sleep(std::time::Duration::from_millis(100)); // in a service: SIGTERM
+//! Singleton::new(&zk, "/singletons/scheduler", "node-1").run_until(shutdown, schedule).await?;
 //! # Ok(())
 //! # }
 //! ```
@@ -24,7 +33,8 @@
 //! [`Held`] is the interface of all guards. In the repository, `docs/concepts.md` explains leases and fencing, and
 //! `docs/building/recipes.md` has more examples.
 //!
-//! * Leader election: [`LeaderLatch`], [`LeaderElection`], [`LeaderObserver`].
+//! * A task on exactly one replica: [`Singleton`]. One for each shard: [`Shards`].
+//! * Leader election that you drive yourself: [`LeaderLatch`], [`LeaderElection`], [`LeaderObserver`].
 //! * Locks: [`DistributedLock`], [`ReentrantLock`], [`RwLock`], [`MultiLock`], [`SingleNodeLock`],
 //!   [`Semaphore`], [`NonBlockingLease`].
 //! * Service discovery: [`discovery`], [`naming`], [`dubbo`].
@@ -56,6 +66,7 @@ pub mod discovery;
 pub mod dubbo;
 mod election;
 mod error;
+mod escape;
 mod group;
 #[cfg(feature = "tonic")]
 pub mod grpc;
@@ -74,6 +85,7 @@ mod queue;
 mod semaphore;
 mod sequence;
 mod stm;
+mod tasks;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod token;
@@ -99,8 +111,9 @@ pub use election::{
     LeaderTerm, Leadership, LeadershipStates, OwnedLeaderTerm, Requeue,
 };
 pub use error::{RecipeError, Result};
+pub use escape::{escape_name, unescape_name};
 pub use group::{GroupBuilder, GroupEvent, GroupEvents, GroupLayout, GroupMember, GroupMonitor, Member};
-pub use held::{Held, LossReason, OnSuspend, WhileHeld};
+pub use held::{Held, LossReason, OnSuspend, RetainedNode, WhileHeld};
 pub use ids::IdGenerator;
 pub use layout::Layout;
 pub use lease::{MultiNonBlockingLease, NonBlockingLease, TimedLease};
@@ -120,6 +133,7 @@ pub use queue::{
 };
 pub use semaphore::{Lease, Semaphore, SemaphoreBuilder, SemaphoreLayout, SemaphoreMutex};
 pub use stm::{Tx, stm, stm_with};
+pub use tasks::{Shards, Singleton, TaskCtx};
 pub use token::{FencingToken, LockMode, Sequencer};
 pub use value::{
     AtomicInteger, AtomicLong, AtomicNumber, AtomicUpdate, CachedAtomicLong, Counter, Decimal, Number,
@@ -129,7 +143,7 @@ pub use value::{
 /// For `zk inspect`. Not part of the API.
 #[doc(hidden)]
 pub mod contender_names {
-    pub use crate::layout::{Kind, recognise};
+    pub use crate::layout::{Kind, is_companion, recognise};
 }
 
 /// The manual's examples, as doctests. The complete tonic programs are those of `examples/tonic`.
@@ -141,6 +155,8 @@ mod manual {
     struct Client;
     #[doc = include_str!("../../docs/building/recipes.md")]
     struct Recipes;
+    #[doc = include_str!("../../docs/building/tasks.md")]
+    struct Tasks;
     #[doc = include_str!("../../docs/building/jobs.md")]
     struct Jobs;
     #[doc = include_str!("../../docs/building/dubbo.md")]

@@ -20,6 +20,11 @@ impl Sequence {
         self.0.wrapping_sub(base.0)
     }
 
+    /// Parses the ten digits at the end of a name whose base is unknown. A dash before them belongs to that base.
+    pub fn at_end(name: &str) -> Option<Sequence> {
+        Sequence::behind(name.get(name.len().checked_sub(10)?..)?, "")
+    }
+
     /// Parses the number that follows `base` at the end of `name`: ten digits, or a minus sign and nine or
     /// ten digits.
     pub fn behind(name: &str, base: &str) -> Option<Sequence> {

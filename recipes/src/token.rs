@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
 use zk_client::Client;
 
 use crate::error::{RecipeError, Result};
@@ -14,7 +15,7 @@ use crate::error::{RecipeError, Result};
 ///
 /// Tokens are not monotonic across a [history reset](zk_client::HistoryReset).
 ///
-/// A token is displayed in hexadecimal, like a zxid. `zk` prints the same number in decimal, which is the field `.0`.
+/// A token is displayed in hexadecimal, like a zxid. `zk` and serde write the same number in decimal, which is the field `.0`.
 /// [`parse`](str::parse) accepts both:
 ///
 /// ```
@@ -25,7 +26,8 @@ use crate::error::{RecipeError, Result};
 /// assert!(from_zk < "0x10000001b".parse()?);
 /// # Ok::<(), zk_recipes::RecipeError>(())
 /// ```
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct FencingToken(pub u64);
 
 impl fmt::Display for FencingToken {

@@ -8,6 +8,7 @@ use zk_client::{Client, Error};
 use super::round::{BarrierLayout, Gathered, LateArrivalPolicy, Round, Rounds};
 use crate::error::{RecipeError, Result};
 use crate::held::{LossReason, OnSuspend, held_by_holding, hold_setters};
+use crate::internal::deadline::acquired_within;
 use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::retry::recover;
 use crate::internal::telemetry::{Name, Waiting};
@@ -125,7 +126,13 @@ impl DoubleBarrier {
         }
     }
 
+    /// Like [`enter`](DoubleBarrier::enter), but fails with [`Timeout`](crate::RecipeError::Timeout) after `within`.
+    pub async fn enter_within(&self, within: Duration) -> Result<BarrierGuard> {
+        acquired_within(within, self.enter()).await
+    }
+
     /// Like [`enter`](DoubleBarrier::enter), but withdraws and returns `None` after `within`.
+    #[deprecated(note = "use `enter_within`: the `None` of a timeout is easily taken for a guard")]
     pub async fn enter_timeout(&self, within: Duration) -> Result<Option<BarrierGuard>> {
         tokio::time::timeout(within, self.enter()).await.ok().transpose()
     }

@@ -10,6 +10,7 @@ use super::turn::TurnGuard;
 use crate::error::{RecipeError, Result};
 use crate::held::{OnSuspend, hold_setters};
 use crate::internal::contender::Contender;
+use crate::internal::deadline::acquired_within;
 use crate::internal::exhaustion::explain;
 use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::paths::child;
@@ -120,7 +121,13 @@ impl BarrierQueue {
         Ok(TurnGuard::new(self.rosters.clone(), holding, roster))
     }
 
+    /// Like [`join`](BarrierQueue::join), but fails with [`Timeout`](crate::RecipeError::Timeout) after `within`.
+    pub async fn join_within(&self, payload: impl Into<Bytes>, within: Duration) -> Result<TurnGuard> {
+        acquired_within(within, self.join(payload)).await
+    }
+
     /// Like [`join`](BarrierQueue::join), but withdraws and returns `None` after `within`.
+    #[deprecated(note = "use `join_within`: the `None` of a timeout is easily taken for a guard")]
     pub async fn join_timeout(
         &self,
         payload: impl Into<Bytes>,

@@ -21,7 +21,7 @@ pub enum BarrierLayout {
     /// kazoo's `DoubleBarrier`, which is compatible with Curator's and has the same restriction.
     ///
     /// kazoo resets the barrier when the first member leaves, so a member that is disconnected at that moment
-    /// can wait forever. Use [`enter_timeout`](crate::DoubleBarrier::enter_timeout) if kazoo clients participate.
+    /// can wait forever. Use [`enter_within`](crate::DoubleBarrier::enter_within) if kazoo clients participate.
     Kazoo,
     /// One directory per round, so the next round can start while slow members leave the previous one.
     /// Specific to this crate.

@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use futures::stream::{self, Stream, StreamExt};
 use tokio::sync::watch;
 use zk_client::Node;
 
 use super::nodes::Nodes;
 use super::{Handle, Owner, State};
+use crate::internal::event_stream::{EventSource, EventStream, event_stream};
 
 /// A change of a cache.
 #[derive(Debug, Clone, PartialEq)]
@@ -39,7 +39,12 @@ pub enum CacheEvent {
 ///
 /// Keeps the cache running.
 #[derive(Debug)]
-pub struct CacheEvents {
+pub struct CacheEvents(pub(super) EventStream<CacheEvent>);
+
+event_stream!(CacheEvents, CacheEvent);
+
+#[derive(Debug)]
+pub(crate) struct CacheReader {
     state: watch::Receiver<State>,
     /// The state after all events produced so far.
     seen: Nodes,
@@ -50,23 +55,10 @@ pub struct CacheEvents {
     _owner: Arc<Owner>,
 }
 
-impl CacheEvents {
-    pub(super) fn new(handle: &Handle) -> Self {
-        let mut state = handle.state.clone();
-        state.mark_changed();
-        CacheEvents {
-            state,
-            seen: Nodes::default(),
-            passes: 0,
-            suspended: false,
-            ready: VecDeque::new(),
-            ended: false,
-            _owner: handle.owner.clone(),
-        }
-    }
+impl EventSource for CacheReader {
+    type Event = CacheEvent;
 
-    /// The next event; `None` when the cache or its client has ended. Cancel safe.
-    pub async fn next(&mut self) -> Option<CacheEvent> {
+    async fn next(&mut self) -> Option<CacheEvent> {
         loop {
             if let Some(event) = self.ready.pop_front() {
                 return Some(event);
@@ -80,6 +72,22 @@ impl CacheEvents {
             self.take(state);
         }
     }
+}
+
+impl CacheReader {
+    pub(super) fn new(handle: &Handle) -> Self {
+        let mut state = handle.state.clone();
+        state.mark_changed();
+        CacheReader {
+            state,
+            seen: Nodes::default(),
+            passes: 0,
+            suspended: false,
+            ready: VecDeque::new(),
+            ended: false,
+            _owner: handle.owner.clone(),
+        }
+    }
 
     /// Takes the next event if it is a removal that is already known.
     pub(crate) fn next_removed(&mut self) -> Option<Arc<Node>> {
@@ -87,12 +95,6 @@ impl CacheEvents {
         let node = node.clone();
         self.ready.pop_front();
         Some(node)
-    }
-
-    /// Converts this into a [`Stream`].
-    pub fn into_stream(self) -> impl Stream<Item = CacheEvent> + Send + Unpin {
-        stream::unfold(self, |mut events| async move { events.next().await.map(|event| (event, events)) })
-            .boxed()
     }
 
     fn take(&mut self, state: State) {

@@ -14,10 +14,12 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use zk_client::{Client, Error, Node};
 
+pub(crate) use events::CacheReader;
 pub use events::{CacheEvent, CacheEvents};
 pub use snapshot::Snapshot;
 
 use crate::error::Result;
+use crate::internal::event_stream::EventStream;
 use crate::internal::paths::child;
 use crate::internal::task::AbortOnDrop;
 use nodes::Nodes;
@@ -191,7 +193,7 @@ macro_rules! cache_methods {
 
             /// Subscribes to changes, starting with the current contents.
             pub fn events(&self) -> CacheEvents {
-                CacheEvents::new(&self.handle)
+                CacheEvents(EventStream::new(CacheReader::new(&self.handle)))
             }
 
             /// Stops the cache, also for its clones and streams, and waits until it has stopped. (Dropping
@@ -311,5 +313,11 @@ impl NodeCache {
         let changed = self.handle.state.changed().await;
         changed.map_err(|_| self.error().unwrap_or(Error::Closed))?;
         Ok(())
+    }
+}
+
+impl ChildrenCache {
+    pub(crate) fn reader(&self) -> CacheReader {
+        CacheReader::new(&self.handle)
     }
 }

@@ -13,6 +13,7 @@ use zk_client::{Client, Mode, Parents, ServerCode, Stat};
 
 use crate::cache::{CacheEvent, CacheEvents, ChildrenCache};
 use crate::error::{RecipeError, Result};
+use crate::internal::departure::fail_if_cut_off;
 use crate::internal::marker::apply_once;
 use crate::internal::paths::{child, list, name};
 use crate::internal::retry::reconnected;
@@ -138,8 +139,12 @@ impl Progress {
     }
 
     /// Stores the final state and the last report in a persistent node. [`WorkState::Done`] sets `done` to `total`.
-    /// Not cancel safe: the state may or may not be stored.
-    pub async fn finish(mut self, state: WorkState, msg: &str) -> Result<()> {
+    /// Fails with `Timeout` once the session may have expired. Then, or if cancelled, the state may or may not be stored.
+    pub async fn finish(self, state: WorkState, msg: &str) -> Result<()> {
+        fail_if_cut_off(&self.client.clone(), self.store(state, msg)).await
+    }
+
+    async fn store(mut self, state: WorkState, msg: &str) -> Result<()> {
         let mut report = self.reports.borrow().clone();
         (report.state, report.msg) = (state, msg.to_owned());
         if state == WorkState::Done {

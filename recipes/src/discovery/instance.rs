@@ -74,7 +74,7 @@ pub struct Instance {
     #[serde(default)]
     pub ssl_port: Option<u16>,
     /// Application data. An object written by Java starts with its class name under `@class`.
-    #[serde(default)]
+    #[serde(default, serialize_with = "class_first")]
     pub payload: Value,
     /// When it was registered, in milliseconds since 1970.
     #[serde(default, rename = "registrationTimeUTC")]
@@ -99,6 +99,14 @@ fn null_as_empty<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<St
 
 fn text_or_none<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
     Ok(Value::deserialize(deserializer)?.as_str().filter(|text| !text.is_empty()).map(str::to_owned))
+}
+
+/// Jackson expects that order, and serde_json may sort the members.
+fn class_first<S: serde::Serializer>(payload: &Value, serializer: S) -> Result<S::Ok, S::Error> {
+    let Value::Object(fields) = payload else { return payload.serialize(serializer) };
+    serializer.collect_map(
+        fields.get_key_value(CLASS).into_iter().chain(fields.iter().filter(|(key, _)| *key != CLASS)),
+    )
 }
 
 fn enabled_by_default() -> bool {
@@ -214,14 +222,13 @@ impl Instance {
     /// Serializes the instance. Curator's default compatible mode omits `enabled`, which older readers reject.
     pub fn encode(&self, compatible: bool) -> Result<Bytes> {
         let bad = |error: serde_json::Error| RecipeError::BadData(format!("instance {}: {error}", self.id));
-        if !compatible {
-            return Ok(serde_json::to_vec(self).map_err(bad)?.into());
+        let mut json = serde_json::to_string(self).map_err(bad)?;
+        // Only the tag follows it, and a quote in that is escaped.
+        let field = format!(",\"enabled\":{}", self.enabled);
+        if let Some(at) = json.rfind(&field).filter(|_| compatible) {
+            json.replace_range(at..at + field.len(), "");
         }
-        let mut json = serde_json::to_value(self).map_err(bad)?;
-        if let Value::Object(fields) = &mut json {
-            fields.remove("enabled");
-        }
-        Ok(serde_json::to_vec(&json).map_err(bad)?.into())
+        Ok(json.into())
     }
 
     /// Reads the data of a node. Unknown keys are ignored.

@@ -5,6 +5,7 @@ use zk_client::{Client, Parents};
 
 use super::{Instance, ServiceType, sequential};
 use crate::error::{RecipeError, Result};
+use crate::internal::departure::withdrawn;
 use crate::internal::retry::reconnected;
 use crate::node::PersistentNode;
 
@@ -98,7 +99,15 @@ impl Registration {
 
     /// Deletes the node and waits for the deletion. If the future is dropped, a dynamic instance is still
     /// unregistered, but a static one may remain.
+    ///
+    /// Fails with [`Timeout`](crate::RecipeError::Timeout) after 10 s, or once the session may have expired. A shutdown should
+    /// then go on.
     pub async fn unregister(self) -> Result<()> {
+        withdrawn(&self.client.clone(), self.withdraw()).await
+    }
+
+    /// Like [`unregister`](Self::unregister), but waits for a server however long that takes.
+    pub(crate) async fn withdraw(self) -> Result<()> {
         match self.node {
             Some(node) => node.delete().await,
             None => {

@@ -11,6 +11,7 @@ use super::metadata::match_key;
 use super::registry::check_usable;
 use super::{Registry, Url, go};
 use crate::error::{RecipeError, Result};
+use crate::internal::departure::withdrawn;
 
 /// Services registered by [`Registry::export`]. Dropping it unregisters them in the background.
 #[derive(Debug)]
@@ -29,8 +30,14 @@ impl Export {
 
     /// Deletes the URLs and removes the services from the instance, even if this future is dropped. The instance is
     /// deleted with its last export. The metadata and the mappings remain, because other instances share them.
+    ///
+    /// Fails with [`Timeout`](crate::RecipeError::Timeout) after 10 s, or once the session may have expired. A shutdown should
+    /// then go on.
     pub async fn unregister(self) -> Result<()> {
-        let removed = self.parts.iter().map(|(instance, id)| instance.applied(instance.remove(*id)));
+        let removed = self
+            .parts
+            .iter()
+            .map(|(instance, id)| withdrawn(instance.client(), instance.applied(instance.remove(*id))));
         match join_all(removed).await.into_iter().collect() {
             // The nodes went with the session.
             Err(RecipeError::Client(error)) if error.is_session_fatal() => Ok(()),

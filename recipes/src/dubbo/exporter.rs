@@ -111,6 +111,10 @@ impl SharedInstance {
         version
     }
 
+    pub fn client(&self) -> &zk_client::Client {
+        &self.registry.client
+    }
+
     /// Waits for the result of an update that includes `version`.
     pub async fn applied(&self, version: u64) -> Result<()> {
         let mut outcome = self.outcome.clone();
@@ -237,7 +241,7 @@ impl Exporter {
         // The instance goes last, or consumers would fall back to the URLs.
         self.unregister_urls(urls).await?;
         if let Some(instance) = instance {
-            instance.unregister().await?;
+            instance.withdraw().await?;
         }
         self.delete_placeholders(&placeholders).await
     }
@@ -254,12 +258,7 @@ impl Exporter {
     }
 
     async fn unregister_urls(&self, urls: Vec<Registration>) -> Result<()> {
-        self.shared
-            .registry
-            .client
-            .pipeline(urls.into_iter().map(Registration::unregister))
-            .try_collect()
-            .await
+        self.shared.registry.client.pipeline(urls.into_iter().map(Registration::withdraw)).try_collect().await
     }
 
     fn plan(&mut self, services: &[Url]) -> Result<Option<Plan>> {
@@ -401,7 +400,7 @@ impl Exporter {
         let metadata = [
             (REVISION, revision),
             (STORAGE_TYPE, "remote"),
-            (ENDPOINTS, &serde_json::json!(endpoints).to_string()),
+            (ENDPOINTS, &serde_json::to_string(&endpoints).expect("numbers and text serialize")),
             ("timestamp", services[0].get("timestamp").unwrap_or_default()),
         ]
         .map(|(key, value)| (key.to_owned(), value.to_owned()));

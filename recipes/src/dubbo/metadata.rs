@@ -90,7 +90,7 @@ impl MetadataInfo {
     }
 
     pub(super) fn to_json(&self) -> String {
-        serde_json::json!(self).to_string()
+        serde_json::to_string(self).expect("metadata has only text keys")
     }
 
     /// Whether `json` is valid metadata that lists the same services.

@@ -4,6 +4,7 @@ use zk_client::{Client, Mode, Parents};
 
 use super::Url;
 use crate::error::Result;
+use crate::internal::departure::withdrawn;
 use crate::internal::retry::reconnected;
 use crate::node::PersistentNode;
 
@@ -49,7 +50,15 @@ impl Registration {
 
     /// Deletes the node and waits for the deletion. A dynamic URL is never registered again, even if this future is
     /// dropped.
+    ///
+    /// Fails with [`Timeout`](crate::RecipeError::Timeout) after 10 s, or once the session may have expired. A shutdown should
+    /// then go on.
     pub async fn unregister(self) -> Result<()> {
+        withdrawn(&self.client.clone(), self.withdraw()).await
+    }
+
+    /// Like [`unregister`](Self::unregister), but waits for a server however long that takes.
+    pub(crate) async fn withdraw(self) -> Result<()> {
         match self.node {
             Some(node) => node.delete().await,
             None => Ok(self.client.delete(&self.path).if_exists().idempotent().await?),

@@ -13,6 +13,7 @@ use super::saved::CacheFile;
 use super::{MetadataSource, Registration, Url, form};
 use crate::discovery::clock::Clock;
 use crate::error::{RecipeError, Result};
+use crate::internal::departure::withdrawn;
 use crate::internal::paths::list;
 
 /// Dubbo's registry, in the layout of its Java implementation. The interface level has one node per URL in
@@ -151,12 +152,15 @@ impl Registry {
     /// Deletes a URL with `dynamic=false`, such as an override or a route, whichever process wrote it. Rejects a
     /// dynamic URL, which its owner would register again. Idempotent. If the future is dropped, the deletion may
     /// still be applied.
+    ///
+    /// Fails with [`Timeout`](crate::RecipeError::Timeout) after 10 s, or once the session may have expired. A shutdown should
+    /// then go on.
     pub async fn unregister(&self, url: &Url) -> Result<()> {
         if url.flag("dynamic", true) {
             return Err(RecipeError::Unsupported("dynamic URLs are unregistered by their owners"));
         }
         let path = format!("{}/{}", self.dir(&url.interface(), &category(url))?, url.node_name());
-        Ok(self.client.delete(&path).if_exists().idempotent().await?)
+        withdrawn(&self.client, async { Ok(self.client.delete(&path).if_exists().idempotent().await?) }).await
     }
 
     /// Reads the matching interface-level URLs in the consumer's `category` (default `providers`) once, without

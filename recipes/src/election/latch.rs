@@ -160,10 +160,11 @@ impl LeaderLatch {
     /// ```
     pub async fn into_leadership(self) -> Result<OwnedLeaderTerm> {
         let LeaderTerm { holding } = self.await_leadership().await?;
-        let (lost, stop) = (holding.lost(), self.stop.clone());
+        let (lost, work_ended, stop) = (holding.lost(), holding.work_ended(), self.stop.clone());
         // Otherwise the latch would rejoin and could win a second term that no code serves.
         tokio::spawn(async move {
             lost.await;
+            work_ended.await;
             stop.send_replace(Some(CloseMode::Notify));
         });
         Ok(OwnedLeaderTerm { holding, latch: self })

@@ -92,8 +92,7 @@ impl Task {
         let holding = Arc::new(self.wait(contender, listing, &mut states).await?);
         *waiting = None;
         let reason = self.lead(&holding, &mut states).await;
-        // Enqueue the delete now, before any from close(), so that the node does not block its successors.
-        drop(holding.release());
+        holding.lose(reason);
         Ok(reason)
     }
 

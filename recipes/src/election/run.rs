@@ -170,6 +170,7 @@ impl LeaderElection {
 
     /// Runs the work to its end, or until leadership is lost.
     async fn serve<T>(&self, work: impl Future<Output = T>, holding: &Holding) -> Result<T, LossReason> {
+        let _node = holding.retain_node();
         tokio::pin!(work);
         let reason = tokio::select! {
             biased;

@@ -12,7 +12,7 @@ use crate::error::{RecipeError, Result};
 use crate::held::{LossReason, held_by_holding};
 use crate::internal::holding::Holding;
 use crate::internal::wait_queue::Joined;
-use crate::lock::Participant;
+use crate::lock::{Participant, released};
 use crate::token::LockMode;
 
 /// A term of a [`LeaderLatch`](crate::LeaderLatch). Dropping it changes nothing: the latch leads until it loses
@@ -26,6 +26,12 @@ impl LeaderTerm {
     /// A client bound to the session of this term.
     pub fn client(&self) -> &Client {
         self.holding.client()
+    }
+
+    /// Ends this term, and waits until the node is deleted, or its session may have expired. The latch rejoins the
+    /// election at its end. Has no effect on a later term. Dropping the future does not cancel it.
+    pub async fn resign(&self) -> Result<()> {
+        released(&self.holding).await
     }
 }
 
@@ -148,9 +154,6 @@ impl SharedTermState {
             }
             *state = TermState::Resigned(next);
         }
-        match holding.release().await {
-            Ok(()) | Err(zk_client::Error::SessionExpired(_) | zk_client::Error::Closed) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        released(holding).await
     }
 }

@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-use futures::stream::{self, Stream, StreamExt};
+use futures::StreamExt;
 use zk_client::{Client, Node};
 
 use super::{GroupLayout, Member, left};
-use crate::cache::{CacheEvent, CacheEvents, ChildrenCache};
+use crate::cache::{CacheEvent, CacheReader, ChildrenCache};
 use crate::error::Result;
+use crate::internal::event_stream::{EventSource, EventStream, event_stream};
 
 /// A membership change.
 #[derive(Debug, Clone, PartialEq)]
@@ -71,14 +72,14 @@ impl GroupMonitor {
 
     /// Subscribes to membership changes, starting with the current members.
     pub fn events(&self) -> GroupEvents {
-        GroupEvents {
+        GroupEvents(EventStream::new(GroupReader {
             client: self.client.clone(),
             group: self.cache.path().to_owned(),
             layout: self.layout,
-            events: self.cache.events(),
+            events: self.cache.reader(),
             gone: Vec::new(),
             left: VecDeque::new(),
-        }
+        }))
     }
 }
 
@@ -87,20 +88,25 @@ const READ_AHEAD: usize = 64;
 
 /// A group's events, in order. A slow consumer skips intermediate states but always sees the latest.
 #[derive(Debug)]
-pub struct GroupEvents {
+pub struct GroupEvents(EventStream<GroupEvent>);
+
+event_stream!(GroupEvents, GroupEvent);
+
+struct GroupReader {
     client: Client,
     group: String,
     layout: GroupLayout,
-    events: CacheEvents,
+    events: CacheReader,
     /// Departed members whose reasons are being read.
     gone: Vec<Member>,
     /// Their events, once the reasons are known.
     left: VecDeque<GroupEvent>,
 }
 
-impl GroupEvents {
-    /// The next event; `None` when the client has ended. Cancel safe.
-    pub async fn next(&mut self) -> Option<GroupEvent> {
+impl EventSource for GroupReader {
+    type Event = GroupEvent;
+
+    async fn next(&mut self) -> Option<GroupEvent> {
         loop {
             if !self.gone.is_empty() {
                 // Retain the members until the reads complete, for cancel safety.
@@ -132,11 +138,5 @@ impl GroupEvents {
                 return event;
             }
         }
-    }
-
-    /// Converts this into a [`Stream`].
-    pub fn into_stream(self) -> impl Stream<Item = GroupEvent> + Send + Unpin {
-        stream::unfold(self, |mut events| async move { events.next().await.map(|event| (event, events)) })
-            .boxed()
     }
 }

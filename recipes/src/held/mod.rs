@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use zk_client::Multi;
 
 pub use crate::error::LossReason;
+pub use crate::internal::retention::RetainedNode;
 use crate::token::{FencingToken, LockMode, Sequencer};
 pub use while_held::WhileHeld;
 
@@ -53,7 +54,16 @@ pub trait Held {
     /// A stall *between* two await points cannot be interrupted. Protect writes with [`fenced`](Held::fenced) or the
     /// [`token`](Held::token).
     fn while_held<F: IntoFuture>(&self, work: F) -> WhileHeld<F::IntoFuture> {
-        WhileHeld::new(self.lost(), self.span(), work.into_future())
+        WhileHeld::new(self.lost(), self.retain_node(), self.span(), work.into_future())
+    }
+
+    /// Keeps successors waiting after a loss, for work that takes time to stop, such as a thread or a process.
+    /// [`while_held`](Held::while_held) does this for its work.
+    ///
+    /// A lease can run out although the session survives. The node is then deleted only once the returned value
+    /// has been dropped, or the guard released or dropped. Nothing retains a node beyond its session or `max_hold`.
+    fn retain_node(&self) -> RetainedNode {
+        RetainedNode::default()
     }
 
     /// A `tracing` span named `hold`, with the path and the token, as a child of the current span.
@@ -101,6 +111,10 @@ macro_rules! held_by_holding {
 
             fn span(&self) -> tracing::Span {
                 self.holding.span()
+            }
+
+            fn retain_node(&self) -> crate::held::RetainedNode {
+                self.holding.retain_node()
             }
 
             fn sequencer(&self) -> crate::token::Sequencer {

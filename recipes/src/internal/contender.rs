@@ -35,6 +35,7 @@ impl Contender {
             name,
             czxid: Some(czxid),
             exit: ReleaseMode::Delete,
+            companion: None,
         })
     }
 

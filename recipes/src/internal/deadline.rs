@@ -4,10 +4,20 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::error::{RecipeError, Result};
+
 /// Effectively unlimited. Longer durations overflow `Instant` on some platforms.
 const FOREVER: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// The instant after `duration`, which may be `Duration::MAX`.
 pub(crate) fn deadline_after(duration: Duration) -> Instant {
     Instant::now() + duration.min(FOREVER)
+}
+
+/// Runs `acquire`, or fails with `Timeout` after `within`.
+pub(crate) async fn acquired_within<T>(
+    within: Duration,
+    acquire: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    tokio::time::timeout(within, acquire).await.unwrap_or(Err(RecipeError::Timeout(within)))
 }

@@ -20,6 +20,7 @@ use crate::internal::deadline::deadline_after;
 use crate::internal::departure::{before_cut_off, briefly, unless_cut_off};
 use crate::internal::own_node_watch::{OwnNodeWatch, REVOKE};
 use crate::internal::owned_node::{Deletion, OwnedNode};
+use crate::internal::retention::{RetainedNode, Retention};
 use crate::internal::telemetry::{HoldReporter, Name};
 use crate::internal::trigger;
 use crate::internal::wait_queue::WaitQueue;
@@ -86,6 +87,7 @@ pub(crate) struct Holding {
 struct Signals {
     reporter: HoldReporter,
     node: Arc<OwnedNode>,
+    retention: Arc<Retention>,
     on_suspend: OnSuspend,
     /// Cleared if the node has to stay until the guard deletes it.
     delete_on_loss: AtomicBool,
@@ -121,8 +123,9 @@ impl Signals {
         }
         match reason {
             LossReason::Released => drop(self.node.leave()),
-            // The session may recover, or only the subject was deleted. Our node must not block its successors.
-            LossReason::LeaseDeadline | LossReason::Suspended => drop(self.node.delete()),
+            // The session may recover, or only the subject was deleted. Our node blocks its successors only while
+            // work retains it.
+            LossReason::LeaseDeadline | LossReason::Suspended => self.retention.delete(OwnedNode::delete),
             LossReason::NodeDeleted => drop(self.node.abandon()),
             // The foreign contender may be waiting for this node after all, so it stays until the work has stopped.
             LossReason::MixedLayout | LossReason::SessionExpired | LossReason::Closed => {}
@@ -201,6 +204,7 @@ impl Holding {
         let signals = Arc::new(Signals {
             reporter,
             node: node.clone(),
+            retention: Retention::new(node.clone()),
             on_suspend: options.on_suspend,
             delete_on_loss: AtomicBool::new(true),
             lost: watch::Sender::new(None),
@@ -323,17 +327,30 @@ impl Holding {
         let lost = *self.signals.lost.borrow();
         // The watcher keeps running: the deletion consumes its watch, which saves a request to remove it.
         self.signals.end(LossReason::Released, true);
-        let deletion = if lost.is_none() { self.node.leave() } else { self.node.abandon() };
+        let deletion = match self.signals.retention.take_deletion() {
+            Some(delete) => delete(&self.node),
+            None if lost.is_none() => self.node.leave(),
+            None => self.node.abandon(),
+        };
         match self.node.is_durable() {
             true => deletion,
             false => unless_cut_off(&self.node.client, deletion),
         }
     }
 
-    /// Ends the hold for a reason detected elsewhere.
+    pub fn retain_node(&self) -> RetainedNode {
+        self.signals.retention.retain()
+    }
+
+    /// Resolves when no work [retains](Self::retain_node) the node.
+    pub fn work_ended(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.signals.retention.work_ended()
+    }
+
+    /// Ends the hold for a reason detected elsewhere. The node is deleted once no work retains it.
     pub fn lose(&self, reason: LossReason) {
         self.signals.end(reason, true);
-        drop(self.release());
+        self.signals.retention.delete(OwnedNode::abandon);
     }
 
     /// Like [`lose`](Holding::lose), and returns the error for the caller.
@@ -380,6 +397,8 @@ impl Drop for Holding {
     fn drop(&mut self) {
         if !matches!(*self.signals.lost.borrow(), Some(LossReason::Released)) {
             drop(self.release());
+        } else if let Some(delete) = self.signals.retention.take_deletion() {
+            drop(delete(&self.node));
         }
         self.watcher.abort();
     }

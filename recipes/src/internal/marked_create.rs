@@ -84,7 +84,14 @@ async fn create(dir: &str, base: &str, client: &Client, data: Bytes) -> Result<C
     drop(client.clean_up(Cleanup::Delete { path: marker, czxid: None }));
     let name = path.rsplit('/').next().unwrap_or_default().to_owned();
     let (client, czxid) = (client.clone(), Some(czxid));
-    Ok(Contender::new(OwnedNode { client, path, name, czxid, exit: ReleaseMode::DeleteSame }))
+    Ok(Contender::new(OwnedNode {
+        client,
+        path,
+        name,
+        czxid,
+        exit: ReleaseMode::DeleteSame,
+        companion: None,
+    }))
 }
 
 /// The state found after a create with an unknown outcome.

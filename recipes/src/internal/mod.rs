@@ -2,6 +2,7 @@
 
 // Utilities.
 pub(crate) mod deadline;
+pub(crate) mod event_stream;
 pub(crate) mod limits;
 pub(crate) mod paths;
 pub(crate) mod retry;
@@ -18,12 +19,15 @@ pub(crate) mod wakeup;
 // Detecting changes to an owned znode, and waiting for its deletion.
 pub(crate) mod departure;
 pub(crate) mod own_node_watch;
+pub(crate) mod retention;
 
 // An owned znode that is deleted on drop.
 pub(crate) mod contender;
 
-// Creating a contender whose name cannot carry a GUID.
+// Contenders with two nodes, with names that cannot carry a GUID, and with unknown names.
+mod companion;
 mod marked_create;
+mod strangers;
 
 // Waiting for a lock or for leadership.
 pub(crate) mod wait_queue;

@@ -23,6 +23,8 @@ pub(crate) struct OwnedNode {
     /// Zxid of its create; `None` if that is not known (the name is unique then).
     pub czxid: Option<i64>,
     pub exit: ReleaseMode,
+    /// The path of a uniquely named node that is deleted with it.
+    pub companion: Option<String>,
 }
 
 /// How a node is released.
@@ -50,6 +52,7 @@ impl OwnedNode {
     pub fn leave(&self) -> Deletion {
         let ReleaseMode::Free { state, is_own } = &self.exit else { return self.delete() };
         let Ok(runtime) = Handle::try_current() else { return self.abandon() };
+        self.delete_companion();
         let (client, path, state, mut deletes) =
             (self.client.clone(), self.path.clone(), state.clone(), *is_own);
         let release = move |client: &Client, path: &str, deletes: bool| {
@@ -86,6 +89,7 @@ impl OwnedNode {
 
     fn clean_up(&self, even_if_hidden: bool) -> Deletion {
         let path = self.path.clone();
+        self.delete_companion();
         if let ReleaseMode::DeleteWithMarker(marker) = &self.exit {
             drop(self.client.clean_up(Cleanup::Delete { path: marker.clone(), czxid: None }));
         }
@@ -94,6 +98,12 @@ impl OwnedNode {
             Some(czxid) if even_if_hidden => Cleanup::DeleteOwn { path, czxid },
             czxid => Cleanup::Delete { path, czxid },
         }))
+    }
+
+    fn delete_companion(&self) {
+        if let Some(path) = self.companion.clone() {
+            drop(self.client.clean_up(Cleanup::Delete { path, czxid: None }));
+        }
     }
 
     /// Waits until the session has a lease that a hold can keep. Usually sends nothing. Waiters send no writes,

@@ -15,17 +15,20 @@ use zk_client::{
 };
 
 use crate::error::{RecipeError, Result};
+use crate::internal::companion::Pair;
 use crate::internal::contender::Contender;
-use crate::internal::departure::own_nodes_gone;
+use crate::internal::departure::{briefly, own_nodes_gone};
 use crate::internal::exhaustion::{self, Children};
 use crate::internal::marked_create::create_marked;
 use crate::internal::own_node_watch::OwnNodeWatch;
 use crate::internal::owned_node::{OwnedNode, ReleaseMode};
 use crate::internal::paths::list;
 use crate::internal::retry::reconnected;
+use crate::internal::strangers;
 use crate::internal::trigger::{self, POLL_INTERVAL, Trigger};
 use crate::internal::wakeup::RECHECK_INTERVAL;
-use crate::layout::{Kind, Layout, QueueEntry};
+use crate::layout::{Kind, Layout, QueueEntry, companion_prefix, is_companion};
+use crate::sequence::Sequence;
 
 /// The time between a holder's listings, for each contender and for each place from the head of the queue.
 const LISTING_PAUSE: Duration = Duration::from_millis(2);
@@ -63,6 +66,22 @@ impl WaitQueue {
         self.layout.contenders(self.kind, &self.dir, list(client, &self.dir).await?)
     }
 
+    /// The contenders in a listing that `own` has made, after it has checked for those of unknown layouts. `next` is the
+    /// directory's next sequence number, if that is known.
+    async fn queue(
+        &self,
+        own: &OwnedNode,
+        children: Vec<String>,
+        next: Option<i32>,
+    ) -> Result<Vec<QueueEntry>> {
+        let unknown = self.layout.strangers(self.kind, &children);
+        if !unknown.is_empty() {
+            let next = next.or(Sequence::at_end(&own.name).map(|own| own.0)).unwrap_or(i32::MAX);
+            Box::pin(strangers::check(&own.client, &self.dir, unknown, next)).await?;
+        }
+        self.layout.contenders(self.kind, &self.dir, children)
+    }
+
     pub fn path(&self, name: &str) -> String {
         if self.dir == "/" { format!("/{name}") } else { format!("{}/{name}", self.dir) }
     }
@@ -94,10 +113,11 @@ impl WaitQueue {
         let Some((contender, listing)) = self.try_join(client, &client.guid(), data).await? else {
             return Ok(None);
         };
-        let queue = match listing {
-            Some(children) => self.layout.contenders(self.kind, &self.dir, children)?,
-            None => self.entries(&contender.client).await?,
+        let children = match listing {
+            Some(children) => children,
+            None => list(&contender.client, &self.dir).await?,
         };
+        let queue = self.queue(&contender, children, None).await?;
         match ahead_of(&contender, &queue) {
             Some(ahead) => Ok((!ahead.iter().any(&blocks)).then_some(contender)),
             None => contender.check_session().await.map(|()| None),
@@ -152,7 +172,7 @@ impl WaitQueue {
                 Err(error) => return Err(error),
             }
             if !exhaustion::replace(client, &self.dir, Children::Leave, |name| {
-                self.layout.is_contender(self.kind, name)
+                self.layout.is_contender(self.kind, name) || is_companion(name)
             })
             .await?
             {
@@ -167,7 +187,7 @@ impl WaitQueue {
         let (client, mut suspect) = (&holder.client, None);
         loop {
             sleep(POLL_INTERVAL / 2).await;
-            let (mut children, _, changed) = match trigger::children(client, &self.dir).await {
+            let (mut children, stat, changed) = match trigger::children(client, &self.dir).await {
                 Ok(listing) => listing,
                 Err(error) => {
                     reconnected(client, error).await?;
@@ -176,9 +196,13 @@ impl WaitQueue {
             };
             children.retain(|name| !self.layout.is_awaited_by(self.kind, name));
             if suspect.take().is_some_and(|name| children.contains(&name)) {
+                // The next waiter would take over on the deletion alone. A change makes it list the directory.
+                if let Some(Ok((data, stat))) = briefly(client.get(&holder.path).into_future()).await {
+                    drop(client.set(&holder.path, data).version(stat.version).send());
+                }
                 return Ok(());
             }
-            match self.layout.contenders(self.kind, &self.dir, children) {
+            match self.queue(holder, children, Some(stat.next_sequence())).await {
                 Err(RecipeError::MixedLayout { name, .. }) => suspect = Some(name),
                 queue => {
                     // Bounds the traffic while many waiters come and go, or many readers hold.
@@ -218,6 +242,14 @@ impl WaitQueue {
             return Ok((contender.waiting_since(began), None));
         }
         let prefix = self.layout.prefix(guid, client.session_id());
+        if self.layout == Layout::CuratorAndKazoo {
+            if self.durable {
+                return Err(RecipeError::Unsupported("durable contenders in this layout"));
+            }
+            let names = [prefix + self.layout.base(self.kind), companion_prefix(guid)];
+            let contender = Box::pin(Pair::new(&client, &self.dir, names).create(data, self.parents)).await?;
+            return Ok((contender.waiting_since(began), None));
+        }
         let path = self.path(self.layout.base(self.kind));
         let (mode, exit) = match self.durable {
             true => (Mode::Persistent, ReleaseMode::DeletePersistent),
@@ -230,7 +262,8 @@ impl WaitQueue {
             let created = create.await?;
             let name = created.path.rsplit('/').next().unwrap_or_default().to_owned();
             let czxid = Some(created.stat.czxid);
-            let node = OwnedNode { client: client.clone(), name, path: created.path, czxid, exit };
+            let node =
+                OwnedNode { client: client.clone(), name, path: created.path, czxid, exit, companion: None };
             let contender = Contender::new(node).waiting_since(began);
             client.gate("line: joined").await;
             Ok::<_, Error>(contender)
@@ -277,10 +310,10 @@ impl WaitQueue {
         let looks_ahead = !self.can_be_overtaken();
         loop {
             let connection = client.state();
-            let children = match listing.take() {
-                Some(children) => children,
+            let (children, next) = match listing.take() {
+                Some(children) => (children, None),
                 None => match client.children(&self.dir).await {
-                    Ok((children, _)) => children,
+                    Ok((children, stat)) => (children, Some(stat.next_sequence())),
                     Err(error) if error.is_no_node() => return Err(RecipeError::NodeDeleted),
                     Err(error) => {
                         reconnected(client, error).await?;
@@ -288,7 +321,7 @@ impl WaitQueue {
                     }
                 },
             };
-            let queue = self.layout.contenders(self.kind, &self.dir, children)?;
+            let queue = self.queue(contender, children, next).await?;
             let ahead = ahead_of(contender, &queue).ok_or(RecipeError::NodeDeleted)?;
             let closest: Vec<String> = (ahead.iter().rev().filter(|entry| blocks(entry)))
                 .take(if looks_ahead { 2 } else { 1 })

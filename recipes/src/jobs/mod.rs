@@ -54,6 +54,7 @@ pub use format::status::{JobState, JobStatus, Shard, Submission, WorkerInfo};
 pub use worker::Worker;
 pub use worker::attempt::{Attempt, TestAttempt};
 pub use worker::blocking::blocking;
+pub use worker::handler::handler;
 
 /// Maximum size of an encoded payload or result. Leaves room for the rest of a 1 MiB request.
 pub const MAX_DATA_BYTES: usize = 1_000_000;

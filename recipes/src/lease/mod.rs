@@ -12,6 +12,7 @@ use zk_client::{Client, Error, Mode, MultiResult, ServerCode};
 
 use crate::error::{LossReason, RecipeError, Result};
 use crate::held::Held;
+use crate::internal::departure::fail_if_cut_off;
 use crate::internal::retry::{is_conflict, reconnected};
 use crate::internal::telemetry::TARGET;
 use crate::layout::Layout;
@@ -190,8 +191,12 @@ impl NonBlockingLease {
     }
 
     /// Releases the lease early. Returns `false` if this holder does not have it. Survives connection losses.
-    /// Not cancel safe: the lease may still be released.
+    /// Fails with `Timeout` once the session may have expired. Then, or if cancelled, the lease may still be released.
     pub async fn release(&self) -> Result<bool> {
+        fail_if_cut_off(&self.client, self.delete()).await
+    }
+
+    async fn delete(&self) -> Result<bool> {
         // Whether an earlier delete may have been applied.
         let mut unknown = false;
         loop {

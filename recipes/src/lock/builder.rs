@@ -73,6 +73,17 @@ impl LockBuilder {
         self
     }
 
+    /// Keeps the lock taken for at least `period` from its acquisition, even if the holder releases it or dies. When a
+    /// timer fires on several hosts, [`try_acquire`](DistributedLock::try_acquire) then succeeds on only one. Choose more than
+    /// their clocks differ, and less than the timer's interval.
+    ///
+    /// All contenders must set the same period, and other libraries ignore it. It is measured by the servers' clocks, in the
+    /// persistent node `<path>-ext/acquired`. An acquisition that is cancelled or fails at the last moment can use up a period.
+    pub fn at_least(mut self, period: Duration) -> Self {
+        self.options.at_least = period;
+        self
+    }
+
     /// Uses persistent nodes, so the lock outlives the session until it is released or
     /// [removed](DistributedLock::remove). `lost()` then reports only node deletion and client termination.
     /// Default: `false`.

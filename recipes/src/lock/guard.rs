@@ -5,6 +5,7 @@ use std::future::Future;
 use super::released;
 use crate::error::Result;
 use crate::held::held_by_holding;
+use crate::internal::departure::release_briefly;
 use crate::internal::holding::Holding;
 use crate::token::LockMode;
 
@@ -18,10 +19,17 @@ pub struct LockGuard {
 held_by_holding!(LockGuard, LockMode::Exclusive);
 
 impl LockGuard {
-    /// Releases the lock and waits until its node is deleted, or its session may have expired. Succeeds even if the
-    /// lock was already lost. Dropping the future does not cancel the release.
+    /// Releases the lock and waits until its node is deleted, or its session may have expired, in which case a durable lock
+    /// fails with `Timeout`. Succeeds even if the lock was already lost. Dropping the future does not cancel the release.
     pub async fn release(self) -> Result<()> {
-        released(self.holding).await
+        released(&self.holding).await
+    }
+
+    /// Releases the lock for a caller that has a result to return.
+    pub(super) async fn release_after_work(self) {
+        if let Some(Err(error)) = release_briefly(self.holding.is_durable(), self.release()).await {
+            tracing::warn!(%error, "failed to release the lock");
+        }
     }
 
     /// Resolves when [`revoke`](super::DistributedLock::revoke) or Curator's `Revoker` requests the lock. The

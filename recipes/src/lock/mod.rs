@@ -4,6 +4,7 @@ mod builder;
 mod delay;
 mod guard;
 mod multi;
+mod period;
 mod read_write;
 mod reentrant;
 mod single_node;
@@ -18,7 +19,8 @@ use zk_client::{Client, Error};
 use crate::error::{RecipeError, Result};
 use crate::held::{Held, OnSuspend};
 use crate::internal::contender::Contender;
-use crate::internal::departure::release_briefly;
+use crate::internal::deadline::acquired_within;
+use crate::internal::departure::fail_if_cut_off;
 use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::own_node_watch::REVOKE;
 use crate::internal::telemetry::{Name, Waiting};
@@ -28,6 +30,7 @@ use crate::token::FencingToken;
 pub use builder::LockBuilder;
 pub use guard::LockGuard;
 pub use multi::{MultiGuard, MultiLock};
+use period::Period;
 pub use read_write::{ReadGuard, RwLock, RwLockBuilder, WriteGuard};
 pub use reentrant::{ReentrantGuard, ReentrantLock};
 pub use single_node::{SingleNodeGuard, SingleNodeLock};
@@ -66,6 +69,7 @@ struct Options {
     retry_expired: bool,
     max_hold: Option<Duration>,
     lock_delay: Option<Duration>,
+    at_least: Duration,
 }
 
 /// A contender for a lock or an election.
@@ -119,11 +123,19 @@ impl DistributedLock {
             Some(delay) => delay::take_over(&self.queue, contender, delay, true).await?,
             None => Some(contender),
         };
-        self.guard(contender.ok_or(RecipeError::NodeDeleted)?).await
+        let contender = contender.ok_or(RecipeError::NodeDeleted)?;
+        self.begin_period(&contender, true).await?;
+        self.guard(contender).await
     }
 
-    /// Acquires the lock if it has no holder, no waiters and no running [delay](LockBuilder::lock_delay).
-    /// Cancel safe.
+    async fn begin_period(&self, contender: &Contender, waits: bool) -> Result<bool> {
+        let Options { data, at_least, .. } = &self.options;
+        let period = Period { dir: self.path(), contender, data, length: *at_least };
+        Ok(at_least.is_zero() || Box::pin(period.begin(waits)).await?)
+    }
+
+    /// Acquires the lock if it has no holder, no waiters and no running [delay](LockBuilder::lock_delay) or
+    /// [period](LockBuilder::at_least). Cancel safe.
     pub async fn try_acquire(&self) -> Result<Option<LockGuard>> {
         let contender = self.queue.try_acquire(&self.client, &self.options.data, always_blocks).await?;
         let contender = match (contender, self.options.lock_delay) {
@@ -131,10 +143,23 @@ impl DistributedLock {
             (contender, _) => contender,
         };
         let Some(contender) = contender else { return Ok(None) };
+        if !self.begin_period(&contender, false).await? {
+            return Ok(None);
+        }
         self.guard(contender).await.map(Some)
     }
 
+    /// Like [`acquire`](DistributedLock::acquire), but fails with [`Timeout`](crate::RecipeError::Timeout) after `within`.
+    /// With zero, it does not wait for others.
+    pub async fn acquire_within(&self, within: Duration) -> Result<LockGuard> {
+        match within {
+            Duration::ZERO => self.try_acquire().await?.ok_or(RecipeError::Timeout(within)),
+            _ => acquired_within(within, self.acquire()).await,
+        }
+    }
+
     /// Like [`acquire`](DistributedLock::acquire), but returns `None` after `within`. Cancel safe.
+    #[deprecated(note = "use `acquire_within`: the `None` of a timeout is easily taken for a guard")]
     pub async fn acquire_timeout(&self, within: Duration) -> Result<Option<LockGuard>> {
         tokio::time::timeout(within, self.acquire()).await.ok().transpose()
     }
@@ -167,9 +192,15 @@ impl DistributedLock {
     {
         let guard = self.acquire().await?;
         let result = guard.while_held(async { work(guard.token()).await }).await?;
-        if let Some(Err(error)) = release_briefly(guard.holding.is_durable(), guard.release()).await {
-            tracing::debug!(%error, "failed to release the lock");
-        }
+        guard.release_after_work().await;
+        Ok(result)
+    }
+
+    /// Like [`with`](DistributedLock::with), but lends the guard to `work`, so that it can [fence](Held::fenced) its writes.
+    pub async fn with_guard<T>(&self, work: impl AsyncFnOnce(&LockGuard) -> T) -> Result<T> {
+        let guard = self.acquire().await?;
+        let result = guard.while_held(async { work(&guard).await }).await?;
+        guard.release_after_work().await;
         Ok(result)
     }
 
@@ -233,9 +264,13 @@ pub(crate) async fn participants(client: &Client, queue: &WaitQueue) -> Result<V
 }
 
 /// Releases a hold and waits for the deletion. An expired or closed session counts as success.
-async fn released(holding: Holding) -> Result<()> {
-    match holding.release().await {
-        Ok(()) | Err(Error::SessionExpired(_) | Error::Closed) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
+pub(crate) async fn released(holding: &Holding) -> Result<()> {
+    let deletion = holding.release();
+    let deleted = async {
+        match deletion.await {
+            Ok(()) | Err(Error::SessionExpired(_) | Error::Closed) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    };
+    if holding.is_durable() { fail_if_cut_off(holding.client(), deleted).await } else { deleted.await }
 }

@@ -9,7 +9,7 @@ use tracing::Span;
 
 use super::{DistributedLock, LockGuard};
 use crate::error::{RecipeError, Result};
-use crate::held::{Held, LossReason, WhileHeld};
+use crate::held::{Held, LossReason, RetainedNode, WhileHeld};
 use crate::internal::departure::release_briefly;
 
 /// Several locks that are held together or not at all. Locks on different ensembles need different paths.
@@ -145,7 +145,8 @@ impl MultiGuard {
     /// Runs `work` only while all the locks are held. See [`Held::while_held`].
     pub fn while_held<F: IntoFuture>(&self, work: F) -> WhileHeld<F::IntoFuture> {
         let span = self.guards.iter().fold(Span::none(), |outer, guard| outer.in_scope(|| guard.span()));
-        WhileHeld::new(self.lost(), span, work.into_future())
+        let nodes = RetainedNode::all(self.guards.iter().map(Held::retain_node));
+        WhileHeld::new(self.lost(), nodes, span, work.into_future())
     }
 
     /// Releases all the locks in reverse order, and returns the first error. Dropping the future does not

@@ -10,6 +10,7 @@ use super::{Participant, participants, released};
 use crate::error::{RecipeError, Result};
 use crate::held::{Held, LossReason, OnSuspend, held_by_holding, hold_setters};
 use crate::internal::contender::Contender;
+use crate::internal::deadline::acquired_within;
 use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::owned_node::{OwnedNode, ReleaseMode};
 use crate::internal::retry::reconnected;
@@ -122,12 +123,32 @@ impl RwLock {
         Ok(Some(WriteGuard { holding: Holding::begin(contender, "write", self.options()).await?, queue }))
     }
 
+    /// Like [`read`](RwLock::read), but fails with [`Timeout`](crate::RecipeError::Timeout) after `within`.
+    /// With zero, it does not wait for others.
+    pub async fn read_within(&self, within: Duration) -> Result<ReadGuard> {
+        match within {
+            Duration::ZERO => self.try_read().await?.ok_or(RecipeError::Timeout(within)),
+            _ => acquired_within(within, self.read()).await,
+        }
+    }
+
     /// Like [`read`](RwLock::read), but returns `None` after `within`.
+    #[deprecated(note = "use `read_within`: the `None` of a timeout is easily taken for a guard")]
     pub async fn read_timeout(&self, within: Duration) -> Result<Option<ReadGuard>> {
         tokio::time::timeout(within, self.read()).await.ok().transpose()
     }
 
+    /// Like [`write`](RwLock::write), but fails with [`Timeout`](crate::RecipeError::Timeout) after `within`.
+    /// With zero, it does not wait for others.
+    pub async fn write_within(&self, within: Duration) -> Result<WriteGuard> {
+        match within {
+            Duration::ZERO => self.try_write().await?.ok_or(RecipeError::Timeout(within)),
+            _ => acquired_within(within, self.write()).await,
+        }
+    }
+
     /// Like [`write`](RwLock::write), but returns `None` after `within`.
+    #[deprecated(note = "use `write_within`: the `None` of a timeout is easily taken for a guard")]
     pub async fn write_timeout(&self, within: Duration) -> Result<Option<WriteGuard>> {
         tokio::time::timeout(within, self.write()).await.ok().transpose()
     }
@@ -166,7 +187,7 @@ impl ReadGuard {
     /// Releases the lock and waits until its node is deleted, or its session may have expired. Succeeds even if the
     /// lock was already lost. Dropping the future does not cancel the release.
     pub async fn release(self) -> Result<()> {
-        released(self.holding).await
+        released(&self.holding).await
     }
 
     /// Resolves when revocation is requested. See [`LockGuard::revoked`](super::LockGuard::revoked).
@@ -189,7 +210,7 @@ impl WriteGuard {
     /// Releases the lock and waits until its node is deleted, or its session may have expired. Succeeds even if the
     /// lock was already lost. Dropping the future does not cancel the release.
     pub async fn release(self) -> Result<()> {
-        released(self.holding).await
+        released(&self.holding).await
     }
 
     /// Resolves when revocation is requested. See [`LockGuard::revoked`](super::LockGuard::revoked).
@@ -225,6 +246,7 @@ impl WriteGuard {
             name,
             czxid: None,
             exit: ReleaseMode::Delete,
+            companion: None,
         };
         let read = Contender::new(read);
         client.gate("rwlock: downgrade").await;

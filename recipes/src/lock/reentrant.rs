@@ -11,7 +11,7 @@ use zk_client::Multi;
 
 use super::{DistributedLock, LockGuard};
 use crate::error::Result;
-use crate::held::{Held, LossReason};
+use crate::held::{Held, LossReason, RetainedNode};
 use crate::token::{FencingToken, Sequencer};
 
 /// A [`DistributedLock`] that its owner can acquire repeatedly. Tasks move between threads, so owners are
@@ -115,6 +115,10 @@ impl Held for ReentrantGuard {
 
     fn span(&self) -> tracing::Span {
         self.guard.span()
+    }
+
+    fn retain_node(&self) -> RetainedNode {
+        self.guard.retain_node()
     }
 
     fn fenced(&self) -> Multi<'_> {

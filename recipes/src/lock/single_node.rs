@@ -282,7 +282,7 @@ impl Attempt {
     /// The fence's mzxid equals the node's czxid, which servers before 3.9 do not return from a multi.
     fn contender(&self, fence: &Stat, exit: ReleaseMode) -> Contender {
         let (client, path, name) = (self.client.clone(), self.path.clone(), name(&self.path).to_owned());
-        Contender::new(OwnedNode { client, path, name, czxid: Some(fence.mzxid), exit })
+        Contender::new(OwnedNode { client, path, name, czxid: Some(fence.mzxid), exit, companion: None })
     }
 }
 
@@ -304,7 +304,7 @@ impl SingleNodeGuard {
     /// Releases the lock and waits until its node is deleted, or its session may have expired. Succeeds even if the
     /// lock was already lost. Dropping the future does not cancel the release.
     pub async fn release(self) -> Result<()> {
-        released(self.holding).await
+        released(&self.holding).await
     }
 
     /// A client bound to the session that holds the lock.

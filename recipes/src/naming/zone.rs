@@ -7,7 +7,8 @@ use zk_client::{Client, Parents};
 
 use super::{Endpoint, Resolver, canonical};
 use crate::cache::{CacheEvents, Snapshot, TreeCache};
-use crate::error::{RecipeError, Result};
+use crate::error::Result;
+use crate::internal::departure::withdrawn;
 use crate::internal::paths;
 use crate::node::PersistentNode;
 
@@ -25,17 +26,12 @@ impl Announcement {
         Ok(Announcement { client: client.clone(), node: node.start().await? })
     }
 
-    /// Deletes the endpoint and waits for at most the session timeout. Without a reply it fails with
-    /// [`RecipeError::Timeout`]. A running ensemble has then expired the session and its endpoint; otherwise the
-    /// endpoint is deleted once a server is reachable.
+    /// Deletes the endpoint and waits for the deletion. Dropping the future does not stop it.
     ///
-    /// Dropping the future does not stop the withdrawal.
+    /// Fails with [`Timeout`](crate::RecipeError::Timeout) after 10 s, or once the session may have expired. A shutdown should
+    /// then go on.
     pub async fn unregister(self) -> Result<()> {
-        let within = self.client.session_timeout();
-        match tokio::time::timeout(within, self.node.delete()).await {
-            Ok(closed) => closed,
-            Err(_) => Err(RecipeError::Timeout(within)),
-        }
+        withdrawn(&self.client, self.node.delete()).await
     }
 }
 

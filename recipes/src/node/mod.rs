@@ -260,12 +260,16 @@ impl PersistentNode {
         }
     }
 
-    /// Deletes the node and waits for the deletion, or until the session of an ephemeral one may have expired.
-    /// A rejected delete is logged. Dropping the future does not
+    /// Deletes the node and waits for the deletion, or until the session may have expired.
+    /// For a persistent one, it then fails with `Timeout`. A rejected delete is logged. Dropping the future does not
     /// cancel it.
     pub async fn close(self) -> Result<()> {
-        self.end(Stop::Retire).await;
-        Ok(())
+        match self.end(Stop::Retire).await {
+            None if self.mode == PersistentNodeMode::Persistent => {
+                Err(RecipeError::Timeout(self.client.session_timeout()))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Like [`close`](PersistentNode::close), but waits for a server however long that takes, and fails if it rejects the delete.
@@ -293,14 +297,9 @@ impl PersistentNode {
         while status.changed().await.is_ok() {}
     }
 
-    async fn end(&self, stop: Stop) {
-        let ended = self.stop_keeper(stop);
-        match self.mode {
-            PersistentNodeMode::Ephemeral | PersistentNodeMode::EphemeralSequential => {
-                before_cut_off(&self.client, ended).await;
-            }
-            PersistentNodeMode::Persistent => ended.await,
-        }
+    /// Returns `None` if the client was cut off first.
+    async fn end(&self, stop: Stop) -> Option<()> {
+        before_cut_off(&self.client, self.stop_keeper(stop)).await
     }
 }
 

@@ -9,6 +9,7 @@ use zk_client::{Client, CreateOp, Error, Mode, OneShot, Parents, ServerCode, Ses
 
 use super::keeper::next_connection;
 use crate::error::{RecipeError, Result};
+use crate::internal::departure::fail_if_cut_off;
 use crate::internal::limits::check_size;
 use crate::internal::retry::waits;
 
@@ -149,12 +150,15 @@ impl TtlNode {
         Ok(())
     }
 
-    /// Stops refreshing the node and deletes it. If cancelled, the node may or may not be deleted.
+    /// Stops refreshing the node and deletes it. Fails with `Timeout` once the session may have expired. Then, or if
+    /// cancelled, the node may or may not be deleted.
     pub async fn delete(self) -> Result<()> {
         let (client, path) = (self.client.clone(), self.path.clone());
         self.close().await?;
-        client.delete(&path).recursive().if_exists().idempotent().await?;
-        Ok(())
+        fail_if_cut_off(&client, async {
+            Ok(client.delete(&path).recursive().if_exists().idempotent().await?)
+        })
+        .await
     }
 }
 

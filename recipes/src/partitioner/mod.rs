@@ -2,6 +2,7 @@
 
 mod assign;
 mod party;
+mod settling;
 mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +20,8 @@ use crate::internal::holding::Holding;
 use crate::internal::retry::reconnected;
 use crate::internal::telemetry::Name;
 use crate::token::LockMode;
-use party::{ITEMS, encode_items};
+use party::ITEMS;
+pub(crate) use party::{Party, View, encode_items, item_lock, join_party};
 use task::{Request, Task};
 
 /// The default settling time, the same as kazoo's.
@@ -36,7 +38,8 @@ pub enum Rebalance {
 }
 
 /// Divides a set of items among processes, so that each item is locked by one of them. Compatible with
-/// kazoo's `SetPartitioner`.
+/// kazoo's `SetPartitioner`. Unless you need that, use [`Shards`](crate::Shards), which also runs the work and keeps it
+/// running through deployments.
 ///
 /// ```no_run
 /// # async fn example(zk: &zk_client::Client) -> Result<(), zk_recipes::RecipeError> {
@@ -142,6 +145,9 @@ pub struct PartitionerBuilder {
 impl PartitionerBuilder {
     /// Sets how long the membership must be stable before items are assigned. It should exceed the time
     /// needed to start all members. Default: 30 s.
+    ///
+    /// A membership that keeps changing delays that by at most twice this time. The items then go to the members that have
+    /// been present for that long.
     pub fn time_boundary(mut self, time: Duration) -> Self {
         self.time_boundary = time;
         self
@@ -182,7 +188,7 @@ fn is_node_name(name: &str) -> bool {
     !matches!(name, "" | "." | "..") && !name.contains(is_forbidden)
 }
 
-fn check_names<'a>(names: impl IntoIterator<Item = &'a String>) -> Result<()> {
+pub(crate) fn check_names<'a>(names: impl IntoIterator<Item = &'a String>) -> Result<()> {
     match names.into_iter().find(|name| !is_node_name(name)) {
         Some(name) => Err(Error::InvalidArgument(format!("{name:?} is not a valid node name")).into()),
         None => Ok(()),

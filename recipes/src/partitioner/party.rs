@@ -5,29 +5,52 @@
 //! | `party/<guid>-<id>` | ephemeral: a member |
 //! | `items` | optional: a JSON array, which replaces the items that the members started with |
 //! | `assignment` | a JSON object with the items of each member ID; only for `Assignment::Sticky` |
+//! | `shards` | the plan of `Shards`, in place of `assignment` |
+//! | `locks/<item>` | the lock of an item |
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{OptionFuture, select_all, try_join, try_join3};
-use tokio::time::sleep;
-use zk_client::{Client, Error};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use zk_client::{Client, Error, Parents};
 
-use super::assign::Shares;
 use super::{Partitioner, is_node_name};
 use crate::error::{RecipeError, Result};
+use crate::internal::contender::Contender;
 use crate::internal::retry::{is_conflict, reconnected};
 use crate::internal::trigger::{self, Trigger};
+use crate::internal::wait_queue::WaitQueue;
 use crate::internal::wakeup::Wakeup;
+use crate::layout::{Kind, Layout};
 
 pub(super) const PARTY: &str = "party";
 pub(super) const ITEMS: &str = "items";
-const ASSIGNMENT: &str = "assignment";
+pub(super) const ASSIGNMENT: &str = "assignment";
+
+/// The prefix of a member's node, for a hyphenated GUID.
+pub(super) fn member_prefix(guid: &str) -> String {
+    format!("{}-", guid.replace('-', ""))
+}
+
+/// Creates a member's node in the current session. Cancel safe.
+pub(crate) async fn join_party(client: &Client, path: &str, id: &str, guid: &str) -> Result<Contender> {
+    client.connected().await?;
+    let (client, path) = (client.pinned(), format!("{path}/{PARTY}/{id}"));
+    let create = client.create(&path, id.to_owned()).ephemeral().parents(Parents::Persistent);
+    let created = create.protected_by(member_prefix(guid)).await?;
+    Ok(Contender::adopt(&client, created.path, created.stat.czxid))
+}
+
+/// The lock of an item of the party at `path`.
+pub(crate) fn item_lock(path: &str, item: &str) -> WaitQueue {
+    WaitQueue::new(&format!("{path}/locks/{item}"), Layout::Kazoo, Kind::Lock)
+}
 
 /// Encodes a set of items, unless it is too large to be stored.
-pub(super) fn encode_items(items: &BTreeSet<String>) -> Result<Vec<u8>> {
+pub(crate) fn encode_items(items: &BTreeSet<String>) -> Result<Vec<u8>> {
     let (data, limit) = (serde_json::to_vec(items).expect("strings serialize"), Partitioner::MAX_ITEMS_BYTES);
     if data.len() > limit {
         let message = format!("the items take {} bytes as a JSON array; the limit is {limit}", data.len());
@@ -48,64 +71,45 @@ fn decode_items(data: &[u8]) -> Result<BTreeSet<String>, String> {
 
 /// What a member has read.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct View {
+pub(crate) struct View {
     /// The names of the members' nodes.
     pub members: BTreeSet<String>,
-    /// The stored items, if there are any.
+    /// The stored items, if there are valid ones.
     pub items: Option<BTreeSet<String>>,
-    /// The stored assignment. An invalid one is empty, so that it is replaced.
-    pub shares: Shares,
-    shares_version: Option<i32>,
+    pub has_valid_items: bool,
+    /// The data and version of the stored assignment.
+    assignment: Option<(Bytes, i32)>,
 }
 
 impl View {
-    /// The member IDs, which follow the GUID in the node names.
-    pub fn ids(&self) -> Vec<String> {
-        let id = |node: &String| node.split_once('-').map_or(node.as_str(), |(_, id)| id).to_owned();
-        self.members.iter().map(id).collect()
+    /// The stored assignment. An invalid one is empty, so that it is replaced.
+    pub fn assignment<T: DeserializeOwned + Default>(&self) -> T {
+        self.assignment.as_ref().and_then(|(data, _)| serde_json::from_slice(data).ok()).unwrap_or_default()
     }
 }
 
 /// A cached [`View`], which is read again when it may have changed.
-pub(super) struct Party {
+pub(crate) struct Party {
     /// Bound to the session of our membership.
     client: Client,
     path: String,
-    is_sticky: bool,
+    /// The name of the child with the stored assignment, if there is one.
+    assignment: Option<&'static str>,
     wakeup: Wakeup,
-    /// The view is `None` while the stored items are invalid.
-    seen: Option<(Option<View>, Vec<Trigger>)>,
-    /// The members that were last stable for the time boundary.
-    settled: BTreeSet<String>,
+    seen: Option<(View, Vec<Trigger>)>,
 }
 
 impl Party {
-    pub fn new(client: &Client, path: &str, is_sticky: bool) -> Self {
+    pub fn new(client: &Client, path: &str, assignment: Option<&'static str>) -> Self {
         let (client, wakeup) = (client.clone(), Wakeup::new(client));
-        Party { client, path: path.to_owned(), is_sticky, wakeup, seen: None, settled: BTreeSet::new() }
-    }
-
-    /// Returns the view once its members have been stable for `boundary`. Cancel safe.
-    pub async fn settled(&mut self, boundary: Duration) -> Result<View> {
-        loop {
-            let view = self.wait_for(|_| true).await?;
-            if view.members == self.settled {
-                return Ok(view);
-            }
-            self.settled.clear();
-            tokio::select! {
-                biased;
-                changed = self.wait_for(|now| now.members != view.members) => drop(changed?),
-                () = sleep(boundary) => self.settled = view.members.clone(),
-            }
-        }
+        Party { client, path: path.to_owned(), assignment, wakeup, seen: None }
     }
 
     /// Waits for a view that satisfies `condition`. Cancel safe.
     pub async fn wait_for(&mut self, condition: impl Fn(&View) -> bool) -> Result<View> {
         loop {
             match &mut self.seen {
-                Some((Some(view), _)) if condition(view) => return Ok(view.clone()),
+                Some((view, _)) if condition(view) => return Ok(view.clone()),
                 Some((_, watches)) => {
                     self.wakeup.one(select_all(watches)).await;
                     self.seen = None;
@@ -126,9 +130,10 @@ impl Party {
     }
 
     /// Replaces the assignment of `view`, unless another member has.
-    pub async fn propose_shares(&mut self, view: &View, shares: &Shares) -> Result<()> {
-        let data = serde_json::to_vec(shares).expect("strings serialize");
-        self.propose(ASSIGNMENT, data, view.shares_version).await
+    pub async fn propose_assignment(&mut self, view: &View, assignment: &impl Serialize) -> Result<()> {
+        let name = self.assignment.expect("this party stores its assignment");
+        let data = serde_json::to_vec(assignment).expect("strings serialize");
+        self.propose(name, data, view.assignment.as_ref().map(|(_, version)| *version)).await
     }
 
     /// Writes a node if it still has this version, or is still missing. The next view shows the outcome. Cancel safe.
@@ -149,10 +154,10 @@ impl Party {
 
     /// Requests are answered in order, and the assignment is read first. The members and items are therefore at least as
     /// recent as those that it was made for, and no proposal takes it back to older ones.
-    async fn read(&self) -> zk_client::Result<(Option<View>, Vec<Trigger>)> {
+    async fn read(&self) -> zk_client::Result<(View, Vec<Trigger>)> {
         let dir = format!("{}/{PARTY}", self.path);
         let (stored, items, (members, _, changed)) = try_join3(
-            OptionFuture::from(self.is_sticky.then(|| self.watch_node(ASSIGNMENT))).map(Option::transpose),
+            OptionFuture::from(self.assignment.map(|name| self.watch_node(name))).map(Option::transpose),
             self.watch_node(ITEMS),
             trigger::children(&self.client, &dir),
         )
@@ -161,15 +166,14 @@ impl Party {
         let watches = [changed, items_changed].into_iter().chain(stored_changed).collect();
         let items = items.map(|(data, _)| decode_items(&data)).transpose().inspect_err(|error| {
             let node = format!("{}/{ITEMS}", self.path);
-            tracing::warn!(node, error, "no item is reassigned until this node is a JSON array of names");
+            tracing::warn!(node, error, "the items do not change until this node is a JSON array of names");
         });
-        let stored = stored.as_ref().and_then(Option::as_ref);
-        let view = items.ok().map(|items| View {
+        let view = View {
             members: BTreeSet::from_iter(members),
-            items,
-            shares: stored.and_then(|(data, _)| serde_json::from_slice(data).ok()).unwrap_or_default(),
-            shares_version: stored.map(|(_, version)| *version),
-        });
+            has_valid_items: items.is_ok(),
+            items: items.unwrap_or(None),
+            assignment: stored.flatten(),
+        };
         Ok((view, watches))
     }
 

@@ -13,8 +13,9 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use zk_client::{Cleanup, Client, Parents, RetryPolicy};
 
-use super::assign::rebalanced;
-use super::party::{PARTY, Party, View};
+use super::assign::{Shares, rebalanced};
+use super::party::{ASSIGNMENT, PARTY, Party, View, item_lock, join_party, member_prefix};
+use super::settling::Settling;
 use super::{Assignment, Partition, PartitionItem, PartitionState, PartitionerBuilder, Rebalance};
 use crate::error::{RecipeError, Result};
 use crate::held::LossReason;
@@ -24,7 +25,6 @@ use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::retry::{back_off, is_permanent};
 use crate::internal::telemetry::Waiting;
 use crate::internal::wait_queue::{WaitQueue, always_blocks};
-use crate::layout::{Kind, Layout};
 
 /// A wait for an item that lasts this long is logged.
 const LONG_WAIT: Duration = Duration::from_secs(120);
@@ -63,13 +63,8 @@ impl Task {
     /// Joins the party in the current session. Cancel safe.
     pub async fn join(&mut self) -> Result<()> {
         let options = &self.options;
-        options.client.connected().await?;
-        let client = options.client.pinned();
-        self.guid = client.guid().replace('-', "");
-        let path = format!("{}/{}", self.party(), options.id);
-        let create = client.create(&path, options.id.clone()).ephemeral().parents(Parents::Persistent);
-        let created = create.protected_by(format!("{}-", self.guid)).await?;
-        self.member = Some(Contender::adopt(&client, created.path, created.stat.czxid));
+        self.guid = options.client.guid();
+        self.member = Some(join_party(&options.client, &options.path, &options.id, &self.guid).await?);
         Ok(())
     }
 
@@ -121,13 +116,14 @@ impl Task {
     async fn membership(&mut self) -> Result<LossReason> {
         let Some(member) = &self.member else { return Ok(LossReason::NodeDeleted) };
         let (client, own_name) = (member.client.clone(), member.name.clone());
-        let mut party =
-            Party::new(&client, &self.options.path, self.options.assignment == Assignment::Sticky);
+        let stored = (self.options.assignment == Assignment::Sticky).then_some(ASSIGNMENT);
+        let mut party = Party::new(&client, &self.options.path, stored);
+        let mut settling = Settling::new(self.options.time_boundary);
         loop {
             let (view, mine) = tokio::select! {
                 biased;
                 reason = any_lost(self.held.clone()) => return Ok(reason),
-                share = self.share(&mut party, &own_name) => share?,
+                share = self.share(&mut party, &mut settling, &own_name) => share?,
             };
             // Stored items come and go, so their lock directories must not remain.
             let parents = if view.items.is_some() { Parents::Container } else { Parents::Persistent };
@@ -143,7 +139,7 @@ impl Task {
                 reason = kept => return Ok(reason),
                 locked = self.lock_all(&client, mine, parents) => locked?,
                 // Reassign on any change, or two members could wait for each other's items.
-                other = party.wait_for(|now| *now != view) => {
+                other = settling.changed(&mut party, &view) => {
                     other?;
                     continue;
                 }
@@ -151,7 +147,7 @@ impl Task {
             tokio::select! {
                 biased;
                 reason = any_lost(self.held.clone()) => return Ok(reason),
-                other = party.wait_for(|now| *now != view) => drop(other?),
+                other = settling.changed(&mut party, &view) => other?,
             }
             if self.options.rebalance == Rebalance::Eager {
                 let all = self.held.keys().cloned().collect();
@@ -163,16 +159,21 @@ impl Task {
     }
 
     /// Waits for the party to settle, and returns this member's sorted items. Cancel safe.
-    async fn share(&self, party: &mut Party, own_name: &str) -> Result<(View, Vec<String>)> {
+    async fn share(
+        &self,
+        party: &mut Party,
+        settling: &mut Settling,
+        own_name: &str,
+    ) -> Result<(View, Vec<String>)> {
         let options = &self.options;
         loop {
-            let view = party.settled(options.time_boundary).await?;
+            let view = settling.settled(party).await?;
             if !view.members.contains(own_name) {
                 return Err(RecipeError::NodeDeleted);
             }
             let items = Vec::from_iter(view.items.as_ref().unwrap_or(&options.items).iter().cloned());
             if options.assignment != Assignment::Sticky {
-                let mine = options.assignment.items_of(&options.id, &view.ids(), &items);
+                let mine = options.assignment.items_of(&options.id, &settling.ids(|_| false), &items);
                 return Ok((view, mine));
             }
             // Members with different items would replace each other's assignments forever.
@@ -180,11 +181,12 @@ impl Task {
                 party.propose_items(&options.items).await?;
                 continue;
             }
-            let mut shares = rebalanced(&view.shares, &view.ids(), &items);
-            if shares == view.shares {
+            let stored: Shares = view.assignment();
+            let mut shares = rebalanced(&stored, &settling.ids(|id| stored.contains_key(id)), &items);
+            if shares == stored {
                 return Ok((view, shares.remove(&options.id).into_iter().flatten().collect()));
             }
-            party.propose_shares(&view, &shares).await?;
+            party.propose_assignment(&view, &shares).await?;
         }
     }
 
@@ -203,10 +205,7 @@ impl Task {
             self.publish.send_replace(PartitionState::Allocating);
         }
         let (path, data) = (self.options.path.clone(), &Bytes::new());
-        let queue = |item: &str| {
-            let queue = WaitQueue::new(&format!("{path}/locks/{item}"), Layout::Kazoo, Kind::Lock);
-            WaitQueue { parents, ..queue }
-        };
+        let queue = |item: &str| WaitQueue { parents, ..item_lock(&path, item) };
         // Free items are locked together. None is kept beyond a busy one, so members that want the same items still
         // take them in one order. The batch then starts small again, because the next items are probably busy too.
         let (mut rest, mut batch) = (&missing[..], missing.len());
@@ -302,7 +301,7 @@ impl Task {
         join_all(released).await;
         self.member = None;
         // This completes after the deletions that are already queued.
-        let cleanup = Cleanup::DeleteByGuid { dir: self.party(), prefix: format!("{}-", self.guid) };
+        let cleanup = Cleanup::DeleteByGuid { dir: self.party(), prefix: member_prefix(&self.guid) };
         let _ = unless_cut_off(self.client(), self.client().clean_up(cleanup)).await;
     }
 }

@@ -9,7 +9,7 @@ use zk_client::{Client, Error, Mode, Multi, ServerCode, Stat};
 
 use super::names::Entry;
 use crate::error::{RecipeError, Result};
-use crate::held::{Held, LossReason, OnSuspend};
+use crate::held::{Held, LossReason, OnSuspend, RetainedNode};
 use crate::internal::contender::Contender;
 use crate::internal::holding::{HoldOptions, Holding, Subject};
 use crate::internal::marker::Marker;
@@ -290,6 +290,10 @@ impl<T> Held for Claim<T> {
 
     fn span(&self) -> tracing::Span {
         self.claimed.holding.span()
+    }
+
+    fn retain_node(&self) -> RetainedNode {
+        self.claimed.holding.retain_node()
     }
 
     fn fenced(&self) -> Multi<'_> {

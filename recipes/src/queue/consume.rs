@@ -117,7 +117,13 @@ impl<T, C: Codec<T>> WorkQueue<T, C> {
             if policy.max_attempts.is_some() {
                 claimed.count_attempt().await?;
             }
-            let Err(error) = WhileHeld::new(claimed.holding.lost(), claimed.holding.span(), work).await?
+            let Err(error) = WhileHeld::new(
+                claimed.holding.lost(),
+                claimed.holding.retain_node(),
+                claimed.holding.span(),
+                work,
+            )
+            .await?
             else {
                 retries.forget(&claimed);
                 return claimed.done().await;

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use zk_client::{Error, Multi};
 
 use crate::error::Result;
-use crate::held::{Held, LossReason};
+use crate::held::{Held, LossReason, RetainedNode};
 use crate::internal::contender::Contender;
 use crate::internal::holding::{HoldOptions, Holding};
 use crate::token::{FencingToken, LockMode, Sequencer};
@@ -82,6 +82,10 @@ impl Held for Lease {
 
     fn span(&self) -> tracing::Span {
         self.first.span()
+    }
+
+    fn retain_node(&self) -> RetainedNode {
+        RetainedNode::all(self.all().map(Holding::retain_node))
     }
 
     fn fenced(&self) -> Multi<'_> {

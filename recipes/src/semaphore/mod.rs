@@ -25,6 +25,7 @@ pub use mutex::SemaphoreMutex;
 use crate::error::{RecipeError, Result};
 use crate::held::{OnSuspend, hold_setters};
 use crate::internal::contender::Contender;
+use crate::internal::deadline::acquired_within;
 use crate::internal::departure::own_nodes_gone;
 use crate::internal::holding::HoldOptions;
 use crate::internal::paths::list;
@@ -175,7 +176,17 @@ impl Semaphore {
         }
     }
 
+    /// Like [`acquire`](Semaphore::acquire), but fails with [`Timeout`](crate::RecipeError::Timeout) after `within`.
+    /// With zero, it does not wait for others.
+    pub async fn acquire_within(&self, within: Duration) -> Result<Lease> {
+        match within {
+            Duration::ZERO => self.try_acquire().await?.ok_or(RecipeError::Timeout(within)),
+            _ => acquired_within(within, self.acquire()).await,
+        }
+    }
+
     /// Like [`acquire`](Semaphore::acquire), but returns `None` after `within`.
+    #[deprecated(note = "use `acquire_within`: the `None` of a timeout is easily taken for a guard")]
     pub async fn acquire_timeout(&self, within: Duration) -> Result<Option<Lease>> {
         timeout(within, self.acquire()).await.ok().transpose()
     }

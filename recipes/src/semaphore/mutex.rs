@@ -5,8 +5,9 @@ use std::time::Duration;
 use zk_client::Client;
 
 use super::{Lease, Semaphore};
-use crate::error::Result;
+use crate::error::{RecipeError, Result};
 use crate::held::hold_setters;
+use crate::internal::deadline::acquired_within;
 
 /// A semaphore with one permit, compatible with Curator's `InterProcessSemaphoreMutex`.
 ///
@@ -30,9 +31,19 @@ impl SemaphoreMutex {
         self.semaphore.acquire().await
     }
 
+    /// Like [`acquire`](SemaphoreMutex::acquire), but fails with [`Timeout`](crate::RecipeError::Timeout) after `within`.
+    /// With zero, it does not wait for others.
+    pub async fn acquire_within(&self, within: Duration) -> Result<Lease> {
+        match within {
+            Duration::ZERO => self.try_acquire().await?.ok_or(RecipeError::Timeout(within)),
+            _ => acquired_within(within, self.acquire()).await,
+        }
+    }
+
     /// Like [`acquire`](SemaphoreMutex::acquire), but returns `None` after `within`.
+    #[deprecated(note = "use `acquire_within`: the `None` of a timeout is easily taken for a guard")]
     pub async fn acquire_timeout(&self, within: Duration) -> Result<Option<Lease>> {
-        self.semaphore.acquire_timeout(within).await
+        tokio::time::timeout(within, self.acquire()).await.ok().transpose()
     }
 
     /// Acquires the mutex if it is free and there are no waiters. Cancel safe.

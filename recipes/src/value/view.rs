@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use futures::stream::{self, Stream, StreamExt};
 use tokio::sync::watch;
 use zk_client::{Client, Node, Stat};
 
 use crate::cache::NodeCache;
 use crate::codec::Codec;
 use crate::error::Result;
+use crate::internal::event_stream::{EventSource, EventStream, event_stream};
 use crate::internal::task::AbortOnDrop;
 
 /// A value with the version and zxid of its write.
@@ -164,7 +164,7 @@ impl<T: Send + Sync + 'static> View<T> {
     pub fn events(&self) -> ValueEvents<T> {
         let mut known = self.known.clone();
         known.mark_changed();
-        ValueEvents { known, last: Latest::Unread, _task: self._task.clone() }
+        ValueEvents(EventStream::new(ValueReader { known, last: Latest::Unread, _task: self._task.clone() }))
     }
 }
 
@@ -197,18 +197,22 @@ impl<T: 'static> Known<T> {
     }
 }
 
-/// A value's changes, in order. A slow consumer skips intermediate values but always sees the latest.
+/// A value's changes, in order, starting with the current value. A slow consumer skips intermediate values but always sees the latest.
 #[derive(Debug)]
-pub struct ValueEvents<T> {
+pub struct ValueEvents<T>(EventStream<ValueEvent<T>>);
+
+event_stream!(ValueEvents<T>, ValueEvent<T>);
+
+struct ValueReader<T> {
     known: watch::Receiver<Known<T>>,
     last: Latest,
     _task: Arc<AbortOnDrop>,
 }
 
-impl<T: Send + Sync + 'static> ValueEvents<T> {
-    /// Returns the next change, starting with the current value, or `None` once the client or cache has
-    /// stopped. Cancel safe.
-    pub async fn next(&mut self) -> Option<ValueEvent<T>> {
+impl<T: Send + Sync + 'static> EventSource for ValueReader<T> {
+    type Event = ValueEvent<T>;
+
+    async fn next(&mut self) -> Option<ValueEvent<T>> {
         loop {
             let ended = self.known.changed().await.is_err();
             let known = self.known.borrow_and_update().clone();
@@ -227,11 +231,5 @@ impl<T: Send + Sync + 'static> ValueEvents<T> {
                 return None;
             }
         }
-    }
-
-    /// Converts this into a [`Stream`].
-    pub fn into_stream(self) -> impl Stream<Item = ValueEvent<T>> + Send + Unpin {
-        stream::unfold(self, |mut events| async move { events.next().await.map(|event| (event, events)) })
-            .boxed()
     }
 }

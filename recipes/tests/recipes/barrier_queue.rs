@@ -233,7 +233,10 @@ async fn the_size_can_be_stored_in_the_queue_node() {
 async fn a_cancelled_join_leaks_no_node_and_blocks_no_member() {
     let (zk, path) = (connect().await, fresh_path("dropped"));
     let queue = BarrierQueue::create(&zk, &path, 2).await.unwrap();
-    assert!(queue.join_timeout("", Duration::from_millis(30)).await.unwrap().is_none());
+    assert!(matches!(
+        queue.join_within("", Duration::from_millis(30)).await,
+        Err(zk_recipes::RecipeError::Timeout(_))
+    ));
     eventually(async || members(&zk, &path).await.is_empty()).await;
     for gate in ["turn.joined", "turn.look"] {
         let closed = zk.testing().close_gate(gate);

@@ -126,7 +126,10 @@ async fn a_member_that_times_out_or_cancels_is_not_counted() {
         let (zk, path) = (connect().await, fresh_path("give-up"));
         let dir = members_dir(&path, layout, 0);
         let barrier = DoubleBarrier::builder(&zk, &path, 2).layout(layout).build();
-        assert!(barrier.enter_timeout(Duration::from_millis(50)).await.unwrap().is_none());
+        assert!(matches!(
+            barrier.enter_within(Duration::from_millis(50)).await,
+            Err(zk_recipes::RecipeError::Timeout(_))
+        ));
         eventually(async || children(&zk, &dir).await.is_empty()).await;
         for gate in ["barrier.joined", "barrier.looked"] {
             let closed = zk.testing().close_gate(gate);

@@ -99,7 +99,10 @@ async fn saturated_sequence_number_never_acquires_and_the_parent_is_recreated() 
             tokio::spawn(async move { lock.acquire().await.unwrap() })
         })
         .collect();
-    assert!(lock.acquire_timeout(Duration::from_millis(300)).await.unwrap().is_none());
+    assert!(matches!(
+        lock.acquire_within(Duration::from_millis(300)).await,
+        Err(zk_recipes::RecipeError::Timeout(_))
+    ));
     assert!(last.is_held() && waiting.iter().all(|waiting| !waiting.is_finished()), "two holders");
     last.release().await.unwrap();
     // The waiters acquire one at a time, under a recreated parent node.

@@ -185,3 +185,16 @@ pub async fn load(zk: &Client, root: &str, file: &str) {
         zk.create(&path, data).mode(mode).parents(Parents::Persistent).await.expect("created");
     }
 }
+
+/// Records this thread's log until the returned function, which reads it, is dropped.
+pub fn capture_log() -> impl Fn() -> String {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    // While there is only one subscriber, another thread without it can turn off the log lines that it reaches first.
+    let second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(file.reopen().unwrap()).finish();
+    let guards = (second, tracing::subscriber::set_default(subscriber));
+    move || {
+        let _ = &guards;
+        std::fs::read_to_string(file.path()).unwrap()
+    }
+}

@@ -9,7 +9,6 @@ use futures::future::try_join_all;
 use tokio::time::sleep;
 use zk_client::{Acl, Client, CreateOp, MetricsSink, Mode, Perms, ServerCode};
 use zk_recipes::discovery::{Instance, ServiceDiscovery};
-use zk_recipes::dubbo::Registry;
 use zk_recipes::{
     BarrierQueue, DistributedLock, DoubleBarrier, Held, Layout, LeaderLatch, LossReason, OnSuspend,
     PartitionState, Partitioner, PersistentNode, RecipeError, RwLock, Semaphore, SingleNodeLock, WorkQueue,
@@ -435,23 +434,6 @@ async fn a_holder_tells_its_own_unreadable_node_from_that_of_a_successor() {
     other.multi().delete(&path, None).create_with(successor).await.unwrap();
     pass_a_minute(&zk, &other).await;
     assert_eq!(within(PROMPTLY, guard.lost()).await, LossReason::NodeDeleted);
-}
-
-#[tokio::test]
-async fn unregistering_does_not_succeed_without_a_server() {
-    let (zk, path) = (connect().await, fresh_path("unregister"));
-    let instance =
-        ServiceDiscovery::new(&zk, &path).register(Instance::new("orders", "one", "host")).await.unwrap();
-    let url = "dubbo://host:1/com.example.Orders".parse().unwrap();
-    let provider = Registry::new(&zk).group(&path).register(&url).await.unwrap();
-    zk.testing().pause_dialing(true);
-    zk.testing().kill_connection();
-    tokio::time::pause();
-    tokio::select! {
-        result = instance.unregister() => panic!("instance: {result:?}"),
-        result = provider.unregister() => panic!("provider: {result:?}"),
-        () = sleep(SESSION_TIMEOUT * 5 / 4) => {}
-    }
 }
 
 #[tokio::test]

@@ -134,7 +134,7 @@ async fn acquire_cancelled_at_any_point_leaves_no_lease_or_lock_node() {
             drop((full, closed));
             wait_for_cleanup(&zk, &path, layout).await;
         }
-        assert!(semaphore.acquire_timeout(TIMEOUT).await.unwrap().is_some());
+        drop(semaphore.acquire_within(TIMEOUT).await.unwrap());
         wait_for_cleanup(&zk, &path, layout).await;
     }
 }
@@ -289,7 +289,10 @@ async fn try_acquire_takes_free_permits_and_leaves_no_node_on_failure() {
         let semaphore = semaphore(&zk, &path, layout, 2);
         let two = semaphore.try_acquire_many(2).await.unwrap().expect("permits are available");
         assert!(semaphore.try_acquire().await.unwrap().is_none());
-        assert!(semaphore.acquire_timeout(Duration::from_millis(20)).await.unwrap().is_none());
+        assert!(matches!(
+            semaphore.acquire_within(Duration::from_millis(20)).await,
+            Err(zk_recipes::RecipeError::Timeout(_))
+        ));
         wait_for_contenders(&zk, &path, layout, 0).await;
         two.release().await.unwrap();
         let one = semaphore.try_acquire().await.unwrap().expect("permits are available");
@@ -305,7 +308,10 @@ async fn semaphore_mutex_is_exclusive() {
     let mutex = SemaphoreMutex::new(&zk, &path);
     let held = mutex.acquire().await.unwrap();
     assert!(mutex.try_acquire().await.unwrap().is_none());
-    assert!(mutex.acquire_timeout(Duration::from_millis(20)).await.unwrap().is_none());
+    assert!(matches!(
+        mutex.acquire_within(Duration::from_millis(20)).await,
+        Err(zk_recipes::RecipeError::Timeout(_))
+    ));
     // CURATOR-376: any task can release the lease.
     tokio::spawn(held.release()).await.unwrap().unwrap();
     assert!(mutex.try_acquire().await.unwrap().is_some());

@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use serde_json::json;
 use tokio::sync::watch;
 use zk_client::Client;
-use zk_recipes::{DistributedLock, Held, Layout, LeaderLatch};
+use zk_recipes::{DistributedLock, Held, Layout, LeaderLatch, RecipeError};
 
 use crate::connect::{Common, parse_timeout};
 use crate::error::{Error, Exit, Result};
@@ -38,28 +38,48 @@ pub struct HoldArgs {
     /// ACL of the nodes that are created, including missing parents, such as `auth::cdrwa`. Default: open to all.
     #[arg(long, value_parser = parse_list)]
     acl: Option<AclList>,
-    /// Node layout, which all participants must share.
+    /// Node layout. `curator-and-kazoo` excludes the locks of both libraries.
     #[arg(long, value_enum, default_value = "curator")]
     layout: LayoutArg,
     #[command(flatten)]
     common: Common,
 }
 
+#[derive(Args)]
+pub struct LockArgs {
+    /// Keep the lock taken for this long from the command's start, even after `zk` has exited. When cron runs a short
+    /// command on several hosts, only one then runs it. Makes `0s` the default of `--timeout`.
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
+    at_least: Option<Duration>,
+    #[command(flatten)]
+    hold: HoldArgs,
+}
+
 #[derive(Clone, Copy, ValueEnum)]
 enum LayoutArg {
     Curator,
     Kazoo,
+    CuratorAndKazoo,
 }
 
-pub fn lock(args: &HoldArgs) -> Result<ExitCode> {
+pub fn lock(LockArgs { at_least, hold: args }: &LockArgs) -> Result<ExitCode> {
     args.in_session(async |zk, signals| {
-        let lock = DistributedLock::builder(zk, &args.path).layout(args.layout()).id(args.id()).build();
+        let lock = DistributedLock::builder(zk, &args.path).layout(args.layout()).id(args.id());
+        let lock = lock.at_least(at_least.unwrap_or_default()).build();
         let acquire = async {
-            Ok(match args.timeout {
-                None => Some(lock.acquire().await?),
-                Some(Duration::ZERO) => lock.try_acquire().await?,
-                Some(timeout) => lock.acquire_timeout(timeout).await?,
-            })
+            let guard = match args.timeout.or(at_least.map(|_| Duration::ZERO)) {
+                None => lock.acquire().await,
+                Some(timeout) => lock.acquire_within(timeout).await,
+            };
+            match (guard, at_least) {
+                (Err(RecipeError::Timeout(_)), Some(_)) if zk.state().connected_session().is_some() => {
+                    let message =
+                        format!("the lock at {} is held, or was acquired within --at-least", args.path);
+                    Err(Error::new(Exit::Timeout, message))
+                }
+                (Err(RecipeError::Timeout(_)), _) => Ok(None),
+                (guard, _) => Ok(Some(guard?)),
+            }
         };
         args.run(zk, signals, "lock", acquire).await
     })
@@ -109,6 +129,7 @@ impl HoldArgs {
         match self.layout {
             LayoutArg::Curator => Layout::Curator,
             LayoutArg::Kazoo => Layout::Kazoo,
+            LayoutArg::CuratorAndKazoo => Layout::CuratorAndKazoo,
         }
     }
 
@@ -148,6 +169,7 @@ impl HoldArgs {
                 },
             )
         })?;
+        let _node = guard.retain_node();
         if !guard.is_held() {
             return Err(Error::new(Exit::Lost, format!("lost the {what} before the command started")));
         }

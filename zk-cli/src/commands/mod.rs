@@ -51,7 +51,7 @@ enum Command {
     /// Serve the web console on this machine.
     Ui(ui::UiArgs),
     /// Run a command while holding a lock.
-    Lock(hold::HoldArgs),
+    Lock(hold::LockArgs),
     /// Run a command while leading an election.
     Elect(hold::HoldArgs),
     /// Show who holds a lock and who waits, or the state of another recipe.

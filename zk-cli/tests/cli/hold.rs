@@ -119,3 +119,72 @@ fn the_acl_option_protects_the_nodes() {
         assert_eq!(holder.finish(), Some(0));
     }
 }
+
+#[test]
+fn at_least_lets_only_the_first_of_several_short_commands_run() {
+    let zk = Fixture::new();
+    let run = |options: &[&str]| {
+        zk.pipe(&[&["lock", "/l", "--at-least"], options, &["--", "echo", "ran"]].concat(), "")
+    };
+    assert_eq!(run(&["1h"]), (0, "ran\n".into(), String::new()));
+    let (code, output, error) = run(&["1h"]);
+    assert!(code == 75 && output.is_empty() && error.contains("--at-least"), "{code} {error}");
+    assert_eq!(run(&["1s", "--timeout", "1h"]).1, "ran\n");
+}
+
+#[test]
+fn inspect_shows_kazoo_waiting_for_a_holder_in_the_shared_layout() {
+    let zk = Fixture::new();
+    let holder =
+        zk.start(&["lock", "/l", "--layout", "curator-and-kazoo", "--", "sh", "-c", "echo held; read line"]);
+    holder.expect("held");
+    zk.run(&["create", "--sequential", "/l/6f1c0c1e5a4b4c0f8a3d2e1f0a9b8c7d__lock__"]);
+    let view = zk.run(&["inspect", "/l"]);
+    assert!(view.contains("1 holder, 1 waiter") && !view.contains("exclude"), "{view}");
+}
+
+/// The server keeps hearing from `zk`, so the session outlives the lease.
+#[test]
+fn the_node_stays_while_the_command_is_stopping_after_its_lease() {
+    use nix::sys::signal::kill;
+    use zk_recipes::testing::{Direction, FaultProxy};
+    let check = |recipe| {
+        let (zk, runtime) = (Fixture::new(), tokio::runtime::Runtime::new().unwrap());
+        let proxy = runtime.block_on(FaultProxy::start(zk.server.local_addr())).unwrap();
+        let observer = runtime
+            .block_on(async { zk_client::Client::connect(&zk.server.connect_string()).await.unwrap() });
+        let script = "trap 'echo stopping' TERM; echo $$ $ZK_LOCK_NODE; while :; do sleep 0.05; done";
+        let options = [
+            recipe,
+            "/l",
+            "--session-timeout",
+            "12s",
+            "--connect",
+            &proxy.connect_string(),
+            "--",
+            "sh",
+            "-c",
+            script,
+        ];
+        let (reader, writer) = std::io::pipe().unwrap();
+        let child = crate::support::zk_command().args(options).stdout(writer).spawn().unwrap();
+        let mut holder = crate::support::Running::new(child, reader);
+        let line = holder.expect("/l/");
+        let (command, node) = line.split_once(' ').unwrap();
+        proxy.hold(Direction::ToClient);
+        holder.expect("stopping");
+        proxy.heal();
+        wait_until("the node is deleted", || {
+            runtime.block_on(async { observer.exists(node).await.unwrap().is_none() })
+        });
+        assert!(
+            kill(nix::unistd::Pid::from_raw(command.parse().unwrap()), None).is_err(),
+            "the command still runs"
+        );
+        assert_eq!(holder.finish(), Some(76));
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| check("lock"));
+        check("elect");
+    });
+}

@@ -38,6 +38,8 @@ const FLAPPING_AFTER: u32 = 8;
 /// a session do not overlap, because the later would take it from the earlier.
 const OVERLAPPING_ATTEMPTS: u32 = 3;
 
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
 const FIRST_ANSWERS_LIFETIME: Duration = Duration::from_secs(1);
 
 /// Round-robin state. It lives as long as the client, so each pass continues where the previous one stopped.
@@ -53,6 +55,8 @@ pub(crate) struct Dialer {
     last_handshake: Option<Duration>,
     /// Whether `hosts` comes from the ensemble's configuration, and may lack the connect string's servers.
     is_tracked: bool,
+    /// When it last warned that no server has ever accepted it.
+    warned_at: Option<Instant>,
 }
 
 impl Dialer {
@@ -68,6 +72,7 @@ impl Dialer {
             attached_at: None,
             last_handshake: None,
             is_tracked: false,
+            warned_at: None,
         }
     }
 
@@ -95,6 +100,7 @@ impl Dialer {
             }
             if self.tried >= self.hosts.len() {
                 self.tried = 0;
+                self.warn_if_never_connected(shared);
                 let delay = self.delays.next()?;
                 let delay = delay.min(longest_delay(shared).unwrap_or(delay));
                 if shared.config.reconnect.max_elapsed.is_some_and(|max| started.elapsed() + delay > max) {
@@ -179,6 +185,15 @@ impl Dialer {
                     }
                 }
             }
+        }
+    }
+
+    /// Nothing else reports the wrong address of a lazy client.
+    fn warn_if_never_connected(&mut self, shared: &Shared) {
+        if self.last_handshake.is_none() && self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            self.warned_at = Some(Instant::now());
+            let error = shared.with(|session| session.dial_error.message.clone());
+            tracing::warn!(error, "cannot connect to any server; retrying");
         }
     }
 

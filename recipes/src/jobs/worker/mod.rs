@@ -4,6 +4,7 @@ pub mod attempt;
 pub mod blocking;
 mod condition;
 pub mod executor;
+pub mod handler;
 mod plain_tasks;
 mod reports;
 
@@ -111,7 +112,8 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
     ///
     /// Each attempt runs in its own task. The handler's future is dropped when the job is cancelled or times out
     /// (after the [grace period](Worker::grace)), and when the session can no longer be proven alive. A panic fails only that attempt.
-    /// A handler that blocks its thread needs [`blocking`](crate::jobs::blocking).
+    /// A handler that blocks its thread needs [`blocking`](crate::jobs::blocking), and one with its own error type needs
+    /// [`handler`](crate::jobs::handler).
     /// Dropping the returned future aborts the running attempts, which are then requeued without charge.
     pub async fn run<F, Fut>(self, handler: F) -> Result<(), JobError>
     where

@@ -67,7 +67,10 @@ async fn cancelled_acquire_leaves_no_node_and_does_not_block_other_waiters() {
         let cancelled = timeout(Duration::from_micros(micros), lock.acquire()).await;
         assert!(cancelled.is_err(), "acquired while held");
     }
-    assert!(lock.acquire_timeout(Duration::from_millis(5)).await.unwrap().is_none());
+    assert!(matches!(
+        lock.acquire_within(Duration::from_millis(5)).await,
+        Err(zk_recipes::RecipeError::Timeout(_))
+    ));
     assert!(lock.try_acquire().await.unwrap().is_none());
     let waiter = tokio::spawn({
         let lock = lock.clone();

@@ -40,7 +40,7 @@ async fn readers_share_the_lock_and_a_waiting_writer_blocks_later_readers() {
     writer.release().await.unwrap();
     soon(reader).await.unwrap().release().await.unwrap();
     until_empty(&zk, &path).await;
-    assert!(lock.write_timeout(Duration::from_secs(60)).await.unwrap().is_some());
+    drop(lock.write_within(Duration::from_secs(60)).await.unwrap());
 }
 
 #[tokio::test]

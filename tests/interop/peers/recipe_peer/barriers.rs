@@ -46,6 +46,7 @@ impl Handle for DoubleBarrierHandle {
     fn call<'a>(&'a mut self, method: &'a str, args: &'a Args) -> CallFuture<'a> {
         Box::pin(async move {
             match method {
+                #[expect(deprecated)]
                 "enter" => {
                     self.guard = self.barrier.enter_timeout(args.duration(0)?).await?;
                     Ok(self.guard.is_some().into())

@@ -20,6 +20,7 @@ const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(60);
 pub fn create(context: &Context, kind: &str, args: &Args) -> Result<Option<Box<dyn Handle>>, BoxError> {
     let zk = &context.client;
     let (layout, semaphore) = match context.library {
+        Library::Curator if context.is_shared => (Layout::CuratorAndKazoo, SemaphoreLayout::Curator),
         Library::Curator => (Layout::Curator, SemaphoreLayout::Curator),
         Library::Kazoo => (Layout::Kazoo, SemaphoreLayout::Kazoo),
     };
@@ -75,10 +76,15 @@ enum Guard {
 impl Recipe {
     async fn acquire(&self, limit: Duration) -> Result<Option<Guard>, BoxError> {
         Ok(match self {
+            #[expect(deprecated)]
             Recipe::Lock(lock) => lock.acquire_timeout(limit).await?.map(Guard::Lock),
+            #[expect(deprecated)]
             Recipe::Semaphore(semaphore) => semaphore.acquire_timeout(limit).await?.map(Guard::Lease),
+            #[expect(deprecated)]
             Recipe::SemaphoreMutex(mutex) => mutex.acquire_timeout(limit).await?.map(Guard::Lease),
+            #[expect(deprecated)]
             Recipe::Read(lock) => lock.read_timeout(limit).await?.map(Guard::Read),
+            #[expect(deprecated)]
             Recipe::Write(lock) => lock.write_timeout(limit).await?.map(Guard::Write),
             Recipe::Multi(locks) => timeout(limit, locks.acquire()).await.ok().transpose()?.map(Guard::Multi),
             Recipe::Latch(builder) => {

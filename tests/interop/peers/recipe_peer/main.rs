@@ -50,6 +50,8 @@ enum Library {
 struct Context {
     client: Client,
     library: Library,
+    /// Whether its locks also exclude those of kazoo.
+    is_shared: bool,
 }
 
 /// The arguments of a command.
@@ -157,13 +159,15 @@ async fn main() -> Result<(), BoxError> {
     let library = match args.text(0)? {
         "curator" => Library::Curator,
         "kazoo" => Library::Kazoo,
+        "curator-and-kazoo" => Library::Curator,
         other => return Err(format!("unknown layout {other}").into()),
     };
     let client = Client::connect(args.text(1)?).session_timeout(args.duration(2)?).await?;
     let session = client.connected().await?;
     print_line(&json!({"ready": session.0}));
 
-    let context = Context { client: client.clone(), library };
+    let context =
+        Context { client: client.clone(), library, is_shared: args.text(0)? == "curator-and-kazoo" };
     let mut handles = HashMap::new();
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {

@@ -14,7 +14,8 @@ impl Recipe {
         const NODE: &[&str] =
             &["node.create", "node.created", "node.write", "cache.watching", "cache.read", "cache.listed"];
         match self {
-            Recipe::Lock | Recipe::Fresh => WAIT_QUEUE,
+            Recipe::Lock | Recipe::Fresh | Recipe::Singleton => WAIT_QUEUE,
+            Recipe::Shards => &["line: joined", "line: woken", "partitioner.proposed"],
             Recipe::LockOptions => &["line: joined", "line: woken", "lock: delay", "lock: take over"],
             Recipe::Latch => &["line: join", "line: joined", "line: watched", "line: woken", "latch.won"],
             Recipe::Election => {

@@ -3,7 +3,7 @@
 //!
 //! Actors, the tasks of simulated client processes, acquire the lock and make fenced writes: writes that commit only
 //! while the lock's node exists. Each picks a random `OnSuspend` policy, which decides when a disconnected holder gives
-//! up. The seed selects the node layout and, for `lock-options`, a lock delay, a maximum hold time or reentrant use.
+//! up. The seed selects the node layout and, for `lock-options`, a lock delay, a maximum hold time, a period or reentrant use.
 //!
 //! `HolderModel` checks that holders with a valid lease exclude each other, fencing tokens increase (so waiters are
 //! served in order), fenced writes commit in token order, and no node is left behind. This file adds that a release
@@ -24,6 +24,7 @@ enum Feature {
     /// The successor of a holder that did not release waits for an extra delay.
     LockDelay,
     MaxHold,
+    AtLeast,
     Reentrant,
 }
 
@@ -41,6 +42,7 @@ impl LockWorkload {
         match self.feature {
             Feature::LockDelay => builder.lock_delay(Duration::from_millis(600)).build(),
             Feature::MaxHold => builder.max_hold(Duration::from_millis(1200)).build(),
+            Feature::AtLeast => builder.at_least(Duration::from_millis(600)).build(),
             Feature::None | Feature::Reentrant => builder.build(),
         }
     }
@@ -62,11 +64,13 @@ impl Workload for LockWorkload {
 
     fn new(plan: &Plan) -> Self {
         let layout = match plan.seed % 8 {
+            3 => Layout::CuratorAndKazoo,
             0..5 => Layout::Curator,
             5 | 6 => Layout::Kazoo,
             _ => Layout::Custom { base: "-mine-".into(), foreign: vec!["__lock__".into()] },
         };
         let feature = match (plan.recipe, plan.seed % 3) {
+            (Recipe::LockOptions, _) if plan.seed % 5 == 4 => Feature::AtLeast,
             (Recipe::LockOptions, 0) => Feature::LockDelay,
             (Recipe::LockOptions, 1) => Feature::MaxHold,
             (Recipe::LockOptions, _) => Feature::Reentrant,
@@ -105,6 +109,7 @@ impl Workload for LockWorkload {
         let call = async {
             match wait {
                 Wait::Never => lock.try_acquire().await,
+                #[expect(deprecated)]
                 Wait::AtMost(timeout) => lock.acquire_timeout(timeout).await,
                 Wait::Forever => lock.acquire().await.map(Some),
             }

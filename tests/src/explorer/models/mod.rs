@@ -43,6 +43,7 @@ mod shared_value;
 mod single_node_lock;
 mod stalled;
 mod support;
+mod tasks;
 mod transactions;
 mod tree_cache;
 mod ttl_node;
@@ -242,6 +243,10 @@ recipes! {
     Lease "lease" lease::LeaseModel,
     /// `Partitioner`.
     Partition "partition" partition::PartitionModel,
+    /// `Singleton`.
+    Singleton "singleton" tasks::TasksModel,
+    /// `Shards`.
+    Shards "shards" tasks::TasksModel,
     /// `GroupMember` and `GroupMonitor`.
     Group "group" group::GroupModel,
     /// `ConfigWatch` and `Publication`.

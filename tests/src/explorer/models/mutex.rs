@@ -41,6 +41,7 @@ impl Workload for MutexWorkload {
         let call = async {
             match wait {
                 Wait::Never => mutex.try_acquire().await,
+                #[expect(deprecated)]
                 Wait::AtMost(timeout) => mutex.acquire_timeout(timeout).await,
                 Wait::Forever if use_semaphore => semaphore.acquire().await.map(Some),
                 Wait::Forever => mutex.acquire().await.map(Some),

@@ -57,6 +57,7 @@ impl Workload for RwLockWorkload {
             let call = async {
                 match wait {
                     Wait::Never => lock.try_read().await,
+                    #[expect(deprecated)]
                     Wait::AtMost(timeout) => lock.read_timeout(timeout).await,
                     Wait::Forever => lock.read().await.map(Some),
                 }
@@ -68,6 +69,7 @@ impl Workload for RwLockWorkload {
             let call = async {
                 match wait {
                     Wait::Never => lock.try_write().await,
+                    #[expect(deprecated)]
                     Wait::AtMost(timeout) => lock.write_timeout(timeout).await,
                     Wait::Forever => lock.write().await.map(Some),
                 }

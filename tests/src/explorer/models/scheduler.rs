@@ -106,8 +106,8 @@ impl SchedulerModel {
         let on_suspend = actor.pick(&[OnSuspend::Lease, OnSuspend::Never]);
         let lock = DistributedLock::builder(actor.client(), LEADER).on_suspend(on_suspend).build();
         actor.set_status("acquiring the leader lock");
-        let Some(Ok(Some(guard))) =
-            actor.cancellation().apply(lock.acquire_timeout(actor.random_duration(4000))).await
+        let Some(Ok(guard)) =
+            actor.cancellation().apply(lock.acquire_within(actor.random_duration(4000))).await
         else {
             return;
         };

@@ -55,6 +55,7 @@ impl Workload for SemaphoreWorkload {
         let call = async {
             match wait {
                 Wait::Never => semaphore.try_acquire_many(permits).await,
+                #[expect(deprecated)]
                 Wait::AtMost(timeout) => semaphore.acquire_timeout(timeout).await,
                 Wait::Forever => semaphore.acquire_many(permits).await.map(Some),
             }

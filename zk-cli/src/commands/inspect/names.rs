@@ -1,7 +1,7 @@
 //! Recognises recipes by the names of their nodes.
 
 use zk_recipes::Layout;
-use zk_recipes::contender_names::{Kind as Role, recognise};
+use zk_recipes::contender_names::{Kind as Role, is_companion, recognise};
 
 /// A node in the wait queue of a lock or election.
 #[derive(Clone, Copy)]
@@ -55,6 +55,11 @@ pub fn contender(name: &str) -> Option<Contender<'_>> {
 pub fn wait_queue(names: &[String]) -> Vec<(Contender<'_>, bool)> {
     let mut queue: Vec<_> = names.iter().filter_map(|name| contender(name)).collect();
     let base = queue.first().map_or(0, |first| first.sequence);
+    // A contender with a companion excludes both libraries. If all of Curator's have one, there is only one queue.
+    let companions = names.iter().filter(|name| is_companion(name)).count();
+    if companions > 0 && companions >= queue.iter().filter(|node| node.layout != "kazoo").count() {
+        queue.iter_mut().for_each(|node| node.layout = "Curator and kazoo");
+    }
     // A writer that also takes the read lock reuses its sequence number.
     queue.sort_by_key(|node| (node.layout, node.sequence.wrapping_sub(base), node.role != Role::Read));
     let mut result = Vec::with_capacity(queue.len());

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use serde_json::{Value, json};
 use zk_proto::{SessionId, Zxid};
 
 use super::four_letter::{decimal, or_minus_one};
 use super::mntr::{Entry, EntryValue};
+use super::ordered_json::{Value, json};
 use super::{
     ConfReport, Dump, ProposalSizes, ServerMode, ServerStats, SessionDump, TreeDigest, WatchSummary,
     json_layout,
@@ -101,12 +101,12 @@ impl AdminCommand {
 
 /// Serializes a reply: the command's members, then `command` and `error`. An `error` set by the command keeps
 /// its position, as in Apache's replies.
-pub(crate) fn envelope(command: &str, mut reply: Value, error: Option<&str>) -> String {
-    reply["command"] = command.into();
-    if reply.get("error").is_none() {
-        reply["error"] = error.into();
-    }
-    json_layout::to_string(&reply)
+pub(crate) fn envelope(command: &str, reply: Value, error: Option<&str>) -> String {
+    let end = match reply.get("error") {
+        Some(_) => json!({ "command": command }),
+        None => json!({ "command": command, "error": error }),
+    };
+    json_layout::to_string(&concat(reply, end))
 }
 
 /// Appends the members of the object `second` to the object `first`.
@@ -119,7 +119,7 @@ pub(crate) fn concat(mut first: Value, second: Value) -> Value {
 
 /// Converts a number formatted for `mntr`, so that both outputs round alike.
 fn number(text: &str) -> Value {
-    text.parse().map_or(Value::Null, Value::Number)
+    text.parse::<serde_json::Number>().ok().into()
 }
 
 /// An error that the command itself reports.
@@ -153,7 +153,7 @@ pub(crate) fn configuration(conf: &ConfReport) -> Value {
 
 /// `connections`, and with `brief` the end of `stats`.
 pub(crate) fn connections(plain: &[ConnectionStats], secure: &[ConnectionStats], brief: bool) -> Value {
-    let list = |of: &[ConnectionStats]| Value::from_iter(of.iter().map(|stats| connection(stats, brief)));
+    let list = |of: &[ConnectionStats]| Value::array(of.iter().map(|stats| connection(stats, brief)));
     json!({ "connections": list(plain), "secure_connections": list(secure) })
 }
 
@@ -192,7 +192,7 @@ pub(crate) fn dirs(data_dir_size: u64, log_dir_size: u64) -> Value {
 
 /// `dump`. A learner does not track expiry, so it lists only global sessions that own ephemeral nodes.
 pub(crate) fn dump(dump: &Dump) -> Value {
-    let ids = |ids: &[SessionId]| Value::from_iter(ids.iter().map(|id| id.0));
+    let ids = |ids: &[SessionId]| Value::array(ids.iter().map(|id| id.0));
     let expiring = match &dump.sessions {
         SessionDump::Expiring(buckets) => &buckets[..],
         SessionDump::Known(_) => &[],
@@ -205,8 +205,8 @@ pub(crate) fn dump(dump: &Dump) -> Value {
     let buckets = buckets.iter().map(|(ms, members)| (ms.to_string(), ids(members)));
     let paths = dump.ephemerals.iter().map(|(id, paths)| (id.0.to_string(), paths.clone()));
     json!({
-        "expiry_time_to_session_ids": Value::from_iter(buckets),
-        "session_id_to_ephemeral_paths": Value::from_iter(paths),
+        "expiry_time_to_session_ids": Value::object(buckets),
+        "session_id_to_ephemeral_paths": Value::object(paths),
     })
 }
 
@@ -219,7 +219,7 @@ pub(crate) fn hash(digests: impl IntoIterator<Item = TreeDigest>) -> Value {
     let digests = digests
         .into_iter()
         .map(|TreeDigest { zxid, digest }| json!({ "zxid": zxid.0, "digest": digest, "digest_version": 2 }));
-    json!({ "digests": Value::from_iter(digests) })
+    json!({ "digests": Value::array(digests) })
 }
 
 pub(crate) fn initial_configuration(file: &str) -> Value {
@@ -240,9 +240,9 @@ pub(crate) fn last_snapshot(last: Option<(i64, u64)>) -> Value {
 pub(crate) fn monitor(entries: Vec<Entry>) -> Value {
     let member = |entry: Entry| match entry.value {
         EntryValue::Number(text) => (entry.name, number(&text)),
-        EntryValue::Text(text) => (entry.name, Value::String(text)),
+        EntryValue::Text(text) => (entry.name, text.into()),
     };
-    entries.into_iter().map(member).collect()
+    Value::object(entries.into_iter().map(member))
 }
 
 /// Input of `server_stats` and `stats` in addition to [`ServerStats`].
@@ -266,13 +266,13 @@ pub(crate) fn server_stats(stats: &ServerStats, details: ServerDetails) -> Value
     let some = |size: u64| Some(size).filter(|_| response_size.count > 0);
     let responses = sizes(last_response_size, some(response_size.min()), some(response_size.max));
     let mut reply = json!({
-        "version": &stats.version,
+        "version": stats.version.to_string(),
         "read_only": stats.mode == ServerMode::ReadOnly,
         "server_stats": json!({
             "packets_sent": packets_sent,
             "packets_received": packets_received,
             "fsync_threshold_exceed_count": details.slow_syncs,
-            "client_response_stats": responses,
+            "client_response_stats": responses.clone(),
             "provider_null": false,
             "server_state": stats.mode.to_string(),
             "outstanding_requests": stats.outstanding_requests,
@@ -291,10 +291,9 @@ pub(crate) fn server_stats(stats: &ServerStats, details: ServerDetails) -> Value
         "client_response": responses,
     });
     if let Some(ProposalSizes { last, min, max }) = stats.proposal_sizes {
-        reply["proposal_stats"] = sizes(last, min, max);
+        reply = concat(reply, json!({ "proposal_stats": sizes(last, min, max) }));
     }
-    reply["node_count"] = json!(stats.node_count);
-    reply
+    concat(reply, json!({ "node_count": stats.node_count }))
 }
 
 fn sizes(last: Option<u64>, min: Option<u64>, max: Option<u64>) -> Value {
@@ -311,7 +310,7 @@ pub(crate) fn system_properties(properties: &[(String, String)], environment: &s
         environment.entries().into_iter().filter(|(name, _)| is_property(name)).collect();
     all.extend(properties.iter().map(|(name, value)| (name.as_str(), value.as_str())));
     all.sort_unstable();
-    Value::from_iter(all)
+    Value::object(all)
 }
 
 pub(crate) fn watch_summary(watches: WatchSummary) -> Value {
@@ -325,14 +324,14 @@ pub(crate) fn watch_summary(watches: WatchSummary) -> Value {
 /// `watches`: the watched paths of each session.
 pub(crate) fn watches(by_session: impl IntoIterator<Item = (SessionId, Vec<String>)>) -> Value {
     let sessions = by_session.into_iter().map(|(id, paths)| (id.0.to_string(), paths));
-    json!({ "session_id_to_watched_paths": Value::from_iter(sessions) })
+    json!({ "session_id_to_watched_paths": Value::object(sessions) })
 }
 
 /// `watches_by_path`: the sessions that watch each path.
 pub(crate) fn watches_by_path(by_path: impl IntoIterator<Item = (String, Vec<SessionId>)>) -> Value {
-    let ids = |ids: Vec<SessionId>| Value::from_iter(ids.iter().map(|id| id.0));
+    let ids = |ids: Vec<SessionId>| Value::array(ids.iter().map(|id| id.0));
     let paths = by_path.into_iter().map(|(path, sessions)| (path, ids(sessions)));
-    json!({ "path_to_session_ids": Value::from_iter(paths) })
+    json!({ "path_to_session_ids": Value::object(paths) })
 }
 
 /// A synchronised observer, for [`observers`].
@@ -364,7 +363,7 @@ pub(crate) fn observers(observers: &[ObserverReport]) -> Value {
             "last_zxid": observer.last_zxid.0,
         })
     });
-    json!({ "synced_observers": observers.len(), "observers": Value::from_iter(object) })
+    json!({ "synced_observers": observers.len(), "observers": Value::array(object) })
 }
 
 /// `leader`, on a member that has a leader.
@@ -383,7 +382,7 @@ pub(crate) fn voting_view(membership: Option<&Membership>) -> Value {
     let voters = servers.filter(|(_, server)| server.peer_type == PeerType::Participant);
     let voters = voters.map(|(id, server)| {
         let addresses = |port: fn(&PeerAddress) -> u16| {
-            Value::from_iter(server.addresses.iter().map(|address| host_port(&address.host, port(address))))
+            Value::array(server.addresses.iter().map(|address| host_port(&address.host, port(address))))
         };
         let object = json!({
             "server_addresses": addresses(|address| address.quorum_port),
@@ -393,7 +392,7 @@ pub(crate) fn voting_view(membership: Option<&Membership>) -> Value {
         });
         (id.to_string(), object)
     });
-    json!({ "current_config": Value::from_iter(voters) })
+    json!({ "current_config": Value::object(voters) })
 }
 
 /// A member of an ensemble as [`zabstate`] shows it.
@@ -431,14 +430,14 @@ pub(crate) fn zabstate(report: Option<ZabReport<'_>>) -> Value {
 
 /// The JSON form of Apache's `MultipleAddresses`. Reachability is not probed.
 fn multiple_addresses(addresses: &[PeerAddress], port: fn(&PeerAddress) -> u16) -> Value {
-    let all = || Value::from_iter(addresses.iter().map(|of| host_port(&of.host, port(of))));
+    let all = || Value::array(addresses.iter().map(|of| host_port(&of.host, port(of))));
     let one = || addresses.first().map(|of| host_port(&of.host, port(of)));
     json!({
         "empty": addresses.is_empty(),
         "all_addresses": all(),
-        "wildcard_addresses": Value::from_iter(addresses.iter().map(|of| host_port("0.0.0.0", port(of)))),
-        "all_ports": Value::from_iter(addresses.iter().map(port)),
-        "all_host_strings": Value::from_iter(addresses.iter().map(|of| of.host.as_str())),
+        "wildcard_addresses": Value::array(addresses.iter().map(|of| host_port("0.0.0.0", port(of)))),
+        "all_ports": Value::array(addresses.iter().map(port)),
+        "all_host_strings": Value::array(addresses.iter().map(|of| of.host.as_str())),
         "reachable_address": one(),
         "all_reachable_addresses": all(),
         "all_reachable_addresses_or_all": all(),

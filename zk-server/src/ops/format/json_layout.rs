@@ -3,8 +3,10 @@
 use std::io::{self, Write};
 
 use serde::Serialize;
+use serde_json::Serializer;
 use serde_json::ser::{Formatter, PrettyFormatter};
-use serde_json::{Serializer, Value};
+
+use super::ordered_json::Value;
 
 /// Serializes `value` with ` : ` after keys and without line breaks between array elements.
 pub(super) fn to_string(value: &Value) -> String {

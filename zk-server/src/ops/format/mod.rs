@@ -26,6 +26,8 @@ pub mod four_letter;
 mod json_layout;
 pub mod mntr;
 #[cfg(feature = "http")]
+pub(crate) mod ordered_json;
+#[cfg(feature = "http")]
 pub(crate) mod prometheus;
 
 /// The version that the server reports. Clients and probes detect features from the leading three numbers, so

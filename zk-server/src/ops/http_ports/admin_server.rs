@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 
 use hyper::{Method, StatusCode};
-use serde_json::{Value, json};
 
 use super::monitoring::{self, Monitoring};
 use super::rate_limit::RateLimit;
@@ -18,6 +17,7 @@ use crate::model::metrics::Counter;
 use crate::ops::format::admin_json::{
     self, AdminCommand, NOT_SERVING, ObserverReport, ServerDetails, ZabReport, envelope, failed,
 };
+use crate::ops::format::ordered_json::{Value, json};
 use crate::ops::format::{Environment, ServerMode, mntr};
 use crate::ops::http_ports::listener::{Handler, Request, Response, Upload};
 use crate::ops::reports;
@@ -164,7 +164,7 @@ fn report(started: Option<&State>, command: AdminCommand, request: &Request, tru
             admin_json::dirs(data, log)
         }
         AdminCommand::Dump => admin_json::dump(&reports::dump(serving?)),
-        AdminCommand::Environment => Value::from_iter(reports::environment()),
+        AdminCommand::Environment => Value::object(reports::environment()),
         AdminCommand::GetTraceMask => admin_json::trace_mask(started?.trace_mask.load(Relaxed)),
         AdminCommand::Hash => admin_json::hash(reports::digests(serving?)),
         AdminCommand::InitialConfiguration => {

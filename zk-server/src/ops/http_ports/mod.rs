@@ -22,13 +22,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::StatusCode;
-use serde_json::json;
 
 use self::admin_server::AdminServer;
 use self::monitoring::Monitoring;
 use crate::config::ServerConfig;
 use crate::net::bind;
 use crate::ops::format::admin_json::envelope;
+use crate::ops::format::ordered_json::json;
 use crate::ops::http_ports::listener::{Endpoint, Handler, HttpThread, Response};
 use crate::platform::supervisor::Supervisor;
 use crate::runtime::state::State;

@@ -12,7 +12,6 @@ use std::sync::mpsc::channel;
 use std::time::Instant;
 
 use hyper::StatusCode;
-use serde_json::json;
 use zk_proto::Zxid;
 
 use super::{JSON, Rejection};
@@ -28,6 +27,7 @@ use crate::engine::txn::DIGEST_VERSION;
 use crate::model::metrics::{Counter, Summary};
 use crate::net::Serving;
 use crate::ops::format::admin_json::envelope;
+use crate::ops::format::ordered_json::json;
 use crate::ops::http_ports::listener::{Request, Response, Upload};
 use crate::ops::reports;
 use crate::runtime::housekeeping::Housekeeping;

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use hyper::StatusCode;
 use hyper::body::Bytes;
-use serde_json::json;
 use zk_proto::Zxid;
 
 use super::{JSON, Rejection};
 use crate::disk::storage::{DataDirs, DiskFile, SnapshotName, verify_snapshot};
 use crate::ops::format::admin_json::envelope;
+use crate::ops::format::ordered_json::json;
 use crate::ops::http_ports::listener::{Body, Request, Response};
 use crate::runtime::state::State;
 

@@ -69,12 +69,12 @@ fn configuration_and_status_responses_match_apache() {
     check("readonly", AdminCommand::IsReadOnly, is_read_only(ServerMode::ReadOnly));
     check("standalone", AdminCommand::LastSnapshot, last_snapshot(Some((0, 1_795_166_411))));
     check("observer", AdminCommand::LastSnapshot, last_snapshot(Some((0x1_0000_0000, 0))));
-    assert_eq!(last_snapshot(None)["zxid"], "ffffffffffffffff");
+    assert_eq!(last_snapshot(None).get("zxid"), Some(&"ffffffffffffffff".into()));
 
     let environment = super::super::Environment::of_process();
-    let names = |object: &Value| object.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
     let tick = ("zookeeper.tickTime".to_owned(), "2000".to_owned());
-    let properties = names(&system_properties(&[tick], &environment));
+    let Value::Object(properties) = system_properties(&[tick], &environment) else { panic!("not an object") };
+    let properties: Vec<_> = properties.into_iter().map(|(name, _)| name).collect();
     assert!(properties.is_sorted() && properties.last().is_some_and(|name| name == "zookeeper.tickTime"));
 }
 
@@ -102,11 +102,12 @@ fn connection_and_session_responses_match_apache() {
         connection(58050, SESSIONS[1], "EXIS", 1_795_166_554_268, 10_000, 740_784),
     ];
     check("standalone", AdminCommand::Connections, connections(&all, &[], false));
-    let brief = &connections(&[], &all, true)["secure_connections"];
+    let brief = connections(&[], &all, true);
+    let Some(Value::Array(brief)) = brief.get("secure_connections") else { panic!("not an array") };
     let stats = capture("standalone-stats");
     assert!(
         stats.contains(&json_layout::to_string(&brief[1]).replace("\n", "\n  ")),
-        "{}\n{stats}",
+        "{:?}\n{stats}",
         brief[1]
     );
 
@@ -136,7 +137,10 @@ fn watch_and_hash_responses_match_apache() {
     check("standalone", AdminCommand::WatchesByPath, watches_by_path(by_path));
     check("standalone", AdminCommand::Hash, hash([]));
     let digests = hash([TreeDigest { zxid: Zxid(7), digest: -1 }]);
-    assert_eq!(digests["digests"], json!([{ "zxid": 7, "digest": -1, "digest_version": 2 }]));
+    assert_eq!(
+        digests.get("digests"),
+        Some(&Value::array([json!({ "zxid": 7, "digest": -1, "digest_version": 2 })]))
+    );
 }
 
 #[test]
@@ -168,9 +172,12 @@ fn server_stats_match_apache() {
             serde_json::from_str(&capture(&format!("{role}-server_stats"))).unwrap(),
         );
         assert_eq!(ours, apache, "{role}");
-        let names =
-            |value: &serde_json::Value| value.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
-        assert_eq!(names(&ours), names(&apache), "{role}");
+        let names = |text: &str| -> Vec<String> {
+            text.lines()
+                .filter_map(|line| Some(line.strip_prefix("  \"")?.split_once('"')?.0.to_owned()))
+                .collect()
+        };
+        assert_eq!(names(&reply), names(&capture(&format!("{role}-server_stats"))), "{role}");
     };
     compare("standalone", &stats, details);
 

@@ -1,0 +1,80 @@
+//! Postpones the deletion of a lost holder's node until its work has ended.
+
+use std::sync::{Arc, Weak};
+
+use tokio::sync::watch;
+
+use crate::internal::owned_node::{Deletion, OwnedNode};
+
+/// One of [`OwnedNode`]'s ways to delete it.
+pub(crate) type Delete = fn(&OwnedNode) -> Deletion;
+
+/// The work that runs under one node.
+#[derive(Debug)]
+pub(crate) struct Retention {
+    node: Arc<OwnedNode>,
+    state: watch::Sender<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    workers: usize,
+    postponed: Option<Delete>,
+}
+
+impl Retention {
+    pub fn new(node: Arc<OwnedNode>) -> Arc<Self> {
+        Arc::new(Retention { node, state: watch::Sender::default() })
+    }
+
+    pub fn retain(self: &Arc<Self>) -> RetainedNode {
+        self.state.send_modify(|state| state.workers += 1);
+        RetainedNode(vec![Arc::downgrade(self)])
+    }
+
+    /// Deletes the node as soon as nothing retains it.
+    pub fn delete(&self, delete: Delete) {
+        self.update(|state| state.postponed = state.postponed.or(Some(delete)));
+    }
+
+    /// Hands a postponed deletion over to the caller.
+    pub fn take_deletion(&self) -> Option<Delete> {
+        let mut taken = None;
+        self.state.send_modify(|state| taken = state.postponed.take());
+        taken
+    }
+
+    /// Resolves when nothing retains the node. It does not keep the session open.
+    pub fn work_ended(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut state = self.state.subscribe();
+        async move { drop(state.wait_for(|state| state.workers == 0).await) }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        self.state.send_modify(|state| {
+            change(state);
+            if let Some(delete) = state.postponed.take_if(|_| state.workers == 0) {
+                drop(delete(&self.node));
+            }
+        });
+    }
+}
+
+/// Keeps successors waiting while a holder stops its work. See [`Held::retain_node`](crate::Held::retain_node).
+#[derive(Debug, Default)]
+#[must_use = "the node is retained only until this is dropped"]
+pub struct RetainedNode(Vec<Weak<Retention>>);
+
+impl RetainedNode {
+    pub(crate) fn all(parts: impl IntoIterator<Item = RetainedNode>) -> Self {
+        RetainedNode(parts.into_iter().flat_map(|mut part| std::mem::take(&mut part.0)).collect())
+    }
+}
+
+impl Drop for RetainedNode {
+    fn drop(&mut self) {
+        for retention in self.0.iter().filter_map(Weak::upgrade) {
+            retention.update(|state| state.workers -= 1);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! One task for each shard, on exactly one replica.
+
+mod member;
+mod plan;
+mod running;
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::future::pending;
+
+use futures::FutureExt;
+use zk_client::Client;
+
+use super::context::TaskCtx;
+use super::supervision::{Options, task_setters};
+use crate::error::Result;
+use crate::internal::departure::briefly;
+use crate::partitioner::{check_names, encode_items};
+use member::Member;
+use running::Running;
+
+/// Divides shards among the replicas, and runs a task for each shard on exactly one of them.
+///
+/// ```no_run
+/// # async fn example(zk: &zk_client::Client, shutdown: impl Future<Output = ()>) -> zk_recipes::Result<()> {
+/// use zk_recipes::{Held, Shards, TaskCtx};
+///
+/// async fn consume(shard: String, ctx: TaskCtx) -> anyhow::Result<()> {
+///     println!("consuming {shard} with fencing token {}", ctx.token());
+///     ctx.stop_requested().await;
+///     Ok(())
+/// }
+///
+/// let shards = (0..12).map(|number| format!("orders-{number}"));
+/// Shards::new(zk, "/shards/orders", shards, "node-1").run_until(shutdown, consume).await
+/// # }
+/// ```
+///
+/// A replica that shuts down passes its shards on at once, and one that dies does so when its session expires. A new replica takes
+/// such shards, but takes none away from others until it has run for [`min_uptime`](Self::min_uptime). The shares then differ by
+/// at most one. No other shard moves.
+///
+/// A task is meant to run until it is stopped. If it returns or panics earlier, that is logged, and it starts again after a
+/// [backoff](Self::backoff). After a second failure, another replica gets the shard. A task is stopped before any other replica can
+/// start it, as in [`while_held`](crate::Held::while_held).
+///
+/// The shards are those of the replica that has started last, so a deployment can change them. A set that is stored with
+/// [`Partitioner::set_items`](crate::Partitioner::set_items) overrides that, and has the same limit. The shards have the locks of a
+/// [`Partitioner`](crate::Partitioner), but the two assign differently, so a path serves only one of them.
+#[derive(Debug, Clone)]
+#[must_use = "call run or run_until"]
+pub struct Shards {
+    client: Client,
+    path: String,
+    shards: BTreeSet<String>,
+    id: String,
+    options: Options,
+}
+
+impl Shards {
+    /// Creates a handle to the shards at `path`, for the replica `id`. All names must be valid names of nodes; see
+    /// [`escape_name`](crate::escape_name). Sends no request.
+    pub fn new<I>(client: &Client, path: &str, shards: I, id: &str) -> Self
+    where
+        I: IntoIterator<Item: Into<String>>,
+    {
+        let (path, shards) = (path.to_owned(), shards.into_iter().map(Into::into).collect());
+        Shards { client: client.clone(), path, shards, id: id.to_owned(), options: Options::default() }
+    }
+
+    task_setters!();
+
+    /// Spawns a clone of `task` for each shard of this replica. Survives outages and session expiry. Returns only if the client has
+    /// ended, a permission is missing or an argument is invalid.
+    ///
+    /// Cancel safe: dropping the future aborts the tasks and gives up the shards.
+    pub async fn run<F, Fut, E>(self, task: F) -> Result<()>
+    where
+        F: FnOnce(String, TaskCtx) -> Fut + Clone + Send + 'static,
+        Fut: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display,
+    {
+        self.run_until(pending(), task).await
+    }
+
+    /// Like [`run`](Self::run), but once `shutdown` resolves, it [stops the tasks](TaskCtx::stop_requested), passes each shard on
+    /// as its task ends, and returns. It waits for a server for at most two seconds.
+    pub async fn run_until<F, Fut, E>(self, shutdown: impl Future<Output = ()>, task: F) -> Result<()>
+    where
+        F: FnOnce(String, TaskCtx) -> Fut + Clone + Send + 'static,
+        Fut: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display,
+    {
+        check_names(self.shards.iter().chain([&self.id]))?;
+        encode_items(&self.shards)?;
+        let start = Box::new(move || {
+            let task = task.clone();
+            Box::new(|shard, ctx| {
+                async { task(shard, ctx).await.map_err(|error| format!("{error:#}")) }.boxed()
+            }) as _
+        });
+        let mut member = Member::new(&self, Running::new(&self.path, &self.options, start));
+        let result = tokio::select! {
+            biased;
+            () = shutdown => Ok(()),
+            error = member.participate().boxed() => Err(error),
+        };
+        member.leave().boxed().await;
+        briefly(self.client.cleaned_up(&self.path)).await;
+        result
+    }
+}

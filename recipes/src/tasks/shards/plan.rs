@@ -1,0 +1,222 @@
+//! The stored assignment of shards, and how a replica changes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+pub(super) type Names = BTreeSet<String>;
+
+/// How far a replica is trusted, best first. Each replica decides its own, so no clocks are compared.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Standing {
+    /// It has run for `min_uptime`.
+    Ready,
+    New,
+    /// It has passed on a failing shard within that time.
+    Failing,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Share {
+    standing: Standing,
+    shards: Names,
+}
+
+/// The data of `<path>/shards`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Plan {
+    /// By the names of their nodes in the party.
+    replicas: BTreeMap<String, Share>,
+}
+
+/// What one replica contributes to the next plan.
+pub(super) struct Intent<'a> {
+    pub me: &'a str,
+    /// `None` if it is leaving.
+    pub standing: Option<Standing>,
+    /// Replaces the set of shards.
+    pub shards: Option<&'a Names>,
+    /// Those of its shards that another replica should try.
+    pub failed: &'a Names,
+}
+
+impl Plan {
+    /// The shards of a replica, if it has joined.
+    pub fn share(&self, replica: &str) -> Option<&Names> {
+        self.replicas.get(replica).map(|share| &share.shards)
+    }
+
+    pub fn shards(&self) -> impl Iterator<Item = &String> {
+        self.replicas.values().flat_map(|share| &share.shards)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.replicas.is_empty()
+    }
+
+    /// The plan for the replicas in `party`. Once it is stored, no replica changes it without a new reason.
+    pub fn next(&self, party: &Names, intent: &Intent<'_>) -> Plan {
+        let mut free = intent.shards.cloned().unwrap_or_else(|| self.shards().cloned().collect());
+        let (total, mut next, mut orphans) = (free.len(), Plan::default(), Vec::new());
+        for (replica, share) in &self.replicas {
+            if replica == intent.me && intent.standing.is_none() {
+                continue;
+            }
+            let shards: Names = share.shards.iter().filter_map(|shard| free.take(shard)).collect();
+            match party.contains(replica) {
+                true => drop(next.replicas.insert(replica.clone(), Share { shards, ..*share })),
+                false => orphans.extend(shards),
+            }
+        }
+        if let Some(standing) = intent.standing {
+            let own = next.replicas.remove(intent.me).map(|share| share.shards).unwrap_or_default();
+            let (failed, shards) =
+                own.into_iter().partition(|shard| !next.is_empty() && intent.failed.contains(shard));
+            next.give(failed, Standing::New);
+            next.replicas.insert(intent.me.to_owned(), Share { standing, shards });
+        }
+        // A new replica may be the one that has just died.
+        next.give(orphans.into_iter().collect(), Standing::Ready);
+        next.give(free, Standing::New);
+        next.balance();
+        debug_assert!(next.is_empty() || next.shards().count() == total, "each shard has one replica");
+        next
+    }
+
+    /// Gives each shard to the replica with the fewest, among those that have the `wanted` standing, or else the best.
+    fn give(&mut self, shards: Names, wanted: Standing) {
+        for shard in shards {
+            let rank = |share: &&mut Share| (share.standing.max(wanted), share.shards.len());
+            if let Some(share) = self.replicas.values_mut().min_by_key(rank) {
+                share.shards.insert(shard);
+            }
+        }
+    }
+
+    /// Lets the ready replicas take their shares. If there are none, as when all start together, the new ones do.
+    fn balance(&mut self) {
+        let mut shares: Vec<_> = self.replicas.values_mut().collect();
+        let Some(best) = shares.iter().map(|share| share.standing.min(Standing::New)).min() else { return };
+        loop {
+            let load = |at: &usize| shares[*at].shards.len();
+            let taker = (0..shares.len()).filter(|at| shares[*at].standing == best).min_by_key(load);
+            match (taker, (0..shares.len()).max_by_key(load)) {
+                (Some(taker), Some(giver)) if load(&giver) > load(&taker) + 1 => {
+                    let shard = shares[giver].shards.pop_last();
+                    shares[taker].shards.extend(shard);
+                }
+                _ => return,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Standing::{Failing, New, Ready};
+    use super::*;
+
+    /// A party whose replicas apply their intents in turn.
+    #[derive(Default)]
+    struct World {
+        plan: Plan,
+        party: Names,
+        shards: Names,
+    }
+
+    impl World {
+        fn ready(replicas: usize, shards: usize) -> Self {
+            let mut world =
+                World { shards: (0..shards).map(|n| format!("s{n}")).collect(), ..World::default() };
+            for standing in [New, Ready] {
+                (0..replicas).for_each(|n| _ = world.apply(&format!("old{n}"), Some(standing), &[]));
+            }
+            world
+        }
+
+        /// Returns the number of shards that have moved.
+        fn apply(&mut self, me: &str, standing: Option<Standing>, failed: &[&str]) -> usize {
+            self.party.insert(me.to_owned());
+            let failed = failed.iter().map(|shard| shard.to_string()).collect();
+            let next = self
+                .plan
+                .next(&self.party, &Intent { me, standing, shards: Some(&self.shards), failed: &failed });
+            for (me, share) in &next.replicas {
+                let intent =
+                    Intent { me, standing: Some(share.standing), shards: None, failed: &Names::new() };
+                assert_eq!(next.next(&self.party, &intent), next, "{me} disagrees");
+            }
+            assert!(next.is_empty() || Names::from_iter(next.shards().cloned()) == self.shards);
+            let before = std::mem::replace(&mut self.plan, next);
+            let gained = |(me, share): (&String, &Share)| {
+                share
+                    .shards
+                    .iter()
+                    .filter(|shard| before.share(me).is_none_or(|own| !own.contains(*shard)))
+                    .count()
+            };
+            self.plan.replicas.iter().map(gained).sum()
+        }
+
+        fn load(&self, replica: &str) -> usize {
+            self.plan.share(replica).map_or(0, Names::len)
+        }
+    }
+
+    #[test]
+    fn a_rollout_with_a_spare_replica_moves_each_shard_once() {
+        let (mut world, mut moves) = (World::ready(10, 100), 0);
+        for n in 0..10 {
+            moves += world.apply(&format!("new{n}"), Some(New), &[]);
+            moves += world.apply(&format!("old{n}"), None, &[]);
+        }
+        assert_eq!(moves, 100);
+    }
+
+    #[test]
+    fn a_replica_in_a_crash_loop_gets_no_shards() {
+        let mut world = World::ready(3, 12);
+        let mut previous = "old0".to_owned();
+        for life in (0..5).map(|n| format!("life{n}")) {
+            world.apply(&life, Some(New), &[]);
+            world.party.remove(&previous);
+            world.apply("old1", Some(Ready), &[]);
+            assert_eq!([&*life, "old1", "old2"].map(|replica| world.load(replica)), [0, 6, 6]);
+            previous = life;
+        }
+        assert_eq!(world.apply(&previous, Some(Ready), &[]), 4);
+    }
+
+    #[test]
+    fn a_failing_shard_visits_every_replica_and_disturbs_no_other() {
+        let mut world = World::ready(4, 8);
+        let mut visited = Names::new();
+        for _ in 0..4 {
+            let owner =
+                world.party.iter().find(|me| world.plan.share(me).unwrap().contains("s0")).unwrap().clone();
+            assert_eq!(world.apply(&owner, Some(Failing), &["s0"]), 1);
+            visited.insert(owner);
+        }
+        assert_eq!(visited, world.party);
+    }
+
+    #[test]
+    fn any_history_ends_balanced_once_all_are_ready() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        for _ in 0..200 {
+            let mut world = World::default();
+            for _ in 0..30 {
+                if rng.u8(..5) == 0 {
+                    world.shards = (0..20).filter(|_| rng.bool()).map(|n| format!("s{n}")).collect();
+                }
+                world.party.remove(&format!("r{}", rng.u8(..20)));
+                let standing = [None, Some(Ready), Some(New), Some(Failing)][rng.usize(..4)];
+                world.apply(&format!("r{}", rng.u8(..6)), standing, &["s1", "s2"][..rng.usize(..3)]);
+            }
+            world.party.clone().iter().for_each(|me| _ = world.apply(me, Some(Ready), &[]));
+            let loads: BTreeSet<_> = world.party.iter().map(|me| world.load(me)).collect();
+            assert!(loads.last().unwrap() - loads.first().unwrap() <= 1, "{loads:?}");
+        }
+    }
+}

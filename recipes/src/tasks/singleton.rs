@@ -1,0 +1,177 @@
+//! One task on exactly one replica.
+
+use std::fmt::Display;
+use std::future::pending;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::FusedFuture;
+use tokio::time::{Instant, sleep};
+use zk_client::Client;
+
+use super::context::TaskCtx;
+use super::preference::Preference;
+use super::supervision::{Backoff, Ending, Options, is_final, supervise, task_setters};
+use crate::error::{RecipeError, Result};
+use crate::internal::departure::briefly;
+use crate::internal::holding::Holding;
+use crate::internal::retry::writable;
+use crate::internal::telemetry::Waiting;
+use crate::internal::wait_queue::{WaitQueue, always_blocks};
+use crate::layout::{Kind, Layout};
+
+/// How often the wait of a preferred replica doubles while its task keeps failing.
+const DOUBLINGS_MAX: u32 = 5;
+
+/// Runs a task on exactly one replica, and on another when that one stops, dies or fails.
+///
+/// ```no_run
+/// # async fn example(zk: &zk_client::Client, shutdown: impl Future<Output = ()>) -> zk_recipes::Result<()> {
+/// use zk_recipes::{Held, Singleton, TaskCtx};
+///
+/// async fn schedule(ctx: TaskCtx) -> anyhow::Result<()> {
+///     while !ctx.is_stop_requested() {
+///         ctx.fenced().set("/schedule", "mine", None).commit().await?;
+///         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+///     }
+///     Ok(())
+/// }
+///
+/// Singleton::new(zk, "/singletons/scheduler", "node-1").run_until(shutdown, schedule).await
+/// # }
+/// ```
+///
+/// The task is meant to run until it is stopped. If it returns or panics earlier, that is logged, the next replica starts it, and this
+/// one is a candidate again after a [backoff](Self::backoff). It is stopped before any other replica can start it, as
+/// in [`while_held`](crate::Held::while_held).
+///
+/// It has the nodes of a [`LeaderElection`](crate::LeaderElection), which can [observe](crate::LeaderElection::observe) it.
+#[derive(Debug, Clone)]
+#[must_use = "call run or run_until"]
+pub struct Singleton {
+    client: Client,
+    queue: WaitQueue,
+    id: String,
+    priority: u32,
+    options: Options,
+}
+
+impl Singleton {
+    /// Creates a handle to the singleton at `path`. Others see `id` as the leader's name. Sends no request.
+    pub fn new(client: &Client, path: &str, id: &str) -> Self {
+        let queue = WaitQueue::new(path, Layout::default(), Kind::Lock);
+        Singleton {
+            client: client.clone(),
+            queue,
+            id: id.to_owned(),
+            priority: 0,
+            options: Options::default(),
+        }
+    }
+
+    /// Prefers this replica to those with a lower priority, for example by zone or version. Default: 0.
+    ///
+    /// It takes over in an orderly stop, once it has waited for [`min_uptime`](Self::min_uptime). That wait doubles, up to five
+    /// times, while its task keeps failing. Equal replicas never displace each other.
+    pub fn priority(mut self, priority: u32) -> Self {
+        self.priority = priority;
+        self
+    }
+
+    /// Sets the node layout. Default: [`Layout::Curator`].
+    pub fn layout(mut self, layout: Layout) -> Self {
+        self.queue.layout = layout;
+        self
+    }
+
+    task_setters!();
+
+    /// Runs `task` whenever it is this replica's turn. Survives outages and session expiry. Returns only if the client has ended, a
+    /// permission is missing or an argument is invalid.
+    ///
+    /// Cancel safe: dropping the future drops the task and leaves the election.
+    pub async fn run<E: Display>(self, task: impl AsyncFnMut(TaskCtx) -> Result<(), E>) -> Result<()> {
+        self.run_until(pending(), task).await
+    }
+
+    /// Like [`run`](Self::run), but once `shutdown` resolves, it [stops the task](TaskCtx::stop_requested), hands over and returns.
+    /// It waits for a server for at most a second.
+    pub async fn run_until<E: Display>(
+        self,
+        shutdown: impl Future<Output = ()>,
+        mut task: impl AsyncFnMut(TaskCtx) -> Result<(), E>,
+    ) -> Result<()> {
+        let mut shutdown = pin!(shutdown.fuse());
+        let mut backoff = Backoff::new(&self.options.backoff);
+        let (mut delay, mut failures) = (Duration::ZERO, 0);
+        while !shutdown.is_terminated() {
+            let uptime = self.options.min_uptime.saturating_mul(1 << failures);
+            let holding = tokio::select! {
+                biased;
+                () = &mut shutdown => break,
+                won = self.win(delay, uptime).boxed() => won?,
+            };
+            let (client, preference) = (holding.client().clone(), self.preference());
+            let stop = async {
+                tokio::select! {
+                    biased;
+                    () = &mut shutdown => {}
+                    () = preference.outranked(&client).boxed() => {}
+                }
+            };
+            let began = Instant::now();
+            (delay, failures) = match supervise(holding, self.options.grace, stop, &mut task).await {
+                Ending::Stopped => (Duration::ZERO, failures),
+                Ending::Failed(ran) => (backoff.after(ran), DOUBLINGS_MAX.min(failures + 1)),
+            };
+            if began.elapsed() > uptime {
+                failures = 0;
+            }
+        }
+        briefly(self.client.cleaned_up(&self.queue.dir)).await;
+        Ok(())
+    }
+
+    fn preference(&self) -> Preference<'_> {
+        Preference { queue: &self.queue, priority: self.priority }
+    }
+
+    /// Joins the election after `delay`, and again until it is this replica's turn.
+    async fn win(&self, delay: Duration, uptime: Duration) -> Result<Holding> {
+        let _waiting = Waiting::begin(&self.client, "election", self.options.name, &self.queue.dir);
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
+        let mut backoff = Backoff::new(&self.options.backoff);
+        loop {
+            writable(&self.client).await?;
+            match self.contend(uptime).await {
+                Ok(Some(holding)) => return Ok(holding),
+                Ok(None) | Err(RecipeError::NodeDeleted) => {}
+                Err(error) if error.is_session_expired() => {}
+                Err(error) if is_final(&error) => return Err(error),
+                Err(error) => {
+                    tracing::warn!(path = self.queue.dir, %error, "failed to join the election; retrying");
+                    sleep(backoff.after(Duration::ZERO)).await;
+                }
+            }
+        }
+    }
+
+    /// Returns `None` if this replica has yielded its turn to a preferred one.
+    async fn contend(&self, uptime: Duration) -> Result<Option<Holding>> {
+        let (contender, listing) =
+            self.queue.join(&self.client, &self.client.guid(), &self.id.clone().into()).await?;
+        let preference = self.preference();
+        tokio::select! {
+            biased;
+            turn = self.queue.wait_turn(&contender, listing, always_blocks) => turn?,
+            never = preference.request(&contender, uptime) => match never {},
+        }
+        if preference.is_outranked(&contender.client).await {
+            return Ok(None);
+        }
+        Holding::begin(contender, "election", self.options.hold().in_queue(&self.queue)).await.map(Some)
+    }
+}

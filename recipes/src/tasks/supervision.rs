@@ -1,0 +1,176 @@
+//! Starts a task under a hold, stops it, and decides when it may start again.
+
+use std::any::Any;
+use std::fmt::Display;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use tokio::time::{Instant, timeout};
+use zk_client::{Error, RetryPolicy, ServerCode};
+
+use super::context::TaskCtx;
+use crate::error::RecipeError;
+use crate::held::{Held, LossReason, OnSuspend};
+use crate::internal::holding::{HoldOptions, Holding};
+use crate::internal::retry::is_permanent;
+use crate::internal::telemetry::Name;
+
+/// The options that both runners have.
+#[derive(Debug, Clone)]
+pub(super) struct Options {
+    pub grace: Duration,
+    pub backoff: RetryPolicy,
+    pub min_uptime: Duration,
+    pub on_suspend: OnSuspend,
+    pub name: Name,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Options {
+            grace: Duration::from_secs(10),
+            backoff: RetryPolicy::default(),
+            min_uptime: Duration::from_secs(30),
+            on_suspend: OnSuspend::default(),
+            name: None,
+        }
+    }
+}
+
+impl Options {
+    pub fn hold(&self) -> HoldOptions {
+        HoldOptions::new(self.on_suspend, self.name)
+    }
+}
+
+/// The setters of a runner's field `options`.
+macro_rules! task_setters {
+    () => {
+        /// Sets how long a task may take to return once a [stop is requested](crate::TaskCtx::stop_requested), before its
+        /// future is dropped. Default: 10 s.
+        pub fn grace(mut self, grace: std::time::Duration) -> Self {
+            self.options.grace = grace;
+            self
+        }
+
+        /// Sets the delays before this replica runs a failed task again. The policy's limits are ignored, because it never
+        /// gives up. Default: 100 ms, doubling up to 5 s.
+        pub fn backoff(mut self, policy: zk_client::RetryPolicy) -> Self {
+            self.options.backoff = zk_client::RetryPolicy { max_elapsed: None, max_attempts: None, ..policy };
+            self
+        }
+
+        /// Sets how long this replica must have run without a failure before it takes work away from another. A replica in a
+        /// crash loop then disturbs nobody. Default: 30 s.
+        pub fn min_uptime(mut self, time: std::time::Duration) -> Self {
+            self.options.min_uptime = time;
+            self
+        }
+
+        crate::held::hold_setters!(options);
+    };
+}
+pub(super) use task_setters;
+
+/// How a run has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ending {
+    /// It was told to stop, or its hold was lost.
+    Stopped,
+    /// It ended by itself, after this long.
+    Failed(Duration),
+}
+
+/// Ends the run when dropped. The node is deleted once the work that retains it has ended.
+struct Run(TaskCtx);
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        self.0.stop.raise();
+        self.0.holding.lose(LossReason::Released);
+    }
+}
+
+/// Runs `task` until it ends, the hold is lost or `stop` resolves. Returns once the node's deletion has begun.
+pub(super) async fn supervise<E: Display>(
+    holding: Holding,
+    grace: Duration,
+    stop: impl Future<Output = ()>,
+    task: impl AsyncFnOnce(TaskCtx) -> Result<(), E>,
+) -> Ending {
+    let run = Run(TaskCtx { holding: Arc::new(holding), stop: Arc::default() });
+    let (ctx, started) = (run.0.clone(), Instant::now());
+    let node = ctx.path();
+    let ending = {
+        // Dropped after the task, whose destructors are work too.
+        let _node = ctx.retain_node();
+        let work = async { task(ctx.clone()).await.map_err(|error| format!("{error:#}")) };
+        let work = AssertUnwindSafe(work)
+            .catch_unwind()
+            .map(|ended| ended.unwrap_or_else(|panic| Err(describe(&*panic))));
+        let mut work = pin!(ctx.while_held(work));
+        let (outcome, is_stopped) = tokio::select! {
+            biased;
+            () = stop => match ctx.stop.raise() {
+                true => (timeout(grace, &mut work).await.ok(), true),
+                false => (Some(Ok(Ok(()))), true),
+            },
+            outcome = &mut work => (Some(outcome), false),
+        };
+        match &outcome {
+            None => tracing::warn!(node, ?grace, "dropping a task that did not stop within its grace period"),
+            Some(Err(error)) => tracing::warn!(node, %error, "stopping a task"),
+            Some(Ok(Err(error))) => tracing::error!(node, error, "task failed"),
+            Some(Ok(Ok(()))) if !is_stopped => {
+                tracing::warn!(node, "task returned without a request to stop")
+            }
+            Some(Ok(Ok(()))) => {}
+        }
+        match outcome {
+            Some(Ok(_)) if !is_stopped => Ending::Failed(started.elapsed()),
+            _ => Ending::Stopped,
+        }
+    };
+    drop(run);
+    ctx.holding.work_ended().await;
+    ending
+}
+
+fn describe(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+    format!("panicked: {}", text.unwrap_or("no message"))
+}
+
+/// The delays after the failures of one task on this replica.
+pub(super) struct Backoff {
+    policy: RetryPolicy,
+    waits: Box<dyn Iterator<Item = Duration> + Send>,
+}
+
+impl Backoff {
+    pub fn new(policy: &RetryPolicy) -> Self {
+        Backoff { policy: policy.clone(), waits: Box::new(policy.waits()) }
+    }
+
+    /// The next delay. They start again after a run that outlasted the longest.
+    pub fn after(&mut self, ran: Duration) -> Duration {
+        if ran > self.policy.max {
+            *self = Backoff::new(&self.policy);
+        }
+        self.waits.next().unwrap_or(self.policy.max)
+    }
+}
+
+/// Whether a runner gives up, because only a change to the program or to the permissions would help.
+pub(super) fn is_final(error: &RecipeError) -> bool {
+    match error {
+        RecipeError::Client(Error::SessionExpired(_)) => false,
+        RecipeError::Client(error) => {
+            is_permanent(error) || error.is_session_fatal() || error.code() == Some(ServerCode::NO_AUTH)
+        }
+        error => matches!(error, RecipeError::Unsupported(_)),
+    }
+}
