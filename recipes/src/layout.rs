@@ -89,7 +89,8 @@ pub(crate) fn companion_prefix(guid: &str) -> String {
 
 /// Whether this is the second node of a contender.
 pub fn is_companion(name: &str) -> bool {
-    COMPANION.sequence(name).is_some()
+    let guid = name.strip_prefix(COMPANION.start).and_then(|rest| rest.split_once(COMPANION.base));
+    guid.is_some_and(|(guid, _)| guid.len() == 32) && COMPANION.sequence(name).is_some()
 }
 
 /// The layout, kind and sequence number of a contender of any library that has a [`Layout`].

@@ -1,5 +1,6 @@
 //! The interface common to all guards: fencing token, lease and loss notification.
 
+mod retained_node;
 mod while_held;
 
 use std::future::Future;
@@ -8,8 +9,9 @@ use tokio::time::Instant;
 use zk_client::Multi;
 
 pub use crate::error::LossReason;
-pub use crate::internal::retention::RetainedNode;
 use crate::token::{FencingToken, LockMode, Sequencer};
+pub(crate) use retained_node::Retained;
+pub use retained_node::RetainedNode;
 pub use while_held::WhileHeld;
 
 /// When a disconnected holder considers its lock or leadership lost.

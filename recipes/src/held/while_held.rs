@@ -6,8 +6,8 @@ use std::task::{Context, Poll, ready};
 use tracing::instrument::Instrumented;
 use tracing::{Instrument, Span};
 
+use super::RetainedNode;
 use crate::error::{LossReason, RecipeError, Result};
-use crate::internal::retention::RetainedNode;
 
 /// The future returned by [`Held::while_held`](crate::Held::while_held).
 #[must_use = "the work does not run until this is awaited"]

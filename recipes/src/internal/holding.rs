@@ -14,13 +14,13 @@ use tracing::Span;
 use zk_client::{Client, Error, LeaseHold, Multi, SessionId, SessionState, SessionStates};
 
 use crate::error::{RecipeError, Result};
-use crate::held::{LossReason, OnSuspend};
+use crate::held::{LossReason, OnSuspend, RetainedNode};
 use crate::internal::contender::Contender;
 use crate::internal::deadline::deadline_after;
 use crate::internal::departure::{before_cut_off, briefly, unless_cut_off};
 use crate::internal::own_node_watch::{OwnNodeWatch, REVOKE};
 use crate::internal::owned_node::{Deletion, OwnedNode};
-use crate::internal::retention::{RetainedNode, Retention};
+use crate::internal::retention::Retention;
 use crate::internal::telemetry::{HoldReporter, Name};
 use crate::internal::trigger;
 use crate::internal::wait_queue::WaitQueue;

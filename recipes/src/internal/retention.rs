@@ -1,9 +1,10 @@
 //! Postpones the deletion of a lost holder's node until its work has ended.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use crate::held::{Retained, RetainedNode};
 use crate::internal::owned_node::{Deletion, OwnedNode};
 
 /// One of [`OwnedNode`]'s ways to delete it.
@@ -29,7 +30,7 @@ impl Retention {
 
     pub fn retain(self: &Arc<Self>) -> RetainedNode {
         self.state.send_modify(|state| state.workers += 1);
-        RetainedNode(vec![Arc::downgrade(self)])
+        RetainedNode::new(Arc::<Self>::downgrade(self))
     }
 
     /// Deletes the node as soon as nothing retains it.
@@ -60,21 +61,8 @@ impl Retention {
     }
 }
 
-/// Keeps successors waiting while a holder stops its work. See [`Held::retain_node`](crate::Held::retain_node).
-#[derive(Debug, Default)]
-#[must_use = "the node is retained only until this is dropped"]
-pub struct RetainedNode(Vec<Weak<Retention>>);
-
-impl RetainedNode {
-    pub(crate) fn all(parts: impl IntoIterator<Item = RetainedNode>) -> Self {
-        RetainedNode(parts.into_iter().flat_map(|mut part| std::mem::take(&mut part.0)).collect())
-    }
-}
-
-impl Drop for RetainedNode {
-    fn drop(&mut self) {
-        for retention in self.0.iter().filter_map(Weak::upgrade) {
-            retention.update(|state| state.workers -= 1);
-        }
+impl Retained for Retention {
+    fn let_go(&self) {
+        self.update(|state| state.workers -= 1);
     }
 }

@@ -77,7 +77,7 @@ impl LockBuilder {
     /// timer fires on several hosts, [`try_acquire`](DistributedLock::try_acquire) then succeeds on only one. Choose more than
     /// their clocks differ, and less than the timer's interval.
     ///
-    /// All contenders must set the same period, and other libraries ignore it. It is measured by the servers' clocks, in the
+    /// Contenders without this option ignore it, as do other libraries. The last holder's period is measured by the servers' clocks, in the
     /// persistent node `<path>-ext/acquired`. An acquisition that is cancelled or fails at the last moment can use up a period.
     pub fn at_least(mut self, period: Duration) -> Self {
         self.options.at_least = period;

@@ -1,6 +1,6 @@
 //! The least time between two acquisitions. See [`LockBuilder::at_least`](super::LockBuilder::at_least).
 //!
-//! Each holder writes its node's name to `<path>-ext/acquired` before it starts. The next one compares the time of that
+//! Each holder writes its period in milliseconds and its node's name to `<path>-ext/acquired` before it starts. The next one compares the time of that
 //! write with that of a write of its own, so only the servers' clocks count.
 
 use std::time::Duration;
@@ -43,17 +43,18 @@ impl Period<'_> {
 
     /// Returns what is left of the previous period.
     async fn try_begin(&self) -> zk_client::Result<Duration> {
-        let (client, own, name) = (&self.contender.client, &self.contender.path, &self.contender.name);
+        let (client, own) = (&self.contender.client, &self.contender.path);
+        let entry = format!("{} {}", self.length.as_millis(), self.contender.name);
         let record = format!("{}-ext/acquired", self.dir);
         let fenced = || client.multi().check(own, None);
-        let Some((holder, since)) = client.get(&record).optional().await? else {
+        let Some((previous, since)) = client.get(&record).optional().await? else {
             match client.create(&format!("{}-ext", self.dir), "").parents(Parents::Container).await {
                 Err(error) if !error.is_node_exists() => return Err(error),
-                _ => fenced().create(&record, name.clone(), Mode::Persistent).commit().await?,
+                _ => fenced().create(&record, entry.clone(), Mode::Persistent).commit().await?,
             };
             return Ok(Duration::ZERO);
         };
-        if holder == name.as_bytes() {
+        if previous == entry.as_bytes() {
             // An earlier attempt was applied, and its reply was lost.
             return Ok(Duration::ZERO);
         }
@@ -62,9 +63,11 @@ impl Period<'_> {
             _ => return Err(Error::Protocol("multi reply lacks the expected results".into())),
         };
         let passed = Duration::from_millis(now_ms.saturating_sub(since.mtime).try_into().unwrap_or(0));
-        if passed >= self.length {
-            fenced().set(&record, name.clone(), Some(since.version)).commit().await?;
+        let length_ms = str::from_utf8(&previous).ok().and_then(|text| text.split_once(' ')?.0.parse().ok());
+        let length = length_ms.map_or(self.length, Duration::from_millis);
+        if passed >= length {
+            fenced().set(&record, entry.clone(), Some(since.version)).commit().await?;
         }
-        Ok(self.length.saturating_sub(passed))
+        Ok(length.saturating_sub(passed))
     }
 }

@@ -12,7 +12,7 @@ use zk_client::Client;
 
 use super::context::TaskCtx;
 use super::preference::Preference;
-use super::supervision::{Backoff, Ending, Options, is_final, supervise, task_setters};
+use super::supervision::{Backoff, Ending, Options, Probation, is_final, supervise, task_setters};
 use crate::error::{RecipeError, Result};
 use crate::internal::departure::briefly;
 use crate::internal::holding::Holding;
@@ -20,9 +20,6 @@ use crate::internal::retry::writable;
 use crate::internal::telemetry::Waiting;
 use crate::internal::wait_queue::{WaitQueue, always_blocks};
 use crate::layout::{Kind, Layout};
-
-/// How often the wait of a preferred replica doubles while its task keeps failing.
-const DOUBLINGS_MAX: u32 = 5;
 
 /// Runs a task on exactly one replica, and on another when that one stops, dies or fails.
 ///
@@ -104,9 +101,9 @@ impl Singleton {
     ) -> Result<()> {
         let mut shutdown = pin!(shutdown.fuse());
         let mut backoff = Backoff::new(&self.options.backoff);
-        let (mut delay, mut failures) = (Duration::ZERO, 0);
+        let (mut delay, mut probation) = (Duration::ZERO, Probation::default());
         while !shutdown.is_terminated() {
-            let uptime = self.options.min_uptime.saturating_mul(1 << failures);
+            let uptime = probation.length(self.options.min_uptime);
             let holding = tokio::select! {
                 biased;
                 () = &mut shutdown => break,
@@ -121,13 +118,12 @@ impl Singleton {
                 }
             };
             let began = Instant::now();
-            (delay, failures) = match supervise(holding, self.options.grace, stop, &mut task).await {
-                Ending::Stopped => (Duration::ZERO, failures),
-                Ending::Failed(ran) => (backoff.after(ran), DOUBLINGS_MAX.min(failures + 1)),
+            let ending = supervise(holding, self.options.grace, stop, &mut task).await;
+            probation.record(self.options.min_uptime, began.elapsed(), ending != Ending::Stopped);
+            delay = match ending {
+                Ending::Stopped => Duration::ZERO,
+                Ending::Failed(ran) => backoff.after(ran),
             };
-            if began.elapsed() > uptime {
-                failures = 0;
-            }
         }
         briefly(self.client.cleaned_up(&self.queue.dir)).await;
         Ok(())

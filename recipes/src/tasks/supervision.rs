@@ -18,6 +18,9 @@ use crate::internal::holding::{HoldOptions, Holding};
 use crate::internal::retry::is_permanent;
 use crate::internal::telemetry::Name;
 
+/// How often a [`Probation`] doubles.
+const DOUBLINGS_MAX: u32 = 5;
+
 /// The options that both runners have.
 #[derive(Debug, Clone)]
 pub(super) struct Options {
@@ -161,6 +164,26 @@ impl Backoff {
             *self = Backoff::new(&self.policy);
         }
         self.waits.next().unwrap_or(self.policy.max)
+    }
+}
+
+/// How long a replica whose task has failed waits before it takes work away from another.
+#[derive(Debug, Default)]
+pub(super) struct Probation {
+    doublings: u32,
+}
+
+impl Probation {
+    pub fn length(&self, min_uptime: Duration) -> Duration {
+        min_uptime.saturating_mul(1 << self.doublings)
+    }
+
+    /// Records for how long the replica has worked since it was last trusted, and whether it then failed.
+    pub fn record(&mut self, min_uptime: Duration, worked: Duration, has_failed: bool) {
+        self.doublings = match worked > self.length(min_uptime) {
+            true => 0,
+            false => DOUBLINGS_MAX.min(self.doublings + u32::from(has_failed)),
+        };
     }
 }
 

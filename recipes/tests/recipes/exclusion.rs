@@ -161,13 +161,13 @@ async fn a_contender_and_its_companion_are_created_once_although_a_reply_is_lost
 async fn a_lock_stays_taken_for_its_period_after_its_holder_has_gone() {
     let (zk, other, path) = (connect().await, connect().await, fresh_path("period"));
     let lock = |zk: &Client, period| DistributedLock::builder(zk, &path).at_least(period).build();
-    let (hour, began) = (Duration::from_secs(3600), Instant::now());
-    lock(&zk, hour).try_acquire().await.unwrap().expect("the first").keep();
+    let began = Instant::now();
+    drop(lock(&zk, MOMENT).acquire().await.unwrap());
+    soon(lock(&zk, Duration::from_secs(3600)).acquire()).await.unwrap().keep();
+    assert!(began.elapsed() >= MOMENT - Duration::from_millis(2));
     zk.close().await.unwrap();
-    assert!(lock(&other, hour).try_acquire().await.unwrap().is_none());
-    assert!(is_busy(&lock(&other, hour)).await);
-    drop(soon(lock(&other, 3 * MOMENT).acquire()).await.unwrap());
-    assert!(began.elapsed() >= 3 * MOMENT - Duration::from_millis(2));
+    let short = lock(&other, Duration::from_millis(1));
+    assert!(is_busy(&short).await && short.try_acquire().await.unwrap().is_none());
 }
 
 #[tokio::test]

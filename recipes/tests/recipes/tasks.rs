@@ -11,10 +11,12 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use zk_client::Client;
 use zk_recipes::{Held, LeaderElection, OnSuspend, Partitioner, RecipeError, Shards, Singleton, TaskCtx};
+use zk_server::config::ServerConfig;
 use zk_test_support::{eventually, soon};
 
 use crate::fixtures::{
-    assert_invalid_argument, capture_log, children, connect, end_session, fresh_path, make_read_only,
+    assert_invalid_argument, capture_log, children, connect, connect_to, end_session, expire, fresh_path,
+    make_read_only, server_builder,
 };
 
 const NEVER: Duration = Duration::from_secs(3600);
@@ -280,20 +282,33 @@ async fn shards_that_fail_twice_go_to_another_replica() {
 }
 
 #[tokio::test]
-async fn the_shards_are_those_of_the_newest_replica_unless_a_set_is_stored() {
+async fn the_shards_are_those_of_the_newest_ready_replica_unless_a_set_is_stored() {
     let (old, new, path, board) =
         (connect().await, connect().await, fresh_path("shards-set"), Board::default());
-    let _old =
-        board.shards(Shards::new(&old, &path, numbered(2), "old").min_uptime(Duration::ZERO), "old", false);
+    let _old = board.shards(
+        Shards::new(&old, &path, numbered(2), "old").on_suspend(OnSuspend::Strict).min_uptime(Duration::ZERO),
+        "old",
+        false,
+    );
     board.until(&[("old", 2)]).await;
     let newest =
         board.shards(Shards::new(&new, &path, numbered(6), "new").min_uptime(Duration::ZERO), "new", false);
     board.until(&[("old", 3), ("new", 3)]).await;
-    newest.shut_down().await;
-    board.until(&[("old", 6)]).await;
     let before = board.starts().len();
-    end_session(&old).await;
-    eventually(async || board.starts().len() == before + 6).await;
+    let typo = board.shards(Shards::new(&new, &path, ["typo"], "typo").min_uptime(NEVER), "typo", false);
+    until_children(&new, &format!("{path}/party"), 3).await;
+    sleep(MOMENT).await;
+    typo.shut_down().await;
+    assert_eq!(board.starts().len(), before);
+    old.testing().pause_dialing(true);
+    old.testing().kill_connection();
+    board.until(&[("old", 0)]).await;
+    expire(&old).await;
+    board.until(&[("new", 6)]).await;
+    old.testing().pause_dialing(false);
+    board.until(&[("old", 3), ("new", 3)]).await;
+    newest.shut_down().await;
+    board.until(&[("old", 2)]).await;
     Partitioner::set_items(&new, &path, numbered(3)).await.unwrap();
     board.until(&[("old", 3)]).await;
     new.set(&format!("{path}/items"), "not JSON").await.unwrap();
@@ -316,4 +331,26 @@ async fn runners_stop_their_tasks_and_shut_down_without_a_server() {
     let began = tokio::time::Instant::now();
     futures::join!(singleton.shut_down(), shards.shut_down());
     assert!(began.elapsed() < Duration::from_secs(3) && board.0.lock().running.is_empty());
+}
+
+#[tokio::test]
+async fn shards_stay_served_while_the_servers_refuse_the_plan() {
+    let config =
+        ServerConfig::builder().data_dir("memory").client_port(0).set("enforceQuota", true).build().unwrap();
+    let server = server_builder().server_config(config).start().unwrap();
+    let (zk, board) = (connect_to(&server.connect_string()).await, Board::default());
+    let start =
+        |id| board.shards(Shards::new(&zk, "/s", numbered(6), id).min_uptime(Duration::ZERO), id, false);
+    let (ann, _ben) = (start("ann"), start("ben"));
+    board.until(&[("ann", 3), ("ben", 3)]).await;
+    let quota = "/zookeeper/quota/s/shards";
+    zk.ensure_path(quota).await.unwrap();
+    zk.create(&format!("{quota}/zookeeper_limits"), "count=-1,bytes=-1=;byteHardLimit=1;countHardLimit=-1")
+        .await
+        .unwrap();
+    zk.create(&format!("{quota}/zookeeper_stats"), "count=0,bytes=0").await.unwrap();
+    let (plan, _) = zk.get("/s/shards").await.unwrap();
+    ann.shut_down().await;
+    board.until(&[("ben", 6)]).await;
+    assert_eq!(zk.get("/s/shards").await.unwrap().0, plan, "the quota has refused nothing");
 }

@@ -399,6 +399,13 @@ impl Actor {
         matches!(self.client().state(), zk_client::SessionState::Expired { confirmed: false, .. })
     }
 
+    /// Whether a call of a shutdown may have given up for lack of a server. A connection that the last fault blocked stays
+    /// blocked for a session timeout, and the call waits for up to another.
+    pub fn accepts_timeout(&self, error: &RecipeError) -> bool {
+        matches!(error, RecipeError::Timeout(_))
+            && !self.env.has_been_healthy_for(2000 * self.env.plan.session_timeout_ms)
+    }
+
     /// Whether `error` is the right outcome in a directory that is stuck at its last sequence number. That counts as
     /// progress.
     pub fn accepts_exhaustion(&self, error: &RecipeError) -> bool {

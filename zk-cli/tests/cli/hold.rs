@@ -126,10 +126,10 @@ fn at_least_lets_only_the_first_of_several_short_commands_run() {
     let run = |options: &[&str]| {
         zk.pipe(&[&["lock", "/l", "--at-least"], options, &["--", "echo", "ran"]].concat(), "")
     };
-    assert_eq!(run(&["1h"]), (0, "ran\n".into(), String::new()));
+    assert_eq!(run(&["1s"]).1, "ran\n");
+    assert_eq!(run(&["1h", "--timeout", "1h"]), (0, "ran\n".into(), String::new()));
     let (code, output, error) = run(&["1h"]);
     assert!(code == 75 && output.is_empty() && error.contains("--at-least"), "{code} {error}");
-    assert_eq!(run(&["1s", "--timeout", "1h"]).1, "ran\n");
 }
 
 #[test]

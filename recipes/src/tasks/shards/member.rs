@@ -1,5 +1,6 @@
 //! One replica's part in the party: it follows the stored plan, and replaces it when it knows better.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -14,32 +15,37 @@ use crate::internal::deadline::deadline_after;
 use crate::internal::departure::briefly;
 use crate::internal::retry::writable;
 use crate::partitioner::{Party, View, join_party};
-use crate::tasks::supervision::{Backoff, is_final};
+use crate::tasks::supervision::{Backoff, Probation, is_final};
 
 /// The child that has the [`Plan`].
 const PLAN: &str = "shards";
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct Member<'a> {
     settings: &'a Shards,
     running: Running,
     session: Option<Session>,
-    /// Whether its own shards have been stored. Doing that again after an expiry could undo a deployment.
-    has_joined: bool,
+    /// The zxid of its first node. If an expiry made it the newest replica, that could undo a deployment.
+    started: Option<i64>,
 }
 
 /// What lasts as long as the replica's node in the party.
 struct Session {
     node: Contender,
     party: Party,
-    /// Its standing until `ready_at`.
-    probation: Standing,
     ready_at: Instant,
+    /// When it stops counting as failing, or did.
+    trusted_at: Instant,
+    probation: Probation,
     failed: Names,
+    /// When to propose again, after the servers have refused a plan.
+    retry_at: Option<Instant>,
 }
 
 impl<'a> Member<'a> {
     pub fn new(settings: &'a Shards, running: Running) -> Self {
-        Member { settings, running, session: None, has_joined: false }
+        Member { settings, running, session: None, started: None }
     }
 
     /// Takes part, in one session after another, until an error is final. Cancel safe.
@@ -71,37 +77,51 @@ impl<'a> Member<'a> {
                 let node = join_party(client, path, id, &client.guid()).await?;
                 let (party, ready_at) =
                     (Party::new(&node.client, path, Some(PLAN)), deadline_after(options.min_uptime));
+                let (probation, failed, retry_at) = Default::default();
                 absent.insert(Session {
                     node,
                     party,
-                    probation: Standing::New,
                     ready_at,
-                    failed: Names::new(),
+                    trusted_at: Instant::now(),
+                    probation,
+                    failed,
+                    retry_at,
                 })
             }
         };
+        let started = *self.started.get_or_insert(session.node.czxid.unwrap_or_default());
         loop {
             let (view, plan) = session.read().await?;
-            let me = &session.node.name;
-            self.running.follow(&session.node.client, &plan, me);
-            self.has_joined |= plan.share(me).is_some();
+            // Without a new plan, all replicas still agree on who takes over from those that have left.
+            let interim = session.retry_at.map(|_| plan.next(&view.members, &Intent::default()));
+            self.running.follow(&session.node.client, interim.as_ref().unwrap_or(&plan), &session.node.name);
 
-            let is_ready = Instant::now() >= session.ready_at;
-            let standing = Some(if is_ready { Standing::Ready } else { session.probation });
-            let uses_own = plan.is_empty() || !self.has_joined && view.has_valid_items;
-            let shards = view.items.as_ref().or(uses_own.then_some(shards));
-            session.failed.retain(|shard| plan.share(me).is_some_and(|share| share.contains(shard)));
-            let next = plan.next(&view.members, &Intent { me, standing, shards, failed: &session.failed });
-            if next != plan {
-                session.party.propose_assignment(&view, &next).await?;
+            let now = Instant::now();
+            let intent = Intent {
+                me: &session.node.name,
+                standing: Some(Standing {
+                    started,
+                    is_ready: now >= session.ready_at,
+                    is_failing: now < session.trusted_at,
+                }),
+                stored: view.items.as_ref(),
+                own: (view.has_valid_items || plan.is_empty()).then_some(shards),
+                failed: Some(&session.failed),
+            };
+            let next = plan.next(&view.members, &intent);
+            if next == plan {
+                (session.failed, session.retry_at) = Default::default();
+            } else if session.retry_at.is_none_or(|at| at <= now) {
+                session.propose(&view, &plan, &next).await?;
                 continue;
             }
-            session.failed.clear();
+            let timers = [session.ready_at, session.trusted_at].into_iter().chain(session.retry_at);
+            let due = timers.filter(|at| *at > now).min();
             tokio::select! {
                 biased;
                 changed = session.party.wait_for(|now| *now != view) => drop(changed?),
-                failed = self.running.ended() => session.pass_on(failed?, options.min_uptime),
-                () = sleep_until(session.ready_at), if !is_ready => {}
+                failed = self.running.failed() => session.pass_on(failed?, options.min_uptime),
+                () = sleep_until(due.unwrap_or(now)), if due.is_some() => {}
             }
         }
     }
@@ -127,11 +147,32 @@ impl Session {
         Ok((view, plan))
     }
 
-    fn pass_on(&mut self, failed: Names, min_uptime: Duration) {
-        if !failed.is_empty() {
-            (self.failed, self.probation, self.ready_at) =
-                (failed, Standing::Failing, deadline_after(min_uptime));
+    /// A refusal, as by a server that is short of space, must not keep the tasks from running.
+    async fn propose(&mut self, view: &View, plan: &Plan, next: &Plan) -> Result<()> {
+        let kept = BTreeSet::from_iter(next.shards());
+        if let removed @ 1.. = plan.shards().filter(|shard| !kept.contains(shard)).count() {
+            tracing::info!(
+                replica = self.node.path,
+                removed,
+                "stopping the shards that are no longer listed"
+            );
         }
+        match self.party.propose_assignment(view, next).await {
+            Err(error) if !error.is_session_expired() && !is_final(&error) => {
+                tracing::warn!(replica = self.node.path, %error, "failed to store the assignment of shards; retrying");
+                self.retry_at = Some(deadline_after(RETRY_INTERVAL));
+                Ok(())
+            }
+            proposed => proposed,
+        }
+    }
+
+    fn pass_on(&mut self, failed: Names, min_uptime: Duration) {
+        if let Some(worked) = Instant::now().checked_duration_since(self.trusted_at) {
+            self.probation.record(min_uptime, worked, true);
+        }
+        self.trusted_at = deadline_after(self.probation.length(min_uptime));
+        self.failed.extend(failed);
     }
 
     async fn withdraw(&mut self) -> Result<()> {
@@ -140,7 +181,7 @@ impl Session {
             if plan.share(&self.node.name).is_none() {
                 return Ok(());
             }
-            let intent = Intent { me: &self.node.name, standing: None, shards: None, failed: &self.failed };
+            let intent = Intent { me: &self.node.name, ..Intent::default() };
             self.party.propose_assignment(&view, &plan.next(&view.members, &intent)).await?;
         }
     }

@@ -41,10 +41,10 @@ use running::Running;
 /// at most one. No other shard moves.
 ///
 /// A task is meant to run until it is stopped. If it returns or panics earlier, that is logged, and it starts again after a
-/// [backoff](Self::backoff). After a second failure, another replica gets the shard. A task is stopped before any other replica can
+/// [backoff](Self::backoff). After two failures in a row, a replica whose tasks work gets the shard. A task is stopped before any other replica can
 /// start it, as in [`while_held`](crate::Held::while_held).
 ///
-/// The shards are those of the replica that has started last, so a deployment can change them. A set that is stored with
+/// The shards are those of the newest replica that has run for `min_uptime`, so a deployment can change them. A set that is stored with
 /// [`Partitioner::set_items`](crate::Partitioner::set_items) overrides that, and has the same limit. The shards have the locks of a
 /// [`Partitioner`](crate::Partitioner), but the two assign differently, so a path serves only one of them.
 #[derive(Debug, Clone)]
@@ -99,7 +99,7 @@ impl Shards {
                 async { task(shard, ctx).await.map_err(|error| format!("{error:#}")) }.boxed()
             }) as _
         });
-        let mut member = Member::new(&self, Running::new(&self.path, &self.options, start));
+        let mut member = Member::new(&self, Running::new(&self, start));
         let result = tokio::select! {
             biased;
             () = shutdown => Ok(()),

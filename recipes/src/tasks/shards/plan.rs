@@ -6,15 +6,15 @@ use serde::{Deserialize, Serialize};
 
 pub(super) type Names = BTreeSet<String>;
 
-/// How far a replica is trusted, best first. Each replica decides its own, so no clocks are compared.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Standing {
+/// How far a replica is trusted. Each replica decides its own standing, so no clocks are compared.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Standing {
+    /// The zxid at which it first joined. It stays the same after an expiry.
+    pub started: i64,
     /// It has run for `min_uptime`.
-    Ready,
-    New,
-    /// It has passed on a failing shard within that time.
-    Failing,
+    pub is_ready: bool,
+    /// One of its tasks has recently failed twice.
+    pub is_failing: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,14 +31,17 @@ pub(super) struct Plan {
 }
 
 /// What one replica contributes to the next plan.
+#[derive(Default)]
 pub(super) struct Intent<'a> {
     pub me: &'a str,
     /// `None` if it is leaving.
     pub standing: Option<Standing>,
-    /// Replaces the set of shards.
-    pub shards: Option<&'a Names>,
+    /// The stored set of shards, which overrides all others.
+    pub stored: Option<&'a Names>,
+    /// Its own set, which applies if it is the newest ready replica, or the oldest while none is ready.
+    pub own: Option<&'a Names>,
     /// Those of its shards that another replica should try.
-    pub failed: &'a Names,
+    pub failed: Option<&'a Names>,
 }
 
 impl Plan {
@@ -57,7 +60,8 @@ impl Plan {
 
     /// The plan for the replicas in `party`. Once it is stored, no replica changes it without a new reason.
     pub fn next(&self, party: &Names, intent: &Intent<'_>) -> Plan {
-        let mut free = intent.shards.cloned().unwrap_or_else(|| self.shards().cloned().collect());
+        let set = intent.stored.or(intent.own.filter(|_| self.is_authority(party, intent)));
+        let mut free = set.cloned().unwrap_or_else(|| self.shards().cloned().collect());
         let (total, mut next, mut orphans) = (free.len(), Plan::default(), Vec::new());
         for (replica, share) in &self.replicas {
             if replica == intent.me && intent.standing.is_none() {
@@ -70,25 +74,42 @@ impl Plan {
             }
         }
         if let Some(standing) = intent.standing {
-            let own = next.replicas.remove(intent.me).map(|share| share.shards).unwrap_or_default();
-            let (failed, shards) =
-                own.into_iter().partition(|shard| !next.is_empty() && intent.failed.contains(shard));
-            next.give(failed, Standing::New);
+            let mut shards = next.replicas.remove(intent.me).map(|share| share.shards).unwrap_or_default();
+            // When tasks fail everywhere, they must neither keep moving nor pile up on the last replica to notice.
+            let most = 2 * total.div_ceil(next.replicas.len() + 1);
+            for shard in intent.failed.into_iter().flatten() {
+                let takers = next
+                    .replicas
+                    .values_mut()
+                    .filter(|share| !share.standing.is_failing && share.shards.len() < most);
+                if let Some(taker) = takers.min_by_key(|share| share.shards.len()) {
+                    taker.shards.extend(shards.take(shard));
+                }
+            }
             next.replicas.insert(intent.me.to_owned(), Share { standing, shards });
         }
         // A new replica may be the one that has just died.
-        next.give(orphans.into_iter().collect(), Standing::Ready);
-        next.give(free, Standing::New);
+        next.give(orphans, |standing| (!standing.is_ready, standing.is_failing));
+        next.give(free, |standing| standing.is_failing);
         next.balance();
         debug_assert!(next.is_empty() || next.shards().count() == total, "each shard has one replica");
         next
     }
 
-    /// Gives each shard to the replica with the fewest, among those that have the `wanted` standing, or else the best.
-    fn give(&mut self, shards: Names, wanted: Standing) {
+    fn is_authority(&self, party: &Names, intent: &Intent<'_>) -> bool {
+        let rank = |Standing { started, is_ready, .. }| (is_ready, if is_ready { started } else { -started });
+        let mut others =
+            self.replicas.iter().filter(|(replica, _)| *replica != intent.me && party.contains(*replica));
+        // An earlier session of the same replica has the same start.
+        intent.standing.is_some_and(|own| others.all(|(_, other)| rank(other.standing) <= rank(own)))
+    }
+
+    /// Gives each shard to the replica with the fewest, among those with the lowest `rank`.
+    fn give<R: Ord>(&mut self, shards: impl IntoIterator<Item = String>, rank: impl Fn(Standing) -> R) {
         for shard in shards {
-            let rank = |share: &&mut Share| (share.standing.max(wanted), share.shards.len());
-            if let Some(share) = self.replicas.values_mut().min_by_key(rank) {
+            if let Some(share) =
+                self.replicas.values_mut().min_by_key(|share| (rank(share.standing), share.shards.len()))
+            {
                 share.shards.insert(shard);
             }
         }
@@ -97,10 +118,11 @@ impl Plan {
     /// Lets the ready replicas take their shares. If there are none, as when all start together, the new ones do.
     fn balance(&mut self) {
         let mut shares: Vec<_> = self.replicas.values_mut().collect();
-        let Some(best) = shares.iter().map(|share| share.standing.min(Standing::New)).min() else { return };
+        let has_ready = shares.iter().any(|share| share.standing.is_ready);
+        let may_take = |standing: Standing| standing.is_ready == has_ready && !standing.is_failing;
         loop {
             let load = |at: &usize| shares[*at].shards.len();
-            let taker = (0..shares.len()).filter(|at| shares[*at].standing == best).min_by_key(load);
+            let taker = (0..shares.len()).filter(|at| may_take(shares[*at].standing)).min_by_key(load);
             match (taker, (0..shares.len()).max_by_key(load)) {
                 (Some(taker), Some(giver)) if load(&giver) > load(&taker) + 1 => {
                     let shard = shares[giver].shards.pop_last();
@@ -114,8 +136,11 @@ impl Plan {
 
 #[cfg(test)]
 mod tests {
-    use super::Standing::{Failing, New, Ready};
     use super::*;
+
+    const NEW: Standing = Standing { started: 0, is_ready: false, is_failing: false };
+    const READY: Standing = Standing { is_ready: true, ..NEW };
+    const FAILING: Standing = Standing { is_failing: true, ..READY };
 
     /// A party whose replicas apply their intents in turn.
     #[derive(Default)]
@@ -129,7 +154,7 @@ mod tests {
         fn ready(replicas: usize, shards: usize) -> Self {
             let mut world =
                 World { shards: (0..shards).map(|n| format!("s{n}")).collect(), ..World::default() };
-            for standing in [New, Ready] {
+            for standing in [NEW, READY] {
                 (0..replicas).for_each(|n| _ = world.apply(&format!("old{n}"), Some(standing), &[]));
             }
             world
@@ -139,12 +164,13 @@ mod tests {
         fn apply(&mut self, me: &str, standing: Option<Standing>, failed: &[&str]) -> usize {
             self.party.insert(me.to_owned());
             let failed = failed.iter().map(|shard| shard.to_string()).collect();
-            let next = self
-                .plan
-                .next(&self.party, &Intent { me, standing, shards: Some(&self.shards), failed: &failed });
+            let next = self.plan.next(
+                &self.party,
+                &Intent { me, standing, stored: Some(&self.shards), own: None, failed: Some(&failed) },
+            );
             for (me, share) in &next.replicas {
                 let intent =
-                    Intent { me, standing: Some(share.standing), shards: None, failed: &Names::new() };
+                    Intent { me, standing: Some(share.standing), stored: None, own: None, failed: None };
                 assert_eq!(next.next(&self.party, &intent), next, "{me} disagrees");
             }
             assert!(next.is_empty() || Names::from_iter(next.shards().cloned()) == self.shards);
@@ -168,7 +194,7 @@ mod tests {
     fn a_rollout_with_a_spare_replica_moves_each_shard_once() {
         let (mut world, mut moves) = (World::ready(10, 100), 0);
         for n in 0..10 {
-            moves += world.apply(&format!("new{n}"), Some(New), &[]);
+            moves += world.apply(&format!("new{n}"), Some(NEW), &[]);
             moves += world.apply(&format!("old{n}"), None, &[]);
         }
         assert_eq!(moves, 100);
@@ -176,29 +202,44 @@ mod tests {
 
     #[test]
     fn a_replica_in_a_crash_loop_gets_no_shards() {
-        let mut world = World::ready(3, 12);
-        let mut previous = "old0".to_owned();
-        for life in (0..5).map(|n| format!("life{n}")) {
-            world.apply(&life, Some(New), &[]);
-            world.party.remove(&previous);
-            world.apply("old1", Some(Ready), &[]);
-            assert_eq!([&*life, "old1", "old2"].map(|replica| world.load(replica)), [0, 6, 6]);
-            previous = life;
+        for standing in [READY, FAILING] {
+            let mut world = World::ready(3, 12);
+            ["old1", "old2"].iter().for_each(|me| _ = world.apply(me, Some(standing), &[]));
+            let mut previous = "old0".to_owned();
+            for life in (0..5).map(|n| format!("life{n}")) {
+                world.apply(&life, Some(NEW), &[]);
+                world.party.remove(&previous);
+                world.apply("old1", Some(standing), &[]);
+                assert_eq!([&*life, "old1", "old2"].map(|replica| world.load(replica)), [0, 6, 6]);
+                previous = life;
+            }
+            assert_eq!(world.apply(&previous, Some(READY), &[]), 4);
         }
-        assert_eq!(world.apply(&previous, Some(Ready), &[]), 4);
     }
 
     #[test]
     fn a_failing_shard_visits_every_replica_and_disturbs_no_other() {
         let mut world = World::ready(4, 8);
         let mut visited = Names::new();
-        for _ in 0..4 {
+        for moves in [1, 1, 1, 0] {
             let owner =
                 world.party.iter().find(|me| world.plan.share(me).unwrap().contains("s0")).unwrap().clone();
-            assert_eq!(world.apply(&owner, Some(Failing), &["s0"]), 1);
+            assert_eq!(world.apply(&owner, Some(FAILING), &["s0"]), moves);
             visited.insert(owner);
         }
         assert_eq!(visited, world.party);
+    }
+
+    #[test]
+    fn shards_that_fail_everywhere_come_to_rest_without_piling_up() {
+        let mut world = World::ready(10, 100);
+        let shards = world.shards.clone();
+        let shards: Vec<_> = shards.iter().map(String::as_str).collect();
+        let replicas = world.party.clone();
+        replicas.iter().for_each(|me| _ = world.apply(me, Some(FAILING), &shards));
+        for me in &replicas {
+            assert!(world.apply(me, Some(FAILING), &shards) == 0 && world.load(me) <= 20);
+        }
     }
 
     #[test]
@@ -211,10 +252,10 @@ mod tests {
                     world.shards = (0..20).filter(|_| rng.bool()).map(|n| format!("s{n}")).collect();
                 }
                 world.party.remove(&format!("r{}", rng.u8(..20)));
-                let standing = [None, Some(Ready), Some(New), Some(Failing)][rng.usize(..4)];
+                let standing = [None, Some(READY), Some(NEW), Some(FAILING)][rng.usize(..4)];
                 world.apply(&format!("r{}", rng.u8(..6)), standing, &["s1", "s2"][..rng.usize(..3)]);
             }
-            world.party.clone().iter().for_each(|me| _ = world.apply(me, Some(Ready), &[]));
+            world.party.clone().iter().for_each(|me| _ = world.apply(me, Some(READY), &[]));
             let loads: BTreeSet<_> = world.party.iter().map(|me| world.load(me)).collect();
             assert!(loads.last().unwrap() - loads.first().unwrap() <= 1, "{loads:?}");
         }

@@ -1,7 +1,6 @@
 //! The tasks of one replica's shards. Each takes its own lock, so none waits for another.
 
 use std::collections::BTreeMap;
-use std::future::pending;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use tokio::task::{Id, JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
 use zk_client::Client;
 
+use super::Shards;
 use super::plan::{Names, Plan};
 use crate::error::{RecipeError, Result};
 use crate::internal::deadline::deadline_after;
@@ -26,8 +26,11 @@ use crate::tasks::supervision::{Backoff, Ending, Options, is_final, supervise};
 /// The application's task, for one run.
 type Task = Box<dyn FnOnce(String, TaskCtx) -> BoxFuture<'static, Result<(), String>> + Send>;
 
-/// After this many failures of a shard on one replica, another gets it.
+/// After this many failures of a shard in a row, another gets it.
 const FAILURES_PER_TURN: u32 = 2;
+
+/// Each report costs a pass over all shards.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Running {
     path: String,
@@ -38,6 +41,11 @@ pub(super) struct Running {
     /// The wanted run of each shard. Dropping the sender stops it.
     wanted: BTreeMap<String, (Id, oneshot::Sender<()>)>,
     failures: BTreeMap<String, Failures>,
+    /// Pinned to the session in which the runs start.
+    client: Client,
+    /// The shards that another replica should try, and when they may next be reported.
+    failed: Names,
+    report_at: Instant,
 }
 
 /// How a shard has failed on this replica.
@@ -48,13 +56,15 @@ struct Failures {
 }
 
 impl Running {
-    pub fn new(path: &str, options: &Options, new_task: Box<dyn FnMut() -> Task + Send>) -> Self {
-        let (runs, wanted, failures) = Default::default();
-        Running { path: path.to_owned(), options: options.clone(), new_task, runs, wanted, failures }
+    pub fn new(settings: &Shards, new_task: Box<dyn FnMut() -> Task + Send>) -> Self {
+        let Shards { client, path, options, .. } = settings.clone();
+        let (runs, wanted, failures, failed) = Default::default();
+        Running { path, options, new_task, runs, wanted, failures, client, failed, report_at: Instant::now() }
     }
 
     /// Starts the missing tasks of the replica `me` in the session of `client`, and stops all others.
     pub fn follow(&mut self, client: &Client, plan: &Plan, me: &str) {
+        self.client = client.clone();
         let share = plan.share(me);
         self.wanted.retain(|shard, _| share.is_some_and(|share| share.contains(shard)));
         if !self.failures.is_empty() {
@@ -62,12 +72,13 @@ impl Running {
         }
         for shard in share.into_iter().flatten() {
             if !self.wanted.contains_key(shard) {
-                self.start(client.clone(), shard.clone());
+                self.start(shard.clone());
             }
         }
     }
 
-    fn start(&mut self, client: Client, shard: String) {
+    fn start(&mut self, shard: String) {
+        let client = self.client.clone();
         let (stop, mut stopped) = oneshot::channel();
         let (queue, options, task) = (item_lock(&self.path, &shard), self.options.clone(), (self.new_task)());
         let (name, not_before) =
@@ -87,16 +98,24 @@ impl Running {
         self.wanted.insert(shard, (id.id(), stop));
     }
 
-    /// Waits until runs have ended, and returns the shards that another replica should try. Cancel safe.
-    pub async fn ended(&mut self) -> Result<Names> {
-        let Some(first) = self.runs.join_next_with_id().await else { return pending().await };
-        let mut failed = Names::from_iter(self.record(first)?);
-        while let Some(next) = self.runs.try_join_next_with_id() {
-            failed.extend(self.record(next)?);
+    /// Restarts the runs that end, until there are shards that another replica should try. Cancel safe.
+    pub async fn failed(&mut self) -> Result<Names> {
+        loop {
+            tokio::select! {
+                biased;
+                () = sleep_until(self.report_at), if !self.failed.is_empty() => {
+                    self.report_at = deadline_after(REPORT_INTERVAL);
+                    return Ok(std::mem::take(&mut self.failed));
+                }
+                Some(run) = self.runs.join_next_with_id() => if let Some(shard) = self.record(run)? {
+                    self.start(shard);
+                },
+                else => std::future::pending().await,
+            }
         }
-        Ok(failed)
     }
 
+    /// Returns the shard if it needs another run.
     fn record(&mut self, run: Result<(Id, (String, Result<Ending>)), JoinError>) -> Result<Option<String>> {
         let is_wanted =
             |id| self.wanted.iter().find(|(_, (wanted, _))| *wanted == id).map(|(shard, _)| shard.clone());
@@ -113,7 +132,7 @@ impl Running {
         };
         self.wanted.remove(&shard);
         let ran = match ending {
-            Ok(Ending::Stopped) | Err(RecipeError::NodeDeleted) => return Ok(None),
+            Ok(Ending::Stopped) | Err(RecipeError::NodeDeleted) => return Ok(Some(shard)),
             Ok(Ending::Failed(ran)) => ran,
             Err(error) if error.is_session_expired() || is_final(&error) => return Err(error),
             Err(error) => {
@@ -128,8 +147,12 @@ impl Running {
         };
         let failures = self.failures.entry(shard.clone()).or_insert_with(first);
         failures.not_before = deadline_after(failures.backoff.after(ran));
-        failures.count = (failures.count + 1) % FAILURES_PER_TURN;
-        Ok((failures.count == 0).then_some(shard))
+        let has_worked = ran > self.options.min_uptime.max(self.options.backoff.max);
+        failures.count = if has_worked { 1 } else { failures.count + 1 } % FAILURES_PER_TURN;
+        if failures.count == 0 {
+            self.failed.insert(shard.clone());
+        }
+        Ok(Some(shard))
     }
 
     pub fn stop_all(&mut self) {

@@ -122,6 +122,7 @@ impl DiscoveryModel {
                     actor.violation(format!("unregistered, but {path} still exists"));
                 }
             }
+            Some(Err(error)) if actor.accepts_timeout(&error) => {}
             Some(Err(error)) if kind == ServiceType::Static && is_connection_or_session_loss(&error) => {}
             Some(Err(error)) => actor.violation(format!("unregister failed: {error}")),
         }

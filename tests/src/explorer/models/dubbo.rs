@@ -108,7 +108,9 @@ impl DubboModel {
         }
         if actor.chance(0.5) {
             actor.set_status("unregistering");
-            if let Some(Err(error)) = actor.maybe_cancel(registration.unregister()).await {
+            if let Some(Err(error)) = actor.maybe_cancel(registration.unregister()).await
+                && !actor.accepts_timeout(&error)
+            {
                 actor.violation(format!("unregister failed: {error}"));
             }
         }
@@ -146,7 +148,9 @@ impl DubboModel {
                 .await;
             }
             let (export, _) = exports.remove(0);
-            if let Some(Err(error)) = actor.maybe_cancel(export.unregister()).await {
+            if let Some(Err(error)) = actor.maybe_cancel(export.unregister()).await
+                && !actor.accepts_timeout(&error)
+            {
                 actor.violation(format!("unregister failed: {error}"));
             }
         }
@@ -168,6 +172,7 @@ impl DubboModel {
         }
         actor.set_status("unregistering its override");
         match actor.maybe_cancel(registry.unregister(&url)).await {
+            Some(Err(error)) if actor.accepts_timeout(&error) => {}
             Some(Ok(())) => {
                 actor.record_success();
                 self.may_remain.borrow_mut().remove(&path);

@@ -162,6 +162,7 @@ impl LeaseModel {
             let node = self.node_path(slot);
             self.grants.borrow_mut().retain(|path, grant| *path != node || grant.holder != actor.name());
             match actor.maybe_cancel(lease.release()).await {
+                Some(Err(error)) if actor.accepts_timeout(&error) => {}
                 Some(Ok(true)) if self.is_stored_holder(actor, &node) => {
                     actor.violation(format!("released {node}, but is still its holder"));
                 }

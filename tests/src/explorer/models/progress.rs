@@ -66,6 +66,7 @@ impl ProgressModel {
             None | Some(Err(RecipeError::Unknown { .. })) => {}
             Some(Ok(())) => drop(self.finished.borrow_mut().insert(worker, state)),
             Some(Err(error)) if is_connection_or_session_loss(&error) => {}
+            Some(Err(error)) if actor.accepts_timeout(&error) => {}
             Some(Err(error)) => actor.violation(format!("finish failed: {error}")),
         }
     }

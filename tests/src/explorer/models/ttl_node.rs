@@ -98,6 +98,7 @@ impl TtlNodeModel {
             _ => {
                 actor.set_status(format!("deleting {path}"));
                 match actor.maybe_cancel(node.delete()).await {
+                    Some(Err(error)) if actor.accepts_timeout(&error) => {}
                     Some(Ok(())) if actor.env.certainly_exists(&path) => {
                         actor.violation(format!("deleted, but {path} still exists"));
                     }

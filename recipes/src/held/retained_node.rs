@@ -1,0 +1,31 @@
+//! Work that keeps its holder's node after a loss.
+
+use std::sync::Weak;
+
+/// Counts the work under a node.
+pub(crate) trait Retained: Send + Sync {
+    fn let_go(&self);
+}
+
+/// Keeps successors waiting while a holder stops its work. See [`Held::retain_node`](crate::Held::retain_node).
+#[derive(Debug, Default)]
+#[must_use = "the node is retained only until this is dropped"]
+pub struct RetainedNode(Vec<Weak<dyn Retained>>);
+
+impl RetainedNode {
+    pub(crate) fn new(node: Weak<dyn Retained>) -> Self {
+        RetainedNode(vec![node])
+    }
+
+    pub(crate) fn all(parts: impl IntoIterator<Item = RetainedNode>) -> Self {
+        RetainedNode(parts.into_iter().flat_map(|mut part| std::mem::take(&mut part.0)).collect())
+    }
+}
+
+impl Drop for RetainedNode {
+    fn drop(&mut self) {
+        for retention in self.0.iter().filter_map(Weak::upgrade) {
+            retention.let_go();
+        }
+    }
+}
