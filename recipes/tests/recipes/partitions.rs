@@ -324,3 +324,25 @@ async fn a_timed_lease_that_cannot_be_written_is_an_error() {
     assert!(refused(soon(lease.try_acquire(Duration::from_secs(60))).await.unwrap_err()));
     assert!(refused(soon(lease.release()).await.unwrap_err()));
 }
+
+#[tokio::test]
+async fn a_member_that_keeps_restarting_does_not_keep_the_others_waiting() {
+    for assignment in [Assignment::RoundRobin, Assignment::Sticky] {
+        let (zk, path) = (connect().await, fresh_path("restless"));
+        let start = |id| {
+            let builder = Partitioner::builder(&zk, &path, ITEMS, id).assignment(assignment);
+            builder.time_boundary(Duration::from_millis(500)).start()
+        };
+        let steady = start("steady").await.unwrap();
+        let restart = async {
+            loop {
+                let _restless = start("restless").await.unwrap();
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        tokio::select! {
+            _ = wait_for_assignment([(&steady, &ITEMS)]) => {}
+            () = restart => {}
+        }
+    }
+}
