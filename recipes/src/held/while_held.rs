@@ -13,9 +13,8 @@ use crate::error::{LossReason, RecipeError, Result};
 #[must_use = "the work does not run until this is awaited"]
 pub struct WhileHeld<F> {
     lost: Pin<Box<dyn Future<Output = LossReason> + Send>>,
-    work: Pin<Box<Instrumented<F>>>,
-    /// Dropped after the work, or when that will not be polled again.
-    node: Option<RetainedNode>,
+    /// The work's destructors are work too, so it is dropped before its node.
+    running: Option<(Pin<Box<Instrumented<F>>>, RetainedNode)>,
 }
 
 impl<F> WhileHeld<F> {
@@ -26,13 +25,13 @@ impl<F> WhileHeld<F> {
         span: Span,
         work: F,
     ) -> Self {
-        WhileHeld { lost: Box::pin(lost), work: Box::pin(work.instrument(span)), node: Some(node) }
+        WhileHeld { lost: Box::pin(lost), running: Some((Box::pin(work.instrument(span)), node)) }
     }
 
     fn check(&mut self, cx: &mut Context<'_>) -> Result<()> {
         match self.lost.as_mut().poll(cx) {
             Poll::Ready(reason) => {
-                self.node = None;
+                self.running = None;
                 Err(RecipeError::Lost(reason))
             }
             Poll::Pending => Ok(()),
@@ -45,9 +44,11 @@ impl<F: Future> Future for WhileHeld<F> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         self.check(cx)?;
-        let output = ready!(self.work.as_mut().poll(cx));
-        self.node = None;
-        Poll::Ready(self.check(cx).map(|()| output))
+        let (work, _) = self.running.as_mut().expect("polled after completion");
+        let output = ready!(work.as_mut().poll(cx));
+        let result = self.check(cx).map(|()| output);
+        self.running = None;
+        Poll::Ready(result)
     }
 }
 

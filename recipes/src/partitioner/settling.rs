@@ -16,10 +16,22 @@ use crate::internal::deadline::deadline_after;
 pub(super) struct Settling {
     boundary: Duration,
     members: BTreeSet<String>,
-    /// The nodes that do not count yet, and when they will at the latest.
-    newcomers: BTreeMap<String, Instant>,
+    /// The nodes that do not count yet.
+    newcomers: BTreeMap<String, Newcomer>,
     /// When the party will be stable, and when the wait for that ends regardless.
     unstable: Option<(Instant, Instant)>,
+}
+
+struct Newcomer {
+    /// When it counts at the latest.
+    counts_at: Instant,
+    /// Its ID had another node when it appeared.
+    is_restart: bool,
+}
+
+/// The ID follows the GUID in a node's name.
+fn id(node: &str) -> &str {
+    node.split_once('-').map_or(node, |(_, id)| id)
 }
 
 impl Settling {
@@ -47,8 +59,8 @@ impl Settling {
     /// Resolves when the items may have to be divided differently than for `view`. Cancel safe.
     pub async fn changed(&self, party: &mut Party, view: &View) -> Result<()> {
         let admission = async {
-            match self.newcomers.values().min().zip(self.unstable) {
-                Some((&counts_at, (stable_at, _))) => sleep_until(counts_at.min(stable_at)).await,
+            match self.newcomers.values().map(|node| node.counts_at).min().zip(self.unstable) {
+                Some((counts_at, (stable_at, _))) => sleep_until(counts_at.min(stable_at)).await,
                 None => pending().await,
             }
         };
@@ -59,14 +71,16 @@ impl Settling {
         }
     }
 
-    /// The IDs that count. Those that `has_share` do, or members that saw a node at different times would undo each other's
-    /// stored assignments.
+    /// The IDs that count. A newcomer does if it `has_share`, or members that saw it at different times would undo each other's
+    /// stored assignments. That of a restart is the share of its predecessor, and proves nothing.
     pub fn ids(&self, has_share: impl Fn(&str) -> bool) -> Vec<String> {
-        let ids =
-            self.members.iter().map(|node| (node, node.split_once('-').map_or(node.as_str(), |(_, id)| id)));
-        let counted = ids.filter(|(node, id)| !self.newcomers.contains_key(*node) || has_share(id));
+        let counts = |node: &&String| {
+            self.newcomers.get(*node).is_none_or(|new| !new.is_restart && has_share(id(node)))
+        };
         // A member that has restarted has two nodes until its old session expires.
-        BTreeSet::from_iter(counted.map(|(_, id)| id.to_owned())).into_iter().collect()
+        BTreeSet::from_iter(self.members.iter().filter(counts).map(|node| id(node).to_owned()))
+            .into_iter()
+            .collect()
     }
 
     fn observe(&mut self, members: &BTreeSet<String>) {
@@ -74,7 +88,11 @@ impl Settling {
         if *members != self.members {
             let latest = deadline_after(self.boundary.saturating_mul(2));
             self.newcomers.retain(|node, _| members.contains(node));
-            self.newcomers.extend(members.difference(&self.members).map(|node| (node.clone(), latest)));
+            let known: BTreeSet<_> = self.members.iter().map(|node| id(node)).collect();
+            let newcomer = |node: &String| {
+                (node.clone(), Newcomer { counts_at: latest, is_restart: known.contains(id(node)) })
+            };
+            self.newcomers.extend(members.difference(&self.members).map(newcomer));
             self.unstable =
                 Some((deadline_after(self.boundary), self.unstable.map_or(latest, |(_, latest)| latest)));
             self.members = members.clone();
@@ -85,6 +103,6 @@ impl Settling {
     fn expire(&mut self) {
         let now = Instant::now();
         self.unstable.take_if(|(stable_at, _)| now >= *stable_at);
-        self.newcomers.retain(|_, counts_at| self.unstable.is_some() && now < *counts_at);
+        self.newcomers.retain(|_, node| self.unstable.is_some() && now < node.counts_at);
     }
 }

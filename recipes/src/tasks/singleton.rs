@@ -93,7 +93,7 @@ impl Singleton {
     }
 
     /// Like [`run`](Self::run), but once `shutdown` resolves, it [stops the task](TaskCtx::stop_requested), hands over and returns.
-    /// It waits for a server for at most a second.
+    /// It waits for a server for at most a second, but without limit for work that [retains its node](crate::Held::retain_node).
     pub async fn run_until<E: Display>(
         self,
         shutdown: impl Future<Output = ()>,

@@ -138,7 +138,10 @@ pub(super) async fn supervise<E: Display>(
         }
     };
     drop(run);
-    ctx.holding.work_ended().await;
+    if timeout(grace.max(Duration::from_secs(1)), ctx.holding.work_ended()).await.is_err() {
+        tracing::warn!(node, "still waiting for work that retains the node of a stopped task");
+        ctx.holding.work_ended().await;
+    }
     ending
 }
 
@@ -180,7 +183,7 @@ impl Probation {
 
     /// Records for how long the replica has worked since it was last trusted, and whether it then failed.
     pub fn record(&mut self, min_uptime: Duration, worked: Duration, has_failed: bool) {
-        self.doublings = match worked > self.length(min_uptime) {
+        self.doublings = match worked > min_uptime.saturating_mul(1 << DOUBLINGS_MAX) {
             true => 0,
             false => DOUBLINGS_MAX.min(self.doublings + u32::from(has_failed)),
         };

@@ -1,5 +1,6 @@
 //! The edges of exclusion: work that is still stopping, the nodes of other libraries, timeouts and periods.
 
+use std::cell::Cell;
 use std::future::pending;
 use std::time::Duration;
 
@@ -48,6 +49,27 @@ async fn a_lost_node_stays_until_its_work_has_ended() {
     assert_stays_until_dropped(&zk, &term, term.retain_node()).await;
     let term = latch().await.unwrap().into_leadership().await.unwrap();
     assert_stays_until_dropped(&zk, &term, term.retain_node()).await;
+}
+
+#[tokio::test]
+async fn a_lost_node_stays_until_the_destructors_of_its_work_have_run() {
+    struct Work<'a>(&'a Client, &'a Cell<Option<usize>>);
+    impl Drop for Work<'_> {
+        fn drop(&mut self) {
+            self.1.set(Some(self.0.testing().cleanup_backlog()));
+        }
+    }
+    let (zk, deletions) = (connect().await, Cell::new(None));
+    let lock = DistributedLock::builder(&zk, &fresh_path("destructor")).on_suspend(OnSuspend::Strict).build();
+    let (guard, work) = (lock.acquire().await.unwrap(), Work(&zk, &deletions));
+    zk.testing().pause_dialing(true);
+    let work = guard.while_held(async {
+        let _work = work;
+        zk.testing().kill_connection();
+        pending::<()>().await
+    });
+    assert!(soon(work).await.is_err());
+    assert_eq!((deletions.get(), zk.testing().cleanup_backlog()), (Some(0), 1));
 }
 
 #[tokio::test]

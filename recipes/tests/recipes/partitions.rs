@@ -334,9 +334,18 @@ async fn a_member_that_keeps_restarting_does_not_keep_the_others_waiting() {
             builder.time_boundary(Duration::from_millis(500)).start()
         };
         let steady = start("steady").await.unwrap();
+        // Its sessions overlap, as after a crash, and it begins with a share.
+        let mut _restless = start("restless").await.unwrap();
+        let has_share =
+            || matches!(_restless.state(), PartitionState::Acquired(items) if !items.names().is_empty());
+        zk_test_support::eventually(async || {
+            steady.release();
+            has_share()
+        })
+        .await;
         let restart = async {
             loop {
-                let _restless = start("restless").await.unwrap();
+                _restless = start("restless").await.unwrap();
                 sleep(Duration::from_millis(50)).await;
             }
         };

@@ -84,7 +84,8 @@ impl Shards {
     }
 
     /// Like [`run`](Self::run), but once `shutdown` resolves, it [stops the tasks](TaskCtx::stop_requested), passes each shard on
-    /// as its task ends, and returns. It waits for a server for at most two seconds.
+    /// as its task ends, and returns. It waits for a server for at most two seconds, but without limit for work that
+    /// [retains its node](crate::Held::retain_node).
     pub async fn run_until<F, Fut, E>(self, shutdown: impl Future<Output = ()>, task: F) -> Result<()>
     where
         F: FnOnce(String, TaskCtx) -> Fut + Clone + Send + 'static,

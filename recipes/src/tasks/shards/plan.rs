@@ -70,13 +70,13 @@ impl Plan {
             let shards: Names = share.shards.iter().filter_map(|shard| free.take(shard)).collect();
             match party.contains(replica) {
                 true => drop(next.replicas.insert(replica.clone(), Share { shards, ..*share })),
-                false => orphans.extend(shards),
+                false => orphans.push((share.standing.is_ready, shards)),
             }
         }
+        let most = 2 * total.div_ceil(party.len().max(1));
         if let Some(standing) = intent.standing {
             let mut shards = next.replicas.remove(intent.me).map(|share| share.shards).unwrap_or_default();
             // When tasks fail everywhere, they must neither keep moving nor pile up on the last replica to notice.
-            let most = 2 * total.div_ceil(next.replicas.len() + 1);
             for shard in intent.failed.into_iter().flatten() {
                 let takers = next
                     .replicas
@@ -88,9 +88,14 @@ impl Plan {
             }
             next.replicas.insert(intent.me.to_owned(), Share { standing, shards });
         }
-        // A new replica may be the one that has just died.
-        next.give(orphans, |standing| (!standing.is_ready, standing.is_failing));
-        next.give(free, |standing| standing.is_failing);
+        // A new replica may be the one that has just died, so it gets only what would overload the others, and only once.
+        for (was_ready, shards) in orphans {
+            let is_full = |share: &Share| was_ready && share.shards.len() >= most;
+            next.give(shards, |share| {
+                (!share.standing.is_ready || is_full(share), share.standing.is_failing)
+            });
+        }
+        next.give(free, |share| share.standing.is_failing);
         next.balance();
         debug_assert!(next.is_empty() || next.shards().count() == total, "each shard has one replica");
         next
@@ -105,10 +110,10 @@ impl Plan {
     }
 
     /// Gives each shard to the replica with the fewest, among those with the lowest `rank`.
-    fn give<R: Ord>(&mut self, shards: impl IntoIterator<Item = String>, rank: impl Fn(Standing) -> R) {
+    fn give<R: Ord>(&mut self, shards: Names, rank: impl Fn(&Share) -> R) {
         for shard in shards {
             if let Some(share) =
-                self.replicas.values_mut().min_by_key(|share| (rank(share.standing), share.shards.len()))
+                self.replicas.values_mut().min_by_key(|share| (rank(share), share.shards.len()))
             {
                 share.shards.insert(shard);
             }
@@ -198,6 +203,16 @@ mod tests {
             moves += world.apply(&format!("old{n}"), None, &[]);
         }
         assert_eq!(moves, 100);
+    }
+
+    #[test]
+    fn a_rollout_without_orderly_shutdowns_overloads_no_replica() {
+        let mut world = World::ready(10, 100);
+        for n in 0..10 {
+            world.party.remove(&format!("old{n}"));
+            world.apply(&format!("new{n}"), Some(NEW), &[]);
+            assert!(world.party.iter().all(|replica| world.load(replica) <= 20));
+        }
     }
 
     #[test]
