@@ -263,6 +263,24 @@ impl UriSpec {
 }
 
 #[cfg(test)]
+impl Instance {
+    /// Compares byte for byte. If serde_json sorts members, as it does in a build without `zk`, those of the payload may move,
+    /// except for its class.
+    #[track_caller]
+    pub(crate) fn assert_encodes_as(&self, compatible: bool, expected: &str) {
+        let ours = String::from_utf8(self.encode(compatible).unwrap().into()).unwrap();
+        let class = self.payload_class().and_then(|class| Some(expected.find(class)? + class.len()));
+        match class.filter(|_| json!({"b": 0, "a": 0}).to_string().starts_with(r#"{"a""#)) {
+            Some(end) => assert_eq!(
+                (&ours[..end], ours.parse::<Value>().unwrap()),
+                (&expected[..end], expected.parse().unwrap())
+            ),
+            None => assert_eq!(ours, expected),
+        }
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
@@ -292,7 +310,7 @@ mod tests {
         for (path, text) in found {
             let instance = Instance::decode(text.as_bytes()).unwrap();
             let compatible = !text.contains("\"enabled\"");
-            assert_eq!(instance.encode(compatible).unwrap(), text.as_bytes(), "{path}");
+            instance.assert_encodes_as(compatible, &text);
             assert_eq!(instance.enabled, compatible);
             assert!(path.contains(&format!("/{}/{}", instance.name, instance.id)));
         }
@@ -324,7 +342,7 @@ mod tests {
             .payload(&pay, Some("Disc$Pay"))
             .unwrap()
             .registered_at(1_700_000_000_000);
-        assert_eq!(object.encode(true).unwrap(), find(&object.id).as_bytes());
+        object.assert_encodes_as(true, &find(&object.id));
         assert_eq!(object.payload_as::<Pay>().unwrap(), pay);
         assert_eq!(object.payload_class(), Some("Disc$Pay"));
     }

@@ -119,6 +119,6 @@ mod tests {
         let payload = ApplicationInstance::of(&read).unwrap();
         assert_eq!(payload.metadata["dubbo.metadata.storage-type"], "local");
         let ours = instance("bar-app", "10.20.153.10", 20880, payload.metadata).unwrap();
-        assert_eq!(ours.registered_at(1_700_000_000_000).encode(true).unwrap(), text.as_bytes());
+        ours.registered_at(1_700_000_000_000).assert_encodes_as(true, text);
     }
 }

@@ -147,6 +147,7 @@ impl LeaderElection {
                 Err(error) => return Err(error),
             };
             waiting = None;
+            let node = term.holding.retain_node();
             let ended = match term.holding.loss_reason() {
                 Some(reason) => Err(reason),
                 None => {
@@ -155,6 +156,7 @@ impl LeaderElection {
                     self.serve(work, &term.holding).await
                 }
             };
+            drop(node);
             let (resigned, next) = term.end();
             joined = next;
             match (ended, self.candidate.requeue) {
@@ -170,7 +172,6 @@ impl LeaderElection {
 
     /// Runs the work to its end, or until leadership is lost.
     async fn serve<T>(&self, work: impl Future<Output = T>, holding: &Holding) -> Result<T, LossReason> {
-        let _node = holding.retain_node();
         tokio::pin!(work);
         let reason = tokio::select! {
             biased;

@@ -106,7 +106,7 @@ impl TermGuard {
 
     /// Ends the term. Returns whether the leader resigned, and its new contender if it has one.
     pub fn end(&mut self) -> (bool, Option<Joined>) {
-        drop(self.holding.release());
+        self.holding.lose(LossReason::Released);
         match mem::replace(&mut *self.shared.lock(), TermState::Left) {
             TermState::Taken => (false, None),
             TermState::Resigned(next) => (true, next),

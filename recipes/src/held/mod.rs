@@ -63,7 +63,7 @@ pub trait Held {
     /// [`while_held`](Held::while_held) does this for its work.
     ///
     /// A lease can run out although the session survives. The node is then deleted only once the returned value
-    /// has been dropped, or the guard released or dropped. Nothing retains a node beyond its session or `max_hold`.
+    /// has been dropped, or the guard explicitly released. Nothing retains a node beyond its session or `max_hold`.
     fn retain_node(&self) -> RetainedNode {
         RetainedNode::default()
     }

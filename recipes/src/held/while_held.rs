@@ -30,10 +30,7 @@ impl<F> WhileHeld<F> {
 
     fn check(&mut self, cx: &mut Context<'_>) -> Result<()> {
         match self.lost.as_mut().poll(cx) {
-            Poll::Ready(reason) => {
-                self.running = None;
-                Err(RecipeError::Lost(reason))
-            }
+            Poll::Ready(reason) => Err(RecipeError::Lost(reason)),
             Poll::Pending => Ok(()),
         }
     }
@@ -43,10 +40,14 @@ impl<F: Future> Future for WhileHeld<F> {
     type Output = Result<F::Output>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.check(cx)?;
-        let (work, _) = self.running.as_mut().expect("polled after completion");
-        let output = ready!(work.as_mut().poll(cx));
-        let result = self.check(cx).map(|()| output);
+        let result = match self.check(cx) {
+            Ok(()) => {
+                let (work, _) = self.running.as_mut().expect("polled after completion");
+                let output = ready!(work.as_mut().poll(cx));
+                self.check(cx).map(|()| output)
+            }
+            Err(lost) => Err(lost),
+        };
         self.running = None;
         Poll::Ready(result)
     }

@@ -395,10 +395,11 @@ impl Holding {
 
 impl Drop for Holding {
     fn drop(&mut self) {
-        if !matches!(*self.signals.lost.borrow(), Some(LossReason::Released)) {
-            drop(self.release());
-        } else if let Some(delete) = self.signals.retention.take_deletion() {
-            drop(delete(&self.node));
+        let lost = *self.signals.lost.borrow();
+        match lost {
+            None => drop(self.release()),
+            Some(LossReason::Released) => {}
+            Some(reason) => self.lose(reason),
         }
         self.watcher.abort();
     }

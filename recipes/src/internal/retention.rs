@@ -20,7 +20,8 @@ pub(crate) struct Retention {
 #[derive(Debug, Default)]
 struct State {
     workers: usize,
-    postponed: Option<Delete>,
+    /// It keeps the retention alive, because the guard may be dropped before the work.
+    postponed: Option<(Delete, Arc<Retention>)>,
 }
 
 impl Retention {
@@ -34,14 +35,14 @@ impl Retention {
     }
 
     /// Deletes the node as soon as nothing retains it.
-    pub fn delete(&self, delete: Delete) {
-        self.update(|state| state.postponed = state.postponed.or(Some(delete)));
+    pub fn delete(self: &Arc<Self>, delete: Delete) {
+        self.update(|state| _ = state.postponed.get_or_insert((delete, self.clone())));
     }
 
     /// Hands a postponed deletion over to the caller.
     pub fn take_deletion(&self) -> Option<Delete> {
         let mut taken = None;
-        self.state.send_modify(|state| taken = state.postponed.take());
+        self.state.send_modify(|state| taken = state.postponed.take().map(|(delete, _)| delete));
         taken
     }
 
@@ -54,7 +55,7 @@ impl Retention {
     fn update(&self, change: impl FnOnce(&mut State)) {
         self.state.send_modify(|state| {
             change(state);
-            if let Some(delete) = state.postponed.take_if(|_| state.workers == 0) {
+            if let Some((delete, _)) = state.postponed.take_if(|_| state.workers == 0) {
                 drop(delete(&self.node));
             }
         });

@@ -59,7 +59,14 @@ async fn instance_nodes_match_curator() {
             let tail: Vec<_> = node["path"].as_str().unwrap().rsplit('/').take(2).collect();
             assert_eq!(registration.path(), format!("{base}/{}/{}", tail[1], tail[0]));
             let (data, stat) = zk.get(registration.path()).await.unwrap();
-            assert_eq!(data, text.as_bytes());
+            // In a build without `zk`, serde_json sorts the members of the payload.
+            match serde_json::json!({"b": 0, "a": 0}).to_string().starts_with(r#"{"b""#) {
+                true => assert_eq!(data, text.as_bytes()),
+                false => assert_eq!(
+                    serde_json::from_slice::<Value>(&data).unwrap(),
+                    text.parse::<Value>().unwrap()
+                ),
+            }
             assert_eq!(stat.ephemeral_owner != 0, node["kind"] == "ephemeral", "{}", registration.path());
             let path = registration.path().to_owned();
             registration.unregister().await.unwrap();

@@ -7,7 +7,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use zk_client::{Client, OpCode};
 use zk_recipes::testing::{FaultPoint, TestServer};
-use zk_recipes::{DistributedLock, FencingToken, Held, Layout, LeaderLatch, OnSuspend, RecipeError};
+use zk_recipes::{
+    DistributedLock, FencingToken, Held, Layout, LeaderElection, LeaderLatch, OnSuspend, RecipeError,
+};
 use zk_test_support::{eventually, soon};
 
 use crate::fixtures::{capture_log, children, connect, fresh_path};
@@ -49,6 +51,24 @@ async fn a_lost_node_stays_until_its_work_has_ended() {
     assert_stays_until_dropped(&zk, &term, term.retain_node()).await;
     let term = latch().await.unwrap().into_leadership().await.unwrap();
     assert_stays_until_dropped(&zk, &term, term.retain_node()).await;
+}
+
+#[tokio::test]
+async fn a_lost_node_stays_for_spawned_work_although_its_term_is_over() {
+    let (zk, path) = (connect().await, fresh_path("retained-term"));
+    let election = LeaderElection::builder(&zk, &path, "a").on_suspend(OnSuspend::Strict).build();
+    let mut node = None;
+    let lead = election.run(|ctx| {
+        node = Some(ctx.retain_node());
+        zk.testing().kill_connection();
+        pending::<()>()
+    });
+    assert!(soon(lead).await.is_err());
+    zk.connected().await.unwrap();
+    sleep(MOMENT).await;
+    assert_eq!(children(&zk, &path).await.len(), 1);
+    drop(node);
+    eventually(async || children(&zk, &path).await.is_empty()).await;
 }
 
 #[tokio::test]
