@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::time::Instant;
 
 use crate::error::{RecipeError, Result};
@@ -15,9 +16,10 @@ pub(crate) fn deadline_after(duration: Duration) -> Instant {
 }
 
 /// Runs `acquire`, or fails with `Timeout` after `within`.
-pub(crate) async fn acquired_within<T>(
+pub(crate) fn acquired_within<T>(
     within: Duration,
     acquire: impl Future<Output = Result<T>>,
-) -> Result<T> {
-    tokio::time::timeout(within, acquire).await.unwrap_or(Err(RecipeError::Timeout(within)))
+) -> impl Future<Output = Result<T>> {
+    tokio::time::timeout(within, acquire)
+        .map(move |acquired| acquired.unwrap_or(Err(RecipeError::Timeout(within))))
 }
