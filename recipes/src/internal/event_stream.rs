@@ -20,6 +20,10 @@ impl<T> EventStream<T> {
     }
 }
 
+// A panic leaves a subscription no less usable than the channel behind it.
+impl<T> std::panic::UnwindSafe for EventStream<T> {}
+impl<T> std::panic::RefUnwindSafe for EventStream<T> {}
+
 impl<T> std::fmt::Debug for EventStream<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("..")
