@@ -142,7 +142,7 @@ def override_rule(key, level):
         change = rng.choice([{"weight": rng.randint(1, 20)}, {"getCart.weight": rng.randint(21, 40)}, {"disabled": True}])
         # Java keeps calling the providers if all are disabled, so the last one never is.
         spared = {"providerAddresses": some([*ADDRESSES[:3], *HOSTS[:2], "0.0.0.0:7001"])} if "disabled" in change else {}
-        return {"side": "consumer", "parameters": change} | optional(
+        drawn = {"side": "consumer", "parameters": change} | optional(
             0.25,
             type=["general", "weight", "disabled"],
             enabled=[True, False],
@@ -152,6 +152,12 @@ def override_rule(key, level):
         ) | optional(
             0.5, providerAddresses=[some([*ADDRESSES, *HOSTS, "0.0.0.0:7001", "0.0.0.0:*", "10.0.0.*"])], match=[match]
         ) | spared
+        # Java also tests the consumer's own URL, whose `rack` is empty, and then changes every provider. Listing all
+        # providers means the same, but excludes that URL.
+        accepts_empty = any("empty" in parameter["value"] for parameter in match.get("param", []))
+        if accepts_empty and "0.0.0.0:*" in drawn.get("providerAddresses", ["0.0.0.0:*"]):
+            drawn["providerAddresses"] = ADDRESSES
+        return drawn
 
     rule = {"configVersion": rng.choice(["v2.7", "v3.0"]), "scope": "service", "key": key}
     return rule | optional(0.2, enabled=[True, False]) | {"configs": [item() for _ in range(rng.randint(1, 3))]}
