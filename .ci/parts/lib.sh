@@ -23,10 +23,14 @@ copy_sources() { # directory
     git ls-files -z | tar -c --null -T - | tar -x -C "$1"
 }
 
-# Puts the oldest supported Rust on the PATH, with the standard libraries of the other platforms.
+# Selects the oldest supported Rust, with the standard libraries of the other platforms.
 other_targets=(aarch64-apple-darwin x86_64-pc-windows-msvc aarch64-unknown-linux-gnu)
 use_minimum_rust() {
-    local version libraries=("${other_targets[@]/#/rust-std-}")
+    local version
     version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-    use_conda "rust-$version" "rust=$version" "${libraries[@]/%/=$version}"
+    if [[ $(rustc -V) != "rustc $version."* ]]; then
+        rustup toolchain install --profile minimal --no-self-update "$version"
+        export RUSTUP_TOOLCHAIN=$version
+    fi
+    rustup target add "${other_targets[@]}"
 }

@@ -1,6 +1,6 @@
 # Build from the repository root: docker build -f deploy/docker/Dockerfile -t zk-server .
 # With --build-arg ZK_COMMIT="$(git rev-parse HEAD)", --version shows the commit.
-FROM rust:1.95.0-bookworm AS build
+FROM rust:1.100.1-bookworm AS build
 WORKDIR /src
 COPY . .
 ARG ZK_COMMIT

@@ -5,8 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use simple_dns::rdata::{A, AAAA, OPT, RData, SOA, SRV};
 use simple_dns::{
-    CLASS, Name, OPCODE, Packet, PacketFlag, QTYPE, Question, RCODE, ResourceRecord, SimpleDnsError, TYPE,
-    header_buffer,
+    CLASS, Name, OPCODE, Packet, PacketFlag, QTYPE, Question, RCODE, ResourceRecord, TYPE, header_buffer,
 };
 use zk_recipes::naming::{Endpoint, Zone};
 
@@ -74,8 +73,12 @@ impl Answers {
         *reply.opcode_mut() = header_buffer::opcode(query).ok()?;
         let (code, size_max) = match read(query) {
             Ok((question, edns)) => {
-                *reply.opt_mut() =
-                    edns.map(|_| OPT { opt_codes: Vec::new(), udp_packet_size: UDP_LEN_MAX, version: 0 });
+                *reply.opt_mut() = edns.map(|_| OPT {
+                    opt_codes: Vec::new(),
+                    udp_packet_size: UDP_LEN_MAX,
+                    version: 0,
+                    flags: 0,
+                });
                 let code = self.fill(&question, &mut reply);
                 reply.questions.push(question);
                 (code, edns.unwrap_or(UDP_LEN).clamp(UDP_LEN, UDP_LEN_MAX))
@@ -217,11 +220,7 @@ fn read(query: &[u8]) -> Result<(Question<'_>, Option<u16>), RCODE> {
     if !one_question || header_buffer::additional_records(query).map_err(malformed)? > ADDITIONAL_MAX {
         return Err(RCODE::FormatError);
     }
-    let mut query = Packet::parse(query).map_err(|error| match error {
-        // A type that the parser does not know.
-        SimpleDnsError::InvalidQType(_) => RCODE::NotImplemented,
-        _ => RCODE::FormatError,
-    })?;
+    let mut query = Packet::parse(query).map_err(malformed)?;
     let edns = query.opt().map(|opt| opt.udp_packet_size);
     let again = query.additional_records.iter().any(|record| record.rdata.type_code() == TYPE::OPT);
     query.questions.pop().filter(|_| !again).map(|question| (question, edns)).ok_or(RCODE::FormatError)

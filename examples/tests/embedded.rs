@@ -1,6 +1,8 @@
 //! Three processes of the example `embedded` keep one task running through a rolling restart and a crash.
 #![cfg(unix)]
 
+mod common;
+
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -22,14 +24,13 @@ impl Drop for Replica {
 }
 
 fn start(index: usize, data: &Path, members: &[String], lines: Sender<(usize, String)>) -> Replica {
-    let this = std::env::current_exe().unwrap();
-    let mut child = Command::new(this.parent().and_then(Path::parent).unwrap().join("examples/embedded"))
+    let mut child = Command::new(common::binary("embedded"))
         .arg((index + 1).to_string())
         .arg(data.join(index.to_string()))
         .args(members)
         .stdout(Stdio::piped())
         .spawn()
-        .expect("run `cargo build -p zk-examples --examples` first");
+        .unwrap();
     let output = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
     std::thread::spawn(move || output.map(|line| (index, line)).try_for_each(|line| lines.send(line)));
     Replica(child)

@@ -1,6 +1,7 @@
 //! Runs the program of docs/building/observability.md, and expects the output on the page.
 
-use std::path::Path;
+mod common;
+
 use std::process::Command;
 use std::time::Duration;
 
@@ -27,11 +28,10 @@ fn the_page_shows_the_program_and_its_output() {
     assert_eq!(code_block("rust"), include_str!("../observability/traces.rs"));
     let session = Duration::from_secs(120);
     let server = Server::builder().memory().session_timeouts(session, session).start().unwrap();
-    let this = std::env::current_exe().unwrap();
-    let output = Command::new(this.parent().and_then(Path::parent).unwrap().join("examples/traces"))
+    let output = Command::new(common::binary("traces"))
         .envs([("ZK_CONNECT", server.connect_string().as_str()), ("NO_COLOR", "1")])
         .output()
-        .expect("run `cargo build -p zk-examples --examples` first");
+        .unwrap();
     assert!(output.status.success());
     let output = String::from_utf8(output.stdout).unwrap();
     let mut lines = output.lines();

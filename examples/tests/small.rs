@@ -1,6 +1,8 @@
 //! The small examples print the transcripts in examples/README.md.
 
-use std::path::{Path, PathBuf};
+mod common;
+
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -32,16 +34,6 @@ fn declared(manifest: &str) -> Vec<String> {
     paths.filter_map(|path| path.strip_suffix(".rs\"")).map(str::to_owned).collect()
 }
 
-/// The path of an example's binary, next to this test's directory. Cargo builds examples before it runs the tests of
-/// a package, but not when a single test is named.
-fn binary(name: &str) -> PathBuf {
-    let here = std::env::current_exe().expect("the path of the test binary");
-    let profile = here.parent().and_then(Path::parent).expect("the profile's directory");
-    let path = profile.join("examples").join(format!("{name}{}", std::env::consts::EXE_SUFFIX));
-    assert!(path.is_file(), "{} is missing: cargo build -p zk-examples --examples", path.display());
-    path
-}
-
 #[test]
 fn every_example_prints_what_the_readme_says() {
     let readme = std::fs::read_to_string(Path::new(ROOT).join("examples/README.md")).expect("README.md");
@@ -54,8 +46,10 @@ fn every_example_prints_what_the_readme_says() {
 
     // Run them concurrently, because they spend most of their time waiting.
     let start = |transcript: &Transcript| {
-        let command =
-            Command::new(binary(&transcript.name)).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+        let command = Command::new(common::binary(&transcript.name))
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn();
         command.expect("the example starts")
     };
     let running: Vec<_> = transcripts.iter().map(start).collect();

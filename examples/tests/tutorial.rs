@@ -3,9 +3,10 @@
 //! The servers are embedded, on free ports. zk-server's `dev_ensemble` tests cover `zk-server dev --members 3`.
 #![cfg(unix)]
 
+mod common;
+
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader};
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
@@ -50,15 +51,12 @@ impl Steps {
         let (words, quoted) =
             args.split_once('"').map_or((args, None), |(words, rest)| (words, rest.strip_suffix('"')));
 
-        // Cargo builds the examples before the tests of a package, but not for a single named test.
-        let this = std::env::current_exe().unwrap();
-        let binary = this.parent().and_then(Path::parent).unwrap().join(format!("examples/tutorial-{name}"));
-        let mut child = Command::new(binary)
+        let mut child = Command::new(common::binary(&format!("tutorial-{name}")))
             .args(words.split_whitespace().chain(quoted))
             .env("ZK_CONNECT", &self.servers)
             .stdout(Stdio::piped())
             .spawn()
-            .expect("run `cargo build -p zk-examples --examples` first");
+            .unwrap();
         let (stdout, (sender, output)) = (child.stdout.take().unwrap(), channel());
         std::thread::spawn(move || {
             BufReader::new(stdout).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))

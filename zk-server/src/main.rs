@@ -10,5 +10,9 @@ const VERSION: &str = zk_version::long_version!();
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 fn main() -> std::process::ExitCode {
+    // The limit on memory follows the resident size. By default, the allocator would return free memory after four
+    // seconds instead of one, and only in whole huge pages, which the server turns off.
+    mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_mult, 1);
+    mimalloc::option_set(mimalloc::sys::mi_option_allow_thp, 1);
     zk_server::run_program_with_version(VERSION).into()
 }

@@ -265,6 +265,7 @@ async fn queries_without_records_return_nxdomain_nodata_or_refused() {
         // NODATA: the name exists, but has no record of this type.
         (wire::NO_ERROR, "orders.shop.zk.test", wire::AAAA),
         (wire::NO_ERROR, "orders.shop.zk.test", wire::TXT),
+        (wire::NO_ERROR, "orders.shop.zk.test", wire::PRIVATE_USE),
         (wire::NO_ERROR, "_orders._tcp.shop.zk.test", wire::A),
         (wire::NO_ERROR, "10-0-0-1.addr.zk.test", wire::AAAA),
         (wire::NO_ERROR, "zk.test", wire::A),
@@ -357,7 +358,7 @@ async fn malformed_queries_do_not_stop_the_server() {
     };
     let kind = query.len() - 4;
     let edns = wire::query(0, "", wire::A, Some(512)).split_off(17);
-    let cases: [(&str, Vec<u8>, u8); 12] = [
+    let cases: [(&str, Vec<u8>, u8); 11] = [
         ("wrong section counts", [&query[..4], &[0xff; 8]].concat(), wire::FORMAT_ERROR),
         ("no question", with(4, &[0, 0]), wire::FORMAT_ERROR),
         ("two questions", [with(4, &[0, 2]), query[12..].to_vec()].concat(), wire::FORMAT_ERROR),
@@ -368,7 +369,6 @@ async fn malformed_queries_do_not_stop_the_server() {
         ("a label of 64 bytes", with(12, &[64]), wire::FORMAT_ERROR),
         ("a truncated question", query[..kind].to_vec(), wire::FORMAT_ERROR),
         ("an update", with(2, &[5 << 3]), wire::NOT_IMPLEMENTED),
-        ("an unknown type", with(kind, &[0xff, 0x01]), wire::NOT_IMPLEMENTED),
         ("class CHAOS", with(kind + 2, &[0, 3]), wire::REFUSED),
     ];
     for (what, query, code) in cases {

@@ -11,6 +11,7 @@ pub const SRV: u16 = 33;
 pub const OPT: u16 = 41;
 pub const AXFR: u16 = 252;
 pub const ANY: u16 = 255;
+pub const PRIVATE_USE: u16 = 0xff01;
 
 pub const NO_ERROR: u8 = 0;
 pub const FORMAT_ERROR: u8 = 1;

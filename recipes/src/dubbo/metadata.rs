@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt;
 
+use base16ct::HexDisplay;
 use md5::{Digest, Md5};
 use serde::{Deserialize, Serialize};
 
@@ -79,7 +80,7 @@ impl MetadataInfo {
         }
         MetadataInfo {
             app: Some(application.to_owned()),
-            revision: Some(format!("{:x}", digest.finalize())),
+            revision: Some(format!("{:x}", HexDisplay(&digest.finalize()))),
             services,
         }
     }

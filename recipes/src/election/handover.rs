@@ -112,7 +112,7 @@ impl Candidate {
 
     /// Serves warm-up requests while waiting for leadership.
     pub(super) async fn stand_by(&self, contender: &Contender) -> Infallible {
-        let Some(warm_up) = &self.warm_up else { return pending().await };
+        let Some(warm_up) = &self.warm_up else { pending::<!>().await };
         let (client, call) = (&contender.client, self.prepare_path(&contender.name));
         loop {
             match trigger::exists(client, &call).await {
@@ -133,7 +133,7 @@ impl Candidate {
                 Err(error) => {
                     // The wait queue reports fatal errors.
                     if reconnected(client, error).await.is_err() {
-                        return pending().await;
+                        pending::<!>().await;
                     }
                 }
             }

@@ -34,7 +34,7 @@ impl RetryBudget {
     }
 
     fn update(&self, change: impl FnMut(u32) -> Option<u32>) -> bool {
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change).is_ok()
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, change).is_ok()
     }
 }
 

@@ -33,7 +33,7 @@ impl Preference<'_> {
     /// Asks for the leadership after `delay`, until the future is dropped.
     pub async fn request(&self, contender: &Contender, delay: Duration) -> Infallible {
         if self.priority == 0 {
-            return pending().await;
+            pending::<!>().await;
         }
         sleep(delay).await;
         let name = format!("{PREFIX}{}-{}", self.priority, contender.name);

@@ -30,7 +30,7 @@ const RETENTION: Duration = Duration::from_secs(3);
 
 /// Counts the successes. Failures are expected, and every tenth round is dropped halfway.
 async fn repeat(successes: &AtomicU64, action: impl AsyncFn(u64) -> Result) -> Result {
-    for round in 0.. {
+    for round in 0..u64::MAX {
         let limit = if round % 10 == 9 { Duration::from_millis(round / 10 % 20) } else { Duration::MAX };
         let running = ROUNDS.read().await;
         match timeout(limit, action(round)).await {

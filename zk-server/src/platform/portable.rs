@@ -124,7 +124,7 @@ pub(crate) fn process_usage() -> ProcessUsage {
 
 fn with_process<T>(read: impl FnOnce(&Process) -> T) -> Option<T> {
     let pid = sysinfo::get_current_pid().ok()?;
-    let mut system = System::new();
+    let mut system = System::new().ok()?;
     let figures = ProcessRefreshKind::nothing().with_cpu().with_memory();
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), false, figures);
     system.process(pid).map(read)
@@ -158,15 +158,18 @@ pub(crate) fn memory_in_use() -> Option<u64> {
 }
 
 pub(crate) fn host_info() -> HostInfo {
-    let mut system = System::new();
-    system.refresh_memory();
-    let unknown = || "unknown".to_owned();
+    let memory = System::new().map(|mut system| {
+        system.refresh_memory();
+        (system.total_memory(), system.available_memory())
+    });
+    let (total_memory_bytes, free_memory_bytes) = memory.unwrap_or_default();
+    let unknown = |_| "unknown".to_owned();
     HostInfo {
         host_name: System::host_name().unwrap_or_else(unknown),
         os_name: System::name().unwrap_or_else(unknown),
         os_release: System::kernel_version().unwrap_or_else(unknown),
-        total_memory_bytes: system.total_memory(),
-        free_memory_bytes: system.available_memory(),
+        total_memory_bytes,
+        free_memory_bytes,
     }
 }
 

@@ -40,7 +40,7 @@ impl ConsistentHash {
             for part in 0..nodes / 4 {
                 let digest =
                     Md5::new().chain_update(from.address(at)).chain_update(part.to_string()).finalize();
-                for word in digest.chunks_exact(4) {
+                for word in digest.as_chunks::<4>().0 {
                     points.insert(little_endian(word), at);
                 }
             }

@@ -41,7 +41,7 @@ impl Load {
             mean => (mean.saturating_mul(SMOOTHING - 1).saturating_add(micros) / SMOOTHING).max(1),
         };
         let update = |mean| Some(moved(mean));
-        let _ = self.mean_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update);
+        let _ = self.mean_us.try_update(Ordering::Relaxed, Ordering::Relaxed, update);
     }
 
     /// Number of calls since this instance was last chosen.
@@ -85,7 +85,7 @@ impl Drop for InFlight {
         self.load.active.fetch_sub(1, Ordering::Relaxed);
         if !self.succeeded {
             let more = |calls: u32| Some(calls.saturating_add(1));
-            let _ = self.load.consecutive_failures.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+            let _ = self.load.consecutive_failures.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
         }
     }
 }

@@ -141,7 +141,7 @@ impl<'a> Node<'a> {
     /// Empty unless it is a map.
     pub fn entries(self) -> impl Iterator<Item = (Self, Self)> {
         let items = if let Value::Map(items) = self.plain() { &items[..] } else { &[] };
-        items.chunks_exact(2).map(|pair| (self.graph.at(&pair[0]), self.graph.at(&pair[1])))
+        items.as_chunks().0.iter().map(|[key, value]| (self.graph.at(key), self.graph.at(value)))
     }
 
     fn plain(self) -> &'a Value {

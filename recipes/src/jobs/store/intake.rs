@@ -102,8 +102,7 @@ impl Store {
         if let Some(limit) = state.limit {
             let unfinished = |admitted| state.unfinished + (admitted - settled);
             let admit = |admitted| (unfinished(admitted) + jobs <= limit).then_some(admitted + jobs);
-            if let Err(admitted) =
-                self.intake.admitted.fetch_update(Ordering::SeqCst, Ordering::SeqCst, admit)
+            if let Err(admitted) = self.intake.admitted.try_update(Ordering::SeqCst, Ordering::SeqCst, admit)
             {
                 return Ok(Err(JobError::QueueFull { jobs, unfinished: unfinished(admitted), limit }));
             }

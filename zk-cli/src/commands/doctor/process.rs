@@ -41,7 +41,8 @@ pub fn find(config: &Path, pid: Option<u32>) -> Vec<ServerProcess> {
 }
 
 fn inspect(which: ProcessesToUpdate<'_>, environment: UpdateKind) -> Vec<ServerProcess> {
-    let (mut system, always) = (System::new(), UpdateKind::Always);
+    let Ok(mut system) = System::new() else { return Vec::new() };
+    let always = UpdateKind::Always;
     let details = ProcessRefreshKind::nothing().without_tasks().with_cmd(always).with_cwd(always);
     system.refresh_processes_specifics(which, true, details.with_environ(environment));
     let mut found: Vec<_> = system.processes().values().filter_map(ServerProcess::of).collect();

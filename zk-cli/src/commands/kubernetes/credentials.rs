@@ -3,6 +3,7 @@
 
 use std::os::unix::ffi::OsStringExt;
 
+use base16ct::HexDisplay;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest, Sha256};
@@ -44,7 +45,8 @@ impl Credentials {
 
     pub fn fingerprint(&self) -> String {
         let session_secret = STANDARD.encode(self.session_secret.as_deref().unwrap_or_default());
-        format!("{:x}", Sha256::digest(format!("{} {session_secret}\n", STANDARD.encode(&self.password))))
+        let hash = Sha256::digest(format!("{} {session_secret}\n", STANDARD.encode(&self.password)));
+        format!("{:x}", HexDisplay(&hash))
     }
 
     /// The `-D` options for the server's environment, which keeps the credentials off command lines and volumes.
@@ -55,7 +57,7 @@ impl Credentials {
         let mut flags = format!("-Dzookeeper.DigestAuthenticationProvider.superDigest={digest}");
         if let Some(secret) = &self.session_secret {
             // The hash has no spaces, at which the variable is split.
-            flags += &format!(" -Dzookeeper.strictSessionSecret={:x}", Sha256::digest(secret));
+            flags += &format!(" -Dzookeeper.strictSessionSecret={:x}", HexDisplay(&Sha256::digest(secret)));
         }
         flags
     }

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use base16ct::HexDisplay;
+use digest_io::IoWrapper;
 use sha2::{Digest, Sha256};
 
 use super::api::Api;
@@ -86,7 +88,7 @@ async fn require_stopped(release: &Release) -> Result<usize> {
 
 /// Turns standard input into a data directory, with the `zk` of the server's image. Returns `CHECKSUM-ZXID`.
 fn unpack(directory: &Path, options: &[String], old_epoch: u32) -> Result<String> {
-    let (file, mut hash) = (directory.join("backup"), Sha256::new());
+    let (file, mut hash) = (directory.join("backup"), IoWrapper(Sha256::new()));
     io::copy(&mut crate::input::stdin(), &mut File::create(&file)?).context(file.display())?;
     if io::copy(&mut File::open(&file)?, &mut hash)? == 0 {
         return Err("standard input is empty; pass the backup with `kubectl exec -i`".into());
@@ -113,7 +115,7 @@ fn unpack(directory: &Path, options: &[String], old_epoch: u32) -> Result<String
             old_epoch.saturating_add(1000)
         ).into());
     }
-    Ok(format!("{}-{:x}", &format!("{:x}", hash.finalize())[..16], zxid.0))
+    Ok(format!("{:x}-{:x}", HexDisplay(&hash.0.finalize()[..8]), zxid.0))
 }
 
 /// Ensures that what is staged cannot be committed. If it already is, applies it and returns true.

@@ -67,8 +67,7 @@ impl Input {
         Ok(input)
     }
 
-    /// Wraps `text` in the terminal controls that insert it above the line being edited. Before version 19, which
-    /// needs a newer compiler, rustyline's own external printer stalls pasted input.
+    /// Wraps `text` in the terminal controls that insert it above the line being edited.
     pub fn above_prompt(&self, prompt: &str, text: String) -> String {
         match self.draft.0.lock() {
             Ok(draft) if self.is_interactive && io::stdout().is_terminal() => {

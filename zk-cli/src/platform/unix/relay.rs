@@ -70,7 +70,7 @@ impl SignalRelay {
                         continue;
                     }
                     // The other processes are still responding to SIGINT, unless it has missed them.
-                    let group = Some(getpgrp()).filter(|_| self.interrupted && !process.has_own_group());
+                    let group = (self.interrupted && !process.has_own_group()).then(getpgrp);
                     let missed = move |member: &Member| {
                         member.ignores(SIGINT) || group.is_some_and(|group| group != member.group)
                     };

@@ -21,7 +21,7 @@ static RESERVED: Pool = Mutex::new(Vec::new());
 /// Reserves one huge page for the life of the process, if the system provides it.
 pub(crate) fn reserve_write_buffers() {
     if let Some(page) = platform::allocate_huge_page() {
-        RESERVED.lock().extend(page.chunks_exact_mut(BUFFER_MAX));
+        RESERVED.lock().extend(page.as_chunks_mut::<BUFFER_MAX>().0.iter_mut().map(|buffer| &mut buffer[..]));
     }
 }
 

@@ -10,7 +10,7 @@ use super::role::Role;
 use super::snapshot_due::{FuturePin, SnapshotStage};
 use super::waiting::PendingRequest;
 use super::watching::WatchCollector;
-use super::{Replica, moves};
+use super::{Replica, Shared, moves};
 use crate::engine::tree::Tree;
 use crate::engine::txn;
 use crate::model::audit::Entry;
@@ -42,6 +42,9 @@ impl Replica {
             applied = Some(tree.last_zxid());
             self.advance_snapshot(&mut tree, shell);
             self.deliver(shell);
+            if self.pipeline.next_is_ready() {
+                Shared::yield_to_readers(tree);
+            }
         }
         if let Some(zxid) = applied {
             self.prepare.applied(zxid);

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use zk_proto::Zxid;
 
 use crate::engine::tree::Tree;
@@ -26,6 +26,12 @@ pub struct Shared {
 }
 
 impl Shared {
+    /// Hands the tree to the readers that wait. After an ordinary unlock, a writer that continues would have the lock again
+    /// before they wake up.
+    pub(super) fn yield_to_readers(tree: RwLockWriteGuard<'_, Tree>) {
+        RwLockWriteGuard::unlock_fair(tree);
+    }
+
     /// Shares a recovered tree.
     pub fn new(tree: Tree) -> Self {
         let last_zxid = AtomicI64::new(tree.last_zxid().0);

@@ -36,6 +36,8 @@ struct FakeShell {
     writes_snapshot: bool,
     room: Room,
     write_rate: Option<u64>,
+    /// Runs before each delivery.
+    on_delivery: Option<Box<dyn FnMut()>>,
 }
 
 impl Shell for FakeShell {
@@ -46,6 +48,9 @@ impl Shell for FakeShell {
     }
 
     fn deliver(&mut self, _: IoThread, outbound: &mut OutboundBatch) {
+        if let Some(hook) = &mut self.on_delivery {
+            hook();
+        }
         for message in outbound.letters.drain(..) {
             match message {
                 OutboundMessage::Reply { conn, frame, .. } => {
@@ -228,6 +233,32 @@ fn a_read_between_two_writes_of_a_connection_sees_exactly_the_first() {
     };
     assert_eq!((data, stat.version), (Some(&b"one"[..]), 1));
     assert_eq!(fixture.shell.letters, ["reply 1 1 0", "reply 1 2 0", "reply 1 3 0", "reply 1 4 0"]);
+}
+
+#[test]
+fn a_waiting_reader_gets_the_tree_between_two_sections_of_writes() {
+    let mut fixture = Fixture::new();
+    let session = fixture.open(1);
+    fixture.send(1, session, 1, &Request::Create(create("/a", 0)));
+    fixture.flush();
+    for xid in 2..2000 {
+        fixture.send(1, session, xid, &set("/a", b"one"));
+    }
+    let (shared, (seen, sightings)) = (fixture.shared.clone(), std::sync::mpsc::channel());
+    let mut read = Some(move || seen.send(shared.tree.read().last_zxid()).unwrap());
+    let (first_seen, result) = std::sync::mpsc::channel();
+    // Deliveries happen under the write lock. Each gives the reader time to start waiting, until it has read.
+    fixture.shell.on_delivery = Some(Box::new(move || {
+        read.take().map(std::thread::spawn);
+        if let Ok(zxid) = sightings.recv_timeout(std::time::Duration::from_millis(200)) {
+            first_seen.send(zxid).unwrap();
+        }
+    }));
+    fixture.flush();
+    assert!(
+        result.try_recv().is_ok_and(|zxid| zxid < fixture.shell.last),
+        "the reader waited for all writes"
+    );
 }
 
 /// A client that loses its connection with a write in flight calls `sync` and then reads to find out whether

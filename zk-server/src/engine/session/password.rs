@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use zk_proto::SessionId;
 
@@ -20,9 +20,9 @@ pub fn password(session: SessionId) -> [u8; PASSWORD_BYTES] {
 
     let mut state = ((session.0 ^ SUPER_SECRET) as u64 ^ MULTIPLIER) & MASK;
     let mut bytes = [0; PASSWORD_BYTES];
-    for word in bytes.chunks_exact_mut(4) {
+    for word in bytes.as_chunks_mut().0 {
         state = state.wrapping_mul(MULTIPLIER).wrapping_add(0xB) & MASK;
-        word.copy_from_slice(&((state >> 16) as u32).to_le_bytes());
+        *word = ((state >> 16) as u32).to_le_bytes();
     }
     bytes
 }

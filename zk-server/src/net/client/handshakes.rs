@@ -60,7 +60,7 @@ impl<'a> HandshakeLimiter<'a> {
     fn acquire(&self, conn: &mut Conn) -> Result<(), Fault> {
         if !conn.handshake_counted {
             let add = |count| (count < self.max).then_some(count + 1);
-            let added = self.in_progress.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+            let added = self.in_progress.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
             added.map_err(|_| Fault::TooManyHandshakes { max: self.max })?;
             conn.handshake_counted = true;
         }

@@ -56,7 +56,7 @@ impl ServingState {
             Some(pack(ServingGeneration(generation.wrapping_add(u32::from(is_new(before))).max(1)), serving))
         };
         self.0
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, next)
+            .try_update(Ordering::AcqRel, Ordering::Acquire, next)
             .is_ok_and(|before| is_new(unpack(before).1))
     }
 }

@@ -263,7 +263,7 @@ pub(crate) struct ServerDetails {
 pub(crate) fn server_stats(stats: &ServerStats, details: ServerDetails) -> Value {
     let Traffic { packets_received, packets_sent, request_latency, response_size, last_response_size } =
         stats.traffic;
-    let some = |size: u64| Some(size).filter(|_| response_size.count > 0);
+    let some = |size: u64| (response_size.count > 0).then_some(size);
     let responses = sizes(last_response_size, some(response_size.min()), some(response_size.max));
     let mut reply = json!({
         "version": stats.version.to_string(),

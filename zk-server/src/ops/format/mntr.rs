@@ -198,7 +198,7 @@ impl Lines {
         let traffic = &report.metrics.traffic;
         let latency = traffic.request_latency;
         let response = traffic.response_size;
-        let some_response = |size: u64| or_minus_one(Some(size).filter(|_| response.count > 0));
+        let some_response = |size: u64| or_minus_one((response.count > 0).then_some(size));
         self.add("ephemerals_count", gauges.ephemerals);
         self.add("num_alive_connections", server.connections);
         self.add("avg_latency", decimal(latency.avg() / 1000.0));

@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use zk_proto::Zxid;
 
 pub(crate) use self::shell::Log;
@@ -471,7 +471,8 @@ impl Core {
             }
             let to_wake = std::mem::take(&mut running.shell.to_wake);
             let log = running.shell.take_waiting_log();
-            drop(running);
+            // Under a backlog, this thread would otherwise have the lock again before one that waits to inspect the replica.
+            MutexGuard::unlock_fair(running);
             to_wake.into_iter().for_each(|thread| self.inboxes[thread].wake());
             if let Some(log) = log {
                 log.wake();

@@ -23,6 +23,22 @@ pub(super) fn as_in_cron(expression: &str) -> Option<String> {
     days.iter().any(|field| field.starts_with(['*', '?'])).then(|| fields.join(" "))
 }
 
+/// The expression with each step from one weekday as a range that ends on Sunday: `5/2` becomes `5-7/2`.
+///
+/// The parser would stop on Saturday, but stored schedules must keep the days that they have under every release.
+pub(super) fn steps_through_sunday(expression: &str) -> String {
+    let Some((mut fields, weekday)) = fields(expression) else { return expression.to_owned() };
+    let as_range = |entry: &str| match entry.split_once('/') {
+        Some((first, step)) if first.ends_with(char::is_alphanumeric) && !first.contains('-') => {
+            format!("{first}-7/{step}")
+        }
+        _ => entry.to_owned(),
+    };
+    let entries = fields[weekday].split(',').map(as_range).collect::<Vec<_>>().join(",");
+    fields[weekday] = &entries;
+    fields.join(" ")
+}
+
 /// Says so if a stored expression has other days than it has in cron.
 pub(super) fn cron_note(stored: &str) -> Option<String> {
     as_in_cron(stored).map(|both| {

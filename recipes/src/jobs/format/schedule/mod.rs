@@ -179,7 +179,7 @@ impl Schedule {
         }
         let parser = CronParser::builder().sloppy_ranges(true).fixed_time_rule(FixedTimeRule::NoWildcard);
         let parser = parser.build();
-        let cron = parser.parse(&self.cron).map_err(|error| {
+        let cron = parser.parse(&days::steps_through_sunday(&self.cron)).map_err(|error| {
             let field = fields::first_invalid(&self.cron, |cron| parser.parse(cron).is_ok());
             let field = field.map(|name| format!("invalid {name} field: ")).unwrap_or_default();
             format!("cron expression {:?}: {field}{error}", self.cron)
@@ -468,6 +468,12 @@ mod tests {
             ("0 0 1-7 * +SUN", 1, 1),
             ("0 0 */2 * *", 14, 14),
             ("0 0 0 ? * */2", 16, 16),
+            ("0 0 * * 1/2", 16, 16),
+            ("0 0 0 * * TUE,FRI/2 2027", 12, 12),
+            ("0 0 * * SUN/3", 12, 12),
+            ("0 0 * * 5/2#L", 2, 2),
+            ("0 0 1-7 * +4/1", 4, 4),
+            ("0 0 * * 1-5/2", 12, 12),
         ];
         for (cron, in_cron, as_stored) in cases {
             let register =

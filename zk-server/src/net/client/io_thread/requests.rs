@@ -337,7 +337,7 @@ impl<'a> IoThread<'a> {
         let limits = self.net.options.large_requests.filter(|(threshold, _)| u64::from(bytes) > *threshold);
         let Some((_, max)) = limits else { return Some(0) };
         let add = |used: i64| Some(used + i64::from(bytes)).filter(|total| *total <= max);
-        self.net.large_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok().map(|_| bytes)
+        self.net.large_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok().map(|_| bytes)
     }
 
     /// The size of a read's reply after the connection's pending writes, or 0 if it is small or there is no cheap estimate.

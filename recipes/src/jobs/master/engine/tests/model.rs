@@ -32,7 +32,8 @@ fn run(seed: u64) {
     for round in 0..40 {
         for _ in 0..if round < 3 { 2000 } else { random.usize(..20) } {
             let delay = Duration::from_secs([0, 0, 3, 40, 100_000][random.usize(..5)]);
-            let key = Some(format!("key-{}", random.u8(..30))).filter(|_| random.bool());
+            let key = format!("key-{}", random.u8(..30));
+            let key = random.bool().then_some(key);
             let after = Vec::from_iter(
                 (count > 0 && random.u8(..20) == 0).then(|| random.usize(..count).to_string()),
             );
