@@ -15,10 +15,10 @@ concurrency:
 jobs:
   check:
     runs-on: ubuntu-24.04
-    # The interoperability checks install Debian 12's ZooKeeper and JDK, as root.
+    # The interoperability checks install Debian 12's ZooKeeper, as root.
     container:
       # A new compiler brings new warnings, which are errors here. Update all workflows and the Dockerfile together.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The supervision tests need a process 1 that reaps orphans, and create namespaces.
       options: --init --privileged
     timeout-minutes: 60
@@ -26,6 +26,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
+      - uses: ./.github/actions/toolchains
       - uses: Swatinem/rust-cache@v2
         with:
           cache-directories: ~/.cache/zk-interop

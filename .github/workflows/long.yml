@@ -13,7 +13,7 @@ jobs:
   slice:
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The checks create namespaces and mount volumes. The check `image` needs a cache that is not on overlayfs.
       options: --init --privileged --volume /dev:/dev --volume /cache
     timeout-minutes: 360
@@ -27,11 +27,7 @@ jobs:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
-      - uses: actions/setup-go@v5
-        with:
-          go-version: "1.25"
-          cache: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: ./.github/actions/toolchains
       - run: .ci/full --slice "$(($(date +%s) / 86400 % 28 + 1))/28"
       - if: ${{ !cancelled() }}
         uses: actions/upload-artifact@v4

@@ -19,7 +19,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     container:
       # Its glibc determines the oldest one that the programs run with.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The checks create namespaces and mount volumes.
       options: --init --privileged --volume /dev:/dev
     timeout-minutes: 90

@@ -42,7 +42,7 @@ class Row:
     failures: int = 0
     lifetime_ms: int = 0
 
-    def scaled(self, factor: float) -> "Row":
+    def scaled(self, factor: float) -> Row:
         size = max(round(self.size * factor), min(self.size, 2))
         return replace(self, title=self.title.format(size), size=size)
 

@@ -96,13 +96,12 @@ need_packages() {
 quiet_java=(java -XX:TieredStopAtLevel=1 -Dorg.slf4j.simpleLogger.defaultLogLevel=off -Dlog4j2.level=OFF)
 
 need_java() {
-    command -v javac >/dev/null || need_packages default-jdk-headless
+    command -v javac >/dev/null || { say "needs a JDK of Java 25 or later"; return 1; }
 }
 
 need_venv() {
     python=$cache/venv/bin/python
     [ ! -x "$python" ] || return 0
-    python3 -c 'import ensurepip' 2>/dev/null || need_packages python3-venv || return 1
     python3 -m venv "$cache/venv"
 }
 
@@ -110,7 +109,7 @@ need_venv() {
 need_kazoo() {
     need_venv || return 1
     if ! "$python" -c 'import kazoo, pytest, puresasl' 2>/dev/null; then
-        # pyjks needs twofish, which is compiled.
+        # pyjks needs twofish, which is compiled. kazoo's tests use functions that later versions of pyOpenSSL removed.
         need_packages python3-dev || return 1
         "$python" -m pip install -q kazoo==2.11.0 pytest 'pyopenssl==24.2.1' pyjks objgraph pure-sasl >&2 || return 1
     fi
@@ -132,13 +131,13 @@ resolve_jars() { # dir artifact...
         # One lock for all directories: Maven's local repository does not support concurrent writers.
         flock 9 || exit 1
         [ "$(cat "$dir/complete" 2>/dev/null)" != "$*" ] || exit 0
-        need_java && { command -v mvn >/dev/null || need_packages maven; } || exit 1
+        need_java && { command -v mvn >/dev/null || { say "needs Maven 3.10 or later"; false; }; } || exit 1
         say "fetching ${dir#"$cache/"} from Maven Central"
         rm -rf "$dir.partial"
         maven_pom "$@" >"$work/pom.xml" || exit 1
         if ! MAVEN_OPTS="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC ${MAVEN_OPTS:-}" mvn -B -q -U -f "$work/pom.xml" \
             "-Dmaven.repo.local=$cache/maven-repository" -DincludeScope=runtime "-DoutputDirectory=$dir.partial" \
-            org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies >"$work/maven.log" 2>&1 </dev/null; then
+            org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies >"$work/maven.log" 2>&1 </dev/null; then
             head -n 10 "$work/maven.log" >&2
             say "failed to fetch ${dir#"$cache/"} from Maven Central"
             exit 1

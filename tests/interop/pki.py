@@ -30,7 +30,7 @@ class Certificate:
     file: Path
     key: Path
     # The intermediate CAs, its issuer first.
-    chain: tuple["Certificate", ...] = ()
+    chain: tuple[Certificate, ...] = ()
     is_root: bool = False
 
     def text(self) -> str:

@@ -22,7 +22,7 @@ COMMANDS = """configuration connections dirs dump environment get_trace_mask has
     conf config cons env envi gtmk icfg isro lsnp lead mntr obsr srvr stmk stat sysp wchs wchc wchp crst orst srst"""
 
 # JVM properties, and properties that depend on how the server was started.
-IGNORED = re.compile(r"^(java|jvm|jdk|sun|jetty|file|path|line|native|user|log4j2?|zookeeper)\.")
+IGNORED = re.compile(r"^(java|jvm|jdk|sun|jetty|file|path|line|native|std(in|out|err)|user|log4j2?|zookeeper)\.")
 
 # These keys depend on the znode names; the fourletter check compares them.
 NAMESPACES = re.compile(r"_(read|write)_per_namespace$")

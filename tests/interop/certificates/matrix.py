@@ -77,7 +77,7 @@ class Voter(Server):
             *["serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory"] * (kind != "ours"), *settings])
 
     @contextlib.contextmanager
-    def running(self) -> Iterator["Voter"]:
+    def running(self) -> Iterator[Voter]:
         self.start()
         try:
             until(DEADLINE, f"{self.name} serves", lambda: not self.alive() or self.mode() == "leader")

@@ -119,7 +119,7 @@ class Fleet:
     def totals(self) -> tuple[int, int]:
         return max(member.epoch() for member in self.members), sum(member.defences() for member in self.members)
 
-    def measure(self, event: Callable[["Fleet", Member, Member, Member], None]) -> dict[str, float]:
+    def measure(self, event: Callable[[Fleet, Member, Member, Member], None]) -> dict[str, float]:
         """Crashes a lock holder, runs the event, and waits until its effects are over."""
         self.recover()
         # Earlier events have moved the probes, and every member needs some.

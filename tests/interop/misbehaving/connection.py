@@ -77,7 +77,7 @@ class Connection:
 
 
 class Client:
-    def __init__(self, pool: "Pool", member: Member) -> None:
+    def __init__(self, pool: Pool, member: Member) -> None:
         self.pool, self.member = pool, member
         self.connection: Connection | None = None
         self.session_id, self.password, self.last_zxid = 0, bytes(16), 0
