@@ -42,8 +42,11 @@ fn the_script_of_the_manual_runs() {
 fn a_failed_step_can_be_repeated_at_once() {
     let sandbox = Sandbox::new();
     // The step fails while its worker is paused, which has to free the name before the script goes on.
+    // The worker's other threads keep running until one has received the signal.
     let script = r#"export worker=$(cat)
-        "$ZK" job step a -- sh -c 'kill -STOP $worker; (sleep 0.3; echo resumed >>out; kill -CONT $worker) >&2 & exit 1'
+        "$ZK" job step a -- sh -c 'kill -STOP $worker
+            while grep -qs "^State:.[^T]" /proc/$worker/status; do sleep 0.01; done
+            (sleep 0.3; echo resumed >>out; kill -CONT $worker) >&2 & exit 1'
         echo repeated >>out
         "$ZK" job step a -- cat out"#;
     let (zk, worker) = (&sandbox.zk, worker(&sandbox, script));
