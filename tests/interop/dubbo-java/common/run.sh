@@ -12,14 +12,19 @@ compile_peer() { # maven-name sources
     }
     printf '127.0.0.1 %s\n' localhost loopback "$(uname -n)" >"$work/hosts"
     # shellcheck disable=SC2034
-    java=(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx512m "-Duser.home=$work" "-Djava.io.tmpdir=$work"
+    java=(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx1g "-Duser.home=$work" "-Djava.io.tmpdir=$work"
         "-Djdk.net.hosts.file=$work/hosts" -Djava.net.preferIPv4Stack=true -cp "$work/classes:$2:$jars")
 }
 
 # Installs Java Dubbo, builds the programs under test, and compiles a peer as compile_peer does.
 need_dubbo_peer() { # version sources
+    local libraries=()
     need_kazoo || return 1
-    need_maven "dubbo-$1" "org.apache.dubbo:dubbo:$1" com.google.protobuf:protobuf-java:3.25.5 \
+    [[ $1 == 3.3.* ]] || libraries=(com.google.protobuf:protobuf-java:3.25.5)
+    # On Java 25, this version fails to start without all the JSON libraries that it can use.
+    [ "$1" != 3.3.6 ] || libraries=(com.alibaba:fastjson:1.2.83 com.google.code.gson:gson:2.13.2
+        com.fasterxml.jackson.datatype:jackson-datatype-jsr310:2.18.1)
+    need_maven "dubbo-$1" "org.apache.dubbo:dubbo:$1" "${libraries[@]}" \
         org.apache.curator:curator-x-discovery:5.9.0 org.slf4j:slf4j-{api,simple}:1.7.36 '-ch.qos.logback:*' || return 1
     build_programs && compile_peer "dubbo-$1" "$2" || return 1
     # Dubbo would otherwise probe the machine's network interfaces.
