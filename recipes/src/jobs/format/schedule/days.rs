@@ -23,18 +23,25 @@ pub(super) fn as_in_cron(expression: &str) -> Option<String> {
     days.iter().any(|field| field.starts_with(['*', '?'])).then(|| fields.join(" "))
 }
 
-/// The expression with each step from one weekday as a range that ends on Sunday: `5/2` becomes `5-7/2`.
+/// The expression with its weekdays in a form that all versions of the parser read alike.
 ///
-/// The parser would stop on Saturday, but stored schedules must keep the days that they have under every release.
-pub(super) fn steps_through_sunday(expression: &str) -> String {
+/// Stored schedules must keep their days. In those, a step from one weekday runs through Sunday, so `5/2` becomes
+/// `5-7/2`, and a final `L` overrides any other occurrence, so `5#2L` becomes `5#L`.
+pub(super) fn with_explicit_weekdays(expression: &str) -> String {
     let Some((mut fields, weekday)) = fields(expression) else { return expression.to_owned() };
-    let as_range = |entry: &str| match entry.split_once('/') {
-        Some((first, step)) if first.ends_with(char::is_alphanumeric) && !first.contains('-') => {
-            format!("{first}-7/{step}")
+    let explicit = |entry: &str| {
+        let (days, last) = match entry.split_once(['#', 'L', 'l']) {
+            Some((days, _)) if !days.is_empty() && entry.ends_with(['L', 'l']) => (days, "#L"),
+            _ => (entry, ""),
+        };
+        match days.split_once('/') {
+            Some((first, step)) if first.ends_with(char::is_alphanumeric) && !first.contains('-') => {
+                format!("{first}-7/{step}{last}")
+            }
+            _ => format!("{days}{last}"),
         }
-        _ => entry.to_owned(),
     };
-    let entries = fields[weekday].split(',').map(as_range).collect::<Vec<_>>().join(",");
+    let entries = fields[weekday].split(',').map(explicit).collect::<Vec<_>>().join(",");
     fields[weekday] = &entries;
     fields.join(" ")
 }

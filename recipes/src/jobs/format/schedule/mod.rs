@@ -161,7 +161,7 @@ impl Schedule {
 
     fn validated(self) -> Result<Self, JobError> {
         let timetable = self
-            .timetable()
+            .timetable_of(&self.cron)
             .and_then(|_| self.as_in_cron().timetable())
             .map_err(JobError::InvalidSchedule)?;
         if timetable.next_after(0).is_none() {
@@ -174,12 +174,17 @@ impl Schedule {
     }
 
     pub(crate) fn timetable(&self) -> Result<Timetable, String> {
+        self.timetable_of(&days::with_explicit_weekdays(&self.cron))
+    }
+
+    /// Parses `cron`, which is this schedule's expression or an equivalent one.
+    fn timetable_of(&self, cron: &str) -> Result<Timetable, String> {
         if self.cron.len() > MAX_CRON_BYTES {
             return Err(format!("cron expression exceeds the limit of {MAX_CRON_BYTES} bytes"));
         }
         let parser = CronParser::builder().sloppy_ranges(true).fixed_time_rule(FixedTimeRule::NoWildcard);
         let parser = parser.build();
-        let cron = parser.parse(&days::steps_through_sunday(&self.cron)).map_err(|error| {
+        let cron = parser.parse(cron).map_err(|error| {
             let field = fields::first_invalid(&self.cron, |cron| parser.parse(cron).is_ok());
             let field = field.map(|name| format!("invalid {name} field: ")).unwrap_or_default();
             format!("cron expression {:?}: {field}{error}", self.cron)
@@ -455,6 +460,15 @@ mod tests {
     /// The number of occurrences in February 2027.
     fn days_in_february(record: &ScheduleRecord) -> usize {
         submitted(&record.schedule, MissedPolicy::All, "2027-01-31T23:59:59Z", "2027-02-28T23:59:59Z").len()
+    }
+
+    #[test]
+    fn text_before_a_final_l_is_ignored_in_stored_schedules_and_refused_in_new_ones() {
+        for (cron, days) in [("0 0 22-28 * +5#2L", 1), ("0 0 * * 5LL,mon#1l,TUE#2", 3)] {
+            let stored: ScheduleRecord = serde_json::from_value(serde_json::json!({ "cron": cron })).unwrap();
+            assert_eq!(days_in_february(&stored), days, "{cron}");
+            assert!(Schedule::cron(cron).unwrap_err().to_string().contains("day-of-week"), "{cron}");
+        }
     }
 
     #[test]
