@@ -67,6 +67,11 @@ class Pod:
     def kill(self):
         os.kill(int(wait_until(f"{self.name} runs", self.process).name), signal.SIGKILL)
 
+    def crash_and_wait_for_restart(self):
+        restarts = self.status["restartCount"]
+        self.kill()
+        wait_until(f"the kubelet has restarted {self.name}", lambda: self.status["restartCount"] > restarts and self.process())
+
     def exec(self, *command, stdin=subprocess.DEVNULL):
         wait_until(f"{self.name} runs", lambda: "running" in self.status["state"])
         return run("kubectl", "exec", "--stdin", self.name, "--container", self.container["name"], "--", *command, stdin=stdin)

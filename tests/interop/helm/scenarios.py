@@ -46,10 +46,13 @@ def check_tools(pod, zk="zk"):
 
 
 def check_untouched(release, uids, seconds=20):
-    """The pods stay, and keep their quorum, for longer than the operator takes to replace one."""
+    """The pods stay, and keep their quorum, for longer than the operator takes to replace one.
+
+    Their containers must be running already: the kubelet can take all of that time to restart one."""
     time.sleep(seconds)
     assert uids.items() <= release.uids().items(), f"{uids.keys()} must not be replaced"
-    assert all(metric(pod, "serving") for pod in release.members() if pod.name in uids)
+    for pod in release.members():
+        assert pod.name not in uids or metric(pod, "serving"), f"{pod.name} does not serve: {pod.status}\n{pod.log()[-3000:]}"
 
 
 def resize(release):
