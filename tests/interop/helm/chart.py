@@ -38,6 +38,7 @@ def passes(name):
 if sys.argv[3:4] == ["--"]:
     os._exit(os.spawnvp(os.P_WAIT, sys.argv[4], sys.argv[4:]))
 names, last = sys.argv[3:] or ALL, disruptions.deleted_namespace.__name__
+cluster.pools = {pool: cluster.add_nodes(count, pool) for name in names for pool, count in getattr(ALL[name], "pools", {}).items()}
 with ThreadPoolExecutor(7) as pool:
     results = list(pool.map(passes, [name for name in names if name != last]))
 results += [passes(name) for name in names if name == last]

@@ -51,7 +51,7 @@ class Node:
 class Cluster(ControlPlane):
     def __init__(self, work):
         super().__init__(work)
-        self.pods, self.numbers, self.unschedulable = {}, itertools.count(2), set()
+        self.pods, self.pools, self.numbers, self.unschedulable = {}, {}, itertools.count(2), set()
         for name in "pods", "volumes", "faults/broken", "faults/late":
             (work / name).mkdir(parents=True)
         # The nodes see what is mounted in `volumes` later. No host has the address of the route of dead nodes.
@@ -126,6 +126,16 @@ class Cluster(ControlPlane):
     def fault(self, kind, pod):
         """The file that gives the pods of this name a fault of runtime.sh."""
         return self.work / "faults" / kind / pod
+
+
+def with_nodes(count, pool):
+    """Gives a scenario these nodes in `cluster.pools`. They start before any scenario, because importing their images stalls all pods."""
+
+    def declare(scenario):
+        scenario.pools = {pool: count}
+        return scenario
+
+    return declare
 
 
 def in_pool(pool):

@@ -4,7 +4,7 @@ import json
 import time
 
 from backups import restore
-from cluster import in_pool
+from cluster import in_pool, with_nodes
 from commands import fails, run, succeeds, wait_until
 from control_plane import NAMESPACE
 from release import Release, Workload, metric
@@ -321,8 +321,9 @@ def orphaned_while_terminating(cluster, chart):
     release.uninstall()
 
 
+@with_nodes(2, "operator")
 def operator_on_dead_node(cluster, chart):
-    first, second = cluster.add_nodes(2, "operator")
+    first, second = cluster.pools["operator"]
     release = Release(cluster, chart, "dead", replicas=1, **in_pool("operator"))
     succeeds(run("kubectl", "cordon", second.name))
     release.change()

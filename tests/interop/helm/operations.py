@@ -5,7 +5,7 @@ import subprocess
 import time
 from datetime import UTC, datetime
 
-from cluster import in_pool
+from cluster import in_pool, with_nodes
 from commands import run, succeeds, wait_until
 from release import Release, Workload, metric
 
@@ -40,9 +40,12 @@ def debug_shell_from_0_1_3(cluster, chart):
     forgotten_debug_shell(Release(cluster, cluster.work / "chart-0.1.3", "decade", image="zk:0.1.3"), chart)
 
 
+@with_nodes(4, "members")
 def dead_node(cluster, chart):
     """A follower's node dies under clients that use the printed connect string, and is then drained. Members have the default affinity."""
-    nodes = {node.name: node for node in cluster.add_nodes(3, "members")}
+    spare, *others = cluster.pools["members"]
+    nodes = {node.name: node for node in others}
+    succeeds(run("kubectl", "cordon", spare.name))
     release = Release(cluster, chart, "spread", affinity={}, **in_pool("members"))
     hosts = re.search(r"Connect string: (\S+)", release.apply())[1]
     release.wait()
@@ -68,11 +71,11 @@ def dead_node(cluster, chart):
 
     # The manual's step, and a machine in its place.
     nodes.pop(node.name).remove()
-    nodes |= {node.name: node for node in cluster.add_nodes(1, "members")}
+    succeeds(run("kubectl", "uncordon", spare.name))
     release.wait_for_ready(3)
     release.wait()
     release.uninstall()
-    for node in nodes.values():
+    for node in spare, *nodes.values():
         node.remove()
 
 
