@@ -32,7 +32,7 @@ class Node:
         self.process.stdin.close()
 
     def is_ready(self):
-        assert self.process.poll() is None, f"{self.name} has failed; see its log"
+        assert self.process.poll() is None, f"{self.name} has failed:\n{self.directory.with_suffix('.log').read_text()[-3000:]}"
         conditions = (self.cluster.api(f"/api/v1/nodes/{self.name}") or {}).get("status", {}).get("conditions", [])
         return any(condition["type"] == "Ready" and condition["status"] == "True" for condition in conditions)
 

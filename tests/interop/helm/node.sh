@@ -90,5 +90,5 @@ ZK_FAULTS=$PWD/../faults containerd --config containerd.toml --log-level warn &
 until [ -S /run/containerd/containerd.sock ]; do sleep 0.1; done
 ctr --namespace k8s.io images import "$3"
 kubelet --config kubelet.yaml --root-dir "$PWD/kubelet" --cert-dir "$PWD" --node-ip "10.213.0.$number" --kubeconfig "$KUBECONFIG" "${@:4}" &
-# This shell reaps the node's orphans.
-wait
+# This shell reaps the node's orphans, and ends with the kubelet.
+wait $!
