@@ -9,8 +9,8 @@
 //!
 //! `cargo explore --recipe lock --seed 17 --trace` replays a seed and prints every event.
 
-use zk_tests::explorer::{Plan, Recipe, Report, replay_command, run};
-use zk_tests::sim::Tracing;
+use zk_tests::explorer::{Plan, Point, Recipe, Report, replay_command, run, sweep_plans};
+use zk_tests::sim::{SECOND, Tracing};
 
 /// Seeds that once exposed a bug, with a description of the bug. A change to the explorer or to a recipe can
 /// alter what a seed does.
@@ -96,6 +96,22 @@ fn every_recipe_makes_progress_without_faults() {
         let report = run(Plan::fault_free(recipe, 1), Tracing::Off);
         assert_no_violation(&report);
         assert!(report.successes > 0, "{}: no operation succeeded", recipe.name());
+    }
+}
+
+#[test]
+fn no_dropped_future_or_lost_reply_loses_an_item_or_admits_a_second_holder() {
+    for recipe in [Recipe::Fifo, Recipe::Lock] {
+        let short =
+            Plan { processes: 2, faulty_us: SECOND / 2, healthy_us: SECOND, ..Plan::fault_free(recipe, 2) };
+        let plans = sweep_plans(&short);
+        for point in [Point::Suspension(5), Point::Reply(5)] {
+            assert!(plans.iter().any(|plan| plan.point == Some(point)), "{}: too few points", recipe.name());
+        }
+        for plan in plans {
+            let point = plan.point;
+            assert_eq!(run(plan, Tracing::Off).violation, None, "{} at {point:?}", recipe.name());
+        }
     }
 }
 

@@ -27,6 +27,7 @@ use zk_recipes::RecipeError;
 use super::cancellation::Cancellation;
 use super::models::Model;
 use super::plan::Plan;
+use super::sweep::Points;
 use super::transport::{ANY_SERVER, ConnectBehavior, Connections, SimConnector};
 use crate::sim::{Micros, Simulation, Tracing};
 
@@ -56,6 +57,8 @@ pub struct Env {
     pub(super) sim: RefCell<Simulation>,
     /// The generator for components that do not have their own.
     pub(super) rng: RefCell<Rng>,
+    /// The suspensions and requests so far.
+    pub(super) points: Points,
     start: Instant,
     phase: watch::Sender<Phase>,
     /// When the faults ended. Bulk transfers can delay that beyond the plan's time.
@@ -110,6 +113,7 @@ impl Env {
             sim: RefCell::new(Simulation::new(plan.servers.clone(), tracing)),
             // The constant is arbitrary. It separates this random sequence from others with the same seed.
             rng: RefCell::new(Rng::with_seed(plan.seed ^ 0x5743_6f72_6c64)),
+            points: Points::default(),
             start: Instant::now(),
             phase: watch::Sender::new(Phase::Faulty),
             healed_us: Cell::new(None),
@@ -438,10 +442,7 @@ impl Actor {
     /// Draws the point, if any, at which the next operation's future is dropped. Nothing is cancelled after the faults
     /// have stopped.
     pub fn cancellation(&self) -> Cancellation {
-        if self.is_healthy() {
-            return Cancellation::Never;
-        }
-        Cancellation::random(&mut self.rng.borrow_mut(), self.env.plan.faults.cancel)
+        Cancellation::draw(&self.env, &mut self.rng.borrow_mut())
     }
 
     /// Runs `operation` up to a random cancellation point, which is drawn when this method is called.

@@ -31,6 +31,7 @@
 //! | `isolation` | cuts a server off from the other servers, while its clients still reach it |
 //! | `freeze` | freezes one server at a time |
 //! | `cancellation` | drops futures before they complete |
+//! | `sweep` | repeats a run with one more fault at each of its await points and replies |
 //! | `panics` | turns a panic in any task into a failure |
 //! | `holder_checker` | checks mutual exclusion and fencing |
 //! | `models` | the workload and invariants of each recipe |
@@ -53,6 +54,7 @@ pub mod models;
 mod network;
 mod panics;
 mod plan;
+mod sweep;
 mod transport;
 
 use std::rc::Rc;
@@ -69,6 +71,8 @@ use models::Model;
 pub use models::Recipe;
 use network::Network;
 pub use plan::{FaultRates, Plan};
+use sweep::Points;
+pub use sweep::{Point, sweep_plans};
 
 /// The result of one run.
 #[derive(Debug)]
@@ -87,6 +91,7 @@ pub struct Report {
     pub successes: u64,
     /// The number of client faults injected.
     pub faults: u64,
+    points: Points,
 }
 
 /// The command that replays a run with tracing.
@@ -109,8 +114,16 @@ fn runtime(seed: u64) -> Runtime {
 pub fn run(plan: Plan, tracing: Tracing) -> Report {
     let (seed, recipe) = (plan.seed, plan.recipe);
     let runtime = runtime(seed);
-    let mut report =
-        Report { seed, recipe, violation: None, hash: 0, virtual_us: 0, successes: 0, faults: 0 };
+    let mut report = Report {
+        seed,
+        recipe,
+        violation: None,
+        hash: 0,
+        virtual_us: 0,
+        successes: 0,
+        faults: 0,
+        points: Points::default(),
+    };
     let outcome = panics::capture(|| {
         crate::sim::with_log(tracing, || {
             LocalSet::new().block_on(&runtime, async {
@@ -125,6 +138,7 @@ pub fn run(plan: Plan, tracing: Tracing) -> Report {
                 let outcome = event_loop.run_phases().await;
                 report.hash = env.sim.borrow().hash();
                 report.virtual_us = env.now_us();
+                report.points = env.points.clone();
                 report.successes = env.successes();
                 report.faults = event_loop.faults.count + event_loop.network.broken_requests;
                 outcome.map_err(|text| format!("at {} ms: {text}", env.now_us() / 1000))

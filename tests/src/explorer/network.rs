@@ -223,13 +223,14 @@ impl Network {
             let should_break = env.phase() == Phase::Faulty && !is_ping && {
                 env.rng.borrow_mut().f64() < env.plan.faults.break_at_request
             };
-            if !should_break {
+            let loses_reply = !is_ping && env.points.loses_reply(&env.plan, env.phase());
+            if !should_break && !loses_reply {
                 sim.send_external_request(link.server_link, &frame, delay)?;
                 continue;
             }
             self.broken_requests += 1;
             let rng: &mut Rng = &mut env.rng.borrow_mut();
-            let fault = rng.u8(0..3);
+            let fault = if loses_reply { 2 } else { rng.u8(0..3) };
             env.trace(|| {
                 let descriptions =
                     ["breaks in the next write", "loses this request", "loses all further replies"];

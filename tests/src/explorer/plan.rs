@@ -9,6 +9,7 @@ use fastrand::Rng;
 
 use super::circumstances::{self, Circumstances};
 use super::models::Recipe;
+use super::sweep::Point;
 use crate::sim::{Faults as ServerFaults, Micros, Params, SECOND};
 
 /// The rates of client faults. Unless noted, a rate counts faults per simulated minute over all processes. Zero
@@ -105,6 +106,8 @@ pub struct Plan {
     pub latency_us: (Micros, Micros),
     /// The rates of client faults.
     pub faults: FaultRates,
+    /// The additional fault of a run that is part of a sweep.
+    pub point: Option<Point>,
     /// Whether the recipe's directories start with almost all sequence numbers used, so that the run exhausts
     /// them.
     pub exhaust_sequence: bool,
@@ -131,6 +134,7 @@ impl Plan {
             liveness_timeout_us: 60 * SECOND,
             latency_us: (0, 1000),
             faults: FaultRates::default(),
+            point: None,
             exhaust_sequence: false,
             plain_servers: Vec::new(),
             circumstances: Circumstances::default(),
@@ -150,6 +154,7 @@ impl Plan {
     /// Whether neither the clients nor the servers suffer faults.
     pub fn is_fault_free(&self) -> bool {
         self.faults == FaultRates::default()
+            && self.point.is_none()
             && !self.servers.faults.any()
             && self.circumstances == Circumstances::default()
     }

@@ -128,22 +128,23 @@ impl EventBusModel {
         for _ in 0..if actor.is_healthy() { 1000 } else { 1 + actor.random_below(30) } {
             actor.set_status("waiting for an event");
             // The timeout cancels `next` repeatedly, which must not lose an event.
-            let event =
-                match timeout(Duration::from_millis(1 + actor.random_below(1000)), consumer.next()).await {
-                    Err(_) => {
-                        if actor.is_healthy() {
-                            actor.record_success();
-                        }
-                        idle_polls += 1;
-                        if actor.is_finishing() && self.publishers.is_zero() && idle_polls > 20 {
-                            self.check_caught_up(actor, cursor);
-                            break;
-                        }
-                        continue;
+            let patience = Duration::from_millis(1 + actor.random_below(1000));
+            let event = match timeout(patience, actor.maybe_cancel(consumer.next())).await {
+                Ok(None) => continue,
+                Err(_) => {
+                    if actor.is_healthy() {
+                        actor.record_success();
                     }
-                    Ok(Ok(event)) => event,
-                    Ok(Err(error)) => return actor.violation(format!("next failed: {error}")),
-                };
+                    idle_polls += 1;
+                    if actor.is_finishing() && self.publishers.is_zero() && idle_polls > 20 {
+                        self.check_caught_up(actor, cursor);
+                        break;
+                    }
+                    continue;
+                }
+                Ok(Some(Ok(event))) => event,
+                Ok(Some(Err(error))) => return actor.violation(format!("next failed: {error}")),
+            };
             idle_polls = 0;
             actor.trace(|| format!("event: {event:?}"));
             match event {

@@ -84,6 +84,7 @@ impl WorkQueueModel {
                 let now = actor.env.wall_clock(Duration::ZERO)();
                 queue.put_at(&item, now + actor.random_duration(8000)).await
             }
+            _ if item.is_multiple_of(4) => queue.put_many([&item]).await,
             _ => queue.put(&item).await,
         }
     }
@@ -143,7 +144,13 @@ impl WorkQueueModel {
     async fn consume(&self, actor: &Actor) {
         let queue = self.queue(actor);
         actor.set_status("claiming an item");
-        let claim = actor.maybe_cancel(queue.claim());
+        let tries_first = actor.chance(0.2);
+        let claim = actor.maybe_cancel(async {
+            match if tries_first { queue.try_claim().await? } else { None } {
+                Some(claim) => Ok(claim),
+                None => queue.claim().await,
+            }
+        });
         let started = self.order.begin_wait(actor);
         let claim = tokio::select! {
             biased;
