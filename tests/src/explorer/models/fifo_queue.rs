@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::time::sleep;
+use zk_client::Client;
 use zk_proto::Zxid;
 use zk_recipes::{FifoQueue, QueueLayout, RecipeError};
 use zk_server::internals::tree::Tree;
@@ -84,6 +85,7 @@ impl FifoQueueModel {
         actor.set_status(format!("taking (variant {variant})"));
         // Count the take as unknown until its result arrives.
         self.unknown_takes.set(self.unknown_takes.get() + 1);
+        let session = actor.client().pinned();
         let take = async {
             match variant {
                 0 => queue.try_take().await,
@@ -125,7 +127,10 @@ impl FifoQueueModel {
                     self.order.check_claim(actor, &name, started);
                 }
             }
-            Err(RecipeError::Unknown { data }) if data.is_some() => actor.trace(|| "outcome unknown".into()),
+            // A lost reply alone leaves no doubt.
+            Err(RecipeError::Unknown { data: Some(_) }) if has_ended(&session).await => {
+                actor.trace(|| "outcome unknown".into());
+            }
             Err(error) => actor.violation(format!("take failed: {error}")),
         }
     }
@@ -163,6 +168,10 @@ impl FifoQueueModel {
             }
         }
     }
+}
+
+async fn has_ended(session: &Client) -> bool {
+    session.connected().await.is_err()
 }
 
 impl Model for FifoQueueModel {
