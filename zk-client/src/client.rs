@@ -1,6 +1,6 @@
 //! The handle to a session.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -205,9 +205,9 @@ impl Client {
     /// Fails with `Timeout` if no server confirms within the [close timeout](crate::ConnectBuilder::close_timeout),
     /// and with the server's error if it refuses. The session then expires on its own. Dropping the future does not cancel the close.
     ///
-    /// While a thread of a guard's `spawn_blocking` runs, the session is left to expire instead, so that successors keep waiting.
+    /// It first waits for the threads of a guard's `spawn_blocking`, so that their successors keep waiting too.
     pub async fn close(self) -> Result<()> {
-        self.end(if self.handle.is_used_by_thread() { CloseKind::Detach } else { CloseKind::Close }).await
+        self.end(CloseKind::Close).await
     }
 
     /// Disconnects without closing the session, after waiting for outstanding replies. Returns a ticket for
@@ -231,17 +231,7 @@ impl Client {
         let _ = name;
     }
 
-    /// Calls `action`, if it still exists, before the client closes or detaches. Requests that it sends are still served.
-    #[doc(hidden)]
-    pub fn before_close(&self, action: Weak<dyn Fn() + Send + Sync>) {
-        let mut actions = self.handle.close_actions.lock();
-        actions.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&action));
-        actions.push(action);
-    }
-
     async fn end(&self, kind: CloseKind) -> Result<()> {
-        let actions = std::mem::take(&mut *self.handle.close_actions.lock());
-        actions.iter().filter_map(Weak::upgrade).for_each(|action| action());
         self.handle.with(|session| session.close(kind, Instant::now()));
         let mut states = self.states();
         // The channel closes after the final state.

@@ -111,8 +111,8 @@ pub use hosts::{ConnectString, DEFAULT_PORT, Host, HostProvider, StaticHosts};
 pub use metrics::MetricsFacade;
 pub use metrics::MetricsSink;
 pub use ops::{
-    Children, Cleaned, Create, CreateOp, Created, Delete, Exists, Get, LeaseHold, Mode, Multi, MultiRead,
-    MultiResult, Node, OneShot, Parents, ReadResult, Reconfig, Set, Watch, WatchBuilder,
+    Children, Cleaned, Create, CreateOp, Created, Delete, Exists, Get, LastRequest, LeaseHold, Mode, Multi,
+    MultiRead, MultiResult, Node, OneShot, Parents, ReadResult, Reconfig, Set, Watch, WatchBuilder,
 };
 pub use retry::RetryPolicy;
 // For the `zk` program only.

@@ -1,7 +1,7 @@
 //! The state shared by the handles and the driver.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
@@ -19,9 +19,6 @@ pub(crate) struct Shared {
     pub(crate) config: Arc<Config>,
     pub(crate) random: Mutex<fastrand::Rng>,
     pub(crate) inherited_acls: Mutex<AclCache>,
-    pub(crate) close_actions: Mutex<Vec<Weak<dyn Fn() + Send + Sync>>>,
-    /// Each thread that relies on the session has a clone.
-    pub(crate) threads: Arc<()>,
     /// Held during a periodic check.
     pub(crate) check_turn: tokio::sync::Mutex<()>,
     #[cfg(feature = "testing")]
@@ -39,16 +36,10 @@ impl Shared {
             config,
             random: Mutex::new(random),
             inherited_acls: Default::default(),
-            close_actions: Default::default(),
-            threads: Default::default(),
             check_turn: Default::default(),
             #[cfg(feature = "testing")]
             gates: crate::gate::Gates::default(),
         })
-    }
-
-    pub(crate) fn is_used_by_thread(&self) -> bool {
-        Arc::strong_count(&self.threads) > 1
     }
 
     /// Runs `f` under the session lock, and invokes the collected wakers after releasing it.
@@ -90,15 +81,29 @@ pub(crate) type AclSource = (String, Option<Arc<str>>);
 #[derive(Default)]
 pub(crate) struct AclCache {
     since: Option<Instant>,
+    generation: u64,
     acls: HashMap<AclSource, Vec<Acl>>,
 }
 
 impl AclCache {
-    pub(crate) fn current(&mut self) -> &mut HashMap<AclSource, Vec<Acl>> {
+    /// The ACL for `source`, or else the generation to pass to [`insert`](Self::insert).
+    pub(crate) fn get(&mut self, source: &AclSource) -> Result<Vec<Acl>, u64> {
         if self.since.is_none_or(|since| since.elapsed() >= ACL_MAX_AGE) {
-            *self = AclCache { since: Some(Instant::now()), acls: HashMap::new() };
+            self.clear();
         }
-        &mut self.acls
+        self.acls.get(source).cloned().ok_or(self.generation)
+    }
+
+    /// Stores the result of a lookup, unless that began before the cache was last cleared.
+    pub(crate) fn insert(&mut self, generation: u64, source: AclSource, acl: Vec<Acl>) {
+        if generation == self.generation {
+            self.acls.insert(source, acl);
+        }
+    }
+
+    pub(crate) fn clear(&mut self) {
+        *self =
+            AclCache { since: Some(Instant::now()), generation: self.generation + 1, acls: HashMap::new() };
     }
 }
 

@@ -157,7 +157,7 @@ impl Task {
         }
     }
 
-    /// Deletes our node and waits until it is gone, unless it is lost and retained.
+    /// Deletes our node and waits until it is gone, unless it is retained.
     async fn leave(&mut self, mode: CloseMode) {
         let holding = self.publish.borrow().holding.clone();
         if let Some(holding) = holding {
@@ -167,6 +167,8 @@ impl Task {
             });
             let lost = holding.loss_reason().inspect(|reason| self.lose(&holding, *reason));
             let gone = lost.is_none().then(|| holding.release());
+            // Work may retain the node, so the deletion by GUID below must not find it.
+            self.guid = self.client.guid();
             if mode == CloseMode::Notify {
                 self.publish(Leadership::Lost(lost.unwrap_or(LossReason::Released)), None);
             }

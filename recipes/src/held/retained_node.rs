@@ -23,7 +23,9 @@ impl RetainedNode {
     /// Also keeps the session from being closed, which would delete the node.
     pub(crate) fn for_thread(self) -> impl Send {
         let nodes = self.0.iter().filter_map(Weak::upgrade);
-        (nodes.map(|node| node.client().outlive_runtime()).collect::<Vec<_>>(), self)
+        let sessions: Vec<_> = nodes.map(|node| node.client().outlive_runtime()).collect();
+        // The deletions are queued before a close goes on.
+        (self, sessions)
     }
 
     pub(crate) fn all(parts: impl IntoIterator<Item = RetainedNode>) -> Self {

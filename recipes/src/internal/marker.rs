@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
-use zk_client::{Cleanup, Client, CreateOp, Error, Mode, Multi, MultiResult, Parents, ServerCode};
+use zk_client::{
+    Cleanup, Client, CreateOp, Error, LastRequest, Mode, Multi, MultiResult, Parents, ServerCode,
+};
 
 use crate::error::{RecipeError, Result};
 use crate::internal::paths::child;
@@ -43,7 +45,7 @@ pub(crate) struct Undo {
     pub on_refusal: Box<dyn FnOnce() + Send + Sync>,
 }
 
-/// Like [`apply_once`]. If it is cancelled and the writes are applied all the same, `undo` follows them.
+/// Like [`apply_once`]. If it is cancelled or the client closes, and the writes are applied all the same, `undo` follows them.
 pub(crate) async fn apply_or_undo<F>(
     client: &Client,
     path: &str,
@@ -57,10 +59,18 @@ where
     let client = client.pinned();
     let dir = format!("{path}-ops");
     let mut marker = Marker::new(&client, &dir);
-    marker.undo = undo;
+    marker.undo = undo.map(|undo| (reversal(&client, &marker.path, &undo.create).at_close(), undo));
     let result = apply_with(&mut marker, &dir, writes).await;
-    marker.undo = None;
-    result
+    let is_undone = marker.undo.take().is_some_and(|(at_close, _)| !at_close.withdraw());
+    match result {
+        Ok(_) if is_undone => Err(Error::Closed.into()),
+        result => result,
+    }
+}
+
+/// It fails unless the marker's transaction was applied, and succeeds at most once.
+fn reversal<'a>(client: &'a Client, marker: &str, create: &CreateOp) -> Multi<'a> {
+    client.multi().delete(marker, None).create_with(create.clone())
 }
 
 async fn apply_with<F>(marker: &mut Marker<'_>, dir: &str, writes: F) -> Result<Option<Vec<MultiResult>>>
@@ -183,8 +193,7 @@ pub(crate) struct Marker<'a> {
     client: &'a Client,
     path: String,
     may_exist: bool,
-    /// Created together with the marker's deletion, and so only if the marker's transaction was applied.
-    undo: Option<Undo>,
+    undo: Option<(LastRequest, Undo)>,
 }
 
 impl<'a> Marker<'a> {
@@ -204,8 +213,8 @@ impl Drop for Marker<'_> {
             return;
         }
         let (client, path) = (self.client.clone(), std::mem::take(&mut self.path));
-        if let Some(undo) = self.undo.take() {
-            return send_undo(client, path, undo);
+        if let Some((at_close, undo)) = self.undo.take() {
+            return send_undo(client, path, at_close, undo);
         }
         let Ok(runtime) = Handle::try_current() else {
             return drop(client.clean_up(Cleanup::Delete { path, czxid: None }));
@@ -221,14 +230,15 @@ impl Drop for Marker<'_> {
     }
 }
 
-/// The first attempt is enqueued at once, so that it precedes the caller's next request and the close of the session.
-fn send_undo(client: Client, marker: String, Undo { create, on_refusal }: Undo) {
-    let send = move |client: &Client, marker: &str| {
-        client.multi().delete(marker, None).create_with(create.clone()).send()
-    };
-    let mut attempt = send(&client, &marker);
+/// The first attempt is enqueued at once, so that it precedes the caller's next request. A closing client has sent `at_close` instead.
+fn send_undo(client: Client, marker: String, at_close: LastRequest, Undo { create, on_refusal }: Undo) {
+    if client.is_closing() {
+        return;
+    }
+    let mut attempt = reversal(&client, &marker, &create).send();
     let Ok(runtime) = Handle::try_current() else { return };
     runtime.spawn(async move {
+        let _at_close = at_close;
         loop {
             match attempt.await {
                 Ok(_) | Err(Error::Multi { index: 0, code: ServerCode::NO_NODE, .. }) => return,
@@ -239,7 +249,7 @@ fn send_undo(client: Client, marker: String, Undo { create, on_refusal }: Undo) 
                 }
                 Err(_) => break,
             }
-            attempt = send(&client, &marker);
+            attempt = reversal(&client, &marker, &create).send();
         }
         // A full server refuses the transaction without saying whether the marker exists.
         if let Ok(Some(_)) = retry_read(&client.linearizable(), &marker).await {

@@ -9,7 +9,6 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
-use zk_client::Client;
 
 /// How long the work of a cancelled call waits for the next call.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -19,28 +18,24 @@ type Work<T> = BoxFuture<'static, T>;
 /// Work, and when it is dropped.
 type Waiting<T> = (Instant, Work<T>);
 
-/// The work of cancelled calls, oldest first. It is dropped after [`PATIENCE`], with the last clone, or before the client closes.
+/// The work of cancelled calls, oldest first. It is dropped after [`PATIENCE`], or with the last clone.
 pub(crate) struct Resumable<T> {
     waiting: Arc<Mutex<VecDeque<Waiting<T>>>>,
-    /// Drops all of it.
-    on_close: Arc<dyn Fn() + Send + Sync>,
 }
 
 impl<T: 'static> Resumable<T> {
     pub fn new() -> Self {
-        let waiting = Arc::<Mutex<VecDeque<_>>>::default();
-        let shared = waiting.clone();
-        Resumable { waiting, on_close: Arc::new(move || shared.lock().clear()) }
+        Resumable { waiting: Arc::default() }
     }
 
     /// Finishes the oldest work that was cancelled, if there is any.
-    pub async fn resume(&self, client: &Client) -> Option<T> {
+    pub async fn resume(&self) -> Option<T> {
         let (_, work) = self.waiting.lock().pop_front()?;
-        Some(self.run(client, work).await)
+        Some(self.run(work).await)
     }
 
-    pub async fn run(&self, client: &Client, work: Work<T>) -> T {
-        let mut running = Running { owner: self, client, work: None };
+    pub async fn run(&self, work: Work<T>) -> T {
+        let mut running = Running { owner: self, work: None };
         let output = running.work.insert(work).await;
         running.work = None;
         output
@@ -49,7 +44,6 @@ impl<T: 'static> Resumable<T> {
 
 struct Running<'a, T: 'static> {
     owner: &'a Resumable<T>,
-    client: &'a Client,
     work: Option<Work<T>>,
 }
 
@@ -59,7 +53,6 @@ impl<T> Drop for Running<'_, T> {
         let (Some(work), Ok(runtime)) = (work, Handle::try_current()) else { return };
         let (end, waiting) = (Instant::now() + PATIENCE, Arc::downgrade(&self.owner.waiting));
         self.owner.waiting.lock().push_back((end, work));
-        self.client.before_close(Arc::downgrade(&self.owner.on_close));
         runtime.spawn(async move {
             tokio::time::sleep_until(end).await;
             waiting.upgrade().inspect(|waiting| waiting.lock().retain(|(other, _)| *other > end));
@@ -69,7 +62,7 @@ impl<T> Drop for Running<'_, T> {
 
 impl<T> Clone for Resumable<T> {
     fn clone(&self) -> Self {
-        Resumable { waiting: self.waiting.clone(), on_close: self.on_close.clone() }
+        Resumable { waiting: self.waiting.clone() }
     }
 }
 

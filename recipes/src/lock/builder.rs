@@ -90,9 +90,13 @@ impl LockBuilder {
 
     /// Builds the lock.
     pub fn build(self) -> DistributedLock {
-        let LockBuilder { client, queue, mut options } = self;
+        let LockBuilder { client, mut queue, mut options } = self;
         if queue.durable {
             options.lock_delay = None;
+            if queue.layout == Layout::CuratorAndKazoo {
+                // It has no companion, so kazoo's contenders do not wait for it, and must be reported.
+                queue.layout = Layout::Curator;
+            }
         }
         DistributedLock { client, queue, options }
     }

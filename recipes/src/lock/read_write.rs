@@ -207,10 +207,12 @@ impl WriteGuard {
     }
 
     /// Atomically converts the write lock into a read lock. The read node reuses the sequence number, so no
-    /// writer can get in between (CURATOR-621). Readers waiting directly after it proceed.
+    /// writer can get in between (CURATOR-621). Readers waiting directly after it proceed. It first waits for work
+    /// that [retains the node](crate::Held::retain_node).
     ///
     /// Fails with [`RecipeError::Lost`] if the lock was lost. Dropping the future releases the lock.
     pub async fn downgrade(self) -> Result<ReadGuard> {
+        self.holding.work_ended().await;
         self.holding.ensure_held().await?;
         let read = self.holding.conclude(self.swap_nodes()).await;
         read.unwrap_or_else(|| Err(self.holding.fail(LossReason::LeaseDeadline)))

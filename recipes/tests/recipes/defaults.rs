@@ -93,6 +93,16 @@ async fn blocking_work_holds_the_successor_back_after_its_guard_is_dropped_or_re
     soon(lock.acquire()).await.unwrap().release().await.unwrap();
 }
 
+/// Waits until a session without heartbeats, which is as short as those of [`impatient`], has expired.
+async fn outlast_a_silent_session() {
+    let witness = impatient().await;
+    let node = fresh_path("witness");
+    witness.create(&node, "").ephemeral().parents(zk_client::Parents::Persistent).await.unwrap();
+    witness.detach().await.unwrap();
+    let zk = connect().await;
+    eventually(async || zk.exists(&node).await.unwrap().is_none()).await;
+}
+
 #[tokio::test]
 async fn blocking_work_holds_the_successor_back_after_its_runtime_has_ended() {
     let (zk, path) = (connect().await, fresh_path("exit"));
@@ -101,7 +111,7 @@ async fn blocking_work_holds_the_successor_back_after_its_runtime_has_ended() {
     let process = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let guard = DistributedLock::new(&connect().await, &held).acquire().await.unwrap();
+            let guard = DistributedLock::new(&impatient().await, &held).acquire().await.unwrap();
             let (start, started) = oneshot::channel();
             let work = guard.spawn_blocking(move || (start.send(()), finished.blocking_recv()));
             assert!(work.now_or_never().is_none());
@@ -110,20 +120,60 @@ async fn blocking_work_holds_the_successor_back_after_its_runtime_has_ended() {
         runtime.shutdown_background();
     });
     process.await.unwrap();
-    assert!(DistributedLock::new(&zk, &path).try_acquire().await.unwrap_err().is_busy());
+    outlast_a_silent_session().await;
+    let successor = DistributedLock::new(&zk, &path);
+    assert!(successor.try_acquire().await.unwrap_err().is_busy());
     drop(finish);
+    drop(soon(successor.acquire()).await.unwrap());
 }
 
 #[tokio::test]
-async fn blocking_work_holds_the_successor_back_after_its_client_is_closed() {
-    let (zk, successor, path) = (connect().await, connect().await, fresh_path("closed"));
+async fn a_close_waits_for_blocking_work() {
+    let (zk, other, path) = (impatient().await, connect().await, fresh_path("closed"));
     let guard = DistributedLock::new(&zk, &path).acquire().await.unwrap();
     let (finish, finished) = oneshot::channel::<()>();
     assert!(guard.spawn_blocking(move || finished.blocking_recv()).now_or_never().is_none());
-    soon(zk.close()).await.unwrap();
-    assert!(!guard.is_held());
-    assert!(DistributedLock::new(&successor, &path).try_acquire().await.unwrap_err().is_busy());
+    let close = tokio::spawn(zk.close());
+    outlast_a_silent_session().await;
+    let successor = DistributedLock::new(&other, &path);
+    assert!(successor.try_acquire().await.unwrap_err().is_busy());
+    assert!(!guard.is_held() && !close.is_finished());
     drop(finish);
+    soon(close).await.unwrap().unwrap();
+    drop(successor.try_acquire().await.unwrap());
+}
+
+#[tokio::test]
+async fn blocking_work_holds_back_the_next_leader() {
+    let (zk, path) = (connect().await, fresh_path("blocking-leader"));
+    let term = LeaderLatch::start(&zk, &path, "ann").await.unwrap().into_leadership().await.unwrap();
+    let (finish, finished) = oneshot::channel::<()>();
+    assert!(term.spawn_blocking(move || finished.blocking_recv()).now_or_never().is_none());
+    soon(term.release()).await.unwrap();
+    assert_eq!(children(&zk, &path).await.len(), 1);
+    drop(finish);
+    eventually(async || children(&zk, &path).await.is_empty()).await;
+}
+
+#[tokio::test]
+async fn a_downgrade_waits_for_blocking_work() {
+    let lock = RwLock::new(&connect().await, &fresh_path("blocking-writer"));
+    let write = lock.write().await.unwrap();
+    let (finish, finished) = oneshot::channel::<()>();
+    assert!(write.spawn_blocking(move || finished.blocking_recv()).now_or_never().is_none());
+    let mut downgrade = Box::pin(write.downgrade());
+    assert!(tokio::time::timeout(Duration::from_millis(300), &mut downgrade).await.is_err());
+    drop(finish);
+    drop(soon(downgrade).await.unwrap());
+}
+
+#[tokio::test]
+async fn a_durable_lock_reports_a_kazoo_contender_that_cannot_see_it() {
+    let (zk, path) = (connect().await, fresh_path("durable-kazoo"));
+    let guard = DistributedLock::builder(&zk, &path).durable(true).build().acquire().await.unwrap();
+    let kazoo = format!("{path}/6f1c0c1e5a4b4c0f8a3d2e1f0a9b8c7d__lock__");
+    zk.create(&kazoo, "").ephemeral().sequential().await.unwrap();
+    soon(guard.lost()).await;
 }
 
 #[tokio::test]
@@ -202,6 +252,36 @@ async fn an_item_that_no_call_claims_returns_after_a_while_or_at_the_close() {
     abandon_take(&queue).await;
     zk.close().await.unwrap();
     assert_eq!(soon(successor.take()).await.unwrap(), 7);
+}
+
+/// Polls a take until the server has removed the only item, but not until it returns.
+async fn half_take(queue: FifoQueue<u32>) -> futures::future::BoxFuture<'static, Result<u32>> {
+    queue.put(&7).await.unwrap();
+    let taking = queue.clone();
+    let mut take = async move { taking.take().await }.boxed();
+    while !queue.is_empty().await.unwrap() {
+        assert!((&mut take).now_or_never().is_none());
+    }
+    take
+}
+
+#[tokio::test]
+async fn an_item_returns_if_its_take_outlives_the_client_or_the_runtime() {
+    let (zk, other, path) = (connect().await, connect().await, fresh_path("shutdown"));
+    let successor = FifoQueue::<u32>::new(&other, &path);
+    let take = half_take(FifoQueue::new(&zk, &path)).await;
+    zk.close().await.unwrap();
+    assert_eq!(successor.try_take().await.unwrap(), Some(7));
+    assert!(matches!(take.await, Err(RecipeError::Client(zk_client::Error::Closed))));
+
+    let process = tokio::task::spawn_blocking(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let take = runtime.block_on(async { half_take(FifoQueue::new(&connect().await, &path)).await });
+        drop(runtime);
+        drop(take);
+    });
+    process.await.unwrap();
+    assert_eq!(successor.try_take().await.unwrap(), Some(7));
 }
 
 #[tokio::test]
@@ -372,6 +452,29 @@ async fn a_client_that_cannot_copy_an_acl_changes_nothing_and_names_the_remedy()
         assert!(error.to_string().contains("give the client a default ACL"), "{error}");
     }
     assert_eq!(FifoQueue::<u32>::new(&zk.with_default_acl(acl), &path).take().await?, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_restriction_that_the_client_has_just_set_applies_at_once() -> anyhow::Result<()> {
+    let root = fresh_path("just-set");
+    let zk = restricted_client(&format!("{root}/private")).await;
+    zk.put_as(&format!("{root}/open"), &1).await?;
+    zk.set_acl(&root, &[Acl::creator_all()], None).await?;
+    zk.put_as(&format!("{root}/secret"), &1).await?;
+    assert_eq!(count_restricted(&zk, vec![format!("{root}/secret")]).await, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_hidden_entry_is_not_extended_to_the_other_identities_of_a_client() -> anyhow::Result<()> {
+    let root = fresh_path("identities");
+    let zk = restricted_client(&root).await;
+    let uses = Perms::READ | Perms::WRITE | Perms::CREATE | Perms::DELETE;
+    zk.set_acl(&root, &[Acl { perms: uses, ..Acl::creator_all() }], None).await?;
+    zk.authenticate(Auth::digest("team", "secret")).await?;
+    let error = zk.put_as(&format!("{root}/secret"), &1).await.unwrap_err();
+    assert!(error.to_string().contains("give the client a default ACL"), "{error}");
     Ok(())
 }
 

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use tracing::Instrument;
 
 use crate::error::Failure;
+use crate::session::CloseKind;
 use crate::shared::Shared;
 use connection::Connection;
 use dial::Dialer;
@@ -21,12 +22,21 @@ use dial::Dialer;
 pub(crate) use dial::attempt;
 use shutdown::CloseOnShutdown;
 
-/// Fails all waiters when the task ends or is dropped with its runtime.
+/// Fails all waiters when the task ends or is dropped with its runtime. If a thread still relies on the session, the standby keeps
+/// it alive instead, and closes it after that thread.
 struct EndGuard(Arc<Shared>);
 
 impl Drop for EndGuard {
     fn drop(&mut self) {
-        self.0.with(|session| session.finish(Failure::Closed, u64::MAX));
+        let is_needed = self.0.with(|session| session.is_used_by_thread() && !session.is_terminated());
+        let can_move = self.0.config.has_default_connector && !std::thread::panicking();
+        match (is_needed && can_move).then(standby::runtime).flatten() {
+            Some(standby) => {
+                self.0.with(|session| session.close(CloseKind::Close, Instant::now()));
+                standby.spawn(run(self.0.clone()));
+            }
+            None => self.0.with(|session| session.finish(Failure::Closed, u64::MAX)),
+        }
     }
 }
 

@@ -34,8 +34,11 @@ pub(super) struct CloseOnShutdown<'a> {
 
 impl Drop for CloseOnShutdown<'_> {
     fn drop(&mut self) {
-        if self.shared.is_used_by_thread() {
-            return;
+        if self.shared.with(|session| session.is_used_by_thread()) {
+            let (written, now) = (self.connection.written, tokio::time::Instant::now());
+            return self
+                .shared
+                .with(|session| session.connection_lost(written, "the runtime has ended", now));
         }
         let Some(frames) = self.shared.with(|session| session.close_on_shutdown()) else { return };
         let server = self.connection.server.clone();

@@ -42,6 +42,11 @@ static STANDBY: LazyLock<Option<Handle>> = LazyLock::new(|| {
     handle.recv().inspect_err(warn).ok()
 });
 
+/// The standby's runtime, which lasts as long as the process.
+pub(super) fn runtime() -> Option<&'static Handle> {
+    STANDBY.as_ref()
+}
+
 struct Driver {
     /// `None` once it has ended or panicked.
     future: Option<BoxFuture<'static, ()>>,
@@ -95,7 +100,7 @@ pub(super) fn with_standby(
 ) -> impl Future<Output = ()> {
     let driver = Driver { future: Some(Box::pin(driver)), waker: Waker::noop().clone(), has_run: false };
     let driver = Arc::new(Mutex::new(driver));
-    let standby = STANDBY.as_ref().map(|runtime| runtime.spawn(stand_by(shared, driver.clone())));
+    let standby = runtime().map(|runtime| runtime.spawn(stand_by(shared, driver.clone())));
     Task { driver, standby }
 }
 

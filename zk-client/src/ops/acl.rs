@@ -21,12 +21,13 @@ impl Client {
     /// Not cancel safe: the write may still be applied.
     pub async fn set_acl(&self, path: &str, acl: &[Acl], version: Option<i32>) -> Result<Stat> {
         check_path(OpCode::SetAcl, path)?;
-        Call::submit(Plan::new(self, OpCode::SetAcl, path, decode_stat), |w, _| {
+        let call = Call::submit(Plan::new(self, OpCode::SetAcl, path, decode_stat), |w, _| {
             self.root.put(w, path);
             Acl::encode_utf8_list(Some(acl), w);
             w.put_int(version.unwrap_or(-1));
-        })?
-        .await
+        })?;
+        self.handle.inherited_acls.lock().clear();
+        call.await
     }
 }
 

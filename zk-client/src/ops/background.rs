@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use zk_proto::SessionId;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::session::Cleanup;
-use crate::shared::Handle;
+use crate::session::{Cleanup, Session};
+use crate::shared::{Handle, Shared};
 
 /// The result of a background deletion. Dropping it does not cancel the deletion.
 ///
@@ -86,10 +87,12 @@ impl Client {
         LeaseHold { handle: self.handle.clone(), id }
     }
 
-    /// While the returned value exists, `close` and a runtime that shuts down leave the session to expire, because a thread still relies on it.
+    /// While the returned value exists, the session stays open for a thread that relies on it, even if the client is closed or its
+    /// runtime shuts down.
     #[doc(hidden)]
     pub fn outlive_runtime(&self) -> impl Send + use<> {
-        self.handle.threads.clone()
+        self.handle.with(Session::thread_began);
+        UsedByThread(self.handle.shared.clone())
     }
 
     /// Runs the recipes' periodic checks one at a time. Many reads behind a stalled write would keep the server from
@@ -108,6 +111,34 @@ impl Client {
         }
         let random = self.handle.random.lock().u128(..);
         uuid::Builder::from_random_bytes(random.to_be_bytes()).into_uuid().to_string()
+    }
+}
+
+struct UsedByThread(Arc<Shared>);
+
+impl Drop for UsedByThread {
+    fn drop(&mut self) {
+        self.0.with(|session| session.thread_ended(Instant::now()));
+    }
+}
+
+/// A transaction that is sent if the client closes, or its runtime shuts down, before this is dropped.
+#[doc(hidden)]
+pub struct LastRequest {
+    pub(super) shared: Arc<Shared>,
+    pub(super) id: u64,
+}
+
+impl LastRequest {
+    /// Returns false if the transaction has been sent.
+    pub fn withdraw(&self) -> bool {
+        self.shared.with(|session| session.withdraw_last_request(self.id))
+    }
+}
+
+impl Drop for LastRequest {
+    fn drop(&mut self) {
+        self.withdraw();
     }
 }
 

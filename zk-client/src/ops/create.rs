@@ -120,6 +120,8 @@ impl<'a> Create<'a> {
 
     /// Sets the node's ACL, which must not be empty.
     pub fn acl(mut self, acl: Vec<Acl>) -> Self {
+        // Its descendants must not get what was looked up before it existed.
+        self.client.handle.inherited_acls.lock().clear();
         self.options.acl = Some(acl);
         self
     }

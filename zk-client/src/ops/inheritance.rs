@@ -64,9 +64,11 @@ impl Client {
         let is_beside =
             |recipe: &str| full.strip_prefix(recipe).is_some_and(|rest| rest.starts_with(['-', '@']));
         let source = (parent.to_owned(), self.recipe.clone().filter(|recipe| is_beside(recipe)));
-        if let Some(acl) = self.handle.inherited_acls.lock().current().get(&source) {
-            return Ok(acl.clone());
-        }
+        let cached = self.handle.inherited_acls.lock().get(&source);
+        let generation = match cached {
+            Ok(acl) => return Ok(acl),
+            Err(generation) => generation,
+        };
         let mut acl = loop {
             match self.without_chroot().restriction(&source).await {
                 Ok(acl) => break acl.unwrap_or_else(|| vec![Acl::open()]),
@@ -76,7 +78,7 @@ impl Client {
         if acl.iter().all(|entry| entry.perms.0 & USE != USE) {
             acl.push(Acl { perms: Perms(USE), ..Acl::creator_all() });
         }
-        self.handle.inherited_acls.lock().current().insert(source, acl.clone());
+        self.handle.inherited_acls.lock().insert(generation, source, acl.clone());
         Ok(acl)
     }
 
@@ -117,8 +119,10 @@ impl Client {
         let public = Perms::ADMIN.0 | public_perms(&usable);
         for entry in masked.iter().filter(|entry| entry.perms.0 & !public != 0) {
             let user = masked_user(entry).unwrap_or_default();
-            let identities = self.who_am_i().await?;
-            if !identities.iter().any(|(scheme, id)| scheme == "digest" && id == user) {
+            // The replacement stands for every identity of the client, except its address.
+            let mut identities = self.who_am_i().await?;
+            identities.retain(|(scheme, _)| scheme != "ip");
+            if !matches!(&identities[..], [(scheme, id)] if scheme == "digest" && id == user) {
                 return Err(Error::InvalidArgument(format!(
                     "cannot copy the ACL of {path} to new nodes, because the server hides the entry of user {user:?}; \
                      grant this client ADMIN on it, or give the client a default ACL"

@@ -23,7 +23,7 @@ mod watch_once;
 mod watch_stream;
 
 pub use admin::Reconfig;
-pub use background::{Cleaned, LeaseHold};
+pub use background::{Cleaned, LastRequest, LeaseHold};
 pub use children::Children;
 pub use create::{Create, Created, Mode, Parents};
 pub use delete::Delete;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use zk_proto::jute::Writer;
 use zk_proto::{OpCode, Reader, Stat};
 
+use super::background::LastRequest;
 use super::check_path;
 use super::create::{Mode, WireCreate};
 use crate::call::{Call, Plan, Reply, SubmitMode, several_requests};
@@ -216,6 +217,15 @@ impl<'a> Multi<'a> {
             }
             result => result,
         }
+    }
+
+    /// Registers the transaction to follow the outstanding requests when the client closes. Its creates must have ACLs.
+    #[doc(hidden)]
+    pub fn at_close(mut self) -> LastRequest {
+        assert!(self.inherited.is_empty(), "no ACL can be looked up while the client closes");
+        put_end(&mut self.body);
+        let id = self.client.handle.with(|session| session.add_last_request(self.body));
+        LastRequest { shared: self.client.handle.shared.clone(), id }
     }
 
     fn is_one_request(&self) -> bool {

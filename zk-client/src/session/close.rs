@@ -1,5 +1,6 @@
 //! Client shutdown: close, detach and fatal errors.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -32,12 +33,63 @@ pub(super) struct Closing {
     pub(super) failed: Option<Error>,
 }
 
+/// What a close has to take care of.
+#[derive(Debug, Default)]
+pub(super) struct Duties {
+    /// The bodies of transactions that follow the outstanding requests.
+    last_requests: BTreeMap<u64, Vec<u8>>,
+    last_id: u64,
+    /// The threads that rely on the session, which is closed only after them.
+    threads: usize,
+}
+
 impl Session {
+    /// Registers the body of a transaction that is sent when the client begins to close.
+    pub(crate) fn add_last_request(&mut self, body: Vec<u8>) -> u64 {
+        self.duties.last_id += 1;
+        self.duties.last_requests.insert(self.duties.last_id, body);
+        self.duties.last_id
+    }
+
+    /// Returns false if the request has been sent.
+    pub(crate) fn withdraw_last_request(&mut self, id: u64) -> bool {
+        self.duties.last_requests.remove(&id).is_some()
+    }
+
+    fn send_last_requests(&mut self, now: Instant) {
+        for body in std::mem::take(&mut self.duties.last_requests).into_values() {
+            let _ = self.outbox.push(OpCode::Multi, Target::Discarded, None, now, |w| w.extend(body));
+        }
+    }
+
+    pub(crate) fn is_used_by_thread(&self) -> bool {
+        self.duties.threads > 0
+    }
+
+    pub(crate) fn thread_began(&mut self) {
+        self.duties.threads += 1;
+    }
+
+    /// The timeout of a close that has waited for the thread begins now.
+    pub(crate) fn thread_ended(&mut self, now: Instant) {
+        self.duties.threads -= 1;
+        if let Some(closing) = &mut self.closing {
+            (closing.deadline, closing.half) = (now + closing.after, now + closing.after / 2);
+            self.check_close(now);
+            self.driver.wake();
+        }
+    }
+
+    fn waits_for_threads(&self) -> bool {
+        self.is_used_by_thread() && !self.is_detaching()
+    }
+
     /// Stops accepting requests, and ends the lease. The driver closes the session after the outstanding requests.
     pub(crate) fn close(&mut self, kind: CloseKind, now: Instant) {
         if self.phase == Phase::Over || self.closing.is_some() {
             return;
         }
+        self.send_last_requests(now);
         let after = self.config.close_timeout.unwrap_or(self.identity.timeout);
         self.closing = Some(Closing {
             kind,
@@ -63,6 +115,7 @@ impl Session {
         if !self.is_up() || self.is_detaching() || self.identity.is_exported() {
             return None;
         }
+        self.send_last_requests(self.clock);
         let mut frames = Vec::new();
         self.outbox.is_paced = false;
         self.outbox.admit_parked(self.clock);
@@ -104,17 +157,17 @@ impl Session {
     }
 
     pub(super) fn close_deadline(&self) -> Option<Instant> {
-        let closing = self.closing.as_ref()?;
+        let closing = self.closing.as_ref().filter(|_| !self.waits_for_threads())?;
         let waits_for_cleanup = !closing.half_is_over && !closing.sent && !self.cleanup.is_empty();
         Some(if waits_for_cleanup { closing.half } else { closing.deadline })
     }
 
     /// Advances the shutdown if its next step is due.
     pub(super) fn check_close(&mut self, now: Instant) {
-        let Some(closing) = &mut self.closing else { return };
-        if self.phase == Phase::Over {
+        if self.phase == Phase::Over || self.waits_for_threads() {
             return;
         }
+        let Some(closing) = &mut self.closing else { return };
         if now >= closing.deadline {
             let error = Error::Timeout {
                 op: "close",

@@ -94,6 +94,7 @@ pub(crate) struct Session {
     /// The driver's most recent clock reading.
     clock: Instant,
     closing: Option<Closing>,
+    duties: close::Duties,
     /// Becomes true when the client starts to close, or terminates.
     pub(crate) is_closing: watch::Sender<bool>,
     /// Why the client terminated, if it has.
@@ -132,6 +133,7 @@ impl Session {
             credentials: Credentials::new(&config.auth),
             clock: Instant::now(),
             closing: None,
+            duties: close::Duties::default(),
             is_closing: watch::Sender::new(false),
             over: None,
             driver: DriverSignals::default(),

@@ -103,9 +103,9 @@ impl<T: Send + Sync + 'static> Consumer<T> {
             };
             Ok((turn, Cursor::read(&reader, &path).await?))
         };
-        let (turn, stored) = match self.turns.resume(client).await {
+        let (turn, stored) = match self.turns.resume().await {
             Some(acquired) => acquired?,
-            None => self.turns.run(client, Box::pin(acquire)).await?,
+            None => self.turns.run(Box::pin(acquire)).await?,
         };
         let place = |cursor: Cursor| (cursor.directory, cursor.next);
         if let Some(stored) =

@@ -114,12 +114,11 @@ impl<T, C: Codec<T>> FifoQueue<T, C> {
 
     /// Takes the first item, if there is one. See [`take`](FifoQueue::take).
     pub async fn try_take(&self) -> Result<Option<T>> {
-        let client = &self.items.client;
         // If an earlier call has found nothing, that may be out of date.
-        if let Some(data) = self.removals.resume(client).await.transpose()?.flatten() {
+        if let Some(data) = self.removals.resume().await.transpose()?.flatten() {
             return self.decode(Some(data));
         }
-        self.decode(self.removals.run(client, Box::pin(self.items.clone().remove_first())).await?)
+        self.decode(self.removals.run(Box::pin(self.items.clone().remove_first())).await?)
     }
 
     /// Waits for the first item and removes it. The wait survives connection losses and session changes.
