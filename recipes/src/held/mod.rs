@@ -69,8 +69,9 @@ pub trait Held {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = crate::Result<T>> + Send + 'static {
-        let (node, span) = (self.retain_node().for_thread(), self.span());
+        let (node, span) = (self.retain_node(), self.span());
         self.while_held(async move {
+            let node = node.for_thread();
             let thread = tokio::task::spawn_blocking(move || {
                 let _node = node;
                 span.in_scope(work)

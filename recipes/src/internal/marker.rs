@@ -238,23 +238,27 @@ fn send_undo(client: Client, marker: String, at_close: LastRequest, Undo { creat
     let mut attempt = reversal(&client, &marker, &create).send();
     let Ok(runtime) = Handle::try_current() else { return };
     runtime.spawn(async move {
-        let _at_close = at_close;
-        loop {
+        let is_refused = loop {
             match attempt.await {
-                Ok(_) | Err(Error::Multi { index: 0, code: ServerCode::NO_NODE, .. }) => return,
+                Ok(_) | Err(Error::Multi { index: 0, code: ServerCode::NO_NODE, .. }) => break false,
+                Err(_) if client.is_closing() => return,
                 Err(error) if error.is_retryable() || error.is_session_fatal() || needs_quorum(&error) => {
                     if let Err(error) = reconnected(&client, error).await {
-                        return tracing::error!(marker, %error, "failed to put back what a cancelled call may have removed");
+                        tracing::error!(marker, %error, "failed to put back what a cancelled call may have removed");
+                        break false;
                     }
                 }
-                Err(_) => break,
+                Err(_) => break true,
             }
             attempt = reversal(&client, &marker, &create).send();
+        };
+        at_close.withdraw();
+        if is_refused {
+            // A full server refuses the transaction without saying whether the marker exists.
+            if let Ok(Some(_)) = retry_read(&client.linearizable(), &marker).await {
+                on_refusal();
+            }
+            drop(client.clean_up(Cleanup::Delete { path: marker, czxid: None }));
         }
-        // A full server refuses the transaction without saying whether the marker exists.
-        if let Ok(Some(_)) = retry_read(&client.linearizable(), &marker).await {
-            on_refusal();
-        }
-        drop(client.clean_up(Cleanup::Delete { path: marker, czxid: None }));
     });
 }

@@ -212,7 +212,10 @@ impl WriteGuard {
     ///
     /// Fails with [`RecipeError::Lost`] if the lock was lost. Dropping the future releases the lock.
     pub async fn downgrade(self) -> Result<ReadGuard> {
-        self.holding.work_ended().await;
+        tokio::select! {
+            () = self.holding.work_ended() => {}
+            _ = self.holding.lost() => {}
+        }
         self.holding.ensure_held().await?;
         let read = self.holding.conclude(self.swap_nodes()).await;
         read.unwrap_or_else(|| Err(self.holding.fail(LossReason::LeaseDeadline)))

@@ -103,6 +103,15 @@ async fn outlast_a_silent_session() {
     eventually(async || zk.exists(&node).await.unwrap().is_none()).await;
 }
 
+/// Ends a runtime without waiting for its threads.
+struct ShutDown(Option<tokio::runtime::Runtime>);
+
+impl Drop for ShutDown {
+    fn drop(&mut self) {
+        self.0.take().unwrap().shutdown_background();
+    }
+}
+
 #[tokio::test]
 async fn blocking_work_holds_the_successor_back_after_its_runtime_has_ended() {
     let (zk, path) = (connect().await, fresh_path("exit"));
@@ -117,9 +126,11 @@ async fn blocking_work_holds_the_successor_back_after_its_runtime_has_ended() {
             assert!(work.now_or_never().is_none());
             started.await.unwrap();
         });
-        runtime.shutdown_background();
+        // As when `main` panics.
+        let _shutdown = ShutDown(Some(runtime));
+        std::panic::resume_unwind(Box::new(()));
     });
-    process.await.unwrap();
+    process.await.unwrap_err();
     outlast_a_silent_session().await;
     let successor = DistributedLock::new(&zk, &path);
     assert!(successor.try_acquire().await.unwrap_err().is_busy());
@@ -274,14 +285,40 @@ async fn an_item_returns_if_its_take_outlives_the_client_or_the_runtime() {
     assert_eq!(successor.try_take().await.unwrap(), Some(7));
     assert!(matches!(take.await, Err(RecipeError::Client(zk_client::Error::Closed))));
 
-    let process = tokio::task::spawn_blocking(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let take = runtime.block_on(async { half_take(FifoQueue::new(&connect().await, &path)).await });
-        drop(runtime);
-        drop(take);
-    });
-    process.await.unwrap();
-    assert_eq!(successor.try_take().await.unwrap(), Some(7));
+    for has_thread in [false, true] {
+        let path = path.clone();
+        let process = tokio::task::spawn_blocking(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            let take = runtime.block_on(async {
+                let zk = connect().await;
+                let guard = DistributedLock::new(&zk, &format!("{path}-lock")).acquire().await.unwrap();
+                let take = half_take(FifoQueue::new(&zk, &path)).await;
+                if has_thread {
+                    let work = guard.spawn_blocking(|| std::thread::sleep(Duration::from_millis(200)));
+                    assert!(work.now_or_never().is_none());
+                    // The runtime ends before it has sent the reversal.
+                    drop(take);
+                    return None;
+                }
+                Some(take)
+            });
+            drop(runtime);
+            drop(take);
+        });
+        process.await.unwrap();
+        assert_eq!(successor.try_take().await.unwrap(), Some(7), "{has_thread}");
+    }
+}
+
+#[tokio::test]
+async fn an_item_returns_although_the_connection_breaks_during_the_close() {
+    let (zk, other, path) = (connect().await, connect().await, fresh_path("cut-close"));
+    let _take = half_take(FifoQueue::new(&zk, &path)).await;
+    let mut close = Box::pin(zk.clone().close());
+    assert!((&mut close).now_or_never().is_none());
+    zk.testing().kill_connection();
+    soon(close).await.unwrap();
+    assert_eq!(FifoQueue::<u32>::new(&other, &path).try_take().await.unwrap(), Some(7));
 }
 
 #[tokio::test]
@@ -463,6 +500,13 @@ async fn a_restriction_that_the_client_has_just_set_applies_at_once() -> anyhow:
     zk.set_acl(&root, &[Acl::creator_all()], None).await?;
     zk.put_as(&format!("{root}/secret"), &1).await?;
     assert_eq!(count_restricted(&zk, vec![format!("{root}/secret")]).await, 1);
+
+    let (dir, secret) = (fresh_path("recreated"), |dir| format!("{dir}/secret"));
+    zk.ensure_path(&secret(&dir)).await?;
+    let restricted = zk_client::CreateOp::new(&dir, "").acl(vec![Acl::creator_all()]);
+    zk.multi().delete(&secret(&dir), None).delete(&dir, None).create_with(restricted).await?;
+    zk.put_as(&secret(&dir), &1).await?;
+    assert_eq!(count_restricted(&zk, vec![dir.clone()]).await, 2);
     Ok(())
 }
 

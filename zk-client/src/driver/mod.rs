@@ -14,7 +14,6 @@ use tokio::time::{Instant, sleep_until};
 use tracing::Instrument;
 
 use crate::error::Failure;
-use crate::session::CloseKind;
 use crate::shared::Shared;
 use connection::Connection;
 use dial::Dialer;
@@ -28,13 +27,10 @@ struct EndGuard(Arc<Shared>);
 
 impl Drop for EndGuard {
     fn drop(&mut self) {
-        let is_needed = self.0.with(|session| session.is_used_by_thread() && !session.is_terminated());
-        let can_move = self.0.config.has_default_connector && !std::thread::panicking();
-        match (is_needed && can_move).then(standby::runtime).flatten() {
-            Some(standby) => {
-                self.0.with(|session| session.close(CloseKind::Close, Instant::now()));
-                standby.spawn(run(self.0.clone()));
-            }
+        let moves = self.0.config.has_default_connector
+            && self.0.with(|session| session.move_to_standby(Instant::now()));
+        match moves.then(standby::runtime).flatten() {
+            Some(standby) => drop(standby.spawn(run(self.0.clone()))),
             None => self.0.with(|session| session.finish(Failure::Closed, u64::MAX)),
         }
     }

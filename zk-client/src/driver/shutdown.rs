@@ -34,7 +34,7 @@ pub(super) struct CloseOnShutdown<'a> {
 
 impl Drop for CloseOnShutdown<'_> {
     fn drop(&mut self) {
-        if self.shared.with(|session| session.is_used_by_thread()) {
+        if self.shared.with(|session| session.needs_standby()) {
             let (written, now) = (self.connection.written, tokio::time::Instant::now());
             return self
                 .shared

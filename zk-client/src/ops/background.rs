@@ -4,6 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -119,11 +120,16 @@ struct UsedByThread(Arc<Shared>);
 impl Drop for UsedByThread {
     fn drop(&mut self) {
         self.0.with(|session| session.thread_ended(Instant::now()));
+        // The process may exit as soon as this thread has ended.
+        for _ in (0..1000).take_while(|_| self.0.with(|session| session.awaits_standby())) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 }
 
-/// A transaction that is sent if the client closes, or its runtime shuts down, before this is dropped.
+/// A transaction that is sent if the client closes, or its runtime shuts down, before it is withdrawn. It may be sent repeatedly.
 #[doc(hidden)]
+#[must_use = "it stays registered until it is withdrawn"]
 pub struct LastRequest {
     pub(super) shared: Arc<Shared>,
     pub(super) id: u64,
@@ -131,14 +137,8 @@ pub struct LastRequest {
 
 impl LastRequest {
     /// Returns false if the transaction has been sent.
-    pub fn withdraw(&self) -> bool {
+    pub fn withdraw(self) -> bool {
         self.shared.with(|session| session.withdraw_last_request(self.id))
-    }
-}
-
-impl Drop for LastRequest {
-    fn drop(&mut self) {
-        self.withdraw();
     }
 }
 

@@ -30,6 +30,8 @@ pub struct Multi<'a> {
     fences: usize,
     /// The places in `body` of the ACLs that are yet to be inherited, with the paths of their nodes.
     inherited: Vec<(Range<usize>, String)>,
+    /// Whether a create has an ACL of its own, which later nodes may have to inherit.
+    sets_acl: bool,
     /// The first validation error.
     invalid: Option<Error>,
 }
@@ -106,6 +108,7 @@ impl Client {
             operations: Vec::new(),
             fences: 0,
             inherited: Vec::new(),
+            sets_acl: false,
             invalid: None,
         }
     }
@@ -155,6 +158,7 @@ impl<'a> Multi<'a> {
         let CreateOp { path, data, mode, sequential, acl } = create;
         match WireCreate::new(mode, sequential, &self.client.root, &path) {
             Ok(wire) => {
+                self.sets_acl |= acl.is_some();
                 let inherits = acl.is_none() && self.client.needs_inherited_acl();
                 let acl = self.client.acl_for(&path, acl.as_deref());
                 put_header(&mut self.body, wire.op as i32, false);
@@ -233,6 +237,9 @@ impl<'a> Multi<'a> {
     }
 
     fn call(&self, mode: SubmitMode) -> Result<Call<'a, Vec<MultiResult>>> {
+        if self.sets_acl {
+            self.client.handle.inherited_acls.lock().clear();
+        }
         match &self.invalid {
             Some(error) => Err(error.clone()),
             None => submit(self.client, &self.body, self.operations.len(), self.fences, mode),
@@ -242,13 +249,14 @@ impl<'a> Multi<'a> {
     /// Looks up the inherited ACLs first.
     fn run(&self) -> impl Future<Output = Result<Vec<MultiResult>>> + Send + use<> {
         let (client, mut body, inherited) = (self.client.clone(), self.body.clone(), self.inherited.clone());
-        let (operations, fences) = (self.operations.len(), self.fences);
+        let (operations, fences, sets_acl) = (self.operations.len(), self.fences, self.sets_acl);
         async move {
             for (place, path) in inherited.into_iter().rev() {
                 let mut encoded = Vec::new();
                 Acl::encode_utf8_list(Some(&client.acl_of_new_node(&path).await?), &mut encoded);
                 body.splice(place, encoded);
             }
+            sets_acl.then(|| client.handle.inherited_acls.lock().clear());
             submit(&client, &body, operations, fences, SubmitMode::default())?.await
         }
     }

@@ -36,11 +36,21 @@ pub(super) struct Closing {
 /// What a close has to take care of.
 #[derive(Debug, Default)]
 pub(super) struct Duties {
-    /// The bodies of transactions that follow the outstanding requests.
+    /// The bodies of transactions that follow the outstanding requests. They are repeated after each connection loss.
     last_requests: BTreeMap<u64, Vec<u8>>,
     last_id: u64,
     /// The threads that rely on the session, which is closed only after them.
     threads: usize,
+    standby: Standby,
+}
+
+/// Whether the standby takes the session over from a runtime that shuts down.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Standby {
+    #[default]
+    Unused,
+    Needed,
+    Active,
 }
 
 impl Session {
@@ -53,17 +63,37 @@ impl Session {
 
     /// Returns false if the request has been sent.
     pub(crate) fn withdraw_last_request(&mut self, id: u64) -> bool {
-        self.duties.last_requests.remove(&id).is_some()
+        !self.has_begun_to_close() && self.duties.last_requests.remove(&id).is_some()
     }
 
     fn send_last_requests(&mut self, now: Instant) {
-        for body in std::mem::take(&mut self.duties.last_requests).into_values() {
+        for body in self.duties.last_requests.values() {
             let _ = self.outbox.push(OpCode::Multi, Target::Discarded, None, now, |w| w.extend(body));
         }
     }
 
-    pub(crate) fn is_used_by_thread(&self) -> bool {
-        self.duties.threads > 0
+    /// Whether a thread needs the session although its runtime shuts down. That remains so if the thread then ends.
+    pub(crate) fn needs_standby(&mut self) -> bool {
+        let is_needed = self.waits_for_threads() && !self.is_terminated() && !self.identity.is_exported();
+        if is_needed && self.duties.standby == Standby::Unused {
+            self.duties.standby = Standby::Needed;
+        }
+        self.duties.standby == Standby::Needed
+    }
+
+    /// Begins the close that the standby is to complete. Returns false if it is not needed, or has had the session already.
+    pub(crate) fn move_to_standby(&mut self, now: Instant) -> bool {
+        let is_needed = self.needs_standby();
+        if is_needed {
+            self.duties.standby = Standby::Active;
+            self.close(CloseKind::Close, now);
+        }
+        is_needed
+    }
+
+    /// Whether only the standby's close remains to be done.
+    pub(crate) fn awaits_standby(&self) -> bool {
+        self.duties.standby != Standby::Unused && !self.waits_for_threads() && !self.is_terminated()
     }
 
     pub(crate) fn thread_began(&mut self) {
@@ -81,7 +111,7 @@ impl Session {
     }
 
     fn waits_for_threads(&self) -> bool {
-        self.is_used_by_thread() && !self.is_detaching()
+        self.duties.threads > 0 && !self.is_detaching()
     }
 
     /// Stops accepting requests, and ends the lease. The driver closes the session after the outstanding requests.
@@ -216,8 +246,9 @@ impl Session {
     pub(super) fn close_connection_lost(&mut self) {
         if let Some(closing) = &mut self.closing {
             closing.sent = false;
-            if closing.kind == CloseKind::Detach {
-                self.finish(Failure::Closed, 0);
+            match closing.kind {
+                CloseKind::Detach => self.finish(Failure::Closed, 0),
+                CloseKind::Close => self.send_last_requests(self.link.down_since),
             }
         }
     }

@@ -12,8 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use zk_client::Client;
-use zk_proto::Zxid;
+use zk_proto::{SessionId, Zxid};
 use zk_recipes::{FifoQueue, QueueLayout, RecipeError};
 use zk_server::internals::tree::Tree;
 
@@ -40,8 +39,8 @@ pub(super) struct FifoQueueModel {
     taken: RefCell<BTreeSet<u64>>,
     /// The number of takes with an unknown outcome, each of which may have removed an item.
     unknown_takes: Cell<u64>,
-    /// When the cancelled takes of each process began. Its next takes continue them.
-    cancelled: RefCell<BTreeMap<usize, VecDeque<Micros>>>,
+    /// When and in which session the cancelled takes of each process began. Its next takes continue them.
+    cancelled: RefCell<BTreeMap<usize, VecDeque<(Micros, SessionId)>>>,
 }
 
 impl FifoQueueModel {
@@ -85,7 +84,7 @@ impl FifoQueueModel {
         actor.set_status(format!("taking (variant {variant})"));
         // Count the take as unknown until its result arrives.
         self.unknown_takes.set(self.unknown_takes.get() + 1);
-        let session = actor.client().pinned();
+        let session = actor.client().session_id();
         let take = async {
             match variant {
                 0 => queue.try_take().await,
@@ -96,7 +95,7 @@ impl FifoQueueModel {
         let started = if variant == 0 { actor.env.now_us() } else { self.order.begin_wait(actor) };
         let cancelled =
             || RefMut::map(self.cancelled.borrow_mut(), |all| all.entry(actor.process.id).or_default());
-        let started = cancelled().pop_front().unwrap_or(started);
+        let (started, session) = cancelled().pop_front().unwrap_or((started, session));
         let taken = tokio::select! {
             biased;
             taken = take => taken,
@@ -104,7 +103,7 @@ impl FifoQueueModel {
         };
         self.order.end_wait(actor);
         let Some(taken) = taken else {
-            cancelled().push_back(started);
+            cancelled().push_back((started, session));
             return self.account_for_cancellation(actor).await;
         };
         match taken {
@@ -128,7 +127,9 @@ impl FifoQueueModel {
                 }
             }
             // A lost reply alone leaves no doubt.
-            Err(RecipeError::Unknown { data: Some(_) }) if has_ended(&session).await => {
+            Err(RecipeError::Unknown { data: Some(_) })
+                if actor.client().connected().await.ok() != Some(session) =>
+            {
                 actor.trace(|| "outcome unknown".into());
             }
             Err(error) => actor.violation(format!("take failed: {error}")),
@@ -168,10 +169,6 @@ impl FifoQueueModel {
             }
         }
     }
-}
-
-async fn has_ended(session: &Client) -> bool {
-    session.connected().await.is_err()
 }
 
 impl Model for FifoQueueModel {
