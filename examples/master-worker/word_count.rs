@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use zk_client::Client;
-use zk_recipes::jobs::{Attempt, Failure, JobOptions, JobQueue, MAX_SHARDS, RetentionLimit};
+use zk_recipes::jobs::{Attempt, Failure, JobOptions, JobQueue, MAX_SHARDS};
 
 use super::corpus::{Corpus, Selection, count};
 use super::report::Totals;
@@ -70,8 +70,6 @@ pub async fn run_client(
 ) -> Result<Answer> {
     let id = format!("{name}-{:016x}", selection.digest);
     let shards = selection.pieces.min(MAX_SHARDS as usize) as u32;
-    // However often this runs, the finished jobs cannot fill the servers.
-    queue.limit_retention(RetentionLimit::default().bytes(64 << 20)).await?;
     queue.job(&id, &Task::Count(selection)).shards(shards).final_job(&Task::Sum).submit().await?;
     timeline.say(name, format!("submitted {shards} shards and a final job, in one transaction"));
     let Output::Answer(answer) = queue.wait(&id).await? else {

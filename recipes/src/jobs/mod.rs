@@ -62,6 +62,8 @@ pub use worker::test_attempt::TestAttempt;
 
 /// Maximum size of an encoded payload or result. Leaves room for the rest of a 1 MiB request.
 pub const MAX_DATA_BYTES: usize = 1_000_000;
+/// What the succeeded and cancelled jobs of a queue may take, unless it has a [`RetentionLimit`].
+pub const DEFAULT_RETAINED_BYTES: u64 = 64 << 20;
 /// Maximum size of a job's [context](JobQueue::with_context), as a JSON object.
 pub const MAX_CONTEXT_BYTES: usize = 8192;
 /// Maximum length of a job ID, a key, or the name of a worker or master.

@@ -219,3 +219,13 @@ async fn jobs_that_must_not_overlap_get_a_key_even_while_no_worker_is_registered
     let keys: Vec<_> = queue.list().await.unwrap().into_iter().map(|job| job.key).collect();
     assert_eq!(keys, ["schedule/manual", "schedule/tick"].map(|key| Some(key.to_owned())));
 }
+
+#[tokio::test]
+async fn registering_an_unchanged_schedule_writes_nothing() {
+    let (zk, root, queue) = new_queue().await;
+    let (yearly, dir) = (Schedule::cron("@yearly").unwrap(), format!("{root}/job-schedules"));
+    for (payload, version) in [(1, 1), (1, 1), (2, 2)] {
+        queue.schedule("tick", &yearly, &payload).await.unwrap();
+        assert_eq!(zk.exists(&dir).await.unwrap().unwrap().version, version);
+    }
+}

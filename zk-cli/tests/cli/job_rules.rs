@@ -148,18 +148,19 @@ fn status_and_list_explain_pending_jobs() {
 }
 
 #[test]
-fn adding_a_schedule_shows_its_days_and_notes_an_ambiguity() {
+fn adding_a_schedule_shows_its_days_and_refuses_an_ambiguity() {
     let zk = Fixture::new();
     let add = |name, cron| {
         zk.pipe(&["job", "schedule", "add", name, "p", "--time-zone", "Asia/Tokyo", "--cron", cron], "")
     };
-    let (_, stdout, stderr) = add("quartz", "0 15 1 ? * 2-6 2999");
+    let (code, _, stderr) = add("quartz", "0 15 1 ? * 2-6 2999");
+    assert!(code != 0 && stderr.contains("0 15 1 ? * MON-FRI 2999"), "{stderr}");
+    let (_, stdout, _) = add("named", "0 15 1 ? * TUE-SAT 2999");
     assert!(
         stdout.contains("\nTue 2999-01-01 01:15:00 +09:00\n")
             && stdout.ends_with("\nSat 2999-01-05 01:15:00 +09:00\n"),
         "{stdout}"
     );
-    assert!(stderr.contains("in Quartz, 1 is Sunday"), "{stderr}");
     let (_, stdout, stderr) = add("cron", "0 0 1-7 * */7");
     assert!(stdout.matches("\nSun ").count() == 5 && stderr.is_empty(), "{stdout}{stderr}");
 

@@ -41,7 +41,7 @@ pub struct QueueStats {
     pub cancelled: u64,
     /// The memory that the finished jobs take on a server, as a [`RetentionLimit`](crate::jobs::RetentionLimit) counts it.
     pub retained_bytes: u64,
-    /// How long the oldest pending job has been due.
+    /// The longest current wait for a worker. While the queue has a master, a wait for a key, a dependency or a rate does not count.
     pub longest_wait: Duration,
     /// The run times of the successful jobs among about the last 10,000 that have finished, in ascending order.
     pub durations_ms: Vec<u64>,
@@ -236,9 +236,14 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     pub async fn stats(&self) -> Result<QueueStats> {
         let (store, now_ms) = (&self.store, Timestamp::now().as_millisecond());
         let (mut stats, mut recent) = (QueueStats::default(), BTreeMap::new());
-        let directory = match store.backlog().await? {
-            Some(Backlog { delayed, pending, running, foreign: failed, longest_wait_ms }) => {
-                let longest_wait = Duration::from_millis(longest_wait_ms);
+        let master = store.master_state().await?;
+        // Only the master knows since when nothing else has held a job back.
+        let counted_wait = master.as_ref().map(|state| Duration::from_millis(state.longest_wait_ms));
+        let has_rate =
+            master.is_some() && self.settings().await.is_ok_and(|settings| settings.rate.is_some());
+        let directory = match master.and_then(|state| state.large_backlog()) {
+            Some(Backlog { delayed, pending, running, foreign: failed }) => {
+                let longest_wait = counted_wait.unwrap_or_default();
                 stats = QueueStats { delayed, pending, running, failed, longest_wait, ..stats };
                 Directory { pages: store.finished_pages().await?, ..Directory::default() }
             }
@@ -253,8 +258,13 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
                     (JobState::Pending, due_ms) if due_ms > now_ms => stats.delayed += 1,
                     (JobState::Pending, due_ms) => {
                         let waited_ms = now_ms.saturating_sub(due_ms.max(job.stat.mtime)).max(0);
-                        stats.longest_wait =
-                            stats.longest_wait.max(Duration::from_millis(waited_ms.unsigned_abs()));
+                        let may_be_blocked = has_rate
+                            || job.record.rules().key.is_some()
+                            || job.record.rules().has_dependencies();
+                        let limit = counted_wait.filter(|_| may_be_blocked).unwrap_or(Duration::MAX);
+                        stats.longest_wait = stats
+                            .longest_wait
+                            .max(Duration::from_millis(waited_ms.unsigned_abs()).min(limit));
                         stats.pending += 1;
                     }
                     (JobState::Running, _) => stats.running += 1,

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures::future::try_join_all;
 use zk_client::{Mode, Multi, Stat};
 
 use crate::internal::retry::is_conflict;
@@ -13,8 +12,10 @@ use crate::jobs::format::schedule::{
     InlinePayload, MAX_FINAL_PAYLOAD_BYTES, OverlapPolicy, Schedule, ScheduleRecord, ScheduleStatus,
     occurrence_of, schedule_of,
 };
-use crate::jobs::store::schedules::{ScheduleRead, read_input, read_schedule, validate_schedule_name};
-use crate::jobs::store::{CONTEXT, INBOX, PAYLOAD, SCHEDULES, Store, TASKS, retrying};
+use crate::jobs::store::schedules::{
+    ScheduleRead, read_input, read_schedule, read_schedules, validate_schedule_name,
+};
+use crate::jobs::store::{CONTEXT, INBOX, PAYLOAD, SCHEDULES, Store, TASKS, or_default, retrying};
 use crate::jobs::{JobError, JobQueue};
 
 impl<P: 'static, R: 'static> JobQueue<P, R> {
@@ -28,17 +29,23 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         validate_schedule_name(name)?;
         let (store, input) = (&self.store, self.encode(name, payload)?);
         ScheduleRecord::new(schedule, self.options, None).check_fan_out(store, name, &input)?;
-        store.require_supported_master().await?;
         let path = store.path(&[SCHEDULES, name]);
         loop {
-            store.refresh_acl(Duration::ZERO).await?;
-            store.ensure(&[TASKS, INBOX, SCHEDULES]).await?;
-            let old = store.synced().get(&path).await?;
-            let mut replaced = store.list(&[SCHEDULES, name]).await?;
-            replaced.retain(|child| child == PAYLOAD || child == CONTEXT);
+            let synced = store.synced();
+            let (old, old_input) = tokio::try_join!(biased; synced.get(&path), async { or_default(read_input(store, name).await) })?;
             let old_record = old.as_ref().and_then(|(data, stat)| Some((from_json(data).ok()?, stat.mtime)));
             let old_record = old_record.as_ref().map(|(record, mtime)| (record, *mtime));
-            let record = to_json(&ScheduleRecord::new(schedule, self.options, old_record));
+            let record = ScheduleRecord::new(schedule, self.options, old_record);
+            if old_record.is_some_and(|(old, mtime)| record == old.clone().handled_by(mtime))
+                && old_input.as_ref() == Some(&input)
+            {
+                return Ok(());
+            }
+            store.require_supported_master().await?;
+            store.refresh_acl(Duration::ZERO).await?;
+            store.ensure(&[TASKS, INBOX, SCHEDULES]).await?;
+            let (record, mut replaced) = (to_json(&record), store.list(&[SCHEDULES, name]).await?);
+            replaced.retain(|child| child == PAYLOAD || child == CONTEXT);
             let write = || {
                 let multi = store.client.multi().set(&store.path(&[SCHEDULES]), "", None);
                 let multi = match &old {
@@ -84,7 +91,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     pub async fn schedules(&self) -> Result<Vec<ScheduleStatus>> {
         let mut names = self.store.synced().list(&[SCHEDULES]).await?;
         names.sort_unstable();
-        let reads = try_join_all(names.iter().map(|name| read_schedule(&self.store, name))).await?;
+        let reads = read_schedules(&self.store, &names).await?;
         let found = names.iter().zip(reads).filter_map(|(name, read)| Some((name, read?)));
         let status = |(name, read): (&String, ScheduleRead)| {
             ScheduleRecord::status(name, read.map(|(record, stat)| (record, stat.mtime)))
@@ -249,9 +256,7 @@ impl Turn {
 async fn read_record(store: &Store, name: &str) -> Result<Option<(ScheduleRecord, Stat)>> {
     validate_name(name)?;
     let read = read_schedule(&store.synced(), name).await?.transpose().map_err(JobError::InvalidSchedule)?;
-    Ok(read.map(|(record, stat)| {
-        (ScheduleRecord { handled_ms: record.handled_ms.or(Some(stat.mtime)), ..record }, stat)
-    }))
+    Ok(read.map(|(record, stat)| (record.handled_by(stat.mtime), stat)))
 }
 
 /// Adds the replacement of the record that was read, and notifies the master.

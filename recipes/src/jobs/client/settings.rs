@@ -43,7 +43,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         self.update_settings(|settings| settings.rate = rate).await
     }
 
-    /// Limits the finished jobs that the queue retains. The default value removes the limit.
+    /// Limits the finished jobs that the queue retains, in place of the [default bound](RetentionLimit).
     ///
     /// A job can be deleted a second after it has finished, so leave room for the results that nobody has read yet.
     pub async fn limit_retention(&self, limit: RetentionLimit) -> Result<()> {

@@ -27,6 +27,9 @@ pub(crate) struct MasterState {
     /// The last count of the unfinished jobs, if there are more than [`LARGE_BACKLOG`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backlog: Option<Backlog>,
+    /// The longest wait for a worker at the last count.
+    #[serde(skip_serializing_if = "is_default")]
+    pub longest_wait_ms: u64,
     /// The number of finished jobs, while the queue limits its unfinished ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub finished_jobs: Option<u64>,
@@ -43,7 +46,6 @@ pub(crate) struct Backlog {
     pub running: u64,
     /// Nodes that are not jobs.
     pub foreign: u64,
-    pub longest_wait_ms: u64,
 }
 
 impl MasterState {
@@ -54,6 +56,11 @@ impl MasterState {
         let state =
             from_json::<MasterState>(data).ok().filter(|_| master.czxid < saved.mzxid && !data.is_empty())?;
         Some(state.format)
+    }
+
+    /// The count of the unfinished jobs, if clients cannot make their own and the catalog has all others.
+    pub fn large_backlog(&self) -> Option<Backlog> {
+        self.backlog.filter(|_| self.catalog.is_some())
     }
 
     pub fn encode(&self) -> Vec<u8> {

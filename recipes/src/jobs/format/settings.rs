@@ -57,7 +57,10 @@ impl QueueSettings {
 }
 
 /// A limit on the finished jobs that a queue retains. Beyond it, the master deletes those that are closest to the end of their
-/// [retention](crate::jobs::JobOptions::retention), except dependencies that are still needed. The default is no limit.
+/// [retention](crate::jobs::JobOptions::retention), except dependencies that are still needed.
+///
+/// With the default value, the succeeded and cancelled jobs may take [`DEFAULT_RETAINED_BYTES`](crate::jobs::DEFAULT_RETAINED_BYTES), or
+/// more if they have finished within the last minute. Failed jobs then stay for their whole retention.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

@@ -15,7 +15,7 @@ use crate::jobs::format::json::from_json;
 use crate::jobs::store::acl::ACL_MAX_AGE;
 use crate::jobs::store::reserve::{PIECES_FOR_JOBS, Room};
 use crate::jobs::store::{
-    ACTIVITY, ASSIGN, Backoff, INBOX, MASTER, MASTER_EPOCH, MASTER_STATE, Store, TASKS, WORKERS,
+    ACTIVITY, ASSIGN, Backoff, DELETIONS, INBOX, MASTER, MASTER_EPOCH, MASTER_STATE, Store, TASKS, WORKERS,
     is_out_of_space, or_default,
 };
 use crate::{Held, OnSuspend, RecipeError, Result, SingleNodeGuard, SingleNodeLock};
@@ -55,7 +55,7 @@ async fn run_term(store: &Store, lock: &SingleNodeLock, name: &str) -> Result<()
     tracing::info!(master = name, "elected job master");
     store.client.gate("jobs: elected").await;
     let store = store.with_client(guard.client().clone());
-    store.ensure(&[TASKS, INBOX, WORKERS, ASSIGN]).await?;
+    store.ensure(&[TASKS, INBOX, WORKERS, ASSIGN, DELETIONS]).await?;
     // Submitters in other languages make no reserve.
     let (election, _) = tokio::join!(read_election(&store, &guard), store.restore_reserve(Room::ForJobToo));
     let engine = Engine::new(election?, Instant::now());

@@ -13,7 +13,7 @@ use crate::jobs::format::catalog::{
     Entries, EntryKey, Hints, LISTING_MAX, SMALL_QUEUE, Summary, UnfinishedPage, decode_entries,
 };
 use crate::jobs::format::inbox;
-use crate::jobs::format::master_state::{Backlog, MasterState, Stamp};
+use crate::jobs::format::master_state::{MasterState, Stamp};
 use crate::jobs::format::record::{Job, without_nonce};
 
 /// Pages of unfinished jobs that a search reads in one round trip.
@@ -93,21 +93,20 @@ impl Store {
         Ok(Directory { unfinished, ..Directory::default() })
     }
 
-    /// The active master's count of a large backlog.
-    pub async fn backlog(&self) -> Result<Option<Backlog>> {
+    /// What the active master has saved.
+    pub async fn master_state(&self) -> Result<Option<MasterState>> {
         let reads = self
             .synced()
             .get_many(&[MASTER, MASTER_STATE].map(|node| self.path(&[node])), Unreadable::IsMissing)
             .await?;
         let [Some((_, master)), Some((state, saved))] = &reads[..] else { return Ok(None) };
-        let state: MasterState = serde_json::from_slice(state).unwrap_or_default();
-        Ok(state.backlog.filter(|_| master.czxid < saved.mzxid && state.catalog.is_some()))
+        Ok(serde_json::from_slice(state).ok().filter(|_| master.czxid < saved.mzxid))
     }
 
     /// The IDs of the unfinished jobs with a key that are no newer than `czxid`, and of some others, with the oldest first.
     pub async fn candidates_of_key(&self, key: &str, czxid: i64) -> Result<Vec<String>> {
         let mut jobs = Vec::new();
-        if self.backlog().await?.is_none() {
+        if self.master_state().await?.and_then(|state| state.large_backlog()).is_none() {
             jobs.extend(self.directory().await?.unfinished.into_iter().map(|(id, czxid)| (czxid, id)));
         } else {
             let entries = self.list(&[INBOX]).await?;

@@ -17,12 +17,14 @@
 //! | `tasks/<id>/checkpoint` | a `Checkpoint`, until the job has succeeded |
 //! | `tasks/<id>/status` | the result; exists exactly while the job is finished |
 //! | `tasks/<id>/needed` | empty; written by each submission that depends on the job, so that it cannot expire unnoticed |
+//! | `tasks/<id>/pin@<nonce>` | ephemeral: another check of its [identity] |
 //! | `plain-tasks/<id>` | the `Record` of a plain task |
 //! | `assign/<worker>` | a `WorkerCondition` |
 //! | `assign/<worker>/<id>@<nonce>` | progress; version 0 until the attempt starts, unless it starts eagerly |
 //! | `assign/<worker>/<id>@<nonce>.stopping` | a `Stopping`: a cancelled or overdue attempt, until its handler has stopped |
 //! | `inbox` | empty; written with a change that the server has no space to announce |
 //! | `inbox/<id>@<nonce>` | empty: notifies the master that a client or worker changed the job |
+//! | `deletions` | empty; its version lets a writer check the [identity] of a job |
 //! | `job-settings` | the `QueueSettings`; every assignment is conditional on their version |
 //! | `job-settings/retention` | the `RetentionLimit` |
 //! | `job-settings/ext` | the `ExtSettings` |
@@ -41,6 +43,7 @@ pub mod batch;
 pub mod catalog;
 pub mod combiner;
 pub mod debounce;
+pub mod identity;
 pub mod intake;
 pub mod reserve;
 pub mod schedules;
@@ -84,6 +87,7 @@ pub(crate) const TASKS: &str = "tasks";
 pub(crate) const PLAIN_TASKS: &str = "plain-tasks";
 pub(crate) const ASSIGN: &str = "assign";
 pub(crate) const INBOX: &str = "inbox";
+pub(crate) const DELETIONS: &str = "deletions";
 pub(crate) const SETTINGS: &str = "job-settings";
 pub(crate) const RETENTION: &str = "retention";
 pub(crate) const SETTINGS_EXT: &str = "ext";
@@ -187,7 +191,7 @@ pub(crate) enum Unreadable {
 }
 
 /// The encoded children of a new job or of a schedule.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct JobInput {
     pub payload: Bytes,
     pub context: Option<Bytes>,

@@ -3,10 +3,12 @@
 //! A master or worker that the server refuses deletes a piece, the last one first. A submission needs the last piece, so no new job
 //! takes that room.
 
-use bytes::Bytes;
-use zk_client::{Mode, Result};
+use std::time::Duration;
 
-use super::{RESERVE, Store, or_default, retrying};
+use bytes::Bytes;
+use zk_client::{Mode, OneShot, Result, Stat};
+
+use super::{FINISHED, MASTER, RESERVE, Store, or_default, retrying};
 use crate::internal::retry::is_conflict;
 
 pub(crate) const PIECES: usize = 16;
@@ -15,6 +17,9 @@ pub(crate) const RESERVE_BYTES: usize = PIECES * PIECE.len();
 
 /// The pieces that a worker's registration must leave, so that jobs can still run.
 pub(crate) const PIECES_FOR_JOBS: usize = 6;
+
+/// The master looks for jobs to delete once a second.
+const TIME_TO_MAKE_ROOM: Duration = Duration::from_secs(2);
 
 /// The room that restoring the reserve needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,9 +39,25 @@ impl Store {
         self.piece(PIECES - 1)
     }
 
-    pub async fn is_reserve_released(&self) -> Result<bool> {
-        let stat = or_default(self.stat(&self.path(&[RESERVE])).await)?;
-        Ok(stat.is_some_and(|stat| stat.num_children < PIECES as i32))
+    /// The watch fires when a submitter [asks for room](Store::ask_for_room).
+    pub async fn watch_reserve(&self) -> Result<(Option<Stat>, Option<OneShot>)> {
+        let path = self.path(&[RESERVE]);
+        or_default(
+            retrying!(self, self.client.exists(&path).watched()).map(|(stat, changed)| (stat, Some(changed))),
+        )
+    }
+
+    /// Tells the master that the server has refused a submission, and gives it the time to delete finished jobs. Returns false at once
+    /// if there is no master, or it knows of no such job.
+    pub async fn ask_for_room(&self) -> Result<bool> {
+        let [master, finished, reserve] = [MASTER, FINISHED, RESERVE].map(|node| self.path(&[node]));
+        let (master, finished) = or_default(tokio::try_join!(self.stat(&master), self.stat(&finished)))?;
+        let can_help = master.is_some() && finished.is_some_and(|stat| stat.num_children > 0);
+        let has_asked = can_help && or_default(retrying!(self, self.client.set(&reserve, "")).map(|_| true))?;
+        if has_asked {
+            tokio::time::sleep(TIME_TO_MAKE_ROOM).await;
+        }
+        Ok(has_asked)
     }
 
     /// Creates the missing pieces, all or none. The queue must exist.

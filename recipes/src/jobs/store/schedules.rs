@@ -1,5 +1,6 @@
 //! Reads a schedule's nodes and plans its jobs, for clients and for the master.
 
+use futures::future::join_all;
 use zk_client::Stat;
 
 use super::submission::{MAX_PLAN_BYTES, Plan};
@@ -10,21 +11,30 @@ use crate::jobs::format::schedule::{
     InlinePayload, MAX_SCHEDULE_NAME_BYTES, Occurrence, OverlapPolicy, Schedule, ScheduleRecord,
 };
 use crate::jobs::format::version;
-use crate::jobs::store::{CONTEXT, JobInput, PAYLOAD, SCHEDULES, Store, is_node_error};
+use crate::jobs::store::{
+    CONTEXT, JobInput, Node, PAYLOAD, READS_PER_REQUEST, SCHEDULES, Store, is_node_error,
+};
 
 /// A schedule's record, or why it cannot be used.
 pub type ScheduleRead = Result<(ScheduleRecord, Stat), String>;
 
 pub async fn read_schedule(store: &Store, name: &str) -> zk_client::Result<Option<ScheduleRead>> {
-    Ok(match store.get(&store.path(&[SCHEDULES, name])).await {
-        Ok(node) => node.map(|(data, stat)| {
+    Ok(read_schedules(store, &[name.to_owned()]).await?.pop().flatten())
+}
+
+pub async fn read_schedules(store: &Store, names: &[String]) -> zk_client::Result<Vec<Option<ScheduleRead>>> {
+    let paths: Vec<_> = names.iter().map(|name| store.path(&[SCHEDULES, name])).collect();
+    let reads = join_all(paths.chunks(READS_PER_REQUEST).map(|paths| store.get_all(paths))).await;
+    let decode = |(read, name): (zk_client::Result<Option<Node>>, &String)| match read {
+        Ok(node) => Ok(node.map(|(data, stat)| {
             validate_schedule_name(name).map_err(|error| error.to_string())?;
             version::require_readable(&data)?;
             Ok((from_json(&data).map_err(|error| format!("invalid schedule record: {error}"))?, stat))
-        }),
-        Err(error) if is_node_error(&error) => Some(Err(error.to_string())),
-        Err(error) => return Err(error),
-    })
+        })),
+        Err(error) if is_node_error(&error) => Ok(Some(Err(error.to_string()))),
+        Err(error) => Err(error),
+    };
+    reads.into_iter().flatten().zip(names).map(decode).collect()
 }
 
 /// Reads the payload and context of a schedule's jobs.

@@ -208,6 +208,7 @@ pub(super) async fn commit<'a>(
         tokio::join!(read_marks(), store.refresh_acl(Duration::ZERO), store.admit(count));
     let (mut marks, (), mut admitted) = (marks?, acl?, admitted?);
     store.client.gate("jobs: submit").await;
+    let mut may_ask_for_room = true;
     loop {
         let admission = match &admitted {
             Ok(admission) => admission,
@@ -227,7 +228,11 @@ pub(super) async fn commit<'a>(
         match failed_operation(&error).and_then(|index| index.checked_sub(jobs().len())) {
             None if error.is_no_node() => store.ensure(&[TASKS, INBOX]).await?,
             None if error.is_node_exists() => return Ok(Commit::Taken),
-            None if is_out_of_space(&error) => return Ok(Commit::Refused(error.into())),
+            None if is_out_of_space(&error) => {
+                if !(std::mem::take(&mut may_ask_for_room) && store.ask_for_room().await?) {
+                    return Ok(Commit::Refused(error.into()));
+                }
+            }
             None => return Err(error.into()),
             Some(index) if index >= marks.len() + 2 * rival.iter().len() => {
                 store.forget_intake();

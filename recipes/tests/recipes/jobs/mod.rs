@@ -13,6 +13,7 @@ mod full_server;
 mod isolation;
 mod other_writers;
 mod retention;
+mod reused_ids;
 mod rules;
 mod steps;
 mod versions;

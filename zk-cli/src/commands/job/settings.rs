@@ -22,7 +22,8 @@ pub struct LimitArgs {
     /// Maximum number of finished jobs to retain, or `none`. Those closest to the end of their retention are deleted first.
     #[arg(long, value_name = "N", value_parser = parse_jobs)]
     retained_jobs: Option<Limit<u64>>,
-    /// Maximum memory that finished jobs take on a server, such as `64MiB` and at least `1MiB`, or `none`.
+    /// Maximum memory that finished jobs take on a server, such as `64MiB` and at least `1MiB`, or `none`. Without either limit,
+    /// succeeded and cancelled jobs may take 64 MiB, or more within their first minute.
     #[arg(long, value_name = "SIZE", value_parser = parse_retained_bytes)]
     retained_bytes: Option<Limit<u64>>,
     /// Maximum number of pending and running jobs, or `none`. Beyond it, submissions fail.

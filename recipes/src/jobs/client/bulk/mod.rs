@@ -21,8 +21,10 @@ use crate::jobs::error::{Result, bad_data};
 use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::format::version;
 use crate::jobs::format::worker::Stopping;
+use crate::jobs::store::identity::Identity;
 use crate::jobs::store::{
-    BATCH, Backoff, INBOX, STATUS, Store, TASKS, failed_operation, is_node_error, is_out_of_space, or_default,
+    BATCH, Backoff, DELETIONS, INBOX, STATUS, Store, TASKS, failed_operation, is_node_error, is_out_of_space,
+    or_default,
 };
 use crate::jobs::{JobError, JobState};
 
@@ -101,6 +103,8 @@ struct Bulk<'a> {
     jobs: VecDeque<Job>,
     results: Results,
     hold: Hold,
+    /// The version of `deletions` before the jobs were first read.
+    deletions: Option<i32>,
     /// Jobs per transaction. It shrinks to isolate an error.
     limit: usize,
     /// There has been a conflict, so nothing is assumed of a job's other nodes.
@@ -116,21 +120,33 @@ pub(super) async fn run(
     ids: &[String],
     hold: Hold,
 ) -> Result<Vec<Result<bool>>> {
-    let (selected, acl) =
-        tokio::join!(selection::select(store, action, ids), store.refresh_acl(Duration::ZERO));
-    let (jobs, results) = selected?;
+    let (deletions, selected, acl) = tokio::join!(biased; store.deletions(), selection::select(store, action, ids), store.refresh_acl(Duration::ZERO));
+    let (deletions, (jobs, results)) = (deletions?, selected?);
     if !jobs.is_empty() {
         acl?;
     }
-    let mut bulk =
-        Bulk { store, action, jobs, results, hold, limit: BATCH, is_careful: false, is_frugal: false };
+    let mut bulk = Bulk {
+        store,
+        action,
+        jobs,
+        results,
+        hold,
+        deletions,
+        limit: BATCH,
+        is_careful: false,
+        is_frugal: false,
+    };
     // Deleting finished jobs changes no order.
     let may_hold = bulk.jobs.len() > 1
         && bulk.jobs.iter().any(|job| action == Action::Retry || !job.record.state.is_finished());
     let (mut backoff, mut has_written) = (Backoff::default(), false);
     while !bulk.jobs.is_empty() {
         let (targets, turn) = bulk.prepare().await?;
-        let (multi, ends) = bulk.transaction(&targets, turn.as_ref());
+        let Some(identity) = bulk.identify(&targets).await? else {
+            bulk.reconsider(targets.len()).await?;
+            continue;
+        };
+        let (multi, ends) = bulk.transaction(&targets, &identity, turn.as_ref());
         if may_hold && (bulk.is_careful || ends.len() < bulk.jobs.len()) && bulk.hold.take(store).await? {
             // Jobs may have started or failed since they were read.
             match has_written {
@@ -185,19 +201,40 @@ impl<'a> Bulk<'a> {
         Ok((try_join_all(targets.collect::<Vec<_>>()).await?, turn))
     }
 
+    /// Returns `None` if a target is gone. A deletion needs no check, because it carries nothing over to a later job.
+    async fn identify(&self, targets: &[Target]) -> zk_client::Result<Option<Identity>> {
+        match self.action {
+            Action::Delete(_) => Ok(Some(Identity::default())),
+            _ if self.is_careful => {
+                self.store.pin(&Vec::from_iter(targets.iter().map(|target| &target.job))).await
+            }
+            _ => Ok(Some(Identity::since(self.deletions))),
+        }
+    }
+
     /// Why a dependency of this job could not be retried.
     fn failed_dependency(&self, job: &Job) -> Option<JobError> {
         job.record.rules().required(&job.id).iter().find_map(|id| self.results.get(id)?.clone().err())
     }
 
     /// A transaction for as many of the targets as fit, and the index at which the operations of each end.
-    fn transaction(&self, targets: &[Target], turn: Option<&Turn>) -> (Multi<'a>, Vec<usize>) {
+    fn transaction(
+        &self,
+        targets: &[Target],
+        identity: &Identity,
+        turn: Option<&Turn>,
+    ) -> (Multi<'a>, Vec<usize>) {
         let store = self.store;
         let multi =
             self.hold.path().into_iter().fold(store.client.multi(), |multi, path| multi.check(path, None));
         let mut multi = turn.into_iter().fold(multi, |multi, turn| turn.taking(store, multi));
+        multi = identity.checking(store, multi);
         if self.is_frugal {
             multi = multi.set(&store.path(&[INBOX]), "", None);
+        }
+        let may_be_written = targets.iter().any(|target| target.job.record.state != JobState::Succeeded);
+        if matches!(self.action, Action::Delete(_)) && may_be_written && self.deletions.is_some() {
+            multi = multi.set(&store.path(&[DELETIONS]), "", None);
         }
         let (mut ends, mut bytes) = (Vec::new(), 0);
         for target in targets {
@@ -265,6 +302,7 @@ impl<'a> Bulk<'a> {
                 self.limit = before.unwrap_or(self.limit);
             }
             store.ensure(&[INBOX]).await?;
+            self.deletions = store.deletions().await?;
             let left = self.jobs.len();
             self.reconsider(ends.len()).await?;
             return Ok(!std::mem::replace(&mut self.is_careful, true) || self.jobs.len() < left);

@@ -56,19 +56,37 @@ pub(super) fn cron_note(stored: &str) -> Option<String> {
     })
 }
 
-/// Says so if an expression is valid in Quartz too, where it has other days.
+/// Says so if an expression has the `?` that Quartz requires, and weekday numbers that mean other days there.
 pub(super) fn quartz_note(expression: &str) -> Option<String> {
-    let (fields, weekday) = fields(expression)?;
+    let (fields, weekday) = fields(expression).filter(|(fields, weekday)| fields[weekday - 2] == "?")?;
+    let spelled = |sunday| {
+        let entries: Option<Vec<_>> =
+            fields[weekday].split(',').map(|entry| with_names(entry, sunday)).collect();
+        let (days, mut fields) = (entries?.join(","), fields.clone());
+        fields[weekday] = &days;
+        Some(fields.join(" "))
+    };
+    let (in_quartz, in_cron) = (spelled(1)?, spelled(0)?);
+    (in_quartz != in_cron).then(|| {
+        format!("1 is Sunday in Quartz, but Monday in cron; write {in_quartz:?} for Quartz's days, or {in_cron:?} for cron's")
+    })
+}
+
+/// An entry of the day of the week with names for its numbers, of which `sunday` is the lowest.
+fn with_names(entry: &str, sunday: usize) -> Option<String> {
+    const NAMES: [&str; 8] = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN"];
     // The number after `/` or `#` is not a day.
-    let entries = fields[weekday].split(',').filter_map(|entry| entry.split(['/', '#']).next());
-    let numbers: String = entries.flat_map(str::chars).filter(char::is_ascii_digit).collect();
-    let may_be_quartz = fields.len() > 5 || fields[weekday - 2] == "?";
-    (may_be_quartz && !numbers.is_empty() && !numbers.contains('0')).then(|| {
-        format!(
-            "the weekdays {:?} count from Monday as 1, as in cron; in Quartz, 1 is Sunday. Names such as MON-FRI \
-             mean the same in both",
-            fields[weekday]
-        )
+    let (days, rest) = entry.split_at(entry.find(['/', '#', 'L', 'l']).unwrap_or(entry.len()));
+    let name = |day| match str::parse::<usize>(day) {
+        Ok(number) => NAMES.get(number.checked_sub(sunday)?).copied(),
+        Err(_) => Some(day),
+    };
+    let names = days.split('-').map(name).collect::<Option<Vec<_>>>()?.join("-");
+    Some(match rest {
+        _ if names == days => entry.to_owned(),
+        "L" | "l" => format!("{names}#L"),
+        _ if rest.starts_with('/') && !days.contains('-') => format!("{names}-{}{rest}", NAMES[7 - sunday]),
+        _ => format!("{names}{rest}"),
     })
 }
 
@@ -78,14 +96,18 @@ mod tests {
 
     #[test]
     fn only_numeric_weekdays_in_quartz_syntax_are_ambiguous() {
-        for expression in
-            ["0 15 10 ? * 2-6", "0 15 10 ? * 6L", "0 15 10 ? * 6#3 2030", "0 0 9 * * 1", "0 9 ? * 2"]
-        {
+        for expression in ["0 15 10 ? * 2-6", "0 15 10 ? * 6L", "0 15 10 ? * 6#3 2030", "0 9 ? * 2"] {
             assert!(quartz_note(expression).is_some(), "{expression}");
         }
-        for expression in
-            ["0 9 * * 1-5", "0 0 9 ? * FRI#2", "0 0 9 ? * */2", "0 0 9 * * 0-4", "0 0 9 1 * ?", "@daily"]
-        {
+        for expression in [
+            "0 9 * * 1-5",
+            "0 0 9 * * 1",
+            "0 0 9 ? * FRI#2",
+            "0 0 9 ? * */2",
+            "0 0 9 ? * 0-4",
+            "0 0 9 1 * ?",
+            "@daily",
+        ] {
             assert_eq!(quartz_note(expression), None, "{expression}");
         }
     }

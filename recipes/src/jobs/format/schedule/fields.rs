@@ -36,7 +36,8 @@ pub(super) fn step_note(cron: &str) -> Option<String> {
         let mut steps = text.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());
         let step = steps.find(|step| *step > values)?;
         Some(format!(
-            "the step {step} exceeds the {values} values of the {name} field, so it matches only the first"
+            "the step {step} exceeds the {values} values of the {name} field, so it matches only the first; put the step in a \
+             larger field, and add a schedule for each remainder. Every 90 minutes is \"0 */3 * * *\" and \"30 1/3 * * *\""
         ))
     })
 }

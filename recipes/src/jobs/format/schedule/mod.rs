@@ -106,6 +106,8 @@ impl Schedule {
     /// As in cron, a day must match one of the two day fields, or both if either starts with `*`. A `+` before the day of
     /// the week also requires both. Registering an expression that version 0.1.1 has stored keeps its
     /// [days](ScheduleStatus::notes).
+    ///
+    /// It refuses weekday numbers in Quartz's syntax, where Sunday is 1, and a step that exceeds its field.
     pub fn cron(expression: &str) -> Result<Self, JobError> {
         let (missed, overlap, shards, final_payload, shard_condition, start_within_ms) = Default::default();
         Schedule {
@@ -164,6 +166,9 @@ impl Schedule {
             .timetable_of(&self.cron)
             .and_then(|_| self.as_in_cron().timetable())
             .map_err(JobError::InvalidSchedule)?;
+        if let Some(reason) = days::quartz_note(&self.cron).or_else(|| fields::step_note(&self.cron)) {
+            return Err(JobError::InvalidSchedule(format!("cron expression {:?}: {reason}", self.cron)));
+        }
         if timetable.next_after(0).is_none() {
             return Err(JobError::InvalidSchedule(format!(
                 "cron expression {:?} matches no date",
@@ -223,7 +228,7 @@ pub struct ScheduleStatus {
     pub upcoming_ms: Vec<i64>,
     /// Whether it is [suspended](crate::jobs::JobQueue::suspend_schedule).
     pub suspended: bool,
-    /// Reasons why its times may not be the intended ones: a step exceeds its field, Quartz numbers weekdays differently,
+    /// Reasons why the times of a schedule that an earlier release has stored may not be the intended ones: a step exceeds its field, Quartz numbers weekdays differently,
     /// and for a step such as `*/2` in a day field, version 0.1.1 combined the day fields differently than cron.
     pub notes: Vec<String>,
     /// Why the schedule cannot run, if its node is unreadable or was edited by hand.
@@ -272,6 +277,11 @@ impl ScheduleRecord {
             suspended: old.is_some_and(|(old, _)| old.suspended),
             rewound_from_ms: kept.and_then(|(old, _)| old.rewound_from_ms),
         }
+    }
+
+    /// States the time that the node's `mtime` implies, so that the record can be written again.
+    pub fn handled_by(self, mtime: i64) -> Self {
+        ScheduleRecord { handled_ms: self.handled_ms.or(Some(mtime)), ..self }
     }
 
     pub fn policies(&self) -> (MissedPolicy, OverlapPolicy) {
@@ -502,6 +512,9 @@ mod tests {
             ("0 0 24 * * ?", "invalid hour field"),
             ("0 0 * * FRY", "invalid day-of-week field"),
             ("0 0 30 2 *", "matches no date"),
+            ("0 0 9 ? * 2-6", r#""0 0 9 ? * MON-FRI" for Quartz's days, or "0 0 9 ? * TUE-SAT""#),
+            ("0 15 10 ? * 6L,1#3,2/2 2030", r#""0 15 10 ? * FRI#L,SUN#3,MON-SAT/2 2030""#),
+            ("*/90 * * * *", "the step 90 exceeds the 60 values of the minute field"),
         ] {
             let error = Schedule::cron(cron).unwrap_err().to_string();
             assert!(error.contains(cause), "{error}");

@@ -13,6 +13,7 @@ use crate::jobs::format::json::to_json;
 use crate::jobs::format::record::{Job, Record};
 use crate::jobs::format::worker::Assignment;
 use crate::jobs::master::engine::messages::{Assigned, Outcome, WindowWrite};
+use crate::jobs::store::identity::Identity;
 use crate::jobs::store::{BATCH, WORKERS, failed_operation, retrying};
 
 /// Maximum number of assignments per transaction. Several smaller transactions let a worker start earlier.
@@ -73,7 +74,7 @@ impl Driver<'_> {
 
     /// Tries one transaction for the whole batch, then one per job.
     async fn assign_each(&self, batch: Vec<Planned<'_>>, settings: Option<i32>) -> Result<Vec<Assigned>> {
-        let result = self.write_assignments(&batch, settings).await;
+        let result = self.write_assignments(&batch, self.identity(), settings).await;
         if let Ok(results) = result {
             let stats = results.into_iter().filter_map(|result| match result {
                 MultiResult::Set { stat } => Some(stat),
@@ -87,8 +88,12 @@ impl Driver<'_> {
 
     /// The position of the failed operation shows the cause of a failure.
     async fn assign_one(&self, planned: Planned<'_>, settings: Option<i32>) -> Result<Assigned> {
-        let result = self.write_assignments(std::slice::from_ref(&planned), settings).await;
-        let (outcome, worker_check) = (self.classify(&result)?, self.under_settings(settings).len());
+        let result = self
+            .write_to(&planned.job, |identity| {
+                self.write_assignments(std::slice::from_ref(&planned), identity, settings)
+            })
+            .await;
+        let (outcome, worker_check) = (self.classify(&result)?, self.under(&self.identity(), settings).len());
         if let Some(MultiResult::Set { stat }) =
             result.as_ref().ok().and_then(|results| results.get(worker_check + 1))
         {
@@ -110,6 +115,7 @@ impl Driver<'_> {
     async fn write_assignments(
         &self,
         batch: &[Planned<'_>],
+        identity: Identity,
         settings: Option<i32>,
     ) -> zk_client::Result<Vec<MultiResult>> {
         let store = self.store;
@@ -123,7 +129,8 @@ impl Driver<'_> {
             .collect();
         let multi = || {
             let paths = workers.iter().map(|worker| store.path(&[WORKERS, worker]));
-            let multi = paths.fold(self.under_settings(settings), |multi, path| multi.check(&path, Some(0)));
+            let multi =
+                paths.fold(self.under(&identity, settings), |multi, path| multi.check(&path, Some(0)));
             let multi = batch.iter().fold(multi, |multi, Planned { job, next, assignment, .. }| {
                 let multi = multi.set(&store.record(job), to_json(next), Some(job.stat.version));
                 multi.create(&store.assignment(assignment), Bytes::new(), Mode::Persistent)

@@ -21,7 +21,9 @@ use zk_client::{Multi, OneShot};
 use super::engine::Engine;
 use super::engine::messages::{Gauges, Input, Outcome, Source, Step};
 use crate::internal::retry::is_conflict;
+use crate::jobs::format::record::Job;
 use crate::jobs::store::arrivals::Arrivals;
+use crate::jobs::store::identity::Identity;
 use crate::jobs::store::{INBOX, SETTINGS, Store, failed_operation, is_out_of_space};
 use crate::{LossReason, RecipeError, Result, SingleNodeGuard};
 
@@ -30,12 +32,14 @@ struct Driver<'a> {
     guard: &'a SingleNodeGuard,
     watches: Mutex<Vec<(Source, OneShot)>>,
     arrivals: Mutex<Arrivals>,
+    /// The version of `deletions` before the last listing of the inbox, and so before every deletion that the engine has missed.
+    deletions: Mutex<Option<i32>>,
 }
 
 /// Runs a term until it ends.
 pub async fn run(store: &Store, guard: &SingleNodeGuard, mut engine: Engine) -> Result<()> {
     let arrivals = Mutex::new(Arrivals::watch(store, &[INBOX]).await?);
-    let driver = Driver { store, guard, watches: Mutex::default(), arrivals };
+    let driver = Driver { store, guard, watches: Mutex::default(), arrivals, deletions: Mutex::default() };
     let mut step = engine.first_step();
     loop {
         let inputs = match step {
@@ -88,11 +92,32 @@ impl Driver<'_> {
         self.guard.checked()
     }
 
-    /// Starts a fenced transaction that also fails if the settings have changed, for example to pause the queue.
-    fn under_settings(&self, version: Option<i32>) -> Multi<'_> {
-        match version {
-            Some(_) => self.fenced().check(&self.store.path(&[SETTINGS]), version),
-            None => self.fenced(),
+    /// Starts a fenced transaction that also fails if a job has been replaced, or if the settings have changed, for example to pause
+    /// the queue.
+    fn under(&self, identity: &Identity, settings: Option<i32>) -> Multi<'_> {
+        let multi = identity.checking(self.store, self.fenced());
+        match settings {
+            Some(_) => multi.check(&self.store.path(&[SETTINGS]), settings),
+            None => multi,
+        }
+    }
+
+    fn identity(&self) -> Identity {
+        Identity::since(*self.deletions.lock())
+    }
+
+    /// Makes a write to a job, and again with a pin if some job has been deleted since it was read.
+    async fn write_to<T, F>(&self, job: &Job, write: impl Fn(Identity) -> F) -> zk_client::Result<T>
+    where
+        F: Future<Output = zk_client::Result<T>>,
+    {
+        let identity = self.identity();
+        let checks = self.fenced().len()..self.under(&identity, None).len();
+        match write(identity).await {
+            Err(error) if failed_operation(&error).is_some_and(|index| checks.contains(&index)) => {
+                write(self.store.pin(&[job]).await?.ok_or(error)?).await
+            }
+            result => result,
         }
     }
 

@@ -14,10 +14,12 @@ use crate::jobs::format::version;
 use crate::jobs::master::engine::messages::{
     Census, Expiring, Input, Loaded, Read, ScheduleRead, SettingsRead, Source, WorkersRead,
 };
-use crate::jobs::store::schedules::read_schedule;
+use crate::jobs::store::reserve::PIECES;
+use crate::jobs::store::schedules::read_schedules;
 use crate::jobs::store::{
-    ASSIGN, FINISHED, HINTS, HOLD, INBOX, NEEDED, PLAIN_TASKS, RETENTION, SCHEDULES, SETTINGS, SETTINGS_EXT,
-    TASKS, UNFINISHED, Unreadable, WORKERS, is_node_error, is_out_of_space, or_default, retrying,
+    ASSIGN, DELETIONS, FINISHED, HINTS, HOLD, INBOX, NEEDED, PLAIN_TASKS, RETENTION, SCHEDULES, SETTINGS,
+    SETTINGS_EXT, TASKS, UNFINISHED, Unreadable, WORKERS, is_node_error, is_out_of_space, or_default,
+    retrying,
 };
 use crate::{RecipeError, Result};
 
@@ -128,7 +130,7 @@ impl Driver<'_> {
             listed => listed?,
         };
         self.watch(Source::Schedules, [changed]);
-        let reads = try_join_all(names.iter().map(|name| read_schedule(store, name))).await?;
+        let reads = read_schedules(store, &names).await?;
         let schedules = names.into_iter().zip(reads).filter_map(|(name, read)| {
             let parsed = read?.and_then(|(record, stat)| Ok((record.schedule.timetable()?, record, stat)));
             let (timetable, record, stat) = parsed
@@ -143,10 +145,11 @@ impl Driver<'_> {
         let store = self.store;
         // A worker creates its directory and its registration atomically. A directory that is listed first and has no
         // registration afterwards therefore belongs to a dead worker.
-        let (dead, is_released, ()) =
-            tokio::join!(store.list(&[ASSIGN]), store.is_reserve_released(), store.prefetch_acl());
+        let (dead, reserve, ()) =
+            tokio::join!(store.list(&[ASSIGN]), store.watch_reserve(), store.prefetch_acl());
+        let (reserve, refused) = reserve?;
         let (mut dead, (names, _, changed)) = (dead?, store.watch_children(&[WORKERS]).await?);
-        self.watch(Source::Workers, [changed]);
+        self.watch(Source::Workers, refused.into_iter().chain([changed]));
         let reads =
             names.iter().map(async |name| tokio::try_join!(store.worker(name), store.worker_directory(name)));
         let reads = try_join_all(reads.collect::<Vec<_>>()).await?;
@@ -158,12 +161,19 @@ impl Driver<'_> {
         Ok(WorkersRead {
             registered,
             dead: dead.into_iter().zip(directories).collect(),
-            is_reserve_released: is_released?,
+            is_reserve_released: reserve.is_some_and(|stat| stat.num_children < PIECES as i32),
+            refused_submissions: reserve.map_or(0, |stat| stat.version),
         })
     }
 
     async fn list_inbox(&self) -> Result<(Vec<String>, Stat)> {
-        let (entries, stat, changed) = self.store.watch_children(&[INBOX]).await?;
+        let (store, [fence, inbox]) = (self.store, [DELETIONS, INBOX].map(|node| self.store.path(&[node])));
+        // They are repeated together, which keeps their order.
+        let (deletions, (entries, stat, changed)) = retrying!(store, async {
+            let deletions = async { or_default(store.client.exists(&fence).await) };
+            tokio::try_join!(biased; deletions, async { store.client.children(&inbox).watched().await })
+        })?;
+        *self.deletions.lock() = deletions.map(|stat| stat.version);
         self.watch(Source::Inbox, [changed]);
         self.arrivals.lock().listed(&entries);
         Ok((entries, stat))

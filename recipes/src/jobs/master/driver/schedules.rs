@@ -8,6 +8,7 @@ use crate::Result;
 use crate::jobs::format::json::to_json;
 use crate::jobs::format::schedule::{Occurrence, ScheduleRecord};
 use crate::jobs::master::engine::messages::{DueSchedule, Outcome, ScheduleAction};
+use crate::jobs::store::identity::Identity;
 use crate::jobs::store::schedules::read_input;
 use crate::jobs::store::submission::Plan;
 use crate::jobs::store::{JobInput, SCHEDULES, failed_operation, is_node_error, retrying};
@@ -25,7 +26,7 @@ impl Driver<'_> {
             |last: &Occurrence| ScheduleRecord { handled_ms: Some(last.time_ms), ..due.record.clone() };
         let write = async |record: ScheduleRecord, jobs: Option<(&Plan<'_>, &[Occurrence])>| {
             let multi = || {
-                let multi = self.under_settings(settings).set(
+                let multi = self.under(&Identity::default(), settings).set(
                     &store.path(&[SCHEDULES, name]),
                     to_json(&record),
                     Some(due.version),
@@ -65,7 +66,7 @@ impl Driver<'_> {
                 written
             }
         };
-        let own_operation = self.under_settings(settings).len();
+        let own_operation = self.under(&Identity::default(), settings).len();
         if let Some(MultiResult::Set { stat }) =
             result.as_ref().ok().and_then(|results| results.get(own_operation))
         {

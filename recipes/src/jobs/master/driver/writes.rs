@@ -14,6 +14,7 @@ use crate::jobs::format::record::{Job, JobKind, Record, Revocation};
 use crate::jobs::format::worker::Stopping;
 use crate::jobs::master::engine::messages::{Expiring, Input, Outcome, Version, Write, Writes};
 use crate::jobs::store::acl::ACL_MAX_AGE;
+use crate::jobs::store::identity::Identity;
 use crate::jobs::store::reserve::{PIECES, Room};
 use crate::jobs::store::{
     ACTIVITY, ASSIGN, CONTEXT, MASTER_STATE, NEEDED, PAYLOAD, STATUS, TASKS, failed_operation,
@@ -109,15 +110,14 @@ impl Driver<'_> {
         dependency: Option<&Version>,
         settings: Option<i32>,
     ) -> Result<Outcome> {
-        let begin = || {
-            dependency.into_iter().fold(
-                self.under_settings(settings),
-                |multi, Version { id, kind, number }| {
-                    multi.check(&self.store.record_of(id, *kind), Some(*number))
-                },
-            )
+        let write = async |identity: Identity| {
+            let check = |multi, Version { id, kind, number }: &Version| {
+                Multi::check(multi, &self.store.record_of(id, *kind), Some(*number))
+            };
+            let begin = || dependency.into_iter().fold(self.under(&identity, settings), check);
+            self.store.transition(begin, job, next, Bytes::new()).await
         };
-        self.outcome(&job.id, self.store.transition(begin, job, next, Bytes::new()).await)
+        self.outcome(&job.id, self.write_to(job, &write).await)
     }
 
     async fn revoke(&self, job: &Job, cause: Revocation) -> Result<Outcome> {

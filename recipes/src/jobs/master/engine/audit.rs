@@ -13,7 +13,6 @@ use super::finished::PAGES_PER_READ;
 use super::flush::Pages;
 use super::messages::{Census, Read, Source};
 use super::{AUDIT_INTERVAL, Engine, WARNING_INTERVAL};
-use crate::jobs::RetentionLimit;
 use crate::jobs::format::catalog::{EntryKey, LISTING_MAX, SMALL_QUEUE};
 use crate::jobs::format::record::{Job, JobKind};
 
@@ -21,8 +20,6 @@ use crate::jobs::format::record::{Job, JobKind};
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a scan, in multiples of its duration. Nothing is assigned during a scan.
 const SCAN_PAUSE: u32 = 20;
-/// From this size, a queue without a limit on its finished jobs is warned of. A server with 512 MiB holds three times as much.
-const UNLIMITED_WARNING_BYTES: u64 = 64 << 20;
 
 pub(super) struct Audit {
     is_running: bool,
@@ -39,7 +36,6 @@ pub(super) struct Audit {
     catalog: Catalog,
     scan: Option<Scan>,
     next_scan: Instant,
-    next_size_warning: Instant,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,7 +71,6 @@ impl Audit {
             catalog: if is_catalog_complete { Catalog::Complete } else { Catalog::Unreliable },
             scan: None,
             next_scan: now,
-            next_size_warning: now,
         }
     }
 
@@ -153,18 +148,6 @@ impl Engine {
         }
         self.next_audit = self.now + AUDIT_INTERVAL;
         self.begin_tally();
-        let (jobs, bytes) = self.finished.totals();
-        let is_unlimited = self.settings.retention == RetentionLimit::default();
-        if is_unlimited && bytes >= UNLIMITED_WARNING_BYTES && self.audit.next_size_warning <= self.now {
-            self.audit.next_size_warning = self.now + WARNING_INTERVAL;
-            tracing::warn!(
-                queue = self.queue,
-                jobs,
-                bytes,
-                "finished jobs may fill the servers' memory; limit them with `zk job limit --retained-bytes` or \
-                 JobQueue::limit_retention"
-            );
-        }
         true
     }
 

@@ -93,7 +93,9 @@ impl Dependencies {
             let link = (job.sequence(), job.record.rules().condition(&id));
             named.dependents.insert(job.id.clone(), link);
             match find(&id) {
-                Some(seen) => named.seen = Some(seen),
+                // The other dependents learn of a change from `note`.
+                Some(seen) if named.dependents.len() == 1 => named.seen = Some(seen),
+                Some(_) => {}
                 None if named.standing(job.sequence()) == Standing::Succeeded => {}
                 None => drop(self.unread.insert(id.clone())),
             }
@@ -118,14 +120,19 @@ impl Dependencies {
     /// Takes the record of a job, or `None` if it is gone. Returns the dependents whose verdict has changed.
     pub fn note(&mut self, id: &str, job: Option<&Job>) -> Vec<String> {
         let Some(named) = self.named.get_mut(id) else { return Vec::new() };
-        named.seen = Seen::of(job);
-        let changed = named.dependents.iter().filter(|(dependent, link)| {
-            self.waits.get_mut(*dependent).is_some_and(|waits| {
-                let before = waits.verdict();
-                waits.note(id, named.verdict(**link));
-                before != waits.verdict()
-            })
-        });
+        let (old, new) = (std::mem::replace(&mut named.seen, Seen::of(job)), named.seen);
+        let meaning = |seen: Seen| (seen.sequence, seen.standing);
+        if old.map(meaning) == new.map(meaning) {
+            return Vec::new();
+        }
+        let changed =
+            named.dependents.iter().inspect(|_| super::work::visit()).filter(|(dependent, link)| {
+                self.waits.get_mut(*dependent).is_some_and(|waits| {
+                    let before = waits.verdict();
+                    waits.note(id, named.verdict(**link));
+                    before != waits.verdict()
+                })
+            });
         changed.map(|(dependent, _)| dependent.clone()).collect()
     }
 

@@ -54,14 +54,15 @@ pub(super) enum Kept {
 }
 
 impl Page {
-    /// Whether it has succeeded jobs that are not known to be needed or undeletable.
+    /// Whether it has succeeded or cancelled jobs that are not known to be needed or undeletable.
     pub fn has_expendable_jobs(&self) -> bool {
         let is_pinned = |kept: &&Kept| match kept {
-            Kept::Needed(entry) => entry.state == JobState::Succeeded,
+            Kept::Needed(entry) => entry.state != JobState::Failed,
             Kept::Recent { .. } => false,
             Kept::Refused => true,
         };
-        self.summary.succeeded as usize > self.kept.values().filter(is_pinned).count()
+        (self.summary.succeeded + self.summary.cancelled) as usize
+            > self.kept.values().filter(is_pinned).count()
     }
 }
 
@@ -106,6 +107,12 @@ impl Finished {
         })
     }
 
+    /// About the bytes of the jobs that have not failed.
+    pub fn expendable_bytes(&self) -> u64 {
+        let of_page = |page: &Summary| page.bytes - page.bytes / page.jobs().max(1) * u64::from(page.failed);
+        self.summaries().map(of_page).fold(0, u64::saturating_add)
+    }
+
     pub fn stored_pages(&self) -> usize {
         self.pages.values().filter(|page| page.is_stored).count()
     }
@@ -124,13 +131,11 @@ impl Finished {
         self.loaded[page].iter().filter(|(key, _)| !kept.contains_key(*key))
     }
 
-    /// The succeeded jobs of a page in memory, without those that are known to be needed or undeletable.
+    /// The succeeded and cancelled jobs of a page in memory, without those that are known to be needed or undeletable.
     pub fn expendable_entries(&self, page: &EntryKey) -> impl Iterator<Item = (&EntryKey, &Entry)> {
         let kept = &self.pages[page].kept;
         let is_free = |key| matches!(kept.get(key), None | Some(Kept::Recent { .. }));
-        self.loaded[page]
-            .iter()
-            .filter(move |(key, entry)| entry.state == JobState::Succeeded && is_free(*key))
+        self.loaded[page].iter().filter(move |(key, entry)| entry.state != JobState::Failed && is_free(*key))
     }
 
     pub fn insert(&mut self, key: EntryKey, entry: Entry, finished_ms: i64) {

@@ -323,7 +323,15 @@ impl Index {
             self.deadlines.set(job, Some(deadline_ms.max(Due::Elapsed { ns: *ns }.server_ms(self.now))));
         }
         match (is_queued, Queues::contains(&self.table[job])) {
-            (true, false) => self.queues.add(&mut self.table, job, self.now),
+            (true, false) => {
+                // The time for which its key or its dependencies have held it back is no wait for a worker.
+                let was_blocked = self.table[job].key_limit > 0
+                    || self.records.get(&job).is_some_and(|held| !held.is_plain());
+                if was_blocked && self.table[job].due().elapsed_ns(self.now) < self.now.elapsed_ns {
+                    self.table[job].set_due(Due::Elapsed { ns: self.now.elapsed_ns });
+                }
+                self.queues.add(&mut self.table, job, self.now);
+            }
             (false, true) => self.queues.remove(&mut self.table, job),
             _ => {}
         }

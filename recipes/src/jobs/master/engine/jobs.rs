@@ -70,7 +70,7 @@ impl Engine {
             let unread = nodes.map(|node| without_nonce(node)).filter(|id| self.index.get(id).is_none());
             self.stale_jobs.extend(unread.map(str::to_owned));
         }
-        self.space.on_reserve_read(read.is_reserve_released);
+        self.space.on_reserve_read(read.is_reserve_released, read.refused_submissions);
         self.workers.update(&self.queue, read, &mut self.index);
     }
 

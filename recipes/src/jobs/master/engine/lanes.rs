@@ -33,6 +33,8 @@ struct Lane {
     jobs: Heap<ByRank>,
     served: u64,
     listing: Listing,
+    /// When its rate limit last let it go.
+    opened_ns: i64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,6 +45,25 @@ enum Listing {
 }
 
 impl Lanes {
+    pub fn new(is_fair: bool) -> Self {
+        Lanes { is_fair, ..Lanes::default() }
+    }
+
+    /// When a job would be served, wherever it waits.
+    pub fn turn(&self, entry: &Entry) -> Turn {
+        let served = match self.takes(entry) {
+            true => self.lanes.get(&entry.key).map_or(self.clock, |lane| lane.served),
+            false => self.common_served * u64::from(self.is_fair),
+        };
+        (Reverse(entry.priority), served, entry.sequence())
+    }
+
+    /// Since when no rate limit has held a key back, unless one does now.
+    pub fn open_since_ns(&self, key: u32) -> Option<i64> {
+        let lane = &self.lanes[&key];
+        matches!(lane.listing, Listing::Open(_)).then_some(lane.opened_ns)
+    }
+
     /// Whether a ready job belongs in a lane even if its key is not held back.
     pub fn takes(&self, entry: &Entry) -> bool {
         self.is_fair && entry.key_limit > 0
@@ -56,7 +77,12 @@ impl Lanes {
         change: impl FnOnce(&mut Lane, &mut Table) -> Option<i64>,
     ) {
         work::visit();
-        let new = || Lane { jobs: Heap::default(), served: self.clock, listing: Listing::Empty };
+        let new = || Lane {
+            jobs: Heap::default(),
+            served: self.clock,
+            listing: Listing::Empty,
+            opened_ns: i64::MIN,
+        };
         let lane = self.lanes.entry(key).or_insert_with(new);
         let (first, old) = (lane.jobs.first(), lane.listing);
         let closed_until = change(lane, table);
@@ -85,7 +111,6 @@ impl Lanes {
 
     /// Adds a job. If it is the first of its lane, the lane stays closed until `closed_until`.
     pub fn add(&mut self, table: &mut Table, job: JobRef, closed_until: Option<i64>) {
-        table[job].place = Place::Lane;
         self.change(table, table[job].key, |lane, table| {
             lane.jobs.push(table, job);
             closed_until.filter(|_| lane.jobs.first() == Some(job))
@@ -106,8 +131,11 @@ impl Lanes {
     /// Opens up to `limit` lanes whose time has come.
     pub fn open_due(&mut self, table: &mut Table, now_ns: i64, limit: usize) {
         for _ in 0..limit {
-            let Some(&(_, key)) = self.closed.first().filter(|(ns, _)| *ns <= now_ns) else { return };
-            self.open(table, key);
+            let Some(&(ns, key)) = self.closed.first().filter(|(ns, _)| *ns <= now_ns) else { return };
+            self.change(table, key, |lane, _| {
+                lane.opened_ns = ns;
+                Some(0)
+            });
         }
     }
 
@@ -157,10 +185,11 @@ impl Lanes {
             .flat_map(move |(_, key)| self.lanes[key].jobs.in_order(|job| table[job].rank()).take(depth))
     }
 
-    pub fn check_invariants(&self, table: &Table) {
+    /// Returns the number of jobs.
+    pub fn check_invariants(&self, table: &Table, place: Place) -> usize {
         let (mut open, mut closed, mut jobs) = (BTreeSet::new(), BTreeSet::new(), 0);
         for (key, lane) in &self.lanes {
-            lane.jobs.check_invariants(table, |entry| (entry.place, entry.key) == (Place::Lane, *key));
+            lane.jobs.check_invariants(table, |entry| (entry.place, entry.key) == (place, *key));
             jobs += lane.jobs.len();
             match (lane.listing, lane.jobs.first().map(|job| &table[job])) {
                 (Listing::Empty, None) => {}
@@ -174,6 +203,6 @@ impl Lanes {
             }
         }
         assert_eq!((&self.open, &self.closed), (&open, &closed));
-        assert_eq!(jobs, table.iter().filter(|(_, entry)| entry.place == Place::Lane).count());
+        jobs
     }
 }

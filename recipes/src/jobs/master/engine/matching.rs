@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use super::index::{CACHED_RECORDS, Index};
+use super::lanes::Turn;
 use super::placement::Placement;
 use super::pool::{Choice, Node};
 use super::queues::waited;
 use super::table::Due;
 use crate::jobs::format::record::{Job, Record};
-use crate::jobs::format::rules::Sequence;
 
 /// The [writes](Index::begin_write) of these jobs have begun.
 #[derive(Default)]
@@ -22,13 +22,13 @@ pub(super) struct Matches {
     pub unread: Vec<String>,
 }
 
-/// The rank of a group's first job, and the group.
-type Head = (Reverse<i32>, Sequence, Box<str>, u32);
+/// The turn and the ID of a group's first job, and the group.
+type Head = (Turn, Box<str>, u32);
 
 impl Index {
     fn head(&self, group: u32) -> Option<Reverse<Head>> {
-        let (priority, sequence, id) = self.table[self.queues.group(group)?.1].rank();
-        Some(Reverse((priority, sequence, id.into(), group)))
+        let entry = &self.table[self.queues.group(&self.table, group)?.1];
+        Some(Reverse((self.queues.lanes.turn(entry), entry.id.clone(), group)))
     }
 
     /// Decides on up to `limit` jobs.
@@ -54,16 +54,13 @@ impl Index {
             && skipped.len() < self.pool.free_total().min(CACHED_RECORDS / 2)
         {
             let ready = self.queues.first_ready(&self.table);
-            // In a fair queue, a parked job has had to give up its turn.
-            let is_ahead = |Reverse((priority, sequence, id, _)): &Reverse<Head>| {
-                ready.map(|ready| self.table[ready].rank()).is_none_or(|ready| {
-                    (*priority, *sequence, &**id) < ready
-                        || (self.queues.lanes.is_fair && *priority == ready.0)
-                })
+            let is_ahead = |Reverse((turn, id, _)): &Reverse<Head>| {
+                let ready = ready.map(|ready| &self.table[ready]);
+                ready.is_none_or(|ready| (*turn, id) < (self.queues.lanes.turn(ready), &ready.id))
             };
             let group =
-                heads.peek().is_some_and(is_ahead).then(|| heads.pop()).flatten().map(|head| head.0.3);
-            let job = match group.and_then(|group| self.queues.group(group)) {
+                heads.peek().is_some_and(is_ahead).then(|| heads.pop()).flatten().map(|head| head.0.2);
+            let job = match group.and_then(|group| self.queues.group(&self.table, group)) {
                 Some((placement, job)) => match self.pool.choose(placement) {
                     Choice::Wait => continue,
                     // A group empties at most one worker, so that the others continue.
@@ -71,7 +68,10 @@ impl Index {
                         take(self, worker, 0, 1);
                         continue;
                     }
-                    Choice::Worker(_) | Choice::DeclinedByAll => job,
+                    Choice::Worker(_) | Choice::DeclinedByAll => {
+                        self.queues.serve_parked(&mut self.table, job);
+                        job
+                    }
                 },
                 None => match ready {
                     Some(job) => job,

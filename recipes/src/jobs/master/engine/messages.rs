@@ -185,6 +185,8 @@ pub struct WorkersRead {
     /// The directories whose workers are gone.
     pub dead: BTreeMap<String, WorkerDirectory>,
     pub is_reserve_released: bool,
+    /// It changes whenever the server has had no room for a submission.
+    pub refused_submissions: i32,
 }
 
 impl WorkersRead {

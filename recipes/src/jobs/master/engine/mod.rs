@@ -146,6 +146,7 @@ pub struct Engine {
     tally: Option<Tally>,
     /// The figures in the stored state.
     backlog: Option<Backlog>,
+    longest_wait_ms: u64,
     finished_jobs: Option<u64>,
     rate_log: RateLog,
     audit: Audit,
@@ -194,6 +195,7 @@ impl Engine {
             space: Space::default(),
             tally: None,
             backlog: None,
+            longest_wait_ms: 0,
             finished_jobs: election.previous.as_ref().and_then(|(state, _)| state.finished_jobs),
             rate_log: RateLog::default(),
             audit: Audit::new(catalog == Some(*stamp), now),
@@ -424,6 +426,7 @@ impl Engine {
             out_of_space: self.space.refused_at.is_some(),
             refuses_jobs: self.space.refuses_jobs,
             backlog: self.backlog,
+            longest_wait_ms: self.longest_wait_ms,
             finished_jobs: self.finished_jobs,
         }
     }

@@ -3,6 +3,7 @@
 //! All ready jobs share one queue, except those in [lanes](super::lanes). A job that finds no free worker that it accepts is parked in a group with those that accept
 //! the same ones, so a backlog that waits for a busy worker is skipped in one step. Such a job comes first when another worker
 //! becomes free, so groups last only while the workers that they refuse are faster than all others. That keeps them few.
+//! In a fair queue, each group has lanes of its own, so that its keys take turns too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,8 +21,21 @@ pub(super) struct Queues {
     server_timers: Heap<ByTime>,
     ready: Heap<ByRank>,
     pub lanes: Lanes,
-    groups: Slab<(Placement, Heap<ByRank>)>,
+    groups: Slab<Group>,
     by_placement: BTreeMap<Placement, u32>,
+}
+
+struct Group {
+    placement: Placement,
+    /// The jobs that `lanes` does not take.
+    common: Heap<ByRank>,
+    lanes: Lanes,
+}
+
+impl Group {
+    fn first(&self, table: &Table) -> Option<JobRef> {
+        self.lanes.first(table, self.common.first())
+    }
 }
 
 #[derive(Default)]
@@ -51,7 +65,11 @@ fn timer_of(entry: &Entry) -> Due {
 
 /// How long a job has been due.
 pub(super) fn waited(entry: &Entry, now: Now) -> Duration {
-    Duration::from_nanos(now.elapsed_ns.saturating_sub(entry.due().elapsed_ns(now)).max(0) as u64)
+    since(entry.due().elapsed_ns(now), now)
+}
+
+fn since(elapsed_ns: i64, now: Now) -> Duration {
+    Duration::from_nanos(now.elapsed_ns.saturating_sub(elapsed_ns).max(0) as u64)
 }
 
 impl Queues {
@@ -76,6 +94,7 @@ impl Queues {
         } else {
             entry.set_due(Due::Elapsed { ns });
             if self.lanes.takes(entry) {
+                entry.place = Place::Lane;
                 return self.lanes.add(table, job, None);
             }
             entry.place = Place::Ready;
@@ -91,6 +110,7 @@ impl Queues {
     /// Moves a ready job to its key's lane, because the key is at its rate limit until this time.
     pub fn hold_back(&mut self, table: &mut Table, job: JobRef, until_ns: i64) {
         self.remove(table, job);
+        table[job].place = Place::Lane;
         self.lanes.add(table, job, Some(until_ns));
     }
 
@@ -105,9 +125,14 @@ impl Queues {
             (Place::Ready, _) => self.ready.remove(table, job),
             (Place::Lane, _) => self.lanes.remove(table, job),
             (Place::Parked, group) => {
-                self.groups[group].1.remove(table, job);
-                if self.groups[group].1.len() == 0 {
-                    self.by_placement.remove(&self.groups.remove(group).0);
+                let Group { common, lanes, .. } = &mut self.groups[group];
+                if lanes.takes(&table[job]) {
+                    lanes.remove(table, job)
+                } else {
+                    common.remove(table, job)
+                }
+                if self.groups[group].first(table).is_none() {
+                    self.by_placement.remove(&self.groups.remove(group).placement);
                 }
             }
         }
@@ -121,12 +146,35 @@ impl Queues {
             table[job].timer = 2 + stage;
             self.elapsed_timers.push(table, job);
         }
-        let add = |placement: &Placement| self.groups.insert((placement.clone(), Heap::default())) as u32;
-        let group = *self.by_placement.entry(placement.normalized()).or_insert_with_key(add);
-        (table[job].place, table[job].group) = (Place::Parked, group);
-        let jobs = &mut self.groups[group as usize].1;
-        jobs.push(table, job);
-        jobs.len() == 1
+        let add = |placement: &Placement| {
+            let (common, lanes) = (Heap::default(), Lanes::new(self.lanes.is_fair));
+            self.groups.insert(Group { placement: placement.clone(), common, lanes }) as u32
+        };
+        let number = *self.by_placement.entry(placement.normalized()).or_insert_with_key(add);
+        (table[job].place, table[job].group) = (Place::Parked, number);
+        let group = &mut self.groups[number as usize];
+        let is_new = group.first(table).is_none();
+        if group.lanes.takes(&table[job]) {
+            group.lanes.add(table, job, None)
+        } else {
+            group.common.push(table, job)
+        }
+        is_new
+    }
+
+    /// Sends the key of a parked job to the end of its group's line.
+    pub fn serve_parked(&mut self, table: &mut Table, job: JobRef) {
+        self.groups[table[job].group as usize].lanes.serve(table, job);
+    }
+
+    /// How long a job has waited for nothing but a worker.
+    pub fn wait_for_worker(&self, entry: &Entry, now: Now) -> Duration {
+        let since_ns = match entry.place {
+            Place::None | Place::Key => None,
+            Place::Ready | Place::Parked => Some(i64::MIN),
+            Place::Lane => self.lanes.open_since_ns(entry.key),
+        };
+        since_ns.map_or(Duration::ZERO, |ns| waited(entry, now).min(since(ns, now)))
     }
 
     /// The job with the next timer, and its time.
@@ -162,9 +210,9 @@ impl Queues {
     }
 
     /// The placement and the first job of a group, unless it has become empty.
-    pub fn group(&self, group: u32) -> Option<(&Placement, JobRef)> {
-        let (placement, jobs) = self.groups.get(group as usize)?;
-        Some((placement, jobs.first()?))
+    pub fn group(&self, table: &Table, group: u32) -> Option<(&Placement, JobRef)> {
+        let group = self.groups.get(group as usize)?;
+        Some((&group.placement, group.first(table)?))
     }
 
     /// The jobs of the queue that `job` is in, best rank first. For a lane, about `count` of the next from all lanes.
@@ -174,12 +222,17 @@ impl Queues {
         job: JobRef,
         count: usize,
     ) -> Box<dyn Iterator<Item = JobRef> + 'a> {
-        let jobs = match table[job].place {
-            Place::Lane => return Box::new(self.lanes.leading(table, count)),
-            Place::Parked => &self.groups[table[job].group as usize].1,
-            _ => &self.ready,
+        let (common, lanes) = match table[job].place {
+            Place::Parked => {
+                let group = &self.groups[table[job].group as usize];
+                (&group.common, Some(&group.lanes).filter(|lanes| lanes.takes(&table[job])))
+            }
+            place => (&self.ready, (place == Place::Lane).then_some(&self.lanes)),
         };
-        Box::new(jobs.in_order(|job| table[job].rank()))
+        match lanes {
+            Some(lanes) => Box::new(lanes.leading(table, count)),
+            None => Box::new(common.in_order(|job| table[job].rank())),
+        }
     }
 
     pub fn check_invariants(&self, table: &Table) {
@@ -189,15 +242,20 @@ impl Queues {
         self.elapsed_timers.check_invariants(table, |entry| has_timer(entry, false));
         self.server_timers.check_invariants(table, |entry| has_timer(entry, true));
         self.ready.check_invariants(table, |entry| (entry.place, entry.timer) == (Place::Ready, 0));
-        self.lanes.check_invariants(table);
-        for (group, (_, jobs)) in &self.groups {
-            jobs.check_invariants(table, |entry| (entry.place, entry.group) == (Place::Parked, group as u32));
+        let mut parked = 0;
+        for (group, Group { common, lanes, .. }) in &self.groups {
+            common
+                .check_invariants(table, |entry| (entry.place, entry.group) == (Place::Parked, group as u32));
+            parked += common.len() + lanes.check_invariants(table, Place::Parked);
         }
         let count =
             |is_counted: fn(&Entry) -> bool| table.iter().filter(|(_, entry)| is_counted(entry)).count();
         assert_eq!(count(|entry| entry.timer > 0), self.elapsed_timers.len() + self.server_timers.len());
         assert_eq!(count(|entry| entry.place == Place::Ready), self.ready.len());
-        let parked: usize = self.groups.iter().map(|(_, (_, jobs))| jobs.len()).sum();
+        assert_eq!(
+            count(|entry| entry.place == Place::Lane),
+            self.lanes.check_invariants(table, Place::Lane)
+        );
         assert_eq!(count(|entry| entry.place == Place::Parked), parked);
     }
 }

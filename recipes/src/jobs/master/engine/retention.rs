@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::finished::Kept;
 use super::index::Index;
 use super::messages::{Expiring, Outcome, Read, Source, Write};
+use super::space::Surplus;
 use super::{Engine, TICK, WARNING_INTERVAL};
 use crate::jobs::JobState;
 use crate::jobs::format::catalog::{self, Entry, EntryKey};
@@ -28,21 +29,15 @@ pub(super) struct Retention {
     pub next: Instant,
     next_tick: Instant,
     next_warning: Instant,
-    /// During a shortage of space, succeeded jobs up to this `mzxid` are deleted.
-    expendable_zxid: Option<i64>,
+    /// What remains to be deleted in this tick.
+    surplus: Option<Surplus>,
     /// Finished jobs that this cycle has read in order to delete them. `None` until it has chosen them.
     expiring: Option<Vec<Expiring>>,
 }
 
 impl Retention {
     pub fn new(now: Instant) -> Self {
-        Retention {
-            next: now + TICK,
-            next_tick: now,
-            next_warning: now,
-            expendable_zxid: None,
-            expiring: None,
-        }
+        Retention { next: now + TICK, next_tick: now, next_warning: now, surplus: None, expiring: None }
     }
 
     pub fn take_expiring(&mut self) -> Vec<Expiring> {
@@ -229,7 +224,7 @@ impl Engine {
         self.release_kept_jobs(false);
         if self.retention.next_tick <= self.now {
             self.retention.next_tick = self.now + TICK;
-            self.retention.expendable_zxid = self.expendable_up_to();
+            self.retention.surplus = self.surplus();
             self.must_watch_workers().then(|| self.mark(Source::Workers));
         }
         if let read @ Some(_) = self.read_for_space() {
@@ -256,11 +251,9 @@ impl Engine {
         (!missing.is_empty()).then_some(Read::Pages(missing))
     }
 
-    /// During a shortage, chooses the oldest succeeded jobs, once per tick.
+    /// Chooses the oldest jobs of the surplus.
     fn read_for_space(&mut self) -> Option<Read> {
-        let zxid = self.retention.expendable_zxid?;
-        let mut excess =
-            self.finished.totals().1.checked_sub(self.space.retained_bytes?).filter(|bytes| *bytes > 0)?;
+        let Surplus { bytes: mut excess, up_to_zxid: zxid } = self.retention.surplus?;
         let pages = self.finished.pages().filter(|(_, page)| page.has_expendable_jobs());
         let pages: Vec<_> = pages.take(PAGES_PER_CYCLE).map(|(key, _)| key.clone()).collect();
         if let read @ Some(_) = self.read_of_missing(&pages) {
@@ -278,7 +271,8 @@ impl Engine {
             }
         }
         self.finished.keep(kept);
-        self.retention.expendable_zxid = None;
+        self.retention.surplus =
+            (excess > 0 && !jobs.is_empty()).then_some(Surplus { bytes: excess, up_to_zxid: zxid });
         if jobs.is_empty() {
             return None;
         }

@@ -1,23 +1,38 @@
 //! Keeps the queue moving while the server is out of space.
 //!
 //! An assignment and an outcome both need room. Whoever is refused releases some of the [reserve](crate::jobs::store::reserve),
-//! and the master wins that room back: it deletes succeeded jobs early, and drops the history of those that await a retry. Until the
+//! and the master wins that room back: it deletes finished jobs early, and drops the history of those that await a retry. Until the
 //! reserve is whole again, only one job runs, so that assignments cannot take the room that their results need. Submitters would
 //! take it too, so they are kept out until the shortage is over.
+//!
+//! Most shortages never arise: a queue without a limit of its own retains a bounded amount, and less once a submitter is refused.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::messages::{Source, Write};
 use super::{AUDIT_INTERVAL, Engine, TICK, WARNING_INTERVAL};
-use crate::jobs::MAX_DATA_BYTES;
 use crate::jobs::store::BATCH;
+use crate::jobs::{DEFAULT_RETAINED_BYTES, MAX_DATA_BYTES, RetentionLimit};
 
 /// For this long after a shortage, the master looks for the next one every tick.
 const ALERT_TIME: Duration = Duration::from_secs(60);
 /// How far a shortage shrinks the finished jobs. If the largest result does not fit then, deleting more would not help.
 const HEADROOM_BYTES: u64 = 2 * MAX_DATA_BYTES as u64;
+/// Unless the jobs cannot run otherwise, a result is kept for this many ticks.
+const SPARED_TICKS: usize = 60;
+/// A refused submission frees one part in this many of the finished jobs.
+const REFUSAL_SHARE: u64 = 4;
+
+/// Succeeded and cancelled jobs that are to be deleted before their time.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Surplus {
+    pub bytes: u64,
+    /// Later outcomes stay.
+    pub up_to_zxid: i64,
+}
 
 #[derive(Default)]
 pub(super) struct Space {
@@ -30,11 +45,14 @@ pub(super) struct Space {
     is_new_release: bool,
     last_shortage: Option<Instant>,
     /// What the finished jobs may take while the current shortage lasts.
-    pub retained_bytes: Option<u64>,
+    retained_bytes: Option<u64>,
+    /// The version of the reserve, which a refused submitter writes, and whether it has changed since the last tick.
+    refusals: Option<i32>,
+    is_submitter_refused: bool,
     next_warning: Option<Instant>,
     pub refuses_jobs: bool,
-    /// The newest write that the master had read a tick ago, and at the last tick.
-    zxids: [i64; 2],
+    /// The newest write that the master had read at each of the last ticks, oldest first.
+    zxids: VecDeque<i64>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -48,7 +66,8 @@ enum Reserve {
 }
 
 impl Space {
-    pub fn on_reserve_read(&mut self, is_released: bool) {
+    pub fn on_reserve_read(&mut self, is_released: bool, refusals: i32) {
+        self.is_submitter_refused |= self.refusals.replace(refusals).is_some_and(|known| known != refusals);
         self.is_new_release = is_released;
         if is_released == (self.reserve == Reserve::Whole) {
             self.reserve = if is_released { Reserve::Released } else { Reserve::Whole };
@@ -101,10 +120,12 @@ impl Engine {
         self.space.refused_at.is_some() || self.workers.is_any_out_of_space()
     }
 
-    /// Called once per tick. During a shortage, returns the `mzxid` up to which succeeded jobs may be deleted. Those that have just
-    /// finished stay, so that whoever waits for them gets their results.
-    pub(super) fn expendable_up_to(&mut self) -> Option<i64> {
-        self.space.zxids = [self.space.zxids[1], self.inbox.newest_zxid()];
+    /// Called once per tick. Jobs that have just finished are never a surplus, so that whoever waits for them gets their results.
+    pub(super) fn surplus(&mut self) -> Option<Surplus> {
+        let zxids = &mut self.space.zxids;
+        let (last_zxid, old_zxid) =
+            (zxids.back().copied(), (zxids.len() == SPARED_TICKS).then(|| zxids.pop_front()).flatten());
+        zxids.push_back(self.inbox.newest_zxid().max(self.elected_zxid));
         let is_short = self.is_refused() || self.space.reserve == Reserve::DoesNotFit;
         self.space.last_shortage = is_short.then_some(self.now).or(self.space.last_shortage);
         let retained_bytes = || self.finished.totals().1.saturating_sub(HEADROOM_BYTES);
@@ -113,15 +134,29 @@ impl Engine {
         let needs_room = self.index.queues.has_ready() || self.space.lacks_reserve();
         let refuses_jobs = needs_room && self.had_shortage_within(AUDIT_INTERVAL);
         self.must_save_state |= std::mem::replace(&mut self.space.refuses_jobs, refuses_jobs) != refuses_jobs;
-        is_short.then_some(self.space.zxids[0])
+        let (bytes, up_to_zxid) =
+            match (self.space.retained_bytes, std::mem::take(&mut self.space.is_submitter_refused)) {
+                (Some(retained_bytes), _) => {
+                    (self.finished.totals().1.saturating_sub(retained_bytes), last_zxid?)
+                }
+                (None, true) => {
+                    (HEADROOM_BYTES.max(self.finished.expendable_bytes() / REFUSAL_SHARE), old_zxid?)
+                }
+                (None, false) if self.settings.retention == RetentionLimit::default() => {
+                    (self.finished.expendable_bytes().saturating_sub(DEFAULT_RETAINED_BYTES), old_zxid?)
+                }
+                (None, false) => return None,
+            };
+        (bytes > 0).then_some(Surplus { bytes, up_to_zxid })
     }
 
     pub(super) fn warn_of_early_deletion(&mut self) {
-        if self.space.next_warning.is_none_or(|time| time <= self.now) {
+        if self.space.retained_bytes.is_some() && self.space.next_warning.is_none_or(|time| time <= self.now)
+        {
             self.space.next_warning = Some(self.now + WARNING_INTERVAL);
             tracing::warn!(
                 queue = self.queue,
-                "deleting succeeded jobs before the end of their retention, because the server is out of space; set \
+                "deleting finished jobs before the end of their retention, because the server is out of space; set \
                  `zk job limit --unfinished-jobs` and `--retained-bytes`, or raise the server's limit"
             );
         }

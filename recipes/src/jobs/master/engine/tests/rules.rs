@@ -292,3 +292,50 @@ fn jobs_that_are_deleted_by_hand_stop_counting_towards_the_limit_after_an_audit(
     run_jobs(&mut world, "d");
     assert!(world.jobs.len() == 2000 && !world.jobs.contains_key("a-0"));
 }
+
+#[test]
+fn a_queue_without_a_limit_keeps_64_mib_the_last_minute_and_its_failed_jobs() {
+    let mut world = World::new();
+    world.result_bytes = 1 << 20;
+    world.add_worker("w", 200);
+    (0..200).for_each(|id| world.submit(&id.to_string(), Record::new(options())));
+    world.run();
+    world.change("0", |record| record.failed(&Failure::permanent("down")));
+    world.change("1", Record::cancelled);
+    (2..200).for_each(|id| world.change(&id.to_string(), Record::succeeded));
+    world.run_for(59 * SECOND);
+    assert_eq!(world.jobs.len(), 200);
+    world.run_for(5 * SECOND);
+    assert_eq!(world.jobs.len(), 64);
+    assert!(world.jobs.contains_key("0") && world.jobs.contains_key("199") && !world.jobs.contains_key("1"));
+}
+
+#[test]
+fn a_refused_submitter_makes_the_master_delete_jobs_that_are_a_minute_old() {
+    let mut world = World::new();
+    world.result_bytes = 1 << 20;
+    world.add_worker("w", 20);
+    (0..20).for_each(|id| world.submit(&id.to_string(), Record::new(options())));
+    world.run().into_iter().for_each(|(id, _)| world.change(&id, Record::succeeded));
+    for (wait, left) in [(SECOND, 20), (60 * SECOND, 14)] {
+        world.run_for(wait);
+        world.refuse_submission();
+        world.run_for(2 * SECOND);
+        assert_eq!(world.jobs.len(), left);
+    }
+    assert!(!world.state.unwrap().refuses_jobs);
+}
+
+#[test]
+fn a_snooze_does_not_visit_the_dependents() {
+    let mut world = World::new();
+    world.add_worker("w", 1);
+    world.submit("first", Record::new(options()));
+    let after = Record::new(options()).with_rules(Rules { after: vec!["first".into()], ..Rules::default() });
+    (0..1000).for_each(|id| world.submit(&id.to_string(), after.clone()));
+    world.run_for(6 * SECOND);
+    world.cost = Default::default();
+    world.change("first", |record| record.failed(&Failure::snooze(HOUR)));
+    world.run();
+    assert!(world.cost.visits < 200, "{:?}", world.cost);
+}

@@ -217,3 +217,44 @@ fn outcomes_are_counted_once_across_failovers_and_the_last_hour_is_kept() {
             .all(|minute| minute.finished.succeeded == 1 && minute.longest_wait_ms >= 45_000)
     );
 }
+
+#[test]
+fn retries_that_wait_for_the_one_good_worker_take_turns() {
+    let mut world = World::new();
+    world.change_settings(|settings| settings.fair = true);
+    world.add_worker("good", 1);
+    submit(&mut world, "_busy", Rules::default());
+    world.run();
+    world.add_worker("broken", 1);
+    for ids in [&["a1", "a2", "a3", "a4", "a5"][..], &["b1", "b2"]] {
+        ids.iter().for_each(|id| submit(&mut world, id, Rules::default()));
+        while let [(id, _)] = &world.run()[..] {
+            world.change(id, |record| record.failed(&"down".into()));
+        }
+    }
+    world.change("_busy", Record::succeeded);
+    assert_eq!(drain(&mut world), "a1 b1 a2 b2 a3 a4 a5");
+}
+
+#[test]
+fn only_a_job_that_could_run_waits_for_a_worker() {
+    let mut world = World::new();
+    world.add_worker("w", 9);
+    let first = || Rules { key: Some("k".into()), ..Rules::default() };
+    ["k1", "k2"].into_iter().for_each(|id| world.submit(id, Record::new(options()).with_rules(first())));
+    submit(&mut world, "_after", Rules { after: vec!["k1".into()], ..Rules::default() });
+    let hourly = Rules { key_rate: Some(RateLimit::new(1, 60 * MINUTE)), ..Rules::default() };
+    ["r1", "r2"].into_iter().for_each(|id| submit(&mut world, id, hourly.clone()));
+    assert_eq!(ids(world.run_for(10 * MINUTE)), "k1 r1");
+    assert_eq!((world.gauges.pending, world.gauges.longest_wait), (3, Duration::ZERO));
+
+    world.change_worker("w", |worker| worker.record.as_mut().unwrap().draining = true);
+    world.change("k1", Record::succeeded);
+    world.run_for(MINUTE);
+    assert_eq!(world.gauges.longest_wait, MINUTE);
+
+    world.change_settings(|settings| settings.rate = Some(RateLimit::new(1, 60 * MINUTE)));
+    world.add_worker("new", 9);
+    assert_eq!(ids(world.run_for(MINUTE)), "k2");
+    assert_eq!(world.gauges.longest_wait, Duration::ZERO);
+}

@@ -55,6 +55,9 @@ pub struct World {
     pub is_full: bool,
     pub lacks_room_for_reserve: bool,
     pub released_pieces: usize,
+    /// The size of every outcome.
+    pub result_bytes: u64,
+    refused_submissions: i32,
     pub cost: Cost,
     /// Runs once, between a read of the workers and the next step. It fires no watch on them.
     pub after_reading_workers: Option<fn(&mut World)>,
@@ -88,6 +91,8 @@ impl World {
             is_full: false,
             lacks_room_for_reserve: false,
             released_pieces: 0,
+            result_bytes: 0,
+            refused_submissions: 0,
             cost: Cost::default(),
             after_reading_workers: None,
             gauges: Gauges::default(),
@@ -153,6 +158,11 @@ impl World {
         self.fired.insert(Source::Settings);
     }
 
+    pub fn refuse_submission(&mut self) {
+        self.refused_submissions += 1;
+        self.fired.insert(Source::Workers);
+    }
+
     fn announce(&mut self, entry: String) {
         self.inbox.insert(entry);
         self.inbox_zxid = self.zxid;
@@ -173,7 +183,7 @@ impl World {
         if let Some(Assignment { worker, node }) = old.record.running() {
             self.workers.get_mut(worker).map(|worker| worker.nodes.remove(node));
         }
-        next.bytes = next.state.is_finished().then_some(0);
+        next.bytes = next.state.is_finished().then_some(self.result_bytes);
         let job = Job::new(id.to_owned(), next, stat, JobKind::Regular);
         self.jobs.insert(id.to_owned(), job.clone());
         job
@@ -267,6 +277,7 @@ impl World {
                     registered: BTreeMap::new(),
                     dead: BTreeMap::new(),
                     is_reserve_released: self.released_pieces > 0,
+                    refused_submissions: self.refused_submissions,
                 };
                 for (node, Worker { record, condition, stopping, nodes }) in &self.workers {
                     let running = nodes.iter().cloned().collect();
