@@ -11,17 +11,21 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use zk_client::Client;
 use zk_recipes::DistributedLock;
 use zk_recipes::jobs::{
-    Attempt, Failure, JobError, JobOptions, JobQueue, MAX_ATOMIC_JOBS, MAX_SHARDS, shard_id,
+    Attempt, Failure, JobError, JobOptions, JobQueue, JobState, MAX_ATOMIC_JOBS, MAX_SHARDS, shard_id,
 };
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
+/// Its payloads are a job's number and some padding.
+type Backlog = JobQueue<(usize, String), ()>;
+
 const IN_FLIGHT: usize = 500;
+const BATCH_JOBS: usize = 1000;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[tokio::main]
@@ -67,6 +71,15 @@ async fn main() -> Result<()> {
                 let (queue, count) = (queue(&client, name).options(options), count.parse()?);
                 repeat(&queue, millis(time)?, async |first| run_storm(&queue, first, count).await).await?
             }
+            ["prepare", _] => "ready".to_owned(),
+            ["submit", name, jobs, bytes] => {
+                submit(&backlog(&client, name), jobs.parse()?, bytes.parse()?).await?
+            }
+            ["drain", name, jobs, bytes, slots, sleep] => {
+                let queue = backlog(&client, name);
+                drain(&queue, jobs.parse()?, bytes.parse()?, slots.parse()?, millis(sleep)?).await?
+            }
+            ["remove", name, jobs] => remove(&backlog(&client, name), jobs.parse()?).await?,
             ["delay", name, count] => delay(&client, name, count.parse()?).await?,
             ["fill", name, count] => fill(&client, name, count.parse()?).await?,
             ["locks", name, contenders, time] => {
@@ -215,6 +228,68 @@ async fn run_storm(queue: &JobQueue<u64, u64>, first: u64, count: u64) -> Result
     }
     expect_range(queue, first..first + count).await?;
     Ok(count)
+}
+
+fn backlog(client: &Client, name: &str) -> Backlog {
+    JobQueue::new(client, &format!("/{name}"))
+}
+
+async fn submit(queue: &Backlog, jobs: usize, bytes: usize) -> Result<String> {
+    let (mut payload, start) = ((0, "x".repeat(bytes)), Instant::now());
+    for first in (0..jobs).step_by(BATCH_JOBS) {
+        let batch = (first..jobs).take(BATCH_JOBS).map(|number| {
+            payload.0 = number;
+            queue.job(&format!("job-{number}"), &payload)
+        });
+        queue.submit_many(batch).await?;
+    }
+    Ok(start.elapsed().as_micros().to_string())
+}
+
+/// What the handlers of `drain` record.
+#[derive(Default)]
+struct Tally {
+    runs: Vec<AtomicU64>,
+    calls: AtomicUsize,
+    ended: Notify,
+    sleeps: Mutex<Vec<Range<Instant>>>,
+}
+
+async fn drain(queue: &Backlog, jobs: usize, bytes: usize, slots: usize, sleep: Duration) -> Result<String> {
+    let tally = Arc::new(Tally { runs: (0..jobs).map(|_| 0.into()).collect(), ..Tally::default() });
+    let (shared, start) = (tally.clone(), Instant::now());
+    let handler = move |(number, padding): (usize, String), _: Attempt| async move {
+        if !sleep.is_zero() {
+            let entered = Instant::now();
+            tokio::time::sleep(sleep).await;
+            let left = Instant::now();
+            shared.sleeps.lock().map_err(|_| "a handler panicked")?.push(entered..left);
+        }
+        shared.runs[number].fetch_add((padding.len() == bytes).into(), SeqCst);
+        if shared.calls.fetch_add(1, SeqCst) + 1 == jobs {
+            shared.ended.notify_one();
+        }
+        Ok::<_, Failure>(())
+    };
+    // As in `Workers`, a task: the main thread would have to wake another thread for every handler.
+    let (worker, shared) = (queue.worker("worker").concurrency(slots), tally.clone());
+    tokio::spawn(async move { worker.run_until(shared.ended.notified(), handler).await }).await??;
+    let elapsed = start.elapsed().as_micros();
+    let once = tally.runs.iter().filter(|runs| runs.load(SeqCst) == 1).count();
+    let sleeps = tally.sleeps.lock().map_err(|_| "a handler panicked")?;
+    let busy: Duration = sleeps.iter().map(|sleep| sleep.end - sleep.start).sum();
+    let first = sleeps.iter().map(|sleep| sleep.start).min().unwrap_or(start);
+    let last = sleeps.iter().map(|sleep| sleep.end).max().unwrap_or(start);
+    Ok(format!("{once} {elapsed} {} {}", busy.as_micros(), (last - first).as_micros()))
+}
+
+/// Deletes the jobs that have succeeded, and returns the number of the others. Retention may have deleted some already.
+async fn remove(queue: &Backlog, jobs: usize) -> Result<String> {
+    for first in (0..jobs).step_by(BATCH_JOBS) {
+        let ids: Vec<_> = (first..jobs).take(BATCH_JOBS).map(|number| format!("job-{number}")).collect();
+        queue.delete_many(&ids, Some(JobState::Succeeded)).await?;
+    }
+    Ok(queue.count().await?.to_string())
 }
 
 /// Submits jobs that are due tomorrow. Their IDs are UUIDs, and a job `last` waits behind one for its key.
