@@ -12,6 +12,15 @@ A peer is a program that reads one command per line and replies with one line. I
     keys QUEUE KEYS MILLIS          runs batches of two jobs per key    TIMED_JOBS MICROS 0
     fan-out QUEUE SHARDS MILLIS     runs fan-outs with a final job      TIMED_JOBS MICROS 0
     locks NAME CONTENDERS MILLIS    contends for a lock                 TIMED_HANDOVERS MICROS ALL_HANDOVERS
+
+The backlog rows have a fixed number of jobs, whose payloads are their number and BYTES of padding.
+
+    prepare QUEUE                   connects, and updates statistics    ready
+    submit QUEUE JOBS BYTES         submits them, 1,000 at a time       MICROS
+    drain QUEUE JOBS BYTES SLOTS MILLIS                                 JOBS_RUN_ONCE MICROS HANDLER_MICROS SPAN_MICROS
+                                    runs a worker until JOBS handlers have slept for MILLIS, and stops it gracefully. The span is
+                                    from the first handler's start to the last one's end; without a sleep, the last two are 0
+    remove QUEUE JOBS               deletes them                        UNFINISHED_JOBS
 """
 
 import argparse
@@ -23,12 +32,15 @@ import socket
 import statistics
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 WORKER_CONCURRENCY = 100
 REPLY_TIMEOUT = 300
+BACKLOG_COMMANDS = ("submit", "drain")
+BACKLOG_WARMUP_SHARE = 0.2
+GRAPHILE_LOCAL_QUEUES = (2000, 10_000)
 NAMES = (f"bench-{number}" for number in itertools.count())
 
 
@@ -41,12 +53,17 @@ class Row:
     workers: int = 1
     failures: int = 0
     lifetime_ms: int = 0
+    slots: int = 1000
+    padding: int = 0
+    sleep_ms: int = 0
 
     def scaled(self, factor: float) -> Row:
         size = max(round(self.size * factor), min(self.size, 2))
         return replace(self, title=self.title.format(size), size=size)
 
     def format(self, value: float) -> str:
+        if self.sleep_ms:
+            return f"{value:.1%}"
         return f"{value:.2f}" if self.is_latency else f"{value:,.0f}"
 
 
@@ -59,14 +76,31 @@ ROWS = {
     "storm": Row("jobs per second, {:,} that fail twice on 30 workers", "storm", 10_000, workers=30, failures=2),
     "deployment": Row("jobs per second while 5 workers restart every 2 s", "jobs", 500, workers=5, lifetime_ms=2000),
     "blocked": Row("jobs per second beside {:,} blocked jobs", "blocked", 100_000),
+    "drain-1000": Row("jobs finished per second, {:,} waiting, 1,000 slots", "drain", 100_000),
+    "drain-24": Row("jobs finished per second, {:,} waiting, 24 slots", "drain", 50_000, slots=24),
+    "drain-1k": Row("jobs finished per second, {:,} of 1 KB waiting, 24 slots", "drain", 50_000, slots=24, padding=1000),
+    "submit": Row("jobs submitted per second, {:,} without a worker", "submit", 100_000),
+    "busy": Row("time of 24 slots in handlers, {:,} jobs of 5 ms", "drain", 10_000, slots=24, sleep_ms=5),
     "locks-10": Row("lock handovers per second, {} contenders", "locks", 10),
     "locks-300": Row("lock handovers per second, {} contenders", "locks", 300),
 }
 
 
+def stat_fields(pid: int) -> list[str]:
+    return Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
+
+
 def cpu_micros(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) * 1e6 / os.sysconf("SC_CLK_TCK")
+    """The CPU time of a process and its children, including those that have ended."""
+    while True:
+        fields, ticks = stat_fields(pid), 0
+        for other in filter(str.isdigit, os.listdir("/proc")):
+            with suppress(FileNotFoundError, ProcessLookupError, PermissionError):
+                if (child := stat_fields(int(other)))[1] == str(pid):
+                    ticks += sum(map(int, child[11:15]))
+        # A child that was reaped meanwhile has moved its time to the parent.
+        if stat_fields(pid)[13:15] == fields[13:15]:
+            return (ticks + sum(map(int, fields[11:15]))) * 1e6 / os.sysconf("SC_CLK_TCK")
 
 
 def call(process: subprocess.Popen, command: str, seconds: float = 0) -> list[str]:
@@ -105,6 +139,8 @@ class System:
         return usage
 
     def measure(self, row: Row, seconds: float, label: str) -> float:
+        if row.command in BACKLOG_COMMANDS:
+            return self.measure_backlog(row, label)
         name = next(NAMES)
         roles = ["client"] if row.command == "locks" else ["client", "worker"]
         os.sync()
@@ -119,9 +155,39 @@ class System:
         if "worker" in roles and (calls := int(call(self.process("worker"), "stop")[0])) != total * (row.failures + 1):
             sys.exit(f"{self.name} called the handler {calls} times for {total} jobs")
         value = last / 1000 if row.is_latency else count * 1e6 / micros
+        self.log(row, label, value, total, before, after)
+        return value
+
+    def measure_backlog(self, row: Row, label: str) -> float:
+        """Submits jobs, drains them and removes them. The row's command says which step counts."""
+        name = next(NAMES)
+
+        def step(role: str, command: str) -> tuple[list[int], dict[str, float], dict[str, float]]:
+            call(self.process(role), f"prepare {name}")
+            os.sync()
+            before = self.usage([role])
+            return list(map(int, call(self.process(role), command))), before, self.usage([role])
+
+        jobs = f"{name} {row.size} {row.padding}"
+        (submit_micros,), *submit_usage = step("client", f"submit {jobs}")
+        (once, micros, handler_micros, span_micros), *usage = step("worker", f"drain {jobs} {row.slots} {row.sleep_ms}")
+        if once != row.size:
+            sys.exit(f"{self.name} ran {once} of {row.size} jobs exactly once")
+        if unfinished := int(call(self.process("client"), f"remove {name} {row.size}")[0]):
+            sys.exit(f"{self.name} had not stored the success of {unfinished} of {row.size} jobs when its worker stopped")
+        if row.command == "submit":
+            micros, usage = submit_micros, submit_usage
+        value = row.size * 1e6 / micros
+        before, after = usage
+        if row.sleep_ms:
+            value = handler_micros / (row.slots * span_micros)
+            before["µs asleep"], after["µs asleep"] = 0, handler_micros
+        self.log(row, label, value, row.size, before, after)
+        return value
+
+    def log(self, row: Row, label: str, value: float, total: int, before: dict[str, float], after: dict[str, float]) -> None:
         costs = ", ".join(f"{(after[key] - before[key]) / total:.1f} {key}" for key in before)
         print(f"{label}, {self.name}, {row.title}: {row.format(value)}; each: {costs}", file=sys.stderr)
-        return value
 
 
 def summary(values: list[float], show) -> str:
@@ -130,8 +196,9 @@ def summary(values: list[float], show) -> str:
 
 def compare(row: Row, systems: list[System], args: argparse.Namespace) -> str:
     """Measures one row. The first system is ours."""
+    warmup_row = row.scaled(min(BACKLOG_WARMUP_SHARE * args.warmup, 1)) if row.command in BACKLOG_COMMANDS else row
     for system in systems:
-        system.measure(row, max(system.warmup * args.warmup, 0.1), "warm-up")
+        system.measure(warmup_row, max(system.warmup * args.warmup, 0.1), "warm-up")
     samples = {system: [] for system in systems}
     for number in range(args.rounds):
         first = number % len(systems)
@@ -149,7 +216,7 @@ def compare(row: Row, systems: list[System], args: argparse.Namespace) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="workloads")
-    for system in ("--ours", "--bullmq", "--curator"):
+    for system in ("--ours", "--bullmq", "--graphile", "--river", "--curator"):
         parser.add_argument(system, nargs=4, help=argparse.SUPPRESS)  # name, port, server's process ID, peer's command
     parser.add_argument("--rows", default=",".join(ROWS), help="default: %(default)s")
     parser.add_argument("--rounds", type=int, default=5, help="default: %(default)s")
@@ -172,6 +239,15 @@ def main() -> None:
             name, port, pid, command = args.bullmq
             for note, flag in ("", ""), (", auto-pipelining", " --pipelining"):
                 bullmq.append(System(stack, name + note, port, pid, command + flag, warmup=5, has_mntr=False))
+        postgres: list[System] = []
+        if args.graphile:
+            name, port, pid, command = args.graphile
+            for size in GRAPHILE_LOCAL_QUEUES:
+                note = f", local queue of {size:,}"
+                postgres.append(System(stack, name + note, port, pid, f"{command} {size}", warmup=0, has_mntr=False))
+        if args.river:
+            postgres.append(System(stack, *args.river, warmup=0, has_mntr=False))
+        peers |= dict.fromkeys(BACKLOG_COMMANDS, bullmq + postgres)
         if args.curator:
             peers["locks"].append(System(stack, *args.curator, warmup=30))
         rows = [ROWS[name].scaled(args.scale) for name in args.rows.split(",")]

@@ -5,6 +5,7 @@ import { performance } from "node:perf_hooks";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { FlowProducer, Queue, QueueEvents, Worker } from "bullmq";
+import * as backlog from "./backlog.mjs";
 
 const [host, port] = process.argv.at(-1).split(":");
 const connection = { host, port: Number(port), enableAutoPipelining: process.argv.includes("--pipelining") };
@@ -15,6 +16,7 @@ const RETRY_DELAY = 200;
 let stopWorkers;
 let workers;
 let calls;
+let prepared;
 
 async function work(name, concurrency, count, failures, lifetime) {
   calls = 0;
@@ -162,8 +164,33 @@ async function fanOut(name, shards, millis) {
   return reply;
 }
 
-const commands = { work, stop, jobs, bulk, storm, keys, "fan-out": fanOut };
+async function prepare(name) {
+  await prepared?.close();
+  prepared = new Queue(name, { connection });
+  await prepared.waitUntilReady();
+  return "ready";
+}
+
+function submit(name, count, bytes) {
+  return backlog.submit(count, bytes, (payloads) => prepared.addBulk(payloads.map((data) => ({ name: "job", data }))));
+}
+
+function drain(name, count, bytes, concurrency, millis) {
+  return backlog.drain(count, bytes, millis, (handler) => {
+    const worker = new Worker(name, (job) => handler(job.data), { connection, concurrency });
+    return () => worker.close();
+  });
+}
+
+async function remove(name, count) {
+  const completed = await prepared.getCompletedCount();
+  await prepared.obliterate({ force: true });
+  return count - completed;
+}
+
+const commands = { work, stop, jobs, bulk, storm, keys, "fan-out": fanOut, prepare, submit, drain, remove };
 for await (const line of createInterface({ input: process.stdin })) {
   const [command, name, ...numbers] = line.split(" ");
   process.stdout.write(`${await commands[command](name, ...numbers.map(Number))}\n`);
 }
+await prepared?.close();
