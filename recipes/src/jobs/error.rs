@@ -44,9 +44,9 @@ pub enum JobError {
         /// The error of the last attempt.
         error: String,
     },
-    /// A release before 0.1.4 is the queue's master, and would misread what this release writes. Nothing was changed.
+    /// The job has the format of an earlier release, so it cannot be changed until a master has converted the queue.
     #[error(
-        "the queue's master runs a release before 0.1.4; upgrade all its workers to 0.1.4 first, or stop them all before this release uses the queue"
+        "the job was stored by an earlier release; stop that release's workers and start one of this release, which converts the queue"
     )]
     OutdatedMaster,
     /// The job was cancelled.

@@ -5,8 +5,8 @@ use zk_client::Stat;
 use super::format::activity::StoredActivity;
 use super::format::catalog::{Entry, Summary, decode_entries, encode_entries};
 use super::format::context;
-use super::format::inbox::jobs_of;
-use super::format::json::{from_json, to_json};
+use super::format::json::from_json;
+use super::format::notice::Notice;
 use super::format::rate::KeyWindow;
 use super::format::record::{Job, JobKind, Record};
 use super::format::schedule::ScheduleRecord;
@@ -20,11 +20,15 @@ pub fn record(input: &[u8]) {
     drop(context::decode(input));
     KeyWindow::decode(input, NOW_MS).end_ms();
     from_json::<StoredActivity>(input).unwrap_or_default().activity.minute(NOW_MS, NOW_MS);
-    assert!(jobs_of(&String::from_utf8_lossy(input)).count() > 0);
+    if let Ok(Notice { report: Some(report), .. }) = Notice::decode(&input.to_vec().into()) {
+        Record::decode(&report.ending(&Record::default()).encode()).expect("the record after a report");
+    }
     let entries = decode_entries(input);
     assert_eq!(decode_entries(&encode_entries(&entries)), entries);
     assert_eq!(Summary::of(&entries).jobs(), entries.len() as u64);
-    let Ok((record, _)) = Record::decode(input) else { return };
+    let converted =
+        || super::conversion::decode(input, NOW_MS).ok().map(|(record, _)| record.in_current_format());
+    let Some(record) = Record::decode(input).ok().or_else(converted) else { return };
     let transitions = [
         Record::clone,
         Record::succeeded,
@@ -39,10 +43,8 @@ pub fn record(input: &[u8]) {
     ];
     for transition in transitions {
         let next = transition(&record);
-        for encoded in [to_json(&next), next.to_compact_json()] {
-            let (decoded, _) = Record::decode(&encoded).expect("a record that the library has written");
-            assert!(to_json(&decoded) == to_json(&next), "{next:?} became {decoded:?}");
-        }
+        let decoded = Record::decode(&next.encode()).expect("a record that the library has written");
+        assert!(decoded.encode() == next.encode(), "{next:?} became {decoded:?}");
         let job = Job::new(
             "a".into(),
             next,

@@ -31,6 +31,7 @@
 //! or worker changes nothing.
 
 mod client;
+mod conversion;
 mod error;
 mod format;
 #[cfg(feature = "fuzzing")]

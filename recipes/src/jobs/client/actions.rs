@@ -88,7 +88,8 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     }
 
     /// Deletes a pending or finished job with its payload and result, which frees its ID. Fails with
-    /// [`JobError::Running`] if the job is running. Those who wait for it get [`JobError::NotFound`].
+    /// [`JobError::Running`] if the job is running. Those who wait for it get [`JobError::NotFound`]. After a cancellation, it may
+    /// first wait for the handler to stop.
     pub async fn delete(&self, id: &str) -> Result<()> {
         self.change_one(Action::Delete(None), id).await.map(drop)
     }

@@ -1,12 +1,12 @@
 //! Reads everything that is stored about one job, for tools that display it.
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
 
 use crate::jobs::error::{Result, validate_name};
 use crate::jobs::format::json::from_json;
-use crate::jobs::format::record::JobKind;
-use crate::jobs::store::is_node_error;
-use crate::jobs::{AttemptInfo, Checkpoint, JobError, JobOptions, JobQueue, JobStatus};
+use crate::jobs::store::or_default;
+use crate::jobs::{AttemptInfo, Checkpoint, JobError, JobOptions, JobQueue, JobState, JobStatus};
 
 /// A job with its data, from [`JobQueue::details`].
 #[derive(Debug, Clone)]
@@ -41,13 +41,14 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         validate_name(id)?;
         let store = &self.store;
         let job = store.synced().job(id).await?.ok_or_else(|| JobError::NotFound(id.to_owned()))?;
-        let read = async |path: String| match store.get(&path).await {
-            Err(error) if is_node_error(&error) => Ok(None),
-            node => node.map(|node| node.map(|(data, _)| data)),
-        };
-        let payload = if job.kind == JobKind::Regular { store.payload(id) } else { store.task(id) };
-        let (payload, result, checkpoint) =
-            tokio::try_join!(read(payload), read(store.result(id)), read(store.checkpoint_path(id)))?;
+        let (path, has_succeeded) = (store.checkpoint_path(id), job.record.state == JobState::Succeeded);
+        let (payload, result, checkpoint) = tokio::join!(
+            store.payload_of(&job),
+            OptionFuture::from(has_succeeded.then(|| store.result_of(&job))),
+            store.get(&path)
+        );
+        let (payload, result) = (or_default(payload)?, or_default(result.unwrap_or(Ok(None)))?);
+        let checkpoint = or_default(checkpoint)?.map(|(data, _)| data);
         Ok(JobDetails {
             options: job.record.options,
             failures: job.record.failures,

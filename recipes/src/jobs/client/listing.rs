@@ -10,12 +10,13 @@ use jiff::Timestamp;
 use super::JobQueue;
 use crate::jobs::error::{Result, validate_name};
 use crate::jobs::format::activity::StoredActivity;
-use crate::jobs::format::catalog::{Entry, EntryKey, Summary};
+use crate::jobs::format::catalog::{Entry, EntryKey, SMALL_QUEUE, Summary};
+use crate::jobs::format::json::is_default;
 use crate::jobs::format::master_state::{Backlog, MasterState};
 use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::format::rules::Sequence;
 use crate::jobs::store::catalog::Directory;
-use crate::jobs::store::{ACTIVITY, BATCH, MASTER_STATE, TASKS, Unreadable};
+use crate::jobs::store::{ACTIVITY, BATCH, MASTER_STATE, TASKS, Unreadable, or_default};
 use crate::jobs::{JobState, JobStatus, MAX_SHARDS, QueueActivity, shard_id};
 
 const JOBS_PER_READ: usize = 1000;
@@ -60,7 +61,7 @@ impl QueueStats {
 
 /// # Listing jobs
 ///
-/// No listing is an atomic snapshot. In a queue of more than 1,000 jobs, one that was created without an inbox entry appears only
+/// No listing is an atomic snapshot. In a queue of more than 1,000 jobs, one that was created without an entry in `changes` appears only
 /// when the master has found it.
 impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// Lists all retained jobs in submission order, at the cost of one read each.
@@ -78,7 +79,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     ) -> Result<Vec<JobStatus>> {
         let mut directory = match state {
             Some(JobState::Running) => self.store.directory_of_running().await?,
-            _ => self.store.directory().await?,
+            _ => self.store.directory_above(SMALL_QUEUE, state.is_some_and(JobState::is_finished)).await?,
         };
         if let Some(state) = state {
             directory.pages = self.pages_with(directory.pages, state).await?;
@@ -216,9 +217,24 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         Ok(tasks.map_or(0, |stat| stat.num_children.unsigned_abs().into()))
     }
 
-    /// The outcomes that the master has counted, and those of each minute in the last hour. They can be five seconds old.
+    /// All outcomes so far, and those of each minute in the last hour.
     pub async fn activity(&self) -> Result<QueueActivity> {
-        Ok(self.store.json::<StoredActivity>(&self.store.path(&[ACTIVITY])).await?.activity)
+        let (store, [tasks, path]) = (&self.store, [TASKS, ACTIVITY].map(|node| self.store.path(&[node])));
+        // The master stores its count of an entry before it deletes that.
+        let notices = or_default(store.notices().await)?;
+        let (tasks, stored) = tokio::try_join!(store.stat(&tasks), store.json::<StoredActivity>(&path))?;
+        let StoredActivity { mut activity, queue, zxid } = stored;
+        let (is_copy, now_ms) = (
+            queue != 0 && tasks.is_some_and(|tasks| tasks.czxid != queue),
+            Timestamp::now().as_millisecond(),
+        );
+        for (notice, stat) in notices
+            .iter()
+            .filter(|(notice, stat)| !is_copy && stat.czxid > zxid && !is_default(&notice.outcomes()))
+        {
+            activity.count(notice.outcomes(), stat.ctime, now_ms);
+        }
+        Ok(activity)
     }
 
     /// Whether the server refuses assignments or results, because its tree is full or a quota is exceeded.

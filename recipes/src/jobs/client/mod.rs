@@ -12,7 +12,6 @@ pub mod waiting;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -25,18 +24,15 @@ use crate::jobs::format::record::{Job, without_nonce};
 use crate::jobs::format::rules::Rules;
 use crate::jobs::store::batch::Submissions;
 use crate::jobs::store::combiner::{JobReads, JobWatches};
+use crate::jobs::store::jobs::recognize;
 use crate::jobs::store::{
-    CONTEXT, JobInput, MASTER, NEEDED, Node, PAYLOAD, STATUS, Store, TASKS, WORKERS, context_from,
-    is_node_error, or_default, retrying,
+    CONTEXT, JobInput, MASTER, Store, TASKS, WORKERS, context_from, is_node_error, retrying,
 };
 use crate::jobs::worker::executor::Codecs;
 use crate::jobs::{
     JobError, JobOptions, JobState, JobStatus, MAX_DATA_BYTES, Submission, Worker, WorkerInfo, format, master,
 };
 use crate::{Codec, Json, Raw};
-
-/// How long `wait` watches only for the result, before it follows every change to the record.
-const QUICK_WAIT: Duration = Duration::from_secs(1);
 
 /// A queue of jobs with payloads of type `P` and results of type `R`. Cheap to clone.
 ///
@@ -163,64 +159,69 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// `tokio::time::timeout` can limit the wait.
     pub async fn wait(&self, id: &str) -> Result<R> {
         validate_name(id)?;
-        let (store, result_path) = (&self.store, self.store.result(id));
-        // Most jobs are short, and this watch does not fire for their assignment.
-        let has_changed = match self.calls.watches.watch_children(store, id).await {
-            Ok((children, _, changed))
-                if children.iter().filter(|child| *child != CONTEXT && *child != NEEDED).eq([PAYLOAD]) =>
-            {
-                tokio::time::timeout(QUICK_WAIT, changed).await.is_ok()
-            }
-            Ok((children, ..)) => children.iter().any(|child| child == STATUS),
-            Err(_) => false,
-        };
-        let read =
-            if has_changed { Some(read_outcome(&self.calls.outcomes, store, id).await?) } else { None };
-        let (job, mut result) = match read {
-            Some((Some(job), result)) if job.record.state == JobState::Succeeded => (job, result),
-            _ => Box::pin(self.finished(id)).await?,
-        };
-        // The two reads can be reordered by a retry. An older result belongs to an earlier outcome.
-        if result.as_ref().is_none_or(|(_, stat)| stat.czxid < job.stat.mzxid) {
-            result = store.get(&result_path).await?;
-        }
-        // A result that is newer than the record belongs to a new job with the same ID, unless it was imported.
-        if result.as_ref().is_some_and(|(_, stat)| stat.czxid > job.stat.mzxid) {
-            let current = store.stat(&store.record(&job)).await?;
-            result = result.filter(|_| current.is_some_and(|stat| stat.czxid == job.stat.czxid));
-        }
-        match (job.record.state, result) {
-            (JobState::Succeeded, Some((data, _))) => (self.codecs.result.decode(&data))
-                .map_err(|error| bad_data(format!("failed to decode the result of job {id:?}: {error}"))),
-            (JobState::Succeeded, _) => match store.stat(&store.record(&job)).await? {
-                Some(stat) if stat.czxid == job.stat.czxid => {
-                    Err(bad_data(format!("job {id:?} succeeded, but its result {result_path} was deleted")))
+        loop {
+            let job = match self.succeeded(id).await? {
+                Some(job) => job,
+                None => Box::pin(self.finished(id)).await?,
+            };
+            let result = match job.record.state {
+                JobState::Succeeded => self.store.result_of(&job).await?,
+                JobState::Cancelled => return Err(JobError::Cancelled(job.id)),
+                _ => {
+                    return Err(JobError::Failed { id: job.id, error: job.record.error.unwrap_or_default() });
                 }
-                _ => Err(JobError::NotFound(job.id)),
-            },
-            (JobState::Cancelled, _) => Err(JobError::Cancelled(job.id)),
-            _ => Err(JobError::Failed { id: job.id, error: job.record.error.unwrap_or_default() }),
+            };
+            if let Some(data) = result {
+                return (self.codecs.result.decode(&data)).map_err(|error| {
+                    bad_data(format!("failed to decode the result of job {id:?}: {error}"))
+                });
+            }
+            match self.store.stat(&self.store.record(&job)).await? {
+                Some(stat) if stat.mzxid == job.stat.mzxid => {
+                    let path = self.store.result(id);
+                    return Err(bad_data(format!("job {id:?} succeeded, but its result {path} was deleted")));
+                }
+                // It has just been converted.
+                Some(stat) if stat.czxid == job.stat.czxid => {}
+                _ => return Err(JobError::NotFound(job.id)),
+            }
         }
     }
 
-    /// Follows a job's record until the job has finished.
-    async fn finished(&self, id: &str) -> Result<(Job, Option<Node>)> {
-        let store = &self.store;
-        let (mut read, not_found) = (read_outcome(&JobReads::default(), &store.synced(), id).await?, || {
-            JobError::NotFound(id.to_owned())
-        });
+    /// Follows a job with the fewest requests. Returns `None` at anything but a success, which a read without a sync cannot confirm.
+    async fn succeeded(&self, id: &str) -> Result<Option<Job>> {
+        let (store, Calls { watches, outcomes, .. }) = (&self.store, &*self.calls);
         loop {
-            let job = read.0.ok_or_else(not_found)?;
-            if job.record.state.is_finished() {
-                return Ok((job, read.1));
+            let Ok((data, stat, changed)) = watches.watch(store, id).await else { return Ok(None) };
+            let mut job = recognize(id, &(data, stat));
+            if let Some(state) = job.as_ref().map(|job| job.record.state).filter(|state| !state.is_finished())
+            {
+                changed.await;
+                if state == JobState::Pending {
+                    continue;
+                }
+                // It has probably finished, and needs no further watch.
+                job = outcomes.job(store, id).await?;
             }
+            if job.as_ref().is_none_or(|job| job.record.state.is_finished()) {
+                return Ok(job.filter(|job| job.record.state == JobState::Succeeded));
+            }
+        }
+    }
+
+    /// Follows the record of any kind of job until the job has finished.
+    async fn finished(&self, id: &str) -> Result<Job> {
+        let (store, mut job) = (&self.store, self.find(id).await?);
+        while !job.record.state.is_finished() {
             let path = store.record(&job);
             let (stat, changed) = retrying!(store, store.client.exists(&path).watched())?;
             if stat.is_some_and(|stat| stat.mzxid == job.stat.mzxid) {
                 changed.await;
             }
-            read = read_outcome(&self.calls.outcomes, store, id).await?;
+            job =
+                self.calls.outcomes.job(store, id).await?.ok_or_else(|| JobError::NotFound(id.to_owned()))?;
         }
+        Ok(job)
     }
 
     /// Returns the status of a job, or [`JobError::NotFound`].
@@ -248,14 +249,19 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         let workers = nodes.iter().map(async |node| {
             let (record, directory) = tokio::try_join!(store.worker(node), store.worker_directory(node))?;
             let Some(Ok(record)) = record else { return Ok(None) };
-            let only_job = match &directory.running[..] {
-                [node] if record.concurrency > 1 => or_default(store.job(without_nonce(node)).await)?,
-                _ => None,
-            };
+            // Only the records say which jobs of a shared grant still run.
+            let must_read = directory.jobs.len() != directory.grants.len()
+                || (record.concurrency > 1 && directory.jobs.len() == 1);
+            let mut jobs = if must_read { store.jobs(&directory.jobs).await? } else { Vec::new() };
+            jobs.retain(|job| {
+                job.as_ref().and_then(|job| job.record.running()).is_some_and(|grant| grant.worker == *node)
+            });
+            let running = if must_read { jobs.len() } else { directory.jobs.len() };
+            let only_job = jobs.pop().flatten().filter(|_| running == 1);
             Ok::<_, JobError>(Some(WorkerInfo {
                 name: without_nonce(node).to_owned(),
                 concurrency: record.concurrency,
-                running: directory.running.len() + directory.stopping.len(),
+                running: running + directory.stopping.len(),
                 draining: record.draining,
                 format: record.format,
                 out_of_space: directory.condition.out_of_space,
@@ -280,7 +286,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         let (run_at_ms, start_by_ms) = (job.due_ms(), job.start_by_ms());
         let Job { id, record, stat, .. } = job;
         let assignment = match record.running() {
-            Some(assignment) => match self.store.get(&self.store.assignment(assignment)).await {
+            Some(assignment) => match self.store.get(&self.store.progress(assignment, &id)).await {
                 Err(error) if is_node_error(&error) => None,
                 read => read?,
             },
@@ -316,10 +322,4 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             after_shards,
         })
     }
-}
-
-/// Reads a job and its result node in one request. A result that cannot be read is left out.
-async fn read_outcome(reads: &JobReads, store: &Store, id: &str) -> Result<(Option<Job>, Option<Node>)> {
-    let (job, [result]) = reads.job_with(store, id, [STATUS]).await?;
-    Ok((job, result.unwrap_or_default()))
 }

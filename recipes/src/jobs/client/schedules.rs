@@ -41,7 +41,6 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             {
                 return Ok(());
             }
-            store.require_supported_master().await?;
             store.refresh_acl(Duration::ZERO).await?;
             store.ensure(&[TASKS, INBOX, SCHEDULES]).await?;
             let (record, mut replaced) = (to_json(&record), store.list(&[SCHEDULES, name]).await?);
@@ -56,7 +55,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
                 let multi = replaced
                     .iter()
                     .fold(multi, |multi, child| multi.delete(&format!("{path}/{child}"), None));
-                input.creating(multi, &path).commit()
+                input.creating(multi, &path, true).commit()
             };
             match retrying!(store, write()) {
                 Err(error) if is_conflict(&error) => {}
@@ -128,7 +127,6 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// or still stopping, and later occurrences treat this job like any other of the schedule.
     pub async fn run_schedule_now(&self, name: &str) -> Result<Vec<String>> {
         let store = &self.store;
-        store.require_supported_master().await?;
         let id = store
             .with_nonce(name)
             .rsplit_once('@')
@@ -181,7 +179,6 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
 
     async fn set_suspended(&self, name: &str, suspended: bool) -> Result<bool> {
         let store = &self.store;
-        store.require_supported_master().await?;
         while let Some((record, stat)) = read_record(store, name).await? {
             if record.suspended == suspended {
                 return Ok(true);

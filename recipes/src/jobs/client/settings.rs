@@ -9,6 +9,7 @@ use crate::internal::retry::is_conflict;
 use crate::jobs::error::{Result, bad_data};
 use crate::jobs::format::json::{from_json, to_json};
 use crate::jobs::format::version;
+use crate::jobs::format::worker::AHEAD_WAIT;
 use crate::jobs::store::{INBOX, Node, RETENTION, SETTINGS, SETTINGS_EXT, TASKS, retrying};
 use crate::jobs::{JobQueue, QueueSettings, RateLimit, RetentionLimit};
 
@@ -83,7 +84,6 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
 
     async fn update_settings(&self, update: impl Fn(&mut QueueSettings)) -> Result<()> {
         let (store, path) = (&self.store, self.store.path(&[SETTINGS]));
-        store.require_supported_master().await?;
         loop {
             let Stored { settings: old, version, child_versions } = self.read_settings().await?;
             let Some(version) = version else {
@@ -115,9 +115,18 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             };
             match retrying!(store, write().commit()) {
                 Err(error) if is_conflict(&error) => {}
-                result => return Ok(result.map(|_| store.forget_intake())?),
+                result => break result.map(|_| store.forget_intake())?,
             }
         }
+        // Jobs that were granted ahead under the old settings start or are given back within this time.
+        if self
+            .workers()
+            .await
+            .is_ok_and(|workers| workers.iter().any(|worker| worker.running > worker.concurrency))
+        {
+            tokio::time::sleep(AHEAD_WAIT).await;
+        }
+        Ok(())
     }
 }
 

@@ -138,7 +138,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             return Ok(None);
         }
         let (rules, now_ms) = (job.record.rules(), Timestamp::now().as_millisecond());
-        let can_run = |worker: &&WorkerInfo| worker.format >= job.record.min_format();
+        let can_run = |worker: &&WorkerInfo| worker.format >= job.record.format();
         if let Some(until_ms) =
             job.start_ms().filter(|start_ms| *start_ms > now_ms && job.record.attempts == 0)
         {
@@ -160,7 +160,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         let mut state: MasterState =
             saved.as_ref().and_then(|(data, _)| from_json(data).ok()).unwrap_or_default();
         if MasterState::format_of(master.as_ref(), saved.as_ref())
-            .is_some_and(|format| format < job.record.min_format())
+            .is_some_and(|format| format < job.record.format())
         {
             return Ok(Some(Waiting::OutdatedMaster));
         }

@@ -12,8 +12,7 @@ const RETAINED_MS: i64 = 60 * MINUTE_MS;
 #[serde(default)]
 #[non_exhaustive]
 pub struct QueueActivity {
-    /// All outcomes so far, including those of jobs that were deleted or retried since. It lacks those that a client has undone
-    /// before the master saw them.
+    /// All outcomes so far, including those of jobs that were deleted or retried since.
     pub totals: OutcomeCounts,
     /// The last hour in which anything has happened, oldest first. Minutes without outcomes or waiting jobs are omitted.
     pub minutes: Vec<MinuteActivity>,
@@ -45,17 +44,23 @@ pub struct MinuteActivity {
     pub longest_wait_ms: u64,
 }
 
-/// The data of `master-ext/activity`.
+/// The data of `leader-ext/activity`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct StoredActivity {
     pub activity: QueueActivity,
-    /// The `czxid` of `tasks`, which differs in a copy, and the `mzxid` of the newest outcome that is counted.
+    /// The `czxid` of `tasks`, which differs in a copy, and the `czxid` of the newest entry of `changes` that is counted.
     pub queue: i64,
     pub zxid: i64,
 }
 
 impl OutcomeCounts {
+    fn add_all(&mut self, other: OutcomeCounts) {
+        self.add(JobState::Succeeded, other.succeeded);
+        self.add(JobState::Failed, other.failed);
+        self.add(JobState::Cancelled, other.cancelled);
+    }
+
     pub(crate) fn add(&mut self, state: JobState, jobs: u64) {
         let count = match state {
             JobState::Succeeded => &mut self.succeeded,
@@ -67,6 +72,11 @@ impl OutcomeCounts {
 }
 
 impl QueueActivity {
+    pub(crate) fn count(&mut self, outcomes: OutcomeCounts, time_ms: i64, now_ms: i64) {
+        self.totals.add_all(outcomes);
+        self.minute(time_ms, now_ms).into_iter().for_each(|minute| minute.finished.add_all(outcomes));
+    }
+
     /// The minute of `time_ms`, unless that is more than an hour before `now_ms`. Drops those that are, or are in the future.
     pub(crate) fn minute(&mut self, time_ms: i64, now_ms: i64) -> Option<&mut MinuteActivity> {
         let hour = now_ms.saturating_sub(RETAINED_MS)..=now_ms.saturating_add(MINUTE_MS);

@@ -1,7 +1,7 @@
 //! The catalog: pages that name a queue's jobs, so that nobody has to list `tasks` or read finished jobs.
 //!
-//! Only the master writes it. It deletes an inbox entry only after the catalog has that change, so every job is named by the
-//! inbox, by a page of unfinished jobs, or by a page of finished ones. The records remain the truth: a page may name a job
+//! Only the master writes it. It deletes an entry of `changes` only after the catalog has that change, so every job is named by such
+//! an entry, by a page of unfinished jobs, or by a page of finished ones. The records remain the truth: a page may name a job
 //! that has changed since.
 
 use std::collections::BTreeMap;
@@ -18,8 +18,8 @@ pub(crate) const SMALL_QUEUE: usize = 1000;
 pub(crate) const LISTING_MAX: usize = 1_500_000;
 /// What a node costs a server besides its name and data.
 pub(crate) const NODE_BYTES: u64 = 128;
-/// The same for a job's three nodes with their names, and for its place in the catalog.
-const JOB_BYTES: u64 = 3 * NODE_BYTES + 80;
+/// The same for a job's node, and for its place in the catalog.
+const JOB_BYTES: u64 = NODE_BYTES + 60;
 
 /// The data of a page of unfinished jobs: their IDs and `czxid`s. Nodes that are not jobs are listed there too.
 pub(crate) type UnfinishedPage = Vec<(String, i64)>;
@@ -98,7 +98,10 @@ impl Entry {
 pub(crate) fn bytes_of(job: &Job) -> u64 {
     let data_bytes =
         u64::from(job.stat.data_length.unsigned_abs()).saturating_add(job.record.bytes.unwrap_or(0));
-    JOB_BYTES + 2 * job.id.len() as u64 + data_bytes.min(u32::MAX.into())
+    JOB_BYTES
+        + NODE_BYTES * u64::from(job.stat.num_children.unsigned_abs())
+        + 2 * job.id.len() as u64
+        + data_bytes.min(u32::MAX.into())
 }
 
 /// Stands for all shards of a fan-out. No ID has a slash.

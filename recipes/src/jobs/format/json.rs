@@ -35,12 +35,3 @@ pub(crate) fn to_padded_json(record: &impl Serialize, bytes: usize) -> Vec<u8> {
     json.resize(json.len().max(bytes), b' ');
     json
 }
-
-/// Removes the fields, at any depth, that `defaults` has with the same value.
-pub(crate) fn without_defaults(value: Value, defaults: &Value) -> Value {
-    let Value::Object(object) = value else { return value };
-    let changed = object.into_iter().filter(|(name, value)| defaults.get(name) != Some(value));
-    Value::Object(
-        changed.map(|(name, value)| (name.clone(), without_defaults(value, &defaults[name]))).collect(),
-    )
-}

@@ -7,7 +7,7 @@ use zk_client::Stat;
 use super::json::{from_json, is_default, to_padded_json};
 use super::rate::RateLog;
 
-/// The data of `master-ext/state`. A master drops the fields that its release does not know.
+/// The data of `leader-ext/state`. A master drops the fields that its release does not know.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct MasterState {
@@ -27,6 +27,9 @@ pub(crate) struct MasterState {
     /// The last count of the unfinished jobs, if there are more than [`LARGE_BACKLOG`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backlog: Option<Backlog>,
+    /// Whether `tasks` has nodes that are no jobs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_foreign_nodes: bool,
     /// The longest wait for a worker at the last count.
     #[serde(skip_serializing_if = "is_default")]
     pub longest_wait_ms: u64,
@@ -73,8 +76,6 @@ impl MasterState {
 pub(crate) struct Stamp {
     /// The `czxid` of `tasks`.
     pub queue: i64,
-    /// The writes to `master-ext/epoch` without one to `master-ext`. An election writes both. `zk import` writes only the first, and
-    /// so did the masters that kept no catalog.
-    #[serde(rename = "earlier_terms")]
+    /// The writes to `leader-ext/epoch` without one to `leader-ext`. An election writes both, and `zk import` only the first.
     pub invalidations: i32,
 }

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeMap;
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::jobs::format::json::is_default;
 
@@ -31,14 +32,15 @@ pub struct JobOptions {
     pub(crate) run_at_ms: Option<i64>,
 }
 
+/// A job's record omits these values, so they are part of its format.
 impl Default for JobOptions {
     fn default() -> Self {
         JobOptions {
-            max_attempts: 3,
+            max_attempts: 25,
             max_interruptions: 10,
             timeout_ms: HOUR_MS,
             backoff_ms: 1000,
-            max_backoff_ms: 60_000,
+            max_backoff_ms: HOUR_MS / 4,
             retention_ms: 24 * HOUR_MS,
             failed_retention_ms: 7 * 24 * HOUR_MS,
             priority: 0,
@@ -49,7 +51,7 @@ impl Default for JobOptions {
 }
 
 impl JobOptions {
-    /// The job fails after this many attempts have failed or timed out. Default 3, minimum 1.
+    /// The job fails after this many attempts have failed or timed out. Default 25, which outlast an outage of three hours. Minimum 1.
     pub fn max_attempts(self, max_attempts: u32) -> Self {
         JobOptions { max_attempts, ..self }
     }
@@ -65,7 +67,7 @@ impl JobOptions {
         JobOptions { timeout_ms: to_millis(timeout), ..self }
     }
 
-    /// Delay before the second attempt. It doubles with each failure, up to `max`. Default 1 s to 1 min. Each delay is
+    /// Delay before the second attempt. It doubles with each failure, up to `max`. Default 1 s to 15 min. Each delay is
     /// lengthened by up to a quarter, so that jobs that fail together are not retried together.
     pub fn backoff(self, initial: Duration, max: Duration) -> Self {
         JobOptions { backoff_ms: to_millis(initial), max_backoff_ms: to_millis(max.max(initial)), ..self }
@@ -97,6 +99,22 @@ impl JobOptions {
         let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
         let millis = since_epoch.as_nanos().div_ceil(1_000_000);
         JobOptions { run_at_ms: Some(i64::try_from(millis).unwrap_or(i64::MAX)), ..self }
+    }
+
+    /// Writes the fields that differ from their defaults.
+    pub(crate) fn serialize_changes<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (mut map, default) = (serializer.serialize_map(None)?, JobOptions::default());
+        macro_rules! changed {
+            ($($field:ident)*) => {
+                // The pattern fails to compile if a field is missing here.
+                let JobOptions { $($field),* } = *self;
+                $(if $field != default.$field {
+                    map.serialize_entry(stringify!($field), &$field)?;
+                })*
+            };
+        }
+        changed!(max_attempts max_interruptions timeout_ms backoff_ms max_backoff_ms retention_ms failed_retention_ms priority delay_ms run_at_ms);
+        map.end()
     }
 
     /// The earliest start of a delayed job that was submitted at `submitted_ms`.
@@ -147,6 +165,6 @@ mod tests {
     #[test]
     fn backoff_doubles_up_to_its_limit() {
         let delays = [1, 2, 3, 7, u32::MAX].map(|n| JobOptions::default().delay_after(n).as_secs());
-        assert_eq!(delays, [1, 2, 4, 60, 60]);
+        assert_eq!(delays, [1, 2, 4, 64, 900]);
     }
 }

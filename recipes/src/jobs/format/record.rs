@@ -1,27 +1,23 @@
-//! The JSON record of a job, and its state transitions.
-//!
-//! Every field is optional on input. The fields of format version 2 are always written, because its readers require
-//! them.
+//! The record of a job, and its state transitions. Every field but `format` is optional on input, and omitted if it has its default.
 
 use std::time::Duration;
 
-use serde::de::Error;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use zk_client::Stat;
 
 use crate::jobs::error::FailureKind;
 use crate::jobs::format::history;
-use crate::jobs::format::json::{is_default, object_without_nulls, to_json, without_defaults};
+use crate::jobs::format::json::is_default;
+use crate::jobs::format::node::INLINE_BYTES;
 use crate::jobs::format::options::{from_millis, to_millis};
 use crate::jobs::format::rules::{Rules, Sequence, Standing, Verdict};
-use crate::jobs::format::version::{self, FORMAT_WITH_BATCHES, FORMAT_WITH_RULES, FORMAT_WITH_WORKFLOWS};
+use crate::jobs::format::version::FORMAT;
 use crate::jobs::format::worker::Assignment;
-use crate::jobs::{AttemptInfo, AttemptOutcome, Failure, JobOptions, JobState, MAX_MESSAGE_BYTES};
+use crate::jobs::{
+    AttemptInfo, AttemptOutcome, Failure, JobOptions, JobState, MAX_DATA_BYTES, MAX_MESSAGE_BYTES,
+};
 
-/// The fields by which a [`Record`] is recognized.
-const FIELDS: &str = "state options attempts failures interruptions assignment avoid error tried declined returned \
-    duration_ms task_zxid bytes min_format position snoozes woken";
 /// Maximum number of workers that a job remembers to avoid.
 const MAX_AVOIDED: usize = 8;
 /// A job that this many workers have declined is treated as declined by all.
@@ -44,7 +40,7 @@ pub(crate) struct Job {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum JobKind {
-    /// `tasks/<id>` holds the record.
+    /// `tasks/<id>` holds the record, and a small payload and result.
     Regular,
     /// `tasks/<id>` holds the payload, and `plain-tasks/<id>` the record.
     Plain,
@@ -55,15 +51,32 @@ pub(crate) enum JobKind {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Record {
+    /// The format that a process must know to run or change the job.
+    #[serde(default)]
+    format: u32,
     pub state: JobState,
+    #[serde(skip_serializing_if = "is_default", serialize_with = "JobOptions::serialize_changes")]
     pub options: JobOptions,
+    #[serde(skip_serializing_if = "is_default")]
     pub attempts: u32,
+    #[serde(skip_serializing_if = "is_default")]
     pub failures: u32,
+    #[serde(skip_serializing_if = "is_default")]
     pub interruptions: u32,
     /// The current or last assignment.
+    #[serde(skip_serializing_if = "is_default")]
     pub assignment: Option<Assignment>,
+    /// The running attempt was granted before its worker had a slot for it.
+    #[serde(rename = "ahead", skip_serializing_if = "is_default")]
+    pub is_ahead: bool,
+    /// The shared grants from which an attempt was taken. Only the record's version fences such an attempt, so the job is not
+    /// deleted until it has stopped.
+    #[serde(skip_serializing_if = "is_default")]
+    pub taken_from: Vec<Assignment>,
     /// Names of the workers of unsuccessful attempts, oldest first.
+    #[serde(skip_serializing_if = "is_default")]
     pub avoid: Vec<String>,
+    #[serde(skip_serializing_if = "is_default")]
     pub error: Option<String>,
     /// Like `avoid`, but by nonce, which distinguishes workers that share a name.
     #[serde(skip_serializing_if = "is_default")]
@@ -76,18 +89,12 @@ pub(crate) struct Record {
     pub returned: Option<Returned>,
     #[serde(skip_serializing_if = "is_default")]
     pub duration_ms: Option<u64>,
-    /// Of a finished job's payload, context and result together, if its worker has said so.
-    #[serde(skip_serializing_if = "is_default")]
-    pub bytes: Option<u64>,
-    /// The format that a process must know to run or change the job.
-    #[serde(skip_serializing_if = "is_default")]
-    min_format: u32,
     /// For a plain task, the `czxid` of its node. A later node of the same name is another task.
     #[serde(skip_serializing_if = "is_default")]
     pub task_zxid: Option<i64>,
     #[serde(skip_serializing_if = "is_default")]
     rules: Option<Box<Rules>>,
-    /// Orders a job without a key among those of its transaction.
+    /// Orders the job among those of its transaction.
     #[serde(skip_serializing_if = "is_default")]
     position: u16,
     /// Replaces the backoff until the next assignment.
@@ -107,6 +114,25 @@ pub(crate) struct Record {
     /// The last unsuccessful attempts. The write that adds one cannot know its own time, so it omits `ended_ms`.
     #[serde(skip_serializing_if = "is_default")]
     history: Vec<AttemptInfo>,
+    /// Whether the children `payload` and `status` hold the payload and the result.
+    #[serde(rename = "payload_node", skip_serializing_if = "is_default")]
+    pub has_payload_node: bool,
+    #[serde(rename = "result_node", skip_serializing_if = "is_default")]
+    pub has_result_node: bool,
+    /// The length of the result at the end of the node.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) result_bytes: usize,
+    /// Stands in for the node's `mtime`, after a write that has not changed the job.
+    #[serde(skip_serializing_if = "is_default")]
+    pub since_ms: Option<i64>,
+    /// Empty if it has a node. So is the result, unless that node is yet to be created.
+    #[serde(skip)]
+    pub payload: Bytes,
+    #[serde(skip)]
+    pub result: Bytes,
+    /// The data in the children of a finished job, once it has been measured.
+    #[serde(skip)]
+    pub bytes: Option<u64>,
     /// The `mtime` of the node.
     #[serde(skip)]
     updated_ms: i64,
@@ -131,9 +157,9 @@ pub(crate) enum Revocation {
 }
 
 impl Job {
-    pub fn new(id: String, mut record: Record, stat: Stat, kind: JobKind) -> Self {
+    pub fn new(id: String, mut record: Record, mut stat: Stat, kind: JobKind) -> Self {
+        stat.mtime = record.since_ms.take().unwrap_or(stat.mtime);
         record.updated_ms = stat.mtime;
-        record.log_reported_failure();
         if let Some(attempt) = record.history.last_mut() {
             attempt.ended_ms.get_or_insert(stat.mtime);
         }
@@ -175,9 +201,24 @@ impl Job {
         self.kind == JobKind::Foreign && czxid != 0 && ephemeral_owner == 0 && num_children == 0
     }
 
-    /// Whether the job has finished, but its record does not state its `bytes`.
+    /// Whether the job has finished, and has other nodes that have not been measured.
     pub fn lacks_size(&self) -> bool {
-        self.record.state.is_finished() && self.record.bytes.is_none() && self.kind != JobKind::Foreign
+        let has_nodes =
+            self.kind == JobKind::Plain || (self.kind == JobKind::Regular && self.stat.num_children > 0);
+        has_nodes && self.record.state.is_finished() && self.record.bytes.is_none()
+    }
+
+    /// Whether the job has the child `status` with this record. A plain task has it with every outcome.
+    pub fn has_status_with(&self, record: &Record) -> bool {
+        record.has_result_node || (self.kind == JobKind::Plain && record.state.is_finished())
+    }
+
+    /// Whether the pending job's next attempt may share a grant, or be granted ahead.
+    pub fn may_share_grant(&self) -> bool {
+        self.kind == JobKind::Regular
+            && self.record.attempts == 0
+            && self.record.has_no_start_mark()
+            && !self.record.runs_alone()
     }
 
     /// The earliest start by the server's clock, if the job is delayed.
@@ -219,12 +260,15 @@ impl Default for Record {
 impl Record {
     pub fn new(options: JobOptions) -> Self {
         Record {
+            format: FORMAT,
             state: JobState::Pending,
             options,
             attempts: 0,
             failures: 0,
             interruptions: 0,
             assignment: None,
+            is_ahead: false,
+            taken_from: Vec::new(),
             avoid: Vec::new(),
             error: None,
             tried: Vec::new(),
@@ -232,7 +276,6 @@ impl Record {
             returned: None,
             duration_ms: None,
             bytes: None,
-            min_format: 0,
             task_zxid: None,
             rules: None,
             position: 0,
@@ -242,6 +285,12 @@ impl Record {
             retried_snoozes: 0,
             skipped: false,
             history: Vec::new(),
+            has_payload_node: false,
+            has_result_node: false,
+            result_bytes: 0,
+            since_ms: None,
+            payload: Bytes::new(),
+            result: Bytes::new(),
             updated_ms: 0,
         }
     }
@@ -250,23 +299,12 @@ impl Record {
         if rules == *Rules::NONE {
             return self;
         }
-        Record { min_format: self.min_format.max(rules.format()), rules: Some(Box::new(rules)), ..self }
+        Record { rules: Some(Box::new(rules)), ..self }
     }
 
-    fn without_deadline(&self) -> Self {
+    pub fn without_deadline(&self) -> Self {
         let rules = Rules { start_within_ms: None, ..self.rules().clone() };
         Record { rules: None, ..self.clone() }.with_rules(rules)
-    }
-
-    /// The record of a running job that gets a checkpoint, unless it is that already.
-    pub fn with_checkpoint(&self) -> Option<Self> {
-        (self.min_format < FORMAT_WITH_WORKFLOWS || self.rules().start_within_ms.is_some())
-            .then(|| Record { min_format: FORMAT_WITH_WORKFLOWS, ..self.without_deadline() })
-    }
-
-    /// Takes the changes of [`with_checkpoint`](Record::with_checkpoint), and keeps the time at which the attempt has started.
-    pub fn continued_by(&self, current: Record) -> Self {
-        Record { updated_ms: self.updated_ms, bytes: self.bytes, ..current }
     }
 
     /// Whether an attempt has counted, or has snoozed.
@@ -285,7 +323,7 @@ impl Record {
     /// Whether no worker has had the job.
     pub fn is_fresh(&self) -> bool {
         let is_untouched = !self.has_started() && self.assignment.is_none() && self.error.is_none();
-        is_untouched && self.state == JobState::Pending && !self.is_too_new()
+        is_untouched && self.state == JobState::Pending && self.format == FORMAT
     }
 
     /// The snoozes since the job was submitted or last retried.
@@ -311,14 +349,8 @@ impl Record {
     }
 
     /// Gives a new job a place among those of its transaction.
-    pub fn at_position(mut self, position: u16) -> Self {
-        match self.rules.as_mut().filter(|rules| rules.key.is_some()) {
-            Some(rules) => {
-                (rules.position, self.min_format) = (Some(position), self.min_format.max(FORMAT_WITH_BATCHES))
-            }
-            None => self.position = position,
-        }
-        self
+    pub fn at_position(self, position: u16) -> Self {
+        Record { position, ..self }
     }
 
     pub fn position(&self) -> u16 {
@@ -330,54 +362,32 @@ impl Record {
     }
 
     /// The format that a master or worker must know for this job.
-    pub fn min_format(&self) -> u32 {
-        self.min_format
+    pub fn format(&self) -> u32 {
+        self.format
     }
 
     /// Whether the job needs a later release. This one knows its state, key and dependencies, but must not run or change it.
     pub fn is_too_new(&self) -> bool {
-        self.min_format > version::FORMAT
+        self.format > FORMAT
     }
 
-    /// Decodes a record, and returns whether it is recognizable as one: it has a `state` and no unknown field.
-    pub fn decode(data: &[u8]) -> serde_json::Result<(Record, bool)> {
-        let own_format = is_own_format(data).then(|| serde_json::from_slice(data).ok());
-        let (mut record, recognizable): (Record, bool) = match own_format.flatten() {
-            Some(record) => (record, true),
-            None => {
-                let mut object = object_without_nulls(data)?;
-                let is_too_new = version::require_readable(data);
-                if let (Err(_), Some(rules)) =
-                    (&is_too_new, object.get_mut("rules").and_then(Value::as_object_mut))
-                {
-                    rules.retain(|name, _| Rules::FIELDS.contains(&name.as_str()));
-                }
-                // Releases up to 0.1.4 have stored format 4 as a text in this field.
-                if object.get("task_zxid").is_some_and(Value::is_string) {
-                    object.remove("task_zxid");
-                    let stated = object.get("min_format").and_then(Value::as_u64).unwrap_or(0);
-                    object.insert("min_format".into(), stated.max(FORMAT_WITH_RULES.into()).into());
-                }
-                let is_known = |key: &String| FIELDS.split(' ').any(|field| field == key);
-                let recognizable = object.contains_key("state") && object.keys().all(is_known);
-                let record = serde_json::from_value(object.into());
-                (record.map_err(|error| is_too_new.err().map_or(error, Error::custom))?, recognizable)
-            }
-        };
-        if record.state == JobState::Running && record.assignment.is_none() {
-            record.state = JobState::Pending;
+    /// Whether an earlier release has stored the job. It can be read, but only the master changes it, by converting it.
+    pub fn is_outdated(&self) -> bool {
+        self.format < FORMAT
+    }
+
+    pub fn in_current_format(self) -> Self {
+        Record { format: FORMAT, ..self }
+    }
+
+    /// Checks a record that was read.
+    pub fn validated(mut self) -> Result<Self, String> {
+        if self.state == JobState::Running && self.assignment.is_none() {
+            self.state = JobState::Pending;
         }
-        let is_versioned = record.min_format >= FORMAT_WITH_RULES;
-        if let Some(rules) = record.rules.take() {
-            rules.validate().map_err(Error::custom)?;
-            if !is_versioned {
-                return Err(Error::custom(format!(
-                    "a record with rules needs \"min_format\": {FORMAT_WITH_RULES}"
-                )));
-            }
-            record = record.with_rules(*rules);
-        }
-        Ok((record, recognizable || is_versioned))
+        self.rules.as_deref().map_or(Ok(()), Rules::validate)?;
+        self.rules.take_if(|rules| **rules == *Rules::NONE);
+        Ok(self)
     }
 
     /// The assignment, if the job is running.
@@ -389,9 +399,13 @@ impl Record {
     /// write. It applies only where charging an attempt that never ran cannot fail the job, use up its key's rate, or
     /// meet its deadline.
     pub fn starts_eagerly(&self) -> bool {
+        self.attempts == 1 && self.has_no_start_mark()
+    }
+
+    fn has_no_start_mark(&self) -> bool {
         let has_spare_attempts = self.options.max_attempts > 1 && self.options.max_interruptions > 1;
         let counts_starts = self.rules().key_rate.is_some() || self.rules().start_within_ms.is_some();
-        self.attempts == 1 && self.avoid.is_empty() && has_spare_attempts && !counts_starts
+        self.avoid.is_empty() && has_spare_attempts && !counts_starts
     }
 
     /// Whether the job must be its worker's only job. At the latest, this applies to its last attempt.
@@ -418,20 +432,59 @@ impl Record {
             state: JobState::Running,
             attempts,
             assignment,
+            is_ahead: false,
             returned: None,
             retry_delay_ms: None,
             ..self.clone()
         }
     }
 
+    /// The record after a handler has returned.
+    pub fn ended(&self, outcome: Result<Bytes, Failure>) -> Self {
+        match outcome {
+            Ok(result) if result.len() > MAX_DATA_BYTES => self.failed(&Failure::permanent(format!(
+                "result of {} bytes exceeds the limit of {MAX_DATA_BYTES} bytes",
+                result.len()
+            ))),
+            Ok(result) => self.succeeded().with_result(result),
+            Err(failure) => self.failed(&failure),
+        }
+    }
+
     pub fn succeeded(&self) -> Self {
-        Record { state: JobState::Succeeded, error: None, declined: Vec::new(), ..self.clone() }
+        let mut next = Record {
+            state: JobState::Succeeded,
+            error: None,
+            is_ahead: false,
+            declined: Vec::new(),
+            ..self.clone()
+        };
+        next.assignment.iter_mut().for_each(|assignment| assignment.node.clear());
+        next
+    }
+
+    pub fn with_result(self, result: Bytes) -> Self {
+        // The submitter of a plain task sees only its status node.
+        let has_result_node = result.len() > INLINE_BYTES || self.task_zxid.is_some();
+        Record {
+            has_result_node,
+            result_bytes: if has_result_node { 0 } else { result.len() },
+            result,
+            ..self
+        }
     }
 
     pub fn cancelled(&self) -> Self {
         let next =
             Record { state: JobState::Cancelled, declined: Vec::new(), returned: None, ..self.clone() };
-        self.logged(next, AttemptOutcome::Cancelled)
+        self.taken(self.logged(next, AttemptOutcome::Cancelled))
+    }
+
+    /// Notes in the record that ends the running attempt that its handler may still be running.
+    fn taken(&self, mut next: Record) -> Self {
+        next.taken_from.extend(self.running().filter(|grant| grant.is_shared()).cloned());
+        next.taken_from.drain(..next.taken_from.len().saturating_sub(MAX_AVOIDED));
+        next
     }
 
     /// Fails a pending job without an attempt.
@@ -474,6 +527,11 @@ impl Record {
             retry_delay_ms: Some(to_millis(delay)),
             ..self.clone()
         }
+    }
+
+    /// Gives back a job that was granted ahead, as if it had never been.
+    pub fn unstarted(&self) -> Self {
+        Record { is_ahead: false, retry_delay_ms: None, ..self.deferred(Duration::ZERO) }
     }
 
     /// Restores the budget of failures and interruptions. Attempt numbers continue.
@@ -541,14 +599,15 @@ impl Record {
     }
 
     /// Takes the job from its worker, which has not reported in time or is gone. `has_started` is whether the worker has
-    /// written to the assignment.
+    /// written to the grant. Nobody knows whether an attempt that was granted ahead has started, so it is not charged.
     pub fn revoked(&self, cause: Revocation, has_started: bool) -> Self {
-        match cause {
-            _ if !has_started && !self.starts_eagerly() => self.unassigned(),
+        let next = match cause {
+            _ if self.is_ahead || !(has_started || self.starts_eagerly()) => self.unassigned(),
             Revocation::Overdue => self.timed_out(),
             Revocation::Orphaned => self.interrupted(),
             Revocation::Stopped => self.released(),
-        }
+        };
+        if cause == Revocation::Overdue { self.taken(next) } else { next }
     }
 
     /// Ends the attempt of a worker that was asked to stop. It counts towards no limit, and the job is due at once.
@@ -573,38 +632,14 @@ impl Record {
         }
     }
 
-    /// Adds a failed attempt to the history and to the workers that have tried the job, if its worker has only counted it.
-    fn log_reported_failure(&mut self) {
-        let has_failed = matches!(self.state, JobState::Pending | JobState::Failed)
-            && self.failures > 0
-            && self.returned.is_none()
-            && self.history.last().map_or(0, |attempt| attempt.number) < self.attempts;
-        let Some(error) = self.error.as_ref().filter(|_| has_failed) else { return };
-        *self = self.unsuccessful(error, self.state == JobState::Failed);
-        if let Some(attempt) = self.last_attempt(AttemptOutcome::Failed) {
-            let started_ms = self.updated_ms.saturating_sub_unsigned(self.duration_ms.unwrap_or(0));
-            history::append(&mut self.history, AttemptInfo { started_ms, ..attempt });
+    /// Adds a failed attempt to the history and to the workers that have tried the job, which ended at `ended_ms`.
+    pub fn with_last_failure(&self, error: &str, ended_ms: i64) -> Self {
+        let mut next = self.unsuccessful(error, self.state == JobState::Failed);
+        if let Some(attempt) = next.last_attempt(AttemptOutcome::Failed) {
+            let started_ms = ended_ms.saturating_sub_unsigned(self.duration_ms.unwrap_or(0));
+            history::append(&mut next.history, AttemptInfo { started_ms, ..attempt });
         }
-    }
-
-    /// Encodes the record without the fields that have their defaults.
-    pub fn to_compact_json(&self) -> Vec<u8> {
-        to_json(&without_defaults(json!(self), &json!(Record::default())))
-    }
-
-    /// Encodes the record of a new shard or final job. Omitting the defaults leaves more of the request for payloads. `attempts`
-    /// stays, so that a cancellation can shorten the record on a full server.
-    pub fn encode_shard(options: &Value, rules: &Rules) -> Vec<u8> {
-        /// [`is_own_format`] relies on the order of the fields.
-        #[derive(Serialize)]
-        struct Short<'a> {
-            state: JobState,
-            attempts: u32,
-            min_format: u32,
-            options: &'a Value,
-            rules: &'a Rules,
-        }
-        to_json(&Short { state: JobState::Pending, attempts: 0, min_format: rules.format(), options, rules })
+        next
     }
 
     pub fn interrupted(&self) -> Self {
@@ -693,14 +728,6 @@ impl Record {
     }
 }
 
-/// Whether this library has written a record, either whole or as a shard's. It can then be decoded in one pass.
-fn is_own_format(data: &[u8]) -> bool {
-    let after_state =
-        data.strip_prefix(br#"{"state":""#).and_then(|rest| rest.splitn(2, |byte| *byte == b'"').nth(1));
-    let marks: [&[u8]; 2] = [br#","options":{"max_attempts":"#, br#","attempts":0,"min_format":"#];
-    after_state.is_some_and(|rest| marks.iter().any(|mark| rest.starts_with(mark)))
-}
-
 /// Moves `item` to the end of a list, and drops the oldest items beyond `limit`.
 fn push_unique(list: &mut Vec<String>, item: &str, limit: usize) {
     list.retain(|other| other != item);
@@ -756,34 +783,6 @@ mod tests {
             let history = std::iter::successors(Some(record), |record| Some(record.interrupted()));
             assert_eq!(history.take_while(|record| !record.runs_alone()).count(), alone_after);
         }
-    }
-
-    #[test]
-    fn every_field_is_optional_and_may_be_null() {
-        for (json, recognizable) in [
-            (r#"{"state":"pending","options":{},"attempts":0,"error":null}"#, true),
-            (r#"{"state":"pending","options":{"priority":null},"avoid":null}"#, true),
-            (r#"{"state":"pending","order":17}"#, false),
-            (r#"{ "attempts": 0, "state": "running" }"#, true),
-            (r#"{"options":null}"#, false),
-            ("", false),
-        ] {
-            let (record, found) = Record::decode(json.as_bytes()).unwrap();
-            assert_eq!((to_json(&record), found), (to_json(&Record::default()), recognizable), "{json}");
-        }
-        for json in ["[]", "cmd", "7", r#"{"state":"open"}"#] {
-            assert!(Record::decode(json.as_bytes()).is_err(), "{json}");
-        }
-    }
-
-    #[test]
-    fn a_new_record_has_the_fields_that_workers_in_other_languages_read() {
-        let expected = concat!(
-            r#"{"state":"pending","options":{"max_attempts":3,"max_interruptions":10,"timeout_ms":3600000,"#,
-            r#""backoff_ms":1000,"max_backoff_ms":60000,"retention_ms":86400000,"failed_retention_ms":604800000},"#,
-            r#""attempts":0,"failures":0,"interruptions":0,"assignment":null,"avoid":[],"error":null}"#
-        );
-        assert_eq!(String::from_utf8(to_json(&Record::default())).unwrap(), expected);
     }
 
     #[test]

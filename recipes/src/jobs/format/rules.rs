@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::error::validate_name;
 use crate::jobs::format::json::is_default;
 use crate::jobs::format::options::MAX_MS;
-use crate::jobs::format::version::{FORMAT_WITH_RULES, FORMAT_WITH_WORKFLOWS};
 use crate::jobs::{MAX_DEPENDENCIES, MAX_KEY_CONCURRENCY, MAX_NAME_BYTES, MAX_SHARDS, RateLimit};
 
 /// Submission order: the job's `czxid`, and its position within that transaction.
@@ -59,9 +58,6 @@ pub(crate) struct Rules {
     /// For the final job of a fan-out, the number of shards.
     #[serde(skip_serializing_if = "is_default")]
     pub after_shards: Option<u32>,
-    /// Its place among the jobs of its key in one transaction. It is a rule so that a worker that does not know it gets no such job.
-    #[serde(skip_serializing_if = "is_default")]
-    pub position: Option<u16>,
     /// For those of `after` that need not succeed.
     #[serde(skip_serializing_if = "is_default")]
     pub conditions: BTreeMap<String, Condition>,
@@ -76,13 +72,12 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    pub const FIELDS: [&str; 10] = [
+    pub const FIELDS: [&str; 9] = [
         "key",
         "key_concurrency",
         "after",
         "shard",
         "after_shards",
-        "position",
         "conditions",
         "shard_condition",
         "key_rate",
@@ -94,20 +89,11 @@ impl Rules {
         after: Vec::new(),
         shard: None,
         after_shards: None,
-        position: None,
         conditions: BTreeMap::new(),
         shard_condition: Condition::Succeeded,
         key_rate: None,
         start_within_ms: None,
     };
-
-    /// The first format that has these rules, not counting the position.
-    pub fn format(&self) -> u32 {
-        match self.has_conditions() || self.key_rate.is_some() || self.start_within_ms.is_some() {
-            true => FORMAT_WITH_WORKFLOWS,
-            false => FORMAT_WITH_RULES,
-        }
-    }
 
     pub fn validate(&self) -> Result<(), String> {
         let in_range = |what: &str, value: Option<u32>, max: u32| match value {
@@ -157,8 +143,7 @@ impl Rules {
 
     /// Whether these are the rules of a job that was submitted with `wanted`. Like an option, the start deadline does not count.
     pub fn matches(&self, wanted: &Rules) -> bool {
-        Rules { position: wanted.position, start_within_ms: wanted.start_within_ms, ..self.clone() }
-            == *wanted
+        Rules { start_within_ms: wanted.start_within_ms, ..self.clone() } == *wanted
     }
 
     pub fn has_dependencies(&self) -> bool {
@@ -201,7 +186,7 @@ impl Rules {
     /// Orders the jobs of one transaction.
     pub fn position(&self) -> Option<u16> {
         let in_fan_out = self.after_shards.or(self.shard.map(|shard| shard.index));
-        in_fan_out.map(|position| position as u16).or(self.position)
+        in_fan_out.map(|position| position as u16)
     }
 }
 

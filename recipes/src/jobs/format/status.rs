@@ -136,7 +136,7 @@ pub struct WorkerInfo {
     pub name: String,
     /// Maximum number of jobs that it runs at once.
     pub concurrency: usize,
-    /// Number of jobs assigned to it.
+    /// Number of jobs assigned to it. While its jobs are short, that includes some that wait for a slot.
     pub running: usize,
     /// Whether it is shutting down and accepts no new jobs.
     pub draining: bool,

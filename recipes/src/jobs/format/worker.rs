@@ -1,26 +1,56 @@
-//! The nodes of a worker: its registration, its directory of assignments, and the attempts in it.
+//! The nodes of a worker: its registration, its directory of grants, and the attempts in it.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::json::{is_default, to_padded_json};
+use super::notice::named_job;
 use super::options::from_millis;
+use super::record::nonce;
 
 /// Appended to the name of an attempt that was taken from its worker, until its handler has stopped.
 pub(crate) const STOPPING: &str = ".stopping";
 
-/// Identifies the node `assign/<worker>/<node>`. Neither name is ever reused.
+/// The most jobs of one grant.
+pub(crate) const JOBS_PER_GRANT: usize = 250;
+/// A worker gives back a job that was granted ahead, unless it has started within this time.
+pub(crate) const AHEAD_WAIT: Duration = Duration::from_millis(250);
+
+/// Names a *grant*, the node `assign/<worker>/<node>`. That of one job is `<id>@<nonce>`, and its data is the job's progress. A
+/// *shared* one is `@<nonce>`. Its data is a line for each ID, and its children hold their progress.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Assignment {
     pub worker: String,
+    /// Empty once the job has succeeded.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub node: String,
+}
+
+impl Assignment {
+    pub fn is_shared(&self) -> bool {
+        named_job(&self.node).is_none()
+    }
+
+    /// The name of the node that says that the attempt of a job is to stop.
+    pub fn stopping(&self, id: &str) -> String {
+        format!("{id}@{}{STOPPING}", nonce(&self.node))
+    }
+}
+
+/// The IDs in a shared grant.
+pub(crate) fn granted_ids(data: &[u8]) -> Vec<String> {
+    String::from_utf8_lossy(data).lines().map(str::to_owned).collect()
 }
 
 /// The data of `workers/<worker>`.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct WorkerRecord {
+    #[serde(rename = "slots")]
     pub concurrency: usize,
+    /// It accepts shared grants, and jobs ahead of its slots.
+    #[serde(default)]
+    pub prefetches: bool,
     #[serde(default)]
     pub draining: bool,
     #[serde(default)]

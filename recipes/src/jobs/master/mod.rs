@@ -9,8 +9,11 @@ use std::time::Duration;
 use futures::FutureExt;
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
+use zk_client::Stat;
 
 use self::engine::{AUDIT_INTERVAL, Election, Engine};
+use crate::internal::retry::is_conflict;
+use crate::jobs::conversion;
 use crate::jobs::format::json::from_json;
 use crate::jobs::store::acl::ACL_MAX_AGE;
 use crate::jobs::store::reserve::{PIECES_FOR_JOBS, Room};
@@ -30,7 +33,7 @@ pub(super) async fn run(store: &Store, name: &str) -> Result<()> {
     let mut backoff = Backoff::default();
     loop {
         match run_term(store, &lock, name).await {
-            Err(RecipeError::Client(error)) if store.is_transient(&error) || error.is_no_node() => {}
+            Err(RecipeError::Client(error)) if store.is_transient(&error) || is_conflict(&error) => {}
             Err(RecipeError::Client(error)) if is_out_of_space(&error) => {
                 tracing::warn!(master = name, %error, "job master cannot create its nodes yet");
                 if store.release_reserve(PIECES_FOR_JOBS / 2).await? {
@@ -48,6 +51,7 @@ pub(super) async fn run(store: &Store, name: &str) -> Result<()> {
 async fn run_term(store: &Store, lock: &SingleNodeLock, name: &str) -> Result<()> {
     // The epoch fences the writes of earlier masters.
     tokio::try_join!(store.refresh_acl(Duration::ZERO), store.ensure(&[MASTER_EPOCH]))?;
+    Box::pin(conversion::exclude_old_masters(store)).await?;
     let guard = tokio::select! {
         guard = lock.acquire(name.to_owned()) => guard?,
         error = stand_by(store) => return Err(error.into()),
@@ -56,8 +60,10 @@ async fn run_term(store: &Store, lock: &SingleNodeLock, name: &str) -> Result<()
     store.client.gate("jobs: elected").await;
     let store = store.with_client(guard.client().clone());
     store.ensure(&[TASKS, INBOX, WORKERS, ASSIGN, DELETIONS]).await?;
+    let converted = Box::pin(conversion::convert_queue(&store, || guard.checked())).await?;
     // Submitters in other languages make no reserve.
-    let (election, _) = tokio::join!(read_election(&store, &guard), store.restore_reserve(Room::ForJobToo));
+    let (election, _) =
+        tokio::join!(read_election(&store, &guard, converted), store.restore_reserve(Room::ForJobToo));
     let engine = Engine::new(election?, Instant::now());
     tokio::select! {
         result = driver::run(&store, &guard, engine).boxed() => result,
@@ -65,17 +71,19 @@ async fn run_term(store: &Store, lock: &SingleNodeLock, name: &str) -> Result<()
     }
 }
 
-async fn read_election(store: &Store, guard: &SingleNodeGuard) -> Result<Election> {
+async fn read_election(store: &Store, guard: &SingleNodeGuard, converted: Stat) -> Result<Election> {
     let read = async |node| or_default(store.get(&store.path(&[node])).await);
     let tasks = store.path(&[TASKS]);
     let (own, tasks, state, activity) =
         tokio::try_join!(store.stat(guard.path()), store.stat(&tasks), read(MASTER_STATE), read(ACTIVITY))?;
     let (own, tasks) = own.zip(tasks).ok_or(RecipeError::NodeDeleted)?;
+    // The term begins after a conversion, so that the engine takes the converted jobs for older ones.
+    let (zxid, time_ms) = (own.czxid, own.ctime).max((converted.mzxid, converted.mtime));
     Ok(Election {
         queue: store.name().to_owned(),
         stamp: store.stamp(&tasks).await?.ok_or(RecipeError::NodeDeleted)?,
-        zxid: own.czxid,
-        time_ms: own.ctime,
+        zxid,
+        time_ms,
         previous: state.map(|(data, stat)| (from_json(&data).unwrap_or_default(), stat.mtime)),
         activity: activity.filter(|(data, _)| !data.is_empty()).and_then(|(data, _)| from_json(&data).ok()),
         host_ms: Timestamp::now().as_millisecond(),

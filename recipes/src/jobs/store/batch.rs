@@ -1,26 +1,28 @@
 //! Submits several independent jobs in one transaction: those of `submit_many`, or those of concurrent calls.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
 use zk_client::{Mode, Multi};
 
 use super::combiner::{Call, Combiner, while_awaited};
+use super::debounce::name_of;
 use super::submission::{Commit, MAX_PLAN_BYTES, SameValue, commit};
-use super::{INBOX, JobInput, Store, Unreadable};
+use super::{JobInput, Store, Unreadable};
 use crate::jobs::error::Result;
-use crate::jobs::format::inbox::{MAX_ENTRY_BYTES, add_job};
-use crate::jobs::format::json::to_json;
-use crate::jobs::format::record::{JobKind, Record};
+use crate::jobs::format::json::is_default;
+use crate::jobs::format::node::INLINE_BYTES;
+use crate::jobs::format::notice::Notice;
+use crate::jobs::format::record::{Job, JobKind, Record};
 use crate::jobs::format::rules::Rules;
 use crate::jobs::{JobError, JobOptions, MAX_ATOMIC_JOBS, Submission, shard_id};
 
 /// Concurrent calls share a transaction of up to this many jobs and bytes. Smaller ones let the master start earlier.
 const COMBINED_JOBS: usize = 100;
 const COMBINED_BYTES: usize = 64 << 10;
-/// What a position and an inbox entry's nonce add to a job.
-const EXTRA_BYTES: usize = 64;
+/// The most that a record without options and rules takes.
+const RECORD_BYTES: usize = 80;
 
 /// Answers a call only if it has created the job.
 pub(crate) type Submissions = Combiner<Item, ()>;
@@ -41,11 +43,14 @@ impl Item {
 
     /// An upper bound for the size of its operations, if one without a name and data takes `node_bytes`.
     fn size(&self, node_bytes: usize) -> usize {
-        let nodes = 3 + usize::from(self.input.context.is_some());
+        let has_payload_node = self.input.payload.len() > INLINE_BYTES || name_of(&self.id).is_some();
+        let nodes = 1 + usize::from(has_payload_node) + usize::from(self.input.context.is_some());
         let marks: usize = self.rules.after.iter().map(|id| node_bytes + id.len()).sum();
-        // A shared entry escapes some characters.
-        let names = nodes * self.id.len() + 2 * self.id.bytes().filter(u8::is_ascii_punctuation).count();
-        to_json(&self.record()).len() + self.input.len() + nodes * node_bytes + names + marks + EXTRA_BYTES
+        let is_plain = is_default(&self.options) && self.rules == *Rules::NONE;
+        let record = RECORD_BYTES + if is_plain { 0 } else { self.record().encode().len() };
+        // The entry escapes some characters.
+        let name = 3 + self.id.len() + self.id.bytes().filter(|byte| matches!(byte, b'"' | b'\\')).count();
+        record + self.input.len() + nodes * (node_bytes + self.id.len()) + name + marks
     }
 
     pub fn may_be_combined(&self) -> bool {
@@ -53,54 +58,44 @@ impl Item {
     }
 }
 
-/// Divides items into transactions of up to `jobs` and `bytes`. With `splits_keys`, each has one job of a key.
+/// Divides items into transactions of up to `jobs` and `bytes`.
 fn divide<T>(
     store: &Store,
     items: Vec<T>,
     item: impl Fn(&T) -> &Item,
     (jobs, bytes): (usize, usize),
-    splits_keys: bool,
 ) -> Vec<Vec<T>> {
     let node_bytes = store.client.multi().create(&store.payload("x"), "", Mode::Persistent).request_bytes();
-    let bytes = bytes.min(store.client.max_request_bytes().saturating_sub(4 * node_bytes));
-    let (mut groups, mut size, mut keys) = (Vec::<Vec<T>>::new(), 0, HashSet::new());
+    let bytes = bytes.min(store.client.max_request_bytes().saturating_sub(5 * node_bytes));
+    let (mut groups, mut size) = (Vec::<Vec<T>>::new(), 0);
     for next in items {
-        let (own, key) =
-            (item(&next).size(node_bytes), item(&next).rules.key.clone().filter(|_| splits_keys));
-        let is_repeated = key.as_ref().is_some_and(|key| keys.contains(key));
-        match groups.last_mut().filter(|group| group.len() < jobs && size + own <= bytes && !is_repeated) {
+        let own = item(&next).size(node_bytes);
+        match groups.last_mut().filter(|group| group.len() < jobs && size + own <= bytes) {
             Some(group) => group.push(next),
             None => {
-                (size, keys) = (0, HashSet::new());
+                size = 0;
                 groups.push(vec![next]);
             }
         }
         size += own;
-        keys.extend(key);
     }
     groups
 }
 
-/// The operations that create jobs in this order. Each job's come in a row, and the shared inbox entries last.
+/// The operations that create jobs in this order, and their entry.
 fn creating<'a>(store: &'a Store, items: &[&Item]) -> Multi<'a> {
-    // Jobs of one transaction go by their IDs unless they state positions, which for a key only this release can follow.
-    let (mut last_ids, mut unsorted) = (HashMap::new(), HashSet::new());
-    for Item { id, rules, .. } in items {
-        unsorted.extend(last_ids.insert(&rules.key, id).filter(|last| *last > id).map(|_| &rules.key));
-    }
-    let (mut multi, mut entries) = (store.client.multi(), Vec::<String>::new());
-    for (item, position) in items.iter().zip(0..) {
-        let (path, record) = (store.task(&item.id), item.record());
-        let record = if unsorted.contains(&item.rules.key) { record.at_position(position) } else { record };
-        multi = item.input.creating(multi.create(&path, to_json(&record), Mode::Persistent), &path);
-        match entries.last_mut().filter(|entry| entry.len() < MAX_ENTRY_BYTES) {
-            Some(entry) => add_job(entry, &item.id),
-            None => entries.push(store.with_nonce(&item.id)),
-        }
-    }
-    entries
-        .iter()
-        .fold(multi, |multi, entry| multi.create(&store.path(&[INBOX, entry]), "", Mode::Persistent))
+    // Jobs of one transaction go by their IDs unless they state positions.
+    let is_sorted = items.is_sorted_by_key(|item| &item.id);
+    let multi = items.iter().zip(0..).fold(store.client.multi(), |multi, (item, position)| {
+        let record = item.record().at_position(if is_sorted { 0 } else { position });
+        let (path, record) = (store.task(&item.id), item.input.in_record(&item.id, record));
+        item.input.creating(
+            multi.create(&path, record.encode(), Mode::Persistent),
+            &path,
+            record.has_payload_node,
+        )
+    });
+    store.notify(multi, Notice::of_jobs(items.iter().map(|item| item.id.clone())))
 }
 
 /// The first shard of the fan-out that each ID would name.
@@ -117,7 +112,7 @@ pub(crate) async fn submit_many(
     // The size of an operation depends on the ACL.
     store.refresh_acl(Duration::ZERO).await?;
     let mut submissions = Vec::with_capacity(items.len());
-    for group in divide(store, items, |item| item, (MAX_ATOMIC_JOBS, MAX_PLAN_BYTES), false) {
+    for group in divide(store, items, |item| item, (MAX_ATOMIC_JOBS, MAX_PLAN_BYTES)) {
         let submitted = submissions.len();
         submissions.extend(submit_group(store, &group, same).await.map_err(|cause| match submitted {
             0 => cause,
@@ -156,26 +151,24 @@ async fn submit_group(store: &Store, group: &[Item], same: SameValue<'_>) -> Res
 
 /// Finds the jobs that an earlier submission has created, and fails if one of the IDs belongs to another job.
 async fn compare(store: &Store, items: &[&Item], same: SameValue<'_>) -> Result<Vec<Option<Submission>>> {
-    let (ids, paths): (Vec<_>, Vec<_>) =
-        items.iter().map(|item| (item.id.clone(), store.payload(&item.id))).unzip();
-    let jobs = store.jobs(&ids).await?;
+    let jobs = store.jobs(&Vec::from_iter(items.iter().map(|item| item.id.clone()))).await?;
+    let compare = async |item: &Item, job: &Option<Job>| {
+        let Some(job) = job else { return Ok(None) };
+        let is_other = job.kind != JobKind::Regular
+            || !job.record.rules().matches(&item.rules)
+            || store.payload_of(job).await?.is_some_and(|stored| !same(&stored, &item.input.payload));
+        if is_other {
+            Err(JobError::Conflict(item.id.clone()))
+        } else {
+            Ok(Some(Submission::Existing(job.record.state)))
+        }
+    };
     // Read in parts, because the payloads of other jobs can be large.
     let mut submissions = Vec::with_capacity(items.len());
-    for ((items, jobs), paths) in
-        items.chunks(COMBINED_JOBS).zip(jobs.chunks(COMBINED_JOBS)).zip(paths.chunks(COMBINED_JOBS))
-    {
-        for ((item, job), payload) in
-            items.iter().zip(jobs).zip(store.get_many(paths, Unreadable::Fails).await?)
-        {
-            let is_other = job.as_ref().is_some_and(|job| {
-                job.kind != JobKind::Regular
-                    || !job.record.rules().matches(&item.rules)
-                    || payload.is_some_and(|(stored, _)| !same(&stored, &item.input.payload))
-            });
-            if is_other {
-                return Err(JobError::Conflict(item.id.clone()));
-            }
-            submissions.push(job.as_ref().map(|job| Submission::Existing(job.record.state)));
+    for (items, jobs) in items.chunks(COMBINED_JOBS).zip(jobs.chunks(COMBINED_JOBS)) {
+        let part: Vec<_> = items.iter().zip(jobs).map(|(item, job)| compare(item, job)).collect();
+        for submission in join_all(part).await {
+            submissions.push(submission?);
         }
     }
     Ok(submissions)
@@ -183,7 +176,7 @@ async fn compare(store: &Store, items: &[&Item], same: SameValue<'_>) -> Result<
 
 /// Tries once to create the jobs of concurrent calls. After any obstacle each goes on alone, which gives it its own outcome.
 pub(crate) async fn submit_together(store: Store, calls: Vec<Call<Item, ()>>) {
-    let groups = divide(&store, calls, |(item, _)| item, (COMBINED_JOBS, COMBINED_BYTES), true);
+    let groups = divide(&store, calls, |(item, _)| item, (COMBINED_JOBS, COMBINED_BYTES));
     join_all(groups.into_iter().map(|calls| try_group(&store, calls)).collect::<Vec<_>>()).await;
 }
 
@@ -202,7 +195,7 @@ async fn try_group(store: &Store, mut calls: Vec<Call<Item, ()>>) -> Option<()> 
     };
     let mut rivals = rivals.into_iter();
     calls.retain(|(_, result)| rivals.next().flatten().is_none() && !result.is_closed());
-    let items: Vec<_> = calls.iter().map(|(item, _)| item).collect();
+    let items = Some(Vec::from_iter(calls.iter().map(|(item, _)| item))).filter(|items| !items.is_empty())?;
     let multi = admission.checking(store, creating(store, &items));
     let write = async {
         store.client.gate("jobs: submit").await;

@@ -6,15 +6,15 @@ use futures::future::try_join_all;
 use zk_client::{Result, Stat};
 
 use super::{
-    ASSIGN, ENTRIES, FINISHED, HINTS, INBOX, MASTER, MASTER_EPOCH, MASTER_EXT, MASTER_STATE, Store, TASKS,
-    UNFINISHED, Unreadable, or_default,
+    ASSIGN, ENTRIES, FINISHED, HINTS, INBOX, MASTER, MASTER_EPOCH, MASTER_EXT, MASTER_STATE, Node, Store,
+    TASKS, UNFINISHED, Unreadable, or_default,
 };
 use crate::jobs::format::catalog::{
     Entries, EntryKey, Hints, LISTING_MAX, SMALL_QUEUE, Summary, UnfinishedPage, decode_entries,
 };
-use crate::jobs::format::inbox;
 use crate::jobs::format::master_state::{MasterState, Stamp};
-use crate::jobs::format::record::{Job, without_nonce};
+use crate::jobs::format::notice::{Notice, named_job};
+use crate::jobs::format::record::Job;
 
 /// Pages of unfinished jobs that a search reads in one round trip.
 const PAGES_PER_READ: usize = 100;
@@ -36,11 +36,12 @@ pub(crate) struct Directory {
 impl Store {
     /// Uses the catalog if the queue is large, unless the last master has not maintained it.
     pub async fn directory(&self) -> Result<Directory> {
-        self.directory_above(SMALL_QUEUE).await
+        self.directory_above(SMALL_QUEUE, false).await
     }
 
-    /// Like [`directory`](Store::directory), and lists a queue of up to `jobs` in any case.
-    pub async fn directory_above(&self, jobs: usize) -> Result<Directory> {
+    /// Like [`directory`](Store::directory), and lists a queue of up to `jobs` in any case. With `only_finished`, it may omit
+    /// unfinished jobs.
+    pub async fn directory_above(&self, jobs: usize, only_finished: bool) -> Result<Directory> {
         let [tasks, state] = [TASKS, MASTER_STATE].map(|node| self.path(&[node]));
         let Some(tasks) = self.synced().stat(&tasks).await? else { return Ok(Directory::default()) };
         let count = tasks.num_children.unsigned_abs() as usize;
@@ -49,7 +50,9 @@ impl Store {
             let (stamp, state) = tokio::try_join!(stamp, self.json::<MasterState>(&state))?;
             let is_current = stamp.is_some() && state.catalog == stamp;
             if is_current || count > LISTING_MAX {
-                let read = or_default(self.read_directory().await.map(Some))?;
+                // A node that is no job is listed as failed.
+                let skips_unfinished = only_finished && is_current && !state.has_foreign_nodes;
+                let read = or_default(self.read_directory(skips_unfinished).await.map(Some))?;
                 if let Some(directory) = read.filter(|directory| is_current || !directory.pages.is_empty()) {
                     return Ok(directory);
                 }
@@ -70,14 +73,37 @@ impl Store {
         }))
     }
 
-    /// A job moves from the inbox to the unfinished pages, and then to the finished ones. Reading them in that order misses none.
-    async fn read_directory(&self) -> Result<Directory> {
-        let inbox = self.list(&[INBOX]).await?;
-        let mut unfinished: BTreeMap<_, _> = self.unfinished_pages().await?.into_values().flatten().collect();
+    /// A job moves from an entry to the unfinished pages, and then to the finished ones. Reading them in that order misses none.
+    async fn read_directory(&self, skips_unfinished: bool) -> Result<Directory> {
+        let notices = self.notices().await?;
+        let pages = if skips_unfinished { BTreeMap::new() } else { self.unfinished_pages().await? };
+        let mut unfinished: BTreeMap<_, _> = pages.into_values().flatten().collect();
         unfinished
-            .extend(inbox.iter().flat_map(|entry| inbox::jobs_of(entry)).map(|id| (id.into(), i64::MAX)));
-        let replaced = inbox.iter().filter_map(|entry| inbox::replaced(entry)).collect();
+            .extend(notices.iter().flat_map(|(notice, _)| notice.ids()).map(|id| (id.into(), i64::MAX)));
+        let replaced = notices.iter().flat_map(|(notice, _)| notice.replaced()).collect();
         Ok(Directory { unfinished, replaced, pages: self.finished_pages().await? })
+    }
+
+    /// Reads these entries. One that is gone is `None`, and one that is unreadable or invalid says nothing.
+    pub async fn read_notices(&self, names: &[String]) -> Result<Vec<Option<(Notice, Stat)>>> {
+        let paths: Vec<_> = names.iter().map(|name| self.path(&[INBOX, name])).collect();
+        let nodes = self.get_many(&paths, Unreadable::IsMissing).await?.into_iter().zip(names);
+        let decode = |(data, stat): Node, entry: &String| {
+            let warn = |error: &_| tracing::warn!(queue = self.name(), entry, %error, "ignoring the data of an entry");
+            (Notice::decode(&data).inspect_err(warn).unwrap_or_default(), stat)
+        };
+        Ok(nodes.map(|(node, name)| node.map(|node| decode(node, name))).collect())
+    }
+
+    /// Reads all entries. The jobs of each include that in its name.
+    pub async fn notices(&self) -> Result<Vec<(Notice, Stat)>> {
+        let names = self.list(&[INBOX]).await?;
+        let notices = self.read_notices(&names).await?.into_iter().zip(names).map(|(notice, name)| {
+            let (mut notice, stat) = notice.unwrap_or_default();
+            notice.jobs.extend(named_job(&name).map(str::to_owned));
+            (notice, stat)
+        });
+        Ok(notices.collect())
     }
 
     /// The running jobs and some others, without a read of the backlog.
@@ -87,9 +113,11 @@ impl Store {
             return self.directory().await;
         }
         let workers = self.list(&[ASSIGN]).await?;
-        let list = async |worker: &String| or_default(self.list(&[ASSIGN, worker]).await);
-        let nodes = try_join_all(workers.iter().map(list).collect::<Vec<_>>()).await?.into_iter().flatten();
-        let unfinished = nodes.map(|node| (without_nonce(&node).to_owned(), i64::MAX)).collect();
+        let directories =
+            try_join_all(workers.iter().map(|worker| self.worker_directory(worker)).collect::<Vec<_>>())
+                .await?;
+        let unfinished =
+            directories.into_iter().flat_map(|directory| directory.jobs).map(|id| (id, i64::MAX)).collect();
         Ok(Directory { unfinished, ..Directory::default() })
     }
 
@@ -109,8 +137,8 @@ impl Store {
         if self.master_state().await?.and_then(|state| state.large_backlog()).is_none() {
             jobs.extend(self.directory().await?.unfinished.into_iter().map(|(id, czxid)| (czxid, id)));
         } else {
-            let entries = self.list(&[INBOX]).await?;
-            jobs.extend(entries.iter().map(|entry| (i64::MAX, without_nonce(entry).to_owned())));
+            let notices = self.notices().await?;
+            jobs.extend(notices.into_iter().flat_map(|(notice, _)| notice.jobs).map(|id| (i64::MAX, id)));
             for numbers in self.page_numbers(UNFINISHED).await?.chunks(PAGES_PER_READ) {
                 for (_, names, hints) in self.stored_pages(numbers).await? {
                     let mut hints = hints.into_iter().flatten();
@@ -169,7 +197,7 @@ impl Store {
         let nodes = self.get_many(&paths.collect::<Vec<_>>(), Unreadable::IsMissing).await?;
         let pages = numbers.iter().zip(nodes.chunks(2)).map(|(number, nodes)| {
             let Some((names, page)) = &nodes[0] else { return (*number, Vec::new(), None) };
-            // A master of 0.1.3 leaves hints behind, and can use their numbers again.
+            // Hints can outlive their page, whose number a later master may use again.
             let hints = nodes[1].as_ref().filter(|(_, hints)| hints.mzxid == page.mzxid);
             let hints = hints.and_then(|(hints, _)| serde_json::from_slice(hints).ok());
             (*number, serde_json::from_slice(names).unwrap_or_default(), hints)

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use zk_client::{OneShot, Result, Stat};
 
-use super::{Node, READS_PER_REQUEST, Store, TASKS};
+use super::{Node, READS_PER_REQUEST, Store};
 use crate::jobs::format::record::Job;
 
 /// A call, and where its result goes. Dropping the sender makes the caller go on alone.
@@ -109,65 +110,45 @@ pub(crate) async fn while_awaited<T, R, O>(
     }
 }
 
-type Reads = Vec<Result<Option<Node>>>;
-
 /// Reads of single jobs, through one client.
-pub(crate) type JobReads = Combiner<Vec<String>, Reads>;
+pub(crate) type JobReads = Combiner<String, Result<Option<Node>>>;
 
 impl JobReads {
-    /// Reads a job and some of its children in one request.
-    pub async fn job_with<const N: usize>(
-        &self,
-        store: &Store,
-        id: &str,
-        children: [&str; N],
-    ) -> Result<(Option<Job>, [Result<Option<Node>>; N])> {
-        let paths = || {
-            [store.task(id)]
-                .into_iter()
-                .chain(children.map(|child| store.path(&[TASKS, id, child])))
-                .collect()
-        };
+    pub async fn job(&self, store: &Store, id: &str) -> Result<Option<Job>> {
         let call = self.begin();
-        let shared = if call.is_alone { None } else { self.join(store, paths(), read_together).await };
-        let mut reads = match shared {
-            Some(reads) => reads.into_iter(),
-            None => store.get_all(&paths()).await.into_iter(),
-        };
-        let mut next = || reads.next().unwrap_or(Ok(None));
-        Ok((store.job_from(id, next()).await?, children.map(|_| next())))
+        match if call.is_alone { None } else { self.join(store, store.task(id), read_together).await } {
+            Some(read) => store.job_from(id, read).await,
+            None => store.job(id).await,
+        }
     }
 }
 
-async fn read_together(store: Store, calls: Vec<Call<Vec<String>, Reads>>) {
-    let per_request = READS_PER_REQUEST / calls.iter().map(|(paths, _)| paths.len()).max().unwrap_or(1);
+async fn read_together(store: Store, calls: Vec<Call<String, Result<Option<Node>>>>) {
     let (store, mut calls) = (&store, calls.into_iter());
-    let request = async |mut calls: Vec<Call<Vec<String>, Reads>>| {
-        let counts: Vec<_> = calls.iter().map(|(paths, _)| paths.len()).collect();
-        let paths: Vec<_> = calls.iter_mut().flat_map(|(paths, _)| std::mem::take(paths)).collect();
+    let request = async |mut calls: Vec<Call<String, Result<Option<Node>>>>| {
+        let paths: Vec<_> = calls.iter_mut().map(|(path, _)| std::mem::take(path)).collect();
         let Some(reads) = while_awaited(&mut calls, store.get_all(&paths)).await else { return };
-        let mut reads = reads.into_iter();
-        for ((_, result), count) in calls.into_iter().zip(counts) {
-            let _ = result.send(reads.by_ref().take(count).collect());
+        for ((_, result), read) in calls.into_iter().zip(reads) {
+            let _ = result.send(read);
         }
     };
     let requests = std::iter::from_fn(|| {
-        Some(Vec::from_iter(calls.by_ref().take(per_request))).filter(|calls| !calls.is_empty())
+        Some(Vec::from_iter(calls.by_ref().take(READS_PER_REQUEST))).filter(|calls| !calls.is_empty())
     });
     join_all(requests.map(request).collect::<Vec<_>>()).await;
 }
 
-type Watched = Result<(Vec<String>, Stat, OneShot)>;
+type Watched = Result<(Bytes, Stat, OneShot)>;
 
-/// Watches on the children of single jobs. Each is a request of its own, but together they take one write to the socket.
+/// Reads of single jobs with a watch. Each is a request of its own, but together they take one write to the socket.
 pub(crate) type JobWatches = Combiner<String, Watched>;
 
 impl JobWatches {
-    pub async fn watch_children(&self, store: &Store, id: &str) -> Watched {
+    pub async fn watch(&self, store: &Store, id: &str) -> Watched {
         let call = self.begin();
         match if call.is_alone { None } else { self.join(store, store.task(id), watch_together).await } {
             Some(watched) => watched,
-            None => Box::pin(store.watch_children(&[TASKS, id])).await,
+            None => store.client.get(&store.task(id)).watched().await,
         }
     }
 }
@@ -175,7 +156,7 @@ impl JobWatches {
 async fn watch_together(store: Store, calls: Vec<Call<String, Watched>>) {
     let watch = async |(path, result): Call<String, Watched>| {
         // After an error the caller goes on alone, which repeats the request.
-        if let watched @ Ok(_) = store.client.children(&path).watched().await {
+        if let watched @ Ok(_) = store.client.get(&path).watched().await {
             let _ = result.send(watched);
         }
     };

@@ -13,9 +13,8 @@ use super::{INBOX, NAMES, Store, TASKS, failed_operation, is_node_error, or_defa
 use crate::internal::retry::is_conflict;
 use crate::jobs::JobError;
 use crate::jobs::error::Result;
-use crate::jobs::format::json::to_json;
 use crate::jobs::format::options::to_millis;
-use crate::jobs::format::record::{Job, JobKind};
+use crate::jobs::format::record::Job;
 
 const RUN: &str = ":run-";
 /// A job is postponed by this part of the quiet period more than it must be, so that few submissions write its record.
@@ -57,7 +56,7 @@ impl Store {
             reader = self.synced();
             let jobs = self.jobs(last.as_deref().unwrap_or_default()).await?;
             let waiting =
-                jobs.iter().flatten().find(|job| job.kind == JobKind::Regular && job.record.is_fresh());
+                jobs.iter().flatten().find(|job| job.record.has_payload_node && job.record.is_fresh());
             self.client.gate("jobs: debounce").await;
             if let Some(job) = waiting {
                 if job.record.rules().key != plan.rules.key {
@@ -130,8 +129,7 @@ impl Store {
         }
         let mut next = job.record.clone();
         next.options.run_at_ms = Some(after(quiet_ms + quiet_ms / SLACK_SHARE));
-        let write =
-            || self.notifying(&job.id).set(&self.record(&job), to_json(&next), Some(job.stat.version));
+        let write = || self.notifying(&job.id).set(&self.record(&job), next.encode(), Some(job.stat.version));
         match retrying!(self, write()) {
             Err(error) if !is_node_error(&error) => Err(error.into()),
             _ => Ok(()),

@@ -60,10 +60,7 @@ impl Store {
         if !or_default(retrying!(self, create()).map(|_| true))? {
             identity = Identity::since(self.deletions().await?);
         }
-        let is_same = jobs.iter().map(async |job| {
-            let stat = or_default(self.stat(&self.record(job)).await)?;
-            Ok::<_, zk_client::Error>(stat.is_some_and(|stat| stat.czxid == job.stat.czxid))
-        });
+        let is_same = jobs.iter().map(async |job| or_default(self.still_exists(job).await));
         Ok(try_join_all(is_same.collect::<Vec<_>>()).await?.into_iter().all(|it| it).then_some(identity))
     }
 }

@@ -1,4 +1,4 @@
-//! Whether a queue takes more jobs, and in what form its master accepts them.
+//! Whether a queue takes more jobs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,7 +19,6 @@ use crate::jobs::format::catalog::Summary;
 use crate::jobs::format::json::from_json;
 use crate::jobs::format::master_state::MasterState;
 use crate::jobs::format::settings::ExtSettings;
-use crate::jobs::format::version::OLDEST_MASTER_FORMAT;
 
 /// How long submissions rely on one read, unless the queue limits its jobs.
 const MAX_AGE: Duration = Duration::from_secs(1);
@@ -120,19 +119,12 @@ impl Store {
         Ok(Ok(Admission { state, _place: place }))
     }
 
-    /// Fails while a release before 0.1.4 is the queue's master.
-    pub async fn require_supported_master(&self) -> Result<()> {
-        let read = async |node| or_default(self.get(&self.path(&[node])).await);
-        let (master, saved) = tokio::try_join!(read(MASTER), read(MASTER_STATE))?;
-        require_supported(MasterState::format_of(master.as_ref().map(|(_, stat)| stat), saved.as_ref()))
-    }
-
     /// A check of an admission has failed.
     pub fn forget_intake(&self) {
         *self.intake.last.lock() = None;
     }
 
-    /// The finished jobs in the catalog. A master that keeps none has not counted, so all may have finished.
+    /// The finished jobs in the catalog. While that is being rebuilt, all may have finished.
     async fn count_finished(&self, master: &MasterState, jobs: u64) -> Result<u64> {
         if master.catalog.is_none() && master.time_ms.is_some() {
             return Ok(jobs);
@@ -158,7 +150,6 @@ impl Store {
             .as_ref()
             .zip(saved.as_ref())
             .is_some_and(|((_, master), (_, saved))| master.czxid < saved.mzxid);
-        require_supported(MasterState::format_of(master.as_ref().map(|(_, stat)| stat), saved.as_ref()))?;
         let finished = match master_state.finished_jobs {
             // No master has run since the limit was set.
             None if settings.max_unfinished.is_some() => {
@@ -180,12 +171,5 @@ impl Store {
         };
         *self.intake.last.lock() = Some((started, state));
         Ok(state)
-    }
-}
-
-fn require_supported(format_of_master: Option<u32>) -> Result<()> {
-    match format_of_master {
-        Some(..OLDEST_MASTER_FORMAT) => Err(JobError::OutdatedMaster),
-        _ => Ok(()),
     }
 }

@@ -2,28 +2,28 @@
 //!
 //! | node | data |
 //! |---|---|
-//! | `master` | ephemeral: the active master's name |
-//! | `master-ext`, `master-ext/epoch` | written by each election; see `Stamp` |
-//! | `master-ext/state` | a `MasterState`; its `mtime` tells the master the server's time |
-//! | `master-ext/unfinished/<number>` | a page of the catalog: an `UnfinishedPage` |
-//! | `master-ext/hints/<number>` | the `Hints` for that page, if they were written in one transaction with it |
-//! | `master-ext/finished/<key>` | a page of the catalog: a `Summary`; its child `entries` has the `Entries` |
-//! | `master-ext/activity` | a `StoredActivity` |
-//! | `master-ext/key-windows/<digest>` | a `KeyWindow`, while the key's rate limit counts an attempt |
+//! | `leader` | ephemeral: the active master's name |
+//! | `leader-ext`, `leader-ext/epoch` | written by each election; see `Stamp` |
+//! | `leader-ext/state` | a `MasterState`; its `mtime` tells the master the server's time |
+//! | `leader-ext/unfinished/<number>` | a page of the catalog: an `UnfinishedPage` |
+//! | `leader-ext/hints/<number>` | the `Hints` for that page, if they were written in one transaction with it |
+//! | `leader-ext/finished/<key>` | a page of the catalog: a `Summary`; its child `entries` has the `Entries` |
+//! | `leader-ext/activity` | a `StoredActivity` |
+//! | `leader-ext/key-windows/<digest>` | a `KeyWindow`, while the key's rate limit counts an attempt |
 //! | `workers/<name>@<nonce>` | ephemeral: a `WorkerRecord`; version 0 until the worker drains |
-//! | `tasks/<id>` | a `Record`, or the payload of a plain task |
-//! | `tasks/<id>/payload` | the payload |
+//! | `tasks/<id>` | a job's [node](crate::jobs::format::node), or the payload of a plain task |
+//! | `tasks/<id>/payload` | a large payload, or that of a debounced job |
 //! | `tasks/<id>/context` | the submitter's context, if there is one |
 //! | `tasks/<id>/checkpoint` | a `Checkpoint`, until the job has succeeded |
-//! | `tasks/<id>/status` | the result; exists exactly while the job is finished |
+//! | `tasks/<id>/status` | a large result, or the outcome of a plain task |
 //! | `tasks/<id>/needed` | empty; written by each submission that depends on the job, so that it cannot expire unnoticed |
 //! | `tasks/<id>/pin@<nonce>` | ephemeral: another check of its [identity] |
 //! | `plain-tasks/<id>` | the `Record` of a plain task |
 //! | `assign/<worker>` | a `WorkerCondition` |
-//! | `assign/<worker>/<id>@<nonce>` | progress; version 0 until the attempt starts, unless it starts eagerly |
+//! | `assign/<worker>/<id>@<nonce>`, `assign/<worker>/@<nonce>` | a grant; see `Assignment`. Its version is 0 until the attempt starts, unless that starts eagerly |
 //! | `assign/<worker>/<id>@<nonce>.stopping` | a `Stopping`: a cancelled or overdue attempt, until its handler has stopped |
-//! | `inbox` | empty; written with a change that the server has no space to announce |
-//! | `inbox/<id>@<nonce>` | empty: notifies the master that a client or worker changed the job |
+//! | `changes` | empty; written with a change that the server has no space to announce |
+//! | `changes/<id>@<nonce>` | an [entry](crate::jobs::format::notice), which notifies the master |
 //! | `deletions` | empty; its version lets a writer check the [identity] of a job |
 //! | `job-settings` | the `QueueSettings`; every assignment is conditional on their version |
 //! | `job-settings/retention` | the `RetentionLimit` |
@@ -34,7 +34,7 @@
 //! | `job-schedules` | empty; written with each change to a schedule, to notify the master |
 //! | `job-schedules/<name>` | a `ScheduleRecord`; its children are the `payload` and `context` of its jobs |
 //!
-//! The inbox keeps the cost per job independent of the backlog. A watch on `tasks` would force the master to reread
+//! The directory `changes` keeps the cost per job independent of the backlog. A watch on `tasks` would force the master to reread
 //! every job after each reconnect and each overflow of its event buffer.
 
 pub mod acl;
@@ -43,8 +43,10 @@ pub mod batch;
 pub mod catalog;
 pub mod combiner;
 pub mod debounce;
+pub mod grants;
 pub mod identity;
 pub mod intake;
+pub mod jobs;
 pub mod reserve;
 pub mod schedules;
 pub mod submission;
@@ -54,39 +56,34 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{OptionFuture, join_all, try_join_all};
-use futures::{FutureExt, TryFutureExt};
+use futures::FutureExt;
+use futures::future::{join_all, try_join_all};
 use serde::de::DeserializeOwned;
 use zk_client::{Client, Error, Mode, Multi, OneShot, ReadResult, Result, RetryPolicy, ServerCode, Stat};
 
-use crate::internal::retry::is_conflict;
-use crate::jobs::error::bad_data;
 use crate::jobs::format::context::{self, Context};
-use crate::jobs::format::inbox::entry_for_change;
-use crate::jobs::format::json::{from_json, to_json};
+use crate::jobs::format::json::from_json;
+use crate::jobs::format::node::INLINE_BYTES;
 use crate::jobs::format::rate::KeyDigest;
 use crate::jobs::format::record::{Job, JobKind, Record};
-use crate::jobs::format::version::FORMAT_WITH_RULES;
-use crate::jobs::format::worker::{Assignment, STOPPING, Stopping, WorkerCondition, WorkerRecord};
 use crate::jobs::store::acl::{ACL_MAX_AGE, InheritedAcl};
 use crate::jobs::store::intake::Intake;
-use crate::jobs::{Checkpoint, JobError, JobState};
 
-pub(crate) const MASTER: &str = "master";
-pub(crate) const MASTER_EXT: &str = "master-ext";
-pub(crate) const MASTER_EPOCH: &str = "master-ext/epoch";
-pub(crate) const MASTER_STATE: &str = "master-ext/state";
-pub(crate) const UNFINISHED: &str = "master-ext/unfinished";
-pub(crate) const HINTS: &str = "master-ext/hints";
-pub(crate) const FINISHED: &str = "master-ext/finished";
-pub(crate) const ACTIVITY: &str = "master-ext/activity";
-pub(crate) const KEY_WINDOWS: &str = "master-ext/key-windows";
+pub(crate) const MASTER: &str = "leader";
+pub(crate) const MASTER_EXT: &str = "leader-ext";
+pub(crate) const MASTER_EPOCH: &str = "leader-ext/epoch";
+pub(crate) const MASTER_STATE: &str = "leader-ext/state";
+pub(crate) const UNFINISHED: &str = "leader-ext/unfinished";
+pub(crate) const HINTS: &str = "leader-ext/hints";
+pub(crate) const FINISHED: &str = "leader-ext/finished";
+pub(crate) const ACTIVITY: &str = "leader-ext/activity";
+pub(crate) const KEY_WINDOWS: &str = "leader-ext/key-windows";
 pub(crate) const ENTRIES: &str = "entries";
 pub(crate) const WORKERS: &str = "workers";
 pub(crate) const TASKS: &str = "tasks";
 pub(crate) const PLAIN_TASKS: &str = "plain-tasks";
 pub(crate) const ASSIGN: &str = "assign";
-pub(crate) const INBOX: &str = "inbox";
+pub(crate) const INBOX: &str = "changes";
 pub(crate) const DELETIONS: &str = "deletions";
 pub(crate) const SETTINGS: &str = "job-settings";
 pub(crate) const RETENTION: &str = "retention";
@@ -113,7 +110,7 @@ const PIPELINED_READS: usize = 1000;
 pub(crate) type Node = (Bytes, Stat);
 
 /// Repeats a request, with backoff, until it succeeds or fails permanently. A write must be idempotent or
-/// conditional: if its reply was lost, the repetition fails with a [conflict](is_conflict).
+/// conditional: if its reply was lost, the repetition fails with a [conflict](crate::internal::retry::is_conflict).
 macro_rules! retrying {
     ($store:expr, $request:expr) => {{
         let mut backoff = $crate::jobs::store::Backoff::default();
@@ -176,13 +173,6 @@ pub(crate) fn context_from(read: Result<Option<Node>>) -> Result<Result<Context,
     })
 }
 
-/// The job in a read of `tasks/<id>`, if its data alone shows it to be one.
-fn recognize(id: &str, read: &Result<Option<Node>>) -> Option<Job> {
-    let (data, stat) = read.as_ref().ok()?.as_ref()?;
-    let (record, _) = Record::decode(data).ok().filter(|(_, is_recognizable)| *is_recognizable)?;
-    Some(Job::new(id.to_owned(), record, *stat, JobKind::Regular))
-}
-
 /// What a read of many nodes makes of one that it may not read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unreadable {
@@ -190,7 +180,7 @@ pub(crate) enum Unreadable {
     IsMissing,
 }
 
-/// The encoded children of a new job or of a schedule.
+/// The encoded payload and context of a new job or of a schedule.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct JobInput {
     pub payload: Bytes,
@@ -202,23 +192,25 @@ impl JobInput {
         self.payload.len() + self.context.as_ref().map_or(0, Bytes::len)
     }
 
-    /// Adds the creation of these nodes below `parent`.
-    pub fn creating<'a>(&self, multi: Multi<'a>, parent: &str) -> Multi<'a> {
-        let nodes =
-            [(PAYLOAD, &self.payload)].into_iter().chain(self.context.iter().map(|data| (CONTEXT, data)));
-        nodes.fold(multi, |multi, (name, data)| {
-            multi.create(&format!("{parent}/{name}"), data.clone(), Mode::Persistent)
-        })
+    /// The record of a job with this input. The payload of a debounced job has a node, so that it can change alone.
+    pub fn in_record(&self, id: &str, mut record: Record) -> Record {
+        record.has_payload_node = self.payload.len() > INLINE_BYTES || debounce::name_of(id).is_some();
+        if !record.has_payload_node {
+            record.payload = self.payload.clone();
+        }
+        record
     }
-}
 
-/// The content of `assign/<worker>`.
-#[derive(Debug, Default)]
-pub(crate) struct WorkerDirectory {
-    pub condition: WorkerCondition,
-    /// The names of the assignments.
-    pub running: Vec<String>,
-    pub stopping: Vec<(String, Stopping)>,
+    /// Adds the creation of the context below `parent`, and that of the payload if it `has_node`.
+    pub fn creating<'a>(&self, multi: Multi<'a>, parent: &str, has_node: bool) -> Multi<'a> {
+        let payload = has_node.then_some((PAYLOAD, &self.payload));
+        payload
+            .into_iter()
+            .chain(self.context.iter().map(|data| (CONTEXT, data)))
+            .fold(multi, |multi, (name, data)| {
+                multi.create(&format!("{parent}/{name}"), data.clone(), Mode::Persistent)
+            })
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -327,10 +319,6 @@ impl Store {
         self.path(&[KEY_WINDOWS, &digest.to_string()])
     }
 
-    pub fn assignment(&self, assignment: &Assignment) -> String {
-        self.path(&[ASSIGN, &assignment.worker, &assignment.node])
-    }
-
     /// Appends 48 bits that make a name unique.
     pub fn with_nonce(&self, name: &str) -> String {
         format!("{name}@{:012x}", self.nonce.fetch_add(1, Ordering::Relaxed) % (1 << 48))
@@ -403,226 +391,8 @@ impl Store {
         retrying!(self, self.client.children(&path).watched())
     }
 
-    pub async fn job(&self, id: &str) -> Result<Option<Job>> {
-        self.job_from(id, self.get(&self.task(id)).await).await
-    }
-
-    /// Interprets a read of `tasks/<id>`.
-    async fn job_from(&self, id: &str, read: Result<Option<Node>>) -> Result<Option<Job>> {
-        match recognize(id, &read) {
-            Some(job) => Ok(Some(job)),
-            None => Ok(OptionFuture::from(read?.map(|node| Box::pin(self.identify(id, node))))
-                .await
-                .transpose()?),
-        }
-    }
-
-    /// Finds out what a node is whose data is not recognizable as a record.
-    async fn identify(&self, id: &str, (data, stat): Node) -> Result<Job> {
-        // Other applications' data can be a JSON object too. A job has a payload, unless it was deleted.
-        let error = match Record::decode(&data) {
-            Ok((record, _)) if self.stat(&self.payload(id)).await?.is_some() => {
-                return Ok(Job::new(id.to_owned(), record, stat, JobKind::Regular));
-            }
-            Ok(_) => "it has no payload node".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        let plain = self.get(&self.path(&[PLAIN_TASKS, id])).await?;
-        Ok(match plain.and_then(|(data, stat)| Some((Record::decode(&data).ok()?.0, stat))) {
-            Some((record, own_stat)) if record.task_zxid == Some(stat.czxid) => {
-                Job::new(id.to_owned(), record, own_stat, JobKind::Plain)
-            }
-            _ => Job::foreign(id, stat, &format!("invalid job record: {error}")),
-        })
-    }
-
-    /// Reads jobs in pipelined batches, in the order of `ids`. An unreadable job does not fail the others.
-    pub async fn jobs(&self, ids: &[String]) -> Result<Vec<Option<Job>>> {
-        let mut jobs = Vec::with_capacity(ids.len());
-        for batch in ids.chunks(PIPELINED_READS) {
-            let paths: Vec<_> = batch.iter().map(|id| self.task(id)).collect();
-            let reads = join_all(paths.chunks(READS_PER_REQUEST).map(|paths| self.get_all(paths))).await;
-            let mut others = Vec::new();
-            for (read, id) in reads.into_iter().flatten().zip(batch) {
-                let (index, job) = (jobs.len(), recognize(id, &read));
-                if job.is_none() && !matches!(read, Ok(None)) {
-                    others.push(self.job_or_placeholder(id, read).map_ok(move |job| (index, job)));
-                }
-                jobs.push(job);
-            }
-            try_join_all(others).await?.into_iter().for_each(|(index, job)| jobs[index] = job);
-        }
-        Ok(jobs)
-    }
-
-    async fn job_or_placeholder(&self, id: &str, read: Result<Option<Node>>) -> Result<Option<Job>> {
-        match self.job_from(id, read).await {
-            // A foreign inbox entry can name an invalid path.
-            Err(Error::InvalidArgument(_)) => Ok(None),
-            Err(error) if is_node_error(&error) => {
-                Ok(Some(Job::foreign(id, Stat::default(), &error.to_string())))
-            }
-            job => job,
-        }
-    }
-
-    /// Gives a finished job's record its `bytes`, which only a current worker stores. Returns whether the job was cancelled
-    /// while the server had no space for its status node.
-    pub async fn measure(&self, job: &mut Job) -> Result<bool> {
-        if !job.lacks_size() {
-            return Ok(false);
-        }
-        let stat = async |child: &str| self.stat(&self.path(&[TASKS, &job.id, child])).await;
-        let payload = if job.kind == JobKind::Plain { self.task(&job.id) } else { self.payload(&job.id) };
-        let optional =
-            async |child| if job.stat.num_children > 2 { or_default(stat(child).await) } else { Ok(None) };
-        let (payload, context, checkpoint, status) =
-            tokio::join!(self.stat(&payload), optional(CONTEXT), optional(CHECKPOINT), stat(STATUS));
-        let lacks_status = job.record.state == JobState::Cancelled && matches!(status, Ok(None));
-        let stats = [or_default(payload)?, context?, checkpoint?, or_default(status)?];
-        job.record.bytes =
-            Some(stats.iter().flatten().map(|stat| u64::from(stat.data_length.unsigned_abs())).sum());
-        Ok(lacks_status)
-    }
-
-    /// Reads a job's checkpoint. An invalid one is an error, because ignoring it would repeat steps.
-    pub async fn checkpoint(&self, id: &str) -> Result<Option<Checkpoint>, JobError> {
-        let path = self.checkpoint_path(id);
-        let checkpoint = self.get(&path).await?.map(|(data, _)| from_json(&data)).transpose();
-        checkpoint.map_err(|error| bad_data(format!("{path} is not a valid checkpoint: {error}")))
-    }
-
-    /// Reads a worker's registration. The inner error says why the node is not one.
-    pub async fn worker(&self, node: &str) -> Result<Option<Result<WorkerRecord, String>>> {
-        Ok(match self.get(&self.path(&[WORKERS, node])).await {
-            Ok(None) => None,
-            Ok(Some((_, stat))) if stat.ephemeral_owner == 0 => Some(Err("it is not ephemeral".to_owned())),
-            Ok(Some((data, stat))) => Some(match serde_json::from_slice::<WorkerRecord>(&data) {
-                Ok(WorkerRecord { format: format @ ..FORMAT_WITH_RULES, .. }) => Err(format!(
-                    "it states job format {format}, and workers need at least {FORMAT_WITH_RULES}; upgrade or stop it"
-                )),
-                // Assignments are conditional on version 0, so any write to the node drains the worker.
-                Ok(record) => Ok(WorkerRecord { draining: record.draining || stat.version != 0, ..record }),
-                Err(error) => Err(format!("invalid worker record: {error}")),
-            }),
-            Err(error) if is_node_error(&error) => Some(Err(error.to_string())),
-            Err(error) => return Err(error),
-        })
-    }
-
-    /// Reads a worker's directory. One that is missing or unreadable is empty.
-    pub async fn worker_directory(&self, worker: &str) -> Result<WorkerDirectory> {
-        let (dir, path) = ([ASSIGN, worker], self.path(&[ASSIGN, worker]));
-        let (nodes, condition) =
-            tokio::try_join!(async { or_default(self.list(&dir).await) }, self.json(&path))?;
-        let (stopping, running): (Vec<_>, Vec<_>) =
-            nodes.into_iter().partition(|node| node.ends_with(STOPPING));
-        let reads = stopping.into_iter().map(async |node| {
-            self.json(&self.path(&[ASSIGN, worker, &node])).await.map(|stopping| (node, stopping))
-        });
-        Ok(WorkerDirectory { condition, running, stopping: try_join_all(reads).await? })
-    }
-
-    /// Lists the cancelled attempts whose handlers are still stopping, by the names of their nodes.
-    pub async fn cancelled_attempts(&self) -> Result<Vec<(String, Stopping)>> {
-        let workers = self.list(&[WORKERS]).await?;
-        let directories = try_join_all(workers.iter().map(|worker| self.worker_directory(worker))).await?;
-        let stopping = directories.into_iter().flat_map(|directory| directory.stopping);
-        Ok(stopping.filter(|(_, attempt)| !attempt.overdue).collect())
-    }
-
     /// Reads a node that has the default value if it is missing, unreadable or invalid.
     pub async fn json<T: DeserializeOwned + Default>(&self, path: &str) -> Result<T> {
         Ok(or_default(self.get(path).await)?.and_then(|(data, _)| from_json(&data).ok()).unwrap_or_default())
-    }
-
-    /// Starts a transaction that notifies the master of a change to a job.
-    pub fn notifying(&self, id: &str) -> Multi<'_> {
-        self.notify(self.client.multi(), id)
-    }
-
-    pub fn notify<'a>(&self, multi: Multi<'a>, id: &str) -> Multi<'a> {
-        multi.create(&self.path(&[INBOX, &self.with_nonce(id)]), "", Mode::Persistent)
-    }
-
-    /// Like [`notify`](Store::notify), for a change that may take a finished job out of the catalog.
-    pub fn notify_of_change<'a>(&self, multi: Multi<'a>, job: &Job) -> Multi<'a> {
-        multi.create(
-            &self.path(&[INBOX, &entry_for_change(self.with_nonce(&job.id), job)]),
-            "",
-            Mode::Persistent,
-        )
-    }
-
-    /// Adds the replacement of an attempt's node with one that keeps its slot until its handler has stopped.
-    pub fn stopping<'a>(
-        &self,
-        multi: Multi<'a>,
-        path: &str,
-        version: Option<i32>,
-        stopping: &Stopping,
-    ) -> Multi<'a> {
-        multi.delete(path, version).create(&format!("{path}{STOPPING}"), to_json(stopping), Mode::Persistent)
-    }
-
-    /// Adds the deletion of a job whose task node has `children`, conditional on the version that was read.
-    pub fn deleting<'a>(&self, multi: Multi<'a>, job: &Job, children: &[impl AsRef<str>]) -> Multi<'a> {
-        let paths = children.iter().map(|child| self.path(&[TASKS, &job.id, child.as_ref()]));
-        let multi = paths.fold(multi, |multi, path| multi.delete(&path, None));
-        let multi = multi.delete(&self.record(job), Some(job.stat.version));
-        if job.kind == JobKind::Plain { multi.delete(&self.task(&job.id), None) } else { multi }
-    }
-
-    /// Adds the transition of `job` to `next`, conditional on the version that was read. `has_status` is whether the job has a
-    /// status node now.
-    pub fn changing<'a>(
-        &self,
-        multi: Multi<'a>,
-        job: &Job,
-        next: &Record,
-        result: &Bytes,
-        has_status: bool,
-    ) -> Multi<'a> {
-        // The submitter of a plain task sees only its status node.
-        let result = match (job.kind, next.state) {
-            (JobKind::Plain, JobState::Failed) => {
-                format!("failed: {}", next.error.as_deref().unwrap_or_default()).into()
-            }
-            (JobKind::Plain, JobState::Cancelled) => "cancelled".into(),
-            _ => result.clone(),
-        };
-        let status = self.result(&job.id);
-        let multi = multi.set(&self.record(job), to_json(next), Some(job.stat.version));
-        let multi = if has_status { multi.delete(&status, None) } else { multi };
-        if next.state.is_finished() { multi.create(&status, result, Mode::Persistent) } else { multi }
-    }
-
-    /// Commits the operations of `begin` and the [transition](Store::changing) of `job` to `next`.
-    pub async fn transition<'a>(
-        &self,
-        begin: impl Fn() -> Multi<'a>,
-        job: &Job,
-        next: &Record,
-        result: Bytes,
-    ) -> Result<()> {
-        let multi = |has_status| self.changing(begin(), job, next, &result, has_status);
-        let was_finished = job.record.state.is_finished();
-        match retrying!(self, multi(was_finished)) {
-            // The status node was created or deleted by hand.
-            Err(error) if is_conflict(&error) && failed_operation(&error) > Some(begin().len()) => {
-                retrying!(self, multi(!was_finished))?
-            }
-            result => result?,
-        };
-        if !was_finished {
-            self.count_outcome(next.state);
-        }
-        Ok(())
-    }
-
-    pub fn count_outcome(&self, state: JobState) {
-        if let Some(metrics) = self.client.metrics().filter(|_| state.is_finished()) {
-            metrics.job_finished(self.name(), state.name());
-        }
     }
 }

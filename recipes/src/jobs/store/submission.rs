@@ -4,22 +4,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use serde_json::json;
 use zk_client::{Mode, Multi};
 
 use crate::internal::retry::is_conflict;
 use crate::jobs::error::{Result, validate_name};
-use crate::jobs::format::json::{to_json, without_defaults};
+use crate::jobs::format::notice::Notice;
 use crate::jobs::format::record::{JobKind, Record};
 use crate::jobs::format::rules::Rules;
 use crate::jobs::store::{
-    INBOX, JobInput, NEEDED, PAYLOAD, STATUS, Store, TASKS, failed_operation, is_out_of_space, or_default,
-    retrying,
+    INBOX, JobInput, NEEDED, Store, TASKS, failed_operation, is_out_of_space, or_default, retrying,
 };
 use crate::jobs::{Condition, JobError, JobOptions, JobState, Shard, Submission, shard_id};
 
 /// Maximum size of the operations that create a fan-out. Leaves room for the rest of a 1 MiB request.
 pub(crate) const MAX_PLAN_BYTES: usize = 1_040_000;
+
+/// A shard is retained until its final job has succeeded, so on a full server nothing may be left to delete for its outcome. It
+/// brings this much room for that along.
+const SHARD_ROOM_BYTES: usize = 320;
 
 /// Whether two encoded payloads are the same.
 pub(crate) type SameValue<'a> = &'a (dyn Fn(&[u8], &[u8]) -> bool + Sync);
@@ -91,18 +93,18 @@ impl Plan<'_> {
         }
     }
 
-    /// Adds the creation of the jobs and of their inbox entries.
+    /// Adds the creation of the jobs and of their entry.
     pub fn creating<'a>(&self, store: &Store, multi: Multi<'a>, id: &str) -> Multi<'a> {
-        let options =
-            self.shards.map(|_| without_defaults(json!(self.options), &json!(JobOptions::default())));
-        self.jobs(id).into_iter().fold(multi, |multi, (id, rules, input)| {
-            let record = match &options {
-                Some(options) => Record::encode_shard(options, &rules),
-                None => to_json(&Record::new(self.options).with_rules(rules)),
-            };
-            let path = store.task(&id);
-            input.creating(store.notify(multi, &id).create(&path, record, Mode::Persistent), &path)
-        })
+        let (mut multi, mut notice) = (multi, Notice::default());
+        for (id, rules, input) in self.jobs(id) {
+            let room = if rules.shard.is_some() && self.final_input.is_some() { SHARD_ROOM_BYTES } else { 0 };
+            let (path, record) =
+                (store.task(&id), input.in_record(&id, Record::new(self.options).with_rules(rules)));
+            multi = multi.create(&path, record.encode_with_room(room), Mode::Persistent);
+            multi = input.creating(multi, &path, record.has_payload_node);
+            notice.jobs.push(id);
+        }
+        store.notify(multi, notice)
     }
 
     /// The plan must be [valid](Plan::validate).
@@ -167,9 +169,8 @@ impl Plan<'_> {
                 return conflict(id);
             }
         }
-        for ((id, _, input), _) in [first, last].into_iter().take(found.len()) {
-            if store.get(&store.payload(id)).await?.is_some_and(|(stored, _)| !same(&stored, &input.payload))
-            {
+        for ((id, _, input), job) in [first, last].into_iter().take(found.len()) {
+            if store.payload_of(job).await?.is_some_and(|stored| !same(&stored, &input.payload)) {
                 return conflict(id);
             }
         }
@@ -263,9 +264,11 @@ enum Mark {
 
 impl Mark {
     async fn read(store: &Store, id: &str) -> zk_client::Result<Mark> {
-        let children = or_default(store.list(&[TASKS, id]).await)?;
-        let has = |name: &str| children.iter().any(|child| child == name);
-        Ok(match (has(NEEDED), has(PAYLOAD) || has(STATUS)) {
+        let path = store.path(&[TASKS, id, NEEDED]);
+        let (mark, job) = or_default(tokio::try_join!(store.stat(&path), store.job(id)))?;
+        let may_have_child =
+            job.is_some_and(|job| job.kind == JobKind::Regular || job.has_status_with(&job.record));
+        Ok(match (mark.is_some(), may_have_child) {
             (true, _) => Mark::Write,
             (false, true) => Mark::Create,
             (false, false) => Mark::Check,

@@ -11,13 +11,14 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 use zk_client::{Client, Multi};
 
-use super::checkpoint::{Backing, Checkpointer, Node};
+use super::checkpoint::{Backing, Checkpointer};
+use super::grant::Claim;
 use crate::FencingToken;
 use crate::jobs::format::context::Context;
 use crate::jobs::format::options::to_millis;
 use crate::jobs::format::record::{Job, truncate};
 use crate::jobs::format::rules::Rules;
-use crate::jobs::store::{BATCH, Store, is_out_of_space, retrying};
+use crate::jobs::store::{BATCH, is_out_of_space};
 use crate::jobs::{JobError, JobState, Shard};
 
 /// One unit of a worker's concurrency. The thread of a blocking handler shares it, and can outlive its attempt.
@@ -82,14 +83,13 @@ impl Shared {
 
 #[derive(Debug, Clone)]
 pub(super) enum Backend {
-    Queue { store: Store, client: Client, assignment: String },
+    Queue(Arc<Claim>),
     Test { client: Option<Client>, progress: Arc<Mutex<Vec<String>>>, results: HashMap<String, Bytes> },
 }
 
 impl Attempt {
     pub(crate) fn new(
-        checkpoint: Node,
-        client: &Client,
+        claim: Arc<Claim>,
         job: &Job,
         context: Context,
         unsuccessful: HashMap<String, DependencyOutcome>,
@@ -103,13 +103,9 @@ impl Attempt {
             rules: job.record.rules().clone(),
             stop: slot.stop.clone(),
             slot: Arc::downgrade(slot),
-            backend: Backend::Queue {
-                store: checkpoint.store.clone(),
-                client: client.clone(),
-                assignment: checkpoint.assignment.clone(),
-            },
+            backend: Backend::Queue(claim.clone()),
             shared: Arc::new(Shared {
-                checkpointer: Arc::new(Checkpointer::new(Backing::Queue(checkpoint))),
+                checkpointer: Arc::new(Checkpointer::new(Backing::Queue(claim))),
                 steps: Mutex::default(),
                 unsuccessful,
                 all_snoozes: job.record.snoozes,
@@ -202,10 +198,16 @@ impl Attempt {
 
     async fn read_result(&self, id: &str) -> Result<Bytes, JobError> {
         let result = match &self.backend {
-            Backend::Queue { store, .. } => {
-                // A result that is newer than this attempt belongs to another job with that ID.
-                let node = store.get(&store.result(id)).await?;
-                node.filter(|(_, stat)| (stat.czxid as u64) < self.token.0).map(|(data, _)| data)
+            Backend::Queue(claim) => {
+                let store = &claim.grant.store;
+                // A job that is newer than this attempt is another one with that ID.
+                let is_dependency = |job: &Job| {
+                    job.record.state == JobState::Succeeded && (job.stat.czxid as u64) < self.token.0
+                };
+                match store.job(id).await?.filter(is_dependency) {
+                    Some(job) => store.result_of(&job).await?,
+                    None => None,
+                }
             }
             Backend::Test { results, .. } => results.get(id).cloned(),
         };
@@ -219,7 +221,7 @@ impl Attempt {
     /// If the attempt comes from a [`TestAttempt`](crate::jobs::TestAttempt) without a [client](crate::jobs::TestAttempt::client).
     pub fn fenced(&self) -> Multi<'_> {
         match &self.backend {
-            Backend::Queue { client, assignment, .. } => client.multi().check(assignment, None),
+            Backend::Queue(claim) => claim.fenced(&claim.grant.client),
             Backend::Test { client, .. } => client.as_ref().expect("call TestAttempt::client first").multi(),
         }
     }
@@ -229,12 +231,10 @@ impl Attempt {
     pub async fn progress(&self, message: &str) -> Result<(), JobError> {
         let message = truncate(message);
         match &self.backend {
-            Backend::Queue { store, assignment, .. } => {
-                match retrying!(store, store.client.set(assignment, message.to_owned())) {
-                    Err(error) if !is_out_of_space(&error) => return Err(error.into()),
-                    _ => {}
-                }
-            }
+            Backend::Queue(claim) => match claim.set_progress(message).await {
+                Err(error) if !is_out_of_space(&error) => return Err(error.into()),
+                _ => {}
+            },
             Backend::Test { progress, .. } => progress.lock().push(message.to_owned()),
         }
         Ok(())

@@ -1,21 +1,20 @@
 //! Reads and writes the checkpoint of a running attempt.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use zk_client::Mode;
 
-use super::condition::Condition;
+use super::grant::{Claim, Grant};
 use crate::internal::retry::is_conflict;
 use crate::jobs::JobError;
 use crate::jobs::error::{Result, bad_data};
 use crate::jobs::format::checkpoint::Checkpoint;
-use crate::jobs::format::json::to_json;
 use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::store::acl::ACL_MAX_AGE;
-use crate::jobs::store::{INBOX, Store, failed_operation, retrying};
+use crate::jobs::store::retrying;
 
 /// What the clones of an attempt share.
 #[derive(Debug)]
@@ -27,41 +26,22 @@ pub(crate) struct Checkpointer {
 
 #[derive(Debug)]
 pub(crate) enum Backing {
-    Queue(Node),
+    Queue(Arc<Claim>),
     /// For a `TestAttempt`.
     Memory(Arc<parking_lot::Mutex<Checkpoint>>),
-}
-
-/// The checkpoint's node, as one attempt uses it.
-#[derive(Debug)]
-pub(crate) struct Node {
-    pub store: Store,
-    pub condition: Arc<Condition>,
-    pub id: String,
-    /// The path of the assignment.
-    pub assignment: String,
-    pub may_exist: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct State {
     /// `None` until it is needed.
     current: Option<Checkpoint>,
-    /// The version of the job's record, once a write has succeeded.
-    record_version: Option<i32>,
+    /// Whether the node is known to exist.
+    is_stored: bool,
 }
 
 impl Checkpointer {
     pub fn new(backing: Backing) -> Self {
         Checkpointer { backing, state: Arc::default() }
-    }
-
-    /// The node, if it may exist. The job's record may then have changed since its assignment.
-    pub fn used_node(&self) -> Option<&Node> {
-        match &self.backing {
-            Backing::Queue(node) => node.may_exist.load(Ordering::SeqCst).then_some(node),
-            Backing::Memory(_) => None,
-        }
     }
 
     /// Waits for a write that the handler has left behind, and keeps further ones back.
@@ -73,16 +53,16 @@ impl Checkpointer {
         let mut state = self.state.clone().lock_owned().await;
         if state.current.is_none() {
             state.current = Some(match &self.backing {
-                Backing::Queue(node) if self.used_node().is_some() => {
-                    match node.store.checkpoint(&node.id).await? {
-                        Some(checkpoint) => checkpoint,
-                        // A later attempt may have succeeded, and deleted it.
-                        None => node
-                            .owned_job()
-                            .await?
-                            .map(|_| Checkpoint::default())
-                            .ok_or(JobError::Superseded)?,
+                Backing::Queue(claim) if claim.may_have_checkpoint.load(Ordering::SeqCst) => {
+                    let store = &claim.grant.store;
+                    let checkpoint = store.checkpoint(&claim.id).await?;
+                    // A later attempt may have succeeded, and deleted it.
+                    let is_own = |job: Job| job.record.running() == Some(&claim.grant.assignment);
+                    if checkpoint.is_none() && !store.job(&claim.id).await?.is_some_and(is_own) {
+                        return Err(JobError::Superseded);
                     }
+                    state.is_stored = checkpoint.is_some();
+                    checkpoint.unwrap_or_default()
                 }
                 Backing::Queue(_) => Checkpoint::default(),
                 Backing::Memory(stored) => stored.lock().clone(),
@@ -97,7 +77,8 @@ impl Checkpointer {
 
     /// Reads the server's clock, which takes a write.
     pub async fn server_ms(self: &Arc<Self>) -> Result<Option<i64>> {
-        let Backing::Queue(Node { store, id, .. }) = &self.backing else { return Ok(None) };
+        let Backing::Queue(claim) = &self.backing else { return Ok(None) };
+        let (store, id) = (&claim.grant.store, &claim.id);
         self.change(|_| {}).await?;
         Ok(store.stat(&store.checkpoint_path(id)).await?.map(|stat| stat.mtime))
     }
@@ -108,78 +89,47 @@ impl Checkpointer {
         let mut next = state.current.clone().unwrap_or_default();
         change(&mut next);
         let data = Bytes::from(next.encode()?);
-        let write = async move {
+        let store = async move {
             match &this.backing {
-                Backing::Queue(node) => {
-                    state.record_version = Some(node.write(data, state.record_version.take()).await?)
-                }
+                Backing::Queue(claim) => write(claim, data, &mut state.is_stored).await?,
                 Backing::Memory(stored) => stored.lock().clone_from(&next),
             }
             state.current = Some(next);
             Ok(())
         };
         match self.backing {
-            Backing::Queue(_) => tokio::spawn(write).await.unwrap_or(Err(JobError::Superseded)),
-            Backing::Memory(_) => write.await,
+            Backing::Queue(_) => tokio::spawn(store).await.unwrap_or(Err(JobError::Superseded)),
+            Backing::Memory(_) => store.await,
         }
     }
 }
 
-impl Node {
-    /// The job, unless this attempt no longer owns it.
-    pub async fn owned_job(&self) -> zk_client::Result<Option<Job>> {
-        let is_own =
-            |job: &Job| job.record.running().is_some_and(|own| self.store.assignment(own) == self.assignment);
-        Ok(self.store.job(&self.id).await?.filter(is_own))
+async fn write(claim: &Claim, data: Bytes, is_stored: &mut bool) -> Result<()> {
+    if claim.kind == JobKind::Plain {
+        return Err(bad_data("a plain task cannot have a checkpoint".to_owned()));
     }
-
-    /// Returns the version of the job's record.
-    async fn write(&self, data: Bytes, mut version: Option<i32>) -> Result<i32> {
-        let (store, path) = (&self.store, self.store.checkpoint_path(&self.id));
-        loop {
-            // With the first checkpoint, the record starts to keep out the workers that would ignore it.
-            let (record_version, record, exists) = match version.take() {
-                Some(version) => (version, None, true),
-                None => {
-                    let (job, node, ()) = tokio::try_join!(
-                        self.owned_job(),
-                        store.stat(&path),
-                        store.refresh_acl(ACL_MAX_AGE)
-                    )?;
-                    let job = job.ok_or(JobError::Superseded)?;
-                    if job.kind == JobKind::Plain {
-                        return Err(bad_data("a plain task cannot have a checkpoint".to_owned()));
-                    }
-                    (
-                        job.stat.version,
-                        job.record.with_checkpoint().map(|record| to_json(&record)),
-                        node.is_some(),
-                    )
-                }
-            };
-            self.may_exist.store(true, Ordering::SeqCst);
-            let multi = || {
-                let (multi, task) =
-                    (store.client.multi().check(&self.assignment, None), store.task(&self.id));
-                let multi = match record.clone() {
-                    Some(record) => store.notify(multi.set(&task, record, Some(record_version)), &self.id),
-                    None => multi.check(&task, Some(record_version)),
-                };
-                if exists {
-                    multi.set(&path, data.clone(), None)
-                } else {
-                    multi.create(&path, data.clone(), Mode::Persistent)
-                }
-            };
-            let write = || async { retrying!(store, multi()).map(drop) };
-            store.client.gate("jobs: checkpoint").await;
-            match self.condition.with_room(store, &self.assignment, data.len(), write).await {
-                Ok(true) => return Ok(record_version.wrapping_add(record.is_some().into())),
-                Ok(false) => return Err(JobError::Superseded),
-                Err(error) if !is_conflict(&error) => return Err(error.into()),
-                Err(error) if failed_operation(&error) == Some(0) => return Err(JobError::Superseded),
-                Err(_) => store.ensure(&[INBOX]).await?,
-            }
+    let Grant { store, condition, path: grant, .. } = &*claim.grant;
+    let path = store.checkpoint_path(&claim.id);
+    claim.may_have_checkpoint.store(true, Ordering::SeqCst);
+    loop {
+        let exists = *is_stored;
+        if !exists {
+            store.refresh_acl(ACL_MAX_AGE).await?;
+        }
+        let multi = || match claim.fenced(&store.client) {
+            multi if exists => multi.set(&path, data.clone(), None),
+            multi => multi.create(&path, data.clone(), Mode::Persistent),
+        };
+        let write = || async { retrying!(store, multi()).map(drop) };
+        store.client.gate("jobs: checkpoint").await;
+        match condition.with_room(store, grant, data.len(), write).await {
+            Ok(true) => break,
+            Ok(false) | Err(zk_client::Error::Fenced) => return Err(JobError::Superseded),
+            // A reply was lost, or the node was deleted by hand.
+            Err(error) if is_conflict(&error) => *is_stored = !exists,
+            Err(error) => return Err(error.into()),
         }
     }
+    *is_stored = true;
+    Ok(())
 }

@@ -1,38 +1,40 @@
-//! One attempt at a job: claim the assignment, run the handler within its limits, and report the outcome.
+//! Runs the attempts of a grant: starts each when it has a slot, keeps its handler within its limits, and reports the outcome.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::{BoxFuture, OptionFuture, try_join};
-use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use futures::future::{BoxFuture, OptionFuture};
+use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::Instrument;
 use zk_client::{Client, Result};
 
 use crate::Codec;
 use crate::internal::retry::is_conflict;
 use crate::internal::task::panic_message;
+use crate::jobs::format::context::Context;
 use crate::jobs::format::options::to_millis;
 use crate::jobs::format::record::{Job, JobKind, Record, without_nonce};
 use crate::jobs::format::rules::Verdict;
-use crate::jobs::format::version::FORMAT_WITH_WORKFLOWS;
-use crate::jobs::format::worker::Assignment;
+use crate::jobs::format::worker::{AHEAD_WAIT, Assignment};
 use crate::jobs::store::acl::ACL_MAX_AGE;
 use crate::jobs::store::combiner::JobReads;
-use crate::jobs::store::{Backoff, CONTEXT, PAYLOAD, Store, context_from, is_node_error, retrying};
+use crate::jobs::store::{Backoff, CONTEXT, Store, TASKS, context_from, is_node_error, retrying};
 use crate::jobs::worker::attempt::{Slot, stop_requested};
 use crate::jobs::worker::blocking::warn_if_blocking;
-use crate::jobs::worker::checkpoint;
 use crate::jobs::worker::condition::Condition;
+use crate::jobs::worker::grant::{Claim, Grant};
 use crate::jobs::worker::reports::Reports;
-use crate::jobs::{Attempt, AttemptOutcome, DependencyOutcome, Failure, JobState, MAX_DATA_BYTES};
+use crate::jobs::{Attempt, AttemptOutcome, DependencyOutcome, Failure, JobState};
 
 /// How long an attempt waits for a slot before it is returned.
 const SLOT_WAIT: Duration = Duration::from_secs(1);
@@ -58,11 +60,24 @@ pub(crate) struct Executor {
     pub grace: Duration,
     /// Enforces the concurrency even while a revoked handler is stopping, or blocks its thread.
     pub slots: Arc<Semaphore>,
-    pub reports: Reports,
+    /// Held by the grant whose jobs are starting, so that they start in the order of their grants.
+    pub turn: Mutex<()>,
+    /// For the grants of one job, and for the shared ones.
+    pub reports: [Reports; 2],
     pub reads: JobReads,
     pub condition: Arc<Condition>,
     /// Set when a drain has reached its deadline. `None` if it has none.
     pub drain_ended: Option<watch::Sender<bool>>,
+}
+
+/// What a handler gets besides the record.
+#[derive(Default)]
+struct Input {
+    payload: Bytes,
+    context: Context,
+    unsuccessful: HashMap<String, DependencyOutcome>,
+    /// The data in the job's children.
+    node_bytes: usize,
 }
 
 enum Outcome {
@@ -73,7 +88,7 @@ enum Outcome {
     Interrupted,
     /// The worker's drain has reached its deadline.
     Stopped,
-    /// The assignment was deleted, so there is nothing to report.
+    /// The job was taken from this attempt, so there is nothing to report.
     Revoked,
 }
 
@@ -94,22 +109,68 @@ impl Outcome {
 }
 
 impl Executor {
-    /// Runs an assignment to its end. `stop` is set when the assignment is deleted. Fails only if the session does.
-    pub async fn run(&self, assignment: &Assignment, stop: &watch::Sender<bool>) -> Result<()> {
-        let permit = timeout(SLOT_WAIT, self.slots.clone().acquire_owned()).await.ok().and_then(Result::ok);
-        let slot =
-            permit.map(|_permit| Arc::new(Slot { stop: stop.clone(), _running: stop.subscribe(), _permit }));
-        let path = self.store.assignment(assignment);
-        match self.run_job(assignment, &path, slot).await {
-            Ok(true) => return Ok(()),
-            Ok(false) => {}
-            Err(error) if is_conflict(&error) => {}
-            Err(error) if error.is_session_fatal() => return Err(error),
-            Err(error) => tracing::warn!(assignment = path, %error, "failed to run or report a job"),
+    pub fn grant(&self, assignment: Assignment) -> Arc<Grant> {
+        let (store, client, condition) = (self.store.clone(), self.client.clone(), self.condition.clone());
+        Arc::new(Grant {
+            path: store.grant(&assignment),
+            store,
+            client,
+            condition,
+            assignment,
+            signals: Default::default(),
+        })
+    }
+
+    /// Runs the jobs of a grant to their ends. Fails only if the session does.
+    pub async fn run(self: Arc<Self>, grant: Arc<Grant>) -> Result<()> {
+        let (arrived, is_shared) = (Instant::now(), grant.assignment.is_shared());
+        let read = async { tokio::join!(self.read_jobs(&grant), self.store.prefetch_acl()).0 };
+        let (jobs, turn) = tokio::join!(read, OptionFuture::from(is_shared.then(|| self.turn.lock())));
+        let mut jobs = unless_fatal(&grant, jobs)?.unwrap_or_default();
+        let mut is_deleted = false;
+        if let Some(job) = jobs.pop_if(|_| !is_shared) {
+            let slot = self.slot(&grant, &job, arrived).await;
+            is_deleted = unless_fatal(&grant, Box::pin(self.run_job(&grant, job, slot)).await)? == Some(true);
         }
-        // The assignment is normally gone by now. It remains if nodes were changed by hand, and without it the
-        // master requeues the job.
-        self.discard(&path).await
+        let mut attempts = JoinSet::new();
+        for job in jobs {
+            let (slot, executor, grant) =
+                (self.slot(&grant, &job, arrived).await, self.clone(), grant.clone());
+            // The runtime copies a task several times, and this future is large.
+            attempts.spawn(async move {
+                unless_fatal(&grant, Box::pin(executor.run_job(&grant, job, slot)).await)
+            });
+        }
+        drop(turn);
+        while let Some(joined) = attempts.join_next().await {
+            // Handlers' panics are caught, so a join error means that the runtime is shutting down.
+            joined.unwrap_or(Ok(None))?;
+        }
+        // If a job still runs under the grant, the master requeues it.
+        if is_deleted { Ok(()) } else { self.discard(&grant.path).await }
+    }
+
+    /// The jobs that still run under a grant.
+    async fn read_jobs(&self, grant: &Grant) -> Result<Vec<Job>> {
+        let Assignment { worker, node } = &grant.assignment;
+        let jobs = match &self.store.granted_jobs(worker, node).await?[..] {
+            [id] => vec![self.reads.job(&self.store, id).await?],
+            ids => self.store.jobs(ids).await?,
+        };
+        let is_own = |job: &Job| job.record.running() == Some(&grant.assignment) && !job.record.is_too_new();
+        Ok(jobs.into_iter().flatten().filter(is_own).collect())
+    }
+
+    /// Waits for a slot, for as long as the job may since its grant has `arrived`.
+    async fn slot(&self, grant: &Grant, job: &Job, arrived: Instant) -> Option<Arc<Slot>> {
+        let deadline = arrived + if job.record.is_ahead { AHEAD_WAIT } else { SLOT_WAIT };
+        let _permit = match self.slots.clone().try_acquire_owned() {
+            _ if job.record.is_ahead && deadline <= Instant::now() => return None,
+            Ok(permit) => permit,
+            Err(_) => timeout_at(deadline, self.slots.clone().acquire_owned()).await.ok()?.ok()?,
+        };
+        let stop = grant.signals.lock().of(&job.id);
+        Some(Arc::new(Slot { _running: stop.subscribe(), stop, _permit }))
     }
 
     /// Deletes the node that a cancellation has left, once the handler that `stop` belongs to has stopped.
@@ -117,7 +178,7 @@ impl Executor {
         if let Some(stop) = stop {
             stop.closed().await;
         }
-        let (store, path) = (&self.store, self.store.assignment(node));
+        let (store, path) = (&self.store, self.store.grant(node));
         match retrying!(store, store.notifying(without_nonce(&node.node)).delete(&path, None)) {
             Ok(_) => Ok(()),
             Err(_) => self.discard(&path).await,
@@ -126,9 +187,15 @@ impl Executor {
 
     async fn discard(&self, path: &str) -> Result<()> {
         let store = &self.store;
-        match retrying!(store, store.client.delete(path).recursive().if_exists()) {
+        let deleted = match retrying!(store, store.client.delete(path).if_exists()) {
+            Err(error) if error.is_not_empty() => {
+                retrying!(store, store.client.delete(path).recursive().if_exists())
+            }
+            deleted => deleted,
+        };
+        match deleted {
             Err(error) if is_node_error(&error) => {
-                tracing::warn!(assignment = path, %error, "skipping an assignment that cannot be deleted");
+                tracing::warn!(grant = path, %error, "skipping a grant that cannot be deleted");
                 Ok(())
             }
             deleted => deleted,
@@ -136,86 +203,90 @@ impl Executor {
     }
 
     /// Returns whether it has reported an outcome.
-    async fn run_job(&self, assignment: &Assignment, path: &str, slot: Option<Arc<Slot>>) -> Result<bool> {
-        let (store, id) = (&self.store, without_nonce(&assignment.node));
-        let read = async |path: String| retrying!(store, store.client.get(&path));
-        let (reads, ()) =
-            tokio::join!(self.reads.job_with(store, id, [PAYLOAD, CONTEXT]), store.prefetch_acl());
-        let (job, [payload, context]) = reads?;
-        let Some(mut job) =
-            job.filter(|job| job.record.running() == Some(assignment) && !job.record.is_too_new())
-        else {
-            return Ok(false);
-        };
-        // The master cannot know of a handler from an earlier registration.
+    async fn run_job(&self, grant: &Arc<Grant>, mut job: Job, slot: Option<Arc<Slot>>) -> Result<bool> {
+        let store = &self.store;
         let Some(slot) = slot else {
+            // The master cannot know of a handler from an earlier registration.
             let failure =
                 Failure::worker_fault("its worker's slots were held by handlers that had not stopped");
-            return self.report(path, &job, &job.record.failed(&failure), Bytes::new(), None).await;
+            let next = if job.record.is_ahead { job.record.unstarted() } else { job.record.failed(&failure) };
+            return Box::pin(self.report(grant, &job, &next, None)).await;
         };
-        let payload = match (job.kind, payload) {
-            (JobKind::Plain, _) => read(store.task(id)).await,
-            (_, Ok(Some(payload))) => Ok(payload),
-            _ => read(store.payload(id)).await,
+        let input = match job.kind == JobKind::Regular
+            && job.stat.num_children == 0
+            && !job.record.has_payload_node
+            && !job.record.rules().has_conditions()
+        {
+            true => Input { payload: job.record.payload.clone(), ..Input::default() },
+            false => match Box::pin(self.read_input(&job)).await? {
+                Ok(input) => input,
+                Err(next) => return Box::pin(self.report(grant, &job, &next, None)).await,
+            },
         };
-        let payload = match payload {
-            Ok((payload, _)) => payload,
-            Err(error) if error.is_session_fatal() => return Err(error),
-            Err(error) => {
-                let next = job.record.failed(&format!("failed to read the payload: {error}").into());
-                return self.report(path, &job, &next, Bytes::new(), None).await;
-            }
-        };
-        let mut unsuccessful = HashMap::new();
-        if job.record.rules().has_conditions() {
-            match Box::pin(self.unsuccessful_dependencies(&job)).await? {
-                Some(outcomes) => unsuccessful = outcomes,
-                None => {
-                    return self
-                        .report(path, &job, &job.record.deferred(RECHECK_DELAY), Bytes::new(), None)
-                        .await;
-                }
-            }
-        }
-        let context_bytes = context.as_ref().ok().and_then(Option::as_ref).map_or(0, |(data, _)| data.len());
-        job.record.bytes = Some((payload.len() + context_bytes) as u64);
-        let checkpoint = checkpoint::Node {
-            store: store.clone(),
-            condition: self.condition.clone(),
-            id: job.id.clone(),
-            assignment: path.to_owned(),
-            may_exist: (job.record.min_format() >= FORMAT_WITH_WORKFLOWS && job.stat.num_children > 1).into(),
-        };
-        let context = context_from(context)?.unwrap_or_else(|error| {
-            tracing::warn!(queue = store.name(), job = id, error, "ignoring an invalid job context");
-            Default::default()
-        });
-        let attempt = Attempt::new(checkpoint, &self.client, &job, context, unsuccessful, &slot);
+        job.record.bytes = Some(input.node_bytes as u64);
+        let claim = Arc::new(Claim::new(grant.clone(), &job));
+        let attempt = Attempt::new(claim.clone(), &job, input.context, input.unsuccessful, &slot);
         let span = tracing::info_span!(
             target: "zk_recipes::jobs",
             parent: None,
             "job",
             queue = store.name(),
-            id,
+            id = job.id,
             attempt = attempt.number(),
             token = attempt.token().0,
             traceparent = attempt.context().get("traceparent"),
         );
-        self.run_attempt(path, job, payload, attempt, slot).instrument(span).await
+        let reported = self.run_attempt(&claim, job, input.payload, attempt, slot).instrument(span).await;
+        claim.end();
+        reported
+    }
+
+    /// Reads what a job has beyond its node. The inner error is the record of a job that cannot start.
+    async fn read_input(&self, job: &Job) -> Result<Result<Input, Box<Record>>> {
+        let (store, path) = (&self.store, self.store.path(&[TASKS, &job.id, CONTEXT]));
+        let (payload, context) = tokio::join!(store.payload_of(job), store.get(&path));
+        let unreadable = |error: &dyn std::fmt::Display| {
+            Ok(Err(Box::new(job.record.failed(&format!("failed to read the payload: {error}").into()))))
+        };
+        let payload = match payload {
+            Ok(Some(payload)) => payload,
+            Ok(None) => return unreadable(&"its node does not exist"),
+            Err(error) if error.is_session_fatal() => return Err(error),
+            Err(error) => return unreadable(&error),
+        };
+        let unsuccessful = if job.record.rules().has_conditions() {
+            self.unsuccessful_dependencies(job).await?
+        } else {
+            Some(HashMap::new())
+        };
+        let Some(unsuccessful) = unsuccessful else {
+            return Ok(Err(Box::new(job.record.deferred(RECHECK_DELAY))));
+        };
+        let context_bytes = context.as_ref().ok().and_then(Option::as_ref).map_or(0, |(data, _)| data.len());
+        let context = context_from(context)?.unwrap_or_else(|error| {
+            tracing::warn!(queue = store.name(), job = job.id, error, "ignoring an invalid job context");
+            Default::default()
+        });
+        Ok(Ok(Input {
+            node_bytes: payload.len() - job.record.payload.len().min(payload.len()) + context_bytes,
+            payload,
+            context,
+            unsuccessful,
+        }))
     }
 
     /// Returns whether it has reported an outcome.
     async fn run_attempt(
         &self,
-        path: &str,
-        mut job: Job,
+        claim: &Claim,
+        job: Job,
         payload: Bytes,
         attempt: Attempt,
         slot: Arc<Slot>,
     ) -> Result<bool> {
-        let (store, stop) = (&self.store, &slot.stop.clone());
+        let (store, grant, stop) = (&self.store, &claim.grant, &slot.stop.clone());
         if !job.record.starts_eagerly() || store.client.lease_deadline() <= Instant::now() {
-            mark_started(store, path).await?;
+            Box::pin(mark_started(claim)).await?;
         }
         let started = Instant::now();
         tracing::debug!("job attempt started");
@@ -223,11 +294,7 @@ impl Executor {
         let outcome = self.supervise(&job, payload, attempt, stop).await;
         if Arc::into_inner(slot).is_none() {
             // The job keeps its key while a blocking handler is still running.
-            tokio::select! {
-                biased;
-                () = stop.closed() => {}
-                () = lease_expired(&store.client) => {}
-            }
+            futures::future::select(Box::pin(stop.closed()), Box::pin(lease_expired(&store.client))).await;
         }
         let duration = started.elapsed();
         tracing::debug!(outcome = outcome.name(), ?duration, "job attempt ended");
@@ -235,38 +302,30 @@ impl Executor {
             metrics.job_attempt(store.name(), outcome.name(), duration);
         }
         let _frozen = checkpointer.freeze().await;
-        let mut checkpoint = None;
-        if let Some(node) = checkpointer.used_node() {
-            let path = store.checkpoint_path(&job.id);
-            let (current, stat) = Box::pin(try_join(node.owned_job(), store.stat(&path))).await?;
-            let Some(current) = current else { return Ok(false) };
-            *job.record = job.record.continued_by(*current.record);
-            (job.stat, checkpoint) = (current.stat, stat.map(|_| path));
-        }
-        let (mut next, result) = match outcome {
-            Outcome::Returned(Ok(result)) => (job.record.succeeded(), result),
-            Outcome::Returned(Err(failure)) => (job.record.failed(&failure), Bytes::new()),
-            Outcome::TimedOut(failure) => {
-                (job.record.timed_out_with(failure.as_ref().map(Failure::message)), Bytes::new())
-            }
-            Outcome::Interrupted => (job.record.interrupted(), Bytes::new()),
-            Outcome::Stopped => (job.record.released(), Bytes::new()),
+        let mut next = match outcome {
+            Outcome::Returned(outcome) => job.record.ended(outcome),
+            Outcome::TimedOut(failure) => job.record.timed_out_with(failure.as_ref().map(Failure::message)),
+            Outcome::Interrupted => job.record.interrupted(),
+            Outcome::Stopped => job.record.released(),
             Outcome::Revoked => return Ok(false),
         };
         next.duration_ms = Some(to_millis(duration));
-        let obsolete = checkpoint.take_if(|_| next.state == JobState::Succeeded);
-        // The master measures a job that keeps its checkpoint.
-        next.bytes = next
-            .bytes
-            .filter(|_| next.state.is_finished() && checkpoint.is_none())
-            .map(|input| input + result.len() as u64);
+        let mut obsolete = None;
+        if claim.may_have_checkpoint.load(Ordering::SeqCst) {
+            let path = store.checkpoint_path(&job.id);
+            match Box::pin(store.stat(&path)).await? {
+                Some(_) if next.state == JobState::Succeeded => obsolete = Some(path),
+                // The job has started, even if this attempt is not charged.
+                Some(_) => next = next.without_deadline(),
+                None => {}
+            }
+        }
         store.client.gate("jobs: report").await;
-        match self.report(path, &job, &next, result, obsolete.as_deref()).await {
+        match self.report(grant, &job, &next, obsolete.as_deref()).await {
             // For example, the result exceeds the client's request limit.
             Err(error) if !is_conflict(&error) && !error.is_session_fatal() => {
-                let mut next = job.record.failed(&format!("failed to store the result: {error}").into());
-                next.bytes = None;
-                self.report(path, &job, &next, Bytes::new(), None).await
+                let next = job.record.failed(&format!("failed to store the result: {error}").into());
+                Box::pin(self.report(grant, &job, &next, None)).await
             }
             reported => reported,
         }
@@ -285,14 +344,21 @@ impl Executor {
         } else if self.drain_ended.as_ref().is_some_and(|ended| *ended.borrow()) {
             return Outcome::Stopped;
         }
-        let deadline = Instant::now() + job.record.options.time_limit();
+        let (now, mut handler) = (Instant::now(), pin!(call(&self.handler, payload, attempt)));
+        let returned = |result| if *stop.borrow() { Outcome::Revoked } else { Outcome::Returned(result) };
+        // A handler that is done at once needs no timers.
+        if self.store.client.lease_deadline() > now
+            && let Poll::Ready(result) = poll_fn(|cx| Poll::Ready(handler.as_mut().poll(cx))).await
+        {
+            return returned(result);
+        }
+        let deadline = now + job.record.options.time_limit();
         let mut lease_expired = pin!(lease_expired(&self.store.client));
-        let mut handler = pin!(call(&self.handler, payload, attempt));
         let mut stopped = tokio::select! {
             // Check the lease before every poll of the handler: the process may have been suspended since the last one.
             biased;
             () = &mut lease_expired => return Outcome::Interrupted,
-            result = &mut handler => return if *stop.borrow() { Outcome::Revoked } else { Outcome::Returned(result) },
+            result = &mut handler => return returned(result),
             () = stop_requested(stop) => Outcome::Revoked,
             Some(()) = OptionFuture::from(self.drain_ended.as_ref().map(stop_requested)) => Outcome::Stopped,
             () = sleep_until(deadline) => Outcome::TimedOut(None),
@@ -314,14 +380,7 @@ impl Executor {
     }
 
     /// Also deletes the node `obsolete`.
-    async fn report(
-        &self,
-        path: &str,
-        job: &Job,
-        next: &Record,
-        result: Bytes,
-        obsolete: Option<&str>,
-    ) -> Result<bool> {
+    async fn report(&self, grant: &Grant, job: &Job, next: &Record, obsolete: Option<&str>) -> Result<bool> {
         match (&next.error, next.returned) {
             (Some(error), Some(_)) => {
                 tracing::warn!(job = job.id, error, "returned a job without running it")
@@ -334,17 +393,22 @@ impl Executor {
             }
             (None, _) => {}
         }
-        let store = &self.store;
+        let (store, is_shared) = (&self.store, grant.assignment.is_shared());
         store.refresh_acl(ACL_MAX_AGE).await?;
-        if obsolete.is_none() && self.reports.commit(store, path, job, next, &result).await {
-            return Ok(true);
+        if obsolete.is_none() && Reports::takes(job, next) {
+            if self.reports[usize::from(is_shared)].commit(grant, job, next).await {
+                return Ok(true);
+            }
+            Box::pin(store.require_unchanged(job)).await?;
         }
         let begin = || {
-            let multi = store.notifying(&job.id).delete(path, None);
+            let multi = store.client.multi();
+            let multi =
+                if is_shared { multi.check(&grant.path, None) } else { multi.delete(&grant.path, None) };
             obsolete.into_iter().fold(multi, |multi, node| multi.delete(node, None))
         };
-        let write = || Box::pin(store.transition(begin, job, next, result.clone()));
-        self.condition.with_room(store, path, result.len(), write).await
+        let write = || store.transition(begin, job, next, true);
+        Box::pin(self.condition.with_room(store, &grant.path, next.result.len(), write)).await
     }
 
     /// The dependencies that have not succeeded, or `None` if one no longer meets its condition, because it has just been retried.
@@ -367,11 +431,30 @@ impl Executor {
     }
 }
 
-/// Records that the attempt starts. The write fails if the assignment was revoked, and it renews the session lease.
-async fn mark_started(store: &Store, path: &str) -> Result<()> {
-    let mut backoff = Backoff::default();
+/// Treats an error that concerns only one job as no outcome.
+fn unless_fatal<T>(grant: &Grant, result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.is_session_fatal() => Err(error),
+        Err(error) if !is_conflict(&error) && !error.is_lost() => {
+            tracing::warn!(grant = grant.path, %error, "failed to run or report a job");
+            Ok(None)
+        }
+        result => Ok(result.ok()),
+    }
+}
+
+/// Records that the attempt starts. The write fails if it was revoked, and it renews the session lease.
+async fn mark_started(claim: &Claim) -> Result<()> {
+    let (Grant { store, assignment, path, .. }, mut backoff) = (&*claim.grant, Backoff::default());
+    let mark = || {
+        if assignment.is_shared() {
+            claim.fenced(&store.client)
+        } else {
+            claim.fenced(&store.client).set(path, "", None)
+        }
+    };
     loop {
-        retrying!(store, store.client.set(path, ""))?;
+        retrying!(store, mark())?;
         if store.client.lease_deadline() > Instant::now() {
             return Ok(());
         }
@@ -381,14 +464,7 @@ async fn mark_started(store: &Store, path: &str) -> Result<()> {
 
 async fn call(handler: &Handler, payload: Bytes, attempt: Attempt) -> Result<Bytes, Failure> {
     let outcome = warn_if_blocking(AssertUnwindSafe(handler(payload, attempt)).catch_unwind()).await;
-    let result = outcome.map_err(|panic| format!("handler panicked: {}", panic_message(&*panic)))??;
-    if result.len() > MAX_DATA_BYTES {
-        let size = result.len();
-        return Err(Failure::permanent(format!(
-            "result of {size} bytes exceeds the limit of {MAX_DATA_BYTES} bytes"
-        )));
-    }
-    Ok(result)
+    outcome.map_err(|panic| format!("handler panicked: {}", panic_message(&*panic)))?
 }
 
 /// Resolves when the session can no longer be proven alive. Reads the clock on every poll, because a timer that is

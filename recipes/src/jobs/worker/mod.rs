@@ -1,16 +1,17 @@
-//! The worker: registers, watches its assignments, and runs each in a task.
+//! The worker: registers, watches its grants, and runs each in a task.
 
 pub mod attempt;
 pub mod blocking;
 mod checkpoint;
 mod condition;
 pub mod executor;
+mod grant;
 mod plain_tasks;
 mod reports;
 mod steps;
 pub mod test_attempt;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::pending;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use zk_client::{Mode, Result};
 use crate::jobs::error::validate_name;
 use crate::jobs::format::json::to_json;
 use crate::jobs::format::options::{from_millis, to_millis};
+use crate::jobs::format::record::{nonce, without_nonce};
 use crate::jobs::format::version::FORMAT;
 use crate::jobs::format::worker::{Assignment, STOPPING, WorkerCondition, WorkerRecord};
 use crate::jobs::store::arrivals::Arrivals;
@@ -33,6 +35,7 @@ use crate::jobs::store::reserve::PIECES_FOR_JOBS;
 use crate::jobs::store::{ASSIGN, Backoff, Store, WORKERS, is_node_error, is_out_of_space, retrying};
 use crate::jobs::worker::condition::Condition;
 use crate::jobs::worker::executor::{Codecs, Executor, Handler, lease_expired};
+use crate::jobs::worker::grant::Grant;
 use crate::jobs::{Attempt, Failure, JobError, JobOptions, master};
 
 const MAX_CONCURRENCY: usize = 1024;
@@ -76,7 +79,8 @@ impl<P, R> Worker<P, R> {
         }
     }
 
-    /// Maximum number of jobs that run at once. Default 1, clamped to between 1 and 1024.
+    /// Maximum number of jobs that run at once. Default 1, clamped to between 1 and 1024. While they take less than 50 ms, the worker
+    /// gets some more ahead. It gives those back unless they start within 250 ms.
     pub fn concurrency(self, jobs: usize) -> Self {
         Worker { concurrency: jobs.clamp(1, MAX_CONCURRENCY), ..self }
     }
@@ -244,11 +248,6 @@ impl Runner {
     async fn run(&self) -> Result<()> {
         let mut backoff = Backoff::default();
         while !*self.draining.borrow() {
-            if let Err(error @ JobError::OutdatedMaster) = self.store.require_supported_master().await {
-                tracing::error!(worker = self.name, %error, "job worker cannot register yet");
-                backoff.wait().await;
-                continue;
-            }
             let error = match self.register().await {
                 Ok(registration) => match self.work(registration).await {
                     Ok(()) => continue,
@@ -274,7 +273,7 @@ impl Runner {
 
     fn record(&self, draining: bool) -> Vec<u8> {
         let (concurrency, grace_ms) = (self.concurrency, to_millis(self.grace));
-        to_json(&WorkerRecord { concurrency, draining, grace_ms, format: FORMAT })
+        to_json(&WorkerRecord { concurrency, prefetches: true, draining, grace_ms, format: FORMAT })
     }
 
     async fn register(&self) -> Result<Registration> {
@@ -302,7 +301,7 @@ impl Runner {
         let (path, dir) = (store.path(&[WORKERS, worker]), store.path(&[ASSIGN, worker]));
         let _lease = store.client.hold_lease(&path);
         *is_working = true;
-        let followed = self.follow_assignments(store, worker).await;
+        let followed = self.follow_grants(store, worker).await;
         *is_working = false;
         followed?;
         match retrying!(store, store.client.multi().delete(&dir, None).delete(&path, None)) {
@@ -312,8 +311,8 @@ impl Runner {
         }
     }
 
-    /// Keeps one task running per assignment. Returns when the registration is drained.
-    async fn follow_assignments(&self, store: &Store, worker: &str) -> Result<()> {
+    /// Keeps one task running per grant. Returns when the registration is drained.
+    async fn follow_grants(&self, store: &Store, worker: &str) -> Result<()> {
         let path = store.path(&[WORKERS, worker]);
         let executor = Arc::new(Executor {
             store: store.clone(),
@@ -321,6 +320,7 @@ impl Runner {
             handler: self.handler.clone(),
             grace: self.grace,
             slots: self.slots.clone(),
+            turn: Default::default(),
             reports: Default::default(),
             reads: Default::default(),
             condition: Arc::new(Condition::new(store.path(&[ASSIGN, worker]))),
@@ -337,38 +337,41 @@ impl Runner {
         });
         let mut draining = false;
         let mut tasks = JoinSet::new();
-        let mut stop_signals: BTreeMap<String, watch::Sender<bool>> = BTreeMap::new();
+        // By their nonces.
+        let mut grants: BTreeMap<String, Arc<Grant>> = BTreeMap::new();
+        let mut stopping = BTreeSet::new();
         let mut arrivals = Arrivals::watch(store, &[ASSIGN, worker]).await?;
         loop {
-            let mut start = |node: &str, cancelled: Option<watch::Sender<bool>>| {
-                let assignment = Assignment { worker: worker.to_owned(), node: node.to_owned() };
-                let (executor, stop) = (executor.clone(), watch::Sender::new(false));
-                let signal = stop.clone();
-                match node.ends_with(STOPPING) {
-                    true => tasks.spawn(async move { executor.confirm_stop(&assignment, cancelled).await }),
-                    // The runtime copies a task several times, and this future is large.
-                    false => tasks.spawn(async move { Box::pin(executor.run(&assignment, &signal)).await }),
-                };
-                stop
+            let assignment = |node: &str| Assignment { worker: worker.to_owned(), node: node.to_owned() };
+            let mut start = |node: &str| {
+                let grant = executor.grant(assignment(node));
+                tasks.spawn(Box::pin(executor.clone().run(grant.clone())));
+                grant
             };
             for node in arrivals.take().into_iter().filter(|node| !node.ends_with(STOPPING)) {
-                stop_signals.entry(node).or_insert_with_key(|node| start(node, None));
+                grants.entry(nonce(&node).to_owned()).or_insert_with(|| start(&node));
             }
             let (nodes, _, mut changed) = store.watch_children(&[ASSIGN, worker]).await?;
             arrivals.listed(&nodes);
-            let mut revoked = std::mem::take(&mut stop_signals);
+            let (stops, nodes): (BTreeSet<_>, _) =
+                nodes.into_iter().partition(|node| node.ends_with(STOPPING));
+            let mut revoked = std::mem::take(&mut grants);
             for node in nodes {
-                let stop = revoked.remove(&node).unwrap_or_else(|| {
-                    start(
-                        &node,
-                        node.strip_suffix(STOPPING).and_then(|attempt| revoked.get(attempt)).cloned(),
-                    )
-                });
-                stop_signals.insert(node, stop);
+                let (nonce, grant) = revoked
+                    .remove_entry(nonce(&node))
+                    .unwrap_or_else(|| (nonce(&node).to_owned(), start(&node)));
+                grants.insert(nonce, grant);
             }
-            for stop in revoked.into_values() {
-                stop.send_replace(true);
+            revoked.values().for_each(|grant| grant.signals.lock().stop_all());
+            for node in stops.difference(&stopping) {
+                let nonce = nonce(node).trim_end_matches(STOPPING);
+                let grant = grants.get(nonce).or(revoked.get(nonce));
+                let stop = grant.map(|grant| grant.signals.lock().of(without_nonce(node)));
+                stop.iter().for_each(|stop| _ = stop.send_replace(true));
+                let (executor, node) = (executor.clone(), assignment(node));
+                tasks.spawn(async move { executor.confirm_stop(&node, stop).await });
             }
+            stopping = stops;
             loop {
                 if draining && tasks.is_empty() {
                     return Ok(());

@@ -10,7 +10,7 @@ use zk_client::{Error, EventKind, Mode, Result};
 use crate::internal::retry::is_conflict;
 use crate::jobs::JobOptions;
 use crate::jobs::format::catalog::LISTING_MAX;
-use crate::jobs::format::json::to_json;
+use crate::jobs::format::notice::Notice;
 use crate::jobs::format::record::{Job, JobKind, Record};
 use crate::jobs::store::acl::ACL_MAX_AGE;
 use crate::jobs::store::{
@@ -40,7 +40,7 @@ async fn follow_tasks(store: &Store, options: JobOptions) -> Result<()> {
         }
         if std::mem::take(&mut missed_events) {
             // Only a listing shows a task at once. A queue that is too large for one has it in its catalog.
-            let directory = store.directory_above(LISTING_MAX).await?;
+            let directory = store.directory_above(LISTING_MAX, false).await?;
             if directory.pages.is_empty() {
                 changed.extend(store.list(&[PLAIN_TASKS]).await?);
             }
@@ -78,7 +78,7 @@ async fn replace_record(store: &Store, id: &str, task: Option<&Job>, options: Jo
         // Another worker may have adopted the task since it was read.
         let current_zxid = store.stat(&store.task(id)).await?.map(|stat| stat.czxid);
         let adopted = old.as_ref().and_then(|(data, stat)| {
-            Some(Job::new(id.to_owned(), Record::decode(data).ok()?.0, *stat, JobKind::Plain))
+            Some(Job::new(id.to_owned(), Record::decode(data).ok()?, *stat, JobKind::Plain))
         });
         let adopted_zxid = adopted.as_ref().and_then(|job| job.record.task_zxid);
         if current_zxid != task_zxid || adopted_zxid == task_zxid {
@@ -87,11 +87,11 @@ async fn replace_record(store: &Store, id: &str, task: Option<&Job>, options: Jo
         let mut record = Record::new(options);
         record.task_zxid = task_zxid;
         let write = || {
-            let multi = adopted
-                .as_ref()
-                .map_or_else(|| store.notifying(id), |job| store.notify_of_change(store.client.multi(), job));
+            let mut notice = Notice::of_jobs([id.to_owned()]);
+            adopted.iter().for_each(|job| notice.add(job, None));
+            let multi = store.notify(store.client.multi(), notice);
             let multi = old.iter().fold(multi, |multi, (_, stat)| multi.delete(&path, Some(stat.version)));
-            if task.is_some() { multi.create(&path, to_json(&record), Mode::Persistent) } else { multi }
+            if task.is_some() { multi.create(&path, record.encode(), Mode::Persistent) } else { multi }
         };
         retrying!(store, write().commit()).map(drop)
     };

@@ -10,7 +10,6 @@ mod selection;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::try_join_all;
 use zk_client::{Error, Multi};
 
@@ -18,6 +17,7 @@ pub(super) use self::hold::Hold;
 use super::schedules::{Turn, schedule_turn, turn_group};
 use crate::internal::retry::is_conflict;
 use crate::jobs::error::{Result, bad_data};
+use crate::jobs::format::notice::Notice;
 use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::format::version;
 use crate::jobs::format::worker::Stopping;
@@ -52,10 +52,11 @@ impl Action {
 
     /// The result for a job that this action leaves as it is.
     fn result_without_change(self, job: &Job) -> Option<Result<bool>> {
-        if let Err(error) = version::require(job.record.min_format()) {
+        if let Err(error) = version::require(job.record.format()) {
             return Some(Err(bad_data(format!("cannot change job {:?}: {error}", job.id))));
         }
         match (self, job.record.state) {
+            _ if job.record.is_outdated() => Some(Err(JobError::OutdatedMaster)),
             (Action::Cancel { running: false }, JobState::Running) => Some(Ok(false)),
             (Action::Cancel { .. }, state) => state.is_finished().then_some(Ok(state == JobState::Cancelled)),
             (Action::Retry, state) => {
@@ -92,8 +93,8 @@ struct Target {
     job: Job,
     /// The children of its task node.
     children: Vec<String>,
-    /// The path of its assignment, if that exists.
-    assignment: Option<String>,
+    /// Whether it runs, and its grant exists.
+    has_grant: bool,
 }
 
 struct Bulk<'a> {
@@ -109,7 +110,7 @@ struct Bulk<'a> {
     limit: usize,
     /// There has been a conflict, so nothing is assumed of a job's other nodes.
     is_careful: bool,
-    /// The server is out of space, so a change creates no node, and a cancellation only shortens the record.
+    /// The server is out of space, so a change gets no entry. Cancelling a pending job does not lengthen its record.
     is_frugal: bool,
 }
 
@@ -189,14 +190,21 @@ impl<'a> Bulk<'a> {
         }
         let targets = self.jobs.iter().take(count).map(async |job| {
             let children = match (self.action, self.is_careful) {
+                (Action::Delete(_), false) if job.kind == JobKind::Regular && job.stat.num_children == 0 => {
+                    Vec::new()
+                }
                 (Action::Delete(_), _) | (_, true) => or_default(store.list(&[TASKS, &job.id]).await)?,
-                _ => Vec::from_iter(job.record.state.is_finished().then(|| STATUS.to_owned())),
+                _ => Vec::from_iter(job.has_status_with(&job.record).then(|| STATUS.to_owned())),
             };
-            let assignment = match job.record.running().map(|assignment| store.assignment(assignment)) {
-                Some(path) => or_default(store.stat(&path).await)?.map(|_| path),
-                None => None,
+            let mut backoff = Backoff::default();
+            while matches!(self.action, Action::Delete(_)) && store.is_stopping(job).await? {
+                backoff.wait().await;
+            }
+            let has_grant = match job.record.running() {
+                Some(grant) => or_default(store.stat(&store.grant(grant)).await)?.is_some(),
+                None => false,
             };
-            Ok::<_, Error>(Target { job: job.clone(), children, assignment })
+            Ok::<_, Error>(Target { job: job.clone(), children, has_grant })
         });
         Ok((try_join_all(targets.collect::<Vec<_>>()).await?, turn))
     }
@@ -236,41 +244,45 @@ impl<'a> Bulk<'a> {
         if matches!(self.action, Action::Delete(_)) && may_be_written && self.deletions.is_some() {
             multi = multi.set(&store.path(&[DELETIONS]), "", None);
         }
-        let (mut ends, mut bytes) = (Vec::new(), 0);
+        let (mut ends, mut bytes, mut notice) = (Vec::new(), 0, Notice::default());
         for target in targets {
             if bytes >= TRANSACTION_BYTES.min(store.client.max_request_bytes() / 2) {
                 break;
             }
             bytes +=
                 target.job.stat.data_length.unsigned_abs() as usize + 8 * store.task(&target.job.id).len();
-            multi = self.changing(multi, target);
+            multi = self.changing(multi, target, &mut notice);
             ends.push(multi.len());
         }
-        (multi, ends)
+        // The entry comes last, because a quota is checked for each operation.
+        (if self.is_frugal { multi } else { store.notify(multi, notice) }, ends)
     }
 
-    /// The inbox entry comes last, because a quota is checked for each operation.
-    fn changing(&self, multi: Multi<'a>, Target { job, children, assignment }: &Target) -> Multi<'a> {
+    fn changing(
+        &self,
+        multi: Multi<'a>,
+        Target { job, children, has_grant }: &Target,
+        notice: &mut Notice,
+    ) -> Multi<'a> {
         let (store, rules) = (self.store, job.record.rules());
         let next = match self.action {
             Action::Cancel { .. } => job.record.cancelled(),
             Action::Retry => job.record.retried(),
             Action::Start => job.record.due_now(),
-            Action::Delete(_) if self.is_frugal => return store.deleting(multi, job, children),
-            Action::Delete(_) => return store.notify_of_change(store.deleting(multi, job, children), job),
+            Action::Delete(_) => {
+                notice.add(job, None);
+                return store.deleting(multi, job, children);
+            }
         };
+        notice.add(job, Some(next.state));
         let pointer = store.name_pointer(&job.id).filter(|_| matches!(self.action, Action::Retry));
         let multi = pointer.iter().fold(multi, |multi, path| multi.check(path, None));
-        let multi = assignment.iter().fold(multi, |multi, path| {
+        let multi = job.record.running().filter(|_| *has_grant).into_iter().fold(multi, |multi, grant| {
             let stopping =
                 Stopping { key: rules.key.clone(), key_concurrency: rules.key_concurrency, overdue: false };
-            store.stopping(multi, path, None, &stopping)
+            store.stopping(multi, &job.id, grant, None, &stopping)
         });
-        if self.is_frugal {
-            return multi.set(&store.record(job), next.to_compact_json(), Some(job.stat.version));
-        }
-        let has_status = children.iter().any(|child| child == STATUS);
-        store.notify_of_change(store.changing(multi, job, &next, &Bytes::new(), has_status), job)
+        store.changing(multi, job, &next, children.iter().any(|child| child == STATUS))
     }
 
     /// Takes the result of a transaction. Returns `false` if the next one should wait.
@@ -293,7 +305,9 @@ impl<'a> Bulk<'a> {
             return Ok(true);
         };
         // The jobs before the one that has failed can still go together.
-        let before = failed_operation(&error).map(|index| ends.partition_point(|end| *end <= index).max(1));
+        let before = failed_operation(&error).map(|index| {
+            ends.partition_point(|end| *end <= index).clamp(1, ends.len().saturating_sub(1).max(1))
+        });
         if is_conflict(&error) || store.is_transient(&error) {
             if self.hold.path().is_some() && failed_operation(&error) == Some(0) {
                 self.hold = Hold::default();

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::format::json::is_default;
 use crate::jobs::format::options::to_unclamped_millis;
-use crate::jobs::format::version::FORMAT_WITH_WORKFLOWS;
 use crate::jobs::{Condition, JobError, JobOptions};
 
 /// Leaves room for the timestamp in the IDs of a schedule's jobs.
@@ -251,8 +250,6 @@ pub(crate) struct ScheduleRecord {
     /// clock that was behind for a while repeats nothing.
     #[serde(skip_serializing_if = "is_default")]
     pub rewound_from_ms: Option<i64>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub min_format: u32,
 }
 
 impl ScheduleRecord {
@@ -266,10 +263,7 @@ impl ScheduleRecord {
         let same_times =
             |old: &Schedule| (&old.cron, &old.time_zone) == (&schedule.cron, &schedule.time_zone);
         let kept = old.filter(|(old, _)| same_times(&old.schedule));
-        let has_workflow_rules =
-            schedule.shard_condition != Condition::Succeeded || schedule.start_within_ms.is_some();
         ScheduleRecord {
-            min_format: if has_workflow_rules { FORMAT_WITH_WORKFLOWS } else { 0 },
             schedule,
             options,
             handled_ms: kept.map(|(old, mtime)| old.handled_ms.unwrap_or(mtime)),

@@ -6,13 +6,12 @@ use futures::future::try_join_all;
 use zk_client::{Error, Stat};
 
 use super::Driver;
-use crate::jobs::QueueSettings;
 use crate::jobs::format::catalog::EntryKey;
 use crate::jobs::format::json::from_json;
-use crate::jobs::format::record::without_nonce;
+use crate::jobs::format::record::{Job, without_nonce};
 use crate::jobs::format::version;
 use crate::jobs::master::engine::messages::{
-    Census, Expiring, Input, Loaded, Read, ScheduleRead, SettingsRead, Source, WorkersRead,
+    Census, Expiring, Input, Read, ScheduleRead, SettingsRead, Source, WorkersRead,
 };
 use crate::jobs::store::reserve::PIECES;
 use crate::jobs::store::schedules::read_schedules;
@@ -21,6 +20,7 @@ use crate::jobs::store::{
     SETTINGS_EXT, TASKS, UNFINISHED, Unreadable, WORKERS, is_node_error, is_out_of_space, or_default,
     retrying,
 };
+use crate::jobs::{QueueSettings, conversion};
 use crate::{RecipeError, Result};
 
 impl Driver<'_> {
@@ -38,6 +38,10 @@ impl Driver<'_> {
             }
             Read::Inbox { with_census: true } => Box::pin(self.take_census()).await?,
             Read::Jobs(ids) => Box::pin(self.read_jobs(ids)).await?,
+            Read::Notices(names) => {
+                let notices = store.read_notices(&names).await?;
+                Input::Notices(names.into_iter().zip(notices).collect())
+            }
             Read::Dependencies(ids) => {
                 let mut jobs = store.jobs(&ids).await?;
                 let unmeasured = jobs.iter_mut().flatten().filter(|job| job.lacks_size());
@@ -204,15 +208,18 @@ impl Driver<'_> {
     async fn read_jobs(&self, ids: Vec<String>) -> Result<Input> {
         let store = self.store;
         let (jobs, ()) = tokio::join!(store.jobs(&ids), store.prefetch_acl());
-        let mut jobs: Vec<_> =
-            jobs?.into_iter().map(|job| job.map(|job| Loaded { job, lacks_status: false })).collect();
-        let has_plain_tasks = jobs.iter().flatten().any(|loaded| loaded.job.is_adoptable())
+        let mut jobs = jobs?;
+        // They come from an import, or from a client that the conversion could not keep out.
+        let outdated: Vec<_> =
+            jobs.iter().flatten().filter(|job| job.record.is_outdated()).cloned().collect();
+        if !outdated.is_empty() {
+            Box::pin(conversion::convert_jobs(store, || self.fenced(), outdated, i64::MAX)).await?;
+            jobs = store.jobs(&ids).await?;
+        }
+        let has_plain_tasks = jobs.iter().flatten().any(Job::is_adoptable)
             && or_default(store.stat(&store.path(&[PLAIN_TASKS])).await)?.is_some();
-        let measure = async |loaded: &mut Loaded| {
-            store.measure(&mut loaded.job).await.map(|lacks_status| loaded.lacks_status = lacks_status)
-        };
-        let unmeasured = jobs.iter_mut().flatten().filter(|loaded| loaded.job.lacks_size());
-        try_join_all(unmeasured.map(measure).collect::<Vec<_>>()).await?;
+        let unmeasured = jobs.iter_mut().flatten().filter(|job| job.lacks_size());
+        try_join_all(unmeasured.map(|job| store.measure(job)).collect::<Vec<_>>()).await?;
         Ok(Input::Jobs { jobs: ids.into_iter().zip(jobs).collect(), has_plain_tasks })
     }
 

@@ -1,23 +1,23 @@
 //! The master's writes to its state, to single jobs and to the directories of dead workers.
 
-use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{OptionFuture, try_join_all};
 use zk_client::{Multi, MultiResult};
 
 use super::Driver;
 use crate::Result;
+use crate::jobs::JobState;
 use crate::jobs::format::catalog::EntryKey;
 use crate::jobs::format::json::to_json;
 use crate::jobs::format::master_state::MasterState;
-use crate::jobs::format::record::{Job, JobKind, Record, Revocation};
+use crate::jobs::format::record::{Job, Record, Revocation};
 use crate::jobs::format::worker::Stopping;
 use crate::jobs::master::engine::messages::{Expiring, Input, Outcome, Version, Write, Writes};
 use crate::jobs::store::acl::ACL_MAX_AGE;
 use crate::jobs::store::identity::Identity;
 use crate::jobs::store::reserve::{PIECES, Room};
 use crate::jobs::store::{
-    ACTIVITY, ASSIGN, CONTEXT, MASTER_STATE, NEEDED, PAYLOAD, STATUS, TASKS, failed_operation,
+    ACTIVITY, ASSIGN, CHECKPOINT, CONTEXT, MASTER_STATE, NEEDED, PAYLOAD, STATUS, TASKS, failed_operation,
     is_out_of_space, or_default, retrying,
 };
 
@@ -52,6 +52,7 @@ impl Driver<'_> {
                 job.id.clone(),
                 self.change(&job, &next, dependency.as_ref(), settings_version).await?,
             ),
+            Write::Apply { job, next } => Input::JobChanged(job.id.clone(), self.apply(&job, &next).await?),
             Write::Revoke { job, cause } => {
                 Input::JobChanged(job.id.clone(), self.revoke(&job, cause).await?)
             }
@@ -115,35 +116,58 @@ impl Driver<'_> {
                 Multi::check(multi, &self.store.record_of(id, *kind), Some(*number))
             };
             let begin = || dependency.into_iter().fold(self.under(&identity, settings), check);
-            self.store.transition(begin, job, next, Bytes::new()).await
+            self.store.transition(begin, job, next, false).await
+        };
+        self.outcome(&job.id, self.write_to(job, &write).await)
+    }
+
+    /// A success also deletes the checkpoint.
+    async fn apply(&self, job: &Job, next: &Record) -> Result<Outcome> {
+        let (store, path) = (self.store, self.store.path(&[TASKS, &job.id, CHECKPOINT]));
+        let has_checkpoint =
+            next.state == JobState::Succeeded && or_default(store.stat(&path).await)?.is_some();
+        let write = async |identity: Identity| {
+            let begin = || {
+                if has_checkpoint {
+                    self.under(&identity, None).delete(&path, None)
+                } else {
+                    self.under(&identity, None)
+                }
+            };
+            store.transition(begin, job, next, false).await
         };
         self.outcome(&job.id, self.write_to(job, &write).await)
     }
 
     async fn revoke(&self, job: &Job, cause: Revocation) -> Result<Outcome> {
         let (store, record) = (self.store, &job.record);
-        let Some(path) = record.running().map(|assignment| store.assignment(assignment)) else {
-            return Ok(Outcome::Refused);
-        };
+        let Some(grant) = record.running() else { return Ok(Outcome::Refused) };
+        let path = store.grant(grant);
         let Some(stat) = or_default(store.stat(&path).await)? else {
-            let next = if cause == Revocation::Stopped { record.released() } else { record.interrupted() };
-            return self.change(job, &next, None, None).await;
+            let cause = if cause == Revocation::Overdue { Revocation::Orphaned } else { cause };
+            return self.change(job, &record.revoked(cause, true), None, None).await;
         };
         let next = record.revoked(cause, stat.version != 0);
         // An attempt that is not charged must not start meanwhile.
-        let version = (next.attempts < record.attempts).then_some(0);
-        let begin = || match cause {
-            Revocation::Overdue => store.stopping(
-                self.fenced(),
-                &path,
+        let version = (next.attempts < record.attempts && !record.is_ahead).then_some(0);
+        let begin = |identity: &Identity| match (self.under(identity, None), cause) {
+            (multi, Revocation::Overdue) => store.stopping(
+                multi,
+                &job.id,
+                grant,
                 version,
                 &Stopping { overdue: true, ..Stopping::default() },
             ),
-            _ => self.fenced().delete(&path, version),
+            (multi, _) if grant.is_shared() => multi,
+            (multi, _) => multi.delete(&path, version),
         };
-        let result = store.transition(begin, job, &next, Bytes::new()).await;
-        let at_assignment =
-            result.as_ref().err().and_then(failed_operation).is_some_and(|index| index < begin().len());
+        let write = async |identity: Identity| store.transition(|| begin(&identity), job, &next, false).await;
+        let result = self.write_to(job, &write).await;
+        let at_assignment = result
+            .as_ref()
+            .err()
+            .and_then(failed_operation)
+            .is_some_and(|index| index < begin(&self.identity()).len());
         match self.outcome(&path, result)? {
             // The job must not share the fate of a node that was changed by hand. The record's version fences it.
             Outcome::Refused if at_assignment => self.change(job, &next, None, None).await,
@@ -169,12 +193,17 @@ impl Driver<'_> {
     async fn expire(&self, jobs: Vec<Expiring>) -> Result<Vec<(EntryKey, Outcome)>> {
         let batch = || {
             jobs.iter().fold(self.fenced(), |multi, expiring| {
-                let has_context = expiring.job.stat.num_children > 2 + i32::from(expiring.needed.is_some());
-                match expiring.job.kind {
-                    JobKind::Plain => self.expiring(multi, expiring, &[STATUS]),
-                    _ if has_context => self.expiring(multi, expiring, &[PAYLOAD, CONTEXT, STATUS]),
-                    _ => self.expiring(multi, expiring, &[PAYLOAD, STATUS]),
+                let Expiring { job, needed } = expiring;
+                let known =
+                    [(PAYLOAD, job.record.has_payload_node), (STATUS, job.has_status_with(&job.record))];
+                let mut children: Vec<_> =
+                    known.into_iter().filter(|(_, exists)| *exists).map(|(child, _)| child).collect();
+                if job.stat.num_children.unsigned_abs() as usize
+                    > children.len() + usize::from(needed.is_some())
+                {
+                    children.push(CONTEXT);
                 }
+                self.expiring(multi, expiring, &children)
             })
         };
         try_join_all(
@@ -218,11 +247,6 @@ impl Driver<'_> {
 
     async fn remove_worker(&self, worker: &str) -> Result<Outcome> {
         let (store, dir) = (self.store, self.store.path(&[ASSIGN, worker]));
-        let nodes = or_default(store.list(&[ASSIGN, worker]).await)?;
-        let delete = || {
-            let paths = nodes.iter().map(|node| store.path(&[ASSIGN, worker, node]));
-            paths.fold(self.fenced(), |multi, path| multi.delete(&path, None)).delete(&dir, None)
-        };
-        self.outcome(&dir, retrying!(store, delete()))
+        self.outcome(&dir, retrying!(store, store.client.delete(&dir).recursive().if_exists()))
     }
 }

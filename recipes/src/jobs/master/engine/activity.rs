@@ -1,17 +1,17 @@
-//! Counts the outcomes of jobs as they enter the catalog.
+//! Counts the outcomes that the entries of the inbox state.
 //!
-//! The count is written with each flush. A new master enters the jobs since the last one again, and counts only those that are
-//! newer than the stored count.
+//! The count is written before an entry is deleted. A cycle has read every entry that is older than its newest, so a new master
+//! counts exactly those that are newer than the stored count.
 
-use crate::jobs::JobState;
+use zk_client::Stat;
+
+use crate::jobs::OutcomeCounts;
 use crate::jobs::format::activity::StoredActivity;
-use crate::jobs::format::catalog::Summary;
 
 pub(super) struct Activity {
     stored: StoredActivity,
-    /// An earlier master has counted the outcomes up to this `mzxid`.
+    /// An earlier master has counted the entries up to this `czxid`.
     counted_zxid: i64,
-    is_new: bool,
     has_changed: bool,
 }
 
@@ -19,37 +19,22 @@ impl Activity {
     /// `queue` is the `czxid` of `tasks`.
     pub fn new(stored: Option<StoredActivity>, queue: i64, elected_zxid: i64) -> Self {
         let (is_new, mut stored) = (stored.is_none(), stored.unwrap_or_default());
-        // The finished jobs of a copy were counted in the original.
-        if !is_new && stored.queue != queue {
+        // The entries of a copy have other zxids, and were counted in the original.
+        let is_copy = !is_new && stored.queue != queue;
+        if is_copy {
             stored.zxid = elected_zxid;
         }
         Activity {
             counted_zxid: stored.zxid,
             stored: StoredActivity { queue, ..stored },
-            is_new,
-            has_changed: false,
+            has_changed: is_copy,
         }
     }
 
-    /// A queue that has no count starts with the jobs that it retains.
-    pub fn on_catalog<'a>(&mut self, pages: impl Iterator<Item = &'a Summary>) {
-        for page in pages.filter(|_| self.is_new) {
-            for state in [JobState::Succeeded, JobState::Failed, JobState::Cancelled] {
-                self.stored.activity.totals.add(state, page.count(state));
-            }
-            self.has_changed = true;
-        }
-    }
-
-    pub fn count(&mut self, mzxid: i64, state: JobState, finished_ms: i64, now_ms: i64) {
-        if mzxid > self.counted_zxid {
-            (self.stored.zxid, self.has_changed) = (self.stored.zxid.max(mzxid), true);
-            self.stored.activity.totals.add(state, 1);
-            self.stored
-                .activity
-                .minute(finished_ms, now_ms)
-                .into_iter()
-                .for_each(|minute| minute.finished.add(state, 1));
+    pub fn count(&mut self, outcomes: OutcomeCounts, entry: &Stat, now_ms: i64) {
+        if entry.czxid > self.counted_zxid && outcomes != OutcomeCounts::default() {
+            (self.stored.zxid, self.has_changed) = (self.stored.zxid.max(entry.czxid), true);
+            self.stored.activity.count(outcomes, entry.ctime, now_ms);
         }
     }
 

@@ -1,9 +1,11 @@
 //! Assigns jobs to workers, within the queue's settings.
 
+use std::collections::BTreeMap;
+
 use tokio::time::Instant;
 
 use super::matching::Matches;
-use super::messages::{Assigned, Source, Write};
+use super::messages::{Assigned, Pair, Source, Write};
 use super::{Engine, WARNING_INTERVAL};
 use crate::jobs::MAX_RATED_KEYS;
 
@@ -43,7 +45,12 @@ impl Engine {
             return;
         }
         let capacity = self.capacity();
-        let Matches { assignments: pairs, refused, unread } = self.index.take_matches(capacity);
+        // A limit counts what is granted, and on a full server each attempt needs room for its outcome.
+        let is_limited =
+            self.settings.concurrency.is_some() || self.settings.rate.is_some() || self.must_watch_workers();
+        let (recent, none) = (self.leads.recent(self.now), BTreeMap::new());
+        let Matches { assignments: pairs, refused, unread } =
+            self.index.take_matches(capacity, if is_limited { &none } else { recent });
         self.stale_jobs.extend(unread);
         for (job, next) in refused {
             writes.push(Write::Change { job: Box::new(job), next: Box::new(next), dependency: None });
@@ -56,13 +63,13 @@ impl Engine {
                 "too many keys have started a job within the period of their rate, so further keys wait; use shorter periods"
             );
         }
-        for (job, worker) in
-            pairs.iter().filter(|(job, _)| job.record.runs_alone() && self.index.pool.isolates())
+        for Pair { job, worker, .. } in
+            pairs.iter().filter(|pair| pair.job.record.runs_alone() && self.index.pool.isolates())
         {
             tracing::warn!(
                 queue = self.queue,
                 job = job.id,
-                worker,
+                worker = &**worker,
                 interruptions = job.record.interruptions,
                 "a job that may have crashed its workers gets a whole one; `zk job limit --isolation off` prevents that"
             );
@@ -103,7 +110,7 @@ impl Engine {
         for outcome in outcomes {
             let (job, source) = match outcome {
                 Assigned::Applied(job) => {
-                    self.track(*job);
+                    self.track(job);
                     continue;
                 }
                 Assigned::JobUnavailable(job, outcome) => {

@@ -180,7 +180,7 @@ impl Engine {
         if !(is_unreliable || lacks_jobs || has_lasting_surplus || is_cheap) || audit.next_scan > self.now {
             return None;
         }
-        // An earlier release could run only a queue that it could list, so such a queue is tried at any size.
+        // A queue that has lost its whole catalog is tried at any size.
         if census.tasks_after > LISTING_MAX && !(is_unreliable && pages == 0) {
             match lacks_jobs {
                 true => self.on_tasks(None),
@@ -197,7 +197,7 @@ impl Engine {
         let (Some(ids), Some(scan)) = (ids, &mut self.audit.scan) else {
             tracing::error!(
                 queue = self.queue,
-                "jobs without an inbox entry cannot be found, because the queue is too large to list; retain fewer jobs"
+                "jobs without an entry in `changes` cannot be found, because the queue is too large to list; retain fewer jobs"
             );
             return self.audit.end_scan(self.now + WARNING_INTERVAL);
         };

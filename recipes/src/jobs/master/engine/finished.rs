@@ -23,9 +23,8 @@ const PAGES_PER_FLUSH: usize = 64;
 #[derive(Default)]
 pub(super) struct Finished {
     pages: BTreeMap<EntryKey, Page>,
-    /// Insertions and removals that wait for their pages to be read, in the order in which they were made. An insertion has the time
-    /// at which its job has finished.
-    changes: Vec<(EntryKey, Option<(Entry, i64)>)>,
+    /// Insertions and removals that wait for their pages to be read, in the order in which they were made.
+    changes: Vec<(EntryKey, Option<Entry>)>,
     /// The pages whose entries are in memory, and those of them that differ from their nodes.
     loaded: BTreeMap<EntryKey, Entries>,
     changed: BTreeSet<EntryKey>,
@@ -138,8 +137,8 @@ impl Finished {
         self.loaded[page].iter().filter(move |(key, entry)| entry.state != JobState::Failed && is_free(*key))
     }
 
-    pub fn insert(&mut self, key: EntryKey, entry: Entry, finished_ms: i64) {
-        self.changes.push((key, Some((entry, finished_ms))));
+    pub fn insert(&mut self, key: EntryKey, entry: Entry) {
+        self.changes.push((key, Some(entry)));
     }
 
     pub fn remove(&mut self, key: EntryKey) {
@@ -170,9 +169,8 @@ impl Finished {
         self.loaded.retain(|page, _| self.changed.contains(page) || Some(page) == last);
     }
 
-    /// Applies the insertions and removals, or returns the read that they wait for. `on_new` gets the `mzxid`, state and time of
-    /// each job that the catalog did not have.
-    pub fn apply_changes(&mut self, mut on_new: impl FnMut(i64, JobState, i64)) -> Option<Read> {
+    /// Applies the insertions and removals, or returns the read that they wait for.
+    pub fn apply_changes(&mut self) -> Option<Read> {
         // The sort is stable, so the changes of one job keep their order.
         self.changes.sort_by(|a, b| a.0.cmp(&b.0));
         let pages = self.changes.iter().filter_map(|(key, _)| self.page_of(key));
@@ -180,12 +178,8 @@ impl Finished {
         if !missing.is_empty() {
             return Some(Read::Pages(missing.into_iter().collect()));
         }
-        let changed = std::mem::take(&mut self.changes).into_iter().filter_map(|(key, entry)| {
-            let outcome = entry.as_ref().map(|(entry, finished_ms)| (key.mzxid, entry.state, *finished_ms));
-            let page = self.apply(key, entry.map(|(entry, _)| entry))?;
-            outcome.into_iter().for_each(|(mzxid, state, finished_ms)| on_new(mzxid, state, finished_ms));
-            Some(page)
-        });
+        let changes = std::mem::take(&mut self.changes);
+        let changed = changes.into_iter().filter_map(|(key, entry)| self.apply(key, entry));
         for page in changed.collect::<BTreeSet<_>>() {
             self.split(page);
         }

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 
 use super::Engine;
 use super::messages::{CatalogChange, Flushed, Outcome};
-use crate::jobs::format::inbox::{jobs_of, replaced};
 
 /// A flush that shares its disk sync with other writes is worth it from this weight of handled inbox entries.
 const SHARED_FLUSH_ENTRIES: usize = 64;
@@ -69,14 +68,14 @@ impl Engine {
             groups.push(self.unfinished.deletions().collect());
         }
         let mut jobs = 0;
-        for entry in self.inbox.handled() {
+        for (entry, handled) in self.inbox.handled() {
             let group_of = |id: &str| match self.index.table.entry(id).map(|entry| entry.page) {
                 Some(0) => last,
                 Some(page) => of_page.get(&page).copied().unwrap_or(0),
                 None => of_finished.get(id).copied().unwrap_or(last),
             };
-            let group = jobs_of(entry).inspect(|_| jobs += 1).map(|id| group_of(&id)).max();
-            let group = group.filter(|_| replaced(entry).is_none()).unwrap_or(last);
+            let group = handled.jobs(entry).inspect(|_| jobs += 1).map(group_of).max();
+            let group = group.filter(|_| !handled.replaces).unwrap_or(last);
             groups
                 .get_mut(group)
                 .into_iter()

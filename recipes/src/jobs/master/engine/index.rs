@@ -3,7 +3,7 @@
 //! The index holds the records of the running jobs, of those with dependencies or a fault, and a few thousand others. Every other
 //! job is only an entry of the table. A job that waits for its key or its dependencies is in no structure that an assignment visits.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use foldhash::fast::FixedState;
 
@@ -18,8 +18,7 @@ use super::table::{Due, Entry, JobRef, Kind, Now, Place, Table};
 use super::work;
 use crate::jobs::JobState;
 use crate::jobs::format::catalog::Hint;
-use crate::jobs::format::inbox::BATCHED;
-use crate::jobs::format::record::{Job, Record, nonce};
+use crate::jobs::format::record::{Job, Record};
 use crate::jobs::format::rules::Verdict;
 use crate::jobs::format::schedule::schedule_of;
 use crate::jobs::format::worker::{Assignment, Stopping};
@@ -48,8 +47,7 @@ pub(super) struct Index {
     pub unplaced: Vec<JobRef>,
     /// When a job needs a write other than its assignment, or may be written again.
     actions: BTreeSet<(i64, JobRef)>,
-    running: BTreeMap<Assignment, JobRef>,
-    by_nonce: HashMap<Box<str>, JobRef, FixedState>,
+    running: HashSet<JobRef, FixedState>,
     /// The number of unfinished jobs of each schedule.
     scheduled: HashMap<String, usize>,
     keys: Keys,
@@ -73,20 +71,16 @@ enum Access {
     SetAsideUntil(i64),
     /// A write is under way.
     Writing,
-    /// The job needs a later release. It still has its place in its key, and its dependents wait for it.
+    /// The job needs a later release, or could not be converted. It still has its place in its key, and its dependents wait for it.
     Never,
 }
 
 /// What the master must do with a job, other than assign it.
 pub(super) enum Action {
     /// A dependency fails or skips it.
-    Doomed {
-        next: Box<Record>,
-        dependency: Option<Version>,
-    },
+    Doomed { next: Box<Record>, dependency: Option<Version> },
     /// With its worker.
     Overdue(String),
-    LacksStatus,
 }
 
 impl Held {
@@ -99,10 +93,6 @@ impl Held {
     fn is_plain(&self) -> bool {
         !self.job.record.rules().has_dependencies() && self.access != Access::Never
     }
-}
-
-fn nonce_of(assignment: &Assignment) -> &str {
-    nonce(&assignment.node).trim_end_matches(BATCHED)
 }
 
 impl Index {
@@ -195,7 +185,11 @@ impl Index {
     }
 
     fn hold(&mut self, job: JobRef, read: Job) {
-        let access = if read.record.is_too_new() { Access::Never } else { Access::From(i64::MIN) };
+        let access = if read.record.is_too_new() || read.record.is_outdated() {
+            Access::Never
+        } else {
+            Access::From(i64::MIN)
+        };
         if read.record.state == JobState::Pending {
             self.cached[usize::from(self.wanted.remove(&job))].insert(self.records_read, job);
         }
@@ -210,9 +204,6 @@ impl Index {
         entry.kind = Kind::Job;
         entry.set_due(due);
         self.unplaced.push(job);
-        if state.is_finished() {
-            return;
-        }
         if let Some(schedule) = schedule_of(&entry.id) {
             *self.scheduled.entry(schedule.to_owned()).or_default() += 1;
         }
@@ -230,7 +221,7 @@ impl Index {
         self.free_slot(job);
         self.deadlines.set(job, None);
         self.keys.remove(&mut self.table, job);
-        if let Some(schedule) = schedule_of(&self.table[job].id).filter(|_| !self.state(job).is_finished())
+        if let Some(schedule) = schedule_of(&self.table[job].id)
             && let Some(count) = self.scheduled.get_mut(schedule)
         {
             *count -= 1;
@@ -259,10 +250,7 @@ impl Index {
 
     fn take_slot(&mut self, job: JobRef) {
         let Some(held) = self.records.get(&job) else { return };
-        // Records that were edited by hand can share an assignment.
-        let Some(slot) = held.slot().filter(|slot| !self.running.contains_key(*slot)) else { return };
-        self.running.insert(slot.clone(), job);
-        self.by_nonce.insert(nonce_of(slot).into(), job);
+        let Some(slot) = held.slot().filter(|_| self.running.insert(job)) else { return };
         self.pool.change(&slot.worker, |slots| {
             slots.running += 1;
             slots.isolated += usize::from(held.job.record.runs_alone());
@@ -271,9 +259,7 @@ impl Index {
 
     fn free_slot(&mut self, job: JobRef) {
         let Some(held) = self.records.get(&job) else { return };
-        let Some(slot) = held.slot().filter(|slot| self.running.get(*slot) == Some(&job)) else { return };
-        self.running.remove(slot);
-        self.by_nonce.remove(nonce_of(slot));
+        let Some(slot) = held.slot().filter(|_| self.running.remove(&job)) else { return };
         self.pool.change(&slot.worker, |slots| {
             slots.running -= 1;
             slots.isolated -= usize::from(held.job.record.runs_alone());
@@ -468,12 +454,8 @@ impl Index {
     }
 
     pub fn running(&self) -> impl Iterator<Item = (&Assignment, JobRef)> {
-        self.running.iter().inspect(|_| work::visit()).map(|(assignment, job)| (assignment, *job))
-    }
-
-    /// The ID of the job whose assignment has this nonce.
-    pub fn running_with_nonce(&self, nonce: &str) -> Option<&str> {
-        self.by_nonce.get(nonce).map(|job| &*self.table[*job].id)
+        let jobs = self.running.iter().inspect(|_| work::visit());
+        jobs.filter_map(|job| Some((self.records[job].slot()?, *job)))
     }
 
     pub fn running_count(&self) -> usize {
@@ -497,13 +479,12 @@ impl Index {
         while let Some(&(_, job)) = self.actions.first().filter(|(ns, _)| *ns <= now_ns && jobs.len() < limit)
         {
             let read = &self.records[&job].job;
-            let action = match (read.record.state, read.record.running()) {
-                (JobState::Pending, _) => self
+            let action = match read.record.running() {
+                Some(assignment) => Some(Action::Overdue(assignment.worker.clone())),
+                None => self
                     .dependencies
                     .ending(read)
                     .map(|(next, dependency)| Action::Doomed { next: Box::new(next), dependency }),
-                (_, Some(assignment)) => Some(Action::Overdue(assignment.worker.clone())),
-                _ => Some(Action::LacksStatus),
             };
             match action {
                 Some(action) => jobs.push((self.begin_write(job), action)),
@@ -537,13 +518,13 @@ impl Index {
                 assert_eq!((action, Queues::contains(entry)), self.place_of(job), "the place of {entry:?}");
             }
             actions.extend(action.map(|ns| (ns, job)));
-            let schedule = schedule_of(&entry.id).filter(|_| !self.state(job).is_finished());
+            let schedule = schedule_of(&entry.id);
             schedule.into_iter().for_each(|name| *scheduled.entry(name.to_owned()).or_default() += 1);
         }
         assert_eq!((&self.actions, &self.scheduled), (&actions, &scheduled));
         let mut loads = BTreeMap::<&str, usize>::new();
-        for (slot, job) in &self.running {
-            assert_eq!(self.records[job].slot(), Some(slot));
+        assert_eq!(self.running().count(), self.running.len(), "a job with a slot is running");
+        for (slot, _) in self.running() {
             *loads.entry(&slot.worker).or_default() += 1;
         }
         let workers = self.pool.offers().map(|(worker, _)| &**worker).chain(loads.keys().copied());

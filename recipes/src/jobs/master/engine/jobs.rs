@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use super::index::Action;
-use super::messages::{Loaded, Outcome, Source, WorkersRead, Write};
+use super::messages::{Outcome, Source, WorkersRead, Write};
 use super::table::{JobRef, Kind};
 use super::{AUDIT_INTERVAL, Engine, TICK};
-use crate::jobs::AttemptOutcome;
 use crate::jobs::format::catalog::{Entry, EntryKey};
-use crate::jobs::format::record::{Job, JobKind, Revocation, without_nonce};
+use crate::jobs::format::record::{Job, JobKind, Revocation};
 use crate::jobs::format::version;
 use crate::jobs::store::BATCH;
+use crate::jobs::{AttemptOutcome, JobState};
 
 /// Delay before a job is changed again after the server refused that.
 const REFUSAL_DELAY: Duration = Duration::from_secs(60);
@@ -19,13 +19,13 @@ const STALLED_CHANGES: usize = 20;
 
 impl Engine {
     /// Takes the current record of a job, or `None` if it does not exist.
-    pub(super) fn on_job(&mut self, id: String, loaded: Option<Loaded>, has_plain_tasks: bool) {
-        let job = loaded.as_ref().map(|loaded| &loaded.job);
+    pub(super) fn on_job(&mut self, id: &str, read: Option<Job>, has_plain_tasks: bool) {
+        let job = read.as_ref();
         self.inbox.note_write(job.map_or(0, |job| job.stat.mzxid));
-        for entry in self.audit.disprove(&id, job) {
+        for entry in self.audit.disprove(id, job) {
             self.finished.remove(entry);
         }
-        let entry = self.index.table.find(&id);
+        let entry = self.index.table.find(id);
         let known = entry.map(|entry| &self.index.table[entry]).filter(|known| known.is_verified());
         let is_current = job.is_some_and(|job| known.is_some_and(|known| known.mzxid == job.stat.mzxid));
         let is_replaced = job.is_some_and(|job| known.is_some_and(|known| known.czxid != job.stat.czxid));
@@ -33,12 +33,12 @@ impl Engine {
         let may_be_stopping =
             is_replaced || job.is_none_or(|job| job.record.last_setback() == Some(AttemptOutcome::Cancelled));
         let is_known = known.is_some();
-        if self.workers.is_stopping(&id) || (!is_current && may_be_stopping) {
+        if self.workers.is_stopping(id) || (!is_current && may_be_stopping) {
             self.mark(Source::Workers);
         }
-        let Some(Loaded { job, lacks_status }) = loaded else {
+        let Some(job) = read else {
             self.audit.note_deletion();
-            return self.forget(&id, None);
+            return self.forget(id, None);
         };
         if job.kind == JobKind::Foreign {
             return self.on_foreign(job, has_plain_tasks);
@@ -47,12 +47,13 @@ impl Engine {
             self.workers.note_report(&job, &mut self.index.pool, self.now);
         }
         if job.record.state.is_finished() {
-            let finished_ms = self.finished_ms(&job);
-            let entry = Entry::of(&job, finished_ms);
-            if !lacks_status || entry.expires_ms <= self.now_ms() {
-                self.finished.insert(EntryKey::of(&job), entry, finished_ms);
-                return self.forget(&id, Some(&job));
+            if let Some(grant) =
+                job.record.assignment.as_ref().filter(|_| is_known && job.record.state == JobState::Succeeded)
+            {
+                self.leads.note_success(&grant.worker, self.now);
             }
+            self.finished.insert(EntryKey::of(&job), Entry::of(&job, self.finished_ms(&job)));
+            return self.forget(id, Some(&job));
         }
         match entry.filter(|_| is_current) {
             Some(entry) => {
@@ -66,10 +67,11 @@ impl Engine {
     pub(super) fn on_workers(&mut self, read: WorkersRead) {
         // No hint says that a job is running.
         if !std::mem::replace(&mut self.has_read_workers, true) {
-            let nodes = read.directories().flat_map(|(_, directory)| &directory.running);
-            let unread = nodes.map(|node| without_nonce(node)).filter(|id| self.index.get(id).is_none());
-            self.stale_jobs.extend(unread.map(str::to_owned));
+            let ids = read.directories().flat_map(|(_, directory)| &directory.jobs);
+            self.stale_jobs.extend(ids.filter(|id| self.index.get(id).is_none()).cloned());
         }
+        // A grant that is gone may have left a report.
+        self.mark(Source::Inbox);
         self.space.on_reserve_read(read.is_reserve_released, read.refused_submissions);
         self.workers.update(&self.queue, read, &mut self.index);
     }
@@ -108,7 +110,7 @@ impl Engine {
     }
 
     pub(super) fn track(&mut self, job: Job) {
-        if let Err(error) = version::require(job.record.min_format()) {
+        if let Err(error) = version::require(job.record.format()) {
             tracing::warn!(queue = self.queue, job = job.id, error, "leaving a job to a later master");
         }
         self.foreign.remove(&job.id);
@@ -126,7 +128,8 @@ impl Engine {
     pub(super) fn revoke_orphans(&mut self, writes: &mut Vec<Write>) {
         let Some(assignments) = self.workers.take_assignments() else { return };
         let orphans = (self.index.running())
-            .filter(|(assignment, job)| !assignments.contains(*assignment) && self.index.is_writable(*job));
+            .filter(|(assignment, job)| !assignments.contains(*assignment) && self.index.is_writable(*job))
+            .filter(|(_, job)| !self.inbox.has_report(&self.index.table[*job].id));
         let orphans =
             orphans.map(|(assignment, job)| (job, self.workers.condition(&assignment.worker).stopped));
         for (job, is_stopped) in orphans.collect::<Vec<_>>() {
@@ -160,9 +163,10 @@ impl Engine {
         for (job, action) in self.index.take_actions(self.change_limit()) {
             match action {
                 Action::Doomed { next, dependency } => writes.push(change(job, *next, dependency)),
-                Action::LacksStatus => writes.push(change(job.clone(), *job.record, None)),
                 // The attempt may have finished in time.
-                Action::Overdue(worker) if self.workers.condition(&worker).out_of_space => {
+                Action::Overdue(worker)
+                    if self.workers.condition(&worker).out_of_space || self.inbox.has_report(&job.id) =>
+                {
                     self.index.postpone(&job.id, self.elapsed_ns(2 * AUDIT_INTERVAL));
                 }
                 Action::Overdue(_) => {

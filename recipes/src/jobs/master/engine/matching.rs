@@ -1,10 +1,11 @@
 //! Pairs ready jobs with free workers, best rank first.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 
 use super::index::{CACHED_RECORDS, Index};
 use super::lanes::Turn;
+use super::messages::Pair;
 use super::placement::Placement;
 use super::pool::{Choice, Node};
 use super::queues::waited;
@@ -14,8 +15,7 @@ use crate::jobs::format::record::{Job, Record};
 /// The [writes](Index::begin_write) of these jobs have begun.
 #[derive(Default)]
 pub(super) struct Matches {
-    /// Jobs with their workers.
-    pub assignments: Vec<(Job, String)>,
+    pub assignments: Vec<Pair>,
     /// Jobs that every worker has declined or that have missed their deadlines, with their next records.
     pub refused: Vec<(Job, Record)>,
     /// The jobs that must be read before they can be assigned.
@@ -31,10 +31,10 @@ impl Index {
         Some(Reverse((self.queues.lanes.turn(entry), entry.id.clone(), group)))
     }
 
-    /// Decides on up to `limit` jobs.
-    pub fn take_matches(&mut self, limit: usize) -> Matches {
+    /// Decides on up to `limit` jobs. The workers with `recent` successes may get some ahead.
+    pub fn take_matches(&mut self, limit: usize, recent: &BTreeMap<Node, usize>) -> Matches {
         let mut matches = Matches::default();
-        if limit == 0 || self.pool.free_total() == 0 {
+        if limit == 0 || (self.pool.free_total() == 0 && recent.is_empty()) {
             return matches;
         }
         self.wanted.clear();
@@ -105,7 +105,14 @@ impl Index {
                     let read = self.begin_write(job);
                     self.key_rates.record(&read, now_ms);
                     self.queues.lanes.serve(&mut self.table, job);
-                    matches.assignments.push((read, worker.to_string()));
+                    let may_share = read.may_share_grant()
+                        && self.pool.slots(&worker).offer.is_some_and(|offer| offer.prefetches);
+                    matches.assignments.push(Pair {
+                        job: read,
+                        worker: worker.clone(),
+                        may_share,
+                        is_ahead: false,
+                    });
                     take(self, worker, 1, placement.alone.into());
                 }
                 choice => {
@@ -120,6 +127,7 @@ impl Index {
             }
             heads.extend(group.and_then(|group| self.head(group)));
         }
+        self.grant_ahead(recent, limit, &mut matches.assignments);
         for (worker, running, isolated) in taken {
             self.pool.change(&worker, |slots| {
                 (slots.running, slots.isolated) = (slots.running - running, slots.isolated - isolated)

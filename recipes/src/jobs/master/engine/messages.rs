@@ -1,6 +1,7 @@
 //! What the engine asks its driver to do, and what the driver tells it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,12 +12,13 @@ use crate::jobs::QueueSettings;
 use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::catalog::{Entries, EntryKey, Summary};
 use crate::jobs::format::master_state::MasterState;
+use crate::jobs::format::notice::Notice;
 use crate::jobs::format::rate::{KeyDigest, KeyWindow};
 use crate::jobs::format::record::{Job, JobKind, Record, Revocation};
 use crate::jobs::format::schedule::{Occurrence, ScheduleRecord, Timetable};
 use crate::jobs::format::worker::WorkerRecord;
-use crate::jobs::store::WorkerDirectory;
 use crate::jobs::store::catalog::StoredPage;
+use crate::jobs::store::grants::WorkerDirectory;
 
 /// A part of the queue that is read as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,6 +51,8 @@ pub enum Read {
         with_census: bool,
     },
     Jobs(Vec<String>),
+    /// The data of entries.
+    Notices(Vec<String>),
     /// Jobs of which only the state matters.
     Dependencies(Vec<String>),
     Pages(Vec<EntryKey>),
@@ -75,8 +79,7 @@ pub enum Write {
         may_grow: bool,
     },
     Assign {
-        /// Jobs with their workers.
-        pairs: Vec<(Job, String)>,
+        pairs: Vec<Pair>,
         /// By their keys. Each is written with every assignment that it counts.
         windows: BTreeMap<String, WindowWrite>,
     },
@@ -87,6 +90,11 @@ pub enum Write {
         job: Box<Job>,
         next: Box<Record>,
         dependency: Option<Version>,
+    },
+    /// Ends an attempt as its worker has reported.
+    Apply {
+        job: Box<Job>,
+        next: Box<Record>,
     },
     Revoke {
         job: Box<Job>,
@@ -127,10 +135,11 @@ pub enum Input {
         census: Option<Census>,
     },
     Jobs {
-        jobs: Vec<(String, Option<Loaded>)>,
+        jobs: Vec<(String, Option<Job>)>,
         /// Workers adopt plain tasks, so such nodes deserve no warning.
         has_plain_tasks: bool,
     },
+    Notices(Vec<(String, Option<(Notice, Stat)>)>),
     Dependencies(Vec<(String, Option<Job>)>),
     Pages(Vec<(EntryKey, Entries)>),
     Expiring(Vec<(EntryKey, Option<Expiring>)>),
@@ -207,11 +216,14 @@ pub struct Census {
     pub catalog_nodes: usize,
 }
 
-/// A job as read. The record of a finished one has its `bytes`.
-pub struct Loaded {
+/// A job with its worker.
+pub struct Pair {
     pub job: Job,
-    /// It was cancelled while the server had no space for its status node.
-    pub lacks_status: bool,
+    pub worker: Arc<str>,
+    /// The worker may get it in one grant with others.
+    pub may_share: bool,
+    /// The worker has no slot for it yet.
+    pub is_ahead: bool,
 }
 
 /// A finished job that may be deleted.
@@ -237,7 +249,7 @@ pub struct WindowWrite {
 }
 
 pub enum Assigned {
-    Applied(Box<Job>),
+    Applied(Job),
     SettingsChanged(String),
     /// The worker has left or is draining, or its nodes are unusable.
     WorkerUnavailable {

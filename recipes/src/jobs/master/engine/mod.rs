@@ -40,6 +40,7 @@ mod matching;
 pub mod messages;
 mod placement;
 mod pool;
+mod prefetch;
 mod queues;
 mod retention;
 mod schedules;
@@ -66,6 +67,7 @@ use self::flush::Pages;
 use self::inbox::Inbox;
 use self::index::Index;
 use self::messages::{Input, Read, Source, Step, Write, Writes};
+use self::prefetch::Leads;
 use self::retention::Retention;
 use self::schedules::ActiveSchedule;
 use self::space::Space;
@@ -127,6 +129,7 @@ pub struct Engine {
     is_held: bool,
     inbox: Inbox,
     workers: Workers,
+    leads: Leads,
     schedules: BTreeMap<String, ActiveSchedule>,
     index: Index,
     /// Nodes in `tasks` that are not jobs.
@@ -146,6 +149,7 @@ pub struct Engine {
     tally: Option<Tally>,
     /// The figures in the stored state.
     backlog: Option<Backlog>,
+    has_foreign_nodes: bool,
     longest_wait_ms: u64,
     finished_jobs: Option<u64>,
     rate_log: RateLog,
@@ -181,6 +185,7 @@ impl Engine {
             is_held: false,
             inbox: Inbox::default(),
             workers: Workers::default(),
+            leads: Leads::default(),
             schedules: BTreeMap::new(),
             index: Index::default(),
             foreign: BTreeSet::new(),
@@ -195,6 +200,7 @@ impl Engine {
             space: Space::default(),
             tally: None,
             backlog: None,
+            has_foreign_nodes: election.previous.as_ref().is_some_and(|(state, _)| state.has_foreign_nodes),
             longest_wait_ms: 0,
             finished_jobs: election.previous.as_ref().and_then(|(state, _)| state.finished_jobs),
             rate_log: RateLog::default(),
@@ -260,7 +266,6 @@ impl Engine {
                 (self.unfinished, self.finished) =
                     (Unfinished::new(&unfinished, hints), Finished::new(finished));
                 self.unread_pages = unfinished.into();
-                self.activity.on_catalog(self.finished.summaries());
             }
             Input::Unfinished(pages) => self.on_pages(pages),
             Input::Settings(read) => {
@@ -286,8 +291,9 @@ impl Engine {
                 self.audit.census = census.or(self.audit.census);
             }
             Input::Jobs { jobs, has_plain_tasks } => {
-                jobs.into_iter().for_each(|(id, job)| self.on_job(id, job, has_plain_tasks));
+                jobs.into_iter().for_each(|(id, job)| self.on_job(&id, job, has_plain_tasks));
             }
+            Input::Notices(entries) => self.on_notices(entries),
             Input::Dependencies(jobs) => {
                 jobs.iter().for_each(|(id, job)| self.index.note_dependency(id, job.as_ref()));
             }
@@ -329,9 +335,7 @@ impl Engine {
                 self.continue_verification();
                 continue;
             }
-            let now_ms = self.now_ms();
-            let count = |mzxid, state, finished_ms| self.activity.count(mzxid, state, finished_ms, now_ms);
-            let read = self.finished.apply_changes(count).or_else(|| self.audit_read());
+            let read = self.finished.apply_changes().or_else(|| self.audit_read());
             // The audit may have found jobs to read.
             if read.is_some() || self.stale_jobs.is_empty() || self.must_resign {
                 let read = read.or_else(|| self.retention_read());
@@ -353,16 +357,16 @@ impl Engine {
         if self.stale_jobs.is_empty() {
             reads.extend(self.pages_read());
         }
-        if !is_loading {
-            self.mark_announced_jobs();
-        }
+        let notices = (!is_loading).then(|| self.notices_read()).flatten();
         if !self.stale_jobs.is_empty() {
             reads.push(Read::Jobs(
                 std::iter::from_fn(|| self.stale_jobs.pop_first()).take(JOBS_PER_READ).collect(),
             ));
         }
+        // A job that was read prevails over what an entry says of it.
+        reads.extend(notices);
         // These sources make the inbox stale again.
-        let must_wait = self.stale.first().is_some_and(|source| *source < Source::Workers);
+        let must_wait = self.stale.first().is_some_and(|source| *source < Source::Inbox);
         for source in std::mem::take(&mut self.stale) {
             match source {
                 Source::Catalog => reads.push(Read::Catalog),
@@ -386,6 +390,7 @@ impl Engine {
         let expiring = self.retention.take_expiring();
         self.workers.end_suspensions(&mut self.index.pool, self.now);
         self.manage_reserve(&mut writes);
+        self.apply_reports(&mut writes);
         self.revoke_orphans(&mut writes);
         self.remove_dead_workers(&mut writes);
         if !self.is_held {
@@ -406,6 +411,9 @@ impl Engine {
         if self.index.awaits_inbox() {
             self.mark(Source::Inbox);
         }
+        let has_foreign_nodes = !self.foreign.is_empty();
+        self.must_save_state |=
+            std::mem::replace(&mut self.has_foreign_nodes, has_foreign_nodes) != has_foreign_nodes;
         // Submitters subtract it from the number of all jobs.
         let finished_jobs = self.settings.max_unfinished.map(|_| self.finished.totals().0);
         self.must_save_state |= std::mem::replace(&mut self.finished_jobs, finished_jobs) != finished_jobs;
@@ -426,6 +434,7 @@ impl Engine {
             out_of_space: self.space.refused_at.is_some(),
             refuses_jobs: self.space.refuses_jobs,
             backlog: self.backlog,
+            has_foreign_nodes: self.has_foreign_nodes,
             longest_wait_ms: self.longest_wait_ms,
             finished_jobs: self.finished_jobs,
         }

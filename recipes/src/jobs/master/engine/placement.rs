@@ -41,14 +41,7 @@ impl Placement {
             (record.avoid.clone(), record.tried.clone(), record.declined.clone());
         declined.sort_unstable();
         let stage = STAGES.iter().filter(|stage| avoid.is_empty() || waited >= **stage).count() as u8;
-        Placement {
-            avoid,
-            tried,
-            declined,
-            alone: record.runs_alone(),
-            min_format: record.min_format(),
-            stage,
-        }
+        Placement { avoid, tried, declined, alone: record.runs_alone(), min_format: record.format(), stage }
     }
 
     /// Forgets the order of the attempts before the last, which only decides between acceptable workers.

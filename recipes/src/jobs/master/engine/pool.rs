@@ -24,6 +24,8 @@ pub(super) struct Offer {
     /// Several jobs have failed on it since its last success.
     pub suspect: bool,
     pub format: u32,
+    /// It accepts shared grants, and jobs ahead of its slots.
+    pub prefetches: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -335,7 +335,7 @@ impl Engine {
         for (key, read) in jobs {
             match read {
                 Some(read) if read.job.kind != JobKind::Foreign && EntryKey::of(&read.job) == key => {
-                    match read.job.record.is_too_new() {
+                    match read.job.record.is_too_new() || read.job.record.is_outdated() {
                         true => too_new.push((key, Kept::Refused)),
                         false => self.retention.expiring.get_or_insert_default().push(read),
                     }
@@ -358,7 +358,10 @@ impl Engine {
             return;
         }
         let needs = self.needs();
-        jobs.retain(|Expiring { job, .. }| !needs.contains(&job.id, job.stat.czxid));
+        jobs.retain(|Expiring { job, .. }| {
+            let is_stopping = !job.record.taken_from.is_empty() && self.workers.is_stopping(&job.id);
+            !is_stopping && !needs.contains(&job.id, job.stat.czxid)
+        });
         while !jobs.is_empty() {
             writes.push(Write::Expire(jobs.drain(..jobs.len().min(BATCH)).collect()));
         }

@@ -36,8 +36,7 @@ impl Engine {
                         gauges.longest_wait.max(self.index.queues.wait_for_worker(entry, now));
                     gauges.pending += 1;
                 }
-                JobState::Running => gauges.running += 1,
-                _ => gauges.cancelled += 1,
+                _ => gauges.running += 1,
             }
         }
         let mut gauges = self.tally.take_if(|tally| tally.sweep.is_done())?.gauges;
@@ -56,7 +55,7 @@ impl Engine {
         (self.backlog, self.longest_wait_ms) = figures;
         let count = |state| self.finished.summaries().map(|page| page.count(state)).sum::<u64>() as usize;
         (gauges.succeeded, gauges.failed) = (count(JobState::Succeeded), count(JobState::Failed));
-        gauges.cancelled += count(JobState::Cancelled);
+        gauges.cancelled = count(JobState::Cancelled);
         Some(Write::Metrics(gauges))
     }
 }

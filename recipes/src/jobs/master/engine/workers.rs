@@ -54,6 +54,7 @@ impl Worker {
             suspended: self.is_suspended,
             suspect: self.failures.len() >= SUSPECT_AFTER,
             format: record.format,
+            prefetches: record.prefetches,
         })
     }
 }
@@ -78,7 +79,7 @@ impl Workers {
                 ..known.unwrap_or_default()
             };
             assignments
-                .extend(directory.running.into_iter().map(|node| Assignment { worker: name.clone(), node }));
+                .extend(directory.grants.into_iter().map(|node| Assignment { worker: name.clone(), node }));
             self.stopping.extend(directory.stopping);
             index.pool.change(&name, |slots| slots.offer = worker.offer());
             self.workers.insert(name, worker);

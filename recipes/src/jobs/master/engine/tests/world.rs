@@ -7,21 +7,21 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use zk_client::Stat;
 
-use crate::jobs::QueueSettings;
 use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::catalog::{EntryKey, decode_entries};
-use crate::jobs::format::inbox::entry_for_change;
 use crate::jobs::format::master_state::{MasterState, Stamp};
+use crate::jobs::format::notice::{Notice, Success};
 use crate::jobs::format::rate::{KeyDigest, KeyWindow};
 use crate::jobs::format::record::{Job, JobKind, Record, without_nonce};
 use crate::jobs::format::version::FORMAT;
 use crate::jobs::format::worker::{Assignment, Stopping, WorkerCondition, WorkerRecord};
 use crate::jobs::master::engine::messages::{
-    Assigned, CatalogChange, Census, Expiring, Flushed, Gauges, Input, Loaded, Outcome, Read, SettingsRead,
+    Assigned, CatalogChange, Census, Expiring, Flushed, Gauges, Input, Outcome, Pair, Read, SettingsRead,
     Source, Step, WorkersRead, Write,
 };
 use crate::jobs::master::engine::{Election, Engine, work};
-use crate::jobs::store::WorkerDirectory;
+use crate::jobs::store::grants::WorkerDirectory;
+use crate::jobs::{JobState, QueueSettings};
 
 const START_MS: i64 = 1_800_000_000_000;
 const STAMP: Stamp = Stamp { queue: 1, invalidations: 0 };
@@ -72,7 +72,7 @@ pub struct World {
     now: Instant,
     zxid: i64,
     tasks_zxid: i64,
-    inbox: BTreeSet<String>,
+    inbox: BTreeMap<String, (Bytes, Stat)>,
     inbox_zxid: i64,
     unfinished: BTreeMap<u64, Bytes>,
     hints: BTreeMap<u64, Bytes>,
@@ -104,7 +104,7 @@ impl World {
             now: start,
             zxid: 1,
             tasks_zxid: 1,
-            inbox: BTreeSet::new(),
+            inbox: BTreeMap::new(),
             inbox_zxid: 1,
             unfinished: BTreeMap::new(),
             hints: BTreeMap::new(),
@@ -143,7 +143,13 @@ impl World {
 
     /// The worker's node is `<name>@<name>`, unless the name has a nonce.
     pub fn add_worker(&mut self, name: &str, concurrency: usize) {
-        let record = Some(WorkerRecord { concurrency, draining: false, grace_ms: 0, format: FORMAT });
+        let record = Some(WorkerRecord {
+            concurrency,
+            prefetches: false,
+            draining: false,
+            grace_ms: 0,
+            format: FORMAT,
+        });
         self.change_worker(name, |worker| worker.record = record);
     }
 
@@ -163,8 +169,14 @@ impl World {
         self.fired.insert(Source::Workers);
     }
 
-    fn announce(&mut self, entry: String) {
-        self.inbox.insert(entry);
+    fn announce(&mut self, notice: Notice) {
+        let (id, data) = notice.encode();
+        self.create_entry(&id, data.into());
+    }
+
+    fn create_entry(&mut self, id: &str, data: Bytes) {
+        let stat = Stat { czxid: self.zxid, ctime: self.now_ms(), ..Stat::default() };
+        self.inbox.insert(format!("{id}@{:x}", self.zxid), (data, stat));
         self.inbox_zxid = self.zxid;
         self.fired.insert(Source::Inbox);
     }
@@ -174,7 +186,7 @@ impl World {
         let stat = Stat { czxid: zxid, mzxid: zxid, ctime: time_ms, mtime: time_ms, ..Stat::default() };
         self.jobs.insert(id.to_owned(), Job::new(id.to_owned(), record, stat, JobKind::Regular));
         self.tasks_zxid = zxid;
-        self.announce(format!("{id}@{zxid:x}"));
+        self.announce(Notice::of_jobs([id.to_owned()]));
     }
 
     fn store(&mut self, id: &str, mut next: Record) -> Job {
@@ -191,9 +203,40 @@ impl World {
 
     /// Changes a job as a worker or a client does.
     pub fn change(&mut self, id: &str, change: impl FnOnce(&Record) -> Record) {
-        let entry = entry_for_change(format!("{id}@{:x}", self.zxid + 1), &self.jobs[id]);
-        self.store(id, change(&self.jobs[id].record));
-        self.announce(entry);
+        let (old, mut notice) = (self.jobs[id].clone(), Notice::default());
+        match self.store(id, change(&old.record)).record.state {
+            JobState::Succeeded => {
+                notice.successes.push(Success(id.to_owned(), old.stat.mzxid, self.result_bytes as u32, 0))
+            }
+            state => notice.add(&old, Some(state)),
+        }
+        self.announce(notice);
+    }
+
+    /// Ends an attempt as a worker in another language does.
+    pub fn report(&mut self, id: &str, token: i64, outcome: &str) {
+        if let Some(Assignment { worker, node }) =
+            self.jobs[id].record.running().filter(|_| self.jobs[id].stat.mzxid == token)
+        {
+            self.workers.get_mut(worker).map(|worker| worker.nodes.remove(node));
+        }
+        self.next_zxid();
+        self.create_entry(id, format!("{{\"token\":{token},\"outcome\":\"{outcome}\"}}\nresult").into());
+    }
+
+    /// Changes a job as the master does.
+    fn transition(&mut self, job: Job, next: Record) -> Input {
+        assert_eq!(
+            (job.stat.mzxid, job.stat.version),
+            (self.jobs[&job.id].stat.mzxid, self.jobs[&job.id].stat.version)
+        );
+        let state = self.store(&job.id, next).record.state;
+        if state.is_finished() {
+            let mut notice = Notice::default();
+            notice.add(&job, Some(state));
+            self.announce(notice);
+        }
+        Input::JobChanged(job.id, Outcome::Applied)
     }
 
     pub fn delete_by_hand(&mut self, id: &str) {
@@ -280,9 +323,10 @@ impl World {
                     refused_submissions: self.refused_submissions,
                 };
                 for (node, Worker { record, condition, stopping, nodes }) in &self.workers {
-                    let running = nodes.iter().cloned().collect();
+                    let (grants, jobs) =
+                        nodes.iter().map(|node| (node.clone(), without_nonce(node).to_owned())).unzip();
                     let directory =
-                        WorkerDirectory { condition: *condition, running, stopping: stopping.clone() };
+                        WorkerDirectory { condition: *condition, grants, jobs, stopping: stopping.clone() };
                     match record {
                         Some(record) => drop(read.registered.insert(node.clone(), (Ok(*record), directory))),
                         None => drop(read.dead.insert(node.clone(), directory)),
@@ -292,7 +336,7 @@ impl World {
                 Input::Workers(read)
             }
             Read::Inbox { with_census } => Input::Inbox {
-                entries: self.inbox.iter().cloned().collect(),
+                entries: self.inbox.keys().cloned().collect(),
                 stat: Stat { pzxid: self.inbox_zxid, ..Stat::default() },
                 census: with_census.then_some(Census {
                     tasks_before: self.jobs.len(),
@@ -303,10 +347,14 @@ impl World {
             },
             Read::Jobs(ids) => {
                 self.cost.records_read += ids.len() as u64;
-                let load =
-                    |id: &String| Some(Loaded { job: self.jobs.get(id)?.clone(), lacks_status: false });
-                let jobs = ids.iter().map(|id| (id.clone(), load(id))).collect();
+                let jobs = ids.iter().map(|id| (id.clone(), self.jobs.get(id).cloned())).collect();
                 Input::Jobs { jobs, has_plain_tasks: false }
+            }
+            Read::Notices(names) => {
+                let read = |name: &String| {
+                    self.inbox.get(name).map(|(data, stat)| (Notice::decode(data).unwrap(), *stat))
+                };
+                Input::Notices(names.iter().map(|name| (name.clone(), read(name))).collect())
             }
             Read::Dependencies(ids) => {
                 Input::Dependencies(ids.iter().map(|id| (id.clone(), self.jobs.get(id).cloned())).collect())
@@ -355,16 +403,12 @@ impl World {
                     let old = self.key_windows.insert(window.digest, (window.data, self.now_ms()));
                     assert_eq!(old.is_none(), window.is_new, "the master knows which windows exist");
                 }
-                Input::Assigned(pairs.into_iter().map(|(job, worker)| self.assign(job, worker)).collect())
+                Input::Assigned(pairs.into_iter().map(|pair| self.assign(pair)).collect())
             }
-            Write::Change { job, next, .. } => {
-                assert_eq!(job.stat, self.jobs[&job.id].stat);
-                self.store(&job.id, *next);
-                Input::JobChanged(job.id, Outcome::Applied)
-            }
+            Write::Change { job, next, .. } | Write::Apply { job, next } => self.transition(*job, *next),
             Write::Revoke { job, cause } => {
-                self.store(&job.id, job.record.revoked(cause, true));
-                Input::JobChanged(job.id, Outcome::Applied)
+                let next = job.record.revoked(cause, true);
+                self.transition(*job, next)
             }
             Write::Expire(jobs) => {
                 jobs.iter().for_each(|expiring| self.delete_by_hand(&expiring.job.id));
@@ -391,7 +435,8 @@ impl World {
         })
     }
 
-    fn assign(&mut self, job: Job, worker: String) -> Assigned {
+    fn assign(&mut self, Pair { job, worker, is_ahead, .. }: Pair) -> Assigned {
+        let worker = worker.to_string();
         assert_eq!(job.stat, self.jobs[&job.id].stat, "the master has the current record of {}", job.id);
         if self.is_full {
             return Assigned::JobUnavailable(job.id, Outcome::OutOfSpace);
@@ -400,11 +445,13 @@ impl World {
         let (node, own) = (format!("{}@{:x}", job.id, self.zxid), self.workers.get_mut(&worker).unwrap());
         own.nodes.insert(node.clone());
         assert!(
-            own.record.is_some_and(|record| own.nodes.len() <= record.concurrency),
+            own.record.is_some_and(|record| (own.nodes.len() > record.concurrency) == is_ahead),
             "{worker} has a slot"
         );
         self.assigned.push((job.id.clone(), without_nonce(&worker).to_owned()));
-        Assigned::Applied(Box::new(self.store(&job.id, job.record.assigned(Assignment { worker, node }))))
+        let mut next = job.record.assigned(Assignment { worker, node });
+        next.is_ahead = is_ahead;
+        Assigned::Applied(self.store(&job.id, next))
     }
 
     fn change_catalog(&mut self, change: &CatalogChange) {

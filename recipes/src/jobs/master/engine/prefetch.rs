@@ -1,0 +1,82 @@
+//! Grants jobs ahead to workers that finish theirs quickly, so that no slot idles between a report and the next grant.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::index::Index;
+use super::messages::Pair;
+use super::pool::Node;
+
+/// A worker gets as many jobs ahead as have succeeded on it in this time, beyond one for each slot. So it gets none unless its
+/// jobs are shorter than this.
+const WINDOW: Duration = Duration::from_millis(50);
+const LEAD_MAX: usize = 2000;
+
+/// The recent successes of the workers.
+#[derive(Default)]
+pub(super) struct Leads {
+    /// Oldest first.
+    successes: VecDeque<(Instant, Node, usize)>,
+    totals: BTreeMap<Node, usize>,
+}
+
+impl Leads {
+    pub fn note_success(&mut self, worker: &str, now: Instant) {
+        let node =
+            self.totals.get_key_value(worker).map_or_else(|| Arc::from(worker), |(node, _)| node.clone());
+        match self.successes.back_mut().filter(|(time, last, _)| *time == now && *last == node) {
+            Some((.., count)) => *count += 1,
+            None => self.successes.push_back((now, node.clone(), 1)),
+        }
+        *self.totals.entry(node).or_default() += 1;
+    }
+
+    /// The workers with successes in the window, and their numbers.
+    pub fn recent(&mut self, now: Instant) -> &BTreeMap<Node, usize> {
+        while let Some((_, node, count)) = self.successes.pop_front_if(|(time, ..)| *time + WINDOW < now) {
+            let left = self.totals.remove(&node).expect("a success is in the totals") - count;
+            self.totals.extend((left > 0).then_some((node, left)));
+        }
+        &self.totals
+    }
+}
+
+impl Index {
+    /// Adds jobs for the workers' leads, until there are `limit` pairs. It stops at the first job that needs a slot of its own,
+    /// which so keeps its turn.
+    pub(super) fn grant_ahead(
+        &mut self,
+        recent: &BTreeMap<Node, usize>,
+        limit: usize,
+        pairs: &mut Vec<Pair>,
+    ) {
+        if self.pool.free_total() > 0 || self.queues.groups().next().is_some() {
+            return;
+        }
+        for (worker, successes) in recent {
+            let slots = self.pool.slots(worker);
+            let offer = slots.offer.filter(|offer| {
+                offer.prefetches && !offer.suspended && !offer.suspect && offer.concurrency > 0
+            });
+            let Some(offer) = offer.filter(|_| slots.isolated == 0) else { continue };
+            let lead = successes.saturating_sub(offer.concurrency).min(LEAD_MAX);
+            for _ in slots.running..offer.concurrency + lead {
+                let Some(job) = self.queues.first_ready(&self.table).filter(|_| pairs.len() < limit) else {
+                    return;
+                };
+                match self.record(job) {
+                    Some(read) if read.may_share_grant() => {}
+                    Some(_) => return,
+                    None => return self.want_leading(job),
+                }
+                assert!(self.may_run(job), "job {:?} may run", self.table[job].id);
+                let read = self.begin_write(job);
+                self.queues.lanes.serve(&mut self.table, job);
+                pairs.push(Pair { job: read, worker: worker.clone(), may_share: true, is_ahead: true });
+            }
+        }
+    }
+}
