@@ -6,6 +6,7 @@ use futures::future::try_join_all;
 use futures::stream::{SelectAll, select_all};
 use futures::{FutureExt, StreamExt};
 use serde::Serialize;
+use serde_json::Value;
 use zk_client::{Client, Event, EventKind, Node, Result, Watch};
 
 use super::report::Totals;
@@ -24,9 +25,9 @@ pub struct Check {
 /// The term of one master.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Leader {
-    /// The master's name, from `/master`.
+    /// The master's name, from `/leader`.
     pub address: String,
-    /// Number of assignments during the term.
+    /// Number of grants during the term. Each assigns one or more tasks.
     pub assignments: usize,
 }
 
@@ -37,7 +38,7 @@ pub struct History {
     pub has_gaps: bool,
     /// The workers that each task was assigned to, in order.
     pub assigned: BTreeMap<String, Vec<String>>,
-    /// Tasks that two workers had at the same time.
+    /// Tasks that two workers had at the same time. Only first attempts can share a grant, whose name does not reveal them.
     pub shared: BTreeSet<String>,
     /// The masters, in order of election.
     pub leaders: Vec<Leader>,
@@ -59,18 +60,25 @@ impl History {
         // Names of workers and assignments end in `@<nonce>`.
         let names: Vec<_> = event.path.split('/').filter_map(|name| name.split('@').next()).collect();
         let ["", "assign", worker, task] = names[..] else { return };
+        if let Some(leader) = self.leaders.last_mut() {
+            leader.assignments += usize::from(created);
+        }
         let holders = self.now.entry(task.to_owned()).or_default();
         if !created {
             holders.remove(worker);
-            return;
-        }
-        holders.insert(worker.to_owned());
-        if holders.len() > 1 {
+        } else if !task.is_empty() && holders.insert(worker.to_owned()) && holders.len() > 1 {
             self.shared.insert(task.to_owned());
         }
-        self.assigned.entry(task.to_owned()).or_default().push(worker.to_owned());
-        if let Some(leader) = self.leaders.last_mut() {
-            leader.assignments += 1;
+    }
+
+    /// Adds the workers that the tasks' records name.
+    pub fn read_records(&mut self, tree: &[Node]) {
+        for (node, record) in records(tree) {
+            let earlier =
+                record["history"].as_array().into_iter().flatten().map(|attempt| &attempt["worker"]);
+            let workers = earlier.chain([&record["assignment"]["worker"]]);
+            let names = workers.filter_map(|worker| Some(worker.as_str()?.split('@').next()?.to_owned()));
+            self.assigned.insert(node.path.clone(), names.collect());
         }
     }
 
@@ -98,7 +106,7 @@ impl Auditor {
     /// Sets the watches. Call this before any role starts.
     pub async fn start(zk: &Client) -> Result<Auditor> {
         // Not `/tasks`, where a fan-out causes more events at once than a watch buffers.
-        let watches = ["/master", "/workers", "/assign"].map(|path| zk.watch(path).recursive().into_future());
+        let watches = ["/leader", "/workers", "/assign"].map(|path| zk.watch(path).recursive().into_future());
         let watch = select_all(try_join_all(watches).await?);
         Ok(Auditor { zk: zk.clone(), watch, history: History::default() })
     }
@@ -113,8 +121,8 @@ impl Auditor {
                 (EventKind::Deleted, Some(worker)) => {
                     timeline.say(worker, "session expired; its tasks are requeued")
                 }
-                (EventKind::Created, None) if event.path == "/master" => {
-                    let Ok((name, _)) = self.zk.get("/master").await else { continue };
+                (EventKind::Created, None) if event.path == "/leader" => {
+                    let Ok((name, _)) = self.zk.get("/leader").await else { continue };
                     let address = String::from_utf8_lossy(&name).into_owned();
                     timeline.say(&address, "elected");
                     self.history.leaders.push(Leader { address, assignments: 0 });
@@ -134,6 +142,16 @@ impl Auditor {
     }
 }
 
+/// The tasks' nodes, each with the record on its first line.
+fn records(tree: &[Node]) -> impl Iterator<Item = (&Node, Value)> {
+    let tasks =
+        tree.iter().filter(|node| node.path.starts_with("/tasks/") && node.path.matches('/').count() == 2);
+    tasks.map(|node| {
+        let line = node.data.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        (node, serde_json::from_slice(line).unwrap_or_default())
+    })
+}
+
 fn is_shard(id: &str) -> bool {
     id.rsplit_once('.').is_some_and(|(_, index)| index.parse::<u32>().is_ok())
 }
@@ -149,32 +167,29 @@ pub fn check(
         tree.iter().filter(move |node| node.path.starts_with(dir) && node.path.matches('/').count() == depth)
     };
     let (all, tasks, left) = (answer.tasks + 1, below("/tasks/", 2).count(), below("/assign/", 3).count());
-    // Two children and two changes to them ever: the payload and one status were created, and both remain.
-    let with_status =
-        below("/tasks/", 2).filter(|node| (node.stat.num_children, node.stat.cversion) == (2, 2)).count();
+    let succeeded: Vec<_> =
+        records(tree).filter(|(_, record)| record["state"] == "succeeded").map(|(node, _)| node).collect();
     let mut checks = Vec::new();
     let mut check = |ok: bool, what: String| checks.push(Check { ok, what });
     check(tasks == all, format!("every task was added exactly once ({tasks} of {all})"));
-    check(with_status == all, format!("every task has exactly one status ({with_status} of {all})"));
+    check(succeeded.len() == all, format!("every task has its result ({} of {all})", succeeded.len()));
     check(left == 0, format!("no assignment is left over ({left})"));
     if history.has_gaps {
         check(true, "(the auditor missed events, so the assignment history is not checked)".to_owned());
     } else {
         let assignments: usize = history.assigned.values().map(Vec::len).sum();
         check(
-            history.shared.is_empty() && history.assigned.len() == all,
+            history.shared.is_empty()
+                && history.assigned.values().filter(|workers| !workers.is_empty()).count() == all,
             format!(
                 "every task was assigned, and never to two workers at once ({assignments} assignments seen)"
             ),
         );
     }
-    let finished = |node: &&Node| node.path.ends_with("/status");
-    let (finals, shards): (Vec<_>, Vec<_>) = below("/tasks/", 3)
-        .filter(finished)
-        .partition(|node| !is_shard(node.path.trim_end_matches("/status")));
-    let final_zxid = finals.first().map(|node| node.stat.czxid);
+    let (shards, finals): (Vec<&Node>, Vec<_>) = succeeded.iter().partition(|node| is_shard(&node.path));
+    let final_zxid = finals.first().map(|node| node.stat.mzxid);
     check(
-        shards.len() == answer.tasks && shards.iter().all(|shard| Some(shard.stat.czxid) < final_zxid),
+        shards.len() == answer.tasks && shards.iter().all(|shard| Some(shard.stat.mzxid) < final_zxid),
         format!("the final job added up all shards after they had succeeded ({})", shards.len()),
     );
     let direct = Totals::of(direct);

@@ -131,7 +131,7 @@ impl fmt::Display for Summary {
         writeln!(f, "{:12} {:6} {:10}   in {:.1} s", "all", self.tasks, self.words, self.seconds)?;
         writeln!(f)?;
         for Leader { address, assignments } in &self.leaders {
-            writeln!(f, "{address} made {assignments} assignments")?;
+            writeln!(f, "{address} made {assignments} grants")?;
         }
         for Death { at_ms, who, while_doing, restarted } in &self.deaths {
             let again = if *restarted { ", restarted" } else { "" };

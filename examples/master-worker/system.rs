@@ -91,8 +91,9 @@ pub async fn run(servers: &str, options: &Options, timeline: Timeline) -> Result
     let mut deaths: Vec<Death> = deaths.into_iter().flatten().collect();
     deaths.sort_by_key(|death| death.at_ms);
     let seconds = timeline.elapsed().as_secs_f64();
-    let history = auditor.finish().await?;
+    let mut history = auditor.finish().await?;
     let tree = zk.walk("/").await?;
+    history.read_records(&tree);
     zk.close().await?;
     let direct = tokio::task::spawn_blocking(move || corpus.count_directly(&pieces)).await??;
     let checks = audit::check(&tree, &direct, &answer, &history);

@@ -269,7 +269,7 @@ async fn an_id_is_never_repeated() {
 
 #[tokio::test]
 async fn jobs_run_while_the_directories_of_their_queue_cross_the_end() {
-    let dirs = ["tasks", "inbox", "master-ext", "workers", "assign"].map(|dir| format!("{DIR}/{dir}"));
+    let dirs = ["tasks", "changes", "leader-ext", "workers", "assign"].map(|dir| format!("{DIR}/{dir}"));
     let nodes = Vec::from_iter([(DIR, 5)].into_iter().chain(dirs.iter().map(|dir| (&**dir, i32::MAX - 1))));
     let (server, _dir) = server_with(&nodes);
     let queue = JobQueue::<u32, u32>::new(&connect(&server).await, DIR);

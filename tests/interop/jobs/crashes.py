@@ -92,7 +92,7 @@ def measure(kind: str, jobs: int, cleanup: ExitStack) -> tuple[float, float]:
 
     def master_at(fraction: float) -> str:
         until(limit, f"{fraction:.0%} of the jobs run", lambda: executions.read_bytes().count(b"\n") >= fraction * jobs)
-        return observer.retry(observer.get, "/jobs/master")[0].decode()
+        return observer.retry(observer.get, "/jobs/leader")[0].decode()
 
     def kill(role: str, process: subprocess.Popen[bytes]) -> float:
         say(f"kill -9 {role}")
@@ -119,7 +119,7 @@ def measure(kind: str, jobs: int, cleanup: ExitStack) -> tuple[float, float]:
     if client.wait() != 0:
         raise Failed(f"the client exited with {client.returncode}")
     check_results(jobs, executions, results)
-    until(RETENTION_SECONDS + 120, "retention removes all jobs", lambda: count("tasks") + count("inbox") == 0)
+    until(RETENTION_SECONDS + 120, "retention removes all jobs", lambda: count("tasks") + count("changes") == 0)
     cpu += sum(map(cpu_seconds, [*workers.values(), *(server.process for server in ensemble.servers if server.process)]))
     for worker in workers.values():
         worker.terminate()

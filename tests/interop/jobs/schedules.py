@@ -95,7 +95,7 @@ def main() -> None:
         for _ in range(ROUNDS):
             wait_for_occurrences()
             say("kill -9 the master")
-            workers.pop(observer.retry(observer.get, "/jobs/master")[0].decode()).kill()
+            workers.pop(observer.retry(observer.get, "/jobs/leader")[0].decode()).kill()
             until(120, "another master", lambda: json.loads(queue.call("stats", "--json"))["master"] in workers)
             wait_for_occurrences()
             say("kill -9 the ensemble's leader")

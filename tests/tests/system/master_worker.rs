@@ -46,8 +46,8 @@ async fn check_tree(zk: &Client) {
         match node.path.split('/').collect::<Vec<_>>()[..] {
             ["", "assign", _, _] => panic!("{} remains", node.path),
             ["", "tasks", _] => {
-                // The payload and one result were created, and nothing was ever deleted.
-                assert_eq!((node.stat.num_children, node.stat.cversion), (2, 2), "{}", node.path);
+                let id: usize = node.path["/tasks/".len()..].parse().unwrap();
+                assert!(node.data.ends_with(format!("\n{id}{}", 2 * id).as_bytes()), "{node:?}");
                 jobs += 1;
             }
             _ => {}
@@ -148,7 +148,7 @@ async fn sessions_of_live_workers_expire() {
 async fn an_operator_deletes_registrations_and_assignments() {
     let server = server();
     let zk = connect(&server.connect_string()).await;
-    let mut targets = [("/assign", 3), ("/workers", 2), ("/master", 1), ("/assign", 2)].into_iter();
+    let mut targets = [("/assign", 3), ("/workers", 2), ("/leader", 1), ("/assign", 2)].into_iter();
     run_with_faults(&server.connect_string(), async |_| {
         let (root, depth) = targets.next().unwrap();
         for node in zk.walk(root).await.unwrap() {

@@ -2,6 +2,7 @@
 //!
 //! `tests/README.md` names the release of each format.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -165,6 +166,99 @@ async fn assert_queue_continues(name: &str, retained_bytes: Option<u64>) {
     assert_eq!(queue.wait("dependent").await.unwrap(), 4 + 3 + 100);
     assert_eq!(queue.wait("sum").await.unwrap(), 6 + (5 + 6 + 7));
     assert_eq!(*started.lock().unwrap(), ["key-c", "key-a", "key-b"]);
+}
+
+/// A server with the queue `/jobs` of a release, from a data directory or an export.
+async fn released_queue(name: &str) -> (Server, Client, TempDir) {
+    let export = name.ends_with(".jsonl");
+    let directory = if export { tempfile::tempdir().unwrap() } else { fixture(name) };
+    let server = Server::builder().data_dir(directory.path()).start().unwrap();
+    let zk = Client::connect(&server.connect_string()).await.unwrap();
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("compat").join(name);
+    for line in export.then(|| fs::read_to_string(file).unwrap()).unwrap_or_default().lines() {
+        let node: serde_json::Value = serde_json::from_str(line).unwrap();
+        if let (Some(path), Some(data)) = (node["path"].as_str(), node["data"].as_str()) {
+            zk.create(format!("/jobs{path}").trim_end_matches('/'), data.to_owned()).await.unwrap();
+        }
+    }
+    // The sessions of the release's workers would take a while to expire.
+    for node in zk.walk("/jobs").await.unwrap().iter().filter(|node| node.stat.ephemeral_owner != 0) {
+        zk.delete(&node.path).if_exists().await.unwrap();
+    }
+    (server, zk, directory)
+}
+
+/// Everything about each job that a conversion must keep. It takes a running job from its worker.
+async fn describe_jobs(zk: &Client) -> Vec<String> {
+    let (queue, mut jobs) = (JobQueue::raw(zk, "/jobs"), Vec::new());
+    for status in queue.list().await.unwrap() {
+        let mut job = queue.details(&status.id).await.unwrap();
+        if status.id == "running" {
+            (job.status.state, job.status.error, job.status.progress, job.status.run_at_ms) =
+                (JobState::Pending, None, None, None);
+            job.history.clear();
+        }
+        jobs.push(format!("{job:?} {:?}", queue.context(&status.id).await.map(BTreeMap::from_iter).ok()));
+    }
+    jobs
+}
+
+#[tokio::test]
+async fn a_conversion_that_is_killed_after_any_step_keeps_every_job() {
+    const STEP: &str = "jobs: convert";
+    let start_master = async |server: &Server| {
+        let zk = Client::connect(&server.connect_string()).await.unwrap();
+        let (queue, end) = (JobQueue::raw(&zk, "/jobs"), zk.testing().close_gate("jobs: converted"));
+        (zk, tokio::spawn(async move { queue.run_master("m").await }), end)
+    };
+    for name in [
+        "format-2/job-queue.jsonl",
+        "format-3/job-queue.jsonl",
+        "format-4/job-rules",
+        "format-5/job-rules",
+        "format-6/applications/data",
+    ] {
+        let (mut steps, mut is_last) = (0, false);
+        while !is_last {
+            let (server, zk, _directory) = released_queue(name).await;
+            let before = describe_jobs(&zk).await;
+            let (victim, master, end) = start_master(&server).await;
+            let mut gate = victim.testing().close_gate(STEP);
+            for step in 0..=steps {
+                tokio::select! {
+                    () = gate.reached(1) => {}
+                    () = end.reached(1) => is_last = true,
+                }
+                if step < steps {
+                    gate = victim.testing().close_gate(STEP);
+                }
+            }
+            master.abort();
+            server.expire_session(victim.session_id());
+            let (_, successor, end) = start_master(&server).await;
+            end.reached(1).await;
+            assert_eq!(describe_jobs(&zk).await, before, "{name}, after {steps} steps");
+            for job in JobQueue::raw(&zk, "/jobs")
+                .list()
+                .await
+                .unwrap()
+                .iter()
+                .filter(|job| !job.id.starts_with("plain"))
+            {
+                assert!(
+                    zk.get(&format!("/jobs/tasks/{}", job.id))
+                        .await
+                        .unwrap()
+                        .0
+                        .starts_with(br#"{"format":8"#),
+                    "{job:?}"
+                );
+            }
+            successor.abort();
+            steps += 1;
+        }
+        assert!(steps > 1, "{name}");
+    }
 }
 
 fn assert_ensemble_opens(name: &str) {

@@ -376,7 +376,7 @@ fn a_job_queue_that_can_fill_the_tree_is_reported_until_it_has_a_limit() {
         assert_eq!(zk.pipe(&["job", "submit", "-", "--id", id], &"x".repeat(600_000)).0, 0);
     }
     let _worker = zk.start(&["job", "work", "--", "true"]);
-    wait_until("the jobs are in the catalog", || zk.pipe(&["stat", "/jobs/master-ext/finished"], "").0 == 0);
+    wait_until("the jobs are in the catalog", || zk.pipe(&["stat", "/jobs/leader-ext/finished"], "").0 == 0);
     zk.run(&["job", "wait", "b"]);
     let diagnose = || Diagnosis::run(&["--connect", &zk.server.connect_string()]);
     diagnose().expect("capacity", "warning", "/jobs retains 2 finished jobs");

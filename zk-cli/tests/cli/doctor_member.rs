@@ -67,7 +67,7 @@ impl Member {
 #[test]
 fn a_job_queue_in_the_files_is_not_checked_without_a_session() {
     let mut tree = Tree::new(0);
-    for (path, cversion) in [("/jobs", 1), ("/jobs/tasks", 1), ("/jobs/inbox", 2)] {
+    for (path, cversion) in [("/jobs", 1), ("/jobs/tasks", 1), ("/jobs/changes", 2)] {
         create_in_tree(&mut tree, path, b"", NodeKind::Persistent, Acl::open(), cversion);
     }
     let diagnosis = Member::start(tree).doctor(&["--auth=sasl:bob:wrong", "--connect-timeout", "1s"]);

@@ -261,11 +261,11 @@ impl Fixture {
 
     /// Creates the queue `/jobs`, with the jobs `job-0000` and so on.
     pub fn create_jobs(&self, count: usize, state: impl Fn(usize) -> &'static str) {
-        let dirs = ["/jobs", "/jobs/tasks", "/jobs/inbox"].map(String::from);
+        let dirs = ["/jobs", "/jobs/tasks", "/jobs/changes"].map(String::from);
         let jobs = (0..count).map(|number| format!("/jobs/tasks/job-{number:04}"));
         self.create_all(dirs.into_iter().chain(jobs), |path| {
             let number = path.rsplit_once('-').and_then(|(_, number)| number.parse().ok());
-            number.map(|number| format!(r#"{{"state":"{}"}}"#, state(number))).unwrap_or_default()
+            number.map(|number| format!(r#"{{"format":8,"state":"{}"}}"#, state(number))).unwrap_or_default()
         });
     }
 }

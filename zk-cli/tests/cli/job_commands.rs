@@ -175,7 +175,7 @@ fn a_command_that_is_signalled_with_its_worker_is_not_charged() {
 
 #[test]
 fn isolation_is_shown_and_can_be_turned_off() {
-    let (sandbox, record) = (Sandbox::new(), r#"{"interruptions": 2}"#);
+    let (sandbox, record) = (Sandbox::new(), r#"{"format": 8, "interruptions": 2}"#);
     let zk = &sandbox.zk;
     submit(&sandbox, "a", &[]);
     zk.run(&["set", "/jobs/tasks/a", record]);

@@ -136,8 +136,8 @@ fn a_protected_queue_protects_new_payloads() {
     zk.run(&["job", "submit", "a"]);
     zk.run(&[&["acl", "set", "/jobs", "auth::cdrwa", "--recursive"], &auth[..]].concat());
     zk.run(&[&["job", "submit", "secret", "--id", "b"], &auth[..]].concat());
-    assert!(zk.fail(&["get", "/jobs/tasks/b/payload"]).contains("permission denied"));
-    assert!(zk.fail(&["set", "/jobs/tasks/b/payload", "forged"]).contains("permission denied"));
+    assert!(zk.fail(&["get", "/jobs/tasks/b"]).contains("permission denied"));
+    assert!(zk.fail(&["set", "/jobs/tasks/b", "forged"]).contains("permission denied"));
     assert_eq!(zk.pipe(&["job", "submit", "c"], "").0, 77);
 }
 
@@ -274,7 +274,7 @@ fn a_job_that_an_import_makes_pending_again_runs_in_its_turn() {
     let export = zk.run(&["export", "/jobs/tasks/a"]);
     zk.run(&["job", "cancel", "a"]);
     let _worker = upper_case_worker(&zk, &[]);
-    wait_until("the job is in the catalog", || zk.pipe(&["stat", "/jobs/master-ext/finished"], "").0 == 0);
+    wait_until("the job is in the catalog", || zk.pipe(&["stat", "/jobs/leader-ext/finished"], "").0 == 0);
     assert_eq!(zk.pipe(&["import", "/jobs/tasks/a", "--overwrite"], &export).0, 0);
     zk.run(&["job", "submit", "y", "--id", "b", "--key", "k", "--wait"]);
     assert_eq!(zk.json(&["job", "status", "a"])["state"], "succeeded");
@@ -307,7 +307,7 @@ fn an_import_checks_the_order_of_a_queue_whose_inbox_it_cannot_read() {
     }
     let export = zk.run(&["export", "/jobs/tasks"]);
     zk.run(&["job", "delete", "a"]);
-    zk.run(&["acl", "set", "/jobs/inbox", "world:anyone:ca"]);
+    zk.run(&["acl", "set", "/jobs/changes", "world:anyone:ca"]);
     let (code, _, stderr) = zk.pipe(&["import", "/jobs/tasks", "--skip-existing"], &export);
     assert!(code == 1 && stderr.contains("after any later job of its key"), "{stderr}");
 }
@@ -316,10 +316,10 @@ fn an_import_checks_the_order_of_a_queue_whose_inbox_it_cannot_read() {
 fn an_import_fails_if_it_cannot_notify_the_master_afterwards() {
     let zk = Fixture::new();
     zk.run(&["job", "submit", "x", "--id", "a"]);
-    zk.run(&["create", "--parents", "/jobs/master-ext/epoch"]);
-    zk.run(&["acl", "set", "/jobs/master-ext/epoch", "world:anyone:ra"]);
+    zk.run(&["create", "--parents", "/jobs/leader-ext/epoch"]);
+    zk.run(&["acl", "set", "/jobs/leader-ext/epoch", "world:anyone:ra"]);
     let export = zk.run(&["export", "/jobs"]);
-    zk.run(&["acl", "set", "/jobs/master-ext/epoch", "world:anyone:cdrwa"]);
+    zk.run(&["acl", "set", "/jobs/leader-ext/epoch", "world:anyone:cdrwa"]);
     for (options, expected) in [(&[][..], 77), (&["--force"], 0)] {
         zk.run(&["job", "delete", "a"]);
         let (code, _, stderr) = zk.pipe(&[&["import", "/jobs", "--overwrite"], options].concat(), &export);
@@ -363,11 +363,11 @@ fn an_import_of_the_catalog_makes_the_master_rebuild_it() {
     let zk = Fixture::new();
     zk.run(&["job", "submit", "x"]);
     for node in ["epoch", "finished/page"] {
-        zk.run(&["create", "--parents", &format!("/jobs/master-ext/{node}")]);
+        zk.run(&["create", "--parents", &format!("/jobs/leader-ext/{node}")]);
     }
     let export = zk.run(&["export", "/jobs"]);
-    zk.run(&["set", "/jobs/master-ext/finished/page", "newer"]);
-    let epoch = || zk.json(&["stat", "/jobs/master-ext/epoch"]);
+    zk.run(&["set", "/jobs/leader-ext/finished/page", "newer"]);
+    let epoch = || zk.json(&["stat", "/jobs/leader-ext/epoch"]);
     let before = epoch();
     assert_eq!(zk.pipe(&["import", "/jobs", "--overwrite"], &export).0, 0);
     assert_ne!(epoch(), before);
@@ -405,7 +405,7 @@ fn an_import_does_not_overwrite_another_job_ahead_of_its_predecessor() {
 fn an_import_does_not_take_a_nonce_for_a_sequence_number() {
     let zk = Fixture::new();
     zk.run(&["job", "submit", "x", "--id", "a"]);
-    zk.run(&["create", "/jobs/inbox/a@3d2001952556"]);
+    zk.run(&["create", "/jobs/changes/a@3d2001952556"]);
     let (code, _, stderr) = zk.pipe(&["import", "/copy"], &zk.run(&["export", "/jobs"]));
     assert!(code == 0 && !stderr.contains("sequence counter"), "{stderr}");
 }
@@ -416,7 +416,7 @@ fn a_queue_that_has_lost_its_inbox_keeps_its_order() {
     for arguments in ["b --key k", "a --key k", "c", "d --after c"] {
         zk.run(&[vec!["job", "submit", "x", "--id"], arguments.split(' ').collect()].concat());
     }
-    zk.run(&["delete", "--recursive", "/jobs/inbox"]);
+    zk.run(&["delete", "--recursive", "/jobs/changes"]);
     let export = zk.run(&["export", "/jobs"]);
     assert!(export.find("/tasks/b") < export.find("/tasks/a"), "{export}");
     for (job, problem) in [("c", "would not accept"), ("b", "after any later job of its key")] {
@@ -430,13 +430,13 @@ fn a_queue_that_has_lost_its_inbox_keeps_its_order() {
 fn an_import_notifies_a_master_that_has_appeared_meanwhile() {
     let zk = Fixture::new();
     zk.run(&["job", "submit", "x"]);
-    zk.run(&["create", "--parents", "/jobs/master-ext/epoch"]);
+    zk.run(&["create", "--parents", "/jobs/leader-ext/epoch"]);
     let writes = |root: &str| {
         assert_eq!(zk.pipe(&["import", root], &zk.run(&["export", "/jobs"])).0, 0);
-        zk.json(&["stat", &format!("{root}/master-ext/epoch")])["stat"]["dataVersion"].clone()
+        zk.json(&["stat", &format!("{root}/leader-ext/epoch")])["stat"]["dataVersion"].clone()
     };
     assert_eq!(writes("/idle"), 0);
     // The import itself creates this node, at the time at which a starting master would.
-    zk.run(&["create", "/jobs/master"]);
+    zk.run(&["create", "/jobs/leader"]);
     assert_eq!(writes("/started"), 1);
 }

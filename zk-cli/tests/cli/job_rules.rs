@@ -257,3 +257,14 @@ fn jobs_are_retried_in_the_order_of_their_dependencies() {
     assert_eq!(zk.run(&job("retry c b a")), "c\nb\na\n");
     assert_eq!(ids(&zk, "list --state pending"), ["a", "b", "c"]);
 }
+
+#[test]
+fn a_waiting_command_reports_each_failed_attempt() {
+    let sandbox = Sandbox::new();
+    let _worker = worker(&sandbox, "echo service is down >&2; exit 1");
+    let mut waiting = sandbox.zk.command(&job("submit p --backoff 1h --wait"));
+    let mut waiting = crate::support::Started(waiting.stderr(std::process::Stdio::piped()).spawn().unwrap());
+    let mut lines = std::io::BufRead::lines(std::io::BufReader::new(waiting.0.stderr.take().unwrap()));
+    let line = lines.find(|line| line.as_ref().unwrap().contains("service is down")).unwrap().unwrap();
+    assert!(line.contains("failures=1 max_attempts=25"), "{line}");
+}

@@ -110,6 +110,10 @@ fn assert_reports_agree(zk: &Fixture) -> SystemTime {
 
 fn assert_jobs_finish(sandbox: &Sandbox, year_end: SystemTime) {
     let zk = &sandbox.zk;
+    let _master = sandbox.start(&["job", "master"]);
+    wait_until("the queue is converted", || {
+        zk.pipe(&["get", "/jobs/master"], "").1.contains("has job format 8")
+    });
     assert_eq!(zk.run(&job("wait succeeded")), "1 recorded größe\n");
     // The name still belongs to the recorded job, so this replaces its payload.
     let debounced = zk.run(&job("submit 27 --id debounced --debounce 1ms"));

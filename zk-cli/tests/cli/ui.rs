@@ -273,9 +273,12 @@ fn the_reason_for_a_wait_follows_the_queue_and_schedules_can_be_operated() {
 fn jobs_can_be_read_retried_cancelled_and_paused() {
     let zk = Fixture::new();
     zk.create_jobs(3, |number| ["failed", "failed", "succeeded"][number]);
-    zk.script(
-        "create /jobs/tasks/job-0002/payload in\ncreate /jobs/tasks/job-0002/status out\ncreate /other",
-    );
+    zk.run(&[
+        "set",
+        "/jobs/tasks/job-0002",
+        concat!(r#"{"format":8,"state":"succeeded","result_bytes":3}"#, "\ninout"),
+    ]);
+    zk.run(&["create", "/other"]);
     let console = Console::start(&zk, &["ui", "--write"]);
     wait_until("every job is read", || console.get("jobs?path=/jobs")["loading"].is_null());
     let job = console.get("job?path=/jobs&id=job-0002");

@@ -191,11 +191,23 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// Follows a job with the fewest requests. Returns `None` at anything but a success, which a read without a sync cannot confirm.
     async fn succeeded(&self, id: &str) -> Result<Option<Job>> {
         let (store, Calls { watches, outcomes, .. }) = (&self.store, &*self.calls);
+        let mut reported_failures = 0;
         loop {
             let Ok((data, stat, changed)) = watches.watch(store, id).await else { return Ok(None) };
             let mut job = recognize(id, &(data, stat));
-            if let Some(state) = job.as_ref().map(|job| job.record.state).filter(|state| !state.is_finished())
+            if let Some(record) =
+                job.as_ref().map(|job| &job.record).filter(|record| !record.state.is_finished())
             {
+                let state = record.state;
+                if std::mem::replace(&mut reported_failures, record.failures) < record.failures {
+                    tracing::warn!(
+                        job = id,
+                        failures = record.failures,
+                        max_attempts = record.options.max_attempts,
+                        error = record.error,
+                        "still waiting, because the job is retried after a failed attempt"
+                    );
+                }
                 changed.await;
                 if state == JobState::Pending {
                     continue;

@@ -118,7 +118,7 @@ pub(super) async fn convert_queue<'a>(store: &'a Store, fenced: impl Fn() -> Mul
     }
     let activity = activity.map(|stored| StoredActivity { queue: tasks.czxid, zxid: 0, ..stored });
     move_master_nodes(store, activity).await?;
-    store.client.gate("jobs: convert").await;
+    store.client.gate("jobs: converted").await;
     retrying!(store, fenced().set(&marker, CONVERTED, None))?;
     if converted > 0 {
         tracing::info!(queue = store.name(), jobs = converted, "converted the queue to job format {FORMAT}");

@@ -16,6 +16,7 @@ use crate::jobs::JobState;
 pub(crate) const INLINE_BYTES: usize = 2048;
 /// The most that another submitter may write there. The master holds thousands of nodes in memory.
 const INLINE_BYTES_MAX: usize = 16 << 10;
+const CANCELLATION: usize = "cancelled".len() - "pending".len();
 
 impl Record {
     pub fn encode(&self) -> Vec<u8> {
@@ -24,9 +25,15 @@ impl Record {
 
     /// Pads the line, so that later changes can add this much without needing room on the server.
     pub fn encode_with_room(&self, room: usize) -> Vec<u8> {
-        // A pending job can always be cancelled.
-        let room =
-            room + if self.state == JobState::Pending { "cancelled".len() - "pending".len() } else { 0 };
+        // On a full server, a pending job can still be cancelled, and its first failure leaves it no larger.
+        let room = room
+            + match self.state {
+                JobState::Pending if self.attempts == 0 => {
+                    r#","attempts":10,"failures":10,"error":"""#.len() + CANCELLATION
+                }
+                JobState::Pending => CANCELLATION,
+                _ => 0,
+            };
         let mut data = to_json(self);
         data.resize(data.len() + room, b' ');
         data.push(b'\n');
@@ -81,7 +88,8 @@ mod tests {
             r#"{ "options": {"priority": null}, "avoid": null, "state": "running", "format": 8 }"#,
         ] {
             let record = Record::decode(format!("{line}\na\nb").as_bytes()).unwrap();
-            assert_eq!(record.encode(), b"{\"format\":8,\"state\":\"pending\"}  \na\nb", "{line}");
+            let expected = format!("{:71}\na\nb", r#"{"format":8,"state":"pending"}"#);
+            assert_eq!(record.encode(), expected.as_bytes(), "{line}");
         }
         let too_long = format!("{{\"format\":8}}\n{}", "x".repeat(INLINE_BYTES_MAX + 1));
         for data in [

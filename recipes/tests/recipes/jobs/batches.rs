@@ -123,7 +123,7 @@ async fn concurrent_submissions_share_transactions_but_not_outcomes() {
 #[tokio::test]
 async fn a_list_gets_one_inbox_entry() {
     let (zk, root, queue) = new_queue().await;
-    let inbox = format!("{root}/inbox");
+    let inbox = format!("{root}/changes");
     submit_ids(&Queue::new(&zk, &root), &["x", "y"], 1).await.unwrap();
     assert_eq!(children(&zk, &inbox).await.len(), 1);
     let master = start_master(&queue);
@@ -177,10 +177,10 @@ async fn a_large_backlog_is_described_without_reading_its_jobs() {
     queue.submit_many([queue.job("behind", &0).key("k"), queue.job("running", &0)]).await.unwrap();
     let mut worker = ManualWorker::start(queue.worker("w"));
     let _attempt = worker.next().await;
-    let state = format!("{root}/master-ext/state");
+    let state = format!("{root}/leader-ext/state");
     eventually(async || String::from_utf8_lossy(&zk.get(&state).await.unwrap().0).contains(r#""running":1"#))
         .await;
-    eventually(async || children(&zk, &format!("{root}/inbox")).await.is_empty()).await;
+    eventually(async || children(&zk, &format!("{root}/changes")).await.is_empty()).await;
     // Only a read of this record would show that it has changed.
     let record = zk.get(&format!("{root}/tasks/running")).await.unwrap().0;
     zk.set(&format!("{root}/tasks/7"), record).await.unwrap();

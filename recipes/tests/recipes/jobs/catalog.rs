@@ -25,7 +25,7 @@ async fn fill(zk: &Client, queue: &Queue) -> [String; 2] {
 }
 
 async fn checkpointed(zk: &Client) {
-    eventually(async || children(zk, "/q/inbox").await.is_empty()).await;
+    eventually(async || children(zk, "/q/changes").await.is_empty()).await;
 }
 
 async fn finished_counts(queue: &Queue) -> [u64; 2] {
@@ -68,10 +68,10 @@ async fn the_catalog_is_rebuilt_after_a_master_that_does_not_maintain_it() {
     // An earlier release has a term, in which one job replaces another. The number of jobs gives nothing away.
     queue.delete(&shard_id(&oldest, 7)).await.unwrap();
     queue.submit("unnoticed", &3).await.unwrap();
-    for entry in children(&zk, "/q/inbox").await {
-        zk.delete(&format!("/q/inbox/{entry}")).await.unwrap();
+    for entry in children(&zk, "/q/changes").await {
+        zk.delete(&format!("/q/changes/{entry}")).await.unwrap();
     }
-    zk.set("/q/master-ext/epoch", "").await.unwrap();
+    zk.set("/q/leader-ext/epoch", "").await.unwrap();
     assert_eq!(queue.stats().await.unwrap().pending, 1);
 
     tokio::spawn(queue.worker("w").run(double));
@@ -86,7 +86,7 @@ async fn jobs_still_expire_after_the_catalog_was_deleted() {
     let zk = connect_to(&server.connect_string()).await;
     let queue = Queue::new(&zk, "/q");
     fill(&zk, &queue).await;
-    zk.delete("/q/master-ext/finished").recursive().await.unwrap();
+    zk.delete("/q/leader-ext/finished").recursive().await.unwrap();
     queue.limit_retention(RetentionLimit::default().jobs(10)).await.unwrap();
     start_master(&queue);
     eventually(async || queue.count().await.unwrap() == 10).await;
@@ -117,9 +117,9 @@ async fn a_page_that_is_deleted_under_a_master_loses_no_job() {
     checkpointed(&zk).await;
 
     // With a finished job gone too, the number of jobs gives nothing away.
-    let epoch = async || zk.exists("/q/master-ext/epoch").await.unwrap().unwrap().version;
+    let epoch = async || zk.exists("/q/leader-ext/epoch").await.unwrap().unwrap().version;
     let (term, job) = (epoch().await, format!("/q/tasks/{}", shard_id(&oldest, 7)));
-    zk.delete("/q/master-ext/unfinished").recursive().await.unwrap();
+    zk.delete("/q/leader-ext/unfinished").recursive().await.unwrap();
     zk.delete(&job).recursive().await.unwrap();
     eventually(async || epoch().await > term).await;
     queue.resume().await.unwrap();
@@ -135,10 +135,8 @@ async fn in_a_small_queue_no_deletion_hides_a_job_without_an_inbox_entry() {
     queue.submit("old", &1).await.unwrap();
     soon(queue.wait("old")).await.unwrap();
     checkpointed(&zk).await;
-    let old = ["/payload", "/status", ""].map(|child| format!("/q/tasks/old{child}"));
-    let multi = old.iter().fold(zk.multi(), |multi, path| multi.delete(path, None));
-    let multi = multi.create("/q/tasks/new", "{}", Mode::Persistent);
-    multi.create("/q/tasks/new/payload", "2", Mode::Persistent).await.unwrap();
+    let multi = zk.multi().delete("/q/tasks/old", None);
+    multi.create("/q/tasks/new", "{\"format\":8}\n2", Mode::Persistent).await.unwrap();
     assert_eq!(soon(queue.wait("new")).await.unwrap(), 4);
 }
 
@@ -148,8 +146,8 @@ async fn an_unreadable_page_is_an_error_and_not_an_empty_one() {
     let zk = connect_to(&server.connect_string()).await;
     let queue = Queue::new(&zk, "/q");
     fill(&zk, &queue).await;
-    let page = children(&zk, "/q/master-ext/finished").await.remove(0);
+    let page = children(&zk, "/q/leader-ext/finished").await.remove(0);
     let acl = [Acl { perms: Perms::WRITE, ..Acl::open() }];
-    zk.set_acl(&format!("/q/master-ext/finished/{page}/entries"), &acl, None).await.unwrap();
+    zk.set_acl(&format!("/q/leader-ext/finished/{page}/entries"), &acl, None).await.unwrap();
     assert!(queue.stats().await.unwrap_err().to_string().contains("NoAuth"));
 }

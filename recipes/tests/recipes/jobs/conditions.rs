@@ -104,7 +104,7 @@ async fn a_schedule_passes_on_its_deadline_and_its_tolerance() {
     queue.suspend_schedule("s").await.unwrap();
     let stored: serde_json::Value =
         serde_json::from_slice(&zk.get(&format!("{root}/job-schedules/s")).await.unwrap().0).unwrap();
-    assert_eq!(stored["min_format"], 7);
+    assert_eq!(stored["start_within_ms"], 1);
     let last = queue.run_schedule_now("s").await.unwrap().remove(0);
     start_master(&queue);
     for shard in [format!("{last}.0"), format!("{last}.1")] {

@@ -65,7 +65,7 @@ async fn isolation_is_shown_and_can_be_turned_off() {
     queue.pause().await.unwrap();
     for id in ["a", "b"] {
         queue.submit(id, &0).await.unwrap();
-        zk.set(&format!("{root}/tasks/{id}"), r#"{"state":"pending","interruptions":2}"#).await.unwrap();
+        zk.set(&format!("{root}/tasks/{id}"), "{\"format\":8,\"interruptions\":2}\n0").await.unwrap();
     }
     queue.resume().await.unwrap();
     let mut worker = ManualWorker::start(queue.worker("w").concurrency(8));

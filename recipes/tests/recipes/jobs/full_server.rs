@@ -147,12 +147,12 @@ async fn the_inbox_entries_of_finished_jobs_are_freed_at_a_quota() {
     let gate = zk.testing().close_gate("jobs: elected");
     start_master(&queue);
     soon(gate.reached(1)).await;
-    for dir in ["workers", "assign", "deletions", "master-ext/state"] {
+    for dir in ["workers", "assign", "deletions", "leader-ext/state"] {
         zk.create(&format!("/q/{dir}"), "").await.unwrap();
     }
     while zk.create(&format!("/q/filler-{}", zk.guid()), "").await.is_ok() {}
     drop(gate);
-    eventually(async || children(&zk, "/q/inbox").await.is_empty()).await;
+    eventually(async || children(&zk, "/q/changes").await.is_empty()).await;
 }
 
 #[tokio::test]

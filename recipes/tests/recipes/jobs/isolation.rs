@@ -176,8 +176,8 @@ async fn a_handler_that_ignores_the_stop_request_is_dropped_after_the_grace_peri
 #[tokio::test]
 async fn nodes_that_were_created_by_hand_are_skipped() {
     let (zk, root, queue) = new_queue().await;
-    let worker_record = r#"{"concurrency":1000,"format":7}"#;
-    for dir in ["workers", "assign", "inbox", "tasks", "job-schedules"] {
+    let worker_record = r#"{"slots":1000,"format":8}"#;
+    for dir in ["workers", "assign", "changes", "tasks", "job-schedules"] {
         zk.ensure_path(&format!("{root}/{dir}/parent@1/child/grandchild")).await.unwrap();
         zk.create(&format!("{root}/{dir}/unreadable@1"), "").acl(deny_all_acl()).await.unwrap();
         zk.create(&format!("{root}/{dir}/persistent@1"), worker_record).await.unwrap();
@@ -229,11 +229,11 @@ async fn a_status_node_that_was_created_or_deleted_by_hand_is_repaired() {
     let (zk, root, queue) = new_queue().await;
     submit_range(&queue, 2).await;
     zk.create(&format!("{root}/tasks/0/status"), "99").await.unwrap();
-    queue.cancel("1").await.unwrap();
-    zk.delete(&format!("{root}/tasks/1/status")).await.unwrap();
-    assert!(queue.retry("1").await.unwrap());
-    tokio::spawn(queue.worker("w").run(double));
-    assert_doubled(&queue, 2).await;
+    let raw = JobQueue::raw(&zk, &root);
+    tokio::spawn(raw.worker("w").run(|_, _| async { Ok::<_, Failure>(vec![7; 5000].into()) }));
+    for id in ["0", "1"] {
+        assert_eq!(soon(raw.wait(id)).await.unwrap(), vec![7; 5000]);
+    }
     zk.delete(&format!("{root}/tasks/1/status")).await.unwrap();
     assert!(error_of(&queue, "1").await.contains("succeeded, but its result"));
 }
@@ -257,7 +257,8 @@ async fn new_nodes_inherit_the_acl_of_the_queue() {
 
     let (expected, nodes) = (owner.acl(&root).await.unwrap().0, owner.walk(&root).await.unwrap());
     assert!(nodes.len() >= 18, "{nodes:?}");
-    for node in nodes.iter().filter(|node| !node.path.contains("/inbox/")) {
+    for node in nodes.iter().filter(|node| !node.path.contains("/changes/") && !node.path.ends_with("/inbox"))
+    {
         assert_eq!(owner.acl(&node.path).await.unwrap().0, expected, "{}", node.path);
     }
     let outside = fresh_path("written-by-a-handler");
@@ -275,7 +276,7 @@ async fn an_existing_handle_follows_a_new_acl_unless_its_client_has_a_default() 
     Queue::new(&owner.with_default_acl(vec![Acl::open()]), &root).submit("public", &0).await.unwrap();
     let anonymous = connect().await;
     for (id, readable) in [("a", false), ("b", false), ("public", true)] {
-        assert_eq!(anonymous.get(&format!("{root}/tasks/{id}/payload")).await.is_ok(), readable, "{id}");
+        assert_eq!(anonymous.get(&format!("{root}/tasks/{id}")).await.is_ok(), readable, "{id}");
     }
 }
 
@@ -315,7 +316,7 @@ async fn a_master_that_cannot_watch_the_settings_assigns_nothing() {
 
     // The master's session has the other watches that it needs, and no room for more.
     let mut watches = Vec::new();
-    for dir in ["/q/inbox", "/q/workers"] {
+    for dir in ["/q/changes", "/q/workers"] {
         watches.push(leaker.children(dir).watched().await.unwrap().2);
     }
     let paths: Vec<_> = (0..BUDGET / 32).map(|n| format!("/{n}")).collect();

@@ -12,6 +12,7 @@ mod deployments;
 mod full_server;
 mod isolation;
 mod other_writers;
+mod prefetching;
 mod retention;
 mod reused_ids;
 mod rules;
@@ -40,7 +41,7 @@ type Queue = JobQueue<u32, u32>;
 type Reply = oneshot::Sender<Result<u32, Failure>>;
 
 fn options() -> JobOptions {
-    JobOptions::default().backoff(Duration::ZERO, Duration::ZERO)
+    JobOptions::default().max_attempts(3).backoff(Duration::ZERO, Duration::ZERO)
 }
 
 async fn new_queue() -> (Client, String, Queue) {
@@ -214,7 +215,7 @@ async fn cancel_stops_and_fences_the_attempt_and_retry_starts_another() {
     assert!(queue.retry("a").await.unwrap());
     let (second, reply) = worker.next().await;
     assert!(second.token() > first.token());
-    assert!(first.fenced().await.unwrap_err().is_no_node());
+    assert!(first.fenced().await.unwrap_err().is_lost());
     assert!(first.progress("stale").await.is_err());
     assert_ne!(queue.status("a").await.unwrap().progress.as_deref(), Some("stale"));
     reply.send(Ok(7)).unwrap();
@@ -312,7 +313,7 @@ async fn retention_deletes_finished_jobs_and_keeps_failed_ones_longer() {
         worker.run(|n, _| async move { if n == 0 { Err(Failure::permanent("no")) } else { Ok(n) } }),
     );
     eventually(async || children(&zk, &format!("{root}/tasks")).await == ["0"]).await;
-    eventually(async || children(&zk, &format!("{root}/inbox")).await.is_empty()).await;
+    eventually(async || children(&zk, &format!("{root}/changes")).await.is_empty()).await;
 }
 
 #[tokio::test]

@@ -12,9 +12,8 @@ use zk_test_support::{eventually, soon};
 use super::{ManualWorker, Queue, double, new_queue, options};
 use crate::fixtures::children;
 
-async fn create_job(zk: &Client, root: &str, id: &str, record: &'static str) {
-    let multi = zk.multi().create(&format!("{root}/tasks/{id}"), record, Mode::Persistent);
-    multi.create(&format!("{root}/tasks/{id}/payload"), "21", Mode::Persistent).await.unwrap();
+async fn create_job(zk: &Client, root: &str, id: &str, record: &str) {
+    zk.create(&format!("{root}/tasks/{id}"), format!("{record}\n21")).await.unwrap();
 }
 
 async fn upper_case(payload: Bytes, _: Attempt) -> Result<Bytes, Failure> {
@@ -36,35 +35,16 @@ async fn record_fields_and_the_inbox_entry_are_optional() {
     tokio::spawn(queue.worker("w").run(double));
     queue.submit("first", &0).await.unwrap();
     soon(queue.wait("first")).await.unwrap();
-    let records = [r#"{"state":"pending","options":{},"attempts":0,"error":null}"#, "{}", ""];
-    for (record, id) in records.into_iter().zip(["a", "b", "c"]) {
+    let records =
+        [r#"{"format":8,"state":"pending","options":{},"attempts":0,"error":null}"#, r#"{"format":8}"#];
+    for (record, id) in records.into_iter().zip(["a", "b"]) {
         create_job(&zk, &root, id, record).await;
-        zk.create(&format!("{root}/inbox/{id}@1"), "").await.unwrap();
+        zk.create(&format!("{root}/changes/{id}@1"), "").await.unwrap();
     }
-    create_job(&zk, &root, "d", "{}").await;
-    for id in ["a", "b", "c", "d"] {
+    create_job(&zk, &root, "c", records[1]).await;
+    for id in ["a", "b", "c"] {
         assert_eq!(soon(queue.wait(id)).await.unwrap(), 42);
     }
-}
-
-#[tokio::test]
-async fn a_master_of_version_0_1_1_gets_an_inbox_entry_for_each_result() {
-    let (zk, root, queue) = new_queue().await;
-    tokio::spawn(queue.worker("w").concurrency(8).stand_for_master(false).run(double));
-    queue.submit("first", &0).await.unwrap();
-    eventually(async || queue.workers().await.unwrap().len() == 1).await;
-    let worker = children(&zk, &format!("{root}/workers")).await.remove(0);
-    let assign = (0..8).fold(zk.multi(), |multi, id| {
-        let record = serde_json::json!({"state": "running", "attempts": 1, "assignment": {"worker": worker, "node": format!("{id}@1")}});
-        (multi.create(&format!("{root}/tasks/{id}"), record.to_string(), Mode::Persistent))
-            .create(&format!("{root}/tasks/{id}/payload"), "21", Mode::Persistent)
-            .create(&format!("{root}/assign/{worker}/{id}@1"), "", Mode::Persistent)
-    });
-    assign.await.unwrap();
-    for id in 0..8 {
-        assert_eq!(soon(queue.wait(&id.to_string())).await.unwrap(), 42);
-    }
-    assert_eq!(children(&zk, &format!("{root}/inbox")).await.len(), 1 + 8);
 }
 
 #[tokio::test]
@@ -131,8 +111,9 @@ async fn a_queue_in_format_2_can_be_resumed() {
     let jobs = queue.list_at_most(10).await.unwrap();
     assert!(jobs.iter().all(|job| job.id == job.state.to_string()) && jobs.len() == 5, "{jobs:?}");
     assert_eq!(queue.wait("succeeded").await.unwrap(), 1);
-    assert!(queue.retry("failed").await.unwrap() && queue.retry("cancelled").await.unwrap());
     tokio::spawn(queue.worker("w").run(double));
+    soon(queue.wait("pending")).await.unwrap();
+    assert!(queue.retry("failed").await.unwrap() && queue.retry("cancelled").await.unwrap());
     for (id, result) in [("failed", 4), ("running", 6), ("cancelled", 8), ("pending", 10)] {
         assert_eq!(soon(queue.wait(id)).await.unwrap(), result);
     }
@@ -176,9 +157,10 @@ async fn a_queue_in_format_3_keeps_its_options_schedules_and_settings() {
         assert_eq!(queue.status(id).await.unwrap().state.to_string(), id);
     }
     assert_eq!(queue.wait("succeeded").await.unwrap(), 1);
-    assert!(queue.retry("failed").await.unwrap() && queue.retry("cancelled").await.unwrap());
     queue.resume().await.unwrap();
     tokio::spawn(queue.worker("w").run(double));
+    soon(queue.wait("pending")).await.unwrap();
+    assert!(queue.retry("failed").await.unwrap() && queue.retry("cancelled").await.unwrap());
     for (id, result) in [("failed", 4), ("running", 6), ("cancelled", 8), ("pending", 10), (OCCURRENCE, 14)] {
         assert_eq!(soon(queue.wait(id)).await.unwrap(), result);
     }
@@ -186,29 +168,24 @@ async fn a_queue_in_format_3_keeps_its_options_schedules_and_settings() {
 }
 
 #[tokio::test]
-async fn a_broken_worker_that_only_counts_its_failures_is_avoided_and_leaves_a_history() {
+async fn a_broken_worker_that_reports_its_failures_is_avoided_and_leaves_a_history() {
     let (zk, root, queue) = new_queue().await;
     let mut good = ManualWorker::start(queue.worker("good"));
     queue.submit("busy", &0).await.unwrap();
     let (_, reply) = good.next().await;
     let dir = format!("{root}/assign/broken@1");
-    let register = zk.multi().create(
-        &format!("{root}/workers/broken@1"),
-        r#"{"concurrency":9,"format":4}"#,
-        Mode::Ephemeral,
-    );
+    let register =
+        zk.multi().create(&format!("{root}/workers/broken@1"), r#"{"slots":9,"format":8}"#, Mode::Ephemeral);
     register.create(&dir, "", Mode::Persistent).await.unwrap();
     let fail = async |id: &str| {
         queue.submit(id, &0).await.unwrap();
         eventually(async || !children(&zk, &dir).await.is_empty()).await;
         let (nodes, task) = (children(&zk, &dir).await, format!("{root}/tasks/{id}"));
         assert!(nodes.len() == 1 && nodes[0].starts_with(id), "{nodes:?}");
-        let mut record: serde_json::Value = serde_json::from_slice(&zk.get(&task).await.unwrap().0).unwrap();
-        (record["state"], record["failures"], record["error"]) =
-            ("pending".into(), 1.into(), "broken".into());
-        let report =
-            zk.multi().delete(&format!("{dir}/{}", nodes[0]), None).set(&task, record.to_string(), None);
-        report.create(&format!("{root}/inbox/{id}@1"), "", Mode::Persistent).await.unwrap();
+        let token = zk.exists(&task).await.unwrap().unwrap().mzxid;
+        let report = serde_json::json!({"token": token, "outcome": "failed", "error": "broken"});
+        let multi = zk.multi().delete(&format!("{dir}/{}", nodes[0]), None);
+        multi.create(&format!("{root}/changes/{id}@1"), report.to_string(), Mode::Persistent).await.unwrap();
     };
     fail("first").await;
     fail("second").await;

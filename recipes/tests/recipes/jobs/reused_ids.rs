@@ -33,7 +33,7 @@ async fn a_start_in_flight_does_not_change_the_next_job() {
     let other = Queue::new(&connect().await, &root);
     other.submit_with("a", &1, options().delay(HOUR).priority(7)).await.unwrap();
     let master = super::start_master(&other);
-    eventually(async || zk.exists(&format!("{root}/master-ext/state")).await.unwrap().is_some()).await;
+    eventually(async || zk.exists(&format!("{root}/leader-ext/state")).await.unwrap().is_some()).await;
     let gate = zk.testing().close_gate("jobs: change");
     let replace = async {
         gate.reached(1).await;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zk_client::{Client, Mode};
+use zk_client::Client;
 use zk_recipes::jobs::{
     Attempt, Failure, JobError, JobQueue, JobState, MAX_DEPENDENCIES, MAX_SHARDS, OverlapPolicy, RateLimit,
     Schedule, Submission, Waiting,
@@ -306,44 +306,39 @@ async fn an_invalid_or_conflicting_submission_creates_no_job() {
 }
 
 #[tokio::test]
-async fn a_job_with_rules_waits_for_a_worker_that_knows_them() {
+async fn a_worker_of_an_earlier_release_gets_no_job() {
     let (zk, root, queue) = new_queue().await;
-    queue.job("deadline", &1).start_within(Duration::from_secs(3600)).submit().await.unwrap();
-    queue.job("keyed", &1).key("k").submit().await.unwrap();
-    zk.ensure_path(&format!("{root}/workers")).await.unwrap();
-    for format in [3, 4] {
+    start_master(&queue);
+    eventually(async || queue.master().await.unwrap().is_some()).await;
+    for format in [7, 8] {
         zk.ensure_path(&format!("{root}/assign/w{format}@1")).await.unwrap();
-        let record = format!(r#"{{"concurrency":9,"format":{format}}}"#);
+        zk.ensure_path(&format!("{root}/workers")).await.unwrap();
+        let record = format!(r#"{{"concurrency":9,"slots":1,"format":{format}}}"#);
         zk.create(&format!("{root}/workers/w{format}@1"), record).ephemeral().await.unwrap();
     }
-    start_master(&queue);
-    eventually(async || queue.status("keyed").await.unwrap().state == JobState::Running).await;
-    assert_eq!(queue.waiting("deadline").await.unwrap(), Some(Waiting::NoWorker));
-    let workers = queue.workers().await.unwrap();
-    assert_eq!(Vec::from_iter(workers.iter().map(|worker| (worker.running, worker.format))), [(1, 4)]);
-    tokio::spawn(queue.worker("complete").run(double));
-    soon(queue.wait("deadline")).await.unwrap();
+    queue.submit_many(["a", "b"].map(|id| queue.job(id, &1))).await.unwrap();
+    eventually(async || queue.status("a").await.unwrap().worker.as_deref() == Some("w8")).await;
+    assert_eq!(queue.status("b").await.unwrap().state, JobState::Pending);
 }
 
 #[tokio::test]
 async fn rules_from_other_programs_run_only_if_they_are_valid_and_guarded() {
     let (zk, root, queue) = new_queue().await;
     queue.submit("first", &0).await.unwrap();
-    let guarded = |rules: &str| format!(r#"{{"rules":{rules},"task_zxid":"needs version 0.1.2"}}"#);
+    let guarded = |rules: &str| format!(r#"{{"format":8,"rules":{rules}}}"#);
     let records = [
         (guarded(r#"{"key":"k","after":["first"]}"#), ""),
-        (r#"{"rules":{"key":"k"}}"#.to_owned(), "needs \"min_format\": 4"),
+        (r#"{"rules":{"key":"k"}}"#.to_owned(), "lacks \"format\": 8"),
         (
-            r#"{"min_format":8,"rules":"of a later release"}"#.to_owned(),
-            "needs job format 8, and this release knows only 7",
+            r#"{"format":9,"rules":"of a later release"}"#.to_owned(),
+            "needs job format 9, and this release knows only 8",
         ),
         (guarded(r#"{"kee":"k"}"#), "unknown field `kee`"),
         (guarded(r#"{"after_shards":4000000000}"#), "expected 1 to 1000"),
         (guarded(r#"{"after":["5"]}"#), "dependency \"5\""),
     ];
     for (id, (record, _)) in records.iter().enumerate() {
-        let multi = zk.multi().create(&format!("{root}/tasks/{id}"), record.clone(), Mode::Persistent);
-        multi.create(&format!("{root}/tasks/{id}/payload"), "21", Mode::Persistent).await.unwrap();
+        zk.create(&format!("{root}/tasks/{id}"), format!("{record}\n21")).await.unwrap();
     }
     tokio::spawn(queue.worker("w").run(double));
     assert_eq!(soon(queue.wait("0")).await.unwrap(), 42);

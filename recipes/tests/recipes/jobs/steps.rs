@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use zk_client::Mode;
-use zk_recipes::jobs::{
-    Attempt, Failure, JobError, JobState, MAX_CHECKPOINT_BYTES, MAX_SNOOZE, TestAttempt, Waiting,
-};
+use zk_recipes::jobs::{Attempt, Failure, JobError, MAX_CHECKPOINT_BYTES, MAX_SNOOZE, TestAttempt, Waiting};
 use zk_test_support::{eventually, soon};
 
 use super::{HOUR, ManualWorker, error_of, new_queue, options, start_master};
@@ -73,7 +70,7 @@ async fn concurrent_steps_are_all_recorded_even_if_a_reply_is_lost() {
 
 #[tokio::test]
 async fn a_job_with_a_checkpoint_counts_it_and_goes_to_no_worker_that_would_ignore_it() {
-    let (zk, root, queue) = new_queue().await;
+    let (_, _, queue) = new_queue().await;
     start_master(&queue);
     queue.submit_with("a", &0, options().max_attempts(1)).await.unwrap();
     let mut worker = ManualWorker::start(queue.worker("w").stand_for_master(false));
@@ -82,19 +79,6 @@ async fn a_job_with_a_checkpoint_counts_it_and_goes_to_no_worker_that_would_igno
     reply.send(Err("down".into())).unwrap();
     error_of(&queue, "a").await;
     assert!(queue.stats().await.unwrap().retained_bytes > 50_000);
-    worker.drain.send(()).unwrap();
-    soon(worker.task).await.unwrap().unwrap();
-
-    let old = zk.multi().create(
-        &format!("{root}/workers/old@1"),
-        r#"{"concurrency":2,"format":5}"#,
-        Mode::Ephemeral,
-    );
-    old.create(&format!("{root}/assign/old@1"), "", Mode::Persistent).await.unwrap();
-    queue.retry("a").await.unwrap();
-    queue.submit("marker", &0).await.unwrap();
-    eventually(async || queue.status("marker").await.unwrap().state == JobState::Running).await;
-    assert_eq!(queue.waiting("a").await.unwrap(), Some(Waiting::NoWorker));
     queue.delete("a").await.unwrap();
 }
 

@@ -272,7 +272,7 @@ impl JobOperationsModel {
         let root = format!("/copy-{name}");
         // The master's own nodes are what a copy can get wrong. The rest of its bookkeeping only takes time.
         for (path, data) in
-            nodes.iter().filter(|(path, _)| !path.starts_with("/inbox/") && !path.starts_with("/assign/"))
+            nodes.iter().filter(|(path, _)| !path.starts_with("/changes/") && !path.starts_with("/assign/"))
         {
             create(actor.client(), &format!("{root}{path}"), data).await?;
         }
@@ -329,10 +329,12 @@ impl JobOperationsModel {
                 actor.violation(format!("{id} was charged {interruptions} interruptions"));
             }
         }
-        // Other languages wait for this node.
-        while answered(async || zk.exists(&format!("{ROOT}/tasks/{}/status", delayed[0])).await)
+        // Other languages wait in this way.
+        while answered(async || zk.get(&format!("{ROOT}/tasks/{}", delayed[0])).await)
             .await?
-            .is_none()
+            .0
+            .windows(16)
+            .any(|text| text == br#""state":"pending"# || text == br#""state":"running"#)
         {
             sleep(Duration::from_millis(500)).await;
         }
@@ -401,7 +403,7 @@ impl Model for JobOperationsModel {
     /// The operator may delete the master's own nodes, including the catalog.
     fn deletable_nodes(&self, tree: &Tree) -> Vec<String> {
         let mut nodes = descendants(tree, ROOT);
-        nodes.retain(|path| path.starts_with("/jobs/master"));
+        nodes.retain(|path| path.starts_with("/jobs/leader"));
         nodes
     }
 

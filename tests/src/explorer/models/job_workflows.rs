@@ -428,9 +428,9 @@ impl Model for JobWorkflowsModel {
 
     /// The operator may delete the election's nodes and the catalog.
     fn deletable_nodes(&self, tree: &Tree) -> Vec<String> {
-        let rebuilt = ["epoch", "unfinished", "finished"].map(|node| format!("/jobs/master-ext/{node}"));
+        let rebuilt = ["epoch", "unfinished", "finished"].map(|node| format!("/jobs/leader-ext/{node}"));
         let mut nodes = descendants(tree, ROOT);
-        nodes.retain(|path| path == "/jobs/master" || rebuilt.iter().any(|node| path.starts_with(node)));
+        nodes.retain(|path| path == "/jobs/leader" || rebuilt.iter().any(|node| path.starts_with(node)));
         nodes
     }
 
@@ -456,7 +456,7 @@ impl Model for JobWorkflowsModel {
         tasks.iter().try_for_each(|path| self.check_job(env, path))?;
         self.check_rate(env)?;
         let counted =
-            json(env, "/jobs/master-ext/activity")["activity"]["totals"]["succeeded"].as_u64().unwrap_or(0);
+            json(env, "/jobs/leader-ext/activity")["activity"]["totals"]["succeeded"].as_u64().unwrap_or(0);
         let (before, succeeded) = (self.counted.replace(counted), self.succeeded.borrow().len() as u64);
         if counted < before || (counted > succeeded && !env.has_operator_faults()) {
             return Err(format!(

@@ -26,16 +26,16 @@ use zk_recipes::jobs::{
 };
 use zk_server::internals::tree::Tree;
 
-use super::job_structure::{announced, check_catalog, check_slots};
+use super::job_structure::{announced, check_catalog, check_slots, granted, json};
 use super::{Actor, ActorFuture, Env, Model, Plan, check_no_descendants, check_no_ephemerals, descendants};
 
 const ROOT: &str = "/jobs";
-/// Holds `<id>`, the JSON record of a job, and `<id>/status`, its result.
+/// Holds `<id>`, the record of a job with its payload and result.
 const TASKS: &str = "/jobs/tasks";
-/// Holds `<worker>/<id>@...` for each job that is assigned to a worker.
+/// Holds `<worker>/<grant>` for the jobs that are assigned to a worker.
 const ASSIGN: &str = "/jobs/assign";
 /// Holds `<id>@<nonce>` for each change of a job that the master has yet to load.
-const INBOX: &str = "/jobs/inbox";
+const INBOX: &str = "/jobs/changes";
 const SETTINGS: &str = "/jobs/job-settings";
 const SCHEDULES: &str = "/jobs/job-schedules";
 const SCHEDULE_PERIOD_S: u32 = 3;
@@ -96,10 +96,6 @@ fn options() -> JobOptions {
         .backoff(Duration::from_millis(100), Duration::from_secs(1))
         .retention(Duration::from_secs(5))
         .failed_retention(Duration::from_secs(5))
-}
-
-fn json(env: &Env, path: &str) -> serde_json::Value {
-    serde_json::from_slice(&env.data(path).unwrap_or_default()).unwrap_or_default()
 }
 
 fn priority(record: &serde_json::Value) -> i64 {
@@ -306,10 +302,7 @@ impl JobsModel {
         let is_untouched = |task: &str| env.stat(task).flatten().is_some_and(|stat| stat.version == 0);
         let mut assignable = self.assignable.borrow_mut();
         assignable.retain(|task, _| is_untouched(task));
-        for path in assignments.iter().filter(is_new) {
-            let Some((id, _)) = path.split('/').nth(4).and_then(|node| node.split_once('@')) else {
-                continue;
-            };
+        for id in assignments.iter().filter(is_new).flat_map(|grant| granted(env, ROOT, grant)) {
             let running = tasks.iter().filter(|task| json(env, task)["state"] == "running").count() as u64;
             if settings["paused"] == true
                 || settings["concurrency"].as_u64().is_some_and(|limit| running > limit)
@@ -430,8 +423,9 @@ impl JobsModel {
         if !attempts.is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1) {
             return Err(format!("{id}: tokens and attempt numbers do not both grow: {attempts:x?}"));
         }
-        let data = env.data(&format!("{path}/status")).unwrap_or_default();
-        let Ok(result) = serde_json::from_slice::<u64>(&data) else { return Ok(()) };
+        let data = env.data(path).unwrap_or_default();
+        let result = &data[data.len() - json(env, path)["result_bytes"].as_u64().unwrap_or(0) as usize..];
+        let Ok(result) = serde_json::from_slice::<u64>(result) else { return Ok(()) };
         let first = *self.results.borrow_mut().entry((id.to_owned(), stat.czxid)).or_insert(result);
         if first != result || attempts.last().map(|(token, _)| *token) != Some(result) {
             return Err(format!("{id}: result {result:x}, first result {first:x}, attempts {attempts:x?}"));
@@ -488,7 +482,9 @@ impl Model for JobsModel {
     fn deletable_nodes(&self, tree: &Tree) -> Vec<String> {
         let mut nodes = descendants(tree, ROOT);
         nodes.retain(|path| {
-            ![TASKS, SETTINGS, SCHEDULES, "/jobs/inbox/"].iter().any(|protected| path.starts_with(protected))
+            ![TASKS, SETTINGS, SCHEDULES, "/jobs/changes/"]
+                .iter()
+                .any(|protected| path.starts_with(protected))
         });
         nodes
     }
@@ -501,11 +497,13 @@ impl Model for JobsModel {
         self.checked_zxid.set(Some(zxid));
         let assignments =
             env.sim.borrow().with_newest_tree(|tree| descendants(tree, ASSIGN)).unwrap_or_default();
-        let (stopping, assignments): (Vec<_>, Vec<_>) =
-            assignments.into_iter().partition(|path| path.ends_with(".stopping"));
+        let (stopping, assignments): (Vec<_>, Vec<_>) = assignments
+            .into_iter()
+            .filter(|path| path.matches('/').count() == 4)
+            .partition(|path| path.ends_with(".stopping"));
         let mut assigned = BTreeSet::new();
-        for (id, _) in assignments.iter().filter_map(|path| path.split('/').nth(4)?.split_once('@')) {
-            if !assigned.insert(id) {
+        for id in assignments.iter().flat_map(|grant| granted(env, ROOT, grant)) {
+            if !assigned.insert(id.clone()) {
                 return Err(format!("{id} is assigned twice: {assignments:?}"));
             }
         }

@@ -168,7 +168,7 @@ impl Connection {
                 let mut requests = server.requests.lock();
                 requests.transactions += 1;
                 requests.inbox_operations +=
-                    frame.windows(7).filter(|text| text == b"/inbox/").count() as u32;
+                    frame.windows(9).filter(|text| text == b"/changes/").count() as u32;
             } else if op != OpCode::Ping as i32 {
                 server.requests.lock().reads += 1;
             }

@@ -9,11 +9,12 @@ use zk_server::internals::tree::{ROOT, Tree};
 
 use super::report::{Check, Report};
 use crate::error::Result;
+use crate::nodes::job_order::NOTIFICATIONS;
 use crate::nodes::walk::{Walk, listing_bytes};
 use crate::progress;
 
 /// The nodes that reveal a job queue. Submitters create `tasks`, and masters and workers `assign`.
-const QUEUE_NODES: [&str; 3] = ["inbox", "tasks", "assign"];
+const QUEUE_NODES: [&str; 4] = [NOTIFICATIONS[0], NOTIFICATIONS[1], "tasks", "assign"];
 
 /// The default `jute.maxbuffer` of Java clients, which drop the connection on a larger reply.
 const CLIENT_REPLY_BYTES_MAX: u64 = 0xf_ffff;
@@ -68,9 +69,9 @@ pub struct TreeSummary {
     sequences: Ranking,
     listings: Ranking,
     pub data_sizes: Ranking,
-    /// The roots of the job queues, which have `inbox`, and `tasks` or `assign`. A walk meets these before any job.
+    /// The roots of the job queues, which have [`NOTIFICATIONS`], and `tasks` or `assign`. A walk meets these before any job.
     pub job_queues: Vec<String>,
-    /// For each node, whether `tasks` or `assign`, and whether `inbox`, was seen below it.
+    /// For each node, whether `tasks` or `assign`, and whether notifications, were seen below it.
     possible_queues: HashMap<String, [bool; 2]>,
     /// Known only from files.
     pub has_ttl_nodes: bool,
@@ -153,7 +154,9 @@ impl TreeSummary {
     fn note_job_queue(&mut self, path: &str) {
         let Some((root, name)) = split(path).filter(|(_, name)| QUEUE_NODES.contains(name)) else { return };
         let seen = self.possible_queues.entry(root.to_owned()).or_default();
-        if !std::mem::replace(&mut seen[usize::from(name == "inbox")], true) && *seen == [true; 2] {
+        if !std::mem::replace(&mut seen[usize::from(NOTIFICATIONS.contains(&name))], true)
+            && *seen == [true; 2]
+        {
             self.job_queues.push(root.to_owned());
         }
     }

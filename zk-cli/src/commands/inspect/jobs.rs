@@ -201,16 +201,17 @@ impl JobIndex {
 
     /// Records a change to the node at `relative`, a path below the queue's root without the leading slash.
     pub fn invalidate(&self, relative: &str) {
-        self.changes.set(self.changes.get() + u64::from(!relative.starts_with("master-ext")));
+        self.changes.set(self.changes.get() + u64::from(!relative.starts_with("leader-ext")));
         self.checkpoints.set(self.checkpoints.get() + u64::from(relative.ends_with("/checkpoint")));
         let mut names = relative.split('/');
         let id = match (names.next().unwrap_or(""), names.next(), names.next()) {
-            ("master-ext", Some("state" | "activity"), _) => return self.stale_overview.set(true),
-            ("inbox" | "master-ext" | "job-names", ..) => return,
+            ("leader-ext", Some("state" | "activity"), _) => return self.stale_overview.set(true),
+            ("changes" | "leader-ext" | "job-names", ..) => return,
             ("tasks" | "plain-tasks", Some(id), _) => id,
-            ("assign", _, Some(node)) => {
+            ("assign", _, Some(grant)) => {
                 self.stale_overview.set(true);
-                node.rsplit_once('@').map_or(node, |(id, _)| id)
+                // The children of a shared grant hold the progress of its jobs.
+                names.next().unwrap_or_else(|| grant.rsplit_once('@').map_or(grant, |(id, _)| id))
             }
             _ => return self.stale_overview.set(true),
         };

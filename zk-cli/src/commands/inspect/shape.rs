@@ -6,6 +6,7 @@ use zk_proto::path::{join, split};
 
 use super::cache::{Listing, Reader, is_denied};
 use super::names::{self, Pattern};
+use crate::nodes::job_order::NOTIFICATIONS;
 use crate::nodes::walk::BATCH;
 
 /// The structures that the inspector recognises.
@@ -30,7 +31,7 @@ pub async fn recognise(reader: &Reader<'_>, path: &str, listing: &Listing) -> Re
         Shape::Ephemeral
     } else if listing.names.is_empty() {
         return Ok(is_sole_mapping(reader, path).await?.then_some(Shape::DubboMapping));
-    } else if listing.has("tasks") && listing.has("inbox") {
+    } else if listing.has("tasks") && NOTIFICATIONS.iter().any(|name| listing.has(name)) {
         Shape::Jobs
     } else if listing.has("leases") && only(&["leases", "locks", "max"]) {
         Shape::Semaphore

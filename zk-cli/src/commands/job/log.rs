@@ -1,4 +1,4 @@
-//! The worker's own log: the library's warnings, and changes of the connection.
+//! The log of a job command: the library's warnings, and changes of the connection.
 
 use std::io::{self, Write};
 use std::sync::mpsc::{self, SyncSender};
@@ -28,6 +28,11 @@ enum Entry {
 impl Log {
     /// Starts the log and directs `tracing` to it.
     pub fn install() -> io::Result<Self> {
+        Self::install_for("")
+    }
+
+    /// The same for the events of one module.
+    pub fn install_for(module: &str) -> io::Result<Self> {
         let (sender, entries) = mpsc::sync_channel(MAX_QUEUED_LINES);
         std::thread::Builder::new().spawn(move || {
             for entry in entries {
@@ -40,7 +45,7 @@ impl Log {
         let (log, writer) = (Log(sender.clone()), Log(sender));
         // An outage is logged once, and not for each attempt to connect.
         let targets = Targets::new()
-            .with_default(LevelFilter::WARN)
+            .with_target(module, LevelFilter::WARN)
             .with_target("zk_client::driver::dial", LevelFilter::OFF);
         let format = tracing_subscriber::fmt::layer().without_time().with_level(false).with_target(false);
         let layer = format.with_ansi(false).with_writer(move || writer.clone());

@@ -138,13 +138,21 @@ impl QueueArgs {
     }
 }
 
+/// Shows the failed attempts of the jobs that a command waits for.
+fn with_log(command: impl FnOnce() -> Result<()>) -> Result<()> {
+    let log = log::Log::install_for("zk_recipes::jobs::client")?;
+    let result = command();
+    log.flush();
+    result
+}
+
 pub fn run(command: JobCommand) -> Result<ExitCode> {
     match command {
         JobCommand::Work(args) => return work::run(&args),
         JobCommand::InJob(command) => return steps::run(command),
         JobCommand::Master(args) => master::run(&args),
-        JobCommand::Submit(args) => submit::run(&args),
-        JobCommand::Wait(args) => submit::wait(&args),
+        JobCommand::Submit(args) => with_log(|| submit::run(&args)),
+        JobCommand::Wait(args) => with_log(|| submit::wait(&args)),
         JobCommand::List(args) => report::list(&args),
         JobCommand::Status { id, fan_out, queue } if fan_out.shards => status::list_fan_out(&id, &queue),
         JobCommand::Status { id, queue, .. } => status::run(&id, &queue),

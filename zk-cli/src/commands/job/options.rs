@@ -10,7 +10,7 @@ use super::{Queue, job_error};
 use crate::connect::{parse_nonzero_timeout, parse_timeout};
 use crate::error::{Exit, Result};
 
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
+const MAX_BACKOFF: Duration = Duration::from_mins(15);
 
 #[derive(Args)]
 pub struct OptionArgs {
@@ -18,7 +18,7 @@ pub struct OptionArgs {
     #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
     pub priority: i32,
     /// Fail the job after this many failed attempts.
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = 25, value_parser = clap::value_parser!(u32).range(1..))]
     max_attempts: u32,
     /// Fail the job after this many attempts have lost their worker.
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
@@ -29,7 +29,7 @@ pub struct OptionArgs {
     /// Fail the job unless it starts within this time of being due.
     #[arg(long, value_name = "TIME", value_parser = parse_nonzero_timeout)]
     pub start_within: Option<Duration>,
-    /// Delay before the second attempt. It doubles with each failure, up to a minute.
+    /// Delay before the second attempt. It doubles with each failure, up to 15 minutes.
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_timeout)]
     backoff: Duration,
     /// How long to retain the job after it succeeds or is cancelled.

@@ -96,6 +96,7 @@ pub async fn import(zk: &Client, args: &ImportArgs, mut file: File, mut plan: Pl
     }
     if exists {
         plan.compare(zk, &args.path, &file, args.no_acl, args.overwrite).await?;
+        queues::skip_old_inboxes(&mut plan);
     }
     if args.dry_run {
         return print_differences(args, &plan).map(|()| plan.counts());

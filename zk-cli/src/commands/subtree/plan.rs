@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{BufReader, Seek};
 
 use futures::future::{join, try_join_all};
@@ -11,6 +12,7 @@ use zk_proto::path::split;
 
 use super::archive::{Reader, Record};
 use crate::error::{Context, REQUEST_SIZE_HINT, Result};
+use crate::nodes::job_order::{inline_payload, may_hold_jobs};
 use crate::nodes::lockout;
 use crate::nodes::walk::{BATCH, BATCH_BYTES, is_system_root};
 use crate::progress;
@@ -28,6 +30,8 @@ pub struct Entry {
     pub last_sequence: Option<i32>,
     /// The counter that the file records.
     sequence: i32,
+    /// For a child `payload`, or the node of a job that holds its payload: the hash of the payload.
+    payload: Option<u64>,
     pub existing: Option<Existing>,
 }
 
@@ -57,6 +61,7 @@ pub struct Existing {
     pub same_data: bool,
     pub same_acl: bool,
     pub czxid: Option<i64>,
+    payload: Option<u64>,
     is_ephemeral: bool,
 }
 
@@ -84,6 +89,7 @@ impl Plan {
         let mut entries: HashMap<String, Entry> = HashMap::new();
         while let Some(Record { path, acl, data, sequence, .. }) = reader.next()? {
             let invalid = |reason: &str| format!("line {}: {path} {reason}", reader.line);
+            let payload = data.as_ref().and_then(|data| payload_hash(&path, data));
             if data.is_some_and(|data| data.len() > max_data_bytes) {
                 let reason =
                     format!("exceeds the request limit of {max_data_bytes} bytes; {REQUEST_SIZE_HINT}");
@@ -100,7 +106,7 @@ impl Plan {
                     invalid("has a digest ACL without its hash, which would lock its owner out").into()
                 );
             }
-            if entries.insert(path.clone(), Entry { sequence, ..Entry::default() }).is_some() {
+            if entries.insert(path.clone(), Entry { sequence, payload, ..Entry::default() }).is_some() {
                 return Err(invalid("appears twice").into());
             }
         }
@@ -187,6 +193,20 @@ impl Plan {
         Ok(())
     }
 
+    /// Treats a node as if it existed already, exactly as in the file.
+    pub fn skip(&mut self, path: &str) {
+        let existing = Some(Existing { same_data: true, same_acl: true, ..Existing::default() });
+        self.0.insert(path.to_owned(), Entry { existing, ..Entry::default() });
+    }
+
+    /// Whether the existing job at this path has another payload than the file's. A conversion moves a payload between two nodes.
+    pub fn has_other_payload(&self, job: &str) -> bool {
+        let nodes = [self.0.get(job), self.0.get(&zk_proto::path::join(job, "payload"))];
+        let wanted = nodes.iter().flatten().find_map(|entry| entry.payload);
+        let existing = nodes.iter().flatten().find_map(|entry| entry.existing?.payload);
+        wanted.zip(existing).is_some_and(|(wanted, existing)| wanted != existing)
+    }
+
     pub fn counts(&self) -> Counts {
         let mut counts = Counts { nodes: self.0.len(), ..Counts::default() };
         for entry in self.0.values() {
@@ -217,8 +237,16 @@ async fn compare(zk: &Client, path: String, record: &Record, no_acl: bool) -> Re
         same_data: record.data.as_ref().is_none_or(|wanted| *wanted == data),
         same_acl,
         czxid: Some(stat.czxid),
+        payload: payload_hash(&record.path, &data),
         is_ephemeral: stat.ephemeral_owner != 0,
     }))
+}
+
+fn payload_hash(path: &str, data: &[u8]) -> Option<u64> {
+    let (parent, name) = split(path)?;
+    let payload =
+        if may_hold_jobs(parent) { inline_payload(data) } else { (name == "payload").then_some(data) };
+    payload.map(|payload| BuildHasherDefault::<DefaultHasher>::new().hash_one(payload))
 }
 
 fn sequence_number(name: &str) -> Option<i32> {

@@ -15,7 +15,7 @@ use zk_recipes::jobs::{JobQueue, JobState, JobStatus, MAX_SHARDS, shard_id};
 use super::archive::Reader;
 use super::plan::{Entry, Plan};
 use crate::error::{Context, Error, Result};
-use crate::nodes::job_order::may_hold_jobs;
+use crate::nodes::job_order::{NOTIFICATIONS, may_hold_jobs, record_of};
 use crate::nodes::walk::is_present;
 use crate::source::below_root;
 
@@ -24,11 +24,12 @@ const REMEDY: &str =
 
 /// The persistent children of a queue's root.
 const QUEUE_NODES: [&str; 8] =
-    ["assign", "inbox", "job-names", "job-schedules", "job-settings", "master-ext", "plain-tasks", "tasks"];
+    ["assign", "changes", "job-names", "job-schedules", "job-settings", "leader-ext", "plain-tasks", "tasks"];
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Job {
+    format: Option<u32>,
     state: Option<String>,
     rules: Option<Rules>,
 }
@@ -83,13 +84,15 @@ pub async fn check_order(
         let Some((queue, id)) = split(&path).and_then(|(dir, id)| Some((queues.get_mut(dir)?, id))) else {
             continue;
         };
-        let job: Job = serde_json::from_slice(&record.data.unwrap_or_default()).unwrap_or_default();
-        let is_job = job.state.is_some() || plan.0.contains_key(&join(&record.path, "payload"));
+        let job: Job = record_of(&record.data.unwrap_or_default());
+        let is_job = job.format.is_some()
+            || job.state.is_some()
+            || plan.0.contains_key(&join(&record.path, "payload"));
         let rules =
             job.rules.filter(|_| is_job && job.state.as_deref() != Some("succeeded")).unwrap_or_default();
         let existing = |path: &str| plan.0.get(path).and_then(|entry| entry.existing);
         let mut dependencies = dependencies(id, &rules.after, rules.after_shards);
-        let is_reused = existing(&join(&record.path, "payload")).is_some_and(|node| !node.same_data);
+        let is_reused = plan.has_other_payload(&record.path);
         if let Some(node) = existing(&record.path) {
             queue.later_jobs = queue.later_jobs.saturating_sub(1);
             if !overwrites {
@@ -147,8 +150,21 @@ pub async fn check_order(
 
 /// Whether the children of this node of the file are a queue's notifications. Their nonces can look like sequence numbers.
 pub fn holds_notifications(plan: &Plan, path: &str) -> bool {
-    ancestors(path)
-        .any(|(root, name)| matches!(name, "inbox" | "assign") && plan.0.contains_key(&join(root, "tasks")))
+    ancestors(path).any(|(root, name)| {
+        (name == "assign" || NOTIFICATIONS.contains(&name)) && plan.0.contains_key(&join(root, "tasks"))
+    })
+}
+
+/// Leaves an existing `inbox` as it is. It notified the masters of earlier releases, and a converted queue has closed it.
+pub fn skip_old_inboxes(plan: &mut Plan) {
+    let is_old_inbox = |(root, name): (&str, &str)| {
+        name == "inbox"
+            && plan.0.contains_key(&join(root, "tasks"))
+            && plan.0.contains_key(&join(root, "master-ext/epoch"))
+            && plan.0[&join(root, name)].existing.is_some()
+    };
+    let skipped: Vec<_> = plan.0.keys().filter(|path| ancestors(path).any(is_old_inbox)).cloned().collect();
+    skipped.iter().for_each(|path| plan.skip(path));
 }
 
 /// The parent and the name of a node, and of each of its ancestors.
@@ -173,7 +189,7 @@ pub async fn bind_plain_tasks(zk: &Client, root: &str, plan: &Plan, overwrites: 
     });
     let bind = async |(path, task): (String, String)| -> zk_client::Result<()> {
         let ((data, stat), (_, task)) = (zk.get(&path).await?, zk.get(&task).await?);
-        let mut record: Value = serde_json::from_slice(&data).unwrap_or_default();
+        let mut record: Value = record_of(&data);
         if let Some(zxid) = record.get_mut("task_zxid") {
             *zxid = task.czxid.into();
             zk.set(&path, record.to_string()).version(stat.version).await?;
@@ -208,6 +224,12 @@ async fn written_queues(
     Ok(queues)
 }
 
+/// Whether a master of an earlier release runs the queue. It would not learn of imported jobs.
+async fn awaits_conversion(zk: &Client, queue: &str) -> Result<bool> {
+    let master = zk.exists(&join(queue, "master")).await?;
+    Ok(master.is_some_and(|stat| stat.ephemeral_owner != 0) && is_present(zk, &join(queue, "inbox")).await?)
+}
+
 /// The existing queues into which an import writes. Their masters keep the settings and a catalog of the jobs, and the import
 /// bypasses the notifications that keep those up to date.
 pub struct ChangedQueues {
@@ -218,18 +240,23 @@ pub struct ChangedQueues {
 
 impl ChangedQueues {
     pub async fn find(zk: &Client, root: &str, plan: &Plan, overwrites: bool) -> Result<Self> {
-        // An election alone has an epoch too, but no inbox.
-        let mut gets_inbox = HashMap::<String, bool>::new();
+        // An election alone has an epoch too, but no `changes`.
+        let mut gets_changes = HashMap::<String, bool>::new();
         for path in written_paths(root, plan, overwrites) {
             for (queue, name) in ancestors(&path).filter(|(_, name)| QUEUE_NODES.contains(name)) {
-                *gets_inbox.entry(queue.to_owned()).or_default() |= name == "inbox";
+                *gets_changes.entry(queue.to_owned()).or_default() |= name == "changes";
             }
         }
         let (mut epochs, mut others) = (Vec::new(), Vec::new());
-        for (queue, gets_inbox) in gets_inbox {
-            let [inbox, epoch] = ["inbox", "master-ext/epoch"].map(|node| join(&queue, node));
-            if (gets_inbox || is_present(zk, &inbox).await?) && is_present(zk, &epoch).await? {
+        for (queue, gets_changes) in gets_changes {
+            let [changes, epoch] = ["changes", "leader-ext/epoch"].map(|node| join(&queue, node));
+            if (gets_changes || is_present(zk, &changes).await?) && is_present(zk, &epoch).await? {
                 epochs.push(epoch);
+            } else if awaits_conversion(zk, &queue).await? {
+                return Err(format!(
+                    "{queue} has a job master of an earlier release; stop or upgrade its masters and workers first"
+                )
+                .into());
             } else {
                 others.push(queue);
             }
@@ -240,10 +267,10 @@ impl ChangedQueues {
     /// Adds the queues that have got a master during the import.
     pub async fn add_started(&mut self, zk: &Client) -> Result<()> {
         for queue in &self.others {
-            let [master, inbox, epoch] =
-                ["master", "inbox", "master-ext/epoch"].map(|node| join(queue, node));
+            let [master, changes, epoch] =
+                ["leader", "changes", "leader-ext/epoch"].map(|node| join(queue, node));
             if is_present(zk, &master).await?
-                && is_present(zk, &inbox).await?
+                && is_present(zk, &changes).await?
                 && is_present(zk, &epoch).await?
             {
                 self.epochs.push(epoch);

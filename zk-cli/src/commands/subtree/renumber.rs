@@ -167,8 +167,9 @@ fn check_copy(args: &RenumberArgs, nodes: &[Node]) -> Result<()> {
 /// A job queue needs no sequence numbers, and orders its jobs by their zxids, which a copy loses.
 async fn check_not_in_job_queue(zk: &Client, root: &str) -> Result<()> {
     for dir in [root, zk_proto::path::split(root).map_or("/", |(parent, _)| parent)] {
-        let has = async |name| zk.exists(&format!("{}/{name}", dir.trim_end_matches('/'))).await;
-        if matches!((has("tasks").await, has("inbox").await), (Ok(Some(_)), Ok(Some(_)))) {
+        let has = async |name| matches!(zk.exists(&zk_proto::path::join(dir, name)).await, Ok(Some(_)));
+        let [new, old] = crate::nodes::job_order::NOTIFICATIONS;
+        if has("tasks").await && (has(new).await || has(old).await) {
             return Err(format!("{dir} is a job queue, which keeps working without sequence numbers").into());
         }
     }

@@ -1,5 +1,6 @@
 //! Tests that drive the engine directly.
 
+mod grants;
 mod model;
 mod rules;
 mod scale;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::world::World;
-use crate::jobs::format::json::to_json;
 use crate::jobs::format::record::Record;
 use crate::jobs::format::rules::Rules;
 use crate::jobs::format::worker::{Assignment, Stopping};
@@ -200,6 +199,7 @@ fn a_new_master_reads_few_finished_jobs_before_it_assigns() {
 fn a_shortage_that_deleting_does_not_end_costs_only_the_oldest_jobs() {
     let mut world = World::new();
     world.add_worker("w", 9000);
+    world.result_bytes = 250;
     (0..9000).for_each(|id| world.submit(&id.to_string(), Record::new(options())));
     world.run().into_iter().for_each(|(id, _)| world.change(&id, Record::succeeded));
     world.change_worker("w", |worker| worker.condition.out_of_space = true);
@@ -241,7 +241,7 @@ fn one_job_runs_until_the_reserve_is_won_back() {
     assert_eq!(ids(world.run_for(3 * SECOND)), "b");
     let retry = &world.jobs["a"].record;
     assert!(
-        retry.failures == 1 && to_json(retry).len() <= to_json(&world.jobs["d"].record).len(),
+        retry.failures == 1 && retry.encode().len() <= world.jobs["d"].record.encode().len(),
         "{retry:?}"
     );
     assert!(world.state.as_ref().unwrap().refuses_jobs);

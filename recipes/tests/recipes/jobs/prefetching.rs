@@ -1,0 +1,60 @@
+//! Short jobs, which share grants and are granted ahead of a worker's slots.
+
+use std::future::pending;
+use std::sync::{Arc, Mutex};
+
+use futures::future::try_join_all;
+use tokio::sync::{Notify, oneshot};
+use zk_recipes::jobs::Failure;
+use zk_test_support::{eventually, soon};
+
+use super::{Queue, double, new_queue, start_master};
+
+async fn submit(queue: &Queue, jobs: u32) {
+    queue.submit_many((0..jobs).map(|n| queue.job(&n.to_string(), &n))).await.unwrap();
+}
+
+#[tokio::test]
+async fn jobs_do_not_wait_behind_a_long_one_and_are_not_charged_for_it() {
+    let (_, _, queue) = new_queue().await;
+    submit(&queue, 600).await;
+    let stuck = Arc::new(Notify::new());
+    let signal = stuck.clone();
+    tokio::spawn(queue.worker("stuck").run(move |n, _| {
+        let signal = signal.clone();
+        async move {
+            if n == 300 {
+                signal.notify_one();
+                pending::<()>().await;
+            }
+            Ok::<_, Failure>(2 * n)
+        }
+    }));
+    soon(stuck.notified()).await;
+    tokio::spawn(queue.worker("free").run(double));
+    soon(try_join_all((301..600).map(async |n| queue.wait(&n.to_string()).await))).await.unwrap();
+    assert!(queue.list().await.unwrap().iter().all(|job| job.attempts == 1 && job.error.is_none()));
+}
+
+#[tokio::test]
+async fn a_worker_that_stops_runs_each_job_at_most_once_and_the_totals_are_exact() {
+    let (_, _, queue) = new_queue().await;
+    submit(&queue, 600).await;
+    let ((stop, stopped), ran) = (oneshot::channel::<()>(), Arc::new(Mutex::new(Vec::new())));
+    let (log, stop) = (ran.clone(), Arc::new(Mutex::new(Some(stop))));
+    let first = queue.worker("first").concurrency(4).run_until(async { drop(stopped.await) }, move |n, _| {
+        log.lock().unwrap().push(n);
+        stop.lock().unwrap().take_if(|_| n >= 300);
+        async move { Ok::<_, Failure>(n) }
+    });
+    soon(first).await.unwrap();
+    let mut ran = ran.lock().unwrap().clone();
+    ran.sort_unstable();
+    assert!(ran.is_sorted_by(|a, b| a < b), "{ran:?}");
+    assert_eq!(queue.stats().await.unwrap().succeeded, ran.len() as u64);
+
+    let ids: Vec<_> = (0..600).map(|n| n.to_string()).collect();
+    try_join_all(ids.iter().map(|id| queue.delete(id))).await.unwrap();
+    start_master(&queue);
+    eventually(async || queue.activity().await.unwrap().totals.succeeded == ran.len() as u64).await;
+}
