@@ -85,22 +85,22 @@ def registrations(count: int) -> Iterator[Node]:
 
 
 def jobs(count: int) -> Iterator[Node]:
-    yield from ((f"/jobs{suffix}", b"") for suffix in ("", "/tasks", "/inbox", "/job-schedules"))
+    yield from ((f"/jobs{suffix}", b"") for suffix in ("", "/tasks", "/changes", "/job-schedules"))
     yield "/jobs/job-schedules/nightly-report", b'{"cron":"30 2 * * *","time_zone":"Europe/Berlin"}'
     yield "/jobs/job-schedules/nightly-report/payload", b'{"report":"revenue"}'
     for number in range(count):
         path, worker = f"/jobs/tasks/export-{number:06}", f"worker-{number % 4 + 1}"
         state = {7: "failed", 57: "failed", 13: "cancelled", 98: "pending", 99: "pending"}.get(number % 100, "succeeded")
-        record = {"state": state, "options": {"max_attempts": 3, "retention_ms": WEEK_MS}}
+        record = {"format": 8, "state": state, "options": {"max_attempts": 3, "retention_ms": WEEK_MS}}
         if state in ("failed", "succeeded"):
             assignment = {"worker": f"{worker}@0", "node": f"export-{number:06}@0"}
             record |= {"attempts": 1, "assignment": assignment, "duration_ms": 200 + number * 37 % 4000}
         if state == "failed":
             record |= {"attempts": 3, "failures": 3, "avoid": [worker], "error": ERRORS[number % len(ERRORS)]}
-        yield path, json.dumps(record, separators=(",", ":")).encode()
-        yield f"{path}/payload", json.dumps({"customer": 40_000 + number, "format": "csv"}).encode()
-        if state != "pending":
-            yield f"{path}/status", json.dumps({"rows": number % 977}).encode() if state == "succeeded" else b""
+        payload = json.dumps({"customer": 40_000 + number, "format": "csv"})
+        result = json.dumps({"rows": number % 977}) if state == "succeeded" else ""
+        line = json.dumps(record | {"result_bytes": len(result)}, separators=(",", ":"))
+        yield path, f"{line}\n{payload}{result}".encode()
 
 
 def holder(path: str, name: str) -> Node:

@@ -50,9 +50,10 @@ def scenario(cleanup: ExitStack) -> None:
     start(command("master"))
     worker = start([sys.executable, "-c", program])
     expect(call("submit", "--lines", "--key", "k", "--wait", stdin=b"a\nb\nc\n"), b"A\nB\nC\n")
+    expect(call("submit", "-", "--wait", stdin=b"x" * 5000), b"X" * 5000)
     expect(call("submit", "shard", "--shards", "3", "--final", "final", "--wait"), b"FINAL")
 
-    call("submit", "-", "--id", "invalid", "--backoff", "10ms", "--wait", stdin=b"\xff", check=False)
+    call("submit", "-", "--id", "invalid", "--backoff", "10ms", "--max-attempts", "3", "--wait", stdin=b"\xff", check=False)
     failed = status("invalid")
     expect((failed["state"], failed["attempts"], "decode" in failed["error"]), ("failed", 3, True))
 
@@ -65,7 +66,7 @@ def scenario(cleanup: ExitStack) -> None:
     worker.kill()
     start([sys.executable, "-c", program])
     expect((call("wait", "interrupted"), status("interrupted")["attempts"]), (b"SLOW", 2))
-    expect(json.loads(call("stats", "--json"))["jobs"]["succeeded"], 9)
+    expect(json.loads(call("stats", "--json"))["jobs"]["succeeded"], 10)
     say("the kazoo worker ran, failed, gave up and took over jobs")
 
 

@@ -1,4 +1,4 @@
-"""Replaces the workers of a busy queue one at a time: from the previous release to this one, back, and forward again.
+"""Replaces the workers of a busy queue one at a time: from the previous release to this one, which converts it.
 
 Usage: upgrade.py HOSTS PREVIOUS_ZK ZK DIRECTORY
 """
@@ -61,7 +61,8 @@ def scenario(cleanup: ExitStack) -> None:
     names = (f"w{number}" for number in itertools.count())
     steps = Path(DIRECTORY, "steps")
     script = f"""case $ZK_JOB_ID in steps-*)
-        {CURRENT} job step note -- sh -c 'echo "$ZK_JOB_ID" >>{steps}' && {CURRENT} job sleep nap 2s; exit;;
+        zk=$(readlink /proc/$PPID/exe)
+        $zk job step note -- sh -c 'echo "$ZK_JOB_ID" >>{steps}' && $zk job sleep nap 2s; exit;;
         name:*) exit 0;; esac
         [ -n "$ZK_JOB_KEY" ] || exit 0{SCRIPT}"""
 
@@ -77,39 +78,37 @@ def scenario(cleanup: ExitStack) -> None:
         start_worker(PREVIOUS)
     call(PREVIOUS, "submit", "", "--id", "old", "--shards", str(SHARDS), "--final", "", "--wait")
     call(PREVIOUS, "schedule add", "tick", "", "--cron", "* * * * * *", "--missed", "all")
-    releases = [CURRENT] * 3 + [PREVIOUS] * 3 + [CURRENT] * 3
+    releases = [PREVIOUS] + [CURRENT] * 5
     for step, zk in enumerate(releases):
-        client = [PREVIOUS, CURRENT][step % 2]
+        # The last worker of the previous release stops in step 3, while both releases have jobs waiting.
+        client = PREVIOUS if step < 3 else CURRENT
         payloads = "".join(f"{step * JOBS_PER_STEP + number}\n" for number in range(JOBS_PER_STEP))
         for key in range(KEYS):
             options = ["--id", f"k{key}-{step}", "--key", f"key-{key}", "--backoff", "50ms"]
             call(client, "submit", "--lines", *options, stdin=payloads)
         call(client, "submit", "", "--id", f"after-{step}", "--after", f"k0-{step}-{JOBS_PER_STEP}", "--after", "old")
-        call(CURRENT, "submit", "", "--id", f"steps-{step}", "--max-attempts", "1000")
+        call(client, "submit", "", "--id", f"steps-{step}", "--max-attempts", "1000")
         call(CURRENT, "submit", "", "--id", f"report-{step}", "--after-finished", f"steps-{step}")
-        call(CURRENT, "submit", "", "--id", "name", "--debounce", "100ms")
+        call(client, "submit", "", "--id", "name", "--debounce", "100ms")
         oldest = workers.pop(next(iter(workers)))
         oldest.terminate()
         if oldest.wait(120) != 0:
             sys.exit("a worker failed to drain")
         start_worker(zk)
-        until("a live worker is master", lambda: stats(CURRENT)["master"] in workers)
-        print(f"step {step + 1}: {stats(CURRENT)['master']} is master", file=sys.stderr)
-        call(client, "wait", f"after-{step}")
+        if step != 2:
+            call(CURRENT, "wait", f"after-{step}")
     call(CURRENT, "schedule remove", "tick")
-    until("every job has succeeded", lambda: all(job["state"] == "succeeded" for job in listing(PREVIOUS)))
+    until("every job has succeeded", lambda: all(job["state"] == "succeeded" for job in listing(CURRENT)))
 
-    jobs = listing(PREVIOUS)
-    if [job["id"] for job in listing(CURRENT)] != [job["id"] for job in jobs]:
-        sys.exit("the releases list different jobs")
-    if stats(CURRENT)["jobs"] != stats(PREVIOUS)["jobs"]:
-        sys.exit(f"the releases count differently: {stats(CURRENT)}, {stats(PREVIOUS)}")
+    jobs = listing(CURRENT)
+    if subprocess.run(command(PREVIOUS, "submit", "", "--id", "late"), check=False, timeout=60).returncode == 0:
+        sys.exit("the previous release has submitted a job to the converted queue")
     check_order(log, KEYS, len(releases) * JOBS_PER_STEP)
     if sorted(steps.read_text().split()) != [f"steps-{step}" for step in range(len(releases))]:
         sys.exit(f"a recorded step was repeated: {steps.read_text()}")
     occurrences = check_occurrences(jobs)
     call(CURRENT, "limit", "--retained-jobs", "10")
-    until("the limit applies to the jobs of both releases", lambda: len(listing(PREVIOUS)) == 10)
+    until("the limit applies to the jobs of both releases", lambda: len(listing(CURRENT)) == 10)
     print(f"{len(releases)} replaced workers kept {len(jobs)} jobs, their keys and {occurrences} occurrences", file=sys.stderr)
 
 
