@@ -16,7 +16,7 @@ static PIECE: [u8; 2048] = [b' '; 2048];
 pub(crate) const RESERVE_BYTES: usize = PIECES * PIECE.len();
 
 /// The pieces that a worker's registration must leave, so that jobs can still run.
-pub(crate) const PIECES_FOR_JOBS: usize = 6;
+pub(crate) const PIECES_FOR_JOBS: usize = 4;
 
 /// The master looks for jobs to delete once a second.
 const TIME_TO_MAKE_ROOM: Duration = Duration::from_secs(2);

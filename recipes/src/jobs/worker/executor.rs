@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -22,13 +22,14 @@ use crate::Codec;
 use crate::internal::retry::is_conflict;
 use crate::internal::task::panic_message;
 use crate::jobs::format::context::Context;
+use crate::jobs::format::notice::named_job;
 use crate::jobs::format::options::to_millis;
 use crate::jobs::format::record::{Job, JobKind, Record, without_nonce};
 use crate::jobs::format::rules::Verdict;
 use crate::jobs::format::worker::{AHEAD_WAIT, Assignment};
 use crate::jobs::store::acl::ACL_MAX_AGE;
 use crate::jobs::store::combiner::JobReads;
-use crate::jobs::store::{Backoff, CONTEXT, Store, TASKS, context_from, is_node_error, retrying};
+use crate::jobs::store::{Backoff, CONTEXT, Node, Store, TASKS, context_from, is_node_error, retrying};
 use crate::jobs::worker::attempt::{Slot, stop_requested};
 use crate::jobs::worker::blocking::warn_if_blocking;
 use crate::jobs::worker::condition::Condition;
@@ -65,6 +66,8 @@ pub(crate) struct Executor {
     /// For the grants of one job, and for the shared ones.
     pub reports: [Reports; 2],
     pub reads: JobReads,
+    /// Whether the last job with a grant of its own had children. Those of the next are then read together with its node.
+    pub expects_children: AtomicBool,
     pub condition: Arc<Condition>,
     /// Set when a drain has reached its deadline. `None` if it has none.
     pub drain_ended: Option<watch::Sender<bool>>,
@@ -78,6 +81,14 @@ struct Input {
     unsuccessful: HashMap<String, DependencyOutcome>,
     /// The data in the job's children.
     node_bytes: usize,
+    has_checkpoint: bool,
+}
+
+/// The reads of a job's children.
+struct Children {
+    payload: Result<Option<Node>>,
+    context: Result<Option<Node>>,
+    may_have_checkpoint: bool,
 }
 
 enum Outcome {
@@ -124,13 +135,23 @@ impl Executor {
     /// Runs the jobs of a grant to their ends. Fails only if the session does.
     pub async fn run(self: Arc<Self>, grant: Arc<Grant>) -> Result<()> {
         let (arrived, is_shared) = (Instant::now(), grant.assignment.is_shared());
-        let read = async { tokio::join!(self.read_jobs(&grant), self.store.prefetch_acl()).0 };
-        let (jobs, turn) = tokio::join!(read, OptionFuture::from(is_shared.then(|| self.turn.lock())));
+        let expected =
+            named_job(&grant.assignment.node).filter(|_| self.expects_children.load(Ordering::Relaxed));
+        let (jobs, children, (), turn) = tokio::join!(
+            self.read_jobs(&grant),
+            OptionFuture::from(expected.map(|id| Box::pin(self.read_children(id)))),
+            self.store.prefetch_acl(),
+            OptionFuture::from(is_shared.then(|| self.turn.lock()))
+        );
         let mut jobs = unless_fatal(&grant, jobs)?.unwrap_or_default();
         let mut is_deleted = false;
         if let Some(job) = jobs.pop_if(|_| !is_shared) {
+            self.expects_children.store(job.stat.num_children > 0, Ordering::Relaxed);
             let slot = self.slot(&grant, &job, arrived).await;
-            is_deleted = unless_fatal(&grant, Box::pin(self.run_job(&grant, job, slot)).await)? == Some(true);
+            is_deleted = unless_fatal(
+                &grant,
+                Box::pin(self.run_job(&grant, job, children.map(Box::new), slot)).await,
+            )? == Some(true);
         }
         let mut attempts = JoinSet::new();
         for job in jobs {
@@ -138,7 +159,7 @@ impl Executor {
                 (self.slot(&grant, &job, arrived).await, self.clone(), grant.clone());
             // The runtime copies a task several times, and this future is large.
             attempts.spawn(async move {
-                unless_fatal(&grant, Box::pin(executor.run_job(&grant, job, slot)).await)
+                unless_fatal(&grant, Box::pin(executor.run_job(&grant, job, None, slot)).await)
             });
         }
         drop(turn);
@@ -203,7 +224,13 @@ impl Executor {
     }
 
     /// Returns whether it has reported an outcome.
-    async fn run_job(&self, grant: &Arc<Grant>, mut job: Job, slot: Option<Arc<Slot>>) -> Result<bool> {
+    async fn run_job(
+        &self,
+        grant: &Arc<Grant>,
+        mut job: Job,
+        children: Option<Box<Children>>,
+        slot: Option<Arc<Slot>>,
+    ) -> Result<bool> {
         let store = &self.store;
         let Some(slot) = slot else {
             // The master cannot know of a handler from an earlier registration.
@@ -218,13 +245,13 @@ impl Executor {
             && !job.record.rules().has_conditions()
         {
             true => Input { payload: job.record.payload.clone(), ..Input::default() },
-            false => match Box::pin(self.read_input(&job)).await? {
+            false => match Box::pin(self.read_input(&job, children)).await? {
                 Ok(input) => input,
                 Err(next) => return Box::pin(self.report(grant, &job, &next, None)).await,
             },
         };
         job.record.bytes = Some(input.node_bytes as u64);
-        let claim = Arc::new(Claim::new(grant.clone(), &job));
+        let claim = Arc::new(Claim::new(grant.clone(), &job, input.has_checkpoint));
         let attempt = Attempt::new(claim.clone(), &job, input.context, input.unsuccessful, &slot);
         let span = tracing::info_span!(
             target: "zk_recipes::jobs",
@@ -241,10 +268,29 @@ impl Executor {
         reported
     }
 
+    async fn read_children(&self, id: &str) -> Children {
+        let store = &self.store;
+        let paths = [store.payload(id), store.path(&[TASKS, id, CONTEXT]), store.checkpoint_path(id)];
+        let (payload, context, checkpoint) =
+            tokio::join!(store.get(&paths[0]), store.get(&paths[1]), store.stat(&paths[2]));
+        Children { payload, context, may_have_checkpoint: !matches!(checkpoint, Ok(None)) }
+    }
+
     /// Reads what a job has beyond its node. The inner error is the record of a job that cannot start.
-    async fn read_input(&self, job: &Job) -> Result<Result<Input, Box<Record>>> {
-        let (store, path) = (&self.store, self.store.path(&[TASKS, &job.id, CONTEXT]));
-        let (payload, context) = tokio::join!(store.payload_of(job), store.get(&path));
+    async fn read_input(
+        &self,
+        job: &Job,
+        children: Option<Box<Children>>,
+    ) -> Result<Result<Input, Box<Record>>> {
+        let store = &self.store;
+        let Children { payload, context, may_have_checkpoint } = match children {
+            Some(children) => *children,
+            None => self.read_children(&job.id).await,
+        };
+        let payload = match job.kind == JobKind::Regular && job.record.has_payload_node {
+            true => payload.map(|node| node.map(|(data, _)| data)),
+            false => store.payload_of(job).await,
+        };
         let unreadable = |error: &dyn std::fmt::Display| {
             Ok(Err(Box::new(job.record.failed(&format!("failed to read the payload: {error}").into()))))
         };
@@ -272,6 +318,7 @@ impl Executor {
             payload,
             context,
             unsuccessful,
+            has_checkpoint: may_have_checkpoint,
         }))
     }
 

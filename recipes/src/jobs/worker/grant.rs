@@ -56,8 +56,8 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
-    pub fn new(grant: Arc<Grant>, job: &Job) -> Self {
-        let (may_have_checkpoint, is_over) = ((job.stat.num_children > 0).into(), false.into());
+    pub fn new(grant: Arc<Grant>, job: &Job, has_checkpoint: bool) -> Self {
+        let (may_have_checkpoint, is_over) = (has_checkpoint.into(), false.into());
         Claim {
             grant,
             id: job.id.clone(),

@@ -323,6 +323,7 @@ impl Runner {
             turn: Default::default(),
             reports: Default::default(),
             reads: Default::default(),
+            expects_children: false.into(),
             condition: Arc::new(Condition::new(store.path(&[ASSIGN, worker]))),
             drain_ended: self.drain_ended.clone(),
         });

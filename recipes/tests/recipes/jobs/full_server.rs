@@ -140,10 +140,12 @@ async fn a_backlog_that_fills_a_quota_is_drained() {
 async fn the_inbox_entries_of_finished_jobs_are_freed_at_a_quota() {
     let server = start_server(0);
     let zk = Client::connect(&server.connect_string()).await.unwrap();
-    set_quota(&zk, 3100).await;
+    set_quota(&zk, 1300).await;
     let queue = Queue::new(&zk, "/q");
     queue.job("f", &1).shards(600).submit().await.unwrap();
-    queue.cancel_all(false).await.unwrap();
+    for index in 0..600 {
+        queue.cancel(&format!("f.{index}")).await.unwrap();
+    }
     let gate = zk.testing().close_gate("jobs: elected");
     start_master(&queue);
     soon(gate.reached(1)).await;

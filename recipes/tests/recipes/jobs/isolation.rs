@@ -176,8 +176,8 @@ async fn a_handler_that_ignores_the_stop_request_is_dropped_after_the_grace_peri
 #[tokio::test]
 async fn nodes_that_were_created_by_hand_are_skipped() {
     let (zk, root, queue) = new_queue().await;
-    let worker_record = r#"{"slots":1000,"format":8}"#;
     for dir in ["workers", "assign", "changes", "tasks", "job-schedules"] {
+        let worker_record = if dir == "tasks" { r#"{"slots":1000}"# } else { r#"{"slots":1000,"format":8}"# };
         zk.ensure_path(&format!("{root}/{dir}/parent@1/child/grandchild")).await.unwrap();
         zk.create(&format!("{root}/{dir}/unreadable@1"), "").acl(deny_all_acl()).await.unwrap();
         zk.create(&format!("{root}/{dir}/persistent@1"), worker_record).await.unwrap();

@@ -329,14 +329,10 @@ impl JobOperationsModel {
                 actor.violation(format!("{id} was charged {interruptions} interruptions"));
             }
         }
-        // Other languages wait in this way.
-        while answered(async || zk.get(&format!("{ROOT}/tasks/{}", delayed[0])).await)
-            .await?
-            .0
-            .windows(16)
-            .any(|text| text == br#""state":"pending"# || text == br#""state":"running"#)
-        {
-            sleep(Duration::from_millis(500)).await;
+        // The master may have deleted it to make room.
+        match queue.wait(&delayed[0]).await {
+            Err(JobError::Cancelled(_) | JobError::NotFound(_)) => {}
+            outcome => actor.violation(format!("a cancelled job has ended with {outcome:?}")),
         }
         Ok(())
     }

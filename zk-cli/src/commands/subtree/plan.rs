@@ -243,9 +243,10 @@ async fn compare(zk: &Client, path: String, record: &Record, no_acl: bool) -> Re
 }
 
 fn payload_hash(path: &str, data: &[u8]) -> Option<u64> {
-    let (parent, name) = split(path)?;
+    // The file's root may be a job, or the directory of the jobs.
+    let may_be_job = split(path).is_none_or(|(parent, _)| parent == "/" || may_hold_jobs(parent));
     let payload =
-        if may_hold_jobs(parent) { inline_payload(data) } else { (name == "payload").then_some(data) };
+        may_be_job.then(|| inline_payload(data)).flatten().or(path.ends_with("/payload").then_some(data));
     payload.map(|payload| BuildHasherDefault::<DefaultHasher>::new().hash_one(payload))
 }
 

@@ -63,7 +63,9 @@ impl Unit {
                     (store.finished_page(page), Operation::Delete),
                 ]
             }
-            CatalogChange::DeleteInboxEntry(entry) => vec![(store.path(&[INBOX, entry]), Operation::Delete)],
+            CatalogChange::DeleteInboxEntry { name: entry, .. } => {
+                vec![(store.path(&[INBOX, entry]), Operation::Delete)]
+            }
         };
         Unit { change, operations }
     }
@@ -83,7 +85,11 @@ impl Unit {
                 Operation::Ensure => 0,
             }
         };
-        self.operations.iter().map(growth).sum()
+        let freed = match self.change {
+            CatalogChange::DeleteInboxEntry { data_bytes, .. } => data_bytes.into(),
+            _ => 0,
+        };
+        self.operations.iter().map(growth).sum::<i64>() - freed
     }
 
     fn bytes(&self) -> usize {
@@ -166,11 +172,11 @@ impl Driver<'_> {
         for units in [group, deletions] {
             for (change, outcome) in try_join_all(units.into_iter().map(commit).collect::<Vec<_>>()).await? {
                 match (change, outcome) {
-                    (CatalogChange::DeleteInboxEntry(entry), Outcome::Refused) => {
+                    (CatalogChange::DeleteInboxEntry { name: entry, .. }, Outcome::Refused) => {
                         result.undeletable.push(entry)
                     }
                     // An entry that is still there is listed again.
-                    (change @ CatalogChange::DeleteInboxEntry(_), _) | (change, Outcome::Applied) => {
+                    (change @ CatalogChange::DeleteInboxEntry { .. }, _) | (change, Outcome::Applied) => {
                         result.applied.push(change)
                     }
                     (_, outcome) => result.outcome = outcome,

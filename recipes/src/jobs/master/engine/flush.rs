@@ -76,10 +76,12 @@ impl Engine {
             };
             let group = handled.jobs(entry).inspect(|_| jobs += 1).map(group_of).max();
             let group = group.filter(|_| !handled.replaces).unwrap_or(last);
-            groups
-                .get_mut(group)
-                .into_iter()
-                .for_each(|group| group.push(CatalogChange::DeleteInboxEntry(entry.to_owned())));
+            groups.get_mut(group).into_iter().for_each(|group| {
+                group.push(CatalogChange::DeleteInboxEntry {
+                    name: entry.to_owned(),
+                    data_bytes: handled.data_bytes,
+                })
+            });
             if jobs >= JOBS_PER_FLUSH {
                 break;
             }
@@ -95,7 +97,7 @@ impl Engine {
                 CatalogChange::DeleteHints(number) => self.unfinished.on_hints_deleted(number),
                 CatalogChange::WriteFinished(page) => self.finished.on_written(&page.key),
                 CatalogChange::DeleteFinished(page) => self.finished.on_written(&page),
-                CatalogChange::DeleteInboxEntry(entry) => self.inbox.on_deleted(&entry),
+                CatalogChange::DeleteInboxEntry { name: entry, .. } => self.inbox.on_deleted(&entry),
             }
         }
         undeletable.into_iter().for_each(|entry| self.inbox.on_undeletable(entry));

@@ -39,6 +39,7 @@ pub(super) struct Handled {
     further: Box<[String]>,
     /// It takes a job out of the catalog.
     pub replaces: bool,
+    pub data_bytes: u32,
 }
 
 impl Handled {
@@ -155,7 +156,11 @@ impl Engine {
                 self.inbox.reports.insert(id.to_owned(), report);
             }
             if let Some(handled) = self.inbox.handled.get_mut(name.as_str()) {
-                *handled = Handled { further: further.into(), replaces };
+                *handled = Handled {
+                    further: further.into(),
+                    replaces,
+                    data_bytes: stat.data_length.unsigned_abs(),
+                };
                 self.inbox.weight += handled.weight() - 1;
             }
         }

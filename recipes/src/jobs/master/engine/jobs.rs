@@ -70,8 +70,10 @@ impl Engine {
             let ids = read.directories().flat_map(|(_, directory)| &directory.jobs);
             self.stale_jobs.extend(ids.filter(|id| self.index.get(id).is_none()).cloned());
         }
-        // A grant that is gone may have left a report.
-        self.mark(Source::Inbox);
+        // A grant that is gone may have left a report. The entries can lead to further reads of the workers, so only the first counts.
+        if !self.workers.has_assignments() && self.index.running_count() > 0 {
+            self.mark(Source::Inbox);
+        }
         self.space.on_reserve_read(read.is_reserve_released, read.refused_submissions);
         self.workers.update(&self.queue, read, &mut self.index);
     }
@@ -127,6 +129,9 @@ impl Engine {
     /// Requeues the running jobs whose assignments were missing when the workers were read.
     pub(super) fn revoke_orphans(&mut self, writes: &mut Vec<Write>) {
         let Some(assignments) = self.workers.take_assignments() else { return };
+        if std::mem::take(&mut self.workers.has_newer_assignments) {
+            self.mark(Source::Workers);
+        }
         let orphans = (self.index.running())
             .filter(|(assignment, job)| !assignments.contains(*assignment) && self.index.is_writable(*job))
             .filter(|(_, job)| !self.inbox.has_report(&self.index.table[*job].id));

@@ -267,7 +267,7 @@ pub enum CatalogChange {
     DeleteUnfinished(u64),
     DeleteHints(u64),
     DeleteFinished(EntryKey),
-    DeleteInboxEntry(String),
+    DeleteInboxEntry { name: String, data_bytes: u32 },
 }
 
 pub struct Flushed {

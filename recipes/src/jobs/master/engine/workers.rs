@@ -24,8 +24,10 @@ pub(super) struct Workers {
     workers: BTreeMap<String, Worker>,
     /// The attempts whose handlers are still stopping, by the names of their nodes.
     stopping: BTreeMap<String, Stopping>,
-    /// The assignments of the last read, until the running jobs have been compared with them.
+    /// The grants of a cycle's first read, until the running jobs have been compared with them.
     assignments: Option<BTreeSet<Assignment>>,
+    /// A later read of that cycle has found others.
+    pub has_newer_assignments: bool,
     /// The directories of dead workers. `true` if the server has refused to delete one.
     dead: BTreeMap<String, bool>,
     /// The conditions that are not the default, of live and dead workers.
@@ -86,7 +88,10 @@ impl Workers {
         }
         previous.keys().for_each(|name| index.pool.change(name, |slots| slots.offer = None));
         index.replace_stopping(&was_stopping, &self.stopping);
-        self.assignments = Some(assignments);
+        match &self.assignments {
+            Some(first) => self.has_newer_assignments |= *first != assignments,
+            None => self.assignments = Some(assignments),
+        }
         let is_undeletable = |dir: &String| self.dead.get(dir) == Some(&true);
         self.dead = read.dead.into_keys().map(|dir| (dir.clone(), is_undeletable(&dir))).collect();
     }
@@ -114,6 +119,10 @@ impl Workers {
         let mut nodes =
             self.stopping.range::<str, _>((Bound::Included(id), Bound::Unbounded)).map(|(node, _)| node);
         nodes.by_ref().take_while(|node| node.starts_with(id)).any(|node| without_nonce(node) == id)
+    }
+
+    pub fn has_assignments(&self) -> bool {
+        self.assignments.is_some()
     }
 
     pub fn take_assignments(&mut self) -> Option<BTreeSet<Assignment>> {

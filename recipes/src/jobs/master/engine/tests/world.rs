@@ -466,7 +466,7 @@ impl World {
             CatalogChange::DeleteUnfinished(number) => drop(self.unfinished.remove(number)),
             CatalogChange::DeleteHints(number) => drop(self.hints.remove(number)),
             CatalogChange::DeleteFinished(key) => drop(self.finished.remove(key)),
-            CatalogChange::DeleteInboxEntry(entry) => drop(self.inbox.remove(entry)),
+            CatalogChange::DeleteInboxEntry { name: entry, .. } => drop(self.inbox.remove(entry)),
         }
     }
 }
