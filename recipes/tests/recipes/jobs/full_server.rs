@@ -112,7 +112,7 @@ async fn drain_backlog(zk: &Client, batch: u32, has_master: bool) {
 #[tokio::test]
 async fn a_backlog_that_fills_the_tree_is_drained() {
     let drain = async |has_master| {
-        let server = start_server(3 << 20);
+        let server = start_server(2 << 20);
         let zk = Client::connect(&server.connect_string()).await.unwrap();
         drain_backlog(&zk, 50, has_master).await;
     };
