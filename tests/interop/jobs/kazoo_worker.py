@@ -12,7 +12,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "ensemble"))
 from servers import Ensemble, Failed, run, say, until
 
 DOCUMENT = Path(__file__).resolve().parents[3] / "docs/reference/job-format.md"
-HANDLER = "return payload.decode().upper().encode()"
+HANDLER = 'report, result = {"outcome": "succeeded"}'
 
 
 def expect(actual: object, expected: object) -> None:
@@ -25,7 +25,7 @@ def scenario(cleanup: ExitStack) -> None:
     cleanup.callback(ensemble.kill)
     ensemble.start()
     program = DOCUMENT.read_text().split("```python\n")[2].split("```")[0].replace("127.0.0.1:2181", ensemble.hosts())
-    expect(program.count(HANDLER), 1)
+    expect((program.count(HANDLER), program.count("\n") <= 35), (1, True))
     program = program.replace(HANDLER, f"__import__('time').sleep(3 * (payload == b'slow')); {HANDLER}")
 
     def command(verb: str, *args: str) -> list[str]:
@@ -48,6 +48,8 @@ def scenario(cleanup: ExitStack) -> None:
         until(60, f"{job} runs", lambda: status(job)["state"] == "running")
 
     start(command("master"))
+    until(60, "the master runs", lambda: b"has job format" in subprocess.run(
+        [os.environ["ZK_INTEROP_CLI"], "get", "/jobs/master", "--connect", ensemble.hosts()], capture_output=True, check=False).stdout)
     worker = start([sys.executable, "-c", program])
     expect(call("submit", "--lines", "--key", "k", "--wait", stdin=b"a\nb\nc\n"), b"A\nB\nC\n")
     expect(call("submit", "-", "--wait", stdin=b"x" * 5000), b"X" * 5000)
