@@ -58,6 +58,7 @@ impl Recipe {
                 "jobs: elected",
                 "jobs: change",
             ],
+            Recipe::JobBursts => &["jobs: assign", "jobs: report", "jobs: change"],
             Recipe::JobWorkflows => &[
                 "jobs: assign",
                 "jobs: report",

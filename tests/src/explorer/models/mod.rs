@@ -21,6 +21,7 @@ mod group;
 mod heartbeat;
 mod holder;
 mod ids;
+mod job_bursts;
 mod job_operations;
 mod job_structure;
 mod job_workflows;
@@ -266,6 +267,7 @@ recipes! {
     JobOperations "job-operations" job_operations::JobOperationsModel,
     /// `jobs::JobQueue` with steps, snoozes, fairness, debounce and conditions.
     JobWorkflows "job-workflows" job_workflows::JobWorkflowsModel,
+    JobBursts "job-bursts" job_bursts::JobBurstsModel,
     /// `dubbo::Registry`.
     Dubbo "dubbo" dubbo::DubboModel,
     /// `naming::Resolver`.
