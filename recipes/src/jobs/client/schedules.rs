@@ -151,7 +151,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             store.client.gate("jobs: run schedule").await;
             match retrying!(
                 store,
-                plan.creating(store, updating(store, store.client.multi(), name, &record, stat), &id)
+                plan.creating(store, updating(store, store.client.multi(), name, &record, stat), &id, false)
             ) {
                 Err(error) if is_conflict(&error) => {}
                 result => return Ok(result.map(|_| ids)?),

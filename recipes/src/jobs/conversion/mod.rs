@@ -5,11 +5,12 @@
 //!
 //! 1. Once no old worker or master is left, a persistent `master` blocks the old election.
 //! 2. `inbox` is closed, so that old clients fail.
-//! 3. Each job is rewritten in place, which keeps its order and its start time. An entry in `changes` puts it into the new catalog.
+//! 3. Each job is rewritten in place, which keeps its order and its start time. In a queue that is too large to list, an entry puts it into the new catalog.
 //! 4. The master's own nodes move from `master-ext`, and `master` says that the queue is converted.
 //!
 //! A new queue takes the same steps, so that it keeps old processes out too.
 
+pub(super) mod beside;
 mod record;
 
 use std::collections::BTreeSet;
@@ -19,7 +20,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use percent_encoding::percent_decode_str;
 use tokio::time::sleep;
-use zk_client::{CreateOp, Error, Mode, Multi, Perms, Result, Stat};
+use zk_client::{Acl, CreateOp, Error, Mode, Multi, Perms, Result, Stat};
 
 #[cfg(feature = "fuzzing")]
 pub(super) use self::record::decode;
@@ -51,6 +52,8 @@ const CONVERTING: &str = "Keep this node: this queue is being converted, and 0.1
 const CONVERTED: &str = "Keep this node: this queue has job format 8, which 0.1.4 cannot run.";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The tries to replace an `inbox` that keeps getting entries.
+const REPLACEMENTS: usize = 100;
 /// Jobs per transaction. Each can have a record of 32 KiB.
 const JOBS_PER_WRITE: usize = 25;
 
@@ -94,7 +97,7 @@ async fn old_worker(store: &Store) -> Result<Option<String>> {
 /// the elected master.
 pub(super) async fn convert_queue<'a>(store: &'a Store, fenced: impl Fn() -> Multi<'a>) -> Result<Stat> {
     let marker = store.path(&[OLD_MASTER]);
-    let ((data, stat), ()) =
+    let ((data, stat), is_closed) =
         tokio::try_join!(async { retrying!(store, store.client.get(&marker)) }, close_inbox(store))?;
     if data == CONVERTED {
         return Ok(stat);
@@ -109,14 +112,26 @@ pub(super) async fn convert_queue<'a>(store: &'a Store, fenced: impl Fn() -> Mul
         .as_ref()
         .map_or(0, |stored| if stored.queue == tasks.czxid { stored.zxid } else { i64::MAX });
     let mut converted = 0;
-    for ids in stored_ids(store, &tasks).await?.chunks(5 * BATCH) {
+    let (ids, is_listed) = stored_ids(store, &tasks).await?;
+    if is_listed {
+        // That makes room on a full server. The new master lists the jobs too.
+        delete_old_entries(store).await?;
+        for dir in ["finished", "unfinished", "hints"].map(|dir| store.path(&[OLD_EXT, dir])) {
+            or_default(retrying!(store, store.client.delete(&dir).recursive().if_exists()))?;
+        }
+    }
+    for ids in ids.chunks(5 * BATCH) {
         let mut jobs: Vec<_> =
             store.jobs(ids).await?.into_iter().flatten().filter(|job| job.record.is_outdated()).collect();
         jobs.sort_by_key(|job| job.stat.mzxid);
         converted += jobs.len();
-        convert_jobs(store, &fenced, jobs, counted_zxid).await?;
+        convert_jobs(store, &fenced, jobs, counted_zxid, !is_listed).await?;
     }
     let activity = activity.map(|stored| StoredActivity { queue: tasks.czxid, zxid: 0, ..stored });
+    delete_old_entries(store).await?;
+    if !is_closed {
+        replace_inbox(store).await?;
+    }
     move_master_nodes(store, activity).await?;
     store.client.gate("jobs: converted").await;
     retrying!(store, fenced().set(&marker, CONVERTED, None))?;
@@ -128,35 +143,59 @@ pub(super) async fn convert_queue<'a>(store: &'a Store, fenced: impl Fn() -> Mul
     Ok(store.stat(&marker).await?.unwrap_or_default())
 }
 
-/// Takes the permission to create from `inbox`. It keeps its entries until the jobs have been converted.
-async fn close_inbox(store: &Store) -> Result<()> {
+async fn closed_inbox(store: &Store) -> Result<(String, Vec<Acl>)> {
     let path = store.path(&[OLD_INBOX]);
     let mut acl = store.client.acl_of_new_node(&path).await?;
     acl.iter_mut().for_each(|entry| entry.perms.0 &= !Perms::CREATE.0);
-    let create = || store.client.multi().create_with(CreateOp::new(&path, "").acl(acl.clone()));
-    let closed = match retrying!(store, store.client.acl(&path)) {
-        Err(error) if error.is_no_node() => retrying!(store, create()).map(drop),
-        Ok((old, _)) if old.iter().all(|entry| entry.perms.0 & Perms::CREATE.0 == 0) => Ok(()),
-        _ => retrying!(store, store.client.set_acl(&path, &acl, None)).map(drop),
-    };
-    match closed {
-        // The jobs of such clients are converted when the master finds them.
-        Err(error) if is_node_error(&error) => {
-            tracing::warn!(node = path, %error, "cannot keep out the clients of earlier releases");
-            Ok(())
-        }
-        closed => closed,
-    }
+    Ok((path, acl))
 }
 
-/// The IDs of all jobs: from a listing, or else from the old inbox and catalog.
-async fn stored_ids(store: &Store, tasks: &Stat) -> Result<Vec<String>> {
+/// Takes the permission to create from `inbox`, which keeps its entries. Returns false if the server refuses that.
+async fn close_inbox(store: &Store) -> Result<bool> {
+    let (path, acl) = closed_inbox(store).await?;
+    let create = || store.client.multi().create_with(CreateOp::new(&path, "").acl(acl.clone()));
+    or_default(match retrying!(store, store.client.acl(&path)) {
+        Err(error) if error.is_no_node() => retrying!(store, create()).map(|_| true),
+        Ok((old, _)) if old.iter().all(|entry| entry.perms.0 & Perms::CREATE.0 == 0) => Ok(true),
+        _ => retrying!(store, store.client.set_acl(&path, &acl, None)).map(|_| true),
+    })
+}
+
+/// Closes an empty `inbox` without the permission to change its ACL.
+async fn replace_inbox(store: &Store) -> Result<()> {
+    let (path, acl) = closed_inbox(store).await?;
+    let replace =
+        || store.client.multi().delete(&path, None).create_with(CreateOp::new(&path, "").acl(acl.clone()));
+    for _ in 0..REPLACEMENTS {
+        match retrying!(store, replace()) {
+            Ok(_) => return Ok(()),
+            Err(error) if error.is_not_empty() => delete_old_entries(store).await?,
+            Err(error) if is_node_error(&error) => break,
+            Err(error) => return Err(error),
+        }
+    }
+    // The jobs of such clients are converted when the master finds them.
+    tracing::warn!(node = path, "cannot keep out the clients of earlier releases");
+    Ok(())
+}
+
+async fn delete_old_entries(store: &Store) -> Result<()> {
+    let delete = async |path: String| or_default(retrying!(store, store.client.delete(&path).if_exists()));
+    for entries in store.list(&[OLD_INBOX]).await?.chunks(5 * BATCH) {
+        try_join_all(entries.iter().map(|entry| delete(store.path(&[OLD_INBOX, entry]))).collect::<Vec<_>>())
+            .await?;
+    }
+    Ok(())
+}
+
+/// The IDs of all jobs, and whether they come from a listing. Otherwise they are those of the old inbox and catalog.
+async fn stored_ids(store: &Store, tasks: &Stat) -> Result<(Vec<String>, bool)> {
     let [unfinished, finished] = ["unfinished", "finished"].map(|dir| format!("{OLD_EXT}/{dir}"));
     let finished_pages = store.list(&[&finished]).await?;
     if tasks.num_children.unsigned_abs() as usize <= LISTING_MAX || finished_pages.is_empty() {
         match store.list(&[TASKS]).await {
             Err(Error::ReplyTooLarge { .. }) => {}
-            listed => return listed,
+            listed => return Ok((listed?, true)),
         }
     }
     let mut ids = BTreeSet::new();
@@ -175,7 +214,7 @@ async fn stored_ids(store: &Store, tasks: &Stat) -> Result<Vec<String>> {
         let data = store.get(&store.path(&[&finished, &page, ENTRIES])).await?.unwrap_or_default().0;
         ids.extend(decode_entries(&data).into_keys().map(|key| key.id));
     }
-    Ok(ids.into_iter().collect())
+    Ok((ids.into_iter().collect(), false))
 }
 
 /// A job in the current format, and the children that this makes needless, with their versions.
@@ -228,19 +267,20 @@ pub(super) async fn convert_jobs<'a>(
     fenced: impl Fn() -> Multi<'a>,
     jobs: Vec<Job>,
     counted_zxid: i64,
+    must_announce: bool,
 ) -> Result<()> {
     let write = async |rewrites: &[Rewrite]| {
         let (mut multi, mut notice) = (fenced(), Notice::default());
         for Rewrite { job, next, obsolete } in rewrites {
             multi = obsolete.iter().fold(multi, |multi, (path, version)| multi.delete(path, Some(*version)));
             multi = multi.set(&store.record(job), next.encode(), Some(job.stat.version));
-            notice.jobs.push(job.id.clone());
+            notice.jobs.extend(must_announce.then(|| job.id.clone()));
             if next.state.is_finished() && job.stat.mzxid > counted_zxid {
                 notice.finished.add(next.state, 1);
             }
         }
         store.client.gate("jobs: convert").await;
-        store.notify(multi, notice).await.map(drop)
+        if notice == Notice::default() { multi } else { store.notify(multi, notice) }.await.map(drop)
     };
     let convert_alone = async |id: &str| {
         let mut backoff = Backoff::default();
@@ -277,7 +317,7 @@ pub(super) async fn convert_jobs<'a>(
     try_join_all(batches.collect::<Vec<_>>()).await.map(drop)
 }
 
-/// Copies the clock, the rate limits and the totals, and deletes the old inbox's entries.
+/// Copies the clock, the rate limits and the totals.
 async fn move_master_nodes(store: &Store, activity: Option<StoredActivity>) -> Result<()> {
     let put = async |path: String, data: Bytes| {
         store.client.gate("jobs: convert").await;
@@ -287,10 +327,6 @@ async fn move_master_nodes(store: &Store, activity: Option<StoredActivity>) -> R
         }
     };
     let delete = async |path: String| or_default(retrying!(store, store.client.delete(&path).if_exists()));
-    for entries in store.list(&[OLD_INBOX]).await?.chunks(5 * BATCH) {
-        try_join_all(entries.iter().map(|entry| delete(store.path(&[OLD_INBOX, entry]))).collect::<Vec<_>>())
-            .await?;
-    }
     if let Some(activity) = activity {
         put(store.path(&[ACTIVITY]), to_json(&activity).into()).await?;
     }

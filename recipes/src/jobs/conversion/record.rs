@@ -60,8 +60,10 @@ pub(crate) fn decode(data: &[u8], mtime: i64) -> Result<(Record, bool), String> 
 
 /// Gives the fields the names and the defaults that they have now.
 fn modernize(object: &mut Map<String, Value>) {
-    for added_since in ["ahead", "taken_from", "payload_node", "result_node", "result_bytes", "since_ms"] {
-        object.remove(added_since);
+    for dropped in
+        ["min_format", "ahead", "taken_from", "payload_node", "result_node", "result_bytes", "since_ms"]
+    {
+        object.remove(dropped);
     }
     if let Some(position) =
         object.get_mut("rules").and_then(Value::as_object_mut).and_then(|rules| rules.remove("position"))

@@ -54,6 +54,9 @@ pub(crate) struct Record {
     /// The format that a process must know to run or change the job.
     #[serde(default)]
     format: u32,
+    /// The same for [earlier releases](crate::jobs::conversion::beside).
+    #[serde(skip_serializing_if = "is_default")]
+    pub min_format: Option<u32>,
     pub state: JobState,
     #[serde(skip_serializing_if = "is_default", serialize_with = "JobOptions::serialize_changes")]
     pub options: JobOptions,
@@ -261,6 +264,7 @@ impl Record {
     pub fn new(options: JobOptions) -> Self {
         Record {
             format: FORMAT,
+            min_format: None,
             state: JobState::Pending,
             options,
             attempts: 0,

@@ -10,6 +10,7 @@ use super::combiner::{Call, Combiner, while_awaited};
 use super::debounce::name_of;
 use super::submission::{Commit, MAX_PLAN_BYTES, SameValue, commit};
 use super::{JobInput, Store, Unreadable};
+use crate::jobs::conversion::beside;
 use crate::jobs::error::Result;
 use crate::jobs::format::json::is_default;
 use crate::jobs::format::node::INLINE_BYTES;
@@ -22,7 +23,7 @@ use crate::jobs::{JobError, JobOptions, MAX_ATOMIC_JOBS, Submission, shard_id};
 const COMBINED_JOBS: usize = 100;
 const COMBINED_BYTES: usize = 64 << 10;
 /// The most that a record without options and rules takes.
-const RECORD_BYTES: usize = 80;
+const RECORD_BYTES: usize = 120;
 
 /// Answers a call only if it has created the job.
 pub(crate) type Submissions = Combiner<Item, ()>;
@@ -42,9 +43,10 @@ impl Item {
     }
 
     /// An upper bound for the size of its operations, if one without a name and data takes `node_bytes`.
-    fn size(&self, node_bytes: usize) -> usize {
+    fn size(&self, node_bytes: usize, is_beside_old: bool) -> usize {
         let has_payload_node = self.input.payload.len() > INLINE_BYTES || name_of(&self.id).is_some();
-        let nodes = 1 + usize::from(has_payload_node) + usize::from(self.input.context.is_some());
+        let nodes = if is_beside_old { 4 } else { 1 + usize::from(has_payload_node) }
+            + usize::from(self.input.context.is_some());
         let marks: usize = self.rules.after.iter().map(|id| node_bytes + id.len()).sum();
         let is_plain = is_default(&self.options) && self.rules == *Rules::NONE;
         let record = RECORD_BYTES + if is_plain { 0 } else { self.record().encode().len() };
@@ -64,12 +66,13 @@ fn divide<T>(
     items: Vec<T>,
     item: impl Fn(&T) -> &Item,
     (jobs, bytes): (usize, usize),
+    is_beside_old: bool,
 ) -> Vec<Vec<T>> {
     let node_bytes = store.client.multi().create(&store.payload("x"), "", Mode::Persistent).request_bytes();
     let bytes = bytes.min(store.client.max_request_bytes().saturating_sub(5 * node_bytes));
     let (mut groups, mut size) = (Vec::<Vec<T>>::new(), 0);
     for next in items {
-        let own = item(&next).size(node_bytes);
+        let own = item(&next).size(node_bytes, is_beside_old);
         match groups.last_mut().filter(|group| group.len() < jobs && size + own <= bytes) {
             Some(group) => group.push(next),
             None => {
@@ -83,12 +86,14 @@ fn divide<T>(
 }
 
 /// The operations that create jobs in this order, and their entry.
-fn creating<'a>(store: &'a Store, items: &[&Item]) -> Multi<'a> {
+fn creating<'a>(store: &'a Store, items: &[&Item], is_beside_old: bool) -> Multi<'a> {
     // Jobs of one transaction go by their IDs unless they state positions.
     let is_sorted = items.is_sorted_by_key(|item| &item.id);
     let multi = items.iter().zip(0..).fold(store.client.multi(), |multi, (item, position)| {
         let record = item.record().at_position(if is_sorted { 0 } else { position });
-        let (path, record) = (store.task(&item.id), item.input.in_record(&item.id, record));
+        let (path, mut record) = (store.task(&item.id), item.input.in_record(&item.id, record));
+        let multi =
+            if is_beside_old { beside::announcing(store, multi, &item.id, &mut record) } else { multi };
         item.input.creating(
             multi.create(&path, record.encode(), Mode::Persistent),
             &path,
@@ -110,9 +115,10 @@ pub(crate) async fn submit_many(
     same: SameValue<'_>,
 ) -> Result<Vec<Submission>> {
     // The size of an operation depends on the ACL.
-    store.refresh_acl(Duration::ZERO).await?;
+    let (acl, is_beside_old) = tokio::join!(store.refresh_acl(Duration::ZERO), store.is_beside_old());
+    acl?;
     let mut submissions = Vec::with_capacity(items.len());
-    for group in divide(store, items, |item| item, (MAX_ATOMIC_JOBS, MAX_PLAN_BYTES)) {
+    for group in divide(store, items, |item| item, (MAX_ATOMIC_JOBS, MAX_PLAN_BYTES), is_beside_old?) {
         let submitted = submissions.len();
         submissions.extend(submit_group(store, &group, same).await.map_err(|cause| match submitted {
             0 => cause,
@@ -133,7 +139,7 @@ async fn submit_group(store: &Store, group: &[Item], same: SameValue<'_>) -> Res
     while !missing.is_empty() {
         let items: Vec<_> = missing.iter().map(|index| &group[*index]).collect();
         let after = BTreeSet::from_iter(items.iter().flat_map(|item| &item.rules.after));
-        let jobs = || creating(store, &items);
+        let jobs = |is_beside_old| creating(store, &items, is_beside_old);
         let refusal = match commit(store, items.len(), &Vec::from_iter(after), None, jobs).await? {
             Commit::Created => break,
             Commit::Refused(error) => Some(error),
@@ -176,7 +182,7 @@ async fn compare(store: &Store, items: &[&Item], same: SameValue<'_>) -> Result<
 
 /// Tries once to create the jobs of concurrent calls. After any obstacle each goes on alone, which gives it its own outcome.
 pub(crate) async fn submit_together(store: Store, calls: Vec<Call<Item, ()>>) {
-    let groups = divide(&store, calls, |(item, _)| item, (COMBINED_JOBS, COMBINED_BYTES));
+    let groups = divide(&store, calls, |(item, _)| item, (COMBINED_JOBS, COMBINED_BYTES), false);
     join_all(groups.into_iter().map(|calls| try_group(&store, calls)).collect::<Vec<_>>()).await;
 }
 
@@ -196,7 +202,7 @@ async fn try_group(store: &Store, mut calls: Vec<Call<Item, ()>>) -> Option<()> 
     let mut rivals = rivals.into_iter();
     calls.retain(|(_, result)| rivals.next().flatten().is_none() && !result.is_closed());
     let items = Some(Vec::from_iter(calls.iter().map(|(item, _)| item))).filter(|items| !items.is_empty())?;
-    let multi = admission.checking(store, creating(store, &items));
+    let multi = admission.checking(store, creating(store, &items, admission.is_beside_old()));
     let write = async {
         store.client.gate("jobs: submit").await;
         multi.commit().await

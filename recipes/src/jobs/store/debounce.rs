@@ -73,7 +73,8 @@ impl Store {
                 tokio::try_join!(self.admit(1), async { Ok(self.refresh_acl(Duration::ZERO).await?) })?;
             let admission = admitted?;
             let create = || {
-                let multi = admission.checking(self, plan.creating(self, self.client.multi(), &id));
+                let multi = admission
+                    .checking(self, plan.creating(self, self.client.multi(), &id, admission.is_beside_old()));
                 // Deleting the directory fails if the pointer has moved.
                 let old = last
                     .iter()
@@ -85,7 +86,9 @@ impl Store {
             };
             match retrying!(self, create()) {
                 Ok(_) => return Ok(Debounced { id, replaced: false }),
-                Err(error) if !is_conflict(&error) && !error.is_not_empty() => return Err(error.into()),
+                Err(error) if !is_conflict(&error) && !error.is_not_empty() => {
+                    self.has_outlived(&admission, &error).await?.then_some(()).ok_or(error)?
+                }
                 // The reply to an earlier try was lost.
                 Err(_) if reader.stat(&self.task(&id)).await?.is_some() => {
                     return Ok(Debounced { id, replaced: false });

@@ -1,7 +1,7 @@
 //! Makes a version identify one job. Versions start again when an ID is reused, so a write that was meant for a deleted job could
 //! otherwise change the next one.
 //!
-//! Whoever deletes a job writes `deletions`, unless the job has succeeded, after which nothing changes it. A writer reads that node
+//! Whoever deletes a job writes `deletions`. A writer reads that node
 //! before the jobs, and checks its version. Constant deletions would fail that check for ever, so the second try *pins* its jobs
 //! instead: it gives each a child, which a deletion removes.
 

@@ -1,12 +1,12 @@
 //! Whether a queue takes more jobs.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use zk_client::Multi;
+use zk_client::{Multi, ServerCode};
 
 use super::reserve::Room;
 use super::{
@@ -14,6 +14,7 @@ use super::{
     is_node_error, is_out_of_space, or_default,
 };
 use crate::jobs::JobError;
+use crate::jobs::conversion::beside::Beside;
 use crate::jobs::error::Result;
 use crate::jobs::format::catalog::Summary;
 use crate::jobs::format::json::from_json;
@@ -30,6 +31,7 @@ pub(crate) struct Intake {
     /// The jobs that were ever admitted under a limit, and those of them whose transactions have ended. A read may miss the others.
     admitted: AtomicU64,
     settled: Arc<AtomicU64>,
+    is_old_inbox_closed: AtomicBool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -40,6 +42,7 @@ struct State {
     reserve: JobReserve,
     /// The master needs the room that is left.
     is_closed: bool,
+    is_beside_old: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,6 +73,11 @@ impl Drop for Place {
 }
 
 impl Admission {
+    /// Whether the jobs must suit a master of [an earlier release](crate::jobs::conversion::beside).
+    pub fn is_beside_old(&self) -> bool {
+        self.state.is_beside_old
+    }
+
     /// Adds the checks that this admission still holds.
     pub fn checking<'a>(&self, store: &Store, multi: Multi<'a>) -> Multi<'a> {
         if self.state.reserve == JobReserve::Whole { multi.check(&store.last_piece(), None) } else { multi }
@@ -119,6 +127,23 @@ impl Store {
         Ok(Ok(Admission { state, _place: place }))
     }
 
+    /// What the next admission is likely to [say](Admission::is_beside_old).
+    pub async fn is_beside_old(&self) -> Result<bool> {
+        let last = self.intake.last.lock().filter(|(read, _)| read.elapsed() < MAX_AGE);
+        Ok(match last {
+            Some((_, state)) => state.is_beside_old,
+            None => self.read_intake().await?.is_beside_old,
+        })
+    }
+
+    /// Whether the error shows that the old inbox is closed or gone since this admission. The next one then ignores it.
+    pub async fn has_outlived(&self, admission: &Admission, error: &zk_client::Error) -> Result<bool> {
+        if admission.is_beside_old() && error.code() == Some(ServerCode::NO_AUTH) {
+            self.intake.is_old_inbox_closed.store(true, Ordering::SeqCst);
+        }
+        Ok(admission.is_beside_old() && !self.read_intake().await?.is_beside_old)
+    }
+
     /// A check of an admission has failed.
     pub fn forget_intake(&self) {
         *self.intake.last.lock() = None;
@@ -138,19 +163,25 @@ impl Store {
             node.as_ref().and_then(|(data, _)| from_json(data).ok()).unwrap_or_default()
         }
         let nodes = [&[MASTER][..], &[MASTER_STATE], &[TASKS], &[SETTINGS, SETTINGS_EXT], &[RESERVE]];
-        let paths: Vec<_> = nodes.iter().map(|node| self.path(node)).chain([self.last_piece()]).collect();
+        let paths: Vec<_> = nodes
+            .iter()
+            .map(|node| self.path(node))
+            .chain([self.last_piece()])
+            .chain(Beside::paths(self))
+            .collect();
         let (started, mut reads) = (Instant::now(), self.get_all(&paths).await.into_iter());
         let mut is_forbidden = false;
         let mut next = || or_default(reads.next().unwrap_or(Ok(None)).inspect_err(|_| is_forbidden = true));
         let [master, saved, tasks, settings, reserve, piece] =
             [next()?, next()?, next()?, next()?, next()?, next()?];
+        let beside = Beside::of([(); 3].map(|()| reads.next().and_then(|read| read.ok()?)));
         let (master_state, settings): (MasterState, ExtSettings) = (decode(&saved), decode(&settings));
         let jobs = tasks.map_or(0, |(_, stat)| stat.num_children.unsigned_abs().into());
         let has_written_state = master
             .as_ref()
             .zip(saved.as_ref())
             .is_some_and(|((_, master), (_, saved))| master.czxid < saved.mzxid);
-        let finished = match master_state.finished_jobs {
+        let finished = match master_state.finished_jobs.or(beside.finished_jobs.filter(|_| saved.is_none())) {
             // No master has run since the limit was set.
             None if settings.max_unfinished.is_some() => {
                 Box::pin(self.count_finished(&master_state, jobs)).await?
@@ -168,6 +199,7 @@ impl Store {
                 (None, None) => JobReserve::Missing,
             },
             is_closed: master_state.refuses_jobs && has_written_state,
+            is_beside_old: beside.may_run && !self.intake.is_old_inbox_closed.load(Ordering::SeqCst),
         };
         *self.intake.last.lock() = Some((started, state));
         Ok(state)

@@ -7,6 +7,7 @@ use futures::future::try_join_all;
 use zk_client::{Mode, Multi};
 
 use crate::internal::retry::is_conflict;
+use crate::jobs::conversion::beside;
 use crate::jobs::error::{Result, validate_name};
 use crate::jobs::format::notice::Notice;
 use crate::jobs::format::record::{JobKind, Record};
@@ -89,17 +90,20 @@ impl Plan<'_> {
         // An oversized fan-out could take a gigabyte to encode.
         match self.input.len().saturating_mul(self.shards.unwrap_or(1) as usize) {
             data if data > MAX_PLAN_BYTES => data,
-            _ => self.creating(store, store.client.multi(), id).request_bytes(),
+            _ => self.creating(store, store.client.multi(), id, false).request_bytes(),
         }
     }
 
     /// Adds the creation of the jobs and of their entry.
-    pub fn creating<'a>(&self, store: &Store, multi: Multi<'a>, id: &str) -> Multi<'a> {
+    pub fn creating<'a>(&self, store: &Store, multi: Multi<'a>, id: &str, is_beside_old: bool) -> Multi<'a> {
         let (mut multi, mut notice) = (multi, Notice::default());
         for (id, rules, input) in self.jobs(id) {
             let room = if rules.shard.is_some() && self.final_input.is_some() { SHARD_ROOM_BYTES } else { 0 };
-            let (path, record) =
+            let (path, mut record) =
                 (store.task(&id), input.in_record(&id, Record::new(self.options).with_rules(rules)));
+            if is_beside_old {
+                multi = beside::announcing(store, multi, &id, &mut record);
+            }
             multi = multi.create(&path, record.encode_with_room(room), Mode::Persistent);
             multi = input.creating(multi, &path, record.has_payload_node);
             notice.jobs.push(id);
@@ -121,7 +125,7 @@ impl Plan<'_> {
         }
         let after = Vec::from_iter(BTreeSet::from_iter(&self.rules.after));
         let count = self.shards.unwrap_or(1) as usize + usize::from(self.final_input.is_some());
-        let jobs = || self.creating(store, store.client.multi(), id);
+        let jobs = |is_beside_old| self.creating(store, store.client.multi(), id, is_beside_old);
         let mut rival = self.rival(id);
         loop {
             match commit(store, count, &after, rival.as_deref(), jobs).await? {
@@ -202,7 +206,7 @@ pub(super) async fn commit<'a>(
     count: usize,
     after: &[&String],
     rival: Option<&str>,
-    jobs: impl Fn() -> Multi<'a>,
+    jobs: impl Fn(bool) -> Multi<'a>,
 ) -> Result<Commit> {
     let read_marks = || try_join_all(after.iter().map(|dependency| Mark::read(store, dependency)));
     let (marks, acl, admitted) =
@@ -215,6 +219,7 @@ pub(super) async fn commit<'a>(
             Ok(admission) => admission,
             Err(error) => return Ok(Commit::Refused(error.clone())),
         };
+        let jobs = || jobs(admission.is_beside_old());
         // The jobs come first, so that a repeated submission is recognized after a dependency has expired.
         let multi = || {
             let multi =
@@ -227,12 +232,22 @@ pub(super) async fn commit<'a>(
         };
         let Err(error) = retrying!(store, multi().commit()) else { return Ok(Commit::Created) };
         match failed_operation(&error).and_then(|index| index.checked_sub(jobs().len())) {
-            None if error.is_no_node() => store.ensure(&[TASKS, INBOX]).await?,
+            None if error.is_no_node() => {
+                store.ensure(&[TASKS, INBOX]).await?;
+                if store.has_outlived(admission, &error).await? {
+                    drop(admitted);
+                    admitted = store.admit(count).await?;
+                }
+            }
             None if error.is_node_exists() => return Ok(Commit::Taken),
             None if is_out_of_space(&error) => {
                 if !(std::mem::take(&mut may_ask_for_room) && store.ask_for_room().await?) {
                     return Ok(Commit::Refused(error.into()));
                 }
+            }
+            None if store.has_outlived(admission, &error).await? => {
+                drop(admitted);
+                admitted = store.admit(count).await?;
             }
             None => return Err(error.into()),
             Some(index) if index >= marks.len() + 2 * rival.iter().len() => {

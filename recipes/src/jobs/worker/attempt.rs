@@ -28,6 +28,8 @@ pub(crate) struct Slot {
     /// Keeps `stop` open, so that its closing shows that the handler has stopped.
     pub _running: watch::Receiver<bool>,
     pub _permit: OwnedSemaphorePermit,
+    /// Its drop tells the attempt that its blocking handler has returned.
+    pub release: std::sync::OnceLock<tokio::sync::oneshot::Sender<()>>,
 }
 
 /// What a handler receives with its payload. [`TestAttempt`](crate::jobs::TestAttempt) builds one for a unit test.

@@ -4,15 +4,15 @@ use std::collections::HashMap;
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
-use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::sync::{Mutex, Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::Instrument;
@@ -143,22 +143,28 @@ impl Executor {
             self.store.prefetch_acl(),
             OptionFuture::from(is_shared.then(|| self.turn.lock()))
         );
-        let mut jobs = unless_fatal(&grant, jobs)?.unwrap_or_default();
+        let jobs = unless_fatal(&grant, jobs)?.unwrap_or_default().into_iter();
+        let mut jobs: Vec<_> =
+            jobs.filter_map(|job| Some((grant.signals.lock().begin(&job.id)?, job))).collect();
         let mut is_deleted = false;
-        if let Some(job) = jobs.pop_if(|_| !is_shared) {
+        if let Some((_unfinished, job)) = jobs.pop_if(|_| !is_shared) {
             self.expects_children.store(job.stat.num_children > 0, Ordering::Relaxed);
+            let turn = OptionFuture::from(
+                job.record.is_ahead.then(|| timeout_at(arrived + AHEAD_WAIT, self.turn.lock())),
+            )
+            .await;
             let slot = self.slot(&grant, &job, arrived).await;
-            is_deleted = unless_fatal(
-                &grant,
-                Box::pin(self.run_job(&grant, job, children.map(Box::new), slot)).await,
-            )? == Some(true);
+            drop(turn);
+            let run = Box::pin(self.run_job(&grant, job, children.map(Box::new), slot));
+            is_deleted = unless_fatal(&grant, run.await)? == Some(true);
         }
         let mut attempts = JoinSet::new();
-        for job in jobs {
+        for (unfinished, job) in jobs {
             let (slot, executor, grant) =
                 (self.slot(&grant, &job, arrived).await, self.clone(), grant.clone());
             // The runtime copies a task several times, and this future is large.
             attempts.spawn(async move {
+                let _unfinished = unfinished;
                 unless_fatal(&grant, Box::pin(executor.run_job(&grant, job, None, slot)).await)
             });
         }
@@ -191,10 +197,10 @@ impl Executor {
             Err(_) => timeout_at(deadline, self.slots.clone().acquire_owned()).await.ok()?.ok()?,
         };
         let stop = grant.signals.lock().of(&job.id);
-        Some(Arc::new(Slot { _running: stop.subscribe(), stop, _permit }))
+        Some(Arc::new(Slot { _running: stop.subscribe(), stop, _permit, release: OnceLock::new() }))
     }
 
-    /// Deletes the node that a cancellation has left, once the handler that `stop` belongs to has stopped.
+    /// Deletes the node that a cancellation has left, once the attempt that `stop` belongs to can write no more.
     pub async fn confirm_stop(&self, node: &Assignment, stop: Option<watch::Sender<bool>>) -> Result<()> {
         if let Some(stop) = stop {
             stop.closed().await;
@@ -339,9 +345,12 @@ impl Executor {
         tracing::debug!("job attempt started");
         let checkpointer = attempt.shared.checkpointer.clone();
         let outcome = self.supervise(&job, payload, attempt, stop).await;
-        if Arc::into_inner(slot).is_none() {
+        if let Err(shared) = Arc::try_unwrap(slot) {
             // The job keeps its key while a blocking handler is still running.
-            futures::future::select(Box::pin(stop.closed()), Box::pin(lease_expired(&store.client))).await;
+            let (release, released) = oneshot::channel();
+            drop(shared.release.set(release));
+            drop(shared);
+            futures::future::select(released, Box::pin(lease_expired(&store.client))).await;
         }
         let duration = started.elapsed();
         tracing::debug!(outcome = outcome.name(), ?duration, "job attempt ended");

@@ -37,6 +37,12 @@ impl Signals {
         self.by_job.entry(id.to_owned()).or_insert_with(|| watch::Sender::new(self.is_revoked)).clone()
     }
 
+    /// Returns `None` if the job is to stop already. Otherwise a stop is confirmed, and the job's ID can be reused, only once the
+    /// result has been dropped.
+    pub fn begin(&mut self, id: &str) -> Option<watch::Receiver<bool>> {
+        Some(self.of(id).subscribe()).filter(|stop| !*stop.borrow())
+    }
+
     pub fn stop_all(&mut self) {
         self.is_revoked = true;
         self.by_job.values().for_each(|stop| _ = stop.send_replace(true));

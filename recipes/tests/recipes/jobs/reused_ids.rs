@@ -1,5 +1,7 @@
 //! A write that was meant for a deleted job never changes the next job with its ID.
 
+use std::time::Duration;
+
 use zk_recipes::jobs::JobState;
 use zk_test_support::{eventually, soon};
 
@@ -68,5 +70,32 @@ async fn constant_deletions_starve_neither_assignments_nor_cancellations() {
     tokio::select! {
         _ = futures::future::join_all((0..30).map(&delete)) => {}
         () = soon(work) => {}
+    }
+}
+
+#[tokio::test]
+async fn a_start_in_flight_does_not_change_the_job_after_one_that_has_succeeded() {
+    for retention in [Duration::ZERO, HOUR] {
+        let (zk, root, queue) = new_queue().await;
+        let other = Queue::new(&connect().await, &root);
+        tokio::spawn(other.worker("w").run(double));
+        other.submit("first", &0).await.unwrap();
+        soon(other.wait("first")).await.unwrap();
+        other.submit_with("a", &1, options().delay(HOUR).priority(7).retention(retention)).await.unwrap();
+        let gate = zk.testing().close_gate("jobs: change");
+        let replace = async {
+            gate.reached(1).await;
+            other.start_now("a").await.unwrap();
+            if retention == HOUR {
+                other.wait("a").await.unwrap();
+                other.delete("a").await.unwrap();
+            }
+            eventually(async || other.status("a").await.is_err()).await;
+            other.submit_with("a", &2, options().delay(HOUR)).await.unwrap();
+            drop(gate);
+        };
+        let (started, ()) = soon(async { tokio::join!(queue.start_now("a"), replace) }).await;
+        assert!(started.is_err());
+        assert_eq!(other.status("a").await.unwrap().priority, 0);
     }
 }

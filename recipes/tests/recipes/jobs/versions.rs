@@ -60,6 +60,11 @@ async fn a_queue_is_converted_once_the_workers_of_an_earlier_release_have_gone()
     let log = crate::fixtures::capture_log();
     tokio::spawn(queue.worker("new").run(double));
     queue.submit("new", &2).await.unwrap();
+    // The old master can read the job, and learns of it, so it makes the job's key and dependents wait.
+    let record: serde_json::Value =
+        serde_json::from_slice(&zk.get(&format!("{root}/tasks/new")).await.unwrap().0).unwrap();
+    assert_eq!(record["min_format"], 8);
+    assert!(crate::fixtures::children(&zk, &format!("{root}/inbox")).await[0].starts_with("new@"));
     eventually(async || log().contains("waiting to convert the queue")).await;
     assert!(matches!(queue.cancel("stored").await, Err(JobError::OutdatedMaster)));
     assert_eq!(zk.exists(&task).await.unwrap().unwrap().version, 0);
@@ -70,6 +75,7 @@ async fn a_queue_is_converted_once_the_workers_of_an_earlier_release_have_gone()
         (2, 4)
     );
     assert_eq!(queue.details("stored").await.unwrap().options, stored_options());
+    queue.submit("after", &3).await.unwrap();
     // The earlier release can neither submit nor become master.
     assert!(zk.create(&format!("{root}/inbox/late@1"), "").await.is_err());
     assert!(zk.create(&format!("{root}/master"), "").ephemeral().await.unwrap_err().is_node_exists());

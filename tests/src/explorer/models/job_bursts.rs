@@ -96,13 +96,16 @@ impl JobBurstsModel {
         queue.submit_many(jobs.iter().map(|(id, payload)| queue.job(id, payload))).await?;
         for _ in 0..6 {
             // The oldest pending job is the one that the master is about to grant.
-            let next = ids.iter().filter(|id| jobs.contains_key(id));
-            let Some(id) =
-                next.filter(|id| json(&actor.env, &format!("{ROOT}/tasks/{id}"))["state"] == "pending").min()
-            else {
-                break;
-            };
+            let state = actor.pick(&["pending", "running"]);
+            let has_state = |id: &&String| json(&actor.env, &format!("{ROOT}/tasks/{id}"))["state"] == state;
+            let Some(id) = jobs.keys().copied().find(has_state) else { continue };
             jobs.remove(id);
+            if state == "running" && queue.cancel(id).await? {
+                actor.random_sleep(100).await;
+                if queue.wait(id).await.is_ok() {
+                    actor.violation(format!("{id} has a result although it was cancelled"));
+                }
+            }
             if queue.delete(id).await.is_err() {
                 remove(queue, id).await?;
             }

@@ -267,6 +267,7 @@ recipes! {
     JobOperations "job-operations" job_operations::JobOperationsModel,
     /// `jobs::JobQueue` with steps, snoozes, fairness, debounce and conditions.
     JobWorkflows "job-workflows" job_workflows::JobWorkflowsModel,
+    /// Bursts of short jobs, with reused IDs.
     JobBursts "job-bursts" job_bursts::JobBurstsModel,
     /// `dubbo::Registry`.
     Dubbo "dubbo" dubbo::DubboModel,

@@ -240,8 +240,7 @@ impl<'a> Bulk<'a> {
         if self.is_frugal {
             multi = multi.set(&store.path(&[INBOX]), "", None);
         }
-        let may_be_written = targets.iter().any(|target| target.job.record.state != JobState::Succeeded);
-        if matches!(self.action, Action::Delete(_)) && may_be_written && self.deletions.is_some() {
+        if matches!(self.action, Action::Delete(_)) && self.deletions.is_some() {
             multi = multi.set(&store.path(&[DELETIONS]), "", None);
         }
         let (mut ends, mut bytes, mut notice) = (Vec::new(), 0, Notice::default());

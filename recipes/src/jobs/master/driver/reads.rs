@@ -213,7 +213,7 @@ impl Driver<'_> {
         let outdated: Vec<_> =
             jobs.iter().flatten().filter(|job| job.record.is_outdated()).cloned().collect();
         if !outdated.is_empty() {
-            Box::pin(conversion::convert_jobs(store, || self.fenced(), outdated, i64::MAX)).await?;
+            Box::pin(conversion::convert_jobs(store, || self.fenced(), outdated, i64::MAX, false)).await?;
             jobs = store.jobs(&ids).await?;
         }
         let has_plain_tasks = jobs.iter().flatten().any(Job::is_adoptable)

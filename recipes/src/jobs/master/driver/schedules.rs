@@ -32,9 +32,9 @@ impl Driver<'_> {
                     Some(due.version),
                 );
                 let Some((plan, occurrences)) = jobs else { return multi };
-                occurrences
-                    .iter()
-                    .fold(multi, |multi, occurrence| plan.creating(store, multi, &occurrence.job_id(name)))
+                occurrences.iter().fold(multi, |multi, occurrence| {
+                    plan.creating(store, multi, &occurrence.job_id(name), false)
+                })
             };
             (retrying!(store, multi()), record)
         };

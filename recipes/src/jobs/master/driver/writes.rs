@@ -17,8 +17,8 @@ use crate::jobs::store::acl::ACL_MAX_AGE;
 use crate::jobs::store::identity::Identity;
 use crate::jobs::store::reserve::{PIECES, Room};
 use crate::jobs::store::{
-    ACTIVITY, ASSIGN, CHECKPOINT, CONTEXT, MASTER_STATE, NEEDED, PAYLOAD, STATUS, TASKS, failed_operation,
-    is_out_of_space, or_default, retrying,
+    ACTIVITY, ASSIGN, CHECKPOINT, CONTEXT, DELETIONS, MASTER_STATE, NEEDED, PAYLOAD, STATUS, TASKS,
+    failed_operation, is_out_of_space, or_default, retrying,
 };
 
 impl Driver<'_> {
@@ -190,9 +190,29 @@ impl Driver<'_> {
         )
     }
 
+    /// Starts a transaction that fails the writes which clients have prepared for the jobs that it deletes.
+    fn fenced_deletion(&self) -> Multi<'_> {
+        match *self.deletions.lock() {
+            Some(_) => self.fenced().set(&self.store.path(&[DELETIONS]), "", None),
+            None => self.fenced(),
+        }
+    }
+
+    /// The master knows of its own deletions, so they need not fail its other writes.
+    async fn commit_deletion(&self, multi: Multi<'_>) -> zk_client::Result<()> {
+        if let Some(MultiResult::Set { stat }) = multi.commit().await?.get(self.fenced().len()) {
+            let mut known = self.deletions.lock();
+            known
+                .iter_mut()
+                .filter(|known| known.wrapping_add(1) == stat.version)
+                .for_each(|known| *known = stat.version);
+        }
+        Ok(())
+    }
+
     async fn expire(&self, jobs: Vec<Expiring>) -> Result<Vec<(EntryKey, Outcome)>> {
         let batch = || {
-            jobs.iter().fold(self.fenced(), |multi, expiring| {
+            jobs.iter().fold(self.fenced_deletion(), |multi, expiring| {
                 let Expiring { job, needed } = expiring;
                 let known =
                     [(PAYLOAD, job.record.has_payload_node), (STATUS, job.has_status_with(&job.record))];
@@ -212,7 +232,7 @@ impl Driver<'_> {
         .await?;
         self.store.client.gate("jobs: expire").await;
         // Not repeated blindly: after a lost reply, an ID may already belong to a new job.
-        let result = batch().commit().await;
+        let result = self.commit_deletion(batch()).await;
         let outcomes = match self.classify(&result)? {
             Outcome::Applied => vec![Outcome::Applied; jobs.len()],
             _ if result.is_err_and(|error| self.store.is_transient(&error)) => {
@@ -229,7 +249,7 @@ impl Driver<'_> {
             let children = store.list(&[TASKS, id]).await?;
             let children: Vec<_> =
                 children.iter().map(String::as_str).filter(|child| *child != NEEDED).collect();
-            self.expiring(self.fenced(), expiring, &children).commit().await
+            self.commit_deletion(self.expiring(self.fenced_deletion(), expiring, &children)).await
         };
         match result.await {
             Err(error) if store.is_transient(&error) => Ok(Outcome::Conflict),
