@@ -31,7 +31,7 @@ use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::catalog::{LISTING_MAX, UnfinishedPage, decode_entries};
 use crate::jobs::format::json::{from_json, object_without_nulls, to_json};
 use crate::jobs::format::master_state::MasterState;
-use crate::jobs::format::node::INLINE_BYTES;
+use crate::jobs::format::node::{INLINE_BYTES, INLINE_BYTES_MAX};
 use crate::jobs::format::notice::Notice;
 use crate::jobs::format::record::{Job, JobKind, Record, without_nonce};
 use crate::jobs::format::version::FORMAT;
@@ -225,17 +225,17 @@ struct Rewrite {
 }
 
 impl Rewrite {
-    async fn prepare(store: &Store, job: Job) -> Result<Rewrite> {
+    /// A payload of up to `inline_bytes` moves into the job's node.
+    async fn prepare(store: &Store, job: Job, inline_bytes: usize) -> Result<Rewrite> {
         let mut next = match job.record.state {
             JobState::Running => job.record.released(),
             _ => (*job.record).clone(),
         }
         .in_current_format();
         next.since_ms = Some(job.stat.mtime);
-        let read_if_small = async |path: String| match or_default(store.stat(&path).await)? {
+        let read_if_small = async |path: String, limit: usize| match or_default(store.stat(&path).await)? {
             Some(stat)
-                if job.kind == JobKind::Regular
-                    && stat.data_length.unsigned_abs() as usize <= INLINE_BYTES =>
+                if job.kind == JobKind::Regular && stat.data_length.unsigned_abs() as usize <= limit =>
             {
                 Ok::<_, Error>(
                     or_default(store.get(&path).await)?.map(|(data, stat)| (data, (path, stat.version))),
@@ -243,11 +243,13 @@ impl Rewrite {
             }
             _ => Ok(None),
         };
-        let (payload, status) =
-            tokio::try_join!(read_if_small(store.payload(&job.id)), read_if_small(store.result(&job.id)))?;
+        let (payload, status) = tokio::try_join!(
+            read_if_small(store.payload(&job.id), inline_bytes),
+            read_if_small(store.result(&job.id), INLINE_BYTES)
+        )?;
         let mut obsolete = Vec::new();
         if let Some((data, node)) =
-            payload.filter(|(data, _)| name_of(&job.id).is_none() && data.len() <= INLINE_BYTES)
+            payload.filter(|(data, _)| name_of(&job.id).is_none() && data.len() <= inline_bytes)
         {
             (next.payload, next.has_payload_node) = (data, false);
             obsolete.push(node);
@@ -286,7 +288,10 @@ pub(super) async fn convert_jobs<'a>(
         let mut backoff = Backoff::default();
         while let Some(job) = or_default(store.synced().job(id).await)?.filter(|job| job.record.is_outdated())
         {
-            let Err(error) = write(&[Rewrite::prepare(store, job).await?]).await else { break };
+            // The server may be full. A payload's node frees more than the record grows.
+            let Err(error) = write(&[Rewrite::prepare(store, job, INLINE_BYTES_MAX).await?]).await else {
+                break;
+            };
             // A master that is fenced off stops here.
             retrying!(store, fenced())?;
             if is_out_of_space(&error) && store.release_reserve(PIECES_FOR_JOBS).await? {
@@ -304,8 +309,10 @@ pub(super) async fn convert_jobs<'a>(
         }
         Ok::<_, Error>(())
     };
-    let rewrites =
-        try_join_all(jobs.into_iter().map(|job| Rewrite::prepare(store, job)).collect::<Vec<_>>()).await?;
+    let rewrites = try_join_all(
+        jobs.into_iter().map(|job| Rewrite::prepare(store, job, INLINE_BYTES)).collect::<Vec<_>>(),
+    )
+    .await?;
     let batches = rewrites.chunks(JOBS_PER_WRITE).map(async |batch| match write(batch).await {
         Ok(()) => Ok(()),
         Err(_) => {

@@ -15,7 +15,7 @@ use crate::jobs::JobState;
 /// This library writes a payload or result of up to this size into the job's node.
 pub(crate) const INLINE_BYTES: usize = 2048;
 /// The most that another submitter may write there. The master holds thousands of nodes in memory.
-const INLINE_BYTES_MAX: usize = 16 << 10;
+pub(crate) const INLINE_BYTES_MAX: usize = 16 << 10;
 const CANCELLATION: usize = "cancelled".len() - "pending".len();
 
 impl Record {

@@ -56,7 +56,10 @@ impl Action {
             return Some(Err(bad_data(format!("cannot change job {:?}: {error}", job.id))));
         }
         match (self, job.record.state) {
-            _ if job.record.is_outdated() => Some(Err(JobError::OutdatedMaster)),
+            // A conversion on a full server may need the room that a deletion frees.
+            _ if job.record.is_outdated() && !matches!(self, Action::Delete(_)) => {
+                Some(Err(JobError::OutdatedMaster))
+            }
             (Action::Cancel { running: false }, JobState::Running) => Some(Ok(false)),
             (Action::Cancel { .. }, state) => state.is_finished().then_some(Ok(state == JobState::Cancelled)),
             (Action::Retry, state) => {
