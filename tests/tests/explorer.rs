@@ -103,7 +103,7 @@ fn every_recipe_makes_progress_without_faults() {
 fn no_dropped_future_or_lost_reply_loses_an_item_or_admits_a_second_holder() {
     for recipe in [Recipe::Fifo, Recipe::Lock] {
         let short =
-            Plan { processes: 2, faulty_us: SECOND / 2, healthy_us: SECOND, ..Plan::fault_free(recipe, 2) };
+            Plan { processes: 2, faulty_us: 3 * SECOND, healthy_us: SECOND, ..Plan::fault_free(recipe, 2) };
         let plans = sweep_plans(&short);
         for point in [Point::Suspension(5), Point::Reply(5)] {
             assert!(plans.iter().any(|plan| plan.point == Some(point)), "{}: too few points", recipe.name());
