@@ -27,7 +27,7 @@ pub fn record(input: &[u8]) {
     assert_eq!(decode_entries(&encode_entries(&entries)), entries);
     assert_eq!(Summary::of(&entries).jobs(), entries.len() as u64);
     let converted =
-        || super::conversion::decode(input, NOW_MS).ok().map(|(record, _)| record.in_current_format());
+        || super::store::conversion::decode(input, NOW_MS).ok().map(|(record, _)| record.in_current_format());
     let Some(record) = Record::decode(input).ok().or_else(converted) else { return };
     let transitions = [
         Record::clone,

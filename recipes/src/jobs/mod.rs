@@ -31,7 +31,6 @@
 //! or worker changes nothing.
 
 mod client;
-mod conversion;
 mod error;
 mod format;
 #[cfg(feature = "fuzzing")]

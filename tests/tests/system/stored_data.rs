@@ -175,7 +175,8 @@ async fn released_queue(name: &str) -> (Server, Client, TempDir) {
     let server = Server::builder().data_dir(directory.path()).start().unwrap();
     let zk = Client::connect(&server.connect_string()).await.unwrap();
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("compat").join(name);
-    for line in export.then(|| fs::read_to_string(file).unwrap()).unwrap_or_default().lines() {
+    let nodes = if export { fs::read_to_string(file).unwrap() } else { String::new() };
+    for line in nodes.lines() {
         let node: serde_json::Value = serde_json::from_str(line).unwrap();
         if let (Some(path), Some(data)) = (node["path"].as_str(), node["data"].as_str()) {
             zk.create(format!("/jobs{path}").trim_end_matches('/'), data.to_owned()).await.unwrap();

@@ -20,7 +20,8 @@ use serde::de::DeserializeOwned;
 use zk_client::Client;
 
 use crate::jobs::error::{Result, bad_data, validate_name};
-use crate::jobs::format::record::{Job, without_nonce};
+use crate::jobs::format::names::without_nonce;
+use crate::jobs::format::record::Job;
 use crate::jobs::format::rules::Rules;
 use crate::jobs::store::batch::Submissions;
 use crate::jobs::store::combiner::{JobReads, JobWatches};

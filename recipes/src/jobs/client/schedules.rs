@@ -7,7 +7,8 @@ use zk_client::{Mode, Multi, Stat};
 use crate::internal::retry::is_conflict;
 use crate::jobs::error::{Result, validate_name};
 use crate::jobs::format::json::{from_json, to_json};
-use crate::jobs::format::record::{Job, without_nonce};
+use crate::jobs::format::names::without_nonce;
+use crate::jobs::format::record::Job;
 use crate::jobs::format::schedule::{
     InlinePayload, MAX_FINAL_PAYLOAD_BYTES, OverlapPolicy, Schedule, ScheduleRecord, ScheduleStatus,
     occurrence_of, schedule_of,

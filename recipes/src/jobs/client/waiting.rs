@@ -9,10 +9,10 @@ use serde::Serialize;
 use crate::jobs::error::Result;
 use crate::jobs::format::json::from_json;
 use crate::jobs::format::master_state::MasterState;
+use crate::jobs::format::names::{name_of, without_nonce};
 use crate::jobs::format::rate::{KeyDigest, KeyWindow};
-use crate::jobs::format::record::{Job, without_nonce};
+use crate::jobs::format::record::Job;
 use crate::jobs::format::rules::{Verdict, admitted};
-use crate::jobs::store::debounce::name_of;
 use crate::jobs::store::{HOLD, KEY_WINDOWS, MASTER, MASTER_STATE, SETTINGS, or_default};
 use crate::jobs::{Condition, JobError, JobQueue, JobState, MAX_RATED_KEYS, WorkerInfo};
 

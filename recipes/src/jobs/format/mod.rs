@@ -7,6 +7,7 @@ pub mod context;
 pub mod history;
 pub mod json;
 pub mod master_state;
+pub mod names;
 pub mod node;
 pub mod notice;
 pub mod options;

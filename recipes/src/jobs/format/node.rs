@@ -12,8 +12,6 @@ use super::rules::Rules;
 use super::version::{self, FORMAT};
 use crate::jobs::JobState;
 
-/// This library writes a payload or result of up to this size into the job's node.
-pub(crate) const INLINE_BYTES: usize = 2048;
 /// The most that another submitter may write there. The master holds thousands of nodes in memory.
 pub(crate) const INLINE_BYTES_MAX: usize = 16 << 10;
 const CANCELLATION: usize = "cancelled".len() - "pending".len();
@@ -79,6 +77,7 @@ fn decode_leniently(line: &[u8]) -> serde_json::Result<Record> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::jobs::format::record::INLINE_BYTES;
 
     #[test]
     fn every_field_but_the_format_is_optional_and_may_be_null() {

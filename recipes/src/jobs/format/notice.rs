@@ -10,7 +10,7 @@ use super::activity::OutcomeCounts;
 use super::catalog::EntryKey;
 use super::json::{from_json, is_default, to_json};
 use super::options::from_millis;
-use super::record::{Job, Record, without_nonce};
+use super::record::{Job, Record};
 use crate::jobs::{Failure, JobState};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,9 +128,4 @@ impl Notice {
     pub fn ids(&self) -> impl Iterator<Item = &str> {
         self.jobs.iter().chain(self.successes.iter().map(|Success(id, ..)| id)).map(String::as_str)
     }
-}
-
-/// The job in the name of an entry or a grant.
-pub(crate) fn named_job(name: &str) -> Option<&str> {
-    Some(without_nonce(name)).filter(|id| !id.is_empty())
 }

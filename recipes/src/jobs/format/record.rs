@@ -9,7 +9,7 @@ use zk_client::Stat;
 use crate::jobs::error::FailureKind;
 use crate::jobs::format::history;
 use crate::jobs::format::json::is_default;
-use crate::jobs::format::node::INLINE_BYTES;
+use crate::jobs::format::names::{nonce, without_nonce};
 use crate::jobs::format::options::{from_millis, to_millis};
 use crate::jobs::format::rules::{Rules, Sequence, Standing, Verdict};
 use crate::jobs::format::version::FORMAT;
@@ -18,6 +18,8 @@ use crate::jobs::{
     AttemptInfo, AttemptOutcome, Failure, JobOptions, JobState, MAX_DATA_BYTES, MAX_MESSAGE_BYTES,
 };
 
+/// This library writes a payload or result of up to this size into the job's node.
+pub(crate) const INLINE_BYTES: usize = 2048;
 /// Maximum number of workers that a job remembers to avoid.
 const MAX_AVOIDED: usize = 8;
 /// A job that this many workers have declined is treated as declined by all.
@@ -54,7 +56,7 @@ pub(crate) struct Record {
     /// The format that a process must know to run or change the job.
     #[serde(default)]
     format: u32,
-    /// The same for [earlier releases](crate::jobs::conversion::beside).
+    /// The same for [earlier releases](crate::jobs::store::conversion::beside).
     #[serde(skip_serializing_if = "is_default")]
     pub min_format: Option<u32>,
     pub state: JobState,
@@ -737,15 +739,6 @@ fn push_unique(list: &mut Vec<String>, item: &str, limit: usize) {
     list.retain(|other| other != item);
     list.push(item.to_owned());
     list.drain(..list.len().saturating_sub(limit));
-}
-
-/// Returns the job ID or worker name in a node name of the form `<name>@<nonce>`.
-pub(crate) fn without_nonce(node: &str) -> &str {
-    node.rsplit_once('@').map_or(node, |(name, _)| name)
-}
-
-pub(crate) fn nonce(node: &str) -> &str {
-    node.rsplit_once('@').map_or(node, |(_, nonce)| nonce)
 }
 
 pub(crate) fn truncate(message: &str) -> &str {

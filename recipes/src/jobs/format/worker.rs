@@ -5,9 +5,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::json::{is_default, to_padded_json};
-use super::notice::named_job;
 use super::options::from_millis;
-use super::record::nonce;
+use crate::jobs::format::names::{named_job, nonce};
 
 /// Appended to the name of an attempt that was taken from its worker, until its handler has stopped.
 pub(crate) const STOPPING: &str = ".stopping";

@@ -13,9 +13,9 @@ use zk_client::Stat;
 
 use self::engine::{AUDIT_INTERVAL, Election, Engine};
 use crate::internal::retry::is_conflict;
-use crate::jobs::conversion;
 use crate::jobs::format::json::from_json;
 use crate::jobs::store::acl::ACL_MAX_AGE;
+use crate::jobs::store::conversion;
 use crate::jobs::store::reserve::{PIECES_FOR_JOBS, Room};
 use crate::jobs::store::{
     ACTIVITY, ASSIGN, Backoff, DELETIONS, INBOX, MASTER, MASTER_EPOCH, MASTER_STATE, Store, TASKS, WORKERS,

@@ -7,16 +7,15 @@ use futures::future::join_all;
 use zk_client::{Mode, Multi};
 
 use super::combiner::{Call, Combiner, while_awaited};
-use super::debounce::name_of;
 use super::submission::{Commit, MAX_PLAN_BYTES, SameValue, commit};
 use super::{JobInput, Store, Unreadable};
-use crate::jobs::conversion::beside;
 use crate::jobs::error::Result;
 use crate::jobs::format::json::is_default;
-use crate::jobs::format::node::INLINE_BYTES;
+use crate::jobs::format::names::name_of;
 use crate::jobs::format::notice::Notice;
-use crate::jobs::format::record::{Job, JobKind, Record};
+use crate::jobs::format::record::{INLINE_BYTES, Job, JobKind, Record};
 use crate::jobs::format::rules::Rules;
+use crate::jobs::store::conversion::beside;
 use crate::jobs::{JobError, JobOptions, MAX_ATOMIC_JOBS, Submission, shard_id};
 
 /// Concurrent calls share a transaction of up to this many jobs and bytes. Smaller ones let the master start earlier.

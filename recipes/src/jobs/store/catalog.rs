@@ -13,7 +13,8 @@ use crate::jobs::format::catalog::{
     Entries, EntryKey, Hints, LISTING_MAX, SMALL_QUEUE, Summary, UnfinishedPage, decode_entries,
 };
 use crate::jobs::format::master_state::{MasterState, Stamp};
-use crate::jobs::format::notice::{Notice, named_job};
+use crate::jobs::format::names::named_job;
+use crate::jobs::format::notice::Notice;
 use crate::jobs::format::record::Job;
 
 /// Pages of unfinished jobs that a search reads in one round trip.

@@ -13,10 +13,10 @@ use super::{INBOX, NAMES, Store, TASKS, failed_operation, is_node_error, or_defa
 use crate::internal::retry::is_conflict;
 use crate::jobs::JobError;
 use crate::jobs::error::Result;
+use crate::jobs::format::names::{RUN, name_of};
 use crate::jobs::format::options::to_millis;
 use crate::jobs::format::record::Job;
 
-const RUN: &str = ":run-";
 /// A job is postponed by this part of the quiet period more than it must be, so that few submissions write its record.
 const SLACK_SHARE: u64 = 8;
 
@@ -28,12 +28,6 @@ pub struct Debounced {
     pub id: String,
     /// Whether that job was waiting already.
     pub replaced: bool,
-}
-
-/// The name under which a job with this ID was submitted, if it is debounced.
-pub(crate) fn name_of(id: &str) -> Option<&str> {
-    let is_nonce = |nonce: &str| nonce.len() == 12 && nonce.bytes().all(|byte| byte.is_ascii_hexdigit());
-    id.rsplit_once(RUN).filter(|(_, nonce)| is_nonce(nonce)).map(|(name, _)| name)
 }
 
 impl Store {

@@ -6,7 +6,7 @@ use zk_client::{Mode, Multi, Result};
 
 use super::{ASSIGN, Store, WORKERS, is_node_error, or_default};
 use crate::jobs::format::json::to_json;
-use crate::jobs::format::notice::named_job;
+use crate::jobs::format::names::named_job;
 use crate::jobs::format::record::Job;
 use crate::jobs::format::version::FORMAT;
 use crate::jobs::format::worker::{

@@ -14,12 +14,12 @@ use super::{
     is_node_error, is_out_of_space, or_default,
 };
 use crate::jobs::JobError;
-use crate::jobs::conversion::beside::Beside;
 use crate::jobs::error::Result;
 use crate::jobs::format::catalog::Summary;
 use crate::jobs::format::json::from_json;
 use crate::jobs::format::master_state::MasterState;
 use crate::jobs::format::settings::ExtSettings;
+use crate::jobs::store::conversion::beside::Beside;
 
 /// How long submissions rely on one read, unless the queue limits its jobs.
 const MAX_AGE: Duration = Duration::from_secs(1);
@@ -73,7 +73,7 @@ impl Drop for Place {
 }
 
 impl Admission {
-    /// Whether the jobs must suit a master of [an earlier release](crate::jobs::conversion::beside).
+    /// Whether the jobs must suit a master of [an earlier release](crate::jobs::store::conversion::beside).
     pub fn is_beside_old(&self) -> bool {
         self.state.is_beside_old
     }

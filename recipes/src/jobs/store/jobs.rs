@@ -14,7 +14,8 @@ use crate::jobs::error::bad_data;
 use crate::jobs::format::json::from_json;
 use crate::jobs::format::notice::Notice;
 use crate::jobs::format::record::{Job, JobKind, Record};
-use crate::jobs::{Checkpoint, JobError, JobState, conversion};
+use crate::jobs::store::conversion;
+use crate::jobs::{Checkpoint, JobError, JobState};
 
 /// The job in a read of `tasks/<id>`, if its data alone shows it to be one.
 pub(crate) fn recognize(id: &str, (data, stat): &Node) -> Option<Job> {

@@ -42,6 +42,7 @@ pub mod arrivals;
 pub mod batch;
 pub mod catalog;
 pub mod combiner;
+pub mod conversion;
 pub mod debounce;
 pub mod grants;
 pub mod identity;
@@ -63,9 +64,9 @@ use zk_client::{Client, Error, Mode, Multi, OneShot, ReadResult, Result, RetryPo
 
 use crate::jobs::format::context::{self, Context};
 use crate::jobs::format::json::from_json;
-use crate::jobs::format::node::INLINE_BYTES;
+use crate::jobs::format::names::name_of;
 use crate::jobs::format::rate::KeyDigest;
-use crate::jobs::format::record::{Job, JobKind, Record};
+use crate::jobs::format::record::{INLINE_BYTES, Job, JobKind, Record};
 use crate::jobs::store::acl::{ACL_MAX_AGE, InheritedAcl};
 use crate::jobs::store::intake::Intake;
 
@@ -194,7 +195,7 @@ impl JobInput {
 
     /// The record of a job with this input. The payload of a debounced job has a node, so that it can change alone.
     pub fn in_record(&self, id: &str, mut record: Record) -> Record {
-        record.has_payload_node = self.payload.len() > INLINE_BYTES || debounce::name_of(id).is_some();
+        record.has_payload_node = self.payload.len() > INLINE_BYTES || name_of(id).is_some();
         if !record.has_payload_node {
             record.payload = self.payload.clone();
         }

@@ -7,11 +7,11 @@ use futures::future::try_join_all;
 use zk_client::{Mode, Multi};
 
 use crate::internal::retry::is_conflict;
-use crate::jobs::conversion::beside;
 use crate::jobs::error::{Result, validate_name};
 use crate::jobs::format::notice::Notice;
 use crate::jobs::format::record::{JobKind, Record};
 use crate::jobs::format::rules::Rules;
+use crate::jobs::store::conversion::beside;
 use crate::jobs::store::{
     INBOX, JobInput, NEEDED, Store, TASKS, failed_operation, is_out_of_space, or_default, retrying,
 };

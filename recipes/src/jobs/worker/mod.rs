@@ -26,8 +26,8 @@ use zk_client::{Mode, Result};
 
 use crate::jobs::error::validate_name;
 use crate::jobs::format::json::to_json;
+use crate::jobs::format::names::{nonce, without_nonce};
 use crate::jobs::format::options::{from_millis, to_millis};
-use crate::jobs::format::record::{nonce, without_nonce};
 use crate::jobs::format::version::FORMAT;
 use crate::jobs::format::worker::{Assignment, STOPPING, WorkerCondition, WorkerRecord};
 use crate::jobs::store::arrivals::Arrivals;

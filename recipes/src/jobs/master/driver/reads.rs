@@ -6,13 +6,16 @@ use futures::future::try_join_all;
 use zk_client::{Error, Stat};
 
 use super::Driver;
+use crate::jobs::QueueSettings;
 use crate::jobs::format::catalog::EntryKey;
 use crate::jobs::format::json::from_json;
-use crate::jobs::format::record::{Job, without_nonce};
+use crate::jobs::format::names::without_nonce;
+use crate::jobs::format::record::Job;
 use crate::jobs::format::version;
 use crate::jobs::master::engine::messages::{
     Census, Expiring, Input, Read, ScheduleRead, SettingsRead, Source, WorkersRead,
 };
+use crate::jobs::store::conversion;
 use crate::jobs::store::reserve::PIECES;
 use crate::jobs::store::schedules::read_schedules;
 use crate::jobs::store::{
@@ -20,7 +23,6 @@ use crate::jobs::store::{
     SETTINGS_EXT, TASKS, UNFINISHED, Unreadable, WORKERS, is_node_error, is_out_of_space, or_default,
     retrying,
 };
-use crate::jobs::{QueueSettings, conversion};
 use crate::{RecipeError, Result};
 
 impl Driver<'_> {

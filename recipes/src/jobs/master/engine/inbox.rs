@@ -8,7 +8,8 @@ use zk_client::Stat;
 
 use super::messages::{Read, Source, Write};
 use super::{Engine, JOBS_PER_READ, work};
-use crate::jobs::format::notice::{Notice, Report, Success, named_job};
+use crate::jobs::format::names::named_job;
+use crate::jobs::format::notice::{Notice, Report, Success};
 use crate::jobs::format::record::Job;
 
 /// An entry weighs one, and one more for each this many jobs.

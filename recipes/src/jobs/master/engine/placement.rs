@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::jobs::format::record::{Record, nonce, without_nonce};
+use crate::jobs::format::names::{nonce, without_nonce};
+use crate::jobs::format::record::Record;
 
 /// How long a retry waits for the best kind of worker, before any other may take it.
 const PREFER_UNTRIED: Duration = Duration::from_secs(5);

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use super::placement::{Past, Placement};
 use super::work;
-use crate::jobs::format::record::{MAX_DECLINED, without_nonce};
+use crate::jobs::format::names::without_nonce;
+use crate::jobs::format::record::MAX_DECLINED;
 
 /// A registration can state any concurrency, and the sum must not overflow.
 const SLOTS_MAX: usize = 1 << 16;

@@ -44,7 +44,7 @@ impl Engine {
             gauges.longest_wait = Duration::ZERO;
         }
         self.activity.note_wait(to_millis(gauges.longest_wait), now.server_ms);
-        let backlog = (self.index.table.len() > LARGE_BACKLOG).then(|| Backlog {
+        let backlog = (self.index.table.len() > LARGE_BACKLOG).then_some(Backlog {
             delayed: gauges.delayed as u64,
             pending: gauges.pending as u64,
             running: gauges.running as u64,

@@ -9,7 +9,8 @@ use tokio::time::Instant;
 use super::index::Index;
 use super::messages::{Outcome, WorkersRead};
 use super::pool::{Offer, Pool};
-use crate::jobs::format::record::{Job, Returned, without_nonce};
+use crate::jobs::format::names::without_nonce;
+use crate::jobs::format::record::{Job, Returned};
 use crate::jobs::format::worker::{Assignment, Stopping, WorkerCondition, WorkerRecord};
 use crate::jobs::{AttemptOutcome, JobState};
 

@@ -10,9 +10,10 @@ use zk_client::Stat;
 use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::catalog::{EntryKey, decode_entries};
 use crate::jobs::format::master_state::{MasterState, Stamp};
+use crate::jobs::format::names::without_nonce;
 use crate::jobs::format::notice::{Notice, Success};
 use crate::jobs::format::rate::{KeyDigest, KeyWindow};
-use crate::jobs::format::record::{Job, JobKind, Record, without_nonce};
+use crate::jobs::format::record::{Job, JobKind, Record};
 use crate::jobs::format::version::FORMAT;
 use crate::jobs::format::worker::{Assignment, Stopping, WorkerCondition, WorkerRecord};
 use crate::jobs::master::engine::messages::{

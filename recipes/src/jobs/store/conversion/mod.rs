@@ -10,7 +10,7 @@
 //!
 //! A new queue takes the same steps, so that it keeps old processes out too.
 
-pub(super) mod beside;
+pub(crate) mod beside;
 mod record;
 
 use std::collections::BTreeSet;
@@ -23,19 +23,19 @@ use tokio::time::sleep;
 use zk_client::{Acl, CreateOp, Error, Mode, Multi, Perms, Result, Stat};
 
 #[cfg(feature = "fuzzing")]
-pub(super) use self::record::decode;
-pub(super) use self::record::read_job;
+pub(crate) use self::record::decode;
+pub(crate) use self::record::read_job;
 use crate::internal::retry::is_conflict;
 use crate::jobs::JobState;
 use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::catalog::{LISTING_MAX, UnfinishedPage, decode_entries};
 use crate::jobs::format::json::{from_json, object_without_nulls, to_json};
 use crate::jobs::format::master_state::MasterState;
-use crate::jobs::format::node::{INLINE_BYTES, INLINE_BYTES_MAX};
+use crate::jobs::format::names::{name_of, without_nonce};
+use crate::jobs::format::node::INLINE_BYTES_MAX;
 use crate::jobs::format::notice::Notice;
-use crate::jobs::format::record::{Job, JobKind, Record, without_nonce};
+use crate::jobs::format::record::{INLINE_BYTES, Job, JobKind, Record};
 use crate::jobs::format::version::FORMAT;
-use crate::jobs::store::debounce::name_of;
 use crate::jobs::store::grants::format_of_worker;
 use crate::jobs::store::reserve::PIECES_FOR_JOBS;
 use crate::jobs::store::{
@@ -58,7 +58,7 @@ const REPLACEMENTS: usize = 100;
 const JOBS_PER_WRITE: usize = 25;
 
 /// Waits until no old worker or master runs, and then blocks their election.
-pub(super) async fn exclude_old_masters(store: &Store) -> Result<()> {
+pub(crate) async fn exclude_old_masters(store: &Store) -> Result<()> {
     let (path, mut reported) = (store.path(&[OLD_MASTER]), None);
     loop {
         let obstacle = match store.stat(&path).await? {
@@ -95,7 +95,7 @@ async fn old_worker(store: &Store) -> Result<Option<String>> {
 
 /// Converts the queue unless that has been done, and returns the stat of the last write that this took. `fenced` starts a transaction of
 /// the elected master.
-pub(super) async fn convert_queue<'a>(store: &'a Store, fenced: impl Fn() -> Multi<'a>) -> Result<Stat> {
+pub(crate) async fn convert_queue<'a>(store: &'a Store, fenced: impl Fn() -> Multi<'a>) -> Result<Stat> {
     let marker = store.path(&[OLD_MASTER]);
     let ((data, stat), is_closed) =
         tokio::try_join!(async { retrying!(store, store.client.get(&marker)) }, close_inbox(store))?;
@@ -264,7 +264,7 @@ impl Rewrite {
 
 /// Rewrites outdated jobs. Their outcomes are counted if they are newer than `counted_zxid`. A job that the server refuses to change
 /// stays as it is.
-pub(super) async fn convert_jobs<'a>(
+pub(crate) async fn convert_jobs<'a>(
     store: &'a Store,
     fenced: impl Fn() -> Multi<'a>,
     jobs: Vec<Job>,

@@ -1,0 +1,23 @@
+//! The names of nodes: a job or a worker with a nonce, and the IDs of debounced jobs.
+
+pub(crate) const RUN: &str = ":run-";
+
+/// Returns the job ID or worker name in a node name of the form `<name>@<nonce>`.
+pub(crate) fn without_nonce(node: &str) -> &str {
+    node.rsplit_once('@').map_or(node, |(name, _)| name)
+}
+
+pub(crate) fn nonce(node: &str) -> &str {
+    node.rsplit_once('@').map_or(node, |(_, nonce)| nonce)
+}
+
+/// The job in the name of an entry or a grant.
+pub(crate) fn named_job(name: &str) -> Option<&str> {
+    Some(without_nonce(name)).filter(|id| !id.is_empty())
+}
+
+/// The name under which a job with this ID was submitted, if it is debounced.
+pub(crate) fn name_of(id: &str) -> Option<&str> {
+    let is_nonce = |nonce: &str| nonce.len() == 12 && nonce.bytes().all(|byte| byte.is_ascii_hexdigit());
+    id.rsplit_once(RUN).filter(|(_, nonce)| is_nonce(nonce)).map(|(name, _)| name)
+}
