@@ -45,12 +45,8 @@ pub fn record(input: &[u8]) {
         let next = transition(&record);
         let decoded = Record::decode(&next.encode()).expect("a record that the library has written");
         assert!(decoded.encode() == next.encode(), "{next:?} became {decoded:?}");
-        let job = Job::new(
-            "a".into(),
-            next,
-            Stat { ctime: NOW_MS, mtime: NOW_MS, ..Stat::default() },
-            JobKind::Regular,
-        );
+        let job =
+            Job::new("a", next, Stat { ctime: NOW_MS, mtime: NOW_MS, ..Stat::default() }, JobKind::Regular);
         drop((job.due_ms(), job.start_by_ms(), job.record.attempt_history(), Entry::of(&job, NOW_MS)));
     }
 }

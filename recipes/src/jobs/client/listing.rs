@@ -16,7 +16,7 @@ use crate::jobs::format::master_state::{Backlog, MasterState};
 use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::format::rules::Sequence;
 use crate::jobs::store::catalog::Directory;
-use crate::jobs::store::{ACTIVITY, BATCH, MASTER_STATE, TASKS, Unreadable, or_default};
+use crate::jobs::store::{ACTIVITY, BATCH, CANCELLATIONS, MASTER_STATE, TASKS, Unreadable, or_default};
 use crate::jobs::{JobState, JobStatus, MAX_SHARDS, QueueActivity, shard_id};
 
 const JOBS_PER_READ: usize = 1000;
@@ -142,7 +142,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
                 unread_max = last[0].mzxid;
                 let entries = self.store.entries(&last, Unreadable::Fails).await?.into_iter().flatten();
                 let entries = entries.filter(|(_, entry)| state.is_none_or(|state| entry.state == state));
-                candidates.extend(entries.map(|(key, entry)| (entry.czxid, key.id)));
+                candidates.extend(entries.map(|(key, entry)| (entry.czxid, key.id.to_string())));
             } else {
                 return Ok(found.into_values().collect());
             }
@@ -165,7 +165,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
                 ids.extend(
                     entries
                         .filter(|(_, entry)| !only_failed || entry.state == JobState::Failed)
-                        .map(|(key, _)| key.id),
+                        .map(|(key, _)| key.id.to_string()),
                 );
             }
         }
@@ -219,10 +219,13 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
 
     /// All outcomes so far, and those of each minute in the last hour.
     pub async fn activity(&self) -> Result<QueueActivity> {
-        let (store, [tasks, path]) = (&self.store, [TASKS, ACTIVITY].map(|node| self.store.path(&[node])));
+        let store = &self.store;
+        let [tasks, path, cancellations] = [TASKS, ACTIVITY, CANCELLATIONS].map(|node| store.path(&[node]));
         // The master stores its count of an entry before it deletes that.
         let notices = or_default(store.notices().await)?;
-        let (tasks, stored) = tokio::try_join!(store.stat(&tasks), store.json::<StoredActivity>(&path))?;
+        let cancellations = async { or_default(store.stat(&cancellations).await) };
+        let (tasks, stored, cancellations) =
+            tokio::try_join!(store.stat(&tasks), store.json::<StoredActivity>(&path), cancellations)?;
         let StoredActivity { mut activity, queue, zxid } = stored;
         let (is_copy, now_ms) = (
             queue != 0 && tasks.is_some_and(|tasks| tasks.czxid != queue),
@@ -234,6 +237,9 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         {
             activity.count(notice.outcomes(), stat.ctime, now_ms);
         }
+        activity
+            .totals
+            .add(JobState::Cancelled, cancellations.map_or(0, |stat| stat.version.unsigned_abs().into()));
         Ok(activity)
     }
 

@@ -167,9 +167,12 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             };
             let result = match job.record.state {
                 JobState::Succeeded => self.store.result_of(&job).await?,
-                JobState::Cancelled => return Err(JobError::Cancelled(job.id)),
+                JobState::Cancelled => return Err(JobError::Cancelled(job.id.into())),
                 _ => {
-                    return Err(JobError::Failed { id: job.id, error: job.record.error.unwrap_or_default() });
+                    return Err(JobError::Failed {
+                        id: job.id.into(),
+                        error: job.record.error.clone().unwrap_or_default(),
+                    });
                 }
             };
             if let Some(data) = result {
@@ -184,7 +187,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
                 }
                 // It has just been converted.
                 Some(stat) if stat.czxid == job.stat.czxid => {}
-                _ => return Err(JobError::NotFound(job.id)),
+                _ => return Err(JobError::NotFound(job.id.into())),
             }
         }
     }
@@ -278,7 +281,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
                 draining: record.draining,
                 format: record.format,
                 out_of_space: directory.condition.out_of_space,
-                isolated_job: only_job.filter(|job| job.record.runs_alone()).map(|job| job.id),
+                isolated_job: only_job.filter(|job| job.record.runs_alone()).map(|job| job.id.into()),
             }))
         });
         let mut workers: Vec<_> = try_join_all(workers).await?.into_iter().flatten().collect();
@@ -318,11 +321,11 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             shard_condition,
             key_rate,
             start_by_ms,
-            id,
+            id: id.into(),
             state: record.state,
             attempts: record.attempts,
-            worker: record.assignment.map(|assignment| without_nonce(&assignment.worker).to_owned()),
-            error: record.error,
+            worker: record.assignment.as_ref().map(|assignment| without_nonce(&assignment.worker).to_owned()),
+            error: record.error.clone(),
             progress: progress.filter(|message| !message.is_empty()),
             submitted_ms: stat.ctime,
             updated_ms: stat.mtime,

@@ -200,7 +200,7 @@ async fn require_idle(store: &Store, name: &str, occurrence: &str) -> Result<()>
     let unfinished = store.unfinished_jobs(is_other).await?.into_iter().min_by_key(Job::sequence);
     let stopping = store.cancelled_attempts().await?;
     let stopping = stopping.iter().map(|(node, _)| without_nonce(node)).find(|id| is_other(id));
-    match unfinished.map(|job| job.id).or(stopping.map(str::to_owned)) {
+    match unfinished.map(|job| job.id.into()).or(stopping.map(str::to_owned)) {
         Some(job) => Err(JobError::ScheduleBusy { name: name.to_owned(), job }),
         None => Ok(()),
     }
@@ -222,7 +222,7 @@ pub(super) async fn schedule_turn(store: &Store, job: &Job) -> Result<Option<Tur
         Err(error @ JobError::Recipe(_)) => return Err(error),
         _ => return Ok(None),
     };
-    let last = record.last_job.replace(job.id.clone()).unwrap_or_default();
+    let last = record.last_job.replace(job.id.to_string()).unwrap_or_default();
     let is_active =
         !last.is_empty() && store.job(&last).await?.is_some_and(|last| !last.record.state.is_finished());
     match (occurrence_of(&last) == occurrence, is_active) {

@@ -9,6 +9,7 @@ use serde::Serialize;
 use crate::jobs::error::Result;
 use crate::jobs::format::json::from_json;
 use crate::jobs::format::master_state::MasterState;
+use crate::jobs::format::names::Name;
 use crate::jobs::format::names::{name_of, without_nonce};
 use crate::jobs::format::rate::{KeyDigest, KeyWindow};
 use crate::jobs::format::record::Job;
@@ -248,7 +249,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             .chain(running.iter().map(|job| (job.id.as_str(), job.record.rules().key_limit())))
             .collect();
         let mut pending = BTreeMap::from([(order(job), rules.key_limit())]);
-        let has_place = |pending: &BTreeMap<(_, String), u32>| {
+        let has_place = |pending: &BTreeMap<(_, Name), u32>| {
             let pending = pending.iter().map(|((_, id), limit)| (id, *limit));
             admitted(active.iter().map(|(_, limit)| *limit), pending).any(|id| *id == job.id)
         };

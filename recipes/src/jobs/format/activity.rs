@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::json::to_padded_json;
 use crate::jobs::JobState;
 
 const MINUTE_MS: i64 = 60_000;
@@ -52,6 +53,13 @@ pub(crate) struct StoredActivity {
     /// The `czxid` of `tasks`, which differs in a copy, and the `czxid` of the newest entry of `changes` that is counted.
     pub queue: i64,
     pub zxid: i64,
+}
+
+impl StoredActivity {
+    /// It always has room for the totals, however large they become.
+    pub fn encode(&self) -> Vec<u8> {
+        to_padded_json(self, 200)
+    }
 }
 
 impl OutcomeCounts {

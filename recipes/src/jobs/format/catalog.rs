@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::json::{is_default, to_json};
+use super::names::Name;
 use super::record::Job;
 use super::status::JobState;
 
@@ -22,7 +23,7 @@ pub(crate) const NODE_BYTES: u64 = 128;
 const JOB_BYTES: u64 = NODE_BYTES + 60;
 
 /// The data of a page of unfinished jobs: their IDs and `czxid`s. Nodes that are not jobs are listed there too.
-pub(crate) type UnfinishedPage = Vec<(String, i64)>;
+pub(crate) type UnfinishedPage = Vec<(Name, i64)>;
 
 /// What decides a job's turn: its priority, its position in its transaction, when it is due by the server's clock, and its key
 /// with that key's concurrency.
@@ -42,7 +43,7 @@ pub(crate) type Hints = Vec<Option<Hint>>;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EntryKey {
     pub mzxid: i64,
-    pub id: String,
+    pub id: Name,
 }
 
 impl EntryKey {
@@ -56,7 +57,7 @@ impl EntryKey {
 
     pub fn from_page_name(name: &str) -> Option<Self> {
         let (mzxid, id) = name.split_once('-')?;
-        let key = EntryKey { mzxid: i64::from_str_radix(mzxid, 16).ok()?, id: id.to_owned() };
+        let key = EntryKey { mzxid: i64::from_str_radix(mzxid, 16).ok()?, id: id.into() };
         (key.page_name() == name).then_some(key)
     }
 }
@@ -133,7 +134,7 @@ pub(crate) fn encode_entries(entries: &Entries) -> Vec<u8> {
 
 /// A damaged page is empty. The master then finds that jobs are missing, and enters them again.
 pub(crate) fn decode_entries(data: &[u8]) -> Entries {
-    type Row = (String, i64, i64, JobState, i64, u32, Option<u64>, Vec<String>);
+    type Row = (Name, i64, i64, JobState, i64, u32, Option<u64>, Vec<String>);
     let rows: Vec<Row> = serde_json::from_slice(data).unwrap_or_default();
     let entry = |(id, mzxid, czxid, state, expires_ms, bytes, duration_ms, needs): Row| {
         (EntryKey { mzxid, id }, Entry { czxid, state, expires_ms, bytes: bytes.into(), duration_ms, needs })

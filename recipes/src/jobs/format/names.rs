@@ -1,5 +1,8 @@
 //! The names of nodes: a job or a worker with a nonce, and the IDs of debounced jobs.
 
+/// The ID of a job, or the name of a node. Most need no allocation, and a clone never does.
+pub(crate) type Name = smol_str::SmolStr;
+
 pub(crate) const RUN: &str = ":run-";
 
 /// Returns the job ID or worker name in a node name of the form `<name>@<nonce>`.

@@ -44,8 +44,11 @@ impl Record {
         let end = data.iter().position(|byte| *byte == b'\n').unwrap_or(data.len());
         let (line, body) = (&data[..end], data.get(end + 1..).unwrap_or_default());
         // The derived code would also accept an array.
-        let direct = line.starts_with(b"{").then(|| serde_json::from_slice(line).ok()).flatten();
-        let mut record: Record = direct.map_or_else(|| decode_leniently(line), Ok)?;
+        let direct = str::from_utf8(line).ok().filter(|line| line.starts_with('{'));
+        let mut record = match direct.map(serde_json::from_str::<Record>) {
+            Some(Ok(record)) => record,
+            _ => decode_leniently(line)?,
+        };
         if record.format() < FORMAT {
             return Err(Error::custom(format!("its first line lacks \"format\": {FORMAT}")));
         }

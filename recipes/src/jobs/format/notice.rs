@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::activity::OutcomeCounts;
 use super::catalog::EntryKey;
 use super::json::{from_json, is_default, to_json};
+use super::names::Name;
 use super::options::from_millis;
 use super::record::{Job, Record};
 use crate::jobs::{Failure, JobState};
@@ -18,15 +19,22 @@ use crate::jobs::{Failure, JobState};
 pub(crate) struct Notice {
     /// The jobs that the master must read.
     #[serde(skip_serializing_if = "is_default")]
-    pub jobs: Vec<String>,
+    pub jobs: Vec<Name>,
+    /// They are new, have no rules and the same options, and are named in the order of their [`positions`]. So the master need read
+    /// only the first before their turn is near.
+    #[serde(rename = "alike", skip_serializing_if = "is_default")]
+    pub are_alike: bool,
     /// The finished jobs that are retried or deleted, each with the `mzxid` of its outcome.
     #[serde(skip_serializing_if = "is_default")]
-    replaced: Vec<(String, i64)>,
+    replaced: Vec<(Name, i64)>,
     /// The outcomes that the entry's transaction has recorded, without the `successes`.
     #[serde(skip_serializing_if = "is_default")]
     pub finished: OutcomeCounts,
     #[serde(skip_serializing_if = "is_default")]
     pub successes: Vec<Success>,
+    /// It shows that the entry is a report.
+    #[serde(skip_serializing)]
+    outcome: Option<Outcome>,
     #[serde(skip)]
     pub report: Option<Report>,
 }
@@ -34,7 +42,7 @@ pub(crate) struct Notice {
 /// A success that a worker has written to its job: the ID, the attempt's fencing token, the bytes of all the job's nodes, and the
 /// handler's run time in milliseconds. It saves the master a read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Success(pub String, pub i64, pub u32, pub u64);
+pub(crate) struct Success(pub Name, pub i64, pub u32, pub u64);
 
 /// The end of an attempt, which the master is to write to the job.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -73,9 +81,15 @@ impl Report {
     }
 }
 
+/// The positions of the jobs of one submission. They go by their IDs unless they state some.
+pub(crate) fn positions<'a>(ids: impl Iterator<Item = &'a str>) -> impl Iterator<Item = u16> {
+    let is_sorted = ids.is_sorted();
+    (0..=u16::MAX).map(move |position| if is_sorted { 0 } else { position })
+}
+
 impl Notice {
-    pub fn of_jobs(jobs: impl IntoIterator<Item = String>) -> Self {
-        Notice { jobs: jobs.into_iter().collect(), ..Notice::default() }
+    pub fn of_jobs(jobs: impl IntoIterator<Item = impl Into<Name>>) -> Self {
+        Notice { jobs: jobs.into_iter().map(Into::into).collect(), ..Notice::default() }
     }
 
     /// Adds the change of `job` to a state, or else its deletion.
@@ -90,8 +104,8 @@ impl Notice {
     }
 
     /// The ID for the entry's name, and its data.
-    pub fn encode(mut self) -> (String, Vec<u8>) {
-        let id = if self.jobs.is_empty() { String::new() } else { self.jobs.swap_remove(0) };
+    pub fn encode(mut self) -> (Name, Vec<u8>) {
+        let id = if self.jobs.is_empty() { Name::default() } else { self.jobs.remove(0) };
         (id, if is_default(&self) { Vec::new() } else { to_json(&self) })
     }
 
@@ -100,14 +114,11 @@ impl Notice {
         if data.is_empty() {
             return Ok(Notice::default());
         }
-        #[derive(Deserialize)]
-        struct Kind {
-            outcome: Option<serde::de::IgnoredAny>,
-        }
         let end = data.iter().position(|byte| *byte == b'\n').unwrap_or(data.len());
         let line = &data[..end];
-        if serde_json::from_slice::<Kind>(line)?.outcome.is_none() {
-            return serde_json::from_slice(line);
+        let notice: Notice = serde_json::from_slice(line)?;
+        if notice.outcome.is_none() {
+            return Ok(notice);
         }
         let result = Bytes::copy_from_slice(data.get(end + 1..).unwrap_or_default());
         Ok(Notice { report: Some(Report { result, ..from_json(line)? }), ..Notice::default() })
@@ -126,6 +137,6 @@ impl Notice {
 
     /// All jobs that the data names.
     pub fn ids(&self) -> impl Iterator<Item = &str> {
-        self.jobs.iter().chain(self.successes.iter().map(|Success(id, ..)| id)).map(String::as_str)
+        self.jobs.iter().chain(self.successes.iter().map(|Success(id, ..)| id)).map(Name::as_str)
     }
 }

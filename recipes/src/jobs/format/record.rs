@@ -1,5 +1,6 @@
 //! The record of a job, and its state transitions. Every field but `format` is optional on input, and omitted if it has its default.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use zk_client::Stat;
 use crate::jobs::error::FailureKind;
 use crate::jobs::format::history;
 use crate::jobs::format::json::is_default;
-use crate::jobs::format::names::{nonce, without_nonce};
+use crate::jobs::format::names::{Name, nonce, without_nonce};
 use crate::jobs::format::options::{from_millis, to_millis};
 use crate::jobs::format::rules::{Rules, Sequence, Standing, Verdict};
 use crate::jobs::format::version::FORMAT;
@@ -32,9 +33,8 @@ const REPORT_GRACE: Duration = Duration::from_secs(5);
 /// A job as read from ZooKeeper.
 #[derive(Debug, Clone)]
 pub(crate) struct Job {
-    pub id: String,
-    /// Boxed, because a job is moved many times.
-    pub record: Box<Record>,
+    pub id: Name,
+    pub record: Arc<Record>,
     /// Of the node that holds the record.
     pub stat: Stat,
     pub kind: JobKind,
@@ -162,13 +162,13 @@ pub(crate) enum Revocation {
 }
 
 impl Job {
-    pub fn new(id: String, mut record: Record, mut stat: Stat, kind: JobKind) -> Self {
+    pub fn new(id: impl Into<Name>, mut record: Record, mut stat: Stat, kind: JobKind) -> Self {
         stat.mtime = record.since_ms.take().unwrap_or(stat.mtime);
         record.updated_ms = stat.mtime;
         if let Some(attempt) = record.history.last_mut() {
             attempt.ended_ms.get_or_insert(stat.mtime);
         }
-        Job { id, record: Box::new(record), stat, kind }
+        Job { id: id.into(), record: Arc::new(record), stat, kind }
     }
 
     pub fn sequence(&self) -> Sequence {
@@ -465,7 +465,7 @@ impl Record {
             declined: Vec::new(),
             ..self.clone()
         };
-        next.assignment.iter_mut().for_each(|assignment| assignment.node.clear());
+        next.assignment.iter_mut().for_each(|assignment| assignment.node = Name::default());
         next
     }
 
@@ -750,7 +750,7 @@ mod tests {
     use super::*;
 
     fn assigned_to(record: &Record, worker: &str) -> Record {
-        record.assigned(Assignment { worker: worker.to_owned(), node: "job@1".to_owned() })
+        record.assigned(Assignment { worker: worker.into(), node: "job@1".into() })
     }
 
     #[test]

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::json::{is_default, to_padded_json};
 use super::options::from_millis;
-use crate::jobs::format::names::{named_job, nonce};
+use crate::jobs::format::names::{Name, named_job, nonce};
 
 /// Appended to the name of an attempt that was taken from its worker, until its handler has stopped.
 pub(crate) const STOPPING: &str = ".stopping";
@@ -20,10 +20,10 @@ pub(crate) const AHEAD_WAIT: Duration = Duration::from_millis(250);
 /// *shared* one is `@<nonce>`. Its data is a line for each ID, and its children hold their progress.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Assignment {
-    pub worker: String,
+    pub worker: Name,
     /// Empty once the job has succeeded.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub node: String,
+    pub node: Name,
 }
 
 impl Assignment {
@@ -38,8 +38,8 @@ impl Assignment {
 }
 
 /// The IDs in a shared grant.
-pub(crate) fn granted_ids(data: &[u8]) -> Vec<String> {
-    String::from_utf8_lossy(data).lines().map(str::to_owned).collect()
+pub(crate) fn granted_ids(data: &[u8]) -> Vec<Name> {
+    String::from_utf8_lossy(data).lines().map(Name::new).collect()
 }
 
 /// The data of `workers/<worker>`.

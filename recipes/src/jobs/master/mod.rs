@@ -18,8 +18,8 @@ use crate::jobs::store::acl::ACL_MAX_AGE;
 use crate::jobs::store::conversion;
 use crate::jobs::store::reserve::{PIECES_FOR_JOBS, Room};
 use crate::jobs::store::{
-    ACTIVITY, ASSIGN, Backoff, DELETIONS, INBOX, MASTER, MASTER_EPOCH, MASTER_STATE, Store, TASKS, WORKERS,
-    is_out_of_space, or_default,
+    ACTIVITY, ASSIGN, Backoff, CANCELLATIONS, DELETIONS, INBOX, MASTER, MASTER_EPOCH, MASTER_STATE, Store,
+    TASKS, WORKERS, is_out_of_space, or_default,
 };
 use crate::{Held, OnSuspend, RecipeError, Result, SingleNodeGuard, SingleNodeLock};
 
@@ -59,7 +59,7 @@ async fn run_term(store: &Store, lock: &SingleNodeLock, name: &str) -> Result<()
     tracing::info!(master = name, "elected job master");
     store.client.gate("jobs: elected").await;
     let store = store.with_client(guard.client().clone());
-    store.ensure(&[TASKS, INBOX, WORKERS, ASSIGN, DELETIONS]).await?;
+    store.ensure(&[TASKS, INBOX, WORKERS, ASSIGN, DELETIONS, CANCELLATIONS]).await?;
     let converted = Box::pin(conversion::convert_queue(&store, || guard.checked())).await?;
     // Submitters in other languages make no reserve.
     let (election, _) =

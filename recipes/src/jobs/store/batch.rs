@@ -12,7 +12,7 @@ use super::{JobInput, Store, Unreadable};
 use crate::jobs::error::Result;
 use crate::jobs::format::json::is_default;
 use crate::jobs::format::names::name_of;
-use crate::jobs::format::notice::Notice;
+use crate::jobs::format::notice::{Notice, positions};
 use crate::jobs::format::record::{INLINE_BYTES, Job, JobKind, Record};
 use crate::jobs::format::rules::Rules;
 use crate::jobs::store::conversion::beside;
@@ -86,10 +86,9 @@ fn divide<T>(
 
 /// The operations that create jobs in this order, and their entry.
 fn creating<'a>(store: &'a Store, items: &[&Item], is_beside_old: bool) -> Multi<'a> {
-    // Jobs of one transaction go by their IDs unless they state positions.
-    let is_sorted = items.is_sorted_by_key(|item| &item.id);
-    let multi = items.iter().zip(0..).fold(store.client.multi(), |multi, (item, position)| {
-        let record = item.record().at_position(if is_sorted { 0 } else { position });
+    let positions = positions(items.iter().map(|item| item.id.as_str()));
+    let multi = items.iter().zip(positions).fold(store.client.multi(), |multi, (item, position)| {
+        let record = item.record().at_position(position);
         let (path, mut record) = (store.task(&item.id), item.input.in_record(&item.id, record));
         let multi =
             if is_beside_old { beside::announcing(store, multi, &item.id, &mut record) } else { multi };
@@ -99,7 +98,10 @@ fn creating<'a>(store: &'a Store, items: &[&Item], is_beside_old: bool) -> Multi
             record.has_payload_node,
         )
     });
-    store.notify(multi, Notice::of_jobs(items.iter().map(|item| item.id.clone())))
+    let mut notice = Notice::of_jobs(items.iter().map(|item| &item.id));
+    notice.are_alike = items.len() > 1
+        && items.iter().all(|item| item.rules == *Rules::NONE && item.options == items[0].options);
+    store.notify(multi, notice)
 }
 
 /// The first shard of the fan-out that each ID would name.

@@ -78,7 +78,8 @@ impl Store {
     async fn read_directory(&self, skips_unfinished: bool) -> Result<Directory> {
         let notices = self.notices().await?;
         let pages = if skips_unfinished { BTreeMap::new() } else { self.unfinished_pages().await? };
-        let mut unfinished: BTreeMap<_, _> = pages.into_values().flatten().collect();
+        let mut unfinished: BTreeMap<_, _> =
+            pages.into_values().flatten().map(|(id, czxid)| (id.into(), czxid)).collect();
         unfinished
             .extend(notices.iter().flat_map(|(notice, _)| notice.ids()).map(|id| (id.into(), i64::MAX)));
         let replaced = notices.iter().flat_map(|(notice, _)| notice.replaced()).collect();
@@ -101,7 +102,7 @@ impl Store {
         let names = self.list(&[INBOX]).await?;
         let notices = self.read_notices(&names).await?.into_iter().zip(names).map(|(notice, name)| {
             let (mut notice, stat) = notice.unwrap_or_default();
-            notice.jobs.extend(named_job(&name).map(str::to_owned));
+            notice.jobs.extend(named_job(&name).map(Into::into));
             (notice, stat)
         });
         Ok(notices.collect())
@@ -117,8 +118,11 @@ impl Store {
         let directories =
             try_join_all(workers.iter().map(|worker| self.worker_directory(worker)).collect::<Vec<_>>())
                 .await?;
-        let unfinished =
-            directories.into_iter().flat_map(|directory| directory.jobs).map(|id| (id, i64::MAX)).collect();
+        let unfinished = directories
+            .into_iter()
+            .flat_map(|directory| directory.jobs)
+            .map(|id| (id.into(), i64::MAX))
+            .collect();
         Ok(Directory { unfinished, ..Directory::default() })
     }
 
@@ -139,14 +143,16 @@ impl Store {
             jobs.extend(self.directory().await?.unfinished.into_iter().map(|(id, czxid)| (czxid, id)));
         } else {
             let notices = self.notices().await?;
-            jobs.extend(notices.into_iter().flat_map(|(notice, _)| notice.jobs).map(|id| (i64::MAX, id)));
+            jobs.extend(
+                notices.into_iter().flat_map(|(notice, _)| notice.jobs).map(|id| (i64::MAX, id.into())),
+            );
             for numbers in self.page_numbers(UNFINISHED).await?.chunks(PAGES_PER_READ) {
                 for (_, names, hints) in self.stored_pages(numbers).await? {
                     let mut hints = hints.into_iter().flatten();
                     let names = names
                         .into_iter()
                         .filter(|_| hints.next().flatten().is_none_or(|hint| hint.key() == Some(key)));
-                    jobs.extend(names.map(|(id, czxid)| (czxid, id)));
+                    jobs.extend(names.map(|(id, czxid)| (czxid, id.into())));
                 }
             }
         }

@@ -61,7 +61,7 @@ impl Store {
                 }
                 let Some(replaced) = self.replace_payload(job, plan).await? else { continue };
                 self.postpone(job.clone(), replaced.mtime, quiet, max_delay).await?;
-                return Ok(Debounced { id: job.id.clone(), replaced: true });
+                return Ok(Debounced { id: job.id.to_string(), replaced: true });
             }
             let (admitted, ()) =
                 tokio::try_join!(self.admit(1), async { Ok(self.refresh_acl(Duration::ZERO).await?) })?;
@@ -124,7 +124,7 @@ impl Store {
         if job.start_ms().is_none_or(|start_ms| start_ms >= after(quiet_ms)) || last_ms <= now_ms {
             return Ok(());
         }
-        let mut next = job.record.clone();
+        let mut next = (*job.record).clone();
         next.options.run_at_ms = Some(after(quiet_ms + quiet_ms / SLACK_SHARE));
         let write = || self.notifying(&job.id).set(&self.record(&job), next.encode(), Some(job.stat.version));
         match retrying!(self, write()) {

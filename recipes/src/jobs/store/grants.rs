@@ -6,7 +6,7 @@ use zk_client::{Mode, Multi, Result};
 
 use super::{ASSIGN, Store, WORKERS, is_node_error, or_default};
 use crate::jobs::format::json::to_json;
-use crate::jobs::format::names::named_job;
+use crate::jobs::format::names::{Name, named_job};
 use crate::jobs::format::record::Job;
 use crate::jobs::format::version::FORMAT;
 use crate::jobs::format::worker::{
@@ -20,7 +20,7 @@ pub(crate) struct WorkerDirectory {
     /// The names of the grants.
     pub grants: Vec<String>,
     /// Their jobs. A shared grant also names those that have ended since.
-    pub jobs: Vec<String>,
+    pub jobs: Vec<Name>,
     pub stopping: Vec<(String, Stopping)>,
 }
 
@@ -86,9 +86,9 @@ impl Store {
     }
 
     /// The IDs in a grant. A shared one that is gone or unreadable has none.
-    pub async fn granted_jobs(&self, worker: &str, grant: &str) -> Result<Vec<String>> {
+    pub async fn granted_jobs(&self, worker: &str, grant: &str) -> Result<Vec<Name>> {
         if let Some(id) = named_job(grant) {
-            return Ok(vec![id.to_owned()]);
+            return Ok(vec![id.into()]);
         }
         let node = or_default(self.get(&self.path(&[ASSIGN, worker, grant])).await)?;
         Ok(node.map(|(data, _)| granted_ids(&data)).unwrap_or_default())

@@ -10,8 +10,8 @@ use zk_client::{Multi, ServerCode};
 
 use super::reserve::Room;
 use super::{
-    INBOX, MASTER, MASTER_STATE, Node, RESERVE, SETTINGS, SETTINGS_EXT, Store, TASKS, Unreadable,
-    is_node_error, is_out_of_space, or_default,
+    CANCELLATIONS, INBOX, MASTER, MASTER_STATE, Node, RESERVE, SETTINGS, SETTINGS_EXT, Store, TASKS,
+    Unreadable, is_node_error, is_out_of_space, or_default,
 };
 use crate::jobs::JobError;
 use crate::jobs::error::Result;
@@ -108,7 +108,10 @@ impl Store {
         }
         if matches!(state.reserve, JobReserve::Released | JobReserve::Missing) {
             let restore = async {
-                tokio::try_join!(self.ensure(&[TASKS, INBOX]), self.refresh_acl(Duration::ZERO))?;
+                tokio::try_join!(
+                    self.ensure(&[TASKS, INBOX, CANCELLATIONS]),
+                    self.refresh_acl(Duration::ZERO)
+                )?;
                 self.restore_reserve(Room::ForJobToo).await
             };
             state.reserve = match Box::pin(restore).await {

@@ -1,13 +1,15 @@
 //! Reads jobs, and builds the transactions that change them.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::TryFutureExt;
 use futures::future::{OptionFuture, join_all, try_join_all};
-use zk_client::{Error, Mode, Multi, Result, ServerCode, Stat};
+use zk_client::{Error, Mode, Multi, ReadResult, Result, ServerCode, Stat};
 
 use super::{
     Backoff, CHECKPOINT, CONTEXT, INBOX, Node, PAYLOAD, PIPELINED_READS, PLAIN_TASKS, READS_PER_REQUEST,
-    STATUS, Store, TASKS, failed_operation, is_node_error, or_default,
+    STATUS, Store, TASKS, failed_operation, is_node_error, or_default, retrying,
 };
 use crate::internal::retry::is_conflict;
 use crate::jobs::error::bad_data;
@@ -19,7 +21,7 @@ use crate::jobs::{Checkpoint, JobError, JobState};
 
 /// The job in a read of `tasks/<id>`, if its data alone shows it to be one.
 pub(crate) fn recognize(id: &str, (data, stat): &Node) -> Option<Job> {
-    Some(Job::new(id.to_owned(), Record::decode(data).ok()?, *stat, JobKind::Regular))
+    Some(Job::new(id, Record::decode(data).ok()?, *stat, JobKind::Regular))
 }
 
 impl Store {
@@ -34,7 +36,7 @@ impl Store {
 
     async fn identify(&self, id: &str, (data, stat): Node) -> Result<Job> {
         match Record::decode(&data) {
-            Ok(record) => Ok(Job::new(id.to_owned(), record, stat, JobKind::Regular)),
+            Ok(record) => Ok(Job::new(id, record, stat, JobKind::Regular)),
             Err(error) => {
                 let job = Box::pin(self.identify_other(id, &(data, stat))).await?;
                 Ok(job.unwrap_or_else(|| Job::foreign(id, stat, &format!("invalid job record: {error}"))))
@@ -47,33 +49,50 @@ impl Store {
         let plain = self.get(&self.path(&[PLAIN_TASKS, id])).await?;
         match plain.as_ref().and_then(|(data, stat)| Some((Record::decode(data).ok()?, *stat))) {
             Some((record, stat)) if record.task_zxid == Some(task.1.czxid) => {
-                Ok(Some(Job::new(id.to_owned(), record, stat, JobKind::Plain)))
+                Ok(Some(Job::new(id, record, stat, JobKind::Plain)))
             }
             _ => conversion::read_job(self, id, task, plain.as_ref()).await,
         }
     }
 
     /// Reads jobs in pipelined batches, in the order of `ids`. An unreadable job does not fail the others.
-    pub async fn jobs(&self, ids: &[String]) -> Result<Vec<Option<Job>>> {
+    pub async fn jobs(&self, ids: &[impl AsRef<str> + Sync]) -> Result<Vec<Option<Job>>> {
         let mut jobs = Vec::with_capacity(ids.len());
         for batch in ids.chunks(PIPELINED_READS) {
-            let paths: Vec<_> = batch.iter().map(|id| self.task(id)).collect();
-            let reads = join_all(paths.chunks(READS_PER_REQUEST).map(|paths| self.get_all(paths))).await;
-            let mut others = Vec::new();
-            for (read, id) in reads.into_iter().flatten().zip(batch) {
-                let (index, job) =
-                    (jobs.len(), read.as_ref().ok().and_then(|node| recognize(id, node.as_ref()?)));
-                if job.is_none() && !matches!(read, Ok(None)) {
-                    others.push(self.job_or_placeholder(id, read).map_ok(move |job| (index, job)));
-                }
-                jobs.push(job);
+            for read in join_all(batch.chunks(READS_PER_REQUEST).map(|ids| self.few_jobs(ids))).await {
+                jobs.append(&mut read?);
             }
-            try_join_all(others).await?.into_iter().for_each(|(index, job)| jobs[index] = job);
         }
         Ok(jobs)
     }
 
-    async fn job_or_placeholder(&self, id: &str, read: Result<Option<Node>>) -> Result<Option<Job>> {
+    /// Reads jobs in one request. Whatever that fails to read is read alone, which gives each its own error.
+    async fn few_jobs(&self, ids: &[impl AsRef<str> + Sync]) -> Result<Vec<Option<Job>>> {
+        let request =
+            || ids.iter().fold(self.client.multi_read(), |request, id| request.get(&self.task(id.as_ref())));
+        let results = if ids.len() > 1 { retrying!(self, request()).unwrap_or_default() } else { Vec::new() };
+        let (mut results, mut jobs, mut others) =
+            (results.into_iter(), Vec::with_capacity(ids.len()), Vec::new());
+        for (index, id) in ids.iter().enumerate() {
+            let (job, is_missing, node) = match results.next() {
+                Some(Ok(ReadResult::Data(data, stat))) => {
+                    let node = (data, stat);
+                    (recognize(id.as_ref(), &node), false, Some(node))
+                }
+                result => (None, result == Some(Err(ServerCode::NO_NODE)), None),
+            };
+            if job.is_none() && !is_missing {
+                others.push(self.job_or_placeholder(id.as_ref(), node).map_ok(move |job| (index, job)));
+            }
+            jobs.push(job);
+        }
+        try_join_all(others).await?.into_iter().for_each(|(index, job)| jobs[index] = job);
+        Ok(jobs)
+    }
+
+    /// Reads the job's node, unless that is given.
+    async fn job_or_placeholder(&self, id: &str, node: Option<Node>) -> Result<Option<Job>> {
+        let read = if node.is_some() { Ok(node) } else { self.get(&self.task(id)).await };
         match self.job_from(id, read).await {
             // A foreign entry can name an invalid path.
             Err(Error::InvalidArgument(_)) => Ok(None),
@@ -119,7 +138,7 @@ impl Store {
             let stats =
                 try_join_all(paths.map(async |path| or_default(self.stat(&path).await)).collect::<Vec<_>>())
                     .await?;
-            job.record.bytes =
+            Arc::make_mut(&mut job.record).bytes =
                 Some(stats.iter().flatten().map(|stat| u64::from(stat.data_length.unsigned_abs())).sum());
         }
         Ok(())
@@ -140,7 +159,7 @@ impl Store {
 
     /// Starts a transaction that notifies the master of a change to an unfinished job.
     pub fn notifying(&self, id: &str) -> Multi<'_> {
-        self.notify(self.client.multi(), Notice::of_jobs([id.to_owned()]))
+        self.notify(self.client.multi(), Notice::of_jobs([id]))
     }
 
     /// Adds the deletion of a job whose task node has `children`, conditional on the version that was read.

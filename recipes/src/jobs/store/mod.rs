@@ -25,6 +25,7 @@
 //! | `changes` | empty; written with a change that the server has no space to announce |
 //! | `changes/<id>@<nonce>` | an [entry](crate::jobs::format::notice), which notifies the master |
 //! | `deletions` | empty; its version lets a writer check the [identity] of a job |
+//! | `cancellations` | empty; its version counts those for whose entries the server had no space |
 //! | `job-settings` | the `QueueSettings`; every assignment is conditional on their version |
 //! | `job-settings/retention` | the `RetentionLimit` |
 //! | `job-settings/ext` | the `ExtSettings` |
@@ -86,6 +87,7 @@ pub(crate) const PLAIN_TASKS: &str = "plain-tasks";
 pub(crate) const ASSIGN: &str = "assign";
 pub(crate) const INBOX: &str = "changes";
 pub(crate) const DELETIONS: &str = "deletions";
+pub(crate) const CANCELLATIONS: &str = "cancellations";
 pub(crate) const SETTINGS: &str = "job-settings";
 pub(crate) const RETENTION: &str = "retention";
 pub(crate) const SETTINGS_EXT: &str = "ext";

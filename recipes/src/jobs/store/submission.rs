@@ -13,7 +13,8 @@ use crate::jobs::format::record::{JobKind, Record};
 use crate::jobs::format::rules::Rules;
 use crate::jobs::store::conversion::beside;
 use crate::jobs::store::{
-    INBOX, JobInput, NEEDED, Store, TASKS, failed_operation, is_out_of_space, or_default, retrying,
+    CANCELLATIONS, INBOX, JobInput, NEEDED, Store, TASKS, failed_operation, is_out_of_space, or_default,
+    retrying,
 };
 use crate::jobs::{Condition, JobError, JobOptions, JobState, Shard, Submission, shard_id};
 
@@ -106,7 +107,7 @@ impl Plan<'_> {
             }
             multi = multi.create(&path, record.encode_with_room(room), Mode::Persistent);
             multi = input.creating(multi, &path, record.has_payload_node);
-            notice.jobs.push(id);
+            notice.jobs.push(id.into());
         }
         store.notify(multi, notice)
     }
@@ -233,7 +234,7 @@ pub(super) async fn commit<'a>(
         let Err(error) = retrying!(store, multi().commit()) else { return Ok(Commit::Created) };
         match failed_operation(&error).and_then(|index| index.checked_sub(jobs().len())) {
             None if error.is_no_node() => {
-                store.ensure(&[TASKS, INBOX]).await?;
+                store.ensure(&[TASKS, INBOX, CANCELLATIONS]).await?;
                 if store.has_outlived(admission, &error).await? {
                     drop(admitted);
                     admitted = store.admit(count).await?;

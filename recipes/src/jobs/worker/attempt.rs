@@ -7,14 +7,16 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use zk_client::{Client, Multi};
 
 use super::checkpoint::{Backing, Checkpointer};
 use super::grant::Claim;
+use super::signal::{Stop, Unfinished};
 use crate::FencingToken;
 use crate::jobs::format::context::Context;
+use crate::jobs::format::names::Name;
 use crate::jobs::format::options::to_millis;
 use crate::jobs::format::record::{Job, truncate};
 use crate::jobs::format::rules::Rules;
@@ -24,10 +26,8 @@ use crate::jobs::{JobError, JobState, Shard};
 /// One unit of a worker's concurrency. The thread of a blocking handler shares it, and can outlive its attempt.
 #[derive(Debug)]
 pub(crate) struct Slot {
-    pub stop: watch::Sender<bool>,
-    /// Keeps `stop` open, so that its closing shows that the handler has stopped.
-    pub _running: watch::Receiver<bool>,
-    pub _permit: OwnedSemaphorePermit,
+    pub _unfinished: Unfinished,
+    pub permit: OwnedSemaphorePermit,
     /// Its drop tells the attempt that its blocking handler has returned.
     pub release: std::sync::OnceLock<tokio::sync::oneshot::Sender<()>>,
 }
@@ -35,14 +35,6 @@ pub(crate) struct Slot {
 /// What a handler receives with its payload. [`TestAttempt`](crate::jobs::TestAttempt) builds one for a unit test.
 #[derive(Debug, Clone)]
 pub struct Attempt {
-    pub(super) id: String,
-    pub(super) number: u32,
-    pub(super) token: FencingToken,
-    pub(super) context: Arc<Context>,
-    pub(super) rules: Rules,
-    pub(crate) stop: watch::Sender<bool>,
-    pub(crate) slot: Weak<Slot>,
-    pub(super) backend: Backend,
     pub(super) shared: Arc<Shared>,
 }
 
@@ -61,6 +53,14 @@ pub struct DependencyOutcome {
 /// What the clones of an attempt share.
 #[derive(Debug)]
 pub(super) struct Shared {
+    pub id: Name,
+    pub number: u32,
+    pub token: FencingToken,
+    pub context: Context,
+    pub rules: Rules,
+    pub stop: Stop,
+    pub slot: Weak<Slot>,
+    pub backend: Backend,
     pub checkpointer: Arc<Checkpointer>,
     /// The steps that this attempt has begun and not abandoned.
     pub steps: Mutex<HashSet<String>>,
@@ -95,18 +95,19 @@ impl Attempt {
         job: &Job,
         context: Context,
         unsuccessful: HashMap<String, DependencyOutcome>,
+        stop: Stop,
         slot: &Arc<Slot>,
     ) -> Self {
         Attempt {
-            id: job.id.clone(),
-            number: job.record.attempts,
-            token: FencingToken(job.stat.mzxid as u64),
-            context: Arc::new(context),
-            rules: job.record.rules().clone(),
-            stop: slot.stop.clone(),
-            slot: Arc::downgrade(slot),
-            backend: Backend::Queue(claim.clone()),
             shared: Arc::new(Shared {
+                id: job.id.clone(),
+                number: job.record.attempts,
+                token: FencingToken(job.stat.mzxid as u64),
+                context,
+                rules: job.record.rules().clone(),
+                stop,
+                slot: Arc::downgrade(slot),
+                backend: Backend::Queue(claim.clone()),
                 checkpointer: Arc::new(Checkpointer::new(Backing::Queue(claim))),
                 steps: Mutex::default(),
                 unsuccessful,
@@ -121,12 +122,12 @@ impl Attempt {
 
     /// The job's ID.
     pub fn job_id(&self) -> &str {
-        &self.id
+        &self.shared.id
     }
 
     /// The number of this attempt, starting at 1. A snooze does not change it.
     pub fn number(&self) -> u32 {
-        self.number
+        self.shared.number
     }
 
     /// How often the job has [snoozed](crate::jobs::Failure::snooze) since it was submitted or last retried, for example to end a poll.
@@ -137,29 +138,29 @@ impl Attempt {
     /// The zxid of the assignment. It is greater than the token of every earlier attempt at this job, so an external
     /// resource can reject writes from a superseded one. Different jobs can have the same token.
     pub fn token(&self) -> FencingToken {
-        self.token
+        self.shared.token
     }
 
     /// The map that the submitter passed to [`JobQueue::with_context`](crate::jobs::JobQueue::with_context). It is empty if
     /// there was none, or if another program has stored an invalid one.
     pub fn context(&self) -> &HashMap<String, String> {
-        &self.context
+        &self.shared.context
     }
 
     /// The job's [key](crate::jobs::NewJob::key).
     pub fn key(&self) -> Option<&str> {
-        self.rules.key.as_deref()
+        self.shared.rules.key.as_deref()
     }
 
     /// The job's place in a [fan-out](crate::jobs::NewJob::shards).
     pub fn shard(&self) -> Option<Shard> {
-        self.rules.shard
+        self.shared.rules.shard
     }
 
     /// The IDs of the jobs that this one [depends on](crate::jobs::NewJob::after), in the order given. For a final job, they
     /// are its shards. All have finished.
     pub fn dependencies(&self) -> Vec<String> {
-        self.rules.dependencies(&self.id)
+        self.shared.rules.dependencies(&self.shared.id)
     }
 
     /// How each of the [dependencies](Attempt::dependencies) had ended when this attempt started, in their order.
@@ -188,8 +189,8 @@ impl Attempt {
     /// Reads the encoded result of one [dependency](Attempt::dependencies). Fails with [`JobError::Dependency`] if `id`
     /// is not one, has not succeeded, or has been deleted since this attempt started.
     pub async fn raw_result(&self, id: &str) -> Result<Bytes, JobError> {
-        let reason = if !self.rules.depends_on(&self.id, id) {
-            format!("is not named by job {:?}", self.id)
+        let reason = if !self.shared.rules.depends_on(&self.shared.id, id) {
+            format!("is not named by job {:?}", self.shared.id)
         } else if self.shared.unsuccessful.contains_key(id) {
             "has not succeeded, so it has no result".to_owned()
         } else {
@@ -199,12 +200,12 @@ impl Attempt {
     }
 
     async fn read_result(&self, id: &str) -> Result<Bytes, JobError> {
-        let result = match &self.backend {
+        let result = match &self.shared.backend {
             Backend::Queue(claim) => {
                 let store = &claim.grant.store;
                 // A job that is newer than this attempt is another one with that ID.
                 let is_dependency = |job: &Job| {
-                    job.record.state == JobState::Succeeded && (job.stat.czxid as u64) < self.token.0
+                    job.record.state == JobState::Succeeded && (job.stat.czxid as u64) < self.shared.token.0
                 };
                 match store.job(id).await?.filter(is_dependency) {
                     Some(job) => store.result_of(&job).await?,
@@ -222,7 +223,7 @@ impl Attempt {
     ///
     /// If the attempt comes from a [`TestAttempt`](crate::jobs::TestAttempt) without a [client](crate::jobs::TestAttempt::client).
     pub fn fenced(&self) -> Multi<'_> {
-        match &self.backend {
+        match &self.shared.backend {
             Backend::Queue(claim) => claim.fenced(&claim.grant.client),
             Backend::Test { client, .. } => client.as_ref().expect("call TestAttempt::client first").multi(),
         }
@@ -232,7 +233,7 @@ impl Attempt {
     /// Fails if this attempt no longer owns the job. A message for which the server has no space is dropped.
     pub async fn progress(&self, message: &str) -> Result<(), JobError> {
         let message = truncate(message);
-        match &self.backend {
+        match &self.shared.backend {
             Backend::Queue(claim) => match claim.set_progress(message).await {
                 Err(error) if !is_out_of_space(&error) => return Err(error.into()),
                 _ => {}
@@ -246,17 +247,12 @@ impl Attempt {
     /// [grace period](crate::jobs::Worker::grace) to clean up, and its result is ignored. After a timeout, an error that it
     /// returns in that time is appended to the attempt's error. Cancel safe.
     pub async fn stop_requested(&self) {
-        stop_requested(&self.stop).await;
+        self.shared.stop.requested().await;
     }
 
     /// Whether [`stop_requested`](Attempt::stop_requested) has resolved, for a [blocking](crate::jobs::blocking) handler. Such
     /// a handler is also asked to stop when its worker stops or can no longer prove its session alive.
     pub fn is_stop_requested(&self) -> bool {
-        *self.stop.borrow()
+        self.shared.stop.is_requested()
     }
-}
-
-pub(crate) async fn stop_requested(stop: &watch::Sender<bool>) {
-    // The channel cannot close while `stop` is borrowed.
-    let _ = stop.subscribe().wait_for(|requested| *requested).await;
 }

@@ -36,7 +36,7 @@ where
     move |payload, attempt| {
         let handler = handler.clone();
         async move {
-            let (slot, span) = (attempt.slot.upgrade(), tracing::Span::current());
+            let (slot, span) = (attempt.shared.slot.upgrade(), tracing::Span::current());
             let mut stop = StopOnDrop(Some(attempt.clone()));
             let thread = tokio::task::spawn_blocking(move || {
                 let _slot = slot;
@@ -59,7 +59,7 @@ struct StopOnDrop(Option<Attempt>);
 impl Drop for StopOnDrop {
     fn drop(&mut self) {
         if let Some(attempt) = &self.0 {
-            attempt.stop.send_replace(true);
+            attempt.shared.stop.request();
         }
     }
 }

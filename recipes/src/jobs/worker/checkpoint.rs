@@ -44,9 +44,10 @@ impl Checkpointer {
         Checkpointer { backing, state: Arc::default() }
     }
 
-    /// Waits for a write that the handler has left behind, and keeps further ones back.
-    pub async fn freeze(&self) -> impl Sized + '_ {
-        self.state.lock().await
+    /// Waits for a write that the handler has left behind. No further one begins before `then` has returned.
+    pub async fn after_writes(&self, then: impl FnOnce()) {
+        let _state = self.state.lock().await;
+        then();
     }
 
     async fn lock(&self) -> Result<OwnedMutexGuard<State>> {

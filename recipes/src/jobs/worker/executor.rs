@@ -1,7 +1,8 @@
 //! Runs the attempts of a grant: starts each when it has a slot, keeps its handler within its limits, and reports the outcome.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
+use std::iter::{from_fn, once};
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,14 +13,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
-use tokio::sync::{Mutex, Semaphore, oneshot, watch};
+use tokio::sync::{Mutex, MutexGuard, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::Instrument;
 use zk_client::{Client, Result};
 
 use crate::Codec;
-use crate::internal::retry::is_conflict;
 use crate::internal::task::panic_message;
 use crate::jobs::format::context::Context;
 use crate::jobs::format::names::{named_job, without_nonce};
@@ -27,24 +27,29 @@ use crate::jobs::format::options::to_millis;
 use crate::jobs::format::record::{Job, JobKind, Record};
 use crate::jobs::format::rules::Verdict;
 use crate::jobs::format::worker::{AHEAD_WAIT, Assignment};
-use crate::jobs::store::acl::ACL_MAX_AGE;
 use crate::jobs::store::combiner::JobReads;
 use crate::jobs::store::{Backoff, CONTEXT, Node, Store, TASKS, context_from, is_node_error, retrying};
-use crate::jobs::worker::attempt::{Slot, stop_requested};
+use crate::jobs::worker::attempt::Slot;
 use crate::jobs::worker::blocking::warn_if_blocking;
 use crate::jobs::worker::condition::Condition;
 use crate::jobs::worker::grant::{Claim, Grant};
-use crate::jobs::worker::reports::Reports;
+use crate::jobs::worker::reports::{Report, Reports};
+use crate::jobs::worker::signal::{Stop, Unfinished};
 use crate::jobs::{Attempt, AttemptOutcome, DependencyOutcome, Failure, JobState};
 
 /// How long an attempt waits for a slot before it is returned.
 const SLOT_WAIT: Duration = Duration::from_secs(1);
+/// The tasks that a shared grant starts before it lets them run.
+const TASKS_PER_WAVE: usize = 32;
 /// The delay of a job whose dependency has changed since its assignment.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// A handler that works on encoded payloads and results.
 pub(crate) type Handler =
     Arc<dyn Fn(Bytes, Attempt) -> BoxFuture<'static, Result<Bytes, Failure>> + Send + Sync>;
+
+/// A job of a grant, from its read to the end of its report.
+type Begun = (Job, Unfinished);
 
 pub(crate) struct Codecs<P, R> {
     pub payload: Box<dyn Codec<P>>,
@@ -63,14 +68,13 @@ pub(crate) struct Executor {
     pub slots: Arc<Semaphore>,
     /// Held by the grant whose jobs are starting, so that they start in the order of their grants.
     pub turn: Mutex<()>,
-    /// For the grants of one job, and for the shared ones.
-    pub reports: [Reports; 2],
+    pub reports: Reports,
     pub reads: JobReads,
     /// Whether the last job with a grant of its own had children. Those of the next are then read together with its node.
     pub expects_children: AtomicBool,
     pub condition: Arc<Condition>,
     /// Set when a drain has reached its deadline. `None` if it has none.
-    pub drain_ended: Option<watch::Sender<bool>>,
+    pub drain_ended: Option<Stop>,
 }
 
 /// What a handler gets besides the record.
@@ -129,6 +133,7 @@ impl Executor {
             condition,
             assignment,
             signals: Default::default(),
+            is_deleted: false.into(),
         })
     }
 
@@ -143,38 +148,89 @@ impl Executor {
             self.store.prefetch_acl(),
             OptionFuture::from(is_shared.then(|| self.turn.lock()))
         );
-        let jobs = unless_fatal(&grant, jobs)?.unwrap_or_default().into_iter();
-        let mut jobs: Vec<_> =
-            jobs.filter_map(|job| Some((grant.signals.lock().begin(&job.id)?, job))).collect();
-        let mut is_deleted = false;
-        if let Some((_unfinished, job)) = jobs.pop_if(|_| !is_shared) {
+        let jobs = grant.unless_fatal(jobs)?.unwrap_or_default();
+        let mut jobs = VecDeque::from(grant.signals.lock().begin(jobs));
+        if let Some(turn) = turn {
+            Box::pin(self.run_shared(&grant, jobs, arrived, turn)).await?;
+        } else if let Some((job, unfinished)) = jobs.pop_front() {
             self.expects_children.store(job.stat.num_children > 0, Ordering::Relaxed);
-            let turn = OptionFuture::from(
-                job.record.is_ahead.then(|| timeout_at(arrived + AHEAD_WAIT, self.turn.lock())),
-            )
-            .await;
-            let slot = self.slot(&grant, &job, arrived).await;
+            let deadline = latest_start(&job, arrived);
+            let turn = job.record.is_ahead.then(|| timeout_at(deadline, self.turn.lock()));
+            let turn = OptionFuture::from(turn).await;
+            let permit = self.permit(deadline).await.filter(|_| !is_late(&job, arrived));
             drop(turn);
-            let run = Box::pin(self.run_job(&grant, job, children.map(Box::new), slot));
-            is_deleted = unless_fatal(&grant, run.await)? == Some(true);
+            match permit {
+                Some(permit) => {
+                    let run = self.run_job(&grant, (job, unfinished), children.map(Box::new), permit);
+                    grant.unless_fatal(Box::pin(run).await)?;
+                }
+                None => self.give_back(&grant, (job, unfinished)),
+            }
         }
-        let mut attempts = JoinSet::new();
-        for (unfinished, job) in jobs {
-            let (slot, executor, grant) =
-                (self.slot(&grant, &job, arrived).await, self.clone(), grant.clone());
-            // The runtime copies a task several times, and this future is large.
-            attempts.spawn(async move {
-                let _unfinished = unfinished;
-                unless_fatal(&grant, Box::pin(executor.run_job(&grant, job, None, slot)).await)
+        let finished = grant.signals.lock().all_finished();
+        finished.await;
+        // If a job still runs under the grant, the master requeues it.
+        if grant.is_deleted.load(Ordering::Relaxed) { Ok(()) } else { self.discard(&grant.path).await }
+    }
+
+    /// Starts a task for each slot that it gets, which then runs one job after another.
+    async fn run_shared(
+        self: &Arc<Self>,
+        grant: &Arc<Grant>,
+        jobs: VecDeque<Begun>,
+        arrived: Instant,
+        turn: MutexGuard<'_, ()>,
+    ) -> Result<()> {
+        let (count, jobs) = (jobs.len(), Arc::new(parking_lot::Mutex::new(jobs)));
+        let next_deadline = || jobs.lock().front().map(|(job, _)| latest_start(job, arrived));
+        let mut tasks = JoinSet::new();
+        while let Some(deadline) = next_deadline().filter(|_| tasks.len() < count) {
+            let Some(permit) = self.permit(deadline).await else {
+                let late = jobs.lock().pop_front_if(|(job, _)| latest_start(job, arrived) <= deadline);
+                late.into_iter().for_each(|job| self.give_back(grant, job));
+                continue;
+            };
+            let (executor, grant, jobs) = (self.clone(), grant.clone(), jobs.clone());
+            tasks.spawn(async move {
+                let next = || jobs.lock().pop_front();
+                // The runtime copies a task several times, and this future is large.
+                let run =
+                    |first| executor.run_jobs(&grant, once(first).chain(from_fn(next)), arrived, permit);
+                OptionFuture::from(next().map(|first| Box::pin(run(first)))).await.unwrap_or(Ok(()))
             });
+            // If the jobs are short, these tasks leave none for further ones.
+            if tasks.len().is_multiple_of(TASKS_PER_WAVE) {
+                tokio::task::yield_now().await;
+            }
         }
         drop(turn);
-        while let Some(joined) = attempts.join_next().await {
+        while let Some(joined) = tasks.join_next().await {
             // Handlers' panics are caught, so a join error means that the runtime is shutting down.
-            joined.unwrap_or(Ok(None))?;
+            joined.unwrap_or(Ok(()))?;
         }
-        // If a job still runs under the grant, the master requeues it.
-        if is_deleted { Ok(()) } else { self.discard(&grant.path).await }
+        Ok(())
+    }
+
+    /// Runs jobs until there are none, or until one of them does not leave the slot to the next.
+    async fn run_jobs(
+        &self,
+        grant: &Arc<Grant>,
+        jobs: impl Iterator<Item = Begun>,
+        arrived: Instant,
+        mut permit: OwnedSemaphorePermit,
+    ) -> Result<()> {
+        for job in jobs {
+            if is_late(&job.0, arrived) {
+                self.give_back(grant, job);
+                continue;
+            }
+            match grant.unless_fatal(self.run_job(grant, job, None, permit).await)?.flatten() {
+                Some(free) => permit = free,
+                None => break,
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(())
     }
 
     /// The jobs that still run under a grant.
@@ -185,25 +241,35 @@ impl Executor {
             ids => self.store.jobs(ids).await?,
         };
         let is_own = |job: &Job| job.record.running() == Some(&grant.assignment) && !job.record.is_too_new();
-        Ok(jobs.into_iter().flatten().filter(is_own).collect())
+        Ok(jobs.into_iter().filter_map(|job| job.filter(is_own)).collect())
     }
 
-    /// Waits for a slot, for as long as the job may since its grant has `arrived`.
-    async fn slot(&self, grant: &Grant, job: &Job, arrived: Instant) -> Option<Arc<Slot>> {
-        let deadline = arrived + if job.record.is_ahead { AHEAD_WAIT } else { SLOT_WAIT };
-        let _permit = match self.slots.clone().try_acquire_owned() {
-            _ if job.record.is_ahead && deadline <= Instant::now() => return None,
-            Ok(permit) => permit,
-            Err(_) => timeout_at(deadline, self.slots.clone().acquire_owned()).await.ok()?.ok()?,
+    /// Waits for a slot.
+    async fn permit(&self, deadline: Instant) -> Option<OwnedSemaphorePermit> {
+        match self.slots.clone().try_acquire_owned() {
+            Ok(permit) => Some(permit),
+            // A timer would round up to the next millisecond.
+            Err(_) if deadline <= Instant::now() => None,
+            Err(_) => timeout_at(deadline, self.slots.clone().acquire_owned()).await.ok()?.ok(),
+        }
+    }
+
+    /// Returns a job that has found no slot in time.
+    fn give_back(&self, grant: &Arc<Grant>, (job, unfinished): Begun) {
+        let next = match job.record.is_ahead {
+            true => job.record.unstarted(),
+            // The master cannot know of a handler from an earlier registration.
+            false => job.record.failed(&Failure::worker_fault(
+                "its worker's slots were held by handlers that had not stopped",
+            )),
         };
-        let stop = grant.signals.lock().of(&job.id);
-        Some(Arc::new(Slot { _running: stop.subscribe(), stop, _permit, release: OnceLock::new() }))
+        self.report(grant, (job, unfinished), next, false);
     }
 
     /// Deletes the node that a cancellation has left, once the attempt that `stop` belongs to can write no more.
-    pub async fn confirm_stop(&self, node: &Assignment, stop: Option<watch::Sender<bool>>) -> Result<()> {
+    pub async fn confirm_stop(&self, node: &Assignment, stop: Option<Stop>) -> Result<()> {
         if let Some(stop) = stop {
-            stop.closed().await;
+            stop.finished().await;
         }
         let (store, path) = (&self.store, self.store.grant(node));
         match retrying!(store, store.notifying(without_nonce(&node.node)).delete(&path, None)) {
@@ -229,22 +295,14 @@ impl Executor {
         }
     }
 
-    /// Returns whether it has reported an outcome.
+    /// Returns the slot, unless the thread of a blocking handler has kept it.
     async fn run_job(
         &self,
         grant: &Arc<Grant>,
-        mut job: Job,
+        (job, unfinished): Begun,
         children: Option<Box<Children>>,
-        slot: Option<Arc<Slot>>,
-    ) -> Result<bool> {
-        let store = &self.store;
-        let Some(slot) = slot else {
-            // The master cannot know of a handler from an earlier registration.
-            let failure =
-                Failure::worker_fault("its worker's slots were held by handlers that had not stopped");
-            let next = if job.record.is_ahead { job.record.unstarted() } else { job.record.failed(&failure) };
-            return Box::pin(self.report(grant, &job, &next, None)).await;
-        };
+        permit: OwnedSemaphorePermit,
+    ) -> Result<Option<OwnedSemaphorePermit>> {
         let input = match job.kind == JobKind::Regular
             && job.stat.num_children == 0
             && !job.record.has_payload_node
@@ -253,25 +311,29 @@ impl Executor {
             true => Input { payload: job.record.payload.clone(), ..Input::default() },
             false => match Box::pin(self.read_input(&job, children)).await? {
                 Ok(input) => input,
-                Err(next) => return Box::pin(self.report(grant, &job, &next, None)).await,
+                Err(next) => {
+                    self.report(grant, (job, unfinished), *next, false);
+                    return Ok(Some(permit));
+                }
             },
         };
-        job.record.bytes = Some(input.node_bytes as u64);
+        let slot = Arc::new(Slot { _unfinished: unfinished.clone(), permit, release: OnceLock::new() });
         let claim = Arc::new(Claim::new(grant.clone(), &job, input.has_checkpoint));
-        let attempt = Attempt::new(claim.clone(), &job, input.context, input.unsuccessful, &slot);
+        let stop = unfinished.stop().clone();
+        let attempt = Attempt::new(claim.clone(), &job, input.context, input.unsuccessful, stop, &slot);
         let span = tracing::info_span!(
             target: "zk_recipes::jobs",
             parent: None,
             "job",
-            queue = store.name(),
-            id = job.id,
+            queue = self.store.name(),
+            id = &*job.id,
             attempt = attempt.number(),
             token = attempt.token().0,
             traceparent = attempt.context().get("traceparent"),
         );
-        let reported = self.run_attempt(&claim, job, input.payload, attempt, slot).instrument(span).await;
-        claim.end();
-        reported
+        let run =
+            self.run_attempt(&claim, (job, unfinished), (input.payload, input.node_bytes), attempt, slot);
+        run.instrument(span).await
     }
 
     async fn read_children(&self, id: &str) -> Children {
@@ -316,7 +378,7 @@ impl Executor {
         };
         let context_bytes = context.as_ref().ok().and_then(Option::as_ref).map_or(0, |(data, _)| data.len());
         let context = context_from(context)?.unwrap_or_else(|error| {
-            tracing::warn!(queue = store.name(), job = job.id, error, "ignoring an invalid job context");
+            tracing::warn!(queue = store.name(), job = &*job.id, error, "ignoring an invalid job context");
             Default::default()
         });
         Ok(Ok(Input {
@@ -328,98 +390,96 @@ impl Executor {
         }))
     }
 
-    /// Returns whether it has reported an outcome.
     async fn run_attempt(
         &self,
         claim: &Claim,
-        job: Job,
-        payload: Bytes,
+        (job, unfinished): Begun,
+        (payload, node_bytes): (Bytes, usize),
         attempt: Attempt,
         slot: Arc<Slot>,
-    ) -> Result<bool> {
-        let (store, grant, stop) = (&self.store, &claim.grant, &slot.stop.clone());
-        if !job.record.starts_eagerly() || store.client.lease_deadline() <= Instant::now() {
+    ) -> Result<Option<OwnedSemaphorePermit>> {
+        let store = &self.store;
+        let (mut started, mut lease) = (Instant::now(), store.client.lease_deadline());
+        if !job.record.starts_eagerly() || lease <= started {
             Box::pin(mark_started(claim)).await?;
+            (started, lease) = (Instant::now(), store.client.lease_deadline());
         }
-        let started = Instant::now();
         tracing::debug!("job attempt started");
-        let checkpointer = attempt.shared.checkpointer.clone();
-        let outcome = self.supervise(&job, payload, attempt, stop).await;
-        if let Err(shared) = Arc::try_unwrap(slot) {
-            // The job keeps its key while a blocking handler is still running.
-            let (release, released) = oneshot::channel();
-            drop(shared.release.set(release));
-            drop(shared);
-            futures::future::select(released, Box::pin(lease_expired(&store.client))).await;
-        }
+        let (checkpointer, deadline) =
+            (attempt.shared.checkpointer.clone(), started + job.record.options.time_limit());
+        let outcome = self.supervise(payload, attempt, unfinished.stop(), deadline, lease > started).await;
+        let permit = match Arc::try_unwrap(slot) {
+            Ok(slot) => Some(slot.permit),
+            Err(shared) => {
+                // The job keeps its key while a blocking handler is still running.
+                let (release, released) = oneshot::channel();
+                drop(shared.release.set(release));
+                drop(shared);
+                futures::future::select(released, Box::pin(lease_expired(&store.client))).await;
+                None
+            }
+        };
         let duration = started.elapsed();
         tracing::debug!(outcome = outcome.name(), ?duration, "job attempt ended");
         if let Some(metrics) = store.client.metrics() {
             metrics.job_attempt(store.name(), outcome.name(), duration);
         }
-        let _frozen = checkpointer.freeze().await;
+        checkpointer.after_writes(|| claim.end()).await;
+        let has_checkpoint = claim.may_have_checkpoint.load(Ordering::SeqCst)
+            && !matches!(outcome, Outcome::Revoked)
+            && Box::pin(store.stat(&store.checkpoint_path(&job.id))).await?.is_some();
+        if !matches!(outcome, Outcome::Revoked) {
+            store.client.gate("jobs: report").await;
+        }
         let mut next = match outcome {
             Outcome::Returned(outcome) => job.record.ended(outcome),
             Outcome::TimedOut(failure) => job.record.timed_out_with(failure.as_ref().map(Failure::message)),
             Outcome::Interrupted => job.record.interrupted(),
             Outcome::Stopped => job.record.released(),
-            Outcome::Revoked => return Ok(false),
+            Outcome::Revoked => return Ok(permit),
         };
-        next.duration_ms = Some(to_millis(duration));
-        let mut obsolete = None;
-        if claim.may_have_checkpoint.load(Ordering::SeqCst) {
-            let path = store.checkpoint_path(&job.id);
-            match Box::pin(store.stat(&path)).await? {
-                Some(_) if next.state == JobState::Succeeded => obsolete = Some(path),
-                // The job has started, even if this attempt is not charged.
-                Some(_) => next = next.without_deadline(),
-                None => {}
-            }
+        (next.duration_ms, next.bytes) = (Some(to_millis(duration)), Some(node_bytes as u64));
+        let has_succeeded = next.state == JobState::Succeeded;
+        if has_checkpoint && !has_succeeded {
+            // The job has started, even if this attempt is not charged.
+            next = next.without_deadline();
         }
-        store.client.gate("jobs: report").await;
-        match self.report(grant, &job, &next, obsolete.as_deref()).await {
-            // For example, the result exceeds the client's request limit.
-            Err(error) if !is_conflict(&error) && !error.is_session_fatal() => {
-                let next = job.record.failed(&format!("failed to store the result: {error}").into());
-                Box::pin(self.report(grant, &job, &next, None)).await
-            }
-            reported => reported,
-        }
+        self.report(&claim.grant, (job, unfinished), next, has_checkpoint && has_succeeded);
+        Ok(permit)
     }
 
     /// Runs the handler, and drops it before it returns.
     async fn supervise(
         &self,
-        job: &Job,
         payload: Bytes,
         attempt: Attempt,
-        stop: &watch::Sender<bool>,
+        stop: &Stop,
+        deadline: Instant,
+        has_lease: bool,
     ) -> Outcome {
-        if *stop.borrow() {
+        if stop.is_requested() {
             return Outcome::Revoked;
-        } else if self.drain_ended.as_ref().is_some_and(|ended| *ended.borrow()) {
+        } else if self.drain_ended.as_ref().is_some_and(|ended| ended.is_requested()) {
             return Outcome::Stopped;
         }
-        let (now, mut handler) = (Instant::now(), pin!(call(&self.handler, payload, attempt)));
-        let returned = |result| if *stop.borrow() { Outcome::Revoked } else { Outcome::Returned(result) };
+        let mut handler = pin!(call(&self.handler, payload, attempt));
+        let returned =
+            |result| if stop.is_requested() { Outcome::Revoked } else { Outcome::Returned(result) };
         // A handler that is done at once needs no timers.
-        if self.store.client.lease_deadline() > now
-            && let Poll::Ready(result) = poll_fn(|cx| Poll::Ready(handler.as_mut().poll(cx))).await
-        {
+        if has_lease && let Poll::Ready(result) = poll_fn(|cx| Poll::Ready(handler.as_mut().poll(cx))).await {
             return returned(result);
         }
-        let deadline = now + job.record.options.time_limit();
         let mut lease_expired = pin!(lease_expired(&self.store.client));
         let mut stopped = tokio::select! {
             // Check the lease before every poll of the handler: the process may have been suspended since the last one.
             biased;
             () = &mut lease_expired => return Outcome::Interrupted,
             result = &mut handler => return returned(result),
-            () = stop_requested(stop) => Outcome::Revoked,
-            Some(()) = OptionFuture::from(self.drain_ended.as_ref().map(stop_requested)) => Outcome::Stopped,
+            () = stop.requested() => Outcome::Revoked,
+            Some(()) = OptionFuture::from(self.drain_ended.as_ref().map(|ended| ended.requested())) => Outcome::Stopped,
             () = sleep_until(deadline) => Outcome::TimedOut(None),
         };
-        stop.send_replace(true);
+        stop.request();
         if !self.grace.is_zero() {
             tokio::select! {
                 biased;
@@ -435,36 +495,23 @@ impl Executor {
         stopped
     }
 
-    /// Also deletes the node `obsolete`.
-    async fn report(&self, grant: &Grant, job: &Job, next: &Record, obsolete: Option<&str>) -> Result<bool> {
+    fn report(
+        &self,
+        grant: &Arc<Grant>,
+        (job, _unfinished): Begun,
+        next: Record,
+        has_obsolete_checkpoint: bool,
+    ) {
+        let (id, attempt) = (&*job.id, next.attempts);
         match (&next.error, next.returned) {
-            (Some(error), Some(_)) => {
-                tracing::warn!(job = job.id, error, "returned a job without running it")
-            }
+            (Some(error), Some(_)) => tracing::warn!(job = id, error, "returned a job without running it"),
             (Some(error), None) if next.last_setback() == Some(AttemptOutcome::Interrupted) => {
-                tracing::warn!(job = job.id, attempt = next.attempts, error, "job attempt was interrupted")
+                tracing::warn!(job = id, attempt, error, "job attempt was interrupted")
             }
-            (Some(error), None) => {
-                tracing::warn!(job = job.id, attempt = next.attempts, error, "job attempt failed")
-            }
+            (Some(error), None) => tracing::warn!(job = id, attempt, error, "job attempt failed"),
             (None, _) => {}
         }
-        let (store, is_shared) = (&self.store, grant.assignment.is_shared());
-        store.refresh_acl(ACL_MAX_AGE).await?;
-        if obsolete.is_none() && Reports::takes(job, next) {
-            if self.reports[usize::from(is_shared)].commit(grant, job, next).await {
-                return Ok(true);
-            }
-            Box::pin(store.require_unchanged(job)).await?;
-        }
-        let begin = || {
-            let multi = store.client.multi();
-            let multi =
-                if is_shared { multi.check(&grant.path, None) } else { multi.delete(&grant.path, None) };
-            obsolete.into_iter().fold(multi, |multi, node| multi.delete(node, None))
-        };
-        let write = || store.transition(begin, job, next, true);
-        Box::pin(self.condition.with_room(store, &grant.path, next.result.len(), write)).await
+        self.reports.add(Report { grant: grant.clone(), job, next, has_obsolete_checkpoint, _unfinished });
     }
 
     /// The dependencies that have not succeeded, or `None` if one no longer meets its condition, because it has just been retried.
@@ -479,24 +526,24 @@ impl Executor {
                 return Ok(None);
             };
             if record.state != JobState::Succeeded {
-                outcomes
-                    .insert(id.clone(), DependencyOutcome { id, state: record.state, error: record.error });
+                outcomes.insert(
+                    id.clone(),
+                    DependencyOutcome { id, state: record.state, error: record.error.clone() },
+                );
             }
         }
         Ok(Some(outcomes))
     }
 }
 
-/// Treats an error that concerns only one job as no outcome.
-fn unless_fatal<T>(grant: &Grant, result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(error) if error.is_session_fatal() => Err(error),
-        Err(error) if !is_conflict(&error) && !error.is_lost() => {
-            tracing::warn!(grant = grant.path, %error, "failed to run or report a job");
-            Ok(None)
-        }
-        result => Ok(result.ok()),
-    }
+/// The time until which a job waits for a slot.
+fn latest_start(job: &Job, arrived: Instant) -> Instant {
+    arrived + if job.record.is_ahead { AHEAD_WAIT } else { SLOT_WAIT }
+}
+
+/// Whether a job that was granted ahead may no longer start, even with a slot.
+fn is_late(job: &Job, arrived: Instant) -> bool {
+    job.record.is_ahead && latest_start(job, arrived) <= Instant::now()
 }
 
 /// Records that the attempt starts. The write fails if it was revoked, and it renews the session lease.

@@ -1,14 +1,15 @@
 //! A grant that a worker holds, and the claim of each of its attempts on a job.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use zk_client::{Client, Mode, Multi, Result};
 
 use super::condition::Condition;
+use super::signal::Signals;
+use crate::internal::retry::is_conflict;
+use crate::jobs::format::names::Name;
 use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::format::worker::Assignment;
 use crate::jobs::store::{Store, retrying};
@@ -23,29 +24,21 @@ pub(crate) struct Grant {
     pub assignment: Assignment,
     pub path: String,
     pub signals: Mutex<Signals>,
+    /// The report of its only job has deleted it.
+    pub is_deleted: AtomicBool,
 }
 
-/// Tell the attempts of a grant to stop, also those that have yet to start.
-#[derive(Debug, Default)]
-pub(crate) struct Signals {
-    by_job: HashMap<String, watch::Sender<bool>, foldhash::fast::FixedState>,
-    is_revoked: bool,
-}
-
-impl Signals {
-    pub fn of(&mut self, id: &str) -> watch::Sender<bool> {
-        self.by_job.entry(id.to_owned()).or_insert_with(|| watch::Sender::new(self.is_revoked)).clone()
-    }
-
-    /// Returns `None` if the job is to stop already. Otherwise a stop is confirmed, and the job's ID can be reused, only once the
-    /// result has been dropped.
-    pub fn begin(&mut self, id: &str) -> Option<watch::Receiver<bool>> {
-        Some(self.of(id).subscribe()).filter(|stop| !*stop.borrow())
-    }
-
-    pub fn stop_all(&mut self) {
-        self.is_revoked = true;
-        self.by_job.values().for_each(|stop| _ = stop.send_replace(true));
+impl Grant {
+    /// Treats an error that concerns only one job as no outcome.
+    pub fn unless_fatal<T>(&self, result: Result<T>) -> Result<Option<T>> {
+        match result {
+            Err(error) if error.is_session_fatal() => Err(error),
+            Err(error) if !is_conflict(&error) && !error.is_lost() => {
+                tracing::warn!(grant = self.path, %error, "failed to run or report a job");
+                Ok(None)
+            }
+            result => Ok(result.ok()),
+        }
     }
 }
 
@@ -53,7 +46,7 @@ impl Signals {
 #[derive(Debug)]
 pub(crate) struct Claim {
     pub grant: Arc<Grant>,
-    pub id: String,
+    pub id: Name,
     pub kind: JobKind,
     version: i32,
     pub may_have_checkpoint: AtomicBool,

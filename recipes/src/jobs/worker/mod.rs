@@ -8,6 +8,7 @@ pub mod executor;
 mod grant;
 mod plain_tasks;
 mod reports;
+mod signal;
 mod steps;
 pub mod test_attempt;
 
@@ -36,6 +37,7 @@ use crate::jobs::store::{ASSIGN, Backoff, Store, WORKERS, is_node_error, is_out_
 use crate::jobs::worker::condition::Condition;
 use crate::jobs::worker::executor::{Codecs, Executor, Handler, lease_expired};
 use crate::jobs::worker::grant::Grant;
+use crate::jobs::worker::signal::Stop;
 use crate::jobs::{Attempt, Failure, JobError, JobOptions, master};
 
 const MAX_CONCURRENCY: usize = 1024;
@@ -116,7 +118,7 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
     /// Runs jobs, and registers again after each session expiry. Returns only on a permanent error, which it also
     /// logs. Do not discard the result: a worker that has stopped runs no jobs.
     ///
-    /// Each attempt runs in its own task. The handler's future is dropped when the job is cancelled or times out
+    /// Attempts run in parallel tasks. The handler's future is dropped when the job is cancelled or times out
     /// (after the [grace period](Worker::grace)), and when the session can no longer be proven alive. A panic fails only that attempt.
     /// A handler that blocks its thread needs [`blocking`](crate::jobs::blocking). Each attempt gets a clone of `handler`.
     /// It may fail with a [`Failure`], or with any other error, whose causes are recorded and whose job is retried.
@@ -154,7 +156,7 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
             plain_tasks,
             options,
         } = self;
-        let drain_ended = drain_timeout.map(|_| watch::Sender::new(false));
+        let drain_ended = drain_timeout.map(|_| Stop::default());
         let (drain, draining) = watch::channel(false);
         let (slots, handler) = (Arc::new(Semaphore::new(concurrency)), with_codecs(handler, codecs));
         let runner = Runner { store, name, concurrency, grace, slots, handler, draining, drain_ended };
@@ -165,7 +167,7 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
             let deadline = async {
                 if let Some((timeout, ended)) = drain_timeout.zip(runner.drain_ended.as_ref()) {
                     sleep(timeout).await;
-                    ended.send_replace(true);
+                    ended.request();
                 }
                 pending().await
             };
@@ -222,7 +224,7 @@ struct Runner {
     slots: Arc<Semaphore>,
     handler: Handler,
     draining: watch::Receiver<bool>,
-    drain_ended: Option<watch::Sender<bool>>,
+    drain_ended: Option<Stop>,
 }
 
 /// Deletes the worker's ephemeral node when dropped.
@@ -337,13 +339,14 @@ impl Runner {
             }
         });
         let mut draining = false;
-        let mut tasks = JoinSet::new();
+        let (mut tasks, mut reporter, reporting) = (JoinSet::new(), JoinSet::new(), executor.clone());
+        reporter.spawn(async move { reporting.reports.commit(&reporting.store).boxed().await });
         // By their nonces.
         let mut grants: BTreeMap<String, Arc<Grant>> = BTreeMap::new();
         let mut stopping = BTreeSet::new();
         let mut arrivals = Arrivals::watch(store, &[ASSIGN, worker]).await?;
         loop {
-            let assignment = |node: &str| Assignment { worker: worker.to_owned(), node: node.to_owned() };
+            let assignment = |node: &str| Assignment { worker: worker.into(), node: node.into() };
             let mut start = |node: &str| {
                 let grant = executor.grant(assignment(node));
                 tasks.spawn(Box::pin(executor.clone().run(grant.clone())));
@@ -367,8 +370,7 @@ impl Runner {
             for node in stops.difference(&stopping) {
                 let nonce = nonce(node).trim_end_matches(STOPPING);
                 let grant = grants.get(nonce).or(revoked.get(nonce));
-                let stop = grant.map(|grant| grant.signals.lock().of(without_nonce(node)));
-                stop.iter().for_each(|stop| _ = stop.send_replace(true));
+                let stop = grant.and_then(|grant| grant.signals.lock().stop(without_nonce(node)));
                 let (executor, node) = (executor.clone(), assignment(node));
                 tasks.spawn(async move { executor.confirm_stop(&node, stop).await });
             }
@@ -381,6 +383,7 @@ impl Runner {
                     biased;
                     // Handlers' panics are caught, so a join error means that the runtime is shutting down.
                     Some(joined) = tasks.join_next() => joined.unwrap_or(Ok(()))?,
+                    Some(joined) = reporter.join_next() => return joined.unwrap_or(Ok(())),
                     result = &mut must_drain, if !draining => {
                         result?;
                         // No job arrives after this write, so the next listing is complete.

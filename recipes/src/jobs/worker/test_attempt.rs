@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use zk_client::Client;
 
 use super::attempt::{Backend, Shared};
 use super::checkpoint::{Backing, Checkpointer};
+use super::signal::Stop;
 use crate::FencingToken;
 use crate::jobs::format::context::Context;
 use crate::jobs::format::options::to_millis;
@@ -41,8 +41,8 @@ pub struct TestAttempt {
     id: String,
     number: u32,
     token: FencingToken,
-    context: Arc<Context>,
-    stop: watch::Sender<bool>,
+    context: Context,
+    stop: Stop,
     client: Option<Client>,
     progress: Arc<Mutex<Vec<String>>>,
     rules: Rules,
@@ -56,12 +56,12 @@ pub struct TestAttempt {
 impl TestAttempt {
     /// The first attempt at a job, with fencing token 1.
     pub fn new(job_id: &str) -> Self {
-        let (id, stop) = (job_id.to_owned(), watch::Sender::new(false));
+        let (id, stop) = (job_id.to_owned(), Stop::default());
         TestAttempt {
             id,
             number: 1,
             token: FencingToken(1),
-            context: Arc::default(),
+            context: Context::new(),
             stop,
             client: None,
             progress: Arc::default(),
@@ -90,7 +90,7 @@ impl TestAttempt {
         context: impl IntoIterator<Item = (K, V)>,
     ) -> Self {
         let context = context.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
-        TestAttempt { context: Arc::new(context), ..self }
+        TestAttempt { context, ..self }
     }
 
     /// Sets [`Attempt::key`].
@@ -149,6 +149,14 @@ impl TestAttempt {
         let TestAttempt { id, number, token, context, stop, client, progress, rules, results, .. } =
             self.clone();
         let shared = Arc::new(Shared {
+            id: id.into(),
+            number,
+            token,
+            context,
+            rules,
+            stop,
+            slot: Weak::new(),
+            backend: Backend::Test { client, progress, results },
             checkpointer: Arc::new(Checkpointer::new(Backing::Memory(self.checkpoint.clone()))),
             steps: Mutex::default(),
             unsuccessful: self.unsuccessful.clone(),
@@ -158,8 +166,7 @@ impl TestAttempt {
             started_ms: self.now_ms.load(Ordering::SeqCst),
             started: None,
         });
-        let backend = Backend::Test { client, progress, results };
-        Attempt { id, number, token, context, rules, stop, slot: Weak::new(), backend, shared }
+        Attempt { shared }
     }
 
     /// The progress messages so far.
@@ -179,6 +186,6 @@ impl TestAttempt {
 
     /// Makes [`Attempt::stop_requested`] resolve.
     pub fn request_stop(&self) {
-        self.stop.send_replace(true);
+        self.stop.request();
     }
 }

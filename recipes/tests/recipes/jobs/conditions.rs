@@ -122,6 +122,8 @@ async fn a_schedule_passes_on_its_deadline_and_its_tolerance() {
 #[tokio::test]
 async fn keys_take_turns() {
     let (_, _, queue) = new_queue().await;
+    // Such jobs are not granted ahead, so they wait for their turns as pending ones.
+    let queue = queue.options(options().max_attempts(1));
     queue.set_fairness(true).await.unwrap();
     let ids = ["a1", "a2", "a3", "b1", "b2"];
     queue.submit_many(ids.map(|id| queue.job(id, &0).key(&id[..1]).key_concurrency(10))).await.unwrap();

@@ -69,6 +69,33 @@ async fn a_full_tree_is_named_charges_no_job_and_lets_jobs_be_cancelled_and_dele
     eventually(async || !queue.is_out_of_space().await.unwrap()).await;
 }
 
+#[tokio::test]
+async fn the_totals_count_the_outcomes_on_a_full_server() {
+    let server = start_server(1 << 20);
+    let zk = Client::connect(&server.connect_string()).await.unwrap();
+    let (queue, raw) = (Queue::new(&zk, "/q").options(options()), JobQueue::raw(&zk, "/q"));
+    let master = start_master(&queue);
+    queue.submit_many((0..100).map(|n| queue.job(&format!("job-{n}"), &n))).await.unwrap();
+    let fillers = fill(&raw).await;
+    // Deleting these would make room.
+    eventually(async || children(&zk, "/q/changes").await.is_empty()).await;
+    while zk.create(&format!("/{}", &zk.guid()[..8]), "").await.is_ok() {}
+    for id in &fillers[..5] {
+        assert!(queue.cancel(id).await.unwrap());
+    }
+    assert_eq!(queue.activity().await.unwrap().totals.cancelled, 5);
+    let (finished, mut runs) = watch::channel(0);
+    tokio::spawn(queue.worker("w").stand_for_master(false).run(move |n, attempt| {
+        finished.send_modify(|runs| *runs += 1);
+        double(n, attempt)
+    }));
+    soon(runs.wait_for(|runs| *runs == 100)).await.unwrap();
+    eventually(async || children(&zk, "/q/changes").await.is_empty()).await;
+    stop(master).await;
+    let totals = queue.activity().await.unwrap().totals;
+    assert_eq!((totals.succeeded, totals.cancelled), (100, 5));
+}
+
 /// Submits jobs with long IDs until the server refuses one, and then runs them all, although they would be retained for a day and
 /// the submitter goes on. With `has_master`, the inbox is empty by then, and frees no space.
 async fn drain_backlog(zk: &Client, batch: u32, has_master: bool) {
@@ -149,7 +176,7 @@ async fn the_inbox_entries_of_finished_jobs_are_freed_at_a_quota() {
     let gate = zk.testing().close_gate("jobs: elected");
     start_master(&queue);
     soon(gate.reached(1)).await;
-    for dir in ["workers", "assign", "deletions", "leader-ext/state"] {
+    for dir in ["workers", "assign", "deletions", "leader-ext/state", "leader-ext/activity"] {
         zk.create(&format!("/q/{dir}"), "").await.unwrap();
     }
     while zk.create(&format!("/q/filler-{}", zk.guid()), "").await.is_ok() {}

@@ -23,8 +23,8 @@ use crate::jobs::format::version;
 use crate::jobs::format::worker::Stopping;
 use crate::jobs::store::identity::Identity;
 use crate::jobs::store::{
-    BATCH, Backoff, DELETIONS, INBOX, STATUS, Store, TASKS, failed_operation, is_node_error, is_out_of_space,
-    or_default,
+    BATCH, Backoff, CANCELLATIONS, DELETIONS, INBOX, STATUS, Store, TASKS, failed_operation, is_node_error,
+    is_out_of_space, or_default,
 };
 use crate::jobs::{JobError, JobState};
 
@@ -68,7 +68,7 @@ impl Action {
             (Action::Start, state) => (state != JobState::Pending).then_some(Ok(false)),
             (Action::Delete(Some(wanted)), state) if state != wanted => Some(Ok(false)),
             (Action::Delete(_), state) => {
-                (state == JobState::Running).then(|| Err(JobError::Running(job.id.clone())))
+                (state == JobState::Running).then(|| Err(JobError::Running(job.id.to_string())))
             }
         }
     }
@@ -77,7 +77,7 @@ impl Action {
     fn result_after_conflict(self, old: &Job, new: Option<&Job>) -> Option<Result<bool>> {
         match (self, new.filter(|new| new.stat.czxid == old.stat.czxid)) {
             (Action::Delete(_), None) => Some(Ok(true)),
-            (_, None) => Some(Err(JobError::NotFound(old.id.clone()))),
+            (_, None) => Some(Err(JobError::NotFound(old.id.to_string()))),
             (_, Some(new)) if new.kind == JobKind::Foreign => Some(Ok(false)),
             // The job has been requeued, and may even have failed again.
             (Action::Retry, Some(new))
@@ -115,6 +115,8 @@ struct Bulk<'a> {
     is_careful: bool,
     /// The server is out of space, so a change gets no entry. Cancelling a pending job does not lengthen its record.
     is_frugal: bool,
+    /// So the totals need a write of `cancellations` for each job.
+    counts_cancellations: bool,
 }
 
 /// `hold` has been taken if the IDs come from a listing that must not become outdated.
@@ -139,6 +141,7 @@ pub(super) async fn run(
         limit: BATCH,
         is_careful: false,
         is_frugal: false,
+        counts_cancellations: false,
     };
     // Deleting finished jobs changes no order.
     let may_hold = bulk.jobs.len() > 1
@@ -183,7 +186,7 @@ impl<'a> Bulk<'a> {
             match refusal {
                 Ok(granted) => turn = granted,
                 Err(error) => {
-                    self.results.extend(self.jobs.pop_front().map(|job| (job.id, Err(error))));
+                    self.results.extend(self.jobs.pop_front().map(|job| (job.id.into(), Err(error))));
                     return Ok((Vec::new(), None));
                 }
             }
@@ -254,6 +257,9 @@ impl<'a> Bulk<'a> {
             bytes +=
                 target.job.stat.data_length.unsigned_abs() as usize + 8 * store.task(&target.job.id).len();
             multi = self.changing(multi, target, &mut notice);
+            if self.counts_cancellations {
+                multi = multi.set(&store.path(&[CANCELLATIONS]), "", None);
+            }
             ends.push(multi.len());
         }
         // The entry comes last, because a quota is checked for each operation.
@@ -299,7 +305,7 @@ impl<'a> Bulk<'a> {
                 if matches!(self.action, Action::Cancel { .. }) {
                     store.count_outcome(JobState::Cancelled);
                 }
-                self.results.insert(job.id, Ok(true));
+                self.results.insert(job.id.into(), Ok(true));
             }
             // A deletion may have made room.
             self.is_frugal &= !matches!(self.action, Action::Delete(_));
@@ -327,11 +333,13 @@ impl<'a> Bulk<'a> {
             return Err(error.into());
         } else if is_out_of_space(&error) && self.action.needs_no_space() && !self.is_frugal {
             self.is_frugal = true;
+            self.counts_cancellations = matches!(self.action, Action::Cancel { .. })
+                && or_default(store.stat(&store.path(&[CANCELLATIONS])).await)?.is_some();
         } else if ends.len() > 1 {
             self.limit = before.unwrap_or(1);
         } else {
             self.limit = 1;
-            self.results.extend(self.jobs.pop_front().map(|job| (job.id, Err(error.into()))));
+            self.results.extend(self.jobs.pop_front().map(|job| (job.id.into(), Err(error.into()))));
         }
         Ok(true)
     }
@@ -339,12 +347,12 @@ impl<'a> Bulk<'a> {
     /// Reads the first jobs again, and keeps those that still need the change.
     async fn reconsider(&mut self, count: usize) -> Result<()> {
         let old: Vec<_> = self.jobs.drain(..count).collect();
-        let ids: Vec<_> = old.iter().map(|job| job.id.clone()).collect();
+        let ids: Vec<_> = old.iter().map(|job| job.id.to_string()).collect();
         for (old, new) in old.into_iter().zip(self.store.synced().jobs(&ids).await?).rev() {
             match self.action.result_after_conflict(&old, new.as_ref()) {
-                Some(result) => drop(self.results.insert(old.id, result)),
+                Some(result) => drop(self.results.insert(old.id.into(), result)),
                 None if matches!(self.action, Action::Retry) && self.store.is_replaced(&old.id).await? => {
-                    self.results.insert(old.id.clone(), Err(JobError::Outdated(old.id)));
+                    self.results.insert(old.id.to_string(), Err(JobError::Outdated(old.id.into())));
                 }
                 None => new.into_iter().for_each(|job| self.jobs.push_front(job)),
             }

@@ -81,8 +81,8 @@ async fn with_failed_dependencies(
     results: &mut Results,
 ) -> Result<Vec<Job>> {
     let dependencies = |job: &Job| job.record.rules().dependencies(&job.id);
-    let wanted_ids: BTreeSet<_> = wanted.iter().map(|job| job.id.clone()).collect();
-    let mut read: BTreeMap<_, _> = wanted.iter().map(|job| (job.id.clone(), Some(job.clone()))).collect();
+    let wanted_ids: BTreeSet<_> = wanted.iter().map(|job| job.id.to_string()).collect();
+    let mut read: BTreeMap<_, _> = wanted.iter().map(|job| (job.id.to_string(), Some(job.clone()))).collect();
     let required = |job: &Job| job.record.rules().required(&job.id);
     let (mut jobs, mut unvisited, mut visited) = (Vec::new(), wanted, wanted_ids.clone());
     while !unvisited.is_empty() {
@@ -105,12 +105,12 @@ async fn with_failed_dependencies(
         stream::iter(0..jobs.len()).map(|index| store.is_replaced(&jobs[index].id)).buffered(BATCH);
     for (job, is_replaced) in jobs.iter().zip(replaced.try_collect::<Vec<_>>().await?) {
         if is_replaced {
-            obstacles.insert(job.id.clone(), JobError::Outdated(job.id.clone()));
+            obstacles.insert(job.id.to_string(), JobError::Outdated(job.id.to_string()));
             continue;
         }
         // Only a dependency can need a later release.
         if let Some(Err(error)) = Action::Retry.result_without_change(job) {
-            obstacles.insert(job.id.clone(), error);
+            obstacles.insert(job.id.to_string(), error);
             continue;
         }
         let obstacle = dependencies(job).into_iter().find_map(|id| {
@@ -136,16 +136,16 @@ async fn with_failed_dependencies(
             };
             Some(JobError::Dependency { id, reason })
         });
-        obstacles.extend(obstacle.map(|error| (job.id.clone(), error)));
+        obstacles.extend(obstacle.map(|error| (job.id.to_string(), error)));
     }
     let mut needed: BTreeSet<_> =
         wanted_ids.iter().filter(|id| !obstacles.contains_key(*id)).cloned().collect();
     for job in jobs.iter().rev() {
-        if needed.contains(&job.id) {
+        if needed.contains(&*job.id) {
             needed.extend(required(job));
         }
     }
-    jobs.retain(|job| needed.contains(&job.id));
+    jobs.retain(|job| needed.contains(&*job.id));
     results.extend(obstacles.into_iter().map(|(id, error)| (id, Err(error))));
     Ok(jobs)
 }

@@ -7,6 +7,7 @@ use zk_client::{Mode, MultiResult, Stat};
 
 use super::Driver;
 use crate::Result;
+use crate::jobs::format::names::Name;
 use crate::jobs::format::record::{Job, Record};
 use crate::jobs::format::worker::{Assignment, JOBS_PER_GRANT};
 use crate::jobs::master::engine::messages::{Assigned, Outcome, Pair, WindowWrite};
@@ -75,20 +76,20 @@ impl Driver<'_> {
         // A job's own grant names it, which saves its worker a round trip.
         let (shared, lone): (Vec<_>, Vec<_>) = by_worker.into_values().partition(|pairs| pairs.len() > 1);
         pairs.extend(lone.into_iter().flatten());
-        let plan = |Pair { job, worker, is_ahead, .. }: Pair, node: String| {
-            let mut next = job.record.assigned(Assignment { worker: worker.to_string(), node });
+        let plan = |Pair { job, worker, is_ahead, .. }: Pair, node: Name| {
+            let mut next = job.record.assigned(Assignment { worker: Name::new(&worker), node });
             next.is_ahead = is_ahead;
             Planned { window: window_of(&job), job, next }
         };
         let single = batches(pairs, GRANTS_PER_WRITE).map(|batch| {
             batch
                 .into_iter()
-                .map(|pair| (self.store.with_nonce(&pair.job.id), pair))
+                .map(|pair| (self.store.with_nonce(&pair.job.id).into(), pair))
                 .map(|(node, pair)| plan(pair, node))
                 .collect()
         });
         let shared = shared.into_iter().flat_map(|pairs| batches(pairs, JOBS_PER_GRANT)).map(|batch| {
-            let node = self.store.with_nonce("");
+            let node = Name::from(self.store.with_nonce(""));
             batch.into_iter().map(|pair| plan(pair, node.clone())).collect()
         });
         let batches: Vec<Vec<_>> = single.chain(shared).collect();
@@ -115,7 +116,7 @@ impl Driver<'_> {
     /// The position of the failed operation shows the cause of a failure.
     async fn assign_one(&self, mut planned: Planned<'_>, settings: Option<i32>) -> Result<Assigned> {
         if let Some(grant) = planned.next.assignment.as_mut().filter(|grant| grant.is_shared()) {
-            grant.node = self.store.with_nonce(&planned.job.id);
+            grant.node = self.store.with_nonce(&planned.job.id).into();
         }
         let write = |identity| self.write_grants(std::slice::from_ref(&planned), identity, settings);
         let result = self.write_to(&planned.job, write).await;

@@ -9,7 +9,7 @@ use super::Driver;
 use crate::jobs::QueueSettings;
 use crate::jobs::format::catalog::EntryKey;
 use crate::jobs::format::json::from_json;
-use crate::jobs::format::names::without_nonce;
+use crate::jobs::format::names::{Name, without_nonce};
 use crate::jobs::format::record::Job;
 use crate::jobs::format::version;
 use crate::jobs::master::engine::messages::{
@@ -207,7 +207,7 @@ impl Driver<'_> {
         Ok(Input::Inbox { entries, stat, census: Some(census) })
     }
 
-    async fn read_jobs(&self, ids: Vec<String>) -> Result<Input> {
+    async fn read_jobs(&self, ids: Vec<Name>) -> Result<Input> {
         let store = self.store;
         let (jobs, ()) = tokio::join!(store.jobs(&ids), store.prefetch_acl());
         let mut jobs = jobs?;

@@ -7,12 +7,12 @@ use zk_client::{Multi, MultiResult};
 use super::Driver;
 use crate::Result;
 use crate::jobs::JobState;
+use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::catalog::EntryKey;
-use crate::jobs::format::json::to_json;
 use crate::jobs::format::master_state::MasterState;
 use crate::jobs::format::record::{Job, Record, Revocation};
 use crate::jobs::format::worker::Stopping;
-use crate::jobs::master::engine::messages::{Expiring, Input, Outcome, Version, Write, Writes};
+use crate::jobs::master::engine::messages::{Expiring, Input, Outcome, Read, Version, Write, Writes};
 use crate::jobs::store::acl::ACL_MAX_AGE;
 use crate::jobs::store::identity::Identity;
 use crate::jobs::store::reserve::{PIECES, Room};
@@ -24,16 +24,17 @@ use crate::jobs::store::{
 impl Driver<'_> {
     pub(super) async fn write(
         &self,
-        Writes { state, settings_version, writes }: Writes,
+        Writes { state, settings_version, writes, reads }: Writes,
     ) -> Result<Vec<Input>> {
         let state = OptionFuture::from(state.map(|state| self.write_state(state))).await.transpose()?;
         if writes.iter().any(|write| !matches!(write, Write::Metrics(_))) {
             self.store.refresh_acl(ACL_MAX_AGE).await?;
         }
-        let results =
-            try_join_all(writes.into_iter().map(|write| self.write_one(write, settings_version).boxed()))
-                .await?;
-        Ok(state.into_iter().chain(results.into_iter().flatten()).collect())
+        let read = OptionFuture::from((!reads.is_empty()).then(|| self.read(Read::Jobs(reads)).boxed()));
+        let writes =
+            try_join_all(writes.into_iter().map(|write| self.write_one(write, settings_version).boxed()));
+        let (read, results) = tokio::try_join!(biased; read.map(Option::transpose), writes)?;
+        Ok(state.into_iter().chain(results.into_iter().flatten()).chain(read).collect())
     }
 
     async fn write_one(&self, write: Write, settings_version: Option<i32>) -> Result<Option<Input>> {
@@ -45,9 +46,7 @@ impl Driver<'_> {
             Write::DeleteKeyWindows(digests) => {
                 return self.delete_key_windows(&digests).await.map(|()| None);
             }
-            Write::Activity(activity) => {
-                return self.write_own(ACTIVITY, to_json(&activity)).await.map(|_| None);
-            }
+            Write::Activity(activity) => return self.write_activity(activity).await,
             Write::Change { job, next, dependency } => Input::JobChanged(
                 job.id.clone(),
                 self.change(&job, &next, dependency.as_ref(), settings_version).await?,
@@ -82,6 +81,16 @@ impl Driver<'_> {
 
     pub(super) async fn write_state(&self, state: MasterState) -> Result<Input> {
         self.write_own(MASTER_STATE, state.encode()).await.map(Input::StateWritten)
+    }
+
+    /// A full server still accepts the totals without the minutes.
+    async fn write_activity(&self, mut stored: StoredActivity) -> Result<Option<Input>> {
+        if self.write_own(ACTIVITY, stored.encode()).await?.is_some() {
+            return Ok(None);
+        }
+        stored.activity.minutes.clear();
+        self.write_own(ACTIVITY, stored.encode()).await?;
+        Ok(Some(Input::ActivityRefused))
     }
 
     /// Writes one of the master's own nodes, and returns the server's time if that succeeds.

@@ -27,7 +27,8 @@ impl Activity {
         Activity {
             counted_zxid: stored.zxid,
             stored: StoredActivity { queue, ..stored },
-            has_changed: is_copy,
+            // The node is made while there is room for it.
+            has_changed: is_new || is_copy,
         }
     }
 
@@ -43,6 +44,10 @@ impl Activity {
         if let Some(minute) = minute.filter(|minute| minute.longest_wait_ms < wait_ms) {
             (minute.longest_wait_ms, self.has_changed) = (wait_ms, true);
         }
+    }
+
+    pub fn on_refused(&mut self) {
+        self.has_changed = true;
     }
 
     pub fn take_change(&mut self) -> Option<StoredActivity> {

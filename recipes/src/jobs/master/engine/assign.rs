@@ -1,7 +1,5 @@
 //! Assigns jobs to workers, within the queue's settings.
 
-use std::collections::BTreeMap;
-
 use tokio::time::Instant;
 
 use super::matching::Matches;
@@ -10,7 +8,7 @@ use super::{Engine, WARNING_INTERVAL};
 use crate::jobs::MAX_RATED_KEYS;
 
 /// The jobs that one cycle assigns, and those whose timers it ends.
-const ASSIGNMENTS_PER_CYCLE: usize = 4000;
+const ASSIGNMENTS_PER_CYCLE: usize = 2000;
 const TIMERS_PER_CYCLE: usize = 10_000;
 
 impl Engine {
@@ -48,10 +46,10 @@ impl Engine {
         // A limit counts what is granted, and on a full server each attempt needs room for its outcome.
         let is_limited =
             self.settings.concurrency.is_some() || self.settings.rate.is_some() || self.must_watch_workers();
-        let (recent, none) = (self.leads.recent(self.now), BTreeMap::new());
-        let Matches { assignments: pairs, refused, unread } =
-            self.index.take_matches(capacity, if is_limited { &none } else { recent });
-        self.stale_jobs.extend(unread);
+        self.leads.advance(self.now);
+        let Matches { assignments: pairs, refused, unread } = self
+            .index
+            .take_matches(capacity, Some(&self.leads).filter(|leads| !is_limited && !leads.is_empty()));
         for (job, next) in refused {
             writes.push(Write::Change { job: Box::new(job), next: Box::new(next), dependency: None });
         }
@@ -68,15 +66,16 @@ impl Engine {
         {
             tracing::warn!(
                 queue = self.queue,
-                job = job.id,
+                job = &*job.id,
                 worker = &**worker,
                 interruptions = job.record.interruptions,
                 "a job that may have crashed its workers gets a whole one; `zk job limit --isolation off` prevents that"
             );
         }
         if pairs.is_empty() {
-            return;
+            return self.stale_jobs.extend(unread);
         }
+        self.reads_ahead = unread;
         if let Some(limit) = self.settings.rate {
             // The next master must know of these assignments.
             self.rate_log.record(limit, self.now_ms(), pairs.len());

@@ -4,7 +4,7 @@
 //! `tasks`, compares the listing with every page, and reads the jobs on which they disagree. A small queue is scanned after any
 //! change, because a deletion and a creation leave the number as it was.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -14,6 +14,7 @@ use super::flush::Pages;
 use super::messages::{Census, Read, Source};
 use super::{AUDIT_INTERVAL, Engine, WARNING_INTERVAL};
 use crate::jobs::format::catalog::{EntryKey, LISTING_MAX, SMALL_QUEUE};
+use crate::jobs::format::names::Name;
 use crate::jobs::format::record::{Job, JobKind};
 
 /// Interval at which the master reads the server's clock, and the nodes that it could not use. It is shorter early in a term.
@@ -51,11 +52,11 @@ struct Scan {
     started: Instant,
     /// The listed nodes that the master does not hold in memory, each with its entry in the pages that were compared so far.
     /// `None` once all have been.
-    listed: Option<HashMap<String, Option<i64>>>,
+    listed: Option<HashMap<Name, Option<i64>>>,
     /// The last page that was compared.
     cursor: Option<EntryKey>,
     /// The `mzxid`s of the entries that a read of their job must confirm.
-    doubtful: BTreeMap<String, Vec<i64>>,
+    doubtful: BTreeMap<Name, Vec<i64>>,
 }
 
 impl Audit {
@@ -97,7 +98,7 @@ impl Audit {
         };
         let finished = job.filter(|job| job.kind != JobKind::Foreign && job.record.state.is_finished());
         let wrong = doubtful.into_iter().filter(|mzxid| finished.is_none_or(|job| job.stat.mzxid != *mzxid));
-        wrong.map(|mzxid| EntryKey { mzxid, id: id.to_owned() }).collect()
+        wrong.map(|mzxid| EntryKey { mzxid, id: id.into() }).collect()
     }
 
     pub fn awaits_flush(&self) -> bool {
@@ -135,7 +136,7 @@ impl Engine {
             self.next_refresh = self.now + (self.now - self.started).clamp(AUDIT_INTERVAL, REFRESH_INTERVAL);
             self.must_save_state = true;
             self.stale_jobs
-                .extend(self.foreign.iter().cloned().chain(self.index.jobs_set_aside().map(str::to_owned)));
+                .extend(self.foreign.iter().cloned().chain(self.index.jobs_set_aside().map(Name::new)));
             self.release_kept_jobs(true);
             self.mark(Source::Schedules);
         }
@@ -180,6 +181,11 @@ impl Engine {
         if !(is_unreliable || lacks_jobs || has_lasting_surplus || is_cheap) || audit.next_scan > self.now {
             return None;
         }
+        if pages == 0 && [census.tasks_before, census.tasks_after] == [known; 2] && !is_cheap {
+            // There is no page to doubt, and entries have named every job.
+            audit.end_scan(self.now);
+            return None;
+        }
         // A queue that has lost its whole catalog is tried at any size.
         if census.tasks_after > LISTING_MAX && !(is_unreliable && pages == 0) {
             match lacks_jobs {
@@ -201,11 +207,12 @@ impl Engine {
             );
             return self.audit.end_scan(self.now + WARNING_INTERVAL);
         };
-        let mut listed: HashMap<_, _> = ids.into_iter().map(|id| (id, None)).collect();
+        let mut listed: HashMap<_, _> = ids.into_iter().map(|id| (Name::from(id), None)).collect();
         let ids = self.index.table.iter().map(|(_, entry)| &*entry.id);
-        self.stale_jobs.extend(ids.filter(|id| listed.remove(*id).is_none()).map(str::to_owned));
+        self.stale_jobs.extend(ids.filter(|id| listed.remove(*id).is_none()).map(Name::new));
         scan.listed = Some(listed);
         self.index.read_dependencies_again();
+        self.verify_hinted();
     }
 
     fn continue_scan(&mut self) -> Option<Read> {
@@ -236,7 +243,8 @@ impl Engine {
             scan.cursor = Some(page);
         }
         let unknown = scan.listed.take().into_iter().flatten().filter(|(_, entry)| entry.is_none());
-        self.stale_jobs.extend(unknown.map(|(id, _)| id).chain(scan.doubtful.keys().cloned()));
+        let unknown: BTreeSet<_> = unknown.map(|(id, _)| id).collect();
+        self.stale_jobs.extend(unknown.into_iter().chain(scan.doubtful.keys().cloned()));
         // Without jobs to read, nothing else would end the scan in this cycle.
         if self.stale_jobs.is_empty() { self.continue_scan() } else { None }
     }

@@ -91,7 +91,7 @@ impl Dependencies {
         for id in job.record.rules().dependencies(&job.id) {
             let named = self.named.entry(id.clone()).or_default();
             let link = (job.sequence(), job.record.rules().condition(&id));
-            named.dependents.insert(job.id.clone(), link);
+            named.dependents.insert(job.id.to_string(), link);
             match find(&id) {
                 // The other dependents learn of a change from `note`.
                 Some(seen) if named.dependents.len() == 1 => named.seen = Some(seen),
@@ -99,17 +99,17 @@ impl Dependencies {
                 None if named.standing(job.sequence()) == Standing::Succeeded => {}
                 None => drop(self.unread.insert(id.clone())),
             }
-            self.waits.entry(job.id.clone()).or_default().note(&id, named.verdict(link));
+            self.waits.entry(job.id.to_string()).or_default().note(&id, named.verdict(link));
         }
     }
 
     pub fn leave(&mut self, job: &Job) {
-        if self.waits.remove(&job.id).is_none() {
+        if self.waits.remove(&*job.id).is_none() {
             return;
         }
         for id in job.record.rules().dependencies(&job.id) {
             let Some(named) = self.named.get_mut(&id) else { continue };
-            named.dependents.remove(&job.id);
+            named.dependents.remove(&*job.id);
             if named.dependents.is_empty() {
                 self.named.remove(&id);
                 self.unread.remove(&id);
@@ -150,7 +150,7 @@ impl Dependencies {
 
     /// The record of a job that its dependencies fail or skip, and the version of the dependency that this rests on.
     pub fn ending(&self, job: &Job) -> Option<(Record, Option<Version>)> {
-        let waits = self.waits.get(&job.id).filter(|waits| waits.verdict() >= Verdict::Fail)?;
+        let waits = self.waits.get(&*job.id).filter(|waits| waits.verdict() >= Verdict::Fail)?;
         let (verdict, id) = waits.0.range((waits.verdict(), String::new())..).next()?;
         let named = self.named.get(id)?;
         let standing = named.standing(job.sequence());
@@ -184,7 +184,7 @@ impl Dependencies {
     pub fn check_invariants<'a>(&self, jobs: impl Iterator<Item = &'a Job>) {
         let (mut dependents, mut links) = (0, 0);
         for job in jobs {
-            if let Some(named) = self.named.get(&job.id) {
+            if let Some(named) = self.named.get(&*job.id) {
                 assert_eq!(
                     named.seen.map(|seen| seen.standing),
                     Some(job.record.standing()),
@@ -197,11 +197,11 @@ impl Dependencies {
             for id in &ids {
                 let named = &self.named[id];
                 let link = (job.sequence(), job.record.rules().condition(id));
-                assert_eq!(named.dependents.get(&job.id), Some(&link));
+                assert_eq!(named.dependents.get(&*job.id), Some(&link));
                 waits.note(id, named.verdict(link));
             }
             assert_eq!(
-                self.waits.get(&job.id),
+                self.waits.get(&*job.id),
                 (!ids.is_empty()).then_some(&waits),
                 "the waits of {:?}",
                 job.id

@@ -3,7 +3,7 @@
 //! The pages divide the keys into ranges, so a change concerns one known page and can be repeated. Jobs finish in the order of
 //! their keys, so nearly all go to the last page.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::Bound;
 
 use super::messages::{CatalogChange, FinishedPage, Read};
@@ -173,36 +173,51 @@ impl Finished {
     pub fn apply_changes(&mut self) -> Option<Read> {
         // The sort is stable, so the changes of one job keep their order.
         self.changes.sort_by(|a, b| a.0.cmp(&b.0));
-        let pages = self.changes.iter().filter_map(|(key, _)| self.page_of(key));
-        let missing: BTreeSet<_> = pages.filter(|page| !self.loaded.contains_key(*page)).cloned().collect();
+        let (mut missing, mut rest) = (BTreeSet::new(), &self.changes[..]);
+        while let Some((key, _)) = rest.first() {
+            missing.extend(self.page_of(key).filter(|page| !self.loaded.contains_key(*page)).cloned());
+            let next = self.pages_after(Some(key)).next();
+            rest = &rest[rest.partition_point(|(key, _)| next.is_none_or(|next| key < next))..];
+        }
         if !missing.is_empty() {
             return Some(Read::Pages(missing.into_iter().collect()));
         }
-        let changes = std::mem::take(&mut self.changes);
-        let changed = changes.into_iter().filter_map(|(key, entry)| self.apply(key, entry));
-        for page in changed.collect::<BTreeSet<_>>() {
-            self.split(page);
+        let (mut changes, mut changed) =
+            (std::mem::take(&mut self.changes).into_iter().peekable(), Vec::new());
+        while let Some((key, entry)) = changes.peek() {
+            let is_beyond = |entries: &Entries, key: &EntryKey| {
+                entries.len() >= PAGE_ENTRIES && entries.keys().next_back() < Some(key)
+            };
+            let page = match self.page_of(key).filter(|page| !is_beyond(&self.loaded[*page], key)) {
+                Some(page) => page.clone(),
+                None if entry.is_some() => key.clone(),
+                None => {
+                    changes.next();
+                    continue;
+                }
+            };
+            let next = self.pages_after(Some(&page)).next().cloned();
+            self.pages.entry(page.clone()).or_default();
+            let (entries, mut has_changed) = (self.loaded.entry(page.clone()).or_default(), false);
+            while let Some((key, entry)) = changes
+                .next_if(|(key, _)| next.as_ref().is_none_or(|next| key < next) && !is_beyond(entries, key))
+            {
+                has_changed |= match (entries.entry(key), entry) {
+                    (btree_map::Entry::Vacant(place), Some(entry)) => {
+                        place.insert(entry);
+                        true
+                    }
+                    (btree_map::Entry::Occupied(place), None) => {
+                        place.remove();
+                        true
+                    }
+                    _ => false,
+                };
+            }
+            changed.extend(has_changed.then_some(page));
         }
+        changed.into_iter().for_each(|page| self.split(page));
         None
-    }
-
-    /// Returns the page, if it has changed.
-    fn apply(&mut self, key: EntryKey, entry: Option<Entry>) -> Option<EntryKey> {
-        let page = self.page_of(&key).cloned();
-        let Some(entry) = entry else {
-            return page.filter(|page| {
-                self.loaded.get_mut(page).is_some_and(|entries| entries.remove(&key).is_some())
-            });
-        };
-        let is_beyond =
-            |entries: &Entries| entries.len() >= PAGE_ENTRIES && entries.keys().next_back() < Some(&key);
-        let page = page.filter(|page| !is_beyond(&self.loaded[page])).unwrap_or_else(|| key.clone());
-        self.pages.entry(page.clone()).or_default();
-        let entries = self.loaded.entry(page.clone()).or_default();
-        (!entries.contains_key(&key)).then(|| {
-            entries.insert(key, entry);
-            page
-        })
     }
 
     /// Marks a page as changed, and divides it if it is too large.

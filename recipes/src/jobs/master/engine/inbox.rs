@@ -8,7 +8,7 @@ use zk_client::Stat;
 
 use super::messages::{Read, Source, Write};
 use super::{Engine, JOBS_PER_READ, work};
-use crate::jobs::format::names::named_job;
+use crate::jobs::format::names::{Name, named_job};
 use crate::jobs::format::notice::{Notice, Report, Success};
 use crate::jobs::format::record::Job;
 
@@ -37,7 +37,7 @@ pub(super) struct Inbox {
 #[derive(Default)]
 pub(super) struct Handled {
     /// The jobs in its data.
-    further: Box<[String]>,
+    further: Box<[Name]>,
     /// It takes a job out of the catalog.
     pub replaces: bool,
     pub data_bytes: u32,
@@ -49,7 +49,7 @@ impl Handled {
     }
 
     pub fn jobs<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        named_job(name).into_iter().chain(self.further.iter().map(String::as_str))
+        named_job(name).into_iter().chain(self.further.iter().map(Name::as_str))
     }
 }
 
@@ -132,7 +132,7 @@ impl Engine {
             unread.len().min(ENTRIES_PER_READ).min(JOBS_PER_READ.saturating_sub(self.stale_jobs.len()));
         let names: Vec<_> = unread.drain(..count).map(|name| name.to_string()).collect();
         unread.shrink_to(2 * unread.len() + ENTRIES_PER_READ);
-        self.stale_jobs.extend(names.iter().filter_map(|name| named_job(name)).map(str::to_owned));
+        self.stale_jobs.extend(names.iter().filter_map(|name| named_job(name)));
         (!names.is_empty()).then_some(Read::Notices(names))
     }
 
@@ -145,8 +145,11 @@ impl Engine {
             let now_ms = self.now_ms();
             self.activity.count(notice.outcomes(), &stat, now_ms);
             let replaces = notice.replaced().map(|entry| self.finished.remove(entry)).count() > 0;
-            let Notice { jobs: mut further, successes, report, .. } = notice;
-            self.stale_jobs.extend(further.iter().cloned());
+            let Notice { jobs: mut further, are_alike, successes, report, .. } = notice;
+            match named_job(&name).filter(|_| are_alike) {
+                Some(first) => self.place_alike(first, &further, stat.czxid),
+                None => self.stale_jobs.extend(further.iter().cloned()),
+            }
             for success in successes {
                 self.on_success(&success, &stat);
                 further.push(success.0);

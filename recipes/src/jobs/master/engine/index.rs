@@ -18,8 +18,9 @@ use super::table::{Due, Entry, JobRef, Kind, Now, Place, Table};
 use super::work;
 use crate::jobs::JobState;
 use crate::jobs::format::catalog::Hint;
+use crate::jobs::format::names::Name;
 use crate::jobs::format::record::{Job, Record};
-use crate::jobs::format::rules::Verdict;
+use crate::jobs::format::rules::{Rules, Verdict};
 use crate::jobs::format::schedule::schedule_of;
 use crate::jobs::format::worker::{Assignment, Stopping};
 
@@ -80,7 +81,7 @@ pub(super) enum Action {
     /// A dependency fails or skips it.
     Doomed { next: Box<Record>, dependency: Option<Version> },
     /// With its worker.
-    Overdue(String),
+    Overdue(Name),
 }
 
 impl Held {
@@ -136,6 +137,22 @@ impl Index {
         let entry = &mut self.table[job];
         (entry.priority, entry.position) = (priority, position);
         self.attach(job, Due::Server { ms }, key.as_ref().map(|(key, limit)| (key.as_str(), *limit)));
+    }
+
+    /// Verifies a job without moving it, if it is as new and as plain as its hint says.
+    pub fn confirm_hint(&mut self, job: JobRef, read: &Job) {
+        let (entry, record) = (&mut self.table[job], &read.record);
+        if entry.kind == Kind::Job
+            && (entry.mzxid, entry.key_limit) == (0, 0)
+            && (entry.priority, entry.sequence()) == (record.options.priority, read.sequence())
+            && read.stat.mzxid == read.stat.czxid
+            && record.is_fresh()
+            && record.rules() == Rules::NONE
+            && !self.records.contains_key(&job)
+        {
+            entry.mzxid = read.stat.mzxid;
+            self.note(&read.id, Some(read));
+        }
     }
 
     /// Takes a new version of a job's record.
@@ -349,6 +366,14 @@ impl Index {
         }
     }
 
+    /// Adds those among the first `count` ready jobs that lack their records to the `wanted` ones.
+    pub fn want_ready(&mut self, count: usize) {
+        let Some(first) = self.queues.first_ready(&self.table) else { return };
+        let count = count.min(CACHED_RECORDS);
+        let jobs = self.queues.in_order(&self.table, first, count).take(count);
+        self.wanted.extend(jobs.filter(|job| !self.records.contains_key(job)));
+    }
+
     /// Returns the previous access.
     fn set_access(&mut self, job: JobRef, access: Access) -> Option<Access> {
         let previous = self.records.get(&job).map(|held| held.access).filter(|old| *old != Access::Never)?;
@@ -395,7 +420,7 @@ impl Index {
     pub fn hold_unusable(&mut self, job: JobRef, mut node: Job) {
         if !self.records.contains_key(&job) {
             // No version of the record is known, so the next usable one replaces this, and no write succeeds.
-            (*node.record, node.stat.version, self.table[job].mzxid) = (Default::default(), i32::MIN, 0);
+            (node.record, node.stat.version, self.table[job].mzxid) = (Default::default(), i32::MIN, 0);
             self.hold(job, node);
         }
     }

@@ -7,6 +7,7 @@ use super::messages::{Outcome, Source, WorkersRead, Write};
 use super::table::{JobRef, Kind};
 use super::{AUDIT_INTERVAL, Engine, TICK};
 use crate::jobs::format::catalog::{Entry, EntryKey};
+use crate::jobs::format::names::Name;
 use crate::jobs::format::record::{Job, JobKind, Revocation};
 use crate::jobs::format::version;
 use crate::jobs::store::BATCH;
@@ -26,6 +27,7 @@ impl Engine {
             self.finished.remove(entry);
         }
         let entry = self.index.table.find(id);
+        entry.zip(job).into_iter().for_each(|(entry, job)| self.index.confirm_hint(entry, job));
         let known = entry.map(|entry| &self.index.table[entry]).filter(|known| known.is_verified());
         let is_current = job.is_some_and(|job| known.is_some_and(|known| known.mzxid == job.stat.mzxid));
         let is_replaced = job.is_some_and(|job| known.is_some_and(|known| known.czxid != job.stat.czxid));
@@ -85,7 +87,7 @@ impl Engine {
             Some(entry) => self.unfinished.remove(&self.index.remove_entry(entry)),
             None => {}
         }
-        let entry = self.index.table.add(node.id.as_str().into(), node.stat.czxid);
+        let entry = self.index.table.add(node.id.clone(), node.stat.czxid);
         self.unfinished.insert(entry);
         entry
     }
@@ -107,13 +109,13 @@ impl Engine {
         };
         if is_news {
             let (queue, error) = (&self.queue, &node.record.error);
-            tracing::warn!(queue, node = node.id, error, "skipping a node that is not a job");
+            tracing::warn!(queue, node = &*node.id, error, "skipping a node that is not a job");
         }
     }
 
     pub(super) fn track(&mut self, job: Job) {
         if let Err(error) = version::require(job.record.format()) {
-            tracing::warn!(queue = self.queue, job = job.id, error, "leaving a job to a later master");
+            tracing::warn!(queue = self.queue, job = &*job.id, error, "leaving a job to a later master");
         }
         self.foreign.remove(&job.id);
         let (entry, due) = (self.entry_for(&job), self.due(&job));
@@ -182,7 +184,7 @@ impl Engine {
     }
 
     /// Reads the job again. If its record turns out unchanged, it waits before the next try.
-    pub(super) fn on_job_changed(&mut self, id: String, outcome: Outcome) {
+    pub(super) fn on_job_changed(&mut self, id: Name, outcome: Outcome) {
         // The write may have left a stopping attempt. After a conflict, it may have been an assignment that is now cancelled.
         if outcome == Outcome::Conflict
             || self.index.get(&id).is_some_and(|job| job.record.running().is_some())

@@ -88,7 +88,7 @@ impl KeyRates {
         let digest = KeyDigest::of(key);
         let old = self.replace(digest, None);
         self.written.entry(key.clone()).or_insert(old.is_none());
-        self.assigning.insert(job.id.clone(), key.clone());
+        self.assigning.insert(job.id.to_string(), key.clone());
         let mut window = old.unwrap_or_default();
         window.record(limit, now_ms);
         self.replace(digest, Some(window));

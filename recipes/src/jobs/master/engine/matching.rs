@@ -1,15 +1,17 @@
 //! Pairs ready jobs with free workers, best rank first.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BinaryHeap;
 
 use super::index::{CACHED_RECORDS, Index};
 use super::lanes::Turn;
 use super::messages::Pair;
 use super::placement::Placement;
 use super::pool::{Choice, Node};
+use super::prefetch::Leads;
 use super::queues::waited;
 use super::table::Due;
+use crate::jobs::format::names::Name;
 use crate::jobs::format::record::{Job, Record};
 
 /// The [writes](Index::begin_write) of these jobs have begun.
@@ -19,11 +21,11 @@ pub(super) struct Matches {
     /// Jobs that every worker has declined or that have missed their deadlines, with their next records.
     pub refused: Vec<(Job, Record)>,
     /// The jobs that must be read before they can be assigned.
-    pub unread: Vec<String>,
+    pub unread: Vec<Name>,
 }
 
 /// The turn and the ID of a group's first job, and the group.
-type Head = (Turn, Box<str>, u32);
+type Head = (Turn, Name, u32);
 
 impl Index {
     fn head(&self, group: u32) -> Option<Reverse<Head>> {
@@ -31,10 +33,10 @@ impl Index {
         Some(Reverse((self.queues.lanes.turn(entry), entry.id.clone(), group)))
     }
 
-    /// Decides on up to `limit` jobs. The workers with `recent` successes may get some ahead.
-    pub fn take_matches(&mut self, limit: usize, recent: &BTreeMap<Node, usize>) -> Matches {
+    /// Decides on up to `limit` jobs. Workers with `leads` may get some ahead.
+    pub fn take_matches(&mut self, limit: usize, leads: Option<&Leads>) -> Matches {
         let mut matches = Matches::default();
-        if limit == 0 || (self.pool.free_total() == 0 && recent.is_empty()) {
+        if limit == 0 || (self.pool.free_total() == 0 && leads.is_none()) {
             return matches;
         }
         self.wanted.clear();
@@ -127,7 +129,7 @@ impl Index {
             }
             heads.extend(group.and_then(|group| self.head(group)));
         }
-        self.grant_ahead(recent, limit, &mut matches.assignments);
+        leads.into_iter().for_each(|leads| self.grant_ahead(leads, limit, &mut matches.assignments));
         for (worker, running, isolated) in taken {
             self.pool.change(&worker, |slots| {
                 (slots.running, slots.isolated) = (slots.running - running, slots.isolated - isolated)
@@ -138,7 +140,9 @@ impl Index {
             self.queues.add(&mut self.table, job, self.now);
             self.wanted.insert(job);
         }
-        matches.unread = self.wanted.iter().map(|job| self.table[*job].id.to_string()).collect();
+        // The next cycles are likely to share as many, and should not wait for their records.
+        self.want_ready(2 * matches.assignments.iter().filter(|pair| pair.is_ahead).count());
+        matches.unread = self.wanted.iter().map(|job| self.table[*job].id.clone()).collect();
         matches
     }
 }

@@ -12,6 +12,7 @@ use crate::jobs::QueueSettings;
 use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::catalog::{Entries, EntryKey, Summary};
 use crate::jobs::format::master_state::MasterState;
+use crate::jobs::format::names::Name;
 use crate::jobs::format::notice::Notice;
 use crate::jobs::format::rate::{KeyDigest, KeyWindow};
 use crate::jobs::format::record::{Job, JobKind, Record, Revocation};
@@ -50,7 +51,7 @@ pub enum Read {
     Inbox {
         with_census: bool,
     },
-    Jobs(Vec<String>),
+    Jobs(Vec<Name>),
     /// The data of entries.
     Notices(Vec<String>),
     /// Jobs of which only the state matters.
@@ -69,6 +70,8 @@ pub struct Writes {
     /// Assignments, changes and occurrences are conditional on it. `None` if the settings are unreadable.
     pub settings_version: Option<i32>,
     pub writes: Vec<Write>,
+    /// The jobs that later assignments need. They are read first, and decoded while the server writes.
+    pub reads: Vec<Name>,
 }
 
 pub enum Write {
@@ -135,7 +138,7 @@ pub enum Input {
         census: Option<Census>,
     },
     Jobs {
-        jobs: Vec<(String, Option<Job>)>,
+        jobs: Vec<(Name, Option<Job>)>,
         /// Workers adopt plain tasks, so such nodes deserve no warning.
         has_plain_tasks: bool,
     },
@@ -149,9 +152,10 @@ pub enum Input {
 
     /// With the server's time, if the write succeeded.
     StateWritten(Option<i64>),
+    ActivityRefused,
     Flushed(Flushed),
     Assigned(Vec<Assigned>),
-    JobChanged(String, Outcome),
+    JobChanged(Name, Outcome),
     Expired(Vec<(EntryKey, Outcome)>),
     WorkerRemoved(String, Outcome),
     ReserveRestored {
@@ -250,13 +254,13 @@ pub struct WindowWrite {
 
 pub enum Assigned {
     Applied(Job),
-    SettingsChanged(String),
+    SettingsChanged(Name),
     /// The worker has left or is draining, or its nodes are unusable.
     WorkerUnavailable {
-        job: String,
-        worker: String,
+        job: Name,
+        worker: Name,
     },
-    JobUnavailable(String, Outcome),
+    JobUnavailable(Name, Outcome),
 }
 
 /// A part of a flush.

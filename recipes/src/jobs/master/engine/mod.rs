@@ -6,8 +6,8 @@
 //!
 //! Work that concerns all jobs is spread over several cycles.
 //!
-//! The engine holds a table entry of 72 bytes for each unfinished job, and reads a record again when its turn is
-//! near. Ready jobs share one heap; one that refuses every free worker is parked with those that refuse the same
+//! The engine holds a table entry of 80 bytes for each unfinished job, and reads a record again when its turn is
+//! near. Ready jobs share one line; one that refuses every free worker is parked with those that refuse the same
 //! ones. In a fair queue, and while a key is at its rate limit, a key's ready jobs have a heap of their own, a
 //! *lane*. A new master fills the table from the catalog's hints, and verifies it in the background. `engine/tests`
 //! drives the engine without a server, and counts its visits to jobs and workers.
@@ -35,6 +35,7 @@ mod jobs;
 mod key_rates;
 mod keys;
 mod lanes;
+mod line;
 mod loading;
 mod matching;
 pub mod messages;
@@ -45,6 +46,7 @@ mod queues;
 mod retention;
 mod schedules;
 mod space;
+mod stale;
 mod table;
 mod tally;
 #[cfg(test)]
@@ -71,6 +73,7 @@ use self::prefetch::Leads;
 use self::retention::Retention;
 use self::schedules::ActiveSchedule;
 use self::space::Space;
+use self::stale::StaleJobs;
 use self::table::{Kind, Sweep};
 use self::tally::Tally;
 use self::unfinished::Unfinished;
@@ -78,6 +81,7 @@ use self::workers::Workers;
 use crate::jobs::QueueSettings;
 use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::master_state::{Backlog, MasterState, Stamp};
+use crate::jobs::format::names::Name;
 use crate::jobs::format::rate::RateLog;
 use crate::jobs::format::version::FORMAT;
 
@@ -120,7 +124,9 @@ pub struct Engine {
 
     is_reading: bool,
     stale: BTreeSet<Source>,
-    stale_jobs: BTreeSet<String>,
+    stale_jobs: StaleJobs,
+    /// The jobs to read beside the assignments of this cycle.
+    reads_ahead: Vec<Name>,
     /// Sources without a watch, which each audit reads.
     unwatched: BTreeSet<Source>,
 
@@ -133,7 +139,7 @@ pub struct Engine {
     schedules: BTreeMap<String, ActiveSchedule>,
     index: Index,
     /// Nodes in `tasks` that are not jobs.
-    foreign: BTreeSet<String>,
+    foreign: BTreeSet<Name>,
     unfinished: Unfinished,
     finished: Finished,
     /// The numbers of the catalog's pages that are yet to be loaded.
@@ -178,7 +184,8 @@ impl Engine {
             clock: ServerClock::new(*time_ms, now),
             is_reading: false,
             stale: BTreeSet::from([Source::Catalog, Source::Settings, Source::Schedules]),
-            stale_jobs: BTreeSet::new(),
+            stale_jobs: StaleJobs::default(),
+            reads_ahead: Vec::new(),
             unwatched: BTreeSet::new(),
             settings: QueueSettings::default(),
             settings_version: None,
@@ -221,7 +228,12 @@ impl Engine {
 
     /// The step with which a term begins. It states the master's format before anything can take long.
     pub fn first_step(&mut self) -> Step {
-        Step::Write(Writes { state: self.take_state(), settings_version: None, writes: Vec::new() })
+        Step::Write(Writes {
+            state: self.take_state(),
+            settings_version: None,
+            writes: Vec::new(),
+            reads: Vec::new(),
+        })
     }
 
     /// Takes the results of the previous step, and decides the next.
@@ -253,7 +265,10 @@ impl Engine {
         }
         match (self.take_state(), writes) {
             (None, writes) if writes.is_empty() => Step::Wait(self.next_wake()),
-            (state, writes) => Step::Write(Writes { state, settings_version: self.settings_version, writes }),
+            (state, writes) => {
+                let reads = std::mem::take(&mut self.reads_ahead);
+                Step::Write(Writes { state, settings_version: self.settings_version, writes, reads })
+            }
         }
     }
 
@@ -306,6 +321,7 @@ impl Engine {
             Input::StateWritten(time_ms) => {
                 time_ms.into_iter().for_each(|time_ms| self.observe_clock(time_ms))
             }
+            Input::ActivityRefused => self.activity.on_refused(),
             Input::Flushed(result) => self.on_flush(result),
             Input::Assigned(outcomes) => self.on_assigned(outcomes),
             Input::JobChanged(id, outcome) => self.on_job_changed(id, outcome),
@@ -359,9 +375,7 @@ impl Engine {
         }
         let notices = (!is_loading).then(|| self.notices_read()).flatten();
         if !self.stale_jobs.is_empty() {
-            reads.push(Read::Jobs(
-                std::iter::from_fn(|| self.stale_jobs.pop_first()).take(JOBS_PER_READ).collect(),
-            ));
+            reads.push(Read::Jobs(self.stale_jobs.take()));
         }
         // A job that was read prevails over what an entry says of it.
         reads.extend(notices);
@@ -404,7 +418,7 @@ impl Engine {
         self.index.settle();
         // It is sent last, so that it delays no assignment.
         let (changes, may_grow) = (self.flush(is_audit, !writes.is_empty()), !self.space.lacks_reserve());
-        if may_grow && (is_audit || changes.is_some()) {
+        if is_audit || changes.is_some() {
             writes.extend(self.activity.take_change().map(Write::Activity));
         }
         writes.extend(changes.map(|changes| Write::Flush { changes, may_grow }));
@@ -465,7 +479,7 @@ impl Engine {
         self.finished.check_invariants();
         self.unfinished.check_invariants(&self.index.table);
         let others = self.index.table.iter().filter(|(_, entry)| entry.kind != Kind::Job);
-        let others: BTreeSet<_> = others.map(|(_, entry)| entry.id.to_string()).collect();
+        let others: BTreeSet<_> = others.map(|(_, entry)| entry.id.clone()).collect();
         assert_eq!(others, self.foreign, "a node is either a job or foreign");
     }
 }

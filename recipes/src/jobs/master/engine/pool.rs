@@ -85,10 +85,11 @@ impl Pool {
         let (node, old) = known.unwrap_or_else(|| (worker.into(), Slots::default()));
         let mut new = old;
         change(&mut new);
-        self.free_total = self.free_total + self.free_slots(&new) - self.free_slots(&old);
-        self.free.remove(&(Reverse(self.free_slots(&old)), node.clone()));
-        if let free @ 1.. = self.free_slots(&new) {
-            self.free.insert((Reverse(free), node.clone()));
+        let (were_free, free) = (self.free_slots(&old), self.free_slots(&new));
+        if free != were_free {
+            self.free_total = self.free_total + free - were_free;
+            self.free.remove(&(Reverse(were_free), node.clone()));
+            self.free.extend((free > 0).then(|| (Reverse(free), node.clone())));
         }
         if old.usable().is_some() != new.usable().is_some() {
             let namesakes = self.usable.entry(without_nonce(worker).into()).or_default();

@@ -13,7 +13,9 @@ use super::pool::Node;
 /// A worker gets as many jobs ahead as have succeeded on it in this time, beyond one for each slot. So it gets none unless its
 /// jobs are shorter than this.
 const WINDOW: Duration = Duration::from_millis(50);
-const LEAD_MAX: usize = 2000;
+const LEAD_MAX: usize = 4000;
+/// If the successes have only just begun, they are extrapolated to the window by up to this factor.
+const EXTRAPOLATION_MAX: u32 = 4;
 
 /// The recent successes of the workers.
 #[derive(Default)]
@@ -21,6 +23,8 @@ pub(super) struct Leads {
     /// Oldest first.
     successes: VecDeque<(Instant, Node, usize)>,
     totals: BTreeMap<Node, usize>,
+    /// The time since the first of them.
+    span: Duration,
 }
 
 impl Leads {
@@ -34,35 +38,39 @@ impl Leads {
         *self.totals.entry(node).or_default() += 1;
     }
 
-    /// The workers with successes in the window, and their numbers.
-    pub fn recent(&mut self, now: Instant) -> &BTreeMap<Node, usize> {
+    /// Drops the successes that have left the window.
+    pub fn advance(&mut self, now: Instant) {
         while let Some((_, node, count)) = self.successes.pop_front_if(|(time, ..)| *time + WINDOW < now) {
             let left = self.totals.remove(&node).expect("a success is in the totals") - count;
             self.totals.extend((left > 0).then_some((node, left)));
         }
-        &self.totals
+        self.span = self.successes.front().map_or(WINDOW, |(time, ..)| now - *time);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.totals.is_empty()
+    }
+
+    fn lead(&self, successes: usize, concurrency: usize) -> usize {
+        let factor = WINDOW.as_micros() / self.span.max(WINDOW / EXTRAPOLATION_MAX).as_micros();
+        (successes.saturating_sub(concurrency) * factor as usize).min(LEAD_MAX)
     }
 }
 
 impl Index {
     /// Adds jobs for the workers' leads, until there are `limit` pairs. It stops at the first job that needs a slot of its own,
     /// which so keeps its turn.
-    pub(super) fn grant_ahead(
-        &mut self,
-        recent: &BTreeMap<Node, usize>,
-        limit: usize,
-        pairs: &mut Vec<Pair>,
-    ) {
+    pub(super) fn grant_ahead(&mut self, leads: &Leads, limit: usize, pairs: &mut Vec<Pair>) {
         if self.pool.free_total() > 0 || self.queues.groups().next().is_some() {
             return;
         }
-        for (worker, successes) in recent {
+        for (worker, successes) in &leads.totals {
             let slots = self.pool.slots(worker);
             let offer = slots.offer.filter(|offer| {
                 offer.prefetches && !offer.suspended && !offer.suspect && offer.concurrency > 0
             });
             let Some(offer) = offer.filter(|_| slots.isolated == 0) else { continue };
-            let lead = successes.saturating_sub(offer.concurrency).min(LEAD_MAX);
+            let lead = leads.lead(*successes, offer.concurrency);
             for _ in slots.running..offer.concurrency + lead {
                 let Some(job) = self.queues.first_ready(&self.table).filter(|_| pairs.len() < limit) else {
                     return;

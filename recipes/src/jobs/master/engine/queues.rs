@@ -12,6 +12,7 @@ use slab::Slab;
 
 use super::heap::{ByRank, Heap, Order};
 use super::lanes::Lanes;
+use super::line::Line;
 use super::placement::{Placement, STAGES};
 use super::table::{Due, Entry, JobRef, Now, Place, Table};
 
@@ -19,7 +20,7 @@ use super::table::{Due, Entry, JobRef, Now, Place, Table};
 pub(super) struct Queues {
     elapsed_timers: Heap<ByTime>,
     server_timers: Heap<ByTime>,
-    ready: Heap<ByRank>,
+    ready: Line,
     pub lanes: Lanes,
     groups: Slab<Group>,
     by_placement: BTreeMap<Placement, u32>,
@@ -202,7 +203,7 @@ impl Queues {
     }
 
     pub fn first_ready(&self, table: &Table) -> Option<JobRef> {
-        self.lanes.first(table, self.ready.first())
+        self.lanes.first(table, self.ready.first(table))
     }
 
     pub fn groups(&self) -> impl Iterator<Item = u32> {
@@ -222,16 +223,13 @@ impl Queues {
         job: JobRef,
         count: usize,
     ) -> Box<dyn Iterator<Item = JobRef> + 'a> {
-        let (common, lanes) = match table[job].place {
-            Place::Parked => {
-                let group = &self.groups[table[job].group as usize];
-                (&group.common, Some(&group.lanes).filter(|lanes| lanes.takes(&table[job])))
-            }
-            place => (&self.ready, (place == Place::Lane).then_some(&self.lanes)),
-        };
-        match lanes {
-            Some(lanes) => Box::new(lanes.leading(table, count)),
-            None => Box::new(common.in_order(|job| table[job].rank())),
+        match table[job].place {
+            Place::Parked => match &self.groups[table[job].group as usize] {
+                Group { lanes, .. } if lanes.takes(&table[job]) => Box::new(lanes.leading(table, count)),
+                Group { common, .. } => Box::new(common.in_order(|job| table[job].rank())),
+            },
+            Place::Lane => Box::new(self.lanes.leading(table, count)),
+            _ => Box::new(self.ready.in_order(table)),
         }
     }
 

@@ -81,8 +81,12 @@ impl Workers {
                 occupied: directory.stopping.len(),
                 ..known.unwrap_or_default()
             };
-            assignments
-                .extend(directory.grants.into_iter().map(|node| Assignment { worker: name.clone(), node }));
+            assignments.extend(
+                directory
+                    .grants
+                    .into_iter()
+                    .map(|node| Assignment { worker: (&name).into(), node: node.into() }),
+            );
             self.stopping.extend(directory.stopping);
             index.pool.change(&name, |slots| slots.offer = worker.offer());
             self.workers.insert(name, worker);
@@ -175,7 +179,7 @@ impl Workers {
 
     /// Judges a worker by the record that it has written.
     pub fn note_report(&mut self, Job { id, record, .. }: &Job, pool: &mut Pool, now: Instant) {
-        let Some(name) = record.assignment.as_ref().map(|assignment| &assignment.worker) else { return };
+        let Some(name) = record.assignment.as_ref().map(|assignment| &*assignment.worker) else { return };
         if record.returned == Some(Returned::WorkerFault) {
             self.suspend(name, pool, now);
         } else if record.state == JobState::Succeeded {
@@ -187,7 +191,7 @@ impl Workers {
             });
         } else if record.last_setback() == Some(AttemptOutcome::Failed) {
             self.change(name, pool, |worker| {
-                worker.failures.extend((worker.failures.len() < SUSPECT_AFTER).then(|| id.clone()));
+                worker.failures.extend((worker.failures.len() < SUSPECT_AFTER).then(|| id.to_string()));
             });
         }
     }

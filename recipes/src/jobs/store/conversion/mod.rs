@@ -29,7 +29,7 @@ use crate::internal::retry::is_conflict;
 use crate::jobs::JobState;
 use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::catalog::{LISTING_MAX, UnfinishedPage, decode_entries};
-use crate::jobs::format::json::{from_json, object_without_nulls, to_json};
+use crate::jobs::format::json::{from_json, object_without_nulls};
 use crate::jobs::format::master_state::MasterState;
 use crate::jobs::format::names::{name_of, without_nonce};
 use crate::jobs::format::node::INLINE_BYTES_MAX;
@@ -97,7 +97,7 @@ async fn old_worker(store: &Store) -> Result<Option<String>> {
 /// the elected master.
 pub(crate) async fn convert_queue<'a>(store: &'a Store, fenced: impl Fn() -> Multi<'a>) -> Result<Stat> {
     let marker = store.path(&[OLD_MASTER]);
-    let ((data, stat), is_closed) =
+    let ((data, stat), inbox) =
         tokio::try_join!(async { retrying!(store, store.client.get(&marker)) }, close_inbox(store))?;
     if data == CONVERTED {
         return Ok(stat);
@@ -112,7 +112,9 @@ pub(crate) async fn convert_queue<'a>(store: &'a Store, fenced: impl Fn() -> Mul
         .as_ref()
         .map_or(0, |stored| if stored.queue == tasks.czxid { stored.zxid } else { i64::MAX });
     let mut converted = 0;
-    let (ids, is_listed) = stored_ids(store, &tasks).await?;
+    // A submitter of an earlier release leaves an inbox. If that was deleted, the master converts the jobs as it finds them.
+    let is_new = inbox == Inbox::New && store.stat(&store.path(&[OLD_EXT])).await?.is_none();
+    let (ids, is_listed) = if is_new { (Vec::new(), true) } else { stored_ids(store, &tasks).await? };
     if is_listed {
         // That makes room on a full server. The new master lists the jobs too.
         delete_old_entries(store).await?;
@@ -129,7 +131,7 @@ pub(crate) async fn convert_queue<'a>(store: &'a Store, fenced: impl Fn() -> Mul
     }
     let activity = activity.map(|stored| StoredActivity { queue: tasks.czxid, zxid: 0, ..stored });
     delete_old_entries(store).await?;
-    if !is_closed {
+    if inbox == Inbox::Open {
         replace_inbox(store).await?;
     }
     move_master_nodes(store, activity).await?;
@@ -150,14 +152,24 @@ async fn closed_inbox(store: &Store) -> Result<(String, Vec<Acl>)> {
     Ok((path, acl))
 }
 
-/// Takes the permission to create from `inbox`, which keeps its entries. Returns false if the server refuses that.
-async fn close_inbox(store: &Store) -> Result<bool> {
+#[derive(Default, PartialEq, Eq)]
+enum Inbox {
+    /// The server refuses to close it.
+    #[default]
+    Open,
+    Closed,
+    /// It was missing, and is closed now.
+    New,
+}
+
+/// Takes the permission to create from `inbox`, which keeps its entries.
+async fn close_inbox(store: &Store) -> Result<Inbox> {
     let (path, acl) = closed_inbox(store).await?;
     let create = || store.client.multi().create_with(CreateOp::new(&path, "").acl(acl.clone()));
     or_default(match retrying!(store, store.client.acl(&path)) {
-        Err(error) if error.is_no_node() => retrying!(store, create()).map(|_| true),
-        Ok((old, _)) if old.iter().all(|entry| entry.perms.0 & Perms::CREATE.0 == 0) => Ok(true),
-        _ => retrying!(store, store.client.set_acl(&path, &acl, None)).map(|_| true),
+        Err(error) if error.is_no_node() => retrying!(store, create()).map(|_| Inbox::New),
+        Ok((old, _)) if old.iter().all(|entry| entry.perms.0 & Perms::CREATE.0 == 0) => Ok(Inbox::Closed),
+        _ => retrying!(store, store.client.set_acl(&path, &acl, None)).map(|_| Inbox::Closed),
     })
 }
 
@@ -207,12 +219,15 @@ async fn stored_ids(store: &Store, tasks: &Stat) -> Result<(Vec<String>, bool)> 
     for page in store.list(&[&unfinished]).await? {
         let data = store.get(&store.path(&[&unfinished, &page])).await?.unwrap_or_default().0;
         ids.extend(
-            serde_json::from_slice::<UnfinishedPage>(&data).unwrap_or_default().into_iter().map(|(id, _)| id),
+            serde_json::from_slice::<UnfinishedPage>(&data)
+                .unwrap_or_default()
+                .into_iter()
+                .map(|(id, _)| id.into()),
         );
     }
     for page in finished_pages {
         let data = store.get(&store.path(&[&finished, &page, ENTRIES])).await?.unwrap_or_default().0;
-        ids.extend(decode_entries(&data).into_keys().map(|key| key.id));
+        ids.extend(decode_entries(&data).into_keys().map(|key| key.id.into()));
     }
     Ok((ids.into_iter().collect(), false))
 }
@@ -335,7 +350,7 @@ async fn move_master_nodes(store: &Store, activity: Option<StoredActivity>) -> R
     };
     let delete = async |path: String| or_default(retrying!(store, store.client.delete(&path).if_exists()));
     if let Some(activity) = activity {
-        put(store.path(&[ACTIVITY]), to_json(&activity).into()).await?;
+        put(store.path(&[ACTIVITY]), activity.encode().into()).await?;
     }
     if let Some((data, stat)) = store.get(&store.path(&[OLD_EXT, "state"])).await? {
         let mut old = object_without_nulls(&data).unwrap_or_default();

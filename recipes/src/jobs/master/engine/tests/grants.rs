@@ -1,5 +1,7 @@
 //! Grants ahead of a worker's slots, and the reports of workers in other languages.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use super::rules::options;
@@ -28,7 +30,7 @@ fn grants(world: &mut World, duration: Duration) -> [usize; 5] {
 #[test]
 fn only_short_jobs_are_granted_ahead() {
     let plain = || with_backlog(|_| Record::new(options()));
-    assert_eq!(grants(&mut plain(), Duration::from_millis(1)), [2, 2, 4, 8, 16]);
+    assert_eq!(grants(&mut plain(), Duration::from_millis(1)), [2, 2, 10, 50, 36]);
     assert_eq!(grants(&mut plain(), Duration::from_millis(60)), [2; 5]);
 }
 
@@ -63,4 +65,37 @@ fn a_report_ends_only_the_attempt_that_has_its_token() {
     world.run();
     let record = &world.jobs["a"].record;
     assert_eq!((record.state, record.attempts, &record.result[..]), (JobState::Succeeded, 2, &b"result"[..]));
+}
+
+fn ids(numbers: Range<usize>) -> impl Iterator<Item = String> {
+    numbers.map(|number| number.to_string())
+}
+
+#[test]
+fn the_jobs_of_large_submissions_are_read_once_and_run_in_order() {
+    let mut world = World::new();
+    (0..10)
+        .for_each(|batch| world.submit_alike(ids(1000 * batch..1000 * (batch + 1)), &Record::new(options())));
+    world.submit_alike(ids(10_000..10_010), &Record::new(options().priority(1)));
+    world.run_for(Duration::from_secs(20));
+    assert_eq!(world.cost.records_read, 11);
+    world.add_worker("w", 100);
+    let mut order = Vec::new();
+    while let granted @ [_, ..] = &world.run()[..] {
+        granted.iter().for_each(|(id, _)| world.change(id, Record::succeeded));
+        order.push(BTreeSet::from_iter(granted.iter().map(|(id, _)| id.clone())));
+    }
+    let expected = Vec::from_iter(ids(10_000..10_010).chain(ids(0..10_000)));
+    assert!(order.into_iter().eq(expected.chunks(100).map(|ids| BTreeSet::from_iter(ids.to_vec()))));
+    assert_eq!(world.cost.records_read, 10_010);
+}
+
+#[test]
+fn a_job_that_was_cancelled_before_its_submission_was_read_does_not_stay_pending() {
+    let mut world = World::new();
+    (0..2)
+        .for_each(|batch| world.submit_alike(ids(1000 * batch..1000 * (batch + 1)), &Record::new(options())));
+    world.change("1500", Record::cancelled);
+    world.run_for(Duration::from_secs(20));
+    assert_eq!((world.gauges.pending, world.gauges.cancelled), (1999, 1));
 }

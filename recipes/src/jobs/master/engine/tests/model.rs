@@ -1,6 +1,7 @@
 //! Random histories of a queue whose records do not fit the master's cache, checked against the stored jobs.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::world::World;
@@ -51,9 +52,15 @@ fn run(seed: u64) {
             world.submit(&count.to_string(), Record::new(options).with_rules(rules));
             count += 1;
         }
+        let size = if round < 3 { 100 } else { random.usize(2..20) };
+        let options =
+            JobOptions::default().priority(random.i32(0..3)).delay(Duration::from_secs(random.u64(..3) * 2));
+        world.submit_alike((count..count + size).map(|number| number.to_string()), &Record::new(options));
+        count += size;
         // The first jobs hold the keys, so changes to them matter most.
         for _ in 0..30 {
-            let id = random.usize(..count.min(100 + 10 * round)).to_string();
+            let first = random.usize(..count.min(100 + 10 * round));
+            let id = if random.u8(..8) == 0 { count - 1 - first % 40 } else { first }.to_string();
             match (world.jobs[&id].record.state, random.bool()) {
                 (JobState::Pending, true) => world.change(&id, Record::cancelled),
                 (JobState::Pending, false) => world.change(&id, Record::due_now),
@@ -91,7 +98,7 @@ fn run(seed: u64) {
             // With the job pending again, it must be one that may start.
             let job = world.jobs[&id].clone();
             assert!(job.start_ms() <= Some(job.stat.mtime), "seed {seed}: {id} is early");
-            world.jobs.get_mut(&id).unwrap().record.state = JobState::Pending;
+            Arc::make_mut(&mut world.jobs.get_mut(&id).unwrap().record).state = JobState::Pending;
             let limit = job.record.rules().key_limit();
             let is_allowed = limit > 1 || allowed(&world).iter().any(|other| other.id == id);
             assert!(is_allowed, "seed {seed}: {id} may not run");

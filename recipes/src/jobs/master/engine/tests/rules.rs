@@ -24,7 +24,7 @@ fn keyed(key: &str, limit: u32, options: JobOptions) -> Record {
 }
 
 fn on(record: &Record, worker: &str) -> Record {
-    record.assigned(Assignment { worker: worker.to_owned(), node: "job@0".to_owned() })
+    record.assigned(Assignment { worker: worker.into(), node: "job@0".into() })
 }
 
 pub fn ids(assigned: Vec<(String, String)>) -> String {

@@ -10,8 +10,8 @@ use zk_client::Stat;
 use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::catalog::{EntryKey, decode_entries};
 use crate::jobs::format::master_state::{MasterState, Stamp};
-use crate::jobs::format::names::without_nonce;
-use crate::jobs::format::notice::{Notice, Success};
+use crate::jobs::format::names::{Name, without_nonce};
+use crate::jobs::format::notice::{Notice, Success, positions};
 use crate::jobs::format::rate::{KeyDigest, KeyWindow};
 use crate::jobs::format::record::{Job, JobKind, Record};
 use crate::jobs::format::version::FORMAT;
@@ -183,18 +183,30 @@ impl World {
     }
 
     pub fn submit(&mut self, id: &str, record: Record) {
-        let (zxid, time_ms) = (self.next_zxid(), self.now_ms());
+        self.submit_alike([id.to_owned()], &record);
+    }
+
+    /// Submits jobs in one transaction. If they are several, the record must have no rules.
+    pub fn submit_alike(&mut self, ids: impl IntoIterator<Item = String>, record: &Record) {
+        let (ids, zxid, time_ms) = (Vec::from_iter(ids), self.next_zxid(), self.now_ms());
         let stat = Stat { czxid: zxid, mzxid: zxid, ctime: time_ms, mtime: time_ms, ..Stat::default() };
-        self.jobs.insert(id.to_owned(), Job::new(id.to_owned(), record, stat, JobKind::Regular));
+        for (id, position) in ids.iter().zip(positions(ids.iter().map(String::as_str))) {
+            self.jobs.insert(
+                id.clone(),
+                Job::new(id, record.clone().at_position(position), stat, JobKind::Regular),
+            );
+        }
         self.tasks_zxid = zxid;
-        self.announce(Notice::of_jobs([id.to_owned()]));
+        let mut notice = Notice::of_jobs(&ids);
+        notice.are_alike = ids.len() > 1;
+        self.announce(notice);
     }
 
     fn store(&mut self, id: &str, mut next: Record) -> Job {
         let (mzxid, mtime, old) = (self.next_zxid(), self.now_ms(), &self.jobs[id]);
         let stat = Stat { mzxid, mtime, version: old.stat.version + 1, ..old.stat };
         if let Some(Assignment { worker, node }) = old.record.running() {
-            self.workers.get_mut(worker).map(|worker| worker.nodes.remove(node));
+            self.workers.get_mut(&**worker).map(|worker| worker.nodes.remove(&**node));
         }
         next.bytes = next.state.is_finished().then_some(self.result_bytes);
         let job = Job::new(id.to_owned(), next, stat, JobKind::Regular);
@@ -207,7 +219,7 @@ impl World {
         let (old, mut notice) = (self.jobs[id].clone(), Notice::default());
         match self.store(id, change(&old.record)).record.state {
             JobState::Succeeded => {
-                notice.successes.push(Success(id.to_owned(), old.stat.mzxid, self.result_bytes as u32, 0))
+                notice.successes.push(Success(id.into(), old.stat.mzxid, self.result_bytes as u32, 0))
             }
             state => notice.add(&old, Some(state)),
         }
@@ -219,7 +231,7 @@ impl World {
         if let Some(Assignment { worker, node }) =
             self.jobs[id].record.running().filter(|_| self.jobs[id].stat.mzxid == token)
         {
-            self.workers.get_mut(worker).map(|worker| worker.nodes.remove(node));
+            self.workers.get_mut(&**worker).map(|worker| worker.nodes.remove(&**node));
         }
         self.next_zxid();
         self.create_entry(id, format!("{{\"token\":{token},\"outcome\":\"{outcome}\"}}\nresult").into());
@@ -229,7 +241,7 @@ impl World {
     fn transition(&mut self, job: Job, next: Record) -> Input {
         assert_eq!(
             (job.stat.mzxid, job.stat.version),
-            (self.jobs[&job.id].stat.mzxid, self.jobs[&job.id].stat.version)
+            (self.jobs[&*job.id].stat.mzxid, self.jobs[&*job.id].stat.version)
         );
         let state = self.store(&job.id, next).record.state;
         if state.is_finished() {
@@ -268,7 +280,9 @@ impl World {
                         self.state = Some(state);
                         Input::StateWritten(Some(self.now_ms()))
                     });
-                    saved.into_iter().chain(writes.writes.into_iter().filter_map(|w| self.write(w))).collect()
+                    let read = (!writes.reads.is_empty()).then(|| self.read(Read::Jobs(writes.reads)));
+                    let written = writes.writes.into_iter().filter_map(|w| self.write(w));
+                    saved.into_iter().chain(written).chain(read).collect()
                 }
                 Step::Wait(until) if until > end => {
                     self.now = end;
@@ -325,7 +339,7 @@ impl World {
                 };
                 for (node, Worker { record, condition, stopping, nodes }) in &self.workers {
                     let (grants, jobs) =
-                        nodes.iter().map(|node| (node.clone(), without_nonce(node).to_owned())).unzip();
+                        nodes.iter().map(|node| (node.clone(), Name::new(without_nonce(node)))).unzip();
                     let directory =
                         WorkerDirectory { condition: *condition, grants, jobs, stopping: stopping.clone() };
                     match record {
@@ -348,7 +362,7 @@ impl World {
             },
             Read::Jobs(ids) => {
                 self.cost.records_read += ids.len() as u64;
-                let jobs = ids.iter().map(|id| (id.clone(), self.jobs.get(id).cloned())).collect();
+                let jobs = ids.iter().map(|id| (id.clone(), self.jobs.get(&**id).cloned())).collect();
                 Input::Jobs { jobs, has_plain_tasks: false }
             }
             Read::Notices(names) => {
@@ -364,7 +378,7 @@ impl World {
                 pages.iter().map(|key| (key.clone(), decode_entries(&self.finished[key].1))).collect(),
             ),
             Read::Expiring(keys) => {
-                let load = |id: &String| Some(Expiring { job: self.jobs.get(id)?.clone(), needed: None });
+                let load = |id: &str| Some(Expiring { job: self.jobs.get(id)?.clone(), needed: None });
                 Input::Expiring(keys.iter().map(|key| (key.clone(), load(&key.id))).collect())
             }
             Read::KeyWindows(digests) => {
@@ -438,7 +452,7 @@ impl World {
 
     fn assign(&mut self, Pair { job, worker, is_ahead, .. }: Pair) -> Assigned {
         let worker = worker.to_string();
-        assert_eq!(job.stat, self.jobs[&job.id].stat, "the master has the current record of {}", job.id);
+        assert_eq!(job.stat, self.jobs[&*job.id].stat, "the master has the current record of {}", job.id);
         if self.is_full {
             return Assigned::JobUnavailable(job.id, Outcome::OutOfSpace);
         }
@@ -449,8 +463,8 @@ impl World {
             own.record.is_some_and(|record| (own.nodes.len() > record.concurrency) == is_ahead),
             "{worker} has a slot"
         );
-        self.assigned.push((job.id.clone(), without_nonce(&worker).to_owned()));
-        let mut next = job.record.assigned(Assignment { worker, node });
+        self.assigned.push((job.id.to_string(), without_nonce(&worker).to_owned()));
+        let mut next = job.record.assigned(Assignment { worker: worker.into(), node: node.into() });
         next.is_ahead = is_ahead;
         Assigned::Applied(self.store(&job.id, next))
     }
