@@ -182,7 +182,7 @@ pub fn check(
             history.shared.is_empty()
                 && history.assigned.values().filter(|workers| !workers.is_empty()).count() == all,
             format!(
-                "every task was assigned, and never to two workers at once ({assignments} assignments seen)"
+                "every task was assigned, and no two of its retries overlapped ({assignments} assignments seen)"
             ),
         );
     }

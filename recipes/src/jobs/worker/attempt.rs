@@ -13,6 +13,7 @@ use zk_client::{Client, Multi};
 
 use super::checkpoint::{Backing, Checkpointer};
 use super::grant::Claim;
+use super::registration::Presence;
 use super::signal::{Stop, Unfinished};
 use crate::FencingToken;
 use crate::jobs::format::context::Context;
@@ -76,6 +77,15 @@ pub(super) struct Shared {
 }
 
 impl Shared {
+    /// What the thread of a blocking handler holds until it returns.
+    pub fn for_thread(&self) -> impl Send + use<> {
+        let presence = match &self.backend {
+            Backend::Queue(claim) => claim.grant.presence.upgrade(),
+            Backend::Test { .. } => None,
+        };
+        (self.slot.upgrade(), presence.map(Presence::for_thread))
+    }
+
     /// The server's time, or a little less.
     pub fn now_ms(&self) -> i64 {
         self.started_ms

@@ -16,7 +16,8 @@ const SLOW_POLL: Duration = Duration::from_secs(1);
 /// Adapts a handler that blocks, so that it runs on Tokio's blocking threads and the session stays alive.
 ///
 /// A thread cannot be stopped from outside, so a long handler should check [`Attempt::is_stop_requested`]. After a
-/// timeout or cancellation it keeps its worker's slot until it returns. It can call async methods through
+/// timeout or cancellation it keeps its worker's slot and its job's key until it returns. So does a worker that is dropped,
+/// whose client then closes only afterwards. It can call async methods through
 /// `tokio::runtime::Handle::current().block_on`.
 ///
 /// ```no_run
@@ -36,10 +37,10 @@ where
     move |payload, attempt| {
         let handler = handler.clone();
         async move {
-            let (slot, span) = (attempt.shared.slot.upgrade(), tracing::Span::current());
+            let (held, span) = (attempt.shared.for_thread(), tracing::Span::current());
             let mut stop = StopOnDrop(Some(attempt.clone()));
             let thread = tokio::task::spawn_blocking(move || {
-                let _slot = slot;
+                let _held = held;
                 span.in_scope(|| handler(payload, attempt))
             });
             let joined = thread.await;

@@ -6,7 +6,7 @@ use std::iter::{from_fn, once};
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -33,6 +33,7 @@ use crate::jobs::worker::attempt::Slot;
 use crate::jobs::worker::blocking::warn_if_blocking;
 use crate::jobs::worker::condition::Condition;
 use crate::jobs::worker::grant::{Claim, Grant};
+use crate::jobs::worker::registration::Presence;
 use crate::jobs::worker::reports::{Report, Reports};
 use crate::jobs::worker::signal::{Stop, Unfinished};
 use crate::jobs::{Attempt, AttemptOutcome, DependencyOutcome, Failure, JobState};
@@ -75,6 +76,7 @@ pub(crate) struct Executor {
     pub condition: Arc<Condition>,
     /// Set when a drain has reached its deadline. `None` if it has none.
     pub drain_ended: Option<Stop>,
+    pub presence: Weak<Presence>,
 }
 
 /// What a handler gets besides the record.
@@ -134,6 +136,7 @@ impl Executor {
             assignment,
             signals: Default::default(),
             is_deleted: false.into(),
+            presence: self.presence.clone(),
         })
     }
 

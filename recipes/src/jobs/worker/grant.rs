@@ -1,12 +1,13 @@
 //! A grant that a worker holds, and the claim of each of its attempts on a job.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use zk_client::{Client, Mode, Multi, Result};
 
 use super::condition::Condition;
+use super::registration::Presence;
 use super::signal::Signals;
 use crate::internal::retry::is_conflict;
 use crate::jobs::format::names::Name;
@@ -21,6 +22,7 @@ pub(crate) struct Grant {
     /// The handle that handlers get.
     pub client: Client,
     pub condition: Arc<Condition>,
+    pub presence: Weak<Presence>,
     pub assignment: Assignment,
     pub path: String,
     pub signals: Mutex<Signals>,

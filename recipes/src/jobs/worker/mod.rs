@@ -7,6 +7,7 @@ mod condition;
 pub mod executor;
 mod grant;
 mod plain_tasks;
+mod registration;
 mod reports;
 mod signal;
 mod steps;
@@ -15,7 +16,7 @@ pub mod test_attempt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::pending;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +38,7 @@ use crate::jobs::store::{ASSIGN, Backoff, Store, WORKERS, is_node_error, is_out_
 use crate::jobs::worker::condition::Condition;
 use crate::jobs::worker::executor::{Codecs, Executor, Handler, lease_expired};
 use crate::jobs::worker::grant::Grant;
+use crate::jobs::worker::registration::{Presence, Registration};
 use crate::jobs::worker::signal::Stop;
 use crate::jobs::{Attempt, Failure, JobError, JobOptions, master};
 
@@ -122,7 +124,8 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
     /// (after the [grace period](Worker::grace)), and when the session can no longer be proven alive. A panic fails only that attempt.
     /// A handler that blocks its thread needs [`blocking`](crate::jobs::blocking). Each attempt gets a clone of `handler`.
     /// It may fail with a [`Failure`], or with any other error, whose causes are recorded and whose job is retried.
-    /// Dropping the returned future aborts the running attempts, which are then requeued without charge.
+    /// Dropping the returned future aborts the running attempts, which are requeued without charge once the threads of
+    /// blocking handlers have returned.
     pub async fn run<F, Fut, E, K>(self, handler: F) -> Result<(), JobError>
     where
         F: FnOnce(P, Attempt) -> Fut + Clone + Send + Sync + 'static,
@@ -227,25 +230,6 @@ struct Runner {
     drain_ended: Option<Stop>,
 }
 
-/// Deletes the worker's ephemeral node when dropped.
-struct Registration {
-    store: Store,
-    worker: String,
-    /// Dropping it now means that the application has dropped the worker.
-    is_working: bool,
-}
-
-impl Drop for Registration {
-    fn drop(&mut self) {
-        let [path, dir] = [WORKERS, ASSIGN].map(|parent| self.store.path(&[parent, &self.worker]));
-        if self.is_working && !std::thread::panicking() {
-            let condition = WorkerCondition { stopped: true, ..WorkerCondition::default() };
-            drop(self.store.client.set(&dir, condition.encode()).send());
-        }
-        drop(self.store.client.delete(&path).in_background());
-    }
-}
-
 impl Runner {
     async fn run(&self) -> Result<()> {
         let mut backoff = Backoff::default();
@@ -285,7 +269,7 @@ impl Runner {
         // With a fresh nonce, a restarted worker need not wait for its previous session to expire.
         let worker = store.with_nonce(&self.name);
         let (path, dir) = (store.path(&[WORKERS, &worker]), store.path(&[ASSIGN, &worker]));
-        let registration = Registration { store: store.clone(), worker: worker.clone(), is_working: false };
+        let registration = Registration::new(store.clone(), worker.clone(), self.record(true));
         let register = || {
             let multi = store.client.multi().create(&path, self.record(false), Mode::Ephemeral);
             multi.create(&dir, WorkerCondition::default().encode(), Mode::Persistent).commit()
@@ -299,11 +283,11 @@ impl Runner {
 
     /// Works under one registration, until it is drained or lost.
     async fn work(&self, mut registration: Registration) -> Result<()> {
-        let Registration { store, worker, is_working } = &mut registration;
+        let Registration { store, worker, presence, is_working, .. } = &mut registration;
         let (path, dir) = (store.path(&[WORKERS, worker]), store.path(&[ASSIGN, worker]));
         let _lease = store.client.hold_lease(&path);
         *is_working = true;
-        let followed = self.follow_grants(store, worker).await;
+        let followed = self.follow_grants(store, worker, Arc::downgrade(presence)).await;
         *is_working = false;
         followed?;
         match retrying!(store, store.client.multi().delete(&dir, None).delete(&path, None)) {
@@ -314,7 +298,7 @@ impl Runner {
     }
 
     /// Keeps one task running per grant. Returns when the registration is drained.
-    async fn follow_grants(&self, store: &Store, worker: &str) -> Result<()> {
+    async fn follow_grants(&self, store: &Store, worker: &str, presence: Weak<Presence>) -> Result<()> {
         let path = store.path(&[WORKERS, worker]);
         let executor = Arc::new(Executor {
             store: store.clone(),
@@ -328,6 +312,7 @@ impl Runner {
             expects_children: false.into(),
             condition: Arc::new(Condition::new(store.path(&[ASSIGN, worker]))),
             drain_ended: self.drain_ended.clone(),
+            presence,
         });
         let mut drain_requested = self.draining.clone();
         // The master assigns only to version 0 of the registration. If someone else writes to it, the worker finishes

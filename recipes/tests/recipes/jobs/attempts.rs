@@ -12,8 +12,8 @@ use zk_recipes::jobs::{
 use zk_server::config::ServerConfig;
 use zk_test_support::{eventually, soon};
 
-use super::{ManualWorker, Queue, double, error_of, new_queue, options};
-use crate::fixtures::{connect_to, end_session, fast_forward, server_builder};
+use super::{ManualWorker, Queue, double, error_of, new_queue, options, start_master, stop};
+use crate::fixtures::{connect, connect_to, end_session, fast_forward, server_builder};
 
 #[tokio::test]
 async fn the_history_retains_the_error_of_each_attempt() {
@@ -99,6 +99,32 @@ async fn a_blocking_handler_leaves_the_runtime_free_and_holds_its_key_until_it_r
     assert_eq!(queue.status("next").await.unwrap().attempts, 0);
     release.send(()).unwrap();
     assert_eq!(soon(queue.wait("next")).await.unwrap(), 1);
+}
+
+#[tokio::test]
+async fn a_dropped_worker_keeps_the_job_of_a_blocking_handler_until_that_returns() {
+    let (_, root, queue) = new_queue().await;
+    let (zk, (release, released), (started, mut has_started)) =
+        (connect().await, mpsc::channel::<()>(), tokio::sync::mpsc::unbounded_channel());
+    let released = Mutex::new(released);
+    start_master(&queue);
+    let worker = Queue::new(&zk, &root).worker("first").concurrency(2).stand_for_master(false);
+    let first = tokio::spawn(worker.run(blocking(move |_, _| {
+        started.send(())?;
+        Ok(released.lock().recv().map_or(0, |()| 0))
+    })));
+    queue.submit("blocked", &1).await.unwrap();
+    soon(has_started.recv()).await;
+    stop(first).await;
+    let closed = tokio::spawn(async move { zk.close().await });
+    eventually(async || queue.workers().await.unwrap().iter().all(|worker| worker.draining)).await;
+    tokio::spawn(queue.worker("second").stand_for_master(false).run(double));
+    queue.submit("other", &2).await.unwrap();
+    assert_eq!(soon(queue.wait("other")).await.unwrap(), 4);
+    assert_eq!(queue.status("blocked").await.unwrap().worker.as_deref(), Some("first"));
+    drop(release);
+    assert_eq!(soon(queue.wait("blocked")).await.unwrap(), 2);
+    soon(closed).await.unwrap().unwrap();
 }
 
 #[tokio::test]

@@ -67,6 +67,18 @@ fn a_report_ends_only_the_attempt_that_has_its_token() {
     assert_eq!((record.state, record.attempts, &record.result[..]), (JobState::Succeeded, 2, &b"result"[..]));
 }
 
+#[test]
+fn the_report_of_a_vanished_grant_is_read_before_its_job_is_requeued() {
+    let mut world = World::new();
+    world.add_worker("w", 1);
+    world.submit("a", Record::new(options()));
+    world.run();
+    world.report("a", world.jobs["a"].stat.mzxid, "succeeded");
+    world.delay_inbox_event();
+    world.run();
+    assert_eq!(world.jobs["a"].record.state, JobState::Succeeded);
+}
+
 fn ids(numbers: Range<usize>) -> impl Iterator<Item = String> {
     numbers.map(|number| number.to_string())
 }

@@ -252,6 +252,11 @@ impl World {
         Input::JobChanged(job.id, Outcome::Applied)
     }
 
+    /// Makes the master read the workers before it hears of the new entries.
+    pub fn delay_inbox_event(&mut self) {
+        self.fired = BTreeSet::from([Source::Workers]);
+    }
+
     pub fn delete_by_hand(&mut self, id: &str) {
         self.jobs.remove(id);
         self.tasks_zxid = self.next_zxid();
