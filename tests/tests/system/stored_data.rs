@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tempfile::TempDir;
+use zk_client::Mode;
 use zk_proto::{Request, Response};
 use zk_recipes::Client;
 use zk_recipes::jobs::{JobQueue, JobState};
@@ -202,6 +203,30 @@ async fn describe_jobs(zk: &Client) -> Vec<String> {
         jobs.push(format!("{job:?} {:?}", queue.context(&status.id).await.map(BTreeMap::from_iter).ok()));
     }
     jobs
+}
+
+#[tokio::test]
+async fn a_queue_that_is_too_large_to_list_is_converted_from_its_catalog() {
+    let (server, zk, _directory) = released_queue("format-5/job-rules").await;
+    let before = describe_jobs(&zk).await;
+    let fillers: Vec<_> = (0..100).map(|number| format!("/jobs/tasks/{number:03000}")).collect();
+    fillers.iter().fold(zk.multi(), |multi, path| multi.create(path, "", Mode::Persistent)).await.unwrap();
+    let limited = Client::connect(&server.connect_string()).max_reply_bytes(200_000).await.unwrap();
+    let (queue, end) = (JobQueue::raw(&limited, "/jobs"), limited.testing().close_gate("jobs: converted"));
+    tokio::spawn(async move { queue.run_master("m").await });
+    end.reached(1).await;
+    fillers.iter().fold(zk.multi(), |multi, path| multi.delete(path, None)).await.unwrap();
+    assert_eq!(describe_jobs(&zk).await, before);
+    let mut named = Vec::new();
+    for entry in zk.walk("/jobs/changes").await.unwrap() {
+        named.push(format!("{}{}", entry.path, String::from_utf8_lossy(&entry.data)));
+    }
+    for id in zk.children("/jobs/tasks").await.unwrap().0 {
+        assert!(zk.get(&format!("/jobs/tasks/{id}")).await.unwrap().0.starts_with(br#"{"format":8"#), "{id}");
+        let names_it =
+            |entry: &String| entry.contains(&format!("/{id}@")) || entry.contains(&format!("{id:?}"));
+        assert!(named.iter().any(names_it), "no entry names {id}");
+    }
 }
 
 #[tokio::test]

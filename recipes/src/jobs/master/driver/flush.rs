@@ -9,9 +9,10 @@ use zk_client::{Mode, Multi};
 
 use super::Driver;
 use crate::Result;
+use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::catalog::NODE_BYTES;
-use crate::jobs::master::engine::messages::{CatalogChange, Flushed, Outcome};
-use crate::jobs::store::{FINISHED, HINTS, INBOX, Store, UNFINISHED, or_default, retrying};
+use crate::jobs::master::engine::messages::{CatalogChange, Flushed, Input, Outcome};
+use crate::jobs::store::{ACTIVITY, FINISHED, HINTS, INBOX, Store, UNFINISHED, or_default, retrying};
 
 /// Nothing further joins a group or a transaction of this size.
 const TRANSACTION_BYTES: usize = 256 << 10;
@@ -128,29 +129,49 @@ fn runs<T>(
 }
 
 impl Driver<'_> {
-    pub(super) async fn write_flush(&self, changes: Vec<CatalogChange>, may_grow: bool) -> Result<Flushed> {
+    pub(super) async fn write_flush(
+        &self,
+        changes: Vec<CatalogChange>,
+        may_grow: bool,
+        mut activity: Option<StoredActivity>,
+    ) -> Result<Vec<Input>> {
         let units = changes.into_iter().map(|change| Unit::new(self.store, change));
         let mut groups: Vec<Group> = runs(units, Unit::bytes, Unit::writes_page);
         let grows = |group: &Group| group.iter().map(Unit::growth).sum::<i64>() > 0;
         let first_refused = groups.iter().position(|group| !may_grow && grows(group));
         groups.truncate(first_refused.unwrap_or(usize::MAX));
         let mut result = Flushed { applied: Vec::new(), undeletable: Vec::new(), outcome: Outcome::Applied };
-        for groups in runs(groups, |group| group.iter().map(Unit::bytes).sum(), |_| false) {
-            let operations = groups.iter().flatten().flat_map(|unit| &unit.operations);
+        let (mut inputs, activity_path) = (Vec::new(), self.store.path(&[ACTIVITY]));
+        'transactions: for groups in runs(groups, |group| group.iter().map(Unit::bytes).sum(), |_| false) {
+            let count = activity
+                .as_ref()
+                .map(|activity| (activity_path.clone(), Operation::Set(activity.encode().into())));
+            let operations = groups.iter().flatten().flat_map(|unit| &unit.operations).chain(&count);
             let committed = retrying!(self.store, self.transaction(operations.clone()));
+            let uncounted = activity.take();
             if self.classify(&committed)? == Outcome::Applied {
                 result.applied.extend(groups.into_iter().flatten().map(|unit| unit.change));
                 continue;
             }
-            // A reply was lost, the directories are new, nodes were changed by hand, or only some groups fit.
+            // A reply was lost, the nodes are new or were changed by hand, or only some groups fit.
+            if let Some(activity) = uncounted {
+                inputs = self.write_activity(activity).await?;
+            }
             for group in groups {
                 self.commit_group(group, &mut result).await?;
                 if result.outcome != Outcome::Applied {
-                    return Ok(result);
+                    break 'transactions;
                 }
             }
         }
-        Ok(Flushed { outcome: first_refused.map_or(result.outcome, |_| Outcome::OutOfSpace), ..result })
+        if let Some(activity) = activity {
+            inputs = self.write_activity(activity).await?;
+        }
+        if result.outcome == Outcome::Applied && first_refused.is_some() {
+            result.outcome = Outcome::OutOfSpace;
+        }
+        inputs.push(Input::Flushed(result));
+        Ok(inputs)
     }
 
     async fn commit_group(&self, mut group: Group, result: &mut Flushed) -> Result<()> {

@@ -37,14 +37,16 @@ impl Driver<'_> {
         Ok(state.into_iter().chain(results.into_iter().flatten()).chain(read).collect())
     }
 
-    async fn write_one(&self, write: Write, settings_version: Option<i32>) -> Result<Option<Input>> {
-        Ok(Some(match write {
-            Write::Flush { changes, may_grow } => Input::Flushed(self.write_flush(changes, may_grow).await?),
+    async fn write_one(&self, write: Write, settings_version: Option<i32>) -> Result<Vec<Input>> {
+        Ok(vec![match write {
+            Write::Flush { changes, may_grow, activity } => {
+                return self.write_flush(changes, may_grow, activity).await;
+            }
             Write::Assign { pairs, windows } => {
                 Input::Assigned(self.assign(pairs, &windows, settings_version).await?)
             }
             Write::DeleteKeyWindows(digests) => {
-                return self.delete_key_windows(&digests).await.map(|()| None);
+                return self.delete_key_windows(&digests).await.map(|()| Vec::new());
             }
             Write::Activity(activity) => return self.write_activity(activity).await,
             Write::Change { job, next, dependency } => Input::JobChanged(
@@ -66,7 +68,7 @@ impl Driver<'_> {
                 for _ in 0..PIECES / 2 {
                     self.store.release_reserve(0).await?;
                 }
-                return Ok(None);
+                return Ok(Vec::new());
             }
             Write::RestoreReserve => {
                 let restored = self.store.restore_reserve(Room::Any).await;
@@ -74,9 +76,9 @@ impl Driver<'_> {
             }
             Write::Metrics(gauges) => {
                 self.report(&gauges);
-                return Ok(None);
+                return Ok(Vec::new());
             }
-        }))
+        }])
     }
 
     pub(super) async fn write_state(&self, state: MasterState) -> Result<Input> {
@@ -84,13 +86,13 @@ impl Driver<'_> {
     }
 
     /// A full server still accepts the totals without the minutes.
-    async fn write_activity(&self, mut stored: StoredActivity) -> Result<Option<Input>> {
+    pub(super) async fn write_activity(&self, mut stored: StoredActivity) -> Result<Vec<Input>> {
         if self.write_own(ACTIVITY, stored.encode()).await?.is_some() {
-            return Ok(None);
+            return Ok(Vec::new());
         }
         stored.activity.minutes.clear();
         self.write_own(ACTIVITY, stored.encode()).await?;
-        Ok(Some(Input::ActivityRefused))
+        Ok(vec![Input::ActivityRefused])
     }
 
     /// Writes one of the master's own nodes, and returns the server's time if that succeeds.

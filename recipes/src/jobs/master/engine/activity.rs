@@ -1,6 +1,6 @@
 //! Counts the outcomes that the entries of the inbox state.
 //!
-//! The count is written before an entry is deleted. A cycle has read every entry that is older than its newest, so a new master
+//! The count is written no later than an entry is deleted. A cycle has read every entry that is older than its newest, so a new master
 //! counts exactly those that are newer than the stored count.
 
 use zk_client::Stat;

@@ -80,6 +80,8 @@ pub enum Write {
         changes: Vec<CatalogChange>,
         /// Otherwise it ends before the first page that takes more room than its inbox entries free.
         may_grow: bool,
+        /// It is written no later than the first change.
+        activity: Option<StoredActivity>,
     },
     Assign {
         pairs: Vec<Pair>,

@@ -418,10 +418,11 @@ impl Engine {
         self.index.settle();
         // It is sent last, so that it delays no assignment.
         let (changes, may_grow) = (self.flush(is_audit, !writes.is_empty()), !self.space.lacks_reserve());
-        if is_audit || changes.is_some() {
-            writes.extend(self.activity.take_change().map(Write::Activity));
-        }
-        writes.extend(changes.map(|changes| Write::Flush { changes, may_grow }));
+        let activity = (is_audit || changes.is_some()).then(|| self.activity.take_change()).flatten();
+        writes.extend(match changes {
+            Some(changes) => Some(Write::Flush { changes, may_grow, activity }),
+            None => activity.map(Write::Activity),
+        });
         if self.index.awaits_inbox() {
             self.mark(Source::Inbox);
         }

@@ -405,7 +405,8 @@ impl World {
 
     fn write(&mut self, write: Write) -> Option<Input> {
         Some(match write {
-            Write::Flush { changes, .. } => {
+            Write::Flush { changes, activity, .. } => {
+                self.activity = activity.or(self.activity.take());
                 changes.iter().for_each(|change| self.change_catalog(change));
                 let (undeletable, outcome) = (Vec::new(), Outcome::Applied);
                 Input::Flushed(Flushed { applied: changes, undeletable, outcome })
