@@ -25,15 +25,12 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         self.change(Action::Cancel { running: true }, ids).await
     }
 
-    /// Cancels every pending job, and with `running` also every running one. Returns their IDs. Jobs that are submitted
+    /// Cancels every pending job, and with `running` also every running one. Returns their IDs. It waits half a second
+    /// for workers to give back the jobs that they have got ahead of their slots. Jobs that are submitted
     /// meanwhile may be missed. If a job cannot be read or cancelled, the others still are, and its error is returned.
     pub async fn cancel_all(&self, running: bool) -> Result<Vec<String>> {
-        // An unreadable job is listed as failed, but may be pending.
-        let is_wanted = |job: &JobStatus| {
-            job.state == JobState::Pending
-                || (running && job.state == JobState::Running)
-                || job.submitted_ms == 0
-        };
+        // An unreadable job is listed as failed, but may be pending. So may a running one that was granted ahead.
+        let is_wanted = |job: &JobStatus| !job.state.is_finished() || job.submitted_ms == 0;
         let mut jobs = self.list_unfinished(is_wanted).await?;
         jobs.sort_by_key(|job| job.state == JobState::Running);
         let ids: Vec<_> = jobs.into_iter().map(|job| job.id).collect();

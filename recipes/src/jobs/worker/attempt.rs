@@ -77,13 +77,13 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// What the thread of a blocking handler holds until it returns.
-    pub fn for_thread(&self) -> impl Send + use<> {
+    /// What the thread of a blocking handler holds until it returns. There is none once the worker has left.
+    pub fn for_thread(&self) -> Option<impl Send + use<>> {
         let presence = match &self.backend {
-            Backend::Queue(claim) => claim.grant.presence.upgrade(),
+            Backend::Queue(claim) => Some(claim.grant.presence.upgrade()?),
             Backend::Test { .. } => None,
         };
-        (self.slot.upgrade(), presence.map(Presence::for_thread))
+        Some((self.slot.upgrade(), presence.map(Presence::for_thread)))
     }
 
     /// The server's time, or a little less.

@@ -37,7 +37,8 @@ where
     move |payload, attempt| {
         let handler = handler.clone();
         async move {
-            let (held, span) = (attempt.shared.for_thread(), tracing::Span::current());
+            let held = attempt.shared.for_thread().ok_or("the worker has stopped")?;
+            let span = tracing::Span::current();
             let mut stop = StopOnDrop(Some(attempt.clone()));
             let thread = tokio::task::spawn_blocking(move || {
                 let _held = held;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
-use tokio::sync::{Mutex, MutexGuard, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::Instrument;
@@ -49,6 +49,8 @@ const RECHECK_DELAY: Duration = Duration::from_secs(1);
 pub(crate) type Handler =
     Arc<dyn Fn(Bytes, Attempt) -> BoxFuture<'static, Result<Bytes, Failure>> + Send + Sync>;
 
+type Turn = BoxFuture<'static, OwnedMutexGuard<()>>;
+
 /// A job of a grant, from its read to the end of its report.
 type Begun = (Job, Unfinished);
 
@@ -68,7 +70,7 @@ pub(crate) struct Executor {
     /// Enforces the concurrency even while a revoked handler is stopping, or blocks its thread.
     pub slots: Arc<Semaphore>,
     /// Held by the grant whose jobs are starting, so that they start in the order of their grants.
-    pub turn: Mutex<()>,
+    pub turn: Arc<Mutex<()>>,
     pub reports: Reports,
     pub reads: JobReads,
     /// Whether the last job with a grant of its own had children. Those of the next are then read together with its node.
@@ -140,25 +142,30 @@ impl Executor {
         })
     }
 
+    /// Takes a place in the line for the turn at once. The tasks of grants run in any order.
+    pub fn queue_for_turn(&self) -> Turn {
+        let mut turn = tokio::task::coop::unconstrained(self.turn.clone().lock_owned()).boxed();
+        (&mut turn).now_or_never().map_or(turn, |guard| std::future::ready(guard).boxed())
+    }
+
     /// Runs the jobs of a grant to their ends. Fails only if the session does.
-    pub async fn run(self: Arc<Self>, grant: Arc<Grant>) -> Result<()> {
+    pub async fn run(self: Arc<Self>, grant: Arc<Grant>, turn: Turn) -> Result<()> {
         let (arrived, is_shared) = (Instant::now(), grant.assignment.is_shared());
         let expected =
             named_job(&grant.assignment.node).filter(|_| self.expects_children.load(Ordering::Relaxed));
-        let (jobs, children, (), turn) = tokio::join!(
+        let (jobs, children, ()) = tokio::join!(
             self.read_jobs(&grant),
             OptionFuture::from(expected.map(|id| Box::pin(self.read_children(id)))),
-            self.store.prefetch_acl(),
-            OptionFuture::from(is_shared.then(|| self.turn.lock()))
+            self.store.prefetch_acl()
         );
         let jobs = grant.unless_fatal(jobs)?.unwrap_or_default();
         let mut jobs = VecDeque::from(grant.signals.lock().begin(jobs));
-        if let Some(turn) = turn {
-            Box::pin(self.run_shared(&grant, jobs, arrived, turn)).await?;
+        if is_shared {
+            Box::pin(self.run_shared(&grant, jobs, arrived, turn.await)).await?;
         } else if let Some((job, unfinished)) = jobs.pop_front() {
             self.expects_children.store(job.stat.num_children > 0, Ordering::Relaxed);
             let deadline = latest_start(&job, arrived);
-            let turn = job.record.is_ahead.then(|| timeout_at(deadline, self.turn.lock()));
+            let turn = job.record.is_ahead.then(move || timeout_at(deadline, turn));
             let turn = OptionFuture::from(turn).await;
             let permit = self.permit(deadline).await.filter(|_| !is_late(&job, arrived));
             drop(turn);
@@ -169,6 +176,8 @@ impl Executor {
                 }
                 None => self.give_back(&grant, (job, unfinished)),
             }
+        } else {
+            drop(turn);
         }
         let finished = grant.signals.lock().all_finished();
         finished.await;
@@ -182,15 +191,16 @@ impl Executor {
         grant: &Arc<Grant>,
         jobs: VecDeque<Begun>,
         arrived: Instant,
-        turn: MutexGuard<'_, ()>,
+        turn: OwnedMutexGuard<()>,
     ) -> Result<()> {
         let (count, jobs) = (jobs.len(), Arc::new(parking_lot::Mutex::new(jobs)));
-        let next_deadline = || jobs.lock().front().map(|(job, _)| latest_start(job, arrived));
+        // The jobs that were granted ahead come last.
+        let next_deadline = || jobs.lock().back().map(|(job, _)| latest_start(job, arrived));
         let mut tasks = JoinSet::new();
         while let Some(deadline) = next_deadline().filter(|_| tasks.len() < count) {
             let Some(permit) = self.permit(deadline).await else {
-                let late = jobs.lock().pop_front_if(|(job, _)| latest_start(job, arrived) <= deadline);
-                late.into_iter().for_each(|job| self.give_back(grant, job));
+                let late = || jobs.lock().pop_back_if(|(job, _)| latest_start(job, arrived) <= deadline);
+                from_fn(late).for_each(|job| self.give_back(grant, job));
                 continue;
             };
             let (executor, grant, jobs) = (self.clone(), grant.clone(), jobs.clone());
@@ -251,8 +261,6 @@ impl Executor {
     async fn permit(&self, deadline: Instant) -> Option<OwnedSemaphorePermit> {
         match self.slots.clone().try_acquire_owned() {
             Ok(permit) => Some(permit),
-            // A timer would round up to the next millisecond.
-            Err(_) if deadline <= Instant::now() => None,
             Err(_) => timeout_at(deadline, self.slots.clone().acquire_owned()).await.ok()?.ok(),
         }
     }

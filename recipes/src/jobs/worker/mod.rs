@@ -124,8 +124,8 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
     /// (after the [grace period](Worker::grace)), and when the session can no longer be proven alive. A panic fails only that attempt.
     /// A handler that blocks its thread needs [`blocking`](crate::jobs::blocking). Each attempt gets a clone of `handler`.
     /// It may fail with a [`Failure`], or with any other error, whose causes are recorded and whose job is retried.
-    /// Dropping the returned future aborts the running attempts, which are requeued without charge once the threads of
-    /// blocking handlers have returned.
+    /// Dropping the returned future aborts the running attempts, and the worker's jobs are requeued without charge once the
+    /// threads of all its blocking handlers have returned.
     pub async fn run<F, Fut, E, K>(self, handler: F) -> Result<(), JobError>
     where
         F: FnOnce(P, Attempt) -> Fut + Clone + Send + Sync + 'static,
@@ -334,10 +334,10 @@ impl Runner {
             let assignment = |node: &str| Assignment { worker: worker.into(), node: node.into() };
             let mut start = |node: &str| {
                 let grant = executor.grant(assignment(node));
-                tasks.spawn(Box::pin(executor.clone().run(grant.clone())));
+                tasks.spawn(Box::pin(executor.clone().run(grant.clone(), executor.queue_for_turn())));
                 grant
             };
-            for node in arrivals.take().into_iter().filter(|node| !node.ends_with(STOPPING)) {
+            for node in in_order(arrivals.take().into_iter().filter(|node| !node.ends_with(STOPPING))) {
                 grants.entry(nonce(&node).to_owned()).or_insert_with(|| start(&node));
             }
             let (nodes, _, mut changed) = store.watch_children(&[ASSIGN, worker]).await?;
@@ -345,18 +345,23 @@ impl Runner {
             let (stops, nodes): (BTreeSet<_>, _) =
                 nodes.into_iter().partition(|node| node.ends_with(STOPPING));
             let mut revoked = std::mem::take(&mut grants);
-            for node in nodes {
+            for node in in_order(nodes) {
                 let (nonce, grant) = revoked
                     .remove_entry(nonce(&node))
                     .unwrap_or_else(|| (nonce(&node).to_owned(), start(&node)));
                 grants.insert(nonce, grant);
             }
-            revoked.values().for_each(|grant| grant.signals.lock().stop_all());
-            for node in stops.difference(&stopping) {
+            // All jobs are barred before any handler frees its slot for them.
+            let bar = |node: &String| {
                 let nonce = nonce(node).trim_end_matches(STOPPING);
                 let grant = grants.get(nonce).or(revoked.get(nonce));
-                let stop = grant.and_then(|grant| grant.signals.lock().stop(without_nonce(node)));
-                let (executor, node) = (executor.clone(), assignment(node));
+                (assignment(node), grant.and_then(|grant| grant.signals.lock().bar(without_nonce(node))))
+            };
+            let barred: Vec<_> = stops.difference(&stopping).map(bar).collect();
+            revoked.values().rev().for_each(|grant| grant.signals.lock().stop_all());
+            for (node, stop) in barred {
+                stop.iter().for_each(|stop| stop.request());
+                let executor = executor.clone();
                 tasks.spawn(async move { executor.confirm_stop(&node, stop).await });
             }
             stopping = stops;
@@ -384,6 +389,13 @@ impl Runner {
             }
         }
     }
+}
+
+/// A master numbers its grants as it makes them.
+fn in_order(grants: impl IntoIterator<Item = String>) -> Vec<String> {
+    let mut grants = Vec::from_iter(grants);
+    grants.sort_by(|a, b| nonce(a).cmp(nonce(b)));
+    grants
 }
 
 /// Resolves when a worker's registration has been written to. Fails if it is deleted, or if its nodes become

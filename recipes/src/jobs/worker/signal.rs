@@ -120,11 +120,11 @@ impl Signals {
         Stop { states: self.states.clone(), index }
     }
 
-    /// Returns the signal of the job's attempt, unless that will never begin.
-    pub fn stop(&mut self, id: &str) -> Option<Stop> {
+    /// Keeps the job from starting, and returns the signal with which to stop it if it has. There is none if it will never begin.
+    pub fn bar(&mut self, id: &str) -> Option<Stop> {
         let stop = self.states.iter().position(|state| state.id == id).map(|index| self.at(index));
         match &stop {
-            Some(stop) => stop.request(),
+            Some(stop) => stop.is_requested.store(true, SeqCst),
             None => self.early.push(id.into()),
         }
         stop
@@ -132,7 +132,8 @@ impl Signals {
 
     pub fn stop_all(&mut self) {
         self.is_revoked = true;
-        self.states.iter().for_each(State::request);
+        // The slot of a handler that stops must find no later job.
+        self.states.iter().rev().for_each(State::request);
     }
 
     /// Resolves once none of the attempts that have begun can write any more.

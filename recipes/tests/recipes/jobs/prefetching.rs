@@ -58,3 +58,28 @@ async fn a_worker_that_stops_runs_each_job_at_most_once_and_the_totals_are_exact
     start_master(&queue);
     eventually(async || queue.activity().await.unwrap().totals.succeeded == ran.len() as u64).await;
 }
+
+/// Runs jobs on one slot until job 300, which never ends, while some later ones are granted ahead. Returns the jobs that start.
+async fn stick_with_a_lead(queue: &Queue) -> Arc<Mutex<Vec<u32>>> {
+    submit(queue, 2000).await;
+    let (stuck, started) = (Arc::new(Notify::new()), Arc::new(Mutex::new(Vec::new())));
+    let (signal, log) = (stuck.clone(), started.clone());
+    tokio::spawn(queue.worker("stuck").run(move |n, _| async move {
+        log.lock().unwrap().push(n);
+        if n == 300 {
+            signal.notify_one();
+            pending::<()>().await;
+        }
+        Ok::<_, Failure>(n)
+    }));
+    soon(stuck.notified()).await;
+    started
+}
+
+#[tokio::test]
+async fn cancelling_the_pending_jobs_reaches_those_that_were_granted_ahead() {
+    let (_, _, queue) = new_queue().await;
+    let started = stick_with_a_lead(&queue).await;
+    let cancelled = queue.cancel_all(false).await.unwrap();
+    assert_eq!(cancelled.len() + started.lock().unwrap().len(), 2000);
+}

@@ -39,7 +39,11 @@ pub(super) fn check_slots(env: &Env, root: &str) -> Result<(), String> {
         for grant in env.children(&format!("{root}/assign/{}", name(&worker))).unwrap_or_default() {
             for id in granted(env, root, &grant) {
                 let record = json(env, &format!("{root}/tasks/{id}"));
-                if record["ahead"] != true {
+                // The job of a stopping attempt may have been deleted or replaced, so that nothing says whether it was granted ahead.
+                let is_known = record["assignment"]["node"] == name(&grant).trim_end_matches(".stopping");
+                if !is_known && grant.ends_with(".stopping") {
+                    continue;
+                } else if record["ahead"] != true {
                     attempts.push(id);
                 } else if !record["rules"]["key_rate"].is_null()
                     || !record["rules"]["start_within_ms"].is_null()

@@ -1,5 +1,7 @@
 //! The `zk job` commands that change existing jobs.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use zk_recipes::jobs::{JobError, JobState, JobStatus};
 
@@ -134,6 +136,16 @@ pub fn start(args: &StartArgs) -> Result<()> {
 pub fn delete(args: &DeleteArgs) -> Result<()> {
     args.queue.run_on_existing(async |queue| {
         let ids = match args.state {
+            // Some of the running ones may only wait for a slot.
+            Some(state @ StateFilter::Stored(JobState::Pending)) => {
+                let pending = ids_in(&args.queue, &queue, state).await?;
+                let running = queue
+                    .list_newest(usize::MAX, Some(JobState::Running), |_| true)
+                    .await
+                    .map_err(job_error)?;
+                let ids = pending.into_iter().chain(running.into_iter().map(|job| job.id));
+                ids.collect::<BTreeSet<_>>().into_iter().collect()
+            }
             Some(state) => ids_in(&args.queue, &queue, state).await?,
             None if args.fan_out.shards => deletable(&queue, &args.ids).await?,
             None => args.ids.clone(),

@@ -7,7 +7,8 @@
 mod hold;
 mod selection;
 
-use std::collections::{HashMap, VecDeque};
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -20,7 +21,7 @@ use crate::jobs::error::{Result, bad_data};
 use crate::jobs::format::notice::Notice;
 use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::format::version;
-use crate::jobs::format::worker::Stopping;
+use crate::jobs::format::worker::{AHEAD_WAIT, Stopping};
 use crate::jobs::store::identity::Identity;
 use crate::jobs::store::{
     BATCH, Backoff, CANCELLATIONS, DELETIONS, INBOX, STATUS, Store, TASKS, failed_operation, is_node_error,
@@ -147,7 +148,9 @@ pub(super) async fn run(
     let may_hold = bulk.jobs.len() > 1
         && bulk.jobs.iter().any(|job| action == Action::Retry || !job.record.state.is_finished());
     let (mut backoff, mut has_written) = (Backoff::default(), false);
-    while !bulk.jobs.is_empty() {
+    let mut may_have_missed =
+        matches!(action, Action::Cancel { running: false } | Action::Delete(Some(JobState::Pending)));
+    while !bulk.jobs.is_empty() || (std::mem::take(&mut may_have_missed) && bulk.add_returned_jobs().await?) {
         let (targets, turn) = bulk.prepare().await?;
         let Some(identity) = bulk.identify(&targets).await? else {
             bulk.reconsider(targets.len()).await?;
@@ -174,6 +177,24 @@ pub(super) async fn run(
 }
 
 impl<'a> Bulk<'a> {
+    /// Adds the jobs that only seemed to run, because they were granted ahead, once their workers have given them back. Returns
+    /// whether there are any.
+    async fn add_returned_jobs(&mut self) -> Result<bool> {
+        let unchanged = self.results.iter().filter(|(_, result)| matches!(result, Ok(false)));
+        let (ids, store) =
+            (Vec::from_iter(BTreeSet::from_iter(unchanged.map(|(id, _)| id.clone()))), self.store.synced());
+        let mut jobs = store.jobs(&ids).await?;
+        if jobs.iter().flatten().any(|job| job.record.running().is_some() && job.record.is_ahead) {
+            self.hold.take(self.store).await?;
+            tokio::time::sleep(2 * AHEAD_WAIT).await;
+            jobs = store.jobs(&ids).await?;
+        }
+        let mut jobs = Vec::from_iter(jobs.into_iter().flatten().filter(|job| job.record.is_fresh()));
+        jobs.sort_by_key(|job| Reverse(job.sequence()));
+        self.jobs = jobs.into();
+        Ok(!self.jobs.is_empty())
+    }
+
     /// Reads what the next transaction needs. Drops the jobs at the front that cannot be changed.
     async fn prepare(&mut self) -> Result<(Vec<Target>, Option<Turn>)> {
         let store = self.store;

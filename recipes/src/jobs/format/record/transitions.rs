@@ -189,10 +189,16 @@ impl Record {
     }
 
     /// Takes the job from its worker, which has not reported in time or is gone. `has_started` is whether the worker has
-    /// written to the grant. Nobody knows whether an attempt that was granted ahead has started, so it is not charged.
+    /// written to the grant. Nobody knows whether an attempt that was granted ahead has started, so it keeps its
+    /// number, but counts towards no limit.
     pub fn revoked(&self, cause: Revocation, has_started: bool) -> Self {
         let next = match cause {
-            _ if self.is_ahead || !(has_started || self.starts_eagerly()) => self.unassigned(),
+            _ if self.is_ahead => {
+                let next =
+                    self.unsuccessful("worker stopped or lost its session; the job may have started", false);
+                self.logged(Record { retry_delay_ms: Some(0), ..next }, AttemptOutcome::Interrupted)
+            }
+            _ if !(has_started || self.starts_eagerly()) => self.unassigned(),
             Revocation::Overdue => self.timed_out(),
             Revocation::Orphaned => self.interrupted(),
             Revocation::Stopped => self.released(),
@@ -365,6 +371,17 @@ mod tests {
             let history = std::iter::successors(Some(record), |record| Some(record.interrupted()));
             assert_eq!(history.take_while(|record| !record.runs_alone()).count(), alone_after);
         }
+    }
+
+    #[test]
+    fn an_attempt_that_was_granted_ahead_to_a_lost_worker_has_a_number_but_no_charge() {
+        let ahead = Record { is_ahead: true, ..assigned_to(&Record::default(), "w@1") };
+        let next = ahead.revoked(Revocation::Orphaned, false);
+        assert_eq!((next.attempts, next.interruptions, next.failures), (1, 0, 0));
+        assert_eq!(
+            (next.last_setback(), next.due_after()),
+            (Some(AttemptOutcome::Interrupted), Duration::ZERO)
+        );
     }
 
     #[test]
