@@ -117,11 +117,12 @@ async fn a_dropped_worker_keeps_the_job_of_a_blocking_handler_until_that_returns
     soon(has_started.recv()).await;
     stop(first).await;
     let closed = tokio::spawn(async move { zk.close().await });
-    eventually(async || queue.workers().await.unwrap().iter().all(|worker| worker.draining)).await;
+    eventually(async || queue.workers().await.unwrap().iter().any(|worker| worker.draining)).await;
     tokio::spawn(queue.worker("second").stand_for_master(false).run(double));
     queue.submit("other", &2).await.unwrap();
     assert_eq!(soon(queue.wait("other")).await.unwrap(), 4);
-    assert_eq!(queue.status("blocked").await.unwrap().worker.as_deref(), Some("first"));
+    let blocked = queue.status("blocked").await.unwrap();
+    assert_eq!((blocked.state, blocked.attempts), (JobState::Running, 1));
     drop(release);
     assert_eq!(soon(queue.wait("blocked")).await.unwrap(), 2);
     soon(closed).await.unwrap().unwrap();

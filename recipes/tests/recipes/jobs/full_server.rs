@@ -76,14 +76,19 @@ async fn the_totals_count_the_outcomes_on_a_full_server() {
     let (queue, raw) = (Queue::new(&zk, "/q").options(options()), JobQueue::raw(&zk, "/q"));
     let master = start_master(&queue);
     queue.submit_many((0..100).map(|n| queue.job(&format!("job-{n}"), &n))).await.unwrap();
-    let fillers = fill(&raw).await;
+    let delayed = queue.clone().options(options().delay(HOUR));
+    delayed.submit_many((0..200).map(|n| delayed.job(&format!("{n:0190}"), &n))).await.unwrap();
+    fill(&raw).await;
     // Deleting these would make room.
     eventually(async || children(&zk, "/q/changes").await.is_empty()).await;
+    stop(master).await;
     while zk.create(&format!("/{}", &zk.guid()[..8]), "").await.is_ok() {}
-    for id in &fillers[..5] {
-        assert!(queue.cancel(id).await.unwrap());
+    for n in 0..200 {
+        assert!(queue.cancel(&format!("{n:0190}")).await.unwrap());
     }
-    assert_eq!(queue.activity().await.unwrap().totals.cancelled, 5);
+    assert!(children(&zk, "/q/changes").await.len() < 200, "the server had room for every entry");
+    assert_eq!(queue.activity().await.unwrap().totals.cancelled, 200);
+    let master = start_master(&queue);
     let (finished, mut runs) = watch::channel(0);
     tokio::spawn(queue.worker("w").stand_for_master(false).run(move |n, attempt| {
         finished.send_modify(|runs| *runs += 1);
@@ -93,7 +98,7 @@ async fn the_totals_count_the_outcomes_on_a_full_server() {
     eventually(async || children(&zk, "/q/changes").await.is_empty()).await;
     stop(master).await;
     let totals = queue.activity().await.unwrap().totals;
-    assert_eq!((totals.succeeded, totals.cancelled), (100, 5));
+    assert_eq!((totals.succeeded, totals.cancelled), (100, 200));
 }
 
 /// Submits jobs with long IDs until the server refuses one, and then runs them all, although they would be retained for a day and

@@ -212,7 +212,6 @@ impl Engine {
         self.stale_jobs.extend(ids.filter(|id| listed.remove(*id).is_none()).map(Name::new));
         scan.listed = Some(listed);
         self.index.read_dependencies_again();
-        self.verify_hinted();
     }
 
     fn continue_scan(&mut self) -> Option<Read> {

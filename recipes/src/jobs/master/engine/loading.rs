@@ -5,7 +5,7 @@
 //! running ones are found in the workers' directories, and dependencies and scheduled jobs are read. It could delay a job, so the master reads all
 //! records in the background.
 //!
-//! The jobs of a large submission get hints too. Those are rarely outdated, so they are verified only if an audit counts too many jobs.
+//! The jobs of a large submission get hints too. Those are not verified: one that is outdated makes the audit count too many jobs.
 
 use std::iter::once;
 
@@ -46,7 +46,8 @@ impl Engine {
             self.unfinished.add_page(&mut self.index.table, number, jobs, has_hints);
         }
         if self.unread_pages.is_empty() {
-            self.verify_hinted();
+            self.index.table.restart(&mut self.verification);
+            self.verifies_all = false;
         }
     }
 
@@ -72,12 +73,6 @@ impl Engine {
                 self.index.insert_hinted(job, Hint(priority, position, due_ms, None));
             }
         }
-    }
-
-    /// Reads the jobs that are known only by their hints, a few thousand in each cycle.
-    pub(super) fn verify_hinted(&mut self) {
-        self.verifies_all &= !self.verification.is_done();
-        self.index.table.restart(&mut self.verification);
     }
 
     /// Reads every unfinished job again, a few thousand in each cycle.
