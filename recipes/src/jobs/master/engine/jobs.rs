@@ -87,7 +87,7 @@ impl Engine {
             Some(entry) => self.unfinished.remove(&self.index.remove_entry(entry)),
             None => {}
         }
-        let entry = self.index.table.add(node.id.clone(), node.stat.czxid);
+        let entry = self.index.table.add(&node.id, node.stat.czxid);
         self.unfinished.insert(entry);
         entry
     }

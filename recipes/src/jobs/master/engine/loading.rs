@@ -9,6 +9,7 @@
 
 use std::iter::once;
 
+use super::index::CACHED_RECORDS;
 use super::messages::Read;
 use super::table::{JobRef, Kind};
 use super::{Engine, JOBS_PER_READ};
@@ -33,12 +34,12 @@ impl Engine {
             let (mut hints, mut jobs) = (hints.into_iter().flatten(), Vec::with_capacity(names.len()));
             for (id, czxid) in names {
                 let hint = hints.next().flatten();
-                let job = self.index.table.find(&id).unwrap_or_else(|| self.index.table.add(id, czxid));
+                let job = self.index.table.find(&id).unwrap_or_else(|| self.index.table.add(&id, czxid));
                 let entry = &self.index.table[job];
                 if entry.mzxid == 0 && entry.kind != Kind::Foreign {
                     match hint.filter(|_| entry.czxid == czxid) {
                         Some(hint) => self.index.insert_hinted(job, hint),
-                        None => self.stale_jobs.insert(entry.id.clone()),
+                        None => self.stale_jobs.insert(&*entry.id),
                     }
                 }
                 jobs.push(job);
@@ -57,6 +58,8 @@ impl Engine {
         let table = &self.index.table;
         let is_untouched = |job: &JobRef| [table[*job].czxid, table[*job].mzxid] == [czxid; 2];
         let hint = table.find(first).filter(is_untouched).and_then(|job| self.index.hint(job));
+        // Without a backlog, their turn is near.
+        let hint = hint.filter(|_| table.len() + self.stale_jobs.len() + others.len() > CACHED_RECORDS);
         let Some(Hint(priority, 0, due_ms, None)) = hint else {
             return self.stale_jobs.extend(others.iter().cloned());
         };
@@ -68,7 +71,7 @@ impl Engine {
             {
                 self.stale_jobs.insert(id.clone());
             } else {
-                let job = self.index.table.add(id.clone(), czxid);
+                let job = self.index.table.add(id, czxid);
                 self.unfinished.insert(job);
                 self.index.insert_hinted(job, Hint(priority, position, due_ms, None));
             }
@@ -85,6 +88,6 @@ impl Engine {
     pub(super) fn continue_verification(&mut self) {
         let entries = self.index.table.advance(&mut self.verification, JOBS_PER_READ);
         let entries = entries.filter(|(_, entry)| self.verifies_all || entry.mzxid == 0);
-        self.stale_jobs.extend(entries.map(|(_, entry)| entry.id.clone()));
+        self.stale_jobs.extend(entries.map(|(_, entry)| &*entry.id));
     }
 }

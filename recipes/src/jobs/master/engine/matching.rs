@@ -30,7 +30,7 @@ type Head = (Turn, Name, u32);
 impl Index {
     fn head(&self, group: u32) -> Option<Reverse<Head>> {
         let entry = &self.table[self.queues.group(&self.table, group)?.1];
-        Some(Reverse((self.queues.lanes.turn(entry), entry.id.clone(), group)))
+        Some(Reverse((self.queues.lanes.turn(entry), Name::new(&entry.id), group)))
     }
 
     /// Decides on up to `limit` jobs. Workers with `leads` may get some ahead.
@@ -58,7 +58,7 @@ impl Index {
             let ready = self.queues.first_ready(&self.table);
             let is_ahead = |Reverse((turn, id, _)): &Reverse<Head>| {
                 let ready = ready.map(|ready| &self.table[ready]);
-                ready.is_none_or(|ready| (*turn, id) < (self.queues.lanes.turn(ready), &ready.id))
+                ready.is_none_or(|ready| (*turn, &**id) < (self.queues.lanes.turn(ready), &*ready.id))
             };
             let group =
                 heads.peek().is_some_and(is_ahead).then(|| heads.pop()).flatten().map(|head| head.0.2);
@@ -142,7 +142,7 @@ impl Index {
         }
         // The next cycles are likely to share as many, and should not wait for their records.
         self.want_ready(2 * matches.assignments.iter().filter(|pair| pair.is_ahead).count());
-        matches.unread = self.wanted.iter().map(|job| self.table[*job].id.clone()).collect();
+        matches.unread = self.wanted.iter().map(|job| Name::new(&self.table[*job].id)).collect();
         matches
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! Work that concerns all jobs is spread over several cycles.
 //!
-//! The engine holds a table entry of 80 bytes for each unfinished job, and reads a record again when its turn is
+//! The engine holds a table entry of 72 bytes for each unfinished job, and reads a record again when its turn is
 //! near. Ready jobs share one line; one that refuses every free worker is parked with those that refuse the same
 //! ones. In a fair queue, and while a key is at its rate limit, a key's ready jobs have a heap of their own, a
 //! *lane*. A new master fills the table from the catalog's hints, and verifies it in the background. `engine/tests`
@@ -480,7 +480,7 @@ impl Engine {
         self.finished.check_invariants();
         self.unfinished.check_invariants(&self.index.table);
         let others = self.index.table.iter().filter(|(_, entry)| entry.kind != Kind::Job);
-        let others: BTreeSet<_> = others.map(|(_, entry)| entry.id.clone()).collect();
+        let others: BTreeSet<_> = others.map(|(_, entry)| Name::new(&entry.id)).collect();
         assert_eq!(others, self.foreign, "a node is either a job or foreign");
     }
 }

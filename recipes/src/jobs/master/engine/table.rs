@@ -1,4 +1,4 @@
-//! The unfinished jobs, in 80 bytes each, with an ID of up to 23. An entry has what decides a job's turn; the rest of its record is
+//! The unfinished jobs, in 72 bytes each besides their IDs. An entry has what decides a job's turn; the rest of its record is
 //! read when that turn is near.
 
 use std::cmp::Reverse;
@@ -12,7 +12,6 @@ use slab::Slab;
 
 use super::work;
 use crate::jobs::format::catalog::Hint;
-use crate::jobs::format::names::Name;
 use crate::jobs::format::rules::Sequence;
 
 /// Entries are allocated and freed in chunks, so the table never moves and shrinks after a backlog.
@@ -86,7 +85,7 @@ pub(super) type Rank<'a> = (Reverse<i32>, Sequence, &'a str);
 
 #[derive(Debug, Default)]
 pub(super) struct Entry {
-    pub id: Name,
+    pub id: Box<str>,
     pub kind: Kind,
     pub czxid: i64,
     /// Zero until the record has been read in this term.
@@ -180,14 +179,14 @@ impl Table {
     }
 
     /// Adds an entry for an ID that has none.
-    pub fn add(&mut self, id: Name, czxid: i64) -> JobRef {
+    pub fn add(&mut self, id: &str, czxid: i64) -> JobRef {
         let chunk = self.open.first().copied().unwrap_or(self.chunks.len());
         if chunk == self.chunks.len() {
             self.chunks.push(Slab::new());
             self.open.insert(chunk);
         }
-        let id_hash = hash(&id);
-        let index = self.chunks[chunk].insert(Entry { id, czxid, ..Entry::default() });
+        let id_hash = hash(id);
+        let index = self.chunks[chunk].insert(Entry { id: id.into(), czxid, ..Entry::default() });
         if self.chunks[chunk].len() == CHUNK_ENTRIES {
             self.open.remove(&chunk);
         }

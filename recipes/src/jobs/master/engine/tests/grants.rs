@@ -90,7 +90,7 @@ fn the_jobs_of_large_submissions_are_read_once_and_run_in_order() {
         .for_each(|batch| world.submit_alike(ids(1000 * batch..1000 * (batch + 1)), &Record::new(options())));
     world.submit_alike(ids(10_000..10_010), &Record::new(options().priority(1)));
     world.run_for(Duration::from_secs(20));
-    assert_eq!(world.cost.records_read, 11);
+    assert_eq!(world.cost.records_read, 11 + 999, "only one submission fits the cache");
     world.add_worker("w", 100);
     let mut order = Vec::new();
     while let granted @ [_, ..] = &world.run()[..] {
@@ -105,9 +105,9 @@ fn the_jobs_of_large_submissions_are_read_once_and_run_in_order() {
 #[test]
 fn a_job_that_was_cancelled_before_its_submission_was_read_does_not_stay_pending() {
     let mut world = World::new();
-    (0..2)
+    (0..4)
         .for_each(|batch| world.submit_alike(ids(1000 * batch..1000 * (batch + 1)), &Record::new(options())));
-    world.change("1500", Record::cancelled);
+    world.change("3500", Record::cancelled);
     world.run_for(Duration::from_secs(20));
-    assert_eq!((world.gauges.pending, world.gauges.cancelled), (1999, 1));
+    assert_eq!((world.gauges.pending, world.gauges.cancelled), (3999, 1));
 }

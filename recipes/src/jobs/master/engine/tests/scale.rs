@@ -34,6 +34,13 @@ struct Run {
 }
 
 impl Run {
+    fn new(seed: u64) -> Self {
+        let (mut world, random) = (World::new(), fastrand::Rng::with_seed(seed));
+        // The default would retain only some of the finished jobs.
+        world.change_settings(|settings| settings.retention.jobs = Some(10_000_000));
+        Run { world, random, running: Vec::new(), last_of_key: HashMap::new(), faults: Vec::new() }
+    }
+
     fn check(&mut self, what: &str, value: u64, limit: u64) {
         println!("{what}: {value}");
         self.faults.extend((value > limit).then(|| format!("{what}: {value}, above {limit}")));
@@ -91,8 +98,7 @@ impl Run {
 }
 
 fn run(seed: u64, jobs: usize, workers: usize) {
-    let (world, random) = (World::new(), fastrand::Rng::with_seed(seed));
-    let mut run = Run { world, random, running: Vec::new(), last_of_key: HashMap::new(), faults: Vec::new() };
+    let mut run = Run::new(seed);
     let mut delayed = 0;
     for number in 0..jobs {
         let options = JobOptions::default().max_attempts(100).timeout(DAY).priority(run.random.i32(-1..2));
@@ -159,8 +165,7 @@ fn run(seed: u64, jobs: usize, workers: usize) {
 
 /// One tenant's backlog is submitted before three jobs for each of many keys, of which every tenth has a rate limit.
 fn run_in_turn(keys: usize) {
-    let (world, random) = (World::new(), fastrand::Rng::with_seed(1));
-    let mut run = Run { world, random, running: Vec::new(), last_of_key: HashMap::new(), faults: Vec::new() };
+    let mut run = Run::new(1);
     run.world.change_settings(|settings| settings.fair = true);
     let (jobs, options) = (4 * keys, JobOptions::default().timeout(DAY));
     for number in 0..jobs {
