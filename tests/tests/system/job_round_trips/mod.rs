@@ -101,7 +101,7 @@ async fn under_load_a_job_takes_three_reads_and_one_transaction_of_its_own() {
             }
             jobs.join_all().await;
             let requests = server.take_requests();
-            println!("{JOBS} jobs, keys {has_keys}: {requests:?}");
+            println!("{JOBS} jobs, keys {has_keys}: {requests:?} in {:?}", start.elapsed());
             assert!(requests.reads <= JOBS * 7 / 2 && requests.transactions <= JOBS * 5 / 4, "{requests:?}");
             assert!(requests.inbox_operations <= JOBS * 5 / 2, "{requests:?}");
             // Without the inbox, the master would learn of results only at its audits.
