@@ -220,6 +220,29 @@ fn an_imported_queue_keeps_its_order_and_its_fan_outs() {
 }
 
 #[test]
+fn an_imported_queue_keeps_the_outcomes_that_no_master_had_stored() {
+    let zk = Fixture::new();
+    let master = |queue| {
+        let mut command = zk.command(&["job", "master", "--queue", queue]);
+        let master = Started(command.stderr(Stdio::null()).spawn().unwrap());
+        let stored = || zk.pipe(&["get", &format!("{queue}/leader-ext/activity")], "").1;
+        wait_until("the count is stored", || stored().contains(r#""cancellations":1"#));
+        master
+    };
+    zk.run(&["job", "submit", "a", "--id", "a"]);
+    // This is what a cancellation on a full server does.
+    zk.run(&["set", "/jobs/cancellations", ""]);
+    drop(master("/jobs"));
+    zk.run(&["job", "cancel", "a"]);
+    assert_eq!(zk.pipe(&["import", "/copy"], &zk.run(&["export", "/jobs"])).0, 0);
+    let cancelled = |queue| zk.json(&["job", "stats", "--queue", queue])["totals"]["cancelled"].clone();
+    assert_eq!([cancelled("/jobs"), cancelled("/copy")], [2, 2]);
+    let _worker = upper_case_worker(&zk, &["--queue", "/copy"]);
+    wait_until("the entries are deleted", || zk.run(&["ls", "/copy/changes"]).is_empty());
+    assert_eq!(cancelled("/copy"), 2);
+}
+
+#[test]
 fn an_import_does_not_put_a_job_behind_its_key_or_its_dependents() {
     for (deleted, problem) in
         [("a", "after any later job of its key"), ("f.0", "as its dependency"), ("plain", "")]

@@ -25,7 +25,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         self.change(Action::Cancel { running: true }, ids).await
     }
 
-    /// Cancels every pending job, and with `running` also every running one. Returns their IDs. It waits half a second
+    /// Cancels every pending job, and with `running` also every running one. Returns their IDs. It waits
     /// for workers to give back the jobs that they have got ahead of their slots. Jobs that are submitted
     /// meanwhile may be missed. If a job cannot be read or cancelled, the others still are, and its error is returned.
     pub async fn cancel_all(&self, running: bool) -> Result<Vec<String>> {

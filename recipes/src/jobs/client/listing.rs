@@ -16,7 +16,7 @@ use crate::jobs::format::master_state::{Backlog, MasterState};
 use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::format::rules::Sequence;
 use crate::jobs::store::catalog::Directory;
-use crate::jobs::store::{ACTIVITY, BATCH, CANCELLATIONS, MASTER_STATE, TASKS, Unreadable, or_default};
+use crate::jobs::store::{ACTIVITY, BATCH, MASTER_STATE, TASKS, Unreadable, or_default};
 use crate::jobs::{JobState, JobStatus, MAX_SHARDS, QueueActivity, shard_id};
 
 const JOBS_PER_READ: usize = 1000;
@@ -220,26 +220,18 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// All outcomes so far, and those of each minute in the last hour.
     pub async fn activity(&self) -> Result<QueueActivity> {
         let store = &self.store;
-        let [tasks, path, cancellations] = [TASKS, ACTIVITY, CANCELLATIONS].map(|node| store.path(&[node]));
-        // The master stores its count of an entry before it deletes that.
+        let [tasks, path] = [TASKS, ACTIVITY].map(|node| store.path(&[node]));
+        // The master stores its count of an entry no later than it deletes that.
         let notices = or_default(store.notices().await)?;
-        let cancellations = async { or_default(store.stat(&cancellations).await) };
-        let (tasks, stored, cancellations) =
-            tokio::try_join!(store.stat(&tasks), store.json::<StoredActivity>(&path), cancellations)?;
-        let StoredActivity { mut activity, queue, zxid } = stored;
-        let (is_copy, now_ms) = (
-            queue != 0 && tasks.is_some_and(|tasks| tasks.czxid != queue),
-            Timestamp::now().as_millisecond(),
-        );
-        for (notice, stat) in notices
-            .iter()
-            .filter(|(notice, stat)| !is_copy && stat.czxid > zxid && !is_default(&notice.outcomes()))
+        let (tasks, stored, cancellations) = tokio::try_join!(biased; store.stat(&tasks), store.json::<StoredActivity>(&path), store.cancellations())?;
+        let mut stored = stored.of_queue(tasks.unwrap_or_default().czxid);
+        stored.count_cancellations(cancellations);
+        let StoredActivity { mut activity, zxid, .. } = stored;
+        for (notice, stat) in
+            notices.iter().filter(|(notice, stat)| stat.czxid > zxid && !is_default(&notice.outcomes()))
         {
-            activity.count(notice.outcomes(), stat.ctime, now_ms);
+            activity.count(notice.outcomes(), stat.ctime, Timestamp::now().as_millisecond());
         }
-        activity
-            .totals
-            .add(JobState::Cancelled, cancellations.map_or(0, |stat| stat.version.unsigned_abs().into()));
         Ok(activity)
     }
 

@@ -53,12 +53,26 @@ pub(crate) struct StoredActivity {
     /// The `czxid` of `tasks`, which differs in a copy, and the `czxid` of the newest entry of `changes` that is counted.
     pub queue: i64,
     pub zxid: i64,
+    /// The version of `cancellations` that is counted.
+    pub cancellations: u32,
 }
 
 impl StoredActivity {
+    /// In a copy, zxids and versions start again. Its entries are yet to be counted, because the count is stored with their deletion.
+    pub fn of_queue(self, queue: i64) -> Self {
+        if self.queue == queue { self } else { StoredActivity { queue, zxid: 0, cancellations: 0, ..self } }
+    }
+
+    /// Counts the cancellations up to this version of their node. Returns whether there were any.
+    pub fn count_cancellations(&mut self, version: u32) -> bool {
+        let jobs = version.saturating_sub(std::mem::replace(&mut self.cancellations, version));
+        self.activity.totals.add(JobState::Cancelled, jobs.into());
+        jobs > 0
+    }
+
     /// It always has room for the totals, however large they become.
     pub fn encode(&self) -> Vec<u8> {
-        to_padded_json(self, 200)
+        to_padded_json(self, 230)
     }
 }
 

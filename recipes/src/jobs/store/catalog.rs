@@ -6,8 +6,8 @@ use futures::future::try_join_all;
 use zk_client::{Result, Stat};
 
 use super::{
-    ASSIGN, ENTRIES, FINISHED, HINTS, INBOX, MASTER, MASTER_EPOCH, MASTER_EXT, MASTER_STATE, Node, Store,
-    TASKS, UNFINISHED, Unreadable, or_default,
+    ASSIGN, CANCELLATIONS, ENTRIES, FINISHED, HINTS, INBOX, MASTER, MASTER_EPOCH, MASTER_EXT, MASTER_STATE,
+    Node, Store, TASKS, UNFINISHED, Unreadable, or_default,
 };
 use crate::jobs::format::catalog::{
     Entries, EntryKey, Hints, LISTING_MAX, SMALL_QUEUE, Summary, UnfinishedPage, decode_entries,
@@ -106,6 +106,12 @@ impl Store {
             (notice, stat)
         });
         Ok(notices.collect())
+    }
+
+    /// The number of cancellations for whose entries the server had no room.
+    pub async fn cancellations(&self) -> Result<u32> {
+        let stat = or_default(self.stat(&self.path(&[CANCELLATIONS])).await)?;
+        Ok(stat.map_or(0, |stat| stat.version.unsigned_abs()))
     }
 
     /// The running jobs and some others, without a read of the backlog.

@@ -1,5 +1,7 @@
 //! Reads the workers and their grants, and stops attempts.
 
+use std::collections::BTreeMap;
+
 use futures::future::try_join_all;
 use serde::Deserialize;
 use zk_client::{Mode, Multi, Result};
@@ -92,6 +94,21 @@ impl Store {
         }
         let node = or_default(self.get(&self.path(&[ASSIGN, worker, grant])).await)?;
         Ok(node.map(|(data, _)| granted_ids(&data)).unwrap_or_default())
+    }
+
+    /// Whether a worker has more of these jobs than it can have started, so that it or the master is going to requeue some.
+    pub async fn has_jobs_to_return(&self, jobs: impl Iterator<Item = &Job>) -> Result<bool> {
+        let mut counts = BTreeMap::<&str, usize>::new();
+        jobs.filter_map(|job| job.record.running())
+            .for_each(|grant| *counts.entry(&grant.worker).or_default() += 1);
+        let has_surplus = counts.into_iter().map(async |(worker, jobs)| {
+            let (record, directory) = tokio::try_join!(self.worker(worker), self.worker_directory(worker))?;
+            Ok::<_, zk_client::Error>(match record {
+                Some(Ok(record)) => jobs > record.concurrency && !directory.condition.out_of_space,
+                _ => self.master_state().await?.is_some_and(|master| !master.out_of_space),
+            })
+        });
+        Ok(try_join_all(has_surplus.collect::<Vec<_>>()).await?.contains(&true))
     }
 
     /// Lists the cancelled attempts whose handlers are still stopping, by the names of their nodes.

@@ -13,7 +13,6 @@ use zk_client::{Client, Multi};
 
 use super::checkpoint::{Backing, Checkpointer};
 use super::grant::Claim;
-use super::registration::Presence;
 use super::signal::{Stop, Unfinished};
 use crate::FencingToken;
 use crate::jobs::format::context::Context;
@@ -80,10 +79,12 @@ impl Shared {
     /// What the thread of a blocking handler holds until it returns. There is none once the worker has left.
     pub fn for_thread(&self) -> Option<impl Send + use<>> {
         let presence = match &self.backend {
-            Backend::Queue(claim) => Some(claim.grant.presence.upgrade()?),
+            Backend::Queue(claim) => {
+                Some(claim.grant.presence.upgrade()?.for_thread(self.id.clone(), self.token.0 as i64)?)
+            }
             Backend::Test { .. } => None,
         };
-        Some((self.slot.upgrade(), presence.map(Presence::for_thread)))
+        Some((self.slot.upgrade(), presence))
     }
 
     /// The server's time, or a little less.

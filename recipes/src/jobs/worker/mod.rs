@@ -124,8 +124,8 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
     /// (after the [grace period](Worker::grace)), and when the session can no longer be proven alive. A panic fails only that attempt.
     /// A handler that blocks its thread needs [`blocking`](crate::jobs::blocking). Each attempt gets a clone of `handler`.
     /// It may fail with a [`Failure`], or with any other error, whose causes are recorded and whose job is retried.
-    /// Dropping the returned future aborts the running attempts, and the worker's jobs are requeued without charge once the
-    /// threads of all its blocking handlers have returned.
+    /// Dropping the returned future aborts the running attempts, and their jobs are requeued without charge. That of a blocking
+    /// handler waits until its thread has returned.
     pub async fn run<F, Fut, E, K>(self, handler: F) -> Result<(), JobError>
     where
         F: FnOnce(P, Attempt) -> Fut + Clone + Send + Sync + 'static,

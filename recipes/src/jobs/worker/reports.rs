@@ -100,6 +100,7 @@ async fn commit_together(store: &Store, reports: Vec<Report>) -> Vec<Report> {
     if store.refresh_acl(ACL_MAX_AGE).await.is_err() {
         return reports;
     }
+    store.client.gate("jobs: commit reports").await;
     let (mut rest, mut commits) = (reports.iter().peekable(), Vec::new());
     while rest.peek().is_some() {
         let (mut multi, mut notice, mut count) = (store.client.multi(), Notice::default(), 0);

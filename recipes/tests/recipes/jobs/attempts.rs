@@ -129,6 +129,32 @@ async fn a_dropped_worker_keeps_the_job_of_a_blocking_handler_until_that_returns
 }
 
 #[tokio::test]
+async fn a_dropped_worker_frees_each_job_without_waiting_for_the_threads_of_others() {
+    let (_, _, queue) = new_queue().await;
+    let ((release, released), (started, mut has_started)) =
+        (mpsc::channel::<()>(), tokio::sync::mpsc::unbounded_channel());
+    let released = Mutex::new(released);
+    start_master(&queue);
+    let worker = queue.worker("first").concurrency(2).stand_for_master(false);
+    let first = tokio::spawn(worker.run(blocking(move |n, attempt| {
+        started.send(())?;
+        while !attempt.is_stop_requested() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(if n == 1 { released.lock().recv().map_or(0, |()| 0) } else { 0 })
+    })));
+    for (id, n) in [("blocked", 1), ("polite", 2)] {
+        queue.submit(id, &n).await.unwrap();
+        soon(has_started.recv()).await;
+    }
+    stop(first).await;
+    tokio::spawn(queue.worker("second").stand_for_master(false).run(double));
+    assert_eq!(soon(queue.wait("polite")).await.unwrap(), 4);
+    assert_eq!(queue.status("blocked").await.unwrap().state, JobState::Running);
+    drop(release);
+}
+
+#[tokio::test]
 async fn a_handler_that_blocks_the_runtime_is_named_in_a_warning() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let _subscriber = tracing::subscriber::set_default(

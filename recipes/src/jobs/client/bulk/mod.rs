@@ -186,10 +186,18 @@ impl<'a> Bulk<'a> {
         let mut jobs = store.jobs(&ids).await?;
         if jobs.iter().flatten().any(|job| job.record.running().is_some() && job.record.is_ahead) {
             self.hold.take(self.store).await?;
-            tokio::time::sleep(2 * AHEAD_WAIT).await;
-            jobs = store.jobs(&ids).await?;
+            loop {
+                tokio::time::sleep(2 * AHEAD_WAIT).await;
+                jobs = store.jobs(&ids).await?;
+                // Without the hold, the master keeps granting jobs ahead.
+                if self.hold.path().is_none() || !store.has_jobs_to_return(jobs.iter().flatten()).await? {
+                    break;
+                }
+            }
         }
-        let mut jobs = Vec::from_iter(jobs.into_iter().flatten().filter(|job| job.record.is_fresh()));
+        let was_ahead = |job: &Job| job.record.is_ahead && job.record.state == JobState::Pending;
+        let mut jobs =
+            Vec::from_iter(jobs.into_iter().flatten().filter(|job| job.record.is_fresh() || was_ahead(job)));
         jobs.sort_by_key(|job| Reverse(job.sequence()));
         self.jobs = jobs.into();
         Ok(!self.jobs.is_empty())

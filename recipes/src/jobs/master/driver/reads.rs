@@ -189,21 +189,28 @@ impl Driver<'_> {
     /// the worst outcome of a reconnect is a needless scan.
     async fn take_census(&self) -> Result<Input> {
         let (store, path) = (self.store, self.store.path(&[TASKS]));
-        let (before, inbox, after, catalog_nodes) = retrying!(store, async {
-            let (before, inbox, after, nodes) = tokio::join!(
+        let (before, inbox, after, catalog_nodes, cancellations) = retrying!(store, async {
+            let (before, inbox, after, nodes, cancellations) = tokio::join!(
                 biased;
                 async { store.client.exists(&path).await },
                 self.list_inbox(),
                 store.stat(&path),
-                self.count_catalog_nodes()
+                self.count_catalog_nodes(),
+                store.cancellations()
             );
-            before.map(|before| (before, inbox, after, nodes))
+            before.map(|before| (before, inbox, after, nodes, cancellations))
         })?;
         let (before, after) = before.zip(after?).ok_or(RecipeError::NodeDeleted)?;
         let ((entries, stat), catalog_nodes) = (inbox?, catalog_nodes?);
         let [tasks_before, tasks_after] =
             [before, after].map(|stat| stat.num_children.unsigned_abs() as usize);
-        let census = Census { tasks_before, tasks_after, tasks_zxid: after.pzxid, catalog_nodes };
+        let census = Census {
+            tasks_before,
+            tasks_after,
+            tasks_zxid: after.pzxid,
+            catalog_nodes,
+            cancellations: cancellations?,
+        };
         Ok(Input::Inbox { entries, stat, census: Some(census) })
     }
 

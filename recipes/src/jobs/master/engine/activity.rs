@@ -17,19 +17,15 @@ pub(super) struct Activity {
 
 impl Activity {
     /// `queue` is the `czxid` of `tasks`.
-    pub fn new(stored: Option<StoredActivity>, queue: i64, elected_zxid: i64) -> Self {
-        let (is_new, mut stored) = (stored.is_none(), stored.unwrap_or_default());
-        // The entries of a copy have other zxids, and were counted in the original.
-        let is_copy = !is_new && stored.queue != queue;
-        if is_copy {
-            stored.zxid = elected_zxid;
-        }
-        Activity {
-            counted_zxid: stored.zxid,
-            stored: StoredActivity { queue, ..stored },
-            // The node is made while there is room for it.
-            has_changed: is_new || is_copy,
-        }
+    pub fn new(stored: Option<StoredActivity>, queue: i64) -> Self {
+        // The node is made while there is room for it.
+        let has_changed = stored.as_ref().is_none_or(|stored| stored.queue != queue);
+        let stored = stored.unwrap_or_default().of_queue(queue);
+        Activity { counted_zxid: stored.zxid, stored, has_changed }
+    }
+
+    pub fn count_cancellations(&mut self, version: u32) {
+        self.has_changed |= self.stored.count_cancellations(version);
     }
 
     pub fn count(&mut self, outcomes: OutcomeCounts, entry: &Stat, now_ms: i64) {

@@ -220,6 +220,8 @@ pub struct Census {
     pub tasks_zxid: i64,
     /// The nodes in the catalog's directories.
     pub catalog_nodes: usize,
+    /// The version of `cancellations`.
+    pub cancellations: u32,
 }
 
 /// A job with its worker.

@@ -212,7 +212,7 @@ impl Engine {
             finished_jobs: election.previous.as_ref().and_then(|(state, _)| state.finished_jobs),
             rate_log: RateLog::default(),
             audit: Audit::new(catalog == Some(*stamp), now),
-            activity: Activity::new(election.activity.clone(), stamp.queue, *zxid),
+            activity: Activity::new(election.activity.clone(), stamp.queue),
             next_audit: now,
             next_rate_warning: now,
             next_refresh: now + AUDIT_INTERVAL,
@@ -303,6 +303,7 @@ impl Engine {
             Input::Workers(read) => self.on_workers(read),
             Input::Inbox { entries, stat, census } => {
                 self.on_inbox(entries, stat);
+                census.iter().for_each(|census| self.activity.count_cancellations(census.cancellations));
                 self.audit.census = census.or(self.audit.census);
             }
             Input::Jobs { jobs, has_plain_tasks } => {

@@ -359,6 +359,7 @@ impl World {
                 entries: self.inbox.keys().cloned().collect(),
                 stat: Stat { pzxid: self.inbox_zxid, ..Stat::default() },
                 census: with_census.then_some(Census {
+                    cancellations: 0,
                     tasks_before: self.jobs.len(),
                     tasks_after: self.jobs.len(),
                     tasks_zxid: self.tasks_zxid,
