@@ -14,10 +14,10 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 use zk_examples::stage::Result;
 use zk_recipes::Client;
-use zk_recipes::jobs::{JobError, JobOptions};
+use zk_recipes::jobs::{JobError, JobQueue};
 use zk_server::Server;
 
-use crate::order::Queue;
+type Queue = JobQueue<String, String>;
 
 /// A killed worker keeps its jobs for this long.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -80,8 +80,10 @@ async fn run_order(
     item: &str,
     expected: [&str; 2],
 ) -> Result {
-    order::place(queue, order, item).await?;
-    let (mut shop, refund) = (Shop::default(), format!("{order}-refund"));
+    queue.submit(order, &item.to_owned()).await?;
+    // The order is not waiting for it yet.
+    queue.send_event(order, "address", &"the harbour".to_owned()).await?;
+    let mut shop = Shop::default();
     let workers = async {
         loop {
             if let error @ Err(_) = shop.run_worker(servers, root, queue, order).await {
@@ -89,14 +91,14 @@ async fn run_order(
             }
         }
     };
-    let outcomes = tokio::select! {
+    let outcome = tokio::select! {
         error = workers => return error,
-        outcomes = async { (queue.wait(order).await, queue.wait(&refund).await) } => outcomes,
+        outcome = queue.wait(order) => outcome,
     };
-    match outcomes {
-        (Ok(result), Err(JobError::Cancelled(_))) => println!("{order}: {result}; its refund was skipped"),
-        (Err(JobError::Failed { .. }), Ok(result)) => println!("{order}: {result}"),
-        outcomes => return Err(format!("{order} has ended with {outcomes:?}").into()),
+    match outcome {
+        Ok(result) => println!("{order}: {result}"),
+        Err(JobError::Failed { error, .. }) => println!("{order}: refunded: {error}"),
+        Err(error) => return Err(error.into()),
     }
     // A call may be repeated at once, but never after the next step has begun.
     shop.calls.dedup();
@@ -115,11 +117,15 @@ async fn main() -> Result {
     let servers = args.connect.or(server.as_ref().map(Server::connect_string)).unwrap_or_default();
     if let Some(root) = args.work {
         let zk = Client::connect(&servers).session_timeout(SESSION_TIMEOUT).await?;
-        return Ok(Queue::new(&zk, &root).worker("worker").run(order::handle).await?);
+        return Ok(Queue::new(&zk, &root)
+            .worker("worker")
+            .compensation(order::refund)
+            .run(order::fulfil)
+            .await?);
     }
     let zk = Client::connect(&servers).await?;
     let root = format!("/example-{}", zk.guid());
-    let queue = Queue::new(&zk, &root).options(JobOptions::default().max_interruptions(100));
+    let queue = Queue::new(&zk, &root);
     run_order(&servers, &root, &queue, "order-1", "book", ["charge", "ship"]).await?;
     run_order(&servers, &root, &queue, "order-2", "unicorn", ["charge", "refund"]).await?;
     zk.delete(&root).recursive().await?;

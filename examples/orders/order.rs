@@ -1,46 +1,28 @@
-//! The application: an order is charged, waits and ships, and is refunded if that fails.
+//! The application: an order is charged, waits for its address, is packed and ships. Otherwise it is refunded.
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use zk_recipes::jobs::{Attempt, Failure, JobError, JobQueue};
+use zk_recipes::jobs::{Attempt, Failure};
 
 use crate::shop;
 
-/// In a real shop, this would be hours.
-const COOLING_OFF: Duration = Duration::from_secs(2);
-
-pub type Queue = JobQueue<Task, String>;
-
-#[derive(Serialize, Deserialize)]
-pub enum Task {
-    Fulfil { item: String },
-    Refund { order: String },
-}
-
-/// Both submissions are idempotent, so a caller that crashes between them calls this again.
-pub async fn place(queue: &Queue, order: &str, item: &str) -> Result<(), JobError> {
-    queue.submit(order, &Task::Fulfil { item: item.to_owned() }).await?;
-    let refund = Task::Refund { order: order.to_owned() };
-    queue.job(&format!("{order}-refund"), &refund).after_failed([order]).submit().await.map(drop)
-}
-
 /// The step in progress can run twice, so each call to the shop has the order as its idempotency key.
-pub async fn handle(task: Task, attempt: Attempt) -> Result<String, Failure> {
-    match task {
-        Task::Fulfil { item } => {
-            let order = attempt.job_id();
-            let receipt = attempt.step("charge", shop::call("charge", order)).await?;
-            attempt.sleep("cooling-off", COOLING_OFF).await?;
-            let ship = async {
-                shop::check_stock(&item, order).await.map_err(Failure::permanent)?;
-                shop::call("ship", order).await
-            };
-            Ok(format!("{receipt}, {}", attempt.step("ship", ship).await?))
-        }
-        Task::Refund { order } => {
-            let receipt = attempt.step("refund", shop::call("refund", &order)).await?;
-            Ok(format!("{receipt}: {}", attempt.outcomes().remove(0).error.unwrap_or_default()))
-        }
+pub async fn fulfil(item: String, attempt: Attempt) -> Result<String, Failure> {
+    let order = attempt.job_id();
+    let receipt = attempt.step("charge", shop::call("charge", order)).await?;
+    // In a real shop, this would be hours.
+    attempt.sleep("cooling-off", Duration::from_secs(2)).await?;
+    let address: Option<String> = attempt.event("address", Duration::from_secs(600)).await?;
+    let address = address.ok_or(Failure::permanent("the customer has sent no address"))?;
+    attempt.step("pack", shop::pack(&item, order)).await?;
+    let parcel = attempt.step("ship", shop::call("ship", order)).await?;
+    Ok(format!("{receipt}, {parcel}, to {address}"))
+}
+
+/// Runs if the order fails for good or is cancelled.
+pub async fn refund(_item: String, attempt: Attempt) -> Result<(), Failure> {
+    if attempt.has_begun("charge").await? {
+        attempt.step("refund", shop::call("refund", attempt.job_id())).await?;
     }
+    Ok(())
 }

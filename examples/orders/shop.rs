@@ -19,7 +19,7 @@ pub async fn call(action: &str, order: &str) -> Result<String, Failure> {
     Ok(request(format!("{order} calls {action}")).await?)
 }
 
-pub async fn check_stock(item: &str, order: &str) -> Result<(), String> {
-    let _ = request(format!("{order} is about to check the stock")).await;
-    if item == "unicorn" { Err(format!("no {item} in stock")) } else { Ok(()) }
+pub async fn pack(item: &str, order: &str) -> Result<(), Failure> {
+    request(format!("{order} is about to pack")).await?;
+    if item == "unicorn" { Err(Failure::permanent(format!("no {item} in stock"))) } else { Ok(()) }
 }

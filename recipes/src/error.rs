@@ -29,7 +29,7 @@ impl TaskError<()> for Box<dyn std::error::Error> {
 }
 
 /// The messages of an error and of its causes. A cause that the message already ends with is not repeated.
-fn with_causes(error: &dyn std::error::Error) -> String {
+pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
     std::iter::successors(error.source(), |cause| cause.source()).fold(error.to_string(), |text, cause| {
         let cause = cause.to_string();
         if text.ends_with(&cause) { text } else { format!("{text}: {cause}") }

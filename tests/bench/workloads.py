@@ -11,6 +11,7 @@ A peer is a program that reads one command per line and replies with one line. I
     storm QUEUE JOBS MILLIS         runs batches with a short backoff   TIMED_JOBS MICROS 0
     keys QUEUE KEYS MILLIS          runs batches of two jobs per key    TIMED_JOBS MICROS 0
     fan-out QUEUE SHARDS MILLIS     runs fan-outs with a final job      TIMED_JOBS MICROS 0
+    steps QUEUE JOBS MILLIS         runs batches of jobs with 10 steps  TIMED_JOBS MICROS 0
     locks NAME CONTENDERS MILLIS    contends for a lock                 TIMED_HANDOVERS MICROS ALL_HANDOVERS
 
 The backlog rows have a fixed number of jobs, whose payloads are their number and BYTES of padding.
@@ -37,6 +38,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 WORKER_CONCURRENCY = 100
+STEPS_PER_JOB = 10
 REPLY_TIMEOUT = 300
 BACKLOG_COMMANDS = ("submit", "drain")
 BACKLOG_WARMUP_SHARE = 0.2
@@ -76,6 +78,7 @@ ROWS = {
     "storm": Row("jobs per second, {:,} that fail twice on 30 workers", "storm", 10_000, workers=30, failures=2),
     "deployment": Row("jobs per second while 5 workers restart every 2 s", "jobs", 500, workers=5, lifetime_ms=2000),
     "blocked": Row("jobs per second beside {:,} blocked jobs", "blocked", 100_000),
+    "steps": Row("steps per second, {:,} jobs of 10 at a time", "steps", 1000),
     "drain-1000": Row("jobs finished per second, {:,} waiting, 1,000 slots", "drain", 100_000),
     "drain-24": Row("jobs finished per second, {:,} waiting, 24 slots", "drain", 50_000, slots=24),
     "drain-1k": Row("jobs finished per second, {:,} of 1 KB waiting, 24 slots", "drain", 50_000, slots=24, padding=1000),
@@ -154,6 +157,7 @@ class System:
         total = count + 1 if "worker" in roles else last
         if "worker" in roles and (calls := int(call(self.process("worker"), "stop")[0])) != total * (row.failures + 1):
             sys.exit(f"{self.name} called the handler {calls} times for {total} jobs")
+        count *= STEPS_PER_JOB if row.command == "steps" else 1
         value = last / 1000 if row.is_latency else count * 1e6 / micros
         self.log(row, label, value, total, before, after)
         return value
@@ -234,7 +238,7 @@ def main() -> None:
     with ExitStack() as stack:
         ours = System(stack, *args.ours, warmup=1)
         bullmq: list[System] = []
-        peers = dict.fromkeys(["jobs", "bulk", "storm", "keys", "fan-out"], bullmq) | {"blocked": [], "locks": []}
+        peers = dict.fromkeys(["jobs", "bulk", "storm", "keys", "fan-out"], bullmq) | {"blocked": [], "steps": [], "locks": []}
         if args.bullmq:
             name, port, pid, command = args.bullmq
             for note, flag in ("", ""), (", auto-pipelining", " --pipelining"):

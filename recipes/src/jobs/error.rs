@@ -127,6 +127,26 @@ pub enum JobError {
     /// A [debounced](super::NewJob::submit_debounced) job cannot be retried, because its payload is outdated.
     #[error("job {0:?} is not retried, because its name has been submitted again since")]
     Outdated(String),
+    /// A job cannot be retried, because its compensation has run, or another job has acted on its failure.
+    #[error(
+        "job {id:?} is not retried, because {}; submit a new job",
+        by.as_ref().map_or("it has been compensated".to_owned(), |by| format!("job {by:?} has acted on its failure"))
+    )]
+    Undone {
+        /// The job's ID.
+        id: String,
+        /// That other job.
+        by: Option<String>,
+    },
+    /// An action on many jobs has left this one alone, because that would leave a workflow half done.
+    #[error("job {0:?} belongs to a workflow that is under way; to change it nevertheless, name it alone")]
+    UnderWay(String),
+    /// An event is too large, or its job has too many.
+    #[error("invalid event: {0}")]
+    InvalidEvent(String),
+    /// The limits of a tenant are out of range, or there are too many exceptions.
+    #[error("invalid tenant limits: {0}")]
+    InvalidLimits(String),
 }
 
 fn name_some(ids: &[String]) -> String {
@@ -173,7 +193,8 @@ impl Failure {
     }
 
     /// This worker does not understand the job, but another may. The job goes to the other workers in turn, and uses
-    /// an attempt only once all have declined it. A payload that cannot be decoded has the same effect.
+    /// an attempt only once all have declined it. A job that has recorded a step then waits for a new worker instead.
+    /// A payload that cannot be decoded has the same effect.
     ///
     /// Return it only before the job has had any effect, because the next attempt reuses this one's number.
     pub fn unsupported(error: impl Display) -> Self {
@@ -206,6 +227,21 @@ impl Failure {
         self.retry_delay
     }
 
+    /// Wraps this for a handler with another error type. It keeps its meaning when the handler returns it, also as the cause of
+    /// another error. For `anyhow` and `Box<dyn Error>`, `?` does that.
+    pub fn into_error(self) -> impl std::error::Error + Send + Sync + 'static {
+        Wrapper(Carried(self))
+    }
+
+    /// A failure with the message of `error`, and the meaning of a `Failure` among its causes.
+    fn caused_by(error: &(dyn std::error::Error + 'static)) -> Self {
+        let mut causes = std::iter::successors(Some(error), |cause| cause.source());
+        let carried = causes.find_map(|cause| cause.downcast_ref::<Carried>()).map(|carried| &carried.0);
+        let (kind, retry_delay) =
+            carried.map_or((FailureKind::Retryable, None), |failure| (failure.kind, failure.retry_delay));
+        Failure { message: crate::error::with_causes(error), kind, retry_delay }
+    }
+
     /// The text that is recorded as the job's error.
     pub fn message(&self) -> &str {
         &self.message
@@ -232,13 +268,30 @@ impl Failure {
     }
 }
 
+/// A `Failure` as an error. `anyhow` hides the type of its outermost error, so the failure is in the cause.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Wrapper(#[source] Carried);
+
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.message)]
+struct Carried(Failure);
+
 impl<E: Into<crate::error::BoxError>> From<E> for Failure {
     fn from(error: E) -> Self {
-        Failure {
-            message: crate::TaskError::into_message(error),
-            kind: FailureKind::Retryable,
-            retry_delay: None,
-        }
+        Failure::caused_by(&*error.into())
+    }
+}
+
+impl From<Failure> for anyhow::Error {
+    fn from(failure: Failure) -> Self {
+        failure.into_error().into()
+    }
+}
+
+impl From<Failure> for Box<dyn std::error::Error> {
+    fn from(failure: Failure) -> Self {
+        failure.into_error().into()
     }
 }
 
@@ -256,7 +309,7 @@ impl<E: Into<Failure>> HandlerError<Failure> for E {
 
 impl HandlerError<()> for Box<dyn std::error::Error> {
     fn into_failure(self) -> Failure {
-        crate::TaskError::<()>::into_message(self).into()
+        Failure::caused_by(&*self)
     }
 }
 

@@ -25,6 +25,9 @@
 //! * Jobs with the same [key](NewJob::key) run in submission order, and a job runs only after its
 //!   [dependencies](NewJob::after) have succeeded, or have met another [`Condition`].
 //! * No later attempt runs a recorded [step](Attempt::step). The step in progress can run twice.
+//! * A handler cannot skip a [sleep](Attempt::sleep), misses no [event](Attempt::event), and submits each
+//!   [child](Attempt::child) exactly once.
+//! * A job that has started with a [compensation](Worker::compensation) either succeeds or is compensated, unless it is deleted by name.
 //! * Each occurrence of a [`Schedule`] is submitted at most once, and is skipped only as its policies say.
 //!
 //! Every state change is one transaction that is conditional on the version of the job's record, so a stale master
@@ -49,15 +52,19 @@ pub use error::{Failure, HandlerError, JobError};
 pub use format::activity::{MinuteActivity, OutcomeCounts, QueueActivity};
 pub use format::checkpoint::{Checkpoint, RecordedStep};
 pub use format::history::{AttemptInfo, AttemptOutcome};
+pub use format::journal::{LogLine, Span, SpanKind};
 pub use format::options::JobOptions;
 pub use format::rules::{Condition, Shard, shard_id};
 pub use format::schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleStatus};
 pub use format::settings::{QueueSettings, RateLimit, RetentionLimit};
 pub use format::status::{JobState, JobStatus, Submission, WorkerInfo};
+pub use format::tenants::{TenantLimits, TenantSettings};
 pub use store::debounce::Debounced;
 pub use worker::Worker;
 pub use worker::attempt::{Attempt, DependencyOutcome};
 pub use worker::blocking::blocking;
+pub use worker::children::{Children, NewChildren};
+pub use worker::log::log_layer;
 pub use worker::test_attempt::TestAttempt;
 
 /// Maximum size of an encoded payload or result. Leaves room for the rest of a 1 MiB request.
@@ -82,6 +89,14 @@ pub const MAX_KEY_CONCURRENCY: u32 = 1000;
 pub const MAX_HISTORY: usize = 10;
 /// Maximum size of a job's [`Checkpoint`] as JSON: its state and all its steps.
 pub const MAX_CHECKPOINT_BYTES: usize = 64 << 10;
+/// Maximum size of an [event](JobQueue::send_event)'s encoded value. Once received, it counts towards the job's checkpoint.
+pub const MAX_EVENT_BYTES: usize = 16 << 10;
+/// About the maximum number of events of one job.
+pub const MAX_EVENTS: usize = 1000;
+/// Size of a job's [log](Attempt::log) above which its oldest lines are dropped. Each line counts with 50 bytes more.
+pub const MAX_LOG_BYTES: usize = 16 << 10;
+/// Maximum [weight](TenantLimits::weight) of a tenant.
+pub const MAX_TENANT_WEIGHT: u32 = 1000;
 /// Maximum length of a [snooze](Failure::snooze): ten years.
 pub const MAX_SNOOZE: std::time::Duration = std::time::Duration::from_millis(format::options::MAX_MS);
 /// Maximum number of keys that have started a job within the period of their [rate](NewJob::key_rate). Further keys wait.

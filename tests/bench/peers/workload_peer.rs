@@ -26,6 +26,9 @@ type Backlog = JobQueue<(usize, String), ()>;
 
 const IN_FLIGHT: usize = 500;
 const BATCH_JOBS: usize = 1000;
+/// A job with this key in its context runs some steps.
+const STEPS: &str = "steps";
+const STEPS_PER_JOB: u64 = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[tokio::main]
@@ -62,6 +65,14 @@ async fn main() -> Result<()> {
             ["fan-out", name, shards, time] => {
                 let (queue, shards) = (queue(&client, name), shards.parse()?);
                 repeat(&queue, millis(time)?, async |first| run_fan_out(&queue, first, shards).await).await?
+            }
+            ["steps", name, jobs, time] => {
+                let (queue, jobs) = (queue(&client, name).with_context([(STEPS, "")])?, jobs.parse::<u64>()?);
+                let run = async |first| {
+                    submit_range(&queue, first..first + jobs).await?;
+                    expect_range(&queue, first..first + jobs).await.map(|()| jobs)
+                };
+                repeat(&queue, millis(time)?, run).await?
             }
             ["bulk", name, size, time] => {
                 run_bulk(&queue(&client, name), size.parse()?, millis(time)?).await?
@@ -128,6 +139,9 @@ impl Workers {
                     return Err(Failure::permanent("ran out of order"));
                 } else if attempt.number() <= fleet.failures {
                     return Err("the service is down".into());
+                }
+                for step in (0..STEPS_PER_JOB).take_while(|_| attempt.context().contains_key(STEPS)) {
+                    attempt.step(&step.to_string(), async { Ok(step) }).await?;
                 }
                 Ok(number + 1 + attempt.results::<u64>().await?.iter().sum::<u64>())
             }

@@ -1,11 +1,14 @@
 //! `zk job` with steps, snoozes, conditions, debounce and fairness.
 #![cfg(target_os = "linux")]
 
+use std::process::Stdio;
+
 use nix::sys::signal::Signal;
 use zk_test_support::wait_until;
 
 use crate::job_rules::{job, worker};
 use crate::processes::Sandbox;
+use crate::support::Started;
 
 #[test]
 fn a_script_resumes_after_its_worker_is_killed_and_sleeps_without_one() {
@@ -23,19 +26,71 @@ fn a_script_resumes_after_its_worker_is_killed_and_sleeps_without_one() {
     first.signal(Signal::SIGKILL);
     let _second = worker(&sandbox, script);
     wait_until("it sleeps", || zk.run(&job("status a")).contains("waiting: it snoozes until"));
-    assert!(zk.run(&job("status a")).contains("STEP charge\n    é\n    \n    r-1\nSTEP pack\nSTEP nap"));
+    assert!(zk.run(&job("status a")).contains("STEP charge\n    é\n    \n    r-1\nSTEP pack\n"));
     zk.run(&job("start a"));
     assert_eq!(zk.run(&job("wait a")), "é\n\nr-1 polled 2 2\n");
     assert_eq!(sandbox.read("out"), "charge\npack\npack\n");
 }
 
 #[test]
-fn the_script_of_the_manual_runs() {
+fn the_scripts_of_the_manual_ship_or_refund() {
+    use std::os::unix::fs::PermissionsExt;
     let manual = include_str!("../../../docs/building/workflows.md");
-    let script = manual.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0;
+    let (sandbox, dir) = (Sandbox::new(), tempfile::tempdir().unwrap());
+    let [order, refund] = ["order.sh", "refund.sh"].map(|name| {
+        let script =
+            manual.split_once(&format!("#!/bin/sh\n# {name}")).unwrap().1.split_once("```").unwrap().0;
+        let path = dir.path().join(name);
+        std::fs::write(&path, format!("#!/bin/sh\nzk() {{ \"$ZK\" \"$@\"; }}\n#{script}")).unwrap();
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
+        path.display().to_string()
+    });
+    let zk = &sandbox.zk;
+    let mut command = zk.command(&["job", "work", "--compensation", &refund, "--", &order]);
+    let _worker = Started(command.env("ZK", env!("CARGO_BIN_EXE_zk")).stderr(Stdio::null()).spawn().unwrap());
+    for id in ["a", "b"] {
+        zk.run(&job(&format!("submit 7 --id {id} --tenant acme")));
+        wait_until("it waits", || {
+            zk.run(&job(&format!("status {id}"))).contains(r#"waits for the event "address""#)
+        });
+    }
+    zk.run(&job("send a address harbour"));
+    assert_eq!(zk.run(&job("wait a")), "shipped to harbour with receipt for 7\n");
+    let status = zk.run(&job("status a"));
+    assert!(
+        ["tenant: acme", "step charge", "event address", "suspended"]
+            .iter()
+            .all(|text| status.contains(text)),
+        "{status}"
+    );
+
+    let (_, cancelled, note) = zk.pipe(&job("cancel --all-pending"), "");
+    assert!(cancelled.is_empty() && note.contains("under way"), "{note}");
+    assert_eq!(zk.run(&job("cancel --all --tenant acme")), "b\n");
+    assert!(zk.run(&job("logs b --follow")).ends_with(" refunded receipt for 7\n"));
+    assert!(zk.fail(&job("retry b")).contains("has been compensated"));
+}
+
+#[test]
+fn a_script_submits_children_and_sees_their_failures_and_timeouts() {
     let sandbox = Sandbox::new();
-    let _worker = worker(&sandbox, &format!("zk() {{ \"$ZK\" \"$@\"; }}\n{script}"));
-    assert_eq!(sandbox.zk.run(&job("submit 7 --wait")), "shipped with receipt for 7\n");
+    let script = r#"set -e
+        payload=$(cat)
+        case $payload in
+        parent) "$ZK" job child good a b >&2; "$ZK" job child bad c fails >&2; "$ZK" job join good
+            "$ZK" job join bad || echo "join $?"; "$ZK" job await never --timeout 1ms || echo "await $?";;
+        fails) exit 65;;
+        *) echo "$payload of $ZK_JOB_TENANT";;
+        esac"#;
+    let (zk, _worker) = (&sandbox.zk, worker(&sandbox, script));
+    assert!(zk.run(&job("tenant --concurrency 1")).contains("(default)"));
+    assert_eq!(zk.json(&job("tenant acme --weight 2")), serde_json::json!({ "weight": 2, "concurrency": 1 }));
+    assert_eq!(
+        zk.run(&job("submit parent --id p --tenant acme --wait")),
+        "a of acme\nb of acme\njoin 65\nawait 75\n"
+    );
+    zk.run(&job("submit other --delay 1h"));
+    assert_eq!(zk.json(&job("list --tenant acme")).as_array().unwrap().len(), 5);
 }
 
 #[test]

@@ -4,9 +4,13 @@ use bytes::Bytes;
 use futures::future::OptionFuture;
 
 use crate::jobs::error::{Result, validate_name};
+use crate::jobs::format::journal::Journal;
 use crate::jobs::format::json::from_json;
 use crate::jobs::store::or_default;
-use crate::jobs::{AttemptInfo, Checkpoint, JobError, JobOptions, JobQueue, JobState, JobStatus};
+use crate::jobs::{
+    AttemptInfo, AttemptOutcome, Checkpoint, JobError, JobOptions, JobQueue, JobState, JobStatus, LogLine,
+    Span, SpanKind,
+};
 
 /// A job with its data, from [`JobQueue::details`].
 #[derive(Debug, Clone)]
@@ -33,6 +37,11 @@ pub struct JobDetails {
     pub result: Option<Bytes>,
     /// Its state and steps, unless it has none, has succeeded, or they are unreadable.
     pub checkpoint: Option<Checkpoint>,
+    /// When its attempts, steps, sleeps and waits began and ended, in the order of their starts. It has the last 100 attempts and failed
+    /// steps, and after a success the last 400 other entries. It is empty unless the job has had a checkpoint or a log.
+    pub timeline: Vec<Span>,
+    /// The retained lines of its [log](crate::jobs::Attempt::log), oldest first.
+    pub log: Vec<LogLine>,
 }
 
 impl<P: 'static, R: 'static> JobQueue<P, R> {
@@ -42,23 +51,41 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         let store = &self.store;
         let job = store.synced().job(id).await?.ok_or_else(|| JobError::NotFound(id.to_owned()))?;
         let (path, has_succeeded) = (store.checkpoint_path(id), job.record.state == JobState::Succeeded);
-        let (payload, result, checkpoint) = tokio::join!(
+        let log = store.log_path(id);
+        let (payload, result, checkpoint, journal) = tokio::join!(
             store.payload_of(&job),
             OptionFuture::from(has_succeeded.then(|| store.result_of(&job))),
-            store.get(&path)
+            store.get(&path),
+            store.json::<Journal>(&log)
         );
         let (payload, result) = (or_default(payload)?, or_default(result.unwrap_or(Ok(None)))?);
-        let checkpoint = or_default(checkpoint)?.map(|(data, _)| data);
+        let checkpoint: Option<Checkpoint> =
+            or_default(checkpoint)?.and_then(|(data, _)| from_json(&data).ok());
+        let (mut journal, history) = (journal?, job.record.attempt_history());
+        let log = Vec::from(std::mem::take(&mut journal.lines));
+        // The record has the attempts that could not write their own ends.
+        let is_unwritten = |attempt: &&AttemptInfo| attempt.outcome != AttemptOutcome::Succeeded;
+        let attempts = history.iter().filter(is_unwritten).map(|attempt| Span {
+            ended_ms: attempt.ended_ms,
+            outcome: Some(attempt.outcome.to_string()),
+            ..Span::new(SpanKind::Attempt, &attempt.worker, attempt.started_ms)
+        });
+        let timeline = match checkpoint.is_some() || !log.is_empty() || !journal.spans.is_empty() {
+            true => journal.timeline(attempts.chain(checkpoint.iter().flat_map(Checkpoint::spans))),
+            false => Vec::new(),
+        };
         Ok(JobDetails {
             options: job.record.options,
             failures: job.record.failures,
             interruptions: job.record.interruptions,
             unsuccessful_workers: job.record.avoid.clone(),
             key_concurrency: job.record.rules().key.as_ref().map(|_| job.record.rules().key_limit()),
-            history: job.record.attempt_history(),
+            history,
             payload,
             result,
-            checkpoint: checkpoint.and_then(|data| from_json(&data).ok()),
+            checkpoint,
+            timeline,
+            log,
             status: self.describe(job).await?,
         })
     }

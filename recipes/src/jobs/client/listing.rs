@@ -273,6 +273,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
                     (JobState::Pending, due_ms) => {
                         let waited_ms = now_ms.saturating_sub(due_ms.max(job.stat.mtime)).max(0);
                         let may_be_blocked = has_rate
+                            || job.record.rules().tenant.is_some()
                             || job.record.rules().key.is_some()
                             || job.record.rules().has_dependencies();
                         let limit = counted_wait.filter(|_| may_be_blocked).unwrap_or(Duration::MAX);

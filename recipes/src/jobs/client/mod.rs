@@ -3,6 +3,8 @@
 mod actions;
 mod bulk;
 pub mod details;
+mod events;
+mod follow;
 pub mod listing;
 pub mod new_job;
 mod schedules;
@@ -20,8 +22,8 @@ use serde::de::DeserializeOwned;
 use zk_client::Client;
 
 use crate::jobs::error::{Result, bad_data, validate_name};
-use crate::jobs::format::names::without_nonce;
-use crate::jobs::format::record::Job;
+use crate::jobs::format::names::{parent_of, without_nonce};
+use crate::jobs::format::record::{Awaits, Job};
 use crate::jobs::format::rules::Rules;
 use crate::jobs::store::batch::Submissions;
 use crate::jobs::store::combiner::{JobReads, JobWatches};
@@ -124,7 +126,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
 
     /// Configures a worker. Workers may share a name, but a retry prefers a worker with another one.
     pub fn worker(&self, name: &str) -> Worker<P, R> {
-        Worker::new(self.store.clone(), self.codecs.clone(), name, self.options)
+        Worker::new(self.store.clone(), self.codecs.clone(), name, self.options, actions::cancel_children)
     }
 
     /// Runs a dedicated master, which stands by until it is elected. Workers do this too by default.
@@ -309,9 +311,16 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             None => None,
         };
         let progress = assignment.map(|(data, _)| String::from_utf8_lossy(&data).into_owned());
-        let Rules { key, after, shard, after_shards, conditions, shard_condition, key_rate, .. } =
+        let Rules { key, after, shard, after_shards, conditions, shard_condition, key_rate, tenant, .. } =
             record.rules().clone();
+        let Awaits { events: awaited_events, jobs: awaited_jobs } =
+            record.awaits.as_deref().cloned().unwrap_or_default();
         Ok(JobStatus {
+            tenant,
+            parent: parent_of(&id).map(str::to_owned),
+            awaited_events,
+            awaited_jobs,
+            is_undone: record.undo.is_some(),
             has_timed_out: record.has_timed_out(),
             runs_alone: record.runs_alone() && !record.state.is_finished(),
             is_snoozed: record.is_snoozed(),
@@ -325,7 +334,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             state: record.state,
             attempts: record.attempts,
             worker: record.assignment.as_ref().map(|assignment| without_nonce(&assignment.worker).to_owned()),
-            error: record.error.clone(),
+            error: record.error.clone().or_else(|| record.undo.as_ref()?.error.clone()),
             progress: progress.filter(|message| !message.is_empty()),
             submitted_ms: stat.ctime,
             updated_ms: stat.mtime,

@@ -106,6 +106,13 @@ impl<P: 'static, R: 'static> NewJob<'_, P, R> {
         self
     }
 
+    /// The customer or team that the job runs for. Tenants take turns, so that the backlog of one delays no other, and each has the
+    /// [limits](JobQueue::limit_tenants) that the queue stores. A tenant does not order its jobs.
+    pub fn tenant(mut self, tenant: impl Into<String>) -> Self {
+        self.rules.tenant = Some(tenant.into());
+        self
+    }
+
     /// How many jobs of the [key](NewJob::key) may run at once. Default 1, at most
     /// [`MAX_KEY_CONCURRENCY`](crate::jobs::MAX_KEY_CONCURRENCY). Of jobs that would run together, the lowest number applies.
     pub fn key_concurrency(mut self, jobs: u32) -> Self {
@@ -114,7 +121,8 @@ impl<P: 'static, R: 'static> NewJob<'_, P, R> {
     }
 
     /// Limits the attempts that start for the [key](NewJob::key), across all workers and failovers. A key at its limit delays no other.
-    /// The rate of the key's next job applies, so give all its jobs the same.
+    /// The rate of the key's next job applies, so give all its jobs the same. A job with a [tenant](NewJob::tenant) has that one's rate
+    /// instead.
     pub fn key_rate(mut self, rate: RateLimit) -> Self {
         self.rules.key_rate = Some(rate);
         self

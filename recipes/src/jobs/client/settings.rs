@@ -7,12 +7,16 @@ use zk_client::Mode;
 
 use crate::internal::retry::is_conflict;
 use crate::jobs::error::{Result, bad_data};
-use crate::jobs::format::json::{from_json, to_json};
+use crate::jobs::format::json::{from_json, is_default, to_json};
+use crate::jobs::format::rules::validate_label;
 use crate::jobs::format::version;
 use crate::jobs::format::worker::AHEAD_WAIT;
-use crate::jobs::store::{INBOX, Node, RETENTION, SETTINGS, SETTINGS_EXT, TASKS, retrying};
-use crate::jobs::{JobQueue, QueueSettings, RateLimit, RetentionLimit};
+use crate::jobs::store::{INBOX, Node, RETENTION, SETTINGS, SETTINGS_EXT, TASKS, TENANTS, retrying};
+use crate::jobs::{
+    JobError, JobQueue, QueueSettings, RateLimit, RetentionLimit, TenantLimits, TenantSettings,
+};
 
+const MAX_TENANTS_BYTES: usize = 900_000;
 /// The nodes that hold the later settings.
 const CHILDREN: [&str; 2] = [RETENTION, SETTINGS_EXT];
 
@@ -65,7 +69,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
 
     /// Whether the [keys](crate::jobs::NewJob::key) take turns, so that the backlog of one does not delay the others. Default `false`.
     ///
-    /// Priorities come first, and the jobs without a key share one turn.
+    /// Priorities come first, and the jobs without a key share one turn. [Tenants](crate::jobs::NewJob::tenant) always take turns.
     pub async fn set_fairness(&self, is_fair: bool) -> Result<()> {
         self.update_settings(|settings| settings.fair = is_fair).await
     }
@@ -118,7 +122,12 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
                 result => break result.map(|_| store.forget_intake())?,
             }
         }
-        // Jobs that were granted ahead under the old settings start or are given back within this time.
+        self.await_prefetched_jobs().await;
+        Ok(())
+    }
+
+    /// Jobs that were granted ahead under the old settings start or are given back within this time.
+    async fn await_prefetched_jobs(&self) {
         if self
             .workers()
             .await
@@ -126,6 +135,74 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         {
             tokio::time::sleep(AHEAD_WAIT).await;
         }
+    }
+}
+
+/// # Tenants
+impl<P: 'static, R: 'static> JobQueue<P, R> {
+    /// Returns the limits of the queue's [tenants](crate::jobs::NewJob::tenant).
+    pub async fn tenants(&self) -> Result<TenantSettings> {
+        let path = self.store.path(&[SETTINGS, TENANTS]);
+        decode(&path, self.store.synced().get(&path).await?)
+    }
+
+    /// Changes the limits that each tenant has by default. They hold across all workers and failovers. Once this returns, no job is
+    /// assigned under the old ones.
+    ///
+    /// ```no_run
+    /// # async fn example(queue: zk_recipes::jobs::JobQueue<u32, u32>) -> Result<(), zk_recipes::jobs::JobError> {
+    /// queue.limit_tenants(|limits| limits.concurrency = Some(5)).await?;
+    /// queue.limit_tenant("acme", |limits| limits.weight = Some(3)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn limit_tenants(&self, change: impl Fn(&mut TenantLimits)) -> Result<()> {
+        self.update_tenants(None, change).await
+    }
+
+    /// Like [`limit_tenants`](JobQueue::limit_tenants), for the exception of one tenant. Setting a limit to `None` restores the
+    /// default. All exceptions together may take 900,000 bytes, which is enough for about 10,000.
+    pub async fn limit_tenant(&self, tenant: &str, change: impl Fn(&mut TenantLimits)) -> Result<()> {
+        validate_label("tenant", tenant).map_err(JobError::InvalidLimits)?;
+        self.update_tenants(Some(tenant), change).await
+    }
+
+    async fn update_tenants(&self, tenant: Option<&str>, change: impl Fn(&mut TenantLimits)) -> Result<()> {
+        let (store, [dir, path]) =
+            (&self.store, [&[SETTINGS][..], &[SETTINGS, TENANTS]].map(|node| self.store.path(node)));
+        loop {
+            let Some((base, stat)) = store.synced().get(&dir).await? else {
+                store.ensure(&[TASKS, INBOX, SETTINGS]).await?;
+                continue;
+            };
+            let node = store.get(&path).await?;
+            let (exists, old) = (node.is_some(), decode::<TenantSettings>(&path, node)?);
+            let mut settings = old.clone();
+            let limits = match tenant {
+                Some(tenant) => settings.exceptions.entry(tenant.to_owned()).or_default(),
+                None => &mut settings.default,
+            };
+            change(limits);
+            limits.validate().map_err(JobError::InvalidLimits)?;
+            settings.exceptions.retain(|_, limits| !is_default(limits));
+            let data = to_json(&settings);
+            if settings == old {
+                return Ok(());
+            } else if data.len() > MAX_TENANTS_BYTES {
+                let reason = format!("the exceptions would exceed the limit of {MAX_TENANTS_BYTES} bytes");
+                return Err(JobError::InvalidLimits(reason));
+            }
+            store.refresh_acl(Duration::ZERO).await?;
+            let write = || match store.client.multi().set(&dir, base.clone(), Some(stat.version)) {
+                multi if exists => multi.set(&path, data.clone(), None),
+                multi => multi.create(&path, data.clone(), Mode::Persistent),
+            };
+            match retrying!(store, write()) {
+                Err(error) if is_conflict(&error) => {}
+                result => break result.map(drop)?,
+            }
+        }
+        self.await_prefetched_jobs().await;
         Ok(())
     }
 }

@@ -10,12 +10,14 @@ use crate::jobs::error::Result;
 use crate::jobs::format::json::from_json;
 use crate::jobs::format::master_state::MasterState;
 use crate::jobs::format::names::Name;
-use crate::jobs::format::names::{name_of, without_nonce};
+use crate::jobs::format::names::{name_of, nonce, without_nonce};
 use crate::jobs::format::rate::{KeyDigest, KeyWindow};
 use crate::jobs::format::record::Job;
 use crate::jobs::format::rules::{Verdict, admitted};
-use crate::jobs::store::{HOLD, KEY_WINDOWS, MASTER, MASTER_STATE, SETTINGS, or_default};
-use crate::jobs::{Condition, JobError, JobQueue, JobState, MAX_RATED_KEYS, WorkerInfo};
+use crate::jobs::store::{HOLD, KEY_WINDOWS, MASTER, MASTER_STATE, SETTINGS, WORKERS, or_default};
+use crate::jobs::{
+    Condition, JobError, JobQueue, JobState, JobStatus, MAX_RATED_KEYS, RateLimit, TenantSettings, WorkerInfo,
+};
 
 const JOBS_PER_READ: usize = 1000;
 
@@ -91,6 +93,26 @@ pub enum Waiting {
     KeyRateLimit,
     /// The workers are busy, or other keys have their [turn](JobQueue::set_fairness) first.
     KeyTurn,
+    /// Its handler waits for an [event](crate::jobs::Attempt::event).
+    Event {
+        /// The name of the first such event.
+        name: String,
+        /// When the job runs again without one.
+        timeout_ms: i64,
+    },
+    /// Its handler or its compensation waits for [children](crate::jobs::Attempt::child).
+    Child {
+        /// One that has not finished.
+        job: String,
+    },
+    /// It has recorded steps, and every worker has declined it, for example because a recorded value does not decode.
+    VersionMismatch,
+    /// It is to be compensated, and no registered worker has a [compensation](crate::jobs::Worker::compensation).
+    NoCompensation,
+    /// Its tenant is paused.
+    TenantPaused,
+    /// Its tenant has reached its concurrency or its rate.
+    TenantLimit,
 }
 
 impl fmt::Display for Waiting {
@@ -109,6 +131,14 @@ impl fmt::Display for Waiting {
             }
             Waiting::Snoozed { until_ms } => write!(f, "it snoozes until {:.0}", time(until_ms)),
             Waiting::Debounced { until_ms } => write!(f, "it collects further submissions until {:.0}", time(until_ms)),
+            Waiting::Event { name, timeout_ms } => write!(f, "it waits for the event {name:?} until {:.0}", time(timeout_ms)),
+            Waiting::Child { job } => write!(f, "its child {job:?} has not finished"),
+            Waiting::VersionMismatch => {
+                f.write_str("no worker understands its payload or what it has recorded; deploy one that does, or cancel it")
+            }
+            Waiting::NoCompensation => f.write_str("it needs a worker with a compensation"),
+            Waiting::TenantPaused => f.write_str("its tenant is paused"),
+            Waiting::TenantLimit => f.write_str("its tenant is at its concurrency or rate limit"),
             Waiting::KeyRateLimit => f.write_str("its key is at its rate limit"),
             Waiting::KeyTurn => f.write_str("the workers are busy, and the keys take turns"),
             Waiting::Key { job } => write!(f, "job {job:?} holds its key"),
@@ -134,7 +164,9 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// Returns the first reason why a job waits, or `None` if it is not pending. Not an atomic snapshot, and times
     /// are compared with this host's clock.
     pub async fn waiting(&self, id: &str) -> Result<Option<Waiting>> {
-        let job = self.find(id).await?;
+        let mut jobs = [Some(self.find(id).await?)];
+        self.store.note_wakeups(&mut jobs).await?;
+        let [Some(job)] = jobs else { return Ok(None) };
         if job.record.state != JobState::Pending {
             return Ok(None);
         }
@@ -150,7 +182,12 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             }));
         }
         if let Some(until_ms) = job.backoff_end_ms().filter(|end_ms| *end_ms > now_ms) {
-            return Ok(Some(if job.record.is_snoozed() {
+            let awaits = job.record.awaits.as_deref().cloned().unwrap_or_default();
+            return Ok(Some(if let Some(name) = awaits.events.into_iter().next() {
+                Waiting::Event { name, timeout_ms: until_ms }
+            } else if let Some(job) = awaits.jobs.into_iter().next() {
+                Waiting::Child { job }
+            } else if job.record.is_snoozed() {
                 Waiting::Snoozed { until_ms }
             } else {
                 Waiting::Backoff { until_ms }
@@ -165,7 +202,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         {
             return Ok(Some(Waiting::OutdatedMaster));
         }
-        let ids = rules.dependencies(id);
+        let ids = job.record.dependencies(id);
         let dependencies = self.store.jobs(&ids).await?.into_iter().zip(ids);
         let mut unmet =
             dependencies.filter(|(dependency, id)| job.verdict(id, dependency.as_ref()) != Verdict::Run);
@@ -180,6 +217,8 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             return Ok(Some(if job == id { Waiting::Stopping } else { Waiting::Key { job } }));
         }
         let (settings, workers) = (self.settings().await?, self.workers().await?);
+        let tenants = if rules.tenant.is_some() { self.tenants().await? } else { TenantSettings::default() };
+        let limits = rules.tenant.as_ref().map(|tenant| tenants.of(tenant)).unwrap_or_default();
         let holds = or_default(self.store.list(&[SETTINGS]).await)?;
         let running: usize = workers.iter().map(|worker| worker.running).sum();
         let mut usable = workers.iter().filter(can_run);
@@ -196,27 +235,57 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             Waiting::OutOfSpace
         } else if usable.all(|worker| worker.draining) {
             Waiting::NoWorker
+        } else if let Some(reason) = self.lack_of_worker(&job).await? {
+            reason
+        } else if limits.paused {
+            Waiting::TenantPaused
+        } else if self.is_tenant_full(&job, limits.concurrency).await? {
+            Waiting::TenantLimit
         } else if settings.concurrency.is_some_and(|limit| running >= limit) {
             Waiting::ConcurrencyLimit
         } else if settings.rate.is_some_and(|limit| state.rate_log.available(limit, now_ms) == 0) {
             Waiting::RateLimit
-        } else if self.is_key_at_limit(&job, now_ms).await? {
-            Waiting::KeyRateLimit
+        } else if self.is_at_rate(tenants.rate_of(rules), now_ms).await? {
+            if rules.tenant.is_some() { Waiting::TenantLimit } else { Waiting::KeyRateLimit }
         } else if job.record.runs_alone() && !settings.isolation_disabled {
             Waiting::IdleWorker
         } else if !job.record.avoid.is_empty() && workers.iter().any(is_free) {
             Waiting::OtherWorker
-        } else if settings.fair {
+        } else if settings.fair && rules.tenant.is_none() {
             Waiting::KeyTurn
         } else {
             Waiting::Turn
         }))
     }
 
-    async fn is_key_at_limit(&self, job: &Job, now_ms: i64) -> Result<bool> {
-        let (store, rules) = (&self.store, job.record.rules());
-        let Some((key, rate)) = rules.key.as_ref().zip(rules.key_rate) else { return Ok(false) };
-        Ok(match store.get(&store.key_window(KeyDigest::of(key))).await? {
+    /// Why no worker is going to take a job that is under way.
+    async fn lack_of_worker(&self, Job { record, .. }: &Job) -> Result<Option<Waiting>> {
+        if record.undo.is_none() && (record.steps == 0 || record.declined.is_empty()) {
+            return Ok(None);
+        }
+        let mut reason = Waiting::NoCompensation;
+        for node in self.store.list(&[WORKERS]).await? {
+            let worker = self.store.worker(&node).await?.and_then(Result::ok);
+            if worker.is_some_and(|worker| !worker.draining && (worker.compensates || record.undo.is_none()))
+            {
+                if !record.declined.iter().any(|other| other == nonce(&node)) {
+                    return Ok(None);
+                }
+                reason = Waiting::VersionMismatch;
+            }
+        }
+        Ok(Some(reason))
+    }
+
+    async fn is_tenant_full(&self, job: &Job, concurrency: Option<u32>) -> Result<bool> {
+        let Some(limit) = concurrency else { return Ok(false) };
+        let is_own = |other: &JobStatus| other.tenant == job.record.rules().tenant;
+        Ok(self.list_newest(usize::MAX, Some(JobState::Running), is_own).await?.len() >= limit as usize)
+    }
+
+    async fn is_at_rate(&self, rate: Option<(String, RateLimit)>, now_ms: i64) -> Result<bool> {
+        let (store, Some((key, rate))) = (&self.store, rate) else { return Ok(false) };
+        Ok(match store.get(&store.key_window(KeyDigest::of(&key))).await? {
             Some((data, stat)) => KeyWindow::decode(&data, stat.mtime).log.available(rate, now_ms) == 0,
             None => store
                 .stat(&store.path(&[KEY_WINDOWS]))

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::json::{is_default, to_json};
-use super::names::Name;
+use super::names::{Name, parent_of};
 use super::record::Job;
 use super::status::JobState;
 
@@ -25,10 +25,16 @@ const JOB_BYTES: u64 = NODE_BYTES + 60;
 /// The data of a page of unfinished jobs: their IDs and `czxid`s. Nodes that are not jobs are listed there too.
 pub(crate) type UnfinishedPage = Vec<(Name, i64)>;
 
-/// What decides a job's turn: its priority, its position in its transaction, when it is due by the server's clock, and its key
-/// with that key's concurrency.
+/// What decides a job's turn: its priority, its position in its transaction, when it is due by the server's clock, its key
+/// with that key's concurrency, and its tenant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Hint(pub i32, pub u16, pub i64, pub Option<(String, u16)>);
+pub(crate) struct Hint(
+    pub i32,
+    pub u16,
+    pub i64,
+    pub Option<(String, u16)>,
+    #[serde(default, skip_serializing_if = "is_default")] pub Option<String>,
+);
 
 impl Hint {
     pub fn key(&self) -> Option<&str> {
@@ -72,7 +78,7 @@ pub(crate) struct Entry {
     /// The server's memory that it takes.
     pub bytes: u64,
     pub duration_ms: Option<u64>,
-    /// The dependencies that a retry would need: IDs, and the [name for its shards](shards_of).
+    /// The dependencies that a retry would need: IDs, and the names for its [shards](shards_of) and its children.
     pub needs: Vec<String>,
 }
 
@@ -81,6 +87,7 @@ impl Entry {
     pub fn of(job: &Job, finished_ms: i64) -> Self {
         let (record, rules) = (&job.record, job.record.rules());
         let shards = rules.after_shards.map(|_| shards_of(&job.id));
+        let children = record.has_children.then(|| children_of(&job.id));
         Entry {
             czxid: job.stat.czxid,
             state: record.state,
@@ -89,7 +96,7 @@ impl Entry {
             duration_ms: record.duration_ms,
             needs: match record.state {
                 state if state == JobState::Succeeded || record.skipped => Vec::new(),
-                _ => rules.after.iter().cloned().chain(shards).collect(),
+                _ => rules.after.iter().cloned().chain(shards).chain(children).collect(),
             },
         }
     }
@@ -110,15 +117,27 @@ fn shards_of(id: &str) -> String {
     format!("{id}/")
 }
 
-/// The name that stands for `id` and the other shards of its fan-out, if it has the form of a shard's.
-pub(crate) fn shards_with(id: &str) -> Option<String> {
+/// Stands for all children of a job.
+fn children_of(id: &str) -> String {
+    format!("{id}//")
+}
+
+/// The name that stands for `id` and its siblings, if it has the form of a child's or a shard's.
+pub(crate) fn siblings_of(id: &str) -> Option<String> {
+    parent_of(id).map(children_of).or_else(|| shards_with(id))
+}
+
+fn shards_with(id: &str) -> Option<String> {
     id.rsplit_once('.').filter(|(_, index)| index.parse::<u32>().is_ok()).map(|(id, _)| shards_of(id))
 }
 
 /// Whether a failed or cancelled job needs the finished job `id`. `newest` finds the highest `czxid` among the jobs whose
-/// [`needs`](Entry::needs) have a name. A dependency is never newer than its dependent, so no two jobs retain each other.
+/// [`needs`](Entry::needs) have a name. A dependency is never newer than its dependent, and a child
+/// has none, so no two jobs retain each other.
 pub(crate) fn is_needed(id: &str, czxid: i64, newest: impl Fn(&str) -> Option<i64>) -> bool {
-    newest(id) > Some(czxid) || shards_with(id).is_some_and(|shards| newest(&shards) >= Some(czxid))
+    newest(id) > Some(czxid)
+        || shards_with(id).is_some_and(|shards| newest(&shards) >= Some(czxid))
+        || parent_of(id).and_then(|parent| newest(&children_of(parent))).is_some_and(|parent| parent < czxid)
 }
 
 /// The entries of a page of finished jobs.

@@ -10,6 +10,10 @@ pub(crate) fn to_json(record: &impl Serialize) -> Vec<u8> {
     json
 }
 
+pub(crate) fn to_text(record: &impl Serialize) -> String {
+    String::from_utf8(to_json(record)).expect("JSON is UTF-8")
+}
+
 /// Decodes a JSON object in which `null` means the same as a missing field. Empty data is an empty object.
 pub(crate) fn from_json<T: DeserializeOwned>(data: &[u8]) -> serde_json::Result<T> {
     serde_json::from_value(object_without_nulls(data)?.into())

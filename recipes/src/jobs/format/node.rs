@@ -24,14 +24,14 @@ impl Record {
     /// Pads the line, so that later changes can add this much without needing room on the server.
     pub fn encode_with_room(&self, room: usize) -> Vec<u8> {
         // On a full server, a pending job can still be cancelled, and its first failure leaves it no larger.
-        let room = room
-            + match self.state {
+        let room =
+            room + match self.state {
                 JobState::Pending if self.attempts == 0 => {
                     r#","attempts":10,"failures":10,"error":"""#.len() + CANCELLATION
                 }
                 JobState::Pending => CANCELLATION,
                 _ => 0,
-            };
+            } + usize::from(self.compensates && self.state == JobState::Pending) * Record::UNDO_BYTES;
         let mut data = to_json(self);
         data.resize(data.len() + room, b' ');
         data.push(b'\n');

@@ -11,7 +11,7 @@ use super::catalog::EntryKey;
 use super::json::{from_json, is_default, to_json};
 use super::names::Name;
 use super::options::from_millis;
-use super::record::{Job, Record};
+use super::record::{Awaits, Job, Record};
 use crate::jobs::{Failure, JobState};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +53,8 @@ pub(crate) struct Report {
     error: String,
     retry_after_ms: Option<u64>,
     duration_ms: Option<u64>,
+    #[serde(default)]
+    awaits: Awaits,
     #[serde(skip)]
     result: Bytes,
 }
@@ -70,12 +72,14 @@ impl Report {
     /// The record that ends the attempt of `running`.
     pub fn ending(&self, running: &Record) -> Record {
         let delay = self.retry_after_ms.map(from_millis);
-        let mut next = running.ended(match self.outcome {
-            Outcome::Succeeded => Ok(self.result.clone()),
-            Outcome::Failed => Err(delay.into_iter().fold(Failure::from(&*self.error), Failure::retry_after)),
-            Outcome::FailedForGood => Err(Failure::permanent(&self.error)),
-            Outcome::Snoozed => Err(Failure::snooze(delay.unwrap_or_default())),
-        });
+        let mut next = match self.outcome {
+            Outcome::Succeeded => running.ended(Ok(self.result.clone())),
+            Outcome::Failed => {
+                running.failed(&delay.into_iter().fold(Failure::from(&*self.error), Failure::retry_after))
+            }
+            Outcome::FailedForGood => running.failed(&Failure::permanent(&self.error)),
+            Outcome::Snoozed => running.suspended(delay.unwrap_or_default(), self.awaits.clone()),
+        };
         next.duration_ms = self.duration_ms;
         next
     }

@@ -1,4 +1,4 @@
-//! A job's key, dependencies and place in a fan-out, and when they let it run.
+//! A job's key, tenant, dependencies and place in a fan-out, and when they let it run.
 //!
 //! A job waits only for running jobs and for jobs that were submitted before it, so there are no cycles.
 
@@ -69,10 +69,12 @@ pub(crate) struct Rules {
     /// Counts from the job's earliest start.
     #[serde(skip_serializing_if = "is_default")]
     pub start_within_ms: Option<u64>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub tenant: Option<String>,
 }
 
 impl Rules {
-    pub const FIELDS: [&str; 9] = [
+    pub const FIELDS: [&str; 10] = [
         "key",
         "key_concurrency",
         "after",
@@ -82,6 +84,7 @@ impl Rules {
         "shard_condition",
         "key_rate",
         "start_within_ms",
+        "tenant",
     ];
     pub const NONE: &'static Rules = &Rules {
         key: None,
@@ -93,6 +96,7 @@ impl Rules {
         shard_condition: Condition::Succeeded,
         key_rate: None,
         start_within_ms: None,
+        tenant: None,
     };
 
     pub fn validate(&self) -> Result<(), String> {
@@ -105,14 +109,18 @@ impl Rules {
         in_range("the key's concurrency", self.key_concurrency, MAX_KEY_CONCURRENCY)?;
         in_range("the number of shards", self.after_shards, MAX_SHARDS)?;
         in_range("the number of shards", self.shard.map(|shard| shard.count), MAX_SHARDS)?;
-        match &self.key {
-            None if self.key_concurrency.is_some() => return Err("a key's concurrency needs a key".into()),
-            None if self.key_rate.is_some() => return Err("a key's rate needs a key".into()),
-            Some(key) if key.is_empty() || key.len() > MAX_NAME_BYTES || key.contains(char::is_control) => {
-                return Err(format!("a key must have 1 to {MAX_NAME_BYTES} bytes and no control characters"));
+        match (&self.key, &self.tenant) {
+            (None, _) if self.key_concurrency.is_some() => {
+                return Err("a key's concurrency needs a key".into());
+            }
+            (None, _) if self.key_rate.is_some() => return Err("a key's rate needs a key".into()),
+            (_, Some(_)) if self.key_rate.is_some() => {
+                return Err("a job with a tenant has the tenant's rate, and cannot have a key's".into());
             }
             _ => {}
         }
+        self.key.iter().try_for_each(|key| validate_label("key", key))?;
+        self.tenant.iter().try_for_each(|tenant| validate_label("tenant", tenant))?;
         if self.shard.is_some_and(|shard| shard.index >= shard.count) {
             return Err("a shard's index must be less than the number of shards".into());
         }
@@ -165,6 +173,11 @@ impl Rules {
         }
     }
 
+    /// The dependencies that must fail.
+    pub fn reacts_to(&self) -> impl Iterator<Item = &String> {
+        self.conditions.iter().filter(|(_, condition)| **condition == Condition::Failed).map(|(id, _)| id)
+    }
+
     /// The dependencies that must succeed.
     pub fn required(&self, id: &str) -> Vec<String> {
         self.dependencies(id).into_iter().filter(|id| self.condition(id) == Condition::Succeeded).collect()
@@ -187,6 +200,13 @@ impl Rules {
     pub fn position(&self) -> Option<u16> {
         let in_fan_out = self.after_shards.or(self.shard.map(|shard| shard.index));
         in_fan_out.map(|position| position as u16)
+    }
+}
+
+pub(crate) fn validate_label(what: &str, label: &str) -> Result<(), String> {
+    match label.is_empty() || label.len() > MAX_NAME_BYTES || label.contains(char::is_control) {
+        true => Err(format!("a {what} must have 1 to {MAX_NAME_BYTES} bytes and no control characters")),
+        false => Ok(()),
     }
 }
 

@@ -77,6 +77,22 @@ pub struct JobStatus {
     /// The job's [key](crate::jobs::NewJob::key).
     #[serde(skip_serializing_if = "is_default")]
     pub key: Option<String>,
+    /// Its [tenant](crate::jobs::NewJob::tenant).
+    #[serde(skip_serializing_if = "is_default")]
+    pub tenant: Option<String>,
+    /// The job whose [child](crate::jobs::Attempt::child) it is.
+    #[serde(skip_serializing_if = "is_default")]
+    pub parent: Option<String>,
+    /// The [events](crate::jobs::Attempt::event) that it is suspended for.
+    #[serde(skip_serializing_if = "is_default")]
+    pub awaited_events: Vec<String>,
+    /// Some of the children that it is suspended for.
+    #[serde(skip_serializing_if = "is_default")]
+    pub awaited_jobs: Vec<String>,
+    /// Whether it has failed or was cancelled with a [compensation](crate::jobs::Worker::compensation). It is unfinished until that
+    /// has run.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_undone: bool,
     /// The jobs that it [depends on](crate::jobs::NewJob::after).
     #[serde(skip_serializing_if = "is_default")]
     pub after: Vec<String>,

@@ -50,6 +50,9 @@ pub(crate) struct WorkerRecord {
     /// It accepts shared grants, and jobs ahead of its slots.
     #[serde(default)]
     pub prefetches: bool,
+    /// It has a compensation for the jobs that it starts.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub compensates: bool,
     #[serde(default)]
     pub draining: bool,
     #[serde(default)]

@@ -84,10 +84,15 @@ fn divide<T>(
     groups
 }
 
-/// The operations that create jobs in this order, and their entry.
-fn creating<'a>(store: &'a Store, items: &[&Item], is_beside_old: bool) -> Multi<'a> {
+/// Adds the operations that create jobs in this order, and their entry.
+pub(crate) fn creating<'a>(
+    store: &Store,
+    multi: Multi<'a>,
+    items: &[&Item],
+    is_beside_old: bool,
+) -> Multi<'a> {
     let positions = positions(items.iter().map(|item| item.id.as_str()));
-    let multi = items.iter().zip(positions).fold(store.client.multi(), |multi, (item, position)| {
+    let multi = items.iter().zip(positions).fold(multi, |multi, (item, position)| {
         let record = item.record().at_position(position);
         let (path, mut record) = (store.task(&item.id), item.input.in_record(&item.id, record));
         let multi =
@@ -140,7 +145,7 @@ async fn submit_group(store: &Store, group: &[Item], same: SameValue<'_>) -> Res
     while !missing.is_empty() {
         let items: Vec<_> = missing.iter().map(|index| &group[*index]).collect();
         let after = BTreeSet::from_iter(items.iter().flat_map(|item| &item.rules.after));
-        let jobs = |is_beside_old| creating(store, &items, is_beside_old);
+        let jobs = |is_beside_old| creating(store, store.client.multi(), &items, is_beside_old);
         let refusal = match commit(store, items.len(), &Vec::from_iter(after), None, jobs).await? {
             Commit::Created => break,
             Commit::Refused(error) => Some(error),
@@ -203,7 +208,8 @@ async fn try_group(store: &Store, mut calls: Vec<Call<Item, ()>>) -> Option<()> 
     let mut rivals = rivals.into_iter();
     calls.retain(|(_, result)| rivals.next().flatten().is_none() && !result.is_closed());
     let items = Some(Vec::from_iter(calls.iter().map(|(item, _)| item))).filter(|items| !items.is_empty())?;
-    let multi = admission.checking(store, creating(store, &items, admission.is_beside_old()));
+    let multi =
+        admission.checking(store, creating(store, store.client.multi(), &items, admission.is_beside_old()));
     let write = async {
         store.client.gate("jobs: submit").await;
         multi.commit().await

@@ -8,8 +8,8 @@ use futures::future::{OptionFuture, join_all, try_join_all};
 use zk_client::{Error, Mode, Multi, ReadResult, Result, ServerCode, Stat};
 
 use super::{
-    Backoff, CHECKPOINT, CONTEXT, INBOX, Node, PAYLOAD, PIPELINED_READS, PLAIN_TASKS, READS_PER_REQUEST,
-    STATUS, Store, TASKS, failed_operation, is_node_error, or_default, retrying,
+    Backoff, INBOX, Node, PIPELINED_READS, PLAIN_TASKS, READS_PER_REQUEST, Store, TASKS, failed_operation,
+    is_node_error, or_default, retrying,
 };
 use crate::internal::retry::is_conflict;
 use crate::jobs::error::bad_data;
@@ -132,9 +132,9 @@ impl Store {
     /// Gives the record of a finished job the `bytes` of its other nodes.
     pub async fn measure(&self, job: &mut Job) -> Result<()> {
         if job.lacks_size() {
-            let children =
-                [PAYLOAD, CONTEXT, CHECKPOINT, STATUS].map(|child| self.path(&[TASKS, &job.id, child]));
-            let paths = children.into_iter().chain((job.kind == JobKind::Plain).then(|| self.task(&job.id)));
+            let children = or_default(self.list(&[TASKS, &job.id]).await)?;
+            let children = children.iter().map(|child| self.path(&[TASKS, &job.id, child]));
+            let paths = children.chain((job.kind == JobKind::Plain).then(|| self.task(&job.id)));
             let stats =
                 try_join_all(paths.map(async |path| or_default(self.stat(&path).await)).collect::<Vec<_>>())
                     .await?;

@@ -15,6 +15,8 @@
 //! | `tasks/<id>/payload` | a large payload, or that of a debounced job |
 //! | `tasks/<id>/context` | the submitter's context, if there is one |
 //! | `tasks/<id>/checkpoint` | a `Checkpoint`, until the job has succeeded |
+//! | `tasks/<id>/event-<name>` | the value of an event |
+//! | `tasks/<id>/log` | a `Journal` |
 //! | `tasks/<id>/status` | a large result, or the outcome of a plain task |
 //! | `tasks/<id>/needed` | empty; written by each submission that depends on the job, so that it cannot expire unnoticed |
 //! | `tasks/<id>/pin@<nonce>` | ephemeral: another check of its [identity] |
@@ -29,6 +31,7 @@
 //! | `job-settings` | the `QueueSettings`; every assignment is conditional on their version |
 //! | `job-settings/retention` | the `RetentionLimit` |
 //! | `job-settings/ext` | the `ExtSettings` |
+//! | `job-settings/tenants` | the `TenantSettings` |
 //! | `job-settings/hold@<nonce>` | ephemeral: a bulk action is under way, and the master waits for its end |
 //! | `job-names/<name>/<id>` | empty: the last job that was submitted with [debounce] |
 //! | `job-reserve/<number>` | filler: a piece of the [reserve] |
@@ -52,6 +55,7 @@ pub mod jobs;
 pub mod reserve;
 pub mod schedules;
 pub mod submission;
+pub mod workflows;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -98,6 +102,8 @@ pub(crate) const NAMES: &str = "job-names";
 pub(crate) const PAYLOAD: &str = "payload";
 pub(crate) const CONTEXT: &str = "context";
 pub(crate) const CHECKPOINT: &str = "checkpoint";
+pub(crate) const LOG: &str = "log";
+pub(crate) const TENANTS: &str = "tenants";
 pub(crate) const STATUS: &str = "status";
 pub(crate) const NEEDED: &str = "needed";
 

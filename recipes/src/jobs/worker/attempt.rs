@@ -1,27 +1,28 @@
 //! The `Attempt` that a handler receives.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
-use zk_client::{Client, Multi};
+use zk_client::Multi;
 
 use super::checkpoint::{Backing, Checkpointer};
+use super::flow::Flow;
 use super::grant::Claim;
+use super::log::Log;
 use super::signal::{Stop, Unfinished};
+use super::test_world::TestBackend;
 use crate::FencingToken;
 use crate::jobs::format::context::Context;
 use crate::jobs::format::names::Name;
-use crate::jobs::format::options::to_millis;
-use crate::jobs::format::record::{Job, truncate};
+use crate::jobs::format::record::{Job, Phase, Undo, truncate};
 use crate::jobs::format::rules::Rules;
 use crate::jobs::store::{BATCH, is_out_of_space};
-use crate::jobs::{JobError, JobState, Shard};
+use crate::jobs::{JobError, JobOptions, JobState, Shard};
 
 /// One unit of a worker's concurrency. The thread of a blocking handler shares it, and can outlive its attempt.
 #[derive(Debug)]
@@ -38,11 +39,11 @@ pub struct Attempt {
     pub(super) shared: Arc<Shared>,
 }
 
-/// How one of a job's dependencies has ended, from [`Attempt::outcomes`].
+/// How a dependency or a child has ended, from [`Attempt::outcomes`] or [`Children::outcomes`](crate::jobs::Children::outcomes).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DependencyOutcome {
-    /// The dependency's ID.
+    /// Its ID.
     pub id: String,
     /// Whether it has succeeded, failed or been cancelled.
     pub state: JobState,
@@ -62,17 +63,17 @@ pub(super) struct Shared {
     pub slot: Weak<Slot>,
     pub backend: Backend,
     pub checkpointer: Arc<Checkpointer>,
-    /// The steps that this attempt has begun and not abandoned.
-    pub steps: Mutex<HashSet<String>>,
+    pub flow: Flow,
+    pub log: Log,
     /// The dependencies that had not succeeded at its start.
     pub unsuccessful: HashMap<String, DependencyOutcome>,
-    /// These three are those of the record.
+    /// The remaining fields are those of the record.
     pub all_snoozes: u32,
     pub recent_snoozes: u32,
     pub woken: u32,
-    /// The assignment by the server's clock, and the start by this host's. A test has no clock.
-    pub started_ms: i64,
-    pub started: Option<Instant>,
+    pub options: JobOptions,
+    pub compensates: bool,
+    pub undo: Option<Box<Undo>>,
 }
 
 impl Shared {
@@ -82,22 +83,24 @@ impl Shared {
             Backend::Queue(claim) => {
                 Some(claim.grant.presence.upgrade()?.for_thread(self.id.clone(), self.token.0 as i64)?)
             }
-            Backend::Test { .. } => None,
+            Backend::Test(_) => None,
         };
         Some((self.slot.upgrade(), presence))
     }
 
-    /// The server's time, or a little less.
-    pub fn now_ms(&self) -> i64 {
-        self.started_ms
-            .saturating_add_unsigned(self.started.map_or(0, |started| to_millis(started.elapsed())))
+    pub fn phase(&self) -> Option<Phase> {
+        self.undo.as_ref().map(|undo| undo.phase)
+    }
+
+    pub fn is_draining(&self) -> bool {
+        matches!(&self.backend, Backend::Queue(claim) if *claim.grant.draining.borrow())
     }
 }
 
 #[derive(Debug, Clone)]
 pub(super) enum Backend {
     Queue(Arc<Claim>),
-    Test { client: Option<Client>, progress: Arc<Mutex<Vec<String>>>, results: HashMap<String, Bytes> },
+    Test(Box<TestBackend>),
 }
 
 impl Attempt {
@@ -120,13 +123,15 @@ impl Attempt {
                 slot: Arc::downgrade(slot),
                 backend: Backend::Queue(claim.clone()),
                 checkpointer: Arc::new(Checkpointer::new(Backing::Queue(claim))),
-                steps: Mutex::default(),
+                flow: Flow::new(job.stat.mtime, Some(Instant::now())),
+                log: Log::default(),
                 unsuccessful,
                 all_snoozes: job.record.snoozes,
                 recent_snoozes: job.record.recent_snoozes(),
                 woken: job.record.woken,
-                started_ms: job.stat.mtime,
-                started: Some(Instant::now()),
+                options: job.record.options,
+                compensates: job.record.compensates,
+                undo: job.record.undo.clone(),
             }),
         }
     }
@@ -161,6 +166,18 @@ impl Attempt {
     /// The job's [key](crate::jobs::NewJob::key).
     pub fn key(&self) -> Option<&str> {
         self.shared.rules.key.as_deref()
+    }
+
+    /// The job's [tenant](crate::jobs::NewJob::tenant).
+    pub fn tenant(&self) -> Option<&str> {
+        self.shared.rules.tenant.as_deref()
+    }
+
+    /// Makes a call that would suspend the job return a failure instead, for a handler that must first stop a process. The attempt
+    /// ends in the same way, whatever the handler returns.
+    #[doc(hidden)]
+    pub fn return_endings(&self) {
+        self.shared.flow.state().returns_endings = true;
     }
 
     /// The job's place in a [fan-out](crate::jobs::NewJob::shards).
@@ -223,7 +240,7 @@ impl Attempt {
                     None => None,
                 }
             }
-            Backend::Test { results, .. } => results.get(id).cloned(),
+            Backend::Test(test) => test.results.get(id).cloned(),
         };
         result.ok_or_else(|| JobError::Dependency { id: id.to_owned(), reason: "was deleted".to_owned() })
     }
@@ -236,7 +253,7 @@ impl Attempt {
     pub fn fenced(&self) -> Multi<'_> {
         match &self.shared.backend {
             Backend::Queue(claim) => claim.fenced(&claim.grant.client),
-            Backend::Test { client, .. } => client.as_ref().expect("call TestAttempt::client first").multi(),
+            Backend::Test(test) => test.client.as_ref().expect("call TestAttempt::client first").multi(),
         }
     }
 
@@ -249,7 +266,7 @@ impl Attempt {
                 Err(error) if !is_out_of_space(&error) => return Err(error.into()),
                 _ => {}
             },
-            Backend::Test { progress, .. } => progress.lock().push(message.to_owned()),
+            Backend::Test(test) => test.world.lock().progress.push(message.to_owned()),
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use super::log::CURRENT;
 use crate::jobs::{Attempt, Failure};
 
 /// A poll that takes this long can delay the session's heartbeats enough to matter.
@@ -18,7 +19,7 @@ const SLOW_POLL: Duration = Duration::from_secs(1);
 /// A thread cannot be stopped from outside, so a long handler should check [`Attempt::is_stop_requested`]. After a
 /// timeout or cancellation it keeps its worker's slot and its job's key until it returns. So does a worker that is dropped,
 /// whose client then closes only afterwards. It can call async methods through
-/// `tokio::runtime::Handle::current().block_on`.
+/// `tokio::runtime::Handle::current().block_on`. If one of those suspends the job, it returns an error, as does every later step.
 ///
 /// ```no_run
 /// # async fn example(queue: zk_recipes::jobs::JobQueue<String, usize>) -> Result<(), zk_recipes::jobs::JobError> {
@@ -42,7 +43,7 @@ where
             let mut stop = StopOnDrop(Some(attempt.clone()));
             let thread = tokio::task::spawn_blocking(move || {
                 let _held = held;
-                span.in_scope(|| handler(payload, attempt))
+                CURRENT.sync_scope(attempt.clone(), || span.in_scope(|| handler(payload, attempt)))
             });
             let joined = thread.await;
             stop.0 = None;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::sync::{Mutex, OwnedMutexGuard};
-use zk_client::Mode;
+use zk_client::{Mode, Multi};
 
 use super::grant::{Claim, Grant};
 use crate::internal::retry::is_conflict;
@@ -14,7 +14,10 @@ use crate::jobs::error::{Result, bad_data};
 use crate::jobs::format::checkpoint::Checkpoint;
 use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::store::acl::ACL_MAX_AGE;
-use crate::jobs::store::retrying;
+use crate::jobs::store::{failed_operation, retrying};
+
+/// Adds operations to the transaction that writes a checkpoint.
+pub(super) type Operations = Box<dyn for<'a> Fn(Multi<'a>) -> Multi<'a> + Send + Sync>;
 
 /// What the clones of an attempt share.
 #[derive(Debug)]
@@ -76,6 +79,11 @@ impl Checkpointer {
         Ok(read(self.lock().await?.current.get_or_insert_default()))
     }
 
+    /// Makes a change that is stored only with the next one.
+    pub async fn amend<T>(&self, change: impl FnOnce(&mut Checkpoint) -> T) -> Result<T> {
+        Ok(change(self.lock().await?.current.get_or_insert_default()))
+    }
+
     /// Reads the server's clock, which takes a write.
     pub async fn server_ms(self: &Arc<Self>) -> Result<Option<i64>> {
         let Backing::Queue(claim) = &self.backing else { return Ok(None) };
@@ -86,17 +94,30 @@ impl Checkpointer {
 
     /// Returns once the change is durable. If the call is dropped, the write goes on.
     pub async fn change(self: &Arc<Self>, change: impl FnOnce(&mut Checkpoint)) -> Result<()> {
+        self.change_with(change, Box::new(|multi| multi)).await.map(drop)
+    }
+
+    /// The same, in one transaction with other operations. Returns `false`, and changes nothing, if one of their nodes exists.
+    pub async fn change_with(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut Checkpoint),
+        others: Operations,
+    ) -> Result<bool> {
         let (this, mut state) = (self.clone(), self.lock().await?);
         let mut next = state.current.clone().unwrap_or_default();
         change(&mut next);
         let data = Bytes::from(next.encode()?);
         let store = async move {
             match &this.backing {
-                Backing::Queue(claim) => write(claim, data, &mut state.is_stored).await?,
+                Backing::Queue(claim) => {
+                    if !write(claim, data, &others, &mut state.is_stored).await? {
+                        return Ok(false);
+                    }
+                }
                 Backing::Memory(stored) => stored.lock().clone_from(&next),
             }
             state.current = Some(next);
-            Ok(())
+            Ok(true)
         };
         match self.backing {
             Backing::Queue(_) => tokio::spawn(store).await.unwrap_or(Err(JobError::Superseded)),
@@ -105,7 +126,7 @@ impl Checkpointer {
     }
 }
 
-async fn write(claim: &Claim, data: Bytes, is_stored: &mut bool) -> Result<()> {
+async fn write(claim: &Claim, data: Bytes, others: &Operations, is_stored: &mut bool) -> Result<bool> {
     if claim.kind == JobKind::Plain {
         return Err(bad_data("a plain task cannot have a checkpoint".to_owned()));
     }
@@ -114,23 +135,27 @@ async fn write(claim: &Claim, data: Bytes, is_stored: &mut bool) -> Result<()> {
     claim.may_have_checkpoint.store(true, Ordering::SeqCst);
     loop {
         let exists = *is_stored;
-        if !exists {
+        if !exists || !others(store.client.multi()).is_empty() {
             store.refresh_acl(ACL_MAX_AGE).await?;
         }
         let multi = || match claim.fenced(&store.client) {
             multi if exists => multi.set(&path, data.clone(), None),
             multi => multi.create(&path, data.clone(), Mode::Persistent),
         };
-        let write = || async { retrying!(store, multi()).map(drop) };
+        let write = || async { retrying!(store, others(multi())).map(drop) };
         store.client.gate("jobs: checkpoint").await;
         match condition.with_room(store, grant, data.len(), write).await {
             Ok(true) => break,
             Ok(false) | Err(zk_client::Error::Fenced) => return Err(JobError::Superseded),
+            Err(error) if is_conflict(&error) && failed_operation(&error) >= Some(multi().len()) => {
+                // They may be those of this very write, if its reply was lost.
+                return Ok(store.get(&path).await?.is_some_and(|(stored, _)| stored == data));
+            }
             // A reply was lost, or the node was deleted by hand.
             Err(error) if is_conflict(&error) => *is_stored = !exists,
             Err(error) => return Err(error.into()),
         }
     }
     *is_stored = true;
-    Ok(())
+    Ok(true)
 }

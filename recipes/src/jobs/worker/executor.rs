@@ -1,6 +1,6 @@
 //! Runs the attempts of a grant: starts each when it has a slot, keeps its handler within its limits, and reports the outcome.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::iter::{from_fn, once};
 use std::panic::AssertUnwindSafe;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
-use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::Instrument;
@@ -21,34 +21,29 @@ use zk_client::{Client, Result};
 
 use crate::Codec;
 use crate::internal::task::panic_message;
-use crate::jobs::format::context::Context;
 use crate::jobs::format::names::{named_job, without_nonce};
 use crate::jobs::format::options::to_millis;
 use crate::jobs::format::record::{Job, JobKind, Record};
-use crate::jobs::format::rules::Verdict;
 use crate::jobs::format::worker::{AHEAD_WAIT, Assignment};
 use crate::jobs::store::combiner::JobReads;
-use crate::jobs::store::{Backoff, CONTEXT, Node, Store, TASKS, context_from, is_node_error, retrying};
-use crate::jobs::worker::attempt::Slot;
+use crate::jobs::store::{Backoff, Store, is_node_error, retrying};
+use crate::jobs::worker::attempt::{Shared, Slot};
 use crate::jobs::worker::blocking::warn_if_blocking;
+use crate::jobs::worker::compensation::Handlers;
 use crate::jobs::worker::condition::Condition;
 use crate::jobs::worker::grant::{Claim, Grant};
+use crate::jobs::worker::input::{Children, Input, read_children, read_input};
+use crate::jobs::worker::log::CURRENT;
+use crate::jobs::worker::outcome::Outcome;
 use crate::jobs::worker::registration::Presence;
 use crate::jobs::worker::reports::{Report, Reports};
 use crate::jobs::worker::signal::{Stop, Unfinished};
-use crate::jobs::{Attempt, AttemptOutcome, DependencyOutcome, Failure, JobState};
+use crate::jobs::{Attempt, AttemptOutcome, Failure, JobState};
 
 /// How long an attempt waits for a slot before it is returned.
 const SLOT_WAIT: Duration = Duration::from_secs(1);
 /// The tasks that a shared grant starts before it lets them run.
 const TASKS_PER_WAVE: usize = 32;
-/// The delay of a job whose dependency has changed since its assignment.
-const RECHECK_DELAY: Duration = Duration::from_secs(1);
-
-/// A handler that works on encoded payloads and results.
-pub(crate) type Handler =
-    Arc<dyn Fn(Bytes, Attempt) -> BoxFuture<'static, Result<Bytes, Failure>> + Send + Sync>;
-
 type Turn = BoxFuture<'static, OwnedMutexGuard<()>>;
 
 /// A job of a grant, from its read to the end of its report.
@@ -65,7 +60,8 @@ pub(crate) struct Executor {
     pub store: Store,
     /// The handle that handlers get.
     pub client: Client,
-    pub handler: Handler,
+    pub handlers: Handlers,
+    pub draining: watch::Receiver<bool>,
     pub grace: Duration,
     /// Enforces the concurrency even while a revoked handler is stopping, or blocks its thread.
     pub slots: Arc<Semaphore>,
@@ -81,52 +77,6 @@ pub(crate) struct Executor {
     pub presence: Weak<Presence>,
 }
 
-/// What a handler gets besides the record.
-#[derive(Default)]
-struct Input {
-    payload: Bytes,
-    context: Context,
-    unsuccessful: HashMap<String, DependencyOutcome>,
-    /// The data in the job's children.
-    node_bytes: usize,
-    has_checkpoint: bool,
-}
-
-/// The reads of a job's children.
-struct Children {
-    payload: Result<Option<Node>>,
-    context: Result<Option<Node>>,
-    may_have_checkpoint: bool,
-}
-
-enum Outcome {
-    Returned(Result<Bytes, Failure>),
-    /// With the error that the handler returned in its grace period.
-    TimedOut(Option<Failure>),
-    /// The session may have expired.
-    Interrupted,
-    /// The worker's drain has reached its deadline.
-    Stopped,
-    /// The job was taken from this attempt, so there is nothing to report.
-    Revoked,
-}
-
-impl Outcome {
-    fn name(&self) -> &'static str {
-        match self {
-            Outcome::Returned(Ok(_)) => "succeeded",
-            Outcome::Returned(Err(failure)) if failure.is_worker_fault() || failure.is_unsupported() => {
-                "declined"
-            }
-            Outcome::Returned(Err(failure)) if failure.is_snooze() => "snoozed",
-            Outcome::Returned(Err(_)) => "failed",
-            Outcome::TimedOut(_) => "timed_out",
-            Outcome::Interrupted | Outcome::Stopped => "interrupted",
-            Outcome::Revoked => "revoked",
-        }
-    }
-}
-
 impl Executor {
     pub fn grant(&self, assignment: Assignment) -> Arc<Grant> {
         let (store, client, condition) = (self.store.clone(), self.client.clone(), self.condition.clone());
@@ -139,6 +89,7 @@ impl Executor {
             signals: Default::default(),
             is_deleted: false.into(),
             presence: self.presence.clone(),
+            draining: self.draining.clone(),
         })
     }
 
@@ -155,7 +106,7 @@ impl Executor {
             named_job(&grant.assignment.node).filter(|_| self.expects_children.load(Ordering::Relaxed));
         let (jobs, children, ()) = tokio::join!(
             self.read_jobs(&grant),
-            OptionFuture::from(expected.map(|id| Box::pin(self.read_children(id)))),
+            OptionFuture::from(expected.map(|id| Box::pin(read_children(&self.store, id)))),
             self.store.prefetch_acl()
         );
         let jobs = grant.unless_fatal(jobs)?.unwrap_or_default();
@@ -320,7 +271,7 @@ impl Executor {
             && !job.record.rules().has_conditions()
         {
             true => Input { payload: job.record.payload.clone(), ..Input::default() },
-            false => match Box::pin(self.read_input(&job, children)).await? {
+            false => match Box::pin(read_input(grant, &job, children)).await? {
                 Ok(input) => input,
                 Err(next) => {
                     self.report(grant, (job, unfinished), *next, false);
@@ -347,60 +298,6 @@ impl Executor {
         run.instrument(span).await
     }
 
-    async fn read_children(&self, id: &str) -> Children {
-        let store = &self.store;
-        let paths = [store.payload(id), store.path(&[TASKS, id, CONTEXT]), store.checkpoint_path(id)];
-        let (payload, context, checkpoint) =
-            tokio::join!(store.get(&paths[0]), store.get(&paths[1]), store.stat(&paths[2]));
-        Children { payload, context, may_have_checkpoint: !matches!(checkpoint, Ok(None)) }
-    }
-
-    /// Reads what a job has beyond its node. The inner error is the record of a job that cannot start.
-    async fn read_input(
-        &self,
-        job: &Job,
-        children: Option<Box<Children>>,
-    ) -> Result<Result<Input, Box<Record>>> {
-        let store = &self.store;
-        let Children { payload, context, may_have_checkpoint } = match children {
-            Some(children) => *children,
-            None => self.read_children(&job.id).await,
-        };
-        let payload = match job.kind == JobKind::Regular && job.record.has_payload_node {
-            true => payload.map(|node| node.map(|(data, _)| data)),
-            false => store.payload_of(job).await,
-        };
-        let unreadable = |error: &dyn std::fmt::Display| {
-            Ok(Err(Box::new(job.record.failed(&format!("failed to read the payload: {error}").into()))))
-        };
-        let payload = match payload {
-            Ok(Some(payload)) => payload,
-            Ok(None) => return unreadable(&"its node does not exist"),
-            Err(error) if error.is_session_fatal() => return Err(error),
-            Err(error) => return unreadable(&error),
-        };
-        let unsuccessful = if job.record.rules().has_conditions() {
-            self.unsuccessful_dependencies(job).await?
-        } else {
-            Some(HashMap::new())
-        };
-        let Some(unsuccessful) = unsuccessful else {
-            return Ok(Err(Box::new(job.record.deferred(RECHECK_DELAY))));
-        };
-        let context_bytes = context.as_ref().ok().and_then(Option::as_ref).map_or(0, |(data, _)| data.len());
-        let context = context_from(context)?.unwrap_or_else(|error| {
-            tracing::warn!(queue = store.name(), job = &*job.id, error, "ignoring an invalid job context");
-            Default::default()
-        });
-        Ok(Ok(Input {
-            node_bytes: payload.len() - job.record.payload.len().min(payload.len()) + context_bytes,
-            payload,
-            context,
-            unsuccessful,
-            has_checkpoint: may_have_checkpoint,
-        }))
-    }
-
     async fn run_attempt(
         &self,
         claim: &Claim,
@@ -416,9 +313,13 @@ impl Executor {
             (started, lease) = (Instant::now(), store.client.lease_deadline());
         }
         tracing::debug!("job attempt started");
-        let (checkpointer, deadline) =
-            (attempt.shared.checkpointer.clone(), started + job.record.options.time_limit());
-        let outcome = self.supervise(payload, attempt, unfinished.stop(), deadline, lease > started).await;
+        let limit = (started, job.record.options.time_limit());
+        let outcome = self.supervise(payload, &attempt, limit, lease > started).await;
+        let Shared { flow, log, checkpointer, .. } = &*attempt.shared;
+        // A thread or a task may have outlived the handler.
+        if flow.is_used() || Arc::strong_count(&attempt.shared) > 1 {
+            flow.close();
+        }
         let permit = match Arc::try_unwrap(slot) {
             Ok(slot) => Some(slot.permit),
             Err(shared) => {
@@ -435,21 +336,21 @@ impl Executor {
         if let Some(metrics) = store.client.metrics() {
             metrics.job_attempt(store.name(), outcome.name(), duration);
         }
+        let has_notes = log.is_used() || claim.may_have_checkpoint.load(Ordering::SeqCst);
+        let has_notes = has_notes && !matches!(outcome, Outcome::Revoked);
+        let checkpoint = if has_notes { Box::pin(outcome.store_notes(&attempt, claim)).await } else { None };
         checkpointer.after_writes(|| claim.end()).await;
-        let has_checkpoint = claim.may_have_checkpoint.load(Ordering::SeqCst)
-            && !matches!(outcome, Outcome::Revoked)
-            && Box::pin(store.stat(&store.checkpoint_path(&job.id))).await?.is_some();
-        if !matches!(outcome, Outcome::Revoked) {
-            store.client.gate("jobs: report").await;
-        }
-        let mut next = match outcome {
-            Outcome::Returned(outcome) => job.record.ended(outcome),
-            Outcome::TimedOut(failure) => job.record.timed_out_with(failure.as_ref().map(Failure::message)),
-            Outcome::Interrupted => job.record.interrupted(),
-            Outcome::Stopped => job.record.released(),
-            Outcome::Revoked => return Ok(permit),
+        let has_checkpoint =
+            has_notes && Box::pin(store.stat(&store.checkpoint_path(&job.id))).await?.is_some();
+        let next = match checkpoint {
+            Some(checkpoint) => outcome.record(&job.record.with_progress(&checkpoint)),
+            None => outcome.record(&job.record),
         };
-        (next.duration_ms, next.bytes) = (Some(to_millis(duration)), Some(node_bytes as u64));
+        let Some(mut next) = next else { return Ok(permit) };
+        store.client.gate("jobs: report").await;
+        // The master measures a job that has further nodes.
+        (next.duration_ms, next.bytes) =
+            (Some(to_millis(duration)), (!has_notes).then_some(node_bytes as u64));
         let has_succeeded = next.state == JobState::Succeeded;
         if has_checkpoint && !has_succeeded {
             // The job has started, even if this attempt is not charged.
@@ -463,19 +364,22 @@ impl Executor {
     async fn supervise(
         &self,
         payload: Bytes,
-        attempt: Attempt,
-        stop: &Stop,
-        deadline: Instant,
+        attempt: &Attempt,
+        (started, limit): (Instant, Duration),
         has_lease: bool,
     ) -> Outcome {
+        let Shared { stop, flow, .. } = &*attempt.shared;
         if stop.is_requested() {
             return Outcome::Revoked;
         } else if self.drain_ended.as_ref().is_some_and(|ended| ended.is_requested()) {
             return Outcome::Stopped;
         }
-        let mut handler = pin!(call(&self.handler, payload, attempt));
-        let returned =
-            |result| if stop.is_requested() { Outcome::Revoked } else { Outcome::Returned(result) };
+        let mut handler = pin!(call(&self.handlers, payload, attempt));
+        let returned = |result| match flow.ending() {
+            _ if stop.is_requested() => Outcome::Revoked,
+            Some(ending) => ending.into(),
+            None => Outcome::Returned(result),
+        };
         // A handler that is done at once needs no timers.
         if has_lease && let Poll::Ready(result) = poll_fn(|cx| Poll::Ready(handler.as_mut().poll(cx))).await {
             return returned(result);
@@ -487,8 +391,9 @@ impl Executor {
             () = &mut lease_expired => return Outcome::Interrupted,
             result = &mut handler => return returned(result),
             () = stop.requested() => Outcome::Revoked,
+            ending = flow.ended() => return ending.into(),
             Some(()) = OptionFuture::from(self.drain_ended.as_ref().map(|ended| ended.requested())) => Outcome::Stopped,
-            () = sleep_until(deadline) => Outcome::TimedOut(None),
+            () = flow.timed_out(started, limit) => Outcome::TimedOut(None),
         };
         stop.request();
         if !self.grace.is_zero() {
@@ -500,6 +405,7 @@ impl Executor {
                         *failure = result.err().filter(|failure| !failure.is_snooze());
                     }
                 }
+                _ = flow.ended() => {}
                 () = sleep(self.grace) => {}
             }
         }
@@ -523,27 +429,6 @@ impl Executor {
             (None, _) => {}
         }
         self.reports.add(Report { grant: grant.clone(), job, next, has_obsolete_checkpoint, _unfinished });
-    }
-
-    /// The dependencies that have not succeeded, or `None` if one no longer meets its condition, because it has just been retried.
-    async fn unsuccessful_dependencies(
-        &self,
-        job: &Job,
-    ) -> Result<Option<HashMap<String, DependencyOutcome>>> {
-        let (ids, mut outcomes) = (job.record.rules().dependencies(&job.id), HashMap::new());
-        for (dependency, id) in self.store.jobs(&ids).await?.into_iter().zip(ids) {
-            let verdict = job.verdict(&id, dependency.as_ref());
-            let Some(Job { record, .. }) = dependency.filter(|_| verdict == Verdict::Run) else {
-                return Ok(None);
-            };
-            if record.state != JobState::Succeeded {
-                outcomes.insert(
-                    id.clone(),
-                    DependencyOutcome { id, state: record.state, error: record.error.clone() },
-                );
-            }
-        }
-        Ok(Some(outcomes))
     }
 }
 
@@ -576,8 +461,9 @@ async fn mark_started(claim: &Claim) -> Result<()> {
     }
 }
 
-async fn call(handler: &Handler, payload: Bytes, attempt: Attempt) -> Result<Bytes, Failure> {
-    let outcome = warn_if_blocking(AssertUnwindSafe(handler(payload, attempt)).catch_unwind()).await;
+async fn call(handlers: &Handlers, payload: Bytes, attempt: &Attempt) -> Result<Bytes, Failure> {
+    let run = CURRENT.scope(attempt.clone(), handlers.run(payload, attempt));
+    let outcome = warn_if_blocking(AssertUnwindSafe(run).catch_unwind()).await;
     outcome.map_err(|panic| format!("handler panicked: {}", panic_message(&*panic)))?
 }
 

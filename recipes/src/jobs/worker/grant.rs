@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use zk_client::{Client, Mode, Multi, Result};
 
 use super::condition::Condition;
@@ -23,6 +24,7 @@ pub(crate) struct Grant {
     pub client: Client,
     pub condition: Arc<Condition>,
     pub presence: Weak<Presence>,
+    pub draining: watch::Receiver<bool>,
     pub assignment: Assignment,
     pub path: String,
     pub signals: Mutex<Signals>,
@@ -80,6 +82,17 @@ impl Claim {
             .multi()
             .fence(&self.grant.path, None)
             .fence(&self.grant.store.record_of(&self.id, self.kind), Some(version))
+    }
+
+    /// Bars the retry of failed jobs that this one acts on. Returns `false` if one has changed since it was read.
+    pub async fn note_handled(&self, jobs: &[Job]) -> Result<bool> {
+        let (Grant { store, condition, path, .. }, is_noted) = (&*self.grant, AtomicBool::new(false));
+        let write = || async {
+            let noted = store.note_handled(|| self.fenced(&store.client), jobs, &self.id).await;
+            noted.map(|noted| is_noted.store(noted, Ordering::Relaxed))
+        };
+        condition.with_room(store, path, 0, write).await?;
+        Ok(is_noted.into_inner())
     }
 
     pub async fn set_progress(&self, message: &str) -> Result<()> {

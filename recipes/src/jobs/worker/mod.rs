@@ -2,16 +2,25 @@
 
 pub mod attempt;
 pub mod blocking;
+mod call;
 mod checkpoint;
+pub mod children;
+pub mod compensation;
 mod condition;
 pub mod executor;
+mod flow;
 mod grant;
+mod input;
+pub mod log;
+mod outcome;
 mod plain_tasks;
 mod registration;
 mod reports;
 mod signal;
 mod steps;
 pub mod test_attempt;
+mod test_world;
+mod waits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -35,8 +44,9 @@ use crate::jobs::format::worker::{Assignment, STOPPING, WorkerCondition, WorkerR
 use crate::jobs::store::arrivals::Arrivals;
 use crate::jobs::store::reserve::PIECES_FOR_JOBS;
 use crate::jobs::store::{ASSIGN, Backoff, Store, WORKERS, is_node_error, is_out_of_space, retrying};
+use crate::jobs::worker::compensation::{Cancel, Handler, Handlers};
 use crate::jobs::worker::condition::Condition;
-use crate::jobs::worker::executor::{Codecs, Executor, Handler, lease_expired};
+use crate::jobs::worker::executor::{Codecs, Executor, lease_expired};
 use crate::jobs::worker::grant::Grant;
 use crate::jobs::worker::registration::{Presence, Registration};
 use crate::jobs::worker::signal::Stop;
@@ -57,6 +67,8 @@ pub struct Worker<P, R> {
     grace: Duration,
     drain_timeout: Option<Duration>,
     plain_tasks: bool,
+    compensation: Option<Handler>,
+    cancel: Cancel,
     /// For plain tasks.
     options: JobOptions,
 }
@@ -68,7 +80,13 @@ impl<P, R> fmt::Debug for Worker<P, R> {
 }
 
 impl<P, R> Worker<P, R> {
-    pub(crate) fn new(store: Store, codecs: Arc<Codecs<P, R>>, name: &str, options: JobOptions) -> Self {
+    pub(crate) fn new(
+        store: Store,
+        codecs: Arc<Codecs<P, R>>,
+        name: &str,
+        options: JobOptions,
+        cancel: Cancel,
+    ) -> Self {
         let (name, grace) = (name.to_owned(), Duration::ZERO);
         Worker {
             store,
@@ -79,6 +97,8 @@ impl<P, R> Worker<P, R> {
             grace,
             drain_timeout: None,
             plain_tasks: false,
+            compensation: None,
+            cancel,
             options,
         }
     }
@@ -117,6 +137,37 @@ impl<P, R> Worker<P, R> {
 }
 
 impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
+    /// Sets what undoes a job that has started on such a worker, and then fails for good or is cancelled. It gets the job's payload,
+    /// and can have steps of its own. [`Attempt::has_begun`] and [`Attempt::recorded`] say what the handler has done.
+    ///
+    /// The job stays unfinished until the compensation has succeeded, however many attempts that takes, and cannot be retried
+    /// afterwards. A step that was cut off is completed first, and if it was the last, the job succeeds instead.
+    ///
+    /// ```no_run
+    /// # use zk_recipes::jobs::{Attempt, Failure, JobError, JobQueue};
+    /// # async fn fulfil(_: u64, _: Attempt) -> Result<(), Failure> { Ok(()) }
+    /// # async fn refund(_: u64) -> std::io::Result<()> { Ok(()) }
+    /// async fn undo(order: u64, attempt: Attempt) -> Result<(), Failure> {
+    ///     if attempt.has_begun("charge").await? {
+    ///         refund(order).await?;
+    ///     }
+    ///     Ok(())
+    /// }
+    ///
+    /// # async fn example(queue: JobQueue<u64, ()>) -> Result<(), JobError> {
+    /// queue.worker("worker-1").compensation(undo).run(fulfil).await
+    /// # }
+    /// ```
+    pub fn compensation<F, Fut, E, K>(self, compensation: F) -> Self
+    where
+        F: FnOnce(P, Attempt) -> Fut + Clone + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), E>> + Send + 'static,
+        E: super::HandlerError<K>,
+    {
+        let compensation = with_codecs(compensation, self.codecs.clone(), |_, ()| Ok(Bytes::new()));
+        Worker { compensation: Some(compensation), ..self }
+    }
+
     /// Runs jobs, and registers again after each session expiry. Returns only on a permanent error, which it also
     /// logs. Do not discard the result: a worker that has stopped runs no jobs.
     ///
@@ -136,7 +187,7 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
     }
 
     /// Like [`run`](Worker::run), but drains once `shutdown` resolves: accepts no more jobs, finishes the assigned
-    /// ones, deregisters and returns. Stops waiting for unreachable servers when its session lease expires. If the process is
+    /// ones or leaves them at their next [step](Attempt::step), deregisters and returns. Stops waiting for unreachable servers when its session lease expires. If the process is
     /// killed meanwhile, its jobs are not charged with an interruption.
     pub async fn run_until<F, Fut, E, K>(
         self,
@@ -157,12 +208,21 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
             grace,
             drain_timeout,
             plain_tasks,
+            compensation,
+            cancel,
             options,
         } = self;
         let drain_ended = drain_timeout.map(|_| Stop::default());
         let (drain, draining) = watch::channel(false);
-        let (slots, handler) = (Arc::new(Semaphore::new(concurrency)), with_codecs(handler, codecs));
-        let runner = Runner { store, name, concurrency, grace, slots, handler, draining, drain_ended };
+        let encode = |codecs: &Codecs<P, R>, result: R| {
+            codecs
+                .result
+                .encode(&result)
+                .map_err(|e| Failure::from(format!("failed to encode the result: {e}")))
+        };
+        let handlers = Handlers { handler: with_codecs(handler, codecs, encode), compensation, cancel };
+        let slots = Arc::new(Semaphore::new(concurrency));
+        let runner = Runner { store, name, concurrency, grace, slots, handlers, draining, drain_ended };
         let (store, name) = (&runner.store, runner.name.as_str());
         let abandoned = async {
             shutdown.await;
@@ -195,12 +255,17 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
 }
 
 /// Wraps a typed handler. All user code runs inside the returned future, where panics are caught.
-fn with_codecs<P, R, F, Fut, E, K>(handler: F, codecs: Arc<Codecs<P, R>>) -> Handler
+fn with_codecs<P, R, T, F, Fut, E, K>(
+    handler: F,
+    codecs: Arc<Codecs<P, R>>,
+    encode: fn(&Codecs<P, R>, T) -> Result<Bytes, Failure>,
+) -> Handler
 where
     P: Send + 'static,
     R: Send + 'static,
+    T: 'static,
     F: FnOnce(P, Attempt) -> Fut + Clone + Send + Sync + 'static,
-    Fut: Future<Output = Result<R, E>> + Send + 'static,
+    Fut: Future<Output = Result<T, E>> + Send + 'static,
     E: super::HandlerError<K>,
 {
     let handler = Arc::new(handler);
@@ -211,10 +276,7 @@ where
             let payload = (codecs.payload.decode(&data))
                 .map_err(|e| Failure::unsupported(format!("failed to decode the payload: {e}")))?;
             let result = F::clone(&handler)(payload, attempt).await.map_err(E::into_failure)?;
-            codecs
-                .result
-                .encode(&result)
-                .map_err(|e| Failure::from(format!("failed to encode the result: {e}")))
+            encode(&codecs, result)
         })
     })
 }
@@ -225,7 +287,7 @@ struct Runner {
     concurrency: usize,
     grace: Duration,
     slots: Arc<Semaphore>,
-    handler: Handler,
+    handlers: Handlers,
     draining: watch::Receiver<bool>,
     drain_ended: Option<Stop>,
 }
@@ -259,7 +321,16 @@ impl Runner {
 
     fn record(&self, draining: bool) -> Vec<u8> {
         let (concurrency, grace_ms) = (self.concurrency, to_millis(self.grace));
-        to_json(&WorkerRecord { concurrency, prefetches: true, draining, grace_ms, format: FORMAT })
+        // A job that is granted ahead has not started, which its cancellation could not tell.
+        let compensates = self.handlers.compensation.is_some();
+        to_json(&WorkerRecord {
+            concurrency,
+            prefetches: !compensates,
+            compensates,
+            draining,
+            grace_ms,
+            format: FORMAT,
+        })
     }
 
     async fn register(&self) -> Result<Registration> {
@@ -303,7 +374,8 @@ impl Runner {
         let executor = Arc::new(Executor {
             store: store.clone(),
             client: store.application_client(),
-            handler: self.handler.clone(),
+            handlers: self.handlers.clone(),
+            draining: self.draining.clone(),
             grace: self.grace,
             slots: self.slots.clone(),
             turn: Default::default(),

@@ -1,28 +1,17 @@
-//! The methods with which a handler saves its progress: checkpoints, steps and sleeps.
+//! The methods with which a handler saves its progress: checkpoints and steps.
 
-use std::collections::HashSet;
-use std::time::Duration;
+use std::future::poll_fn;
+use std::pin::pin;
 
-use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::call::{Call, decode};
+use super::flow::{Ending, Obstacle};
 use crate::jobs::error::bad_data;
-use crate::jobs::format::checkpoint::{RecordedStep, Sleep};
-use crate::jobs::format::options::to_millis;
-use crate::jobs::{Attempt, Failure, JobError, MAX_NAME_BYTES, MAX_SNOOZE};
-
-/// A step's claim to its name, which ends if the step is abandoned.
-struct Claim<'a> {
-    names: &'a Mutex<HashSet<String>>,
-    name: Option<&'a str>,
-}
-
-impl Drop for Claim<'_> {
-    fn drop(&mut self) {
-        self.name.map(|name| self.names.lock().remove(name));
-    }
-}
+use crate::jobs::format::checkpoint::Begun;
+use crate::jobs::format::record::Phase;
+use crate::jobs::{Attempt, Checkpoint, Failure, JobError, Span, SpanKind};
 
 /// # Resuming a job
 ///
@@ -30,10 +19,15 @@ impl Drop for Claim<'_> {
 /// [`MAX_CHECKPOINT_BYTES`](crate::jobs::MAX_CHECKPOINT_BYTES). It survives failures, crashes, snoozes and an operator's retry,
 /// and is deleted when the job succeeds. Only the attempt that owns the job can write it.
 impl Attempt {
-    /// Returns the state that this or an earlier attempt has [saved](Attempt::save_checkpoint).
+    /// Returns the state that this or an earlier attempt has [saved](Attempt::save_checkpoint). If it does not decode, the job
+    /// waits for another worker.
     pub async fn checkpoint<T: DeserializeOwned>(&self) -> Result<Option<T>, JobError> {
-        let state = self.raw_checkpoint().await?.map(|state| serde_json::from_str(&state)).transpose();
-        state.map_err(|error| bad_data(format!("failed to decode the checkpoint: {error}")))
+        let busy = self.shared.flow.busy();
+        match self.raw_checkpoint().await?.map(|state| decode("the checkpoint", state.as_bytes())).transpose()
+        {
+            Ok(state) => Ok(state),
+            Err(mismatch) => Err(bad_data(self.shared.flow.park(busy, mismatch).await.message)),
+        }
     }
 
     /// Stores a state as JSON, at the cost of one write. Fails with [`JobError::Superseded`] if this attempt no longer owns
@@ -51,14 +45,23 @@ impl Attempt {
 
     /// Like [`save_checkpoint`](Attempt::save_checkpoint), without encoding.
     pub async fn save_raw_checkpoint(&self, state: String) -> Result<(), JobError> {
+        let (flow, busy) = (&self.shared.flow, self.shared.flow.busy());
+        // Outside its steps, a handler that settles has nothing to complete.
+        if self.shared.phase() == Some(Phase::Settling)
+            && !self.shared.checkpointer.read(Checkpoint::has_doubts).await?
+        {
+            flow.park(busy, Obstacle::End(Ending::Settled)).await;
+            return Err(JobError::Superseded);
+        }
         self.shared.checkpointer.change(|checkpoint| checkpoint.state = Some(state)).await
     }
 
     /// Returns the result that an earlier attempt has recorded for this step. Without one, it runs `step` and records its result as
-    /// JSON. A step that fails records nothing.
+    /// JSON, which renews the job's attempts and its timeout. A step that fails records nothing.
     ///
     /// **The step in progress can run twice**, because its worker can crash before the result is recorded. The job fails for good
-    /// if an attempt uses a name twice, or if the result does not fit the checkpoint.
+    /// if an attempt uses a name twice, or if the result does not fit the checkpoint. If a recorded result does not decode, the job
+    /// waits for another worker. The only error that the handler sees is that of `step`.
     ///
     /// ```
     /// # use zk_recipes::jobs::{Attempt, Failure};
@@ -72,15 +75,20 @@ impl Attempt {
         name: &str,
         step: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        let encoded = async {
-            let result = serde_json::to_string(&step.await?);
+        let encode = |result: T| {
+            let result = serde_json::to_string(&result);
             let result = result.and_then(|result| serde_json::from_str::<T>(&result).map(|_| result));
             result.map_err(|error| {
                 Failure::permanent(format!("step {name:?} has a result that JSON cannot hold: {error}"))
             })
         };
-        serde_json::from_str(&self.raw_step(name, encoded).await?)
-            .map_err(|error| format!("failed to decode the recorded result of step {name:?}: {error}").into())
+        let mut call = Call::new(self, SpanKind::Step, name);
+        let result = run_step(&mut call, async { step.await.map(encode) }).await;
+        let decoded =
+            |text: String| decode(&format!("the recorded result of step {name:?}"), text.as_bytes());
+        let result =
+            result.and_then(|result| result.map_or_else(|own| Ok(Err(own)), |text| decoded(text).map(Ok)));
+        call.end(result).await?
     }
 
     /// Like [`step`](Attempt::step), with a result that is text.
@@ -89,64 +97,73 @@ impl Attempt {
         name: &str,
         step: impl Future<Output = Result<String, Failure>>,
     ) -> Result<String, Failure> {
-        let shared = &self.shared;
-        if name.is_empty() || name.len() > MAX_NAME_BYTES {
-            return Err(Failure::permanent(format!(
-                "the name of a step must have 1 to {MAX_NAME_BYTES} bytes"
-            )));
-        } else if !shared.steps.lock().insert(name.to_owned()) {
-            return Err(Failure::permanent(format!(
-                "step {name:?} was used twice; give each step a name of its own"
-            )));
-        }
-        let mut claim = Claim { names: &shared.steps, name: Some(name) };
-        let result =
-            match shared.checkpointer.read(|checkpoint| checkpoint.step(name).map(str::to_owned)).await? {
-                Some(result) => result,
-                None => {
-                    let step = RecordedStep { name: name.to_owned(), result: step.await? };
-                    let recorded =
-                        shared.checkpointer.change(|checkpoint| checkpoint.steps.push(step.clone()));
-                    recorded.await.map_err(|error| match error {
-                        JobError::CheckpointTooLarge(_) => {
-                            Failure::permanent(format!("step {name:?} cannot be recorded: {error}"))
-                        }
-                        error => error.into(),
-                    })?;
-                    step.result
-                }
-            };
-        claim.name = None;
-        Ok(result)
+        let mut call = Call::new(self, SpanKind::Step, name);
+        let result = run_step(&mut call, async { step.await.map(Ok) }).await;
+        call.end(result).await?
     }
+}
 
-    /// A step that lasts for `time` from its first call, without holding a worker. Until then it returns a
-    /// [snooze](Failure::snooze), which the handler must return. [`JobQueue::start_now`](crate::jobs::JobQueue::start_now) ends it early.
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// # use zk_recipes::jobs::{Attempt, Failure};
-    /// async fn handle(_: (), attempt: Attempt) -> Result<(), Failure> {
-    ///     attempt.sleep("trial", Duration::from_secs(14 * 86_400)).await?;
-    ///     Ok(())
-    /// }
-    /// ```
-    pub async fn sleep(&self, name: &str, time: Duration) -> Result<(), Failure> {
-        if time > MAX_SNOOZE {
-            return Err(Failure::snooze(time));
+/// The inner error of the result is that of `step` itself. The inner error of `step` says why its value cannot be recorded.
+async fn run_step(
+    call: &mut Call<'_>,
+    step: impl Future<Output = Result<Result<String, Failure>, Failure>>,
+) -> Result<Result<String, Failure>, Obstacle> {
+    let (shared, name) = (&call.attempt.shared, call.name);
+    if let Some(recorded) = call.recorded().await? {
+        call.keep_name();
+        return Ok(Ok(recorded.result));
+    }
+    let was_in_doubt =
+        !call.compensates() && shared.checkpointer.read(|checkpoint| checkpoint.is_in_doubt(name)).await?;
+    if shared.is_draining() {
+        return Err(Obstacle::End(Ending::Left));
+    } else if shared.phase() == Some(Phase::Settling) && was_in_doubt {
+        shared.flow.require_open()?;
+    } else {
+        call.admit().await?;
+    }
+    // A cancellation must know whether the step can have had an effect.
+    let is_marked = shared.compensates && shared.undo.is_none() && !was_in_doubt;
+    let mark = |in_doubt| {
+        move |checkpoint: &mut Checkpoint| {
+            checkpoint.begun.retain(|step| step.name != name);
+            checkpoint.begun.push(Begun { name: name.to_owned(), in_doubt });
         }
-        let (mut now_ms, snoozes) = (self.shared.now_ms(), self.shared.all_snoozes);
-        let begin = async {
-            // The estimate lags, which would shorten a sleep that a crash interrupts.
-            now_ms = self.shared.checkpointer.server_ms().await?.unwrap_or(now_ms);
-            Ok(Sleep { until_ms: now_ms.saturating_add_unsigned(to_millis(time)), snoozes })
-        };
-        let sleep = self.step(name, begin).await?;
-        match sleep.until_ms.saturating_sub(now_ms) {
-            left_ms @ 1.. if self.shared.woken <= sleep.snoozes => {
-                Err(Failure::snooze(Duration::from_millis(left_ms as u64)))
+    };
+    if is_marked {
+        call.change(mark(true)).await?;
+    }
+    let span = Span::new(SpanKind::Step, name, shared.flow.now_ms());
+    call.attempt.begin_span(&span);
+    let mut step = pin!(step);
+    let result = poll_fn(|cx| {
+        let parks = shared.flow.parks();
+        let poll = step.as_mut().poll(cx);
+        // A step that itself sleeps or waits must not hold up the suspension.
+        if shared.flow.parks() != parks {
+            call.rest();
+        }
+        poll
+    })
+    .await;
+    call.resume();
+    match result {
+        Ok(result) => {
+            let mut step = call.new_step(result?);
+            (step.started_ms, step.ended_ms) = (Some(span.started_ms), Some(shared.flow.now_ms()));
+            call.record(step.clone()).await?;
+            call.attempt.end_span(&span, None);
+            Ok(Ok(step.result))
+        }
+        Err(failure) => {
+            call.attempt.end_span(&span, (!failure.is_snooze()).then_some("failed"));
+            // An earlier run that was cut off stays in doubt, unless the step can never succeed.
+            if is_marked || (was_in_doubt && failure.is_permanent()) {
+                call.change(mark(false)).await?;
+            } else if was_in_doubt && shared.phase() == Some(Phase::Settling) {
+                shared.flow.insist(Ending::Failed(failure.clone()));
             }
-            _ => Ok(()),
+            Ok(Err(failure))
         }
     }
 }

@@ -1,22 +1,29 @@
 //! A stand-in for an `Attempt` in unit tests.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use zk_client::Client;
 
 use super::attempt::{Backend, Shared};
 use super::checkpoint::{Backing, Checkpointer};
+use super::flow::Flow;
+use super::log::Log;
 use super::signal::Stop;
+use super::test_world::TestBackend;
 use crate::FencingToken;
 use crate::jobs::format::context::Context;
 use crate::jobs::format::options::to_millis;
+use crate::jobs::format::record::{Phase, Undo};
 use crate::jobs::format::rules::Rules;
-use crate::jobs::{Attempt, Checkpoint, DependencyOutcome, JobState, RecordedStep, Shard};
+use crate::jobs::{
+    Attempt, Checkpoint, DependencyOutcome, Failure, HandlerError, JobOptions, JobState, RecordedStep, Shard,
+};
 
 /// Builds an [`Attempt`] that needs no queue, and records what a handler does with it.
 ///
@@ -43,14 +50,12 @@ pub struct TestAttempt {
     token: FencingToken,
     context: Context,
     stop: Stop,
-    client: Option<Client>,
-    progress: Arc<Mutex<Vec<String>>>,
+    backend: TestBackend,
     rules: Rules,
-    results: HashMap<String, Bytes>,
     unsuccessful: HashMap<String, DependencyOutcome>,
     checkpoint: Arc<Mutex<Checkpoint>>,
     snoozes: u32,
-    now_ms: Arc<AtomicI64>,
+    undo: Option<Box<Undo>>,
 }
 
 impl TestAttempt {
@@ -63,14 +68,12 @@ impl TestAttempt {
             token: FencingToken(1),
             context: Context::new(),
             stop,
-            client: None,
-            progress: Arc::default(),
+            backend: TestBackend::default(),
             rules: Rules::default(),
-            results: HashMap::new(),
             unsuccessful: HashMap::new(),
             checkpoint: Arc::default(),
             snoozes: 0,
-            now_ms: Arc::default(),
+            undo: None,
         }
     }
 
@@ -108,7 +111,7 @@ impl TestAttempt {
     /// Adds one of the [`Attempt::dependencies`], with its encoded result.
     pub fn dependency(mut self, id: &str, result: impl Into<Bytes>) -> Self {
         self.rules.after.push(id.to_owned());
-        self.results.insert(id.to_owned(), result.into());
+        self.backend.results.insert(id.to_owned(), result.into());
         self
     }
 
@@ -130,7 +133,7 @@ impl TestAttempt {
     /// Adds a [step](Attempt::step) that an earlier attempt has recorded, with its encoded result.
     pub fn step(self, name: &str, result: impl Into<String>) -> Self {
         let mut checkpoint = self.checkpoint();
-        checkpoint.steps.push(RecordedStep { name: name.to_owned(), result: result.into() });
+        checkpoint.steps.push(RecordedStep::new(name, result.into()));
         TestAttempt { checkpoint: Arc::new(checkpoint.into()), ..self }
     }
 
@@ -140,14 +143,79 @@ impl TestAttempt {
     }
 
     /// Sets the client on which [`Attempt::fenced`] starts its transactions. They are unconditional.
-    pub fn client(self, client: &Client) -> Self {
-        TestAttempt { client: Some(client.clone()), ..self }
+    pub fn client(mut self, client: &Client) -> Self {
+        self.backend.client = Some(client.clone());
+        self
     }
 
-    /// The attempt to pass to a handler. Each resumes from the checkpoint that the earlier ones have left.
+    /// Sets [`Attempt::tenant`].
+    pub fn tenant(mut self, tenant: impl Into<String>) -> Self {
+        self.rules.tenant = Some(tenant.into());
+        self
+    }
+
+    /// Makes the attempts those of the job's compensation, after it has failed with this error, or else after a cancellation. They see
+    /// the steps so far.
+    pub fn compensating(self, error: Option<&str>) -> Self {
+        let undo = Undo { phase: Phase::Compensating, error: error.map(str::to_owned) };
+        TestAttempt { undo: Some(Box::new(undo)), ..self }
+    }
+
+    /// Runs one attempt as a worker does. If the job is suspended, the result is a [snooze](Failure::is_snooze).
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use zk_recipes::jobs::{Attempt, TestAttempt};
+    /// async fn approve(_: (), attempt: Attempt) -> anyhow::Result<Option<bool>> {
+    ///     Ok(attempt.event("approval", Duration::from_secs(60)).await?)
+    /// }
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() {
+    /// let test = TestAttempt::new("request-7");
+    /// assert!(test.run((), approve).await.unwrap_err().is_snooze());
+    /// test.send_event("approval", &true);
+    /// assert_eq!(test.run((), approve).await, Ok(Some(true)));
+    /// # }
+    /// ```
+    pub async fn run<P, R, E: HandlerError<K>, K>(
+        &self,
+        payload: P,
+        handler: impl AsyncFnOnce(P, Attempt) -> Result<R, E>,
+    ) -> Result<R, Failure> {
+        let attempt = self.new_attempt();
+        let flow = &attempt.shared.flow;
+        let result = tokio::select! {
+            biased;
+            result = handler(payload, attempt.clone()) => result.map_err(E::into_failure),
+            ending = flow.ended() => Err(ending.failure()),
+        };
+        flow.close();
+        flow.ending().map_or(result, |ending| Err(ending.failure()))
+    }
+
+    /// An attempt for a handler that the test calls itself. Nothing can drop that handler, so a suspension is returned to it as a
+    /// [snooze](Failure::is_snooze). Each attempt resumes from the checkpoint that the earlier ones have left.
     pub fn attempt(&self) -> Attempt {
-        let TestAttempt { id, number, token, context, stop, client, progress, rules, results, .. } =
-            self.clone();
+        let attempt = self.new_attempt();
+        attempt.return_endings();
+        attempt
+    }
+
+    fn new_attempt(&self) -> Attempt {
+        let TestAttempt {
+            id,
+            number,
+            token,
+            context,
+            stop,
+            backend,
+            rules,
+            unsuccessful,
+            checkpoint,
+            snoozes,
+            undo,
+        } = self.clone();
+        let now_ms = backend.world.lock().now_ms;
         let shared = Arc::new(Shared {
             id: id.into(),
             number,
@@ -156,22 +224,66 @@ impl TestAttempt {
             rules,
             stop,
             slot: Weak::new(),
-            backend: Backend::Test { client, progress, results },
-            checkpointer: Arc::new(Checkpointer::new(Backing::Memory(self.checkpoint.clone()))),
-            steps: Mutex::default(),
-            unsuccessful: self.unsuccessful.clone(),
-            all_snoozes: self.snoozes,
-            recent_snoozes: self.snoozes,
+            backend: Backend::Test(Box::new(backend)),
+            checkpointer: Arc::new(Checkpointer::new(Backing::Memory(checkpoint))),
+            flow: Flow::new(now_ms, None),
+            log: Log::default(),
+            unsuccessful,
+            all_snoozes: snoozes,
+            recent_snoozes: snoozes,
             woken: 0,
-            started_ms: self.now_ms.load(Ordering::SeqCst),
-            started: None,
+            options: JobOptions::default(),
+            compensates: true,
+            undo,
         });
         Attempt { shared }
     }
 
+    /// Sends an [event](Attempt::event) to the job.
+    ///
+    /// # Panics
+    ///
+    /// If JSON cannot hold the value.
+    pub fn send_event(&self, name: &str, value: &impl Serialize) {
+        let value = serde_json::to_vec(value).expect("JSON can hold the value");
+        self.backend.world.lock().events.entry(name.to_owned()).or_insert(value.into());
+    }
+
+    /// The IDs and payloads of the [children](Attempt::child) so far.
+    ///
+    /// # Panics
+    ///
+    /// If a payload is not the JSON of a `P`.
+    pub fn children<P: DeserializeOwned>(&self) -> Vec<(String, P)> {
+        let decode = |(id, payload): &(String, Bytes)| {
+            (id.clone(), serde_json::from_slice(payload).expect("a payload decodes"))
+        };
+        self.backend.world.lock().children.iter().map(decode).collect()
+    }
+
+    /// Lets one of the [`children`](TestAttempt::children) succeed with this result.
+    ///
+    /// # Panics
+    ///
+    /// If JSON cannot hold the result.
+    pub fn finish_child(&self, id: &str, result: &impl Serialize) {
+        let result = serde_json::to_vec(result).expect("JSON can hold the result");
+        self.backend.world.lock().outcomes.insert(id.to_owned(), Ok(result.into()));
+    }
+
+    /// Lets one of the [`children`](TestAttempt::children) fail for good.
+    pub fn fail_child(&self, id: &str, error: &str) {
+        self.backend.world.lock().outcomes.insert(id.to_owned(), Err(Failure::permanent(error)));
+    }
+
     /// The progress messages so far.
     pub fn progress(&self) -> Vec<String> {
-        self.progress.lock().clone()
+        self.backend.world.lock().progress.clone()
+    }
+
+    /// The lines of [`Attempt::log`] so far.
+    pub fn log(&self) -> Vec<String> {
+        self.backend.world.lock().log.clone()
     }
 
     /// The state and the steps that are stored so far.
@@ -179,9 +291,9 @@ impl TestAttempt {
         self.checkpoint.lock().clone()
     }
 
-    /// Lets time pass for the [sleeps](Attempt::sleep) of later attempts. Otherwise it stands still.
+    /// Lets time pass for the [sleeps](Attempt::sleep) and timeouts of later attempts. Otherwise it stands still.
     pub fn advance(&self, time: Duration) {
-        self.now_ms.fetch_add(to_millis(time) as i64, Ordering::SeqCst);
+        self.backend.world.lock().now_ms += to_millis(time) as i64;
     }
 
     /// Makes [`Attempt::stop_requested`] resolve.

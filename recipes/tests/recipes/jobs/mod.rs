@@ -4,6 +4,7 @@ mod attempts;
 mod batches;
 mod bulk;
 mod catalog;
+mod compensation;
 mod conditions;
 mod context;
 mod control;
@@ -18,6 +19,7 @@ mod reused_ids;
 mod rules;
 mod steps;
 mod versions;
+mod workflows;
 
 use std::future::pending;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use zk_recipes::jobs::{Attempt, Failure, JobError, MAX_CHECKPOINT_BYTES, MAX_SNOOZE, TestAttempt, Waiting};
 use zk_test_support::{eventually, soon};
 
-use super::{HOUR, ManualWorker, error_of, new_queue, options, start_master};
+use super::{HOUR, ManualWorker, Reply, error_of, new_queue, options, start_master};
 use crate::fixtures::drop_reply;
 
 async fn constant(attempt: &Attempt, name: &str, value: u32) -> Result<u32, Failure> {
@@ -92,7 +92,7 @@ async fn a_snooze_frees_the_slot_keeps_the_key_and_uses_no_attempt() {
     worker.next().await.1.send(Err(Failure::snooze(Duration::ZERO))).unwrap();
     let (attempt, reply) = worker.next().await;
     assert_eq!((attempt.job_id(), attempt.number(), attempt.snoozes()), ("a", 1, 1));
-    reply.send(attempt.sleep("nap", HOUR).await.map(|()| 0)).unwrap();
+    suspend(attempt.sleep("nap", HOUR), reply).await;
     queue.submit("other", &0).await.unwrap();
     let (other, reply) = worker.next().await;
     assert_eq!(other.job_id(), "other");
@@ -103,16 +103,21 @@ async fn a_snooze_frees_the_slot_keeps_the_key_and_uses_no_attempt() {
     assert!(queue.cancel_many(&["a".into(), "next".into()]).await.is_ok() && queue.retry("a").await.unwrap());
     let (attempt, reply) = worker.next().await;
     assert_eq!(attempt.snoozes(), 0);
-    reply.send(attempt.sleep("nap", Duration::ZERO).await.map(|()| 0)).unwrap();
+    suspend(attempt.sleep("nap", Duration::ZERO), reply).await;
     eventually(async || queue.status("a").await.unwrap().snoozes == 1).await;
     queue.start_now("a").await.unwrap();
     let (attempt, reply) = worker.next().await;
     assert_eq!(attempt.sleep("nap", HOUR).await, Ok(()));
-    assert!(attempt.sleep("second", HOUR).await.unwrap_err().is_snooze());
-    reply.send(Err("down".into())).unwrap();
-    error_of(&queue, "a").await;
-    queue.retry("a").await.unwrap();
-    assert!(worker.next().await.0.sleep("second", HOUR).await.unwrap_err().is_snooze());
+    suspend(attempt.sleep("second", HOUR), reply).await;
+    eventually(async || queue.status("a").await.unwrap().snoozes == 2).await;
+    assert!(queue.cancel("a").await.unwrap() && queue.retry("a").await.unwrap());
+    let (attempt, reply) = worker.next().await;
+    suspend(attempt.sleep("second", HOUR), reply).await;
+}
+
+/// Makes a call outside the handler, and checks that this has the handler dropped.
+async fn suspend(call: impl Future<Output = Result<(), Failure>>, reply: Reply) {
+    assert!(soon(call).await.unwrap_err().is_snooze() && reply.is_closed());
 }
 
 #[tokio::test]
@@ -129,16 +134,21 @@ async fn a_test_attempt_resumes_sleeps_and_has_the_limits_of_a_real_one() {
     test.advance(HOUR);
     assert_eq!(test.attempt().sleep("nap", HOUR).await, Ok(()));
 
-    let (before, large) = (test.checkpoint(), "x".repeat(MAX_CHECKPOINT_BYTES));
+    let (before, large) = (test.checkpoint().steps, "x".repeat(MAX_CHECKPOINT_BYTES));
     assert!(matches!(attempt.save_checkpoint(&large).await, Err(JobError::CheckpointTooLarge(_))));
+    let again = test.attempt();
+    constant(&again, "earlier", 1).await.unwrap();
     for (failure, cause) in [
-        (constant(&attempt, "earlier", 1).await.unwrap_err(), "used twice"),
-        (constant(&attempt, "", 1).await.unwrap_err(), "1 to 200 bytes"),
-        (attempt.step("large", async { Ok(large.clone()) }).await.unwrap_err(), "limit of 65536 bytes"),
-        (attempt.step("nan", async { Ok(f64::NAN) }).await.unwrap_err(), "JSON cannot hold"),
-        (attempt.sleep("long", MAX_SNOOZE + HOUR).await.unwrap_err(), "ten years"),
+        (constant(&again, "earlier", 1).await.unwrap_err(), "used twice"),
+        (constant(&test.attempt(), "", 1).await.unwrap_err(), "1 to 200 bytes"),
+        (
+            test.attempt().step("large", async { Ok(large.clone()) }).await.unwrap_err(),
+            "limit of 65536 bytes",
+        ),
+        (test.attempt().step("nan", async { Ok(f64::NAN) }).await.unwrap_err(), "JSON cannot hold"),
+        (test.attempt().sleep("long", MAX_SNOOZE + HOUR).await.unwrap_err(), "ten years"),
     ] {
         assert!(failure.is_permanent() && failure.message().contains(cause), "{failure:?}");
     }
-    assert_eq!(test.checkpoint(), before);
+    assert_eq!(test.checkpoint().steps, before);
 }

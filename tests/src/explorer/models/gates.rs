@@ -59,6 +59,9 @@ impl Recipe {
                 "jobs: change",
             ],
             Recipe::JobBursts => &["jobs: assign", "jobs: report", "jobs: change"],
+            Recipe::JobOrders => {
+                &["jobs: assign", "jobs: report", "jobs: change", "jobs: checkpoint", "jobs: event"]
+            }
             Recipe::JobWorkflows => &[
                 "jobs: assign",
                 "jobs: report",

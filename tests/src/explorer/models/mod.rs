@@ -23,6 +23,7 @@ mod holder;
 mod ids;
 mod job_bursts;
 mod job_operations;
+mod job_orders;
 mod job_structure;
 mod job_workflows;
 mod jobs;
@@ -267,6 +268,8 @@ recipes! {
     JobOperations "job-operations" job_operations::JobOperationsModel,
     /// `jobs::JobQueue` with steps, snoozes, fairness, debounce and conditions.
     JobWorkflows "job-workflows" job_workflows::JobWorkflowsModel,
+    /// Orders with events, children, a compensation and tenants, under an operator's actions.
+    JobOrders "job-orders" job_orders::JobOrdersModel,
     /// Bursts of short jobs, with reused IDs.
     JobBursts "job-bursts" job_bursts::JobBurstsModel,
     /// `dubbo::Registry`.

@@ -4,9 +4,10 @@ use zk_recipes::jobs::{JobState, JobStatus};
 
 use super::view::{Filter, count};
 
-/// Whether the job's ID, key, worker, error or [`detail`] matches.
+/// Whether the job's ID, key, tenant, worker, error or [`detail`] matches.
 pub fn matches(filter: &Filter, job: &JobStatus) -> bool {
-    let texts = [Some(&job.id), job.key.as_ref(), job.worker.as_ref(), job.error.as_ref()];
+    let texts =
+        [Some(&job.id), job.key.as_ref(), job.tenant.as_ref(), job.worker.as_ref(), job.error.as_ref()];
     texts.into_iter().flatten().any(|text| filter.matches_text(text))
         || detail(job).is_some_and(|text| filter.matches_text(&text))
 }
@@ -14,6 +15,9 @@ pub fn matches(filter: &Filter, job: &JobStatus) -> bool {
 /// The job's progress, its error, or what orders it while it is pending.
 pub fn detail(job: &JobStatus) -> Option<String> {
     let rules = [
+        job.awaited_events.first().map(|name| format!("waits for event {name}")),
+        job.awaited_jobs.first().map(|_| "waits for its children".to_owned()),
+        job.tenant.as_ref().map(|tenant| format!("tenant {tenant}")),
         job.key.as_ref().map(|key| format!("key {key}")),
         job.after_shards.map(|shards| format!("after {}", count(shards as usize, "shard"))),
         job.after.first().map(|first| match job.after.len() {
@@ -23,10 +27,12 @@ pub fn detail(job: &JobStatus) -> Option<String> {
     ];
     let rules = rules.into_iter().flatten().filter(|_| job.state == JobState::Pending);
     let summarize = if job.has_timed_out { first_line } else { summary };
-    job.progress
-        .clone()
-        .or(job.error.as_deref().map(summarize))
-        .or(rules.reduce(|all, next| all + "; " + &next))
+    let detail = job.progress.clone().or(job.error.as_deref().map(summarize));
+    let undo = job
+        .is_undone
+        .then(|| if job.state.is_finished() { "compensated" } else { "being undone" }.to_owned());
+    let join = |all: String, next: String| all + "; " + &next;
+    undo.into_iter().chain(detail.or(rules.reduce(join))).reduce(join)
 }
 
 fn first_line(error: &str) -> String {

@@ -169,7 +169,7 @@ pub struct JobIndex {
     stale_overview: Cell<bool>,
     /// Counts the reported changes.
     pub changes: Cell<u64>,
-    /// Counts those that concern a checkpoint.
+    /// Counts those that concern a checkpoint or a log.
     pub checkpoints: Cell<u64>,
     /// Whether the first refresh has finished.
     complete: Cell<bool>,
@@ -202,7 +202,10 @@ impl JobIndex {
     /// Records a change to the node at `relative`, a path below the queue's root without the leading slash.
     pub fn invalidate(&self, relative: &str) {
         self.changes.set(self.changes.get() + u64::from(!relative.starts_with("leader-ext")));
-        self.checkpoints.set(self.checkpoints.get() + u64::from(relative.ends_with("/checkpoint")));
+        self.checkpoints.set(
+            self.checkpoints.get()
+                + u64::from(relative.ends_with("/checkpoint") || relative.ends_with("/log")),
+        );
         let mut names = relative.split('/');
         let id = match (names.next().unwrap_or(""), names.next(), names.next()) {
             ("leader-ext", Some("state" | "activity"), _) => return self.stale_overview.set(true),

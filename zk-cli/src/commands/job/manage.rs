@@ -20,9 +20,12 @@ pub struct CancelArgs {
     /// Cancel every pending and running job.
     #[arg(long, conflicts_with = "shards")]
     all: bool,
-    /// Cancel every pending job, including delayed ones.
+    /// Cancel every pending job, including delayed ones, but no workflow that is under way.
     #[arg(long, conflicts_with = "shards")]
     all_pending: bool,
+    /// Limit --all or --all-pending to the jobs of this tenant.
+    #[arg(long, conflicts_with = "ids")]
+    tenant: Option<String>,
     #[command(flatten)]
     fan_out: FanOutArgs,
     #[command(flatten)]
@@ -71,8 +74,11 @@ pub struct DeleteArgs {
 pub fn cancel(args: &CancelArgs) -> Result<()> {
     if args.ids.is_empty() {
         return args.queue.run_on_existing(async |queue| {
-            let cancelled =
-                queue.cancel_all(args.all).await.map_err(job_error).context("not every job was cancelled")?;
+            let cancelled = match &args.tenant {
+                Some(tenant) => queue.cancel_tenant(tenant, args.all).await,
+                None => queue.cancel_all(args.all).await,
+            };
+            let cancelled = cancelled.map_err(job_error).context("not every job was cancelled")?;
             if cancelled.is_empty() {
                 note(&format!("zk: there is no job to cancel in {}", args.queue.root));
             }
@@ -87,7 +93,9 @@ pub fn cancel(args: &CancelArgs) -> Result<()> {
             ids.reverse();
         }
         report(&args.queue, &ids, queue.cancel_many(&ids).await, async |id, result| match result {
-            Ok(false) if !args.fan_out.shards => Err(format!("job {id:?} has already finished").into()),
+            Ok(false) if !args.fan_out.shards => {
+                Err(format!("job {id:?} has already finished or failed").into())
+            }
             result => explained(&queue, id, result).await,
         })
         .await
@@ -111,6 +119,10 @@ pub fn retry(args: &RetryArgs) -> Result<()> {
         };
         report(&args.queue, &ids, results, async |id, result| match result {
             Ok(false) | Err(JobError::NotFound(_)) if args.all_failed => Ok(false),
+            Err(error @ JobError::Undone { .. }) if args.all_failed => {
+                note(&format!("zk: {error}"));
+                Ok(false)
+            }
             Ok(false) => Err(format!("job {id:?} is neither failed nor cancelled").into()),
             Err(error @ (JobError::Dependency { .. } | JobError::ScheduleBusy { .. })) => {
                 Err(fan_out::explain(&queue, id, error).await).context(format!("cannot retry job {id:?}"))

@@ -12,6 +12,7 @@ mod status;
 mod steps;
 mod submit;
 mod work;
+mod workflows;
 
 use std::process::ExitCode;
 
@@ -40,7 +41,8 @@ pub enum JobCommand {
     /// as ZK_JOB_CONTEXT_*, TRACEPARENT, TRACESTATE and BAGGAGE. Where they apply, it gets ZK_JOB_KEY,
     /// ZK_JOB_SHARD_INDEX, ZK_JOB_SHARD_COUNT, and ZK_JOB_RESULTS: a directory with the results of the job's dependencies
     /// or shards, in the files 000, 001 and so on. The file ZK_JOB_OUTCOMES has the state, ID and error of each.
-    /// ZK_JOB_SNOOZES counts the job's snoozes. The command can call `zk job step`, `checkpoint`, `sleep` and `snooze`.
+    /// ZK_JOB_SNOOZES counts the job's snoozes. ZK_JOB_TENANT is its tenant. The command can call `zk job step`, `checkpoint`,
+    /// `sleep`, `snooze`, `await`, `child` and `join`. Its stderr is the job's log.
     ///
     /// A non-zero exit fails the attempt, and exit code 65 fails the job without further attempts. On stderr, a line
     /// `progress: TEXT` publishes progress, and `retry-after: TIME` sets the delay before the next attempt.
@@ -53,7 +55,11 @@ pub enum JobCommand {
     Wait(submit::WaitArgs),
     /// List jobs in submission order.
     List(report::ListArgs),
-    /// Show a job's state, payload, attempts and context, and why it waits.
+    /// Send a job an event, which it can wait for now or later. Sending it again has no effect.
+    Send(workflows::SendArgs),
+    /// Print a job's log.
+    Logs(workflows::LogsArgs),
+    /// Show a job's state, payload, timeline and context, and why it waits.
     Status {
         /// The job's ID.
         id: String,
@@ -78,6 +84,8 @@ pub enum JobCommand {
     Resume(QueueArgs),
     /// Set or show the limits that apply across all workers.
     Limit(settings::LimitArgs),
+    /// Set or show the limits of tenants. For one tenant, `none` restores the default.
+    Tenant(workflows::TenantArgs),
     /// Manage recurring jobs.
     #[command(subcommand)]
     Schedule(schedule::ScheduleCommand),
@@ -157,7 +165,10 @@ pub fn run(command: JobCommand) -> Result<ExitCode> {
         JobCommand::Status { id, fan_out, queue } if fan_out.shards => status::list_fan_out(&id, &queue),
         JobCommand::Status { id, queue, .. } => status::run(&id, &queue),
         JobCommand::Stats(args) => report::stats(&args),
-        JobCommand::Cancel(args) => manage::cancel(&args),
+        JobCommand::Send(args) => workflows::send(&args),
+        JobCommand::Logs(args) => workflows::logs(&args),
+        JobCommand::Tenant(args) => workflows::tenant(&args),
+        JobCommand::Cancel(args) => with_log(|| manage::cancel(&args)),
         JobCommand::Retry(args) => manage::retry(&args),
         JobCommand::Start(args) => manage::start(&args),
         JobCommand::Delete(args) => manage::delete(&args),
@@ -197,7 +208,9 @@ fn set_data(object: &mut Value, field: &str, data: &[u8]) {
 fn job_error(error: JobError) -> Error {
     match error {
         JobError::Recipe(error) => error.into(),
-        error @ JobError::InvalidRules(_) => Error::from(error).with_exit(Exit::Usage),
+        error @ (JobError::InvalidRules(_) | JobError::InvalidLimits(_)) => {
+            Error::from(error).with_exit(Exit::Usage)
+        }
         error @ JobError::IncompleteFanOut { .. } => {
             Error::from(error).with_note("see `zk job delete --shards`")
         }

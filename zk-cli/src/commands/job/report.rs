@@ -28,7 +28,10 @@ pub struct ListArgs {
     /// List only jobs in this state. `pending` includes `delayed`.
     #[arg(long, value_parser = parse_state(&STATES))]
     state: Option<StateFilter>,
-    /// List only jobs whose ID, key, worker or error contains this text, in any case.
+    /// List only the jobs of this tenant.
+    #[arg(long)]
+    tenant: Option<String>,
+    /// List only jobs whose ID, key, tenant, worker or error contains this text, in any case.
     #[arg(long, value_name = "TEXT")]
     search: Option<String>,
     /// List only the N most recently submitted of the matching jobs.
@@ -92,14 +95,16 @@ pub fn list(args: &ListArgs) -> Result<()> {
     args.queue.run_noting_missing(async |queue| {
         let filter = Filter::new(None, args.search.as_deref().unwrap_or_default(), false);
         let matches = |job: &JobStatus| {
-            args.state.is_none_or(|state| state.matches(job)) && job_text::matches(&filter, job)
+            args.state.is_none_or(|state| state.matches(job))
+                && (args.tenant.is_none() || args.tenant == job.tenant)
+                && job_text::matches(&filter, job)
         };
         let limit = args.limit.map_or(usize::MAX, |limit| limit as usize);
         let jobs = queue.list_newest(limit.saturating_add(1), args.state.map(StateFilter::stored), matches);
         let mut jobs = jobs.await.map_err(job_error)?;
         if jobs.len() > limit {
             jobs.remove(0);
-            note(&match (args.state, &args.search) {
+            note(&match (args.state, args.search.as_ref().or(args.tenant.as_ref())) {
                 (None, None) => format!(
                     "zk: showing the last {limit} of {} jobs",
                     queue.count().await.map_err(job_error)?
@@ -117,9 +122,14 @@ pub fn list(args: &ListArgs) -> Result<()> {
 pub fn job_table(jobs: Vec<JobStatus>) -> String {
     let now_ms = Timestamp::now().as_millisecond();
     let rows = jobs.into_iter().map(|job| {
-        let verb = if job.is_snoozed { "snoozes" } else { "delayed" };
-        let delay =
-            delayed_until(&job, now_ms).map(|time_ms| format!("{verb} until {}", format_time(time_ms)));
+        let verb = match (job.awaited_events.is_empty(), job.is_snoozed) {
+            (false, _) => "at most",
+            (true, true) => "snoozes",
+            (true, false) => "delayed",
+        };
+        let delay = delayed_until(&job, now_ms)
+            .filter(|_| job.awaited_jobs.is_empty())
+            .map(|time_ms| format!("{verb} until {}", format_time(time_ms)));
         let detail = job_text::detail(&job).into_iter().chain(delay).collect::<Vec<_>>().join("; ");
         [job.id, job.state.to_string(), job.attempts.to_string(), job.worker.unwrap_or_default(), detail]
     });

@@ -41,15 +41,19 @@ pub struct LimitArgs {
 
 /// A limit, or its removal.
 #[derive(Clone, Copy)]
-struct Limit<T>(Option<T>);
+pub struct Limit<T>(pub Option<T>);
 
 impl<T> Limit<T> {
+    pub fn parse(text: &str, value: fn(&str) -> Result<T, String>) -> Result<Self, String> {
+        (text != "none").then(|| value(text)).transpose().map(Limit)
+    }
+
     fn restricts(self) -> bool {
         self.0.is_some()
     }
 }
 
-fn parse_count(text: &str) -> Result<u32, String> {
+pub fn parse_count(text: &str) -> Result<u32, String> {
     let count = text.trim().parse().ok().filter(|count| *count > 0);
     count.ok_or_else(|| "expected a number from 1".into())
 }
@@ -59,11 +63,11 @@ fn with_remedy(error: String) -> String {
 }
 
 fn parse_concurrency(text: &str) -> Result<Limit<usize>, String> {
-    Ok(Limit(if text == "none" { None } else { Some(parse_count(text).map_err(with_remedy)? as usize) }))
+    Limit::parse(text, |text| Ok(parse_count(text)? as usize)).map_err(with_remedy)
 }
 
 fn parse_rate_limit(text: &str) -> Result<Limit<RateLimit>, String> {
-    Ok(Limit(if text == "none" { None } else { Some(parse_rate(text).map_err(with_remedy)?) }))
+    Limit::parse(text, parse_rate).map_err(with_remedy)
 }
 
 pub fn parse_rate(text: &str) -> Result<RateLimit, String> {

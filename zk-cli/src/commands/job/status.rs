@@ -1,12 +1,17 @@
 //! `zk job status`: everything about one job.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use jiff::Timestamp;
 use serde_json::json;
-use zk_recipes::jobs::{AttemptInfo, Checkpoint, Condition, JobDetails, JobError, JobState, Waiting};
+use zk_recipes::jobs::{
+    AttemptInfo, Checkpoint, Condition, JobDetails, JobError, JobState, Span, SpanKind, Waiting,
+};
 
 use super::report::{format_rate, format_time, job_table};
 use super::{QueueArgs, fan_out, job_error, set_data, warn_of_waiting_results};
+use crate::commands::inspect::view::count;
 use crate::error::Result;
 use crate::output::{escape, escape_multiline, note, print_json, print_line, table};
 
@@ -43,6 +48,9 @@ pub fn run(id: &str, args: &QueueArgs) -> Result<()> {
         let mut status = json!(job.status);
         (status["history"], status["waiting"]) = (json!(job.history), json!(waiting));
         job.payload.iter().for_each(|payload| set_data(&mut status, "payload", payload));
+        if !job.timeline.is_empty() {
+            status["timeline"] = json!(job.timeline);
+        }
         job.key_concurrency.iter().for_each(|jobs| status["key_concurrency"] = json!(jobs));
         job.checkpoint.iter().for_each(|checkpoint| status["checkpoint"] = json!(checkpoint));
         if !context.is_empty() {
@@ -80,6 +88,8 @@ fn text(job: &JobDetails, waiting: Option<Waiting>, context: BTreeMap<String, St
                 job.interruptions
             )
         }),
+        status.parent.as_ref().map(|parent| format!("parent: {parent}")),
+        status.tenant.as_ref().map(|tenant| format!("tenant: {tenant}")),
         status.key.as_ref().map(|key| format!("key: {key}{}", limit.unwrap_or_default())),
         status.shard.map(|shard| format!("shard: {} of {}", shard.index, shard.count)),
         status.key_rate.map(|rate| format!("rate of its key: {}", format_rate(rate))),
@@ -89,6 +99,7 @@ fn text(job: &JobDetails, waiting: Option<Waiting>, context: BTreeMap<String, St
         (!after.is_empty()).then(|| format!("after: {}", after.join(", "))),
         status.start_by_ms.map(|time_ms| format!("start deadline: {}", format_time(time_ms))),
         (status.snoozes > 0).then(|| format!("snoozes: {}", status.snoozes)),
+        (!job.log.is_empty()).then(|| format!("log: {}; see `zk job logs`", count(job.log.len(), "line"))),
     ];
     let facts: Vec<_> = facts.into_iter().flatten().map(escape).collect();
     let payload =
@@ -97,7 +108,8 @@ fn text(job: &JobDetails, waiting: Option<Waiting>, context: BTreeMap<String, St
         Some(job_table(vec![status.clone()])),
         (!facts.is_empty()).then(|| facts.join("\n")),
         payload,
-        job.checkpoint.as_ref().map(checkpoint),
+        job.checkpoint.as_ref().map(checkpoint).filter(|text| !text.is_empty()),
+        (!job.timeline.is_empty()).then(|| timeline(&job.timeline)),
         (!job.history.is_empty()).then(|| history(&job.history)),
         (!context.is_empty()).then(|| table(["CONTEXT", "VALUE"], context.into_iter().map(<[_; 2]>::from))),
     ];
@@ -113,9 +125,25 @@ fn excerpt(heading: &str, data: &[u8]) -> String {
 
 fn checkpoint(checkpoint: &Checkpoint) -> String {
     let state = checkpoint.state.iter().map(|state| excerpt("CHECKPOINT", state.as_bytes()));
-    let steps =
-        checkpoint.steps.iter().map(|step| excerpt(&format!("STEP {}", step.name), step.result.as_bytes()));
+    let steps = checkpoint.steps.iter().filter(|step| step.kind != SpanKind::Sleep).map(|step| {
+        excerpt(&format!("{} {}", step.kind.to_string().to_uppercase(), step.name), step.result.as_bytes())
+    });
     state.chain(steps).collect::<Vec<_>>().join("\n")
+}
+
+fn timeline(spans: &[Span]) -> String {
+    let rows = spans.iter().map(|span| {
+        let took = span
+            .ended_ms
+            .map(|ended_ms| Duration::from_millis(ended_ms.saturating_sub(span.started_ms).max(0) as u64));
+        [
+            format!("{:.3}", Timestamp::from_millisecond(span.started_ms).unwrap_or(Timestamp::MAX)),
+            took.map_or("…".to_owned(), |took| humantime::format_duration(took).to_string()),
+            format!("{} {}{}", span.kind, if span.kind == SpanKind::Attempt { "on " } else { "" }, span.name),
+            span.outcome.clone().unwrap_or_default(),
+        ]
+    });
+    table(["STARTED", "TOOK", "TIMELINE", "OUTCOME"], rows)
 }
 
 /// A table of attempts, with each error below its row.

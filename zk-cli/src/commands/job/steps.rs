@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::work::EXIT_PERMANENT;
 use super::work::requests::{Reply, Request, VARIABLE};
 use crate::connect::parse_timeout;
 use crate::error::{Context, Error, Exit, Result};
-use crate::output::{note, write_stdout};
+use crate::output::{escape, note, write_stdout};
 use crate::supervise::check_executable;
 
 #[derive(Subcommand)]
@@ -36,7 +36,7 @@ pub enum StepCommand {
         #[arg(allow_negative_numbers = true)]
         state: Option<String>,
     },
-    /// In a job: snooze until this time has passed since the first call with this name.
+    /// In a job: wait without a slot until this time has passed since the first call with this name.
     Sleep {
         /// The name of the step that records the time.
         name: String,
@@ -49,6 +49,37 @@ pub enum StepCommand {
         /// How long to wait, such as 10m.
         #[arg(value_parser = parse_timeout)]
         time: Duration,
+    },
+    /// In a job: wait for an event without a slot, and print its value. Exits with 75 after the timeout.
+    Await {
+        /// The event's name.
+        name: String,
+        /// How long to wait from the first call with this name, such as 3d.
+        #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
+        timeout: Duration,
+    },
+    /// In a job: submit a child for each payload, exactly once, and print their IDs.
+    Child {
+        /// The name of the step that records them.
+        name: String,
+        /// Their payloads.
+        #[arg(value_name = "PAYLOAD", allow_negative_numbers = true)]
+        payloads: Vec<String>,
+    },
+    /// In a job: wait for children without a slot, and print their results. Exits with 65 if one has not succeeded.
+    Join {
+        /// The name under which they were submitted.
+        name: String,
+    },
+    /// In a compensation: print what the job has recorded for a step or an event. Exits with 1 if there is nothing.
+    Recorded {
+        /// The step's name.
+        name: String,
+    },
+    /// In a compensation: exit with 0 if the job has begun a step, even if that has failed, and otherwise with 1.
+    Begun {
+        /// The step's name.
+        name: String,
     },
 }
 
@@ -77,28 +108,18 @@ impl Worker {
         self.0.get_mut().write_all((serde_json::to_string(message)? + "\n").as_bytes())
     }
 
-    /// Waits until the worker has freed the step's name, which the script may use again at once.
-    fn abandon_step(&mut self) {
-        let _ =
-            self.0.get_ref().shutdown(Shutdown::Write).and_then(|()| self.0.read_line(&mut String::new()));
-    }
-
-    /// Returns the text to print, or `None` if the step must run.
-    fn ask(&mut self, message: &impl Serialize) -> Result<Option<String>> {
+    fn ask(&mut self, message: &impl Serialize) -> Result<Reply> {
         let mut line = String::new();
         let reply = self.send(message).and_then(|()| self.0.read_line(&mut line)).ok();
-        match reply.and_then(|_| serde_json::from_str(&line).ok()) {
-            Some(Reply::Run) => Ok(None),
-            Some(Reply::Done(text)) => Ok(Some(text)),
-            Some(Reply::Error(error)) => Err(error.into()),
-            None => Err("the job's attempt or its worker has ended".into()),
-        }
+        reply
+            .and_then(|_| serde_json::from_str(&line).ok())
+            .ok_or_else(|| "the job's attempt or its worker has ended".into())
     }
 }
 
 pub fn run(command: StepCommand) -> Result<ExitCode> {
-    let mut worker = Worker::connect()?;
-    let text = match command {
+    let (mut worker, mut missing) = (Worker::connect()?, Exit::Failure as u8);
+    let reply = match command {
         StepCommand::Checkpoint { state: Some(state) } if state == "-" => {
             let state = String::from_utf8(read_stdin(MAX_CHECKPOINT_BYTES)?.into())
                 .map_err(|_| "the state is not UTF-8 text")?;
@@ -107,18 +128,37 @@ pub fn run(command: StepCommand) -> Result<ExitCode> {
         StepCommand::Checkpoint { state } => worker.ask(&Request::Checkpoint(state))?,
         StepCommand::Sleep { name, time } => worker.ask(&Request::Sleep(name, time))?,
         StepCommand::Snooze { time } => worker.ask(&Request::Snooze(time))?,
-        StepCommand::Step { name, command } => match worker.ask(&Request::Step(name))? {
-            None => match run_step(&command)? {
-                Ok(result) => worker.ask(&result)?,
-                Err(code) => {
-                    worker.abandon_step();
-                    return Ok(code.into());
-                }
-            },
-            recorded => recorded,
-        },
+        StepCommand::Await { name, timeout } => {
+            missing = Exit::Timeout as u8;
+            worker.ask(&Request::Event(name, timeout))?
+        }
+        StepCommand::Child { name, payloads } => worker.ask(&Request::Children(name, payloads))?,
+        StepCommand::Join { name } => worker.ask(&Request::Join(name))?,
+        StepCommand::Recorded { name } => worker.ask(&Request::Recorded(name))?,
+        StepCommand::Begun { name } => worker.ask(&Request::Begun(name))?,
+        StepCommand::Step { name, command } => {
+            let mut reply = worker.ask(&Request::Step(name))?;
+            if let Reply::Run = reply {
+                let result = run_step(&command).unwrap_or_else(|error| {
+                    note(&format!("zk: {error}"));
+                    Err(error.exit as u8)
+                });
+                missing = *result.as_ref().err().unwrap_or(&missing);
+                // After a failure, the reply shows that the name is free again.
+                reply = worker.ask(&result)?;
+            }
+            reply
+        }
     };
-    write_stdout(|out| out.write_all(text.unwrap_or_default().as_bytes()))?;
+    match reply {
+        Reply::Done(output) => _ = write_stdout(|out| out.write_all(&output))?,
+        Reply::Run | Reply::Missing => return Ok(missing.into()),
+        Reply::Unsuccessful(error) => {
+            note(&format!("zk: {}", escape(error)));
+            return Ok((EXIT_PERMANENT as u8).into());
+        }
+        Reply::Error(error) => return Err(error.into()),
+    }
     Ok(ExitCode::SUCCESS)
 }
 

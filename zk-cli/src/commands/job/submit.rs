@@ -61,6 +61,9 @@ pub struct SubmitArgs {
     /// Start the job no earlier than this time, such as 2027-01-31T09:00:00+01:00.
     #[arg(long, value_name = "DATE_TIME", conflicts_with = "delay", value_parser = parse_time)]
     at: Option<SystemTime>,
+    /// The customer or team that the job runs for. Tenants take turns, and have the limits of `zk job tenant`.
+    #[arg(long, conflicts_with = "key_rate")]
+    tenant: Option<String>,
     /// Jobs with the same key run one at a time, in submission order.
     #[arg(long)]
     key: Option<String>,
@@ -108,6 +111,7 @@ impl SubmitArgs {
         let final_payload = self.fan_out.final_payload();
         let mut job = queue.job(id, payload).options(options).after(&self.after);
         job = job.after_finished(&self.after_finished).after_failed(&self.after_failed);
+        job = self.tenant.iter().fold(job, NewJob::tenant);
         job = self.key_rate.into_iter().fold(job, NewJob::key_rate);
         job = self.options.start_within.into_iter().fold(job, NewJob::start_within);
         if self.fan_out.tolerate_failed_shards {

@@ -73,6 +73,7 @@ impl Console {
             ("POST", "jobs/retry") => jobs::change(&*live().await?, query, &body, JobChange::Retry).await,
             ("POST", "jobs/cancel") => jobs::change(&*live().await?, query, &body, JobChange::Cancel).await,
             ("POST", "jobs/start") => jobs::change(&*live().await?, query, &body, JobChange::Start).await,
+            ("POST", "job/event") => jobs::send_event(&*live().await?, query, &body).await,
             ("POST", "schedules/run") => jobs::run_schedule(&*live().await?, query).await,
             ("POST", "schedules/suspend") => jobs::set_suspended(&*live().await?, query, true).await,
             ("POST", "schedules/resume") => jobs::set_suspended(&*live().await?, query, false).await,

@@ -6,18 +6,20 @@
 
 mod hold;
 mod selection;
+mod workflows;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::{BoxFuture, try_join_all};
 use zk_client::{Error, Multi};
 
 pub(super) use self::hold::Hold;
 use super::schedules::{Turn, schedule_turn, turn_group};
 use crate::internal::retry::is_conflict;
 use crate::jobs::error::{Result, bad_data};
+use crate::jobs::format::names::Name;
 use crate::jobs::format::notice::Notice;
 use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::format::version;
@@ -36,6 +38,8 @@ const TRANSACTION_BYTES: usize = 512 << 10;
 pub(super) enum Action {
     Cancel {
         running: bool,
+        /// The caller has named the jobs, and not merely their state.
+        by_name: bool,
     },
     Retry,
     Start,
@@ -47,6 +51,8 @@ pub(super) enum Action {
 type Results = HashMap<String, Result<bool>>;
 
 impl Action {
+    pub const CANCEL: Action = Action::Cancel { running: true, by_name: true };
+
     fn needs_no_space(self) -> bool {
         matches!(self, Action::Cancel { .. } | Action::Delete(_))
     }
@@ -61,7 +67,19 @@ impl Action {
             _ if job.record.is_outdated() && !matches!(self, Action::Delete(_)) => {
                 Some(Err(JobError::OutdatedMaster))
             }
-            (Action::Cancel { running: false }, JobState::Running) => Some(Ok(false)),
+            (Action::Cancel { running: false, .. }, JobState::Running) => Some(Ok(false)),
+            (
+                Action::Cancel { running: false, .. } | Action::Delete(Some(JobState::Pending)),
+                JobState::Pending,
+            ) if job.record.is_under_way() => Some(Err(JobError::UnderWay(job.id.to_string()))),
+            (Action::Cancel { .. }, _) if let Some(undo) = &job.record.undo => Some(Ok(undo.error.is_none())),
+            (Action::Retry, JobState::Failed | JobState::Cancelled)
+                if job.record.undo.is_some() || job.record.handled_by.is_some() =>
+            {
+                let by =
+                    job.record.handled_by.as_deref().filter(|_| job.record.undo.is_none()).map(str::to_owned);
+                Some(Err(JobError::Undone { id: job.id.to_string(), by }))
+            }
             (Action::Cancel { .. }, state) => state.is_finished().then_some(Ok(state == JobState::Cancelled)),
             (Action::Retry, state) => {
                 (!matches!(state, JobState::Failed | JobState::Cancelled)).then_some(Ok(false))
@@ -118,6 +136,10 @@ struct Bulk<'a> {
     is_frugal: bool,
     /// So the totals need a write of `cancellations` for each job.
     counts_cancellations: bool,
+    /// The action was given more than one job.
+    is_plural: bool,
+    /// The jobs that were cancelled while they ran, and so may have submitted further children.
+    stopped: Vec<Name>,
 }
 
 /// `hold` has been taken if the IDs come from a listing that must not become outdated.
@@ -143,13 +165,15 @@ pub(super) async fn run(
         is_careful: false,
         is_frugal: false,
         counts_cancellations: false,
+        is_plural: ids.len() > 1,
+        stopped: Vec::new(),
     };
     // Deleting finished jobs changes no order.
     let may_hold = bulk.jobs.len() > 1
         && bulk.jobs.iter().any(|job| action == Action::Retry || !job.record.state.is_finished());
     let (mut backoff, mut has_written) = (Backoff::default(), false);
     let mut may_have_missed =
-        matches!(action, Action::Cancel { running: false } | Action::Delete(Some(JobState::Pending)));
+        matches!(action, Action::Cancel { running: false, .. } | Action::Delete(Some(JobState::Pending)));
     while !bulk.jobs.is_empty() || (std::mem::take(&mut may_have_missed) && bulk.add_returned_jobs().await?) {
         let (targets, turn) = bulk.prepare().await?;
         let Some(identity) = bulk.identify(&targets).await? else {
@@ -173,7 +197,21 @@ pub(super) async fn run(
             }
         }
     }
+    let mut late = store.children_of(&bulk.stopped).await?;
+    late.retain(|id| !bulk.results.contains_key(id));
+    if !late.is_empty() {
+        drop(std::mem::take(&mut bulk.hold));
+        cancel_children(store, &late).await?;
+    }
     Ok(ids.iter().map(|id| bulk.results.get(id).cloned().unwrap_or(Ok(false))).collect())
+}
+
+pub(super) fn cancel_children<'a>(store: &'a Store, ids: &'a [String]) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let results = run(store, Action::CANCEL, ids, Hold::default()).await?;
+        let mut errors = results.into_iter().filter_map(Result::err);
+        errors.find(|error| !matches!(error, JobError::NotFound(_))).map_or(Ok(()), Err)
+    })
 }
 
 impl<'a> Bulk<'a> {
@@ -198,6 +236,8 @@ impl<'a> Bulk<'a> {
         let was_ahead = |job: &Job| job.record.is_ahead && job.record.state == JobState::Pending;
         let mut jobs =
             Vec::from_iter(jobs.into_iter().flatten().filter(|job| job.record.is_fresh() || was_ahead(job)));
+        jobs.retain(|job| !job.record.is_under_way());
+        workflows::spare(self.store, self.action, self.is_plural, &mut jobs, &mut self.results).await?;
         jobs.sort_by_key(|job| Reverse(job.sequence()));
         self.jobs = jobs.into();
         Ok(!self.jobs.is_empty())
@@ -286,7 +326,7 @@ impl<'a> Bulk<'a> {
             bytes +=
                 target.job.stat.data_length.unsigned_abs() as usize + 8 * store.task(&target.job.id).len();
             multi = self.changing(multi, target, &mut notice);
-            if self.counts_cancellations {
+            if self.counts_cancellations && !target.job.record.needs_compensation() {
                 multi = multi.set(&store.path(&[CANCELLATIONS]), "", None);
             }
             ends.push(multi.len());
@@ -332,7 +372,10 @@ impl<'a> Bulk<'a> {
             }
             for job in self.jobs.drain(..ends.len()) {
                 if matches!(self.action, Action::Cancel { .. }) {
-                    store.count_outcome(JobState::Cancelled);
+                    if !job.record.needs_compensation() {
+                        store.count_outcome(JobState::Cancelled);
+                    }
+                    self.stopped.extend(job.record.running().map(|_| job.id.clone()));
                 }
                 self.results.insert(job.id.into(), Ok(true));
             }
@@ -375,7 +418,7 @@ impl<'a> Bulk<'a> {
 
     /// Reads the first jobs again, and keeps those that still need the change.
     async fn reconsider(&mut self, count: usize) -> Result<()> {
-        let old: Vec<_> = self.jobs.drain(..count).collect();
+        let (old, mut kept) = (Vec::from_iter(self.jobs.drain(..count)), Vec::new());
         let ids: Vec<_> = old.iter().map(|job| job.id.to_string()).collect();
         for (old, new) in old.into_iter().zip(self.store.synced().jobs(&ids).await?).rev() {
             match self.action.result_after_conflict(&old, new.as_ref()) {
@@ -383,9 +426,11 @@ impl<'a> Bulk<'a> {
                 None if matches!(self.action, Action::Retry) && self.store.is_replaced(&old.id).await? => {
                     self.results.insert(old.id.to_string(), Err(JobError::Outdated(old.id.into())));
                 }
-                None => new.into_iter().for_each(|job| self.jobs.push_front(job)),
+                None => kept.extend(new),
             }
         }
+        workflows::spare(self.store, self.action, self.is_plural, &mut kept, &mut self.results).await?;
+        kept.into_iter().for_each(|job| self.jobs.push_front(job));
         Ok(())
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use futures::{StreamExt, TryStreamExt, stream};
 
-use super::{Action, Results};
+use super::{Action, Results, workflows};
 use crate::jobs::error::{Result, bad_data, validate_name};
 use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::format::rules::{Standing, Verdict};
@@ -18,6 +18,7 @@ pub(super) async fn select(
     action: Action,
     ids: &[String],
 ) -> Result<(VecDeque<Job>, Results)> {
+    let is_plural = ids.len() > 1;
     let mut results: Results =
         ids.iter().filter_map(|id| Some((id.clone(), Err(validate_name(id).err()?)))).collect();
     let ids: BTreeSet<_> = ids.iter().filter(|id| !results.contains_key(*id)).cloned().collect();
@@ -32,6 +33,10 @@ pub(super) async fn select(
             Some(result) => drop(results.insert(id, result)),
             None => jobs.extend(job),
         }
+    }
+    workflows::spare(store, action, is_plural, &mut jobs, &mut results).await?;
+    if matches!(action, Action::Cancel { running: true, .. } | Action::Retry) {
+        workflows::add_children(store, action, &mut jobs).await?;
     }
     match action {
         // The newest go first, so that no change releases or fails a job that waits. Pending jobs go before running ones, so
@@ -108,7 +113,7 @@ async fn with_failed_dependencies(
             obstacles.insert(job.id.to_string(), JobError::Outdated(job.id.to_string()));
             continue;
         }
-        // Only a dependency can need a later release.
+        // Only a dependency can need a later release, or have been undone.
         if let Some(Err(error)) = Action::Retry.result_without_change(job) {
             obstacles.insert(job.id.to_string(), error);
             continue;

@@ -92,6 +92,7 @@ impl Job {
     pub fn may_share_grant(&self) -> bool {
         self.kind == JobKind::Regular
             && self.record.attempts == 0
+            && !self.record.compensates
             && self.record.has_no_start_mark()
             && !self.record.runs_alone()
     }

@@ -2,6 +2,7 @@
 
 mod job;
 mod transitions;
+mod workflow;
 
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::job::{Job, JobKind};
 pub(crate) use self::transitions::truncate;
+pub(crate) use self::workflow::{Awaits, Phase, Undo};
 use crate::jobs::format::json::is_default;
 use crate::jobs::format::options::from_millis;
 use crate::jobs::format::rules::{Rules, Standing};
@@ -92,6 +94,22 @@ pub(crate) struct Record {
     /// It is cancelled because the outcome of a dependency has made it unnecessary.
     #[serde(skip_serializing_if = "is_default")]
     pub skipped: bool,
+    /// The number of steps in its checkpoint when its last attempt ended, and whether one of them has submitted children.
+    #[serde(skip_serializing_if = "is_default")]
+    pub steps: u32,
+    #[serde(rename = "children", skip_serializing_if = "is_default")]
+    pub has_children: bool,
+    /// What ends its snooze early.
+    #[serde(skip_serializing_if = "is_default")]
+    pub awaits: Option<Box<Awaits>>,
+    /// It has been assigned to a worker with a compensation.
+    #[serde(skip_serializing_if = "is_default")]
+    pub compensates: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub undo: Option<Box<Undo>>,
+    /// A job that has acted on this one's failure, which a retry must therefore not take back.
+    #[serde(skip_serializing_if = "is_default")]
+    pub handled_by: Option<Box<str>>,
     /// The last unsuccessful attempts. The write that adds one cannot know its own time, so it omits `ended_ms`.
     #[serde(skip_serializing_if = "is_default")]
     history: Vec<AttemptInfo>,
@@ -171,6 +189,12 @@ impl Record {
             woken: 0,
             retried_snoozes: 0,
             skipped: false,
+            steps: 0,
+            has_children: false,
+            awaits: None,
+            compensates: false,
+            undo: None,
+            handled_by: None,
             history: Vec::new(),
             has_payload_node: false,
             has_result_node: false,
@@ -194,16 +218,16 @@ impl Record {
         Record { rules: None, ..self.clone() }.with_rules(rules)
     }
 
-    /// Whether an attempt has counted, or has snoozed.
+    /// Whether an attempt has counted, has snoozed or has recorded a step.
     pub fn has_started(&self) -> bool {
-        self.attempts > 0 || self.snoozes > 0
+        self.attempts > 0 || self.snoozes > 0 || self.steps > 0
     }
 
     /// Whether this record takes back the attempt of `running`, whose handler has done nothing. After a worker's fault, it may have.
     pub fn takes_back(&self, running: &Record) -> bool {
         running.state == JobState::Running
             && self.attempts < running.attempts
-            && self.snoozes == running.snoozes
+            && (self.snoozes, self.steps, self.phase()) == (running.snoozes, running.steps, running.phase())
             && self.returned != Some(Returned::WorkerFault)
     }
 
@@ -307,7 +331,8 @@ impl Record {
                 Some(delay_ms) => from_millis(delay_ms),
                 None if self.error.is_none() || self.returned.is_some() => Duration::ZERO,
                 None => self.options.delay_after(self.failures),
-            },
+            }
+            .max(self.least_delay()),
             JobState::Running => self.options.time_limit() + REPORT_GRACE,
             state => self.options.retained_for(state == JobState::Failed),
         }

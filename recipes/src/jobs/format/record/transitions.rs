@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{INLINE_BYTES, MAX_DECLINED, Record, Returned, Revocation};
+use super::{INLINE_BYTES, MAX_DECLINED, Phase, Record, Returned, Revocation};
 use crate::jobs::error::FailureKind;
 use crate::jobs::format::history;
 use crate::jobs::format::names::{Name, nonce, without_nonce};
@@ -25,6 +25,8 @@ impl Record {
             is_ahead: false,
             returned: None,
             retry_delay_ms: None,
+            awaits: None,
+            compensates: self.needs_compensation(),
             ..self.clone()
         }
     }
@@ -32,6 +34,7 @@ impl Record {
     /// The record after a handler has returned.
     pub fn ended(&self, outcome: Result<Bytes, Failure>) -> Self {
         match outcome {
+            Ok(_) if self.phase() == Some(Phase::Compensating) => self.compensated(),
             Ok(result) if result.len() > MAX_DATA_BYTES => self.failed(&Failure::permanent(format!(
                 "result of {} bytes exceeds the limit of {MAX_DATA_BYTES} bytes",
                 result.len()
@@ -45,6 +48,7 @@ impl Record {
         let mut next = Record {
             state: JobState::Succeeded,
             error: None,
+            undo: None,
             is_ahead: false,
             declined: Vec::new(),
             ..self.clone()
@@ -65,9 +69,11 @@ impl Record {
     }
 
     pub fn cancelled(&self) -> Self {
-        let next =
-            Record { state: JobState::Cancelled, declined: Vec::new(), returned: None, ..self.clone() };
-        self.taken(self.logged(next, AttemptOutcome::Cancelled))
+        self.taken(self.logged(self.closed(JobState::Cancelled), AttemptOutcome::Cancelled))
+    }
+
+    fn closed(&self, state: JobState) -> Self {
+        Record { state, declined: Vec::new(), returned: None, awaits: None, ..self.clone() }
     }
 
     /// Notes in the record that ends the running attempt that its handler may still be running.
@@ -79,7 +85,7 @@ impl Record {
 
     /// Fails a pending job without an attempt.
     pub fn abandoned(&self, error: &str) -> Self {
-        Record { state: JobState::Failed, error: Some(error.to_owned()), ..self.cancelled() }
+        Record { error: Some(error.to_owned()), ..self.closed(JobState::Failed) }.unless_undone()
     }
 
     /// Cancels a pending job that is not needed. One that has started may be half done, so it fails instead.
@@ -102,6 +108,7 @@ impl Record {
             options: self.options.undelayed(),
             retry_delay_ms: Some(0),
             woken,
+            declined: Vec::new(),
             ..self.without_deadline()
         }
     }
@@ -170,7 +177,7 @@ impl Record {
         let mut next = Record { attempts: self.attempts.saturating_add(1), ..self.charged(&failure) };
         let attempt = next.last_attempt(AttemptOutcome::Declined);
         attempt.into_iter().for_each(|attempt| history::append(&mut next.history, attempt));
-        next
+        next.unless_undone()
     }
 
     pub fn timed_out(&self) -> Self {
@@ -284,12 +291,12 @@ impl Record {
         })
     }
 
-    /// Adds the running attempt, if there is one, to the history of the record that ends it.
+    /// Adds the running attempt, if there is one, to the history of the record that ends it. A compensation then takes its course.
     fn logged(&self, mut next: Record, outcome: AttemptOutcome) -> Record {
         if let Some(attempt) = self.running().and_then(|_| next.last_attempt(outcome)) {
             history::append(&mut next.history, attempt);
         }
-        next
+        next.unless_undone()
     }
 
     /// Counts a failed attempt.

@@ -21,7 +21,7 @@ const WRITE_BYTES: usize = 384 << 10;
 
 /// A job and the record that assigns it.
 struct Planned<'a> {
-    /// Of its key's rate limit.
+    /// Of its key's or its tenant's rate limit.
     window: Option<&'a WindowWrite>,
     job: Job,
     next: Record,
@@ -58,14 +58,12 @@ impl Driver<'_> {
         windows: &BTreeMap<String, WindowWrite>,
         settings: Option<i32>,
     ) -> Result<Vec<Assigned>> {
-        let window_of = |job: &Job| {
-            job.record.rules().key_rate.and_then(|_| windows.get(job.record.rules().key.as_ref()?))
-        };
+        let window_of = |pair: &Pair| windows.get(pair.window.as_ref()?);
         let new: Vec<_> =
             windows.values().filter(|window| window.is_new).map(|window| window.digest).collect();
         let created = Box::pin(self.create_key_windows(&new)).await?;
         let uncounted = pairs.extract_if(.., |pair| {
-            created != Outcome::Applied && window_of(&pair.job).is_some_and(|window| window.is_new)
+            created != Outcome::Applied && window_of(pair).is_some_and(|window| window.is_new)
         });
         let uncounted: Vec<_> =
             uncounted.map(|pair| Assigned::JobUnavailable(pair.job.id, created)).collect();
@@ -76,10 +74,11 @@ impl Driver<'_> {
         // A job's own grant names it, which saves its worker a round trip.
         let (shared, lone): (Vec<_>, Vec<_>) = by_worker.into_values().partition(|pairs| pairs.len() > 1);
         pairs.extend(lone.into_iter().flatten());
-        let plan = |Pair { job, worker, is_ahead, .. }: Pair, node: Name| {
+        let plan = |pair: Pair, node: Name| {
+            let (window, Pair { job, worker, is_ahead, compensates, .. }) = (window_of(&pair), pair);
             let mut next = job.record.assigned(Assignment { worker: Name::new(&worker), node });
-            next.is_ahead = is_ahead;
-            Planned { window: window_of(&job), job, next }
+            (next.is_ahead, next.compensates) = (is_ahead, next.compensates || compensates);
+            Planned { window, job, next }
         };
         let single = batches(pairs, GRANTS_PER_WRITE).map(|batch| {
             batch

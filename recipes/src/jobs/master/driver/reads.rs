@@ -20,8 +20,8 @@ use crate::jobs::store::reserve::PIECES;
 use crate::jobs::store::schedules::read_schedules;
 use crate::jobs::store::{
     ASSIGN, DELETIONS, FINISHED, HINTS, HOLD, INBOX, NEEDED, PLAIN_TASKS, RETENTION, SCHEDULES, SETTINGS,
-    SETTINGS_EXT, TASKS, UNFINISHED, Unreadable, WORKERS, is_node_error, is_out_of_space, or_default,
-    retrying,
+    SETTINGS_EXT, TASKS, TENANTS, UNFINISHED, Unreadable, WORKERS, is_node_error, is_out_of_space,
+    or_default, retrying,
 };
 use crate::{RecipeError, Result};
 
@@ -97,18 +97,31 @@ impl Driver<'_> {
         let read = async {
             store.ensure(&[SETTINGS]).await?;
             let node = retrying!(store, store.client.get(&path).watched())?;
-            let [retention, ext] = [RETENTION, SETTINGS_EXT].map(|child| store.path(&[SETTINGS, child]));
-            tokio::try_join!(store.watch_children(&[SETTINGS]), store.json(&retention), store.json(&ext))
-                .map(|children| (node, children))
+            let [retention, ext, tenants] =
+                [RETENTION, SETTINGS_EXT, TENANTS].map(|child| store.path(&[SETTINGS, child]));
+            tokio::try_join!(
+                store.watch_children(&[SETTINGS]),
+                store.json(&retention),
+                store.json(&ext),
+                store.get(&tenants)
+            )
+            .map(|children| (node, children))
         };
-        let ((data, stat, changed), ((children, _, children_changed), retention, ext)) = match read.await {
-            // A refused watch ends the term instead, because the settings that it hides may pause the queue.
-            Err(error) if is_node_error(&error) && !is_out_of_space(&error) => {
-                warn(&error);
-                return Ok(SettingsRead { settings: None, version: None, is_held: false, is_too_new: false });
-            }
-            read => read?,
-        };
+        let ((data, stat, changed), ((children, _, children_changed), retention, ext, tenants)) =
+            match read.await {
+                // A refused watch ends the term instead, because the settings that it hides may pause the queue.
+                Err(error) if is_node_error(&error) && !is_out_of_space(&error) => {
+                    warn(&error);
+                    return Ok(SettingsRead {
+                        settings: None,
+                        tenants: None,
+                        version: None,
+                        is_held: false,
+                        is_too_new: false,
+                    });
+                }
+                read => read?,
+            };
         self.watch(Source::Settings, [changed, children_changed]);
         let is_too_new = version::require_readable(&data)
             .inspect_err(|error| tracing::error!(node = path, error, "this master cannot run the queue"))
@@ -116,6 +129,7 @@ impl Driver<'_> {
         let settings = from_json(&data).inspect_err(|error| warn(error)).ok();
         Ok(SettingsRead {
             settings: settings.map(|settings: QueueSettings| settings.joined(retention, ext)),
+            tenants: from_json(&tenants.unwrap_or_default().0).inspect_err(|error| warn(error)).ok(),
             version: Some(stat.version),
             is_held: children.iter().any(|child| without_nonce(child) == HOLD),
             is_too_new,
@@ -224,6 +238,9 @@ impl Driver<'_> {
         if !outdated.is_empty() {
             Box::pin(conversion::convert_jobs(store, || self.fenced(), outdated, i64::MAX, false)).await?;
             jobs = store.jobs(&ids).await?;
+        }
+        if jobs.iter().flatten().any(|job| job.record.awaits.is_some()) {
+            Box::pin(store.note_wakeups(&mut jobs)).await?;
         }
         let has_plain_tasks = jobs.iter().flatten().any(Job::is_adoptable)
             && or_default(store.stat(&store.path(&[PLAIN_TASKS])).await)?.is_some();

@@ -9,7 +9,10 @@ use crate::Result;
 use crate::jobs::JobState;
 use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::catalog::EntryKey;
+use crate::jobs::format::json::from_json;
 use crate::jobs::format::master_state::MasterState;
+use crate::jobs::format::notice::Report;
+use crate::jobs::format::options::from_millis;
 use crate::jobs::format::record::{Job, Record, Revocation};
 use crate::jobs::format::worker::Stopping;
 use crate::jobs::master::engine::messages::{Expiring, Input, Outcome, Read, Version, Write, Writes};
@@ -17,8 +20,8 @@ use crate::jobs::store::acl::ACL_MAX_AGE;
 use crate::jobs::store::identity::Identity;
 use crate::jobs::store::reserve::{PIECES, Room};
 use crate::jobs::store::{
-    ACTIVITY, ASSIGN, CHECKPOINT, CONTEXT, DELETIONS, MASTER_STATE, NEEDED, PAYLOAD, STATUS, TASKS,
-    failed_operation, is_out_of_space, or_default, retrying,
+    ACTIVITY, ASSIGN, CHECKPOINT, DELETIONS, MASTER_STATE, NEEDED, PAYLOAD, STATUS, TASKS, failed_operation,
+    is_out_of_space, or_default, retrying,
 };
 
 impl Driver<'_> {
@@ -53,10 +56,16 @@ impl Driver<'_> {
                 job.id.clone(),
                 self.change(&job, &next, dependency.as_ref(), settings_version).await?,
             ),
-            Write::Apply { job, next } => Input::JobChanged(job.id.clone(), self.apply(&job, &next).await?),
-            Write::Revoke { job, cause } => {
-                Input::JobChanged(job.id.clone(), self.revoke(&job, cause).await?)
+            Write::Apply { job, report } => {
+                Input::JobChanged(job.id.clone(), self.apply(&job, &report).await?)
             }
+            Write::Revoke { job, cause, idle_since_ms } => match self.read_progress(&job).await? {
+                (_, Some(written_ms)) if written_ms > idle_since_ms => {
+                    let time = from_millis(written_ms.abs_diff(idle_since_ms)).min(job.due_after());
+                    Input::Progressed(job.id, time)
+                }
+                (record, _) => Input::JobChanged(job.id.clone(), self.revoke(&job, &record, cause).await?),
+            },
             Write::Expire(jobs) => Input::Expired(self.expire(jobs).await?),
             Write::RemoveWorker(worker) => {
                 Input::WorkerRemoved(worker.clone(), self.remove_worker(&worker).await?)
@@ -133,7 +142,8 @@ impl Driver<'_> {
     }
 
     /// A success also deletes the checkpoint.
-    async fn apply(&self, job: &Job, next: &Record) -> Result<Outcome> {
+    async fn apply(&self, job: &Job, report: &Report) -> Result<Outcome> {
+        let next = &report.ending(&self.read_progress(job).await?.0);
         let (store, path) = (self.store, self.store.path(&[TASKS, &job.id, CHECKPOINT]));
         let has_checkpoint =
             next.state == JobState::Succeeded && or_default(store.stat(&path).await)?.is_some();
@@ -150,8 +160,17 @@ impl Driver<'_> {
         self.outcome(&job.id, self.write_to(job, &write).await)
     }
 
-    async fn revoke(&self, job: &Job, cause: Revocation) -> Result<Outcome> {
-        let (store, record) = (self.store, &job.record);
+    /// The record of a running job with the progress in its checkpoint, and the time at which its attempt last wrote that.
+    async fn read_progress(&self, job: &Job) -> Result<(Record, Option<i64>)> {
+        let node = or_default(self.store.get(&self.store.checkpoint_path(&job.id)).await)?;
+        let Some((data, stat)) = node else { return Ok(((*job.record).clone(), None)) };
+        let record =
+            from_json(&data).map_or_else(|_| (*job.record).clone(), |read| job.record.with_progress(&read));
+        Ok((record, (stat.mzxid > job.stat.mzxid).then_some(stat.mtime)))
+    }
+
+    async fn revoke(&self, job: &Job, record: &Record, cause: Revocation) -> Result<Outcome> {
+        let store = self.store;
         let Some(grant) = record.running() else { return Ok(Outcome::Refused) };
         let path = store.grant(grant);
         let Some(stat) = or_default(store.stat(&path).await)? else {
@@ -191,7 +210,7 @@ impl Driver<'_> {
         &self,
         multi: Multi<'a>,
         Expiring { job, needed }: &Expiring,
-        children: &[&str],
+        children: &[impl AsRef<str>],
     ) -> Multi<'a> {
         let mark = self.store.path(&[TASKS, &job.id, NEEDED]);
         self.store.deleting(
@@ -221,20 +240,26 @@ impl Driver<'_> {
         Ok(())
     }
 
+    /// The children of a job's node other than `needed`. It lists them only if its record does not explain them.
+    async fn children_of(&self, Expiring { job, needed }: &Expiring) -> zk_client::Result<Vec<String>> {
+        let known = [(PAYLOAD, job.record.has_payload_node), (STATUS, job.has_status_with(&job.record))];
+        let mut children = Vec::from_iter(
+            known.into_iter().filter(|(_, exists)| *exists).map(|(child, _)| child.to_owned()),
+        );
+        if job.stat.num_children.unsigned_abs() as usize > children.len() + usize::from(needed.is_some()) {
+            children = or_default(self.store.list(&[TASKS, &job.id]).await)?;
+            children.retain(|child| child != NEEDED);
+        }
+        Ok(children)
+    }
+
     async fn expire(&self, jobs: Vec<Expiring>) -> Result<Vec<(EntryKey, Outcome)>> {
+        let children =
+            try_join_all(jobs.iter().map(|expiring| self.children_of(expiring)).collect::<Vec<_>>()).await?;
         let batch = || {
-            jobs.iter().fold(self.fenced_deletion(), |multi, expiring| {
-                let Expiring { job, needed } = expiring;
-                let known =
-                    [(PAYLOAD, job.record.has_payload_node), (STATUS, job.has_status_with(&job.record))];
-                let mut children: Vec<_> =
-                    known.into_iter().filter(|(_, exists)| *exists).map(|(child, _)| child).collect();
-                if job.stat.num_children.unsigned_abs() as usize
-                    > children.len() + usize::from(needed.is_some())
-                {
-                    children.push(CONTEXT);
-                }
-                self.expiring(multi, expiring, &children)
+            let deletions = jobs.iter().zip(&children);
+            deletions.fold(self.fenced_deletion(), |multi, (expiring, children)| {
+                self.expiring(multi, expiring, children)
             })
         };
         try_join_all(

@@ -35,7 +35,7 @@ impl Engine {
 
     pub(super) fn assign_jobs(&mut self, writes: &mut Vec<Write>) {
         for key in self.index.key_rates.take_failed_keys() {
-            self.index.open_lane(&key);
+            self.index.open_window(&key);
         }
         self.index.queues.lanes.open_due(&mut self.index.table, self.index.now.elapsed_ns, TIMERS_PER_CYCLE);
         // Jobs that become due together must be assigned by their rank.

@@ -88,7 +88,7 @@ impl Waits {
 impl Dependencies {
     /// Adds a job. `find` knows the unfinished jobs. Any other dependency is read, unless it is known to have succeeded.
     pub fn join(&mut self, job: &Job, find: impl Fn(&str) -> Option<Seen>) {
-        for id in job.record.rules().dependencies(&job.id) {
+        for id in job.record.dependencies(&job.id) {
             let named = self.named.entry(id.clone()).or_default();
             let link = (job.sequence(), job.record.rules().condition(&id));
             named.dependents.insert(job.id.to_string(), link);
@@ -107,7 +107,7 @@ impl Dependencies {
         if self.waits.remove(&*job.id).is_none() {
             return;
         }
-        for id in job.record.rules().dependencies(&job.id) {
+        for id in job.record.dependencies(&job.id) {
             let Some(named) = self.named.get_mut(&id) else { continue };
             named.dependents.remove(&*job.id);
             if named.dependents.is_empty() {
@@ -192,8 +192,7 @@ impl Dependencies {
                     job.id
                 );
             }
-            let (ids, mut waits) =
-                (BTreeSet::from_iter(job.record.rules().dependencies(&job.id)), Waits::default());
+            let (ids, mut waits) = (BTreeSet::from_iter(job.record.dependencies(&job.id)), Waits::default());
             for id in &ids {
                 let named = &self.named[id];
                 let link = (job.sequence(), job.record.rules().condition(id));

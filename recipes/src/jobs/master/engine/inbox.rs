@@ -196,7 +196,7 @@ impl Engine {
             if limit > 0 && index.is_writable(job) {
                 limit -= 1;
                 let job = Box::new(index.begin_write(job));
-                writes.push(Write::Apply { next: Box::new(report.ending(&job.record)), job });
+                writes.push(Write::Apply { report: Box::new(report.clone()), job });
             }
             true
         });

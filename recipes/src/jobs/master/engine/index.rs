@@ -9,19 +9,22 @@ use foldhash::fast::FixedState;
 
 use super::deadlines::Deadlines;
 use super::dependencies::{Dependencies, Seen};
-use super::key_rates::KeyRates;
+use super::key_rates::{KeyRates, Rate};
 use super::keys::Keys;
+use super::lanes::Service;
 use super::messages::Version;
 use super::pool::Pool;
 use super::queues::Queues;
 use super::table::{Due, Entry, JobRef, Kind, Now, Place, Table};
+use super::tenants::{Tenant, Tenants};
 use super::work;
 use crate::jobs::JobState;
 use crate::jobs::format::catalog::Hint;
-use crate::jobs::format::names::Name;
+use crate::jobs::format::names::{Name, parent_of};
 use crate::jobs::format::record::{Job, Record};
 use crate::jobs::format::rules::{Rules, Verdict};
 use crate::jobs::format::schedule::schedule_of;
+use crate::jobs::format::tenants::TENANT_WINDOW;
 use crate::jobs::format::worker::{Assignment, Stopping};
 
 /// How many of the records that were read last are kept in case their jobs are assigned, and as many of those that were read
@@ -36,6 +39,7 @@ pub(super) struct Index {
     pub pool: Pool,
     pub queues: Queues,
     pub key_rates: KeyRates,
+    pub tenants: Tenants,
     pub deadlines: Deadlines,
     pub now: Now,
     records: HashMap<JobRef, Held, FixedState>,
@@ -123,7 +127,9 @@ impl Index {
         let is_plain = entry.kind == Kind::Job
             && schedule_of(&entry.id).is_none()
             && self.records.get(&job).is_none_or(Held::is_plain);
-        let mut hint = is_plain.then(|| entry.hint(self.keys.name(entry), self.now))?;
+        let mut hint = is_plain.then(|| {
+            entry.hint(self.keys.name(entry), self.tenants.of(entry).map(|tenant| &*tenant.name), self.now)
+        })?;
         // A hint is never rewritten, so it must not postpone a job that comes back.
         if self.state(job) != JobState::Pending {
             hint.2 = self.now.server_ms;
@@ -132,10 +138,11 @@ impl Index {
     }
 
     /// Places a job that has not been read.
-    pub fn insert_hinted(&mut self, job: JobRef, Hint(priority, position, ms, key): Hint) {
+    pub fn insert_hinted(&mut self, job: JobRef, Hint(priority, position, ms, key, tenant): Hint) {
         self.detach(job);
         let entry = &mut self.table[job];
         (entry.priority, entry.position) = (priority, position);
+        tenant.iter().for_each(|tenant| self.tenants.insert(entry, tenant));
         self.attach(job, Due::Server { ms }, key.as_ref().map(|(key, limit)| (key.as_str(), *limit)));
     }
 
@@ -143,7 +150,7 @@ impl Index {
     pub fn confirm_hint(&mut self, job: JobRef, read: &Job) {
         let (entry, record) = (&mut self.table[job], &read.record);
         if entry.kind == Kind::Job
-            && (entry.mzxid, entry.key_limit) == (0, 0)
+            && (entry.mzxid, entry.key_limit, entry.tenant) == (0, 0, 0)
             && (entry.priority, entry.sequence()) == (record.options.priority, read.sequence())
             && read.stat.mzxid == read.stat.czxid
             && record.is_fresh()
@@ -158,13 +165,16 @@ impl Index {
     /// Takes a new version of a job's record.
     pub fn insert(&mut self, job: JobRef, read: Job, due: Due) {
         let old = self.detach(job);
-        if let Some(old) = old.as_ref().filter(|old| read.record.takes_back(&old.record)) {
-            self.key_rates.refund(old, self.now.server_ms);
-        }
-        if old
-            .as_ref()
-            .is_none_or(|old| old.sequence() != read.sequence() || old.record.rules() != read.record.rules())
+        if let Some(old) = old.as_ref().filter(|old| read.record.takes_back(&old.record))
+            && let Some(rate) = self.rate_of(old)
         {
+            self.key_rates.refund(old, rate, self.now.server_ms);
+        }
+        if old.as_ref().is_none_or(|old| {
+            old.sequence() != read.sequence()
+                || old.record.rules() != read.record.rules()
+                || old.record.phase() != read.record.phase()
+        }) {
             old.iter().for_each(|old| self.dependencies.leave(old));
             self.dependencies.join(&read, |id| {
                 let other = self.table.find(id).filter(|other| self.table[*other].is_verified())?;
@@ -178,6 +188,7 @@ impl Index {
         let (entry, rules) = (&mut self.table[job], read.record.rules());
         (entry.mzxid, entry.priority) = (read.stat.mzxid, read.record.options.priority);
         entry.position = read.record.position();
+        rules.tenant.iter().for_each(|tenant| self.tenants.insert(entry, tenant));
         let key = rules.key.clone().map(|key| (key, rules.key_limit() as u16));
         self.hold(job, read);
         self.attach(job, due, key.as_ref().map(|(key, limit)| (key.as_str(), *limit)));
@@ -238,6 +249,8 @@ impl Index {
         self.free_slot(job);
         self.deadlines.set(job, None);
         self.keys.remove(&mut self.table, job);
+        self.open_tenant(job);
+        self.tenants.remove(&mut self.table[job]);
         if let Some(schedule) = schedule_of(&self.table[job].id)
             && let Some(count) = self.scheduled.get_mut(schedule)
         {
@@ -268,6 +281,7 @@ impl Index {
     fn take_slot(&mut self, job: JobRef) {
         let Some(held) = self.records.get(&job) else { return };
         let Some(slot) = held.slot().filter(|_| self.running.insert(job)) else { return };
+        self.tenants.of_mut(&self.table[job]).into_iter().for_each(|tenant| tenant.running += 1);
         self.pool.change(&slot.worker, |slots| {
             slots.running += 1;
             slots.isolated += usize::from(held.job.record.runs_alone());
@@ -277,6 +291,7 @@ impl Index {
     fn free_slot(&mut self, job: JobRef) {
         let Some(held) = self.records.get(&job) else { return };
         let Some(slot) = held.slot().filter(|_| self.running.remove(&job)) else { return };
+        self.tenants.of_mut(&self.table[job]).into_iter().for_each(|tenant| tenant.running -= 1);
         self.pool.change(&slot.worker, |slots| {
             slots.running -= 1;
             slots.isolated -= usize::from(held.job.record.runs_alone());
@@ -342,6 +357,7 @@ impl Index {
 
     /// Finds the places of the jobs that have changed, or whose keys or dependencies have, and drops the records beyond the cache.
     pub fn settle(&mut self) {
+        self.tenants.settle().into_iter().for_each(|lane| self.queues.lanes.forget(lane));
         let keyed = self.keys.settle(&mut self.table, &mut self.queues);
         keyed.into_iter().chain(std::mem::take(&mut self.unplaced)).for_each(|job| self.place(job));
         for cached in &mut self.cached {
@@ -382,7 +398,10 @@ impl Index {
         is_set_aside.then(|| self.free_slot(job));
         self.records.get_mut(&job)?.access = access;
         is_set_aside.then(|| self.take_slot(job));
-        self.unplaced.extend((access != Access::Writing).then_some(job));
+        if access != Access::Writing {
+            self.unplaced.push(job);
+            self.open_tenant(job);
+        }
         Some(previous)
     }
 
@@ -429,14 +448,48 @@ impl Index {
         self.keys.replace_stopping(old, new);
     }
 
-    /// The time until which the rate limit of its key holds back a job whose record is in memory.
-    pub fn key_closed_until_ms(&mut self, job: JobRef) -> Option<i64> {
-        self.key_rates.closed_until_ms(&self.records.get(&job)?.job, self.now.server_ms)
+    pub fn rate_of(&self, job: &Job) -> Option<Rate> {
+        self.tenants.settings().rate_of(job.record.rules())
     }
 
-    /// Lets a key's next job be tried again, whatever its rate limit last said.
-    pub fn open_lane(&mut self, key: &str) {
-        self.keys.find(key).into_iter().for_each(|key| self.queues.lanes.open(&mut self.table, key));
+    /// The time until which its tenant, or the rate limit of its key, holds back a job. The rates need its record.
+    pub fn lane_closed_until_ns(&mut self, job: JobRef) -> Option<i64> {
+        if self.tenants.of(&self.table[job]).is_some_and(Tenant::is_full) {
+            return Some(i64::MAX);
+        }
+        let rate = self.rate_of(&self.records.get(&job)?.job)?;
+        let ms = self.key_rates.closed_until_ms(rate, self.now.server_ms)?;
+        Some(Due::Server { ms }.elapsed_ns(self.now))
+    }
+
+    /// Lets the next job of a rate's window be tried again, whatever the window last said.
+    pub fn open_window(&mut self, name: &str) {
+        let lane = match name.strip_prefix(TENANT_WINDOW) {
+            Some(tenant) => self.tenants.lane_of(tenant),
+            None => self.keys.find(name),
+        };
+        lane.into_iter().for_each(|lane| self.open_lane(lane));
+    }
+
+    pub fn open_lane(&mut self, lane: u32) {
+        self.queues.lanes.open(&mut self.table, lane, self.now.elapsed_ns);
+    }
+
+    /// The job may have left room in its tenant.
+    fn open_tenant(&mut self, job: JobRef) {
+        if self.tenants.of(&self.table[job]).is_some_and(|tenant| !tenant.is_full()) {
+            self.open_lane(self.table[job].tenant);
+        }
+    }
+
+    pub fn weight(&self, job: JobRef) -> u32 {
+        self.tenants.of(&self.table[job]).map_or(1, Tenant::weight)
+    }
+
+    /// Counts a turn for the job's lane.
+    pub fn serve(&mut self, job: JobRef) -> Service {
+        let weight = self.weight(job);
+        self.queues.lanes.serve(&mut self.table, job, weight)
     }
 
     /// Records that every change up to `zxid` has been read, or is marked as stale.
@@ -465,8 +518,10 @@ impl Index {
         }
     }
 
+    /// Whether an unfinished job depends on this one, or is its parent.
     pub fn is_needed(&self, id: &str, czxid: i64) -> bool {
-        self.dependencies.is_needed(id, czxid)
+        let parent = parent_of(id).and_then(|parent| self.table.entry(parent));
+        parent.is_some_and(|parent| parent.czxid < czxid) || self.dependencies.is_needed(id, czxid)
     }
 
     /// The bytes of each finished job that an unfinished one needs.
@@ -534,6 +589,8 @@ impl Index {
     pub fn check_invariants(&self) {
         self.keys.check_invariants(&self.table, |job| self.state(job) == JobState::Pending);
         self.queues.check_invariants(&self.table);
+        self.tenants
+            .check_invariants(self.table.iter().map(|(job, entry)| (entry, self.running.contains(&job))));
         let verified = self.records.iter().filter(|(job, _)| self.table[**job].is_verified());
         self.dependencies.check_invariants(verified.map(|(_, held)| &held.job));
         let (mut actions, mut scheduled) = (BTreeSet::new(), HashMap::new());

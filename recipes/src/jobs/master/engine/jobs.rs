@@ -7,7 +7,8 @@ use super::messages::{Outcome, Source, WorkersRead, Write};
 use super::table::{JobRef, Kind};
 use super::{AUDIT_INTERVAL, Engine, TICK};
 use crate::jobs::format::catalog::{Entry, EntryKey};
-use crate::jobs::format::names::Name;
+use crate::jobs::format::names::{Name, parent_of};
+use crate::jobs::format::options::to_millis;
 use crate::jobs::format::record::{Job, JobKind, Revocation};
 use crate::jobs::format::version;
 use crate::jobs::store::BATCH;
@@ -125,6 +126,8 @@ impl Engine {
     /// Drops a job that is gone, or is `finished`.
     fn forget(&mut self, id: &str, finished: Option<&Job>) {
         self.foreign.remove(id);
+        // Its parent may be waiting for that.
+        self.stale_jobs.extend(parent_of(id).filter(|parent| self.index.table.find(parent).is_some()));
         self.index.remove(id, finished).iter().for_each(|entry| self.unfinished.remove(entry));
     }
 
@@ -141,7 +144,11 @@ impl Engine {
             orphans.map(|(assignment, job)| (job, self.workers.condition(&assignment.worker).stopped));
         for (job, is_stopped) in orphans.collect::<Vec<_>>() {
             let cause = if is_stopped { Revocation::Stopped } else { Revocation::Orphaned };
-            writes.push(Write::Revoke { job: Box::new(self.index.begin_write(job)), cause });
+            writes.push(Write::Revoke {
+                job: Box::new(self.index.begin_write(job)),
+                cause,
+                idle_since_ms: i64::MAX,
+            });
         }
     }
 
@@ -177,7 +184,12 @@ impl Engine {
                     self.index.postpone(&job.id, self.elapsed_ns(2 * AUDIT_INTERVAL));
                 }
                 Action::Overdue(_) => {
-                    writes.push(Write::Revoke { job: Box::new(job), cause: Revocation::Overdue })
+                    let idle_since_ms = self.now_ms().saturating_sub_unsigned(to_millis(self.wait_of(&job)));
+                    writes.push(Write::Revoke {
+                        job: Box::new(job),
+                        cause: Revocation::Overdue,
+                        idle_since_ms,
+                    })
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! The windows of the keys that have a rate limit.
+//! The windows of the keys and tenants that have a rate limit. Here, both are called keys.
 //!
 //! Each has a node, which is written in the transaction that assigns the key's jobs. A new master reads them all before it assigns.
 
@@ -36,9 +36,8 @@ pub(super) struct KeyRates {
     pub was_full: bool,
 }
 
-fn rate_of(job: &Job) -> Option<(&String, RateLimit)> {
-    job.record.rules().key.as_ref().zip(job.record.rules().key_rate)
-}
+/// The name of a window, and its limit.
+pub(super) type Rate = (String, RateLimit);
 
 impl KeyRates {
     fn replace(&mut self, digest: KeyDigest, window: Option<KeyWindow>) -> Option<KeyWindow> {
@@ -70,11 +69,10 @@ impl KeyRates {
         windows.into_iter().for_each(|(digest, window)| drop(self.replace(digest, window)));
     }
 
-    /// The time until which a job's key is at its limit, if it is.
-    pub fn closed_until_ms(&mut self, job: &Job, now_ms: i64) -> Option<i64> {
-        let (key, limit) = rate_of(job)?;
+    /// The time until which a key is at its limit, if it is.
+    pub fn closed_until_ms(&mut self, (key, limit): Rate, now_ms: i64) -> Option<i64> {
         let is_full = self.windows.len() >= MAX_RATED_KEYS;
-        self.change(KeyDigest::of(key), |window| window.log.closed_until_ms(limit, now_ms)).unwrap_or_else(
+        self.change(KeyDigest::of(&key), |window| window.log.closed_until_ms(limit, now_ms)).unwrap_or_else(
             || {
                 self.was_full |= is_full;
                 is_full.then(|| now_ms.saturating_add(limit.period().as_millis() as i64))
@@ -83,24 +81,22 @@ impl KeyRates {
     }
 
     /// Counts the assignment of a job.
-    pub fn record(&mut self, job: &Job, now_ms: i64) {
-        let Some((key, limit)) = rate_of(job) else { return };
+    pub fn record(&mut self, job: &Job, (key, limit): &Rate, now_ms: i64) {
         let digest = KeyDigest::of(key);
         let old = self.replace(digest, None);
         self.written.entry(key.clone()).or_insert(old.is_none());
         self.assigning.insert(job.id.to_string(), key.clone());
         let mut window = old.unwrap_or_default();
-        window.record(limit, now_ms);
+        window.record(*limit, now_ms);
         self.replace(digest, Some(window));
     }
 
     /// Takes back the assignment of a running job that has not started. The node follows with the key's next assignment.
-    pub fn refund(&mut self, job: &Job, now_ms: i64) {
-        let is_counted =
-            |limit: &RateLimit| now_ms.saturating_sub(job.stat.mtime) <= limit.period().as_millis() as i64;
-        let Some((key, _)) = rate_of(job).filter(|(_, limit)| is_counted(limit)) else { return };
-        self.change(KeyDigest::of(key), |window| window.log.refund(job.stat.mtime));
-        self.failed_keys.push(key.clone());
+    pub fn refund(&mut self, job: &Job, (key, limit): Rate, now_ms: i64) {
+        if now_ms.saturating_sub(job.stat.mtime) <= limit.period().as_millis() as i64 {
+            self.change(KeyDigest::of(&key), |window| window.log.refund(job.stat.mtime));
+            self.failed_keys.push(key);
+        }
     }
 
     /// The windows that this cycle's assignments must write, by their keys.

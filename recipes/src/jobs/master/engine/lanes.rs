@@ -1,6 +1,7 @@
-//! The ready jobs of each key, for taking keys in turn and for holding back a key that is at its rate limit.
+//! The ready jobs of each tenant or key, for taking them in turn and for holding back one that is at a limit.
 //!
-//! A queue that uses neither has no lanes.
+//! A tenant always has a lane. A key without a tenant has one in a fair queue, and while it is at its rate limit. All other jobs share
+//! one turn, as do those in the lanes of keys in a queue that is not fair.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -12,35 +13,43 @@ use super::table::{Entry, JobRef, Place, Table};
 use super::work;
 use crate::jobs::format::rules::Sequence;
 
-/// Highest priority first, then the key that was served least recently, then submission order.
+/// Highest priority first, then the lane that was served least recently, then submission order.
 pub(super) type Turn = (Reverse<i32>, u64, Sequence);
 
 #[derive(Default)]
 pub(super) struct Lanes {
     pub is_fair: bool,
-    /// By the keys' numbers. A lane lasts as long as its key, so that it remembers its turn.
+    /// By their [numbers](Entry::lane). A lane lasts as long as its tenant or key, so that it remembers its turn.
     lanes: HashMap<u32, Lane, FixedState>,
-    /// The lanes that have jobs: those that may start one, and the others by the time from which they may.
-    open: BTreeSet<(Turn, u32)>,
+    /// The lanes that may start a job: those with turns of their own, and those that share the common one.
+    open: [BTreeSet<(Turn, u32)>; 2],
+    /// The other lanes that have jobs, by the time from which they may.
     closed: BTreeSet<(i64, u32)>,
-    /// Grows by two with each turn, so that a new key comes just before the one that was served last.
+    /// Grows by two with each turn, so that a new lane comes just before the one that was served last.
     clock: u64,
-    /// For the jobs without a key.
-    common_served: u64,
+    common: Service,
+}
+
+/// A place in the line.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Service {
+    served: u64,
+    /// The jobs that have started since then.
+    taken: u32,
 }
 
 struct Lane {
     jobs: Heap<ByRank>,
-    served: u64,
+    service: Service,
     listing: Listing,
-    /// When its rate limit last let it go.
+    /// When a limit last let it go.
     opened_ns: i64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Listing {
     Empty,
-    Open(Turn),
+    Open { turn: Turn, is_common: bool },
     ClosedUntil(i64),
 }
 
@@ -51,22 +60,28 @@ impl Lanes {
 
     /// When a job would be served, wherever it waits.
     pub fn turn(&self, entry: &Entry) -> Turn {
-        let served = match self.takes(entry) {
-            true => self.lanes.get(&entry.key).map_or(self.clock, |lane| lane.served),
-            false => self.common_served * u64::from(self.is_fair),
-        };
-        (Reverse(entry.priority), served, entry.sequence())
+        (Reverse(entry.priority), self.service(entry).served, entry.sequence())
     }
 
-    /// Since when no rate limit has held a key back, unless one does now.
+    fn service(&self, entry: &Entry) -> Service {
+        match self.takes(entry) {
+            true => self
+                .lanes
+                .get(&entry.lane())
+                .map_or(Service { served: self.clock, taken: 0 }, |lane| lane.service),
+            false => self.common,
+        }
+    }
+
+    /// Since when no limit has held a lane back, unless one does now.
     pub fn open_since_ns(&self, key: u32) -> Option<i64> {
         let lane = &self.lanes[&key];
-        matches!(lane.listing, Listing::Open(_)).then_some(lane.opened_ns)
+        matches!(lane.listing, Listing::Open { .. }).then_some(lane.opened_ns)
     }
 
-    /// Whether a ready job belongs in a lane even if its key is not held back.
+    /// Whether a ready job belongs in a lane even if that is not held back.
     pub fn takes(&self, entry: &Entry) -> bool {
-        self.is_fair && entry.key_limit > 0
+        entry.tenant > 0 || (self.is_fair && entry.key_limit > 0)
     }
 
     /// Changes a lane. `change` may return the time until which it is closed, or zero to open it. A new first job opens it too.
@@ -79,7 +94,7 @@ impl Lanes {
         work::visit();
         let new = || Lane {
             jobs: Heap::default(),
-            served: self.clock,
+            service: Service { served: self.clock, taken: 0 },
             listing: Listing::Empty,
             opened_ns: i64::MIN,
         };
@@ -90,19 +105,23 @@ impl Lanes {
             (None, ..) => Listing::Empty,
             (_, Some(ns @ 1..), _) => Listing::ClosedUntil(ns),
             (job, None, Listing::ClosedUntil(_)) if job == first => old,
-            (Some(job), ..) => Listing::Open((
-                Reverse(table[job].priority),
-                lane.served * u64::from(self.is_fair),
-                table[job].sequence(),
-            )),
+            (Some(job), ..) => {
+                let (first, is_common) = (&table[job], table[job].tenant == 0 && !self.is_fair);
+                let served = if is_common { 0 } else { lane.service.served };
+                Listing::Open { turn: (Reverse(first.priority), served, first.sequence()), is_common }
+            }
         };
         for (listing, is_listed) in
             [(old, false), (lane.listing, true)].into_iter().filter(|_| old != lane.listing)
         {
             let _ = match (listing, is_listed) {
                 (Listing::Empty, _) => false,
-                (Listing::Open(turn), true) => self.open.insert((turn, key)),
-                (Listing::Open(turn), false) => self.open.remove(&(turn, key)),
+                (Listing::Open { turn, is_common }, true) => {
+                    self.open[usize::from(is_common)].insert((turn, key))
+                }
+                (Listing::Open { turn, is_common }, false) => {
+                    self.open[usize::from(is_common)].remove(&(turn, key))
+                }
                 (Listing::ClosedUntil(ns), true) => self.closed.insert((ns, key)),
                 (Listing::ClosedUntil(ns), false) => self.closed.remove(&(ns, key)),
             };
@@ -111,31 +130,34 @@ impl Lanes {
 
     /// Adds a job. If it is the first of its lane, the lane stays closed until `closed_until`.
     pub fn add(&mut self, table: &mut Table, job: JobRef, closed_until: Option<i64>) {
-        self.change(table, table[job].key, |lane, table| {
+        self.change(table, table[job].lane(), |lane, table| {
             lane.jobs.push(table, job);
             closed_until.filter(|_| lane.jobs.first() == Some(job))
         });
     }
 
     pub fn remove(&mut self, table: &mut Table, job: JobRef) {
-        self.change(table, table[job].key, |lane, table| {
+        self.change(table, table[job].lane(), |lane, table| {
             lane.jobs.remove(table, job);
             None
         });
     }
 
-    pub fn open(&mut self, table: &mut Table, key: u32) {
-        self.change(table, key, |_, _| Some(0));
+    /// Opens a lane, if it is closed.
+    pub fn open(&mut self, table: &mut Table, key: u32, now_ns: i64) {
+        if self.lanes.get(&key).is_some_and(|lane| matches!(lane.listing, Listing::ClosedUntil(_))) {
+            self.change(table, key, |lane, _| {
+                lane.opened_ns = now_ns;
+                Some(0)
+            });
+        }
     }
 
     /// Opens up to `limit` lanes whose time has come.
     pub fn open_due(&mut self, table: &mut Table, now_ns: i64, limit: usize) {
         for _ in 0..limit {
             let Some(&(ns, key)) = self.closed.first().filter(|(ns, _)| *ns <= now_ns) else { return };
-            self.change(table, key, |lane, _| {
-                lane.opened_ns = ns;
-                Some(0)
-            });
+            self.open(table, key, ns);
         }
     }
 
@@ -144,60 +166,63 @@ impl Lanes {
     }
 
     pub fn forget(&mut self, key: u32) {
-        assert!(self.lanes.remove(&key).is_none_or(|lane| lane.jobs.len() == 0), "a key outlasts its jobs");
+        assert!(self.lanes.remove(&key).is_none_or(|lane| lane.jobs.len() == 0), "a lane outlasts its jobs");
     }
 
-    /// Sends a job's key to the end of the line, and returns what [`restore`](Lanes::restore) needs to undo that.
-    pub fn serve(&mut self, table: &mut Table, job: JobRef) -> u64 {
-        self.clock += 2 * u64::from(self.is_fair);
-        self.restore(table, job, self.clock + 1)
+    /// Counts the start of a job, and sends its lane to the end of the line once `weight` have started. Returns what
+    /// [`restore`](Lanes::restore) needs to undo that.
+    pub fn serve(&mut self, table: &mut Table, job: JobRef, weight: u32) -> Service {
+        let old = self.service(&table[job]);
+        let mut new = Service { taken: old.taken + 1, ..old };
+        if new.taken >= weight {
+            self.clock += 2;
+            new = Service { served: self.clock + 1, taken: 0 };
+        }
+        self.restore(table, job, new);
+        old
     }
 
-    pub fn restore(&mut self, table: &mut Table, job: JobRef, mut served: u64) -> u64 {
+    pub fn restore(&mut self, table: &mut Table, job: JobRef, service: Service) {
         if self.takes(&table[job]) {
-            self.change(table, table[job].key, |lane, _| {
-                std::mem::swap(&mut lane.served, &mut served);
+            self.change(table, table[job].lane(), |lane, _| {
+                lane.service = service;
                 None
             });
-        } else if self.is_fair {
-            std::mem::swap(&mut self.common_served, &mut served);
+        } else {
+            self.common = service;
         }
-        served
     }
 
     pub fn has_ready(&self) -> bool {
-        !self.open.is_empty()
+        self.open.iter().any(|open| !open.is_empty())
     }
 
     /// The next job, given the first of those that are in no lane.
     pub fn first(&self, table: &Table, common: Option<JobRef>) -> Option<JobRef> {
-        let Some((turn, key)) = self.open.first() else { return common };
-        let served = self.common_served * u64::from(self.is_fair);
-        let is_ahead = |job: &JobRef| (Reverse(table[*job].priority), served, table[*job].sequence()) < *turn;
-        common.filter(is_ahead).or_else(|| self.lanes[key].jobs.first())
+        let heads = self.open.iter().filter_map(|open| self.lanes[&open.first()?.1].jobs.first());
+        heads.chain(common).reduce(|a, b| if self.turn(&table[b]) < self.turn(&table[a]) { b } else { a })
     }
 
     /// About the next `count` jobs.
     pub fn leading<'a>(&'a self, table: &'a Table, count: usize) -> impl Iterator<Item = JobRef> {
-        let depth = count.div_ceil(self.open.len().max(1));
-        self.open
-            .iter()
-            .flat_map(move |(_, key)| self.lanes[key].jobs.in_order(|job| table[job].rank()).take(depth))
+        let depth = count.div_ceil(self.open.iter().map(BTreeSet::len).sum::<usize>().max(1));
+        let lanes = self.open.iter().flatten();
+        lanes.flat_map(move |(_, key)| self.lanes[key].jobs.in_order(|job| table[job].rank()).take(depth))
     }
 
     /// Returns the number of jobs.
     pub fn check_invariants(&self, table: &Table, place: Place) -> usize {
-        let (mut open, mut closed, mut jobs) = (BTreeSet::new(), BTreeSet::new(), 0);
+        let (mut open, mut closed, mut jobs) = ([BTreeSet::new(), BTreeSet::new()], BTreeSet::new(), 0);
         for (key, lane) in &self.lanes {
-            lane.jobs.check_invariants(table, |entry| (entry.place, entry.key) == (place, *key));
+            lane.jobs.check_invariants(table, |entry| (entry.place, entry.lane()) == (place, *key));
             jobs += lane.jobs.len();
             match (lane.listing, lane.jobs.first().map(|job| &table[job])) {
                 (Listing::Empty, None) => {}
                 (Listing::ClosedUntil(ns), Some(_)) => drop(closed.insert((ns, *key))),
-                (Listing::Open(turn), Some(first))
+                (Listing::Open { turn, is_common }, Some(first))
                     if (turn.0.0, turn.2) == (first.priority, first.sequence()) =>
                 {
-                    open.insert((turn, *key));
+                    open[usize::from(is_common)].insert((turn, *key));
                 }
                 (listing, first) => panic!("a lane with the first job {first:?} is listed as {listing:?}"),
             }

@@ -10,7 +10,6 @@ use super::placement::Placement;
 use super::pool::{Choice, Node};
 use super::prefetch::Leads;
 use super::queues::waited;
-use super::table::Due;
 use crate::jobs::format::names::Name;
 use crate::jobs::format::record::{Job, Record};
 
@@ -52,6 +51,8 @@ impl Index {
         };
         // A job whose record must be read first keeps a slot free, so that no later job takes its turn.
         let mut skipped = Vec::new();
+        // The tenants of these jobs count them as running, also only for this call.
+        let mut counted = Vec::new();
         while matches.assignments.len() + matches.refused.len() + skipped.len() < limit
             && skipped.len() < self.pool.free_total().min(CACHED_RECORDS / 2)
         {
@@ -71,7 +72,8 @@ impl Index {
                         continue;
                     }
                     Choice::Worker(_) | Choice::DeclinedByAll => {
-                        self.queues.serve_parked(&mut self.table, job);
+                        let weight = self.weight(job);
+                        self.queues.serve_parked(&mut self.table, job, weight);
                         job
                     }
                 },
@@ -80,21 +82,21 @@ impl Index {
                     None => break,
                 },
             };
+            if let Some(until_ns) = self.lane_closed_until_ns(job) {
+                self.queues.hold_back(&mut self.table, job, until_ns);
+                heads.extend(group.and_then(|group| self.head(group)));
+                continue;
+            }
             let Some(read) = self.record(job) else {
                 skipped.is_empty().then(|| self.want_leading(job));
                 self.queues.remove(&mut self.table, job);
-                skipped.push((job, self.queues.lanes.serve(&mut self.table, job)));
+                skipped.push((job, self.serve(job)));
                 heads.extend(group.and_then(|group| self.head(group)));
                 continue;
             };
             let placement = Placement::of(&read.record, waited(&self.table[job], self.now));
             let now_ms = self.now.server_ms;
             let is_late = read.start_by_ms().is_some_and(|deadline_ms| deadline_ms < now_ms);
-            if let Some(ms) = self.key_closed_until_ms(job) {
-                self.queues.hold_back(&mut self.table, job, Due::Server { ms }.elapsed_ns(self.now));
-                heads.extend(group.and_then(|group| self.head(group)));
-                continue;
-            }
             match self.pool.choose(&placement) {
                 choice if is_late || choice == Choice::DeclinedByAll => {
                     let job = self.begin_write(job);
@@ -105,20 +107,25 @@ impl Index {
                 Choice::Worker(worker) => {
                     assert!(self.may_run(job), "job {:?} may run", self.table[job].id);
                     let read = self.begin_write(job);
-                    self.key_rates.record(&read, now_ms);
-                    self.queues.lanes.serve(&mut self.table, job);
-                    let may_share = read.may_share_grant()
-                        && self.pool.slots(&worker).offer.is_some_and(|offer| offer.prefetches);
+                    let rate = self.rate_of(&read).inspect(|rate| self.key_rates.record(&read, rate, now_ms));
+                    self.serve(job);
+                    if let Some(tenant) = self.tenants.of_mut(&self.table[job]) {
+                        tenant.running += 1;
+                        counted.push(job);
+                    }
+                    let offer = self.pool.slots(&worker).offer.expect("a free worker has an offer");
                     matches.assignments.push(Pair {
+                        may_share: read.may_share_grant() && offer.prefetches,
                         job: read,
                         worker: worker.clone(),
-                        may_share,
                         is_ahead: false,
+                        compensates: offer.compensates,
+                        window: rate.map(|(window, _)| window),
                     });
                     take(self, worker, 1, placement.alone.into());
                 }
                 choice => {
-                    self.queues.lanes.serve(&mut self.table, job);
+                    self.serve(job);
                     if let (true, Choice::Empty(worker)) =
                         (self.queues.park(&mut self.table, job, placement), choice)
                     {
@@ -134,6 +141,9 @@ impl Index {
             self.pool.change(&worker, |slots| {
                 (slots.running, slots.isolated) = (slots.running - running, slots.isolated - isolated)
             });
+        }
+        for job in counted {
+            self.tenants.of_mut(&self.table[job]).into_iter().for_each(|tenant| tenant.running -= 1);
         }
         for (job, turn) in skipped.into_iter().rev() {
             self.queues.lanes.restore(&mut self.table, job, turn);

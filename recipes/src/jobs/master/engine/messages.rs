@@ -8,18 +8,18 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use zk_client::Stat;
 
-use crate::jobs::QueueSettings;
 use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::catalog::{Entries, EntryKey, Summary};
 use crate::jobs::format::master_state::MasterState;
 use crate::jobs::format::names::Name;
-use crate::jobs::format::notice::Notice;
+use crate::jobs::format::notice::{Notice, Report};
 use crate::jobs::format::rate::{KeyDigest, KeyWindow};
 use crate::jobs::format::record::{Job, JobKind, Record, Revocation};
 use crate::jobs::format::schedule::{Occurrence, ScheduleRecord, Timetable};
 use crate::jobs::format::worker::WorkerRecord;
 use crate::jobs::store::catalog::StoredPage;
 use crate::jobs::store::grants::WorkerDirectory;
+use crate::jobs::{QueueSettings, TenantSettings};
 
 /// A part of the queue that is read as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -99,11 +99,13 @@ pub enum Write {
     /// Ends an attempt as its worker has reported.
     Apply {
         job: Box<Job>,
-        next: Box<Record>,
+        report: Box<Report>,
     },
     Revoke {
         job: Box<Job>,
         cause: Revocation,
+        /// An attempt that has written its checkpoint after this time is not overdue.
+        idle_since_ms: i64,
     },
     Expire(Vec<Expiring>),
     /// Deletes the directory of a dead worker.
@@ -158,6 +160,8 @@ pub enum Input {
     Flushed(Flushed),
     Assigned(Vec<Assigned>),
     JobChanged(Name, Outcome),
+    /// The attempt of this job has made progress, and is not overdue for this long.
+    Progressed(Name, Duration),
     Expired(Vec<(EntryKey, Outcome)>),
     WorkerRemoved(String, Outcome),
     ReserveRestored {
@@ -179,6 +183,7 @@ pub enum Outcome {
 pub struct SettingsRead {
     /// `None` if they are unusable. The previous ones then stay in force.
     pub settings: Option<QueueSettings>,
+    pub tenants: Option<TenantSettings>,
     /// `None` if the node can be neither read nor watched.
     pub version: Option<i32>,
     /// The master must leave the jobs alone for now.
@@ -232,6 +237,10 @@ pub struct Pair {
     pub may_share: bool,
     /// The worker has no slot for it yet.
     pub is_ahead: bool,
+    /// The worker has a compensation.
+    pub compensates: bool,
+    /// The name of the window that counts the assignment.
+    pub window: Option<String>,
 }
 
 /// A finished job that may be deleted.

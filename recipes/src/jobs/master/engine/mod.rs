@@ -6,9 +6,9 @@
 //!
 //! Work that concerns all jobs is spread over several cycles.
 //!
-//! The engine holds a table entry of 72 bytes for each unfinished job, and reads a record again when its turn is
+//! The engine holds a table entry of 80 bytes for each unfinished job, and reads a record again when its turn is
 //! near. Ready jobs share one line; one that refuses every free worker is parked with those that refuse the same
-//! ones. In a fair queue, and while a key is at its rate limit, a key's ready jobs have a heap of their own, a
+//! ones. The ready jobs of a tenant, and of a key that takes turns or is at its rate limit, have a heap of their own, a
 //! *lane*. A new master fills the table from the catalog's hints, and verifies it in the background. `engine/tests`
 //! drives the engine without a server, and counts its visits to jobs and workers.
 //!
@@ -49,6 +49,7 @@ mod space;
 mod stale;
 mod table;
 mod tally;
+mod tenants;
 #[cfg(test)]
 mod tests;
 mod timekeeping;
@@ -285,6 +286,8 @@ impl Engine {
             Input::Unfinished(pages) => self.on_pages(pages),
             Input::Settings(read) => {
                 self.settings = read.settings.unwrap_or(self.settings);
+                let changed = read.tenants.map(|tenants| self.index.tenants.replace_settings(tenants));
+                changed.into_iter().flatten().for_each(|lane| self.index.open_lane(lane));
                 self.index.pool.ignore_isolation(self.settings.isolation_disabled);
                 if std::mem::replace(&mut self.index.queues.lanes.is_fair, self.settings.fair)
                     != self.settings.fair
@@ -326,6 +329,7 @@ impl Engine {
             Input::Flushed(result) => self.on_flush(result),
             Input::Assigned(outcomes) => self.on_assigned(outcomes),
             Input::JobChanged(id, outcome) => self.on_job_changed(id, outcome),
+            Input::Progressed(id, time) => self.index.postpone(&id, self.elapsed_ns(time)),
             Input::Expired(outcomes) => self.on_expired(outcomes),
             Input::WorkerRemoved(worker, outcome) => self.workers.on_removed(worker, outcome),
             Input::ReserveRestored { lacks_room } => self.space.on_reserve_restored(lacks_room),

@@ -32,6 +32,10 @@ pub(super) struct Placement {
     pub declined: Vec<String>,
     pub alone: bool,
     pub min_format: u32,
+    /// It needs a worker with a compensation.
+    pub is_undone: bool,
+    /// It is under way, so it waits for a new worker if all have declined it.
+    pub is_patient: bool,
     /// How many of the [`STAGES`] have passed.
     stage: u8,
 }
@@ -42,7 +46,16 @@ impl Placement {
             (record.avoid.clone(), record.tried.clone(), record.declined.clone());
         declined.sort_unstable();
         let stage = STAGES.iter().filter(|stage| avoid.is_empty() || waited >= **stage).count() as u8;
-        Placement { avoid, tried, declined, alone: record.runs_alone(), min_format: record.format(), stage }
+        Placement {
+            avoid,
+            tried,
+            declined,
+            alone: record.runs_alone(),
+            min_format: record.format(),
+            is_undone: record.undo.is_some(),
+            is_patient: record.steps > 0 || record.undo.is_some(),
+            stage,
+        }
     }
 
     /// Forgets the order of the attempts before the last, which only decides between acceptable workers.

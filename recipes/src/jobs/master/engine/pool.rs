@@ -27,6 +27,7 @@ pub(super) struct Offer {
     pub format: u32,
     /// It accepts shared grants, and jobs ahead of its slots.
     pub prefetches: bool,
+    pub compensates: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -131,12 +132,15 @@ impl Pool {
     fn is_declined_by_all(&self, job: &Placement) -> bool {
         let mut workers = self.offers().filter(|(_, offer)| offer.format >= job.min_format).peekable();
         !job.declined.is_empty()
+            && !job.is_patient
             && (job.declined.len() >= MAX_DECLINED
                 || (workers.peek().is_some() && workers.all(|(node, _)| job.is_declined_by(node))))
     }
 
     fn can_run(&self, job: &Placement, worker: &str) -> bool {
-        self.slots(worker).usable().is_some_and(|offer| offer.format >= job.min_format)
+        self.slots(worker)
+            .usable()
+            .is_some_and(|offer| offer.format >= job.min_format && (offer.compensates || !job.is_undone))
             && !job.is_declined_by(worker)
     }
 

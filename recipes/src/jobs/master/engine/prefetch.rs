@@ -75,6 +75,9 @@ impl Index {
                 let Some(job) = self.queues.first_ready(&self.table).filter(|_| pairs.len() < limit) else {
                     return;
                 };
+                if self.tenants.of(&self.table[job]).is_some_and(|tenant| !tenant.is_unlimited()) {
+                    return;
+                }
                 match self.record(job) {
                     Some(read) if read.may_share_grant() => {}
                     Some(_) => return,
@@ -82,8 +85,15 @@ impl Index {
                 }
                 assert!(self.may_run(job), "job {:?} may run", self.table[job].id);
                 let read = self.begin_write(job);
-                self.queues.lanes.serve(&mut self.table, job);
-                pairs.push(Pair { job: read, worker: worker.clone(), may_share: true, is_ahead: true });
+                self.serve(job);
+                pairs.push(Pair {
+                    job: read,
+                    worker: worker.clone(),
+                    may_share: true,
+                    is_ahead: true,
+                    compensates: offer.compensates,
+                    window: None,
+                });
             }
         }
     }

@@ -3,7 +3,7 @@
 //! All ready jobs share one queue, except those in [lanes](super::lanes). A job that finds no free worker that it accepts is parked in a group with those that accept
 //! the same ones, so a backlog that waits for a busy worker is skipped in one step. Such a job comes first when another worker
 //! becomes free, so groups last only while the workers that they refuse are faster than all others. That keeps them few.
-//! In a fair queue, each group has lanes of its own, so that its keys take turns too.
+//! Each group has lanes of its own, so that its tenants and keys take turns too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -108,7 +108,7 @@ impl Queues {
         entry.place == if self.lanes.takes(entry) { Place::Ready } else { Place::Lane }
     }
 
-    /// Moves a ready job to its key's lane, because the key is at its rate limit until this time.
+    /// Moves a ready job to its lane, because that is at a limit until this time.
     pub fn hold_back(&mut self, table: &mut Table, job: JobRef, until_ns: i64) {
         self.remove(table, job);
         table[job].place = Place::Lane;
@@ -163,9 +163,9 @@ impl Queues {
         is_new
     }
 
-    /// Sends the key of a parked job to the end of its group's line.
-    pub fn serve_parked(&mut self, table: &mut Table, job: JobRef) {
-        self.groups[table[job].group as usize].lanes.serve(table, job);
+    /// [Serves](Lanes::serve) a parked job in its group's line.
+    pub fn serve_parked(&mut self, table: &mut Table, job: JobRef, weight: u32) {
+        self.groups[table[job].group as usize].lanes.serve(table, job, weight);
     }
 
     /// How long a job has waited for nothing but a worker.
@@ -173,7 +173,7 @@ impl Queues {
         let since_ns = match entry.place {
             Place::None | Place::Key => None,
             Place::Ready | Place::Parked => Some(i64::MIN),
-            Place::Lane => self.lanes.open_since_ns(entry.key),
+            Place::Lane => self.lanes.open_since_ns(entry.lane()),
         };
         since_ns.map_or(Duration::ZERO, |ns| waited(entry, now).min(since(ns, now)))
     }

@@ -82,7 +82,7 @@ impl Size {
 struct Retained<'a> {
     size: Size,
     entries: HashMap<&'a str, &'a Entry>,
-    /// The IDs of the shards among them, by the name that stands for those of one fan-out.
+    /// The IDs of the shards and children among them, by the name that stands for all siblings.
     shards: HashMap<String, Vec<&'a str>>,
 }
 
@@ -90,7 +90,7 @@ impl<'a> Retained<'a> {
     fn add(&mut self, id: &'a str, entry: &'a Entry) {
         self.size = self.size.plus(Size::of_job(entry.bytes));
         self.entries.insert(id, entry);
-        catalog::shards_with(id).into_iter().for_each(|name| self.shards.entry(name).or_default().push(id));
+        catalog::siblings_of(id).into_iter().for_each(|name| self.shards.entry(name).or_default().push(id));
     }
 
     /// Removes the jobs that can go once `dependent` has, and returns their size.

@@ -1,4 +1,4 @@
-//! The unfinished jobs, in 72 bytes each besides their IDs. An entry has what decides a job's turn; the rest of its record is
+//! The unfinished jobs, in 80 bytes each besides their IDs. An entry has what decides a job's turn; the rest of its record is
 //! read when that turn is near.
 
 use std::cmp::Reverse;
@@ -39,7 +39,7 @@ pub(super) enum Place {
     /// It waits for a place in its key.
     Key,
     Ready,
-    /// It is ready, and waits with the other jobs of its key for their turn or their rate limit.
+    /// It is ready, and waits with the other jobs of its tenant or key for their turn or their limit.
     Lane,
     /// It is ready, but has found no free worker that it accepts.
     Parked,
@@ -95,6 +95,8 @@ pub(super) struct Entry {
     /// Its key's number in `Keys`, unless the limit is zero.
     pub key: u32,
     pub key_limit: u16,
+    /// Its tenant's lane, or zero.
+    pub tenant: u32,
     /// A [`Due`], without the padding.
     due: i64,
     is_due_by_server: bool,
@@ -135,9 +137,14 @@ impl Entry {
         self.kind == Kind::Job && self.mzxid != 0
     }
 
-    pub fn hint(&self, key: Option<&str>, now: Now) -> Hint {
+    /// The lane in which it waits, if it has one.
+    pub fn lane(&self) -> u32 {
+        if self.tenant > 0 { self.tenant } else { self.key }
+    }
+
+    pub fn hint(&self, key: Option<&str>, tenant: Option<&str>, now: Now) -> Hint {
         let key = key.map(|key| (key.to_owned(), self.key_limit));
-        Hint(self.priority, self.position, self.due().server_ms(now), key)
+        Hint(self.priority, self.position, self.due().server_ms(now), key, tenant.map(str::to_owned))
     }
 }
 

@@ -78,10 +78,15 @@ impl Engine {
         job.stat.mzxid < self.elected_zxid
     }
 
+    /// The time from a job's last change until it requires an action.
+    pub(super) fn wait_of(&self, job: &Job) -> Duration {
+        let worker = job.record.running().and_then(|assignment| self.workers.record(&assignment.worker));
+        job.due_after() + worker.map(|worker| worker.report_delay()).unwrap_or_default()
+    }
+
     /// When the state of a job requires an action, if this is the first read of its record in this term.
     pub(super) fn due(&self, job: &Job) -> Due {
-        let worker = job.record.running().and_then(|assignment| self.workers.record(&assignment.worker));
-        let wait = job.due_after() + worker.map(|worker| worker.report_delay()).unwrap_or_default();
+        let wait = self.wait_of(job);
         match (job.record.state, job.start_ms().filter(|_| job.record.attempts == 0 && wait.is_zero())) {
             // The clock was ahead at the submission, which was no later than now.
             (JobState::Pending, Some(_)) if self.clock.is_behind(job.stat.ctime, self.now) => {

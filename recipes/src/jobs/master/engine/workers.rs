@@ -58,6 +58,7 @@ impl Worker {
             suspect: self.failures.len() >= SUSPECT_AFTER,
             format: record.format,
             prefetches: record.prefetches,
+            compensates: record.compensates,
         })
     }
 }

@@ -26,7 +26,6 @@ use zk_client::{Acl, CreateOp, Error, Mode, Multi, Perms, Result, Stat};
 pub(crate) use self::record::decode;
 pub(crate) use self::record::read_job;
 use crate::internal::retry::is_conflict;
-use crate::jobs::JobState;
 use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::catalog::{LISTING_MAX, UnfinishedPage, decode_entries};
 use crate::jobs::format::json::{from_json, object_without_nulls};
@@ -42,6 +41,7 @@ use crate::jobs::store::{
     ACTIVITY, BATCH, Backoff, ENTRIES, KEY_WINDOWS, MASTER_STATE, Store, TASKS, Unreadable, WORKERS,
     is_node_error, is_out_of_space, or_default, retrying,
 };
+use crate::jobs::{Checkpoint, JobState};
 
 const OLD_MASTER: &str = "master";
 const OLD_EXT: &str = "master-ext";
@@ -122,12 +122,27 @@ pub(crate) async fn convert_queue<'a>(store: &'a Store, fenced: impl Fn() -> Mul
             or_default(retrying!(store, store.client.delete(&dir).recursive().if_exists()))?;
         }
     }
+    let mut reactions = Vec::new();
     for ids in ids.chunks(5 * BATCH) {
-        let mut jobs: Vec<_> =
-            store.jobs(ids).await?.into_iter().flatten().filter(|job| job.record.is_outdated()).collect();
+        let mut jobs: Vec<_> = store.jobs(ids).await?.into_iter().flatten().collect();
+        let has_reacted =
+            |job: &&Job| job.record.has_started() && job.record.rules().reacts_to().next().is_some();
+        reactions.extend(jobs.iter().filter(has_reacted).cloned());
+        jobs.retain(|job| job.record.is_outdated());
         jobs.sort_by_key(|job| job.stat.mzxid);
         converted += jobs.len();
         convert_jobs(store, &fenced, jobs, counted_zxid, !is_listed).await?;
+    }
+    // Earlier releases have not barred the retry of a job whose failure another has acted on.
+    for job in reactions {
+        let mut failed: Vec<_> = store
+            .jobs(&Vec::from_iter(job.record.rules().reacts_to()))
+            .await?
+            .into_iter()
+            .flatten()
+            .collect();
+        failed.retain(|other| other.sequence() < job.sequence());
+        or_default(store.note_handled(&fenced, &failed, &job.id).await)?;
     }
     let activity = activity.map(|stored| StoredActivity { queue: tasks.czxid, zxid: 0, ..stored });
     delete_old_entries(store).await?;
@@ -247,6 +262,9 @@ impl Rewrite {
             _ => (*job.record).clone(),
         }
         .in_current_format();
+        if next.state == JobState::Pending && next.has_started() && job.kind == JobKind::Regular {
+            next.steps = store.json::<Checkpoint>(&store.checkpoint_path(&job.id)).await?.steps.len() as u32;
+        }
         next.since_ms = Some(job.stat.mtime);
         let read_if_small = async |path: String, limit: usize| match or_default(store.stat(&path).await)? {
             Some(stat)

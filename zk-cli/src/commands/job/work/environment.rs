@@ -24,6 +24,9 @@ pub fn variables(
     let mut variables = Vec::from(own.map(|(name, value)| (name.to_owned(), value)));
     let optional = [
         ("ZK_JOB_KEY", attempt.key().map(str::to_owned)),
+        ("ZK_JOB_TENANT", attempt.tenant().map(str::to_owned)),
+        ("ZK_JOB_CANCELLED", attempt.is_cancelled().then(|| "1".to_owned())),
+        ("ZK_JOB_ERROR", attempt.error().map(|error| error.replace('\0', " "))),
         ("ZK_JOB_SHARD_INDEX", attempt.shard().map(|shard| shard.index.to_string())),
         ("ZK_JOB_SHARD_COUNT", attempt.shard().map(|shard| shard.count.to_string())),
         ("ZK_JOB_RESULTS", results.map(|results| results.dir().display().to_string())),

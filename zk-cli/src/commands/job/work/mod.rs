@@ -60,6 +60,9 @@ pub struct WorkArgs {
     /// After SIGTERM or SIGINT, stop the commands that have not ended in this time, and requeue their jobs [default: wait for them].
     #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     drain_timeout: Option<Duration>,
+    /// Run this program like the command when a job that has started fails for good or is cancelled, and repeat it until it succeeds.
+    #[arg(long, value_name = "PROGRAM")]
+    compensation: Option<OsString>,
     #[command(flatten)]
     queue: QueueArgs,
     /// The program and its arguments. No shell is involved.
@@ -69,6 +72,7 @@ pub struct WorkArgs {
 
 pub fn run(args: &WorkArgs) -> Result<ExitCode> {
     check_executable(&args.command[0])?;
+    args.compensation.iter().try_for_each(|program| check_executable(program))?;
     let log = log::Log::install().context("cannot start a thread")?;
     let termination = args.queue.run(async |zk, queue| {
         let mut signals = Signals::new()?;
@@ -83,6 +87,7 @@ pub fn run(args: &WorkArgs) -> Result<ExitCode> {
             requests: requests.ok(),
             zk: zk.clone(),
             command: args.command.clone(),
+            compensation: Vec::from_iter(args.compensation.clone()),
             grace: args.grace,
             drain: Notify::new(),
             is_signalled: watch::Sender::new(false),
@@ -91,11 +96,18 @@ pub fn run(args: &WorkArgs) -> Result<ExitCode> {
         });
         let handler = {
             let runner = runner.clone();
-            move |payload, attempt| runner.clone().run(payload, attempt)
+            move |payload, attempt| runner.clone().run(payload, attempt, false)
         };
         note(&format!("zk: starting worker {name} for the queue {}", args.queue.root));
         tokio::spawn(log.clone().follow_connection(zk.states()));
-        let worker = queue.worker(&name).concurrency(args.concurrency.into()).grace(args.grace + KILL_TIME);
+        let mut worker =
+            queue.worker(&name).concurrency(args.concurrency.into()).grace(args.grace + KILL_TIME);
+        if args.compensation.is_some() {
+            let runner = runner.clone();
+            worker = worker.compensation(async move |payload, attempt| {
+                runner.run(payload, attempt, true).await.map(drop)
+            });
+        }
         let worker = (args.drain_timeout.into_iter().fold(worker, Worker::drain_timeout))
             .plain_tasks(args.plain_tasks)
             .stand_for_master(!args.no_master)
@@ -123,6 +135,7 @@ struct Runner {
     requests: Option<Arc<Requests>>,
     zk: Client,
     command: Vec<OsString>,
+    compensation: Vec<OsString>,
     grace: Duration,
     drain: Notify,
     is_signalled: watch::Sender<bool>,
@@ -159,8 +172,14 @@ impl Runner {
         tokio::time::timeout(SIGNAL_SKEW, is_signalled.wait_for(|signalled| *signalled)).await.is_ok()
     }
 
-    async fn run(self: Arc<Self>, payload: Bytes, attempt: Attempt) -> Result<Bytes, Failure> {
+    async fn run(
+        self: Arc<Self>,
+        payload: Bytes,
+        attempt: Attempt,
+        compensates: bool,
+    ) -> Result<Bytes, Failure> {
         let results = results::save(&attempt).await?;
+        let program = if compensates { &self.compensation } else { &self.command };
         let shutdown = self.shutdown.subscribe();
         if *shutdown.borrow() != Shutdown::None {
             return Err(Failure::worker_fault("the worker is shutting down"));
@@ -168,7 +187,7 @@ impl Runner {
         let access = self.requests.as_ref().map(|requests| requests.admit(&attempt)).transpose()?;
         let variables =
             environment::variables(&attempt, results.as_ref(), access.as_ref().map(Access::variable));
-        let (command, stdout, stderr) = self.spawn(&payload, &variables).await?;
+        let (command, stdout, stderr) = self.spawn(program, &payload, &variables).await?;
         let ((output_len, output), (ended, has_ended)) = (watch::channel(0), watch::channel(false));
         let overflow = Notify::new();
         let reaches = async |stage| drop(shutdown.clone().wait_for(|now| *now as u8 >= stage as u8).await);
@@ -236,13 +255,14 @@ impl Runner {
     /// No failure here is the job's fault, so none uses up an attempt.
     async fn spawn(
         &self,
+        command: &[OsString],
         payload: &[u8],
         variables: &[(String, String)],
     ) -> Result<(Supervised, ChildStdout, ChildStderr), Failure> {
         let input = buffer_payload(payload)
             .map_err(|error| Failure::worker_fault(format!("failed to buffer the payload: {error}")))?;
         let env: Vec<_> = variables.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
-        let invocation = Invocation { command: &self.command, env: &env, input: Some(input) };
+        let invocation = Invocation { command, env: &env, input: Some(input) };
         match Supervised::spawn(invocation, &self.zk, self.grace).await {
             Ok((command, pipes)) => {
                 let (stdout, stderr) = pipes.expect("a command with an input has pipes");

@@ -1,4 +1,4 @@
-//! Answers the requests that a job's command makes with `zk job step`, `checkpoint`, `sleep` and `snooze`.
+//! Answers the requests that a job's command makes with `zk job step` and its siblings.
 //!
 //! They come over a loopback connection, one JSON value on each line. Each attempt has a secret of its own.
 
@@ -12,16 +12,17 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
-use zk_recipes::jobs::{Attempt, Failure, JobError, MAX_CHECKPOINT_BYTES};
+use zk_recipes::jobs::{Attempt, Failure, JobError, MAX_DATA_BYTES};
 
+use super::EXIT_PERMANENT;
 use crate::commands::digest::random_secret;
 
 /// Holds `<secret>@<address>`.
 pub const VARIABLE: &str = "ZK_JOB_WORKER";
 /// JSON takes up to six bytes for one.
-const MAX_LINE_BYTES: u64 = 8 * MAX_CHECKPOINT_BYTES as u64;
+const MAX_LINE_BYTES: u64 = 8 * MAX_DATA_BYTES as u64;
 const MAX_SECRET_BYTES: u64 = 64;
 /// How long a connection may take to name its attempt.
 const SECRET_TIME: Duration = Duration::from_secs(30);
@@ -34,13 +35,22 @@ pub enum Request {
     Step(String),
     Sleep(String, Duration),
     Snooze(Duration),
+    Event(String, Duration),
+    Children(String, Vec<String>),
+    Join(String),
+    Recorded(String),
+    Begun(String),
 }
 
 #[derive(Serialize, Deserialize)]
 pub enum Reply {
-    /// Run the step, and send its result. Closing the connection abandons it.
+    /// Run the step, and send its output or its exit code. Closing the connection cuts it off.
     Run,
-    Done(String),
+    Done(Vec<u8>),
+    /// There is no such event or record.
+    Missing,
+    /// A child has not succeeded.
+    Unsuccessful(String),
     Error(String),
 }
 
@@ -82,6 +92,7 @@ impl Requests {
     pub fn admit(&self, attempt: &Attempt) -> Result<Access<'_>, Failure> {
         let (secret, (sender, ending)) =
             (random_secret().map_err(Failure::worker_fault)?, watch::channel(None));
+        attempt.return_endings();
         self.attempts().insert(secret.clone(), (attempt.clone(), sender));
         Ok(Access { requests: self, secret, ending })
     }
@@ -92,35 +103,74 @@ impl Requests {
         let Some((attempt, ending)) = entry.filter(|(_, ending)| ending.borrow().is_none()) else {
             return send(&mut stream, Reply::Error(JobError::Superseded.to_string())).await;
         };
-        let done = match receive(&mut stream, MAX_LINE_BYTES).await? {
-            Request::Checkpoint(None) => {
-                attempt.raw_checkpoint().await.map(Option::unwrap_or_default).map_err(Failure::from)
-            }
-            Request::Checkpoint(Some(state)) => match attempt.save_raw_checkpoint(state).await {
-                Err(error @ JobError::CheckpointTooLarge(_)) => Err(Failure::permanent(error)),
-                saved => saved.map(|()| String::new()).map_err(Failure::from),
-            },
-            Request::Step(name) => {
-                let run = async {
-                    send(&mut stream, Reply::Run).await?;
-                    Ok(receive(&mut stream, MAX_LINE_BYTES).await?)
-                };
-                attempt.raw_step(&name, run).await
-            }
-            Request::Sleep(name, time) => attempt.sleep(&name, time).await.map(|()| String::new()),
-            Request::Snooze(time) => Err(Failure::snooze(time)),
-        };
-        match done {
-            Ok(text) => send(&mut stream, Reply::Done(text)).await,
+        let request = receive(&mut stream, MAX_LINE_BYTES).await?;
+        match Box::pin(carry_out(request, &attempt, &mut stream)).await {
+            Ok(reply) => send(&mut stream, reply).await,
             // Without a reply, the command cannot go on before it is stopped.
-            Err(failure) if failure.is_snooze() || failure.is_permanent() => {
+            Err(failure) => {
                 ending.send_modify(|ending| *ending = ending.take().or(Some(failure)));
                 ending.closed().await;
                 Ok(())
             }
-            Err(failure) => send(&mut stream, Reply::Error(failure.message().to_owned())).await,
         }
     }
+}
+
+/// An error ends the attempt.
+async fn carry_out(
+    request: Request,
+    attempt: &Attempt,
+    stream: &mut BufReader<TcpStream>,
+) -> Result<Reply, Failure> {
+    let text = match request {
+        Request::Checkpoint(None) => Some(attempt.raw_checkpoint().await?.unwrap_or_default()),
+        Request::Checkpoint(Some(state)) => match attempt.save_raw_checkpoint(state).await {
+            Err(error @ JobError::CheckpointTooLarge(_)) => return Err(Failure::permanent(error)),
+            saved => saved.map(|()| Some(String::new()))?,
+        },
+        Request::Step(name) => {
+            let (mut has_failed, is_killed) = (false, Notify::new());
+            let run = async {
+                let reply =
+                    async { send(stream, Reply::Run).await.and(receive(stream, MAX_LINE_BYTES).await) };
+                let Ok::<Result<String, u8>, _>(result) = reply.await else {
+                    is_killed.notify_one();
+                    return std::future::pending().await;
+                };
+                has_failed = result.is_err();
+                result.map_err(|code| match code.into() {
+                    EXIT_PERMANENT => Failure::permanent("a step has failed for good"),
+                    code => format!("a step has exited with {code}").into(),
+                })
+            };
+            let result = tokio::select! {
+                result = attempt.raw_step(&name, run) => result,
+                // It may have had its effect, so it is cut off rather than failed.
+                () = is_killed.notified() => return Ok(Reply::Missing),
+            };
+            if has_failed { None } else { Some(result?) }
+        }
+        Request::Sleep(name, time) => attempt.sleep(&name, time).await.map(|()| Some(String::new()))?,
+        Request::Snooze(time) => return Err(Failure::snooze(time)),
+        Request::Event(name, timeout) => attempt.raw_event(&name, timeout).await?,
+        Request::Children(name, payloads) => {
+            let children = attempt.raw_children(&name, payloads.into_iter().map(Into::into)).submit().await?;
+            Some(children.ids().iter().flat_map(|id| [id, "\n"]).collect())
+        }
+        Request::Join(name) => {
+            let children = attempt.submitted(&name).await?;
+            let children = children
+                .ok_or_else(|| Failure::permanent(format!("no children were submitted as {name:?}")))?;
+            return Ok(match children.raw_results().await {
+                Ok(results) => Reply::Done(results.concat()),
+                Err(failure) if failure.is_permanent() => Reply::Unsuccessful(failure.message().to_owned()),
+                Err(failure) => return Err(failure),
+            });
+        }
+        Request::Recorded(name) => attempt.raw_recorded(&name).await?,
+        Request::Begun(name) => attempt.has_begun(&name).await?.then(String::new),
+    };
+    Ok(text.map_or(Reply::Missing, |text| Reply::Done(text.into())))
 }
 
 impl Access<'_> {

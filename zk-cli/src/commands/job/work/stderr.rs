@@ -66,7 +66,7 @@ impl Tail {
     pub fn annotate(&self, failure: &Failure) -> Failure {
         let message = self.explain(failure.message());
         match self.retry_after {
-            _ if failure.is_snooze() => failure.clone(),
+            _ if failure.is_snooze() || failure.is_unsupported() => failure.clone(),
             _ if failure.is_permanent() => Failure::permanent(message),
             _ if failure.is_worker_fault() => Failure::worker_fault(message),
             Some(delay) => Failure::from(message).retry_after(delay),
@@ -128,6 +128,7 @@ pub async fn relay(
             let entry = escape(format!("{}: {text}", attempt.job_id()));
             // On a blocking thread, because a stalled terminal must not stop the session's heartbeats.
             let _ = tokio::task::spawn_blocking(move || note(&entry)).await;
+            attempt.log(&text);
             tail.push(&text);
         }
     }

@@ -11,7 +11,7 @@ import { jobHref, stateBadge } from "./recipe.js";
 const IDS_PER_REQUEST = 500;
 const EFFECTS = {
   Retry: "A retried job is queued again with a fresh budget of attempts, and so are the failed jobs that it needs. It resumes from its checkpoint.",
-  Cancel: "A cancelled job does not start. If it is running, its handler is stopped.",
+  Cancel: "A cancelled job does not start. If it is running, its handler is stopped. Its children are cancelled too, and its compensation runs.",
   Start: "The job's delay or snooze ends now. Its key, its dependencies, the pause and the limits still apply.",
 };
 const OUTCOME_TONES = { running: "accent", succeeded: "good", failed: "bad", timed_out: "bad", interrupted: "warn" };
@@ -27,9 +27,16 @@ export function changeJobs(path, verb, ids, description, selection) {
   }, "Close");
 }
 
-export function jobAction(queue, { id, state, skipped }) {
+export function jobAction(queue, { id, state, skipped, is_undone: isUndone }) {
   const verb = ["failed", "cancelled"].includes(state) ? "Retry" : "Cancel";
-  return state !== "succeeded" && !skipped && keyed("change", action(verb, () => changeJobs(queue, verb, [id], `job ${id}`)));
+  return state !== "succeeded" && !skipped && !isUndone && keyed("change", action(verb, () => changeJobs(queue, verb, [id], `job ${id}`)));
+}
+
+function sendEvent(queue, id, name) {
+  const value = h("textarea", { "aria-label": "Value", rows: 4 }, "null");
+  const hint = h("div", "The first value of an event stays. A handler in Rust expects JSON.");
+  openDialog(`Send the event ${name} to job ${id}?`, "Send event", [hint, value],
+    () => api("job/event", { path: queue, id, name }, { method: "POST", body: value.value }));
 }
 
 const span = (ms) => (ms < 60_000 ? `${number(ms / 1000, 3)} s` : duration(ms));
@@ -45,6 +52,8 @@ function orderCard(queue, job, keyConcurrency) {
   const search = (text, title) => h("a.link", { href: href("jobs", { queue, search: text }) }, title);
   const siblings = job.id.replace(/\d+$/, "");
   const pairs = [
+    ["Parent", job.parent && jobLink(queue, job.parent)],
+    ["Tenant", job.tenant && search(job.tenant, job.tenant)],
     ["Key", job.key && [search(job.key, job.key), keyConcurrency > 1 && h("div.muted", `${number(keyConcurrency)} at a time`)]],
     ["Rate of its key", job.key_rate && `at most ${number(job.key_rate.jobs)} per ${span(job.key_rate.period_ms)}`],
     ["Shard", job.shard && search(siblings, `index ${job.shard.index} of ${count(job.shard.count, "shard")}`)],
@@ -59,7 +68,24 @@ function checkpointCard(checkpoint) {
   const entry = (title, text) => keyed(title, h("div", h("div.foot.wrap", title), text && h("pre", text)));
   return checkpoint && card("Checkpoint", h("span.muted", "later attempts skip its steps"),
     checkpoint.state !== undefined && entry("State", checkpoint.state),
-    checkpoint.steps?.map(({ name, result }) => entry(`Step ${label(name)}`, result)));
+    checkpoint.steps?.filter(({ kind }) => kind !== "sleep").map(({ name, result, kind = "step", compensates }) =>
+      entry(`${kind[0].toUpperCase()}${kind.slice(1)} ${label(name)}${compensates ? " of the compensation" : ""}`, result)));
+}
+
+function timelineCard(queue, id, timeline) {
+  const title = (kind, name) => (kind === "children"
+    ? h("a.link", { href: href("jobs", { queue, search: `${id}:child-${name}` }) }, `children ${label(name)}`)
+    : `${kind} ${kind === "attempt" ? "on " : ""}${label(name)}`);
+  const entry = ({ kind, name, started_ms: started, ended_ms: ended, outcome }) => h("div.foot.row",
+    h("span.grow.wrap", title(kind, name)),
+    outcome && badge(outcome, OUTCOME_TONES[outcome.replace(" ", "_")]),
+    h("span.muted", dateTime(started), ` · ${ended === null ? "not ended" : span(Math.max(0, ended - started))}`));
+  return timeline.length > 0 && card("Timeline", h("span.muted", "oldest first"), timeline.map(entry));
+}
+
+function logCard(log) {
+  const text = log.map(({ time_ms: time, text: line }) => `${dateTime(time)} ${line}`).join("\n");
+  return log.length > 0 && card("Log", log[0].number > 0 && h("span.muted", `without the first ${count(log[0].number, "line")}`), h("pre", text));
 }
 
 function historyCard(history) {
@@ -83,11 +109,15 @@ export function jobPage({ id, signal }, queue) {
     const missing = (title, text) => card(title, null, h("div.empty", text));
     render(controls, stateBadge(job.state), h("a.link", { href: href("tree", reply.node) }, "Show in the tree"),
       reply.waiting?.until_ms && action("Start now", () => changeJobs(queue, "Start", [id], `job ${id} now`)),
+      job.awaited_events?.map((name) => keyed(`event ${name}`, action(`Send ${label(name)}`, () => sendEvent(queue, id, name)))),
       jobAction(queue, job));
     render(content,
       waitingNotice(queue, reply.waiting),
       job.error && job.error !== reply.history.at(-1)?.error && card(job.skipped ? "Reason" : "Last error", null, h(job.skipped ? "pre" : "pre.bad", job.error)),
       job.progress && card("Progress", null, h("pre", job.progress)),
+      job.is_undone && notice(["failed", "cancelled"].includes(job.state) ? "Its compensation has run." : "It is being undone.", "accent"),
+      timelineCard(queue, id, reply.timeline),
+      logCard(reply.log),
       checkpointCard(reply.checkpoint),
       historyCard(reply.history),
       orderCard(queue, job, reply.key_concurrency),

@@ -124,7 +124,7 @@ pub async fn job(live: &Live, query: &Query) -> Result<Value> {
     let (indexed, checkpoints) = (index.status(id), index.checkpoints.get());
     let cached = live.open_jobs.details.borrow().iter().find(|job| job.0 == node).cloned();
     let (status, mut reply) = match cached {
-        // A checkpoint changes while the status does not.
+        // A checkpoint or a log changes while the status does not.
         Some((_, status, reply))
             if indexed.as_ref() == Some(&status)
                 && (status.state != JobState::Running || reply["checkpoints"] == checkpoints) =>
@@ -145,6 +145,8 @@ pub async fn job(live: &Live, query: &Query) -> Result<Value> {
                 "unsuccessful_workers": job.unsuccessful_workers,
                 "history": job.history,
                 "checkpoint": job.checkpoint,
+                "timeline": job.timeline,
+                "log": job.log,
                 "key_concurrency": job.key_concurrency,
                 "payload": job.payload.map(|data| BASE64_STANDARD.encode(data)),
                 "result": job.result.map(|data| BASE64_STANDARD.encode(data)),
@@ -251,6 +253,16 @@ pub async fn change(live: &Live, query: &Query, body: &[u8], change: JobChange) 
         "unchanged_ids": unchanged_ids,
         "errors": errors,
     }))
+}
+
+/// Sends a job the event whose value is the body.
+pub async fn send_event(live: &Live, query: &Query, body: &[u8]) -> Result<Value> {
+    let (path, zk) = (query.text("path"), &live.cache.zk);
+    ensure_queue(live, path).await?;
+    let (queue, value) =
+        (JobQueue::raw(zk, path), str::from_utf8(body).map_err(|_| "the value is not UTF-8 text")?);
+    let send = queue.send_raw_event(query.text("id"), query.text("name"), value);
+    Ok(json!({ "new": while_connected(zk, Box::pin(send)).await? }))
 }
 
 pub async fn set_paused(live: &Live, query: &Query, paused: bool) -> Result<Value> {

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::world::{Cost, World};
-use crate::jobs::format::record::Record;
+use crate::jobs::format::record::{Awaits, Record};
 use crate::jobs::format::rules::Rules;
 use crate::jobs::{JobOptions, MAX_KEY_CONCURRENCY, RateLimit};
 
@@ -211,6 +211,62 @@ fn run_in_turn(keys: usize) {
     run.world.run_for(Duration::from_secs(70));
     assert_eq!((run.world.gauges.succeeded, run.world.key_windows.len()), (jobs, 0));
     assert!(run.faults.is_empty(), "{:#?}", run.faults);
+}
+
+/// Each tenant has a workflow that waits for an event, beside one tenant's backlog. All have a concurrency and a rate.
+fn run_workflows(tenants: usize) {
+    let mut run = Run::new(1);
+    run.world.change_tenants(|settings| {
+        (settings.default.concurrency, settings.default.rate) =
+            (Some(5), Some(RateLimit::new(1_000_000, DAY)));
+    });
+    (0..25).for_each(|number| run.world.add_worker(&format!("w{number}"), SLOTS));
+    let submit = |world: &mut World, id: &str, tenant: &str| {
+        let rules = Rules { tenant: Some(tenant.into()), ..Rules::default() };
+        world.submit(id, Record::new(JobOptions::default().timeout(DAY)).with_rules(rules));
+    };
+    let awaits = Awaits { events: vec!["paid".into()], jobs: Vec::new() };
+    for number in 0..tenants {
+        submit(&mut run.world, &format!("order-{number}"), &format!("tenant-{number}"));
+        if number % 50 == 49 {
+            for (id, _) in run.world.run_for(Duration::from_millis(1)) {
+                run.world.change(&id, |record| record.suspended(DAY, awaits.clone()));
+            }
+        }
+    }
+    run.world.run_for(Duration::from_secs(5));
+    run.end_phase("suspension", tenants);
+    assert_eq!(run.world.gauges.delayed, tenants);
+
+    (0..tenants).for_each(|number| submit(&mut run.world, &format!("large-{number}"), "large"));
+    run.running = run.world.run_for(Duration::from_secs(5));
+    assert_eq!(run.running.len(), 5);
+    run.end_phase("backlog", tenants);
+    run.finish(tenants / 2, |_| false);
+    run.end_phase("one tenant beside the waiting ones", tenants / 2);
+
+    run.world.elect();
+    for number in 0..tenants {
+        run.world.send_event(&format!("order-{number}"));
+        if number % 50 == 49 {
+            let woken = run.world.run_for(Duration::from_millis(1));
+            assert_eq!(woken.len(), 50, "an event wakes its job at once");
+            woken.iter().for_each(|(id, _)| run.world.change(id, Record::succeeded));
+        }
+    }
+    run.end_phase("failover and events", tenants);
+    assert!(run.faults.is_empty(), "{:#?}", run.faults);
+}
+
+#[test]
+fn the_cost_of_tenants_and_waiting_workflows_is_bounded() {
+    run_workflows(5000);
+}
+
+#[test]
+#[ignore = "takes minutes without optimization; `.ci/full` runs it"]
+fn the_cost_is_bounded_with_100_000_tenants_and_waiting_workflows() {
+    run_workflows(100_000);
 }
 
 #[test]

@@ -1,10 +1,10 @@
-//! Fairness, the rates of keys, start deadlines and the count of outcomes.
+//! Fairness, tenants, the rates of keys, children, start deadlines and the count of outcomes.
 
 use std::time::Duration;
 
 use super::rules::{bury, ids, options};
 use super::world::World;
-use crate::jobs::format::record::{Record, Revocation};
+use crate::jobs::format::record::{Awaits, Record, Revocation};
 use crate::jobs::format::rules::Rules;
 use crate::jobs::{Condition, Failure, JobState, RateLimit};
 
@@ -257,4 +257,85 @@ fn only_a_job_that_could_run_waits_for_a_worker() {
     world.add_worker("new", 9);
     assert_eq!(ids(world.run_for(MINUTE)), "k2");
     assert_eq!(world.gauges.longest_wait, Duration::ZERO);
+}
+
+/// The first letter of the ID is the tenant, unless it is `_`.
+fn submit_for_tenants(world: &mut World, ids: &str) {
+    for id in ids.split(' ') {
+        let tenant = Some(id[..1].to_owned()).filter(|tenant| tenant != "_");
+        world.submit(id, Record::new(options()).with_rules(Rules { tenant, ..Rules::default() }));
+    }
+}
+
+#[test]
+fn tenants_take_turns_by_their_weights_without_a_setting() {
+    for (is_buried, fails_over) in [(false, false), (true, false), (true, true)] {
+        let mut world = World::new();
+        world.change_tenants(|settings| settings.exceptions.entry("b".into()).or_default().weight = Some(2));
+        is_buried.then(|| bury(&mut world, "before"));
+        submit_for_tenants(&mut world, "_1 _2 _3 a1 a2 a3 b1 b2 b3 b4");
+        world.run();
+        is_buried.then(|| bury(&mut world, "after"));
+        fails_over.then(|| world.elect());
+        world.add_worker("w", 1);
+        assert_eq!(drain(&mut world), "_1 a1 b1 b2 _2 a2 b3 b4 _3 a3", "{is_buried} {fails_over}");
+    }
+}
+
+#[test]
+fn a_tenant_counts_only_running_attempts_and_delays_no_other() {
+    let mut world = World::new();
+    world.change_tenants(|settings| {
+        settings.default.concurrency = Some(2);
+        settings.exceptions.entry("p".into()).or_default().paused = true;
+    });
+    submit_for_tenants(&mut world, "a1 a2 a3 a4 p1 b1");
+    world.add_worker("w", 10);
+    assert_eq!(ids(world.run()), "a1 b1 a2");
+    world.elect();
+    assert_eq!((ids(world.run_for(MINUTE)), world.gauges.longest_wait), (String::new(), Duration::ZERO));
+    world.change("a1", |record| record.failed(&Failure::snooze(60 * MINUTE)));
+    assert_eq!(ids(world.run()), "a3");
+    world.change_tenants(|settings| settings.default.concurrency = Some(3));
+    assert_eq!(ids(world.run()), "a4");
+    world.change_tenants(|settings| settings.exceptions.clear());
+    assert_eq!(ids(world.run()), "p1");
+}
+
+#[test]
+fn the_rate_of_a_tenant_holds_across_failovers() {
+    let mut world = World::new();
+    world.change_tenants(|settings| settings.default.rate = Some(RateLimit::new(2, MINUTE)));
+    submit_for_tenants(&mut world, "a1 a2 a3 b1");
+    world.add_worker("w", 10);
+    assert_eq!(drain(&mut world), "a1 b1 a2");
+    world.elect();
+    assert_eq!(ids(world.run_for(MINUTE)), "");
+    assert_eq!(ids(world.run_for(SECOND)), "a3");
+}
+
+#[test]
+fn a_child_wakes_its_parent_and_is_retained_while_that_can_need_it() {
+    let mut world = World::new();
+    world.add_worker("w", 2);
+    world.submit("parent", Record::new(options()));
+    world.submit("parent:child-a", Record::new(options().retention(SECOND)));
+    world.run();
+    let awaits = Awaits { events: Vec::new(), jobs: vec!["parent:child-a".into()] };
+    world.change("parent", |record| record.suspended(60 * MINUTE, awaits));
+    assert_eq!(ids(world.run_for(MINUTE)), "");
+    world.change("parent:child-a", Record::succeeded);
+    assert_eq!(ids(world.run_for(MINUTE)), "parent");
+    world.change("parent", |record| {
+        let mut next = record.failed(&Failure::permanent("later"));
+        next.has_children = true;
+        next
+    });
+    world.run_for(MINUTE);
+    assert!(world.jobs.contains_key("parent:child-a"));
+    world.change("parent", Record::retried);
+    world.run();
+    world.change("parent", Record::succeeded);
+    world.run_for(MINUTE);
+    assert!(!world.jobs.contains_key("parent:child-a"));
 }

@@ -1,6 +1,7 @@
 //! A queue in memory that carries out the engine's steps, in place of the driver and a server.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,7 +23,7 @@ use crate::jobs::master::engine::messages::{
 };
 use crate::jobs::master::engine::{Election, Engine, work};
 use crate::jobs::store::grants::WorkerDirectory;
-use crate::jobs::{JobState, QueueSettings};
+use crate::jobs::{JobState, QueueSettings, TenantSettings};
 
 const START_MS: i64 = 1_800_000_000_000;
 const STAMP: Stamp = Stamp { queue: 1, invalidations: 0 };
@@ -52,6 +53,9 @@ pub struct World {
     pub jobs: HashMap<String, Job>,
     pub workers: BTreeMap<String, Worker>,
     pub settings: QueueSettings,
+    tenants: TenantSettings,
+    /// The jobs that have the event which they await.
+    events: BTreeSet<String>,
     /// The server refuses assignments.
     pub is_full: bool,
     pub lacks_room_for_reserve: bool,
@@ -89,6 +93,8 @@ impl World {
             jobs: HashMap::new(),
             workers: BTreeMap::new(),
             settings: QueueSettings::default(),
+            tenants: TenantSettings::default(),
+            events: BTreeSet::new(),
             is_full: false,
             lacks_room_for_reserve: false,
             released_pieces: 0,
@@ -147,6 +153,7 @@ impl World {
         let record = Some(WorkerRecord {
             concurrency,
             prefetches: false,
+            compensates: false,
             draining: false,
             grace_ms: 0,
             format: FORMAT,
@@ -163,6 +170,32 @@ impl World {
     pub fn change_settings(&mut self, change: impl FnOnce(&mut QueueSettings)) {
         change(&mut self.settings);
         self.fired.insert(Source::Settings);
+    }
+
+    pub fn change_tenants(&mut self, change: impl FnOnce(&mut TenantSettings)) {
+        change(&mut self.tenants);
+        self.fired.insert(Source::Settings);
+    }
+
+    pub fn send_event(&mut self, id: &str) {
+        self.events.insert(id.to_owned());
+        self.next_zxid();
+        self.announce(Notice::of_jobs([id]));
+    }
+
+    fn read_job(&self, id: &str) -> Option<Job> {
+        let mut job = self.jobs.get(id)?.clone();
+        let has_ended =
+            |child: &String| self.jobs.get(child).is_none_or(|child| child.record.state.is_finished());
+        if job
+            .record
+            .awaits
+            .as_ref()
+            .is_some_and(|awaits| self.events.contains(id) || awaits.jobs.iter().any(has_ended))
+        {
+            Arc::make_mut(&mut job.record).wake();
+        }
+        Some(job)
     }
 
     pub fn refuse_submission(&mut self) {
@@ -330,6 +363,7 @@ impl World {
             }
             Read::Settings => Input::Settings(SettingsRead {
                 settings: Some(self.settings),
+                tenants: Some(self.tenants.clone()),
                 version: Some(0),
                 is_held: false,
                 is_too_new: false,
@@ -368,7 +402,7 @@ impl World {
             },
             Read::Jobs(ids) => {
                 self.cost.records_read += ids.len() as u64;
-                let jobs = ids.iter().map(|id| (id.clone(), self.jobs.get(&**id).cloned())).collect();
+                let jobs = ids.iter().map(|id| (id.clone(), self.read_job(id))).collect();
                 Input::Jobs { jobs, has_plain_tasks: false }
             }
             Read::Notices(names) => {
@@ -427,8 +461,12 @@ impl World {
                 }
                 Input::Assigned(pairs.into_iter().map(|pair| self.assign(pair)).collect())
             }
-            Write::Change { job, next, .. } | Write::Apply { job, next } => self.transition(*job, *next),
-            Write::Revoke { job, cause } => {
+            Write::Change { job, next, .. } => self.transition(*job, *next),
+            Write::Apply { job, report } => {
+                let next = report.ending(&job.record);
+                self.transition(*job, next)
+            }
+            Write::Revoke { job, cause, .. } => {
                 let next = job.record.revoked(cause, true);
                 self.transition(*job, next)
             }
@@ -457,7 +495,7 @@ impl World {
         })
     }
 
-    fn assign(&mut self, Pair { job, worker, is_ahead, .. }: Pair) -> Assigned {
+    fn assign(&mut self, Pair { job, worker, is_ahead, compensates, .. }: Pair) -> Assigned {
         let worker = worker.to_string();
         assert_eq!(job.stat, self.jobs[&*job.id].stat, "the master has the current record of {}", job.id);
         if self.is_full {
@@ -472,7 +510,7 @@ impl World {
         );
         self.assigned.push((job.id.to_string(), without_nonce(&worker).to_owned()));
         let mut next = job.record.assigned(Assignment { worker: worker.into(), node: node.into() });
-        next.is_ahead = is_ahead;
+        (next.is_ahead, next.compensates) = (is_ahead, next.compensates || compensates);
         Assigned::Applied(self.store(&job.id, next))
     }
 

@@ -1,0 +1,177 @@
+//! What a step, a sleep, a wait and a submission of children have in common: a name, a record, and the obstacles on the way.
+
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use super::attempt::Backend;
+use super::flow::{Busy, Ending, Obstacle};
+use crate::jobs::format::record::{Awaits, Phase};
+use crate::jobs::{Attempt, Checkpoint, Failure, JobError, MAX_NAME_BYTES, RecordedStep, SpanKind};
+
+pub(super) struct Call<'a> {
+    pub attempt: &'a Attempt,
+    pub name: &'a str,
+    kind: SpanKind,
+    busy: Option<Busy<'a>>,
+    /// It has taken its name, and frees it if it is dropped.
+    frees_name: bool,
+}
+
+/// A value that does not decode comes from another version of the application, which may also be the one that can use it.
+pub(super) fn decode<T: DeserializeOwned>(what: &str, data: &[u8]) -> Result<T, Obstacle> {
+    serde_json::from_slice(data).map_err(|error| mismatch(&format!("{what} does not decode: {error}")))
+}
+
+fn mismatch(cause: &str) -> Obstacle {
+    Failure::unsupported(format!("version mismatch: {cause}")).into()
+}
+
+impl<'a> Call<'a> {
+    pub fn new(attempt: &'a Attempt, kind: SpanKind, name: &'a str) -> Self {
+        Call { attempt, name, kind, busy: Some(attempt.shared.flow.busy()), frees_name: false }
+    }
+
+    pub fn compensates(&self) -> bool {
+        self.attempt.shared.phase() == Some(Phase::Compensating)
+    }
+
+    /// Takes the name, and returns what is recorded under it.
+    pub async fn recorded(&mut self) -> Result<Option<RecordedStep>, Obstacle> {
+        let (shared, name) = (&self.attempt.shared, self.name);
+        shared.flow.require_open()?;
+        if name.is_empty() || name.len() > MAX_NAME_BYTES {
+            return Err(Failure::permanent(format!(
+                "the name of a step must have 1 to {MAX_NAME_BYTES} bytes"
+            ))
+            .into());
+        } else if !shared.flow.state().names.insert(name.to_owned()) {
+            return Err(Failure::permanent(format!(
+                "step {name:?} was used twice; give each step a name of its own"
+            ))
+            .into());
+        }
+        self.frees_name = true;
+        let step =
+            shared.checkpointer.read(|checkpoint| checkpoint.find(name, self.compensates()).cloned()).await?;
+        // Earlier releases have recorded a sleep as a step.
+        let is_same = |kind| kind == self.kind || (kind, self.kind) == (SpanKind::Step, SpanKind::Sleep);
+        match step {
+            Some(step) if !is_same(step.kind) => {
+                Err(mismatch(&format!("{name:?} was recorded as another kind ({})", step.kind)))
+            }
+            step => Ok(step),
+        }
+    }
+
+    pub fn keep_name(&mut self) {
+        self.frees_name = false;
+    }
+
+    /// Fails unless the handler may begin something new.
+    pub async fn admit(&self) -> Result<(), Obstacle> {
+        self.attempt.shared.flow.require_going()?;
+        match self.attempt.shared.phase() {
+            Some(Phase::Settling) => Err(Obstacle::End(Ending::Settled)),
+            _ => self.attempt.note_seen_failures().await,
+        }
+    }
+
+    /// The obstacle of a sleep or a wait that is not over.
+    pub fn wait(&self, until_ms: i64, awaits: Awaits) -> Obstacle {
+        match self.attempt.shared.phase() {
+            Some(Phase::Settling) => Obstacle::End(Ending::Settled),
+            _ => Obstacle::Wait(until_ms, awaits),
+        }
+    }
+
+    /// The call no longer holds up an ending.
+    pub fn rest(&mut self) {
+        self.busy = None;
+    }
+
+    pub fn resume(&mut self) {
+        self.busy.get_or_insert_with(|| self.attempt.shared.flow.busy());
+    }
+
+    /// A record of this call, which begins now.
+    pub fn new_step(&self, result: String) -> RecordedStep {
+        let (kind, compensates, started_ms) =
+            (self.kind, self.compensates(), Some(self.attempt.shared.flow.now_ms()));
+        RecordedStep { kind, compensates, started_ms, ..RecordedStep::new(self.name, result) }
+    }
+
+    pub async fn record(&mut self, step: RecordedStep) -> Result<(), Obstacle> {
+        self.change(|checkpoint| {
+            checkpoint.begun.retain(|begun| step.compensates || begun.name != step.name);
+            checkpoint.steps.push(step);
+        })
+        .await?;
+        self.note_progress();
+        Ok(())
+    }
+
+    pub fn note_progress(&mut self) {
+        self.attempt.shared.flow.state().progressed = Some(Instant::now());
+        self.keep_name();
+    }
+
+    pub async fn change(&self, change: impl FnOnce(&mut Checkpoint)) -> Result<(), Obstacle> {
+        self.attempt.shared.checkpointer.change(change).await.map_err(|error| self.unrecordable(error))
+    }
+
+    pub fn unrecordable(&self, error: JobError) -> Obstacle {
+        match error {
+            JobError::CheckpointTooLarge(_) => {
+                Failure::permanent(format!("step {:?} cannot be recorded: {error}", self.name)).into()
+            }
+            error => error.into(),
+        }
+    }
+
+    /// Gives the record its end. That decides nothing, so it is stored with the next change.
+    pub async fn note_end(&mut self) -> Result<(), Obstacle> {
+        let (shared, compensates) = (&self.attempt.shared, self.compensates());
+        let end = |checkpoint: &mut Checkpoint| {
+            checkpoint
+                .find_mut(self.name, compensates)
+                .map(|step| *step.ended_ms.get_or_insert(shared.flow.now_ms()))
+        };
+        shared.checkpointer.amend(end).await?;
+        self.keep_name();
+        Ok(())
+    }
+
+    /// Parks at an obstacle.
+    pub async fn end<T>(mut self, result: Result<T, Obstacle>) -> Result<T, Failure> {
+        let flow = &self.attempt.shared.flow;
+        match result {
+            Ok(value) => Ok(value),
+            Err(obstacle) => Err(flow.park(self.busy.take().unwrap_or_else(|| flow.busy()), obstacle).await),
+        }
+    }
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        if self.frees_name {
+            self.attempt.shared.flow.state().names.remove(self.name);
+        }
+    }
+}
+
+impl Attempt {
+    /// Bars the retry of the children whose failures the handler has seen, because it is about to go on from those.
+    pub(super) async fn note_seen_failures(&self) -> Result<(), Obstacle> {
+        let (flow, Backend::Queue(claim)) = (&self.shared.flow, &self.shared.backend) else { return Ok(()) };
+        // Calls that run beside each other must not take one another's note for a retry.
+        let noting = flow.state().noting.clone();
+        let _noting = noting.lock().await;
+        let jobs = flow.state().seen_failures.clone();
+        if !jobs.is_empty() && !Box::pin(claim.note_handled(&jobs)).await? {
+            // One has just been retried, so the handler must look again.
+            return Err(Obstacle::End(Ending::Suspended(Default::default(), Awaits::default())));
+        }
+        flow.state().seen_failures.retain(|seen| jobs.iter().all(|job| job.id != seen.id));
+        Ok(())
+    }
+}

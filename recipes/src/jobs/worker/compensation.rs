@@ -1,0 +1,130 @@
+//! Runs the handler or the compensation, whichever the job's phase calls for.
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+
+use super::attempt::Backend;
+use super::call::{Call, decode};
+use super::flow::{Ending, Obstacle};
+use crate::jobs::format::checkpoint::EventWait;
+use crate::jobs::format::record::Phase;
+use crate::jobs::store::Store;
+use crate::jobs::{Attempt, Checkpoint, Failure, JobError, SpanKind};
+
+/// A handler that works on encoded payloads and results.
+pub(crate) type Handler = std::sync::Arc<dyn Fn(Bytes, Attempt) -> Run<Result<Bytes, Failure>> + Send + Sync>;
+type Run<T> = futures::future::BoxFuture<'static, T>;
+/// Cancels jobs as a client does.
+pub(crate) type Cancel = fn(Store, Vec<String>) -> Run<Result<(), JobError>>;
+
+#[derive(Clone)]
+pub(crate) struct Handlers {
+    pub handler: Handler,
+    pub compensation: Option<Handler>,
+    pub cancel: Cancel,
+}
+
+/// # Compensating
+///
+/// A [compensation](crate::jobs::Worker::compensation) learns from these what there is to undo.
+impl Attempt {
+    /// Whether the handler has begun the step with this name. One that is not [recorded](Attempt::recorded) has failed, but may
+    /// have had its effect all the same, for example if only its reply was lost.
+    pub async fn has_begun(&self, name: &str) -> Result<bool, Failure> {
+        let call = Call::new(self, SpanKind::Step, name);
+        let has_begun = |checkpoint: &Checkpoint| {
+            checkpoint.step(name).is_some() || checkpoint.begun.iter().any(|step| step.name == name)
+        };
+        call.end(self.shared.checkpointer.read(has_begun).await.map_err(Obstacle::from)).await
+    }
+
+    /// The result that the handler has recorded for a step, or the value of an event that it has received, decoded as JSON.
+    pub async fn recorded<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Failure> {
+        let text = self.raw_recorded(name).await?;
+        let call = Call::new(self, SpanKind::Step, name);
+        let decode = |text: String| decode(&format!("the recorded result of step {name:?}"), text.as_bytes());
+        call.end(text.map(decode).transpose()).await
+    }
+
+    /// Like [`recorded`](Attempt::recorded), without decoding.
+    pub async fn raw_recorded(&self, name: &str) -> Result<Option<String>, Failure> {
+        let call = Call::new(self, SpanKind::Step, name);
+        let value = |checkpoint: &Checkpoint| match checkpoint.find(name, false)? {
+            step if step.kind == SpanKind::Event => {
+                serde_json::from_str::<EventWait>(&step.result).ok()?.value
+            }
+            step => Some(step.result.clone()),
+        };
+        call.end(self.shared.checkpointer.read(value).await.map_err(Obstacle::from)).await
+    }
+
+    /// Whether the job has been cancelled, and now completes the step that was cut off, or is being compensated.
+    pub fn is_cancelled(&self) -> bool {
+        self.shared.undo.as_ref().is_some_and(|undo| undo.error.is_none())
+    }
+
+    /// The error with which the job has failed, if it is being compensated for that.
+    pub fn error(&self) -> Option<&str> {
+        self.shared.undo.as_ref()?.error.as_deref()
+    }
+}
+
+impl Handlers {
+    pub async fn run(&self, payload: Bytes, attempt: &Attempt) -> Result<Bytes, Failure> {
+        let mut handler = &self.handler;
+        if let Some(phase) = attempt.shared.phase() {
+            let call = Call::new(attempt, SpanKind::Step, "");
+            handler = Box::pin(async { call.end(self.prepare(attempt, phase).await).await }).await?;
+        }
+        let result = handler(payload, attempt.clone()).await;
+        if attempt.shared.flow.is_used() || attempt.shared.undo.is_some() {
+            let call = Call::new(attempt, SpanKind::Step, "");
+            Box::pin(async { call.end(conclude(attempt, &result).await).await }).await?;
+        }
+        result
+    }
+
+    /// Ends the children of a job that is being undone, and chooses what is to run.
+    async fn prepare(&self, attempt: &Attempt, phase: Phase) -> Result<&Handler, Obstacle> {
+        let checkpoint = attempt.shared.checkpointer.read(Checkpoint::clone).await?;
+        let children = checkpoint.children();
+        if let Backend::Queue(claim) = &attempt.shared.backend
+            && !children.is_empty()
+        {
+            (self.cancel)(claim.grant.store.clone(), children.clone()).await?;
+        }
+        match phase {
+            // A cancellation can have come after the last step. A handler without steps would run whole again.
+            Phase::Settling
+                if checkpoint.has_doubts() || (attempt.is_cancelled() && !checkpoint.steps.is_empty()) =>
+            {
+                Ok(&self.handler)
+            }
+            Phase::Settling => Err(Obstacle::End(Ending::Settled)),
+            Phase::Compensating => {
+                attempt.finished_children(&children).await?;
+                attempt.note_seen_failures().await?;
+                Ok(self
+                    .compensation
+                    .as_ref()
+                    .ok_or(Failure::unsupported("this worker has no compensation"))?)
+            }
+        }
+    }
+}
+
+async fn conclude(attempt: &Attempt, result: &Result<Bytes, Failure>) -> Result<(), Obstacle> {
+    let shared = &attempt.shared;
+    match result {
+        _ if shared.flow.ending().is_some() => Ok(()),
+        Ok(_) => attempt.note_seen_failures().await,
+        // Only a step that was cut off is worth another attempt.
+        Err(_)
+            if shared.phase() == Some(Phase::Settling)
+                && !shared.checkpointer.read(Checkpoint::has_doubts).await? =>
+        {
+            Err(Obstacle::End(Ending::Settled))
+        }
+        Err(_) => Ok(()),
+    }
+}

@@ -1,0 +1,159 @@
+//! Compensation, version mismatches, and what an operator's actions do to a workflow.
+
+use std::future::pending;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use zk_recipes::jobs::{Attempt, Failure, JobError, JobState, Waiting};
+use zk_test_support::{eventually, soon};
+
+use super::workflows::{Effects, until_asleep, until_waiting};
+use super::{HOUR, Queue, error_of, new_queue, options, start_master, stop};
+
+const FAILS: u32 = 0;
+const SLEEPS: u32 = 1;
+const HANGS_IN_CHARGE: u32 = 2;
+const HANGS_IN_SHIP: u32 = 3;
+const HAS_CHILD: u32 = 4;
+
+async fn order(effects: Effects, kind: u32, attempt: Attempt) -> Result<u32, Failure> {
+    let call = async |name: &str, hangs: bool| {
+        effects.add(name);
+        if hangs && attempt.number() == 1 { pending().await } else { Ok(()) }
+    };
+    attempt.step("charge", call("charge", kind == HANGS_IN_CHARGE)).await?;
+    match kind {
+        FAILS => return Err("no stock".into()),
+        SLEEPS => attempt.sleep("day", HOUR).await?,
+        HAS_CHILD => drop(attempt.child("part", &SLEEPS).submit().await?.outcomes().await?),
+        _ => {}
+    }
+    attempt.step("ship", call("ship", kind == HANGS_IN_SHIP)).await.map(|()| kind)
+}
+
+fn start_shop(queue: &Queue) -> (Effects, JoinHandle<Result<(), JobError>>) {
+    let effects = Effects::default();
+    let (handler, undoer) = (effects.clone(), effects.clone());
+    let refund = async move |_, attempt: Attempt| {
+        if attempt.recorded::<()>("charge").await?.is_some() {
+            undoer.step(&attempt, &format!("refund-{}", attempt.job_id())).await?;
+        }
+        Ok::<_, Failure>(())
+    };
+    let worker =
+        queue.worker("w").compensation(refund).run(move |kind, attempt| order(handler, kind, attempt));
+    (effects, tokio::spawn(worker))
+}
+
+#[tokio::test]
+async fn a_failed_job_is_compensated_until_that_succeeds_and_is_never_retried() {
+    let (_, _, queue) = new_queue().await;
+    let effects = Effects::default();
+    let (handler, undoer) = (effects.clone(), effects.clone());
+    let refund = async move |_, attempt: Attempt| {
+        assert_eq!((attempt.error(), attempt.is_cancelled()), (Some("no stock"), false));
+        assert!(attempt.has_begun("charge").await? && !attempt.has_begun("ship").await?);
+        // Its names are apart from the handler's.
+        undoer.step(&attempt, "charge").await?;
+        undoer.add("refund");
+        if undoer.all().ends_with("refund refund") {
+            Ok(())
+        } else {
+            Err(Failure::permanent("the bank is down"))
+        }
+    };
+    tokio::spawn(
+        queue.worker("w").compensation(refund).run(move |kind, attempt| order(handler, kind, attempt)),
+    );
+    queue.submit_with("a", &FAILS, options().max_attempts(1)).await.unwrap();
+    assert_eq!(error_of(&queue, "a").await, r#"job "a" failed: no stock"#);
+    assert_eq!(effects.all(), "charge charge refund refund");
+    assert!(matches!(queue.retry_failed().await.unwrap()[..], [(_, Err(JobError::Undone { by: None, .. }))]));
+    let totals = queue.activity().await.unwrap().totals;
+    assert_eq!((totals.failed, totals.cancelled, totals.succeeded), (1, 0, 0));
+}
+
+#[tokio::test]
+async fn a_cancellation_completes_the_step_that_it_cuts_off() {
+    for (kind, begun, expected, state) in [
+        (HANGS_IN_CHARGE, "charge", "charge charge refund-a", JobState::Cancelled),
+        (HANGS_IN_SHIP, "charge ship", "charge ship ship", JobState::Succeeded),
+        (SLEEPS, "charge", "charge refund-a", JobState::Cancelled),
+        (HAS_CHILD, "charge charge", "charge charge refund-a:child-part refund-a", JobState::Cancelled),
+    ] {
+        let (_, _, queue) = new_queue().await;
+        let (effects, _) = start_shop(&queue);
+        queue.submit("a", &kind).await.unwrap();
+        eventually(async || effects.all() == begun).await;
+        match kind {
+            SLEEPS => until_asleep(&queue, "a").await,
+            HAS_CHILD => until_asleep(&queue, "a:child-part").await,
+            _ => {}
+        }
+        assert!(queue.cancel("a").await.unwrap());
+        drop(soon(queue.wait("a")).await);
+        assert_eq!((&*effects.all(), queue.status("a").await.unwrap().state), (expected, state));
+    }
+}
+
+#[tokio::test]
+async fn a_job_that_has_not_started_is_not_compensated_and_one_that_has_waits_for_a_compensation() {
+    let (_, _, queue) = new_queue().await;
+    start_master(&queue);
+    let (_, shop) = start_shop(&queue);
+    queue.submit("a", &SLEEPS).await.unwrap();
+    queue.submit_with("later", &SLEEPS, options().delay(HOUR)).await.unwrap();
+    until_asleep(&queue, "a").await;
+    stop(shop).await;
+    eventually(async || queue.workers().await.unwrap().is_empty()).await;
+    tokio::spawn(queue.worker("plain").run(|kind, attempt| order(Effects::default(), kind, attempt)));
+    assert_eq!(queue.cancel_all(true).await.unwrap(), ["a", "later"]);
+    until_waiting(&queue, "a", |reason| reason == Waiting::NoCompensation).await;
+    let (effects, _) = start_shop(&queue);
+    error_of(&queue, "a").await;
+    assert!(queue.retry("later").await.unwrap());
+    assert_eq!(effects.all(), "refund-a");
+}
+
+#[tokio::test]
+async fn bulk_actions_leave_a_started_workflow_and_its_reaction_alone() {
+    let (_, _, queue) = new_queue().await;
+    let effects = Effects::default();
+    let handler = effects.clone();
+    tokio::spawn(queue.worker("w").run(move |kind, attempt| order(handler, kind, attempt)));
+    queue.submit("a", &HAS_CHILD).await.unwrap();
+    queue.job("refund", &SLEEPS).after_failed(["a"]).submit().await.unwrap();
+    queue.submit_with("later", &SLEEPS, options().delay(HOUR)).await.unwrap();
+    until_asleep(&queue, "a:child-part").await;
+    assert_eq!(queue.cancel_all(false).await.unwrap(), ["later"]);
+    let ids = ["a", "a:child-part", "refund"].map(str::to_owned);
+    let results = queue.delete_many(&ids, Some(JobState::Pending)).await.unwrap();
+    assert!(results.iter().all(|result| matches!(result, Err(JobError::UnderWay(_)))), "{results:?}");
+
+    assert_eq!(queue.cancel_all(true).await.unwrap(), ["a", "a:child-part"]);
+    until_asleep(&queue, "refund").await;
+    assert!(matches!(queue.delete_if("a", JobState::Cancelled).await, Err(JobError::UnderWay(_))));
+    assert!(matches!(queue.retry("a").await, Err(JobError::Undone { by: Some(by), .. }) if by == "refund"));
+    assert_eq!(queue.stats().await.unwrap().cancelled, 3);
+}
+
+#[tokio::test]
+async fn a_result_that_no_longer_decodes_waits_for_another_worker_and_is_not_compensated() {
+    let (_, _, queue) = new_queue().await;
+    start_master(&queue);
+    let (_, old) = start_shop(&queue);
+    queue.submit_with("a", &SLEEPS, options().max_attempts(1)).await.unwrap();
+    until_asleep(&queue, "a").await;
+    stop(old).await;
+    let new = queue.worker("new").compensation(async |_, _| Err("it must not be compensated"));
+    tokio::spawn(new.run(async |n, attempt: Attempt| {
+        Ok::<_, Failure>(attempt.step("charge", async { Ok(n) }).await.unwrap_or_default())
+    }));
+    queue.start_now("a").await.unwrap();
+    until_waiting(&queue, "a", |reason| reason == Waiting::VersionMismatch).await;
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    let job = queue.status("a").await.unwrap();
+    assert!(!job.is_undone && job.error.as_ref().unwrap().contains("version mismatch"), "{job:?}");
+    let (effects, _) = start_shop(&queue);
+    assert_eq!((soon(queue.wait("a")).await.unwrap(), &*effects.all()), (SLEEPS, "ship"));
+}
