@@ -21,8 +21,10 @@ pub async fn fulfil(item: String, attempt: Attempt) -> Result<String, Failure> {
 
 /// Runs if the order fails for good or is cancelled.
 pub async fn refund(_item: String, attempt: Attempt) -> Result<(), Failure> {
-    if attempt.has_begun("charge").await? {
-        attempt.step("refund", shop::call("refund", attempt.job_id())).await?;
+    for (step, undo) in [("ship", "recall"), ("charge", "refund")] {
+        if attempt.has_begun(step).await? {
+            attempt.step(undo, shop::call(undo, attempt.job_id())).await?;
+        }
     }
     Ok(())
 }

@@ -141,6 +141,14 @@ pub enum JobError {
     /// An action on many jobs has left this one alone, because that would leave a workflow half done.
     #[error("job {0:?} belongs to a workflow that is under way; to change it nevertheless, name it alone")]
     UnderWay(String),
+    /// The job is not going to receive this event.
+    #[error("the event {name:?} comes too late: job {id:?} has finished, or its wait has timed out")]
+    EventTooLate {
+        /// The job's ID.
+        id: String,
+        /// The event's name.
+        name: String,
+    },
     /// An event is too large, or its job has too many.
     #[error("invalid event: {0}")]
     InvalidEvent(String),

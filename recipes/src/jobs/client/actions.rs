@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 use super::JobQueue;
-use super::bulk::{self, Action, Hold};
+use super::bulk::{self, Action, Choice, Hold};
 use crate::jobs::error::Result;
 use crate::jobs::store::Store;
 use crate::jobs::{JobError, JobState, JobStatus};
@@ -26,7 +26,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         self.change_one(Action::CANCEL, id).await
     }
 
-    /// [Cancels](JobQueue::cancel) these jobs. If they are several, one that would [react](crate::jobs::NewJob::after_failed) to the
+    /// [Cancels](JobQueue::cancel) these jobs. If they are several, a child whose parent goes on, or a job that would [react](crate::jobs::NewJob::after_failed) to the
     /// failure of a started job is left alone, with [`JobError::UnderWay`].
     pub async fn cancel_many(&self, ids: &[String]) -> Result<Vec<Result<bool>>> {
         self.change(Action::CANCEL, ids).await
@@ -56,13 +56,13 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         let mut jobs = self.list_unfinished(is_wanted).await?;
         jobs.sort_by_key(|job| job.state == JobState::Running);
         let ids: Vec<_> = jobs.into_iter().map(|job| job.id).collect();
-        let results = self.change(Action::Cancel { running, by_name: false }, &ids).await?;
+        let results = self.change(Action::Cancel { running, choice: Choice::State }, &ids).await?;
         if let jobs @ 1.. =
             results.iter().filter(|result| matches!(result, Err(JobError::UnderWay(_)))).count()
         {
             tracing::warn!(
                 jobs,
-                "left the jobs alone that belong to workflows under way; cancel those by name"
+                "left the jobs alone that belong to workflows under way; cancel such a job by its ID"
             );
         }
         let cancelled = ids.into_iter().zip(results).filter_map(|(id, result)| match result {

@@ -7,11 +7,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zk_client::Mode;
 
+use crate::internal::retry::is_conflict;
 use crate::jobs::error::{Result, validate_name};
+use crate::jobs::format::checkpoint::TIMED_OUT;
 use crate::jobs::format::notice::Notice;
 use crate::jobs::format::record::JobKind;
 use crate::jobs::store::{failed_operation, retrying};
-use crate::jobs::{JobError, JobQueue, JobState, MAX_EVENT_BYTES, MAX_EVENTS};
+use crate::jobs::{JobError, JobQueue, MAX_EVENT_BYTES, MAX_EVENTS};
 use crate::{Codec, Json};
 
 impl<P: 'static, R: 'static> JobQueue<P, R> {
@@ -19,7 +21,8 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// as JSON, in up to [`MAX_EVENT_BYTES`].
     ///
     /// The first value of a name stays, so the call can be repeated. It returns `false` if the job had that event already, also from
-    /// this call after a connection loss, or has succeeded. It fails with [`JobError::NotFound`] if the job does not exist.
+    /// this call after a connection loss. It fails with [`JobError::NotFound`] if the job does not exist, and with
+    /// [`JobError::EventTooLate`] if it has finished without the event, or its wait has timed out.
     pub async fn send_event<T: Serialize + DeserializeOwned>(
         &self,
         id: &str,
@@ -44,33 +47,30 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         if value.len() > MAX_EVENT_BYTES {
             return invalid(format!("its {} bytes exceed the limit of {MAX_EVENT_BYTES} bytes", value.len()));
         }
-        let (job, acl) = tokio::join!(self.find(id), store.refresh_acl(Duration::ZERO));
-        let (job, ()) = (job?, acl?);
-        if job.record.is_outdated() {
-            return Err(JobError::OutdatedMaster);
-        } else if job.kind != JobKind::Regular {
-            return invalid(format!("{id:?} is a plain task or no job, so it cannot wait"));
-        } else if job.record.state == JobState::Succeeded {
-            return Ok(false);
-        } else if job.stat.num_children.unsigned_abs() as usize > MAX_EVENTS
-            && store.stat(&path).await?.is_none()
-        {
-            return invalid(format!("job {id:?} has reached the limit of {MAX_EVENTS} events"));
-        }
-        store.client.gate("jobs: event").await;
-        let create = || {
-            store.notify(
-                store.client.multi().create(&path, value.clone(), Mode::Persistent),
-                Notice::of_jobs([id]),
-            )
-        };
-        match retrying!(store, create()) {
-            Ok(_) => Ok(true),
-            Err(error) if error.is_node_exists() => Ok(false),
-            Err(error) if error.is_no_node() && failed_operation(&error) == Some(0) => {
-                Err(JobError::NotFound(id.to_owned()))
+        loop {
+            let (job, known, acl) =
+                tokio::join!(biased; self.find(id), store.get(&path), store.refresh_acl(Duration::ZERO));
+            let (job, known, ()) = (job?, known?, acl?);
+            if job.record.is_outdated() {
+                return Err(JobError::OutdatedMaster);
+            } else if job.kind != JobKind::Regular {
+                return invalid(format!("{id:?} is a plain task or no job, so it cannot wait"));
+            } else if known.as_ref().is_some_and(|(data, _)| data != TIMED_OUT) {
+                return Ok(false);
+            } else if known.is_some() || job.record.state.is_finished() {
+                return Err(JobError::EventTooLate { id: id.to_owned(), name: name.to_owned() });
+            } else if job.stat.num_children.unsigned_abs() as usize > MAX_EVENTS {
+                return invalid(format!("job {id:?} has reached the limit of {MAX_EVENTS} events"));
             }
-            Err(error) => Err(error.into()),
+            store.client.gate("jobs: event").await;
+            let create = || {
+                let multi = store.client.multi().check(&store.task(id), Some(job.stat.version));
+                store.notify(multi.create(&path, value.clone(), Mode::Persistent), Notice::of_jobs([id]))
+            };
+            match retrying!(store, create()) {
+                Err(error) if is_conflict(&error) && failed_operation(&error) < Some(2) => {}
+                result => return Ok(result.map(|_| true)?),
+            }
         }
     }
 }

@@ -134,7 +134,7 @@ impl fmt::Display for Waiting {
             Waiting::Event { name, timeout_ms } => write!(f, "it waits for the event {name:?} until {:.0}", time(timeout_ms)),
             Waiting::Child { job } => write!(f, "its child {job:?} has not finished"),
             Waiting::VersionMismatch => {
-                f.write_str("no worker understands its payload or what it has recorded; deploy one that does, or cancel it")
+                f.write_str("no worker understands its payload or what it has recorded; see its error, and deploy one that does")
             }
             Waiting::NoCompensation => f.write_str("it needs a worker with a compensation"),
             Waiting::TenantPaused => f.write_str("its tenant is paused"),

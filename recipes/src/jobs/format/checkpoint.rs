@@ -77,8 +77,13 @@ impl Checkpoint {
         self.steps.iter_mut().find(|step| step.name == name && step.compensates == compensates)
     }
 
-    pub(crate) fn is_in_doubt(&self, name: &str) -> bool {
-        self.begun.iter().any(|step| step.name == name && step.in_doubt)
+    pub(crate) fn has_begun(&self, name: &str) -> bool {
+        self.step(name).is_some() || self.begun.iter().any(|step| step.name == name)
+    }
+
+    /// Zero until a step has begun, and then one more than the recorded steps.
+    pub(crate) fn progress(&self) -> u32 {
+        if self.steps.is_empty() && self.begun.is_empty() { 0 } else { 1 + self.steps.len() as u32 }
     }
 
     pub(crate) fn has_doubts(&self) -> bool {
@@ -97,14 +102,15 @@ impl Checkpoint {
         })
     }
 
-    /// The limit does not count the times of the steps.
+    /// The limit does not count the times of the steps. The steps of a compensation have as much again, so that it can run after a
+    /// handler has reached the limit.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, JobError> {
         let data = to_json(self);
-        if data.len() > MAX_CHECKPOINT_BYTES {
-            let steps =
-                self.steps.iter().map(|step| RecordedStep::new(&step.name, step.result.clone())).collect();
-            let bytes =
-                to_json(&Checkpoint { steps, state: self.state.clone(), begun: self.begun.clone() }).len();
+        for compensates in [false, true].into_iter().filter(|_| data.len() > MAX_CHECKPOINT_BYTES) {
+            let steps = self.steps.iter().filter(|step| step.compensates == compensates);
+            let steps = steps.map(|step| RecordedStep::new(&step.name, step.result.clone())).collect();
+            let rest = if compensates { Checkpoint::default() } else { self.clone() };
+            let bytes = to_json(&Checkpoint { steps, ..rest }).len();
             if bytes > MAX_CHECKPOINT_BYTES {
                 return Err(JobError::CheckpointTooLarge(bytes));
             }
@@ -112,6 +118,9 @@ impl Checkpoint {
         Ok(data)
     }
 }
+
+/// The data of an event's node once its wait has timed out. No text has this byte.
+pub(crate) const TIMED_OUT: &[u8] = b"\xff";
 
 /// The result of a step that [sleeps](crate::jobs::Attempt::sleep).
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

@@ -92,6 +92,8 @@ pub(crate) struct Stopping {
     pub key: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub key_concurrency: Option<u32>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub tenant: Option<String>,
     /// The master has given up on the attempt, which may never stop. Unlike a cancelled one, it holds back no other worker.
     #[serde(skip_serializing_if = "is_default")]
     pub overdue: bool,

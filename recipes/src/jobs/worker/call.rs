@@ -71,7 +71,10 @@ impl<'a> Call<'a> {
     pub async fn admit(&self) -> Result<(), Obstacle> {
         self.attempt.shared.flow.require_going()?;
         match self.attempt.shared.phase() {
-            Some(Phase::Settling) => Err(Obstacle::End(Ending::Settled)),
+            // A new version of the handler can have new steps before one that was cut off.
+            Some(Phase::Settling) if self.attempt.shared.flow.state().unreached.is_empty() => {
+                Err(Obstacle::Settled)
+            }
             _ => self.attempt.note_seen_failures().await,
         }
     }
@@ -79,7 +82,7 @@ impl<'a> Call<'a> {
     /// The obstacle of a sleep or a wait that is not over.
     pub fn wait(&self, until_ms: i64, awaits: Awaits) -> Obstacle {
         match self.attempt.shared.phase() {
-            Some(Phase::Settling) => Obstacle::End(Ending::Settled),
+            Some(Phase::Settling) => Obstacle::Settled,
             _ => Obstacle::Wait(until_ms, awaits),
         }
     }

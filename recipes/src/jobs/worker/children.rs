@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::attempt::Backend;
 use super::call::{Call, decode};
-use super::flow::{Ending, Obstacle};
+use super::flow::Obstacle;
 use crate::jobs::error::validate_name;
 use crate::jobs::format::checkpoint::Submitted;
 use crate::jobs::format::context;
@@ -250,7 +250,9 @@ impl Children {
     /// Suspends the job until all have finished, and says how each has ended. One that was deleted counts as failed.
     pub async fn outcomes(&self) -> Result<Vec<DependencyOutcome>, Failure> {
         let mut call = Call::new(&self.attempt, SpanKind::Children, &self.name);
+        let reader = self.attempt.shared.flow.reader();
         let jobs = Box::pin(self.finished(&mut call)).await;
+        drop(reader);
         Ok(self.outcomes_of(&call.end(jobs).await?).collect())
     }
 
@@ -258,6 +260,7 @@ impl Children {
     pub async fn successes<T: DeserializeOwned>(&self) -> Result<Vec<Option<T>>, Failure> {
         let mut call = Call::new(&self.attempt, SpanKind::Children, &self.name);
         let read = async {
+            let _reader = self.attempt.shared.flow.reader();
             let jobs = self.finished(&mut call).await?;
             self.read_results(&jobs, |id, data| decode(&format!("the result of child {id:?}"), &data)).await
         };
@@ -284,7 +287,7 @@ impl Children {
         // A failure that the handler has already gone on from is part of its past.
         let is_past = |job: &Job| job.record.state == JobState::Succeeded || job.record.handled_by.is_some();
         if is_settling && !jobs.iter().flatten().all(is_past) {
-            return Err(Obstacle::End(Ending::Settled));
+            return Err(Obstacle::Settled);
         }
         call.note_end().await.map(|()| jobs)
     }
@@ -316,6 +319,7 @@ impl Children {
     ) -> Result<Vec<T>, Failure> {
         let mut call = Call::new(&self.attempt, SpanKind::Children, &self.name);
         let read = async {
+            let _reader = self.attempt.shared.flow.reader();
             let jobs = self.finished(&mut call).await?;
             let failure = self.outcomes_of(&jobs).find(|child| child.state != JobState::Succeeded);
             Ok(match failure {

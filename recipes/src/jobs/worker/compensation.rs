@@ -5,11 +5,11 @@ use serde::de::DeserializeOwned;
 
 use super::attempt::Backend;
 use super::call::{Call, decode};
-use super::flow::{Ending, Obstacle};
+use super::flow::Obstacle;
 use crate::jobs::format::checkpoint::EventWait;
 use crate::jobs::format::record::Phase;
 use crate::jobs::store::Store;
-use crate::jobs::{Attempt, Checkpoint, Failure, JobError, SpanKind};
+use crate::jobs::{Attempt, Checkpoint, Failure, JobError, RecordedStep, SpanKind};
 
 /// A handler that works on encoded payloads and results.
 pub(crate) type Handler = std::sync::Arc<dyn Fn(Bytes, Attempt) -> Run<Result<Bytes, Failure>> + Send + Sync>;
@@ -32,10 +32,8 @@ impl Attempt {
     /// have had its effect all the same, for example if only its reply was lost.
     pub async fn has_begun(&self, name: &str) -> Result<bool, Failure> {
         let call = Call::new(self, SpanKind::Step, name);
-        let has_begun = |checkpoint: &Checkpoint| {
-            checkpoint.step(name).is_some() || checkpoint.begun.iter().any(|step| step.name == name)
-        };
-        call.end(self.shared.checkpointer.read(has_begun).await.map_err(Obstacle::from)).await
+        let has_begun = self.shared.checkpointer.read(|checkpoint| checkpoint.has_begun(name)).await;
+        call.end(has_begun.map_err(Obstacle::from)).await
     }
 
     /// The result that the handler has recorded for a step, or the value of an event that it has received, decoded as JSON.
@@ -58,7 +56,7 @@ impl Attempt {
         call.end(self.shared.checkpointer.read(value).await.map_err(Obstacle::from)).await
     }
 
-    /// Whether the job has been cancelled, and now completes the step that was cut off, or is being compensated.
+    /// Whether the job has been cancelled, and now completes a step that it has begun, or is being compensated.
     pub fn is_cancelled(&self) -> bool {
         self.shared.undo.as_ref().is_some_and(|undo| undo.error.is_none())
     }
@@ -77,7 +75,7 @@ impl Handlers {
             handler = Box::pin(async { call.end(self.prepare(attempt, phase).await).await }).await?;
         }
         let result = handler(payload, attempt.clone()).await;
-        if attempt.shared.flow.is_used() || attempt.shared.undo.is_some() {
+        if attempt.shared.flow.is_used() {
             let call = Call::new(attempt, SpanKind::Step, "");
             Box::pin(async { call.end(conclude(attempt, &result).await).await }).await?;
         }
@@ -94,13 +92,13 @@ impl Handlers {
             (self.cancel)(claim.grant.store.clone(), children.clone()).await?;
         }
         match phase {
-            // A cancellation can have come after the last step. A handler without steps would run whole again.
-            Phase::Settling
-                if checkpoint.has_doubts() || (attempt.is_cancelled() && !checkpoint.steps.is_empty()) =>
-            {
+            // A handler without steps would run whole again.
+            Phase::Settling if checkpoint.progress() == 0 => Err(Obstacle::Settled),
+            Phase::Settling => {
+                let cut_off = checkpoint.begun.into_iter().filter(|step| step.in_doubt);
+                attempt.shared.flow.state().unreached = cut_off.map(|step| step.name).collect();
                 Ok(&self.handler)
             }
-            Phase::Settling => Err(Obstacle::End(Ending::Settled)),
             Phase::Compensating => {
                 attempt.finished_children(&children).await?;
                 attempt.note_seen_failures().await?;
@@ -118,12 +116,18 @@ async fn conclude(attempt: &Attempt, result: &Result<Bytes, Failure>) -> Result<
     match result {
         _ if shared.flow.ending().is_some() => Ok(()),
         Ok(_) => attempt.note_seen_failures().await,
-        // Only a step that was cut off is worth another attempt.
-        Err(_)
-            if shared.phase() == Some(Phase::Settling)
-                && !shared.checkpointer.read(Checkpoint::has_doubts).await? =>
-        {
-            Err(Obstacle::End(Ending::Settled))
+        // A compensation must succeed in the end, so its next attempt gets new children for those that have failed.
+        Err(failure) if shared.phase() == Some(Phase::Compensating) && !failure.is_snooze() => {
+            let failed =
+                Vec::from_iter(shared.flow.state().seen_failures.iter().map(|job| job.id.to_string()));
+            if !failed.is_empty() {
+                attempt.note_seen_failures().await?;
+                let is_kept = |step: &RecordedStep| {
+                    !step.compensates || !step.children().iter().any(|id| failed.contains(id))
+                };
+                shared.checkpointer.change(|checkpoint| checkpoint.steps.retain(is_kept)).await?;
+            }
+            Ok(())
         }
         Err(_) => Ok(()),
     }

@@ -342,11 +342,7 @@ impl Executor {
         checkpointer.after_writes(|| claim.end()).await;
         let has_checkpoint =
             has_notes && Box::pin(store.stat(&store.checkpoint_path(&job.id))).await?.is_some();
-        let next = match checkpoint {
-            Some(checkpoint) => outcome.record(&job.record.with_progress(&checkpoint)),
-            None => outcome.record(&job.record),
-        };
-        let Some(mut next) = next else { return Ok(permit) };
+        let Some(mut next) = outcome.record(&job.record, checkpoint.as_ref()) else { return Ok(permit) };
         store.client.gate("jobs: report").await;
         // The master measures a job that has further nodes.
         (next.duration_ms, next.bytes) =

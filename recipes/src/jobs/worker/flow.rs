@@ -44,8 +44,9 @@ impl Ending {
 
 /// Why a call parks.
 pub(super) enum Obstacle {
-    /// Until this time by the server's clock. It lapses if the call is dropped.
+    /// Until this time by the server's clock. It lapses if the call is dropped, and so does the next.
     Wait(i64, Awaits),
+    Settled,
     End(Ending),
 }
 
@@ -71,6 +72,8 @@ pub(super) struct State {
     /// The unsuccessful children that the handler has seen since it last began something new.
     pub seen_failures: Vec<Job>,
     pub noting: Arc<tokio::sync::Mutex<()>>,
+    /// The steps that were cut off, and that a handler which settles has yet to reach.
+    pub unreached: HashSet<String>,
     /// When it last recorded a step.
     pub progressed: Option<Instant>,
     /// A later reading of the server's clock.
@@ -80,7 +83,10 @@ pub(super) struct State {
     /// The calls that are at work, and the number of those that have ever parked.
     busy: usize,
     parks: u64,
-    waits: Slab<(i64, Awaits)>,
+    /// Those of them that read children.
+    readers: usize,
+    /// `None` stands for [`Obstacle::Settled`].
+    waits: Slab<Option<(i64, Awaits)>>,
     /// The ending that a parked call needs, and the one that the attempt has.
     needed: Option<Ending>,
     ending: Option<Ending>,
@@ -93,6 +99,16 @@ pub(super) struct Busy<'a>(&'a Flow);
 impl Drop for Busy<'_> {
     fn drop(&mut self) {
         self.0.state().busy -= 1;
+        self.0.changed.notify_waiters();
+    }
+}
+
+/// A call that reads children.
+pub(super) struct Reader<'a>(&'a Flow);
+
+impl Drop for Reader<'_> {
+    fn drop(&mut self) {
+        self.0.state().readers -= 1;
         self.0.changed.notify_waiters();
     }
 }
@@ -111,10 +127,13 @@ impl State {
         if self.needed.is_some() {
             return self.needed.clone();
         }
-        let until_ms = self.waits.iter().map(|(_, (until_ms, _))| *until_ms).min()?;
+        let waits = || self.waits.iter().filter_map(|(_, wait)| wait.as_ref());
+        let Some(until_ms) = waits().map(|(until_ms, _)| *until_ms).min() else {
+            return (!self.waits.is_empty()).then_some(Ending::Settled);
+        };
         let (mut delay, mut all) =
             (from_millis(until_ms.saturating_sub(now_ms).max(0) as u64), Awaits::default());
-        for (_, (_, awaits)) in &self.waits {
+        for (_, awaits) in waits() {
             all.events.extend_from_slice(&awaits.events);
             all.jobs.extend_from_slice(&awaits.jobs);
         }
@@ -155,6 +174,17 @@ impl Flow {
         Busy(self)
     }
 
+    pub fn reader(&self) -> Reader<'_> {
+        self.state().readers += 1;
+        Reader(self)
+    }
+
+    /// Lets the waits that have ended in an earlier attempt return before one that ends now, so that a `select!` keeps its winner.
+    pub async fn give_way(&self) {
+        tokio::task::yield_now().await;
+        self.wait_until(|state| state.readers == 0).await;
+    }
+
     /// It changes whenever a call parks.
     pub fn parks(&self) -> u64 {
         self.state().parks
@@ -176,11 +206,6 @@ impl Flow {
         }
     }
 
-    /// Ends the attempt like this, whatever other calls need.
-    pub fn insist(&self, ending: Ending) {
-        self.state().needed = Some(ending);
-    }
-
     /// Returns only to a caller that outlives the handler, or if the flow [returns its endings](State::returns_endings).
     pub async fn park(&self, busy: Busy<'_>, obstacle: Obstacle) -> Failure {
         let (now_ms, mut parked) = (self.now_ms(), Parked(self, None));
@@ -188,7 +213,10 @@ impl Flow {
             let mut state = self.state();
             state.parks += 1;
             match obstacle {
-                Obstacle::Wait(until_ms, awaits) => parked.1 = Some(state.waits.insert((until_ms, awaits))),
+                Obstacle::Wait(until_ms, awaits) => {
+                    parked.1 = Some(state.waits.insert(Some((until_ms, awaits))))
+                }
+                Obstacle::Settled => parked.1 = Some(state.waits.insert(None)),
                 Obstacle::End(ending) => drop(state.needed.get_or_insert(ending)),
             }
             if state.returns_endings || state.is_closed {

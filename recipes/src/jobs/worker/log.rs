@@ -96,8 +96,8 @@ impl Log {
 impl Attempt {
     /// Adds a line to the job's log, which keeps the last [`MAX_LOG_BYTES`](crate::jobs::MAX_LOG_BYTES). It is stored within 250 ms, and
     /// at the end of the attempt. See also [`log_layer`].
-    pub fn log(&self, line: &str) {
-        let (text, time_ms) = (truncate(line).to_owned(), self.shared.flow.now_ms());
+    pub fn log(&self, line: impl AsRef<str>) {
+        let (text, time_ms) = (truncate(line.as_ref()).to_owned(), self.shared.flow.now_ms());
         match &self.shared.backend {
             Backend::Queue(_) => self.note(|journal| journal.log(time_ms, text)),
             Backend::Test(test) => test.world.lock().log.push(text),
@@ -168,7 +168,7 @@ impl<S: Subscriber> Layer<S> for LogLayer {
                     name => write!(line, " {name}={value:?}"),
                 };
             });
-            attempt.log(&line);
+            attempt.log(line);
         }
     }
 }

@@ -141,7 +141,7 @@ impl<P: Send + 'static, R: Send + 'static> Worker<P, R> {
     /// and can have steps of its own. [`Attempt::has_begun`] and [`Attempt::recorded`] say what the handler has done.
     ///
     /// The job stays unfinished until the compensation has succeeded, however many attempts that takes, and cannot be retried
-    /// afterwards. A step that was cut off is completed first, and if it was the last, the job succeeds instead.
+    /// afterwards. After a cancellation, a step that has begun is completed first, and if it was the last, the job succeeds instead.
     ///
     /// ```no_run
     /// # use zk_recipes::jobs::{Attempt, Failure, JobError, JobQueue};

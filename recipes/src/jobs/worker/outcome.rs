@@ -44,8 +44,26 @@ impl Outcome {
     }
 
     /// The record that follows `running`. There is none if the job was taken from the attempt.
-    pub fn record(self, running: &Record) -> Option<Record> {
+    pub fn record(self, running: &Record, checkpoint: Option<&Checkpoint>) -> Option<Record> {
+        let progressed = checkpoint.map(|checkpoint| running.with_progress(checkpoint));
+        let (running, is_settling) =
+            (progressed.as_ref().unwrap_or(running), running.phase() == Some(Phase::Settling));
         Some(match self {
+            Outcome::Returned(Err(failure)) if is_settling && failure.is_snooze() => running.settled(),
+            // A handler that cannot read its records has nothing to complete, unless a step has begun.
+            Outcome::Returned(Err(failure))
+                if is_settling
+                    && failure.is_unsupported()
+                    && checkpoint.is_some_and(|it| it.begun.is_empty()) =>
+            {
+                running.settled()
+            }
+            // The handler has had its last word.
+            Outcome::Returned(Err(failure))
+                if failure.is_permanent() && !checkpoint.is_some_and(Checkpoint::has_doubts) =>
+            {
+                running.failed(&failure).without_settling()
+            }
             Outcome::Returned(result) => running.ended(result),
             Outcome::TimedOut(failure) => running.timed_out_with(failure.as_ref().map(Failure::message)),
             Outcome::Suspended(delay, awaits) => running.suspended(delay, awaits),

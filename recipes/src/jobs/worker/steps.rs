@@ -50,7 +50,7 @@ impl Attempt {
         if self.shared.phase() == Some(Phase::Settling)
             && !self.shared.checkpointer.read(Checkpoint::has_doubts).await?
         {
-            flow.park(busy, Obstacle::End(Ending::Settled)).await;
+            flow.park(busy, Obstacle::Settled).await;
             return Err(JobError::Superseded);
         }
         self.shared.checkpointer.change(|checkpoint| checkpoint.state = Some(state)).await
@@ -113,17 +113,17 @@ async fn run_step(
         call.keep_name();
         return Ok(Ok(recorded.result));
     }
-    let was_in_doubt =
-        !call.compensates() && shared.checkpointer.read(|checkpoint| checkpoint.is_in_doubt(name)).await?;
+    let has_begun = shared.checkpointer.read(|checkpoint| checkpoint.has_begun(name)).await?;
     if shared.is_draining() {
         return Err(Obstacle::End(Ending::Left));
-    } else if shared.phase() == Some(Phase::Settling) && was_in_doubt {
+    } else if shared.phase() == Some(Phase::Settling) && has_begun {
         shared.flow.require_open()?;
+        shared.flow.state().unreached.remove(name);
     } else {
         call.admit().await?;
     }
     // A cancellation must know whether the step can have had an effect.
-    let is_marked = shared.compensates && shared.undo.is_none() && !was_in_doubt;
+    let is_marked = shared.compensates && !call.compensates();
     let mark = |in_doubt| {
         move |checkpoint: &mut Checkpoint| {
             checkpoint.begun.retain(|step| step.name != name);
@@ -157,11 +157,8 @@ async fn run_step(
         }
         Err(failure) => {
             call.attempt.end_span(&span, (!failure.is_snooze()).then_some("failed"));
-            // An earlier run that was cut off stays in doubt, unless the step can never succeed.
-            if is_marked || (was_in_doubt && failure.is_permanent()) {
+            if is_marked {
                 call.change(mark(false)).await?;
-            } else if was_in_doubt && shared.phase() == Some(Phase::Settling) {
-                shared.flow.insist(Ending::Failed(failure.clone()));
             }
             Ok(Err(failure))
         }

@@ -5,12 +5,13 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
+use zk_client::Mode;
 
 use super::attempt::Backend;
 use super::call::{Call, decode};
 use super::flow::Obstacle;
 use crate::jobs::error::validate_name;
-use crate::jobs::format::checkpoint::{EventWait, Sleep};
+use crate::jobs::format::checkpoint::{EventWait, Sleep, TIMED_OUT};
 use crate::jobs::format::json::to_text;
 use crate::jobs::format::options::to_millis;
 use crate::jobs::format::record::{Awaits, Phase};
@@ -55,7 +56,8 @@ impl Attempt {
         timeout: Duration,
     ) -> Result<Option<T>, Failure> {
         let mut call = Call::new(self, SpanKind::Event, name);
-        let decode = |text: &str| decode(&format!("the value of event {name:?}"), text.as_bytes());
+        let decode =
+            |text: &str| decode(&format!("the value `{text:.100}` of event {name:?}"), text.as_bytes());
         let result = Box::pin(event(&mut call, timeout, decode)).await;
         call.end(result).await
     }
@@ -96,9 +98,13 @@ async fn timed<T: Serialize + DeserializeOwned>(
 async fn sleep(call: &mut Call<'_>, time: Duration) -> Result<(), Obstacle> {
     let shared = &call.attempt.shared;
     let (sleep, step) = timed(call, time, |until_ms| Sleep { until_ms, snoozes: shared.all_snoozes }).await?;
-    if step.ended_ms.is_none() && sleep.until_ms > shared.flow.now_ms() && shared.woken <= sleep.snoozes {
+    if step.ended_ms.is_some() {
+        call.keep_name();
+        return Ok(());
+    } else if sleep.until_ms > shared.flow.now_ms() && shared.woken <= sleep.snoozes {
         return Err(call.wait(sleep.until_ms, Awaits::default()));
     }
+    shared.flow.give_way().await;
     call.note_end().await
 }
 
@@ -114,27 +120,42 @@ async fn event<T>(
         call.keep_name();
         return wait.value.as_deref().map(decode).transpose();
     }
-    let now_ms = shared.flow.now_ms();
-    let data = match &shared.backend {
-        // The sender may have been told of its success by another server.
-        Backend::Queue(claim) => {
-            let store = claim.grant.store.synced();
-            store.get(&store.event(&shared.id, name)).await?.map(|(data, _)| data)
+    shared.flow.give_way().await;
+    loop {
+        let now_ms = shared.flow.now_ms();
+        let data = match &shared.backend {
+            // The sender may have been told of its success by another server.
+            Backend::Queue(claim) => {
+                let store = claim.grant.store.synced();
+                store.get(&store.event(&shared.id, name)).await?.map(|(data, _)| data)
+            }
+            Backend::Test(test) => test.world.lock().events.get(name).cloned(),
+        };
+        if (data.is_none() && wait.until_ms > now_ms) || shared.phase() == Some(Phase::Settling) {
+            return Err(call.wait(wait.until_ms, Awaits { events: vec![name.to_owned()], jobs: Vec::new() }));
         }
-        Backend::Test(test) => test.world.lock().events.get(name).cloned(),
-    };
-    if (data.is_none() && wait.until_ms > now_ms) || shared.phase() == Some(Phase::Settling) {
-        return Err(call.wait(wait.until_ms, Awaits { events: vec![name.to_owned()], jobs: Vec::new() }));
+        // A timeout takes the event's node, so that a sender learns whether it is too late.
+        let vacancy = match &shared.backend {
+            Backend::Queue(claim) if data.is_none() => Some(claim.grant.store.event(&shared.id, name)),
+            _ => None,
+        };
+        let unreadable = |_| Failure::unsupported(format!("the value of event {name:?} is not UTF-8 text"));
+        let text = data.filter(|data| data != TIMED_OUT).map(|data| String::from_utf8(data.into()));
+        wait.value = text.transpose().map_err(unreadable)?;
+        let (value, compensates) = (wait.value.as_deref().map(&decode).transpose()?, call.compensates());
+        let change = shared.checkpointer.change_with(
+            |checkpoint| {
+                if let Some(step) = checkpoint.find_mut(name, compensates) {
+                    (step.result, step.ended_ms) = (to_text(&wait), Some(now_ms));
+                }
+            },
+            Box::new(move |multi| {
+                vacancy.iter().fold(multi, |multi, path| multi.create(path, TIMED_OUT, Mode::Persistent))
+            }),
+        );
+        if change.await.map_err(|error| call.unrecordable(error))? {
+            call.keep_name();
+            return Ok(value);
+        }
     }
-    let unreadable = |_| Failure::unsupported(format!("the value of event {name:?} is not UTF-8 text"));
-    wait.value = data.map(|data| String::from_utf8(data.into())).transpose().map_err(unreadable)?;
-    let (value, compensates) = (wait.value.as_deref().map(decode).transpose()?, call.compensates());
-    call.change(|checkpoint| {
-        if let Some(step) = checkpoint.find_mut(name, compensates) {
-            (step.result, step.ended_ms) = (to_text(&wait), Some(now_ms));
-        }
-    })
-    .await?;
-    call.keep_name();
-    Ok(value)
 }

@@ -4,7 +4,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
-use zk_recipes::jobs::{Attempt, Failure, JobError, JobState, Waiting};
+use zk_recipes::jobs::{Attempt, Failure, JobError, JobState, MAX_CHECKPOINT_BYTES, Waiting};
 use zk_test_support::{eventually, soon};
 
 use super::workflows::{Effects, until_asleep, until_waiting};
@@ -15,20 +15,51 @@ const SLEEPS: u32 = 1;
 const HANGS_IN_CHARGE: u32 = 2;
 const HANGS_IN_SHIP: u32 = 3;
 const HAS_CHILD: u32 = 4;
+/// These hang in `ship` too.
+const SELECTS: u32 = 5;
+const TOLERATES_A_FAILURE: u32 = 6;
+const LOSES_THE_REPLY_OF_SHIP: u32 = 7;
+const STOPS_IN_CHARGE: u32 = 8;
+const FILLS_THE_CHECKPOINT: u32 = 9;
 
 async fn order(effects: Effects, kind: u32, attempt: Attempt) -> Result<u32, Failure> {
     let call = async |name: &str, hangs: bool| {
         effects.add(name);
         if hangs && attempt.number() == 1 { pending().await } else { Ok(()) }
     };
+    if kind == STOPS_IN_CHARGE && !attempt.is_cancelled() {
+        let stopped = Failure::worker_fault("it was stopped").retry_after(HOUR);
+        attempt.step::<()>("charge", async { call("charge", false).await.and(Err(stopped)) }).await?;
+    }
     attempt.step("charge", call("charge", kind == HANGS_IN_CHARGE)).await?;
     match kind {
         FAILS => return Err("no stock".into()),
         SLEEPS => attempt.sleep("day", HOUR).await?,
         HAS_CHILD => drop(attempt.child("part", &SLEEPS).submit().await?.outcomes().await?),
+        SELECTS => tokio::select! {
+            biased;
+            _ = attempt.sleep("day", HOUR) => unreachable!(),
+            _ = attempt.event::<()>("paid", Duration::ZERO) => {}
+        },
+        TOLERATES_A_FAILURE => drop(attempt.step::<()>("mail", async { Err("down".into()) }).await),
+        LOSES_THE_REPLY_OF_SHIP if attempt.number() <= 2 => {
+            let lost = Failure::from("timed out").retry_after(if attempt.is_cancelled() {
+                Duration::ZERO
+            } else {
+                HOUR
+            });
+            attempt.step::<()>("ship", async { call("ship", false).await.and(Err(lost)) }).await?;
+        }
+        FILLS_THE_CHECKPOINT => {
+            attempt.step("large", async { Ok("x".repeat(MAX_CHECKPOINT_BYTES - 130)) }).await?;
+            attempt.step("more", async { Ok("x".repeat(130)) }).await?;
+        }
         _ => {}
     }
-    attempt.step("ship", call("ship", kind == HANGS_IN_SHIP)).await.map(|()| kind)
+    attempt
+        .step("ship", call("ship", [HANGS_IN_SHIP, SELECTS, TOLERATES_A_FAILURE].contains(&kind)))
+        .await
+        .map(|()| kind)
 }
 
 fn start_shop(queue: &Queue) -> (Effects, JoinHandle<Result<(), JobError>>) {
@@ -74,10 +105,14 @@ async fn a_failed_job_is_compensated_until_that_succeeds_and_is_never_retried() 
 }
 
 #[tokio::test]
-async fn a_cancellation_completes_the_step_that_it_cuts_off() {
+async fn a_cancellation_completes_the_step_that_has_begun() {
     for (kind, begun, expected, state) in [
         (HANGS_IN_CHARGE, "charge", "charge charge refund-a", JobState::Cancelled),
         (HANGS_IN_SHIP, "charge ship", "charge ship ship", JobState::Succeeded),
+        (SELECTS, "charge ship", "charge ship ship", JobState::Succeeded),
+        (TOLERATES_A_FAILURE, "charge ship", "charge ship ship", JobState::Succeeded),
+        (LOSES_THE_REPLY_OF_SHIP, "charge ship", "charge ship ship ship", JobState::Succeeded),
+        (STOPS_IN_CHARGE, "charge", "charge charge refund-a", JobState::Cancelled),
         (SLEEPS, "charge", "charge refund-a", JobState::Cancelled),
         (HAS_CHILD, "charge charge", "charge charge refund-a:child-part refund-a", JobState::Cancelled),
     ] {
@@ -87,6 +122,9 @@ async fn a_cancellation_completes_the_step_that_it_cuts_off() {
         eventually(async || effects.all() == begun).await;
         match kind {
             SLEEPS => until_asleep(&queue, "a").await,
+            LOSES_THE_REPLY_OF_SHIP | STOPS_IN_CHARGE => {
+                eventually(async || queue.status("a").await.unwrap().error.is_some()).await;
+            }
             HAS_CHILD => until_asleep(&queue, "a:child-part").await,
             _ => {}
         }
@@ -156,4 +194,57 @@ async fn a_result_that_no_longer_decodes_waits_for_another_worker_and_is_not_com
     assert!(!job.is_undone && job.error.as_ref().unwrap().contains("version mismatch"), "{job:?}");
     let (effects, _) = start_shop(&queue);
     assert_eq!((soon(queue.wait("a")).await.unwrap(), &*effects.all()), (SLEEPS, "ship"));
+}
+
+#[tokio::test]
+async fn a_full_checkpoint_leaves_room_for_the_compensation() {
+    let (_, _, queue) = new_queue().await;
+    let (effects, _) = start_shop(&queue);
+    let id = "a".repeat(150);
+    queue.submit(&id, &FILLS_THE_CHECKPOINT).await.unwrap();
+    assert!(error_of(&queue, &id).await.contains(r#"step "more" cannot be recorded"#));
+    assert_eq!(effects.all(), format!("charge refund-{id}"));
+}
+
+#[tokio::test]
+async fn a_cancellation_ends_a_version_mismatch_with_a_compensation_that_was_deployed_later() {
+    let (_, _, queue) = new_queue().await;
+    start_master(&queue);
+    let old = tokio::spawn(queue.worker("old").run(|kind, attempt| order(Effects::default(), kind, attempt)));
+    queue.submit("a", &SLEEPS).await.unwrap();
+    until_asleep(&queue, "a").await;
+    stop(old).await;
+    let effects = Effects::default();
+    let undoer = effects.clone();
+    let new = queue
+        .worker("new")
+        .compensation(async move |_, attempt: Attempt| undoer.step(&attempt, "refund").await);
+    tokio::spawn(new.run(async |n, attempt: Attempt| attempt.step("charge", async { Ok(n) }).await));
+    eventually(async || queue.workers().await.unwrap().iter().any(|worker| worker.name == "new")).await;
+    assert!(queue.cancel("a").await.unwrap());
+    error_of(&queue, "a").await;
+    assert_eq!(effects.all(), "refund");
+}
+
+#[tokio::test]
+async fn a_compensation_keeps_its_children_and_replaces_those_that_fail() {
+    let (_, _, queue) = new_queue().await;
+    let effects = Effects::default();
+    let handler = effects.clone();
+    let refund = async |kind, attempt: Attempt| match kind {
+        FAILS => attempt.child("refund", &SLEEPS).submit().await?.result::<u32>().await.map(drop),
+        _ => Ok(()),
+    };
+    tokio::spawn(
+        queue.worker("w").compensation(refund).run(move |kind, attempt| order(handler, kind, attempt)),
+    );
+    queue.submit_with("a", &FAILS, options().max_attempts(1)).await.unwrap();
+    until_asleep(&queue, "a:child-refund").await;
+    assert!(queue.cancel_all(true).await.unwrap().is_empty());
+    assert!(queue.cancel("a:child-refund").await.unwrap());
+    eventually(async || queue.count().await.unwrap() == 3).await;
+    let second = queue.list().await.unwrap().remove(2).id;
+    until_asleep(&queue, &second).await;
+    queue.start_now(&second).await.unwrap();
+    assert!(error_of(&queue, "a").await.ends_with("no stock") && effects.all().ends_with("ship"));
 }

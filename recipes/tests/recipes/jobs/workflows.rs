@@ -120,14 +120,15 @@ async fn an_event_is_kept_whenever_it_comes_and_its_first_value_stays() {
         Ok::<_, JobError>(())
     });
     soon(try_join_all(orders)).await.unwrap();
-    assert!(!queue.send_event("7", "tip", &1).await.unwrap());
+    assert!(!queue.send_event("7", "paid", &1).await.unwrap());
+    assert!(matches!(queue.send_event("7", "other", &1).await, Err(JobError::EventTooLate { .. })));
     assert!(matches!(queue.send_event("none", "paid", &1).await, Err(JobError::NotFound(_))));
     let large = queue.send_raw_event("7", "paid", &"x".repeat(MAX_EVENT_BYTES + 1)).await;
     assert!(matches!(large, Err(JobError::InvalidEvent(_))));
 }
 
 #[tokio::test]
-async fn an_event_without_a_master_wakes_its_job_and_one_after_the_timeout_changes_nothing() {
+async fn an_event_without_a_master_wakes_its_job_and_one_after_the_timeout_is_refused() {
     let (_, _, queue) = new_queue().await;
     let master = start_master(&queue);
     tokio::spawn(queue.worker("w").stand_for_master(false).run(async |n, attempt: Attempt| {
@@ -140,7 +141,8 @@ async fn an_event_without_a_master_wakes_its_job_and_one_after_the_timeout_chang
     queue.start_now("a").await.unwrap();
     eventually(async || queue.status("a").await.unwrap().snoozes == 2).await;
     stop(master).await;
-    for (name, value) in [("late", 500), ("tip", 1), ("paid", 20)] {
+    assert!(matches!(queue.send_event("a", "late", &500).await, Err(JobError::EventTooLate { .. })));
+    for (name, value) in [("tip", 1), ("paid", 20)] {
         queue.send_event("a", name, &value).await.unwrap();
     }
     start_master(&queue);
@@ -232,6 +234,46 @@ async fn a_test_attempt_has_events_children_and_their_limits() {
             "{failure:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_select_keeps_its_winner() {
+    let handler = async |(), attempt: Attempt| {
+        let is_paid = tokio::select! {
+            biased;
+            _ = attempt.sleep("deadline", HOUR) => false,
+            _ = attempt.event::<()>("paid", 100 * HOUR) => true,
+        };
+        attempt.step("act", async { Ok(()) }).await.map(|()| is_paid)
+    };
+    for is_paid in [true, false] {
+        let test = TestAttempt::new("a");
+        assert!(test.run((), handler).await.unwrap_err().is_snooze());
+        for sends in [is_paid, !is_paid] {
+            if sends {
+                test.send_event("paid", &())
+            } else {
+                test.advance(HOUR)
+            }
+            assert_eq!(test.run((), handler).await, Ok(is_paid));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_parent_that_is_cancelled_in_its_first_attempt_is_retried_with_its_child() {
+    let (_, _, queue) = new_queue().await;
+    queue.submit("a", &0).await.unwrap();
+    let mut worker = ManualWorker::start(queue.worker("w"));
+    let (attempt, _reply) = worker.next().await;
+    attempt.child("b", &0).options(options().delay(HOUR)).submit().await.unwrap();
+    assert!(queue.cancel("a").await.unwrap() && queue.retry("a").await.unwrap());
+    assert_eq!(queue.status("a:child-b").await.unwrap().state, JobState::Pending);
+
+    // The child goes on after its parent has succeeded.
+    worker.next().await.1.send(Ok(0)).unwrap();
+    soon(queue.wait("a")).await.unwrap();
+    assert!(queue.cancel_all(false).await.unwrap().is_empty());
 }
 
 #[tokio::test]
@@ -335,7 +377,7 @@ async fn a_running_job_shows_its_progress_its_step_and_the_end_of_its_log() {
     assert_eq!(soon(updates.try_next()).await.unwrap().unwrap().state, JobState::Running);
     attempt.progress("half").await.unwrap();
     assert_eq!(soon(updates.try_next()).await.unwrap().unwrap().progress.as_deref(), Some("half"));
-    (0..10_000).for_each(|line| attempt.log(&line.to_string()));
+    (0..10_000).for_each(|line| attempt.log(line.to_string()));
     tokio::select! {
         _ = attempt.step::<()>("slow", pending()) => unreachable!(),
         () = eventually(async || queue.details("a").await.unwrap().timeline.iter().any(|span| span.name == "slow")) => {}

@@ -70,17 +70,14 @@ fn options() -> JobOptions {
     options.backoff(Duration::ZERO, Duration::ZERO).retention(HOUR).failed_retention(HOUR)
 }
 
-/// The first call fails, and a later one has its effect half way.
+/// A call has its effect half way. The first to end loses its reply.
 async fn step(shop: &Mutex<Shop>, attempt: &Attempt, name: &'static str) -> Result<(), Failure> {
     let call = (attempt.job_id().to_owned(), name);
     let run = async {
-        if shop.lock().calls.insert(call.clone()) {
-            return Err(format!("{name} is flaky").into());
-        }
-        sleep(Duration::from_millis(150)).await;
-        shop.lock().effects.insert(call);
-        sleep(Duration::from_millis(150)).await;
-        Ok(())
+        sleep(Duration::from_millis(100)).await;
+        shop.lock().effects.insert(call.clone());
+        sleep(Duration::from_millis(100)).await;
+        if shop.lock().calls.insert(call) { Err(format!("{name} is flaky").into()) } else { Ok(()) }
     };
     attempt.step(name, run).await
 }
@@ -147,7 +144,7 @@ impl JobOrdersModel {
         // The second event must change nothing.
         for value in [true, false].into_iter().filter(|_| trouble != Trouble::Unpaid) {
             match queue.send_event(id, "confirmed", &value).await {
-                Ok(_) | Err(JobError::NotFound(_)) => {}
+                Ok(_) | Err(JobError::NotFound(_) | JobError::EventTooLate { .. }) => {}
                 Err(error) => return Err(error),
             }
         }

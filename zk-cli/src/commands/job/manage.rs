@@ -80,7 +80,7 @@ pub fn cancel(args: &CancelArgs) -> Result<()> {
             };
             let cancelled = cancelled.map_err(job_error).context("not every job was cancelled")?;
             if cancelled.is_empty() {
-                note(&format!("zk: there is no job to cancel in {}", args.queue.root));
+                note(&format!("zk: no job was cancelled in {}", args.queue.root));
             }
             cancelled.iter().try_for_each(|id| args.queue.print_id(id))
         });

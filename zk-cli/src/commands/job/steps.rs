@@ -71,12 +71,12 @@ pub enum StepCommand {
         /// The name under which they were submitted.
         name: String,
     },
-    /// In a compensation: print what the job has recorded for a step or an event. Exits with 1 if there is nothing.
+    /// In a compensation: print what the job has recorded for a step or an event, if anything.
     Recorded {
         /// The step's name.
         name: String,
     },
-    /// In a compensation: exit with 0 if the job has begun a step, even if that has failed, and otherwise with 1.
+    /// In a compensation: print `yes` if the job has begun a step, even if that has failed, and otherwise `no`.
     Begun {
         /// The step's name.
         name: String,

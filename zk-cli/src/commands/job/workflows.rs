@@ -71,7 +71,10 @@ pub fn send(args: &SendArgs) -> Result<()> {
         if args.queue.common.json {
             print_json(&json!({ "id": args.id, "event": args.event, "new": is_new }))?;
         } else if !is_new {
-            note(&format!("zk: job {:?} already has the event {:?}, or has succeeded", args.id, args.event));
+            note(&format!(
+                "zk: job {:?} already has the event {:?}, whose first value stays",
+                args.id, args.event
+            ));
         }
         Ok(())
     })

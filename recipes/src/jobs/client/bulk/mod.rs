@@ -38,8 +38,7 @@ const TRANSACTION_BYTES: usize = 512 << 10;
 pub(super) enum Action {
     Cancel {
         running: bool,
-        /// The caller has named the jobs, and not merely their state.
-        by_name: bool,
+        choice: Choice,
     },
     Retry,
     Start,
@@ -47,11 +46,19 @@ pub(super) enum Action {
     Delete(Option<JobState>),
 }
 
+/// By what the jobs of a cancellation were chosen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Choice {
+    Name,
+    State,
+    Parent,
+}
+
 /// The result for each job that needs no further change.
 type Results = HashMap<String, Result<bool>>;
 
 impl Action {
-    pub const CANCEL: Action = Action::Cancel { running: true, by_name: true };
+    pub const CANCEL: Action = Action::Cancel { running: true, choice: Choice::Name };
 
     fn needs_no_space(self) -> bool {
         matches!(self, Action::Cancel { .. } | Action::Delete(_))
@@ -208,7 +215,9 @@ pub(super) async fn run(
 
 pub(super) fn cancel_children<'a>(store: &'a Store, ids: &'a [String]) -> BoxFuture<'a, Result<()>> {
     Box::pin(async move {
-        let results = run(store, Action::CANCEL, ids, Hold::default()).await?;
+        let results =
+            run(store, Action::Cancel { running: true, choice: Choice::Parent }, ids, Hold::default())
+                .await?;
         let mut errors = results.into_iter().filter_map(Result::err);
         errors.find(|error| !matches!(error, JobError::NotFound(_))).map_or(Ok(()), Err)
     })
@@ -262,6 +271,9 @@ impl<'a> Bulk<'a> {
             let is_alike =
                 |job: &&Job| turn_group(job) == turn_group(first) && self.failed_dependency(job).is_none();
             count = self.jobs.iter().take(count).take_while(is_alike).count();
+        }
+        if matches!(self.action, Action::Cancel { .. }) {
+            workflows::adopt_compensation(store, self.jobs.iter_mut().take(count).collect()).await?;
         }
         let targets = self.jobs.iter().take(count).map(async |job| {
             let children = match (self.action, self.is_careful) {
@@ -355,8 +367,12 @@ impl<'a> Bulk<'a> {
         let pointer = store.name_pointer(&job.id).filter(|_| matches!(self.action, Action::Retry));
         let multi = pointer.iter().fold(multi, |multi, path| multi.check(path, None));
         let multi = job.record.running().filter(|_| *has_grant).into_iter().fold(multi, |multi, grant| {
-            let stopping =
-                Stopping { key: rules.key.clone(), key_concurrency: rules.key_concurrency, overdue: false };
+            let stopping = Stopping {
+                key: rules.key.clone(),
+                key_concurrency: rules.key_concurrency,
+                tenant: rules.tenant.clone(),
+                overdue: false,
+            };
             store.stopping(multi, &job.id, grant, None, &stopping)
         });
         store.changing(multi, job, &next, children.iter().any(|child| child == STATUS))

@@ -1,18 +1,20 @@
 //! Keeps workflows whole: an action reaches a job's children, and one on many jobs leaves the parts of a started workflow alone.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
 
-use super::{Action, Results};
+use futures::future::try_join_all;
+
+use super::{Action, Choice, Results};
 use crate::jobs::error::Result;
 use crate::jobs::format::names::parent_of;
 use crate::jobs::format::record::{Job, JobKind};
-use crate::jobs::store::Store;
+use crate::jobs::store::{Store, WORKERS};
 use crate::jobs::{JobError, JobState};
 
 /// Adds the descendants of the jobs, as far as the action changes them.
 pub(super) async fn add_children(store: &Store, action: Action, jobs: &mut Vec<Job>) -> Result<()> {
-    let may_have_children =
-        |job: &&Job| job.record.has_children || (job.record.running().is_some() && job.stat.num_children > 0);
+    let may_have_children = |job: &&Job| job.record.has_started() && job.stat.num_children > 0;
     let (mut visited, mut known) = (0, None);
     loop {
         let parents =
@@ -42,12 +44,14 @@ pub(super) async fn spare(
     jobs: &mut Vec<Job>,
     results: &mut Results,
 ) -> Result<()> {
-    let (spares_children, is_deletion) = match action {
-        Action::Cancel { running, by_name } if is_plural || !by_name => (!running, false),
+    // A cancellation reaches the children of its jobs afterwards.
+    let (spares_orphans, is_deletion) = match action {
+        Action::Cancel { running, choice: Choice::State } => (!running, false),
+        Action::Cancel { choice: Choice::Name, .. } if is_plural => (false, false),
         Action::Delete(Some(_)) => (true, true),
         _ => return Ok(()),
     };
-    let parent = |job: &Job| parent_of(&job.id).filter(|_| spares_children).map(str::to_owned);
+    let parent = |job: &Job| parent_of(&job.id).map(str::to_owned);
     let causes = |job: &Job| {
         Vec::from_iter(job.record.rules().reacts_to().filter(|_| !job.record.state.is_finished()).cloned())
     };
@@ -69,7 +73,8 @@ pub(super) async fn spare(
         let older = |id: &String| {
             others.get(id).filter(|other| other.sequence() < job.sequence()).map(|other| &other.record)
         };
-        parent(job).and_then(|id| older(&id)).is_some_and(|parent| !parent.state.is_finished())
+        (spares_orphans && parent(job).is_some() && !job.record.state.is_finished())
+            || parent(job).and_then(|id| older(&id)).is_some_and(|parent| !parent.state.is_finished())
             || causes(job)
                 .iter()
                 .filter_map(older)
@@ -78,5 +83,16 @@ pub(super) async fn spare(
     };
     let spared = jobs.extract_if(.., |job| is_needed(job));
     results.extend(spared.map(|job| (job.id.to_string(), Err(JobError::UnderWay(job.id.into())))));
+    Ok(())
+}
+
+/// Gives the workflows that have started without a compensation the one that has been deployed since.
+pub(super) async fn adopt_compensation(store: &Store, mut jobs: Vec<&mut Job>) -> Result<()> {
+    jobs.retain(|job| job.record.is_under_way() && !job.record.compensates);
+    let names = if jobs.is_empty() { Vec::new() } else { store.list(&[WORKERS]).await? };
+    let workers = try_join_all(names.iter().map(|name| store.worker(name)).collect::<Vec<_>>()).await?;
+    if workers.into_iter().flatten().flatten().any(|worker| worker.compensates) {
+        jobs.into_iter().for_each(|job| Arc::make_mut(&mut job.record).compensates = true);
+    }
     Ok(())
 }

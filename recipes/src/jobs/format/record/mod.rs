@@ -94,7 +94,7 @@ pub(crate) struct Record {
     /// It is cancelled because the outcome of a dependency has made it unnecessary.
     #[serde(skip_serializing_if = "is_default")]
     pub skipped: bool,
-    /// The number of steps in its checkpoint when its last attempt ended, and whether one of them has submitted children.
+    /// The progress of its checkpoint when its last attempt ended, and whether a step has submitted children.
     #[serde(skip_serializing_if = "is_default")]
     pub steps: u32,
     #[serde(rename = "children", skip_serializing_if = "is_default")]

@@ -68,8 +68,8 @@ impl Record {
     pub fn with_progress(&self, checkpoint: &Checkpoint) -> Self {
         let mut next = self.clone();
         next.has_children = checkpoint.steps.iter().any(|step| step.kind == SpanKind::Children);
-        if checkpoint.steps.len() > self.steps as usize {
-            (next.steps, next.failures, next.interruptions) = (checkpoint.steps.len() as u32, 0, 0);
+        if checkpoint.progress() > self.steps {
+            (next.steps, next.failures, next.interruptions) = (checkpoint.progress(), 0, 0);
         }
         next
     }
@@ -84,9 +84,17 @@ impl Record {
         (self.retry_delay_ms, self.awaits) = (Some(0), None);
     }
 
+    /// Goes on to the compensation, if the job is settling.
+    pub fn without_settling(self) -> Self {
+        match self.phase() {
+            Some(Phase::Settling) => Record { state: JobState::Failed, ..self }.unless_undone(),
+            _ => self,
+        }
+    }
+
     /// Ends an attempt that has found nothing more to settle.
     pub fn settled(&self) -> Self {
-        Record { state: JobState::Failed, ..self.deferred(Duration::ZERO) }.unless_undone()
+        self.deferred(Duration::ZERO).without_settling()
     }
 
     /// Keeps a job with a compensation from failing or being cancelled, and moves it to its next phase instead.
@@ -104,11 +112,14 @@ impl Record {
             }
             Some(_) => return Record { state: JobState::Pending, ..self },
         };
+        // A handler that settles has the rest of its budget, and at least one attempt.
+        let (failures, interruptions) =
+            if undo.phase == Phase::Settling { (self.failures, self.interruptions) } else { (0, 0) };
         Record {
             state: JobState::Pending,
             undo: Some(Box::new(undo)),
-            failures: 0,
-            interruptions: 0,
+            failures,
+            interruptions,
             retry_delay_ms: Some(0),
             awaits: None,
             avoid: Vec::new(),

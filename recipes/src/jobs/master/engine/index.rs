@@ -1,6 +1,6 @@
 //! The unfinished jobs, each in the one place where the master will next look for it.
 //!
-//! The index holds the records of the running jobs, of those with dependencies or a fault, and a few thousand others. Every other
+//! The index holds the records of the running jobs, of those with dependencies, a compensation or a fault, and a few thousand others. Every other
 //! job is only an entry of the table. A job that waits for its key or its dependencies is in no structure that an assignment visits.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -20,7 +20,7 @@ use super::tenants::{Tenant, Tenants};
 use super::work;
 use crate::jobs::JobState;
 use crate::jobs::format::catalog::Hint;
-use crate::jobs::format::names::{Name, parent_of};
+use crate::jobs::format::names::{Name, parent_of, without_nonce};
 use crate::jobs::format::record::{Job, Record};
 use crate::jobs::format::rules::{Rules, Verdict};
 use crate::jobs::format::schedule::schedule_of;
@@ -55,6 +55,8 @@ pub(super) struct Index {
     running: HashSet<JobRef, FixedState>,
     /// The number of unfinished jobs of each schedule.
     scheduled: HashMap<String, usize>,
+    /// The jobs whose cancelled attempts are still stopping.
+    stopping: BTreeSet<Name>,
     keys: Keys,
     dependencies: Dependencies,
 }
@@ -96,7 +98,9 @@ impl Held {
 
     /// Whether an entry, or a hint, says all that decides the job's turn.
     fn is_plain(&self) -> bool {
-        !self.job.record.rules().has_dependencies() && self.access != Access::Never
+        !self.job.record.rules().has_dependencies()
+            && self.job.record.undo.is_none()
+            && self.access != Access::Never
     }
 }
 
@@ -323,6 +327,10 @@ impl Index {
             }
             Verdict::Fail | Verdict::Skip => (Some(writable), false),
             Verdict::Run if writable > self.now.elapsed_ns => (Some(writable), false),
+            // Nothing is undone while it may still be going on.
+            Verdict::Run if held.job.record.undo.is_some() && self.stopping.contains(&held.job.id) => {
+                (None, false)
+            }
             Verdict::Run => (None, is_admitted),
             Verdict::Wait => (None, false),
         }
@@ -446,6 +454,13 @@ impl Index {
 
     pub fn replace_stopping(&mut self, old: &BTreeMap<String, Stopping>, new: &BTreeMap<String, Stopping>) {
         self.keys.replace_stopping(old, new);
+        let lanes = self.tenants.replace_stopping(new.values().filter_map(|attempt| attempt.tenant.as_ref()));
+        lanes.into_iter().for_each(|lane| self.open_lane(lane));
+        let cancelled =
+            new.iter().filter(|(_, attempt)| !attempt.overdue).map(|(node, _)| without_nonce(node).into());
+        let before = std::mem::replace(&mut self.stopping, cancelled.collect());
+        self.unplaced
+            .extend(before.symmetric_difference(&self.stopping).filter_map(|id| self.table.find(id)));
     }
 
     pub fn rate_of(&self, job: &Job) -> Option<Rate> {

@@ -19,12 +19,15 @@ pub(super) struct Tenants {
     lanes: HashMap<Arc<str>, u32, FixedState>,
     /// The lanes whose last jobs have left. One that has a job again by the end of the step keeps its turn.
     emptied: Vec<u32>,
+    /// The cancelled attempts that are still stopping, also of tenants without jobs.
+    stopping: HashMap<String, u32, FixedState>,
 }
 
 pub(super) struct Tenant {
     pub name: Arc<str>,
     pub limits: TenantLimits,
     pub running: u32,
+    stopping: u32,
     jobs: u32,
 }
 
@@ -35,7 +38,8 @@ impl Tenant {
 
     /// Whether its pause or its concurrency lets no further job start.
     pub fn is_full(&self) -> bool {
-        self.limits.paused || self.limits.concurrency.is_some_and(|limit| self.running >= limit)
+        self.limits.paused
+            || self.limits.concurrency.is_some_and(|limit| self.running + self.stopping >= limit)
     }
 
     /// Whether it may have jobs that are granted but wait for a slot.
@@ -63,6 +67,22 @@ impl Tenants {
         changed
     }
 
+    /// Takes the tenant of each stopping attempt. Returns the lanes of those that have or had some.
+    pub fn replace_stopping<'a>(&mut self, names: impl Iterator<Item = &'a String>) -> Vec<u32> {
+        self.stopping.values_mut().for_each(|count| *count = 0);
+        names.for_each(|name| *self.stopping.entry(name.clone()).or_default() += 1);
+        let mut lanes = Vec::new();
+        self.stopping.retain(|name, count| {
+            if let Some(lane) = self.lanes.get(name.as_str()) {
+                self.tenants[(lane - FIRST_LANE) as usize].stopping = *count;
+                lanes.push(*lane);
+            }
+            *count > 0
+        });
+        lanes.sort_unstable();
+        lanes
+    }
+
     pub fn lane_of(&self, name: &str) -> Option<u32> {
         self.lanes.get(name).copied()
     }
@@ -77,7 +97,9 @@ impl Tenants {
 
     pub fn insert(&mut self, entry: &mut Entry, name: &str) {
         entry.tenant = self.lane_of(name).unwrap_or_else(|| {
-            let tenant = Tenant { name: name.into(), limits: self.settings.of(name), running: 0, jobs: 0 };
+            let stopping = self.stopping.get(name).copied().unwrap_or(0);
+            let tenant =
+                Tenant { name: name.into(), limits: self.settings.of(name), running: 0, stopping, jobs: 0 };
             let name = tenant.name.clone();
             *self.lanes.entry(name).or_insert(FIRST_LANE + self.tenants.insert(tenant) as u32)
         });

@@ -263,7 +263,7 @@ impl Rewrite {
         }
         .in_current_format();
         if next.state == JobState::Pending && next.has_started() && job.kind == JobKind::Regular {
-            next.steps = store.json::<Checkpoint>(&store.checkpoint_path(&job.id)).await?.steps.len() as u32;
+            next.steps = store.json::<Checkpoint>(&store.checkpoint_path(&job.id)).await?.progress();
         }
         next.since_ms = Some(job.stat.mtime);
         let read_if_small = async |path: String, limit: usize| match or_default(store.stat(&path).await)? {

@@ -47,7 +47,7 @@ pub enum Reply {
     /// Run the step, and send its output or its exit code. Closing the connection cuts it off.
     Run,
     Done(Vec<u8>),
-    /// There is no such event or record.
+    /// The wait has timed out, or the step has failed.
     Missing,
     /// A child has not succeeded.
     Unsuccessful(String),
@@ -167,8 +167,10 @@ async fn carry_out(
                 Err(failure) => return Err(failure),
             });
         }
-        Request::Recorded(name) => attempt.raw_recorded(&name).await?,
-        Request::Begun(name) => attempt.has_begun(&name).await?.then(String::new),
+        Request::Recorded(name) => Some(attempt.raw_recorded(&name).await?.unwrap_or_default()),
+        Request::Begun(name) => {
+            Some(if attempt.has_begun(&name).await? { "yes\n" } else { "no\n" }.to_owned())
+        }
     };
     Ok(text.map_or(Reply::Missing, |text| Reply::Done(text.into())))
 }

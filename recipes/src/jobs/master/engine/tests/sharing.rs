@@ -6,6 +6,7 @@ use super::rules::{bury, ids, options};
 use super::world::World;
 use crate::jobs::format::record::{Awaits, Record, Revocation};
 use crate::jobs::format::rules::Rules;
+use crate::jobs::format::worker::Stopping;
 use crate::jobs::{Condition, Failure, JobState, RateLimit};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -338,4 +339,22 @@ fn a_child_wakes_its_parent_and_is_retained_while_that_can_need_it() {
     world.change("parent", Record::succeeded);
     world.run_for(MINUTE);
     assert!(!world.jobs.contains_key("parent:child-a"));
+}
+
+#[test]
+fn an_attempt_that_is_stopping_holds_its_tenant_and_its_own_compensation() {
+    let mut world = World::new();
+    world.change_tenants(|settings| settings.default.concurrency = Some(1));
+    world.add_worker("w", 10);
+    world.change_worker("w", |worker| worker.record.iter_mut().for_each(|record| record.compensates = true));
+    submit_for_tenants(&mut world, "a1 a2 _1");
+    assert_eq!(ids(world.run()), "a1 _1");
+    for (id, tenant) in [("a1", Some("a".to_owned())), ("_1", None)] {
+        world.change(id, Record::cancelled);
+        let stopping = (format!("{id}@0.stopping"), Stopping { tenant, ..Stopping::default() });
+        world.change_worker("w", |worker| worker.stopping.push(stopping));
+    }
+    assert_eq!(ids(world.run_for(MINUTE)), "");
+    world.change_worker("w", |worker| worker.stopping.clear());
+    assert_eq!(ids(world.run()), "a1 _1");
 }
