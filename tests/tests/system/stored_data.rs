@@ -287,6 +287,32 @@ async fn a_conversion_that_is_killed_after_any_step_keeps_every_job() {
     }
 }
 
+#[tokio::test]
+async fn a_converted_workflow_keeps_its_sleep_and_a_refunded_one_is_not_retried() {
+    let server = Server::builder().memory().start().unwrap();
+    let zk = Client::connect(&server.connect_string()).await.unwrap();
+    let reaction = r#"{"state":"succeeded","attempts":1,"min_format":7,"rules":{"after":["order"],"conditions":{"order":"failed"}}}"#;
+    let sleep = r#"{"steps":[{"name":"nap","result":"{\"until_ms\":4000000000000,\"snoozes\":0}"}]}"#;
+    for (node, data) in [
+        ("inbox", ""),
+        ("tasks/order", r#"{"state":"failed","attempts":1}"#),
+        ("tasks/refund", reaction),
+        ("tasks/sleeper", r#"{"state":"pending","attempts":1}"#),
+        ("tasks/sleeper/payload", "7"),
+        ("tasks/sleeper/checkpoint", sleep),
+    ] {
+        zk.create(&format!("/jobs/{node}"), data).parents(zk_client::Parents::Persistent).await.unwrap();
+    }
+    let queue = JobQueue::<u64, u64>::new(&zk, "/jobs");
+    let handler =
+        async |n, attempt: zk_recipes::jobs::Attempt| attempt.sleep("nap", Duration::ZERO).await.map(|()| n);
+    tokio::spawn(queue.worker("w").run(handler));
+    zk_test_support::eventually(async || queue.status("sleeper").await.unwrap().is_snoozed).await;
+    assert!(queue.retry("order").await.unwrap_err().to_string().contains(r#"job "refund" has acted"#));
+    queue.start_now("sleeper").await.unwrap();
+    assert_eq!(queue.wait("sleeper").await.unwrap(), 7);
+}
+
 fn assert_ensemble_opens(name: &str) {
     let directory = fixture(name);
     let builder = Ensemble::builder().data_dir(directory.path()).tick_time(Duration::from_secs(5));

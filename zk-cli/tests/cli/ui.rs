@@ -120,6 +120,7 @@ fn every_change_needs_write_mode() {
         "POST /api/jobs/cancel",
         "POST /api/jobs/pause",
         "POST /api/jobs/start",
+        "POST /api/job/event",
         "POST /api/schedules/run",
         "POST /api/schedules/suspend",
         "POST /api/schedules/resume",
@@ -267,6 +268,26 @@ fn the_reason_for_a_wait_follows_the_queue_and_schedules_can_be_operated() {
     let schedule = &zk.json(&["job", "schedule", "list"])[0];
     assert_eq!([&schedule["suspended"], &schedule["last_job"]], [&json!(true), &ids[0]]);
     assert_eq!(console.status("POST /api/schedules/resume?path=/jobs&name=other"), 400);
+}
+
+#[test]
+fn a_job_shows_its_timeline_and_log_and_can_be_sent_an_event() {
+    let zk = Fixture::new();
+    zk.run(&["job", "submit", "p", "--id", "a", "--tenant", "acme"]);
+    let step = r#"{"steps":[{"name":"charge","result":"1","started_ms":5,"ended_ms":9}]}"#;
+    zk.run(&["create", "/jobs/tasks/a/checkpoint", step]);
+    zk.run(&["create", "/jobs/tasks/a/log", r#"{"lines":[{"number":0,"time_ms":7,"text":"charging"}]}"#]);
+    let console = Console::start(&zk, &["ui", "--write"]);
+    wait_until("the tenant matches", || console.get("jobs?path=/jobs&search=acme")["paging"]["total"] == 1);
+    let job = console.get("job?path=/jobs&id=a");
+    assert_eq!(
+        job["timeline"],
+        json!([{ "kind": "step", "name": "charge", "started_ms": 5, "ended_ms": 9 }])
+    );
+    assert_eq!(job["log"][0]["text"], "charging");
+    let send = |value| console.call("POST /api/job/event?path=/jobs&id=a&name=paid", value).1["new"].clone();
+    assert_eq!([send("1"), send("2")], [true, false]);
+    assert_eq!(zk.run(&["get", "/jobs/tasks/a/event-paid"]), "1");
 }
 
 #[test]
