@@ -142,7 +142,9 @@ pub enum JobError {
     #[error("job {0:?} belongs to a workflow that is under way; to change it nevertheless, name it alone")]
     UnderWay(String),
     /// The job is not going to receive this event.
-    #[error("the event {name:?} comes too late: job {id:?} has finished, or its wait has timed out")]
+    #[error(
+        "the event {name:?} comes too late: job {id:?} has finished or is being undone, or its wait has timed out"
+    )]
     EventTooLate {
         /// The job's ID.
         id: String,

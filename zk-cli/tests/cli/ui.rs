@@ -288,6 +288,9 @@ fn a_job_shows_its_timeline_and_log_and_can_be_sent_an_event() {
     let send = |value| console.call("POST /api/job/event?path=/jobs&id=a&name=paid", value).1["new"].clone();
     assert_eq!([send("1"), send("2")], [true, false]);
     assert_eq!(zk.run(&["get", "/jobs/tasks/a/event-paid"]), "1");
+    zk.run(&["set", "/jobs/tasks/a", r#"{"format":8,"steps":2}"#]);
+    let cancelled = console.call("POST /api/jobs/cancel?path=/jobs&state=pending", r#"["a"]"#).1;
+    assert!(cancelled["errors"][0].as_str().unwrap().contains("under way"), "{cancelled}");
 }
 
 #[test]

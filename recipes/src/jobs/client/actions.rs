@@ -32,6 +32,12 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         self.change(Action::CANCEL, ids).await
     }
 
+    /// Cancels those of these jobs that are pending, as [`cancel_all(false)`](JobQueue::cancel_all) would. A part of a workflow that is
+    /// under way gets [`JobError::UnderWay`].
+    pub async fn cancel_if_pending(&self, ids: &[String]) -> Result<Vec<Result<bool>>> {
+        self.change(Action::Cancel { running: false, choice: Choice::State }, ids).await
+    }
+
     /// Cancels every pending job, and with `running` also every running one. Returns their IDs. It waits
     /// for workers to give back the jobs that they have got ahead of their slots. Jobs that are submitted
     /// meanwhile may be missed. If a job cannot be read or cancelled, the others still are, and its error is returned.

@@ -70,10 +70,18 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             outcome: Some(attempt.outcome.to_string()),
             ..Span::new(SpanKind::Attempt, &attempt.worker, attempt.started_ms)
         });
-        let timeline = match checkpoint.is_some() || !log.is_empty() || !journal.spans.is_empty() {
+        let mut timeline = match checkpoint.is_some() || !log.is_empty() || !journal.spans.is_empty() {
             true => journal.timeline(attempts.chain(checkpoint.iter().flat_map(Checkpoint::spans))),
             false => Vec::new(),
         };
+        let is_over = |span: &Span| match span.kind {
+            SpanKind::Step => job.record.running().is_none() || span.started_ms < job.stat.mtime,
+            SpanKind::Sleep | SpanKind::Event => job.record.state.is_finished(),
+            _ => false,
+        };
+        for span in timeline.iter_mut().filter(|span| span.ended_ms.is_none() && is_over(span)) {
+            span.outcome = Some("cut off".to_owned());
+        }
         Ok(JobDetails {
             options: job.record.options,
             failures: job.record.failures,

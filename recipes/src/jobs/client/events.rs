@@ -11,7 +11,7 @@ use crate::internal::retry::is_conflict;
 use crate::jobs::error::{Result, validate_name};
 use crate::jobs::format::checkpoint::TIMED_OUT;
 use crate::jobs::format::notice::Notice;
-use crate::jobs::format::record::JobKind;
+use crate::jobs::format::record::{Job, JobKind, Phase};
 use crate::jobs::store::{failed_operation, retrying};
 use crate::jobs::{JobError, JobQueue, MAX_EVENT_BYTES, MAX_EVENTS};
 use crate::{Codec, Json};
@@ -22,7 +22,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     ///
     /// The first value of a name stays, so the call can be repeated. It returns `false` if the job had that event already, also from
     /// this call after a connection loss. It fails with [`JobError::NotFound`] if the job does not exist, and with
-    /// [`JobError::EventTooLate`] if it has finished without the event, or its wait has timed out.
+    /// [`JobError::EventTooLate`] if it has finished or is being undone without the event, or its wait has timed out.
     pub async fn send_event<T: Serialize + DeserializeOwned>(
         &self,
         id: &str,
@@ -38,6 +38,19 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// Like [`send_event`](JobQueue::send_event), with a value that is text.
     pub async fn send_raw_event(&self, id: &str, name: &str, value: &str) -> Result<bool> {
         self.send(id, name, value.to_owned().into()).await
+    }
+
+    /// A job that is being undone takes only the events that can be meant for its compensation.
+    async fn has_ceased_to_wait(&self, job: &Job, name: &str) -> Result<bool> {
+        Ok(match job.record.phase() {
+            _ if job.record.state.is_finished() => true,
+            None => false,
+            Some(Phase::Settling) => true,
+            Some(Phase::Compensating) => {
+                let checkpoint = self.store.checkpoint(&job.id).await?.unwrap_or_default();
+                checkpoint.find(name, false).is_some() && checkpoint.find(name, true).is_none()
+            }
+        })
     }
 
     async fn send(&self, id: &str, name: &str, value: Bytes) -> Result<bool> {
@@ -57,7 +70,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
                 return invalid(format!("{id:?} is a plain task or no job, so it cannot wait"));
             } else if known.as_ref().is_some_and(|(data, _)| data != TIMED_OUT) {
                 return Ok(false);
-            } else if known.is_some() || job.record.state.is_finished() {
+            } else if known.is_some() || self.has_ceased_to_wait(&job, name).await? {
                 return Err(JobError::EventTooLate { id: id.to_owned(), name: name.to_owned() });
             } else if job.stat.num_children.unsigned_abs() as usize > MAX_EVENTS {
                 return invalid(format!("job {id:?} has reached the limit of {MAX_EVENTS} events"));

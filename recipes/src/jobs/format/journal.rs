@@ -27,7 +27,7 @@ pub struct Span {
     pub started_ms: i64,
     /// When it ended, unless it is still going on or was cut off.
     pub ended_ms: Option<i64>,
-    /// How an attempt has ended, or `failed` for a step.
+    /// How an attempt has ended, or else `failed` or `cut off`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub outcome: Option<String>,
 }

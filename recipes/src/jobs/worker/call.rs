@@ -1,10 +1,11 @@
 //! What a step, a sleep, a wait and a submission of children have in common: a name, a record, and the obstacles on the way.
 
+use futures::future::OptionFuture;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::attempt::Backend;
-use super::flow::{Busy, Ending, Obstacle};
+use super::flow::{Busy, Contender, Ending, Obstacle, Rank};
 use crate::jobs::format::record::{Awaits, Phase};
 use crate::jobs::{Attempt, Checkpoint, Failure, JobError, MAX_NAME_BYTES, RecordedStep, SpanKind};
 
@@ -13,6 +14,7 @@ pub(super) struct Call<'a> {
     pub name: &'a str,
     kind: SpanKind,
     busy: Option<Busy<'a>>,
+    contender: Option<Contender<'a>>,
     /// It has taken its name, and frees it if it is dropped.
     frees_name: bool,
 }
@@ -28,7 +30,26 @@ fn mismatch(cause: &str) -> Obstacle {
 
 impl<'a> Call<'a> {
     pub fn new(attempt: &'a Attempt, kind: SpanKind, name: &'a str) -> Self {
-        Call { attempt, name, kind, busy: Some(attempt.shared.flow.busy()), frees_name: false }
+        Call {
+            attempt,
+            name,
+            kind,
+            busy: Some(attempt.shared.flow.busy()),
+            contender: None,
+            frees_name: false,
+        }
+    }
+
+    /// A call that waits for something.
+    pub fn waiting(attempt: &'a Attempt, kind: SpanKind, name: &'a str) -> Self {
+        let mut call = Call::new(attempt, kind, name);
+        call.contender = Some(attempt.shared.flow.contender(Rank::Unknown));
+        call
+    }
+
+    /// Waits until this wait may end.
+    pub async fn win(&mut self, rank: Rank) {
+        OptionFuture::from(self.contender.as_mut().map(|contender| contender.win(rank))).await;
     }
 
     pub fn compensates(&self) -> bool {
@@ -131,15 +152,22 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Gives the record its end. That decides nothing, so it is stored with the next change.
-    pub async fn note_end(&mut self) -> Result<(), Obstacle> {
-        let (shared, compensates) = (&self.attempt.shared, self.compensates());
-        let end = |checkpoint: &mut Checkpoint| {
-            checkpoint
-                .find_mut(self.name, compensates)
-                .map(|step| *step.ended_ms.get_or_insert(shared.flow.now_ms()))
+    /// Gives the record its end, unless it has one. That is stored with the next change, before which it has decided nothing.
+    pub async fn note_end(&mut self, rank: Rank) -> Result<(), Obstacle> {
+        let (shared, name, compensates) = (&self.attempt.shared, self.name, self.compensates());
+        let is_open = |checkpoint: &Checkpoint| {
+            checkpoint.find(name, compensates).is_some_and(|step| step.ended_ms.is_none())
         };
-        shared.checkpointer.amend(end).await?;
+        if shared.checkpointer.read(is_open).await? {
+            self.win(rank).await;
+            let end = |checkpoint: &mut Checkpoint| {
+                checkpoint
+                    .find_mut(name, compensates)
+                    .into_iter()
+                    .for_each(|step| step.ended_ms = Some(shared.flow.now_ms()));
+            };
+            shared.checkpointer.amend(end).await?;
+        }
         self.keep_name();
         Ok(())
     }
@@ -147,6 +175,7 @@ impl<'a> Call<'a> {
     /// Parks at an obstacle.
     pub async fn end<T>(mut self, result: Result<T, Obstacle>) -> Result<T, Failure> {
         let flow = &self.attempt.shared.flow;
+        self.contender = None;
         match result {
             Ok(value) => Ok(value),
             Err(obstacle) => Err(flow.park(self.busy.take().unwrap_or_else(|| flow.busy()), obstacle).await),

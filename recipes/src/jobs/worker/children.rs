@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::attempt::Backend;
 use super::call::{Call, decode};
-use super::flow::Obstacle;
+use super::flow::{Obstacle, Rank};
 use crate::jobs::error::validate_name;
 use crate::jobs::format::checkpoint::Submitted;
 use crate::jobs::format::context;
@@ -106,7 +106,8 @@ impl Attempt {
         Ok(call.end(ids).await?.map(|ids| Children { attempt: self.clone(), name: name.to_owned(), ids }))
     }
 
-    /// Reads children that have all finished. One that has been deleted is `None`.
+    /// Reads children that have all finished. One that has been deleted is `None`. A handler that settles waits for them too, because
+    /// they may still complete what it has begun.
     pub(super) async fn finished_children(&self, ids: &[String]) -> Result<Vec<Option<Job>>, Obstacle> {
         let mut jobs = match &self.shared.backend {
             Backend::Queue(claim) => claim.grant.store.jobs(ids).await?,
@@ -119,6 +120,11 @@ impl Attempt {
                 i64::MAX,
                 Awaits { events: Vec::new(), jobs: vec![job.id.to_string()] },
             ));
+        }
+        // A failure that the handler has already gone on from is part of its past.
+        let is_past = |job: &Job| job.record.state == JobState::Succeeded || job.record.handled_by.is_some();
+        if self.shared.phase() == Some(Phase::Settling) && !jobs.iter().flatten().all(is_past) {
+            return Err(Obstacle::Settled);
         }
         let failures = jobs.iter().flatten().filter(|job| job.record.state != JobState::Succeeded);
         self.shared.flow.state().seen_failures.extend(failures.cloned());
@@ -239,33 +245,40 @@ impl Children {
     /// Suspends the job until all have finished, and returns their results in order, decoded as JSON. If one has not succeeded, this
     /// returns a [permanent](Failure::permanent) failure that names it.
     pub async fn results<T: DeserializeOwned>(&self) -> Result<Vec<T>, Failure> {
-        self.decoded(|id, data| decode(&format!("the result of child {id:?}"), &data)).await
+        let results = self.raw_results().await?;
+        let results = self.ids.iter().zip(&results).map(|(id, data)| decode_result(id, data));
+        Call::new(&self.attempt, SpanKind::Children, &self.name).end(results.collect()).await
     }
 
     /// Like [`results`](Children::results), without decoding.
     pub async fn raw_results(&self) -> Result<Vec<Bytes>, Failure> {
-        self.decoded(|_, data| Ok(data)).await
+        let failure =
+            |jobs: &[Option<Job>]| self.outcomes_of(jobs).find(|child| child.state != JobState::Succeeded);
+        let (jobs, results) = Box::pin(self.wait(|jobs| failure(jobs).is_none())).await?;
+        match failure(&jobs) {
+            Some(DependencyOutcome { id, state: JobState::Failed, error }) => {
+                Err(Failure::permanent(format!("child {id:?} failed: {}", error.unwrap_or_default())))
+            }
+            Some(child) => Err(Failure::permanent(format!("child {:?} was cancelled", child.id))),
+            None => Ok(results.into_iter().flatten().collect()),
+        }
     }
 
     /// Suspends the job until all have finished, and says how each has ended. One that was deleted counts as failed.
     pub async fn outcomes(&self) -> Result<Vec<DependencyOutcome>, Failure> {
-        let mut call = Call::new(&self.attempt, SpanKind::Children, &self.name);
-        let reader = self.attempt.shared.flow.reader();
-        let jobs = Box::pin(self.finished(&mut call)).await;
-        drop(reader);
-        Ok(self.outcomes_of(&call.end(jobs).await?).collect())
+        let (jobs, _) = Box::pin(self.wait(|_| false)).await?;
+        Ok(self.outcomes_of(&jobs).collect())
     }
 
     /// Waits like [`outcomes`](Children::outcomes), and returns the result of each child that has succeeded, decoded as JSON.
     pub async fn successes<T: DeserializeOwned>(&self) -> Result<Vec<Option<T>>, Failure> {
-        let mut call = Call::new(&self.attempt, SpanKind::Children, &self.name);
-        let read = async {
-            let _reader = self.attempt.shared.flow.reader();
-            let jobs = self.finished(&mut call).await?;
-            self.read_results(&jobs, |id, data| decode(&format!("the result of child {id:?}"), &data)).await
-        };
-        let results = Box::pin(read).await;
-        call.end(results).await
+        let (_, results) = Box::pin(self.wait(|_| true)).await?;
+        let results = self
+            .ids
+            .iter()
+            .zip(results)
+            .map(|(id, data)| data.map(|data| decode_result(id, &data)).transpose());
+        Call::new(&self.attempt, SpanKind::Children, &self.name).end(results.collect()).await
     }
 
     fn outcomes_of(&self, jobs: &[Option<Job>]) -> impl Iterator<Item = DependencyOutcome> {
@@ -279,58 +292,35 @@ impl Children {
         })
     }
 
-    /// A handler that settles waits too, because its children may still complete what it has begun.
-    async fn finished(&self, call: &mut Call<'_>) -> Result<Vec<Option<Job>>, Obstacle> {
-        self.attempt.shared.flow.require_open()?;
-        let jobs = self.attempt.finished_children(&self.ids).await?;
-        let is_settling = self.attempt.shared.phase() == Some(Phase::Settling);
-        // A failure that the handler has already gone on from is part of its past.
-        let is_past = |job: &Job| job.record.state == JobState::Succeeded || job.record.handled_by.is_some();
-        if is_settling && !jobs.iter().flatten().all(is_past) {
-            return Err(Obstacle::Settled);
-        }
-        call.note_end().await.map(|()| jobs)
-    }
-
-    async fn read_results<T>(
+    /// Returns the finished children, and the results of those that have succeeded if it `wants_results`.
+    async fn wait(
         &self,
-        jobs: &[Option<Job>],
-        decode: impl Fn(&str, Bytes) -> Result<T, Obstacle>,
-    ) -> Result<Vec<Option<T>>, Obstacle> {
-        let read = async |index: usize| {
-            let Some(job) = jobs[index].as_ref().filter(|job| job.record.state == JobState::Succeeded) else {
-                return Ok(None);
-            };
-            let data = match &self.attempt.shared.backend {
-                Backend::Queue(claim) => claim.grant.store.result_of(job).await?,
-                Backend::Test(_) => Some(job.record.result.clone()),
-            };
-            Ok::<_, Obstacle>(Some(
-                data.ok_or_else(|| format!("the result of child {:?} was deleted", job.id))?,
-            ))
-        };
-        let results: Vec<_> = stream::iter(0..jobs.len()).map(read).buffered(BATCH).try_collect().await?;
-        self.ids.iter().zip(results).map(|(id, data)| data.map(|data| decode(id, data)).transpose()).collect()
-    }
-
-    async fn decoded<T>(
-        &self,
-        decode: impl Fn(&str, Bytes) -> Result<T, Obstacle>,
-    ) -> Result<Vec<T>, Failure> {
-        let mut call = Call::new(&self.attempt, SpanKind::Children, &self.name);
+        wants_results: impl FnOnce(&[Option<Job>]) -> bool,
+    ) -> Result<(Vec<Option<Job>>, Vec<Option<Bytes>>), Failure> {
+        let mut call = Call::waiting(&self.attempt, SpanKind::Children, &self.name);
         let read = async {
-            let _reader = self.attempt.shared.flow.reader();
-            let jobs = self.finished(&mut call).await?;
-            let failure = self.outcomes_of(&jobs).find(|child| child.state != JobState::Succeeded);
-            Ok(match failure {
-                Some(DependencyOutcome { id, state: JobState::Failed, error }) => {
-                    Err(Failure::permanent(format!("child {id:?} failed: {}", error.unwrap_or_default())))
-                }
-                Some(child) => Err(Failure::permanent(format!("child {:?} was cancelled", child.id))),
-                None => Ok(self.read_results(&jobs, decode).await?.into_iter().flatten().collect()),
-            })
+            self.attempt.shared.flow.require_open()?;
+            let jobs = self.attempt.finished_children(&self.ids).await?;
+            let wanted = 0..if wants_results(&jobs) { jobs.len() } else { 0 };
+            let results =
+                stream::iter(wanted).map(|index| self.result_of(jobs[index].as_ref())).buffered(BATCH);
+            let results = results.try_collect().await?;
+            call.note_end(Rank::Arrived).await.map(|()| (jobs, results))
         };
-        let results = Box::pin(read).await;
-        call.end(results).await?
+        let read = read.await;
+        call.end(read).await
     }
+
+    async fn result_of(&self, job: Option<&Job>) -> Result<Option<Bytes>, Obstacle> {
+        let Some(job) = job.filter(|job| job.record.state == JobState::Succeeded) else { return Ok(None) };
+        let data = match &self.attempt.shared.backend {
+            Backend::Queue(claim) => claim.grant.store.result_of(job).await?,
+            Backend::Test(_) => Some(job.record.result.clone()),
+        };
+        Ok(Some(data.ok_or_else(|| format!("the result of child {:?} was deleted", job.id))?))
+    }
+}
+
+fn decode_result<T: DeserializeOwned>(id: &str, data: &[u8]) -> Result<T, Obstacle> {
+    decode(&format!("the result of child {id:?}"), data)
 }

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use super::attempt::Backend;
 use super::call::{Call, decode};
 use super::flow::Obstacle;
-use crate::jobs::format::checkpoint::EventWait;
+use crate::jobs::error::validate_name;
 use crate::jobs::format::record::Phase;
 use crate::jobs::store::Store;
 use crate::jobs::{Attempt, Checkpoint, Failure, JobError, RecordedStep, SpanKind};
@@ -36,7 +36,7 @@ impl Attempt {
         call.end(has_begun.map_err(Obstacle::from)).await
     }
 
-    /// The result that the handler has recorded for a step, or the value of an event that it has received, decoded as JSON.
+    /// The result that the handler has recorded for a step, or the value of an event that the job was sent, decoded as JSON.
     pub async fn recorded<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Failure> {
         let text = self.raw_recorded(name).await?;
         let call = Call::new(self, SpanKind::Step, name);
@@ -47,13 +47,16 @@ impl Attempt {
     /// Like [`recorded`](Attempt::recorded), without decoding.
     pub async fn raw_recorded(&self, name: &str) -> Result<Option<String>, Failure> {
         let call = Call::new(self, SpanKind::Step, name);
-        let value = |checkpoint: &Checkpoint| match checkpoint.find(name, false)? {
-            step if step.kind == SpanKind::Event => {
-                serde_json::from_str::<EventWait>(&step.result).ok()?.value
+        let read = async {
+            let step =
+                self.shared.checkpointer.read(|checkpoint| checkpoint.find(name, false).cloned()).await?;
+            match step.filter(|step| step.kind != SpanKind::Event) {
+                Some(step) => Ok(Some(step.result)),
+                None if validate_name(name).is_err() => Ok(None),
+                None => Ok(self.read_event(name).await?.and_then(|data| String::from_utf8(data.into()).ok())),
             }
-            step => Some(step.result.clone()),
         };
-        call.end(self.shared.checkpointer.read(value).await.map_err(Obstacle::from)).await
+        call.end(Box::pin(read).await).await
     }
 
     /// Whether the job has been cancelled, and now completes a step that it has begun, or is being compensated.
@@ -115,6 +118,10 @@ async fn conclude(attempt: &Attempt, result: &Result<Bytes, Failure>) -> Result<
     let shared = &attempt.shared;
     match result {
         _ if shared.flow.ending().is_some() => Ok(()),
+        // It has not done all its work if a child that it does not wait for was cancelled.
+        Ok(_) if shared.phase() == Some(Phase::Settling) => {
+            attempt.finished_children(&shared.checkpointer.read(Checkpoint::children).await?).await.map(drop)
+        }
         Ok(_) => attempt.note_seen_failures().await,
         // A compensation must succeed in the end, so its next attempt gets new children for those that have failed.
         Err(failure) if shared.phase() == Some(Phase::Compensating) && !failure.is_snooze() => {

@@ -83,8 +83,8 @@ pub(super) struct State {
     /// The calls that are at work, and the number of those that have ever parked.
     busy: usize,
     parks: u64,
-    /// Those of them that read children.
-    readers: usize,
+    /// The number of [contenders](Contender) of each rank.
+    contenders: [usize; 4],
     /// `None` stands for [`Obstacle::Settled`].
     waits: Slab<Option<(i64, Awaits)>>,
     /// The ending that a parked call needs, and the one that the attempt has.
@@ -103,13 +103,43 @@ impl Drop for Busy<'_> {
     }
 }
 
-/// A call that reads children.
-pub(super) struct Reader<'a>(&'a Flow);
+/// Decides which of several waits ends first, so that a `select!` has the same winner in every attempt.
+///
+/// A wait contends from its first poll until it returns or parks. One that has ended in an earlier attempt returns at once. The others
+/// end one at a time, and a loser is dropped before its turn.
+pub(super) struct Contender<'a>(&'a Flow, Rank);
 
-impl Drop for Reader<'_> {
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Rank {
+    /// It is being recorded as ended.
+    Ending,
+    /// It is still reading.
+    Unknown,
+    /// What it waits for has come.
+    Arrived,
+    /// Its time is up, which may have been after the others' arrival.
+    Expired,
+}
+
+impl Contender<'_> {
+    /// Waits until this one may end.
+    pub async fn win(&mut self, rank: Rank) {
+        // The other branches must have been polled once.
+        tokio::task::yield_now().await;
+        *self = self.0.contender(rank);
+        let is_first = |state: &State| state.contenders[..rank as usize].iter().all(|count| *count == 0);
+        self.0.wait_until(is_first).await;
+        *self = self.0.contender(Rank::Ending);
+    }
+}
+
+impl Drop for Contender<'_> {
     fn drop(&mut self) {
-        self.0.state().readers -= 1;
-        self.0.changed.notify_waiters();
+        let mut state = self.0.state();
+        state.contenders[self.1 as usize] -= 1;
+        if state.contenders[self.1 as usize] == 0 {
+            self.0.changed.notify_waiters();
+        }
     }
 }
 
@@ -174,15 +204,9 @@ impl Flow {
         Busy(self)
     }
 
-    pub fn reader(&self) -> Reader<'_> {
-        self.state().readers += 1;
-        Reader(self)
-    }
-
-    /// Lets the waits that have ended in an earlier attempt return before one that ends now, so that a `select!` keeps its winner.
-    pub async fn give_way(&self) {
-        tokio::task::yield_now().await;
-        self.wait_until(|state| state.readers == 0).await;
+    pub fn contender(&self, rank: Rank) -> Contender<'_> {
+        self.state().contenders[rank as usize] += 1;
+        Contender(self, rank)
     }
 
     /// It changes whenever a call parks.

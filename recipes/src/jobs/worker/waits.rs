@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -9,7 +10,7 @@ use zk_client::Mode;
 
 use super::attempt::Backend;
 use super::call::{Call, decode};
-use super::flow::Obstacle;
+use super::flow::{Obstacle, Rank};
 use crate::jobs::error::validate_name;
 use crate::jobs::format::checkpoint::{EventWait, Sleep, TIMED_OUT};
 use crate::jobs::format::json::to_text;
@@ -33,7 +34,7 @@ impl Attempt {
     /// }
     /// ```
     pub async fn sleep(&self, name: &str, time: Duration) -> Result<(), Failure> {
-        let mut call = Call::new(self, SpanKind::Sleep, name);
+        let mut call = Call::waiting(self, SpanKind::Sleep, name);
         let result = Box::pin(sleep(&mut call, time)).await;
         call.end(result).await
     }
@@ -55,16 +56,27 @@ impl Attempt {
         name: &str,
         timeout: Duration,
     ) -> Result<Option<T>, Failure> {
-        let mut call = Call::new(self, SpanKind::Event, name);
+        let mut call = Call::waiting(self, SpanKind::Event, name);
         let decode =
             |text: &str| decode(&format!("the value `{text:.100}` of event {name:?}"), text.as_bytes());
         let result = Box::pin(event(&mut call, timeout, decode)).await;
         call.end(result).await
     }
 
+    pub(super) async fn read_event(&self, name: &str) -> Result<Option<Bytes>, Obstacle> {
+        Ok(match &self.shared.backend {
+            // The sender may have been told of its success by another server.
+            Backend::Queue(claim) => {
+                let store = claim.grant.store.synced();
+                store.get(&store.event(&self.shared.id, name)).await?.map(|(data, _)| data)
+            }
+            Backend::Test(test) => test.world.lock().events.get(name).cloned(),
+        })
+    }
+
     /// Like [`event`](Attempt::event), with a value that is text.
     pub async fn raw_event(&self, name: &str, timeout: Duration) -> Result<Option<String>, Failure> {
-        let mut call = Call::new(self, SpanKind::Event, name);
+        let mut call = Call::waiting(self, SpanKind::Event, name);
         let result = Box::pin(event(&mut call, timeout, |text| Ok(text.to_owned()))).await;
         call.end(result).await
     }
@@ -98,14 +110,10 @@ async fn timed<T: Serialize + DeserializeOwned>(
 async fn sleep(call: &mut Call<'_>, time: Duration) -> Result<(), Obstacle> {
     let shared = &call.attempt.shared;
     let (sleep, step) = timed(call, time, |until_ms| Sleep { until_ms, snoozes: shared.all_snoozes }).await?;
-    if step.ended_ms.is_some() {
-        call.keep_name();
-        return Ok(());
-    } else if sleep.until_ms > shared.flow.now_ms() && shared.woken <= sleep.snoozes {
+    if step.ended_ms.is_none() && sleep.until_ms > shared.flow.now_ms() && shared.woken <= sleep.snoozes {
         return Err(call.wait(sleep.until_ms, Awaits::default()));
     }
-    shared.flow.give_way().await;
-    call.note_end().await
+    call.note_end(Rank::Expired).await
 }
 
 async fn event<T>(
@@ -120,17 +128,9 @@ async fn event<T>(
         call.keep_name();
         return wait.value.as_deref().map(decode).transpose();
     }
-    shared.flow.give_way().await;
     loop {
         let now_ms = shared.flow.now_ms();
-        let data = match &shared.backend {
-            // The sender may have been told of its success by another server.
-            Backend::Queue(claim) => {
-                let store = claim.grant.store.synced();
-                store.get(&store.event(&shared.id, name)).await?.map(|(data, _)| data)
-            }
-            Backend::Test(test) => test.world.lock().events.get(name).cloned(),
-        };
+        let data = call.attempt.read_event(name).await?;
         if (data.is_none() && wait.until_ms > now_ms) || shared.phase() == Some(Phase::Settling) {
             return Err(call.wait(wait.until_ms, Awaits { events: vec![name.to_owned()], jobs: Vec::new() }));
         }
@@ -142,7 +142,9 @@ async fn event<T>(
         let unreadable = |_| Failure::unsupported(format!("the value of event {name:?} is not UTF-8 text"));
         let text = data.filter(|data| data != TIMED_OUT).map(|data| String::from_utf8(data.into()));
         wait.value = text.transpose().map_err(unreadable)?;
-        let (value, compensates) = (wait.value.as_deref().map(&decode).transpose()?, call.compensates());
+        wait.value.as_deref().map(&decode).transpose()?;
+        let compensates = call.compensates();
+        call.win(if wait.value.is_some() { Rank::Arrived } else { Rank::Expired }).await;
         let change = shared.checkpointer.change_with(
             |checkpoint| {
                 if let Some(step) = checkpoint.find_mut(name, compensates) {
@@ -155,7 +157,7 @@ async fn event<T>(
         );
         if change.await.map_err(|error| call.unrecordable(error))? {
             call.keep_name();
-            return Ok(value);
+            return wait.value.as_deref().map(decode).transpose();
         }
     }
 }

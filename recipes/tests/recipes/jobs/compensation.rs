@@ -18,6 +18,7 @@ const HAS_CHILD: u32 = 4;
 /// These hang in `ship` too.
 const SELECTS: u32 = 5;
 const TOLERATES_A_FAILURE: u32 = 6;
+const LEAVES_A_CHILD: u32 = 10;
 const LOSES_THE_REPLY_OF_SHIP: u32 = 7;
 const STOPS_IN_CHARGE: u32 = 8;
 const FILLS_THE_CHECKPOINT: u32 = 9;
@@ -36,6 +37,7 @@ async fn order(effects: Effects, kind: u32, attempt: Attempt) -> Result<u32, Fai
         FAILS => return Err("no stock".into()),
         SLEEPS => attempt.sleep("day", HOUR).await?,
         HAS_CHILD => drop(attempt.child("part", &SLEEPS).submit().await?.outcomes().await?),
+        LEAVES_A_CHILD => drop(attempt.child("part", &SLEEPS).submit().await?),
         SELECTS => tokio::select! {
             biased;
             _ = attempt.sleep("day", HOUR) => unreachable!(),
@@ -57,7 +59,10 @@ async fn order(effects: Effects, kind: u32, attempt: Attempt) -> Result<u32, Fai
         _ => {}
     }
     attempt
-        .step("ship", call("ship", [HANGS_IN_SHIP, SELECTS, TOLERATES_A_FAILURE].contains(&kind)))
+        .step(
+            "ship",
+            call("ship", [HANGS_IN_SHIP, SELECTS, TOLERATES_A_FAILURE, LEAVES_A_CHILD].contains(&kind)),
+        )
         .await
         .map(|()| kind)
 }
@@ -113,6 +118,7 @@ async fn a_cancellation_completes_the_step_that_has_begun() {
         (TOLERATES_A_FAILURE, "charge ship", "charge ship ship", JobState::Succeeded),
         (LOSES_THE_REPLY_OF_SHIP, "charge ship", "charge ship ship ship", JobState::Succeeded),
         (STOPS_IN_CHARGE, "charge", "charge charge refund-a", JobState::Cancelled),
+        (LEAVES_A_CHILD, "charge ship", "charge ship ship refund-a", JobState::Cancelled),
         (SLEEPS, "charge", "charge refund-a", JobState::Cancelled),
         (HAS_CHILD, "charge charge", "charge charge refund-a:child-part refund-a", JobState::Cancelled),
     ] {
@@ -247,4 +253,31 @@ async fn a_compensation_keeps_its_children_and_replaces_those_that_fail() {
     until_asleep(&queue, &second).await;
     queue.start_now(&second).await.unwrap();
     assert!(error_of(&queue, "a").await.ends_with("no stock") && effects.all().ends_with("ship"));
+}
+
+#[tokio::test]
+async fn an_event_for_a_cancelled_job_is_refused_or_reaches_its_compensation() {
+    let (_, _, queue) = new_queue().await;
+    let effects = Effects::default();
+    let undoer = effects.clone();
+    let refund = async move |_, attempt: Attempt| {
+        undoer.add(&format!("{:?}", attempt.recorded::<u32>("paid").await?));
+        attempt.event::<()>("refunded", HOUR).await.map(drop)
+    };
+    tokio::spawn(queue.worker("w").compensation(refund).run(async |n, attempt: Attempt| {
+        tokio::try_join!(attempt.event::<u32>("paid", HOUR), attempt.event::<u32>("tip", HOUR)).map(|_| n)
+    }));
+    queue.submit("a", &0).await.unwrap();
+    until_waiting(&queue, "a", |reason| matches!(reason, Waiting::Event { .. })).await;
+    queue.pause().await.unwrap();
+    assert!(queue.send_event("a", "paid", &5).await.unwrap() && queue.cancel("a").await.unwrap());
+    queue.resume().await.unwrap();
+    until_waiting(&queue, "a", |reason| matches!(reason, Waiting::Event { name, .. } if name == "refunded"))
+        .await;
+    assert!(matches!(queue.send_event("a", "tip", &1).await, Err(JobError::EventTooLate { .. })));
+    queue.send_event("a", "refunded", &()).await.unwrap();
+    error_of(&queue, "a").await;
+    assert_eq!(effects.all(), "Some(5) Some(5)");
+    let timeline = queue.details("a").await.unwrap().timeline;
+    assert!(timeline.iter().any(|span| span.name == "tip" && span.outcome.as_deref() == Some("cut off")));
 }

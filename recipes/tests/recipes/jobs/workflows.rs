@@ -261,6 +261,33 @@ async fn a_select_keeps_its_winner() {
 }
 
 #[tokio::test]
+async fn of_waits_that_are_over_together_one_event_wins_for_good() {
+    let (_, _, queue) = new_queue().await;
+    tokio::spawn(queue.worker("w").concurrency(8).run(async |_, attempt: Attempt| {
+        let winner = tokio::select! {
+            _ = attempt.sleep("deadline", HOUR) => 0,
+            _ = attempt.event::<()>("approve", HOUR) => 1,
+            _ = attempt.event::<()>("reject", HOUR) => 2,
+        };
+        let first = attempt.step("act", async { Ok(winner) }).await?;
+        if attempt.snoozes() < 5 { Err(Failure::snooze(Duration::ZERO)) } else { Ok(first * winner) }
+    }));
+    let ids = Vec::from_iter((0..30).map(|n| n.to_string()));
+    for id in &ids {
+        queue.submit(id, &0).await.unwrap();
+        until_waiting(&queue, id, |reason| matches!(reason, Waiting::Event { .. })).await;
+    }
+    queue.pause().await.unwrap();
+    queue.start_many(&ids).await.unwrap();
+    for (id, name) in ids.iter().flat_map(|id| [(id, "approve"), (id, "reject")]) {
+        queue.send_event(id, name, &()).await.unwrap();
+    }
+    queue.resume().await.unwrap();
+    let products = soon(try_join_all(ids.iter().map(|id| queue.wait(id)))).await.unwrap();
+    assert!(products.iter().all(|product| [1, 4].contains(product)), "{products:?}");
+}
+
+#[tokio::test]
 async fn a_parent_that_is_cancelled_in_its_first_attempt_is_retried_with_its_child() {
     let (_, _, queue) = new_queue().await;
     queue.submit("a", &0).await.unwrap();

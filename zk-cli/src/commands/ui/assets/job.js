@@ -16,10 +16,10 @@ const EFFECTS = {
 };
 const OUTCOME_TONES = { running: "accent", succeeded: "good", failed: "bad", timed_out: "bad", interrupted: "warn" };
 
-/** `verb` is Retry, Cancel or Start. One request changes all the jobs. If they are too many to list, it names their `selection`. */
+/** `verb` is Retry, Cancel or Start. One request changes all the jobs. It names their `selection`, and lists them unless they are too many. */
 export function changeJobs(path, verb, ids, description, selection) {
   const progress = h("div.muted", { role: "status" });
-  const [query, body] = ids.length > IDS_PER_REQUEST ? [{ path, ...selection }, ""] : [{ path }, JSON.stringify(ids)];
+  const [query, body] = [{ path, ...selection }, ids.length > IDS_PER_REQUEST ? "" : JSON.stringify(ids)];
   openDialog(`${verb} ${description}?`, `${verb} job${ids.length === 1 ? "" : "s"}`, [h("div", EFFECTS[verb]), progress], async () => {
     const { changed, unchanged, errors } = await api(`jobs/${verb.toLowerCase()}`, query, { method: "POST", body });
     render(progress, `${number(changed)} of ${number(changed + unchanged)} changed`);
@@ -79,7 +79,7 @@ function timelineCard(queue, id, timeline) {
   const entry = ({ kind, name, started_ms: started, ended_ms: ended, outcome }) => h("div.foot.row",
     h("span.grow.wrap", title(kind, name)),
     outcome && badge(outcome, OUTCOME_TONES[outcome.replace(" ", "_")]),
-    h("span.muted", dateTime(started), ` · ${ended === null ? "not ended" : span(Math.max(0, ended - started))}`));
+    h("span.muted", dateTime(started), ` · ${ended === null ? "no end" : span(Math.max(0, ended - started))}`));
   return timeline.length > 0 && card("Timeline", h("span.muted", "oldest first"), timeline.map(entry));
 }
 

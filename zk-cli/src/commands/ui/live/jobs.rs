@@ -221,11 +221,13 @@ pub async fn change(live: &Live, query: &Query, body: &[u8], change: JobChange) 
         return Err(format!("a request can list at most {MAX_IDS_PER_REQUEST} jobs").into());
     }
     let (zk, queue) = (zk.clone(), JobQueue::raw(zk, path));
+    let is_by_state = matches!(query.text("state"), "pending" | "delayed");
     // In a task of its own, the action does not stop half way if the browser goes away.
     let action = tokio::task::spawn_local(async move {
         let apply = async {
             match change {
                 JobChange::Retry => queue.retry_many(&ids).await,
+                JobChange::Cancel if is_by_state => queue.cancel_if_pending(&ids).await,
                 JobChange::Cancel => queue.cancel_many(&ids).await,
                 JobChange::Start => queue.start_many(&ids).await,
             }
@@ -236,8 +238,8 @@ pub async fn change(live: &Live, query: &Query, body: &[u8], change: JobChange) 
     let results = results?;
     let refusal = match change {
         JobChange::Retry => "is neither failed nor cancelled",
-        JobChange::Cancel => "has already finished",
-        JobChange::Start => "is not pending",
+        JobChange::Cancel if !is_by_state => "has already finished",
+        JobChange::Cancel | JobChange::Start => "is not pending",
     };
     let errors = ids.iter().zip(results).filter_map(|(id, result)| match result {
         Ok(true) => None,
