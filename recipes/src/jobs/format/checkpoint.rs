@@ -15,7 +15,7 @@ pub struct Checkpoint {
     /// The last saved state.
     #[serde(skip_serializing_if = "is_default")]
     pub state: Option<String>,
-    /// The steps, in the order in which they were recorded.
+    /// The steps, in the order in which they were recorded. A wait moves to the end when it ends.
     #[serde(skip_serializing_if = "is_default")]
     pub steps: Vec<RecordedStep>,
     /// For a job with a compensation, the steps that have begun and are not recorded.
@@ -71,10 +71,6 @@ impl Checkpoint {
 
     pub(crate) fn find(&self, name: &str, compensates: bool) -> Option<&RecordedStep> {
         self.steps.iter().find(|step| step.name == name && step.compensates == compensates)
-    }
-
-    pub(crate) fn find_mut(&mut self, name: &str, compensates: bool) -> Option<&mut RecordedStep> {
-        self.steps.iter_mut().find(|step| step.name == name && step.compensates == compensates)
     }
 
     pub(crate) fn has_begun(&self, name: &str) -> bool {

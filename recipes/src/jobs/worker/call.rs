@@ -5,7 +5,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::attempt::Backend;
-use super::flow::{Busy, Contender, Ending, Obstacle, Rank};
+use super::flow::{Busy, Ending, Obstacle};
+use super::order::Contender;
 use crate::jobs::format::record::{Awaits, Phase};
 use crate::jobs::{Attempt, Checkpoint, Failure, JobError, MAX_NAME_BYTES, RecordedStep, SpanKind};
 
@@ -43,13 +44,28 @@ impl<'a> Call<'a> {
     /// A call that waits for something.
     pub fn waiting(attempt: &'a Attempt, kind: SpanKind, name: &'a str) -> Self {
         let mut call = Call::new(attempt, kind, name);
-        call.contender = Some(attempt.shared.flow.contender(Rank::Unknown));
+        call.contender = Some(Contender::new(&attempt.shared.flow));
         call
     }
 
-    /// Waits until this wait may end.
-    pub async fn win(&mut self, rank: Rank) {
+    /// Waits until this wait may return, which is by the position of its recorded end or else by `rank`. Returns whether that end is
+    /// yet to be recorded.
+    pub async fn win(&mut self, rank: usize) -> Result<bool, Obstacle> {
+        let is_own = |step: &RecordedStep| step.name == self.name && step.compensates == self.compensates();
+        let find = |checkpoint: &Checkpoint| {
+            checkpoint
+                .steps
+                .iter()
+                .position(is_own)
+                .map(|position| (position, checkpoint.steps[position].ended_ms.is_some()))
+        };
+        let found = self.attempt.shared.checkpointer.read(find).await?;
+        let rank = found.filter(|(_, has_ended)| *has_ended).map_or(rank, |(position, _)| position);
+        self.rest();
         OptionFuture::from(self.contender.as_mut().map(|contender| contender.win(rank))).await;
+        self.resume();
+        self.attempt.shared.flow.require_open()?;
+        Ok(found.is_some_and(|(_, has_ended)| !has_ended))
     }
 
     pub fn compensates(&self) -> bool {
@@ -152,24 +168,23 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Gives the record its end, unless it has one. That is stored with the next change, before which it has decided nothing.
-    pub async fn note_end(&mut self, rank: Rank) -> Result<(), Obstacle> {
-        let (shared, name, compensates) = (&self.attempt.shared, self.name, self.compensates());
-        let is_open = |checkpoint: &Checkpoint| {
-            checkpoint.find(name, compensates).is_some_and(|step| step.ended_ms.is_none())
-        };
-        if shared.checkpointer.read(is_open).await? {
-            self.win(rank).await;
-            let end = |checkpoint: &mut Checkpoint| {
-                checkpoint
-                    .find_mut(name, compensates)
-                    .into_iter()
-                    .for_each(|step| step.ended_ms = Some(shared.flow.now_ms()));
-            };
-            shared.checkpointer.amend(end).await?;
+    /// Lets a wait that is over return, and records its end unless an earlier attempt has.
+    pub async fn finish(&mut self, rank: usize) -> Result<(), Obstacle> {
+        if self.win(rank).await? {
+            self.change(|checkpoint| self.mark_end(checkpoint, None)).await?;
         }
         self.keep_name();
         Ok(())
+    }
+
+    /// Gives the record its end and a new result, and moves it behind all others.
+    pub fn mark_end(&self, checkpoint: &mut Checkpoint, result: Option<String>) {
+        let is_own =
+            |step: &mut RecordedStep| step.name == self.name && step.compensates == self.compensates();
+        if let Some(step) = checkpoint.steps.extract_if(.., is_own).last() {
+            let (result, ended_ms) = (result.unwrap_or(step.result), Some(self.attempt.shared.flow.now_ms()));
+            checkpoint.steps.push(RecordedStep { result, ended_ms, ..step });
+        }
     }
 
     /// Parks at an obstacle.

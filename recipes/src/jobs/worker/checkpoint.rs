@@ -79,11 +79,6 @@ impl Checkpointer {
         Ok(read(self.lock().await?.current.get_or_insert_default()))
     }
 
-    /// Makes a change that is stored only with the next one.
-    pub async fn amend<T>(&self, change: impl FnOnce(&mut Checkpoint) -> T) -> Result<T> {
-        Ok(change(self.lock().await?.current.get_or_insert_default()))
-    }
-
     /// Reads the server's clock, which takes a write.
     pub async fn server_ms(self: &Arc<Self>) -> Result<Option<i64>> {
         let Backing::Queue(claim) = &self.backing else { return Ok(None) };

@@ -9,7 +9,8 @@ use serde::de::DeserializeOwned;
 
 use super::attempt::Backend;
 use super::call::{Call, decode};
-use super::flow::{Obstacle, Rank};
+use super::flow::Obstacle;
+use super::order::ARRIVED;
 use crate::jobs::error::validate_name;
 use crate::jobs::format::checkpoint::Submitted;
 use crate::jobs::format::context;
@@ -121,9 +122,10 @@ impl Attempt {
                 Awaits { events: Vec::new(), jobs: vec![job.id.to_string()] },
             ));
         }
-        // A failure that the handler has already gone on from is part of its past.
-        let is_past = |job: &Job| job.record.state == JobState::Succeeded || job.record.handled_by.is_some();
-        if self.shared.phase() == Some(Phase::Settling) && !jobs.iter().flatten().all(is_past) {
+        // A cancellation that the handler has already gone on from is part of its past.
+        let is_stopped =
+            |job: &Job| job.record.state == JobState::Cancelled && job.record.handled_by.is_none();
+        if self.shared.phase() == Some(Phase::Settling) && jobs.iter().flatten().any(is_stopped) {
             return Err(Obstacle::Settled);
         }
         let failures = jobs.iter().flatten().filter(|job| job.record.state != JobState::Succeeded);
@@ -305,7 +307,7 @@ impl Children {
             let results =
                 stream::iter(wanted).map(|index| self.result_of(jobs[index].as_ref())).buffered(BATCH);
             let results = results.try_collect().await?;
-            call.note_end(Rank::Arrived).await.map(|()| (jobs, results))
+            call.finish(ARRIVED).await.map(|()| (jobs, results))
         };
         let read = read.await;
         call.end(read).await

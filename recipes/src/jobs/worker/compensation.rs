@@ -37,6 +37,7 @@ impl Attempt {
     }
 
     /// The result that the handler has recorded for a step, or the value of an event that the job was sent, decoded as JSON.
+    /// An event that a compensation finds missing is refused from then on.
     pub async fn recorded<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Failure> {
         let text = self.raw_recorded(name).await?;
         let call = Call::new(self, SpanKind::Step, name);
@@ -53,10 +54,17 @@ impl Attempt {
             match step.filter(|step| step.kind != SpanKind::Event) {
                 Some(step) => Ok(Some(step.result)),
                 None if validate_name(name).is_err() => Ok(None),
-                None => Ok(self.read_event(name).await?.and_then(|data| String::from_utf8(data.into()).ok())),
+                None => {
+                    // The compensation acts on the answer, so the event must not come afterwards.
+                    if call.compensates() && self.read_event(name).await?.is_none() {
+                        self.shared.checkpointer.change_with(|_| {}, self.closing_event(name, true)).await?;
+                    }
+                    Ok(self.read_event(name).await?.and_then(|data| String::from_utf8(data.into()).ok()))
+                }
             }
         };
-        call.end(Box::pin(read).await).await
+        let value = Box::pin(read).await;
+        call.end(value).await
     }
 
     /// Whether the job has been cancelled, and now completes a step that it has begun, or is being compensated.

@@ -3,7 +3,7 @@
 //! A call that needs one of these *parks*: it stays pending. Once no other call of the library is at work, the attempt has its
 //! [`Ending`], and the executor drops the handler. So no code of the handler can see or skip the ending.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,14 +83,30 @@ pub(super) struct State {
     /// The calls that are at work, and the number of those that have ever parked.
     busy: usize,
     parks: u64,
-    /// The number of [contenders](Contender) of each rank.
-    contenders: [usize; 4],
+    pub order: Order,
     /// `None` stands for [`Obstacle::Settled`].
     waits: Slab<Option<(i64, Awaits)>>,
     /// The ending that a parked call needs, and the one that the attempt has.
     needed: Option<Ending>,
     ending: Option<Ending>,
     is_closed: bool,
+}
+
+/// The waits that are over, and are about to return. See [`Contender`](super::order::Contender).
+#[derive(Debug, Default)]
+pub(super) struct Order {
+    /// The waits that are still reading, and whether one is returning.
+    pub unknown: usize,
+    pub has_winner: bool,
+    /// The number of the others of each rank that have entered this round.
+    pub ranks: BTreeMap<usize, usize>,
+    pub round: u64,
+}
+
+impl Order {
+    fn is_idle(&self) -> bool {
+        self.ranks.is_empty()
+    }
 }
 
 /// A call that is at work.
@@ -100,46 +116,6 @@ impl Drop for Busy<'_> {
     fn drop(&mut self) {
         self.0.state().busy -= 1;
         self.0.changed.notify_waiters();
-    }
-}
-
-/// Decides which of several waits ends first, so that a `select!` has the same winner in every attempt.
-///
-/// A wait contends from its first poll until it returns or parks. One that has ended in an earlier attempt returns at once. The others
-/// end one at a time, and a loser is dropped before its turn.
-pub(super) struct Contender<'a>(&'a Flow, Rank);
-
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Rank {
-    /// It is being recorded as ended.
-    Ending,
-    /// It is still reading.
-    Unknown,
-    /// What it waits for has come.
-    Arrived,
-    /// Its time is up, which may have been after the others' arrival.
-    Expired,
-}
-
-impl Contender<'_> {
-    /// Waits until this one may end.
-    pub async fn win(&mut self, rank: Rank) {
-        // The other branches must have been polled once.
-        tokio::task::yield_now().await;
-        *self = self.0.contender(rank);
-        let is_first = |state: &State| state.contenders[..rank as usize].iter().all(|count| *count == 0);
-        self.0.wait_until(is_first).await;
-        *self = self.0.contender(Rank::Ending);
-    }
-}
-
-impl Drop for Contender<'_> {
-    fn drop(&mut self) {
-        let mut state = self.0.state();
-        state.contenders[self.1 as usize] -= 1;
-        if state.contenders[self.1 as usize] == 0 {
-            self.0.changed.notify_waiters();
-        }
     }
 }
 
@@ -204,9 +180,8 @@ impl Flow {
         Busy(self)
     }
 
-    pub fn contender(&self, rank: Rank) -> Contender<'_> {
-        self.state().contenders[rank as usize] += 1;
-        Contender(self, rank)
+    pub fn notify(&self) {
+        self.changed.notify_waiters();
     }
 
     /// It changes whenever a call parks.
@@ -256,13 +231,19 @@ impl Flow {
     /// Resolves when the handler is to be dropped. Poll it after the handler, which may go on to its next call.
     pub async fn ended(&self) -> Ending {
         let is_parked = |state: &State| {
-            state.busy == 0 && !state.returns_endings && (state.needed.is_some() || !state.waits.is_empty())
+            state.busy == 0
+                && state.order.is_idle()
+                && !state.returns_endings
+                && (state.needed.is_some() || !state.waits.is_empty())
         };
         loop {
             self.wait_until(is_parked).await;
+            // The waits that have lost the last round enter the next one when they are polled again.
+            let round = self.state().order.round;
+            tokio::task::yield_now().await;
             let now_ms = self.now_ms();
             let mut state = self.state();
-            if is_parked(&state) {
+            if is_parked(&state) && state.order.round == round {
                 let ending = state.conclude(now_ms).expect("a call has parked");
                 return state.ending.insert(ending).clone();
             }
@@ -290,7 +271,7 @@ impl Flow {
         self.changed.notify_waiters();
     }
 
-    async fn wait_until(&self, condition: impl Fn(&State) -> bool) {
+    pub async fn wait_until(&self, condition: impl Fn(&State) -> bool) {
         loop {
             let changed = self.changed.notified();
             if self.state.lock().as_deref().is_some_and(&condition) {

@@ -12,6 +12,7 @@ mod flow;
 mod grant;
 mod input;
 pub mod log;
+mod order;
 mod outcome;
 mod plain_tasks;
 mod registration;

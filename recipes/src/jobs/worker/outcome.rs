@@ -94,11 +94,10 @@ impl Outcome {
         let span =
             Span { ended_ms: Some(shared.flow.now_ms()), outcome: Some(outcome.replace('_', " ")), ..span };
         shared.log.note(|journal| {
-            // The checkpoint is deleted with a success, and may lack the last ends until then.
-            journal.steps = checkpoint.iter().flat_map(Checkpoint::spans).collect();
-            journal.steps.retain(|step| {
-                outcome == "succeeded" || (step.kind != SpanKind::Step && step.ended_ms.is_some())
-            });
+            // The checkpoint is deleted with a success.
+            journal
+                .steps
+                .extend(checkpoint.iter().filter(|_| outcome == "succeeded").flat_map(Checkpoint::spans));
             journal.spans.push(span);
         });
         shared.log.write(claim).await;

@@ -10,13 +10,15 @@ use zk_client::Mode;
 
 use super::attempt::Backend;
 use super::call::{Call, decode};
-use super::flow::{Obstacle, Rank};
+use super::checkpoint::Operations;
+use super::flow::Obstacle;
+use super::order::{ARRIVED, EXPIRED};
 use crate::jobs::error::validate_name;
 use crate::jobs::format::checkpoint::{EventWait, Sleep, TIMED_OUT};
 use crate::jobs::format::json::to_text;
 use crate::jobs::format::options::to_millis;
 use crate::jobs::format::record::{Awaits, Phase};
-use crate::jobs::{Attempt, Failure, MAX_SNOOZE, RecordedStep, SpanKind};
+use crate::jobs::{Attempt, Checkpoint, Failure, MAX_SNOOZE, RecordedStep, SpanKind};
 
 /// # Waiting without a slot
 ///
@@ -61,6 +63,17 @@ impl Attempt {
             |text: &str| decode(&format!("the value `{text:.100}` of event {name:?}"), text.as_bytes());
         let result = Box::pin(event(&mut call, timeout, decode)).await;
         call.end(result).await
+    }
+
+    /// Takes the node of an event that `is_missing`, so that its sender learns that it is too late.
+    pub(super) fn closing_event(&self, name: &str, is_missing: bool) -> Operations {
+        let path = match &self.shared.backend {
+            Backend::Queue(claim) if is_missing => Some(claim.grant.store.event(&self.shared.id, name)),
+            _ => None,
+        };
+        Box::new(move |multi| {
+            path.iter().fold(multi, |multi, path| multi.create(path, TIMED_OUT, Mode::Persistent))
+        })
     }
 
     pub(super) async fn read_event(&self, name: &str) -> Result<Option<Bytes>, Obstacle> {
@@ -113,7 +126,7 @@ async fn sleep(call: &mut Call<'_>, time: Duration) -> Result<(), Obstacle> {
     if step.ended_ms.is_none() && sleep.until_ms > shared.flow.now_ms() && shared.woken <= sleep.snoozes {
         return Err(call.wait(sleep.until_ms, Awaits::default()));
     }
-    call.note_end(Rank::Expired).await
+    call.finish(EXPIRED).await
 }
 
 async fn event<T>(
@@ -125,7 +138,7 @@ async fn event<T>(
     validate_name(name).map_err(Failure::permanent)?;
     let (mut wait, step) = timed(call, timeout, |until_ms| EventWait { until_ms, value: None }).await?;
     if step.ended_ms.is_some() {
-        call.keep_name();
+        call.finish(ARRIVED).await?;
         return wait.value.as_deref().map(decode).transpose();
     }
     loop {
@@ -134,27 +147,14 @@ async fn event<T>(
         if (data.is_none() && wait.until_ms > now_ms) || shared.phase() == Some(Phase::Settling) {
             return Err(call.wait(wait.until_ms, Awaits { events: vec![name.to_owned()], jobs: Vec::new() }));
         }
-        // A timeout takes the event's node, so that a sender learns whether it is too late.
-        let vacancy = match &shared.backend {
-            Backend::Queue(claim) if data.is_none() => Some(claim.grant.store.event(&shared.id, name)),
-            _ => None,
-        };
+        let is_missing = data.is_none();
         let unreadable = |_| Failure::unsupported(format!("the value of event {name:?} is not UTF-8 text"));
         let text = data.filter(|data| data != TIMED_OUT).map(|data| String::from_utf8(data.into()));
         wait.value = text.transpose().map_err(unreadable)?;
         wait.value.as_deref().map(&decode).transpose()?;
-        let compensates = call.compensates();
-        call.win(if wait.value.is_some() { Rank::Arrived } else { Rank::Expired }).await;
-        let change = shared.checkpointer.change_with(
-            |checkpoint| {
-                if let Some(step) = checkpoint.find_mut(name, compensates) {
-                    (step.result, step.ended_ms) = (to_text(&wait), Some(now_ms));
-                }
-            },
-            Box::new(move |multi| {
-                vacancy.iter().fold(multi, |multi, path| multi.create(path, TIMED_OUT, Mode::Persistent))
-            }),
-        );
+        call.win(if wait.value.is_some() { ARRIVED } else { EXPIRED }).await?;
+        let end = |checkpoint: &mut Checkpoint| call.mark_end(checkpoint, Some(to_text(&wait)));
+        let change = shared.checkpointer.change_with(end, call.attempt.closing_event(name, is_missing));
         if change.await.map_err(|error| call.unrecordable(error))? {
             call.keep_name();
             return wait.value.as_deref().map(decode).transpose();

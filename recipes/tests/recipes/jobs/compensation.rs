@@ -262,6 +262,7 @@ async fn an_event_for_a_cancelled_job_is_refused_or_reaches_its_compensation() {
     let undoer = effects.clone();
     let refund = async move |_, attempt: Attempt| {
         undoer.add(&format!("{:?}", attempt.recorded::<u32>("paid").await?));
+        assert_eq!(attempt.recorded::<u32>("later").await?, None);
         attempt.event::<()>("refunded", HOUR).await.map(drop)
     };
     tokio::spawn(queue.worker("w").compensation(refund).run(async |n, attempt: Attempt| {
@@ -274,7 +275,9 @@ async fn an_event_for_a_cancelled_job_is_refused_or_reaches_its_compensation() {
     queue.resume().await.unwrap();
     until_waiting(&queue, "a", |reason| matches!(reason, Waiting::Event { name, .. } if name == "refunded"))
         .await;
-    assert!(matches!(queue.send_event("a", "tip", &1).await, Err(JobError::EventTooLate { .. })));
+    for name in ["tip", "later"] {
+        assert!(matches!(queue.send_event("a", name, &1).await, Err(JobError::EventTooLate { .. })));
+    }
     queue.send_event("a", "refunded", &()).await.unwrap();
     error_of(&queue, "a").await;
     assert_eq!(effects.all(), "Some(5) Some(5)");

@@ -261,6 +261,45 @@ async fn a_select_keeps_its_winner() {
 }
 
 #[tokio::test]
+async fn a_loser_that_is_awaited_again_or_kept_changes_no_winner_and_holds_nothing_up() {
+    let handler = async |(), attempt: Attempt| {
+        let mut deadline = std::pin::pin!(attempt.sleep("deadline", HOUR));
+        let is_late = tokio::select! {
+            biased;
+            _ = attempt.event::<()>("paid", 100 * HOUR) => false,
+            _ = &mut deadline => true,
+        };
+        if is_late {
+            attempt.event::<()>("paid", 100 * HOUR).await?;
+        }
+        attempt.sleep("later", 10 * HOUR).await.map(|()| is_late)
+    };
+    for is_late in [true, false] {
+        let test = TestAttempt::new("a");
+        for sends in [None, Some(!is_late), Some(is_late)] {
+            sends
+                .into_iter()
+                .for_each(|sends| if sends { test.send_event("paid", &()) } else { test.advance(HOUR) });
+            assert!(soon(test.run((), handler)).await.unwrap_err().is_snooze());
+        }
+        test.advance(10 * HOUR);
+        assert_eq!(soon(test.run((), handler)).await, Ok(is_late));
+    }
+}
+
+#[tokio::test]
+async fn a_job_can_join_many_waits() {
+    let (_, _, queue) = new_queue().await;
+    tokio::spawn(queue.worker("w").concurrency(8).run(async |n, attempt: Attempt| {
+        let part =
+            async |index: u32| attempt.child(&index.to_string(), &0).submit().await?.result::<u32>().await;
+        Ok::<_, Failure>(1 + try_join_all((0..n).map(part).collect::<Vec<_>>()).await?.iter().sum::<u32>())
+    }));
+    queue.submit("a", &60).await.unwrap();
+    assert_eq!(soon(queue.wait("a")).await.unwrap(), 61);
+}
+
+#[tokio::test]
 async fn of_waits_that_are_over_together_one_event_wins_for_good() {
     let (_, _, queue) = new_queue().await;
     tokio::spawn(queue.worker("w").concurrency(8).run(async |_, attempt: Attempt| {
