@@ -13,7 +13,7 @@ use zk_client::Multi;
 use super::checkpoint::{Backing, Checkpointer};
 use super::flow::Flow;
 use super::grant::Claim;
-use super::log::Log;
+use super::journal::Log;
 use super::signal::{Stop, Unfinished};
 use super::test_world::TestBackend;
 use crate::FencingToken;

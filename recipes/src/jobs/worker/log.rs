@@ -1,26 +1,18 @@
-//! Writes a job's log and timeline.
+//! Adds to a job's log and timeline.
 
 use std::fmt::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
-use zk_client::{Mode, Result};
 
 use super::attempt::Backend;
-use super::grant::Claim;
-use crate::internal::retry::is_conflict;
 use crate::jobs::format::journal::Journal;
-use crate::jobs::format::json::{from_json, to_json};
-use crate::jobs::format::record::{JobKind, truncate};
-use crate::jobs::store::acl::ACL_MAX_AGE;
-use crate::jobs::store::{or_default, retrying};
+use crate::jobs::format::record::truncate;
 use crate::jobs::{Attempt, Span};
 
 /// What is noted within this time shares a write.
@@ -29,68 +21,6 @@ const WRITE_DELAY: Duration = Duration::from_millis(250);
 tokio::task_local! {
     /// The attempt whose handler is being polled.
     pub(super) static CURRENT: Attempt;
-}
-
-/// Most attempts never need its content.
-#[derive(Debug, Default)]
-pub(super) struct Log(Mutex<Option<Box<Notes>>>);
-
-#[derive(Debug, Default)]
-struct Notes {
-    /// What this attempt adds.
-    own: Journal,
-    is_scheduled: bool,
-    /// What the earlier attempts have left, once it is read. It is locked during a write.
-    earlier: Arc<tokio::sync::Mutex<Option<Journal>>>,
-}
-
-impl Log {
-    pub fn is_used(&self) -> bool {
-        self.0.lock().is_some()
-    }
-
-    fn with<T>(&self, change: impl FnOnce(&mut Notes) -> T) -> T {
-        change(self.0.lock().get_or_insert_default())
-    }
-
-    pub fn note(&self, change: impl FnOnce(&mut Journal)) {
-        self.with(|notes| change(&mut notes.own));
-    }
-
-    /// Stores the notes so far. They are dropped if the server refuses them, or the attempt has lost its job.
-    pub async fn write(&self, claim: &Claim) {
-        let earlier = self.with(|notes| notes.earlier.clone());
-        let write = async {
-            let (store, mut earlier) = (&claim.grant.store, earlier.lock().await);
-            let path = store.log_path(&claim.id);
-            let mut exists = earlier.is_some();
-            if earlier.is_none() {
-                let node = or_default(store.get(&path).await)?;
-                exists = node.is_some();
-                *earlier = Some(node.and_then(|(data, _)| from_json(&data).ok()).unwrap_or_default());
-            }
-            let data = self.with(|notes| {
-                notes.is_scheduled = false;
-                Bytes::from(to_json(&earlier.get_or_insert_default().followed_by(&notes.own)))
-            });
-            store.refresh_acl(ACL_MAX_AGE).await?;
-            // It must not take the room that has been released for outcomes.
-            let write = |exists| match claim.fenced(&store.client).check(&store.last_piece(), None) {
-                multi if exists => multi.set(&path, data.clone(), None),
-                multi => multi.create(&path, data.clone(), Mode::Persistent),
-            };
-            match retrying!(store, write(exists)) {
-                Err(error) if is_conflict(&error) => retrying!(store, write(!exists)),
-                written => written,
-            }
-        };
-        // The submitter of a plain task expects no child but its status.
-        if claim.kind == JobKind::Regular
-            && let Result::Err(error) = write.await
-        {
-            tracing::debug!(job = &*claim.id, %error, "failed to store the log of a job");
-        }
-    }
 }
 
 impl Attempt {
@@ -127,7 +57,7 @@ impl Attempt {
         let (Backend::Queue(claim), log) = (&self.shared.backend, &self.shared.log) else { return };
         log.note(change);
         if let Ok(runtime) = Handle::try_current()
-            && !log.with(|notes| std::mem::replace(&mut notes.is_scheduled, true))
+            && log.schedule()
         {
             // An attempt that ends first writes its notes itself.
             let (shared, claim) = (Arc::downgrade(&self.shared), Arc::downgrade(claim));

@@ -11,6 +11,7 @@ pub mod executor;
 mod flow;
 mod grant;
 mod input;
+mod journal;
 pub mod log;
 mod order;
 mod outcome;

@@ -13,7 +13,7 @@ use zk_client::Client;
 use super::attempt::{Backend, Shared};
 use super::checkpoint::{Backing, Checkpointer};
 use super::flow::Flow;
-use super::log::Log;
+use super::journal::Log;
 use super::signal::Stop;
 use super::test_world::TestBackend;
 use crate::FencingToken;
