@@ -199,6 +199,8 @@ async fn describe_jobs(zk: &Client) -> Vec<String> {
             (job.status.state, job.status.error, job.status.progress, job.status.run_at_ms) =
                 (JobState::Pending, None, None, None);
             job.history.clear();
+            // Like the history, it depends on whether a master has noticed that the worker is gone.
+            job.timeline.clear();
         }
         jobs.push(format!("{job:?} {:?}", queue.context(&status.id).await.map(BTreeMap::from_iter).ok()));
     }
