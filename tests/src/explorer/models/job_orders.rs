@@ -141,14 +141,16 @@ impl JobOrdersModel {
         id: &str,
         trouble: Trouble,
     ) -> Result<(), JobError> {
-        // The second event must change nothing.
-        for value in [true, false].into_iter().filter(|_| trouble != Trouble::Unpaid) {
-            match queue.send_event(id, "confirmed", &value).await {
-                Ok(_) | Err(JobError::NotFound(_) | JobError::EventTooLate { .. }) => {}
-                Err(error) => return Err(error),
-            }
-        }
+        // The second event must change nothing. A cancelled job refuses the first, and may still be retried.
+        let mut events: &[bool] = if trouble == Trouble::Unpaid { &[] } else { &[true, false] };
         let outcome = loop {
+            while let [value, later @ ..] = events {
+                match queue.send_event(id, "confirmed", value).await {
+                    Ok(_) => events = later,
+                    Err(JobError::NotFound(_) | JobError::EventTooLate { .. }) => break,
+                    Err(error) => return Err(error),
+                }
+            }
             actor.set_status(format!("waiting for {id}: {:?}", queue.waiting(id).await));
             match timeout(Duration::from_secs(3), queue.wait(id)).await {
                 Ok(outcome) => break outcome,
