@@ -33,6 +33,7 @@
 //! [`Held`] is the interface of all guards. In the repository, `docs/concepts.md` explains leases and fencing, and
 //! `docs/building/recipes.md` has more examples.
 //!
+//! * All parts of an application, started and stopped together: [`Service`].
 //! * A task on exactly one replica: [`Singleton`]. One for each shard: [`Shards`].
 //! * Leader election that you drive yourself: [`LeaderLatch`], [`LeaderElection`], [`LeaderObserver`].
 //! * Locks: [`DistributedLock`], [`ReentrantLock`], [`RwLock`], [`MultiLock`], [`SingleNodeLock`],
@@ -85,6 +86,7 @@ mod partitioner;
 mod queue;
 mod semaphore;
 mod sequence;
+mod service;
 mod stm;
 mod tasks;
 #[cfg(feature = "testing")]
@@ -131,8 +133,11 @@ pub use queue::{
     Claim, ErrorMode, FifoQueue, QueueLayout, ShardedQueue, ShardedQueueBuilder, WorkQueue, WorkQueueBuilder,
 };
 pub use semaphore::{Lease, Semaphore, SemaphoreBuilder, SemaphoreLayout, SemaphoreMutex};
+pub use service::{
+    Health, Registered, RunningJob, Service, ServiceBuilder, ServiceError, ServiceStatus, shutdown_signal,
+};
 pub use stm::{Tx, stm, stm_with};
-pub use tasks::{Shards, Singleton, TaskCtx};
+pub use tasks::{OwnerChanges, ShardOwners, Shards, Singleton, TaskCtx, TestTask};
 pub use token::{FencingToken, LockMode, Sequencer};
 pub use value::{
     AtomicInteger, AtomicLong, AtomicNumber, AtomicUpdate, CachedAtomicLong, Counter, Decimal, Number,
@@ -144,6 +149,10 @@ pub use value::{
 pub mod contender_names {
     pub use crate::layout::{Kind, is_companion, recognise};
 }
+
+/// For `zk inspect`. Not part of the API.
+#[doc(hidden)]
+pub use tasks::shard_nodes;
 
 /// The manual's examples, as doctests. The complete tonic programs are those of `examples/tonic`.
 #[cfg(doctest)]
@@ -162,6 +171,9 @@ mod manual {
     #[cfg(feature = "jobs")]
     #[doc = include_str!("../../docs/building/workflows.md")]
     struct Workflows;
+    #[cfg(feature = "jobs")]
+    #[doc = include_str!("../../docs/building/services.md")]
+    struct Services;
     #[cfg(feature = "dubbo")]
     #[doc = include_str!("../../docs/building/dubbo.md")]
     struct Dubbo;

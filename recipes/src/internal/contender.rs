@@ -39,6 +39,19 @@ impl Contender {
         })
     }
 
+    /// Like [`adopt`](Contender::adopt), for a node that is about to be created.
+    pub fn expect(client: &Client, path: String) -> Self {
+        let (client, name) = (client.clone(), path.rsplit('/').next().unwrap_or_default().to_owned());
+        Contender::new(OwnedNode {
+            client,
+            path,
+            name,
+            czxid: None,
+            exit: ReleaseMode::Delete,
+            companion: None,
+        })
+    }
+
     /// Like [`adopt`](Contender::adopt), for a persistent node.
     pub fn adopt_durable(client: &Client, path: String, czxid: i64) -> Self {
         Self::adopt(client, path, czxid).with_release_mode(ReleaseMode::DeletePersistent)

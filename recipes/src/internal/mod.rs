@@ -7,6 +7,7 @@ pub(crate) mod limits;
 pub(crate) mod paths;
 pub(crate) mod resumable;
 pub(crate) mod retry;
+pub(crate) mod started;
 pub(crate) mod task;
 pub(crate) mod telemetry;
 pub(crate) mod trigger;

@@ -43,7 +43,7 @@ impl Future for Trigger {
     }
 }
 
-fn is_refused(error: &Error) -> bool {
+pub(crate) fn is_refused(error: &Error) -> bool {
     error.code() == Some(ServerCode::QUOTA_EXCEEDED)
 }
 

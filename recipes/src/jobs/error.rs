@@ -20,11 +20,19 @@ pub enum JobError {
         "job {0:?} not found: it was never submitted, or was deleted by a client, by its retention or by the queue's limit"
     )]
     NotFound(String),
-    /// The ID belongs to a job with another payload, key, dependencies or shards.
+    /// The ID belongs to a job with another kind, payload, key, dependencies or shards.
     #[error(
         "job {0:?} already exists with a different payload or rules; use another ID, or delete that job first"
     )]
     Conflict(String),
+    /// The job that was waited for is not of the [kind](super::Job) whose result was expected.
+    #[error("job {id:?} is of another kind ({kind:?}), so its result has another type")]
+    WrongKind {
+        /// The job's ID.
+        id: String,
+        /// Its kind.
+        kind: String,
+    },
     /// A fan-out was submitted again, but only some of its jobs exist.
     #[error(
         "fan-out {id:?} exists without {}: deleted, expired or never submitted; use another ID, or delete its other jobs first",
@@ -88,6 +96,9 @@ pub enum JobError {
     /// A running job cannot be deleted.
     #[error("job {0:?} is running; cancel it first")]
     Running(String),
+    /// A worker has no handler, two for one kind, a compensation without its handler, or an invalid kind.
+    #[error("invalid worker: {0}")]
+    InvalidWorker(String),
     /// A cron expression, time zone or schedule name is invalid.
     #[error("invalid schedule: {0}")]
     InvalidSchedule(String),

@@ -16,6 +16,8 @@
 //! # }
 //! ```
 //!
+//! For several kinds of job in one queue, see [`Jobs`].
+//!
 //! # Guarantees
 //!
 //! * A job that is not cancelled runs **at least once**. It can run again after a crash, so handlers must be
@@ -44,7 +46,9 @@ mod store;
 mod worker;
 
 pub use client::JobQueue;
+pub(crate) use client::declared::Declared;
 pub use client::details::JobDetails;
+pub use client::kinds::Jobs;
 pub use client::listing::QueueStats;
 pub use client::new_job::NewJob;
 pub use client::waiting::Waiting;
@@ -53,17 +57,19 @@ pub use format::activity::{MinuteActivity, OutcomeCounts, QueueActivity};
 pub use format::checkpoint::{Checkpoint, RecordedStep};
 pub use format::history::{AttemptInfo, AttemptOutcome};
 pub use format::journal::{LogLine, Span, SpanKind};
+pub use format::kind::Job;
 pub use format::options::JobOptions;
 pub use format::rules::{Condition, Shard, shard_id};
 pub use format::schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleStatus};
 pub use format::settings::{QueueSettings, RateLimit, RetentionLimit};
-pub use format::status::{JobState, JobStatus, Submission, WorkerInfo};
+pub use format::status::{JobState, JobStatus, KindStats, Submission, WorkerInfo};
 pub use format::tenants::{TenantLimits, TenantSettings};
 pub use store::debounce::Debounced;
 pub use worker::Worker;
 pub use worker::attempt::{Attempt, DependencyOutcome};
 pub use worker::blocking::blocking;
 pub use worker::children::{Children, NewChildren};
+pub use worker::kinds::KindWorker;
 pub use worker::log::log_layer;
 pub use worker::test_attempt::TestAttempt;
 
@@ -73,7 +79,7 @@ pub const MAX_DATA_BYTES: usize = 1_000_000;
 pub const DEFAULT_RETAINED_BYTES: u64 = 64 << 20;
 /// Maximum size of a job's [context](JobQueue::with_context), as a JSON object.
 pub const MAX_CONTEXT_BYTES: usize = 8192;
-/// Maximum length of a job ID, a key, or the name of a worker or master.
+/// Maximum length of a job ID, a key, a kind, or the name of a worker or master.
 pub const MAX_NAME_BYTES: usize = 200;
 /// Error and progress messages are truncated to this length.
 pub const MAX_MESSAGE_BYTES: usize = 2048;

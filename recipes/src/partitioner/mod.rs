@@ -21,7 +21,7 @@ use crate::internal::retry::reconnected;
 use crate::internal::telemetry::Name;
 use crate::token::LockMode;
 use party::ITEMS;
-pub(crate) use party::{Party, View, encode_items, item_lock, join_party};
+pub(crate) use party::{decode_items, encode_items, item_lock, watch_items};
 use task::{Request, Task};
 
 /// The default settling time, the same as kazoo's.
@@ -188,9 +188,11 @@ fn is_node_name(name: &str) -> bool {
     !matches!(name, "" | "." | "..") && !name.contains(is_forbidden)
 }
 
-pub(crate) fn check_names<'a>(names: impl IntoIterator<Item = &'a String>) -> Result<()> {
-    match names.into_iter().find(|name| !is_node_name(name)) {
-        Some(name) => Err(Error::InvalidArgument(format!("{name:?} is not a valid node name")).into()),
+pub(crate) fn check_names(names: impl IntoIterator<Item: AsRef<str>>) -> Result<()> {
+    match names.into_iter().find(|name| !is_node_name(name.as_ref())) {
+        Some(name) => {
+            Err(Error::InvalidArgument(format!("{:?} is not a valid node name", name.as_ref())).into())
+        }
         None => Ok(()),
     }
 }

@@ -5,7 +5,6 @@
 //! | `party/<guid>-<id>` | ephemeral: a member |
 //! | `items` | optional: a JSON array, which replaces the items that the members started with |
 //! | `assignment` | a JSON object with the items of each member ID; only for `Assignment::Sticky` |
-//! | `shards` | the plan of `Shards`, in place of `assignment` |
 //! | `locks/<item>` | the lock of an item |
 
 use std::collections::BTreeSet;
@@ -29,7 +28,7 @@ use crate::layout::{Kind, Layout};
 
 pub(super) const PARTY: &str = "party";
 pub(super) const ITEMS: &str = "items";
-pub(super) const ASSIGNMENT: &str = "assignment";
+const ASSIGNMENT: &str = "assignment";
 
 /// The prefix of a member's node, for a hyphenated GUID.
 pub(super) fn member_prefix(guid: &str) -> String {
@@ -37,7 +36,7 @@ pub(super) fn member_prefix(guid: &str) -> String {
 }
 
 /// Creates a member's node in the current session. Cancel safe.
-pub(crate) async fn join_party(client: &Client, path: &str, id: &str, guid: &str) -> Result<Contender> {
+pub(super) async fn join_party(client: &Client, path: &str, id: &str, guid: &str) -> Result<Contender> {
     client.connected().await?;
     let (client, path) = (client.pinned(), format!("{path}/{PARTY}/{id}"));
     let create = client.create(&path, id.to_owned()).ephemeral().parents(Parents::Persistent);
@@ -60,7 +59,7 @@ pub(crate) fn encode_items(items: &BTreeSet<String>) -> Result<Vec<u8>> {
     Ok(data)
 }
 
-fn decode_items(data: &[u8]) -> Result<BTreeSet<String>, String> {
+pub(crate) fn decode_items(data: &[u8]) -> Result<BTreeSet<String>, String> {
     let items: BTreeSet<String> = Json.decode(data).map_err(|error| error.to_string())?;
     if let Some(item) = items.iter().find(|item| !is_node_name(item)) {
         return Err(format!("{item:?} is not a valid node name"));
@@ -71,7 +70,7 @@ fn decode_items(data: &[u8]) -> Result<BTreeSet<String>, String> {
 
 /// What a member has read.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct View {
+pub(super) struct View {
     /// The names of the members' nodes.
     pub members: BTreeSet<String>,
     /// The stored items, if there are valid ones.
@@ -89,20 +88,20 @@ impl View {
 }
 
 /// A cached [`View`], which is read again when it may have changed.
-pub(crate) struct Party {
+pub(super) struct Party {
     /// Bound to the session of our membership.
     client: Client,
     path: String,
-    /// The name of the child with the stored assignment, if there is one.
-    assignment: Option<&'static str>,
+    /// Whether the assignment is stored.
+    is_sticky: bool,
     wakeup: Wakeup,
     seen: Option<(View, Vec<Trigger>)>,
 }
 
 impl Party {
-    pub fn new(client: &Client, path: &str, assignment: Option<&'static str>) -> Self {
+    pub fn new(client: &Client, path: &str, is_sticky: bool) -> Self {
         let (client, wakeup) = (client.clone(), Wakeup::new(client));
-        Party { client, path: path.to_owned(), assignment, wakeup, seen: None }
+        Party { client, path: path.to_owned(), is_sticky, wakeup, seen: None }
     }
 
     /// Waits for a view that satisfies `condition`. Cancel safe.
@@ -131,9 +130,8 @@ impl Party {
 
     /// Replaces the assignment of `view`, unless another member has.
     pub async fn propose_assignment(&mut self, view: &View, assignment: &impl Serialize) -> Result<()> {
-        let name = self.assignment.expect("this party stores its assignment");
         let data = serde_json::to_vec(assignment).expect("strings serialize");
-        self.propose(name, data, view.assignment.as_ref().map(|(_, version)| *version)).await
+        self.propose(ASSIGNMENT, data, view.assignment.as_ref().map(|(_, version)| *version)).await
     }
 
     /// Writes a node if it still has this version, or is still missing. The next view shows the outcome. Cancel safe.
@@ -157,17 +155,16 @@ impl Party {
     async fn read(&self) -> zk_client::Result<(View, Vec<Trigger>)> {
         let dir = format!("{}/{PARTY}", self.path);
         let (stored, items, (members, _, changed)) = try_join3(
-            OptionFuture::from(self.assignment.map(|name| self.watch_node(name))).map(Option::transpose),
-            self.watch_node(ITEMS),
+            OptionFuture::from(
+                self.is_sticky.then(|| watch_node(&self.client, format!("{}/{ASSIGNMENT}", self.path))),
+            )
+            .map(Option::transpose),
+            watch_items(&self.client, &self.path),
             trigger::children(&self.client, &dir),
         )
         .await?;
         let ((stored, stored_changed), (items, items_changed)) = (stored.unzip(), items);
         let watches = [changed, items_changed].into_iter().chain(stored_changed).collect();
-        let items = items.map(|(data, _)| decode_items(&data)).transpose().inspect_err(|error| {
-            let node = format!("{}/{ITEMS}", self.path);
-            tracing::warn!(node, error, "the items do not change until this node is a JSON array of names");
-        });
         let view = View {
             members: BTreeSet::from_iter(members),
             has_valid_items: items.is_ok(),
@@ -176,12 +173,23 @@ impl Party {
         };
         Ok((view, watches))
     }
+}
 
-    /// Reads the data and version of a node that may not exist.
-    async fn watch_node(&self, name: &str) -> zk_client::Result<(Option<(Bytes, i32)>, Trigger)> {
-        let path = format!("{}/{name}", self.path);
-        let ((_, changed), node) =
-            try_join(trigger::exists(&self.client, &path), self.client.get(&path).optional()).await?;
-        Ok((node.map(|(data, stat)| (data, stat.version)), changed))
-    }
+/// Reads the data and version of a node that may not exist.
+async fn watch_node(client: &Client, path: String) -> zk_client::Result<(Option<(Bytes, i32)>, Trigger)> {
+    let ((_, changed), node) = try_join(trigger::exists(client, &path), client.get(&path).optional()).await?;
+    Ok((node.map(|(data, stat)| (data, stat.version)), changed))
+}
+
+/// Reads the stored items of the party at `path`, and logs why they are invalid if they are.
+pub(crate) async fn watch_items(
+    client: &Client,
+    path: &str,
+) -> zk_client::Result<(Result<Option<BTreeSet<String>>, String>, Trigger)> {
+    let node = format!("{path}/{ITEMS}");
+    let (items, changed) = watch_node(client, node.clone()).await?;
+    let items = items.map(|(data, _)| decode_items(&data)).transpose().inspect_err(|error| {
+        tracing::warn!(node, error, "the items do not change until this node is a JSON array of names");
+    });
+    Ok((items, changed))
 }

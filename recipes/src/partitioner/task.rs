@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use zk_client::{Cleanup, Client, Parents, RetryPolicy};
 
 use super::assign::{Shares, rebalanced};
-use super::party::{ASSIGNMENT, PARTY, Party, View, item_lock, join_party, member_prefix};
+use super::party::{PARTY, Party, View, item_lock, join_party, member_prefix};
 use super::settling::Settling;
 use super::{Assignment, Partition, PartitionItem, PartitionState, PartitionerBuilder, Rebalance};
 use crate::error::{RecipeError, Result};
@@ -116,8 +116,8 @@ impl Task {
     async fn membership(&mut self) -> Result<LossReason> {
         let Some(member) = &self.member else { return Ok(LossReason::NodeDeleted) };
         let (client, own_name) = (member.client.clone(), member.name.clone());
-        let stored = (self.options.assignment == Assignment::Sticky).then_some(ASSIGNMENT);
-        let mut party = Party::new(&client, &self.options.path, stored);
+        let mut party =
+            Party::new(&client, &self.options.path, self.options.assignment == Assignment::Sticky);
         let mut settling = Settling::new(self.options.time_boundary);
         loop {
             let (view, mine) = tokio::select! {

@@ -8,7 +8,9 @@ mod preference;
 mod shards;
 mod singleton;
 mod supervision;
+mod test_task;
 
 pub use context::TaskCtx;
-pub use shards::Shards;
+pub use shards::{OwnerChanges, ShardOwners, Shards, nodes as shard_nodes};
 pub use singleton::Singleton;
+pub use test_task::TestTask;

@@ -2,17 +2,18 @@
 //!
 //! A candidate that has waited long enough creates the ephemeral node `<path>-ext/prefer-<priority>-<its contender>`. A leader
 //! with a lower priority then goes to the end of the queue, as does each such successor, before it has started the task.
+//! A similar node, `priority-…`, only shows each contender's priority to `zk inspect`.
 
 use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use tokio::time::sleep;
 use zk_client::{Client, Parents};
 
 use crate::error::Result;
 use crate::internal::contender::Contender;
-use crate::internal::owned_node::{OwnedNode, ReleaseMode};
 use crate::internal::paths::{child, list};
 use crate::internal::wait_queue::WaitQueue;
 use crate::internal::wakeup::{Check, check_until_done, watch_children};
@@ -36,17 +37,25 @@ impl Preference<'_> {
             pending::<!>().await;
         }
         sleep(delay).await;
-        let name = format!("{PREFIX}{}-{}", self.priority, contender.name);
-        let (client, path) = (contender.client.clone(), child(&self.ext(), &name));
-        let node = OwnedNode { client, path, name, czxid: None, exit: ReleaseMode::Delete, companion: None };
-        let request = Contender::new(node);
-        let create = request.client.create(&request.path, "").ephemeral().parents(Parents::Container);
+        let _request = self.create(PREFIX, contender).await;
+        pending().await
+    }
+
+    /// Shows the priority until the returned value is dropped.
+    pub async fn publish(&self, contender: &Contender) -> Option<Contender> {
+        OptionFuture::from((self.priority > 0).then(|| self.create("priority-", contender))).await
+    }
+
+    async fn create(&self, prefix: &str, contender: &Contender) -> Contender {
+        let name = format!("{prefix}{}-{}", self.priority, contender.name);
+        let node = Contender::expect(&contender.client, child(&self.ext(), &name));
+        let create = node.client.create(&node.path, "").ephemeral().parents(Parents::Container);
         if let Err(error) = create.idempotent().await
             && !error.is_session_fatal()
         {
-            tracing::warn!(path = request.path, %error, "cannot ask for the singleton; its priority has no effect");
+            tracing::warn!(path = node.path, %error, "cannot store the singleton's priority, so it may have no effect");
         }
-        pending().await
+        node
     }
 
     /// Whether a better candidate is known to have asked.

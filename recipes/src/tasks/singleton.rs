@@ -13,12 +13,17 @@ use super::context::TaskCtx;
 use super::preference::Preference;
 use super::supervision::{Backoff, Ending, Options, Probation, is_final, supervise, task_setters};
 use crate::error::{RecipeError, Result, TaskError};
+use crate::internal::contender::Contender;
 use crate::internal::departure::briefly;
 use crate::internal::holding::Holding;
 use crate::internal::retry::writable;
+use crate::internal::started::Started;
 use crate::internal::telemetry::Waiting;
 use crate::internal::wait_queue::{WaitQueue, always_blocks};
 use crate::layout::{Kind, Layout};
+
+/// The leadership, and the node that shows the leader's priority.
+type Turn = (Holding, Option<Contender>);
 
 /// Runs a task on exactly one replica, and on another when that one stops, dies or fails.
 ///
@@ -104,15 +109,34 @@ impl Singleton {
         Fut: Future<Output = Result<(), E>>,
         E: TaskError<K>,
     {
+        self.run_reporting(shutdown, task, Started::default()).await
+    }
+
+    pub(crate) fn path(&self) -> &str {
+        &self.queue.dir
+    }
+
+    /// Has `started` once it is a candidate.
+    pub(crate) async fn run_reporting<F, Fut, E, K>(
+        self,
+        shutdown: impl Future<Output = ()>,
+        task: F,
+        started: Started,
+    ) -> Result<()>
+    where
+        F: FnOnce(TaskCtx) -> Fut + Clone,
+        Fut: Future<Output = Result<(), E>>,
+        E: TaskError<K>,
+    {
         let mut shutdown = pin!(shutdown.fuse());
         let mut backoff = Backoff::new(&self.options.backoff);
         let (mut delay, mut probation) = (Duration::ZERO, Probation::default());
         while !shutdown.is_terminated() {
             let uptime = probation.length(self.options.min_uptime);
-            let holding = tokio::select! {
+            let (holding, _priority) = tokio::select! {
                 biased;
                 () = &mut shutdown => break,
-                won = self.win(delay, uptime).boxed() => won?,
+                won = self.win(delay, uptime, &started).boxed() => won?,
             };
             let (client, preference) = (holding.client().clone(), self.preference());
             let stop = async {
@@ -127,7 +151,7 @@ impl Singleton {
             probation.record(self.options.min_uptime, began.elapsed(), ending != Ending::Stopped);
             delay = match ending {
                 Ending::Stopped => Duration::ZERO,
-                Ending::Failed(ran) => backoff.after(ran),
+                Ending::Failed(ran, _) => backoff.after(ran),
             };
         }
         briefly(self.client.cleaned_up(&self.queue.dir)).await;
@@ -139,7 +163,7 @@ impl Singleton {
     }
 
     /// Joins the election after `delay`, and again until it is this replica's turn.
-    async fn win(&self, delay: Duration, uptime: Duration) -> Result<Holding> {
+    async fn win(&self, delay: Duration, uptime: Duration, started: &Started) -> Result<Turn> {
         let _waiting = Waiting::begin(&self.client, "election", self.options.name, &self.queue.dir);
         if !delay.is_zero() {
             sleep(delay).await;
@@ -147,8 +171,8 @@ impl Singleton {
         let mut backoff = Backoff::new(&self.options.backoff);
         loop {
             writable(&self.client).await?;
-            match self.contend(uptime).await {
-                Ok(Some(holding)) => return Ok(holding),
+            match self.contend(uptime, started).await {
+                Ok(Some(turn)) => return Ok(turn),
                 Ok(None) | Err(RecipeError::NodeDeleted) => {}
                 Err(error) if error.is_session_expired() => {}
                 Err(error) if is_final(&error) => return Err(error),
@@ -161,10 +185,12 @@ impl Singleton {
     }
 
     /// Returns `None` if this replica has yielded its turn to a preferred one.
-    async fn contend(&self, uptime: Duration) -> Result<Option<Holding>> {
+    async fn contend(&self, uptime: Duration, started: &Started) -> Result<Option<Turn>> {
         let (contender, listing) =
             self.queue.join(&self.client, &self.client.guid(), &self.id.clone().into()).await?;
         let preference = self.preference();
+        let priority = preference.publish(&contender).await;
+        started.reach();
         tokio::select! {
             biased;
             turn = self.queue.wait_turn(&contender, listing, always_blocks) => turn?,
@@ -173,6 +199,8 @@ impl Singleton {
         if preference.is_outranked(&contender.client).await {
             return Ok(None);
         }
-        Holding::begin(contender, "election", self.options.hold().in_queue(&self.queue)).await.map(Some)
+        let holding =
+            Holding::begin(contender, "election", self.options.hold().in_queue(&self.queue)).await?;
+        Ok(Some((holding, priority)))
     }
 }

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use tokio::time::{Instant, timeout};
 use zk_client::{Error, RetryPolicy, ServerCode};
 
-use super::context::TaskCtx;
+use super::context::{Hold, TaskCtx};
 use crate::error::{RecipeError, TaskError};
 use crate::held::{Held, LossReason, OnSuspend};
 use crate::internal::holding::{HoldOptions, Holding};
@@ -78,21 +78,21 @@ macro_rules! task_setters {
 pub(super) use task_setters;
 
 /// How a run has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Ending {
     /// It was told to stop, or its hold was lost.
     Stopped,
-    /// It ended by itself, after this long.
-    Failed(Duration),
+    /// It ended by itself, after this long and for this reason.
+    Failed(Duration, String),
 }
 
 /// Ends the run when dropped. The node is deleted once the work that retains it has ended.
-struct Run(TaskCtx);
+struct Run(TaskCtx, Arc<Holding>);
 
 impl Drop for Run {
     fn drop(&mut self) {
         self.0.stop.send_replace(true);
-        self.0.holding.lose(LossReason::Released);
+        self.1.lose(LossReason::Released);
     }
 }
 
@@ -103,7 +103,8 @@ pub(super) async fn supervise<Fut: Future<Output = Result<(), E>>, E: TaskError<
     stop: impl Future<Output = ()>,
     task: impl FnOnce(TaskCtx) -> Fut,
 ) -> Ending {
-    let run = Run(TaskCtx { holding: Arc::new(holding), stop: tokio::sync::watch::Sender::new(false) });
+    let holding = Arc::new(holding);
+    let run = Run(TaskCtx { hold: Hold::Real(holding.clone()), stop: Default::default() }, holding.clone());
     let (ctx, started) = (run.0.clone(), Instant::now());
     let node = ctx.path();
     let ending = {
@@ -132,14 +133,17 @@ pub(super) async fn supervise<Fut: Future<Output = Result<(), E>>, E: TaskError<
             Some(Ok(Ok(()))) => {}
         }
         match outcome {
-            Some(Ok(_)) if !is_stopped => Ending::Failed(started.elapsed()),
+            Some(Ok(result)) if !is_stopped => Ending::Failed(
+                started.elapsed(),
+                result.err().unwrap_or_else(|| "the task has returned".into()),
+            ),
             _ => Ending::Stopped,
         }
     };
     drop(run);
-    if timeout(grace.max(Duration::from_secs(1)), ctx.holding.work_ended()).await.is_err() {
+    if timeout(grace.max(Duration::from_secs(1)), holding.work_ended()).await.is_err() {
         tracing::warn!(node, "still waiting for work that retains the node of a stopped task");
-        ctx.holding.work_ended().await;
+        holding.work_ended().await;
     }
     ending
 }

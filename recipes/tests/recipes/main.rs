@@ -37,6 +37,8 @@ mod recreated_nodes;
 mod schedules;
 mod semaphores;
 mod send;
+mod service;
+mod shard_operations;
 mod sharded_queues;
 mod stalls;
 mod tasks;

@@ -33,3 +33,26 @@ fn futures_are_send(zk: &Client) {
     is_send(Partitioner::start(zk, "/p", ["a"], "me"));
     is_send(NonBlockingLease::new(zk, "/t", "me").try_acquire(std::time::Duration::ZERO));
 }
+
+/// A web framework requires this of what its handlers await.
+#[allow(dead_code, reason = "it only has to compile")]
+fn operations_on_shards_and_kinds_can_be_spawned<J: zk_recipes::jobs::Job + Sync>(
+    shards: zk_recipes::Shards,
+    jobs: zk_recipes::jobs::Jobs,
+    job: J,
+    service: zk_recipes::Service,
+) {
+    tokio::spawn(async move {
+        let _ =
+            (shards.add("a").await, shards.remove("a").await, shards.list().await, shards.owner("a").await);
+        let _ = (shards.move_to("a", "b").await, shards.drain("b").await, shards.resume("b").await);
+        let _ = shards.owners().await.unwrap().changes().next().await;
+        let _ = (
+            jobs.submit("a", &job).await,
+            jobs.submit_many([jobs.job("b", &job)]).await,
+            jobs.wait::<J>("a").await,
+        );
+        let _ = jobs.schedule("a", &zk_recipes::jobs::Schedule::cron("@daily").unwrap(), &job).await;
+        let _ = (service.ready().await, service.run().await);
+    });
+}

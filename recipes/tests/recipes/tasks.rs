@@ -10,7 +10,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use zk_client::Client;
-use zk_recipes::{Held, LeaderElection, OnSuspend, Partitioner, RecipeError, Shards, Singleton, TaskCtx};
+use zk_recipes::{
+    FencingToken, Held, LeaderElection, OnSuspend, Partitioner, RecipeError, Shards, Singleton, TaskCtx,
+    TestTask,
+};
 use zk_server::config::ServerConfig;
 use zk_test_support::{eventually, soon};
 
@@ -25,7 +28,7 @@ const MOMENT: Duration = Duration::from_millis(300);
 
 /// Every start of a task, and who runs each now. Two runs of one task at a time are recorded too.
 #[derive(Clone, Default)]
-struct Board(Arc<Mutex<Runs>>);
+pub struct Board(Arc<Mutex<Runs>>);
 
 #[derive(Default)]
 struct Runs {
@@ -50,12 +53,17 @@ impl Board {
         Run(self.clone(), task.to_owned())
     }
 
-    fn starts(&self) -> Vec<String> {
+    /// The replica that runs each task.
+    pub fn running(&self) -> BTreeMap<String, String> {
+        self.0.lock().running.clone()
+    }
+
+    pub fn starts(&self) -> Vec<String> {
         self.0.lock().starts.clone()
     }
 
     /// Waits until the replicas run these numbers of tasks.
-    async fn until(&self, expected: &[(&str, usize)]) {
+    pub async fn until(&self, expected: &[(&str, usize)]) {
         eventually(async || {
             let runs = self.0.lock();
             assert_eq!(runs.overlaps, 0);
@@ -76,11 +84,12 @@ impl Board {
         })
     }
 
-    /// Its tasks fail if `fails` is set.
-    fn shards(&self, shards: Shards, id: &str, fails: bool) -> Replica {
+    /// Its tasks fail if `fails` is set. That of the shard `bad` always does.
+    pub fn shards(&self, shards: Shards, id: &str, fails: bool) -> Replica {
         let (board, id) = (self.clone(), id.to_owned());
         Replica::spawn(|shutdown| {
             shards.run_until(shutdown, async move |shard: String, ctx: TaskCtx| {
+                anyhow::ensure!(shard != "bad", "no schema");
                 let _run = board.enter(&shard, &id);
                 anyhow::ensure!(!fails, "no disk");
                 ctx.stop_requested().await;
@@ -90,7 +99,7 @@ impl Board {
     }
 }
 
-struct Replica(oneshot::Sender<()>, JoinHandle<zk_recipes::Result<()>>);
+pub struct Replica(oneshot::Sender<()>, JoinHandle<zk_recipes::Result<()>>);
 
 impl Replica {
     fn spawn<F>(run: impl FnOnce(futures::future::BoxFuture<'static, ()>) -> F) -> Self
@@ -101,7 +110,7 @@ impl Replica {
         Replica(stop, tokio::spawn(run(Box::pin(async { drop(stopped.await) }))))
     }
 
-    async fn shut_down(self) {
+    pub async fn shut_down(self) {
         drop(self.0);
         soon(self.1).await.unwrap().unwrap();
     }
@@ -236,7 +245,7 @@ async fn runners_return_the_errors_that_waiting_cannot_fix() {
     assert!(is_denied(soon(Shards::new(&zk, &path, ["a"], "ann").run(idle_shard)).await));
 }
 
-fn numbered(count: usize) -> BTreeSet<String> {
+pub fn numbered(count: usize) -> BTreeSet<String> {
     (0..count).map(|number| format!("shard-{number}")).collect()
 }
 
@@ -246,11 +255,13 @@ async fn a_rollout_moves_each_shard_once_and_a_crash_loop_moves_none() {
     let start = async |id: &str, uptime| {
         let shards = Shards::new(&connect().await, &path, numbered(12), id).min_uptime(uptime);
         let replica = board.shards(shards, id, false);
-        let is_planned = async || {
-            let plan = zk.get(&format!("{path}/shards")).optional().await.unwrap();
-            plan.is_some_and(|(data, _)| String::from_utf8_lossy(&data).contains(id))
+        let alive = format!("{path}/plan/alive");
+        let has_joined = async || {
+            let names = children(&zk, &alive).await;
+            let reads = names.iter().map(async |name| zk.get(&format!("{alive}/{name}")).await);
+            futures::future::join_all(reads).await.into_iter().flatten().any(|(data, _)| data == id)
         };
-        eventually(is_planned).await;
+        eventually(has_joined).await;
         replica
     };
     let old = [
@@ -262,7 +273,7 @@ async fn a_rollout_moves_each_shard_once_and_a_crash_loop_moves_none() {
     let before = board.starts().len();
     for life in 0..3 {
         start(&format!("looping{life}"), NEVER).await.1.abort();
-        until_children(&zk, &format!("{path}/party"), 3).await;
+        until_children(&zk, &format!("{path}/plan/alive"), 3).await;
     }
     let mut new = Vec::new();
     for (number, old) in old.into_iter().enumerate() {
@@ -298,7 +309,7 @@ async fn the_shards_are_those_of_the_newest_ready_replica_unless_a_set_is_stored
     board.until(&[("old", 3), ("new", 3)]).await;
     let before = board.starts().len();
     let typo = board.shards(Shards::new(&new, &path, ["typo"], "typo").min_uptime(NEVER), "typo", false);
-    until_children(&new, &format!("{path}/party"), 3).await;
+    until_children(&new, &format!("{path}/plan/alive"), 3).await;
     sleep(MOMENT).await;
     typo.shut_down().await;
     assert_eq!(board.starts().len(), before);
@@ -336,23 +347,43 @@ async fn runners_stop_their_tasks_and_shut_down_without_a_server() {
 }
 
 #[tokio::test]
-async fn shards_stay_served_while_the_servers_refuse_the_plan() {
-    let config =
-        ServerConfig::builder().data_dir("memory").client_port(0).set("enforceQuota", true).build().unwrap();
-    let server = server_builder().server_config(config).start().unwrap();
+async fn shards_move_on_a_full_server() {
+    let server = server_builder().server_config(
+        ServerConfig::builder().data_dir("memory").client_port(0).set("enforceQuota", true).build().unwrap(),
+    );
+    let server = server.start().unwrap();
     let (zk, board) = (connect_to(&server.connect_string()).await, Board::default());
-    let start =
-        |id| board.shards(Shards::new(&zk, "/s", numbered(6), id).min_uptime(Duration::ZERO), id, false);
-    let (ann, _ben) = (start("ann"), start("ben"));
-    board.until(&[("ann", 3), ("ben", 3)]).await;
-    let quota = "/zookeeper/quota/s/shards";
+    let shards = |id| Shards::new(&zk, "/s", numbered(6), id).min_uptime(Duration::ZERO);
+    let (ann, _ben) =
+        (board.shards(shards("ann"), "ann", false), board.shards(shards("benjamin"), "benjamin", false));
+    board.until(&[("ann", 3), ("benjamin", 3)]).await;
+    let nodes = 1 + zk.count_descendants("/s").await.unwrap();
+    let quota = "/zookeeper/quota/s";
     zk.ensure_path(quota).await.unwrap();
-    zk.create(&format!("{quota}/zookeeper_limits"), "count=-1,bytes=-1=;byteHardLimit=1;countHardLimit=-1")
-        .await
-        .unwrap();
+    zk.create(
+        &format!("{quota}/zookeeper_limits"),
+        format!("count=-1,bytes=-1=;byteHardLimit=-1;countHardLimit={nodes}"),
+    )
+    .await
+    .unwrap();
     zk.create(&format!("{quota}/zookeeper_stats"), "count=0,bytes=0").await.unwrap();
-    let (plan, _) = zk.get("/s/shards").await.unwrap();
+    assert!(shards("ann").add("refused").await.is_err(), "the quota refuses growth");
     ann.shut_down().await;
-    board.until(&[("ben", 6)]).await;
-    assert_eq!(zk.get("/s/shards").await.unwrap().0, plan, "the quota has refused nothing");
+    board.until(&[("benjamin", 6)]).await;
+}
+
+#[tokio::test]
+async fn a_test_task_is_stopped_and_fenced_as_a_real_one() {
+    let (zk, path) = (connect().await, fresh_path("test-task"));
+    zk.ensure_path(&path).await.unwrap();
+    let test = TestTask::new().client(&zk).token(FencingToken(7));
+    let ctx = test.ctx();
+    assert!(!ctx.is_stop_requested() && ctx.token() == FencingToken(7));
+    test.request_stop();
+    soon(ctx.stop_requested()).await;
+    ctx.fenced().set(&path, "last step", None).await.unwrap();
+    let work = tokio::spawn(ctx.while_held(pending::<()>()));
+    test.lose();
+    assert!(matches!(soon(work).await.unwrap(), Err(RecipeError::Lost(_))) && !ctx.is_held());
+    assert!(ctx.fenced().set(&path, "too late", None).await.unwrap_err().is_lost());
 }

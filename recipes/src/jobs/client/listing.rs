@@ -16,8 +16,8 @@ use crate::jobs::format::master_state::{Backlog, MasterState};
 use crate::jobs::format::record::{Job, JobKind};
 use crate::jobs::format::rules::Sequence;
 use crate::jobs::store::catalog::Directory;
-use crate::jobs::store::{ACTIVITY, BATCH, MASTER_STATE, TASKS, Unreadable, or_default};
-use crate::jobs::{JobState, JobStatus, MAX_SHARDS, QueueActivity, shard_id};
+use crate::jobs::store::{ACTIVITY, BATCH, KINDS, MASTER_STATE, TASKS, Unreadable, or_default};
+use crate::jobs::{JobState, JobStatus, KindStats, MAX_SHARDS, QueueActivity, shard_id};
 
 const JOBS_PER_READ: usize = 1000;
 const PAGES_PER_READ: usize = 8;
@@ -48,9 +48,15 @@ pub struct QueueStats {
     pub durations_ms: Vec<u64>,
     /// Whether the server refuses assignments or results for lack of space.
     pub out_of_space: bool,
+    /// The unfinished jobs by [kind](crate::jobs::Job::KIND). It is empty if none of them has one.
+    pub kinds: BTreeMap<String, KindStats>,
 }
 
 impl QueueStats {
+    fn kind_of(&mut self, job: &Job) -> &mut KindStats {
+        self.kinds.entry(job.record.rules().kind.to_string()).or_default()
+    }
+
     fn add(&mut self, summary: &Summary) {
         self.succeeded += summary.count(JobState::Succeeded);
         self.failed += summary.count(JobState::Failed);
@@ -258,7 +264,8 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         let directory = match master.and_then(|state| state.large_backlog()) {
             Some(Backlog { delayed, pending, running, foreign: failed }) => {
                 let longest_wait = counted_wait.unwrap_or_default();
-                stats = QueueStats { delayed, pending, running, failed, longest_wait, ..stats };
+                let kinds = store.json(&store.path(&[KINDS])).await?;
+                stats = QueueStats { delayed, pending, running, failed, longest_wait, kinds, ..stats };
                 Directory { pages: store.finished_pages().await?, ..Directory::default() }
             }
             None => store.directory().await?,
@@ -269,7 +276,10 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             for job in jobs {
                 match (job.record.state, job.due_ms().unwrap_or(0)) {
                     _ if job.kind == JobKind::Foreign => stats.failed += 1,
-                    (JobState::Pending, due_ms) if due_ms > now_ms => stats.delayed += 1,
+                    (JobState::Pending, due_ms) if due_ms > now_ms => {
+                        stats.delayed += 1;
+                        stats.kind_of(&job).delayed += 1;
+                    }
                     (JobState::Pending, due_ms) => {
                         let waited_ms = now_ms.saturating_sub(due_ms.max(job.stat.mtime)).max(0);
                         let may_be_blocked = has_rate
@@ -281,11 +291,18 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
                             .longest_wait
                             .max(Duration::from_millis(waited_ms.unsigned_abs()).min(limit));
                         stats.pending += 1;
+                        stats.kind_of(&job).pending += 1;
                     }
-                    (JobState::Running, _) => stats.running += 1,
+                    (JobState::Running, _) => {
+                        stats.running += 1;
+                        stats.kind_of(&job).running += 1;
+                    }
                     _ => drop(recent.insert(EntryKey::of(&job), Entry::of(&job, job.stat.mtime))),
                 }
             }
+        }
+        if stats.kinds.keys().all(String::is_empty) {
+            stats.kinds.clear();
         }
         // The pages that may have these jobs too, or have jobs that were retried or deleted, are counted by their entries.
         let pages = directory.pages;

@@ -2,9 +2,12 @@
 
 mod actions;
 mod bulk;
+pub mod declared;
+pub mod definition;
 pub mod details;
 mod events;
 mod follow;
+pub mod kinds;
 pub mod listing;
 pub mod new_job;
 mod schedules;
@@ -22,7 +25,7 @@ use serde::de::DeserializeOwned;
 use zk_client::Client;
 
 use crate::jobs::error::{Result, bad_data, validate_name};
-use crate::jobs::format::names::{parent_of, without_nonce};
+use crate::jobs::format::names::{Name, parent_of, without_nonce};
 use crate::jobs::format::record::{Awaits, Job};
 use crate::jobs::format::rules::Rules;
 use crate::jobs::store::batch::Submissions;
@@ -32,6 +35,7 @@ use crate::jobs::store::{
     CONTEXT, JobInput, MASTER, Store, TASKS, WORKERS, context_from, is_node_error, retrying,
 };
 use crate::jobs::worker::executor::Codecs;
+use crate::jobs::worker::runner::Settings;
 use crate::jobs::{
     JobError, JobOptions, JobState, JobStatus, MAX_DATA_BYTES, Submission, Worker, WorkerInfo, format, master,
 };
@@ -47,6 +51,8 @@ use crate::{Codec, Json, Raw};
 pub struct JobQueue<P, R> {
     pub(crate) store: Store,
     pub(crate) options: JobOptions,
+    /// The kind of the jobs that this handle submits and runs.
+    kind: Name,
     /// The encoded context of the jobs that this handle submits.
     context: Option<Bytes>,
     codecs: Arc<Codecs<P, R>>,
@@ -66,6 +72,7 @@ impl<P, R> Clone for JobQueue<P, R> {
         JobQueue {
             store: self.store.clone(),
             options: self.options,
+            kind: self.kind.clone(),
             context: self.context.clone(),
             codecs: self.codecs.clone(),
             calls: self.calls.clone(),
@@ -100,13 +107,20 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     pub fn with_codecs(client: &Client, root: &str, payload: impl Codec<P>, result: impl Codec<R>) -> Self {
         let codecs = Arc::new(Codecs { payload: Box::new(payload), result: Box::new(result) });
         let (store, options) = (Store::new(client, root), JobOptions::default());
-        JobQueue { store, options, context: None, codecs, calls: Arc::default() }
+        JobQueue { store, options, kind: Name::default(), context: None, codecs, calls: Arc::default() }
     }
 
     /// Sets the options of the jobs that this handle submits.
     #[must_use]
     pub fn options(self, options: JobOptions) -> Self {
         JobQueue { options, ..self }
+    }
+
+    /// Sets the [kind](crate::jobs::Job::KIND) of the jobs that this handle submits, schedules, runs and waits for. With JSON,
+    /// [`Jobs`](crate::jobs::Jobs) takes the kind from the payload's type instead.
+    #[must_use]
+    pub fn kind(self, kind: &str) -> Self {
+        JobQueue { kind: kind.into(), ..self }
     }
 
     /// Returns a handle whose jobs and schedules carry `context` to [`Attempt::context`](crate::jobs::Attempt::context),
@@ -126,7 +140,11 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
 
     /// Configures a worker. Workers may share a name, but a retry prefers a worker with another one.
     pub fn worker(&self, name: &str) -> Worker<P, R> {
-        Worker::new(self.store.clone(), self.codecs.clone(), name, self.options, actions::cancel_children)
+        Worker::new(self.worker_settings(name), self.codecs.clone(), self.kind.clone())
+    }
+
+    fn worker_settings(&self, name: &str) -> Settings {
+        Settings::new(self.store.clone(), name, self.options, actions::cancel_children)
     }
 
     /// Runs a dedicated master, which stands by until it is elected. Workers do this too by default.
@@ -167,6 +185,10 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
                 Some(job) => job,
                 None => Box::pin(self.finished(id)).await?,
             };
+            let kind = &job.record.rules().kind;
+            if !self.kind.is_empty() && *kind != self.kind {
+                return Err(JobError::WrongKind { id: id.to_owned(), kind: kind.to_string() });
+            }
             let result = match job.record.state {
                 JobState::Succeeded => self.store.result_of(&job).await?,
                 JobState::Cancelled => return Err(JobError::Cancelled(job.id.into())),
@@ -278,6 +300,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             let only_job = jobs.pop().flatten().filter(|_| running == 1);
             Ok::<_, JobError>(Some(WorkerInfo {
                 name: without_nonce(node).to_owned(),
+                kind: record.kind.into(),
                 concurrency: record.concurrency,
                 running: running + directory.stopping.len(),
                 draining: record.draining,
@@ -311,11 +334,22 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             None => None,
         };
         let progress = assignment.map(|(data, _)| String::from_utf8_lossy(&data).into_owned());
-        let Rules { key, after, shard, after_shards, conditions, shard_condition, key_rate, tenant, .. } =
-            record.rules().clone();
+        let Rules {
+            key,
+            after,
+            shard,
+            after_shards,
+            conditions,
+            shard_condition,
+            key_rate,
+            tenant,
+            kind,
+            ..
+        } = record.rules().clone();
         let Awaits { events: awaited_events, jobs: awaited_jobs } =
             record.awaits.as_deref().cloned().unwrap_or_default();
         Ok(JobStatus {
+            kind: kind.into(),
             tenant,
             parent: parent_of(&id).map(str::to_owned),
             awaited_events,

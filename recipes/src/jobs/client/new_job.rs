@@ -1,5 +1,6 @@
 //! Submits a job, a fan-out of jobs, or a list of jobs.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 use std::fmt;
 use std::time::Duration;
@@ -27,7 +28,7 @@ const MAX_DEBOUNCE_NAME_BYTES: usize = 180;
 /// ```
 #[must_use = "call submit"]
 pub struct NewJob<'a, P, R> {
-    queue: &'a JobQueue<P, R>,
+    queue: Cow<'a, JobQueue<P, R>>,
     id: String,
     input: Result<JobInput>,
     options: JobOptions,
@@ -45,15 +46,7 @@ impl<P, R> fmt::Debug for NewJob<'_, P, R> {
 impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// Starts a job that can have a key, dependencies or shards. It has this handle's options and context.
     pub fn job(&self, id: &str, payload: &P) -> NewJob<'_, P, R> {
-        NewJob {
-            queue: self,
-            id: id.to_owned(),
-            input: self.encode(id, payload),
-            options: self.options,
-            rules: Rules::default(),
-            shards: None,
-            final_input: None,
-        }
+        NewJob::new(Cow::Borrowed(self), id, payload)
     }
 
     /// Submits [jobs](JobQueue::job) in this order, and returns the effect on each. Like [`submit`](JobQueue::submit), it leaves a job
@@ -76,10 +69,14 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         &self,
         jobs: impl IntoIterator<Item = NewJob<'a, P, R>>,
     ) -> impl Future<Output = Result<Vec<Submission>>> + Send + '_ {
-        self.submit_items(jobs.into_iter().map(|job| job.into_item(self)).collect())
+        self.submit_items(self.items(jobs))
     }
 
-    async fn submit_items(&self, items: Result<Vec<Item>>) -> Result<Vec<Submission>> {
+    pub(super) fn items<'a>(&self, jobs: impl IntoIterator<Item = NewJob<'a, P, R>>) -> Result<Vec<Item>> {
+        jobs.into_iter().map(|job| job.into_item(self)).collect()
+    }
+
+    pub(super) async fn submit_items(&self, items: Result<Vec<Item>>) -> Result<Vec<Submission>> {
         let (items, mut ids) = (items?, HashSet::new());
         if let Some(Item { id, .. }) = items.iter().find(|item| !ids.insert(&item.id)) {
             return Err(JobError::InvalidRules(format!("job {id:?} appears twice in the list")));
@@ -93,7 +90,19 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     }
 }
 
-impl<P: 'static, R: 'static> NewJob<'_, P, R> {
+impl<'a, P: 'static, R: 'static> NewJob<'a, P, R> {
+    pub(super) fn new(queue: Cow<'a, JobQueue<P, R>>, id: &str, payload: &P) -> Self {
+        NewJob {
+            id: id.to_owned(),
+            input: queue.encode(id, payload),
+            options: queue.options,
+            rules: Rules::of_kind(&queue.kind),
+            shards: None,
+            final_input: None,
+            queue,
+        }
+    }
+
     /// Replaces the options of the queue handle.
     pub fn options(self, options: JobOptions) -> Self {
         NewJob { options, ..self }

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use zk_client::{Mode, Multi, Stat};
+use zk_client::{Multi, Stat};
 
+use super::definition::{Declaration, remove};
 use crate::internal::retry::is_conflict;
 use crate::jobs::error::{Result, validate_name};
-use crate::jobs::format::json::{from_json, to_json};
+use crate::jobs::format::json::to_json;
 use crate::jobs::format::names::without_nonce;
 use crate::jobs::format::record::Job;
 use crate::jobs::format::schedule::{
@@ -16,75 +17,33 @@ use crate::jobs::format::schedule::{
 use crate::jobs::store::schedules::{
     ScheduleRead, read_input, read_schedule, read_schedules, validate_schedule_name,
 };
-use crate::jobs::store::{CONTEXT, INBOX, PAYLOAD, SCHEDULES, Store, TASKS, or_default, retrying};
+use crate::jobs::store::{INBOX, SCHEDULES, Store, TASKS, retrying};
 use crate::jobs::{JobError, JobQueue};
 
 impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// Creates or replaces a recurring job. For each occurrence, the master submits `payload` with this handle's
-    /// [options](JobQueue::options) and [context](JobQueue::with_context) under the ID `<name>-<UTC time>`, such as
+    /// [kind](JobQueue::kind), [options](JobQueue::options) and [context](JobQueue::with_context) under the ID `<name>-<UTC time>`, such as
     /// `report-20270101T023000Z`.
     ///
     /// Every instance of an application may call this at startup: repeating it neither duplicates nor loses an
     /// occurrence. If the expression or time zone changes, the new timetable starts now.
     pub async fn schedule(&self, name: &str, schedule: &Schedule, payload: &P) -> Result<()> {
+        self.declaration(name, schedule, payload)?.write(&self.store, None).await
+    }
+
+    pub(crate) fn declaration(&self, name: &str, schedule: &Schedule, payload: &P) -> Result<Declaration> {
         validate_schedule_name(name)?;
-        let (store, input) = (&self.store, self.encode(name, payload)?);
-        ScheduleRecord::new(schedule, self.options, None).check_fan_out(store, name, &input)?;
-        let path = store.path(&[SCHEDULES, name]);
-        loop {
-            let synced = store.synced();
-            let (old, old_input) = tokio::try_join!(biased; synced.get(&path), async { or_default(read_input(store, name).await) })?;
-            let old_record = old.as_ref().and_then(|(data, stat)| Some((from_json(data).ok()?, stat.mtime)));
-            let old_record = old_record.as_ref().map(|(record, mtime)| (record, *mtime));
-            let record = ScheduleRecord::new(schedule, self.options, old_record);
-            if old_record.is_some_and(|(old, mtime)| record == old.clone().handled_by(mtime))
-                && old_input.as_ref() == Some(&input)
-            {
-                return Ok(());
-            }
-            store.refresh_acl(Duration::ZERO).await?;
-            store.ensure(&[TASKS, INBOX, SCHEDULES]).await?;
-            let (record, mut replaced) = (to_json(&record), store.list(&[SCHEDULES, name]).await?);
-            replaced.retain(|child| child == PAYLOAD || child == CONTEXT);
-            let write = || {
-                let multi = store.client.multi().set(&store.path(&[SCHEDULES]), "", None);
-                let multi = match &old {
-                    Some((_, stat)) => multi.set(&path, record.clone(), Some(stat.version)),
-                    None => multi.create(&path, record.clone(), Mode::Persistent),
-                };
-                // Recreating the children gives them the current ACL.
-                let multi = replaced
-                    .iter()
-                    .fold(multi, |multi, child| multi.delete(&format!("{path}/{child}"), None));
-                input.creating(multi, &path, true).commit()
-            };
-            match retrying!(store, write()) {
-                Err(error) if is_conflict(&error) => {}
-                result => return Ok(result.map(drop)?),
-            }
-        }
+        let (name, input) = (name.to_owned(), self.encode(name, payload)?);
+        let record =
+            ScheduleRecord { kind: self.kind.clone(), ..ScheduleRecord::new(schedule, self.options, None) };
+        record.check_fan_out(&self.store, &name, &input)?;
+        Ok(Declaration { name, schedule: schedule.clone(), record, input })
     }
 
     /// Removes a recurring job, and returns whether it existed. Jobs that it has submitted are not affected.
     pub async fn unschedule(&self, name: &str) -> Result<bool> {
         validate_schedule_name(name)?;
-        let (store, path) = (&self.store, self.store.path(&[SCHEDULES, name]));
-        let mut existed = false;
-        while store.synced().stat(&path).await?.is_some() {
-            existed = true;
-            let children = store.list(&[SCHEDULES, name]).await?;
-            let delete = || {
-                let multi = store.client.multi().set(&store.path(&[SCHEDULES]), "", None);
-                let paths = children.iter().map(|child| store.path(&[SCHEDULES, name, child]));
-                paths.fold(multi, |multi, child| multi.delete(&child, None)).delete(&path, None).commit()
-            };
-            match retrying!(store, delete()) {
-                Ok(_) => break,
-                Err(error) if error.is_no_node() => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(existed)
+        remove(&self.store, name, None).await
     }
 
     /// Lists the recurring jobs by name.

@@ -56,6 +56,11 @@ pub enum Waiting {
     OutdatedMaster,
     /// No registered worker can take the job.
     NoWorker,
+    /// Workers are registered, but none has a handler for its [kind](crate::jobs::Job).
+    UnservedKind {
+        /// That kind, which is empty if it has none.
+        kind: String,
+    },
     /// The queue runs as many jobs as its concurrency limit allows.
     ConcurrencyLimit,
     /// The queue has reached its rate limit.
@@ -146,6 +151,8 @@ impl fmt::Display for Waiting {
             Waiting::NoMaster => f.write_str("the queue has no master; start a worker"),
             Waiting::OutdatedMaster => f.write_str("it needs a master of a later release"),
             Waiting::NoWorker => f.write_str("no registered worker can take it"),
+            Waiting::UnservedKind { kind } if kind.is_empty() => f.write_str("no worker takes jobs without a kind"),
+            Waiting::UnservedKind { kind } => write!(f, "no worker has a handler for the kind {kind:?}"),
             Waiting::ConcurrencyLimit => f.write_str("the queue is at its concurrency limit"),
             Waiting::RateLimit => f.write_str("the queue is at its rate limit"),
             Waiting::OutOfSpace => f.write_str(
@@ -171,7 +178,8 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             return Ok(None);
         }
         let (rules, now_ms) = (job.record.rules(), Timestamp::now().as_millisecond());
-        let can_run = |worker: &&WorkerInfo| worker.format >= job.record.format();
+        let can_run =
+            |worker: &&WorkerInfo| worker.kind == rules.kind && worker.format >= job.record.format();
         if let Some(until_ms) =
             job.start_ms().filter(|start_ms| *start_ms > now_ms && job.record.attempts == 0)
         {
@@ -223,7 +231,10 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         let running: usize = workers.iter().map(|worker| worker.running).sum();
         let mut usable = workers.iter().filter(can_run);
         let is_free = |worker: &WorkerInfo| {
-            !worker.draining && worker.isolated_job.is_none() && worker.running < worker.concurrency
+            can_run(&worker)
+                && !worker.draining
+                && worker.isolated_job.is_none()
+                && worker.running < worker.concurrency
         };
         Ok(Some(if settings.paused {
             Waiting::Paused
@@ -233,6 +244,8 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
             Waiting::BulkAction
         } else if state.out_of_space || workers.iter().any(|worker| worker.out_of_space) {
             Waiting::OutOfSpace
+        } else if !workers.is_empty() && workers.iter().all(|worker| worker.kind != rules.kind) {
+            Waiting::UnservedKind { kind: rules.kind.to_string() }
         } else if usable.all(|worker| worker.draining) {
             Waiting::NoWorker
         } else if let Some(reason) = self.lack_of_worker(&job).await? {
@@ -266,6 +279,7 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
         let mut reason = Waiting::NoCompensation;
         for node in self.store.list(&[WORKERS]).await? {
             let worker = self.store.worker(&node).await?.and_then(Result::ok);
+            let worker = worker.filter(|worker| worker.kind == record.rules().kind);
             if worker.is_some_and(|worker| !worker.draining && (worker.compensates || record.undo.is_none()))
             {
                 if !record.declined.iter().any(|other| other == nonce(&node)) {

@@ -26,14 +26,14 @@ const JOB_BYTES: u64 = NODE_BYTES + 60;
 pub(crate) type UnfinishedPage = Vec<(Name, i64)>;
 
 /// What decides a job's turn: its priority, its position in its transaction, when it is due by the server's clock, its key
-/// with that key's concurrency, and its tenant.
+/// with that key's concurrency, and its tenant and kind.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hint(
     pub i32,
     pub u16,
     pub i64,
     pub Option<(String, u16)>,
-    #[serde(default, skip_serializing_if = "is_default")] pub Option<String>,
+    #[serde(default, skip_serializing_if = "is_default")] pub (Option<String>, Name),
 );
 
 impl Hint {

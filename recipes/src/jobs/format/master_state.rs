@@ -1,11 +1,14 @@
 //! What one master leaves for the next, and for clients.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use zk_client::Stat;
 
 use super::json::{from_json, is_default, to_padded_json};
 use super::rate::RateLog;
+use super::status::KindStats;
 
 /// The data of `leader-ext/state`. A master drops the fields that its release does not know.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -50,6 +53,10 @@ pub(crate) struct Backlog {
     /// Nodes that are not jobs.
     pub foreign: u64,
 }
+
+/// The data of `leader-ext/kinds`: the [`Backlog`] by kind, up to [`COUNTED_KINDS`]. It is empty if no job has one.
+pub(crate) type KindCounts = BTreeMap<String, KindStats>;
+pub(crate) const COUNTED_KINDS: usize = 1000;
 
 impl MasterState {
     /// The format of the elected master, given its node and the saved state. `None` until it has saved that, just after its

@@ -7,6 +7,7 @@ pub mod context;
 pub mod history;
 pub mod journal;
 pub mod json;
+pub mod kind;
 pub mod master_state;
 pub mod names;
 pub mod node;

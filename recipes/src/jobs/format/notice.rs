@@ -20,7 +20,7 @@ pub(crate) struct Notice {
     /// The jobs that the master must read.
     #[serde(skip_serializing_if = "is_default")]
     pub jobs: Vec<Name>,
-    /// They are new, have no rules and the same options, and are named in the order of their [`positions`]. So the master need read
+    /// They are new, have the same options and kind and no other rules, and are named in the order of their [`positions`]. So the master need read
     /// only the first before their turn is near.
     #[serde(rename = "alike", skip_serializing_if = "is_default")]
     pub are_alike: bool,

@@ -154,6 +154,11 @@ pub(crate) fn to_unclamped_millis(duration: Duration) -> u64 {
     duration.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
+/// Whole milliseconds, up to [`MAX_MS`].
+pub(crate) fn clamped(time: Duration) -> Duration {
+    from_millis(to_millis(time))
+}
+
 pub(crate) fn from_millis(millis: u64) -> Duration {
     Duration::from_millis(millis.min(MAX_MS))
 }

@@ -1,4 +1,4 @@
-//! A job's key, tenant, dependencies and place in a fan-out, and when they let it run.
+//! A job's kind, key, tenant, dependencies and place in a fan-out, and when they let it run.
 //!
 //! A job waits only for running jobs and for jobs that were submitted before it, so there are no cycles.
 
@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::error::validate_name;
 use crate::jobs::format::json::is_default;
+use crate::jobs::format::names::Name;
 use crate::jobs::format::options::MAX_MS;
 use crate::jobs::{MAX_DEPENDENCIES, MAX_KEY_CONCURRENCY, MAX_NAME_BYTES, MAX_SHARDS, RateLimit};
 
@@ -71,10 +72,13 @@ pub(crate) struct Rules {
     pub start_within_ms: Option<u64>,
     #[serde(skip_serializing_if = "is_default")]
     pub tenant: Option<String>,
+    /// Empty if the job has none.
+    #[serde(skip_serializing_if = "is_default")]
+    pub kind: Name,
 }
 
 impl Rules {
-    pub const FIELDS: [&str; 10] = [
+    pub const FIELDS: [&str; 11] = [
         "key",
         "key_concurrency",
         "after",
@@ -85,6 +89,7 @@ impl Rules {
         "key_rate",
         "start_within_ms",
         "tenant",
+        "kind",
     ];
     pub const NONE: &'static Rules = &Rules {
         key: None,
@@ -97,7 +102,17 @@ impl Rules {
         key_rate: None,
         start_within_ms: None,
         tenant: None,
+        kind: Name::new_static(""),
     };
+
+    pub fn of_kind(kind: &Name) -> Self {
+        Rules { kind: kind.clone(), ..Rules::default() }
+    }
+
+    /// Whether the job has no rule besides its kind.
+    pub fn are_plain(&self) -> bool {
+        *self == Rules::of_kind(&self.kind)
+    }
 
     pub fn validate(&self) -> Result<(), String> {
         let in_range = |what: &str, value: Option<u32>, max: u32| match value {
@@ -119,6 +134,7 @@ impl Rules {
             }
             _ => {}
         }
+        validate_kind(&self.kind)?;
         self.key.iter().try_for_each(|key| validate_label("key", key))?;
         self.tenant.iter().try_for_each(|tenant| validate_label("tenant", tenant))?;
         if self.shard.is_some_and(|shard| shard.index >= shard.count) {
@@ -208,6 +224,10 @@ pub(crate) fn validate_label(what: &str, label: &str) -> Result<(), String> {
         true => Err(format!("a {what} must have 1 to {MAX_NAME_BYTES} bytes and no control characters")),
         false => Ok(()),
     }
+}
+
+pub(crate) fn validate_kind(kind: &str) -> Result<(), String> {
+    if kind.is_empty() { Ok(()) } else { validate_label("kind", kind) }
 }
 
 /// The places of a key. The lowest [limit](Rules::key_limit) among those who hold one applies.

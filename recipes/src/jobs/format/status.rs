@@ -54,6 +54,9 @@ impl fmt::Display for JobState {
 pub struct JobStatus {
     /// The ID that the job was submitted with.
     pub id: String,
+    /// Its [kind](crate::jobs::Job::KIND), which is empty if it has none.
+    #[serde(skip_serializing_if = "is_default")]
+    pub kind: String,
     /// The current state.
     pub state: JobState,
     /// Number of attempts, including a running one.
@@ -133,6 +136,19 @@ pub struct JobStatus {
     pub has_timed_out: bool,
 }
 
+/// The unfinished jobs of one kind, from [`QueueStats::kinds`](crate::jobs::QueueStats::kinds).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct KindStats {
+    /// Pending jobs whose delay or backoff has not ended.
+    pub delayed: u64,
+    /// The other pending jobs.
+    pub pending: u64,
+    /// Running jobs.
+    pub running: u64,
+}
+
 /// The effect of [`JobQueue::submit_with`](crate::jobs::JobQueue::submit_with).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -144,12 +160,15 @@ pub enum Submission {
     Existing(JobState),
 }
 
-/// A registered worker.
+/// A registered worker. One that has several kinds is listed once for each.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct WorkerInfo {
     /// The worker's name.
     pub name: String,
+    /// The [kind](crate::jobs::Job::KIND) of its jobs, which is empty for those without one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub kind: String,
     /// Maximum number of jobs that it runs at once.
     pub concurrency: usize,
     /// Number of jobs assigned to it. While its jobs are short, that includes some that wait for a slot.

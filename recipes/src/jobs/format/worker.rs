@@ -43,10 +43,16 @@ pub(crate) fn granted_ids(data: &[u8]) -> Vec<Name> {
 }
 
 /// The data of `workers/<worker>`.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct WorkerRecord {
     #[serde(rename = "slots")]
     pub concurrency: usize,
+    /// It gets only the jobs of this kind.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub kind: Name,
+    /// The same number in the registrations of one process, which a job can crash together.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub process: Option<u64>,
     /// It accepts shared grants, and jobs ahead of its slots.
     #[serde(default)]
     pub prefetches: bool,

@@ -28,7 +28,7 @@ const RECORD_BYTES: usize = 120;
 pub(crate) type Submissions = Combiner<Item, ()>;
 
 /// A valid job that is no fan-out.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub(crate) struct Item {
     pub id: String,
     pub options: JobOptions,
@@ -105,7 +105,8 @@ pub(crate) fn creating<'a>(
     });
     let mut notice = Notice::of_jobs(items.iter().map(|item| &item.id));
     notice.are_alike = items.len() > 1
-        && items.iter().all(|item| item.rules == *Rules::NONE && item.options == items[0].options);
+        && items[0].rules.are_plain()
+        && items.iter().all(|item| item.rules == items[0].rules && item.options == items[0].options);
     store.notify(multi, notice)
 }
 

@@ -59,6 +59,12 @@ impl Store {
                         "the waiting job of {name:?} has the key {key:?}, which cannot change"
                     )));
                 }
+                if job.record.rules().kind != plan.rules.kind {
+                    let kind = &job.record.rules().kind;
+                    return Err(JobError::InvalidRules(format!(
+                        "the waiting job of {name:?} is of the kind {kind:?}, which cannot change"
+                    )));
+                }
                 let Some(replaced) = self.replace_payload(job, plan).await? else { continue };
                 self.postpone(job.clone(), replaced.mtime, quiet, max_delay).await?;
                 return Ok(Debounced { id: job.id.to_string(), replaced: true });

@@ -9,6 +9,7 @@
 //! | `leader-ext/hints/<number>` | the `Hints` for that page, if they were written in one transaction with it |
 //! | `leader-ext/finished/<key>` | a page of the catalog: a `Summary`; its child `entries` has the `Entries` |
 //! | `leader-ext/activity` | a `StoredActivity` |
+//! | `leader-ext/kinds` | the `KindCounts` of a large backlog |
 //! | `leader-ext/key-windows/<digest>` | a `KeyWindow`, while the key's rate limit counts an attempt |
 //! | `workers/<name>@<nonce>` | ephemeral: a `WorkerRecord`; version 0 until the worker drains |
 //! | `tasks/<id>` | a job's [node](crate::jobs::format::node), or the payload of a plain task |
@@ -37,6 +38,8 @@
 //! | `job-reserve/<number>` | filler: a piece of the [reserve] |
 //! | `job-schedules` | empty; written with each change to a schedule, to notify the master |
 //! | `job-schedules/<name>` | a `ScheduleRecord`; its children are the `payload` and `context` of its jobs |
+//! | `job-services/<service>` | empty; written with each change to its children, which fences changes to the service's schedules |
+//! | `job-services/<service>/<digest>` | the names of the schedules that one version declares; its ephemeral children are the replicas |
 //!
 //! The directory `changes` keeps the cost per job independent of the backlog. A watch on `tasks` would force the master to reread
 //! every job after each reconnect and each overflow of its event buffer.
@@ -83,6 +86,7 @@ pub(crate) const UNFINISHED: &str = "leader-ext/unfinished";
 pub(crate) const HINTS: &str = "leader-ext/hints";
 pub(crate) const FINISHED: &str = "leader-ext/finished";
 pub(crate) const ACTIVITY: &str = "leader-ext/activity";
+pub(crate) const KINDS: &str = "leader-ext/kinds";
 pub(crate) const KEY_WINDOWS: &str = "leader-ext/key-windows";
 pub(crate) const ENTRIES: &str = "entries";
 pub(crate) const WORKERS: &str = "workers";
@@ -98,6 +102,7 @@ pub(crate) const SETTINGS_EXT: &str = "ext";
 pub(crate) const RESERVE: &str = "job-reserve";
 pub(crate) const HOLD: &str = "hold";
 pub(crate) const SCHEDULES: &str = "job-schedules";
+pub(crate) const SERVICES: &str = "job-services";
 pub(crate) const NAMES: &str = "job-names";
 pub(crate) const PAYLOAD: &str = "payload";
 pub(crate) const CONTEXT: &str = "context";
@@ -190,7 +195,7 @@ pub(crate) enum Unreadable {
 }
 
 /// The encoded payload and context of a new job or of a schedule.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct JobInput {
     pub payload: Bytes,
     pub context: Option<Bytes>,
@@ -330,7 +335,11 @@ impl Store {
 
     /// Appends 48 bits that make a name unique.
     pub fn with_nonce(&self, name: &str) -> String {
-        format!("{name}@{:012x}", self.nonce.fetch_add(1, Ordering::Relaxed) % (1 << 48))
+        format!("{name}@{:012x}", self.next_nonce())
+    }
+
+    pub fn next_nonce(&self) -> u64 {
+        self.nonce.fetch_add(1, Ordering::Relaxed) % (1 << 48)
     }
 
     /// Creates missing directories. Existing ones need no permission on their parent.

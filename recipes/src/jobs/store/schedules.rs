@@ -70,7 +70,7 @@ impl ScheduleRecord {
         let (shards, overlap) = (self.schedule.shards, self.schedule.overlap);
         let key = (shards.is_none() && overlap != OverlapPolicy::Allow).then(|| format!("schedule/{name}"));
         let Schedule { shard_condition, start_within_ms, .. } = self.schedule;
-        let rules = Rules { key, shard_condition, start_within_ms, ..Rules::default() };
+        let rules = Rules { key, shard_condition, start_within_ms, ..Rules::of_kind(&self.kind) };
         Plan { options: self.options, rules, input, shards, final_input }
     }
 

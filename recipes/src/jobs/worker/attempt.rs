@@ -168,6 +168,11 @@ impl Attempt {
         self.shared.rules.key.as_deref()
     }
 
+    /// The job's [kind](crate::jobs::Job::KIND), which is empty if it has none.
+    pub fn kind(&self) -> &str {
+        &self.shared.rules.kind
+    }
+
     /// The job's [tenant](crate::jobs::NewJob::tenant).
     pub fn tenant(&self) -> Option<&str> {
         self.shared.rules.tenant.as_deref()

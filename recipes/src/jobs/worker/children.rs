@@ -1,10 +1,10 @@
 //! The methods with which a handler submits jobs exactly once, and waits for them without a slot.
 
 use std::fmt;
+use std::marker::PhantomData;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::attempt::Backend;
@@ -15,13 +15,13 @@ use crate::jobs::error::validate_name;
 use crate::jobs::format::checkpoint::Submitted;
 use crate::jobs::format::context;
 use crate::jobs::format::json::to_text;
-use crate::jobs::format::names::{CHILD, parent_of};
+use crate::jobs::format::names::{CHILD, Name, parent_of};
 use crate::jobs::format::record::{Awaits, Job, JobKind, Phase};
 use crate::jobs::format::rules::Rules;
 use crate::jobs::store::batch::{Item, creating};
 use crate::jobs::store::{BATCH, JobInput};
 use crate::jobs::{
-    Attempt, DependencyOutcome, Failure, JobError, JobOptions, JobState, MAX_ATOMIC_JOBS, SpanKind,
+    self, Attempt, DependencyOutcome, Failure, JobError, JobOptions, JobState, MAX_ATOMIC_JOBS, SpanKind,
 };
 use crate::{Codec, Json};
 
@@ -30,24 +30,31 @@ const MAX_SUBMISSION_BYTES: usize = 700_000;
 
 /// Children that are not submitted yet. Created by [`Attempt::child`] and [`Attempt::children`].
 #[must_use = "call submit"]
-pub struct NewChildren<'a> {
+pub struct NewChildren<'a, J> {
     attempt: &'a Attempt,
     name: String,
     payloads: Result<Vec<Bytes>, Failure>,
     is_single: bool,
     options: JobOptions,
     rules: Rules,
+    kind: PhantomData<fn() -> J>,
 }
 
-/// The children that a job has submitted under one name.
-#[derive(Debug, Clone)]
-pub struct Children {
+/// The children that a job has submitted under one name. `J` is their [kind](jobs::Job).
+pub struct Children<J> {
     attempt: Attempt,
     name: String,
     ids: Vec<String>,
+    kind: PhantomData<fn() -> J>,
 }
 
-impl fmt::Debug for NewChildren<'_> {
+impl<J> fmt::Debug for Children<J> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Children").field("ids", &self.ids).finish_non_exhaustive()
+    }
+}
+
+impl<J> fmt::Debug for NewChildren<'_, J> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NewChildren").field("name", &self.name).finish_non_exhaustive()
     }
@@ -55,56 +62,72 @@ impl fmt::Debug for NewChildren<'_> {
 
 /// # Children
 ///
-/// A child is a job of the same queue, with this job's tenant, context and options, but no delay. Cancelling this job cancels it.
+/// A child is a job of the same queue, with this job's tenant and context. It has the options of its [kind](jobs::Job). Cancelling
+/// this job cancels it.
 impl Attempt {
-    /// Starts a step that submits one child, with a payload that is encoded as JSON.
+    /// Starts a step that submits one child.
     ///
     /// ```
-    /// # use zk_recipes::jobs::{Attempt, Failure};
-    /// async fn factorial(n: u64, attempt: Attempt) -> Result<u64, Failure> {
+    /// # use zk_recipes::jobs::{Attempt, Failure, Job};
+    /// #[derive(serde::Serialize, serde::Deserialize)]
+    /// struct Factorial(u64);
+    ///
+    /// impl Job for Factorial {
+    ///     const KIND: &str = "factorial";
+    ///     type Output = u64;
+    /// }
+    ///
+    /// async fn factorial(_: (), Factorial(n): Factorial, attempt: Attempt) -> Result<u64, Failure> {
     ///     if n == 0 {
     ///         return Ok(1);
     ///     }
-    ///     let rest: u64 = attempt.child("rest", &(n - 1)).submit().await?.result().await?;
-    ///     Ok(n * rest)
+    ///     Ok(n * attempt.child("rest", &Factorial(n - 1)).submit().await?.result().await?)
     /// }
     /// ```
-    pub fn child<T: Serialize + DeserializeOwned>(&self, name: &str, payload: &T) -> NewChildren<'_> {
-        NewChildren {
-            is_single: true,
-            ..self.new_children(name, encode(payload).map(|payload| vec![payload]))
-        }
+    pub fn child<J: jobs::Job>(&self, name: &str, job: &J) -> NewChildren<'_, J> {
+        let children = self.new_children(name, encode(job).map(|payload| vec![payload]));
+        NewChildren { is_single: true, ..children.of_their_kind() }
     }
 
     /// Starts a step that submits up to [`MAX_ATOMIC_JOBS`] children, which with their payloads may take 700,000 bytes.
-    pub fn children<T: Serialize + DeserializeOwned>(
+    pub fn children<J: jobs::Job>(
         &self,
         name: &str,
-        payloads: impl IntoIterator<Item = T>,
-    ) -> NewChildren<'_> {
-        self.new_children(name, payloads.into_iter().map(|payload| encode(&payload)).collect())
+        jobs: impl IntoIterator<Item = J>,
+    ) -> NewChildren<'_, J> {
+        self.new_children(name, jobs.into_iter().map(|job| encode(&job)).collect()).of_their_kind()
     }
 
-    /// Like [`children`](Attempt::children), with payloads that are encoded already.
-    pub fn raw_children(&self, name: &str, payloads: impl IntoIterator<Item = Bytes>) -> NewChildren<'_> {
+    /// Like [`children`](Attempt::children), with payloads that are encoded already. They have this job's kind and options, but no delay.
+    pub fn raw_children(
+        &self,
+        name: &str,
+        payloads: impl IntoIterator<Item = Bytes>,
+    ) -> NewChildren<'_, Bytes> {
         self.new_children(name, Ok(payloads.into_iter().collect()))
     }
 
-    fn new_children(&self, name: &str, payloads: Result<Vec<Bytes>, Failure>) -> NewChildren<'_> {
-        let rules = Rules { tenant: self.shared.rules.tenant.clone(), ..Rules::default() };
+    fn new_children<J>(&self, name: &str, payloads: Result<Vec<Bytes>, Failure>) -> NewChildren<'_, J> {
+        let rules =
+            Rules { tenant: self.shared.rules.tenant.clone(), ..Rules::of_kind(&self.shared.rules.kind) };
         let (name, options) = (name.to_owned(), self.shared.options.undelayed());
-        NewChildren { attempt: self, name, payloads, is_single: false, options, rules }
+        NewChildren { attempt: self, name, payloads, is_single: false, options, rules, kind: PhantomData }
     }
 
     /// The children that were submitted under this name. A compensation finds its own, or else those of the handler.
-    pub async fn submitted(&self, name: &str) -> Result<Option<Children>, Failure> {
+    pub async fn submitted<J>(&self, name: &str) -> Result<Option<Children<J>>, Failure> {
         let call = Call::new(self, SpanKind::Children, name);
         let ids = self.shared.checkpointer.read(|checkpoint| {
             let step = checkpoint.find(name, call.compensates()).or(checkpoint.find(name, false));
             step.filter(|step| step.kind == SpanKind::Children).map(|step| step.children())
         });
         let ids = ids.await.map_err(Obstacle::from);
-        Ok(call.end(ids).await?.map(|ids| Children { attempt: self.clone(), name: name.to_owned(), ids }))
+        Ok(call.end(ids).await?.map(|ids| Children {
+            attempt: self.clone(),
+            name: name.to_owned(),
+            ids,
+            kind: PhantomData,
+        }))
     }
 
     /// Reads children that have all finished. One that has been deleted is `None`. A handler that settles waits for them too, because
@@ -134,13 +157,28 @@ impl Attempt {
     }
 }
 
-fn encode<T: Serialize + DeserializeOwned>(payload: &T) -> Result<Bytes, Failure> {
+fn encode(payload: &impl jobs::Job) -> Result<Bytes, Failure> {
     Json.encode(payload)
         .map_err(|error| Failure::permanent(format!("failed to encode the payload of a child: {error}")))
 }
 
-impl NewChildren<'_> {
-    /// Replaces the options that the children have from their parent.
+impl<J: jobs::Job> NewChildren<'_, J> {
+    fn of_their_kind(mut self) -> Self {
+        (self.options, self.rules.kind) = (J::options(), Name::new_static(J::KIND));
+        self
+    }
+}
+
+impl NewChildren<'_, Bytes> {
+    /// Replaces their parent's [kind](jobs::Job::KIND).
+    pub fn kind(mut self, kind: &str) -> Self {
+        self.rules.kind = kind.into();
+        self
+    }
+}
+
+impl<J> NewChildren<'_, J> {
+    /// Replaces their options.
     pub fn options(self, options: JobOptions) -> Self {
         NewChildren { options, ..self }
     }
@@ -158,10 +196,15 @@ impl NewChildren<'_> {
     }
 
     /// Creates the children, unless an earlier attempt has. The job fails for good if they are invalid or too large.
-    pub async fn submit(self) -> Result<Children, Failure> {
+    pub async fn submit(self) -> Result<Children<J>, Failure> {
         let mut call = Call::new(self.attempt, SpanKind::Children, &self.name);
         let ids = Box::pin(self.create(&mut call)).await;
-        Ok(Children { ids: call.end(ids).await?, attempt: self.attempt.clone(), name: self.name })
+        Ok(Children {
+            ids: call.end(ids).await?,
+            attempt: self.attempt.clone(),
+            name: self.name,
+            kind: PhantomData,
+        })
     }
 
     async fn create(&self, call: &mut Call<'_>) -> Result<Vec<String>, Obstacle> {
@@ -192,10 +235,7 @@ impl NewChildren<'_> {
                 }
                 Backend::Test(test) => {
                     call.record(step).await?;
-                    test.world
-                        .lock()
-                        .children
-                        .extend(items.into_iter().map(|item| (item.id, item.input.payload)));
+                    test.world.lock().children.extend(items);
                     true
                 }
             };
@@ -232,24 +272,37 @@ impl NewChildren<'_> {
     }
 }
 
-impl Children {
-    /// Their IDs, in the order of their payloads.
-    pub fn ids(&self) -> &[String] {
-        &self.ids
-    }
-
+impl<J: jobs::Job> Children<J> {
     /// Waits like [`results`](Children::results), and returns that of the first child.
-    pub async fn result<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+    pub async fn result(&self) -> Result<J::Output, Failure> {
         let first = self.results().await?.into_iter().next();
         first.ok_or_else(|| Failure::permanent(format!("there is no child {:?}", self.name)))
     }
 
-    /// Suspends the job until all have finished, and returns their results in order, decoded as JSON. If one has not succeeded, this
+    /// Suspends the job until all have finished, and returns their results in order. If one has not succeeded, this
     /// returns a [permanent](Failure::permanent) failure that names it.
-    pub async fn results<T: DeserializeOwned>(&self) -> Result<Vec<T>, Failure> {
+    pub async fn results(&self) -> Result<Vec<J::Output>, Failure> {
         let results = self.raw_results().await?;
         let results = self.ids.iter().zip(&results).map(|(id, data)| decode_result(id, data));
         Call::new(&self.attempt, SpanKind::Children, &self.name).end(results.collect()).await
+    }
+
+    /// Waits like [`outcomes`](Children::outcomes), and returns the result of each child that has succeeded.
+    pub async fn successes(&self) -> Result<Vec<Option<J::Output>>, Failure> {
+        let (_, results) = Box::pin(self.wait(|_| true)).await?;
+        let results = self
+            .ids
+            .iter()
+            .zip(results)
+            .map(|(id, data)| data.map(|data| decode_result(id, &data)).transpose());
+        Call::new(&self.attempt, SpanKind::Children, &self.name).end(results.collect()).await
+    }
+}
+
+impl<J> Children<J> {
+    /// Their IDs, in the order of their payloads.
+    pub fn ids(&self) -> &[String] {
+        &self.ids
     }
 
     /// Like [`results`](Children::results), without decoding.
@@ -270,17 +323,6 @@ impl Children {
     pub async fn outcomes(&self) -> Result<Vec<DependencyOutcome>, Failure> {
         let (jobs, _) = Box::pin(self.wait(|_| false)).await?;
         Ok(self.outcomes_of(&jobs).collect())
-    }
-
-    /// Waits like [`outcomes`](Children::outcomes), and returns the result of each child that has succeeded, decoded as JSON.
-    pub async fn successes<T: DeserializeOwned>(&self) -> Result<Vec<Option<T>>, Failure> {
-        let (_, results) = Box::pin(self.wait(|_| true)).await?;
-        let results = self
-            .ids
-            .iter()
-            .zip(results)
-            .map(|(id, data)| data.map(|data| decode_result(id, &data)).transpose());
-        Call::new(&self.attempt, SpanKind::Children, &self.name).end(results.collect()).await
     }
 
     fn outcomes_of(&self, jobs: &[Option<Job>]) -> impl Iterator<Item = DependencyOutcome> {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use zk_client::Client;
 
 use super::attempt::{Backend, Shared};
@@ -21,8 +20,10 @@ use crate::jobs::format::context::Context;
 use crate::jobs::format::options::to_millis;
 use crate::jobs::format::record::{Phase, Undo};
 use crate::jobs::format::rules::Rules;
+use crate::jobs::store::batch::Item;
 use crate::jobs::{
-    Attempt, Checkpoint, DependencyOutcome, Failure, HandlerError, JobOptions, JobState, RecordedStep, Shard,
+    Attempt, Checkpoint, DependencyOutcome, Failure, HandlerError, Job, JobOptions, JobState, RecordedStep,
+    Shard,
 };
 
 /// Builds an [`Attempt`] that needs no queue, and records what a handler does with it.
@@ -249,16 +250,17 @@ impl TestAttempt {
         self.backend.world.lock().events.entry(name.to_owned()).or_insert(value.into());
     }
 
-    /// The IDs and payloads of the [children](Attempt::child) so far.
+    /// The IDs and payloads of the [children](Attempt::child) of the kind `J` so far.
     ///
     /// # Panics
     ///
-    /// If a payload is not the JSON of a `P`.
-    pub fn children<P: DeserializeOwned>(&self) -> Vec<(String, P)> {
-        let decode = |(id, payload): &(String, Bytes)| {
-            (id.clone(), serde_json::from_slice(payload).expect("a payload decodes"))
+    /// If a payload is not the JSON of a `J`.
+    pub fn children<J: Job>(&self) -> Vec<(String, J)> {
+        let decode = |child: &Item| {
+            (child.id.clone(), serde_json::from_slice(&child.input.payload).expect("a payload decodes"))
         };
-        self.backend.world.lock().children.iter().map(decode).collect()
+        let world = self.backend.world.lock();
+        world.children.iter().filter(|child| child.rules.kind == J::KIND).map(decode).collect()
     }
 
     /// Lets one of the [`children`](TestAttempt::children) succeed with this result.

@@ -9,6 +9,7 @@ use zk_client::{Client, Stat};
 
 use crate::jobs::Failure;
 use crate::jobs::format::record::{Job, JobKind, Record};
+use crate::jobs::store::batch::Item;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct TestBackend {
@@ -25,8 +26,8 @@ pub(super) struct TestWorld {
     pub progress: Vec<String>,
     pub log: Vec<String>,
     pub events: HashMap<String, Bytes>,
-    /// The IDs and payloads of the children, and the results or errors of those that have finished.
-    pub children: Vec<(String, Bytes)>,
+    /// The children, and the results or errors of those that have finished.
+    pub children: Vec<Item>,
     pub outcomes: HashMap<String, Result<Bytes, Failure>>,
 }
 

@@ -1,51 +1,64 @@
-//! One replica's part in the party: it follows the stored plan, and replaces it when it knows better.
+//! One replica's part: it runs the shards of its share, and reports how it is doing.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, sleep_until};
+use futures::future::{select_all, try_join};
+use sha2::{Digest, Sha256};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use zk_client::{Client, Mode, Parents};
 
 use super::Shards;
-use super::plan::{Intent, Names, Plan, Standing};
+use super::mirror::{Mirror, Wanted};
+use super::nodes::{ALIVE, LISTS, Report, SHARES, node};
+use super::planner;
 use super::running::Running;
+use super::state::State;
 use crate::error::{RecipeError, Result};
 use crate::internal::contender::Contender;
 use crate::internal::deadline::deadline_after;
 use crate::internal::departure::briefly;
-use crate::internal::retry::writable;
-use crate::partitioner::{Party, View, join_party};
-use crate::tasks::supervision::{Backoff, Probation, is_final};
+use crate::internal::retry::{recover, writable};
+use crate::internal::started::Started;
+use crate::internal::trigger::{self, Trigger};
+use crate::tasks::supervision::{Backoff, is_final};
 
-/// The child that has the [`Plan`].
-const PLAN: &str = "shards";
-
+/// The time until a report that the servers have refused is written again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// A replica that leaves waits this long for the planner, which may have died, before it plans itself.
+const PLANNER_WAIT: Duration = Duration::from_millis(200);
 
 pub(super) struct Member<'a> {
     settings: &'a Shards,
+    /// The digest and the JSON of its list, unless that is empty.
+    list: Option<(String, Vec<u8>)>,
     running: Running,
     session: Option<Session>,
-    /// The zxid of its first node. If an expiry made it the newest replica, that could undo a deployment.
-    started: Option<i64>,
+    /// The zxid at which it first joined.
+    first_joined: Option<i64>,
+    started: Started,
 }
 
-/// What lasts as long as the replica's node in the party.
+/// What lasts as long as the replica's node.
 struct Session {
-    node: Contender,
-    party: Party,
+    alive: Contender,
+    share: Mirror,
+    planner: JoinSet<RecipeError>,
+    /// As it is stored.
+    report: Report,
     ready_at: Instant,
-    /// When it stops counting as failing, or did.
-    trusted_at: Instant,
-    probation: Probation,
-    failed: Names,
-    /// When to propose again, after the servers have refused a plan.
-    retry_at: Option<Instant>,
+    report_not_before: Instant,
+    /// On its node and its list. Empty once one has fired.
+    watches: Vec<Trigger>,
 }
 
 impl<'a> Member<'a> {
-    pub fn new(settings: &'a Shards, running: Running) -> Self {
-        Member { settings, running, session: None, started: None }
+    /// `list` is the JSON of the settings' shards.
+    pub fn new(settings: &'a Shards, list: Vec<u8>, running: Running, started: Started) -> Self {
+        let digest = Sha256::digest(&list)[..12].iter().map(|byte| format!("{byte:02x}")).collect();
+        let list = (!settings.shards.is_empty()).then_some((digest, list));
+        Member { settings, list, running, session: None, first_joined: None, started }
     }
 
     /// Takes part, in one session after another, until an error is final. Cancel safe.
@@ -62,127 +75,141 @@ impl<'a> Member<'a> {
             } else if error.is_session_expired() || matches!(error, RecipeError::NodeDeleted) {
                 self.running.stop_all();
                 self.session = None;
-            } else {
-                tracing::warn!(path = self.settings.path, %error, "failed to assign shards; retrying");
+            } else if let Err(error) = recover(&self.settings.client, error).await {
+                tracing::warn!(path = self.settings.path, %error, "failed to take part in the shards; retrying");
                 sleep(backoff.after(began.elapsed())).await;
             }
         }
     }
 
-    async fn serve(&mut self) -> Result<Infallible> {
-        let Shards { client, path, shards, id, options } = self.settings;
-        let session = match &mut self.session {
-            Some(session) => session,
-            absent => {
-                let node = join_party(client, path, id, &client.guid()).await?;
-                let (party, ready_at) =
-                    (Party::new(&node.client, path, Some(PLAN)), deadline_after(options.min_uptime));
-                let (probation, failed, retry_at) = Default::default();
-                absent.insert(Session {
-                    node,
-                    party,
-                    ready_at,
-                    trusted_at: Instant::now(),
-                    probation,
-                    failed,
-                    retry_at,
-                })
+    async fn join(&mut self) -> Result<Session> {
+        let Shards { client, path, id, options, .. } = self.settings;
+        let (name, client) = (client.guid(), client.pinned());
+        let (alive, share) = (node(path, &[ALIVE, &name]), node(path, &[SHARES, &name]));
+        for dir in [ALIVE, SHARES].map(|dir| node(path, &[dir])) {
+            if client.exists(&dir).await?.is_none() {
+                client.ensure_path(&dir).await?;
             }
-        };
-        let started = *self.started.get_or_insert(session.node.czxid.unwrap_or_default());
-        loop {
-            let (view, plan) = session.read().await?;
-            // Without a new plan, all replicas still agree on who takes over from those that have left.
-            let interim = session.retry_at.map(|_| plan.next(&view.members, &Intent::default()));
-            self.running.follow(&session.node.client, interim.as_ref().unwrap_or(&plan), &session.node.name);
+        }
+        // Without it, the planner would not know this replica's shards.
+        store_list(&client, path, self.list.as_ref()).await?;
+        let list = self.list.as_ref().map(|(digest, _)| digest.clone());
+        let report = Report { id: id.clone(), started: self.first_joined, list, ..Report::default() };
+        let alive = Contender::expect(&client, alive);
+        let join = client.multi().create(&alive.path, id.clone(), Mode::Ephemeral);
+        join.create(&share, report.encode(), Mode::Persistent).await?;
+        let stat = client.exists(&share).await?.ok_or(RecipeError::NodeDeleted)?;
+        self.first_joined.get_or_insert(stat.czxid);
+        let mut planner = JoinSet::new();
+        planner.spawn(Box::pin(planner::stand_by(client.clone(), path.clone(), id.clone())));
+        Ok(Session {
+            alive,
+            share: Mirror::new(&client, share, |path| Wanted { children: path.is_empty(), data: false }),
+            planner,
+            report,
+            ready_at: deadline_after(options.min_uptime),
+            report_not_before: Instant::now(),
+            watches: Vec::new(),
+        })
+    }
 
-            let now = Instant::now();
-            let intent = Intent {
-                me: &session.node.name,
-                standing: Some(Standing {
-                    started,
-                    is_ready: now >= session.ready_at,
-                    is_failing: now < session.trusted_at,
-                }),
-                stored: view.items.as_ref(),
-                own: (view.has_valid_items || plan.is_empty()).then_some(shards),
-                failed: Some(&session.failed),
-            };
-            let next = plan.next(&view.members, &intent);
-            if next == plan {
-                (session.failed, session.retry_at) = Default::default();
-            } else if session.retry_at.is_none_or(|at| at <= now) {
-                session.propose(&view, &plan, &next).await?;
-                continue;
+    async fn serve(&mut self) -> Result<Infallible> {
+        if self.session.is_none() {
+            self.session = Some(Box::pin(self.join()).await?);
+            self.started.reach();
+        }
+        let (path, session) = (&self.settings.path, self.session.as_mut().expect("it has joined"));
+        let client = session.alive.client.clone();
+        loop {
+            session.share.refresh().await?;
+            self.running.follow(&client, session.share.children("").ok_or(RecipeError::NodeDeleted)?);
+            if session.watches.is_empty() {
+                let alive = async { Ok(trigger::exists(&client, &session.alive.path).await?) };
+                let ((stat, changed), list) =
+                    try_join(alive, store_list(&client, path, self.list.as_ref())).await?;
+                stat.ok_or(RecipeError::NodeDeleted)?;
+                session.watches = list.into_iter().chain([changed]).collect();
             }
-            let timers = [session.ready_at, session.trusted_at].into_iter().chain(session.retry_at);
-            let due = timers.filter(|at| *at > now).min();
+            let (now, (failing, avoids)) = (Instant::now(), self.running.troubles());
+            let report =
+                Report { is_ready: now >= session.ready_at, failing, avoids, ..session.report.clone() };
+            if report != session.report && now >= session.report_not_before {
+                match session.store(path, report).await {
+                    Err(RecipeError::Client(error)) if trigger::is_refused(&error) => {
+                        tracing::warn!(path, %error, "failed to store the state of this replica's shards; retrying");
+                        session.report_not_before = deadline_after(RETRY_INTERVAL);
+                    }
+                    stored => stored?,
+                }
+            }
+            let due = [session.ready_at, session.report_not_before].into_iter().filter(|at| *at > now).min();
             tokio::select! {
                 biased;
-                changed = session.party.wait_for(|now| *now != view) => drop(changed?),
-                failed = self.running.failed() => session.pass_on(failed?, options.min_uptime),
+                ended = session.planner.join_next() => return Err(match ended {
+                    Some(Ok(error)) => error,
+                    Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                    _ => RecipeError::NodeDeleted,
+                }),
+                () = async { drop(select_all(&mut session.watches).await) } => session.watches.clear(),
+                () = session.share.changed() => {}
+                restarted = self.running.restart_until_report() => restarted?,
                 () = sleep_until(due.unwrap_or(now)), if due.is_some() => {}
             }
         }
     }
 
-    /// Assigns the shards to others first, so that each successor is waiting when its task ends here.
+    /// Has the shards assigned to others first, so that each successor is waiting when its task ends here.
     pub async fn leave(mut self) {
+        let path = &self.settings.path;
         if let Some(session) = &mut self.session {
-            briefly(session.withdraw()).await;
+            briefly(session.withdraw(path)).await;
         }
         self.running.stop_all();
+        // Another replica plans while the tasks end.
+        if let Some(mut session) = self.session.take() {
+            session.planner.shutdown().await;
+        }
         self.running.all_ended().await;
     }
 }
 
+/// Creates the node of a list unless it exists, and watches it.
+async fn store_list(
+    client: &Client,
+    path: &str,
+    list: Option<&(String, Vec<u8>)>,
+) -> Result<Option<Trigger>> {
+    let Some((digest, json)) = list else { return Ok(None) };
+    let path = node(path, &[LISTS, digest]);
+    let (stat, changed) = trigger::exists(client, &path).await?;
+    if stat.is_none() {
+        match client.create(&path, json.clone()).parents(Parents::Persistent).await {
+            Err(error) if !error.is_node_exists() => return Err(error.into()),
+            _ => {}
+        }
+    }
+    Ok(Some(changed))
+}
+
 impl Session {
-    /// An invalid plan is empty, so that it is replaced.
-    async fn read(&mut self) -> Result<(View, Plan)> {
-        let view = self.party.wait_for(|_| true).await?;
-        if !view.members.contains(&self.node.name) {
-            return Err(RecipeError::NodeDeleted);
-        }
-        let plan = view.assignment();
-        Ok((view, plan))
-    }
-
-    /// A refusal, as by a server that is short of space, must not keep the tasks from running.
-    async fn propose(&mut self, view: &View, plan: &Plan, next: &Plan) -> Result<()> {
-        let kept = BTreeSet::from_iter(next.shards());
-        if let removed @ 1.. = plan.shards().filter(|shard| !kept.contains(shard)).count() {
-            tracing::info!(
-                replica = self.node.path,
-                removed,
-                "stopping the shards that are no longer listed"
-            );
-        }
-        match self.party.propose_assignment(view, next).await {
-            Err(error) if !error.is_session_expired() && !is_final(&error) => {
-                tracing::warn!(replica = self.node.path, %error, "failed to store the assignment of shards; retrying");
-                self.retry_at = Some(deadline_after(RETRY_INTERVAL));
-                Ok(())
-            }
-            proposed => proposed,
+    async fn store(&mut self, path: &str, report: Report) -> Result<()> {
+        match self.alive.client.set(&node(path, &[SHARES, &self.alive.name]), report.encode()).await {
+            Err(error) if error.is_no_node() => Err(RecipeError::NodeDeleted),
+            written => Ok(written.map(|_| self.report = report)?),
         }
     }
 
-    fn pass_on(&mut self, failed: Names, min_uptime: Duration) {
-        if let Some(worked) = Instant::now().checked_duration_since(self.trusted_at) {
-            self.probation.record(min_uptime, worked, true);
-        }
-        self.trusted_at = deadline_after(self.probation.length(min_uptime));
-        self.failed.extend(failed);
-    }
-
-    async fn withdraw(&mut self) -> Result<()> {
+    async fn withdraw(&mut self, path: &str) -> Result<()> {
+        let client = self.alive.client.clone();
+        self.store(path, Report { is_leaving: true, ..self.report.clone() }).await?;
+        let replicas = client.exists(&node(path, &[ALIVE])).await?.map_or(0, |stat| stat.num_children);
         loop {
-            let (view, plan) = self.read().await?;
-            if plan.share(&self.node.name).is_none() {
+            self.share.refresh().await?;
+            if replicas <= 1 || self.share.children("").is_none_or(|shards| shards.is_empty()) {
                 return Ok(());
+            } else if timeout(PLANNER_WAIT, self.share.changed()).await.is_err() {
+                return Box::pin(planner::settle(&client, path, &mut State::new(&client, path))).await;
             }
-            let intent = Intent { me: &self.node.name, ..Intent::default() };
-            self.party.propose_assignment(&view, &plan.next(&view.members, &intent)).await?;
         }
     }
 }

@@ -1,11 +1,19 @@
 //! One task for each shard, on exactly one replica.
 
 mod member;
+mod mirror;
+pub mod nodes;
+mod operations;
+mod owners;
 mod plan;
+mod planner;
 mod running;
+mod shares;
+mod state;
 
 use std::collections::BTreeSet;
 use std::future::pending;
+use std::sync::Arc;
 
 use futures::FutureExt;
 use zk_client::Client;
@@ -14,8 +22,10 @@ use super::context::TaskCtx;
 use super::supervision::{Options, task_setters};
 use crate::error::{Result, TaskError};
 use crate::internal::departure::briefly;
+use crate::internal::started::Started;
 use crate::partitioner::{check_names, encode_items};
 use member::Member;
+pub use owners::{OwnerChanges, ShardOwners};
 use running::Running;
 
 /// Divides shards among the replicas, and runs a task for each shard on exactly one of them.
@@ -40,18 +50,18 @@ use running::Running;
 /// at most one. No other shard moves.
 ///
 /// A task is meant to run until it is stopped. If it returns or panics earlier, that is logged, and it starts again after a
-/// [backoff](Self::backoff). After two failures in a row, a replica whose tasks work gets the shard. A task is stopped before any other replica can
+/// [backoff](Self::backoff). After two failures in a row, another replica gets the shard, and no other shard is affected. A task is stopped before any other replica can
 /// start it, as in [`while_held`](crate::Held::while_held).
 ///
-/// The shards are those of the newest replica that has run for `min_uptime`, so a deployment can change them. An empty list never applies. A set that is stored with
-/// [`Partitioner::set_items`](crate::Partitioner::set_items) overrides that, and has the same limit. The shards have the locks of a
-/// [`Partitioner`](crate::Partitioner), but the two assign differently, so a path serves only one of them.
+/// The list of the newest replica that has run for `min_uptime` applies, so a deployment can change it. An empty list never applies. A set that is stored with
+/// [`Partitioner::set_items`](crate::Partitioner::set_items) replaces all lists, and has the same limit. [`add`](Self::add) and [`remove`](Self::remove)
+/// apply on top of either. The shards have the locks of a [`Partitioner`](crate::Partitioner), but the two assign differently, so a path serves only one of them.
 #[derive(Debug, Clone)]
-#[must_use = "call run or run_until"]
+#[must_use = "it does nothing until a method is called"]
 pub struct Shards {
     client: Client,
     path: String,
-    shards: BTreeSet<String>,
+    shards: Arc<BTreeSet<String>>,
     id: String,
     options: Options,
 }
@@ -63,7 +73,7 @@ impl Shards {
     where
         I: IntoIterator<Item: Into<String>>,
     {
-        let (path, shards) = (path.to_owned(), shards.into_iter().map(Into::into).collect());
+        let (path, shards) = (path.to_owned(), Arc::new(shards.into_iter().map(Into::into).collect()));
         Shards {
             client: client.inheriting_acls(),
             path,
@@ -71,6 +81,12 @@ impl Shards {
             id: id.to_owned(),
             options: Options::default(),
         }
+    }
+
+    /// Like [`new`](Self::new), without a list: the shards are those that are [added](Self::add). A process that only operates the shards
+    /// can use any `id`.
+    pub fn dynamic(client: &Client, path: &str, id: &str) -> Self {
+        Shards::new(client, path, [""; 0], id)
     }
 
     task_setters!();
@@ -97,13 +113,33 @@ impl Shards {
         Fut: Future<Output = Result<(), E>> + Send + 'static,
         E: TaskError<K>,
     {
-        check_names(self.shards.iter().chain([&self.id]))?;
-        encode_items(&self.shards)?;
+        self.run_reporting(shutdown, task, Started::default()).await
+    }
+
+    pub(crate) fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// Has `started` once it has joined.
+    pub(crate) async fn run_reporting<F, Fut, E, K>(
+        self,
+        shutdown: impl Future<Output = ()>,
+        task: F,
+        started: Started,
+    ) -> Result<()>
+    where
+        F: FnOnce(String, TaskCtx) -> Fut + Clone + Send + 'static,
+        Fut: Future<Output = Result<(), E>> + Send + 'static,
+        E: TaskError<K>,
+    {
+        check_names([&self.id])?;
+        self.shards.iter().try_for_each(|shard| operations::check_shard(shard))?;
+        let list = encode_items(&self.shards)?;
         let start = Box::new(move || {
             let task = task.clone();
             Box::new(|shard, ctx| async { task(shard, ctx).await.map_err(E::into_message) }.boxed()) as _
         });
-        let mut member = Member::new(&self, Running::new(&self, start));
+        let mut member = Member::new(&self, list, Running::new(&self, start), started);
         let result = tokio::select! {
             biased;
             () = shutdown => Ok(()),

@@ -1,280 +1,153 @@
-//! The stored assignment of shards, and how a replica changes it.
+//! Decides which shards there are, and what must change so that each has one replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
+use super::nodes::Names;
+use super::shares::{Replica, Shares};
 
-pub(super) type Names = BTreeSet<String>;
-
-/// How far a replica is trusted. Each replica decides its own standing, so no clocks are compared.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Standing {
-    /// The zxid at which it first joined. It stays the same after an expiry.
-    pub started: i64,
-    /// It has run for `min_uptime`.
-    pub is_ready: bool,
-    /// One of its tasks has recently failed twice.
-    pub is_failing: bool,
+/// The set that `Partitioner::set_items` stores.
+pub(super) enum Items {
+    None,
+    Stored(Names),
+    Invalid,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Share {
-    standing: Standing,
-    shards: Names,
+pub(super) struct Situation<'a> {
+    pub replicas: Vec<Replica<'a>>,
+    pub items: &'a Items,
+    /// By their digests.
+    pub lists: &'a BTreeMap<String, Names>,
+    pub added: &'a Names,
+    pub removed: &'a Names,
+    /// For each moved shard, the name of its replica and the version of its node.
+    pub pins: BTreeMap<&'a str, (&'a str, i32)>,
 }
 
-/// The data of `<path>/shards`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Plan {
-    /// By the names of their nodes in the party.
-    replicas: BTreeMap<String, Share>,
+/// Replicas are given by their names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Change {
+    /// A new shard comes from no replica, and a removed one goes to none.
+    Move {
+        shard: String,
+        from: Option<String>,
+        to: Option<String>,
+    },
+    /// Two planners have given the shard to different replicas.
+    DropCopy {
+        shard: String,
+        from: String,
+        keeper: String,
+    },
+    DeleteShare(String),
+    DeletePin(String, i32),
+    DeleteRemoval(String),
+    DeleteList(String),
 }
 
-/// What one replica contributes to the next plan.
-#[derive(Default)]
-pub(super) struct Intent<'a> {
-    pub me: &'a str,
-    /// `None` if it is leaving.
-    pub standing: Option<Standing>,
-    /// The stored set of shards, which overrides all others.
-    pub stored: Option<&'a Names>,
-    /// Its own set, which applies if it is the newest ready replica, or the oldest while none is ready.
-    pub own: Option<&'a Names>,
-    /// Those of its shards that another replica should try.
-    pub failed: Option<&'a Names>,
-}
-
-impl Plan {
-    /// The shards of a replica, if it has joined.
-    pub fn share(&self, replica: &str) -> Option<&Names> {
-        self.replicas.get(replica).map(|share| &share.shards)
+impl<'a> Situation<'a> {
+    /// The digest of the list of the newest ready replica that has one, or of the oldest while none is ready.
+    fn authority(&self) -> Option<&String> {
+        let rank = |replica: &&Replica<'_>| match replica.report.is_ready {
+            true => (true, replica.started),
+            false => (false, -replica.started),
+        };
+        let listing =
+            self.replicas.iter().filter(|replica| replica.is_staying() && replica.report.list.is_some());
+        listing.max_by_key(rank)?.report.list.as_ref()
     }
 
-    pub fn shards(&self) -> impl Iterator<Item = &String> {
-        self.replicas.values().flat_map(|share| &share.shards)
+    fn assigned(&self) -> impl Iterator<Item = &'a String> {
+        self.replicas.iter().flat_map(|replica| replica.shards)
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.replicas.is_empty()
+    /// All shards that are to run.
+    pub fn shards(&self) -> BTreeSet<&'a str> {
+        let has_shards = self.assigned().next().is_some();
+        let listed: Vec<_> = match (self.items, self.authority().map(|digest| self.lists.get(digest))) {
+            (Items::Stored(items), _) => items.iter().collect(),
+            (Items::Invalid, _) if has_shards => self.assigned().collect(),
+            (_, Some(Some(list))) => list.iter().collect(),
+            // The replica is about to store its list again.
+            (_, Some(None)) => self.assigned().collect(),
+            // An empty list never applies, so the last ones stay.
+            (_, None) => self.lists.values().flatten().collect(),
+        };
+        let all = listed.into_iter().chain(self.added);
+        all.filter(|shard| !self.removed.contains(*shard)).map(String::as_str).collect()
     }
 
-    /// The plan for the replicas in `party`. Once it is stored, no replica changes it without a new reason.
-    pub fn next(&self, party: &Names, intent: &Intent<'_>) -> Plan {
-        let has_no_shards = self.shards().next().is_none();
-        let applies = |own: &&Names| !own.is_empty() && (has_no_shards || self.is_authority(party, intent));
-        let set = intent.stored.or(intent.own.filter(applies));
-        let mut free = set.cloned().unwrap_or_else(|| self.shards().cloned().collect());
-        let (total, mut next, mut orphans) = (free.len(), Plan::default(), Vec::new());
-        for (replica, share) in &self.replicas {
-            if replica == intent.me && intent.standing.is_none() {
-                continue;
-            }
-            let shards: Names = share.shards.iter().filter_map(|shard| free.take(shard)).collect();
-            match party.contains(replica) {
-                true => drop(next.replicas.insert(replica.clone(), Share { shards, ..*share })),
-                false => orphans.push((share.standing.is_ready, shards)),
-            }
-        }
-        let most = 2 * total.div_ceil(party.len().max(1));
-        if let Some(standing) = intent.standing {
-            let mut shards = next.replicas.remove(intent.me).map(|share| share.shards).unwrap_or_default();
-            // When tasks fail everywhere, they must neither keep moving nor pile up on the last replica to notice.
-            for shard in intent.failed.into_iter().flatten() {
-                let takers = next
-                    .replicas
-                    .values_mut()
-                    .filter(|share| !share.standing.is_failing && share.shards.len() < most);
-                if let Some(taker) = takers.min_by_key(|share| share.shards.len()) {
-                    taker.shards.extend(shards.take(shard));
+    /// Repeating this with the changes applied soon yields none.
+    pub fn changes(&self) -> Vec<Change> {
+        let (wanted, mut changes) = (self.shards(), Vec::new());
+        // Drained replicas serve as long as there are no others.
+        let has_others = self.replicas.iter().any(Replica::accepts_shards);
+        let is_taker = |replica: &&Replica<'_>| replica.is_staying() && !(replica.is_drained && has_others);
+        let (takers, givers): (Vec<_>, Vec<_>) = self.replicas.iter().partition(is_taker);
+        let mut owners = BTreeMap::<&str, &Replica<'_>>::new();
+        for replica in takers.iter().chain(&givers) {
+            for shard in replica.shards {
+                let from = || replica.name.to_owned();
+                if !wanted.contains(shard.as_str()) {
+                    changes.push(Change::Move { shard: shard.clone(), from: Some(from()), to: None });
+                } else if let Some(keeper) = owners.get(shard.as_str()) {
+                    changes.push(Change::DropCopy {
+                        shard: shard.clone(),
+                        from: from(),
+                        keeper: keeper.name.into(),
+                    });
+                } else {
+                    owners.insert(shard, replica);
                 }
             }
-            next.replicas.insert(intent.me.to_owned(), Share { standing, shards });
         }
-        // A new replica may be the one that has just died, so it gets only what would overload the others, and only once.
-        for (was_ready, shards) in orphans {
-            let is_full = |share: &Share| was_ready && share.shards.len() >= most;
-            next.give(shards, |share| {
-                (!share.standing.is_ready || is_full(share), share.standing.is_failing)
-            });
-        }
-        next.give(free, |share| share.standing.is_failing);
-        next.balance();
-        debug_assert!(next.is_empty() || next.shards().count() == total, "each shard has one replica");
-        next
-    }
-
-    fn is_authority(&self, party: &Names, intent: &Intent<'_>) -> bool {
-        let rank = |Standing { started, is_ready, .. }| (is_ready, if is_ready { started } else { -started });
-        let mut others =
-            self.replicas.iter().filter(|(replica, _)| *replica != intent.me && party.contains(*replica));
-        // An earlier session of the same replica has the same start.
-        intent.standing.is_some_and(|own| others.all(|(_, other)| rank(other.standing) <= rank(own)))
-    }
-
-    /// Gives each shard to the replica with the fewest, among those with the lowest `rank`.
-    fn give<R: Ord>(&mut self, shards: Names, rank: impl Fn(&Share) -> R) {
-        for shard in shards {
-            if let Some(share) =
-                self.replicas.values_mut().min_by_key(|share| (rank(share), share.shards.len()))
-            {
-                share.shards.insert(shard);
+        let mut pins = BTreeMap::new();
+        for (shard, (name, version)) in &self.pins {
+            let holds = |replica: &&Replica<'_>| {
+                replica.name == *name && !replica.report.failing.contains_key(*shard)
+            };
+            match takers.iter().position(holds).filter(|_| wanted.contains(shard)) {
+                Some(taker) => drop(pins.insert(*shard, taker)),
+                None => changes.push(Change::DeletePin(shard.to_string(), *version)),
             }
         }
-    }
-
-    /// Lets the ready replicas take their shares. If there are none, as when all start together, the new ones do.
-    fn balance(&mut self) {
-        let mut shares: Vec<_> = self.replicas.values_mut().collect();
-        let has_ready = shares.iter().any(|share| share.standing.is_ready);
-        let may_take = |standing: Standing| standing.is_ready == has_ready && !standing.is_failing;
-        loop {
-            let load = |at: &usize| shares[*at].shards.len();
-            let taker = (0..shares.len()).filter(|at| may_take(shares[*at].standing)).min_by_key(load);
-            match (taker, (0..shares.len()).max_by_key(load)) {
-                (Some(taker), Some(giver)) if load(&giver) > load(&taker) + 1 => {
-                    let shard = shares[giver].shards.pop_last();
-                    shares[taker].shards.extend(shard);
+        if !takers.is_empty() {
+            let planned = Shares::plan(&takers, &wanted, &owners, &pins);
+            assert_eq!(planned.len(), wanted.len(), "each shard has one replica");
+            for (shard, to) in planned {
+                let from = owners.get(shard).map(|owner| owner.name);
+                if from != Some(to) {
+                    let (shard, from) = (shard.to_owned(), from.map(str::to_owned));
+                    changes.push(Change::Move { shard, from, to: Some(to.to_owned()) });
                 }
-                _ => return,
             }
         }
+        let dead = givers
+            .iter()
+            .filter(|replica| !replica.is_alive && (!takers.is_empty() || replica.shards.is_empty()));
+        changes.extend(dead.map(|replica| Change::DeleteShare(replica.name.to_owned())));
+        changes.extend(self.obsolete());
+        changes
+    }
+
+    /// The lists that no replica has, once another applies, and the removals of shards that nothing names.
+    fn obsolete(&self) -> Vec<Change> {
+        let has_successor = self.authority().is_some_and(|digest| self.lists.contains_key(digest));
+        let digests = self.replicas.iter().filter(|replica| replica.is_alive);
+        let digests = BTreeSet::from_iter(digests.filter_map(|replica| replica.report.list.as_ref()));
+        let lists = self.lists.keys().filter(|digest| has_successor && !digests.contains(digest));
+        let is_named = |shard: &String| {
+            let is_item = match self.items {
+                Items::None => false,
+                Items::Stored(items) => items.contains(shard),
+                Items::Invalid => true,
+            };
+            is_item || self.added.contains(shard) || self.lists.values().any(|list| list.contains(shard))
+        };
+        let knows_all_lists = digests.iter().all(|digest| self.lists.contains_key(*digest));
+        let removals = self.removed.iter().filter(|shard| knows_all_lists && !is_named(shard));
+        lists.cloned().map(Change::DeleteList).chain(removals.cloned().map(Change::DeleteRemoval)).collect()
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const NEW: Standing = Standing { started: 0, is_ready: false, is_failing: false };
-    const READY: Standing = Standing { is_ready: true, ..NEW };
-    const FAILING: Standing = Standing { is_failing: true, ..READY };
-
-    /// A party whose replicas apply their intents in turn.
-    #[derive(Default)]
-    struct World {
-        plan: Plan,
-        party: Names,
-        shards: Names,
-    }
-
-    impl World {
-        fn ready(replicas: usize, shards: usize) -> Self {
-            let mut world =
-                World { shards: (0..shards).map(|n| format!("s{n}")).collect(), ..World::default() };
-            for standing in [NEW, READY] {
-                (0..replicas).for_each(|n| _ = world.apply(&format!("old{n}"), Some(standing), &[]));
-            }
-            world
-        }
-
-        /// Returns the number of shards that have moved.
-        fn apply(&mut self, me: &str, standing: Option<Standing>, failed: &[&str]) -> usize {
-            self.party.insert(me.to_owned());
-            let failed = failed.iter().map(|shard| shard.to_string()).collect();
-            let next = self.plan.next(
-                &self.party,
-                &Intent { me, standing, stored: Some(&self.shards), own: None, failed: Some(&failed) },
-            );
-            for (me, share) in &next.replicas {
-                let intent =
-                    Intent { me, standing: Some(share.standing), stored: None, own: None, failed: None };
-                assert_eq!(next.next(&self.party, &intent), next, "{me} disagrees");
-            }
-            assert!(next.is_empty() || Names::from_iter(next.shards().cloned()) == self.shards);
-            let before = std::mem::replace(&mut self.plan, next);
-            let gained = |(me, share): (&String, &Share)| {
-                share
-                    .shards
-                    .iter()
-                    .filter(|shard| before.share(me).is_none_or(|own| !own.contains(*shard)))
-                    .count()
-            };
-            self.plan.replicas.iter().map(gained).sum()
-        }
-
-        fn load(&self, replica: &str) -> usize {
-            self.plan.share(replica).map_or(0, Names::len)
-        }
-    }
-
-    #[test]
-    fn a_rollout_with_a_spare_replica_moves_each_shard_once() {
-        let (mut world, mut moves) = (World::ready(10, 100), 0);
-        for n in 0..10 {
-            moves += world.apply(&format!("new{n}"), Some(NEW), &[]);
-            moves += world.apply(&format!("old{n}"), None, &[]);
-        }
-        assert_eq!(moves, 100);
-    }
-
-    #[test]
-    fn a_rollout_without_orderly_shutdowns_overloads_no_replica() {
-        let mut world = World::ready(10, 100);
-        for n in 0..10 {
-            world.party.remove(&format!("old{n}"));
-            world.apply(&format!("new{n}"), Some(NEW), &[]);
-            assert!(world.party.iter().all(|replica| world.load(replica) <= 20));
-        }
-    }
-
-    #[test]
-    fn a_replica_in_a_crash_loop_gets_no_shards() {
-        for standing in [READY, FAILING] {
-            let mut world = World::ready(3, 12);
-            ["old1", "old2"].iter().for_each(|me| _ = world.apply(me, Some(standing), &[]));
-            let mut previous = "old0".to_owned();
-            for life in (0..5).map(|n| format!("life{n}")) {
-                world.apply(&life, Some(NEW), &[]);
-                world.party.remove(&previous);
-                world.apply("old1", Some(standing), &[]);
-                assert_eq!([&*life, "old1", "old2"].map(|replica| world.load(replica)), [0, 6, 6]);
-                previous = life;
-            }
-            assert_eq!(world.apply(&previous, Some(READY), &[]), 4);
-        }
-    }
-
-    #[test]
-    fn a_failing_shard_visits_every_replica_and_disturbs_no_other() {
-        let mut world = World::ready(4, 8);
-        let mut visited = Names::new();
-        for moves in [1, 1, 1, 0] {
-            let owner =
-                world.party.iter().find(|me| world.plan.share(me).unwrap().contains("s0")).unwrap().clone();
-            assert_eq!(world.apply(&owner, Some(FAILING), &["s0"]), moves);
-            visited.insert(owner);
-        }
-        assert_eq!(visited, world.party);
-    }
-
-    #[test]
-    fn shards_that_fail_everywhere_come_to_rest_without_piling_up() {
-        let mut world = World::ready(10, 100);
-        let shards = world.shards.clone();
-        let shards: Vec<_> = shards.iter().map(String::as_str).collect();
-        let replicas = world.party.clone();
-        replicas.iter().for_each(|me| _ = world.apply(me, Some(FAILING), &shards));
-        for me in &replicas {
-            assert!(world.apply(me, Some(FAILING), &shards) == 0 && world.load(me) <= 20);
-        }
-    }
-
-    #[test]
-    fn any_history_ends_balanced_once_all_are_ready() {
-        let mut rng = fastrand::Rng::with_seed(1);
-        for _ in 0..200 {
-            let mut world = World::default();
-            for _ in 0..30 {
-                if rng.u8(..5) == 0 {
-                    world.shards = (0..20).filter(|_| rng.bool()).map(|n| format!("s{n}")).collect();
-                }
-                world.party.remove(&format!("r{}", rng.u8(..20)));
-                let standing = [None, Some(READY), Some(NEW), Some(FAILING)][rng.usize(..4)];
-                world.apply(&format!("r{}", rng.u8(..6)), standing, &["s1", "s2"][..rng.usize(..3)]);
-            }
-            world.party.clone().iter().for_each(|me| _ = world.apply(me, Some(READY), &[]));
-            let loads: BTreeSet<_> = world.party.iter().map(|me| world.load(me)).collect();
-            assert!(loads.last().unwrap() - loads.first().unwrap() <= 1, "{loads:?}");
-        }
-    }
-}
+mod tests;

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use zk_client::Client;
 
 use super::Shards;
-use super::plan::{Names, Plan};
+use super::nodes::Names;
 use crate::error::{RecipeError, Result};
 use crate::internal::deadline::deadline_after;
 use crate::internal::holding::Holding;
@@ -21,19 +21,24 @@ use crate::internal::telemetry::Waiting;
 use crate::internal::wait_queue::{WaitQueue, always_blocks};
 use crate::partitioner::item_lock;
 use crate::tasks::context::TaskCtx;
-use crate::tasks::supervision::{Backoff, Ending, Options, is_final, supervise};
+use crate::tasks::supervision::{Backoff, Ending, Options, Probation, is_final, supervise};
 
 /// The application's task, for one run.
 type Task = Box<dyn FnOnce(String, TaskCtx) -> BoxFuture<'static, Result<(), String>> + Send>;
 
-/// After this many failures of a shard in a row, another gets it.
+/// After this many failures of a shard in a row, another replica should try it.
 const FAILURES_PER_TURN: u32 = 2;
+/// A report has errors of up to this length, for so many shards. It names shards up to that size.
+const ERROR_CHARS: usize = 200;
+const REPORTED_ERRORS: usize = 20;
+const REPORTED_BYTES: usize = 200_000;
 
 /// Each report costs a pass over all shards.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Running {
     path: String,
+    id: Bytes,
     options: Options,
     new_task: Box<dyn FnMut() -> Task + Send>,
     /// Includes the runs that are stopping.
@@ -43,42 +48,83 @@ pub(super) struct Running {
     failures: BTreeMap<String, Failures>,
     /// Pinned to the session in which the runs start.
     client: Client,
-    /// The shards that another replica should try, and when they may next be reported.
-    failed: Names,
+    /// When the shards that have failed last are no longer avoided, or were.
+    trusted_at: Instant,
+    probation: Probation,
+    /// When the troubles may next be reported, and whether there are any that can change.
     report_at: Instant,
+    is_troubled: bool,
 }
 
 /// How a shard has failed on this replica.
 struct Failures {
     count: u32,
+    error: String,
     backoff: Backoff,
     not_before: Instant,
+    /// By then, its next run has outlasted the longest backoff.
+    failing_until: Instant,
+    avoided_until: Instant,
 }
 
 impl Running {
     pub fn new(settings: &Shards, new_task: Box<dyn FnMut() -> Task + Send>) -> Self {
-        let Shards { client, path, options, .. } = settings.clone();
-        let (runs, wanted, failures, failed) = Default::default();
-        Running { path, options, new_task, runs, wanted, failures, client, failed, report_at: Instant::now() }
+        let Shards { client, path, id, options, .. } = settings;
+        let (runs, wanted, failures, probation, is_troubled) = Default::default();
+        Running {
+            path: path.clone(),
+            id: id.clone().into(),
+            options: options.clone(),
+            client: client.clone(),
+            trusted_at: Instant::now(),
+            report_at: Instant::now(),
+            new_task,
+            runs,
+            wanted,
+            failures,
+            probation,
+            is_troubled,
+        }
     }
 
-    /// Starts the missing tasks of the replica `me` in the session of `client`, and stops all others.
-    pub fn follow(&mut self, client: &Client, plan: &Plan, me: &str) {
+    /// Starts the missing tasks of `share` in the session of `client`, and stops all others.
+    pub fn follow(&mut self, client: &Client, share: &Names) {
+        let now = Instant::now();
         self.client = client.clone();
-        let share = plan.share(me);
-        self.wanted.retain(|shard, _| share.is_some_and(|share| share.contains(shard)));
-        if !self.failures.is_empty() {
-            self.failures = plan.shards().filter_map(|shard| self.failures.remove_entry(shard)).collect();
-        }
-        for shard in share.into_iter().flatten() {
+        self.wanted.retain(|shard, _| share.contains(shard));
+        self.failures.retain(|shard, failures| {
+            if !share.contains(shard) {
+                (failures.count, failures.failing_until) = (0, now);
+            }
+            share.contains(shard) || failures.avoided_until > now
+        });
+        for shard in share {
             if !self.wanted.contains_key(shard) {
                 self.start(shard.clone());
             }
         }
     }
 
+    /// The [failing](super::nodes::Report::failing) and the [avoided](super::nodes::Report::avoids) shards.
+    pub fn troubles(&mut self) -> (BTreeMap<String, String>, Names) {
+        let (now, mut failing, mut avoided, mut bytes) = (Instant::now(), BTreeMap::new(), Names::new(), 0);
+        for (shard, failures) in self.failures.iter().filter(|(_, failures)| failures.avoided_until > now) {
+            bytes += shard.len() + 6;
+            if bytes > REPORTED_BYTES {
+                break;
+            } else if failures.failing_until > now {
+                let error =
+                    if failing.len() < REPORTED_ERRORS { failures.error.clone() } else { String::new() };
+                failing.insert(shard.clone(), error);
+            }
+            avoided.insert(shard.clone());
+        }
+        self.is_troubled = !avoided.is_empty();
+        (failing, avoided)
+    }
+
     fn start(&mut self, shard: String) {
-        let client = self.client.clone();
+        let (client, replica) = (self.client.clone(), self.id.clone());
         let (stop, mut stopped) = oneshot::channel();
         let (queue, options, task) = (item_lock(&self.path, &shard), self.options.clone(), (self.new_task)());
         let (name, not_before) =
@@ -87,7 +133,7 @@ impl Running {
             let holding = tokio::select! {
                 biased;
                 _ = &mut stopped => return Ok(Ending::Stopped),
-                holding = lock(&client, &queue, &options, not_before).boxed() => holding?,
+                holding = lock(&client, &queue, &replica, &options, not_before).boxed() => holding?,
             };
             Ok(supervise(holding, options.grace, stopped.map(drop), |ctx| task(name, ctx)).await)
         };
@@ -98,14 +144,14 @@ impl Running {
         self.wanted.insert(shard, (id.id(), stop));
     }
 
-    /// Restarts the runs that end, until there are shards that another replica should try. Cancel safe.
-    pub async fn failed(&mut self) -> Result<Names> {
+    /// Restarts the runs that end, until the [troubles](Running::troubles) may have changed. Cancel safe.
+    pub async fn restart_until_report(&mut self) -> Result<()> {
         loop {
             tokio::select! {
                 biased;
-                () = sleep_until(self.report_at), if !self.failed.is_empty() => {
+                () = sleep_until(self.report_at), if self.is_troubled => {
                     self.report_at = deadline_after(REPORT_INTERVAL);
-                    return Ok(std::mem::take(&mut self.failed));
+                    return Ok(());
                 }
                 Some(run) = self.runs.join_next_with_id() => if let Some(shard) = self.record(run)? {
                     self.start(shard);
@@ -126,33 +172,52 @@ impl Running {
             Ok(_) => return Ok(None),
             // A destructor of the task has panicked.
             Err(error) => match is_wanted(error.id()) {
-                Some(shard) => (shard, Ok(Ending::Failed(Duration::ZERO))),
+                Some(shard) => {
+                    (shard, Ok(Ending::Failed(Duration::ZERO, "a destructor has panicked".into())))
+                }
                 None => return Ok(None),
             },
         };
         self.wanted.remove(&shard);
-        let ran = match ending {
+        let (ran, error) = match ending {
             Ok(Ending::Stopped) | Err(RecipeError::NodeDeleted) => return Ok(Some(shard)),
-            Ok(Ending::Failed(ran)) => ran,
+            Ok(Ending::Failed(ran, error)) => (ran, error),
             Err(error) if error.is_session_expired() || is_final(&error) => return Err(error),
             Err(error) => {
                 tracing::warn!(path = self.path, shard, %error, "failed to lock a shard; retrying");
-                Duration::ZERO
+                (Duration::ZERO, error.to_string())
             }
         };
+        self.count_failure(&shard, ran, &error);
+        Ok(Some(shard))
+    }
+
+    fn count_failure(&mut self, shard: &str, ran: Duration, error: &str) {
+        let (now, Options { backoff, min_uptime, .. }) = (Instant::now(), &self.options);
         let first = || Failures {
             count: 0,
-            backoff: Backoff::new(&self.options.backoff),
-            not_before: Instant::now(),
+            error: String::new(),
+            backoff: Backoff::new(backoff),
+            not_before: now,
+            failing_until: now,
+            avoided_until: now,
         };
-        let failures = self.failures.entry(shard.clone()).or_insert_with(first);
-        failures.not_before = deadline_after(failures.backoff.after(ran));
-        let has_worked = ran > self.options.min_uptime.max(self.options.backoff.max);
-        failures.count = if has_worked { 1 } else { failures.count + 1 } % FAILURES_PER_TURN;
-        if failures.count == 0 {
-            self.failed.insert(shard.clone());
+        let failures = self.failures.entry(shard.to_owned()).or_insert_with(first);
+        let delay = failures.backoff.after(ran);
+        failures.not_before = deadline_after(delay);
+        failures.count =
+            if ran > backoff.max.max(*min_uptime) { 1 } else { failures.count.saturating_add(1) };
+        if failures.count >= FAILURES_PER_TURN {
+            if let Some(worked) = now.checked_duration_since(self.trusted_at) {
+                self.probation.record(*min_uptime, worked, true);
+                self.trusted_at = deadline_after(self.probation.length(*min_uptime));
+            }
+            failures.error = error.chars().take(ERROR_CHARS).collect();
+            failures.failing_until =
+                deadline_after(delay.saturating_add(backoff.max.max(2 * REPORT_INTERVAL)));
+            failures.avoided_until = self.trusted_at.max(failures.failing_until);
+            self.is_troubled = true;
         }
-        Ok(Some(shard))
     }
 
     pub fn stop_all(&mut self) {
@@ -167,6 +232,7 @@ impl Running {
 async fn lock(
     client: &Client,
     queue: &WaitQueue,
+    replica: &Bytes,
     options: &Options,
     not_before: Option<Instant>,
 ) -> Result<Holding> {
@@ -175,7 +241,7 @@ async fn lock(
     }
     let _waiting = Waiting::begin(client, "partition", options.name, &queue.dir);
     loop {
-        match queue.acquire(client, &Bytes::new(), always_blocks).await {
+        match queue.acquire(client, replica, always_blocks).await {
             Ok(lock) => return Holding::begin(lock, "partition", options.hold()).await,
             Err(error) => recover(client, error).await?,
         }

@@ -8,7 +8,7 @@ use zk_recipes::jobs::{Attempt, Failure, JobError, JobState, MAX_CHECKPOINT_BYTE
 use zk_test_support::{eventually, soon};
 
 use super::workflows::{Effects, until_asleep, until_waiting};
-use super::{HOUR, Queue, error_of, new_queue, options, start_master, stop};
+use super::{Child, HOUR, Queue, error_of, new_queue, options, start_master, stop};
 
 const FAILS: u32 = 0;
 const SLEEPS: u32 = 1;
@@ -36,8 +36,8 @@ async fn order(effects: Effects, kind: u32, attempt: Attempt) -> Result<u32, Fai
     match kind {
         FAILS => return Err("no stock".into()),
         SLEEPS => attempt.sleep("day", HOUR).await?,
-        HAS_CHILD => drop(attempt.child("part", &SLEEPS).submit().await?.outcomes().await?),
-        LEAVES_A_CHILD => drop(attempt.child("part", &SLEEPS).submit().await?),
+        HAS_CHILD => drop(attempt.child("part", &Child(SLEEPS)).submit().await?.outcomes().await?),
+        LEAVES_A_CHILD => drop(attempt.child("part", &Child(SLEEPS)).submit().await?),
         SELECTS => tokio::select! {
             biased;
             _ = attempt.sleep("day", HOUR) => unreachable!(),
@@ -238,7 +238,7 @@ async fn a_compensation_keeps_its_children_and_replaces_those_that_fail() {
     let effects = Effects::default();
     let handler = effects.clone();
     let refund = async |kind, attempt: Attempt| match kind {
-        FAILS => attempt.child("refund", &SLEEPS).submit().await?.result::<u32>().await.map(drop),
+        FAILS => attempt.child("refund", &Child(SLEEPS)).submit().await?.result().await.map(drop),
         _ => Ok(()),
     };
     tokio::spawn(

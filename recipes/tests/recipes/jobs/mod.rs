@@ -12,6 +12,7 @@ mod debounce;
 mod deployments;
 mod full_server;
 mod isolation;
+mod kinds;
 mod other_writers;
 mod prefetching;
 mod retention;
@@ -31,7 +32,9 @@ use futures::future::try_join_all;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use zk_client::{Acl, Client, OnExpired, Perms};
-use zk_recipes::jobs::{Attempt, Failure, JobError, JobOptions, JobQueue, JobState, MAX_DATA_BYTES, Worker};
+use zk_recipes::jobs::{
+    Attempt, Failure, Job, JobError, JobOptions, JobQueue, JobState, MAX_DATA_BYTES, Worker,
+};
 use zk_server::{ReservedPort, Server};
 use zk_test_support::{eventually, soon};
 
@@ -44,6 +47,19 @@ type Reply = oneshot::Sender<Result<u32, Failure>>;
 
 fn options() -> JobOptions {
     JobOptions::default().max_attempts(3).backoff(Duration::ZERO, Duration::ZERO)
+}
+
+/// A job of a [`Queue`], as a child.
+#[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+struct Child(u32);
+
+impl Job for Child {
+    const KIND: &str = "";
+    type Output = u32;
+
+    fn options() -> JobOptions {
+        options()
+    }
 }
 
 async fn new_queue() -> (Client, String, Queue) {

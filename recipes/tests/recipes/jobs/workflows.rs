@@ -15,7 +15,7 @@ use zk_recipes::jobs::{
 };
 use zk_test_support::{eventually, soon};
 
-use super::{HOUR, ManualWorker, Queue, error_of, new_queue, options, start_master, stop};
+use super::{Child, HOUR, ManualWorker, Queue, error_of, new_queue, options, start_master, stop};
 use crate::fixtures::{connect, drop_reply};
 
 /// What the handlers have done.
@@ -154,7 +154,7 @@ async fn split(n: u32, attempt: Attempt) -> Result<u32, Failure> {
     if n == 1 {
         return Ok(1);
     }
-    Ok(attempt.children("half", [n / 2; 2]).submit().await?.results::<u32>().await?.iter().sum())
+    Ok(attempt.children("half", [n / 2; 2].map(Child)).submit().await?.results().await?.iter().sum())
 }
 
 #[tokio::test]
@@ -189,8 +189,8 @@ async fn cancel_and_retry_reach_the_children_but_not_a_failure_that_the_parent_h
     let (_, _, queue) = new_queue().await;
     tokio::spawn(queue.worker("w").run(async |n, attempt: Attempt| match n {
         0 => {
-            assert!(attempt.child("fails", &1).submit().await?.result::<u32>().await.is_err());
-            attempt.child("waits", &2).submit().await?.result().await
+            assert!(attempt.child("fails", &Child(1)).submit().await?.result().await.is_err());
+            attempt.child("waits", &Child(2)).submit().await?.result().await
         }
         1 => Err(Failure::permanent("no")),
         _ => await_payment(n, attempt).await,
@@ -212,7 +212,10 @@ async fn cancel_and_retry_reach_the_children_but_not_a_failure_that_the_parent_h
 async fn a_test_attempt_has_events_children_and_their_limits() {
     let test = TestAttempt::new("a").key("k");
     assert!(test.run(2, split).await.unwrap_err().is_snooze());
-    assert_eq!(test.children(), [("a:child-half.0".to_owned(), 1), ("a:child-half.1".to_owned(), 1)]);
+    assert_eq!(
+        test.children(),
+        [("a:child-half.0".to_owned(), Child(1)), ("a:child-half.1".to_owned(), Child(1))]
+    );
     test.finish_child("a:child-half.0", &3);
     assert!(test.run(2, split).await.unwrap_err().is_snooze());
     test.fail_child("a:child-half.1", "no");
@@ -225,9 +228,9 @@ async fn a_test_attempt_has_events_children_and_their_limits() {
     test.advance(HOUR);
     assert_eq!(test.run(0, await_payment).await, Ok(1005));
     for (failure, cause) in [
-        (test.attempt().child("b", &0).key("k").submit().await, "parent's key"),
-        (test.attempt().children("b", 0..1001).submit().await, "limit of 1000"),
-        (test.attempt().child(&"b".repeat(200), &0).submit().await, "1 to 200 bytes"),
+        (test.attempt().child("b", &Child(0)).key("k").submit().await, "parent's key"),
+        (test.attempt().children("b", (0..1001).map(Child)).submit().await, "limit of 1000"),
+        (test.attempt().child(&"b".repeat(200), &Child(0)).submit().await, "1 to 200 bytes"),
     ] {
         assert!(
             failure.as_ref().is_err_and(|it| it.is_permanent() && it.message().contains(cause)),
@@ -292,7 +295,7 @@ async fn a_job_can_join_many_waits() {
     let (_, _, queue) = new_queue().await;
     tokio::spawn(queue.worker("w").concurrency(8).run(async |n, attempt: Attempt| {
         let part =
-            async |index: u32| attempt.child(&index.to_string(), &0).submit().await?.result::<u32>().await;
+            async |index: u32| attempt.child(&index.to_string(), &Child(0)).submit().await?.result().await;
         Ok::<_, Failure>(1 + try_join_all((0..n).map(part).collect::<Vec<_>>()).await?.iter().sum::<u32>())
     }));
     queue.submit("a", &60).await.unwrap();
@@ -332,7 +335,7 @@ async fn a_parent_that_is_cancelled_in_its_first_attempt_is_retried_with_its_chi
     queue.submit("a", &0).await.unwrap();
     let mut worker = ManualWorker::start(queue.worker("w"));
     let (attempt, _reply) = worker.next().await;
-    attempt.child("b", &0).options(options().delay(HOUR)).submit().await.unwrap();
+    attempt.child("b", &Child(0)).options(options().delay(HOUR)).submit().await.unwrap();
     assert!(queue.cancel("a").await.unwrap() && queue.retry("a").await.unwrap());
     assert_eq!(queue.status("a:child-b").await.unwrap().state, JobState::Pending);
 

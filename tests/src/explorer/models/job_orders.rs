@@ -12,7 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
-use zk_recipes::jobs::{Attempt, Failure, JobError, JobOptions, JobQueue, JobState, SpanKind};
+use zk_recipes::jobs::{Attempt, Failure, Job, JobError, JobOptions, JobQueue, JobState, SpanKind};
 use zk_server::internals::tree::Tree;
 
 use super::job_structure::{check_catalog, check_slots, json};
@@ -30,6 +30,15 @@ type Queue = JobQueue<Task, ()>;
 enum Task {
     Order(Trouble),
     Pack { fails: bool },
+}
+
+impl Job for Task {
+    const KIND: &str = "";
+    type Output = ();
+
+    fn options() -> JobOptions {
+        options()
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,7 +104,7 @@ async fn handle(shop: Arc<Mutex<Shop>>, task: Task, attempt: Attempt) -> Result<
     let Some(true) = confirmed? else { return Err(Failure::permanent("unconfirmed, as planned")) };
     let parcels =
         (0..PARCELS).map(|index| Task::Pack { fails: index == 0 && trouble == Trouble::PackingFails });
-    attempt.children("pack", parcels).submit().await?.results::<()>().await?;
+    attempt.children("pack", parcels).submit().await?.results().await?;
     if trouble == Trouble::ShippingFails {
         return attempt.step("ship", async { Err(Failure::permanent("as planned")) }).await;
     }

@@ -12,6 +12,7 @@ use jiff::{Timestamp, ZonedDateTime};
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::format::json::is_default;
+use crate::jobs::format::names::Name;
 use crate::jobs::format::options::to_unclamped_millis;
 use crate::jobs::{Condition, JobError, JobOptions};
 
@@ -207,6 +208,12 @@ impl Schedule {
 pub struct ScheduleStatus {
     /// The name that the schedule was registered with.
     pub name: String,
+    /// The [kind](crate::jobs::Job::KIND) of its jobs, which is empty if they have none.
+    #[serde(skip_serializing_if = "is_default")]
+    pub kind: String,
+    /// The [service](crate::ServiceBuilder::schedule) that declares it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub service: Option<String>,
     /// The cron expression. It has a `+` before the day of the week if both day fields must match.
     pub cron: String,
     /// The time zone.
@@ -241,6 +248,11 @@ pub(crate) struct ScheduleRecord {
     pub schedule: Schedule,
     #[serde(default)]
     pub options: JobOptions,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub kind: Name,
+    /// The service that removes it once none of its versions declares it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub service: Option<String>,
     /// Occurrences up to this time have been handled. If absent, it is the node's `mtime`.
     pub handled_ms: Option<i64>,
     pub last_job: Option<String>,
@@ -266,6 +278,8 @@ impl ScheduleRecord {
         ScheduleRecord {
             schedule,
             options,
+            kind: Name::default(),
+            service: old.and_then(|(old, _)| old.service.clone()),
             handled_ms: kept.map(|(old, mtime)| old.handled_ms.unwrap_or(mtime)),
             last_job: old.and_then(|(old, _)| old.last_job.clone()),
             suspended: old.is_some_and(|(old, _)| old.suspended),
@@ -303,6 +317,8 @@ impl ScheduleRecord {
             schedule.map(|s| (s.cron, s.time_zone, s.missed, s.overlap)).unwrap_or_default();
         ScheduleStatus {
             name: name.to_owned(),
+            kind: record.as_ref().map(|record| record.kind.to_string()).unwrap_or_default(),
+            service: record.as_ref().and_then(|record| record.service.clone()),
             notes: days::cron_note(&cron)
                 .into_iter()
                 .chain(days::quartz_note(&cron))

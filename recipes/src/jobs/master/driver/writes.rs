@@ -10,6 +10,7 @@ use crate::jobs::JobState;
 use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::catalog::EntryKey;
 use crate::jobs::format::json::from_json;
+use crate::jobs::format::json::to_json;
 use crate::jobs::format::master_state::MasterState;
 use crate::jobs::format::notice::Report;
 use crate::jobs::format::options::from_millis;
@@ -20,8 +21,8 @@ use crate::jobs::store::acl::ACL_MAX_AGE;
 use crate::jobs::store::identity::Identity;
 use crate::jobs::store::reserve::{PIECES, Room};
 use crate::jobs::store::{
-    ACTIVITY, ASSIGN, CHECKPOINT, DELETIONS, MASTER_STATE, NEEDED, PAYLOAD, STATUS, TASKS, failed_operation,
-    is_out_of_space, or_default, retrying,
+    ACTIVITY, ASSIGN, CHECKPOINT, DELETIONS, KINDS, MASTER_STATE, NEEDED, PAYLOAD, STATUS, TASKS,
+    failed_operation, is_out_of_space, or_default, retrying,
 };
 
 impl Driver<'_> {
@@ -82,6 +83,10 @@ impl Driver<'_> {
             Write::RestoreReserve => {
                 let restored = self.store.restore_reserve(Room::Any).await;
                 Input::ReserveRestored { lacks_room: restored.is_err_and(|error| is_out_of_space(&error)) }
+            }
+            Write::KindCounts(counts) => {
+                self.write_own(KINDS, to_json(&counts)).await?;
+                return Ok(Vec::new());
             }
             Write::Metrics(gauges) => {
                 self.report(&gauges);

@@ -11,6 +11,7 @@ use super::deadlines::Deadlines;
 use super::dependencies::{Dependencies, Seen};
 use super::key_rates::{KeyRates, Rate};
 use super::keys::Keys;
+use super::kinds::{KindId, Kinds};
 use super::lanes::Service;
 use super::messages::Version;
 use super::pool::Pool;
@@ -22,7 +23,7 @@ use crate::jobs::JobState;
 use crate::jobs::format::catalog::Hint;
 use crate::jobs::format::names::{Name, parent_of, without_nonce};
 use crate::jobs::format::record::{Job, Record};
-use crate::jobs::format::rules::{Rules, Verdict};
+use crate::jobs::format::rules::Verdict;
 use crate::jobs::format::schedule::schedule_of;
 use crate::jobs::format::tenants::TENANT_WINDOW;
 use crate::jobs::format::worker::{Assignment, Stopping};
@@ -40,6 +41,7 @@ pub(super) struct Index {
     pub queues: Queues,
     pub key_rates: KeyRates,
     pub tenants: Tenants,
+    pub kinds: Kinds,
     pub deadlines: Deadlines,
     pub now: Now,
     records: HashMap<JobRef, Held, FixedState>,
@@ -132,7 +134,8 @@ impl Index {
             && schedule_of(&entry.id).is_none()
             && self.records.get(&job).is_none_or(Held::is_plain);
         let mut hint = is_plain.then(|| {
-            entry.hint(self.keys.name(entry), self.tenants.of(entry).map(|tenant| &*tenant.name), self.now)
+            let tenant = self.tenants.of(entry).map(|tenant| &*tenant.name);
+            entry.hint(self.keys.name(entry), tenant, self.kinds.name(entry.job_kind), self.now)
         })?;
         // A hint is never rewritten, so it must not postpone a job that comes back.
         if self.state(job) != JobState::Pending {
@@ -142,10 +145,10 @@ impl Index {
     }
 
     /// Places a job that has not been read.
-    pub fn insert_hinted(&mut self, job: JobRef, Hint(priority, position, ms, key, tenant): Hint) {
+    pub fn insert_hinted(&mut self, job: JobRef, Hint(priority, position, ms, key, (tenant, kind)): Hint) {
         self.detach(job);
         let entry = &mut self.table[job];
-        (entry.priority, entry.position) = (priority, position);
+        (entry.priority, entry.position, entry.job_kind) = (priority, position, self.kinds.id(&kind));
         tenant.iter().for_each(|tenant| self.tenants.insert(entry, tenant));
         self.attach(job, Due::Server { ms }, key.as_ref().map(|(key, limit)| (key.as_str(), *limit)));
     }
@@ -158,7 +161,8 @@ impl Index {
             && (entry.priority, entry.sequence()) == (record.options.priority, read.sequence())
             && read.stat.mzxid == read.stat.czxid
             && record.is_fresh()
-            && record.rules() == Rules::NONE
+            && record.rules().are_plain()
+            && entry.job_kind == self.kinds.id(&record.rules().kind)
             && !self.records.contains_key(&job)
         {
             entry.mzxid = read.stat.mzxid;
@@ -191,7 +195,7 @@ impl Index {
         self.note(&read.id, Some(&read));
         let (entry, rules) = (&mut self.table[job], read.record.rules());
         (entry.mzxid, entry.priority) = (read.stat.mzxid, read.record.options.priority);
-        entry.position = read.record.position();
+        (entry.position, entry.job_kind) = (read.record.position(), self.kinds.id(&rules.kind));
         rules.tenant.iter().for_each(|tenant| self.tenants.insert(entry, tenant));
         let key = rules.key.clone().map(|key| (key, rules.key_limit() as u16));
         self.hold(job, read);
@@ -381,19 +385,18 @@ impl Index {
 
     /// Adds the next jobs of the queue that `first` leads to those that are `wanted`. It ends early where most have their records.
     pub fn want_leading(&mut self, first: JobRef) {
-        let mut lead = 0;
+        let (mut lead, limit) = (0, self.wanted.len() + PREFETCHED_RECORDS);
         for job in self.queues.in_order(&self.table, first, PREFETCHED_RECORDS) {
             lead += if self.records.contains_key(&job) { -1 } else { i32::from(self.wanted.insert(job)) };
-            if lead < 0 || self.wanted.len() >= PREFETCHED_RECORDS {
+            if lead < 0 || self.wanted.len() >= limit.min(CACHED_RECORDS) {
                 break;
             }
         }
     }
 
-    /// Adds those among the first `count` ready jobs that lack their records to the `wanted` ones.
-    pub fn want_ready(&mut self, count: usize) {
-        let Some(first) = self.queues.first_ready(&self.table) else { return };
-        let count = count.min(CACHED_RECORDS);
+    /// Adds those among the first `count` ready jobs of a kind that lack their records to the `wanted` ones.
+    pub fn want_ready(&mut self, kind: KindId, count: usize) {
+        let Some(first) = self.queues.first_ready(&self.table, kind) else { return };
         let jobs = self.queues.in_order(&self.table, first, count).take(count);
         self.wanted.extend(jobs.filter(|job| !self.records.contains_key(job)));
     }

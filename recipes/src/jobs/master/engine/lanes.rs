@@ -1,15 +1,15 @@
 //! The ready jobs of each tenant or key, for taking them in turn and for holding back one that is at a limit.
 //!
 //! A tenant always has a lane. A key without a tenant has one in a fair queue, and while it is at its rate limit. All other jobs share
-//! one turn, as do those in the lanes of keys in a queue that is not fair.
+//! one turn, as do those in the lanes of keys in a queue that is not fair. Kinds have separate workers, and so separate lanes.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap};
-
-use foldhash::fast::FixedState;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use super::heap::{ByRank, Heap};
-use super::table::{Entry, JobRef, Place, Table};
+use super::kinds::KindId;
+use super::table::{Entry, JobRef, LaneId, Place, Table};
 use super::work;
 use crate::jobs::format::rules::Sequence;
 
@@ -19,12 +19,12 @@ pub(super) type Turn = (Reverse<i32>, u64, Sequence);
 #[derive(Default)]
 pub(super) struct Lanes {
     pub is_fair: bool,
-    /// By their [numbers](Entry::lane). A lane lasts as long as its tenant or key, so that it remembers its turn.
-    lanes: HashMap<u32, Lane, FixedState>,
+    /// A lane lasts as long as its tenant or key, so that it remembers its turn.
+    lanes: BTreeMap<LaneId, Lane>,
     /// The lanes that may start a job: those with turns of their own, and those that share the common one.
-    open: [BTreeSet<(Turn, u32)>; 2],
+    open: [BTreeSet<(KindId, Turn, u32)>; 2],
     /// The other lanes that have jobs, by the time from which they may.
-    closed: BTreeSet<(i64, u32)>,
+    closed: BTreeSet<(i64, LaneId)>,
     /// Grows by two with each turn, so that a new lane comes just before the one that was served last.
     clock: u64,
     common: Service,
@@ -74,7 +74,7 @@ impl Lanes {
     }
 
     /// Since when no limit has held a lane back, unless one does now.
-    pub fn open_since_ns(&self, key: u32) -> Option<i64> {
+    pub fn open_since_ns(&self, key: LaneId) -> Option<i64> {
         let lane = &self.lanes[&key];
         matches!(lane.listing, Listing::Open { .. }).then_some(lane.opened_ns)
     }
@@ -88,7 +88,7 @@ impl Lanes {
     fn change(
         &mut self,
         table: &mut Table,
-        key: u32,
+        key: LaneId,
         change: impl FnOnce(&mut Lane, &mut Table) -> Option<i64>,
     ) {
         work::visit();
@@ -117,10 +117,10 @@ impl Lanes {
             let _ = match (listing, is_listed) {
                 (Listing::Empty, _) => false,
                 (Listing::Open { turn, is_common }, true) => {
-                    self.open[usize::from(is_common)].insert((turn, key))
+                    self.open[usize::from(is_common)].insert((key.1, turn, key.0))
                 }
                 (Listing::Open { turn, is_common }, false) => {
-                    self.open[usize::from(is_common)].remove(&(turn, key))
+                    self.open[usize::from(is_common)].remove(&(key.1, turn, key.0))
                 }
                 (Listing::ClosedUntil(ns), true) => self.closed.insert((ns, key)),
                 (Listing::ClosedUntil(ns), false) => self.closed.remove(&(ns, key)),
@@ -143,21 +143,27 @@ impl Lanes {
         });
     }
 
-    /// Opens a lane, if it is closed.
-    pub fn open(&mut self, table: &mut Table, key: u32, now_ns: i64) {
-        if self.lanes.get(&key).is_some_and(|lane| matches!(lane.listing, Listing::ClosedUntil(_))) {
-            self.change(table, key, |lane, _| {
-                lane.opened_ns = now_ns;
-                Some(0)
-            });
+    /// Opens the closed lanes of a tenant or a key.
+    pub fn open(&mut self, table: &mut Table, number: u32, now_ns: i64) {
+        let closed = self.lanes.range(lanes_of(number));
+        let closed = closed.filter(|(_, lane)| matches!(lane.listing, Listing::ClosedUntil(_)));
+        for key in Vec::from_iter(closed.map(|(key, _)| *key)) {
+            self.reopen(table, key, now_ns);
         }
+    }
+
+    fn reopen(&mut self, table: &mut Table, key: LaneId, now_ns: i64) {
+        self.change(table, key, |lane, _| {
+            lane.opened_ns = now_ns;
+            Some(0)
+        });
     }
 
     /// Opens up to `limit` lanes whose time has come.
     pub fn open_due(&mut self, table: &mut Table, now_ns: i64, limit: usize) {
         for _ in 0..limit {
             let Some(&(ns, key)) = self.closed.first().filter(|(ns, _)| *ns <= now_ns) else { return };
-            self.open(table, key, ns);
+            self.reopen(table, key, ns);
         }
     }
 
@@ -165,8 +171,9 @@ impl Lanes {
         self.closed.first().map(|(ns, _)| *ns)
     }
 
-    pub fn forget(&mut self, key: u32) {
-        assert!(self.lanes.remove(&key).is_none_or(|lane| lane.jobs.len() == 0), "a lane outlasts its jobs");
+    pub fn forget(&mut self, number: u32) {
+        let mut lanes = self.lanes.extract_if(lanes_of(number), |_, _| true);
+        assert!(lanes.all(|(_, lane)| lane.jobs.len() == 0), "a lane outlasts its jobs");
     }
 
     /// Counts the start of a job, and sends its lane to the end of the line once `weight` have started. Returns what
@@ -197,17 +204,31 @@ impl Lanes {
         self.open.iter().any(|open| !open.is_empty())
     }
 
-    /// The next job, given the first of those that are in no lane.
-    pub fn first(&self, table: &Table, common: Option<JobRef>) -> Option<JobRef> {
-        let heads = self.open.iter().filter_map(|open| self.lanes[&open.first()?.1].jobs.first());
+    /// The open lanes of a kind in their order: those with turns of their own, and the others.
+    fn open_lanes(&self, kind: KindId) -> [impl Iterator<Item = &Lane>; 2] {
+        let first = (kind, (Reverse(i32::MAX), 0, (i64::MIN, 0)), 0);
+        self.open.each_ref().map(|open| {
+            let lanes = open.range(first..).take_while(move |(other, ..)| *other == kind);
+            lanes.map(move |(.., number)| &self.lanes[&(*number, kind)])
+        })
+    }
+
+    /// The next job of a kind, given the first of those that are in no lane.
+    pub fn first(&self, table: &Table, kind: KindId, common: Option<JobRef>) -> Option<JobRef> {
+        let heads = self.open_lanes(kind).into_iter().filter_map(|mut lanes| lanes.next()?.jobs.first());
         heads.chain(common).reduce(|a, b| if self.turn(&table[b]) < self.turn(&table[a]) { b } else { a })
     }
 
-    /// About the next `count` jobs.
-    pub fn leading<'a>(&'a self, table: &'a Table, count: usize) -> impl Iterator<Item = JobRef> {
-        let depth = count.div_ceil(self.open.iter().map(BTreeSet::len).sum::<usize>().max(1));
-        let lanes = self.open.iter().flatten();
-        lanes.flat_map(move |(_, key)| self.lanes[key].jobs.in_order(|job| table[job].rank()).take(depth))
+    /// About the next `count` jobs of a kind.
+    pub fn leading<'a>(
+        &'a self,
+        table: &'a Table,
+        kind: KindId,
+        count: usize,
+    ) -> impl Iterator<Item = JobRef> {
+        let lanes = move || self.open_lanes(kind).into_iter().flatten();
+        let depth = count.div_ceil(lanes().take(count).count().max(1));
+        lanes().flat_map(move |lane| lane.jobs.in_order(|job| table[job].rank()).take(depth))
     }
 
     /// Returns the number of jobs.
@@ -222,7 +243,7 @@ impl Lanes {
                 (Listing::Open { turn, is_common }, Some(first))
                     if (turn.0.0, turn.2) == (first.priority, first.sequence()) =>
                 {
-                    open[usize::from(is_common)].insert((turn, *key));
+                    open[usize::from(is_common)].insert((key.1, turn, key.0));
                 }
                 (listing, first) => panic!("a lane with the first job {first:?} is listed as {listing:?}"),
             }
@@ -230,4 +251,8 @@ impl Lanes {
         assert_eq!((&self.open, &self.closed), (&open, &closed));
         jobs
     }
+}
+
+fn lanes_of(number: u32) -> RangeInclusive<LaneId> {
+    (number, KindId::NONE)..=(number, KindId::LAST)
 }

@@ -60,7 +60,7 @@ impl Engine {
         let hint = table.find(first).filter(is_untouched).and_then(|job| self.index.hint(job));
         // Without a backlog, their turn is near.
         let hint = hint.filter(|_| table.len() + self.stale_jobs.len() + others.len() > CACHED_RECORDS);
-        let Some(Hint(priority, 0, due_ms, None, None)) = hint else {
+        let Some(Hint(priority, 0, due_ms, None, (None, kind))) = hint else {
             return self.stale_jobs.extend(others.iter().cloned());
         };
         let positions = positions(once(first).chain(others.iter().map(Name::as_str)));
@@ -73,7 +73,7 @@ impl Engine {
             } else {
                 let job = self.index.table.add(id, czxid);
                 self.unfinished.insert(job);
-                self.index.insert_hinted(job, Hint(priority, position, due_ms, None, None));
+                self.index.insert_hinted(job, Hint(priority, position, due_ms, None, (None, kind.clone())));
             }
         }
     }

@@ -1,15 +1,17 @@
 //! Pairs ready jobs with free workers, best rank first.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 
 use super::index::{CACHED_RECORDS, Index};
+use super::kinds::KindId;
 use super::lanes::Turn;
 use super::messages::Pair;
 use super::placement::Placement;
 use super::pool::{Choice, Node};
 use super::prefetch::Leads;
 use super::queues::waited;
+use super::table::JobRef;
 use crate::jobs::format::names::Name;
 use crate::jobs::format::record::{Job, Record};
 
@@ -32,10 +34,17 @@ impl Index {
         Some(Reverse((self.queues.lanes.turn(entry), Name::new(&entry.id), group)))
     }
 
+    /// The first ready job among those of these kinds.
+    fn first_ready(&self, kinds: impl Iterator<Item = KindId>) -> Option<JobRef> {
+        let order = |job: JobRef| (self.queues.lanes.turn(&self.table[job]), &self.table[job].id);
+        let heads = kinds.filter_map(|kind| self.queues.first_ready(&self.table, kind));
+        heads.reduce(|a, b| if order(b) < order(a) { b } else { a })
+    }
+
     /// Decides on up to `limit` jobs. Workers with `leads` may get some ahead.
     pub fn take_matches(&mut self, limit: usize, leads: Option<&Leads>) -> Matches {
         let mut matches = Matches::default();
-        if limit == 0 || (self.pool.free_total() == 0 && leads.is_none()) {
+        if limit == 0 || (self.pool.kinds_with_free_slots().next().is_none() && leads.is_none()) {
             return matches;
         }
         self.wanted.clear();
@@ -50,13 +59,16 @@ impl Index {
             taken.push((worker, running, isolated));
         };
         // A job whose record must be read first keeps a slot free, so that no later job takes its turn.
-        let mut skipped = Vec::new();
+        let (mut skipped, mut kept_free) = (Vec::new(), BTreeMap::<KindId, usize>::new());
+        let has_jobs = |kind: &KindId| self.queues.first_ready(&self.table, *kind).is_some();
+        let kinds = Vec::from_iter(self.pool.kinds_with_free_slots().filter(has_jobs));
         // The tenants of these jobs count them as running, also only for this call.
         let mut counted = Vec::new();
         while matches.assignments.len() + matches.refused.len() + skipped.len() < limit
-            && skipped.len() < self.pool.free_total().min(CACHED_RECORDS / 2)
+            && skipped.len() < CACHED_RECORDS / 2
         {
-            let ready = self.queues.first_ready(&self.table);
+            let has_slot = |kind: &KindId| self.pool.free(*kind) > kept_free.get(kind).copied().unwrap_or(0);
+            let ready = self.first_ready(kinds.iter().copied().filter(has_slot));
             let is_ahead = |Reverse((turn, id, _)): &Reverse<Head>| {
                 let ready = ready.map(|ready| &self.table[ready]);
                 ready.is_none_or(|ready| (*turn, &**id) < (self.queues.lanes.turn(ready), &*ready.id))
@@ -64,6 +76,7 @@ impl Index {
             let group =
                 heads.peek().is_some_and(is_ahead).then(|| heads.pop()).flatten().map(|head| head.0.2);
             let job = match group.and_then(|group| self.queues.group(&self.table, group)) {
+                Some((placement, _)) if !has_slot(&placement.kind) => continue,
                 Some((placement, job)) => match self.pool.choose(placement) {
                     Choice::Wait => continue,
                     // A group empties at most one worker, so that the others continue.
@@ -87,14 +100,17 @@ impl Index {
                 heads.extend(group.and_then(|group| self.head(group)));
                 continue;
             }
+            let kind = self.table[job].job_kind;
             let Some(read) = self.record(job) else {
-                skipped.is_empty().then(|| self.want_leading(job));
+                let slots = kept_free.entry(kind).or_default();
+                (*slots == 0).then(|| self.want_leading(job));
+                *slots += 1;
                 self.queues.remove(&mut self.table, job);
                 skipped.push((job, self.serve(job)));
                 heads.extend(group.and_then(|group| self.head(group)));
                 continue;
             };
-            let placement = Placement::of(&read.record, waited(&self.table[job], self.now));
+            let placement = Placement::of(&read.record, kind, waited(&self.table[job], self.now));
             let now_ms = self.now.server_ms;
             let is_late = read.start_by_ms().is_some_and(|deadline_ms| deadline_ms < now_ms);
             match self.pool.choose(&placement) {
@@ -136,7 +152,7 @@ impl Index {
             }
             heads.extend(group.and_then(|group| self.head(group)));
         }
-        leads.into_iter().for_each(|leads| self.grant_ahead(leads, limit, &mut matches.assignments));
+        let ahead = leads.map(|leads| self.grant_ahead(leads, limit, &mut matches.assignments));
         for (worker, running, isolated) in taken {
             self.pool.change(&worker, |slots| {
                 (slots.running, slots.isolated) = (slots.running - running, slots.isolated - isolated)
@@ -151,7 +167,10 @@ impl Index {
             self.wanted.insert(job);
         }
         // The next cycles are likely to share as many, and should not wait for their records.
-        self.want_ready(2 * matches.assignments.iter().filter(|pair| pair.is_ahead).count());
+        let total: usize = ahead.iter().flat_map(BTreeMap::values).sum();
+        for (kind, jobs) in ahead.into_iter().flatten() {
+            self.want_ready(kind, (2 * total).min(CACHED_RECORDS) * jobs / total);
+        }
         matches.unread = self.wanted.iter().map(|job| Name::new(&self.table[*job].id)).collect();
         matches
     }

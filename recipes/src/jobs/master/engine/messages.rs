@@ -10,7 +10,7 @@ use zk_client::Stat;
 
 use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::catalog::{Entries, EntryKey, Summary};
-use crate::jobs::format::master_state::MasterState;
+use crate::jobs::format::master_state::{KindCounts, MasterState};
 use crate::jobs::format::names::Name;
 use crate::jobs::format::notice::{Notice, Report};
 use crate::jobs::format::rate::{KeyDigest, KeyWindow};
@@ -115,6 +115,7 @@ pub enum Write {
     ReleaseReserve,
     RestoreReserve,
     Metrics(Gauges),
+    KindCounts(KindCounts),
 }
 
 pub enum Input {

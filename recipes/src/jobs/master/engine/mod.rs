@@ -34,6 +34,7 @@ mod index;
 mod jobs;
 mod key_rates;
 mod keys;
+mod kinds;
 mod lanes;
 mod line;
 mod loading;
@@ -81,7 +82,7 @@ use self::unfinished::Unfinished;
 use self::workers::Workers;
 use crate::jobs::QueueSettings;
 use crate::jobs::format::activity::StoredActivity;
-use crate::jobs::format::master_state::{Backlog, MasterState, Stamp};
+use crate::jobs::format::master_state::{Backlog, KindCounts, MasterState, Stamp};
 use crate::jobs::format::names::Name;
 use crate::jobs::format::rate::RateLog;
 use crate::jobs::format::version::FORMAT;
@@ -156,6 +157,7 @@ pub struct Engine {
     tally: Option<Tally>,
     /// The figures in the stored state.
     backlog: Option<Backlog>,
+    kind_counts: Option<KindCounts>,
     has_foreign_nodes: bool,
     longest_wait_ms: u64,
     finished_jobs: Option<u64>,
@@ -166,6 +168,7 @@ pub struct Engine {
     next_audit: Instant,
     next_refresh: Instant,
     next_rate_warning: Instant,
+    next_kind_warning: Instant,
     pages: Pages,
     must_resign: bool,
     must_save_state: bool,
@@ -208,6 +211,7 @@ impl Engine {
             space: Space::default(),
             tally: None,
             backlog: None,
+            kind_counts: None,
             has_foreign_nodes: election.previous.as_ref().is_some_and(|(state, _)| state.has_foreign_nodes),
             longest_wait_ms: 0,
             finished_jobs: election.previous.as_ref().and_then(|(state, _)| state.finished_jobs),
@@ -216,6 +220,7 @@ impl Engine {
             activity: Activity::new(election.activity.clone(), stamp.queue),
             next_audit: now,
             next_rate_warning: now,
+            next_kind_warning: now,
             next_refresh: now + AUDIT_INTERVAL,
             pages: Pages::Known,
             must_resign: false,
@@ -405,7 +410,8 @@ impl Engine {
 
     fn writes(&mut self, is_audit: bool) -> Vec<Write> {
         assert!(self.stale.is_empty() && self.stale_jobs.is_empty(), "writes are decided on a current view");
-        let mut writes = Vec::from_iter(self.continue_tally());
+        let mut writes = Vec::new();
+        self.continue_tally(&mut writes);
         let expiring = self.retention.take_expiring();
         self.workers.end_suspensions(&mut self.index.pool, self.now);
         self.manage_reserve(&mut writes);

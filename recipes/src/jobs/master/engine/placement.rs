@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::kinds::KindId;
 use crate::jobs::format::names::{nonce, without_nonce};
 use crate::jobs::format::record::Record;
 
@@ -26,6 +27,7 @@ pub(super) enum Past {
 /// The fields of a record that restrict the choice of worker.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Placement {
+    pub kind: KindId,
     avoid: Vec<String>,
     tried: Vec<String>,
     /// Sorted.
@@ -41,12 +43,13 @@ pub(super) struct Placement {
 }
 
 impl Placement {
-    pub fn of(record: &Record, waited: Duration) -> Self {
+    pub fn of(record: &Record, kind: KindId, waited: Duration) -> Self {
         let (avoid, tried, mut declined) =
             (record.avoid.clone(), record.tried.clone(), record.declined.clone());
         declined.sort_unstable();
         let stage = STAGES.iter().filter(|stage| avoid.is_empty() || waited >= **stage).count() as u8;
         Placement {
+            kind,
             avoid,
             tried,
             declined,

@@ -1,14 +1,16 @@
 //! Grants jobs ahead to workers that finish theirs quickly, so that no slot idles between a report and the next grant.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::index::Index;
+use super::kinds::KindId;
 use super::messages::Pair;
 use super::pool::Node;
+use super::table::JobRef;
 
 /// A worker gets as many jobs ahead as have succeeded on it in this time, beyond one for each slot. So it gets none unless its
 /// jobs are shorter than this.
@@ -58,34 +60,37 @@ impl Leads {
 }
 
 impl Index {
-    /// Adds jobs for the workers' leads, until there are `limit` pairs. It stops at the first job that needs a slot of its own,
-    /// which so keeps its turn.
-    pub(super) fn grant_ahead(&mut self, leads: &Leads, limit: usize, pairs: &mut Vec<Pair>) {
-        if self.pool.free_total() > 0 || self.queues.groups().next().is_some() {
-            return;
-        }
+    /// Adds jobs for the workers' leads, until there are `limit` pairs, and returns how many of each kind. A kind stops at the first
+    /// job that needs a slot of its own, which so keeps its turn.
+    pub(super) fn grant_ahead(
+        &mut self,
+        leads: &Leads,
+        limit: usize,
+        pairs: &mut Vec<Pair>,
+    ) -> BTreeMap<KindId, usize> {
+        let (mut granted, mut stopped) = (BTreeMap::new(), BTreeSet::new());
         for (worker, successes) in &leads.totals {
             let slots = self.pool.slots(worker);
             let offer = slots.offer.filter(|offer| {
                 offer.prefetches && !offer.suspended && !offer.suspect && offer.concurrency > 0
             });
-            let Some(offer) = offer.filter(|_| slots.isolated == 0) else { continue };
+            let Some(offer) = offer.filter(|_| self.pool.load(&slots).isolated == 0) else { continue };
+            if stopped.contains(&offer.kind)
+                || self.pool.free(offer.kind) > 0
+                || self.queues.has_parked(offer.kind)
+            {
+                continue;
+            }
             let lead = leads.lead(*successes, offer.concurrency);
             for _ in slots.running..offer.concurrency + lead {
-                let Some(job) = self.queues.first_ready(&self.table).filter(|_| pairs.len() < limit) else {
-                    return;
+                let Some(job) = (pairs.len() < limit).then(|| self.next_ahead(offer.kind)).flatten() else {
+                    stopped.insert(offer.kind);
+                    break;
                 };
-                if self.tenants.of(&self.table[job]).is_some_and(|tenant| !tenant.is_unlimited()) {
-                    return;
-                }
-                match self.record(job) {
-                    Some(read) if read.may_share_grant() => {}
-                    Some(_) => return,
-                    None => return self.want_leading(job),
-                }
                 assert!(self.may_run(job), "job {:?} may run", self.table[job].id);
                 let read = self.begin_write(job);
                 self.serve(job);
+                *granted.entry(offer.kind).or_default() += 1;
                 pairs.push(Pair {
                     job: read,
                     worker: worker.clone(),
@@ -96,5 +101,19 @@ impl Index {
                 });
             }
         }
+        granted
+    }
+
+    /// The next job of a kind, if it may be granted ahead.
+    fn next_ahead(&mut self, kind: KindId) -> Option<JobRef> {
+        let job = self.queues.first_ready(&self.table, kind)?;
+        if self.tenants.of(&self.table[job]).is_some_and(|tenant| !tenant.is_unlimited()) {
+            return None;
+        }
+        let Some(read) = self.record(job) else {
+            self.want_leading(job);
+            return None;
+        };
+        read.may_share_grant().then_some(job)
     }
 }

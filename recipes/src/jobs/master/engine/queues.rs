@@ -1,6 +1,6 @@
 //! The pending jobs that wait only for their time or for a worker.
 //!
-//! All ready jobs share one queue, except those in [lanes](super::lanes). A job that finds no free worker that it accepts is parked in a group with those that accept
+//! The ready jobs of a kind share one queue, except those in [lanes](super::lanes). A job that finds no free worker that it accepts is parked in a group with those that accept
 //! the same ones, so a backlog that waits for a busy worker is skipped in one step. Such a job comes first when another worker
 //! becomes free, so groups last only while the workers that they refuse are faster than all others. That keeps them few.
 //! Each group has lanes of its own, so that its tenants and keys take turns too.
@@ -11,6 +11,7 @@ use std::time::Duration;
 use slab::Slab;
 
 use super::heap::{ByRank, Heap, Order};
+use super::kinds::KindId;
 use super::lanes::Lanes;
 use super::line::Line;
 use super::placement::{Placement, STAGES};
@@ -20,7 +21,8 @@ use super::table::{Due, Entry, JobRef, Now, Place, Table};
 pub(super) struct Queues {
     elapsed_timers: Heap<ByTime>,
     server_timers: Heap<ByTime>,
-    ready: Line,
+    /// None of them is empty.
+    ready: BTreeMap<KindId, Line>,
     pub lanes: Lanes,
     groups: Slab<Group>,
     by_placement: BTreeMap<Placement, u32>,
@@ -35,7 +37,7 @@ struct Group {
 
 impl Group {
     fn first(&self, table: &Table) -> Option<JobRef> {
-        self.lanes.first(table, self.common.first())
+        self.lanes.first(table, self.placement.kind, self.common.first())
     }
 }
 
@@ -99,7 +101,7 @@ impl Queues {
                 return self.lanes.add(table, job, None);
             }
             entry.place = Place::Ready;
-            self.ready.push(table, job);
+            self.ready.entry(entry.job_kind).or_default().push(table, job);
         }
     }
 
@@ -123,7 +125,12 @@ impl Queues {
         }
         match (table[job].place, table[job].group as usize) {
             (Place::None | Place::Key, _) => return,
-            (Place::Ready, _) => self.ready.remove(table, job),
+            (Place::Ready, _) => {
+                let kind = table[job].job_kind;
+                let line = self.ready.get_mut(&kind).expect("a ready job is in the line of its kind");
+                line.remove(table, job);
+                (line.len() == 0).then(|| self.ready.remove(&kind));
+            }
             (Place::Lane, _) => self.lanes.remove(table, job),
             (Place::Parked, group) => {
                 let Group { common, lanes, .. } = &mut self.groups[group];
@@ -199,11 +206,15 @@ impl Queues {
     }
 
     pub fn has_ready(&self) -> bool {
-        self.ready.len() > 0 || !self.groups.is_empty() || self.lanes.has_ready()
+        !self.ready.is_empty() || !self.groups.is_empty() || self.lanes.has_ready()
     }
 
-    pub fn first_ready(&self, table: &Table) -> Option<JobRef> {
-        self.lanes.first(table, self.ready.first(table))
+    pub fn first_ready(&self, table: &Table, kind: KindId) -> Option<JobRef> {
+        self.lanes.first(table, kind, self.ready.get(&kind).and_then(|line| line.first(table)))
+    }
+
+    pub fn has_parked(&self, kind: KindId) -> bool {
+        self.by_placement.keys().any(|placement| placement.kind == kind)
     }
 
     pub fn groups(&self) -> impl Iterator<Item = u32> {
@@ -223,13 +234,16 @@ impl Queues {
         job: JobRef,
         count: usize,
     ) -> Box<dyn Iterator<Item = JobRef> + 'a> {
+        let kind = table[job].job_kind;
         match table[job].place {
             Place::Parked => match &self.groups[table[job].group as usize] {
-                Group { lanes, .. } if lanes.takes(&table[job]) => Box::new(lanes.leading(table, count)),
+                Group { lanes, .. } if lanes.takes(&table[job]) => {
+                    Box::new(lanes.leading(table, kind, count))
+                }
                 Group { common, .. } => Box::new(common.in_order(|job| table[job].rank())),
             },
-            Place::Lane => Box::new(self.lanes.leading(table, count)),
-            _ => Box::new(self.ready.in_order(table)),
+            Place::Lane => Box::new(self.lanes.leading(table, kind, count)),
+            _ => Box::new(self.ready.get(&kind).into_iter().flat_map(|line| line.in_order(table))),
         }
     }
 
@@ -239,7 +253,11 @@ impl Queues {
         };
         self.elapsed_timers.check_invariants(table, |entry| has_timer(entry, false));
         self.server_timers.check_invariants(table, |entry| has_timer(entry, true));
-        self.ready.check_invariants(table, |entry| (entry.place, entry.timer) == (Place::Ready, 0));
+        for (kind, line) in &self.ready {
+            line.check_invariants(table, |entry| {
+                (entry.place, entry.timer, entry.job_kind) == (Place::Ready, 0, *kind)
+            });
+        }
         let mut parked = 0;
         for (group, Group { common, lanes, .. }) in &self.groups {
             common
@@ -249,7 +267,10 @@ impl Queues {
         let count =
             |is_counted: fn(&Entry) -> bool| table.iter().filter(|(_, entry)| is_counted(entry)).count();
         assert_eq!(count(|entry| entry.timer > 0), self.elapsed_timers.len() + self.server_timers.len());
-        assert_eq!(count(|entry| entry.place == Place::Ready), self.ready.len());
+        assert_eq!(
+            count(|entry| entry.place == Place::Ready),
+            self.ready.values().map(Line::len).sum::<usize>()
+        );
         assert_eq!(
             count(|entry| entry.place == Place::Lane),
             self.lanes.check_invariants(table, Place::Lane)

@@ -10,8 +10,10 @@ use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 use slab::Slab;
 
+use super::kinds::KindId;
 use super::work;
 use crate::jobs::format::catalog::Hint;
+use crate::jobs::format::names::Name;
 use crate::jobs::format::rules::Sequence;
 
 /// Entries are allocated and freed in chunks, so the table never moves and shrinks after a backlog.
@@ -80,6 +82,9 @@ impl Due {
     }
 }
 
+/// The number of a tenant or a key, which has a lane for each kind of its jobs.
+pub(super) type LaneId = (u32, KindId);
+
 /// Highest priority first, then submission order.
 pub(super) type Rank<'a> = (Reverse<i32>, Sequence, &'a str);
 
@@ -97,6 +102,7 @@ pub(super) struct Entry {
     pub key_limit: u16,
     /// Its tenant's lane, or zero.
     pub tenant: u32,
+    pub job_kind: KindId,
     /// A [`Due`], without the padding.
     due: i64,
     is_due_by_server: bool,
@@ -138,13 +144,13 @@ impl Entry {
     }
 
     /// The lane in which it waits, if it has one.
-    pub fn lane(&self) -> u32 {
-        if self.tenant > 0 { self.tenant } else { self.key }
+    pub fn lane(&self) -> LaneId {
+        (if self.tenant > 0 { self.tenant } else { self.key }, self.job_kind)
     }
 
-    pub fn hint(&self, key: Option<&str>, tenant: Option<&str>, now: Now) -> Hint {
+    pub fn hint(&self, key: Option<&str>, tenant: Option<&str>, kind: Name, now: Now) -> Hint {
         let key = key.map(|key| (key.to_owned(), self.key_limit));
-        Hint(self.priority, self.position, self.due().server_ms(now), key, tenant.map(str::to_owned))
+        Hint(self.priority, self.position, self.due().server_ms(now), key, (tenant.map(str::to_owned), kind))
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::index::Index;
+use super::kinds::KindId;
 use super::messages::{Outcome, WorkersRead};
 use super::pool::{Offer, Pool};
 use crate::jobs::format::names::without_nonce;
@@ -41,6 +42,7 @@ pub(super) struct Workers {
 struct Worker {
     /// `None` if the node is not a usable registration.
     record: Option<WorkerRecord>,
+    kind: KindId,
     /// Slots that stopping attempts hold.
     occupied: usize,
     is_suspended: bool,
@@ -52,7 +54,8 @@ struct Worker {
 
 impl Worker {
     fn offer(&self) -> Option<Offer> {
-        self.record.filter(|record| !record.draining).map(|record| Offer {
+        self.record.as_ref().filter(|record| !record.draining).map(|record| Offer {
+            kind: self.kind,
             concurrency: record.concurrency.saturating_sub(self.occupied),
             suspended: self.is_suspended,
             suspect: self.failures.len() >= SUSPECT_AFTER,
@@ -77,7 +80,9 @@ impl Workers {
             {
                 tracing::warn!(queue, node = name, error, "skipping a node that is not a usable worker");
             }
+            let process = record.as_ref().ok().and_then(|record| record.process);
             let worker = Worker {
+                kind: record.as_ref().map(|record| index.kinds.id(&record.kind)).unwrap_or_default(),
                 record: record.ok(),
                 occupied: directory.stopping.len(),
                 ..known.unwrap_or_default()
@@ -89,10 +94,12 @@ impl Workers {
                     .map(|node| Assignment { worker: (&name).into(), node: node.into() }),
             );
             self.stopping.extend(directory.stopping);
-            index.pool.change(&name, |slots| slots.offer = worker.offer());
+            index.pool.change(&name, |slots| (slots.offer, slots.process) = (worker.offer(), process));
             self.workers.insert(name, worker);
         }
-        previous.keys().for_each(|name| index.pool.change(name, |slots| slots.offer = None));
+        previous
+            .keys()
+            .for_each(|name| index.pool.change(name, |slots| (slots.offer, slots.process) = (None, None)));
         index.replace_stopping(&was_stopping, &self.stopping);
         match &self.assignments {
             Some(first) => self.has_newer_assignments |= *first != assignments,

@@ -1,6 +1,7 @@
 //! Tests that drive the engine directly.
 
 mod grants;
+mod kinds;
 mod model;
 mod rules;
 mod scale;

@@ -10,7 +10,7 @@ use zk_client::Stat;
 
 use crate::jobs::format::activity::StoredActivity;
 use crate::jobs::format::catalog::{EntryKey, decode_entries};
-use crate::jobs::format::master_state::{MasterState, Stamp};
+use crate::jobs::format::master_state::{KindCounts, MasterState, Stamp};
 use crate::jobs::format::names::{Name, without_nonce};
 use crate::jobs::format::notice::{Notice, Success, positions};
 use crate::jobs::format::rate::{KeyDigest, KeyWindow};
@@ -67,6 +67,7 @@ pub struct World {
     /// Runs once, between a read of the workers and the next step. It fires no watch on them.
     pub after_reading_workers: Option<fn(&mut World)>,
     pub gauges: Gauges,
+    pub kind_counts: KindCounts,
     pub state: Option<MasterState>,
     pub activity: Option<StoredActivity>,
     /// With their `mtime`.
@@ -103,6 +104,7 @@ impl World {
             cost: Cost::default(),
             after_reading_workers: None,
             gauges: Gauges::default(),
+            kind_counts: KindCounts::new(),
             state: None,
             activity: None,
             key_windows: BTreeMap::new(),
@@ -150,14 +152,12 @@ impl World {
 
     /// The worker's node is `<name>@<name>`, unless the name has a nonce.
     pub fn add_worker(&mut self, name: &str, concurrency: usize) {
-        let record = Some(WorkerRecord {
-            concurrency,
-            prefetches: false,
-            compensates: false,
-            draining: false,
-            grace_ms: 0,
-            format: FORMAT,
-        });
+        self.add_worker_of("", name, concurrency);
+    }
+
+    pub fn add_worker_of(&mut self, kind: &str, name: &str, concurrency: usize) {
+        let record =
+            Some(WorkerRecord { concurrency, kind: kind.into(), format: FORMAT, ..WorkerRecord::default() });
         self.change_worker(name, |worker| worker.record = record);
     }
 
@@ -219,7 +219,7 @@ impl World {
         self.submit_alike([id.to_owned()], &record);
     }
 
-    /// Submits jobs in one transaction. If they are several, the record must have no rules.
+    /// Submits jobs in one transaction. If they are several, the record must have no rules but a kind.
     pub fn submit_alike(&mut self, ids: impl IntoIterator<Item = String>, record: &Record) {
         let (ids, zxid, time_ms) = (Vec::from_iter(ids), self.next_zxid(), self.now_ms());
         let stat = Stat { czxid: zxid, mzxid: zxid, ctime: time_ms, mtime: time_ms, ..Stat::default() };
@@ -382,7 +382,9 @@ impl World {
                     let directory =
                         WorkerDirectory { condition: *condition, grants, jobs, stopping: stopping.clone() };
                     match record {
-                        Some(record) => drop(read.registered.insert(node.clone(), (Ok(*record), directory))),
+                        Some(record) => {
+                            drop(read.registered.insert(node.clone(), (Ok(record.clone()), directory)))
+                        }
                         None => drop(read.dead.insert(node.clone(), directory)),
                     }
                 }
@@ -488,6 +490,10 @@ impl World {
                 self.released_pieces *= usize::from(lacks_room);
                 Input::ReserveRestored { lacks_room }
             }
+            Write::KindCounts(counts) => {
+                self.kind_counts = counts;
+                return None;
+            }
             Write::Metrics(gauges) => {
                 self.gauges = gauges;
                 return None;
@@ -505,7 +511,7 @@ impl World {
         let (node, own) = (format!("{}@{:x}", job.id, self.zxid), self.workers.get_mut(&worker).unwrap());
         own.nodes.insert(node.clone());
         assert!(
-            own.record.is_some_and(|record| (own.nodes.len() > record.concurrency) == is_ahead),
+            own.record.as_ref().is_some_and(|record| (own.nodes.len() > record.concurrency) == is_ahead),
             "{worker} has a slot"
         );
         self.assigned.push((job.id.to_string(), without_nonce(&worker).to_owned()));

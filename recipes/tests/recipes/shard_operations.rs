@@ -1,0 +1,217 @@
+//! Adding, removing, finding and moving shards, and what all that costs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::sleep;
+use zk_client::{Client, RetryPolicy};
+use zk_recipes::Shards;
+use zk_test_support::{eventually, soon};
+
+use crate::fixtures::{assert_invalid_argument, children, connect, connect_to, fresh_path, server_builder};
+use crate::tasks::{Board, Replica, numbered};
+
+async fn start(board: &Board, path: &str, shards: usize, id: &str) -> Replica {
+    board.shards(
+        Shards::new(&connect().await, path, numbered(shards), id).min_uptime(Duration::ZERO),
+        id,
+        false,
+    )
+}
+
+#[tokio::test]
+async fn concurrent_additions_and_removals_all_apply_and_outlast_the_replicas() {
+    let (zk, path, board) = (connect().await, fresh_path("shards-added"), Board::default());
+    let (shards, first) = (Shards::dynamic(&zk, &path, "operator"), start(&board, &path, 2, "ann").await);
+    let mut expected = BTreeSet::from_iter((0..20).map(|n| format!("tenant-{n}")));
+    try_join_all(
+        expected.iter().map(async |name| Shards::dynamic(&connect().await, &path, "x").add(name).await),
+    )
+    .await
+    .unwrap();
+    board.until(&[("ann", 22)]).await;
+    try_join_all(["shard-0", "tenant-0", "unknown"].map(|name| shards.remove(name))).await.unwrap();
+    expected.remove("tenant-0");
+    expected.insert("shard-1".into());
+    assert_eq!(shards.list().await.unwrap(), expected);
+    eventually(async || children(&zk, &format!("{path}/plan/removed")).await == ["shard-0"]).await;
+    first.shut_down().await;
+    let _second = start(&board, &path, 2, "ben").await;
+    eventually(async || board.running().into_keys().eq(expected.iter().cloned())).await;
+    shards.add("shard-0").await.unwrap();
+    board.until(&[("ben", 21)]).await;
+    assert_invalid_argument(shards.add("a/b").await);
+}
+
+#[tokio::test]
+async fn owners_follow_a_move_and_a_drain() {
+    let (zk, path, board) = (connect().await, fresh_path("shards-moved"), Board::default());
+    let shards = Shards::dynamic(&zk, &path, "operator");
+    let (owners, ann) = (shards.owners().await.unwrap(), start(&board, &path, 4, "ann").await);
+    let (mut changes, mut seen) = (owners.changes(), BTreeMap::new());
+    board.until(&[("ann", 4)]).await;
+    assert_invalid_argument(shards.drain("ann").await);
+    let _ben = start(&board, &path, 4, "ben").await;
+    board.until(&[("ann", 2), ("ben", 2)]).await;
+    for replica in ["ben", "ann"] {
+        soon(shards.move_to("shard-0", replica)).await.unwrap();
+        assert_eq!(shards.owner("shard-0").await.unwrap().as_deref(), Some(replica));
+        board.until(&[("ann", 2), ("ben", 2)]).await;
+    }
+    assert_invalid_argument(shards.move_to("typo", "ben").await);
+    assert_invalid_argument(shards.move_to("shard-0", "typo").await);
+    assert_invalid_argument(shards.drain("typo").await);
+
+    soon(shards.drain("ann")).await.unwrap();
+    assert!(board.running().values().all(|replica| replica == "ben"));
+    ann.shut_down().await;
+    let _ann = start(&board, &path, 4, "ann").await;
+    eventually(async || children(&zk, &format!("{path}/plan/alive")).await.len() == 2).await;
+    assert_invalid_argument(shards.move_to("shard-0", "ann").await);
+    board.until(&[("ben", 4)]).await;
+    assert!(shards.resume("ann").await.unwrap() && !shards.resume("ann").await.unwrap());
+    board.until(&[("ann", 2), ("ben", 2)]).await;
+    while seen != board.running() {
+        let (shard, owner) = soon(changes.next()).await.unwrap();
+        seen.remove(&shard);
+        seen.extend(owner.map(|owner| (shard, owner)));
+    }
+    eventually(async || owners.all() == seen && owners.get("shard-1").as_ref() == seen.get("shard-1")).await;
+}
+
+#[tokio::test]
+async fn a_shard_that_always_fails_keeps_no_replica_from_its_share() {
+    let (zk, path, board) = (connect().await, fresh_path("shards-bad"), Board::default());
+    let backoff = RetryPolicy { initial: Duration::from_millis(1), ..RetryPolicy::default() };
+    let start = |id| {
+        board.shards(
+            Shards::new(&zk, &path, numbered(9), id)
+                .min_uptime(Duration::from_secs(1))
+                .backoff(backoff.clone()),
+            id,
+            false,
+        )
+    };
+    let (_ann, _ben) = (start("ann"), start("ben"));
+    Shards::dynamic(&zk, &path, "operator").add("bad").await.unwrap();
+    let shares = format!("{path}/plan/shares");
+    let reports = async |text: &str| {
+        let names = children(&zk, &shares).await;
+        let reports =
+            try_join_all(names.iter().map(async |name| zk.get(&format!("{shares}/{name}")).await)).await;
+        reports.unwrap().iter().filter(|(data, _)| String::from_utf8_lossy(data).contains(text)).count()
+    };
+    eventually(async || {
+        reports(r#""avoids":["bad"]"#).await == 2 && reports(r#""bad":"no schema""#).await == 1
+    })
+    .await;
+    let _cy = start("cy");
+    eventually(async || board.running().values().filter(|replica| *replica == "cy").count() >= 2).await;
+}
+
+#[tokio::test]
+async fn a_replica_hands_over_without_the_planner() {
+    let (stalled, path, board) = (connect().await, fresh_path("shards-planner"), Board::default());
+    let _ann = board.shards(
+        Shards::new(&stalled, &path, numbered(4), "ann").min_uptime(Duration::ZERO),
+        "ann",
+        false,
+    );
+    board.until(&[("ann", 4)]).await;
+    let ben = start(&board, &path, 4, "ben").await;
+    board.until(&[("ann", 2), ("ben", 2)]).await;
+    let _gate = stalled.testing().close_gate("shards: planned");
+    ben.shut_down().await;
+    board.until(&[("ann", 4)]).await;
+}
+
+/// Relays connections to `server`, and counts their bytes.
+async fn counting_relay(server: String, bytes: Arc<AtomicUsize>) -> String {
+    async fn copy(
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
+        bytes: Arc<AtomicUsize>,
+    ) -> std::io::Result<()> {
+        let mut buffer = vec![0; 1 << 16];
+        while let length @ 1.. = from.read(&mut buffer).await? {
+            bytes.fetch_add(length, Ordering::Relaxed);
+            to.write_all(&buffer[..length]).await?;
+        }
+        Ok(())
+    }
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let ends = [client, TcpStream::connect(&server).await.unwrap()];
+            ends.iter().for_each(|end| end.set_nodelay(true).unwrap());
+            let [(from_client, to_client), (from_server, to_server)] = ends.map(TcpStream::into_split);
+            tokio::spawn(copy(from_client, to_server, bytes.clone()));
+            tokio::spawn(copy(from_server, to_client, bytes.clone()));
+        }
+    });
+    address
+}
+
+/// The bytes that it takes to start all replicas together, to add a shard, and to stop one replica.
+async fn traffic(shards: usize, replicas: usize) -> [usize; 3] {
+    let (server, bytes, board) =
+        (server_builder().start().unwrap(), Arc::<AtomicUsize>::default(), Board::default());
+    let address = counting_relay(server.connect_string(), bytes.clone()).await;
+    let connect = async |_| Client::connect(&address).session_timeout(Duration::from_secs(60)).await;
+    let clients = try_join_all((0..replicas).map(connect)).await.unwrap();
+    let until_even = async |shards: usize, replicas: usize| {
+        eventually(async || {
+            let mut loads = BTreeMap::<_, usize>::new();
+            board.running().into_values().for_each(|replica| *loads.entry(replica).or_default() += 1);
+            let is_even =
+                loads.values().all(|load| (shards / replicas..=shards.div_ceil(replicas)).contains(load));
+            is_even && loads.len() == replicas && loads.values().sum::<usize>() == shards
+        })
+        .await;
+        // Each task then watches its lock.
+        let mut before = 0;
+        while std::mem::replace(&mut before, bytes.load(Ordering::Relaxed)) + 1000 < before {
+            sleep(Duration::from_millis(300)).await;
+        }
+        bytes.swap(0, Ordering::Relaxed)
+    };
+    let list = numbered(shards);
+    let start = |(number, zk)| {
+        let id = format!("replica-{number}");
+        board.shards(Shards::new(zk, "/shards", &list, &id).min_uptime(Duration::from_secs(3600)), &id, false)
+    };
+    let mut running = Vec::from_iter(clients.iter().enumerate().map(start));
+    let started = until_even(shards, replicas).await;
+    Shards::dynamic(&clients[0], "/shards", "operator").add("another").await.unwrap();
+    let added = until_even(shards + 1, replicas).await;
+    let planner = connect_to(&server.connect_string()).await.get("/shards/planner").await.unwrap().0;
+    running.swap_remove(usize::from(planner == "replica-0")).shut_down().await;
+    [started, added, until_even(shards + 1, replicas - 1).await]
+}
+
+#[tokio::test]
+async fn traffic_follows_what_changes() {
+    let ([few, ..], [many, added, _]) = (traffic(400, 2).await, traffic(400, 20).await);
+    assert!(
+        many < 5 * few && added < many / 50,
+        "{few} and {many} bytes for a start, and {added} for a shard"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "prints the figures of docs/reference/performance.md"]
+async fn traffic_figures() {
+    for (shards, replicas) in [(1000, 5), (1000, 50), (10_000, 50)] {
+        let [started, added, stopped] = traffic(shards, replicas).await.map(|bytes| bytes / 1000);
+        println!(
+            "{shards} shards, {replicas} replicas: start {started} kB, add a shard {added} kB, stop a replica {stopped} kB"
+        );
+        assert!(started < 10 * shards, "the start takes more than 10 kB for each shard");
+    }
+}
