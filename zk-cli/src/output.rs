@@ -128,13 +128,24 @@ pub fn to_json(value: &Value) -> String {
 
 /// Formats rows as aligned columns, escaping every cell. The result has no final newline.
 pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+    table_without_empty(header, rows, &[])
+}
+
+/// Like [`table`], and omits those of the `optional` columns in which no row has a value.
+pub fn table_without_empty<const N: usize>(
+    header: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+    optional: &[&str],
+) -> String {
     let mut lines = vec![header.map(escape)];
     lines.extend(rows.into_iter().map(|row| row.map(escape)));
     let widths: [usize; N] =
         std::array::from_fn(|i| lines.iter().map(|row| row[i].width()).max().unwrap_or(0));
+    let is_shown =
+        |i: &usize| !optional.contains(&header[*i]) || lines[1..].iter().any(|row| !row[*i].is_empty());
+    let columns = Vec::from_iter((0..N).filter(is_shown));
     let format_row = |row: &[String; N]| {
-        let cells =
-            row.iter().zip(widths).map(|(cell, width)| cell.clone() + &" ".repeat(width + 2 - cell.width()));
+        let cells = columns.iter().map(|i| row[*i].clone() + &" ".repeat(widths[*i] + 2 - row[*i].width()));
         cells.collect::<String>().trim_end().to_owned()
     };
     lines.iter().map(format_row).collect::<Vec<_>>().join("\n")

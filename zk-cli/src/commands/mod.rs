@@ -16,6 +16,7 @@ mod nodes;
 #[cfg(test)]
 mod round_trip_tests;
 mod rule;
+mod shards;
 mod shell;
 mod subtree;
 mod ui;
@@ -42,6 +43,9 @@ enum Command {
     /// Submit jobs, run them on workers, and manage them.
     #[command(subcommand)]
     Job(job::JobCommand),
+    /// List, add, remove and move the shards of an application, and drain its replicas.
+    #[command(subcommand)]
+    Shards(shards::ShardsCommand),
     #[command(flatten)]
     Backup(backup::BackupCommand),
     /// List the changes of a node or subtree, from a server's transaction logs.
@@ -115,6 +119,7 @@ fn print_completions(shell: clap_complete::Shell) -> error::Result<ExitCode> {
 pub fn run() -> error::Result<ExitCode> {
     match arguments::parse::<Cli>().command {
         Command::Job(command) => job::run(command),
+        Command::Shards(command) => shards::run(&command),
         Command::Nodes(command) => nodes::run(command),
         Command::Backup(command) => backup::run(command),
         Command::History(args) => history::run(&args),

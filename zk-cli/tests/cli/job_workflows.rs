@@ -195,3 +195,27 @@ fn debounce_fairness_rates_and_deadlines_have_flags() {
         assert_eq!(zk.pipe(&job(&format!("submit x {usage}")), "").0, 2, "{usage}");
     }
 }
+
+#[test]
+fn kinds_reach_their_workers_and_are_listed_and_counted() {
+    let sandbox = Sandbox::new();
+    let zk = &sandbox.zk;
+    let worker = |kind: &str, script: &str| {
+        let mut command = zk.command(&["job", "work", "--kind", kind, "--", "sh", "-c", script]);
+        Started(command.env("ZK", env!("CARGO_BIN_EXE_zk")).stderr(Stdio::null()).spawn().unwrap())
+    };
+    let _orders =
+        worker("order", r#""$ZK" job child tell --kind mail hello >/dev/null && "$ZK" job join tell"#);
+    zk.run(&job("submit 7 --id a --kind order"));
+    let unserved = r#"no worker has a handler for the kind "mail""#;
+    wait_until("the kind is reported", || zk.run(&["inspect", "/jobs"]).contains(unserved));
+    assert!(zk.run(&job("status a:child-tell.0")).contains(unserved));
+    let listed = zk.run(&job("list --kind mail"));
+    assert!(listed.lines().count() == 2 && listed.contains("a:child-tell.0  mail  pending"), "{listed}");
+    assert!(zk.run(&job("stats")).contains("mail   0        1        0        no worker"));
+    assert!(
+        zk.run(&job("stats --prometheus")).contains(r#"zk_job_kind_slots{queue="/jobs",kind="order"} 1"#)
+    );
+    let _mails = worker("mail", r#"echo "$ZK_JOB_KIND $(cat)""#);
+    assert_eq!(zk.run(&job("wait a")), "mail hello\n");
+}

@@ -29,6 +29,7 @@ mod remedies;
 mod renumber;
 mod rule;
 mod security;
+mod shards;
 mod shell;
 mod subtree;
 mod supervision;

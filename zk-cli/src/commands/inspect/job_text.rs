@@ -4,12 +4,23 @@ use zk_recipes::jobs::{JobState, JobStatus};
 
 use super::view::{Filter, count};
 
-/// Whether the job's ID, key, tenant, worker, error or [`detail`] matches.
+/// Whether the job's ID, kind, key, tenant, worker, error or [`detail`] matches.
 pub fn matches(filter: &Filter, job: &JobStatus) -> bool {
-    let texts =
-        [Some(&job.id), job.key.as_ref(), job.tenant.as_ref(), job.worker.as_ref(), job.error.as_ref()];
+    let texts = [
+        Some(&job.id),
+        Some(&job.kind),
+        job.key.as_ref(),
+        job.tenant.as_ref(),
+        job.worker.as_ref(),
+        job.error.as_ref(),
+    ];
     texts.into_iter().flatten().any(|text| filter.matches_text(text))
         || detail(job).is_some_and(|text| filter.matches_text(&text))
+}
+
+/// A kind as it is shown.
+pub fn kind_name(kind: &str) -> &str {
+    if kind.is_empty() { "(none)" } else { kind }
 }
 
 /// The job's progress, its error, or what orders it while it is pending.

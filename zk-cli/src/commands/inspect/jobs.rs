@@ -30,6 +30,8 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 const COUNT_PAUSE: u32 = 20;
 /// Without a master, counting a queue means reading its unfinished jobs. A summary does that for up to so many.
 const COUNTED_WITHOUT_MASTER: u64 = 10_000;
+/// The kinds without a worker that a warning names.
+const NAMED_KINDS: usize = 5;
 /// The states in the order of their urgency. `delayed` jobs are pending, but not due yet.
 pub const STATES: [&str; 6] = ["failed", "running", "pending", "delayed", "succeeded", "cancelled"];
 
@@ -75,8 +77,8 @@ impl Overview {
         }
     }
 
-    /// `view` has the numbers of jobs.
-    fn warn(&self, view: &mut View) {
+    /// `view` has the numbers of jobs, and `waiting` the kinds of the pending ones.
+    fn warn(&self, view: &mut View, waiting: BTreeSet<String>) {
         let has = |state| view.counts.contains_key(state);
         let (has_work, has_worker) = (
             has("pending") || has("running") || has("delayed"),
@@ -92,6 +94,11 @@ impl Overview {
             view.warn("there is no master to assign jobs");
         } else if has_work && !has_worker {
             view.warn("no worker accepts jobs");
+        } else {
+            let is_served =
+                |kind: &String| self.workers.iter().any(|worker| worker.kind == *kind && !worker.draining);
+            let unserved = waiting.into_iter().filter(|kind| !is_served(kind)).take(NAMED_KINDS);
+            unserved.for_each(|kind| view.warn(Waiting::UnservedKind { kind }));
         }
         for schedule in &self.schedules {
             schedule.error.iter().for_each(|error| view.warn(format!("schedule {}: {error}", schedule.name)));
@@ -129,7 +136,9 @@ pub async fn summarize(zk: &Client, path: &str) -> Result<View> {
         .map(|(state, jobs)| (state, jobs as usize))
         .collect();
     view.counts = counts;
-    overview.warn(&mut view);
+    let is_unnamed = stats.kinds.is_empty() && stats.pending > 0;
+    let waiting = stats.kinds.into_iter().filter(|(_, jobs)| jobs.pending > 0).map(|(kind, _)| kind);
+    overview.warn(&mut view, waiting.chain(is_unnamed.then(String::new)).collect());
     Ok(view)
 }
 
@@ -345,7 +354,8 @@ impl JobIndex {
         view.kind = Kind::Jobs;
         view.add(overview.master.iter().map(|name| entry("master", name, "master", String::new())));
         view.add(overview.workers.iter().map(|worker| {
-            let detail = format!("{} of {} busy", worker.running, count(worker.concurrency, "slot"));
+            let kind = if worker.kind.is_empty() { String::new() } else { format!("{}: ", worker.kind) };
+            let detail = format!("{kind}{} of {} busy", worker.running, count(worker.concurrency, "slot"));
             entry(if worker.draining { "draining" } else { "worker" }, &worker.name, "workers", detail)
         }));
         let mut summary = vec![count(overview.workers.len(), "worker")];
@@ -354,8 +364,11 @@ impl JobIndex {
             return view;
         }
         let mut states: [(usize, Vec<Entry>); STATES.len()] = Default::default();
+        let mut waiting = BTreeSet::new();
         self.with_jobs(|jobs| {
             for (state, job) in jobs {
+                waiting
+                    .extend((state == "pending" && !waiting.contains(&job.kind)).then(|| job.kind.clone()));
                 let (total, entries) =
                     &mut states[STATES.iter().position(|name| *name == state).unwrap_or(0)];
                 *total += 1;
@@ -378,7 +391,7 @@ impl JobIndex {
             view.counts.insert(state, total);
         }
         view.summary = summary.join(", ");
-        overview.warn(&mut view);
+        overview.warn(&mut view, waiting);
         view
     }
 }

@@ -9,6 +9,7 @@ mod names;
 mod recipes;
 pub mod scan;
 pub mod shape;
+mod shards;
 pub mod view;
 
 use std::cmp::Reverse;
@@ -38,7 +39,7 @@ const MOST_CONTENDED: usize = 3;
 
 #[derive(Args)]
 pub struct InspectArgs {
-    /// Path of the lock, election, semaphore, queue, group, service or job queue.
+    /// Path of the lock, election, semaphore, queue, group, service, shards or job queue.
     #[arg(value_parser = parse_directory)]
     path: String,
     /// Search the subtree and show every recipe in it.
@@ -186,6 +187,8 @@ pub async fn shape_of(reader: &Reader<'_>, path: &str) -> Result<Option<Shape>> 
         listing.as_ref().map_or_else(|error| error.is_no_node(), |listing| listing.names.is_empty());
     if is_empty && shape::is_mapped_interface(reader, path).await? {
         return Ok(Some(Shape::Dubbo));
+    } else if is_empty && shape::has_period(reader, path).await? {
+        return Ok(Some(Shape::WaitQueue));
     }
     Ok(shape::recognise(reader, path, &*listing?).await?)
 }

@@ -86,6 +86,12 @@ pub fn item_order(name: &str) -> Option<(u64, u32)> {
     Some((rank, sequence.cast_unsigned()))
 }
 
+/// The contender and the priority in the name of a child of a singleton's sibling `<path>-ext`.
+pub fn priority(name: &str) -> Option<(&str, u32)> {
+    let (priority, contender) = name.strip_prefix("priority-")?.split_once('-')?;
+    Some((contender, priority.parse().ok()?))
+}
+
 /// What follows the GUID in the name of a kazoo party member or semaphore lease.
 pub fn after_guid(name: &str) -> Option<&str> {
     let (guid, rest) = name.split_at_checked(32)?;

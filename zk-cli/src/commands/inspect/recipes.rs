@@ -1,5 +1,10 @@
 //! Builds the views of locks, elections, semaphores, queues, groups and Curator's services.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::OptionFuture;
+use jiff::Timestamp;
 use zk_proto::path::{join, split};
 use zk_recipes::contender_names::Kind as Role;
 use zk_recipes::discovery::Instance;
@@ -7,10 +12,11 @@ use zk_recipes::discovery::Instance;
 use super::cache::Reader;
 use super::dubbo;
 use super::entries::read_entries;
-use super::names;
-use super::shape::{Shape, split_mapping};
+use super::shape::{PERIOD, Shape, readable, split_mapping};
 use super::view::{Entry, Kind, View, count, preview};
+use super::{names, shards};
 use crate::error::Result;
+use crate::nodes::walk::name_of;
 
 pub struct Builder<'a> {
     pub reader: &'a Reader<'a>,
@@ -21,12 +27,16 @@ impl Builder<'_> {
     pub async fn build(&mut self, shape: Option<Shape>, max_items: usize) -> Result<()> {
         let path = &self.view.path.clone();
         let listing = match shape {
-            Some(Shape::Dubbo) => self.reader.children_or_none(path).await?,
+            Some(Shape::Dubbo | Shape::WaitQueue) => self.reader.children_or_none(path).await?,
             _ => self.reader.children(path).await?,
         };
         let children = &listing.names;
         match shape {
-            Some(Shape::WaitQueue) => self.wait_queue(children).await,
+            Some(Shape::WaitQueue) => {
+                self.wait_queue(children).await?;
+                self.extensions().await
+            }
+            Some(Shape::Shards) => Box::pin(shards::describe(self.reader, &mut self.view)).await,
             Some(Shape::Semaphore) => {
                 self.semaphore("Curator", &join(path, "leases"), &join(path, "locks")).await
             }
@@ -93,6 +103,40 @@ impl Builder<'_> {
         self.add(waiter, &dir, waiters, fill_contender).await?;
         let waiting = self.view.entries.iter_mut().skip(holders.len());
         waiting.zip(1..).for_each(|(entry, position)| entry.position = Some(position));
+        Ok(())
+    }
+
+    /// Adds the priorities of a singleton's replicas, and the `at_least` period of a lock.
+    async fn extensions(&mut self) -> Result<()> {
+        let dir = format!("{}-ext", self.view.path);
+        let Some(listing) = readable(self.reader.children(&dir).await)? else { return Ok(()) };
+        let priorities = BTreeMap::from_iter(listing.names.iter().filter_map(|name| names::priority(name)));
+        for entry in &mut self.view.entries {
+            entry.detail.extend(
+                priorities.get(name_of(&entry.node)).map(|priority| format!(", priority {priority}")),
+            );
+        }
+        let period = OptionFuture::from(
+            listing.has(PERIOD).then(|| async { self.reader.get(&join(&dir, PERIOD)).await }),
+        )
+        .await;
+        let Some((data, stat)) = period.map(readable).transpose()?.flatten() else { return Ok(()) };
+        let length = str::from_utf8(&data).ok().and_then(|text| text.split_once(' ')?.0.parse().ok());
+        let Some(length) = length.map(Duration::from_millis) else { return Ok(()) };
+        if self.view.kind == Kind::Unknown {
+            self.title(Kind::Lock, None, &[(0, "holder"), (0, "waiter")]);
+        }
+        let end = Timestamp::from_millisecond(stat.mtime.saturating_add_unsigned(length.as_millis() as u64));
+        let length = humantime::format_duration(length);
+        let detail = format!(
+            "at least {length} between acquisitions; the next from {:.0}",
+            end.unwrap_or(Timestamp::MAX)
+        );
+        self.view.add([Entry {
+            detail,
+            created_ms: Some(stat.mtime),
+            ..Entry::new("period", join(&dir, PERIOD))
+        }]);
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use zk_proto::path::join;
 
 use super::cache::{Listing, Reader, is_denied};
 use super::names;
-use super::shape::{Shape, recognise};
+use super::shape::{PERIOD, Shape, recognise};
 use super::view::count;
 use crate::error::Result;
 use crate::nodes::walk::{BATCH, is_system_root, name_of};
@@ -118,6 +118,15 @@ pub async fn scan(reader: &Reader<'_>, root: &str, max_nodes: usize) -> Result<S
         if path != root && (is_system_root(reader.zk(), path) || is_contender(name_of(path)) && is_leaf) {
             return Ok(false);
         }
+        // The nodes beside a lock or an election belong to that.
+        let is_extension =
+            |name: &String| name == PERIOD || names::priority(name).is_some() || name.starts_with("prefer-");
+        if let Some(lock) =
+            path.strip_suffix("-ext").filter(|_| path != root && listing.names.iter().any(is_extension))
+        {
+            recipes.borrow_mut().extend(listing.has(PERIOD).then(|| (lock.to_owned(), Shape::WaitQueue)));
+            return Ok(false);
+        }
         let shape = recognise(reader, path, listing).await?;
         recipes.borrow_mut().extend(shape.map(|shape| (path.to_owned(), shape)));
         // A lock's directory can hold the directories of other locks.
@@ -134,6 +143,7 @@ pub async fn scan(reader: &Reader<'_>, root: &str, max_nodes: usize) -> Result<S
         _ => None,
     };
     let companions: BTreeSet<_> = recipes.iter().filter_map(companion).collect();
-    recipes.retain(|(path, _)| !companions.contains(path));
+    let mut seen = BTreeSet::new();
+    recipes.retain(|(path, _)| !companions.contains(path) && seen.insert(path.clone()));
     Ok(Scan { recipes, gaps })
 }

@@ -3,6 +3,7 @@
 use futures::future::join_all;
 use zk_client::Result;
 use zk_proto::path::{join, split};
+use zk_recipes::shard_nodes::{ADDED, PLAN, SHARES};
 
 use super::cache::{Listing, Reader, is_denied};
 use super::names::{self, Pattern};
@@ -21,6 +22,7 @@ pub enum Shape {
     /// The mapping node of a Dubbo interface that is registered only at the application level.
     DubboMapping,
     Jobs,
+    Shards,
     Group,
     Ephemeral,
 }
@@ -33,6 +35,12 @@ pub async fn recognise(reader: &Reader<'_>, path: &str, listing: &Listing) -> Re
         return Ok(is_sole_mapping(reader, path).await?.then_some(Shape::DubboMapping));
     } else if listing.has("tasks") && NOTIFICATIONS.iter().any(|name| listing.has(name)) {
         Shape::Jobs
+    } else if listing.has(PLAN)
+        && only(&[PLAN, "planner", "planner-ext", "locks", "items", "party", "shards"])
+        && readable(reader.children(&join(path, PLAN)).await)?
+            .is_some_and(|plan| plan.has(SHARES) || plan.has(ADDED))
+    {
+        Shape::Shards
     } else if listing.has("leases") && only(&["leases", "locks", "max"]) {
         Shape::Semaphore
     } else if listing.has("entries") && only(&["entries", "taken"]) {
@@ -54,8 +62,16 @@ pub async fn recognise(reader: &Reader<'_>, path: &str, listing: &Listing) -> Re
     }))
 }
 
+/// The child of a lock's sibling `<path>-ext` that has its `at_least` period.
+pub const PERIOD: &str = "acquired";
+
+/// Whether `path` is a lock with such a period. Its own directory is gone while nobody holds it.
+pub async fn has_period(reader: &Reader<'_>, path: &str) -> Result<bool> {
+    Ok(readable(reader.children(&format!("{path}-ext")).await)?.is_some_and(|ext| ext.has(PERIOD)))
+}
+
 /// `None` if the node is missing or its ACL denies reading it.
-fn readable<T>(result: Result<T>) -> Result<Option<T>> {
+pub fn readable<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(error) if error.is_no_node() || is_denied(&error) => Ok(None),
         result => result.map(Some),

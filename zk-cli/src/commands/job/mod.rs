@@ -41,7 +41,7 @@ pub enum JobCommand {
     /// as ZK_JOB_CONTEXT_*, TRACEPARENT, TRACESTATE and BAGGAGE. Where they apply, it gets ZK_JOB_KEY,
     /// ZK_JOB_SHARD_INDEX, ZK_JOB_SHARD_COUNT, and ZK_JOB_RESULTS: a directory with the results of the job's dependencies
     /// or shards, in the files 000, 001 and so on. The file ZK_JOB_OUTCOMES has the state, ID and error of each.
-    /// ZK_JOB_SNOOZES counts the job's snoozes. ZK_JOB_TENANT is its tenant. The command can call `zk job step`, `checkpoint`,
+    /// ZK_JOB_SNOOZES counts the job's snoozes. ZK_JOB_KIND is its kind, and ZK_JOB_TENANT its tenant. The command can call `zk job step`, `checkpoint`,
     /// `sleep`, `snooze`, `await`, `child` and `join`. Its stderr is the job's log.
     ///
     /// A non-zero exit fails the attempt, and exit code 65 fails the job without further attempts. On stderr, a line

@@ -14,6 +14,9 @@ const MAX_BACKOFF: Duration = Duration::from_mins(15);
 
 #[derive(Args)]
 pub struct OptionArgs {
+    /// The kind of job. Only a worker for that kind gets it.
+    #[arg(long)]
+    kind: Option<String>,
     /// Jobs with a higher priority are assigned first.
     #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
     pub priority: i32,
@@ -76,7 +79,9 @@ fn parse_entry(text: &str) -> Result<(String, String), String> {
 }
 
 impl OptionArgs {
-    pub fn with_context(&self, queue: &Queue) -> Result<Queue> {
+    /// A handle with the kind and the context.
+    pub fn apply_to(&self, queue: &Queue) -> Result<Queue> {
+        let queue = queue.clone().kind(self.kind.as_deref().unwrap_or_default());
         queue.with_context(self.context.clone()).map_err(|error| job_error(error).with_exit(Exit::Usage))
     }
 

@@ -11,14 +11,15 @@ use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::json;
 use zk_recipes::jobs::{
-    JobState, JobStatus, OutcomeCounts, QueueSettings, RateLimit, RetentionLimit, Waiting, WorkerInfo,
+    JobState, JobStatus, KindStats, OutcomeCounts, QueueSettings, QueueStats, RateLimit, RetentionLimit,
+    Waiting, WorkerInfo,
 };
 
 use super::{QueueArgs, job_error, warn_of_waiting_results};
 use crate::commands::inspect::job_text;
 use crate::commands::inspect::view::Filter;
 use crate::error::Result;
-use crate::output::{escape, note, print_json, print_line, table};
+use crate::output::{escape, note, print_json, print_line, table, table_without_empty};
 
 /// The states of `stats`, which counts delayed jobs apart from the other pending ones.
 const STATES: [&str; 6] = ["delayed", "pending", "running", "succeeded", "failed", "cancelled"];
@@ -28,10 +29,13 @@ pub struct ListArgs {
     /// List only jobs in this state. `pending` includes `delayed`.
     #[arg(long, value_parser = parse_state(&STATES))]
     state: Option<StateFilter>,
+    /// List only the jobs of this kind.
+    #[arg(long)]
+    kind: Option<String>,
     /// List only the jobs of this tenant.
     #[arg(long)]
     tenant: Option<String>,
-    /// List only jobs whose ID, key, tenant, worker or error contains this text, in any case.
+    /// List only jobs whose ID, kind, key, tenant, worker or error contains this text, in any case.
     #[arg(long, value_name = "TEXT")]
     search: Option<String>,
     /// List only the N most recently submitted of the matching jobs.
@@ -96,6 +100,7 @@ pub fn list(args: &ListArgs) -> Result<()> {
         let filter = Filter::new(None, args.search.as_deref().unwrap_or_default(), false);
         let matches = |job: &JobStatus| {
             args.state.is_none_or(|state| state.matches(job))
+                && args.kind.as_ref().is_none_or(|kind| *kind == job.kind)
                 && (args.tenant.is_none() || args.tenant == job.tenant)
                 && job_text::matches(&filter, job)
         };
@@ -104,7 +109,7 @@ pub fn list(args: &ListArgs) -> Result<()> {
         let mut jobs = jobs.await.map_err(job_error)?;
         if jobs.len() > limit {
             jobs.remove(0);
-            note(&match (args.state, args.search.as_ref().or(args.tenant.as_ref())) {
+            note(&match (args.state, args.search.as_ref().or(args.tenant.as_ref()).or(args.kind.as_ref())) {
                 (None, None) => format!(
                     "zk: showing the last {limit} of {} jobs",
                     queue.count().await.map_err(job_error)?
@@ -131,9 +136,16 @@ pub fn job_table(jobs: Vec<JobStatus>) -> String {
             .filter(|_| job.awaited_jobs.is_empty())
             .map(|time_ms| format!("{verb} until {}", format_time(time_ms)));
         let detail = job_text::detail(&job).into_iter().chain(delay).collect::<Vec<_>>().join("; ");
-        [job.id, job.state.to_string(), job.attempts.to_string(), job.worker.unwrap_or_default(), detail]
+        [
+            job.id,
+            job.kind,
+            job.state.to_string(),
+            job.attempts.to_string(),
+            job.worker.unwrap_or_default(),
+            detail,
+        ]
     });
-    table(["ID", "STATE", "ATTEMPTS", "WORKER", "DETAIL"], rows)
+    table_without_empty(["ID", "KIND", "STATE", "ATTEMPTS", "WORKER", "DETAIL"], rows, &["KIND"])
 }
 
 fn delayed_until(job: &JobStatus, now_ms: i64) -> Option<i64> {
@@ -188,6 +200,31 @@ struct Stats {
     oldest_waiting_ms: u64,
     /// Of the recent jobs that succeeded, by percentile.
     duration_ms: BTreeMap<u8, u64>,
+    /// Empty unless a job or a worker has a kind.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    kinds: BTreeMap<String, KindRow>,
+}
+
+#[derive(Default, Serialize)]
+struct KindRow {
+    #[serde(flatten)]
+    jobs: KindStats,
+    /// Of the workers that accept jobs.
+    slots: usize,
+}
+
+fn kind_rows(stats: &QueueStats, workers: &[WorkerInfo]) -> BTreeMap<String, KindRow> {
+    let mut rows = BTreeMap::from_iter(
+        stats.kinds.iter().map(|(kind, jobs)| (kind.clone(), KindRow { jobs: *jobs, slots: 0 })),
+    );
+    if rows.is_empty() && stats.delayed + stats.pending + stats.running > 0 {
+        let jobs = &mut rows.entry(String::new()).or_default().jobs;
+        (jobs.delayed, jobs.pending, jobs.running) = (stats.delayed, stats.pending, stats.running);
+    }
+    for worker in workers.iter().filter(|worker| !worker.draining) {
+        rows.entry(worker.kind.clone()).or_default().slots += worker.concurrency;
+    }
+    if rows.keys().all(String::is_empty) { BTreeMap::new() } else { rows }
 }
 
 pub fn stats(args: &StatsArgs) -> Result<()> {
@@ -202,12 +239,13 @@ pub fn stats(args: &StatsArgs) -> Result<()> {
         let (settings, master, workers, stats, activity) = read.map_err(job_error)?;
         let counts =
             [stats.delayed, stats.pending, stats.running, stats.succeeded, stats.failed, stats.cancelled];
-        let durations = stats.durations_ms;
+        let (kinds, durations) = (kind_rows(&stats, &workers), stats.durations_ms);
         let percentile = |percent: u8| {
             let rank = (durations.len() * usize::from(percent)).div_ceil(100);
             Some((percent, *durations.get(rank.checked_sub(1)?)?))
         };
         Ok(Stats {
+            kinds,
             settings,
             master,
             workers: workers.len(),
@@ -261,11 +299,20 @@ impl Stats {
             ),
         ];
         let stalled = self.out_of_space.then(|| format!("stalled: {}", Waiting::OutOfSpace));
-        lines.into_iter().chain(stalled).map(escape).collect::<Vec<_>>().join("\n")
+        let kinds = self.kinds.iter().map(|(kind, KindRow { jobs, slots })| {
+            let slots = if *slots == 0 { "no worker".to_owned() } else { slots.to_string() };
+            let [delayed, pending, running] =
+                [jobs.delayed, jobs.pending, jobs.running].map(|jobs| jobs.to_string());
+            [job_text::kind_name(kind).to_owned(), delayed, pending, running, slots]
+        });
+        let kinds = (!self.kinds.is_empty())
+            .then(|| format!("\n{}", table(["KIND", "DELAYED", "PENDING", "RUNNING", "SLOTS"], kinds)));
+        lines.into_iter().chain(stalled).map(escape).chain(kinds).collect::<Vec<_>>().join("\n")
     }
 
     fn prometheus(&self, queue: &str) -> String {
-        let queue = queue.replace('\\', r"\\").replace('"', "\\\"");
+        let label = |text: &str| text.replace('\\', r"\\").replace('"', "\\\"");
+        let queue = label(queue);
         let mut text = String::new();
         let mut gauge = |name: &str, samples: Vec<(String, f64)>| {
             let _ = writeln!(text, "# TYPE zk_job_{name} gauge");
@@ -278,6 +325,16 @@ impl Stats {
             "depth",
             self.jobs.iter().map(|(state, jobs)| (format!(",state=\"{state}\""), *jobs as f64)).collect(),
         );
+        if !self.kinds.is_empty() {
+            let kinds = || self.kinds.iter().map(|(kind, row)| (format!(",kind=\"{}\"", label(kind)), row));
+            let depths = kinds().flat_map(|(kind, KindRow { jobs, .. })| {
+                let states =
+                    [("delayed", jobs.delayed), ("pending", jobs.pending), ("running", jobs.running)];
+                states.map(|(state, jobs)| (format!("{kind},state=\"{state}\""), jobs as f64))
+            });
+            gauge("kind_depth", depths.collect());
+            gauge("kind_slots", kinds().map(|(kind, row)| (kind, row.slots as f64)).collect());
+        }
         gauge("oldest_waiting_seconds", single(self.oldest_waiting_ms as f64 / 1e3));
         let duration =
             |(percent, millis): (&u8, &u64)| (format!(",percentile=\"{percent}\""), *millis as f64 / 1e3);

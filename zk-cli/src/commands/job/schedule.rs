@@ -11,7 +11,7 @@ use super::options::{OptionArgs, ShardArgs, read_payload};
 use super::report::format_time;
 use super::{Queue, QueueArgs, job_error};
 use crate::error::{Exit, Result};
-use crate::output::{note, print_json, print_line, table};
+use crate::output::{note, print_json, print_line, table_without_empty};
 
 #[derive(Subcommand)]
 pub enum ScheduleCommand {
@@ -137,7 +137,7 @@ fn add(args: &AddArgs) -> Result<()> {
         if args.fan_out.tolerate_failed_shards { schedule.tolerate_failed_shards() } else { schedule };
     let payload = read_payload(&args.payload)?;
     args.queue.run(async |_, queue| {
-        let queue = args.options.with_context(&queue)?.options(args.options.options());
+        let queue = args.options.apply_to(&queue)?.options(args.options.options());
         match args.fan_out.final_payload() {
             Some(last) => queue.schedule_with_final_job(&args.name, &schedule, &payload, &last).await,
             None => queue.schedule(&args.name, &schedule, &payload).await,
@@ -196,7 +196,11 @@ fn schedule_table(schedules: Vec<ScheduleStatus>) -> String {
             next,
             last_job,
             shards.unwrap_or_default(),
+            s.kind,
+            s.service.unwrap_or_default(),
         ]
     });
-    table(["NAME", "CRON", "TIME ZONE", "MISSED", "OVERLAP", "NEXT", "LAST JOB", "SHARDS"], rows)
+    let header =
+        ["NAME", "CRON", "TIME ZONE", "MISSED", "OVERLAP", "NEXT", "LAST JOB", "SHARDS", "KIND", "SERVICE"];
+    table_without_empty(header, rows, &["KIND", "SERVICE"])
 }

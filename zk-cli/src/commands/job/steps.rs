@@ -62,6 +62,9 @@ pub enum StepCommand {
     Child {
         /// The name of the step that records them.
         name: String,
+        /// Their kind [default: that of this job].
+        #[arg(long)]
+        kind: Option<String>,
         /// Their payloads.
         #[arg(value_name = "PAYLOAD", allow_negative_numbers = true)]
         payloads: Vec<String>,
@@ -132,7 +135,9 @@ pub fn run(command: StepCommand) -> Result<ExitCode> {
             missing = Exit::Timeout as u8;
             worker.ask(&Request::Event(name, timeout))?
         }
-        StepCommand::Child { name, payloads } => worker.ask(&Request::Children(name, payloads))?,
+        StepCommand::Child { name, kind, payloads } => {
+            worker.ask(&Request::Children(name, kind, payloads))?
+        }
         StepCommand::Join { name } => worker.ask(&Request::Join(name))?,
         StepCommand::Recorded { name } => worker.ask(&Request::Recorded(name))?,
         StepCommand::Begun { name } => worker.ask(&Request::Begun(name))?,

@@ -295,7 +295,7 @@ pub fn run(args: &SubmitArgs) -> Result<()> {
         note("zk: --at is in the past, so the job is not delayed");
     }
     args.queue.run(async |zk, queue| {
-        let queue = args.options.with_context(&queue)?;
+        let queue = args.options.apply_to(&queue)?;
         let prefix = args.id.clone().unwrap_or_else(|| zk.guid());
         if let Some(quiet) = args.debounce {
             return debounce(args, zk, &queue, args.job(&queue, &prefix, &jobs[0].1, options), quiet).await;

@@ -10,7 +10,7 @@ use crate::error::{Error, Exit};
 use crate::output::{note, to_json};
 
 /// The parameters that say what is changed. Node data and ACLs are not logged, because they may be secret.
-const TARGETS: [&str; 8] = ["path", "id", "name", "address", "version", "force", "state", "search"];
+const TARGETS: [&str; 9] = ["path", "id", "name", "address", "version", "force", "state", "kind", "search"];
 /// The fields of a reply that are logged: names and numbers. Messages for the user may quote node data.
 const RESULTS: [&str; 13] = [
     "changed",

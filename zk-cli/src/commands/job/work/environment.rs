@@ -24,6 +24,7 @@ pub fn variables(
     let mut variables = Vec::from(own.map(|(name, value)| (name.to_owned(), value)));
     let optional = [
         ("ZK_JOB_KEY", attempt.key().map(str::to_owned)),
+        ("ZK_JOB_KIND", (!attempt.kind().is_empty()).then(|| attempt.kind().to_owned())),
         ("ZK_JOB_TENANT", attempt.tenant().map(str::to_owned)),
         ("ZK_JOB_CANCELLED", attempt.is_cancelled().then(|| "1".to_owned())),
         ("ZK_JOB_ERROR", attempt.error().map(|error| error.replace('\0', " "))),

@@ -45,6 +45,9 @@ pub struct WorkArgs {
     /// The worker's name [default: HOST:PID].
     #[arg(long)]
     name: Option<String>,
+    /// Run the jobs of this kind [default: those without a kind].
+    #[arg(long, conflicts_with = "plain_tasks")]
+    kind: Option<String>,
     /// Number of jobs to run at once.
     #[arg(long, short = 'j', value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1024))]
     concurrency: u16,
@@ -100,6 +103,7 @@ pub fn run(args: &WorkArgs) -> Result<ExitCode> {
         };
         note(&format!("zk: starting worker {name} for the queue {}", args.queue.root));
         tokio::spawn(log.clone().follow_connection(zk.states()));
+        let queue = queue.kind(args.kind.as_deref().unwrap_or_default());
         let mut worker =
             queue.worker(&name).concurrency(args.concurrency.into()).grace(args.grace + KILL_TIME);
         if args.compensation.is_some() {

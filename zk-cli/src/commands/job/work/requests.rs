@@ -36,7 +36,8 @@ pub enum Request {
     Sleep(String, Duration),
     Snooze(Duration),
     Event(String, Duration),
-    Children(String, Vec<String>),
+    /// With the name, the kind and the payloads.
+    Children(String, Option<String>, Vec<String>),
     Join(String),
     Recorded(String),
     Begun(String),
@@ -153,12 +154,13 @@ async fn carry_out(
         Request::Sleep(name, time) => attempt.sleep(&name, time).await.map(|()| Some(String::new()))?,
         Request::Snooze(time) => return Err(Failure::snooze(time)),
         Request::Event(name, timeout) => attempt.raw_event(&name, timeout).await?,
-        Request::Children(name, payloads) => {
-            let children = attempt.raw_children(&name, payloads.into_iter().map(Into::into)).submit().await?;
+        Request::Children(name, kind, payloads) => {
+            let children = attempt.raw_children(&name, payloads.into_iter().map(Into::into));
+            let children = children.kind(kind.as_deref().unwrap_or(attempt.kind())).submit().await?;
             Some(children.ids().iter().flat_map(|id| [id, "\n"]).collect())
         }
         Request::Join(name) => {
-            let children = attempt.submitted(&name).await?;
+            let children = attempt.submitted::<()>(&name).await?;
             let children = children
                 .ok_or_else(|| Failure::permanent(format!("no children were submitted as {name:?}")))?;
             return Ok(match children.raw_results().await {

@@ -5,7 +5,7 @@ import { h, keyed, link, notice, number, pager, pathForm, render, searchBox, tab
 import { recipeCard, recipeHref, recipePage } from "./recipe.js";
 
 const KINDS = {
-  lock: "Locks", election: "Elections", semaphore: "Semaphores", jobs: "Job queues", queue: "Queues",
+  lock: "Locks", election: "Elections", semaphore: "Semaphores", shards: "Shards", jobs: "Job queues", queue: "Queues",
   service: "Services", group: "Groups", ephemeral: "Ephemeral nodes", unknown: "Unreadable",
 };
 

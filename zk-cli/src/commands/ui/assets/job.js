@@ -52,6 +52,7 @@ function orderCard(queue, job, keyConcurrency) {
   const search = (text, title) => h("a.link", { href: href("jobs", { queue, search: text }) }, title);
   const siblings = job.id.replace(/\d+$/, "");
   const pairs = [
+    ["Kind", job.kind && h("a.link", { href: href("jobs", { queue, kind: job.kind }) }, job.kind)],
     ["Parent", job.parent && jobLink(queue, job.parent)],
     ["Tenant", job.tenant && search(job.tenant, job.tenant)],
     ["Key", job.key && [search(job.key, job.key), keyConcurrency > 1 && h("div.muted", `${number(keyConcurrency)} at a time`)]],

@@ -48,16 +48,16 @@ function queueList(context) {
 }
 
 function queuePage(context, path) {
-  const [controls, notes, tabs] = [h("div.row.live"), h("div.stack.live"), h("div.row.live")];
+  const [controls, notes, tabs, kindTabs] = [h("div.row.live"), h("div.stack.live"), h("div.row.live"), h("div.row.live")];
   const [content, overview] = [h("div.stack.live", h("div.empty", "Loading…")), h("div.grid.live")];
-  const [state, change] = liveList(context, { route: "jobs", query: { path }, filters: ["state", "search"], content }, draw);
+  const [state, change] = liveList(context, { route: "jobs", query: { path }, filters: ["state", "kind", "search"], content }, draw);
 
-  function draw({ queue, warning, loading, counts, jobs, paging, ...reply }) {
+  function draw({ queue, warning, loading, counts, kinds, jobs, paging, ...reply }) {
     const { paused } = queue.settings;
     const total = (value) => `${number(value)}${loading ? "+" : ""}`;
     const stateTab = (label, name, value) => tab(label, total(value), name === state.state, () => change({ state: name }));
     const bulk = (verb, name) => !loading && counts[name] > 0
-      && keyed(verb, action(`${verb} ${number(counts[name])} ${name}`, () => changeAll(path, verb, name, state.search)));
+      && keyed(verb, action(`${verb} ${number(counts[name])} ${name}`, () => changeAll(path, verb, name, state)));
     render(controls,
       badge(paused ? "paused" : "active", paused ? "warn" : "good"),
       bulk("Retry", state.state === "cancelled" ? "cancelled" : "failed"),
@@ -70,9 +70,13 @@ function queuePage(context, path) {
     render(tabs,
       stateTab("All", "", Object.values(counts).reduce((a, b) => a + b)),
       Object.entries(STATES).map(([name, label]) => stateTab(label, name, counts[name])));
+    const kindTab = (label, kind, value) => keyed(`kind ${kind}`, tab(label, total(value), kind === state.kind, () => change({ kind: kind === state.kind ? "" : kind })));
+    const shownKinds = Object.entries({ ...state.kind && { [state.kind]: 0 }, ...kinds });
+    kindTabs.hidden = !shownKinds.length;
+    render(kindTabs, h("span.muted", "Kinds"), shownKinds.map(([kind, value]) => kindTab(nameLabel(kind), kind, value)));
     render(content, h("section.card.list.jobs", { "aria-label": "Jobs" },
       jobs.length ? table(["State", "Job", "Attempts", "Worker", "Updated", ""], jobs.map((job) => jobRow(path, job)))
-        : h("div.empty", state.search ? "No matches" : `No ${state.state} jobs`),
+        : h("div.empty", state.search || state.kind ? "No matches" : `No ${state.state} jobs`),
       pager(paging, "job", (page) => change({ page }))));
     render(overview, keyed("workers", workers(queue)), keyed("schedules", schedules(path, queue.schedules)), activity(queue.activity));
   }
@@ -82,11 +86,12 @@ function queuePage(context, path) {
     notes,
     overview,
     toolbar(tabs, searchBox("Search by ID, key, worker or error", state.search, (search) => change({ search }))),
+    kindTabs,
     content);
 }
 
 function jobRow(queue, job) {
-  const detail = [job.detail, job.state === "delayed" && `${job.is_snoozed ? "snoozes until" : "starts"} ${dateTime(job.run_at_ms)}`].filter(Boolean).join("; ");
+  const detail = [job.kind, job.detail, job.state === "delayed" && `${job.is_snoozed ? "snoozes until" : "starts"} ${dateTime(job.run_at_ms)}`].filter(Boolean).join("; ");
   return keyed(job.id, [
     stateBadge(job.state),
     [
@@ -125,9 +130,9 @@ function workers({ master, workers: all, settings: { concurrency, rate, retentio
     retention?.jobs && `retains at most ${count(retention.jobs, "job")}`,
     retention?.bytes && `retains at most ${number(retention.bytes / 2 ** 20)} MiB`,
   ];
-  const row = (worker) => keyed(worker.name, [
+  const row = (worker) => keyed(`${worker.name} ${worker.kind}`, [
     stateBadge(worker.draining ? "draining" : "worker"),
-    nameLabel(worker.name),
+    [nameLabel(worker.name), worker.kind && [" ", h("span.muted", worker.kind)]],
     `${number(worker.running)} of ${number(worker.concurrency)}`,
   ]);
   return card(count(all.length, "worker"), h("span.muted.wrap", limits.filter(Boolean).join(" · ")),
@@ -145,6 +150,7 @@ function schedules(queue, all) {
       schedule.last_job ? h("a", { href: jobHref(queue, schedule.last_job), title: "Last job" }, nameLabel(schedule.name))
         : [nameLabel(schedule.name), " "],
       h("span.muted", { title: `missed: ${schedule.missed}, overlap: ${schedule.overlap}` }, schedule.error ?? schedule.time_zone,
+        schedule.kind && ` · ${schedule.kind}`, schedule.service && ` · declared by ${schedule.service}`,
         schedule.shards && ` · ${count(schedule.shards, "shard")}`, schedule.has_final_job && " and a final job"),
       schedule.notes.map((note) => h("details.muted", h("summary", "Check its days"), note)),
     ],
@@ -168,8 +174,9 @@ function setPaused(path, paused) {
   openDialog(`${verb} ${path}?`, verb, h("div", effect), () => api(`jobs/${verb.toLowerCase()}`, { path }, { method: "POST" }));
 }
 
-async function changeAll(path, verb, state, search) {
-  const ids = await api("jobs/ids", { path, state, search }).catch((error) => error);
+async function changeAll(path, verb, state, { kind, search }) {
+  const ids = await api("jobs/ids", { path, state, kind, search }).catch((error) => error);
   if (ids instanceof Error) openDialog("The jobs could not be listed", "Close", notice(ids.message), async () => {});
-  else changeJobs(path, verb, ids, `${count(ids.length, `${state} job`)}${search && ` that match “${search}”`}`, { state, search });
+  else changeJobs(path, verb, ids, `${count(ids.length, `${state} job`)}${kind && ` of the kind “${kind}”`}${search && ` that match “${search}”`}`,
+    { state, kind, search });
 }

@@ -9,9 +9,10 @@ import { label, labels } from "./names.js";
 
 const TONES = {
   holder: "good", leader: "good", master: "good", owner: "good", lease: "good", provider: "good", member: "good", succeeded: "good",
+  replica: "good", served: "good",
   running: "accent", claimed: "accent", tagged: "accent",
-  waiter: "warn", draining: "warn", drained: "warn", disabled: "warn", excluded: "warn", unlisted: "warn",
-  failed: "bad", stranded: "bad", invalid: "bad",
+  waiter: "warn", draining: "warn", drained: "warn", disabled: "warn", excluded: "warn", unlisted: "warn", leaving: "warn",
+  failed: "bad", stranded: "bad", invalid: "bad", failing: "bad", unserved: "bad",
 };
 
 export const stateBadge = (state, text = state) => badge(text, TONES[state]);

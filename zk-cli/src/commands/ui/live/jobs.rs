@@ -22,6 +22,7 @@ use crate::error::Result;
 
 const JOBS_PER_PAGE: usize = 50;
 const MAX_IDS_PER_REQUEST: usize = 500;
+const MAX_KINDS: usize = 100;
 const MAX_CACHED_JOBS: usize = 16;
 
 /// What was last read about the jobs that were last opened.
@@ -55,13 +56,21 @@ async fn open(live: &Live, query: &Query) -> Result<Rc<Queue>> {
     live.queue(query.text("path")).await
 }
 
+fn has_kind(query: &Query, job: &JobStatus) -> bool {
+    query.text("kind").is_empty() || query.text("kind") == job.kind
+}
+
+fn is_unfiltered(query: &Query) -> bool {
+    query.text("kind").is_empty() && query.text("search").is_empty()
+}
+
 fn row(state: &str, job: &JobStatus) -> Value {
     let mut row = json!(job);
     (row["state"], row["detail"]) = (state.into(), detail(job).into());
     row
 }
 
-/// A queue with a page of its jobs. The counts apply the search, but not the state.
+/// A queue with a page of its jobs. The counts of the states apply the search and the kind, and those of the kinds the search and the state.
 pub async fn list(live: &Live, query: &Query) -> Result<Value> {
     let index = &open(live, query).await?.index;
     let (wanted, filter) = (query.text("state"), Filter::new(None, query.text("search"), false));
@@ -69,15 +78,22 @@ pub async fn list(live: &Live, query: &Query) -> Result<Value> {
     if !wanted.is_empty() && !counts.contains_key(wanted) {
         return Err(format!("unknown job state {wanted:?}").into());
     }
+    let mut kinds = BTreeMap::<String, usize>::new();
     let (rows, page) = index.with_jobs(|jobs| {
-        let found = jobs.filter(|(_, job)| matches(&filter, job));
+        let found = jobs.filter(|(_, job)| matches(&filter, job)).inspect(|(state, job)| {
+            if !job.kind.is_empty() && (kinds.len() < MAX_KINDS || kinds.contains_key(&job.kind)) {
+                *kinds.entry(job.kind.clone()).or_default() +=
+                    usize::from(wanted.is_empty() || *state == wanted);
+            }
+        });
+        let found = found.filter(|(_, job)| has_kind(query, job));
         let found = found.inspect(|(state, _)| *counts.entry(state).or_default() += 1);
         let found: Vec<_> = found.filter(|(state, _)| wanted.is_empty() || *state == wanted).collect();
         let page = Page::new(query, found.len(), JOBS_PER_PAGE);
         (page.of(found.into_iter()).map(|(state, job)| row(state, job)).collect::<Vec<_>>(), page)
     });
     let unlisted = index.unlisted.borrow();
-    if query.text("search").is_empty() {
+    if is_unfiltered(query) {
         unlisted.iter().for_each(|(state, count)| *counts.entry(state).or_default() += count);
     }
     let omitted = (!unlisted.is_empty()).then(|| {
@@ -89,6 +105,7 @@ pub async fn list(live: &Live, query: &Query) -> Result<Value> {
         "warning": index.view(0).warning,
         "loading": index.progress(),
         "counts": counts,
+        "kinds": kinds,
         "jobs": rows,
         "paging": page,
         "notes": Vec::from_iter(live.notes().into_iter().chain(omitted)),
@@ -99,13 +116,13 @@ pub async fn ids(live: &Live, query: &Query) -> Result<Value> {
     Ok(json!(select(live, query).await?))
 }
 
-/// The IDs of all jobs in a state that match a search: those that the page counts.
+/// The IDs of all jobs in a state that match a kind and a search: those that the page counts.
 async fn select(live: &Live, query: &Query) -> Result<Vec<String>> {
     let (index, zk, state) = (&open(live, query).await?.index, &live.cache.zk, query.text("state"));
     if index.progress().is_some() {
         return Err("the jobs are still being read; try again in a moment".into());
     }
-    if query.text("search").is_empty() && index.unlisted.borrow().contains_key(state) {
+    if is_unfiltered(query) && index.unlisted.borrow().contains_key(state) {
         let (queue, state) = (JobQueue::raw(zk, query.text("path")), serde_json::from_value(state.into())?);
         let jobs =
             while_connected(zk, Box::pin(queue.list_newest(usize::MAX, Some(state), |_| true))).await?;
@@ -113,7 +130,8 @@ async fn select(live: &Live, query: &Query) -> Result<Vec<String>> {
     }
     let filter = Filter::new(None, query.text("search"), false);
     Ok(index.with_jobs(|jobs| {
-        let found = jobs.filter(|(other, job)| *other == state && matches(&filter, job));
+        let found =
+            jobs.filter(|(other, job)| *other == state && has_kind(query, job) && matches(&filter, job));
         found.map(|(_, job)| job.id.clone()).collect()
     }))
 }
