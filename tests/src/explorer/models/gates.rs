@@ -15,7 +15,7 @@ impl Recipe {
             &["node.create", "node.created", "node.write", "cache.watching", "cache.read", "cache.listed"];
         match self {
             Recipe::Lock | Recipe::Fresh | Recipe::Singleton => WAIT_QUEUE,
-            Recipe::Shards => &["line: joined", "line: woken", "partitioner.proposed"],
+            Recipe::Shards | Recipe::ShardOperations => &["line: joined", "line: woken", "shards: planned"],
             Recipe::LockOptions => &["line: joined", "line: woken", "lock: delay", "lock: take over"],
             Recipe::Latch => &["line: join", "line: joined", "line: watched", "line: woken", "latch.won"],
             Recipe::Election => {
@@ -58,7 +58,7 @@ impl Recipe {
                 "jobs: elected",
                 "jobs: change",
             ],
-            Recipe::JobBursts => &["jobs: assign", "jobs: report", "jobs: change"],
+            Recipe::JobBursts | Recipe::JobKinds => &["jobs: assign", "jobs: report", "jobs: change"],
             Recipe::JobOrders => {
                 &["jobs: assign", "jobs: report", "jobs: change", "jobs: checkpoint", "jobs: event"]
             }

@@ -22,6 +22,7 @@ mod heartbeat;
 mod holder;
 mod ids;
 mod job_bursts;
+mod job_kinds;
 mod job_operations;
 mod job_orders;
 mod job_structure;
@@ -41,6 +42,7 @@ mod queue_order;
 mod rw_lock;
 mod scheduler;
 mod semaphore;
+mod shard_operations;
 mod sharded_queue;
 mod shared_value;
 mod single_node_lock;
@@ -270,6 +272,10 @@ recipes! {
     JobWorkflows "job-workflows" job_workflows::JobWorkflowsModel,
     /// Orders with events, children, a compensation and tenants, under an operator's actions.
     JobOrders "job-orders" job_orders::JobOrdersModel,
+    /// Several kinds of job, and the schedules of a `Service`.
+    JobKinds "job-kinds" job_kinds::JobKindsModel,
+    /// `Shards` that are added, removed, moved and drained.
+    ShardOperations "shard-operations" shard_operations::ShardOperationsModel,
     /// Bursts of short jobs, with reused IDs.
     JobBursts "job-bursts" job_bursts::JobBurstsModel,
     /// `dubbo::Registry`.
