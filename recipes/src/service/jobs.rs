@@ -39,13 +39,19 @@ impl<S: Clone + Send + Sync + 'static> ServiceBuilder<S> {
     /// Declares a [recurring job](crate::jobs::JobQueue::schedule), which belongs to this service from then on.
     ///
     /// It is removed once no running version of the service declares it, provided that the service still has a handler or a schedule in that
-    /// queue. While two versions run, the schedules of both exist, and the newer version defines those that both have. Other
-    /// schedules are left alone, and so is one with this name that belongs to another running service.
+    /// queue, or [names it](ServiceBuilder::queue). While two versions run, the schedules of both exist, and the newer version defines those that both have. Other
+    /// schedules are left alone, and so is one with this name that another running service owns and declares.
     pub fn schedule<J: Job>(mut self, jobs: &Jobs, name: &str, schedule: &Schedule, job: &J) -> Self {
         self.queues.change(jobs, &self.state, |worker, schedules| {
             schedules.add(jobs, name, schedule, job);
             worker
         });
+        self
+    }
+
+    /// Names a queue in which the service no longer has a handler or a schedule, so that it removes its last schedules there.
+    pub fn queue(mut self, jobs: &Jobs) -> Self {
+        self.queues.change(jobs, &self.state, |worker, _| worker);
         self
     }
 

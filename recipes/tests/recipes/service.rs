@@ -191,19 +191,23 @@ async fn schedules_follow_the_running_versions_without_flapping() {
     let last = ready(declare(&connect().await, &path, "shop", &old).schedule_linger(MOMENT)).await;
     eventually(async || stored(&jobs).await == "by-hand 9, kept 1, old 1, theirs 8").await;
     last.stop().await.unwrap();
-    let _none = ready(declare(&connect().await, &path, "shop", &[]).schedule_linger(MOMENT)).await;
-    eventually(async || stored(&jobs).await == "by-hand 9, theirs 8").await;
+    jobs.schedule("old", &Schedule::cron("0 7 1 1 *").unwrap(), &Work).await.unwrap();
+    let _none =
+        ready(Service::builder(&zk, "shop", "replica", ()).queue(&jobs).schedule_linger(MOMENT)).await;
+    eventually(async || stored(&jobs).await == "by-hand 9, old 7, theirs 8").await;
     assert_eq!(children(&zk, &format!("{path}/job-services/shop")).await.len(), 1);
 }
 
 #[tokio::test]
-async fn a_service_takes_a_schedule_only_from_one_that_is_not_running() {
+async fn a_schedule_moves_to_another_service_without_a_gap() {
     let (zk, path) = (connect().await, fresh_path("service-renamed"));
     let (jobs, old) =
         (Jobs::new(&zk, &path), ready(declare(&connect().await, &path, "old", &[("report", 1)])).await);
-    ready(declare(&connect().await, &path, "new", &[("report", 2)])).await.stop().await.unwrap();
+    let _waiting = ready(declare(&connect().await, &path, "new", &[("report", 2)])).await;
     assert_eq!(stored(&jobs).await, "report 1");
     old.stop().await.unwrap();
+    let _old = ready(declare(&connect().await, &path, "old", &[]).schedule_linger(Duration::ZERO)).await;
+    assert_eq!(jobs.schedules().await.unwrap().len(), 1);
     let _new = ready(declare(&connect().await, &path, "new", &[("report", 2)])).await;
     assert_eq!(
         (stored(&jobs).await, jobs.schedules().await.unwrap()[0].service.as_deref()),

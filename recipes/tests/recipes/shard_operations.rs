@@ -147,8 +147,10 @@ async fn counting_relay(server: String, bytes: Arc<AtomicUsize>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            let ends = [client, TcpStream::connect(&server).await.unwrap()];
+        while let Ok((client, _)) = listener.accept().await
+            && let Ok(upstream) = TcpStream::connect(&server).await
+        {
+            let ends = [client, upstream];
             ends.iter().for_each(|end| end.set_nodelay(true).unwrap());
             let [(from_client, to_client), (from_server, to_server)] = ends.map(TcpStream::into_split);
             tokio::spawn(copy(from_client, to_server, bytes.clone()));

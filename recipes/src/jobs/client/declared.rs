@@ -23,7 +23,7 @@ use crate::internal::wakeup::Wakeup;
 use crate::jobs::error::{Result, validate_name};
 use crate::jobs::format::json::to_json;
 use crate::jobs::store::schedules::read_schedules;
-use crate::jobs::store::{BATCH, Backoff, SCHEDULES, SERVICES, Store, is_out_of_space, retrying};
+use crate::jobs::store::{BATCH, Backoff, SCHEDULES, SERVICES, Store, is_out_of_space, or_default, retrying};
 use crate::jobs::{Job, JobError, Jobs, Schedule};
 use crate::{LossReason, RecipeError};
 
@@ -160,12 +160,8 @@ impl Declared {
     async fn read_versions(&self, store: &Store) -> Result<(Owner<'_>, Vec<Version>, Vec<OneShot>)> {
         let (digests, stat, changed) = store.watch_children(&[SERVICES, &self.service]).await?;
         let read = async |digest: String| {
-            let path = store.path(&[SERVICES, &self.service, &digest]);
             let (_, _, changed) = store.watch_children(&[SERVICES, &self.service, &digest]).await?;
-            let version = store.get(&path).await?.map(|(data, stat)| {
-                (Version { digest, names: serde_json::from_slice(&data).unwrap_or_default(), stat }, changed)
-            });
-            Ok::<_, zk_client::Error>(version)
+            Version::read(store, &self.service, digest).await.map(|version| version.zip(Some(changed)))
         };
         let reads = try_join_all(Vec::from_iter(digests.into_iter().map(read))).await?;
         let (versions, mut watches): (_, Vec<_>) = reads.into_iter().flatten().unzip();
@@ -173,50 +169,66 @@ impl Declared {
         Ok((Owner { service: &self.service, version: stat.version }, versions, watches))
     }
 
-    /// Writes the schedules that the version `own` defines, and removes those that none declares. Returns `false` if another service
-    /// has one of the names.
+    /// Writes the schedules that the version `own` defines, and removes those that none declares. Returns `false` if it has left one to
+    /// another service, so that it must look again.
     async fn apply(&self, store: &Store, owner: Owner<'_>, versions: &[Version], own: &str) -> Result<bool> {
         let definer = |name: &String| {
             let declaring = versions.iter().filter(|version| version.names.contains(name));
             declaring.max_by_key(|version| version.stat.czxid).map(|version| version.digest.as_str())
         };
-        let (names, mut taken) = (store.list(&[SCHEDULES]).await?, BTreeSet::new());
+        let (names, others, mut left) =
+            (store.list(&[SCHEDULES]).await?, self.others(store).await?, BTreeSet::new());
         for (name, read) in names.iter().zip(read_schedules(store, &names).await?) {
             let Some(service) = read.and_then(|read| read.ok()?.0.service) else { continue };
+            let mut rivals = others.iter().filter(|(_, version)| version.names.contains(name));
             if service == self.service && definer(name).is_none() {
-                remove(store, name, Some(owner)).await?;
-                tracing::info!(service, schedule = name, "removed a schedule that is no longer declared");
-            } else if service != self.service
-                && definer(name) == Some(own)
-                && is_running(store, &service).await?
-            {
+                // A schedule that moves to another service stays until that has taken it, so it misses no occurrence.
+                if rivals.next().is_some() {
+                    left.insert(name);
+                } else {
+                    remove(store, name, Some(owner)).await?;
+                    tracing::info!(service, schedule = name, "removed a schedule that is no longer declared");
+                }
+            } else if definer(name) == Some(own) && rivals.any(|(other, _)| *other == service) {
                 tracing::warn!(
                     schedule = name,
                     service,
-                    "leaving a schedule to the other running service that has its name"
+                    "leaving a schedule to the other running service that declares it"
                 );
-                taken.insert(name);
+                left.insert(name);
             }
         }
         let defined =
-            self.schedules.iter().filter(|(name, _)| definer(name) == Some(own) && !taken.contains(name));
+            self.schedules.iter().filter(|(name, _)| definer(name) == Some(own) && !left.contains(name));
         let writes = Vec::from_iter(defined.map(|(_, schedule)| schedule.write(store, Some(owner))));
         stream::iter(writes).buffer_unordered(BATCH).try_collect::<()>().await?;
-        Ok(taken.is_empty())
+        Ok(left.is_empty())
+    }
+
+    /// The versions of the other services that have replicas.
+    async fn others(&self, store: &Store) -> Result<Vec<(String, Version)>> {
+        let mut others = Vec::new();
+        for service in store.list(&[SERVICES]).await?.into_iter().filter(|service| *service != self.service) {
+            for digest in or_default(store.list(&[SERVICES, &service]).await)? {
+                let version = or_default(Version::read(store, &service, digest).await)?;
+                others.extend(
+                    version
+                        .filter(|version| version.stat.num_children > 0)
+                        .map(|version| (service.clone(), version)),
+                );
+            }
+        }
+        Ok(others)
     }
 }
 
-async fn is_running(store: &Store, service: &str) -> Result<bool> {
-    if validate_name(service).is_ok() {
-        for digest in store.list(&[SERVICES, service]).await? {
-            if store
-                .stat(&store.path(&[SERVICES, service, &digest]))
-                .await?
-                .is_some_and(|stat| stat.num_children > 0)
-            {
-                return Ok(true);
-            }
-        }
+impl Version {
+    async fn read(store: &Store, service: &str, digest: String) -> zk_client::Result<Option<Self>> {
+        let node = store.get(&store.path(&[SERVICES, service, &digest])).await?;
+        Ok(node.map(|(data, stat)| Version {
+            digest,
+            names: serde_json::from_slice(&data).unwrap_or_default(),
+            stat,
+        }))
     }
-    Ok(false)
 }

@@ -50,7 +50,7 @@ impl Declaration {
             let old_record = old_record.as_ref().map(|(record, mtime)| (record, *mtime));
             let mut record = ScheduleRecord::new(schedule, self.record.options, old_record);
             record.kind = self.record.kind.clone();
-            record.service = owner.map(|owner| owner.service.to_owned()).or(record.service);
+            record.service = owner.map(|owner| owner.service.to_owned());
             if old_record.is_some_and(|(old, mtime)| record == old.clone().handled_by(mtime))
                 && old_input.as_ref() == Some(input)
             {

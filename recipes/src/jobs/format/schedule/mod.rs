@@ -279,7 +279,7 @@ impl ScheduleRecord {
             schedule,
             options,
             kind: Name::default(),
-            service: old.and_then(|(old, _)| old.service.clone()),
+            service: None,
             handled_ms: kept.map(|(old, mtime)| old.handled_ms.unwrap_or(mtime)),
             last_job: old.and_then(|(old, _)| old.last_job.clone()),
             suspended: old.is_some_and(|(old, _)| old.suspended),

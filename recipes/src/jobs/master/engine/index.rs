@@ -385,8 +385,16 @@ impl Index {
 
     /// Adds the next jobs of the queue that `first` leads to those that are `wanted`. It ends early where most have their records.
     pub fn want_leading(&mut self, first: JobRef) {
-        let (mut lead, limit) = (0, self.wanted.len() + PREFETCHED_RECORDS);
-        for job in self.queues.in_order(&self.table, first, PREFETCHED_RECORDS) {
+        let kind = self.table[first].job_kind;
+        let has_jobs =
+            |other: &KindId| *other != kind && self.queues.first_ready(&self.table, *other).is_some();
+        // Kinds share the cache, and a fast one soon evicts the records of a slow one.
+        let count = match self.pool.kinds().filter(has_jobs).count() {
+            0 => PREFETCHED_RECORDS,
+            others => (4 * self.pool.free(kind)).max(16).min(CACHED_RECORDS.div_ceil(2 * (others + 1))),
+        };
+        let (mut lead, limit) = (0, self.wanted.len() + count);
+        for job in self.queues.in_order(&self.table, first, count) {
             lead += if self.records.contains_key(&job) { -1 } else { i32::from(self.wanted.insert(job)) };
             if lead < 0 || self.wanted.len() >= limit.min(CACHED_RECORDS) {
                 break;

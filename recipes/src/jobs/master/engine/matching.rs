@@ -25,13 +25,33 @@ pub(super) struct Matches {
     pub unread: Vec<Name>,
 }
 
-/// The turn and the ID of a group's first job, and the group.
-type Head = (Turn, Name, u32);
+/// A group, in the order of its first job.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Head {
+    /// Otherwise the job runs alone and is next in its kind. It then precedes the other kinds, which would keep its process busy.
+    takes_turns: bool,
+    turn: Turn,
+    id: Name,
+    group: u32,
+}
 
 impl Index {
     fn head(&self, group: u32) -> Option<Reverse<Head>> {
-        let entry = &self.table[self.queues.group(&self.table, group)?.1];
-        Some(Reverse((self.queues.lanes.turn(entry), Name::new(&entry.id), group)))
+        let (placement, job) = self.queues.group(&self.table, group)?;
+        let entry = &self.table[job];
+        let head =
+            Head { takes_turns: true, turn: self.queues.lanes.turn(entry), id: Name::new(&entry.id), group };
+        let is_urgent = placement.alone
+            && self.pool.isolates()
+            && self.pool.kinds().nth(1).is_some()
+            && self.precedes(&head, self.queues.first_ready(&self.table, placement.kind));
+        Some(Reverse(Head { takes_turns: !is_urgent, ..head }))
+    }
+
+    fn precedes(&self, head: &Head, ready: Option<JobRef>) -> bool {
+        let ready = ready.map(|ready| &self.table[ready]);
+        !head.takes_turns
+            || ready.is_none_or(|ready| (head.turn, &*head.id) < (self.queues.lanes.turn(ready), &*ready.id))
     }
 
     /// The first ready job among those of these kinds.
@@ -69,12 +89,8 @@ impl Index {
         {
             let has_slot = |kind: &KindId| self.pool.free(*kind) > kept_free.get(kind).copied().unwrap_or(0);
             let ready = self.first_ready(kinds.iter().copied().filter(has_slot));
-            let is_ahead = |Reverse((turn, id, _)): &Reverse<Head>| {
-                let ready = ready.map(|ready| &self.table[ready]);
-                ready.is_none_or(|ready| (*turn, &**id) < (self.queues.lanes.turn(ready), &*ready.id))
-            };
-            let group =
-                heads.peek().is_some_and(is_ahead).then(|| heads.pop()).flatten().map(|head| head.0.2);
+            let is_ahead = heads.peek().is_some_and(|Reverse(head)| self.precedes(head, ready));
+            let group = is_ahead.then(|| heads.pop()).flatten().map(|Reverse(head)| head.group);
             let job = match group.and_then(|group| self.queues.group(&self.table, group)) {
                 Some((placement, _)) if !has_slot(&placement.kind) => continue,
                 Some((placement, job)) => match self.pool.choose(placement) {

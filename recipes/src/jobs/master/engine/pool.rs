@@ -189,6 +189,11 @@ impl Pool {
         self.teams.get(&kind).map_or(0, |team| team.free_total)
     }
 
+    /// The kinds that have usable workers.
+    pub fn kinds(&self) -> impl Iterator<Item = KindId> {
+        self.teams.keys().copied()
+    }
+
     pub fn kinds_with_free_slots(&self) -> impl Iterator<Item = KindId> {
         self.teams.iter().filter(|(_, team)| team.free_total > 0).map(|(kind, _)| *kind)
     }

@@ -76,22 +76,61 @@ fn limits_and_turns_span_kinds() {
     assert_eq!(order(&mut world), "a1 b1 a2 b2 a3");
 }
 
-#[test]
-fn a_job_that_runs_alone_gets_every_registration_of_a_process() {
-    let mut world = World::new();
+/// A process with two slots for each of two kinds.
+fn add_process(world: &mut World) {
     for kind in ["a", "b"] {
         world.add_worker_of(kind, &format!("w@{kind}"), 2);
         world.change_worker(&format!("w@{kind}"), |worker| worker.record.as_mut().unwrap().process = Some(7));
     }
+}
+
+fn submit_suspect(world: &mut World, id: &str) {
+    let mut suspect = record(id, None);
+    suspect.interruptions = 2;
+    world.submit(id, suspect);
+}
+
+#[test]
+fn a_job_that_runs_alone_gets_every_registration_of_a_process() {
+    let mut world = World::new();
+    add_process(&mut world);
     submit(&mut world, "b1", None);
     assert_eq!(ids(world.run()), "b1");
-    let mut suspect = record("a1", None);
-    suspect.interruptions = 2;
-    world.submit("a1", suspect);
+    submit_suspect(&mut world, "a1");
     submit(&mut world, "b2 a2", None);
     assert_eq!(ids(world.run()), "", "the process is emptied first");
     world.change("b1", Record::succeeded);
     assert_eq!(ids(world.run()), "a1");
     world.change("a1", Record::succeeded);
     assert_eq!(ids(world.run()), "b2 a2");
+}
+
+#[test]
+fn the_backlog_of_another_kind_does_not_keep_a_process_from_being_emptied() {
+    let mut world = World::new();
+    add_process(&mut world);
+    submit(&mut world, "b1 b2 b3 b4", None);
+    submit_suspect(&mut world, "a1");
+    assert_eq!(ids(world.run()), "b1 b2");
+    for (finished, next) in [("b1", ""), ("b2", "a1"), ("a1", "b3 b4")] {
+        world.change(finished, Record::succeeded);
+        assert_eq!(ids(world.run()), next);
+    }
+}
+
+#[test]
+fn many_backlogs_do_not_evict_each_others_records() {
+    let mut world = World::new();
+    for kind in "abcdefghijkl".chars() {
+        world.submit_alike((0..1000).map(|n| format!("{kind}{n:03}")), &record(&kind.to_string(), None));
+        world.add_worker_of(&kind.to_string(), &kind.to_string(), 1);
+    }
+    let mut running = world.run();
+    world.cost = Default::default();
+    for _ in 0..50 {
+        running.iter().for_each(|(id, _)| world.change(id, Record::succeeded));
+        running = world.run();
+        assert_eq!(running.len(), 12);
+    }
+    assert!(world.cost.records_read < 3 * 50 * 12, "{:?}", world.cost);
 }
