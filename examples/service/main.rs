@@ -135,6 +135,6 @@ async fn main() -> Result<()> {
         .singleton(Singleton::new(&zk, "/shop/billing", &id), bill)
         .shards(Shards::new(&zk, "/shop/tenants", ["acme", "globex", "initech"], &id), serve)
         .task("probe", |_, health| probe(listener, health))
-        .register(async move { discovery.register(instance).await });
+        .register(discovery.register(instance));
     Ok(service.start().run().await?)
 }

@@ -65,13 +65,19 @@ impl ServiceDiscovery {
     /// an earlier run of this process, is replaced atomically.
     ///
     /// Waits for a server as long as it takes. Cancel safe for dynamic instances: nothing remains.
-    pub async fn register(&self, mut instance: Instance) -> Result<Registration> {
-        let dir = self.dir(&instance.name)?;
-        check(&instance.id)?;
-        if instance.registration_time_utc == 0 {
-            instance.registration_time_utc = self.clock.now_ms();
+    pub fn register(
+        &self,
+        mut instance: Instance,
+    ) -> impl Future<Output = Result<Registration>> + Send + use<> {
+        let discovery = self.clone();
+        async move {
+            let dir = discovery.dir(&instance.name)?;
+            check(&instance.id)?;
+            if instance.registration_time_utc == 0 {
+                instance.registration_time_utc = discovery.clock.now_ms();
+            }
+            Registration::start(&discovery.client, &dir, instance, discovery.compatible).await
         }
-        Registration::start(&self.client, &dir, instance, self.compatible).await
     }
 
     /// Lists the service names. The server removes a service some time after its last instance. Cancel safe.

@@ -65,7 +65,16 @@ impl Registry {
     /// Sets `application`, `interface`, `side` and, if missing, `timestamp`. Applies provider-side overrides as they
     /// change, and restores all nodes after session expiry or data loss.
     /// Cancel safe: only directories, metadata and mappings remain.
-    pub async fn export(&self, application: &str, services: &[Url]) -> Result<Export> {
+    pub fn export(
+        &self,
+        application: &str,
+        services: &[Url],
+    ) -> impl Future<Output = Result<Export>> + Send + use<> {
+        let (registry, application, services) = (self.clone(), application.to_owned(), services.to_vec());
+        async move { registry.join_instances(&application, &services).await }
+    }
+
+    async fn join_instances(&self, application: &str, services: &[Url]) -> Result<Export> {
         let invalid = |why| RecipeError::BadData(format!("cannot export {application:?}: {why}"));
         validate(application, services).map_err(invalid)?;
         let now_ms = self.clock.now_ms();

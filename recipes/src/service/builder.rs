@@ -139,7 +139,7 @@ impl<S: Clone + Send + Sync + 'static> ServiceBuilder<S> {
         self.part(name, Stage::HandingOver, run)
     }
 
-    /// Awaits `registration` once all other parts have started, such as `async move { registry.export("shop", &urls).await }`. When the
+    /// Awaits `registration` once all other parts have started, such as `registry.export("shop", &urls)`. When the
     /// service stops, it withdraws that first, and gives callers a second to notice.
     pub fn register<R: Registered, E: TaskError<K>, K>(
         self,
@@ -164,8 +164,8 @@ impl<S: Clone + Send + Sync + 'static> ServiceBuilder<S> {
         self.part("a registration".to_owned(), Stage::Unregistering, run)
     }
 
-    /// Runs `task` on every replica, such as an HTTP server. It should return soon after [`Health::stop_requested`], which comes when the
-    /// jobs begin to drain. An error or a panic stops the service.
+    /// Runs `task` on every replica, such as an HTTP server. It should return soon after [`Health::stop_requested`], which comes once the
+    /// singletons and shards are handed over. An error or a panic stops the service.
     pub fn task<Fut, E, K>(self, name: &str, task: impl FnOnce(S, Health) -> Fut + Send + 'static) -> Self
     where
         Fut: Future<Output = Result<(), E>> + Send + 'static,
@@ -236,9 +236,13 @@ impl Service {
         self.health.clone()
     }
 
-    /// Waits until the service [is ready](Health::is_ready), for as long as it takes to reach a server. Fails if a part has failed. Cancel safe.
+    /// Waits until the service [is ready](Health::is_ready), for as long as it takes to reach a server. If a part has failed, it returns that error
+    /// once the others have stopped. Cancel safe.
     pub async fn ready(&self) -> Result<(), ServiceError> {
         self.health.reached(Stage::Ready).await;
+        // The supervisor has the sender until it ends.
+        let mut errors = self.first_error.clone();
+        while self.result().is_err() && errors.changed().await.is_ok() {}
         self.result()
     }
 

@@ -48,7 +48,7 @@ impl<S: Clone + Send + Sync + 'static> Queues<S> {
             };
             parts.push(Part::new(format!("the declaration of schedules in {path}"), Stage::Draining, keep));
             if !worker.is_empty() {
-                let run = worker.reporting(started.part()).run_until(health.stop_requested());
+                let run = worker.reporting(started.part()).run_until(health.reached(Stage::HandingOver));
                 parts.push(Part::new(format!("the worker of {path}"), Stage::Draining, run));
             }
         }

@@ -142,6 +142,7 @@ async fn the_first_permanent_error_stops_the_other_parts_in_order() {
         .singleton(Singleton::new(&zk, &format!("{path}/two"), "ann"), lead)
         .start();
     assert!(soon(service.ready()).await.unwrap_err().part.ends_with("/two") && !service.is_ready());
+    assert_eq!(zk.state(), SessionState::Closed, "the error comes after the orderly stop");
 }
 
 /// A replica whose schedules have these names and hours.

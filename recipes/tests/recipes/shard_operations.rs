@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 use zk_client::{Client, RetryPolicy};
-use zk_recipes::Shards;
+use zk_recipes::{DistributedLock, Layout, Shards};
 use zk_test_support::{eventually, soon};
 
 use crate::fixtures::{assert_invalid_argument, children, connect, connect_to, fresh_path, server_builder};
@@ -39,8 +39,15 @@ async fn concurrent_additions_and_removals_all_apply_and_outlast_the_replicas() 
     expected.remove("tenant-0");
     expected.insert("shard-1".into());
     assert_eq!(shards.list().await.unwrap(), expected);
-    eventually(async || children(&zk, &format!("{path}/plan/removed")).await == ["shard-0"]).await;
+    assert_eq!(children(&zk, &format!("{path}/plan/removed")).await, ["shard-0"]);
     first.shut_down().await;
+    // The removal also outlasts a version that does not list the shard.
+    let other = board.shards(Shards::new(&zk, &path, ["other"], "cy"), "cy", false);
+    eventually(async || {
+        children(&zk, &format!("{path}/plan/lists")).await.len() == 1 && board.running().contains_key("other")
+    })
+    .await;
+    other.shut_down().await;
     let _second = start(&board, &path, 2, "ben").await;
     eventually(async || board.running().into_keys().eq(expected.iter().cloned())).await;
     shards.add("shard-0").await.unwrap();
@@ -107,7 +114,7 @@ async fn a_shard_that_always_fails_keeps_no_replica_from_its_share() {
         reports.unwrap().iter().filter(|(data, _)| String::from_utf8_lossy(data).contains(text)).count()
     };
     eventually(async || {
-        reports(r#""avoids":["bad"]"#).await == 2 && reports(r#""bad":"no schema""#).await == 1
+        reports(r#""avoids":["bad"]"#).await == 2 && reports(r#""bad":"no schema""#).await > 0
     })
     .await;
     let _cy = start("cy");
@@ -128,6 +135,52 @@ async fn a_replica_hands_over_without_the_planner() {
     let _gate = stalled.testing().close_gate("shards: planned");
     ben.shut_down().await;
     board.until(&[("ann", 4)]).await;
+}
+
+#[tokio::test]
+async fn a_repeated_drain_waits_for_the_tasks_too() {
+    let (zk, path, board) = (connect().await, fresh_path("shards-drain"), Board::default());
+    let (shards, (finish, finished)) =
+        (Shards::new(&zk, &path, numbered(1), "ann"), tokio::sync::watch::channel(false));
+    let slow = async move |_, _| finished.clone().wait_for(|finished| *finished).await.map(drop);
+    tokio::spawn(shards.clone().grace(Duration::from_secs(3600)).run(slow));
+    eventually(async || shards.owner("shard-0").await.unwrap().is_some()).await;
+    let _ben = start(&board, &path, 1, "ben").await;
+    eventually(async || children(&zk, &format!("{path}/plan/alive")).await.len() == 2).await;
+    for _ in 0..2 {
+        assert!(tokio::time::timeout(Duration::from_millis(500), shards.drain("ann")).await.is_err());
+    }
+    finish.send_replace(true);
+    soon(shards.drain("ann")).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_replica_that_waits_for_its_locks_shares_with_new_ones() {
+    let (zk, path, board) = (connect().await, fresh_path("shards-waiting"), Board::default());
+    // The replicas of 0.1.4 hold the locks in the same way.
+    let lock = async |shard| {
+        DistributedLock::builder(&zk, &format!("{path}/locks/{shard}"))
+            .layout(Layout::Kazoo)
+            .build()
+            .acquire()
+            .await
+    };
+    let locks = try_join_all(numbered(4).into_iter().map(lock)).await.unwrap();
+    let shards =
+        |id, uptime| Shards::new(&zk, &path, numbered(4), id).min_uptime(Duration::from_secs(uptime));
+    let _canary = board.shards(shards("canary", 1), "canary", false);
+    sleep(Duration::from_millis(1500)).await;
+    let _next = board.shards(shards("next", 3600), "next", false);
+    let shares = format!("{path}/plan/shares");
+    eventually(async || {
+        children(&zk, &format!("{shares}/{}", children(&zk, &shares).await.pop().unwrap_or("none".into())))
+            .await
+            .len()
+            == 2
+    })
+    .await;
+    drop(locks);
+    board.until(&[("canary", 2), ("next", 2)]).await;
 }
 
 /// Relays connections to `server`, and counts their bytes.

@@ -69,7 +69,8 @@ fn a_singleton_shows_its_priority_and_a_free_lock_its_period() {
         assert!(
             text.contains("/report: lock; 0 holders")
                 && text.contains("at least 5m between")
-                && !text.contains("-ext"),
+                && !text.contains("-ext")
+                && !text.contains("ephemeral"),
             "{text}"
         );
     }

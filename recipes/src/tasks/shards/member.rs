@@ -21,7 +21,7 @@ use crate::internal::deadline::deadline_after;
 use crate::internal::departure::briefly;
 use crate::internal::retry::{recover, writable};
 use crate::internal::started::Started;
-use crate::internal::trigger::{self, Trigger};
+use crate::internal::trigger::{self, POLL_INTERVAL, Trigger};
 use crate::tasks::supervision::{Backoff, is_final};
 
 /// The time until a report that the servers have refused is written again.
@@ -131,6 +131,10 @@ impl<'a> Member<'a> {
                 session.watches = list.into_iter().chain([changed]).collect();
             }
             let (now, (failing, avoids)) = (Instant::now(), self.running.troubles());
+            // A replica that has yet to run its shards is not proven, and must not keep those from other new ones.
+            if !session.report.is_ready && now >= session.ready_at && self.running.is_waiting_for_locks() {
+                session.ready_at = deadline_after(POLL_INTERVAL);
+            }
             let report =
                 Report { is_ready: now >= session.ready_at, failing, avoids, ..session.report.clone() };
             if report != session.report && now >= session.report_not_before {

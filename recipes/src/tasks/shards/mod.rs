@@ -50,7 +50,7 @@ use running::Running;
 /// at most one. No other shard moves.
 ///
 /// A task is meant to run until it is stopped. If it returns or panics earlier, that is logged, and it starts again after a
-/// [backoff](Self::backoff). After two failures in a row, another replica gets the shard, and no other shard is affected. A task is stopped before any other replica can
+/// [backoff](Self::backoff). After two failures in a row, another replica gets the shard. The others are balanced without it. A task is stopped before any other replica can
 /// start it, as in [`while_held`](crate::Held::while_held).
 ///
 /// The list of the newest replica that has run for `min_uptime` applies, so a deployment can change it. An empty list never applies. A set that is stored with

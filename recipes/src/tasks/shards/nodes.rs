@@ -6,7 +6,7 @@
 //! | `shares/<replica>` | its [`Report`] |
 //! | `shares/<replica>/<shard>` | empty: the replica is to run the shard. A move needs no further space |
 //! | `lists/<digest>` | a JSON array: the shards that some replicas were started with |
-//! | `added/<shard>`, `removed/<shard>` | empty: changes to the list that applies |
+//! | `added/<shard>`, `removed/<shard>` | empty: changes to the list that applies. A shard that no list names needs no node in `removed` |
 //! | `pins/<shard>` | the name of the replica to which an operator has moved it |
 //! | `drained/<id>` | empty: the replicas with this ID get no shards |
 //!
@@ -23,7 +23,8 @@ pub const PLAN: &str = "plan";
 pub const ALIVE: &str = "alive";
 /// The directory of the replicas' reports and shards.
 pub const SHARES: &str = "shares";
-pub(super) const LISTS: &str = "lists";
+/// The directory of the lists.
+pub const LISTS: &str = "lists";
 /// The directory of the added shards.
 pub const ADDED: &str = "added";
 /// The directory of the removed shards.
@@ -43,13 +44,13 @@ pub struct Report {
     pub id: String,
     /// The zxid at which it joined in an earlier session. If an expiry made it the newest replica, that could undo a deployment.
     pub started: Option<i64>,
-    /// It has run for `min_uptime`.
+    /// It has run for `min_uptime`, and has had the locks of all its shards since.
     pub is_ready: bool,
     /// It shuts down.
     pub is_leaving: bool,
     /// The digest of its list, unless that is empty.
     pub list: Option<String>,
-    /// Those of its shards whose tasks keep failing. The first few have their last errors.
+    /// The shards whose tasks keep failing on it, or did a few seconds ago. The first few have their last errors.
     pub failing: BTreeMap<String, String>,
     /// The shards that have recently kept failing on it, including those.
     pub avoids: BTreeSet<String>,

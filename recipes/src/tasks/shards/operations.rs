@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{sleep, timeout};
 use zk_client::{Error, Parents};
 
@@ -19,7 +18,6 @@ use crate::partitioner::{check_names, item_lock};
 
 /// How often a move or a drain looks for the end of a task.
 const OWNER_POLL: Duration = Duration::from_millis(50);
-const CONCURRENT_READS: usize = 200;
 
 /// # Operations
 ///
@@ -53,7 +51,9 @@ impl Shards {
     /// task is told to stop soon afterwards.
     pub async fn remove(&self, shard: &str) -> Result<()> {
         check_shard(shard)?;
-        self.create(REMOVED, shard).await?;
+        if self.synced(State::of_lists(&self.client, &self.path)).await?.situation().is_listed(shard) {
+            self.create(REMOVED, shard).await?;
+        }
         self.delete(ADDED, shard).await
     }
 
@@ -114,7 +114,7 @@ impl Shards {
     ///
     /// It fails if that replica is not running, or if no other can take its shards.
     pub async fn drain(&self, replica: &str) -> Result<()> {
-        let (mut state, mut is_stored, mut shards) = (self.read().await?, false, BTreeSet::new());
+        let (mut state, mut is_stored) = (self.read().await?, false);
         loop {
             let situation = state.situation();
             let (own, others): (Vec<_>, Vec<_>) = situation
@@ -122,33 +122,29 @@ impl Shards {
                 .iter()
                 .filter(|other| other.is_alive)
                 .partition(|other| other.report.id == replica);
-            let left = Vec::from_iter(own.iter().flat_map(|own| own.shards).cloned());
+            let has_shards = own.iter().any(|own| !own.shards.is_empty());
             if own.is_empty() && !is_stored {
                 return Err(not_running(replica));
-            } else if is_stored && left.is_empty() {
+            } else if is_stored && !has_shards {
                 break;
-            } else if !left.is_empty() && !others.iter().any(|other| other.accepts_shards()) {
+            } else if has_shards && !others.iter().any(|other| other.accepts_shards()) {
                 return Err(invalid(format!("no other replica can take the shards of {replica:?}")));
             } else if is_stored && own.iter().any(|own| !own.is_drained) {
                 return Err(invalid(format!("{replica:?} has been resumed")));
             }
-            shards.extend(left);
             match std::mem::replace(&mut is_stored, true) {
                 true => state.changed().await,
                 false => self.create(DRAINED, replica).await?,
             }
             state.refresh().await?;
         }
-        let ended = async |shard: String| {
-            while self.owner(&shard).await?.as_deref() == Some(replica) {
+        let owners = self.owners().await?.all();
+        for (shard, _) in owners.iter().filter(|(_, owner)| *owner == replica) {
+            while self.owner(shard).await?.as_deref() == Some(replica) {
                 sleep(OWNER_POLL).await;
             }
-            Ok(())
-        };
-        stream::iter(Vec::from_iter(shards.into_iter().map(ended)))
-            .buffer_unordered(CONCURRENT_READS)
-            .try_collect()
-            .await
+        }
+        Ok(())
     }
 
     /// Lets a [drained](Shards::drain) replica have shards again. Returns whether it was drained.
@@ -160,8 +156,11 @@ impl Shards {
     }
 
     async fn read(&self) -> Result<State> {
+        self.synced(State::new(&self.client, &self.path)).await
+    }
+
+    async fn synced(&self, mut state: State) -> Result<State> {
         self.persisting(|| self.client.sync(&self.path)).await?;
-        let mut state = State::new(&self.client, &self.path);
         state.refresh().await?;
         Ok(state)
     }

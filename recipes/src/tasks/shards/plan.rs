@@ -40,7 +40,6 @@ pub(super) enum Change {
     },
     DeleteShare(String),
     DeletePin(String, i32),
-    DeleteRemoval(String),
     DeleteList(String),
 }
 
@@ -129,23 +128,23 @@ impl<'a> Situation<'a> {
         changes
     }
 
-    /// The lists that no replica has, once another applies, and the removals of shards that nothing names.
+    /// The lists that no replica has, once another applies.
     fn obsolete(&self) -> Vec<Change> {
         let has_successor = self.authority().is_some_and(|digest| self.lists.contains_key(digest));
         let digests = self.replicas.iter().filter(|replica| replica.is_alive);
         let digests = BTreeSet::from_iter(digests.filter_map(|replica| replica.report.list.as_ref()));
         let lists = self.lists.keys().filter(|digest| has_successor && !digests.contains(digest));
-        let is_named = |shard: &String| {
-            let is_item = match self.items {
-                Items::None => false,
-                Items::Stored(items) => items.contains(shard),
-                Items::Invalid => true,
-            };
-            is_item || self.added.contains(shard) || self.lists.values().any(|list| list.contains(shard))
+        lists.cloned().map(Change::DeleteList).collect()
+    }
+
+    /// Whether a list or the stored set may have this shard.
+    pub fn is_listed(&self, shard: &str) -> bool {
+        let is_item = match self.items {
+            Items::None => false,
+            Items::Stored(items) => items.contains(shard),
+            Items::Invalid => true,
         };
-        let knows_all_lists = digests.iter().all(|digest| self.lists.contains_key(*digest));
-        let removals = self.removed.iter().filter(|shard| knows_all_lists && !is_named(shard));
-        lists.cloned().map(Change::DeleteList).chain(removals.cloned().map(Change::DeleteRemoval)).collect()
+        is_item || self.lists.values().any(|list| list.contains(shard))
     }
 }
 

@@ -4,16 +4,16 @@
 
 use std::convert::Infallible;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use zk_client::{Client, Mode, Multi};
 
-use super::nodes::{LISTS, PINS, REMOVED, SHARES, node};
+use super::nodes::{LISTS, PINS, SHARES, node};
 use super::plan::Change;
 use super::state::State;
 use crate::error::{RecipeError, Result};
 use crate::held::{Held, OnSuspend};
 use crate::internal::retry::{is_conflict, reconnected};
-use crate::internal::trigger::POLL_INTERVAL;
+use crate::internal::trigger::{POLL_INTERVAL, is_refused};
 use crate::lock::SingleNodeLock;
 use crate::tasks::supervision::is_final;
 
@@ -55,7 +55,7 @@ async fn keep_planning(client: &Client, path: &str) -> Result<Infallible> {
 
 /// Makes changes until none is needed. Cancel safe.
 pub(super) async fn settle(client: &Client, path: &str, state: &mut State) -> Result<()> {
-    let mut previous = Vec::new();
+    let (mut previous, mut has_warned) = (Vec::new(), false);
     loop {
         state.refresh().await?;
         let changes = state.situation().changes();
@@ -78,6 +78,7 @@ pub(super) async fn settle(client: &Client, path: &str, state: &mut State) -> Re
             changes.iter().partition(|change| matches!(change, Change::Move { from: None, .. }));
         let is_move = |change: &Change| matches!(change, Change::Move { .. } | Change::DropCopy { .. });
         let (moves, cleanup): (Vec<_>, Vec<_>) = others.into_iter().partition(|change| is_move(change));
+        let mut refusal = None;
         for group in [moves, new, cleanup] {
             for changes in group.chunks(CHANGES_PER_TRANSACTION) {
                 let written =
@@ -86,12 +87,20 @@ pub(super) async fn settle(client: &Client, path: &str, state: &mut State) -> Re
                 match written {
                     Ok(_) => continue,
                     Err(error) if is_conflict(&error) || error.is_not_empty() => {}
+                    Err(error) if is_refused(&error) => refusal = Some(error),
                     Err(error) => reconnected(client, error).await?,
                 }
                 break;
             }
         }
         previous = changes;
+        if let Some(error) = refusal {
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(path, %error, "the servers refuse the assignment of some shards; retrying");
+            }
+            previous.clear();
+            let _ = timeout(POLL_INTERVAL, state.changed()).await;
+        }
     }
 }
 
@@ -107,7 +116,6 @@ fn add<'a>(multi: Multi<'a>, path: &str, change: &Change) -> Multi<'a> {
         }
         Change::DeleteShare(replica) => multi.delete(&node(path, &[SHARES, replica]), None),
         Change::DeletePin(shard, version) => multi.delete(&node(path, &[PINS, shard]), Some(*version)),
-        Change::DeleteRemoval(shard) => multi.delete(&node(path, &[REMOVED, shard]), None),
         Change::DeleteList(digest) => multi.delete(&node(path, &[LISTS, digest]), None),
     }
 }

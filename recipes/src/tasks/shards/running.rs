@@ -1,11 +1,12 @@
 //! The tasks of one replica's shards. Each takes its own lock, so none waits for another.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use tokio::sync::oneshot;
 use tokio::task::{Id, JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
@@ -54,6 +55,8 @@ pub(super) struct Running {
     /// When the troubles may next be reported, and whether there are any that can change.
     report_at: Instant,
     is_troubled: bool,
+    /// Each run that waits for its lock has a clone.
+    waiting: Arc<()>,
 }
 
 /// How a shard has failed on this replica.
@@ -70,7 +73,7 @@ struct Failures {
 impl Running {
     pub fn new(settings: &Shards, new_task: Box<dyn FnMut() -> Task + Send>) -> Self {
         let Shards { client, path, id, options, .. } = settings;
-        let (runs, wanted, failures, probation, is_troubled) = Default::default();
+        let (runs, wanted, failures, probation, is_troubled, waiting) = Default::default();
         Running {
             path: path.clone(),
             id: id.clone().into(),
@@ -84,6 +87,7 @@ impl Running {
             failures,
             probation,
             is_troubled,
+            waiting,
         }
     }
 
@@ -94,7 +98,7 @@ impl Running {
         self.wanted.retain(|shard, _| share.contains(shard));
         self.failures.retain(|shard, failures| {
             if !share.contains(shard) {
-                (failures.count, failures.failing_until) = (0, now);
+                failures.count = 0;
             }
             share.contains(shard) || failures.avoided_until > now
         });
@@ -124,7 +128,8 @@ impl Running {
     }
 
     fn start(&mut self, shard: String) {
-        let (client, replica) = (self.client.clone(), self.id.clone());
+        let (client, replica, waiting) =
+            (self.client.clone(), self.id.clone(), Arc::downgrade(&self.waiting));
         let (stop, mut stopped) = oneshot::channel();
         let (queue, options, task) = (item_lock(&self.path, &shard), self.options.clone(), (self.new_task)());
         let (name, not_before) =
@@ -133,7 +138,11 @@ impl Running {
             let holding = tokio::select! {
                 biased;
                 _ = &mut stopped => return Ok(Ending::Stopped),
-                holding = lock(&client, &queue, &replica, &options, not_before).boxed() => holding?,
+                holding = async {
+                    OptionFuture::from(not_before.map(sleep_until)).await;
+                    let _waiting = waiting.upgrade();
+                    lock(&client, &queue, &replica, &options).boxed().await
+                } => holding?,
             };
             Ok(supervise(holding, options.grace, stopped.map(drop), |ctx| task(name, ctx)).await)
         };
@@ -220,6 +229,10 @@ impl Running {
         }
     }
 
+    pub fn is_waiting_for_locks(&self) -> bool {
+        Arc::strong_count(&self.waiting) > 1
+    }
+
     pub fn stop_all(&mut self) {
         self.wanted.clear();
     }
@@ -229,16 +242,7 @@ impl Running {
     }
 }
 
-async fn lock(
-    client: &Client,
-    queue: &WaitQueue,
-    replica: &Bytes,
-    options: &Options,
-    not_before: Option<Instant>,
-) -> Result<Holding> {
-    if let Some(at) = not_before {
-        sleep_until(at).await;
-    }
+async fn lock(client: &Client, queue: &WaitQueue, replica: &Bytes, options: &Options) -> Result<Holding> {
     let _waiting = Waiting::begin(client, "partition", options.name, &queue.dir);
     loop {
         match queue.acquire(client, replica, always_blocks).await {

@@ -27,7 +27,7 @@ impl Replica<'_> {
 struct Share<'a> {
     replica: &'a Replica<'a>,
     shards: BTreeSet<&'a str>,
-    /// Its shards, and those that it avoids. A replica that passes failing shards on therefore gets no sound ones in their place.
+    /// Its shards, and those that it avoids.
     load: usize,
 }
 
@@ -87,11 +87,18 @@ impl<'a> Shares<'a> {
             plan.give(shard, |share| !share.replica.report.is_ready || share.load >= most);
         }
         free.into_iter().for_each(|shard| plan.give(shard, |_| false));
-        // A replica with failures of its own takes no shard that has failed anywhere.
-        let troubled =
-            BTreeSet::from_iter(takers.iter().flat_map(|taker| &taker.report.avoids).map(String::as_str));
-        plan.balance(pins, false, |giver, shard| giver.avoids(shard));
-        plan.balance(pins, true, |_, shard| troubled.contains(shard));
+        let (mut failing, mut avoiders) = (BTreeSet::new(), BTreeMap::<&str, usize>::new());
+        for Replica { report, .. } in takers {
+            failing.extend(report.failing.keys().map(String::as_str));
+            report.avoids.iter().for_each(|shard| *avoiders.entry(shard).or_default() += 1);
+        }
+        // A shard that fails on two replicas is itself at fault. Any other failure may be its replica's, which then gets no sound shard
+        // in that one's place, and none that has failed anywhere.
+        let bad = BTreeSet::from_iter(
+            failing.iter().copied().filter(|shard| avoiders.get(shard) > Some(&1) && wanted.contains(shard)),
+        );
+        plan.balance(pins, &bad, false, |shard| failing.contains(shard));
+        plan.balance(pins, &bad, true, |shard| failing.contains(shard) || avoiders.contains_key(shard));
         let shares = plan.shares.into_iter();
         shares
             .flat_map(|share| share.shards.into_iter().map(move |shard| (shard, share.replica.name)))
@@ -122,32 +129,36 @@ impl<'a> Shares<'a> {
         taker.expect("there is a replica").insert(shard);
     }
 
-    /// Lets the ready replicas with or without failures take their shares. If none is ready, as when all start together, the new ones do.
-    /// The shards that are `ignored` neither move nor count for their replica.
+    /// Lets the ready replicas that are suspect, or the others, take their shares. If none is ready, as when all start together, the new
+    /// ones do. The `bad` shards count for no replica, and the `ignored` ones neither move nor count for their own.
     fn balance(
         &mut self,
         pins: &BTreeMap<&str, usize>,
-        has_failures: bool,
-        ignored: impl Fn(&Share<'_>, &str) -> bool,
+        bad: &BTreeSet<&str>,
+        are_suspect: bool,
+        ignored: impl Fn(&str) -> bool,
     ) {
         let has_ready = self.shares.iter().any(|share| share.replica.report.is_ready);
-        let takers = Vec::from_iter((0..self.shares.len()).filter(|index| {
-            let report = &self.shares[*index].replica.report;
-            report.is_ready == has_ready && report.avoids.is_empty() != has_failures
+        // With the number of the bad shards in the load of each.
+        let takers = Vec::from_iter(self.shares.iter().enumerate().filter_map(|(index, share)| {
+            let report = &share.replica.report;
+            let is_suspect = report.avoids.iter().any(|shard| !bad.contains(shard.as_str()));
+            let own_bad = bad.iter().filter(|shard| share.shards.contains(**shard) || share.avoids(shard));
+            (report.is_ready == has_ready && is_suspect == are_suspect).then(|| (index, own_bad.count()))
         }));
         // The number of pinned shards of each replica, and those that can move.
         let mut counted = Vec::from_iter(self.shares.iter().map(|share| {
-            let shards = share.shards.iter().filter(|shard| !takers.is_empty() && !ignored(share, shard));
+            let shards = share.shards.iter().filter(|shard| !takers.is_empty() && !ignored(shard));
             let (pinned, movable): (Vec<&str>, Vec<&str>) =
                 shards.partition(|shard| pins.contains_key(**shard));
             (pinned.len(), movable)
         }));
-        while let Some(&taker) = takers.iter().min_by_key(|index| self.shares[**index].load) {
+        while let Some((least, taker)) =
+            takers.iter().map(|(index, bad)| (self.shares[*index].load - bad, *index)).min()
+        {
             let givers = counted.iter().enumerate().filter(|(_, (_, movable))| !movable.is_empty());
             let giver = givers.map(|(index, (pinned, movable))| (pinned + movable.len(), index)).max();
-            let Some((_, giver)) = giver.filter(|(load, _)| *load > self.shares[taker].load + 1) else {
-                return;
-            };
+            let Some((_, giver)) = giver.filter(|(load, _)| *load > least + 1) else { return };
             let shard = counted[giver].1.pop().expect("a giver has a shard that can move");
             self.shares[giver].remove(shard);
             self.shares[taker].insert(shard);

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use futures::future::join_all;
 use zk_proto::path::join;
+use zk_recipes::contender_names::is_companion;
 
 use super::cache::{Listing, Reader, is_denied};
 use super::names;
@@ -112,7 +113,7 @@ pub struct Scan {
 
 pub async fn scan(reader: &Reader<'_>, root: &str, max_nodes: usize) -> Result<Scan> {
     let recipes = std::cell::RefCell::new(Vec::new());
-    let is_contender = |name: &str| names::contender(name).is_some();
+    let is_contender = |name: &str| names::contender(name).is_some() || is_companion(name);
     let gaps = search(reader, root, max_nodes, async |path: &str, listing: &Listing| {
         let is_leaf = listing.names.is_empty();
         if path != root && (is_system_root(reader.zk(), path) || is_contender(name_of(path)) && is_leaf) {

@@ -36,7 +36,6 @@ pub async fn recognise(reader: &Reader<'_>, path: &str, listing: &Listing) -> Re
     } else if listing.has("tasks") && NOTIFICATIONS.iter().any(|name| listing.has(name)) {
         Shape::Jobs
     } else if listing.has(PLAN)
-        && only(&[PLAN, "planner", "planner-ext", "locks", "items", "party", "shards"])
         && readable(reader.children(&join(path, PLAN)).await)?
             .is_some_and(|plan| plan.has(SHARES) || plan.has(ADDED))
     {

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
 use zk_proto::path::join;
-use zk_recipes::shard_nodes::{ADDED, ALIVE, DRAINED, PINS, PLAN, REMOVED, Report, SHARES};
+use zk_recipes::shard_nodes::{ADDED, ALIVE, DRAINED, LISTS, PINS, PLAN, REMOVED, Report, SHARES};
 
 use super::cache::Reader;
 use super::entries::read_entries;
 use super::names;
+use super::shape::readable;
 use super::view::{Entry, Kind, View, count, preview};
 use crate::error::Result;
 use crate::nodes::walk::BATCH;
@@ -20,6 +21,8 @@ pub async fn describe(reader: &Reader<'_>, view: &mut View) -> Result<()> {
         tokio::try_join!(list(ALIVE), list(SHARES), list(ADDED), list(REMOVED), list(PINS), list(DRAINED))?;
     let (mut replicas, mut shards, mut failing) =
         (Vec::new(), BTreeSet::from_iter(added.names.clone()), BTreeMap::new());
+    let listed = listed(reader, &view.path).await?;
+    shards.extend(listed.iter().cloned());
     let mut absent = BTreeSet::from_iter(&drained.names);
     for name in &shares.names {
         let share = format!("{SHARES}/{name}");
@@ -39,7 +42,13 @@ pub async fn describe(reader: &Reader<'_>, view: &mut View) -> Result<()> {
         absent.remove(&report.id);
         let entry = Entry::new(state, join(&join(&plan, ALIVE), name)).named(&report.id);
         replicas.push(Entry { detail: count(own.names.len(), "shard"), ..entry });
-        failing.extend(report.failing.into_iter().map(|(shard, error)| (shard, (report.id.clone(), error))));
+        failing.extend(
+            report
+                .failing
+                .into_iter()
+                .filter(|(shard, _)| own.has(shard))
+                .map(|(shard, error)| (shard, (report.id.clone(), error))),
+        );
     }
     shards.retain(|shard| !removed.has(shard));
     replicas.sort_by(|a, b| a.id.cmp(&b.id));
@@ -49,6 +58,11 @@ pub async fn describe(reader: &Reader<'_>, view: &mut View) -> Result<()> {
     view.add(absent.into_iter().map(|id| Entry {
         detail: "not running".into(),
         ..Entry::new("drained", join(&join(&plan, DRAINED), id))
+    }));
+
+    view.add(listed.iter().filter(|shard| removed.has(shard)).map(|shard| Entry {
+        detail: "listed, but does not run until it is added again".into(),
+        ..Entry::new("removed", join(&join(&plan, REMOVED), shard))
     }));
 
     let (mut troubled, mut served) = (Vec::new(), Vec::new());
@@ -80,4 +94,20 @@ pub async fn describe(reader: &Reader<'_>, view: &mut View) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// The shards of the stored set, or else those that every replica's list has.
+async fn listed(reader: &Reader<'_>, path: &str) -> Result<BTreeSet<String>> {
+    let read = async |node: String| -> Result<Option<BTreeSet<String>>> {
+        Ok(readable(reader.get(&node).await)?
+            .map(|(data, _)| serde_json::from_slice(&data).unwrap_or_default()))
+    };
+    if let Some(items) = read(join(path, "items")).await? {
+        return Ok(items);
+    }
+    let dir = join(&join(path, PLAN), LISTS);
+    let lists =
+        try_join_all(reader.children_or_none(&dir).await?.names.iter().map(|name| read(join(&dir, name))))
+            .await?;
+    Ok(lists.into_iter().flatten().reduce(|all, list| &all & &list).unwrap_or_default())
 }

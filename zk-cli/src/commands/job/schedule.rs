@@ -114,7 +114,10 @@ pub fn run(command: &ScheduleCommand) -> Result<()> {
         }),
         ScheduleCommand::Suspend(args) => args.change(async |queue, name| queue.suspend_schedule(name).await),
         ScheduleCommand::Resume(args) => args.change(async |queue, name| queue.resume_schedule(name).await),
-        ScheduleCommand::Remove(args) => args.change(async |queue, name| queue.unschedule(name).await),
+        ScheduleCommand::Remove(args) => args.change(async |queue, name| {
+            note_service(queue, name).await?;
+            queue.unschedule(name).await
+        }),
     }
 }
 
@@ -138,6 +141,7 @@ fn add(args: &AddArgs) -> Result<()> {
     let payload = read_payload(&args.payload)?;
     args.queue.run(async |_, queue| {
         let queue = args.options.apply_to(&queue)?.options(args.options.options());
+        note_service(&queue, &args.name).await.map_err(job_error)?;
         match args.fan_out.final_payload() {
             Some(last) => queue.schedule_with_final_job(&args.name, &schedule, &payload, &last).await,
             None => queue.schedule(&args.name, &schedule, &payload).await,
@@ -159,6 +163,22 @@ fn add(args: &AddArgs) -> Result<()> {
             print_line(&(schedule_table(added) + &times))
         }?)
     })
+}
+
+async fn note_service(queue: &Queue, name: &str) -> Result<(), JobError> {
+    if let Some(service) = queue
+        .schedules()
+        .await?
+        .into_iter()
+        .find(|schedule| schedule.name == name)
+        .and_then(|schedule| schedule.service)
+    {
+        note(&format!(
+            "zk: the service {service:?} has declared this schedule, and restores it when a replica starts unless its code has changed; \
+             `zk job schedule suspend` lasts"
+        ));
+    }
+    Ok(())
 }
 
 fn print_notes(schedule: &ScheduleStatus) {

@@ -32,12 +32,21 @@ impl World {
     }
 
     fn fail(&mut self, name: &str, shards: Names) -> Vec<String> {
-        let moved = self.report(name, |report| {
-            report.failing = shards.iter().map(|shard| (shard.clone(), String::new())).collect();
+        self.report(name, |report| {
+            report.failing.extend(shards.iter().map(|shard| (shard.clone(), String::new())));
             report.avoids.extend(shards);
-        });
-        let own = self.replicas[name].2.clone();
-        [moved, self.report(name, |report| report.failing.retain(|shard, _| own.contains(shard)))].concat()
+        })
+    }
+
+    /// Lets some seconds pass, in which only the `bad` shards fail.
+    fn run(&mut self, bad: &Names) -> Vec<String> {
+        let mut moved = Vec::new();
+        for name in Vec::from_iter(self.replicas.keys().cloned()) {
+            let own = &self.share(&name).clone() & bad;
+            moved.extend(self.report(&name, |report| report.failing.retain(|shard, _| own.contains(shard))));
+            moved.extend(self.fail(&name, own));
+        }
+        moved
     }
 
     fn changes(&self) -> Vec<Change> {
@@ -123,20 +132,39 @@ fn a_replica_in_a_crash_loop_gets_no_shards() {
 }
 
 #[test]
-fn a_failing_shard_visits_every_replica_and_disturbs_no_other() {
+fn a_failing_shard_visits_every_replica_and_the_others_are_balanced_without_it() {
     for shards in 8..12 {
-        let (mut world, mut visited) = (World::ready(4, shards), Names::new());
-        for moves in [1, 1, 1, 0] {
-            let owner = world.owner("s0");
-            assert_eq!(world.fail(&owner, ["s0".into()].into()), vec!["s0"; moves]);
-            visited.insert(owner);
+        let (mut world, bad) = (World::ready(4, shards), Names::from(["s0".into()]));
+        let moved = Vec::from_iter((0..5).flat_map(|_| world.run(&bad)));
+        let (visits, others): (Vec<_>, Vec<_>) = moved.into_iter().partition(|shard| shard == "s0");
+        assert!(visits.len() == 3 && others.len() <= 1, "{visits:?} {others:?}");
+        for name in ["old0", "old1", "old2", "old3"].repeat(3) {
+            let moved = [
+                world.report(name, |report| (report.avoids, report.failing) = Default::default()),
+                world.run(&bad),
+            ];
+            assert!(moved.concat().iter().all(|shard| shard == "s0"), "{moved:?}");
         }
-        assert_eq!(visited.len(), 4);
-        let moved = world.report("new", |report| report.is_ready = true);
-        assert!(
-            moved.len() >= shards / 5 && world.owner("s0") == "new",
-            "a new replica gets its share: {moved:?}"
-        );
+    }
+}
+
+#[test]
+fn new_replicas_get_their_shares_beside_failing_shards_and_after_an_outage() {
+    let all = Names::from_iter((0..24).map(|n| format!("s{n}")));
+    let some = Names::from_iter(all.iter().step_by(4).cloned());
+    for (before, after) in [(&some, &some), (&all, &Names::new())] {
+        let mut world = World::ready(2, 24);
+        (0..3).for_each(|_| _ = world.run(before));
+        world.run(after);
+        for is_ready in [false, true] {
+            ["new0", "new1"]
+                .into_iter()
+                .for_each(|name| _ = world.report(name, |report| report.is_ready = is_ready));
+            (0..3).for_each(|_| _ = world.run(after));
+        }
+        let sound =
+            Vec::from_iter(world.replicas.values().map(|replica| replica.2.difference(after).count()));
+        assert!(sound.iter().all(|load| load.abs_diff((24 - after.len()) / 4) <= 1), "{sound:?}");
     }
 }
 
@@ -145,6 +173,7 @@ fn a_replica_on_which_all_tasks_fail_gets_no_others() {
     let mut world = World::ready(3, 12);
     let own = world.share("old0").clone();
     assert_eq!(Names::from_iter(world.fail("old0", own.clone())), own);
+    assert!(world.run(&Names::new()).is_empty());
     assert_eq!(["old0", "old1", "old2"].map(|name| world.load(name)), [0, 6, 6]);
 }
 
