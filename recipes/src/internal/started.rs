@@ -24,6 +24,11 @@ impl Started {
         Started { remaining: self.remaining.clone(), is_reached: false.into() }
     }
 
+    #[cfg(feature = "jobs")]
+    pub fn is_reached(&self) -> bool {
+        self.is_reached.load(Ordering::Relaxed)
+    }
+
     /// Only the first call has an effect.
     pub fn reach(&self) {
         if let Some(remaining) =

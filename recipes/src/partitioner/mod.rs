@@ -20,7 +20,7 @@ use crate::internal::holding::Holding;
 use crate::internal::retry::reconnected;
 use crate::internal::telemetry::Name;
 use crate::token::LockMode;
-use party::ITEMS;
+pub(crate) use party::ITEMS;
 pub(crate) use party::{decode_items, encode_items, item_lock, watch_items};
 use task::{Request, Task};
 

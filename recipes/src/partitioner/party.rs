@@ -27,7 +27,7 @@ use crate::internal::wakeup::Wakeup;
 use crate::layout::{Kind, Layout};
 
 pub(super) const PARTY: &str = "party";
-pub(super) const ITEMS: &str = "items";
+pub(crate) const ITEMS: &str = "items";
 const ASSIGNMENT: &str = "assignment";
 
 /// The prefix of a member's node, for a hyphenated GUID.

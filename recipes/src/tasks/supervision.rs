@@ -86,12 +86,13 @@ pub(super) enum Ending {
     Failed(Duration, String),
 }
 
-/// Ends the run when dropped. The node is deleted once the work that retains it has ended.
+/// Ends the run when dropped. The node is deleted, and the session closed, only once the work that retains it has ended.
 struct Run(TaskCtx, Arc<Holding>);
 
 impl Drop for Run {
     fn drop(&mut self) {
         self.0.stop.send_replace(true);
+        self.1.keep_session();
         self.1.lose(LossReason::Released);
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use zk_client::{Client, SessionState};
 use zk_recipes::jobs::{Attempt, Job, JobState, Jobs, Schedule};
-use zk_recipes::{Health, Registered, Service, ServiceBuilder, Shards, Singleton, TaskCtx};
+use zk_recipes::{Health, Held, Registered, Service, ServiceBuilder, Shards, Singleton, TaskCtx};
 use zk_test_support::{eventually, soon};
 
 use crate::fixtures::{children, connect, end_session, fresh_path, make_read_only};
@@ -120,6 +120,26 @@ async fn the_deadline_drops_what_does_not_stop_and_charges_no_job() {
 }
 
 #[tokio::test]
+async fn the_deadline_lets_no_successor_in_while_work_retains_the_node() {
+    let (zk, observer, path) = (connect().await, connect().await, fresh_path("service-retained"));
+    let (sender, mut retained) = tokio::sync::mpsc::unbounded_channel();
+    let service = Service::builder(&zk, "shop", "ann", ())
+        .deadline(Duration::from_secs(1))
+        .singleton(Singleton::new(&zk, &path, "ann"), async move |(), ctx: TaskCtx| {
+            sender.send((ctx.path().to_owned(), ctx.retain_node()))?;
+            anyhow::Ok(ctx.stop_requested().await)
+        })
+        .start();
+    let (node, work) = soon(retained.recv()).await.unwrap();
+    soon(service.stop()).await.unwrap();
+    sleep(MOMENT).await;
+    assert!(observer.exists(&node).await.unwrap().is_some());
+    drop(work);
+    eventually(async || observer.exists(&node).await.unwrap().is_none()).await;
+    eventually(async || zk.state() == SessionState::Closed).await;
+}
+
+#[tokio::test]
 async fn the_first_permanent_error_stops_the_other_parts_in_order() {
     let (zk, path, log) = (connect().await, fresh_path("service-error"), Log::default());
     let one = format!("{path}/one");
@@ -200,20 +220,23 @@ async fn schedules_follow_the_running_versions_without_flapping() {
 }
 
 #[tokio::test]
-async fn a_schedule_moves_to_another_service_without_a_gap() {
+async fn a_schedule_moves_to_another_service_only_unchanged() {
     let (zk, path) = (connect().await, fresh_path("service-renamed"));
-    let (jobs, old) =
-        (Jobs::new(&zk, &path), ready(declare(&connect().await, &path, "old", &[("report", 1)])).await);
-    let _waiting = ready(declare(&connect().await, &path, "new", &[("report", 2)])).await;
-    assert_eq!(stored(&jobs).await, "report 1");
-    old.stop().await.unwrap();
+    let jobs = Jobs::new(&zk, &path);
+    let owner = async || jobs.schedules().await.unwrap()[0].service.clone().unwrap();
+    ready(declare(&connect().await, &path, "old", &[("report", 1)])).await.stop().await.unwrap();
+    let rival = declare(&connect().await, &path, "rival", &[("report", 2)]).start();
+    assert!(soon(rival.ready()).await.unwrap_err().error.contains(r#"belongs to the service "old""#));
+    let _new = ready(declare(&connect().await, &path, "new", &[("report", 1)])).await;
+    assert_eq!(owner().await, "new");
+
+    // A replica that restarts takes it back, and the next version passes it on.
+    ready(declare(&connect().await, &path, "old", &[("report", 1)])).await.stop().await.unwrap();
+    assert_eq!(owner().await, "old");
     let _old = ready(declare(&connect().await, &path, "old", &[]).schedule_linger(Duration::ZERO)).await;
-    assert_eq!(jobs.schedules().await.unwrap().len(), 1);
-    let _new = ready(declare(&connect().await, &path, "new", &[("report", 2)])).await;
-    assert_eq!(
-        (stored(&jobs).await, jobs.schedules().await.unwrap()[0].service.as_deref()),
-        ("report 2".into(), Some("new"))
-    );
+    assert_eq!((stored(&jobs).await, owner().await), ("report 1".into(), "new".into()));
+    let _changed = ready(declare(&connect().await, &path, "new", &[("report", 2)])).await;
+    assert_eq!(stored(&jobs).await, "report 2");
     let twice = declare(&connect().await, &path, "new", &[("a", 1), ("a", 2)]).start();
     assert!(soon(twice.ready()).await.unwrap_err().error.contains("declared twice"));
 }

@@ -39,7 +39,6 @@ async fn concurrent_additions_and_removals_all_apply_and_outlast_the_replicas() 
     expected.remove("tenant-0");
     expected.insert("shard-1".into());
     assert_eq!(shards.list().await.unwrap(), expected);
-    assert_eq!(children(&zk, &format!("{path}/plan/removed")).await, ["shard-0"]);
     first.shut_down().await;
     // The removal also outlasts a version that does not list the shard.
     let other = board.shards(Shards::new(&zk, &path, ["other"], "cy"), "cy", false);
@@ -53,6 +52,26 @@ async fn concurrent_additions_and_removals_all_apply_and_outlast_the_replicas() 
     shards.add("shard-0").await.unwrap();
     board.until(&[("ben", 21)]).await;
     assert_invalid_argument(shards.add("a/b").await);
+}
+
+#[tokio::test]
+async fn a_removal_holds_against_a_later_list_and_leaves_no_node_in_a_dynamic_set() {
+    let (zk, path, board) = (connect().await, fresh_path("shards-removed"), Board::default());
+    let shards = Shards::dynamic(&zk, &path, "operator");
+    shards.remove("shard-0").await.unwrap();
+    let first = start(&board, &path, 2, "ann").await;
+    board.until(&[("ann", 1)]).await;
+    shards.add("shard-2").await.unwrap();
+    shards.remove("shard-2").await.unwrap();
+    first.shut_down().await;
+    let _second = start(&board, &path, 4, "ben").await;
+    eventually(async || board.running().into_keys().eq(["shard-1", "shard-3"])).await;
+
+    let path = fresh_path("shards-dynamic");
+    let dynamic = Shards::dynamic(&zk, &path, "operator");
+    dynamic.add("a").await.unwrap();
+    dynamic.remove("a").await.unwrap();
+    assert_eq!(children(&zk, &format!("{path}/plan")).await, ["added"]);
 }
 
 #[tokio::test]

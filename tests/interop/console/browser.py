@@ -167,7 +167,8 @@ def jobs_in_order_and_in_shards(page: Page) -> None:
     job("submit", "count", "--id", "march", "--shards", "3", "--final", "sum", "--max-attempts", "2", "--backoff", "0s")
     job("submit", "debit", "--id", markup, "--key", markup, "--delay", "1h")
     job("submit", "credit", "--id", "credit", "--key", markup)
-    job("schedule", "add", markup, "count", "--cron", "0 15 10 ? * 2-6 2999", "--shards", "2", "--final", "sum")
+    cron = "0 15 10 ? * MON-FRI 2999"
+    job("schedule", "add", markup, "count", "--cron", cron, "--shards", "2", "--final", "sum")
     queue = f"{page.url.partition('#')[0]}#/jobs?queue=/reports"
     page.goto(queue)
     expect(rows(page, "Jobs").filter(has_text="credit")).to_contain_text(f"key {markup}")
@@ -215,6 +216,28 @@ def jobs_in_order_and_in_shards(page: Page) -> None:
     expect(rows(page, "Jobs")).to_have_count(0)
     expect(page.get_by_text("Succeeded in this hour: 1")).to_be_visible()
     screenshot(page, "job-activity")
+    console.kill()
+    page.close()
+
+
+def jobs_by_kind(page: Page) -> None:
+    page = page.context.new_page()
+    console = open_console(page, "--write")
+    for name, kind in (("a", "email"), ("b", "email"), ("c", "invoice")):
+        assert start(f"job submit --queue /kinds --kind {kind} --id {kind}-{name} x").wait() == 0
+    start("job work --queue /kinds --name worker-4 --kind report", "true")
+    page.goto(f"{page.url.partition('#')[0]}#/jobs?queue=/kinds")
+    expect(rows(page, "Jobs")).to_have_count(3)
+    expect(page.get_by_text("worker-4 report")).to_be_visible()
+    page.get_by_role("button", name="email").click()
+    expect(rows(page, "Jobs")).to_contain_text(["email-", "email-"])
+    expect(rows(page, "Jobs")).to_have_count(2)
+    screenshot(page, "job-kinds")
+    click(page, "Cancel 2 pending")
+    click(page, "Cancel 2 jobs")
+    expect(rows(page, "Jobs")).to_contain_text(["cancelled", "cancelled"])
+    page.get_by_role("button", name="invoice").click()
+    expect(rows(page, "Jobs")).to_contain_text(["pendinginvoice-c"])
     console.kill()
     page.close()
 
@@ -312,6 +335,7 @@ def main() -> None:
         kazoo_recipes,
         markup_stays_text,
         jobs_in_order_and_in_shards,
+        jobs_by_kind,
         many_children,
         edits_check_the_version,
         failures_are_visible,

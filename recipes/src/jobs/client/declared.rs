@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep_until};
 use zk_client::{Mode, OneShot, Stat};
 
-use super::definition::{Declaration, Owner, remove};
+use super::definition::{Declaration, Owner, pass_on, remove};
 use crate::internal::contender::Contender;
 use crate::internal::deadline::deadline_after;
 use crate::internal::retry::is_conflict;
@@ -22,6 +22,7 @@ use crate::internal::started::Started;
 use crate::internal::wakeup::Wakeup;
 use crate::jobs::error::{Result, validate_name};
 use crate::jobs::format::json::to_json;
+use crate::jobs::format::schedule::ScheduleRecord;
 use crate::jobs::store::schedules::read_schedules;
 use crate::jobs::store::{BATCH, Backoff, SCHEDULES, SERVICES, Store, is_out_of_space, or_default, retrying};
 use crate::jobs::{Job, JobError, Jobs, Schedule};
@@ -110,9 +111,9 @@ impl Declared {
                 }
             }
             if applied != Some(owner.version) {
-                match Box::pin(self.apply(store, owner, &versions, &digest)).await {
+                match Box::pin(self.apply(store, owner, &versions, &digest, started.is_reached())).await {
                     Err(JobError::Recipe(RecipeError::Lost(LossReason::Fenced))) => continue,
-                    is_complete => applied = is_complete?.then_some(owner.version),
+                    result => applied = result.map(|()| Some(owner.version))?,
                 }
                 started.reach();
             }
@@ -169,40 +170,50 @@ impl Declared {
         Ok((Owner { service: &self.service, version: stat.version }, versions, watches))
     }
 
-    /// Writes the schedules that the version `own` defines, and removes those that none declares. Returns `false` if it has left one to
-    /// another service, so that it must look again.
-    async fn apply(&self, store: &Store, owner: Owner<'_>, versions: &[Version], own: &str) -> Result<bool> {
+    /// Writes the schedules that the version `own` defines, and removes those that none declares.
+    async fn apply(
+        &self,
+        store: &Store,
+        owner: Owner<'_>,
+        versions: &[Version],
+        own: &str,
+        has_started: bool,
+    ) -> Result<()> {
         let definer = |name: &String| {
             let declaring = versions.iter().filter(|version| version.names.contains(name));
             declaring.max_by_key(|version| version.stat.czxid).map(|version| version.digest.as_str())
         };
-        let (names, others, mut left) =
-            (store.list(&[SCHEDULES]).await?, self.others(store).await?, BTreeSet::new());
+        let names = store.list(&[SCHEDULES]).await?;
         for (name, read) in names.iter().zip(read_schedules(store, &names).await?) {
-            let Some(service) = read.and_then(|read| read.ok()?.0.service) else { continue };
-            let mut rivals = others.iter().filter(|(_, version)| version.names.contains(name));
-            if service == self.service && definer(name).is_none() {
-                // A schedule that moves to another service stays until that has taken it, so it misses no occurrence.
-                if rivals.next().is_some() {
-                    left.insert(name);
-                } else {
+            let is_own =
+                |(record, _): &(ScheduleRecord, Stat)| record.service.as_ref() == Some(&self.service);
+            let Some(read) = read.and_then(Result::ok).filter(|read| is_own(read) && definer(name).is_none())
+            else {
+                continue;
+            };
+            // A schedule that moves to another service misses no occurrence.
+            match self.others(store).await?.iter().find(|(_, version)| version.names.contains(name)) {
+                Some((heir, _)) => pass_on(store, name, read, owner, heir).await?,
+                None => {
                     remove(store, name, Some(owner)).await?;
-                    tracing::info!(service, schedule = name, "removed a schedule that is no longer declared");
+                    tracing::info!(
+                        service = self.service,
+                        schedule = name,
+                        "removed a schedule that is no longer declared"
+                    );
                 }
-            } else if definer(name) == Some(own) && rivals.any(|(other, _)| *other == service) {
-                tracing::warn!(
-                    schedule = name,
-                    service,
-                    "leaving a schedule to the other running service that declares it"
-                );
-                left.insert(name);
             }
         }
-        let defined =
-            self.schedules.iter().filter(|(name, _)| definer(name) == Some(own) && !left.contains(name));
-        let writes = Vec::from_iter(defined.map(|(_, schedule)| schedule.write(store, Some(owner))));
-        stream::iter(writes).buffer_unordered(BATCH).try_collect::<()>().await?;
-        Ok(left.is_empty())
+        let write = async |schedule: &Declaration| match schedule.write(store, Some(owner)).await {
+            // What another service does later must not stop this one.
+            Err(error @ JobError::InvalidSchedule(_)) if has_started => {
+                tracing::error!(service = self.service, %error, "cannot store a schedule");
+                Ok(())
+            }
+            result => result,
+        };
+        let defined = self.schedules.values().filter(|schedule| definer(&schedule.name) == Some(own));
+        stream::iter(Vec::from_iter(defined.map(write))).buffer_unordered(BATCH).try_collect().await
     }
 
     /// The versions of the other services that have replicas.

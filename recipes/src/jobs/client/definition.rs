@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use zk_client::{Mode, Multi};
+use zk_client::{Mode, Multi, Stat};
 
 use crate::internal::retry::is_conflict;
 use crate::jobs::Schedule;
-use crate::jobs::error::Result;
+use crate::jobs::error::{JobError, Result};
 use crate::jobs::format::json::{from_json, to_json};
 use crate::jobs::format::schedule::ScheduleRecord;
 use crate::jobs::store::schedules::read_input;
@@ -40,6 +40,7 @@ fn begin<'a>(store: &'a Store, owner: Option<Owner<'_>>) -> Multi<'a> {
 }
 
 impl Declaration {
+    /// A service takes over the schedule of another only if it changes nothing else, and fails with `InvalidSchedule` otherwise.
     pub(super) async fn write(&self, store: &Store, owner: Option<Owner<'_>>) -> Result<()> {
         let Declaration { name, schedule, input, .. } = self;
         let path = store.path(&[SCHEDULES, name]);
@@ -50,11 +51,19 @@ impl Declaration {
             let old_record = old_record.as_ref().map(|(record, mtime)| (record, *mtime));
             let mut record = ScheduleRecord::new(schedule, self.record.options, old_record);
             record.kind = self.record.kind.clone();
+            let old_service = old_record.and_then(|(old, _)| old.service.clone());
+            record.service = old_service.clone();
+            let is_same = old_record.is_some_and(|(old, mtime)| record == old.clone().handled_by(mtime))
+                && old_input.as_ref() == Some(input);
             record.service = owner.map(|owner| owner.service.to_owned());
-            if old_record.is_some_and(|(old, mtime)| record == old.clone().handled_by(mtime))
-                && old_input.as_ref() == Some(input)
-            {
-                return Ok(());
+            match (old_service.as_ref(), record.service.as_ref()) {
+                (old, new) if is_same && old == new => return Ok(()),
+                (Some(old), Some(new)) if !is_same && old != new => {
+                    return Err(JobError::InvalidSchedule(format!(
+                        "{name:?} belongs to the service {old:?}, which defines it differently; use another name, or remove that schedule"
+                    )));
+                }
+                _ => {}
             }
             store.refresh_acl(Duration::ZERO).await?;
             store.ensure(&[TASKS, INBOX, SCHEDULES]).await?;
@@ -78,6 +87,21 @@ impl Declaration {
             }
         }
     }
+}
+
+/// Gives a schedule of `owner` to the service `heir`, unless it has changed since it was read.
+pub(super) async fn pass_on(
+    store: &Store,
+    name: &str,
+    (record, stat): (ScheduleRecord, Stat),
+    owner: Owner<'_>,
+    heir: &str,
+) -> Result<()> {
+    let mut record = record.handled_by(stat.mtime);
+    record.service = Some(heir.to_owned());
+    let (path, record) = (store.path(&[SCHEDULES, name]), to_json(&record));
+    retrying!(store, begin(store, Some(owner)).set(&path, record.clone(), Some(stat.version)).commit())?;
+    Ok(())
 }
 
 /// Returns whether the schedule existed.

@@ -6,7 +6,7 @@
 //! | `shares/<replica>` | its [`Report`] |
 //! | `shares/<replica>/<shard>` | empty: the replica is to run the shard. A move needs no further space |
 //! | `lists/<digest>` | a JSON array: the shards that some replicas were started with |
-//! | `added/<shard>`, `removed/<shard>` | empty: changes to the list that applies. A shard that no list names needs no node in `removed` |
+//! | `added/<shard>`, `removed/<shard>` | empty: changes to the list that applies. A set without a list has no nodes in `removed` |
 //! | `pins/<shard>` | the name of the replica to which an operator has moved it |
 //! | `drained/<id>` | empty: the replicas with this ID get no shards |
 //!

@@ -7,14 +7,14 @@ use tokio::time::{sleep, timeout};
 use zk_client::{Error, Parents};
 
 use super::Shards;
-use super::nodes::{ADDED, DRAINED, PINS, REMOVED, node};
+use super::nodes::{ADDED, DRAINED, LISTS, PINS, REMOVED, node};
 use super::owners::{ShardOwners, replica_id};
 use super::plan::Situation;
 use super::shares::Replica;
 use super::state::State;
 use crate::error::{RecipeError, Result};
 use crate::internal::retry::{reconnected, recover};
-use crate::partitioner::{check_names, item_lock};
+use crate::partitioner::{ITEMS, check_names, item_lock};
 
 /// How often a move or a drain looks for the end of a task.
 const OWNER_POLL: Duration = Duration::from_millis(50);
@@ -23,7 +23,7 @@ const OWNER_POLL: Duration = Duration::from_millis(50);
 ///
 /// The caller need not be a replica. The methods wait through outages, and a change may still take effect after its future is dropped.
 impl Shards {
-    /// Maximum number of shards that are [added](Shards::add) and not removed.
+    /// Maximum number of shards that are [added](Shards::add) and not removed. A set with a list can also have this many removed ones.
     pub const MAX_ADDED: usize = 100_000;
     /// Maximum length of a shard's name.
     pub const MAX_NAME_BYTES: usize = 1000;
@@ -32,18 +32,7 @@ impl Shards {
     /// It returns when that is stored, and a replica starts the task soon afterwards.
     pub async fn add(&self, shard: &str) -> Result<()> {
         check_shard(shard)?;
-        let dir = node(&self.path, &[ADDED]);
-        let added = self.persisting(|| self.client.exists(&dir)).await?;
-        let is_full = added.is_some_and(|stat| stat.num_children as usize >= Self::MAX_ADDED);
-        let own = node(&self.path, &[ADDED, shard]);
-        if is_full && self.persisting(|| self.client.exists(&own)).await?.is_none() {
-            return Err(invalid(format!(
-                "{} has reached the limit of {} added shards",
-                self.path,
-                Self::MAX_ADDED
-            )));
-        }
-        self.create(ADDED, shard).await?;
+        self.create_within_limit(ADDED, shard).await?;
         self.delete(REMOVED, shard).await
     }
 
@@ -51,8 +40,17 @@ impl Shards {
     /// task is told to stop soon afterwards.
     pub async fn remove(&self, shard: &str) -> Result<()> {
         check_shard(shard)?;
-        if self.synced(State::of_lists(&self.client, &self.path)).await?.situation().is_listed(shard) {
-            self.create(REMOVED, shard).await?;
+        let client = self.client.linearizable();
+        let exists = async |path: String| self.persisting(|| client.exists(&path)).await;
+        let (added, lists, items) = tokio::try_join!(
+            biased;
+            exists(node(&self.path, &[ADDED])),
+            exists(node(&self.path, &[LISTS])),
+            exists(format!("{}/{ITEMS}", self.path)),
+        )?;
+        // Any list may name the shard later. Only a set that consists of additions needs no record of its removals.
+        if added.is_none() || lists.is_some_and(|lists| lists.num_children > 0) || items.is_some() {
+            self.create_within_limit(REMOVED, shard).await?;
         }
         self.delete(ADDED, shard).await
     }
@@ -156,13 +154,21 @@ impl Shards {
     }
 
     async fn read(&self) -> Result<State> {
-        self.synced(State::new(&self.client, &self.path)).await
-    }
-
-    async fn synced(&self, mut state: State) -> Result<State> {
+        let mut state = State::new(&self.client, &self.path);
         self.persisting(|| self.client.sync(&self.path)).await?;
         state.refresh().await?;
         Ok(state)
+    }
+
+    async fn create_within_limit(&self, dir: &str, shard: &str) -> Result<()> {
+        let (parent, own) = (node(&self.path, &[dir]), node(&self.path, &[dir, shard]));
+        let stat = self.persisting(|| self.client.exists(&parent)).await?;
+        let is_full = stat.is_some_and(|stat| stat.num_children as usize >= Self::MAX_ADDED);
+        if is_full && self.persisting(|| self.client.exists(&own)).await?.is_none() {
+            let limit = Self::MAX_ADDED;
+            return Err(invalid(format!("{parent} has reached the limit of {limit} {dir} shards")));
+        }
+        self.create(dir, shard).await
     }
 
     async fn create(&self, dir: &str, name: &str) -> Result<()> {

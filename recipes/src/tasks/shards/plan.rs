@@ -136,16 +136,6 @@ impl<'a> Situation<'a> {
         let lists = self.lists.keys().filter(|digest| has_successor && !digests.contains(digest));
         lists.cloned().map(Change::DeleteList).collect()
     }
-
-    /// Whether a list or the stored set may have this shard.
-    pub fn is_listed(&self, shard: &str) -> bool {
-        let is_item = match self.items {
-            Items::None => false,
-            Items::Stored(items) => items.contains(shard),
-            Items::Invalid => true,
-        };
-        is_item || self.lists.values().any(|list| list.contains(shard))
-    }
 }
 
 #[cfg(test)]

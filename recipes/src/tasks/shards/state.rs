@@ -36,27 +36,9 @@ fn wanted(path: &str) -> Wanted {
     }
 }
 
-/// Only the lists.
-fn lists_only(path: &str) -> Wanted {
-    if path.split('/').next().is_some_and(|dir| dir.is_empty() || dir == LISTS) {
-        wanted(path)
-    } else {
-        Wanted::default()
-    }
-}
-
 impl State {
     /// Sends no request.
     pub fn new(client: &Client, path: &str) -> Self {
-        State::with(client, path, wanted)
-    }
-
-    /// Reads only what [`is_listed`](Situation::is_listed) needs.
-    pub fn of_lists(client: &Client, path: &str) -> Self {
-        State::with(client, path, lists_only)
-    }
-
-    fn with(client: &Client, path: &str, wanted: fn(&str) -> Wanted) -> Self {
         let mirror = Mirror::new(client, node(path, &[]), wanted);
         State { client: client.clone(), path: path.to_owned(), mirror, items: None, lists: BTreeMap::new() }
     }

@@ -1,6 +1,6 @@
 //! The ready jobs of each tenant or key, for taking them in turn and for holding back one that is at a limit.
 //!
-//! A tenant always has a lane. A key without a tenant has one in a fair queue, and while it is at its rate limit. All other jobs share
+//! A tenant always has a lane. A key without a tenant has one in a fair queue, and while it is at its rate limit. All other jobs of a kind share
 //! one turn, as do those in the lanes of keys in a queue that is not fair. Kinds have separate workers, and so separate lanes.
 
 use std::cmp::Reverse;
@@ -27,7 +27,8 @@ pub(super) struct Lanes {
     closed: BTreeSet<(i64, LaneId)>,
     /// Grows by two with each turn, so that a new lane comes just before the one that was served last.
     clock: u64,
-    common: Service,
+    /// The turn that the other jobs of each kind share.
+    common: BTreeMap<KindId, Service>,
 }
 
 /// A place in the line.
@@ -69,7 +70,7 @@ impl Lanes {
                 .lanes
                 .get(&entry.lane())
                 .map_or(Service { served: self.clock, taken: 0 }, |lane| lane.service),
-            false => self.common,
+            false => self.common.get(&entry.lane().1).copied().unwrap_or_default(),
         }
     }
 
@@ -196,7 +197,7 @@ impl Lanes {
                 None
             });
         } else {
-            self.common = service;
+            self.common.insert(table[job].lane().1, service);
         }
     }
 

@@ -61,19 +61,31 @@ fn limits_and_turns_span_kinds() {
         }
         ids(order)
     };
-    for (first, second, expected) in
-        [(None, None, "a1 a2 a3 b1 b2"), (Some("s"), Some("t"), "a1 b1 a2 b2 a3")]
-    {
+    for (first, second) in [(None, None), (Some("s"), Some("t"))] {
         let mut world = World::new();
         world.change_settings(|settings| settings.concurrency = Some(1));
         submit(&mut world, "a1 a2 a3", first);
         submit(&mut world, "b1 b2", second);
-        assert_eq!(order(&mut world), expected);
+        assert_eq!(order(&mut world), "a1 b1 a2 b2 a3");
     }
     let mut world = World::new();
     world.change_tenants(|tenants| tenants.default.concurrency = Some(1));
     submit(&mut world, "a1 a2 a3 b1 b2", Some("t"));
     assert_eq!(order(&mut world), "a1 b1 a2 b2 a3");
+}
+
+#[test]
+fn a_busy_kind_does_not_use_the_turn_of_another_kinds_jobs_without_a_tenant() {
+    let mut world = World::new();
+    submit(&mut world, "a1 a2 a3 a4 a5 a6", Some("t"));
+    submit(&mut world, "b1 b2 b3 b4 b5 b6", None);
+    ["a", "b"].into_iter().for_each(|kind| world.add_worker_of(kind, kind, 1));
+    assert_eq!(ids(world.run()), "a1 b1");
+    submit(&mut world, "a0", None);
+    for (finished, next) in [("b1", "b2"), ("a1", "a0")] {
+        world.change(finished, Record::succeeded);
+        assert_eq!(ids(world.run()), next);
+    }
 }
 
 /// A process with two slots for each of two kinds.
@@ -110,8 +122,8 @@ fn the_backlog_of_another_kind_does_not_keep_a_process_from_being_emptied() {
     let mut world = World::new();
     add_process(&mut world);
     submit(&mut world, "b1 b2 b3 b4", None);
-    submit_suspect(&mut world, "a1");
     assert_eq!(ids(world.run()), "b1 b2");
+    submit_suspect(&mut world, "a1");
     for (finished, next) in [("b1", ""), ("b2", "a1"), ("a1", "b3 b4")] {
         world.change(finished, Record::succeeded);
         assert_eq!(ids(world.run()), next);
