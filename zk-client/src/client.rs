@@ -205,7 +205,7 @@ impl Client {
     /// Fails with `Timeout` if no server confirms within the [close timeout](crate::ConnectBuilder::close_timeout),
     /// and with the server's error if it refuses. The session then expires on its own. Dropping the future does not cancel the close.
     ///
-    /// It first waits for the threads of a guard's `spawn_blocking`, so that their successors keep waiting too.
+    /// It first waits for the threads of a guard's `spawn_blocking`, and for work that retains the node of a task, so that their successors keep waiting too.
     pub async fn close(self) -> Result<()> {
         self.end(CloseKind::Close).await
     }

@@ -71,7 +71,7 @@ pub trait Held {
     ) -> impl Future<Output = crate::Result<T>> + Send + 'static {
         let (node, span) = (self.retain_node(), self.span());
         self.while_held(async move {
-            let node = node.for_thread();
+            let node = node.with_session();
             let thread = tokio::task::spawn_blocking(move || {
                 let _node = node;
                 span.in_scope(work)
@@ -90,6 +90,8 @@ pub trait Held {
     ///
     /// A lease can run out although the session survives. Then, and after a release, the node is deleted only once the returned value
     /// has been dropped. Nothing retains a node beyond its session or `max_hold`.
+    ///
+    /// A [task](crate::TaskCtx) does not decide when its client closes, so its value also delays that. Await the close before the process exits.
     fn retain_node(&self) -> RetainedNode {
         RetainedNode::default()
     }

@@ -365,11 +365,6 @@ impl Holding {
         self.signals.retention.retain()
     }
 
-    /// Delays a close of the client until no work retains the node.
-    pub fn keep_session(&self) {
-        self.signals.retention.keep_session();
-    }
-
     /// Resolves when no work [retains](Self::retain_node) the node.
     pub fn work_ended(&self) -> impl Future<Output = ()> + Send + use<> {
         self.signals.retention.work_ended()

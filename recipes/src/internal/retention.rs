@@ -1,6 +1,5 @@
 //! Postpones the deletion of a holder's node until its work has ended.
 
-use std::fmt;
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -24,15 +23,6 @@ struct State {
     workers: usize,
     /// It keeps the retention alive, because the guard may be dropped before the work.
     postponed: Option<(Delete, Arc<Retention>)>,
-    session: Option<OpenSession>,
-}
-
-struct OpenSession(#[expect(dead_code, reason = "kept for its drop")] Box<dyn Send + Sync>);
-
-impl fmt::Debug for OpenSession {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("OpenSession")
-    }
 }
 
 impl Retention {
@@ -56,23 +46,12 @@ impl Retention {
         async move { drop(state.wait_for(|state| state.workers == 0).await) }
     }
 
-    /// Keeps the session from being closed, which would delete the node, until nothing retains it.
-    pub fn keep_session(&self) {
-        self.state.send_modify(|state| {
-            if state.workers > 0 && state.session.is_none() {
-                state.session = Some(OpenSession(Box::new(self.node.client.outlive_runtime())));
-            }
-        });
-    }
-
     fn update(&self, change: impl FnOnce(&mut State)) -> Option<Deletion> {
-        // The deletion is queued before a close goes on.
-        let (mut deletion, mut session) = (None, None);
+        let mut deletion = None;
         self.state.send_modify(|state| {
             change(state);
             let due = state.postponed.take_if(|_| state.workers == 0);
             deletion = due.map(|(delete, _)| delete(&self.node));
-            session = state.session.take_if(|_| state.workers == 0);
         });
         deletion
     }

@@ -40,7 +40,7 @@ impl<S: Clone + Send + Sync + 'static> ServiceBuilder<S> {
     ///
     /// It is removed once no running version of the service declares it, provided that the service still has a handler or a schedule in that
     /// queue, or [names it](ServiceBuilder::queue). While two versions run, the schedules of both exist, and the newer version defines those that both have. Other
-    /// schedules are left alone. If another service owns one with this name and defines it differently, the start fails.
+    /// schedules are left alone. The start fails if it would change one that another service owns or declares.
     pub fn schedule<J: Job>(mut self, jobs: &Jobs, name: &str, schedule: &Schedule, job: &J) -> Self {
         self.queues.change(jobs, &self.state, |worker, schedules| {
             schedules.add(jobs, name, schedule, job);

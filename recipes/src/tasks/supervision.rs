@@ -86,13 +86,12 @@ pub(super) enum Ending {
     Failed(Duration, String),
 }
 
-/// Ends the run when dropped. The node is deleted, and the session closed, only once the work that retains it has ended.
+/// Ends the run when dropped. The node is deleted once the work that retains it has ended.
 struct Run(TaskCtx, Arc<Holding>);
 
 impl Drop for Run {
     fn drop(&mut self) {
         self.0.stop.send_replace(true);
-        self.1.keep_session();
         self.1.lose(LossReason::Released);
     }
 }
@@ -110,7 +109,7 @@ pub(super) async fn supervise<Fut: Future<Output = Result<(), E>>, E: TaskError<
     let node = ctx.path();
     let ending = {
         // Dropped after the task, whose destructors are work too.
-        let _node = ctx.retain_node();
+        let _node = holding.retain_node();
         let work = async { task(ctx.clone()).await.map_err(E::into_message) };
         let work = AssertUnwindSafe(work)
             .catch_unwind()

@@ -140,6 +140,23 @@ async fn the_deadline_lets_no_successor_in_while_work_retains_the_node() {
 }
 
 #[tokio::test]
+async fn a_close_waits_for_the_retained_node_of_a_running_task() {
+    let (zk, observer, path) = (connect().await, connect().await, fresh_path("service-closed"));
+    let (sender, mut retained) = tokio::sync::mpsc::unbounded_channel();
+    tokio::spawn(Shards::new(&zk, &path, ["a"], "ann").run(async move |_, ctx: TaskCtx| {
+        sender.send((ctx.path().to_owned(), ctx.retain_node()))?;
+        anyhow::Ok(ctx.stop_requested().await)
+    }));
+    let (node, work) = soon(retained.recv()).await.unwrap();
+    let close = tokio::spawn(async move { zk.close().await });
+    sleep(MOMENT).await;
+    assert!(observer.exists(&node).await.unwrap().is_some());
+    drop(work);
+    soon(close).await.unwrap().unwrap();
+    assert_eq!(observer.linearizable().exists(&node).await.unwrap(), None);
+}
+
+#[tokio::test]
 async fn the_first_permanent_error_stops_the_other_parts_in_order() {
     let (zk, path, log) = (connect().await, fresh_path("service-error"), Log::default());
     let one = format!("{path}/one");
@@ -230,7 +247,17 @@ async fn a_schedule_moves_to_another_service_only_unchanged() {
     let _new = ready(declare(&connect().await, &path, "new", &[("report", 1)])).await;
     assert_eq!(owner().await, "new");
 
-    // A replica that restarts takes it back, and the next version passes it on.
+    let old = ready(declare(&connect().await, &path, "old", &[("report", 1)])).await;
+    assert_eq!(owner().await, "new", "an old replica that restarts does not take it back");
+    let early = declare(&connect().await, &path, "new", &[("report", 2)]).start();
+    assert!(soon(early.ready()).await.unwrap_err().error.contains(r#"belongs to the service "old""#));
+    old.stop().await.unwrap();
+
+    // An owner that drops a schedule passes it on to the service that still declares it.
+    let path = fresh_path("service-passed-on");
+    let jobs = Jobs::new(&zk, &path);
+    let owner = async || jobs.schedules().await.unwrap()[0].service.clone().unwrap();
+    let _new = ready(declare(&connect().await, &path, "new", &[("report", 1)])).await;
     ready(declare(&connect().await, &path, "old", &[("report", 1)])).await.stop().await.unwrap();
     assert_eq!(owner().await, "old");
     let _old = ready(declare(&connect().await, &path, "old", &[]).schedule_linger(Duration::ZERO)).await;

@@ -58,10 +58,10 @@ async fn concurrent_additions_and_removals_all_apply_and_outlast_the_replicas() 
 async fn a_removal_holds_against_a_later_list_and_leaves_no_node_in_a_dynamic_set() {
     let (zk, path, board) = (connect().await, fresh_path("shards-removed"), Board::default());
     let shards = Shards::dynamic(&zk, &path, "operator");
+    shards.add("shard-2").await.unwrap();
     shards.remove("shard-0").await.unwrap();
     let first = start(&board, &path, 2, "ann").await;
-    board.until(&[("ann", 1)]).await;
-    shards.add("shard-2").await.unwrap();
+    board.until(&[("ann", 2)]).await;
     shards.remove("shard-2").await.unwrap();
     first.shut_down().await;
     let _second = start(&board, &path, 4, "ben").await;

@@ -184,7 +184,8 @@ def jobs_in_order_and_in_shards(page: Page) -> None:
     expect(rows(page, "Jobs").filter(has_text="-now-")).to_have_count(3)
 
     page.get_by_role("link", name="march.1", exact=True).click()
-    expect(page.locator("pre", has_text=f"Error: {markup}")).to_have_count(2)
+    # Once for each attempt, and once in the log.
+    expect(page.locator("pre", has_text=f"Error: {markup}")).to_have_count(3)
     expect(page.get_by_text("index 1 of 3 shards")).to_be_visible()
     expect(page.locator("main img")).to_have_count(0)
     screenshot(page, "job-history")
@@ -204,7 +205,8 @@ def jobs_in_order_and_in_shards(page: Page) -> None:
     page.goto(queue.replace("/reports", "/orders"))
     expect(rows(page, "Jobs")).to_contain_text(["snoozes until"])
     page.get_by_role("link", name="order-7", exact=True).click()
-    expect(page.get_by_text(f"Step {markup}")).to_be_visible()
+    # In the timeline and in the checkpoint.
+    expect(page.get_by_text(f"Step {markup}")).to_have_count(2)
     expect(page.locator("main img")).to_have_count(0)
     screenshot(page, "job-checkpoint")
     click(page, "Start now")
@@ -233,13 +235,21 @@ def jobs_by_kind(page: Page) -> None:
     expect(rows(page, "Jobs")).to_contain_text(["email-", "email-"])
     expect(rows(page, "Jobs")).to_have_count(2)
     screenshot(page, "job-kinds")
+    page.get_by_role("button", name="Pending 2").click()
     click(page, "Cancel 2 pending")
-    click(page, "Cancel 2 jobs")
-    expect(rows(page, "Jobs")).to_contain_text(["cancelled", "cancelled"])
+    click(page, "Cancel jobs")
+    expect(page.get_by_role("button", name="Cancelled 2")).to_be_visible()
     page.get_by_role("button", name="invoice").click()
     expect(rows(page, "Jobs")).to_contain_text(["pendinginvoice-c"])
     console.kill()
     page.close()
+
+
+def shards_without_a_replica(page: Page) -> None:
+    assert start("shards add /shop/tenants acme globex").wait() == 0
+    visit(page, "coordination", "/shop")
+    expect(rows(page, "/shop/tenants")).to_contain_text(["unservedacme", "unservedglobex"])
+    screenshot(page, "shards")
 
 
 def many_children(page: Page) -> None:
@@ -336,6 +346,7 @@ def main() -> None:
         markup_stays_text,
         jobs_in_order_and_in_shards,
         jobs_by_kind,
+        shards_without_a_replica,
         many_children,
         edits_check_the_version,
         failures_are_visible,

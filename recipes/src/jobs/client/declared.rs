@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep_until};
 use zk_client::{Mode, OneShot, Stat};
 
-use super::definition::{Declaration, Owner, pass_on, remove};
+use super::definition::{Declaration, Owner, Rival, pass_on, remove};
 use crate::internal::contender::Contender;
 use crate::internal::deadline::deadline_after;
 use crate::internal::retry::is_conflict;
@@ -167,7 +167,7 @@ impl Declared {
         let reads = try_join_all(Vec::from_iter(digests.into_iter().map(read))).await?;
         let (versions, mut watches): (_, Vec<_>) = reads.into_iter().flatten().unzip();
         watches.push(changed);
-        Ok((Owner { service: &self.service, version: stat.version }, versions, watches))
+        Ok((Owner { service: &self.service, version: stat.version, rival: None }, versions, watches))
     }
 
     /// Writes the schedules that the version `own` defines, and removes those that none declares.
@@ -183,7 +183,13 @@ impl Declared {
             let declaring = versions.iter().filter(|version| version.names.contains(name));
             declaring.max_by_key(|version| version.stat.czxid).map(|version| version.digest.as_str())
         };
-        let names = store.list(&[SCHEDULES]).await?;
+        let (names, others) = (store.list(&[SCHEDULES]).await?, self.others(store).await?);
+        let created = versions.iter().find(|version| version.digest == own).map(|version| version.stat.czxid);
+        let rival = |name: &String| {
+            let declaring = others.iter().filter(|(_, version)| version.names.contains(name));
+            let (service, version) = declaring.max_by_key(|(_, version)| version.stat.czxid)?;
+            Some(Rival { service, is_newer: Some(version.stat.czxid) > created })
+        };
         for (name, read) in names.iter().zip(read_schedules(store, &names).await?) {
             let is_own =
                 |(record, _): &(ScheduleRecord, Stat)| record.service.as_ref() == Some(&self.service);
@@ -192,8 +198,8 @@ impl Declared {
                 continue;
             };
             // A schedule that moves to another service misses no occurrence.
-            match self.others(store).await?.iter().find(|(_, version)| version.names.contains(name)) {
-                Some((heir, _)) => pass_on(store, name, read, owner, heir).await?,
+            match rival(name) {
+                Some(heir) => pass_on(store, name, read, owner, heir.service).await?,
                 None => {
                     remove(store, name, Some(owner)).await?;
                     tracing::info!(
@@ -204,7 +210,10 @@ impl Declared {
                 }
             }
         }
-        let write = async |schedule: &Declaration| match schedule.write(store, Some(owner)).await {
+        let write = async |schedule: &Declaration| match schedule
+            .write(store, Some(Owner { rival: rival(&schedule.name), ..owner }))
+            .await
+        {
             // What another service does later must not stop this one.
             Err(error @ JobError::InvalidSchedule(_)) if has_started => {
                 tracing::error!(service = self.service, %error, "cannot store a schedule");

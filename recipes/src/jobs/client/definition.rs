@@ -29,6 +29,14 @@ pub(crate) struct Declaration {
 pub(super) struct Owner<'a> {
     pub service: &'a str,
     pub version: i32,
+    /// Another running service that declares the schedule.
+    pub rival: Option<Rival<'a>>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Rival<'a> {
+    pub service: &'a str,
+    pub is_newer: bool,
 }
 
 /// Starts a transaction that notifies the master.
@@ -40,7 +48,7 @@ fn begin<'a>(store: &'a Store, owner: Option<Owner<'_>>) -> Multi<'a> {
 }
 
 impl Declaration {
-    /// A service takes over the schedule of another only if it changes nothing else, and fails with `InvalidSchedule` otherwise.
+    /// A service cannot change a schedule that another owns or declares, and gets `InvalidSchedule`. If they agree, the newer one owns it.
     pub(super) async fn write(&self, store: &Store, owner: Option<Owner<'_>>) -> Result<()> {
         let Declaration { name, schedule, input, .. } = self;
         let path = store.path(&[SCHEDULES, name]);
@@ -56,14 +64,21 @@ impl Declaration {
             let is_same = old_record.is_some_and(|(old, mtime)| record == old.clone().handled_by(mtime))
                 && old_input.as_ref() == Some(input);
             record.service = owner.map(|owner| owner.service.to_owned());
-            match (old_service.as_ref(), record.service.as_ref()) {
-                (old, new) if is_same && old == new => return Ok(()),
-                (Some(old), Some(new)) if !is_same && old != new => {
-                    return Err(JobError::InvalidSchedule(format!(
-                        "{name:?} belongs to the service {old:?}, which defines it differently; use another name, or remove that schedule"
-                    )));
-                }
-                _ => {}
+            let rival = owner.and_then(|owner| owner.rival);
+            if is_same
+                && (old_service == record.service
+                    || rival.is_some_and(|rival| rival.is_newer && old_service.is_some()))
+            {
+                return Ok(());
+            }
+            let other_owner =
+                old_service.as_deref().filter(|old| owner.is_some_and(|owner| owner.service != *old));
+            if let Some(other) =
+                other_owner.or(rival.map(|rival| rival.service)).filter(|_| !is_same && old.is_some())
+            {
+                return Err(JobError::InvalidSchedule(format!(
+                    "{name:?} also belongs to the service {other:?}, and would change; use another name, or remove that schedule"
+                )));
             }
             store.refresh_acl(Duration::ZERO).await?;
             store.ensure(&[TASKS, INBOX, SCHEDULES]).await?;

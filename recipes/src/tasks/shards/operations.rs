@@ -38,13 +38,15 @@ impl Shards {
 
     /// Removes a shard, also one of the list, until it is added again. Repeating it has no effect. It returns when that is stored, and the
     /// task is told to stop soon afterwards.
+    ///
+    /// In a [dynamic](Shards::dynamic) set it only undoes the addition, so that passing shards leave nothing behind.
     pub async fn remove(&self, shard: &str) -> Result<()> {
         check_shard(shard)?;
         let client = self.client.linearizable();
         let exists = async |path: String| self.persisting(|| client.exists(&path)).await;
         let (added, lists, items) = tokio::try_join!(
             biased;
-            exists(node(&self.path, &[ADDED])),
+            exists(node(&self.path, &[ADDED, shard])),
             exists(node(&self.path, &[LISTS])),
             exists(format!("{}/{ITEMS}", self.path)),
         )?;
