@@ -117,7 +117,7 @@ impl Builder<'_> {
             );
         }
         let period = OptionFuture::from(
-            listing.has(PERIOD).then(|| async { self.reader.get(&join(&dir, PERIOD)).await }),
+            listing.has(PERIOD).then_some(async { self.reader.get(&join(&dir, PERIOD)).await }),
         )
         .await;
         let Some((data, stat)) = period.map(readable).transpose()?.flatten() else { return Ok(()) };
