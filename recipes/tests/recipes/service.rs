@@ -127,7 +127,8 @@ async fn the_deadline_lets_no_successor_in_while_work_retains_the_node() {
         .deadline(Duration::from_secs(1))
         .singleton(Singleton::new(&zk, &path, "ann"), async move |(), ctx: TaskCtx| {
             sender.send((ctx.path().to_owned(), ctx.retain_node()))?;
-            anyhow::Ok(ctx.stop_requested().await)
+            ctx.stop_requested().await;
+            anyhow::Ok(())
         })
         .start();
     let (node, work) = soon(retained.recv()).await.unwrap();
@@ -145,7 +146,8 @@ async fn a_close_waits_for_the_retained_node_of_a_running_task() {
     let (sender, mut retained) = tokio::sync::mpsc::unbounded_channel();
     tokio::spawn(Shards::new(&zk, &path, ["a"], "ann").run(async move |_, ctx: TaskCtx| {
         sender.send((ctx.path().to_owned(), ctx.retain_node()))?;
-        anyhow::Ok(ctx.stop_requested().await)
+        ctx.stop_requested().await;
+        anyhow::Ok(())
     }));
     let (node, work) = soon(retained.recv()).await.unwrap();
     let close = tokio::spawn(async move { zk.close().await });
