@@ -195,6 +195,11 @@ impl Env {
         self.operator_deletions.borrow().contains(path)
     }
 
+    /// Whether the operator has ended this session before its time, which its holders cannot know at once.
+    pub fn operator_expired(&self, session: SessionId) -> bool {
+        self.expired_sessions.borrow().contains(&session)
+    }
+
     /// Called when an actor obtains a node. If the operator may already have expired the owning session, records
     /// the node as deleted by the operator.
     pub fn note_if_session_expired(&self, path: &str) {

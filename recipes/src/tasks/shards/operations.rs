@@ -51,7 +51,8 @@ impl Shards {
             exists(format!("{}/{ITEMS}", self.path)),
         )?;
         // Any list may name the shard later. Only a set that consists of additions needs no record of its removals.
-        if added.is_none() || lists.is_some_and(|lists| lists.num_children > 0) || items.is_some() {
+        let has_list = !self.shards.is_empty() || lists.is_some_and(|lists| lists.num_children > 0);
+        if added.is_none() || has_list || items.is_some() {
             self.create_within_limit(REMOVED, shard).await?;
         }
         self.delete(ADDED, shard).await

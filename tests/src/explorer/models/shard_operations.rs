@@ -185,9 +185,13 @@ impl Model for ShardOperationsModel {
         nodes
     }
 
-    fn check(&self, _: &Env) -> Result<(), String> {
+    fn check(&self, env: &Env) -> Result<(), String> {
         let (runs, mut shards) = (self.runs.lock(), BTreeSet::new());
-        match runs.values().find(|run| run.ctx.is_held() && !shards.insert(&run.shard)) {
+        let holds = |run: &Run| {
+            run.ctx.is_held()
+                && !env.operator_expired(run.ctx.client().pinned_session().expect("a pinned client"))
+        };
+        match runs.values().find(|run| holds(run) && !shards.insert(&run.shard)) {
             Some(run) => Err(format!("mutual exclusion violated for {}", run.shard)),
             None => Ok(()),
         }
