@@ -111,6 +111,18 @@ async fn returning_from_main_closes_the_session_despite_pending_requests() {
 }
 
 #[tokio::test]
+async fn returning_from_main_closes_a_session_that_has_reconnected_while_a_thread_relied_on_it() {
+    assert_exits_leave_nothing(&["/members"], async |zk| {
+        let thread = zk.outlive_runtime();
+        zk.testing().kill_connection();
+        eventually(async || zk.exists("/").await.is_ok()).await;
+        drop(thread);
+        zk.create("/members/a", "").ephemeral().parents(client::Parents::Persistent).await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn returning_from_main_releases_a_durable_lock_whose_guard_was_dropped() {
     assert_exits_leave_nothing(&["/lock"], async |zk| {
         let _guard = DistributedLock::builder(&zk, "/lock").durable(true).build().acquire().await.unwrap();

@@ -68,7 +68,7 @@ async fn run(shared: Arc<Shared>) {
 }
 
 async fn serve(shared: &Shared, connection: Connection, dialer: &mut Dialer) {
-    let mut guard = CloseOnShutdown { shared, connection };
+    let mut guard = CloseOnShutdown { shared, connection, has_ended: false };
     let connection = &mut guard.connection;
     let why = match connection.deliver(shared, Instant::now()) {
         Ok(()) if shared.with(|session| session.is_read_only()) => tokio::select! {
@@ -80,6 +80,7 @@ async fn serve(shared: &Shared, connection: Connection, dialer: &mut Dialer) {
     };
     let written = connection.written;
     shared.with(|session| session.connection_lost(written, &why, Instant::now()));
+    guard.has_ended = true;
 }
 
 /// Runs the session's timers while disconnected. Returns when the client terminates.

@@ -30,10 +30,15 @@ thread_local! {
 pub(super) struct CloseOnShutdown<'a> {
     pub(super) shared: &'a Shared,
     pub(super) connection: Connection,
+    /// The connection has ended by itself, so the runtime is not the cause of the drop.
+    pub(super) has_ended: bool,
 }
 
 impl Drop for CloseOnShutdown<'_> {
     fn drop(&mut self) {
+        if self.has_ended {
+            return;
+        }
         if self.shared.with(|session| session.needs_standby()) {
             let (written, now) = (self.connection.written, tokio::time::Instant::now());
             return self
