@@ -150,6 +150,12 @@ fn closing_a_session_that_has_moved_disconnects_no_other_client_of_an_observer()
     let ensemble = builder.setting(SUPER_DIGEST.0, SUPER_DIGEST.1).start().unwrap();
     let observer = ensemble.server(3).unwrap();
     let (mut admin, mut bystander) = (administrator(observer), open_session(observer));
+    // The observer may have needed several tries to join.
+    let elections = || {
+        let metrics = Wire::four_letter_word(observer.connect_string(), "mntr");
+        metrics.lines().find(|line| line.starts_with("zk_looking_count\t")).unwrap().to_owned()
+    };
+    let before = elections();
     for (voter, returns) in (0..3).flat_map(|voter| [(voter, false), (voter, true)]) {
         let mut victim = open_session(observer);
         victim.ok(&create("/lock", b"", 1));
@@ -161,6 +167,5 @@ fn closing_a_session_that_has_moved_disconnects_no_other_client_of_an_observer()
         victim.assert_closed();
         bystander.ok(&create("/alive-", b"", 3));
     }
-    let metrics = Wire::four_letter_word(observer.connect_string(), "mntr");
-    assert!(metrics.contains("zk_looking_count\t1\n"), "the observer has kept its master: {metrics}");
+    assert_eq!(elections(), before, "the observer has kept its master");
 }
