@@ -246,6 +246,7 @@ def jobs_by_kind(page: Page) -> None:
 
 
 def shards_without_a_replica(page: Page) -> None:
+    kazoo.ensure_path("/shop/tenants/plan")
     assert start("shards add /shop/tenants acme globex").wait() == 0
     visit(page, "coordination", "/shop")
     expect(rows(page, "/shop/tenants")).to_contain_text(["unservedacme", "unservedglobex"])
