@@ -82,7 +82,7 @@ async fn run_order(
 ) -> Result {
     queue.submit(order, &item.to_owned()).await?;
     // The order is not waiting for it yet.
-    queue.send_event(order, "address", &"the harbour".to_owned()).await?;
+    queue.send_event(order, "address", "the harbour").await?;
     let mut shop = Shop::default();
     let workers = async {
         loop {

@@ -7,6 +7,8 @@ use tokio::time::Instant;
 use tonic::Status;
 
 pub(super) const HEADER: &str = "grpc-timeout";
+/// The attachment with the milliseconds that are left for a whole chain of calls. Java's `enable-timeout-countdown` sets it.
+pub(super) const COUNTDOWN: &str = "_TO";
 /// A timeout has at most eight digits.
 const VALUE_MAX: u128 = 99_999_999;
 /// The units, with their length in nanoseconds.
@@ -20,10 +22,25 @@ const UNITS: [(char, u128); 6] = [
 ];
 
 /// The deadline of a request that starts now. One too distant to represent counts as none.
-pub(super) fn of(headers: &HeaderMap, default: Option<Duration>) -> Result<Option<Instant>, Status> {
+pub(super) fn of(
+    headers: &HeaderMap,
+    attachments: &[(&str, &str)],
+    default: Option<Duration>,
+) -> Result<Option<Instant>, Status> {
     let invalid = |value| Status::invalid_argument(format!("invalid {HEADER} {value:?}"));
     let own = headers.get(HEADER).map(|value| parse(value).ok_or_else(|| invalid(value))).transpose()?;
-    Ok(own.or(default).and_then(|timeout| Instant::now().checked_add(timeout)))
+    let countdown = countdown(attachments.iter().copied());
+    if countdown == Some(Duration::ZERO) {
+        return Err(Status::deadline_exceeded("deadline exceeded: the caller's countdown has ended"));
+    }
+    let timeout = own.or(default).into_iter().chain(countdown).min();
+    Ok(timeout.and_then(|timeout| Instant::now().checked_add(timeout)))
+}
+
+/// The value of [`COUNTDOWN`].
+pub(super) fn countdown<'a>(mut attachments: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Duration> {
+    let (_, millis) = attachments.find(|(name, _)| name.eq_ignore_ascii_case(COUNTDOWN))?;
+    millis.parse().ok().map(Duration::from_millis)
 }
 
 /// Passes the remaining time to the provider.

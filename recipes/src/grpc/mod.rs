@@ -141,9 +141,11 @@ impl tower::Service<http::Request<Body>> for Channel {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let (shared, (mut head, body)) = (self.0.clone(), request.into_parts());
-        let context = JavaContext::current().filter(|_| shared.pool.source().consumer().is_some());
+        let context = JavaContext::current();
         Box::pin(async move {
-            context.map_or(Ok(()), |context| context.pass_on_to(&mut head.headers))?;
+            if let Some((context, consumer)) = context.zip(shared.pool.source().consumer()) {
+                context.pass_on_to(consumer, &mut head.headers)?;
+            }
             call::run(&shared, head, body, None).await
         })
     }

@@ -20,7 +20,7 @@ pub struct WhileHeld<F> {
     nodes: Vec<Arc<str>>,
     /// The work's destructors are work too, so it is dropped before its node.
     running: Option<(Pin<Box<Instrumented<F>>>, RetainedNode)>,
-    /// Its session is not closed during a poll.
+    /// Its session is not closed while the work is polled or dropped.
     client: Option<Client>,
 }
 
@@ -40,12 +40,14 @@ impl<F> WhileHeld<F> {
         }
     }
 
-    pub(crate) fn under<'a>(self, nodes: impl IntoIterator<Item = &'a str>) -> Self {
-        WhileHeld { nodes: nodes.into_iter().map(Arc::from).collect(), ..self }
+    pub(crate) fn under<'a>(mut self, nodes: impl IntoIterator<Item = &'a str>) -> Self {
+        self.nodes = nodes.into_iter().map(Arc::from).collect();
+        self
     }
 
-    pub(crate) fn keeping_session(self, client: Option<Client>) -> Self {
-        WhileHeld { client, ..self }
+    pub(crate) fn keeping_session(mut self, client: Option<Client>) -> Self {
+        self.client = client;
+        self
     }
 
     fn check(&mut self, cx: &mut Context<'_>) -> Result<()> {
@@ -73,6 +75,13 @@ impl<F: Future> Future for WhileHeld<F> {
         };
         self.running = None;
         Poll::Ready(result)
+    }
+}
+
+impl<F> Drop for WhileHeld<F> {
+    fn drop(&mut self) {
+        let _session = self.client.as_ref().filter(|_| self.running.is_some()).map(Client::outlive_runtime);
+        self.running = None;
     }
 }
 

@@ -133,11 +133,6 @@ impl Health {
         self.0.stage.send_modify(|now| *now = stage.max(*now));
     }
 
-    /// Whether the future of any singleton's or shard's task still exists.
-    pub(super) fn has_tasks(&self) -> bool {
-        self.0.tasks.lock().values().any(|tasks| !tasks.is_empty())
-    }
-
     /// Lists a task until the returned value is dropped.
     pub(super) fn list_task(self, path: Arc<str>, shard: String, ctx: &TaskCtx) -> impl Send + use<> {
         let token = ctx.token();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::task::{Id, JoinSet};
-use tokio::time::{sleep, sleep_until, timeout_at};
+use tokio::time::{sleep_until, timeout_at};
 use zk_client::Client;
 
 use super::health::{Health, OnDrop, Stage};
@@ -16,7 +16,6 @@ use crate::internal::task::panic_message;
 
 /// The part of the deadline that is left for closing the session, up to a tenth of it.
 const CLOSE_TIME: Duration = Duration::from_secs(2);
-const TASK_POLL: Duration = Duration::from_millis(5);
 
 /// The first permanent error of a [`Service`](crate::Service).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -146,10 +145,6 @@ impl Supervisor {
         }
         let close = async {
             running.tasks.shutdown().await;
-            // The tasks of shards are only aborted by then, and their destructors are work too.
-            while health.has_tasks() {
-                sleep(TASK_POLL).await;
-            }
             client.close().await
         };
         if !matches!(

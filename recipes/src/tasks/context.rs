@@ -89,7 +89,7 @@ impl Held for TaskCtx {
         self.holding().map(Holding::retain_node).unwrap_or_default().with_session()
     }
 
-    // A future stops by itself when the client closes, so it delays that only while it is being polled.
+    // Unlike a thread, a future ends with its runtime, so it keeps the session only while it runs.
     fn while_held<F: IntoFuture>(&self, work: F) -> WhileHeld<F::IntoFuture> {
         let node = self.holding().map(Holding::retain_node).unwrap_or_default();
         WhileHeld::new(self.lost(), node, self.span(), work.into_future())

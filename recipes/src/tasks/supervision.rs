@@ -19,6 +19,8 @@ use crate::internal::telemetry::Name;
 
 /// How often a [`Probation`] doubles.
 const DOUBLINGS_MAX: u32 = 5;
+/// How long a close of the client waits for work that nobody polls.
+const WAKE_TIME: Duration = Duration::from_secs(1);
 
 /// The options that both runners have.
 #[derive(Debug, Clone)]
@@ -96,6 +98,16 @@ impl Drop for Run {
     }
 }
 
+/// A close of the client ends the hold, which wakes the work. This gives that the time to be dropped before the successor starts.
+fn delay_close(holding: &Holding) {
+    let (session, lost, ended) = (holding.client().delay_close(), holding.lost(), holding.work_ended());
+    tokio::spawn(async move {
+        let _session = session;
+        lost.await;
+        timeout(WAKE_TIME, ended).await
+    });
+}
+
 /// Runs `task` until it ends, the hold is lost or `stop` resolves. Returns once the node's deletion has begun.
 pub(super) async fn supervise<Fut: Future<Output: TaskOutput<K>>, K>(
     holding: Holding,
@@ -110,6 +122,7 @@ pub(super) async fn supervise<Fut: Future<Output: TaskOutput<K>>, K>(
     let ending = {
         // Dropped after the task, whose destructors are work too.
         let _node = holding.retain_node();
+        delay_close(&holding);
         let work = async { task(ctx.clone()).await.into_result() };
         let work = AssertUnwindSafe(work)
             .catch_unwind()

@@ -45,7 +45,7 @@ impl Catalog for Shop {
     }
 
     async fn reserve(&self, item: Option<AnyItem>, count: i32) -> Result<(), JavaException> {
-        Err(SoldOut { message: Some(format!("{item:?}")), code: count }.into())
+        Err(SoldOut { message: item.map(|item| format!("{:?}", Some(item))), code: count }.into())
     }
 
     async fn find_long(&self, id: i64) -> Result<Option<AnyItem>, JavaException> {
@@ -74,6 +74,8 @@ async fn subclasses_generics_and_exceptions_keep_their_types() {
             Some(SoldOut { message: Some(format!("{:?}", Some(gift(1)))), code: 409 })
         );
         assert_eq!(error.thrown::<Item>(), None);
+        let error = client.reserve(None, 7).await.unwrap_err();
+        assert_eq!(error.thrown(), Some(SoldOut { message: None, code: 7 }));
 
         // A gateway omits fields, which then have the values of Java's initializers.
         let gateway = JavaClient::subscribe(&fixture.registry, "shop.Catalog").await.unwrap().generic();

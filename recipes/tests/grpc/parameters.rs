@@ -1,15 +1,17 @@
 //! A parameter or an attachment has the effect that it has in Java, or is refused by name.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, mpsc};
 
+use parking_lot::Mutex;
 use zk_recipes::dubbo::{Registry, Url};
 use zk_recipes::grpc::{
-    JavaClient, JavaContext, JavaError, JavaException, JavaServer, JavaService, JavaValue, RunningJavaServer,
+    Channel, JavaClient, JavaContext, JavaError, JavaException, JavaServer, JavaService, JavaValue,
+    RunningJavaServer,
 };
 use zk_test_support::{eventually, soon};
 
-use crate::harness::Fixture;
+use crate::harness::{self, Fixture, LONG};
 
 const DECLARATIONS: &str = "
     interface com.shop.api.Desk { java.lang.Object run(java.lang.String); }
@@ -21,6 +23,7 @@ const DECLARATIONS: &str = "
 struct Desk {
     runs: AtomicUsize,
     next: Option<JavaClient>,
+    gate: Mutex<Option<mpsc::Receiver<()>>>,
 }
 
 /// Returns the attachment with that name, throws the class with it, or passes the call on.
@@ -34,6 +37,13 @@ async fn run(desk: Arc<Arc<Desk>>, name: String) -> Result<JavaValue, JavaExcept
     match desk.next.clone() {
         Some(next) => Ok(tokio::spawn(context.scope(async move { next.call("run", (name,)).await })).await??),
         None if name == "hang" => std::future::pending().await,
+        None if name == "block" => {
+            Ok(desk.gate.lock().take().map(|gate| gate.recv().is_err()).unwrap_or_default().into())
+        }
+        None if name == "millis" => {
+            let left = context.deadline().map(|at| at - tokio::time::Instant::now());
+            Ok(left.map(|left| (left.as_millis() as i64).into()).unwrap_or_default())
+        }
         None if name.starts_with("com.") => Err(JavaException::new(&name, "no")),
         None => {
             context.attach("servedBy", "the last");
@@ -94,6 +104,59 @@ async fn attachments_cross_a_chain_of_three_services() {
 }
 
 #[tokio::test]
+async fn a_countdown_limits_the_whole_chain_unless_a_consumer_turns_it_off() {
+    for protocol in ["dubbo", "tri"] {
+        let Fixture { registry, .. } = &Fixture::new().await;
+        let _last = serve(registry, protocol, "group=c", None).await;
+        let (next, off) = (client(registry, "group=c").await, "group=c&enable-timeout-countdown=false");
+        let _middle = serve(registry, protocol, "group=b", Some(next)).await;
+        let _other = serve(registry, protocol, "group=off", Some(client(registry, off).await)).await;
+        let first = client(registry, "group=b").await;
+        let left = async |client: &JavaClient, countdown: &str| {
+            let call = client.call::<Option<i64>>("run", ("millis",)).timeout(LONG);
+            if countdown.is_empty() { call.await } else { call.attachment("_TO", countdown).await }
+        };
+        assert!(matches!(left(&first, "50000").await, Ok(Some(1..=50_000))), "{protocol}");
+        assert_eq!(left(&first, "").await.unwrap(), None, "as in Java, a plain timeout is not passed on");
+        assert_eq!(left(&client(registry, "group=off").await, "50000").await.unwrap(), None);
+        assert!(left(&first, "0").await.unwrap_err().to_string().contains("countdown has ended"));
+    }
+}
+
+#[tokio::test]
+async fn a_tonic_channel_passes_on_attachments_with_their_case() {
+    let fixture = Fixture::new().await;
+    let (provider, _registration) = fixture.provider("").await;
+    let service = JavaService::new("com.shop.api.Desk", DECLARATIONS, fixture.channel().build());
+    let service = service.method("run", async |channel: Arc<Channel>, _: String| {
+        Ok(JavaValue::from(i64::from(harness::call(&channel).await?)))
+    });
+    let server = JavaServer::new(&fixture.registry, "shop").listen("dubbo://127.0.0.1:0");
+    let _server = server.service(service).start().await.unwrap();
+    let call = client(&fixture.registry, "").await.call::<JavaValue>("run", ("",));
+    call.attachment("tenantId", "12").await.unwrap();
+    let headers = &provider.requests()[0].headers;
+    assert_eq!(headers["tenantid"], "12");
+    assert_eq!(headers["tri-header-convert"], "%7B%22tenantid%22%3A%22tenantId%22%7D");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+async fn a_method_that_blocks_its_thread_delays_no_other_call_of_its_connection() {
+    for protocol in ["dubbo", "tri"] {
+        let Fixture { registry, .. } = &Fixture::new().await;
+        let ((desk, _server), client) =
+            (serve(registry, protocol, "", None).await, client(registry, "").await);
+        let (open, gate) = mpsc::channel();
+        *desk.gate.lock() = Some(gate);
+        let blocked = tokio::spawn(client.call::<bool>("run", ("block",)).into_future());
+        eventually(async || desk.runs.load(SeqCst) == 1).await;
+        assert_eq!(soon(call(&client, "x")).await, Ok(JavaValue::Null));
+        drop(open);
+        assert!(soon(blocked).await.unwrap().unwrap());
+    }
+}
+
+#[tokio::test]
 async fn an_exception_keeps_its_class_only_if_consumers_allow_that() {
     let Fixture { registry, .. } = &Fixture::new().await;
     let (_served, client) = (serve(registry, "dubbo", "", None).await, client(registry, "").await);
@@ -116,6 +179,25 @@ async fn a_provider_obeys_its_overrides() {
     eventually(async || directory.providers().iter().all(|it| it.url().get("token") == Some("new"))).await;
     assert_eq!(call(&self::client(registry, "").await, "x").await, Ok(JavaValue::Null));
     let _validation = registry.register(&rule("validation=true").parse().unwrap()).await.unwrap();
+    eventually(async || {
+        call(&client, "x").await.is_err_and(|why| why.contains("validation is not supported"))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_server_that_restarts_beside_another_export_obeys_its_overrides_too() {
+    let Fixture { registry, .. } = &Fixture::new().await;
+    let (_, first) = serve(registry, "dubbo", "", None).await;
+    let address = format!("dubbo://{}", first.addresses()[0]);
+    let _other =
+        registry.export("shop", &[format!("{address}/com.shop.api.Other").parse().unwrap()]).await.unwrap();
+    first.shutdown().await.unwrap();
+    let service = JavaService::new("com.shop.api.Desk", DECLARATIONS, Arc::default()).method("run", run);
+    let _second = JavaServer::new(registry, "shop").listen(&address).service(service).start().await.unwrap();
+    let client = client(registry, "").await;
+    let rule = "override://0.0.0.0/com.shop.api.Desk?category=configurators&side=provider&validation=true";
+    let _rule = registry.register(&rule.parse().unwrap()).await.unwrap();
     eventually(async || {
         call(&client, "x").await.is_err_and(|why| why.contains("validation is not supported"))
     })

@@ -164,6 +164,39 @@ async fn a_close_waits_for_the_retained_node_of_a_running_task() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_close_waits_for_the_destructors_of_work_that_is_parked() {
+    struct Flush(Arc<std::sync::Barrier>);
+    impl Drop for Flush {
+        fn drop(&mut self) {
+            tokio::task::block_in_place(|| self.0.wait());
+        }
+    }
+    for is_spawned in [false, true] {
+        let (zk, observer, path) = (connect().await, connect().await, fresh_path("service-parked"));
+        let ((sender, mut nodes), flushed) =
+            (tokio::sync::mpsc::unbounded_channel(), Arc::new(std::sync::Barrier::new(2)));
+        let own = flushed.clone();
+        tokio::spawn(Singleton::new(&zk, &path, "ann").run(async move |ctx: TaskCtx| {
+            let node = ctx.path().to_owned();
+            let work = async move {
+                let _flush = Flush(own);
+                sender.send(node).unwrap();
+                pending::<()>().await;
+            };
+            if is_spawned { drop(tokio::spawn(ctx.while_held(work)).await) } else { work.await }
+        }));
+        let node = soon(nodes.recv()).await.unwrap();
+        sleep(MOMENT).await;
+        let close = tokio::spawn(async move { zk.close().await });
+        sleep(MOMENT).await;
+        let is_retained = observer.exists(&node).await.unwrap().is_some();
+        flushed.wait();
+        soon(close).await.unwrap().unwrap();
+        assert!(is_retained, "spawned: {is_spawned}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_close_waits_for_work_that_is_in_a_blocking_step() {
     for is_spawned in [false, true] {
         let (zk, observer, path) = (connect().await, connect().await, fresh_path("service-blocked"));
@@ -189,7 +222,7 @@ async fn a_close_waits_for_work_that_is_in_a_blocking_step() {
 }
 
 #[tokio::test]
-async fn a_singleton_that_is_no_longer_polled_does_not_delay_a_close() {
+async fn a_singleton_that_is_no_longer_polled_does_not_block_a_close() {
     let (zk, path, leads) = (connect().await, fresh_path("service-unpolled"), tokio::sync::Notify::new());
     let mut run = Box::pin(Singleton::new(&zk, &path, "ann").run(async |ctx: TaskCtx| {
         leads.notify_one();

@@ -12,7 +12,7 @@ use zk_recipes::{DistributedLock, Layout, Shards};
 use zk_test_support::{eventually, soon};
 
 use crate::fixtures::{assert_invalid_argument, children, connect, connect_to, fresh_path, server_builder};
-use crate::relay::counting_relay;
+use crate::relay::{counting_relay, relay_without_persistent_watches};
 use crate::tasks::{Board, Replica, numbered};
 
 async fn start(board: &Board, path: &str, shards: usize, id: &str) -> Replica {
@@ -170,6 +170,45 @@ async fn a_shard_moves_although_its_task_outlasts_the_uptime_before_each_failure
     eventually(async || shards("operator").owner("shard-0").await.unwrap().is_some()).await;
     let _ben = board.shards(shards("ben"), "ben", false);
     board.until(&[("ben", 1)]).await;
+}
+
+#[tokio::test]
+async fn a_shard_that_fails_slowly_counts_as_failing_between_its_failures() {
+    let (zk, path) = (connect().await, fresh_path("shards-between"));
+    let short = Duration::from_millis(1);
+    let backoff = RetryPolicy { initial: short, max: short, ..RetryPolicy::default() };
+    let runs = Arc::<AtomicUsize>::default();
+    let counted = runs.clone();
+    // Each run outlasts the time for which a quick failure is reported, and the interval between reports.
+    tokio::spawn(Shards::new(&zk, &path, numbered(1), "ann").backoff(backoff).run(async move |_, _| {
+        counted.fetch_add(1, Ordering::SeqCst);
+        sleep(Duration::from_millis(3500)).await;
+    }));
+    let shares = format!("{path}/plan/shares");
+    eventually(async || runs.load(Ordering::SeqCst) == 3).await;
+    let share = format!("{shares}/{}", children(&zk, &shares).await[0]);
+    let is_failing =
+        async || String::from_utf8_lossy(&zk.get(&share).await.unwrap().0).contains("has returned");
+    eventually(is_failing).await;
+    while runs.load(Ordering::SeqCst) == 3 {
+        assert!(is_failing().await);
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test]
+async fn shards_run_on_a_server_without_persistent_watches() {
+    let (server, refusals, board) =
+        (server_builder().start().unwrap(), Arc::<AtomicUsize>::default(), Board::default());
+    let zk =
+        connect_to(&relay_without_persistent_watches(server.connect_string(), refusals.clone()).await).await;
+    let shards = Shards::new(&zk, "/shards", numbered(2), "ann");
+    let _ann = board.shards(shards.clone(), "ann", false);
+    board.until(&[("ann", 2)]).await;
+    let refused = refusals.load(Ordering::Relaxed);
+    shards.add("late").await.unwrap();
+    board.until(&[("ann", 3)]).await;
+    assert!(refused > 0 && refusals.load(Ordering::Relaxed) == refused, "each refusal costs the connection");
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use zk_proto::SessionId;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::session::{Cleanup, Session};
+use crate::session::{Cleanup, User};
 use crate::shared::{Handle, Shared};
 
 /// The result of a background deletion. Dropping it does not cancel the deletion.
@@ -92,8 +92,18 @@ impl Client {
     /// runtime shuts down.
     #[doc(hidden)]
     pub fn outlive_runtime(&self) -> impl Send + use<> {
-        self.handle.with(Session::thread_began);
-        UsedByThread(self.handle.shared.clone())
+        self.used_by(User::Thread)
+    }
+
+    /// Like [`outlive_runtime`](Self::outlive_runtime), for a task: only a close waits for it.
+    #[doc(hidden)]
+    pub fn delay_close(&self) -> impl Send + use<> {
+        self.used_by(User::Task)
+    }
+
+    fn used_by(&self, user: User) -> InUse {
+        self.handle.with(|session| session.use_began(user));
+        InUse(self.handle.shared.clone(), user)
     }
 
     /// Runs the recipes' periodic checks one at a time. Many reads behind a stalled write would keep the server from
@@ -115,11 +125,11 @@ impl Client {
     }
 }
 
-struct UsedByThread(Arc<Shared>);
+struct InUse(Arc<Shared>, User);
 
-impl Drop for UsedByThread {
+impl Drop for InUse {
     fn drop(&mut self) {
-        self.0.with(|session| session.thread_ended(Instant::now()));
+        self.0.with(|session| session.use_ended(self.1, Instant::now()));
         // The process may exit as soon as this thread has ended.
         for _ in (0..1000).take_while(|_| self.0.with(|session| session.awaits_standby())) {
             std::thread::sleep(Duration::from_millis(1));

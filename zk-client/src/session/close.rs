@@ -41,7 +41,25 @@ pub(super) struct Duties {
     last_id: u64,
     /// The threads that rely on the session, which is closed only after them.
     threads: usize,
+    /// The tasks that do. They end with the runtime, so they need no standby.
+    tasks: usize,
     standby: Standby,
+}
+
+/// What a close waits for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum User {
+    Thread,
+    Task,
+}
+
+impl Duties {
+    fn count(&mut self, user: User) -> &mut usize {
+        match user {
+            User::Thread => &mut self.threads,
+            User::Task => &mut self.tasks,
+        }
+    }
 }
 
 /// Whether the standby takes the session over from a runtime that shuts down.
@@ -96,13 +114,13 @@ impl Session {
         self.duties.standby != Standby::Unused && !self.waits_for_threads() && !self.is_terminated()
     }
 
-    pub(crate) fn thread_began(&mut self) {
-        self.duties.threads += 1;
+    pub(crate) fn use_began(&mut self, user: User) {
+        *self.duties.count(user) += 1;
     }
 
-    /// The timeout of a close that has waited for the thread begins now.
-    pub(crate) fn thread_ended(&mut self, now: Instant) {
-        self.duties.threads -= 1;
+    /// The timeout of a close that has waited for the user begins now.
+    pub(crate) fn use_ended(&mut self, user: User, now: Instant) {
+        *self.duties.count(user) -= 1;
         if let Some(closing) = &mut self.closing {
             (closing.deadline, closing.half) = (now + closing.after, now + closing.after / 2);
             self.check_close(now);
@@ -112,6 +130,11 @@ impl Session {
 
     fn waits_for_threads(&self) -> bool {
         self.duties.threads > 0 && !self.is_detaching()
+    }
+
+    fn waits_for_users(&self) -> bool {
+        let has_tasks = self.duties.tasks > 0 && self.duties.standby == Standby::Unused;
+        self.waits_for_threads() || (has_tasks && !self.is_detaching())
     }
 
     /// Stops accepting requests, and ends the lease. The driver closes the session after the outstanding requests.
@@ -187,14 +210,14 @@ impl Session {
     }
 
     pub(super) fn close_deadline(&self) -> Option<Instant> {
-        let closing = self.closing.as_ref().filter(|_| !self.waits_for_threads())?;
+        let closing = self.closing.as_ref().filter(|_| !self.waits_for_users())?;
         let waits_for_cleanup = !closing.half_is_over && !closing.sent && !self.cleanup.is_empty();
         Some(if waits_for_cleanup { closing.half } else { closing.deadline })
     }
 
     /// Advances the shutdown if its next step is due.
     pub(super) fn check_close(&mut self, now: Instant) {
-        if self.phase == Phase::Over || self.waits_for_threads() {
+        if self.phase == Phase::Over || self.waits_for_users() {
             return;
         }
         let Some(closing) = &mut self.closing else { return };

@@ -36,8 +36,8 @@ use crate::watch::{Answer, ListenerId, Registry, WatchKind, WatchRequest};
 
 pub use cleanup::Cleanup;
 use cleanup::CleanupQueue;
-pub(crate) use close::CloseKind;
 use close::Closing;
+pub(crate) use close::{CloseKind, User};
 use credentials::Credentials;
 use driver_signals::DriverSignals;
 use holds::Holds;

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use zk_client::Mode;
 
 use crate::internal::retry::is_conflict;
@@ -14,7 +13,6 @@ use crate::jobs::format::notice::Notice;
 use crate::jobs::format::record::{Job, JobKind, Phase};
 use crate::jobs::store::{failed_operation, retrying};
 use crate::jobs::{JobError, JobQueue, MAX_EVENT_BYTES, MAX_EVENTS};
-use crate::{Codec, Json};
 
 impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// Sends a job the event that it waits for with [`Attempt::event`](crate::jobs::Attempt::event), now or later. The value is encoded
@@ -23,16 +21,11 @@ impl<P: 'static, R: 'static> JobQueue<P, R> {
     /// The first value of a name stays, so the call can be repeated. It returns `false` if the job had that event already, also from
     /// this call after a connection loss. It fails with [`JobError::NotFound`] if the job does not exist, and with
     /// [`JobError::EventTooLate`] if it has finished or is being undone without the event, or its wait has timed out.
-    pub async fn send_event<T: Serialize + DeserializeOwned>(
-        &self,
-        id: &str,
-        name: &str,
-        value: &T,
-    ) -> Result<bool> {
-        let value = Json
-            .encode(value)
+    pub async fn send_event<T: Serialize + ?Sized>(&self, id: &str, name: &str, value: &T) -> Result<bool> {
+        let value = zk_client::exact_json::check(&value)
+            .and_then(|()| serde_json::to_vec(value))
             .map_err(|error| JobError::InvalidEvent(format!("failed to encode its value: {error}")))?;
-        self.send(id, name, value).await
+        self.send(id, name, value.into()).await
     }
 
     /// Like [`send_event`](JobQueue::send_event), with a value that is text.

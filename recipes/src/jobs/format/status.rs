@@ -184,3 +184,15 @@ pub struct WorkerInfo {
     #[serde(skip_serializing_if = "is_default")]
     pub isolated_job: Option<String>,
 }
+
+impl WorkerInfo {
+    /// The number of workers in a listing, in which each counts once, whatever its kinds.
+    pub fn count(workers: &[WorkerInfo]) -> usize {
+        // Several workers can have one name.
+        let mut listings = BTreeMap::<_, BTreeMap<_, usize>>::new();
+        for worker in workers {
+            *listings.entry(&worker.name).or_default().entry(&worker.kind).or_default() += 1;
+        }
+        listings.values().filter_map(|kinds| kinds.values().max()).sum()
+    }
+}

@@ -245,7 +245,7 @@ impl TestAttempt {
     /// # Panics
     ///
     /// If JSON cannot hold the value.
-    pub fn send_event(&self, name: &str, value: &impl Serialize) {
+    pub fn send_event(&self, name: &str, value: &(impl Serialize + ?Sized)) {
         let value = serde_json::to_vec(value).expect("JSON can hold the value");
         self.backend.world.lock().events.entry(name.to_owned()).or_insert(value.into());
     }

@@ -75,7 +75,7 @@ struct Failures {
     error: String,
     backoff: Backoff,
     not_before: Instant,
-    /// By then, its next run has outlasted the longest backoff.
+    /// By then, its next run has outlasted the longest backoff, and twice its last run.
     failing_until: Instant,
     avoided_until: Instant,
 }
@@ -246,8 +246,8 @@ impl Running {
                 self.trusted_at = deadline_after(self.probation.length(uptime));
             }
             failures.error = error.chars().take(ERROR_CHARS).collect();
-            failures.failing_until =
-                deadline_after(delay.saturating_add(backoff.max.max(2 * REPORT_INTERVAL)));
+            let recovery = backoff.max.max(2 * REPORT_INTERVAL).max(ran.saturating_mul(2));
+            failures.failing_until = deadline_after(delay.saturating_add(recovery));
             failures.avoided_until = self.trusted_at.max(failures.failing_until);
             self.is_troubled = true;
         }

@@ -126,6 +126,8 @@ async fn each_kind_has_its_own_compensation_and_a_worker_checks_its_handlers() {
     }
     let fail = async |(), _: Square, _| Err(Failure::permanent("no"));
     tokio::spawn(worker().compensate(undo).handle(fail, 1).handle(describe, 1).run());
+    eventually(async || jobs.workers().await.unwrap().len() == 2).await;
+    assert_eq!(zk_recipes::jobs::WorkerInfo::count(&jobs.workers().await.unwrap()), 1);
     jobs.submit("a", &Describe(1)).await.unwrap();
     assert!(matches!(soon(jobs.wait::<Describe>("a")).await, Err(JobError::Failed { .. })));
     assert_eq!((undos.try_recv().ok(), jobs.status("a").await.unwrap().is_undone), (Some(0), false));

@@ -358,7 +358,7 @@ impl JobIndex {
             let detail = format!("{kind}{} of {} busy", worker.running, count(worker.concurrency, "slot"));
             entry(if worker.draining { "draining" } else { "worker" }, &worker.name, "workers", detail)
         }));
-        let mut summary = vec![count(overview.workers.len(), "worker")];
+        let mut summary = vec![count(WorkerInfo::count(&overview.workers), "worker")];
         if let Some((read, total)) = self.progress() {
             view.summary = format!("{}, counting jobs: {read} of {total}", summary[0]);
             return view;

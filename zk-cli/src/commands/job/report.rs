@@ -248,7 +248,7 @@ pub fn stats(args: &StatsArgs) -> Result<()> {
             kinds,
             settings,
             master,
-            workers: workers.len(),
+            workers: WorkerInfo::count(&workers),
             slots: workers.iter().map(|worker| worker.concurrency).sum(),
             isolated_slots: isolated_slots(&workers),
             jobs: STATES.into_iter().zip(counts).collect(),

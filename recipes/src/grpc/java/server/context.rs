@@ -9,6 +9,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::request::Head;
+use crate::dubbo::Url;
+use crate::grpc::deadline::COUNTDOWN;
 use crate::grpc::java::JavaValue;
 use crate::grpc::java::attachments::{NAMES, is_passed_on, original_names, to_header};
 
@@ -26,22 +29,21 @@ struct Inner {
     /// The attachments that are not a `String`.
     values: BTreeMap<String, JavaValue>,
     deadline: Option<Instant>,
+    /// Whether the deadline also applies to the calls that the method makes.
+    counts_down: bool,
     consumer: SocketAddr,
     /// Those of the last call that the method has made, and its own.
     reply_attachments: Mutex<[BTreeMap<String, String>; 2]>,
 }
 
 impl JavaContext {
-    pub(super) fn new(
-        attachments: BTreeMap<String, String>,
-        values: BTreeMap<String, JavaValue>,
-        deadline: Option<Instant>,
-        consumer: SocketAddr,
-    ) -> Self {
+    pub(super) fn new(head: Head, arrived: Instant, consumer: SocketAddr) -> Self {
+        let [timeout, countdown] = [head.timeout, head.countdown].map(|time| arrived.checked_add(time?));
         JavaContext(Arc::new(Inner {
-            attachments,
-            values,
-            deadline,
+            attachments: head.attachments,
+            values: head.values,
+            deadline: timeout.into_iter().chain(countdown).min(),
+            counts_down: countdown.is_some(),
             consumer,
             reply_attachments: Mutex::default(),
         }))
@@ -72,7 +74,8 @@ impl JavaContext {
         self.0.reply_attachments.lock()[1].insert(name.to_owned(), value.to_owned());
     }
 
-    /// When the consumer stops waiting, if it has sent its timeout. As in Java, the method is not cancelled then.
+    /// When the consumer stops waiting, if it has sent its timeout. As in Java, the method is not cancelled then, and its own calls
+    /// end then only if the consumer has `enable-timeout-countdown`.
     pub fn deadline(&self) -> Option<Instant> {
         self.0.deadline
     }
@@ -88,24 +91,27 @@ impl JavaContext {
         all
     }
 
-    /// The attachments for the calls that the method makes.
-    pub(in crate::grpc) fn passed_on(&self) -> impl Iterator<Item = (&str, JavaValue)> {
-        let Inner { attachments, values, .. } = &*self.0;
+    /// The attachments for the calls that the method makes as that consumer.
+    pub(in crate::grpc) fn passed_on(&self, consumer: &Url) -> impl Iterator<Item = (&str, JavaValue)> {
+        let Inner { attachments, values, deadline, counts_down, .. } = &*self.0;
         let names = attachments.keys().filter(|name| !values.contains_key(*name)).chain(values.keys());
+        let countdown = deadline.filter(|_| *counts_down && consumer.flag("enable-timeout-countdown", true));
+        let millis_left = |at: Instant| at.saturating_duration_since(Instant::now()).as_millis().to_string();
         names
             .filter(|name| is_passed_on(name))
             .filter_map(|name| Some((&**name, self.attachment_value(name)?)))
+            .chain(countdown.map(|at| (COUNTDOWN, millis_left(at).into())))
     }
 
     /// Adds those to the metadata of a gRPC request, unless it has its own.
-    pub(in crate::grpc) fn pass_on_to(&self, headers: &mut HeaderMap) -> Result<(), Status> {
-        for (name, value) in self.passed_on() {
+    pub(in crate::grpc) fn pass_on_to(&self, consumer: &Url, headers: &mut HeaderMap) -> Result<(), Status> {
+        for (name, value) in self.passed_on(consumer) {
             if !headers.contains_key(name) {
                 let (header, value) = to_header(name, &value).map_err(Status::invalid_argument)?;
                 headers.entry(header).or_insert(value);
             }
         }
-        if let Some(names) = original_names(self.passed_on().map(|(name, _)| name)) {
+        if let Some(names) = original_names(self.passed_on(consumer).map(|(name, _)| name)) {
             headers.entry(NAMES).or_insert(names);
         }
         Ok(())

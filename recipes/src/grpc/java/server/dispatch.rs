@@ -166,8 +166,7 @@ impl Link {
             self.decode(message).await?;
         let arguments = self.take(Resource::Memory, memory)?;
         let service = &self.server.services[service];
-        let deadline = head.timeout.and_then(|timeout| arrived.checked_add(timeout));
-        let context = JavaContext::new(head.attachments, head.values, deadline, self.address);
+        let context = JavaContext::new(head, arrived, self.address);
         let method =
             if let Action::Run { method, .. } = action { Some(&service.methods[method]) } else { None };
         let (name, class) =

@@ -14,6 +14,7 @@ use crate::dubbo::frame::PROTOCOL_VERSION;
 use crate::dubbo::hessian::{self, Decoder, Graph, Value};
 use crate::dubbo::java::types::Type;
 use crate::dubbo::triple::RequestWrapper;
+use crate::grpc::deadline::COUNTDOWN;
 use crate::grpc::java::JavaValue;
 use crate::grpc::java::data::Data;
 use crate::grpc::java::writer::{Form, Writer};
@@ -23,7 +24,7 @@ const MAX_PARAMETERS: usize = 255;
 const MAX_ATTACHMENTS: usize = 1000;
 /// The attachments that address a call, which Java does not pass on to the method either.
 pub(super) const ADDRESSING: [&str; 8] =
-    ["path", "interface", "group", "version", "dubbo", "token", "timeout", "_TO"];
+    ["path", "interface", "group", "version", "dubbo", "token", "timeout", COUNTDOWN];
 
 /// A request as it has arrived.
 pub(super) enum Message {
@@ -44,6 +45,8 @@ pub(super) struct Head {
     /// The attachments that are not a `String`.
     pub values: BTreeMap<String, JavaValue>,
     pub timeout: Option<Duration>,
+    /// The time that is left for this call and for those that its method makes.
+    pub countdown: Option<Duration>,
 }
 
 pub(super) struct Request {
@@ -188,7 +191,7 @@ fn parse_dubbo(body: &Bytes, memory: usize) -> hessian::Result<Parsed> {
 }
 
 fn read_attachments(graph: &mut Graph, map: &Value, head: &mut Head) -> hessian::Result<()> {
-    let (mut others, mut time_left) = (Vec::new(), None);
+    let mut others = Vec::new();
     for (index, (name, value)) in graph.at(map).entries().enumerate() {
         let text = || value.as_str().map(SmolStr::new).or_else(|| value.to_text().map(Into::into));
         let millis = || text()?.parse().ok().map(Duration::from_millis);
@@ -200,7 +203,7 @@ fn read_attachments(graph: &mut Graph, map: &Value, head: &mut Head) -> hessian:
             Some("group") => head.group = text().unwrap_or_default(),
             Some("token") => head.token = text(),
             Some("timeout") => head.timeout = millis(),
-            Some("_TO") => time_left = millis(),
+            Some(COUNTDOWN) => head.countdown = millis(),
             Some(name) if !ADDRESSING.contains(&name) => {
                 head.attachments.extend(value.to_text().map(|text| (name.to_owned(), text)));
                 others.extend(
@@ -211,7 +214,6 @@ fn read_attachments(graph: &mut Graph, map: &Value, head: &mut Head) -> hessian:
             _ => {}
         }
     }
-    head.timeout = time_left.or(head.timeout);
     for (name, value) in others {
         head.values.insert(name, graph.take(&value, None)?);
     }

@@ -118,6 +118,7 @@ fn head(parts: &Parts) -> Result<Head, Refusal> {
     let (path, method) = parts.uri.path().trim_start_matches('/').rsplit_once('/').unwrap_or_default();
     let (mut attachments, mut values) = attachments::from_headers(&parts.headers);
     let token = attachments.get("token").map(SmolStr::new);
+    let countdown = deadline::countdown(attachments.iter().map(|(name, value)| (&**name, &**value)));
     attachments.retain(|name, _| name != "te" && name != "user-agent" && !ADDRESSING.contains(&&**name));
     values.retain(|name, _| !ADDRESSING.contains(&&**name));
     attachments.extend(text("tri-consumer-appname").map(|name| ("remote.application".into(), name.into())));
@@ -130,6 +131,7 @@ fn head(parts: &Parts) -> Result<Head, Refusal> {
         attachments,
         values,
         timeout: parts.headers.get(deadline::HEADER).and_then(deadline::parse),
+        countdown,
     })
 }
 
