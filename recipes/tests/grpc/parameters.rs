@@ -14,9 +14,10 @@ use zk_test_support::{eventually, soon};
 use crate::harness::{self, Fixture, LONG};
 
 const DECLARATIONS: &str = "
-    interface com.shop.api.Desk { java.lang.Object run(java.lang.String); }
-    class com.shop.api.errors.Closed extends java.lang.RuntimeException {}
-    class com.shop.shared.Broken extends java.lang.RuntimeException {}
+    interface com.shop.api.Desk { java.lang.Object run(java.lang.String) throws com.shop.api.errors.Closed; }
+    class com.shop.api.errors.Closed extends com.shop.Base {}
+    class com.shop.Base extends java.lang.RuntimeException {}
+    class com.shop.api.errors.Broken extends java.lang.RuntimeException {}
     class com.other.Allowed extends java.lang.RuntimeException {}";
 
 #[derive(Default)]
@@ -160,11 +161,11 @@ async fn a_method_that_blocks_its_thread_delays_no_other_call_of_its_connection(
 async fn an_exception_keeps_its_class_only_if_consumers_allow_that() {
     let Fixture { registry, .. } = &Fixture::new().await;
     let (_served, client) = (serve(registry, "dubbo", "", None).await, client(registry, "").await);
-    for class in ["com.shop.api.errors.Closed", "com.other.Allowed"] {
+    for class in ["com.shop.api.errors.Closed", "com.shop.Base", "com.other.Allowed"] {
         assert_eq!(call(&client, class).await, Err(format!("{class}: no")));
     }
-    let shared = call(&client, "com.shop.shared.Broken").await;
-    assert_eq!(shared, Err("java.lang.RuntimeException: com.shop.shared.Broken: no".into()));
+    let unmentioned = call(&client, "com.shop.api.errors.Broken").await;
+    assert_eq!(unmentioned, Err("java.lang.RuntimeException: com.shop.api.errors.Broken: no".into()));
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! `zk generate`. The tests of `zk-recipes` compile and call its output.
 
+use std::io::Write;
 use std::path::Path;
 
 const VECTORS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vectors/java");
@@ -21,6 +22,30 @@ fn the_recorded_module_is_what_the_jar_gives() {
     let recorded = std::fs::read_to_string(recorded).unwrap();
     assert_eq!(generate(&jar, &[]).unwrap().0, recorded);
     assert_eq!(generate(&jar, &["--interface", "shop.Catalog"]).unwrap().0, recorded);
+}
+
+#[test]
+fn the_allowlist_decides_which_subclasses_and_exceptions_java_reads() {
+    let dir = tempfile::tempdir().unwrap();
+    let jar = dir.path().join("api.jar");
+    std::fs::copy(Path::new(VECTORS).join("unlisted.jar"), &jar).unwrap();
+    let (module, messages) = generate(&jar, &[]).unwrap();
+    assert_eq!(
+        Vec::from_iter(messages.lines().map(|line| line.split_once("Dubbo 3 ").unwrap().1)),
+        ["gets a RuntimeException from Rust: shop.Expired", "reads them as maps: shop.Express"]
+    );
+    assert!(!module.contains("consumers_allow"));
+
+    let file = std::fs::File::options().read(true).write(true).open(&jar).unwrap();
+    let mut archive = zip::ZipWriter::new_append(file).unwrap();
+    archive.start_file("security/serialize.allowlist", zip::write::SimpleFileOptions::default()).unwrap();
+    archive.write_all(b"# ours\r\n\r\n shop. \r\nother.\r\n").unwrap();
+    archive.finish().unwrap();
+    let (module, messages) = generate(&jar, &[]).unwrap();
+    assert_eq!(messages, "");
+    assert!(
+        module.contains(r#".consumers_allow("shop.")"#) && module.matches("consumers_allow").count() == 1
+    );
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The classes and interfaces of a service, as `javap -p` prints them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use foldhash::HashMap;
@@ -146,6 +147,24 @@ impl Declarations {
                         (Parameters { erased, types }, method.result.substitute(&bindings));
                     found.push(Method { parameters, result, ..method.clone() });
                 }
+            }
+        }
+        found
+    }
+
+    /// The declared classes that an interface leads to through signatures, supertypes and fields. Dubbo 3 reads no others unless its
+    /// `security/serialize.allowlist` has a prefix of their names.
+    pub fn mentioned(&self, interface: &str) -> BTreeSet<String> {
+        let (mut found, mut pending) = (BTreeSet::new(), vec![Type::named(interface)]);
+        for method in self.methods(interface, |_| true) {
+            pending.extend(method.throws.iter().map(|class| Type::named(class)));
+            pending.extend(method.parameters.types.into_iter().chain([method.result]));
+        }
+        while let Some(next) = pending.pop() {
+            pending.extend(next.arguments.iter().cloned());
+            if self.class(&next.name).is_some() && found.insert(next.name.to_string()) {
+                pending.extend(self.ancestors(&next));
+                pending.extend(self.bean(&next).fields.iter().filter_map(|(_, of)| of.clone()));
             }
         }
         found

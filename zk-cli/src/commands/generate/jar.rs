@@ -1,6 +1,6 @@
 //! Reads the classes of jars.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -17,6 +17,16 @@ const MAX_CLASS_BYTES: u64 = 16 << 20;
 const STREAM_OBSERVER: &str = "org/apache/dubbo/common/stream/StreamObserver";
 /// The library's limit.
 const MAX_PARAMETERS: usize = 16;
+
+/// Its lines are the prefixes of further classes that Dubbo may read.
+pub const ALLOWLIST: &str = "security/serialize.allowlist";
+
+#[derive(Default)]
+pub struct Jars {
+    pub classes: Classes,
+    /// The prefixes in their allowlists.
+    pub allowed: BTreeSet<String>,
+}
 
 /// By their full names.
 pub type Classes = BTreeMap<String, Class>;
@@ -57,27 +67,34 @@ impl Class {
 }
 
 /// As on a class path, the first class of a name counts.
-pub fn read(jars: &[PathBuf]) -> Result<Classes> {
-    let mut classes = Classes::new();
-    for (index, jar) in jars.iter().enumerate() {
-        read_jar(jar, index == 0, &mut classes).context(jar.display())?;
+pub fn read(paths: &[PathBuf]) -> Result<Jars> {
+    let mut jars = Jars::default();
+    for (index, path) in paths.iter().enumerate() {
+        read_jar(path, index == 0, &mut jars).context(path.display())?;
     }
-    Ok(classes)
+    Ok(jars)
 }
 
-fn read_jar(path: &Path, is_first: bool, classes: &mut Classes) -> Result<()> {
+fn read_jar(path: &Path, is_first: bool, Jars { classes, allowed }: &mut Jars) -> Result<()> {
     let mut jar = zip::ZipArchive::new(BufReader::new(File::open(path)?)).context("not a jar")?;
     let mut count = 0;
     for index in 0..jar.len() {
         let entry = jar.by_index(index)?;
         let file = entry.name()?.into_owned();
-        if !file.ends_with(".class") || file.ends_with("-info.class") || file.starts_with("META-INF/") {
+        let is_class =
+            file.ends_with(".class") && !file.ends_with("-info.class") && !file.starts_with("META-INF/");
+        if !is_class && file != ALLOWLIST {
             continue;
         } else if entry.size() > MAX_CLASS_BYTES {
             return Err(format!("{file} exceeds the limit of {} MiB", MAX_CLASS_BYTES >> 20).into());
         }
         let mut bytes = Vec::new();
         entry.take(MAX_CLASS_BYTES).read_to_end(&mut bytes).context(&file)?;
+        if !is_class {
+            let text = String::from_utf8_lossy(&bytes);
+            allowed.extend(text.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned));
+            continue;
+        }
         let parsed = cafebabe::parse_class(&bytes).map_err(|error| format!("{file}: {error}"))?;
         count += 1;
         if !parsed.access_flags.intersects(ClassAccessFlags::SYNTHETIC | ClassAccessFlags::ANNOTATION) {

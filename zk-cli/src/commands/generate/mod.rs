@@ -32,8 +32,8 @@ pub struct GenerateArgs {
 }
 
 pub fn run(GenerateArgs { jars, output, interface }: &GenerateArgs) -> Result<ExitCode> {
-    let classes = jar::read(jars)?;
-    let model = model::Model::new(&classes, interface)?;
+    let jars = jar::read(jars)?;
+    let model = model::Model::new(&jars.classes, interface)?.allowing(&jars.allowed);
     let (module, remarks) = source::print(&model);
     for remark in model.remarks.iter().chain(&remarks) {
         eprintln!("zk: {}", escape(remark));

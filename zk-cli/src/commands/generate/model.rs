@@ -8,7 +8,7 @@ use zk_recipes::dubbo::java::types::Type;
 use zk_recipes::dubbo::java::{class, collections::container};
 
 use super::initializers::{self, Initial};
-use super::jar::Classes;
+use super::jar::{ALLOWLIST, Classes};
 use crate::error::Result;
 
 pub const JAVA_VALUE: &str = "JavaValue";
@@ -70,6 +70,8 @@ pub struct Model<'a> {
     declared: BTreeMap<String, bool>,
     pub services: BTreeMap<String, Vec<Method>>,
     pub items: BTreeMap<Key, Item>,
+    /// The prefixes in the jars' allowlists that cover an exception.
+    pub allowed: Vec<String>,
     /// What the user should know about the result.
     pub remarks: BTreeSet<String>,
 }
@@ -129,8 +131,8 @@ impl<'a> Model<'a> {
                 concrete.entry(ancestor.name.to_string()).or_default().push(&**name);
             }
         }
-        let (pending, expanding, declared, services, items, remarks) = Default::default();
-        Model { classes, known, concrete, pending, expanding, declared, services, items, remarks }
+        let (pending, expanding, declared, services, items, allowed, remarks) = Default::default();
+        Model { classes, known, concrete, pending, expanding, declared, services, items, allowed, remarks }
     }
 
     fn of(classes: &'a Classes, interfaces: &[String]) -> Result<Self> {
@@ -144,6 +146,26 @@ impl<'a> Model<'a> {
         }
         model.complete();
         Ok(model)
+    }
+
+    /// Applies the jars' allowlists, and names the classes that Java will not read by default.
+    pub fn allowing(mut self, prefixes: &BTreeSet<String>) -> Self {
+        let of_kind = |kind| self.items.keys().filter(move |key| key.1 == kind).map(|key| &*key.0);
+        let covers = |prefix: &&String| of_kind(Kind::Exception).any(|class| class.starts_with(*prefix));
+        let mentioned = Vec::from_iter(self.services.keys().flat_map(|name| self.known.mentioned(name)));
+        let is_refused =
+            |class: &&str| !prefixes.iter().chain(&mentioned).any(|prefix| class.starts_with(prefix));
+        for (kind, effect) in
+            [(Kind::Struct, "reads them as maps"), (Kind::Exception, "gets a RuntimeException from Rust")]
+        {
+            let refused = Vec::from_iter(of_kind(kind).filter(is_refused)).join(", ");
+            if !refused.is_empty() {
+                self.remarks
+                    .insert(format!("add these to the jar's {ALLOWLIST}, or Dubbo 3 {effect}: {refused}"));
+            }
+        }
+        self.allowed = prefixes.iter().filter(covers).cloned().collect();
+        self
     }
 
     /// The text that the library gets.

@@ -1,15 +1,13 @@
 //! The exceptions that a method throws.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::error::Error;
 use std::fmt;
 
 use serde::Serialize;
 
 use crate::dubbo::hessian::{Encoder, Result};
-use crate::dubbo::java::class::Method;
-use crate::dubbo::java::declarations::{Declarations, is_own_class, is_throwable};
+use crate::dubbo::java::declarations::{Declarations, is_throwable};
 use crate::dubbo::java::types::Type;
 use crate::grpc::java::data::Data;
 use crate::grpc::java::writer::{Form, Writer};
@@ -54,8 +52,8 @@ pub struct JavaException {
 
 impl JavaException {
     /// `class` must be one that consumers allow, because they repeat a call whose exception they cannot read. Any other is sent as a
-    /// `RuntimeException` that names it. By default, they allow those in the method's `throws`, most exceptions of `java.lang`, and the declared ones
-    /// that share their first three packages with a class in the interface. [`consumers_allow`](super::JavaService::consumers_allow) adds others.
+    /// `RuntimeException` that names it. By default, they allow the classes that the interface mentions, as in
+    /// `throws`, and most exceptions of `java.lang`. [`consumers_allow`](super::JavaService::consumers_allow) adds others.
     pub fn new(class: &str, message: impl fmt::Display) -> Self {
         JavaException { class: class.to_owned(), message: Some(message.to_string()), fields: Vec::new() }
     }
@@ -139,21 +137,6 @@ impl JavaException {
         let fields = [("exceptionClass", &*self.class), ("exceptionMessage", &message)];
         with_text_fields(GENERIC_EXCEPTION, &format!("{}: {message}", self.class), &fields)
     }
-}
-
-/// Dubbo's consumers allow the first three packages of each class that an interface mentions, or the class if it has fewer.
-pub(super) fn allowed_prefixes(interface: &str, methods: &[Method]) -> Vec<String> {
-    let mut types =
-        Vec::from_iter(methods.iter().flat_map(|it| it.parameters.types.iter().chain([&it.result])));
-    let mut names =
-        Vec::from_iter(methods.iter().flat_map(|it| &it.throws).map(String::as_str).chain([interface]));
-    while let Some(next) = types.pop() {
-        names.push(&next.name);
-        types.extend(&*next.arguments);
-    }
-    let prefix =
-        |name: &str| name.match_indices('.').nth(2).map_or(name, |(dot, _)| &name[..=dot]).to_owned();
-    Vec::from_iter(BTreeSet::from_iter(names.into_iter().filter(|name| is_own_class(name)).map(prefix)))
 }
 
 fn excerpt(message: &str) -> Data {

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zk_client::Client;
 
-use super::exception::{JavaException, allowed_prefixes};
+use super::exception::JavaException;
 use super::policy::Policy;
 use crate::dubbo::Url;
 use crate::dubbo::hessian::{Checked, Graph, Result, Value};
@@ -198,7 +198,7 @@ impl Service {
             return Err(errors.join("; "));
         }
         let (key, group, version) = (url.service_key(), url.group().into(), url.version().into());
-        let allowed = allowed_prefixes(&interface, &declared);
+        let allowed = Vec::from_iter(declarations.mentioned(&interface));
         let service = Service {
             url: url.clone(),
             key,

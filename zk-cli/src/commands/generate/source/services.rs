@@ -39,6 +39,9 @@ impl @Client {
 impl Printer<'_> {
     pub(super) fn service(&self, interface: &str, methods: &[Method]) -> String {
         let (mut declarations, mut handlers, mut calls) = (String::new(), String::new(), String::new());
+        for prefix in &self.model.allowed {
+            handlers += &format!("            .consumers_allow({prefix:?})\n");
+        }
         // The others would be taken for methods of `Arc`, or hide those of the client.
         let mut scope = Scope::new("connect new declared into_service clone drop");
         for method in methods {
