@@ -1,4 +1,4 @@
-"""Runs the job and lock workloads in interleaved rounds, and prints a Markdown table. `workloads` starts it.
+"""Runs the job workloads in interleaved rounds, and prints a Markdown table. `workloads` starts it.
 
 A peer is a program that reads one command per line and replies with one line. It exits at the first wrong result.
 
@@ -12,7 +12,6 @@ A peer is a program that reads one command per line and replies with one line. I
     keys QUEUE KEYS MILLIS          runs batches of two jobs per key    TIMED_JOBS MICROS 0
     fan-out QUEUE SHARDS MILLIS     runs fan-outs with a final job      TIMED_JOBS MICROS 0
     steps QUEUE JOBS MILLIS         runs batches of jobs with 10 steps  TIMED_JOBS MICROS 0
-    locks NAME CONTENDERS MILLIS    contends for a lock                 TIMED_HANDOVERS MICROS ALL_HANDOVERS
 
 The backlog rows have a fixed number of jobs, whose payloads are their number and BYTES of padding.
 
@@ -84,8 +83,6 @@ ROWS = {
     "drain-1k": Row("jobs finished per second, {:,} of 1 KB waiting, 24 slots", "drain", 50_000, slots=24, padding=1000),
     "submit": Row("jobs submitted per second, {:,} without a worker", "submit", 100_000),
     "busy": Row("time of 24 slots in handlers, {:,} jobs of 5 ms", "drain", 10_000, slots=24, sleep_ms=5),
-    "locks-10": Row("lock handovers per second, {} contenders", "locks", 10),
-    "locks-300": Row("lock handovers per second, {} contenders", "locks", 300),
 }
 
 
@@ -145,17 +142,16 @@ class System:
         if row.command in BACKLOG_COMMANDS:
             return self.measure_backlog(row, label)
         name = next(NAMES)
-        roles = ["client"] if row.command == "locks" else ["client", "worker"]
+        roles = ["client", "worker"]
         os.sync()
-        if "worker" in roles:
-            fleet = f"{WORKER_CONCURRENCY // row.workers} {row.workers} {row.failures} {row.lifetime_ms}"
-            call(self.process("worker"), f"work {name} {fleet}")
+        fleet = f"{WORKER_CONCURRENCY // row.workers} {row.workers} {row.failures} {row.lifetime_ms}"
+        call(self.process("worker"), f"work {name} {fleet}")
         before = self.usage(roles)
         reply = call(self.process("client"), f"{row.command} {name} {row.size} {seconds * 1000:.0f}", seconds)
         after = self.usage(roles)
         count, micros, last = map(int, reply)
-        total = count + 1 if "worker" in roles else last
-        if "worker" in roles and (calls := int(call(self.process("worker"), "stop")[0])) != total * (row.failures + 1):
+        total = count + 1
+        if (calls := int(call(self.process("worker"), "stop")[0])) != total * (row.failures + 1):
             sys.exit(f"{self.name} called the handler {calls} times for {total} jobs")
         count *= STEPS_PER_JOB if row.command == "steps" else 1
         value = last / 1000 if row.is_latency else count * 1e6 / micros
@@ -220,7 +216,7 @@ def compare(row: Row, systems: list[System], args: argparse.Namespace) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="workloads")
-    for system in ("--ours", "--bullmq", "--graphile", "--river", "--curator"):
+    for system in ("--ours", "--bullmq", "--graphile", "--river"):
         parser.add_argument(system, nargs=4, help=argparse.SUPPRESS)  # name, port, server's process ID, peer's command
     parser.add_argument("--rows", default=",".join(ROWS), help="default: %(default)s")
     parser.add_argument("--rounds", type=int, default=5, help="default: %(default)s")
@@ -238,7 +234,7 @@ def main() -> None:
     with ExitStack() as stack:
         ours = System(stack, *args.ours, warmup=1)
         bullmq: list[System] = []
-        peers = dict.fromkeys(["jobs", "bulk", "storm", "keys", "fan-out"], bullmq) | {"blocked": [], "steps": [], "locks": []}
+        peers = dict.fromkeys(["jobs", "bulk", "storm", "keys", "fan-out"], bullmq) | {"blocked": [], "steps": []}
         if args.bullmq:
             name, port, pid, command = args.bullmq
             for note, flag in ("", ""), (", auto-pipelining", " --pipelining"):
@@ -252,8 +248,6 @@ def main() -> None:
         if args.river:
             postgres.append(System(stack, *args.river, warmup=0, has_mntr=False))
         peers |= dict.fromkeys(BACKLOG_COMMANDS, bullmq + postgres)
-        if args.curator:
-            peers["locks"].append(System(stack, *args.curator, warmup=30))
         rows = [ROWS[name].scaled(args.scale) for name in args.rows.split(",")]
         lines = [compare(row, [ours, *peers[row.command]], args) for row in rows]
     if any(peers.values()):

@@ -6,7 +6,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::error::Error;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,6 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use zk_client::Client;
-use zk_recipes::DistributedLock;
 use zk_recipes::jobs::{
     Attempt, Failure, JobError, JobOptions, JobQueue, JobState, MAX_ATOMIC_JOBS, MAX_SHARDS, shard_id,
 };
@@ -93,9 +92,6 @@ async fn main() -> Result<()> {
             ["remove", name, jobs] => remove(&backlog(&client, name), jobs.parse()?).await?,
             ["delay", name, count] => delay(&client, name, count.parse()?).await?,
             ["fill", name, count] => fill(&client, name, count.parse()?).await?,
-            ["locks", name, contenders, time] => {
-                contend(&address, &format!("/{name}"), contenders.parse()?, millis(time)?).await?
-            }
             _ => return Err(format!("unknown command: {line}").into()),
         };
         println!("{reply}");
@@ -395,54 +391,4 @@ async fn run_fan_out(queue: &JobQueue<u64, u64>, number: u64, shards: u32) -> Re
     queue.job(&id, &number).shards(shards).final_job(&number).submit().await?;
     expect(queue, &id, jobs * (number + 1)).await?;
     Ok(jobs)
-}
-
-/// What the contenders of one lock observe while they hold it.
-#[derive(Default)]
-struct Observed {
-    occupied: AtomicBool,
-    holder: AtomicUsize,
-    handovers: AtomicU64,
-    stop: AtomicBool,
-}
-
-async fn contend(address: &str, path: &str, contenders: usize, time: Duration) -> Result<String> {
-    let observed = Arc::new(Observed::default());
-    let mut clients = Vec::new();
-    for _ in 0..contenders {
-        clients.push(connect(address).await?);
-    }
-    let mut tasks = JoinSet::<Result<()>>::new();
-    for (index, client) in clients.into_iter().enumerate() {
-        let (lock, observed) = (DistributedLock::builder(&client, path).build(), observed.clone());
-        tasks.spawn(async move {
-            while !observed.stop.load(SeqCst) {
-                let guard = lock.acquire().await?;
-                if observed.occupied.swap(true, SeqCst) {
-                    return Err("two contenders hold the lock".into());
-                }
-                if observed.holder.swap(index, SeqCst) != index {
-                    observed.handovers.fetch_add(1, SeqCst);
-                }
-                observed.occupied.store(false, SeqCst);
-                guard.release().await?;
-            }
-            Ok(client.close().await?)
-        });
-    }
-    // After one rotation, every contender is in the queue.
-    while observed.handovers.load(SeqCst) < contenders as u64 {
-        if let Some(task) = tasks.try_join_next() {
-            task??;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    let (before, start) = (observed.handovers.load(SeqCst), Instant::now());
-    tokio::time::sleep(time).await;
-    let (count, elapsed) = (observed.handovers.load(SeqCst) - before, start.elapsed().as_micros());
-    observed.stop.store(true, SeqCst);
-    while let Some(task) = tasks.join_next().await {
-        task??;
-    }
-    Ok(format!("{count} {elapsed} {}", observed.handovers.load(SeqCst)))
 }

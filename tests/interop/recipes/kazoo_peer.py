@@ -64,43 +64,10 @@ class Holder:
             self.release()
         return {"cycles": int(count), "overlaps": overlaps}
 
-    def uncontended(self, count):
-        took = []
-        for _ in range(int(count)):
-            begin = time.monotonic_ns()
-            self.acquire(60_000)
-            self.release()
-            took.append((time.monotonic_ns() - begin) // 1000)
-        return took
-
 
 class Lock(Holder):
     def __init__(self, path, identifier=""):
         super().__init__(client.Lock(path, identifier))
-        self.path = path
-
-    def line(self, waiters):
-        """When each of `waiters` got the lock after we released it, in microseconds."""
-        waiters, acquired = int(waiters), []
-
-        def wait():
-            lock = client.Lock(self.path)
-            lock.acquire()
-            acquired.append(time.monotonic_ns())
-            lock.release()
-
-        self.acquire(60_000)
-        threads = [threading.Thread(target=wait) for _ in range(waiters)]
-        for thread in threads:
-            thread.start()
-        while len(client.get_children(self.path)) <= waiters:
-            time.sleep(0.05)
-        time.sleep(1)  # the last ones still arm their watches
-        begin = time.monotonic_ns()
-        self.release()
-        for thread in threads:
-            thread.join()
-        return [(at - begin) // 1000 for at in acquired]
 
 
 class Semaphore(Holder):

@@ -1,12 +1,11 @@
 //! Recipes that are acquired and released: locks, semaphores and leadership.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
-use zk_client::Client;
+use tokio::time::timeout;
 use zk_recipes::{
     DistributedLock, LatchBuilder, Layout, LeaderElection, LeaderLatch, Lease, LockGuard, MultiGuard,
     MultiLock, ReadGuard, RecipeError, RwLock, Semaphore, SemaphoreLayout, SemaphoreMutex, WriteGuard,
@@ -42,12 +41,11 @@ pub fn create(context: &Context, kind: &str, args: &Args) -> Result<Option<Box<d
         "semaphore-mutex" => Recipe::SemaphoreMutex(SemaphoreMutex::new(zk, path)),
         _ => return Ok(None),
     };
-    Ok(Some(Box::new(Holder { context: context.clone(), path: path.to_owned(), recipe, guard: None })))
+    Ok(Some(Box::new(Holder { context: context.clone(), recipe, guard: None })))
 }
 
 struct Holder {
     context: Context,
-    path: String,
     recipe: Recipe,
     guard: Option<Guard>,
 }
@@ -205,8 +203,6 @@ impl Handle for Holder {
                 },
                 "contenders" => Ok(self.recipe.contenders(self.context.library).await?.into()),
                 "cycles" => self.cycles(args.number(0)?, args.text(1)?, args.text(2)?, args.number(3)?).await,
-                "uncontended" => self.uncontended(args.number(0)?).await,
-                "line" => self.handoff_times(args.number(0)?).await,
                 _ => Err(unknown_method(method)),
             }
         })
@@ -230,52 +226,6 @@ impl Holder {
         }
         Ok(json!({"cycles": count, "overlaps": overlaps}))
     }
-
-    /// How long each acquire and release took, in microseconds.
-    async fn uncontended(&self, count: u32) -> Result<Value, BoxError> {
-        let mut durations = Vec::new();
-        for _ in 0..count {
-            let started = Instant::now();
-            let guard = self.recipe.acquire(ACQUIRE_TIMEOUT).await?.ok_or("not acquired")?;
-            guard.release().await?;
-            durations.push(started.elapsed().as_micros() as u64);
-        }
-        Ok(durations.into())
-    }
-
-    /// Queues up `waiters`, releases the lock, and returns the microseconds until each of them acquired it.
-    async fn handoff_times(&self, waiters: usize) -> Result<Value, BoxError> {
-        let Recipe::Lock(lock) = &self.recipe else { return Err(unknown_method("line")) };
-        let first = lock.acquire().await?;
-        let tasks: Vec<_> = (0..waiters)
-            .map(|_| {
-                let lock = lock.clone();
-                tokio::spawn(async move {
-                    let guard = lock.acquire().await?;
-                    let at = Instant::now();
-                    guard.release().await?;
-                    Ok::<_, RecipeError>(at)
-                })
-            })
-            .collect();
-        wait_for_contenders(&self.context.client, &self.path, waiters + 1).await?;
-        let started = Instant::now();
-        first.release().await?;
-        let mut acquired = Vec::new();
-        for task in tasks {
-            acquired.push(task.await??.duration_since(started).as_micros() as u64);
-        }
-        acquired.sort_unstable();
-        Ok(acquired.into())
-    }
-}
-
-async fn wait_for_contenders(zk: &Client, dir: &str, count: usize) -> Result<(), BoxError> {
-    while zk.children(dir).await?.0.len() < count {
-        sleep(Duration::from_millis(20)).await;
-    }
-    sleep(Duration::from_secs(1)).await; // The last waiters are still setting their watches.
-    Ok(())
 }
 
 /// Turns the error of a `_within` call that has timed out into `None`.

@@ -1,6 +1,4 @@
-import java.util.ArrayList;
 import java.util.Arrays;
-import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CountDownLatch;
@@ -72,8 +70,6 @@ final class Locks {
                     return null;
                 case "cycles":
                     return cycles(Integer.parseInt(args[0]), args[1], args[2], Integer.parseInt(args[3]));
-                case "uncontended":
-                    return uncontended(Integer.parseInt(args[0]));
                 default:
                     throw CuratorPeer.unknown(method);
             }
@@ -96,17 +92,6 @@ final class Locks {
                 release();
             }
             return Map.of("cycles", count, "overlaps", overlaps);
-        }
-
-        private Object uncontended(int count) throws Exception {
-            List<Long> took = new ArrayList<>();
-            for (int i = 0; i < count; i++) {
-                long begin = System.nanoTime();
-                acquire(60_000);
-                release();
-                took.add((System.nanoTime() - begin) / 1000);
-            }
-            return took;
         }
     }
 
@@ -164,39 +149,9 @@ final class Locks {
                     return null;
                 case "revoked":
                     return revoked.await(Long.parseLong(args[0]), TimeUnit.MILLISECONDS);
-                case "line":
-                    return line(Integer.parseInt(args[0]));
                 default:
                     return super.call(method, args);
             }
-        }
-
-        /** When each of `waiters` got the lock after we released it, in microseconds. */
-        private Object line(int waiters) throws Exception {
-            List<Long> acquired = Collections.synchronizedList(new ArrayList<>());
-            CountDownLatch done = new CountDownLatch(waiters);
-            acquire(60_000);
-            for (int i = 0; i < waiters; i++) {
-                new Thread(null, () -> {
-                    try {
-                        InterProcessMutex waiting = new InterProcessMutex(client, path);
-                        waiting.acquire();
-                        acquired.add(System.nanoTime());
-                        waiting.release();
-                    } catch (Exception e) {
-                        e.printStackTrace();
-                    }
-                    done.countDown();
-                }, "waiter", 256 << 10).start();
-            }
-            while (client.getChildren().forPath(path).size() <= waiters) {
-                Thread.sleep(20);
-            }
-            Thread.sleep(1000); // the last ones still arm their watches
-            long begin = System.nanoTime();
-            release();
-            done.await();
-            return acquired.stream().map(at -> (at - begin) / 1000).collect(Collectors.toList());
         }
     }
 
