@@ -99,9 +99,17 @@ def failures(s):
 def paths(s):
     for protocol in PROTOCOLS:
         java, rust = s.java([protocol], f"group=java-{protocol}&contextpath=api"), rust_provider(s, [protocol], f"group={protocol}&contextpath=api")
-        equal(s.client(f"group=java-{protocol}")("ports", "a"), [java.ports[protocol]], f"a Java provider with a context path over {protocol}")
-        url = f"{protocol}://127.0.0.1:{rust.ports[protocol]}/api/shop.Store?timeout=30000&{HESSIAN}"
-        equal(consumer(java, f"group={protocol}")("direct", url), f"Integer {rust.ports[protocol]}", f"a Rust provider with one over {protocol}")
+
+        def from_java(provider, group, java=java, protocol=protocol):
+            url = f"{protocol}://127.0.0.1:{provider.ports[protocol]}/api/shop.Store?timeout=30000&{HESSIAN}"
+            return consumer(java, f"group={group}")("direct", url)
+
+        equal(from_java(rust, protocol), f"Integer {rust.ports[protocol]}", f"a Rust provider with a context path over {protocol}")
+        if protocol == "tri" and VERSION.startswith("3.2"):
+            outcome = from_java(s.java([protocol], "group=control&contextpath=api", "shop.Store"), "control")
+            check("Bad path format" in outcome, f"Java's own consumer cannot call a provider with one either: {outcome:.500}")
+        else:
+            equal(s.client(f"group=java-{protocol}")("ports", "a"), [java.ports[protocol]], f"a Java provider with one over {protocol}")
 
 
 def separate_metadata_centre(s):
